@@ -22,6 +22,7 @@ pub fn files(bytes: &[u8]) {
         list: &|path| (path == "/app").then(|| vec!["a.ini".to_owned()]),
         exists: &|path| path.starts_with("/app"),
         is_stream: &|path| path.starts_with("/dev"),
+        resolve: &|_| None,
     };
     for (path, header) in [("supervisord.conf", "[supervisord]\n"), ("Procfile", ""), ("crontab", "")] {
         let Ok(plan) = translate(&[(path.to_owned(), format!("{header}{text}"))], &host) else { continue };

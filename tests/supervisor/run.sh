@@ -79,6 +79,8 @@ any_uid() {
     A=b "${as[@]}" initctl run s.conf Procfile crontab own.toml >/dev/shm/out 2>&1 &
     for text in kept '| served' '| booted' 'user is ignored'; do has /dev/shm/out "$text"; done
     "${as[@]}" supervisorctl status
+    within 30 prints '^served' "${as[@]}" supervisorctl tail worker-1
+    prints '^0$' grep -c /var/log/cluster-os /dev/shm/out
     initctl start --pid $! crontab-2
     has /dev/shm/out '| nightly'
     within 30 prints '^on  *up' initctl status --pid $!
@@ -187,6 +189,43 @@ END
     seq -f %080g 50000 | cmp - out
 }
 
+# logd is the daemon behind /dev/log.
+copies() {
+    cp -a /dev/null .
+    mount -t tmpfs -o mode=755 none /dev
+    cp -a null /dev/
+    cat >s.conf <<'END'
+[supervisord]
+logfile=syslog
+[program:a]
+command=sh -c 'until [ -S /dev/log ]; do sleep 0.1; done; echo shown; seq 2 >&2; exec cat'
+stdout_logfile=a.out
+stdout_events_enabled=true
+stderr_logfile=a.err
+stderr_syslog=true
+[eventlistener:stdout]
+command=supervisor_stdout
+events=PROCESS_LOG
+result_handler=supervisor_stdout:event_handler
+END
+    unshare -pf --mount-proc supervisord -c s.conf >>out 2>&1 &
+    for text in '^shown' 'supervisord.* a '{1,2}'$' 'INFO success: a'; do has out "$text"; done
+    has a.out shown
+    has a.err 2
+    prints '^0$' grep -c 'supervisord: warning' out
+}
+
+pid_proxy() {
+    echo 'trap "echo HUP >>got" HUP; trap "echo TERM >>got; exit" TERM; echo $$ >pid; while :; do sleep 0.1; done' >daemon
+    printf '[program:a]\ncommand=/missing/pidproxy pid sh -c "sh daemon; echo wrapper >>got"\nstartsecs=0\n' >s.conf
+    supervisord -c s.conf
+    has pid .
+    supervisorctl signal hup a
+    has got HUP
+    supervisorctl stop a
+    [ "$(xargs <got)" = 'HUP TERM wrapper' ]
+}
+
 debug_log() {
     printf '[supervisord]\nloglevel=debug\nlogfile=log\n[program:a]\ncommand=echo shown\nstartsecs=0\nstdout_logfile=a\n' >s.conf
     supervisord -n -c s.conf >out 2>&1 &
@@ -208,6 +247,8 @@ END
     env -i PATH="$PATH" unshare -pf --mount-proc sh -c 'supervisord; exec sleep 1000' >>out 2>&1 &
     has out sock
     [ "$(<out)" = 'C.UTF-8 supervisord /run/bin/supervisord /run/supervisor.sock' ]
+    chmod 666 /run/supervisor.sock
+    within 30 prints RUNNING setpriv --reuid 12345 supervisorctl status
 }
 
 instances() {
@@ -477,6 +518,7 @@ case ${1:-} in
     if unshare -pf --mount-proc --net true 2>/dev/null; then
         check session same_session session
         for name in any_uid fatal restarts rotation reload output debug_log surroundings instances stops listener socket \
+            copies pid_proxy \
             long_call costly_calls crash_during_reload full_output other_names reload_by_a_program crontab_and_procfile; do
             check "$name" "$0" --isolated "$name"
         done

@@ -166,7 +166,8 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
     });
     let has_users = owner.is_none() && has_users(path, &lines, host, plan)?;
     let is_alpine = (host.exists)("/etc/alpine-release");
-    let is_busybox = parent(path) == "/etc/crontabs" || owner.is_some() && is_alpine;
+    let real = (host.resolve)(path).unwrap_or_default();
+    let is_busybox = [parent(path), parent(&real)].contains(&"/etc/crontabs") || owner.is_some() && is_alpine;
     let is_supercronic = lines.iter().any(|(_, line)| is_job(line) && split_schedule(line).0.year.is_some());
     let former = former_names(path, &lines, host);
     let mut new_names =

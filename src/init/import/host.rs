@@ -57,6 +57,8 @@ pub struct Host<'a> {
     pub exists: &'a dyn Fn(&str) -> bool,
     /// Whether a path leads to a FIFO, a device or a descriptor of the process that opens it.
     pub is_stream: &'a dyn Fn(&str) -> bool,
+    /// A path with its links resolved; `None` if it does not exist.
+    pub resolve: &'a dyn Fn(&str) -> Option<String>,
 }
 
 /// A line of `/etc/passwd`.

@@ -13,18 +13,41 @@ pub struct LogFile {
     pub max_bytes: u64,
     /// The number of rotated files.
     pub backups: u32,
+    /// Whether the lines also go to the container's output.
+    #[serde(default)]
+    pub is_shown: bool,
+    /// If the lines also go to syslog, the text before each. It has no colon and no slash.
+    pub syslog: Option<String>,
 }
 
 impl LogFile {
-    /// Parses an argument of `initctl log-files`: `MAX_BYTES:BACKUPS:PATH`.
+    pub(crate) fn new(path: String, max_bytes: u64, backups: u32) -> LogFile {
+        LogFile { path, max_bytes, backups, is_shown: false, syslog: None }
+    }
+
+    /// Parses an argument of `initctl log-files`: `MAX_BYTES:BACKUPS:[show:][syslog=PREFIX:]PATH`.
     pub fn parse(text: &str) -> Option<LogFile> {
-        let mut parts = text.splitn(3, ':');
+        let (settings, path) = text.split_at(text.find('/')?);
+        let mut parts = settings.split(':');
         let (max_bytes, backups) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        Some(LogFile { path: parts.next()?.to_owned(), max_bytes, backups })
+        let is_shown = parts.clone().any(|part| part == "show");
+        let syslog = parts.find_map(|part| part.strip_prefix("syslog=")).map(str::to_owned);
+        Some(LogFile { path: path.to_owned(), max_bytes, backups, is_shown, syslog })
+    }
+
+    /// The text that [`LogFile::parse`] reads.
+    pub(crate) fn argument(&self) -> String {
+        format!("{}:{}:{}", self.max_bytes, self.backups, self.destinations())
+    }
+
+    /// All places to which the lines go. Streams share a FIFO if this is the same.
+    pub(crate) fn destinations(&self) -> String {
+        let syslog = self.syslog.as_ref().map(|prefix| format!("syslog={prefix}:")).unwrap_or_default();
+        format!("{}{syslog}{}", if self.is_shown { "show:" } else { "" }, self.path)
     }
 
     /// The FIFO in `directory` that leads to this file.
     pub fn fifo(&self, directory: &str) -> String {
-        format!("{directory}/{:016x}", hash(self.path.bytes()))
+        format!("{directory}/{:016x}", hash(self.destinations().bytes()))
     }
 }

@@ -203,10 +203,8 @@ impl Plan {
     pub fn table(&self, helper: Option<&Helper>) -> String {
         let mut units = Vec::new();
         let mut files = BTreeMap::new();
-        for LogFile { path, max_bytes, backups } in
-            self.programs.iter().flat_map(|program| &program.log_files).flatten()
-        {
-            files.insert(path.clone(), format!("{max_bytes}:{backups}:{path}"));
+        for file in self.programs.iter().flat_map(|program| &program.log_files).flatten() {
+            files.insert(file.destinations(), file.argument());
         }
 
         let mut helpers = Vec::new();

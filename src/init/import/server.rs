@@ -84,7 +84,7 @@ impl Server {
 
     /// The options with which `initctl log-files` also copies the programs' output to the log of supervisord.
     pub(crate) fn copy_options(&self) -> Vec<String> {
-        let file = self.log.iter().map(|log| format!("--copy={}:{}:{}", log.max_bytes, log.backups, log.path));
+        let file = self.log.iter().map(|log| format!("--copy={}", log.argument()));
         file.chain((!self.is_silent).then(|| "--show".to_owned())).filter(|_| self.level == Level::Debug).collect()
     }
 }

@@ -17,6 +17,8 @@ use units::unit::{ExitReason, Kill, Log, Reason, Restart, Unit, UnitId, UnitStat
 const FILES: &[(&str, &str)] = &[
     ("/etc/passwd", "www:x:33:34::/srv:\nnode:x:1000:1000::/home/node:\n"),
     ("/srv", ""),
+    ("/etc/supervisor.d", ""),
+    ("/etc/supervisor.d/a.ini", "[program:a]\ncommand=a"),
     ("/app", ""),
     ("/bin/x", ""),
     ("/srv/.env", "PORT=3000\nX=c\nY=${X}"),
@@ -51,6 +53,7 @@ fn translated_in(path: &str, text: &str, adjust: &dyn Fn(&mut Context)) -> Resul
         list: &list,
         exists: &|path| read(path).is_ok(),
         is_stream: &|path| path.starts_with("/dev"),
+        resolve: &|path| Some(path.replace("/linked/", "/etc/")),
     };
     let plan = translate(&[(path.to_owned(), text.to_owned())], &host)?;
     let table = parse_table(&[(String::new(), plan.table(context.helper.as_ref()))]).unwrap();
@@ -256,12 +259,11 @@ fn a_setting_that_changes_its_meaning_is_named() {
         program("command=x\nstartsecs=0\nstopsignal=3\nstopwaitsecs=0\numask=2\n[supervisord]\nnodaemon=true");
     assert!(plan.notes().next().is_none());
     for (lines, word) in [
-        ("depends_on=b", "depends_on"),
+        ("[eventlistener:l]\ncommand=x\nevents=TICK\nresult_handler=a:b", "result_handler"),
         ("[eventlistener:l]\ncommand=x\nevents=TICK,PROCESS_LOG", "gets no PROCESS_LOG"),
         ("command=x ${PUID}", "no shell"),
         ("environment=PATH='/x:$PATH'", "%(ENV_X)s"),
-        ("autorestrat=true\nstopwaitsecs=999999999", "did you mean autorestart"),
-        ("stdout_syslog=true", "syslog"),
+        ("stopwaitsecs=999999999\n[supervisord]\nstrip_ansi=true", "strip_ansi"),
         ("  user=www", "indented"),
         ("user=www", "uid 7"),
         ("[Program:b]", "[Program:b]"),
@@ -270,6 +272,27 @@ fn a_setting_that_changes_its_meaning_is_named() {
     ] {
         let (plan, _) = translated("/etc/s.conf", &format!("[program:a]\ncommand=a\n{lines}"), 7).unwrap();
         assert!(plan.notes().any(|note| note.contains(word)), "{lines}");
+    }
+}
+
+#[test]
+fn only_a_check_names_keys_that_supervisord_ignores() {
+    let text = "[program:a]\ncommand=a\nautorestrat=true\nstdout_capture_maxbytes=1MB\n[include]\nfiles=/srv/*/a.conf";
+    assert_eq!(translated("/s", text, 0).unwrap().0.notes().next(), None);
+    let (plan, _) = translated_in("/s", text, &|context| context.helper = None).unwrap();
+    assert!(plan.notes().any(|note| note.contains("did you mean autorestart")));
+}
+
+#[test]
+fn sections_may_be_appended_to_the_missing_file_of_the_package() {
+    for (text, names, notes) in [
+        ("[program:b]\ncommand=b", "ab", 0),
+        ("[supervisord]\nnodaemon=true", "a", 0),
+        ("[supervisord]\n[program:b]\ncommand=b", "b", 1),
+    ] {
+        let (plan, _) = translated("/etc/supervisord.conf", text, 0).unwrap();
+        assert_eq!(plan.programs.iter().map(|program| program.name.as_str()).collect::<String>(), names);
+        assert_eq!(plan.notes().count(), notes, "{text}");
     }
 }
 
@@ -319,6 +342,7 @@ fn a_crontab_may_name_users() {
         ("/etc/cron.d/a", "/bin/a b", None, "/bin/a b"),
         ("/jobs", "node a", None, "node a"),
         ("/jobs", "www date +\\%F", Some("www"), "date +%F"),
+        ("/linked/crontabs/www", "date +%F", Some("www"), "date +%F"),
         ("/etc/crontabs/www", "date +%F", Some("www"), "date +%F"),
         ("/var/spool/cron/crontabs/www", "cat%a%b", Some("www"), "printf '%s\\n' 'a\nb' | { cat\n}"),
     ] {

@@ -213,6 +213,7 @@ pub(crate) enum Command {
 pub(crate) enum Internal {
     Launch(LaunchArgs),
     LogFiles(LogFilesArgs),
+    Pidproxy { pid_file: PathBuf, program: String, arguments: Vec<String> },
     SupervisorServer { directory: PathBuf },
     SupervisorReload { directory: PathBuf },
 }

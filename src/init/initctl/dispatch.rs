@@ -13,7 +13,7 @@ use crate::display::key_help;
 use crate::exit_code::Error;
 use crate::output::print_ok;
 use crate::readers::log_reader::TimeRange;
-use crate::run::{launch, log_files, record, server, session, start};
+use crate::run::{launch, log_files, pidproxy, record, server, session, start};
 use cli::Invocation;
 use units::unit::Operation;
 use units::unit::table::SHIPPED_TABLE;
@@ -27,6 +27,9 @@ pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
         return match cli::parse(arguments)? {
             Invocation::Run(Internal::Launch(arguments)) => launch::run(&arguments),
             Invocation::Run(Internal::LogFiles(arguments)) => log_files::run(arguments),
+            Invocation::Run(Internal::Pidproxy { pid_file, program, arguments }) => {
+                pidproxy::run(&pid_file, &program, &arguments)
+            }
             Invocation::Run(Internal::SupervisorServer { directory }) => server::run(directory),
             Invocation::Run(Internal::SupervisorReload { directory }) => session::restart_all(&directory),
             Invocation::Help(_) | Invocation::Version => print_ok(&help_page("run")),

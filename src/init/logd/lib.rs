@@ -42,6 +42,11 @@ use sys::seccomp;
 use units::logs::output;
 use units::logs::usage::{USAGE, help};
 
+/// The variable with which `initctl run` replaces a `--dir` that cannot be written.
+const SPARE_DIRECTORY: &str = "LOGD_SPARE_DIRECTORY";
+/// The retention in that directory, which is usually in memory.
+const SPARE_RETENTION: Retention = Retention { size: 128 << 10, keep: 1 };
+
 /// The parsed command line.
 #[derive(Debug, PartialEq, Eq)]
 struct Options {
@@ -152,8 +157,13 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         ));
     }
     let stage = given.and_then(Result::ok).or_else(|| Stage::own().ok());
+    let spare = std::env::var_os(SPARE_DIRECTORY);
+    if spare.is_some() {
+        pipes.iter_mut().for_each(|(.., retention)| *retention = SPARE_RETENTION);
+    }
+    let dir = spare.map_or(options.dir, PathBuf::from);
     // If this fails, the first write to a file reports the cause.
-    let dir = safe_directory::pin(&options.dir).unwrap_or(options.dir);
+    let dir = safe_directory::pin(&dir).unwrap_or(dir);
     let mut logd = Logd::new(pipes, &dir, writer, stage);
     logd.set_hand_over_socket(hand_over);
     for text in messages {

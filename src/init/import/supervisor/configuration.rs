@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::ini::{DEFAULTS, Ini, Section};
 use super::program::{self, Shared, other_user};
 use super::settings::Settings;
-use super::{locale, sockets};
+use super::{defaults, listener, locale, sockets};
 use crate::host::{Context, Host, join, parent};
 use crate::plan::{LogFile, Plan, Process};
 use crate::server::{Address, Level, Login};
@@ -20,7 +20,10 @@ const LISTENER_PRIORITY: i64 = -1;
 
 /// Adds the programs of `files` to `plan`. Each file is given as its absolute path and its text.
 pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> Result<(), String> {
-    let mut ini = Ini::default();
+    let mut ini = match files {
+        [(path, text)] => defaults::preceding(path, text, host, plan)?,
+        _ => Ini::default(),
+    };
     for (path, text) in files {
         ini.read(path, text)?;
         include(&mut ini, parent(path), host, plan)?;
@@ -48,6 +51,7 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
         variables,
         server_url: plan.server.sockets.first().map(|socket| socket.address.url()),
         umask: main.umask()?.or(Some(0o22)).filter(|_| plan.process.detaches),
+        prints_log_events: of_kind(&ini, "eventlistener").any(|section| listener::prints_log_events(&main.of(section))),
     };
     for ((priority, group), members) in groups(&ini, &main)? {
         for section in members {
@@ -63,7 +67,7 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
             plan.note(&main.header(), &format!("stopwaitsecs needs clusteros-init --budget {seconds}s"));
         }
     }
-    ini.sections.iter().for_each(|section| note_the_rest(section, plan));
+    ini.sections.iter().for_each(|section| note_the_rest(section, host, plan));
     Ok(())
 }
 
@@ -82,12 +86,13 @@ fn include(ini: &mut Ini, directory: &str, host: &Host<'_>, plan: &mut Plan) -> 
     let mut settings = Settings::new(ini, section, &host.context.variables);
     settings.define("host_node_name", &host.context.host_name);
     let (patterns, place) = (settings.required("files")?, section.place.clone());
-    note_the_rest(section, plan);
+    note_the_rest(section, host, plan);
     ini.sections.retain(|section| section.name != "include");
     for pattern in patterns.split_whitespace().map(|pattern| join(directory, pattern)) {
         let paths = host.glob(&pattern);
-        // An empty conf.d is usual.
+        // An empty conf.d is usual, and so is a pattern for directories that come later.
         if paths.is_empty()
+            && !is_pattern(parent(&pattern))
             && (!is_pattern(&pattern) || (host.list)(parent(&pattern)).is_none_or(|all| !all.is_empty()))
         {
             plan.note("[include]", &format!("no file matches {pattern}"));
@@ -146,7 +151,10 @@ fn own_log(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> Result<(), 
     server.level = level.unwrap_or_default();
     // `silent` with `logfile=/dev/stdout` is the usual way to get each line once.
     server.is_silent = main.flag("silent", false)? && (!is_stream || path.as_deref() == Some("/dev/null"));
-    server.log = path.filter(|_| !is_stream).map(|path| LogFile { path, max_bytes, backups });
+    server.log = path.filter(|_| !is_stream).map(|path| LogFile::new(path, max_bytes, backups));
+    if main.text("logfile")?.as_deref() == Some("syslog") {
+        server.log = Some(LogFile { syslog: Some(String::new()), ..LogFile::new("/dev/null".to_owned(), 0, 0) });
+    }
     server.identifier = main.text("identifier")?.unwrap_or_else(|| "supervisor".to_owned());
     // These concern only the files of automatic logs, whose names are random.
     main.take("childlogdir");
@@ -162,7 +170,7 @@ fn own_log(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> Result<(), 
 /// # Errors
 /// The first mistake.
 pub fn client(path: &str, text: &str, host: &Host<'_>) -> Result<(Option<Address>, Option<Login>), String> {
-    let mut ini = Ini::default();
+    let mut ini = defaults::preceding(path, text, host, &mut Plan::default())?;
     ini.read(path, text)?;
     include(&mut ini, parent(path), host, &mut Plan::default())?;
     let Some(section) = ini.section("supervisorctl") else { return Ok((None, None)) };
@@ -202,7 +210,7 @@ fn groups<'a>(ini: &'a Ini, main: &Settings<'a>) -> Result<Groups<'a>, String> {
 }
 
 /// Names the settings of `section` that the translation has not used, and values that are probably not as intended.
-fn note_the_rest(section: &Section, plan: &mut Plan) {
+fn note_the_rest(section: &Section, host: &Host<'_>, plan: &mut Plan) {
     let mut note = |text: &str| plan.note(&format!("[{}]", section.name), text);
     match kind(section) {
         "supervisorctl" => {}
@@ -225,7 +233,8 @@ fn note_the_rest(section: &Section, plan: &mut Plan) {
                     ));
                 }
             }
-            if !unused.is_empty() {
+            // supervisord ignores these silently, so only `initctl check` names them.
+            if !unused.is_empty() && host.context.helper.is_none() {
                 note(&format!("ignored: {}", unused.join(", ")));
             }
         }

@@ -1,25 +1,46 @@
 //! The main files that the packages of Supervisor bring, for an image that no longer has the package.
 
-use crate::host::Host;
+use super::ini::Ini;
+use crate::host::{Host, parent};
+use crate::plan::Plan;
 
-/// For Debian and Alpine: the main file, the directory that it includes, and its settings.
+/// For Debian and Alpine: the main file, the files that it includes, and its settings.
 const PACKAGES: [(&str, &str, &str); 2] = [
     (
         "/etc/supervisor/supervisord.conf",
-        "/etc/supervisor/conf.d",
+        "/etc/supervisor/conf.d/*.conf",
         "[unix_http_server]\nfile=/var/run/supervisor.sock\n[include]\nfiles=/etc/supervisor/conf.d/*.conf\n\
-         [supervisord]\nlogfile=/var/log/supervisor/supervisord.log\npidfile=/var/run/supervisord.pid\n",
+         [supervisord]\nlogfile=/var/log/supervisor/supervisord.log\npidfile=/var/run/supervisord.pid\n\
+         [supervisorctl]\nserverurl=unix:///var/run/supervisor.sock\n",
     ),
     (
         "/etc/supervisord.conf",
-        "/etc/supervisor.d",
+        "/etc/supervisor.d/*.ini",
         "[unix_http_server]\nfile=/run/supervisord.sock\n[include]\nfiles=/etc/supervisor.d/*.ini\n\
-         [supervisord]\nlogfile=/var/log/supervisord.log\n",
+         [supervisord]\nlogfile=/var/log/supervisord.log\n[supervisorctl]\nserverurl=unix:///run/supervisord.sock\n",
     ),
 ];
 
 /// The text that stands for the missing main file at `path`, if the directory that it includes exists.
 pub fn packaged_file(path: &str, host: &Host<'_>) -> Option<&'static str> {
-    let (_, directory, text) = PACKAGES.iter().find(|(file, ..)| *file == path)?;
-    (!(host.exists)(path) && (host.exists)(directory)).then_some(text)
+    let (_, pattern, text) = PACKAGES.iter().find(|(file, ..)| *file == path)?;
+    (!(host.exists)(path) && (host.exists)(parent(pattern))).then_some(text)
+}
+
+/// The settings that precede `text`, the main file at `path`. A script that appends to the missing file of the package
+/// creates one without `[supervisord]`, which Supervisor would refuse, or one without anything to run.
+pub(super) fn preceding(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan) -> Result<Ini, String> {
+    let (mut own, mut before) = (Ini::default(), Ini::default());
+    let package = PACKAGES.iter().find(|(file, pattern, _)| *file == path && (host.exists)(parent(pattern)));
+    let Some((_, pattern, packaged)) = package else { return Ok(before) };
+
+    own.read(path, text)?;
+    let has = |start: &str| own.sections.iter().any(|section| section.name.starts_with(start));
+    let omits_files = !has("include") && !host.glob(pattern).is_empty();
+    if !has("supervisord") || omits_files && !has("program:") {
+        before.read(path, packaged)?;
+    } else if omits_files {
+        plan.note(path, &format!("{pattern} is not read; to run those programs, add [include] with files={pattern}"));
+    }
+    Ok(before)
 }

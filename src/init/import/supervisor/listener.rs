@@ -13,6 +13,11 @@ const SENT: &str = "PROCESS_STATE PROCESS_STATE_STOPPED PROCESS_STATE_STARTING P
 /// The types that would carry the output of programs.
 const NOT_SENT: [&str; 2] = ["PROCESS_LOG", "PROCESS_COMMUNICATION"];
 
+/// Whether this is the listener of the package `supervisor-stdout`, whose work `initctl log-files` does.
+pub fn prints_log_events(settings: &Settings<'_>) -> bool {
+    settings.text("result_handler").is_ok_and(|name| name.as_deref() == Some("supervisor_stdout:event_handler"))
+}
+
 /// Reads `events` and `buffer_size`. Returns `None` if the listener would never get an event.
 pub fn pool(settings: &Settings<'_>, plan: &mut Plan) -> Result<Option<Pool>, String> {
     let mut events = Vec::new();
@@ -28,6 +33,9 @@ pub fn pool(settings: &Settings<'_>, plan: &mut Plan) -> Result<Option<Pool>, St
     }
     if settings.flag("redirect_stderr", false)? {
         return Err(settings.mistake("redirect_stderr", "the stdout of a listener is for the protocol; remove it"));
+    }
+    if settings.text("result_handler")?.is_some_and(|name| name != "supervisor.dispatchers:default_handler") {
+        plan.note(&settings.header(), "result_handler is ignored: any result but OK rejects the event");
     }
 
     let capacity = settings.count("buffer_size", 10)?.max(1);

@@ -1,7 +1,8 @@
 //! Translates the settings for the stdout and the stderr of a program.
 
+use super::program::Shared;
 use super::settings::Settings;
-use crate::host::{Host, join};
+use crate::host::{Helper, join};
 use crate::plan::{LogFile, Plan, Program};
 use crate::server::Level;
 use base::text::hash;
@@ -24,11 +25,11 @@ enum Sink {
 /// Sets `log` and the log files of `program`. Returns the options of `initctl launch`, if it needs any.
 pub fn translate(
     settings: &Settings<'_>,
-    host: &Host<'_>,
+    shared: &Shared<'_>,
     program: &mut Program,
     plan: &mut Plan,
 ) -> Result<Vec<String>, String> {
-    let [out, errors] = STREAMS.map(|stream| sink(settings, stream, host, plan));
+    let [out, errors] = STREAMS.map(|stream| sink(settings, stream, shared, program, plan));
     let (out, errors) = (out?, errors?);
     let is_merged = settings.flag("redirect_stderr", false)?;
     let errors = if is_merged { out.clone() } else { errors };
@@ -40,7 +41,7 @@ pub fn translate(
     }
 
     // A unit has either the pipe to `logd` or the container's output.
-    let helper = host.context.helper.as_ref();
+    let helper = shared.host.context.helper.as_ref();
     program.has_no_log = sinks.iter().any(|sink| matches!(sink, Sink::Stream(_)))
         || helper.is_some()
             && (plan.server.level == Level::Debug || !sinks.iter().any(|sink| matches!(sink, Sink::Automatic(_))));
@@ -58,9 +59,7 @@ pub fn translate(
         let path = match (sink, helper) {
             (Sink::Stream(path), _) if path == format!("/dev/{stream}") => continue,
             (Sink::Automatic(_), Some(helper)) if program.has_no_log => {
-                let name = hash(program.full_name().bytes());
-                let path = format!("{}/{name:016x}.{}", helper.directory, if is_merged { "stdout" } else { stream });
-                let file = LogFile { path, max_bytes: PRIVATE_LOG_BYTES, backups: 1 };
+                let file = private_file(helper, program, if is_merged { "stdout" } else { stream });
                 program.log_files[index].insert(file).fifo(&helper.directory)
             }
             (Sink::Automatic(_), _) => continue,
@@ -77,24 +76,33 @@ pub fn translate(
     Ok(options)
 }
 
+/// An automatic log that `logd` does not write.
+fn private_file(helper: &Helper, program: &Program, stream: &str) -> LogFile {
+    let name = hash(program.full_name().bytes());
+    LogFile::new(format!("{}/{name:016x}.{stream}", helper.directory), PRIVATE_LOG_BYTES, 1)
+}
+
 /// Reads the settings of one `stream`.
-fn sink(settings: &Settings<'_>, stream: &str, host: &Host<'_>, plan: &mut Plan) -> Result<Sink, String> {
-    let context = host.context;
+fn sink(
+    settings: &Settings<'_>,
+    stream: &str,
+    shared: &Shared<'_>,
+    program: &Program,
+    plan: &mut Plan,
+) -> Result<Sink, String> {
+    let context = shared.host.context;
     let [key, size_key, backups_key] = ["", "_maxbytes", "_backups"].map(|end| format!("{stream}_logfile{end}"));
     // Supervisor expands this value twice.
     let path = settings.expand(&key, settings.text(&key)?.as_deref().unwrap_or("auto"))?;
     let (size, backups) = (settings.size(&size_key)?, settings.count(&backups_key, 10)?);
-    if settings.size(&format!("{stream}_capture_maxbytes"))?.is_some_and(|size| size > 0) {
-        plan.note(&settings.header(), &format!("{stream}_capture_maxbytes is ignored: all output goes to the log"));
-    }
+    // This is for a listener, which has its own note.
+    settings.size(&format!("{stream}_capture_maxbytes"))?;
     let word = path.to_lowercase();
-    // The events are for a listener, which has its own note. The usual one prints the lines, as `logd` does.
     let has_events = settings.flag(&format!("{stream}_events_enabled"), false)?;
     let has_syslog = settings.flag(&format!("{stream}_syslog"), false)? || word == "syslog";
-    if has_syslog {
-        plan.note(&settings.header(), &format!("{stream} is not sent to syslog"));
-    }
-    Ok(match word.as_str() {
+    let is_shown = has_events && shared.prints_log_events;
+
+    let sink = match word.as_str() {
         "/dev/stdout" | "/dev/fd/1" | "/proc/self/fd/1" => Sink::Stream("/dev/stdout".to_owned()),
         "/dev/stderr" | "/dev/fd/2" | "/proc/self/fd/2" => Sink::Stream("/dev/stderr".to_owned()),
         "/proc/1/fd/1" | "/proc/1/fd/2" => Sink::Stream(word),
@@ -109,9 +117,23 @@ fn sink(settings: &Settings<'_>, stream: &str, host: &Host<'_>, plan: &mut Plan)
             let in_home = context.variables.get("HOME").zip(path.strip_prefix("~/"));
             let (directory, path) = in_home.unwrap_or((&context.directory, &path));
             match join(directory, path) {
-                path if (host.is_stream)(&path) => Sink::Stream(path),
-                path => Sink::File(LogFile { path, max_bytes: size.unwrap_or(50 << 20), backups }),
+                path if (shared.host.is_stream)(&path) => Sink::Stream(path),
+                path => Sink::File(LogFile { is_shown, ..LogFile::new(path, size.unwrap_or(50 << 20), backups) }),
             }
         }
-    })
+    };
+    if !has_syslog {
+        return Ok(sink);
+    }
+
+    let file = match (sink, &context.helper) {
+        (sink, None) => {
+            plan.note(&settings.header(), &format!("only initctl run sends {stream} to syslog"));
+            return Ok(sink);
+        }
+        (Sink::File(file), _) => file,
+        (Sink::Stream(path), _) => LogFile::new(path, 0, 0),
+        (_, Some(helper)) => LogFile { is_shown, ..private_file(helper, program, stream) },
+    };
+    Ok(Sink::File(LogFile { syslog: Some(format!("{} ", program.name)), ..file }))
 }

@@ -21,6 +21,8 @@ pub struct Shared<'a> {
     pub variables: BTreeMap<String, String>,
     pub server_url: Option<String>,
     pub umask: Option<u64>,
+    /// Whether a listener would print the streams that have events.
+    pub prints_log_events: bool,
 }
 
 /// Adds the processes of a program to `plan`, in the order of their names. `priority` is that of its `group`.
@@ -36,10 +38,14 @@ pub fn translate(
     settings.define("group_name", group);
     let own_priority = settings.integer("priority", 999)?;
     let is_listener = settings.section.name.starts_with("eventlistener:");
+    if is_listener && listener::prints_log_events(&settings) {
+        settings.take_all();
+        return Ok(());
+    }
     let pool = if is_listener { listener::pool(&settings, plan)? } else { None };
     if is_listener && (pool.is_none() || shared.host.context.helper.is_none()) {
         plan.note(&settings.header(), if pool.is_none() { "is not run" } else { "only initctl run runs a listener" });
-        settings.section.entries.values().for_each(|entry| entry.is_used.set(true));
+        settings.take_all();
         return Ok(());
     }
 
@@ -48,7 +54,7 @@ pub fn translate(
         return Err(settings.mistake("numprocs", &format!("it is too large; write at most {MAX_UNITS}")));
     }
     if count == 0 {
-        settings.section.entries.values().for_each(|entry| entry.is_used.set(true));
+        settings.take_all();
     }
     settings.define("numprocs", &count.to_string());
     let mut processes = BTreeMap::new();
@@ -98,8 +104,13 @@ fn process(
     let user = other_user(&settings, &shared.host, plan)?;
     // This script of Supervisor is gone with Python.
     let is_proxied = argv.len() > 2 && file_name(&argv[0]) == "pidproxy";
-    if is_proxied {
-        plan.note(&settings.header(), "pidproxy is left out: a stop signals all processes of the program");
+    if is_proxied && let Some(helper) = &context.helper {
+        argv.splice(..1, [&helper.initctl, "pidproxy", "--"].map(str::to_owned));
+    } else if is_proxied {
+        plan.note(
+            &settings.header(),
+            "only initctl run has pidproxy: here a stop signals all processes of the program",
+        );
         argv.drain(..2);
     }
     let has_shell = argv.iter().any(|word| file_name(word).ends_with("sh") && !word.ends_with(".sh") || word == "-c");
@@ -114,7 +125,7 @@ fn process(
     if own_variables.values().any(|value| variable(value).is_some()) {
         plan.note(&settings.header(), "$X in environment is not expanded, as under supervisord; write %(ENV_X)s");
     }
-    let mut options = output::translate(&settings, &shared.host, &mut program, plan)?;
+    let mut options = output::translate(&settings, shared, &mut program, plan)?;
     if let Some(mask) = settings.umask()?.or(shared.umask) {
         program.set_text("umask", &format!("{:03o}", mask & 0o777));
     }
@@ -123,7 +134,7 @@ fn process(
         program.set("enabled", false);
     }
     restarts::translate(&settings, &mut program)?;
-    start_and_stop(&settings, is_proxied, &mut program)?;
+    start_and_stop(&settings, is_proxied && context.helper.is_none(), &mut program)?;
 
     let url = settings.text("serverurl")?.filter(|url| !url.eq_ignore_ascii_case("auto")).or(shared.server_url.clone());
     let mut variables = BTreeMap::new();

@@ -48,6 +48,11 @@ impl<'a> Settings<'a> {
         self.entry(key).is_some()
     }
 
+    /// Counts all keys as translated.
+    pub fn take_all(&self) {
+        self.section.entries.values().for_each(|entry| entry.is_used.set(true));
+    }
+
     /// The message that `key` is wrong. It does not quote the value, which may be a secret.
     pub fn mistake(&self, key: &str, text: &str) -> String {
         let entry = self.entry(key);

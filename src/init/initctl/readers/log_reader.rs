@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use super::status_document::Document;
 use super::untrusted_files::{open_regular, read_text};
+use crate::run::spare_logs;
 use crate::target::Target;
 use base::text::printable;
 use sys::process;
@@ -342,8 +343,8 @@ impl TimeRange {
 /// The log files of a node. If several PID 1s write into its directory, these are the files whose index names this PID
 /// 1.
 pub(crate) fn files(target: &Target) -> LogFiles {
-    let files =
-        |number| LogFiles { directory: target.root().join("var/log/cluster-os"), suffix: start_index::suffix(number) };
+    let directory = spare_logs::find(target).unwrap_or_else(|| target.root().join("var/log/cluster-os"));
+    let files = |number| LogFiles { directory: directory.clone(), suffix: start_index::suffix(number) };
     if !files(2).index().exists() || (target.root.is_some() && target.pid.is_none()) {
         return files(1);
     }

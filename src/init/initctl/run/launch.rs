@@ -18,6 +18,7 @@ use super::account::become_user;
 use super::listeners;
 use super::log_files::create_fifo;
 use super::record::is_ours;
+use super::spare_logs;
 use crate::arguments::LaunchArgs;
 use crate::exit_code::{Error, FAILURE};
 use base::logging::reason;
@@ -59,7 +60,7 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &Lau
     check(program).map_err(|(code, errno)| unable(code, "execute", program, io::Error::from_raw_os_error(errno)))?;
     let own_errors = io::stderr().as_fd().try_clone_to_owned();
     report_ready();
-    let cause = command.args(arguments).env_remove(COMMAND_VARIABLE).exec();
+    let cause = command.args(arguments).env_remove(COMMAND_VARIABLE).env_remove(spare_logs::VARIABLE).exec();
     // The message belongs into the container's output.
     let _ = own_errors.map(dup2_stderr);
     Err(unable(NOT_FOUND, "execute", program, cause))

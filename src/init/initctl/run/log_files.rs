@@ -17,6 +17,7 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
+use super::syslog;
 use crate::arguments::LogFilesArgs;
 use crate::exit_code::{Error, FAILURE, OK};
 use crate::output::print;
@@ -73,9 +74,9 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
                     copy.write(bytes);
                 }
                 // A full or read-only disk must not block the program. An automatic log is shown, as `logd` does.
-                if show || !is_written {
+                if show || writer.log.is_shown || !is_written {
                     drop(print(bytes));
-                } else if parent(&writer.log.path) == directory {
+                } else if parent(&writer.log.path) == directory && !writer.has_reached_syslog {
                     drop(io::stderr().write_all(bytes));
                 }
             }
@@ -91,6 +92,8 @@ pub(super) struct Writer {
     log: LogFile,
     /// Whether the last write has failed, and was reported.
     is_failing: bool,
+    /// Whether syslog has taken the last write.
+    has_reached_syslog: bool,
 }
 
 impl Writer {
@@ -98,13 +101,14 @@ impl Writer {
     pub fn new(log: LogFile) -> Writer {
         // Supervisor's package has created directories such as /var/log/supervisor. A failure shows at the first write.
         drop(fs::create_dir_all(parent(&log.path)));
-        let mut writer = Writer { log, is_failing: false };
+        let mut writer = Writer { log, is_failing: false, has_reached_syslog: false };
         writer.write(b"");
         writer
     }
 
     /// Appends `bytes` to the file. Returns whether that has worked.
     pub fn write(&mut self, bytes: &[u8]) -> bool {
+        self.has_reached_syslog = self.log.syslog.as_ref().is_some_and(|prefix| syslog::send(prefix, bytes).is_ok());
         let result = self.append(bytes);
         if let Err(cause) = &result
             && !self.is_failing
@@ -117,7 +121,14 @@ impl Writer {
 
     /// Opens the file for each write, so that logrotate needs no signal.
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
-        let LogFile { path, max_bytes, backups } = &self.log;
+        let LogFile { path, max_bytes, backups, .. } = &self.log;
+        // The container's output may be a socket, which cannot be opened.
+        match path.as_str() {
+            "/dev/stdout" => return io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()),
+            "/dev/stderr" => return io::stderr().write_all(bytes),
+            _ => {}
+        }
+
         // The open of a FIFO without a reader must not block. A write to a full pipe has to wait.
         let open =
             || File::options().append(true).create(true).custom_flags(libc::O_NOCTTY | libc::O_NONBLOCK).open(path);

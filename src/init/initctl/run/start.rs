@@ -11,9 +11,9 @@ use log::{LevelFilter, warn};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::account::become_user;
-use super::http;
 use super::record::{self, PID, Record, TABLE};
 use super::translation::{host, own_context, read_all, translate};
+use super::{http, spare_logs};
 use crate::exit_code::{Error, FAILURE, OK};
 use crate::readers::status_document::Document;
 use crate::readers::table_files::read_files;
@@ -94,6 +94,7 @@ fn start_in(
         chown(directory, Some(uid), None).map_err(|cause| unable("give the unit table to its user", &cause))?;
         become_user(uid)?;
     }
+    spare_logs::provide(&mut init, directory);
     Record { files, context, plan }.write(directory)?;
     let publish = |pid: u32| {
         if is_supervisord && own.pid_file.is_none() {

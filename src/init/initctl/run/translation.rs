@@ -42,6 +42,7 @@ pub(super) fn host(context: &Context) -> Host<'_> {
         },
         exists: &|path| Path::new(path).exists(),
         is_stream: &is_stream,
+        resolve: &|path| fs::canonicalize(path).ok()?.into_os_string().into_string().ok(),
     }
 }
 
