@@ -312,8 +312,6 @@ fn a_mistake_has_its_place_and_its_cause() {
         ("/crontab", "\n* * * * * 2030 a", "five fields"),
         ("/crontab", "\n*/7 * * * * * * a", "seconds"),
         ("/s", "[eventlistener:a]\nevents=TICK_7", "no event"),
-        ("/s", "[inet_http_server]\nport=web", "127.0.0.1:9001"),
-        ("/s", "\n[inet_http_server]\nport=1\npassword=a", "username"),
         ("/crontab", "\n* * * * /bin/x", "too few"),
         ("/etc/cron.d/a", "@daily /bin/x\n@daily www x", "names none"),
         ("/etc/cron.d/a", "\n* * * * * nobody a", "no user"),
@@ -423,5 +421,20 @@ fn a_job_starts_in_the_home_of_its_user_only_if_it_runs_as_that_user() {
     for (uid, directory) in [(0, "/srv"), (33, "/srv"), (7, "/app")] {
         let job = translated("/etc/crontab", "@reboot www x", uid).unwrap().1.remove(0);
         assert_eq!((job.attributes.cwd.unwrap().as_str(), job.env.contains_key("LOGNAME")), (directory, uid != 7));
+    }
+}
+
+#[test]
+fn a_mistake_in_a_socket_or_the_log_opens_nothing_and_stops_no_program() {
+    for (section, remedy) in [
+        ("[inet_http_server]\nport=web", "127.0.0.1:9001"),
+        ("[inet_http_server]\nport=1\npassword=a", "username"),
+        ("[inet_http_server]\nport=1\nusername=a\npassword=100%", "password"),
+        ("[unix_http_server]\nfile=/s\nchown=stranger", "USER:GROUP"),
+        ("[supervisord]\nloglevel=20", "blather"),
+    ] {
+        let (plan, units) = translated("/s", &format!("{section}\n[program:a]\ncommand=/bin/x"), 0).unwrap();
+        assert!(plan.server.sockets.is_empty() && units.iter().any(|unit| unit.name == "a"), "{section}");
+        assert!(plan.notes().any(|note| note.contains("/s:") && note.contains(remedy)), "{section}");
     }
 }

@@ -41,9 +41,21 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
     if let Some(locale) = locale::coerced(host) {
         variables.entry("LC_CTYPE".to_owned()).or_insert_with(|| locale.to_owned());
     }
-    own_log(&main, host, plan)?;
+
+    // The programs need neither the log nor a socket, and 4d8a198 started them despite a mistake there.
+    if let Err(mistake) = own_log(&main, host, plan) {
+        plan.note(&main.header(), &format!("ignores settings of its log: {mistake}"));
+        main.take_all();
+    }
     for section in of_kind(&ini, "unix_http_server").chain(of_kind(&ini, "inet_http_server")) {
-        plan.server.sockets.push(sockets::socket(&main.of(section), host)?);
+        let settings = main.of(section);
+        match sockets::socket(&settings, host) {
+            Ok(socket) => plan.server.sockets.push(socket),
+            Err(mistake) => {
+                plan.note(&settings.header(), &format!("is not opened: {mistake}"));
+                settings.take_all();
+            }
+        }
     }
 
     let shared = Shared {
