@@ -59,6 +59,11 @@ pub fn is_in_another_stop_group(unit: &Unit, later: &Unit) -> bool {
     is_free && (own.stop_group.is_none() || own.stop_group != other.stop_group)
 }
 
+/// Whether the unit has a limit of failures. PID 1 applies it after the stop command has run.
+fn may_give_up(unit: &Unit) -> bool {
+    unit.give_up.is_some() || unit.supervisor.is_some()
+}
+
 impl Lifetime {
     /// Whether a unit of the last table has `supervisor`.
     pub fn has_supervisor(&self) -> bool {
@@ -347,7 +352,7 @@ impl Lifetime {
                 "it was to stop",
             ),
             (
-                down && model.stop_reason == Some(Reason::Restart) && !model.may_restart && unit.give_up.is_none(),
+                down && model.stop_reason == Some(Reason::Restart) && !model.may_restart && !may_give_up(unit),
                 "its stop command was told that it starts again",
             ),
             (self.finish_due[at], "its finish command did not run"),

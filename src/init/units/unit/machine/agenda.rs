@@ -70,8 +70,10 @@ impl Alarms {
     fn set(&mut self, position: usize, time: Time) {
         let mut node = self.0.len() / 2 + position;
         let mut first = time;
+        // The nodes above an unchanged one are unchanged, too.
         while let Some(known) = self.0.get_mut(node)
             && node > 0
+            && *known != first
         {
             *known = first;
             first = first.min(self.of_node(node ^ 1));

@@ -23,6 +23,8 @@ impl Machine {
                 runtime.history.failed_starts = runtime.failures;
                 if runtime.failures > retries {
                     let rule = GiveUp { after: runtime.failures, within: IN_A_ROW, then: GiveUpAction::Stay };
+                    // A reload can start the unit again without a request, and its count then begins anew.
+                    runtime.failures = 0;
                     return self.give_up(now, id, rule, why);
                 }
                 now + RETRY_STEP.saturating_mul(runtime.failures)
