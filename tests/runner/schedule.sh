@@ -1,6 +1,6 @@
 # Decides when each job starts, and records its result. tests/run.sh sources this file.
 #
-# The builds run first. The jobs with real timers follow, the longest first, and as many at once as their loads allow.
+# The builds run first. The jobs with real timers follow, the largest first, and as many at once as their loads allow.
 # shellcheck shell=bash disable=SC2154
 
 processors=$(nproc)
@@ -123,10 +123,17 @@ finish_next() {
     done
 }
 
+# `size_of JOB` prints its seconds times its load. A large job that started last would leave processors idle.
+size_of() {
+    local percent=100
+    [[ ${load[$1]} != [0-9]* ]] || percent=${load[$1]}
+    echo $((${seconds[$1]} * percent))
+}
+
 # `run_jobs JOB...` runs each job and its builds once.
 run_jobs() {
     local job index
-    mapfile -t waiting < <(for job in $(with_builds "$@" | sort -u); do echo "${seconds[$job]} $job"; done | sort -s -rn | cut -d ' ' -f 2)
+    mapfile -t waiting < <(for job in $(with_builds "$@" | sort -u); do echo "$(size_of "$job") $job"; done | sort -s -rn | cut -d ' ' -f 2)
     total_seconds=0
     for job in "${waiting[@]}"; do total_seconds=$((total_seconds + ${seconds[$job]})); done
 

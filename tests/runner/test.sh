@@ -58,7 +58,7 @@ mistakes() {
 lasting() { echo "echo $1 >>$events; one sleep 1; echo $1 >>$events"; }
 order() {
     table "alone quick 9 alone - $(lasting alone)" "short quick 2 150 - $(lasting short)" \
-        "long quick 3 100 - $(lasting long)" "build quick 1 build - $(lasting build)"
+        "long quick 4 100 - $(lasting long)" "build quick 1 build - $(lasting build)"
     ends 0 '4 passed' && happened 'build build long long short short alone alone'
 }
 
