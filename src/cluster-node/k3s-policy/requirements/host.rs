@@ -164,8 +164,17 @@ fn files(checker: &Checker<'_>) -> Finding {
 /// which has to reap them.
 fn reaper(facts: &Facts) -> Finding {
     let check = Check(24, "reaper", Need::May);
-    const REAPERS: &[&str] =
-        &["clusteros-init", "systemd", "init", "tini", "docker-init", "dumb-init", "catatonit", "s6-svscan"];
+    const REAPERS: &[&str] = &[
+        "clusteros-init",
+        "systemd",
+        "init",
+        "tini",
+        "docker-init",
+        "dumb-init",
+        "catatonit",
+        "s6-svscan",
+        "supervisord",
+    ];
     if REAPERS.contains(&facts.pid1.as_str()) {
         return check.fine(format!("PID 1 is {}", facts.pid1));
     }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::ini::{DEFAULTS, Ini, Section};
-use super::program::{self, Shared, other_user};
+use super::program::{self, other_user};
 use super::settings::Settings;
+use super::shared::Shared;
 use super::{defaults, listener, locale, sockets};
 use crate::host::{Context, Host, join, parent};
 use crate::plan::{LogFile, Plan, Process};

@@ -12,6 +12,7 @@ mod output;
 mod program;
 mod restarts;
 mod settings;
+mod shared;
 mod sockets;
 mod syntax;
 pub mod xml_rpc;

@@ -1,7 +1,7 @@
 //! Translates the settings for the stdout and the stderr of a program.
 
-use super::program::Shared;
 use super::settings::Settings;
+use super::shared::Shared;
 use crate::host::{Helper, join};
 use crate::plan::{LogFile, Plan, Program};
 use crate::server::Level;

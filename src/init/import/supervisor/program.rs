@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::control::parse_signal;
 use super::settings::Settings;
+use super::shared::Shared;
 use super::syntax::split_command;
 use super::{listener, output, restarts};
 use crate::host::{Host, User, file_name, join};
@@ -13,17 +14,6 @@ use base::text::placeholder::variable;
 use units::unit::literal;
 use units::unit::parser::MAX_UNITS;
 use units::unit::parser::value::is_program;
-
-/// What the other sections decide for every program.
-pub struct Shared<'a> {
-    /// The host, with the user and the directory that supervisord has changed to.
-    pub host: Host<'a>,
-    pub variables: BTreeMap<String, String>,
-    pub server_url: Option<String>,
-    pub umask: Option<u64>,
-    /// Whether a listener would print the streams that have events.
-    pub prints_log_events: bool,
-}
 
 /// Adds the processes of a program to `plan`, in the order of their names. `priority` is that of its `group`.
 pub fn translate(
