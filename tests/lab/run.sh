@@ -406,9 +406,11 @@ belongings() {
     for dir in "$LAB_STATE"/node*/; do
         pid=$(pid1 "$(basename "${dir%/}" | tr -dc 0-9)") || continue
         holder=$(awk '/^PPid/ { print $2 }' "/proc/$pid/status")
-        for namespace in "/proc/$pid/ns"/{pid,mnt,net,uts,ipc}; do
+        for namespace in "/proc/$pid/ns"/{pid,mnt,uts,ipc}; do
             exec {fd}<"$namespace" && held+=("$fd") && readlink "$namespace"
         done
+        # `lab down` waits for the end of the network namespace, so a veth that ends with it stands for that one.
+        ip link add "${LAB_BRIDGE}w${#held[@]}" type veth peer name witness netns "$pid" || return
         printf '%s\n' "process:$holder" "process:$(awk '/^PPid/ { print $2 }' "/proc/$holder/status")"
     done
 }
@@ -416,7 +418,7 @@ belongings() {
 # Prints the processes in $checks/before that still exist, and its namespaces that a process or a mount still uses.
 remaining_namespaces() {
     {
-        readlink /proc/[0-9]*/ns/{pid,mnt,net,uts,ipc,pid_for_children} 2>/dev/null
+        readlink /proc/[0-9]*/ns/{pid,mnt,uts,ipc,pid_for_children} 2>/dev/null
         printf '%s\n' /proc/[0-9]* | sed 's,/proc/,process:,'
         cut -d ' ' -f 4 /proc/self/mountinfo
     } | sort -u | grep -Fxf "$checks/before"
@@ -430,7 +432,7 @@ vanish() { within 60 prints_nothing "$1" || because "left behind: $("$1" | sort 
 
 down_leaves_nothing() {
     local held=() fd status=0
-    belongings >"$checks/before"
+    belongings >"$checks/before" || status=1
     lab down && vanish remaining_namespaces || status=1
     for fd in "${held[@]}"; do exec {fd}<&-; done
 
