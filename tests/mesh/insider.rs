@@ -191,7 +191,8 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
     wait_until("the victim says that another node has its name", SETTLE_TIMEOUT, || {
         gossip(victim).contains("Node name conflicts with another node at ")
     });
-    let have_quit = || insider.log().matches("minority in name conflict resolution, quitting").count() == 2;
+    // Each of the two also logs this text as a warning.
+    let have_quit = || insider.log().matches("[ERR] serf: minority in name conflict resolution, quitting").count() == 2;
     if !crate::kit::within(VOTE_TIMEOUT, have_quit) {
         let log = insider.log();
         let votes: Vec<&str> =
