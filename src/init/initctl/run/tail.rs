@@ -1,11 +1,12 @@
 //! `supervisorctl tail`: prints the end of a program's own log file, or of the log that `logd` keeps.
 
+use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
+use std::{iter, thread};
 
 use crate::readers::log_reader::{LogReader, files};
 use crate::readers::untrusted_files::open_regular;
@@ -18,6 +19,8 @@ pub(super) const DEFAULT_BYTES: u64 = 1600;
 const DEFAULT_LINES: u64 = 20;
 /// How often `tail -f` looks for new output, as in Supervisor.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
+/// How much `tail -f` reads at once. A slow client may be far behind.
+const FOLLOW_BYTES: u64 = 64 << 10;
 
 /// The log of a program, or of supervisord.
 pub(super) enum Log<'a> {
@@ -40,20 +43,27 @@ impl Log<'_> {
     pub fn size(&self) -> io::Result<u64> {
         match *self {
             Log::File(path) => Ok(fs::metadata(path)?.len()),
-            Log::Unit(..) => Ok(self.end(u64::MAX)?.len() as u64),
+            Log::Unit(target, unit) => {
+                let mut reader = open_unit(target, unit)?;
+                lines(&mut reader).map(|line| Ok(line?.len() as u64)).sum()
+            }
         }
     }
 
     /// At most `length` bytes from `offset` on.
     pub fn part(&self, offset: u64, length: u64) -> io::Result<Vec<u8>> {
-        fn read(mut log: impl Read + Seek, offset: u64, length: u64) -> io::Result<Vec<u8>> {
-            let mut text = Vec::new();
-            log.seek(SeekFrom::Start(offset))?;
-            log.take(length).read_to_end(&mut text).map(|_| text)
-        }
         match *self {
-            Log::File(path) => read(open_end(path, 0)?, offset, length),
-            Log::Unit(..) => read(io::Cursor::new(self.end(u64::MAX)?), offset, length),
+            Log::File(path) => {
+                let mut file = open_end(path, 0)?;
+                file.seek(SeekFrom::Start(offset))?;
+                let mut text = Vec::new();
+                file.take(length).read_to_end(&mut text).map(|_| text)
+            }
+            Log::Unit(target, unit) => {
+                let mut text = unread(&mut open_unit(target, unit)?, offset, length)?;
+                text.truncate(usize::try_from(length).unwrap_or(usize::MAX));
+                Ok(text)
+            }
         }
     }
 
@@ -79,14 +89,24 @@ fn of_file(path: &str, bytes: u64) -> io::Result<Vec<u8>> {
     open_end(path, bytes)?.take(bytes).read_to_end(&mut text).map(|_| text)
 }
 
+/// Opens what `unit` has written so far.
+fn open_unit(target: &Target, unit: &str) -> io::Result<LogReader> {
+    let mut reader = LogReader::open(&files(target), unit)?;
+    reader.stop_at_current_end().map(|()| reader)
+}
+
 /// The last `bytes` that `unit` has written.
 fn of_unit(target: &Target, unit: &str, bytes: u64) -> io::Result<Vec<u8>> {
-    let mut reader = LogReader::open(&files(target), unit)?;
-    reader.stop_at_current_end()?;
+    let mut reader = open_unit(target, unit)?;
     // Each line has at least one byte.
     reader.keep_last(bytes)?;
-    let mut text = unread(&mut reader)?;
-    Ok(text.split_off(text.len().saturating_sub(usize::try_from(bytes).unwrap_or(usize::MAX))))
+
+    let mut text = VecDeque::new();
+    for line in lines(&mut reader) {
+        text.extend(line?);
+        text.drain(..text.len().saturating_sub(usize::try_from(bytes).unwrap_or(usize::MAX)));
+    }
+    Ok(text.into())
 }
 
 /// Passes the end of a file and all that is added to `show`, across rotations, until that returns false.
@@ -96,10 +116,14 @@ fn follow_file(path: &str, show: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
         let (inode, position) = (file.metadata()?.ino(), file.stream_position()?);
         let is_rotated = fs::metadata(path).is_ok_and(|now| now.ino() != inode || now.len() < position);
         let mut text = Vec::new();
-        file.read_to_end(&mut text)?;
+        (&file).take(FOLLOW_BYTES).read_to_end(&mut text)?;
         if !show(&text) {
             return Ok(());
         }
+        if text.len() as u64 == FOLLOW_BYTES {
+            continue;
+        }
+
         if is_rotated {
             file = open_end(path, u64::MAX)?;
         }
@@ -108,11 +132,23 @@ fn follow_file(path: &str, show: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
 }
 
 /// The lines that `reader` has now, without their times.
-fn unread(reader: &mut LogReader) -> io::Result<Vec<u8>> {
+fn lines(reader: &mut LogReader) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+    iter::from_fn(|| match reader.peek() {
+        Ok(_) => reader.take().map(|entry| Ok(text_after_time(&entry.text, &entry.time).to_vec())),
+        Err(cause) => Some(Err(cause)),
+    })
+}
+
+/// Skips `offset` bytes of [`lines`], and reads to the end of the line that completes `length` bytes.
+fn unread(reader: &mut LogReader, mut offset: u64, length: u64) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    while let Some(entry) = reader.peek()? {
-        text.extend_from_slice(text_after_time(&entry.text, &entry.time));
-        reader.take();
+    for line in lines(reader) {
+        let line = line?;
+        text.extend_from_slice(usize::try_from(offset).ok().and_then(|start| line.get(start..)).unwrap_or_default());
+        offset = offset.saturating_sub(line.len() as u64);
+        if text.len() as u64 >= length {
+            break;
+        }
     }
     Ok(text)
 }
@@ -121,9 +157,14 @@ fn unread(reader: &mut LogReader) -> io::Result<Vec<u8>> {
 fn follow_unit(target: &Target, unit: &str, show: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
     let mut reader = LogReader::open(&files(target), unit)?;
     reader.keep_last(DEFAULT_LINES)?;
-    while show(&unread(&mut reader)?) {
-        thread::sleep(FOLLOW_INTERVAL);
-        reader.refresh()?;
+    loop {
+        let text = unread(&mut reader, 0, FOLLOW_BYTES)?;
+        if !show(&text) {
+            return Ok(());
+        }
+        if (text.len() as u64) < FOLLOW_BYTES {
+            thread::sleep(FOLLOW_INTERVAL);
+            reader.refresh()?;
+        }
     }
-    Ok(())
 }
