@@ -101,12 +101,13 @@ fn sink(
     let has_events = settings.flag(&format!("{stream}_events_enabled"), false)?;
     let has_syslog = settings.flag(&format!("{stream}_syslog"), false)? || word == "syslog";
     let is_shown = has_events && shared.prints_log_events;
+    let is_copied = has_syslog || has_events || plan.server.level == Level::Debug;
 
     let sink = match word.as_str() {
         "/dev/stdout" | "/dev/fd/1" | "/proc/self/fd/1" => Sink::Stream("/dev/stdout".to_owned()),
         "/dev/stderr" | "/dev/fd/2" | "/proc/self/fd/2" => Sink::Stream("/dev/stderr".to_owned()),
         "/proc/1/fd/1" | "/proc/1/fd/2" => Sink::Stream(word),
-        "" | "none" | "off" | "/dev/null" if !has_syslog && !has_events => Sink::Nothing,
+        "" | "none" | "off" | "/dev/null" if !is_copied => Sink::Nothing,
         "" | "none" | "off" | "/dev/null" | "auto" | "syslog" => {
             let size = size.map(|bytes| if bytes == 0 { u64::MAX } else { bytes >> 10 });
             let possible = size.map(|size| size.clamp(64, 1 << 20));

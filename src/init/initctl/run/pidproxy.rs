@@ -25,7 +25,8 @@ fn relay(pid_file: &Path, mut child: Child) -> io::Result<()> {
 
     while child.try_wait()?.is_none() {
         let signal = signals.wait()?;
-        let send = |pid: i32| pid > 1 && kill(Pid::from_raw(pid), signal).is_ok();
+        // A file from an earlier run of the container may name this process.
+        let send = |pid: i32| pid > 1 && pid != sys::process::own_pid() && kill(Pid::from_raw(pid), signal).is_ok();
         // A stop has to work before the daemon has written its file.
         if signal != SIGCHLD && !read_text(pid_file, 0).is_ok_and(|text| text.trim().parse().is_ok_and(send)) {
             send(child.id().cast_signed());
