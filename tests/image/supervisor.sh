@@ -3,6 +3,9 @@
 # Python, with the lines from the guide. The configuration and the health check stay the same. It needs root, docker.io
 # and debootstrap.
 #
+# The guide's lines for Alpine run on a root that has only BusyBox and Alpine's directories. It has no apk, so the optional
+# line that keeps Alpine's main file is not tested.
+#
 #   LAB_BIN=DIR tests/image/supervisor.sh
 #
 # Prints `ok NAME` or `not ok NAME: why` for each check, and the totals as the last line.
@@ -68,6 +71,9 @@ stdout_logfile=/var/log/worker.log
 END
 }
 
+# `guide_lines HEADING` prints the first lines of a Dockerfile below that heading of the guide.
+guide_lines() { sed -n "/^### $1/"',/^```$/p' "$repo/src/docs/guide/supervisord.md" | sed '1,/^```dockerfile/d; $d'; }
+
 builds() {
     local package head=$'FROM base\nENV WORKERS=2\nHEALTHCHECK --interval=3s --retries=1 CMD supervisorctl status'
     debian_root "$root" --download-only nginx-light php8.2-fpm supervisor || return
@@ -81,7 +87,7 @@ builds() {
     mkdir "$scratch/context" && cp "$bin"/{clusteros-init,logd,initctl} "$scratch/context/" || return
     {
         printf '%s\n' "$head" 'RUN rm -r /usr/bin/python3* /usr/lib/python3* /usr/bin/supervisor* /var/log/supervisor'
-        sed -n '/^### Debian/,/^```$/p' "$repo/src/docs/guide/supervisord.md" | sed '1,/^```dockerfile/d; $d'
+        guide_lines Debian
         echo 'ENTRYPOINT ["/usr/bin/supervisord", "-n", "-c", "/etc/supervisord.conf"]'
     } >"$scratch/context/Dockerfile"
     docker build --network none --tag after "$scratch/context"
@@ -103,6 +109,37 @@ lives() {
     return "$status"
 }
 
+builds_alpine() {
+    local context=$scratch/alpine
+    mkdir -p "$context"/root/{bin,sbin,etc,run,srv,tmp,usr/{bin,sbin,local/bin},var/log} &&
+        ln -s ../run "$context/root/var/run" && cp "$(command -v busybox)" "$context/root/bin/" &&
+        cp "$bin"/{clusteros-init,logd,initctl} "$context/" || return
+    printf '%s\n' root:x:0:0::/root:/bin/sh nobody:x:65534:65534::/:/sbin/nologin >"$context/root/etc/passwd"
+    echo 42 >"$context/root/srv/index.html"
+    printf '[program:web]\ncommand=httpd -f -p 8080 -h /srv\nuser=nobody\n' >"$context/web.ini"
+    {
+        printf '%s\n' 'FROM scratch' 'COPY root /' 'RUN ["/bin/busybox", "--install", "-s"]'
+        guide_lines Alpine
+        printf '%s\n' 'COPY web.ini /etc/supervisor.d/' 'HEALTHCHECK --interval=3s --retries=1 CMD supervisorctl status'
+    } >"$context/Dockerfile"
+    docker build --network none --tag busybox-only "$context"
+}
+
+# `lives_on_alpine COMMAND...` expects the socket and the log that Alpine's main file names, and no warning.
+lives_on_alpine() {
+    docker run --detach --pull never --name app --network none busybox-only "$@" &&
+        within 60 health_is healthy && within 60 count_is RUNNING 1 &&
+        [ "$(docker exec app wget -qO- http://127.0.0.1:8080/)" = 42 ] &&
+        docker exec app test -S /run/supervisord.sock &&
+        within 60 docker exec app grep 'success: web' /var/log/supervisord.log &&
+        docker exec app supervisorctl restart web && ! docker logs app 2>&1 | grep warning &&
+        docker stop app && [ "$(docker inspect --format '{{.State.ExitCode}}' app)" = 0 ]
+    local status=$?
+    docker logs app
+    docker rm --force app
+    return "$status"
+}
+
 if [ "$(id -u)" != 0 ] || ! command -v debootstrap >/dev/null || ! engine_start "$scratch/engine"; then
     skip supervisor "it needs root, debootstrap and a Docker engine"
     summary
@@ -112,4 +149,7 @@ check images builds
 check initctl lives after
 check read-only lives --read-only --user 12345 after
 check supervisord lives before
+check alpine-image builds_alpine
+check alpine-named-file lives_on_alpine /usr/bin/supervisord -n -c /etc/supervisord.conf
+check alpine-default-file lives_on_alpine supervisord -n
 summary
