@@ -37,6 +37,7 @@ declare -A packages=(
     [history]=''
     [real-k3s]=''
     [runsc]=''
+    [superlance]=''
 )
 # Docker's own packages have Compose as a plugin, without a command of that name.
 docker compose version >/dev/null 2>&1 || packages[docker]+=' docker-compose:^docker-compose(-v2)?$'
@@ -57,6 +58,10 @@ lack() {
     debian-root) [[ $PWD != /run/* ]] || echo 'its containers mount over /run; clone into another directory' ;;
     history) git cat-file -e '4729dd7^{commit}' 2>/dev/null || echo 'it needs a clone with the whole history' ;;
     real-k3s) [ -x "${K3S:-}" ] || echo 'it needs a real k3s; set K3S to its path' ;;
+    superlance)
+        /usr/bin/python3 -c 'import superlance' 2>/dev/null ||
+            echo 'it needs superlance; run "pip install --no-deps --target DIR superlance", and set PYTHONPATH=DIR'
+        ;;
     runsc) command -v "${RUNSC:-runsc}" >/dev/null || echo "it needs gVisor's runsc, in PATH or in RUNSC" ;;
     esac
 }

@@ -31,6 +31,7 @@ prints() {
 }
 is() { within 30 prints " $2 " supervisorctl status "$1"; }
 has() { within 30 grep -qs "$2" "$1"; }
+server_pid() { initctl status | awk '$1 == "supervisor-server" { print $3 }'; }
 
 session() {
     cp "$here/supervisord.conf" .
@@ -107,7 +108,37 @@ events=PROCESS_STATE_FATAL
 END
     local code=0
     timeout -s KILL 60 unshare -pf --kill-child --mount-proc supervisord -c s.conf || code=$?
-    [ "$code $(cat order web.log | xargs)" = '0 try try web db bye' ]
+    [ "$code $(cat order web.log | xargs)" = '5 try try web db bye' ]
+}
+
+# `status_after COMMAND PATTERN` prints the exit status of an init whose listener ends it at an exit that matches.
+status_after() {
+    cat >listen <<'END'
+while echo READY && read -r header && read -rN "${header##*len:}" payload; do
+    printf 'RESULT 2\nOK'
+    [[ $payload != $1 ]] || kill $PPID
+done
+END
+    printf '[eventlistener:l]\ncommand=bash listen %s\nevents=PROCESS_STATE_EXITED,PROCESS_STATE_RUNNING\n' "$2" >s.conf
+    printf '[program:a]\ncommand=%s\nstartsecs=0\nautorestart=false\n[program:late]\ncommand=cat\nstartsecs=5\n' "$1" >>s.conf
+    timeout -s KILL 60 supervisord -n -c s.conf >&2 && echo 0 || echo $?
+}
+
+exit_status() {
+    [ "$(status_after 'sh -c "exit 7"' '*expected:*')" = 7 ]
+    [ "$(status_after true '*expected:*')" = 1 ]
+    [ "$(status_after false '*late*')" = 0 ]
+}
+
+hangup() {
+    printf '[unix_http_server]\nfile=sock\n[program:a]\ncommand=cat\nstartsecs=0\n' >s.conf
+    supervisord -n -c s.conf >out 2>&1 &
+    is a RUNNING
+    local before
+    before=$(supervisorctl pid a)
+    kill -HUP $!
+    has out 'nothing changed'
+    [ "$(supervisorctl pid a)" = "$before" ]
 }
 
 # A worker that has left a child is restarted, although a program with a lower priority keeps failing.
@@ -189,6 +220,51 @@ END
     seq -f %080g 50000 | cmp - out
 }
 
+# The automatic log of `noisy` is copied to stderr. Its reader is first missing, and then there.
+unread_stderr() {
+    cat >s.conf <<'END'
+[DEFAULT]
+startsecs=0
+[program:noisy]
+command=sh -c 'seq -f %%060g 20000 >&2'
+stdout_logfile=/dev/stdout
+[program:other]
+command=seq 50000
+autostart=false
+stdout_logfile=other
+END
+    mkfifo errors
+    supervisord -n -s -c s.conf >out 2<>errors &
+    is noisy EXITED
+    supervisorctl start other
+    has other '^50000'
+    seq 50000 | cmp - other
+    within 30 prints 020000 supervisorctl tail noisy stderr
+
+    cat errors >>copy &
+    has copy 'stderr was not read'
+    : >copy
+    supervisorctl start noisy
+    has copy 020000
+    seq -f %060g 20000 | cmp - copy
+}
+
+# A copy to syslog takes the lines through `log-files`.
+copied_fifo() {
+    cp -a /dev/null .
+    mount -t tmpfs -o mode=755 none /dev
+    cp -a null /dev/
+    mkfifo fifo
+    cat fifo >got &
+    has /proc/$!/stat '(cat) S'
+    printf '[program:a]\ncommand=echo line\nstartsecs=0\nstdout_logfile=fifo\nstdout_syslog=true\n' >s.conf
+    supervisord -c s.conf
+    has got line
+    is a EXITED
+    supervisorctl start a
+    within 30 prints '^2 ' wc -l got
+}
+
 # logd is the daemon behind /dev/log.
 copies() {
     cp -a /dev/null .
@@ -224,12 +300,19 @@ pid_proxy() {
     has got HUP
     supervisorctl stop a
     [ "$(xargs <got)" = 'HUP TERM wrapper' ]
+
+    sh -c 'echo $$ >stale; exec initctl pidproxy -- stale sleep 1000' &
+    has /proc/$!/stat '(initctl) S'
+    kill $!
+    within 30 test ! -e /proc/$!
 }
 
 debug_log() {
     printf '[supervisord]\nloglevel=debug\nlogfile=log\n[program:a]\ncommand=echo shown\nstartsecs=0\nstdout_logfile=a\n' >s.conf
+    printf '[program:b]\ncommand=echo unfiled\nstartsecs=0\nstdout_logfile=NONE\n' >>s.conf
     supervisord -n -c s.conf >out 2>&1 &
     for file in a log out; do has $file '^shown'; done
+    for file in log out; do has $file '^unfiled'; done
     has log 'INFO exited: a (exit status 0; expected)'
 }
 
@@ -332,7 +415,7 @@ socket() {
     prints 'ermission denied' as 12346 unix:///run/app/sock status
 
     printf '[inet_http_server]\nport=127.0.0.1:9001\nusername=a\npassword=b\n' >>s.conf
-    kill -HUP "$(supervisorctl pid)"
+    supervisorctl reload
     within 30 prints RUNNING as 12346 http://127.0.0.1:9001 -u a -p b status
     prints 'refuses the login' as 12346 http://127.0.0.1:9001 -u a -p c status
     prints 'refuses the login' as 12346 http://127.0.0.1:9001 status
@@ -344,6 +427,7 @@ socket() {
     done
     prints '^HTTP/1.1 413' post $((1 << 20 | 1)) ''
     prints '^HTTP/1.1 400' post 3 '<a>'
+    prints '^HTTP/1.1 400' post 150000 "$(printf '%.0s<a>' {1..50000})"
     prints '<string>RUNNING<' call supervisor.getAllProcessInfo
 }
 
@@ -394,13 +478,34 @@ costly_calls() {
     prints RUNNING call supervisor.getState 'xmlns:a='{1..17}
 }
 
+# Each log has 40 MB, in lines of 1000 bytes.
+large_logs() {
+    with_port <<'END'
+[supervisord]
+logfile=log
+[program:a]
+command=seq -f %%0999g 40000
+startsecs=0
+stdout_logfile_maxbytes=100MB
+END
+    seq -f %0999g 40000 >log
+    supervisord -c s.conf
+    within 60 prints 040000 supervisorctl tail a
+    prints '>020000<' call supervisor.readLog 19999993 6
+    prints '>020000<' call supervisor.readProcessStdoutLog a 19999993 6
+    prints '040000$' call supervisor.readProcessStdoutLog a -50000 0
+    call supervisor.tailProcessStdoutLog a 0 7 >out
+    [ "$(grep -c -e '>040000$' -e '<int>40000000<' out)" = 2 ]
+    [ "$(awk '$1 == "VmHWM:" { print $2 }' "/proc/$(server_pid)/status")" -lt 25000 ]
+}
+
 crash_during_reload() {
     with_port <<<"$stubborn"
     supervisord -c s.conf
     has up .
-    kill -HUP "$(supervisorctl pid)"
+    call supervisor.restart
     is a STOPPING
-    kill -KILL "$(initctl status | awk '$1 == "supervisor-server" { print $3 }')"
+    kill -KILL "$(server_pid)"
     within 30 prints STOPPING call supervisor.getProcessInfo a
     kill -KILL "$(<up)"
     is a RUNNING
@@ -465,6 +570,10 @@ crontab_and_procfile() {
 
 # memmon gets a tick, asks for the processes, and restarts one by XML-RPC.
 superlance() {
+    /usr/bin/python3 -c 'import superlance' || {
+        echo 'superlance is missing; run "pip install --no-deps --target DIR superlance", and set PYTHONPATH=DIR'
+        exit 1
+    }
     cat >supervisord.conf <<'END'
 [unix_http_server]
 file=/run/sock
@@ -491,11 +600,7 @@ END
 case ${1:-} in
 --clients)
     check supervisorctl same_session their_session
-    if /usr/bin/python3 -c 'import superlance' 2>/dev/null; then
-        check superlance "$0" --isolated superlance
-    else
-        skip superlance "it needs the Python package superlance"
-    fi
+    check superlance "$0" --isolated superlance
     summary
     ;;
 --record) LAB_BIN='' "$0" --isolated session >"$here/session.txt" && rm -r "$checks" ;;
@@ -518,7 +623,7 @@ case ${1:-} in
     if unshare -pf --mount-proc --net true 2>/dev/null; then
         check session same_session session
         for name in any_uid fatal restarts rotation reload output debug_log surroundings instances stops listener socket \
-            copies pid_proxy \
+            copies pid_proxy exit_status hangup unread_stderr copied_fifo large_logs \
             long_call costly_calls crash_during_reload full_output other_names reload_by_a_program crontab_and_procfile; do
             check "$name" "$0" --isolated "$name"
         done

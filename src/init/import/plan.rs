@@ -16,6 +16,8 @@ use units::unit::{JOBD, is_valid_name, literal};
 const LOG_FILES: &str = "log-files";
 /// The unit behind the socket and the listeners, and the command of `initctl` that it runs.
 pub const SERVER: &str = "supervisor-server";
+/// The server knows for which program a listener has ended the container.
+const SERVER_RULES: &str = "supervisor = { start-time = \"0s\", start-retries = 1000, sets-status = true }\n";
 /// The variable in which `initctl launch` gets its command. If the command were in `exec`, PID 1 would take a child that
 /// the program leaves behind for its daemon, and would not restart the program.
 pub const COMMAND_VARIABLE: &str = "INITCTL_COMMAND";
@@ -216,12 +218,13 @@ impl Plan {
                 units.push(format!("[unit.{LOG_FILES}]\nexec = {}\nlog = \"inherit\"\n", list(&exec)));
                 helpers.push(LOG_FILES);
             }
-            if self.server.has_work() || self.programs.iter().any(|program| program.pool.is_some()) {
+            let has_listeners = self.programs.iter().any(|program| program.pool.is_some());
+            if self.server.has_work() || has_listeners {
                 let exec = list([initctl, SERVER, directory]);
+                let rules = if has_listeners { SERVER_RULES } else { "" };
                 // A reload has its own process group. If it ended with the server, the programs would stay stopped.
                 units.push(format!(
-                    "[unit.{SERVER}]\nexec = {exec}\nlog = \"inherit\"\nready = \"fd:{READY_FD}\"\nforward = [\"HUP\"]\n\
-                     kill = \"group\"\n"
+                    "[unit.{SERVER}]\nexec = {exec}\nlog = \"inherit\"\nready = \"fd:{READY_FD}\"\nkill = \"group\"\n{rules}"
                 ));
                 helpers.push(SERVER);
             }

@@ -74,7 +74,7 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
     if context.helper.is_none() {
         plan.note(
             &main.header(),
-            "with this table, stdin is /dev/null, there is no socket, logfile or supervisorctl, and HUP only reloads",
+            "with this table, stdin is /dev/null, and there is no socket, logfile or supervisorctl",
         );
         if let Some(seconds) = plan.budget_seconds() {
             plan.note(&main.header(), &format!("stopwaitsecs needs clusteros-init --budget {seconds}s"));

@@ -10,7 +10,7 @@ use crate::server::Level;
 use base::signal;
 use units::control::Status;
 use units::control::status::HistoryEntry;
-use units::unit::{ExitReason, UnitState};
+use units::unit::{ExitReason, UnitState, shell_status};
 
 /// The periods of the ticks, in seconds.
 pub const TICK_SECONDS: [u64; 3] = [5, 60, 3600];
@@ -24,12 +24,14 @@ pub struct Event {
     pub payload: String,
     /// The line that supervisord logs for it.
     pub line: Option<(Level, String)>,
+    /// After the exit of a program: the status of the container, if a listener ends it for this event.
+    pub exit_status: Option<u8>,
 }
 
 impl Event {
     /// An event that is not logged.
     pub fn new(name: &str, payload: String) -> Event {
-        Event { name: name.to_owned(), payload, line: None }
+        Event { name: name.to_owned(), payload, line: None, exit_status: None }
     }
 }
 
@@ -193,6 +195,8 @@ impl Run {
         };
 
         let Program { name, group, exit_codes, start_seconds, .. } = program;
+        let has_ended = matches!(state, State::Exited | State::Fatal);
+        let exit_status = has_ended.then(|| exit.map_or(0, shell_status).max(1));
         let (exit, is_expected) = match exit {
             Some(ExitReason::Code(code)) => (format!("exit status {code}"), exit_codes.contains(&code)),
             Some(ExitReason::Signal { signal, .. }) => (format!("terminated by SIG{}", signal::name(signal)), false),
@@ -221,6 +225,6 @@ impl Run {
             }
         };
         let payload = format!("processname:{name} groupname:{group} from_state:{from}{details}");
-        Event { name: format!("PROCESS_STATE_{}", state.name()), payload, line: Some(line) }
+        Event { name: format!("PROCESS_STATE_{}", state.name()), payload, line: Some(line), exit_status }
     }
 }

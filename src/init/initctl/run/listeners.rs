@@ -13,14 +13,13 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-use log::warn;
-
+use super::exit_status::Causes;
 use super::log_files::create_fifo;
-use base::text::printable;
+use super::stderr_copy::warn_without_waiting;
 use import::plan::Plan;
 use import::server::Pool;
 use import::supervisor::events::{Event, is_kind_of};
-use sys::descriptor::{self, SharedFileKind};
+use sys::descriptor;
 
 /// The name of the socket in the private directory.
 pub(super) const SOCKET: &str = "events";
@@ -65,13 +64,20 @@ struct State {
     identifier: String,
     serial: u64,
     queues: BTreeMap<String, Queue>,
+    causes: Causes,
 }
 
 struct Queue {
     pool: Pool,
     serial: u64,
-    /// The header and the payload of each event.
-    messages: VecDeque<String>,
+    messages: VecDeque<Message>,
+}
+
+struct Message {
+    /// The header and the payload of an event.
+    text: String,
+    /// [`Event::exit_status`].
+    exit_status: Option<u8>,
 }
 
 impl Pools {
@@ -92,7 +98,7 @@ impl Pools {
 
     /// Queues `events` for the pools that ask for them.
     pub fn publish(&self, events: &[Event]) {
-        let State { identifier, serial, queues } = &mut *self.lock();
+        let State { identifier, serial, queues, .. } = &mut *self.lock();
         // Events come in batches, which no listener could have taken yet. So only older ones count against the limit.
         for (name, queue) in queues.iter_mut() {
             let excess = queue.messages.len().saturating_sub(queue.pool.capacity as usize);
@@ -108,7 +114,8 @@ impl Pools {
             for (pool, queue) in queues.iter_mut().filter(|(_, queue)| queue.wants(event)) {
                 let source =
                     format!("ver:3.0 server:{identifier} serial:{serial} pool:{pool} poolserial:{}", queue.serial);
-                queue.messages.push_back(format!("{source} eventname:{name} len:{}\n{payload}", payload.len()));
+                let text = format!("{source} eventname:{name} len:{}\n{payload}", payload.len());
+                queue.messages.push_back(Message { text, exit_status: event.exit_status });
                 queue.serial += 1;
             }
             *serial += 1;
@@ -117,7 +124,7 @@ impl Pools {
     }
 
     /// Waits for the next event of `pool`. Returns `None` once the listener has closed `answers`.
-    fn next(&self, pool: &str, answers: &File) -> Option<String> {
+    fn next(&self, pool: &str, answers: &File) -> Option<Message> {
         let mut state = self.lock();
         while !descriptor::is_at_eof(answers) {
             if let Some(message) = state.queues.get_mut(pool).and_then(|queue| queue.messages.pop_front()) {
@@ -128,33 +135,66 @@ impl Pools {
         None
     }
 
-    /// Answers [`join`], and feeds that listener until it exits.
-    pub fn feed(&self, directory: &Path, mut launcher: UnixStream) -> io::Result<()> {
+    /// The exit status for a shutdown that has begun.
+    pub fn exit_status(&self) -> u8 {
+        self.lock().causes.decide()
+    }
+
+    /// Checks whether the listener `pid` has left the container running after the exit of a program.
+    fn settle(&self, pid: u32, goes_on: &dyn Fn() -> bool) {
+        let is_open = self.lock().causes.is_open(pid);
+        // The first answer may be a document that PID 1 was already writing when the listener signalled it.
+        if is_open && (0..2).all(|_| goes_on()) {
+            self.lock().causes.close(pid);
+        }
+    }
+
+    /// Answers [`join`], and feeds that listener until it exits. `goes_on` asks PID 1 whether no shutdown has begun.
+    pub fn feed(&self, directory: &Path, mut launcher: UnixStream, goes_on: &dyn Fn() -> bool) -> io::Result<()> {
         let greeting = line(&mut BufReader::new(&launcher))?;
         let (pid, pool) = greeting.split_once(' ').ok_or(io::ErrorKind::InvalidInput)?;
-        let paths = fifos(directory, pid.parse().map_err(io::Error::other)?);
+        let pid = pid.parse().map_err(io::Error::other)?;
+        let paths = fifos(directory, pid);
         let mut events = open_end(&paths[0], true)?;
         let mut answers = BufReader::new(open_end(&paths[1], false)?);
         launcher.write_all(b"\n")?;
 
-        match self.converse(pool, &mut events, &mut answers) {
+        let result = match self.converse(pool, pid, &mut events, &mut answers, goes_on) {
             Err(cause) if cause.kind() == io::ErrorKind::InvalidData => {
-                warn!("the listener {pool} gets no more events: {cause}; make it write other text to stderr");
+                warn_without_waiting(&format!(
+                    "the listener {pool} gets no more events: {cause}; make it write other text to stderr"
+                ));
                 io::copy(&mut answers, &mut io::stderr()).map(drop)
             }
             result => result,
-        }
+        };
+        self.settle(pid, goes_on);
+        result
     }
 
-    fn converse(&self, pool: &str, events: &mut File, answers: &mut BufReader<File>) -> io::Result<()> {
+    fn converse(
+        &self,
+        pool: &str,
+        pid: u32,
+        events: &mut File,
+        answers: &mut BufReader<File>,
+        goes_on: &dyn Fn() -> bool,
+    ) -> io::Result<()> {
         loop {
             let ready = line(answers)?;
             if ready != "READY" {
                 return Err(unexpected(&ready, "READY"));
             }
-            let Some(message) = self.next(pool, answers.get_ref()) else { return Ok(()) };
+            // PID 1 answers only ten times a second, which must not delay the events that wait.
+            let is_idle = || self.lock().queues.get(pool).is_none_or(|queue| queue.messages.is_empty());
+            self.settle(pid, &|| is_idle() && goes_on());
 
-            let outcome = events.write_all(message.as_bytes()).and_then(|()| is_accepted(answers));
+            let Some(message) = self.next(pool, answers.get_ref()) else { return Ok(()) };
+            if let Some(status) = message.exit_status {
+                self.lock().causes.open(pid, status);
+            }
+
+            let outcome = events.write_all(message.text.as_bytes()).and_then(|()| is_accepted(answers));
             if !matches!(outcome, Ok(true))
                 && let Some(queue) = self.lock().queues.get_mut(pool)
             {
@@ -170,12 +210,6 @@ impl Queue {
     fn wants(&self, event: &Event) -> bool {
         self.pool.events.iter().any(|kind| is_kind_of(&event.name, kind))
     }
-}
-
-/// Logs `text`, unless the container's output is full. Waiting for that would hold up the events of all pools.
-fn warn_without_waiting(text: &str) {
-    let line = format!("initctl: warning: {}\n", printable(text));
-    let _ = SharedFileKind::of(libc::STDERR_FILENO).write(libc::STDERR_FILENO, line.as_bytes());
 }
 
 fn line(reader: &mut impl BufRead) -> io::Result<String> {

@@ -10,13 +10,13 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use log::warn;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::SignalFd;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
+use super::stderr_copy::{StderrCopy, warn_without_waiting};
 use super::syslog;
 use crate::arguments::LogFilesArgs;
 use crate::exit_code::{Error, FAILURE, OK};
@@ -59,14 +59,22 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
         streams.push((File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(path)?, writer));
     }
     let mut copy = copy.map(Writer::new);
+    let mut stderr = StderrCopy::new();
+    let is_automatic = |writer: &Writer| parent(&writer.log.path) == directory;
 
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let mut wait = Wait::default();
         wait.add(stop.as_raw_fd());
-        streams.iter().for_each(|(fifo, _)| wait.add(fifo.as_raw_fd()));
-        wait.sleep(None)?;
-        for (fifo, writer) in streams.iter_mut().filter(|(fifo, _)| wait.ready(fifo.as_raw_fd())) {
+        stderr.watch(&mut wait);
+        let pause = stderr.pause();
+        for (fifo, _) in streams.iter().filter(|(_, writer)| pause.is_none() || !is_automatic(writer)) {
+            wait.add(fifo.as_raw_fd());
+        }
+        wait.sleep(pause)?;
+
+        let is_stopping = wait.ready(stop.as_raw_fd());
+        for (fifo, writer) in streams.iter_mut().filter(|(fifo, _)| is_stopping || wait.ready(fifo.as_raw_fd())) {
             if let Ok(length) = fifo.read(&mut buffer) {
                 let bytes = &buffer[..length];
                 let is_written = writer.write(bytes);
@@ -76,13 +84,15 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
                 // A full or read-only disk must not block the program. An automatic log is shown, as `logd` does.
                 if show || writer.log.is_shown || !is_written {
                     drop(print(bytes));
-                } else if parent(&writer.log.path) == directory && !writer.has_reached_syslog {
-                    drop(io::stderr().write_all(bytes));
+                } else if is_automatic(writer) && !writer.has_reached_syslog {
+                    stderr.push(bytes);
                 }
             }
         }
-        if wait.ready(stop.as_raw_fd()) {
-            return Ok(());
+
+        stderr.flush();
+        if is_stopping {
+            return Ok(stderr.finish()?);
         }
     }
 }
@@ -90,6 +100,8 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
 /// One log file.
 pub(super) struct Writer {
     log: LogFile,
+    /// Keeps a FIFO or a device open between two writes, so that its reader sees no end of file.
+    held: Option<File>,
     /// Whether the last write has failed, and was reported.
     is_failing: bool,
     /// Whether syslog has taken the last write.
@@ -101,7 +113,7 @@ impl Writer {
     pub fn new(log: LogFile) -> Writer {
         // Supervisor's package has created directories such as /var/log/supervisor. A failure shows at the first write.
         drop(fs::create_dir_all(parent(&log.path)));
-        let mut writer = Writer { log, is_failing: false, has_reached_syslog: false };
+        let mut writer = Writer { log, held: None, is_failing: false, has_reached_syslog: false };
         writer.write(b"");
         writer
     }
@@ -113,14 +125,15 @@ impl Writer {
         if let Err(cause) = &result
             && !self.is_failing
         {
-            warn!("unable to write {}: {}; its lines go to the container's output", self.log.path, reason(cause));
+            let (path, cause) = (&self.log.path, reason(cause));
+            warn_without_waiting(&format!("unable to write {path}: {cause}; its lines go to the container's output"));
         }
         self.is_failing = result.is_err();
         result.is_ok()
     }
 
     /// Opens the file for each write, so that logrotate needs no signal.
-    fn append(&self, bytes: &[u8]) -> io::Result<()> {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let LogFile { path, max_bytes, backups, .. } = &self.log;
         // The container's output may be a socket, which cannot be opened.
         match path.as_str() {
@@ -136,7 +149,12 @@ impl Writer {
         fcntl(&file, FcntlArg::F_SETFL(OFlag::O_APPEND))?;
         file.write_all(bytes)?;
         let metadata = file.metadata()?;
-        if *max_bytes == 0 || !metadata.is_file() || metadata.len() < *max_bytes {
+        if !metadata.is_file() {
+            self.held = Some(file);
+            return Ok(());
+        }
+
+        if *max_bytes == 0 || metadata.len() < *max_bytes {
             return Ok(());
         }
         if *backups == 0 {

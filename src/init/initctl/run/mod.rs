@@ -8,6 +8,7 @@
 
 mod account;
 mod actions;
+mod exit_status;
 mod http;
 pub(crate) mod launch;
 mod listeners;
@@ -19,6 +20,7 @@ pub(crate) mod server;
 pub(crate) mod session;
 pub(crate) mod spare_logs;
 pub(crate) mod start;
+mod stderr_copy;
 pub(crate) mod supervisorctl;
 pub(crate) mod supervisord;
 mod syslog;

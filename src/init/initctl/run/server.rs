@@ -166,12 +166,17 @@ impl Server {
                 let plan = Record::read(&self.directory)?.plan;
                 if plan.server.sockets != journal.plan.server.sockets {
                     // PID 1 starts a new server, which opens the new sockets.
-                    self.exit();
+                    self.exit(OK);
                 }
                 self.pools.configure(&plan);
                 journal.log = plan.server.log.clone().map(Writer::new);
                 (journal.plan, journal.generation) = (plan, Some(status.generation));
             }
+            if status.goal.is_some() {
+                // The programs may take long to stop, so the status is decided now.
+                self.pools.exit_status();
+            }
+
             let now = unix_time();
             let mut events = journal.observe(&status);
             events.extend(ticks(last_tick, now.as_secs()));
@@ -206,27 +211,27 @@ impl Server {
         {
             journal.observe(&status);
         }
-        self.exit();
+        self.exit(self.pools.exit_status());
     }
 
     /// Exits after the running calls. That time is limited, because a call may wait for all of `startsecs`.
-    fn exit(&'static self) -> ! {
-        let timer = spawn(|| {
+    fn exit(&'static self, status: u8) -> ! {
+        let timer = spawn(move || {
             thread::sleep(EXIT_TIMEOUT);
-            self.exit_now();
+            self.exit_now(status);
         });
         let _calls = timer.is_ok().then(|| self.calls.write());
-        self.exit_now()
+        self.exit_now(status)
     }
 
     /// Removes the sockets, and exits.
-    fn exit_now(&self) -> ! {
+    fn exit_now(&self, status: u8) -> ! {
         for address in &self.addresses {
             if let Address::Unix(path) = address {
                 drop(fs::remove_file(path));
             }
         }
-        process::exit(OK)
+        process::exit(status)
     }
 
     fn reload(&self) {
@@ -237,9 +242,11 @@ impl Server {
     }
 
     fn accept_listeners(&'static self, launchers: &UnixListener) {
+        let goes_on = || self.session().and_then(|session| session.current()).is_ok_and(|status| status.goal.is_none());
         for launcher in launchers.incoming() {
             // An error of `feed` is the exit of the listener, which PID 1 reports.
-            if launcher.and_then(|launcher| spawn(|| drop(self.pools.feed(&self.directory, launcher)))).is_err() {
+            let feed = |launcher| spawn(move || drop(self.pools.feed(&self.directory, launcher, &goes_on)));
+            if launcher.and_then(feed).is_err() {
                 thread::sleep(ACCEPT_PAUSE);
             }
         }

@@ -65,7 +65,7 @@ pub struct Machine {
     pub(super) queue: VecDeque<Action>,
     /// The main command's exit status, once it has exited.
     pub(super) main_status: Option<u8>,
-    /// The exit status of the unit whose `give-up` ends the node.
+    /// The exit status of the unit whose `give-up` ends the node, or of one with `sets-status`.
     pub(super) cause_status: Option<u8>,
     /// Something had to be killed during the shutdown.
     pub(super) killed: bool,

@@ -104,6 +104,7 @@ impl Machine {
         let forced = self.phase.forced();
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let main = unit.main;
+        let sets_status = unit.supervisor.as_ref().is_some_and(|rules| rules.sets_status);
         if unit.supervisor.is_some() {
             runtime.history.previous_exit = runtime.last_exit;
         }
@@ -149,6 +150,12 @@ impl Machine {
                 }
             }
             Some(State::Stopping(_)) => {
+                if let ExitReason::Code(code @ 1..) = how
+                    && sets_status
+                    && self.phase.stops_units()
+                {
+                    self.cause_status.get_or_insert(code);
+                }
                 self.main_stopped(now, id, exec_error.is_none().then_some(how), leftovers);
             }
             // These states have no main process.

@@ -450,9 +450,9 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "supervisor",
-        values: "a table of start-time (a duration), start-retries (a number), kill-group (true or false) and stop-group (a text)",
+        values: "a table of start-time (a duration), start-retries (a number), kill-group and sets-status (true or false) and stop-group (a text)",
         default: "none; if you set it, its omitted fields default to { start-time = \"1s\", start-retries = 3, kill-group = false }",
-        what: "Applies the rules of supervisord to a service. Any exit within `start-time` is a failed start. It is retried after 1 s, 2 s, 3 s and so on, `start-retries` times in a row, whatever `restart` and `backoff` say. Unless `kill` is \"cgroup\", processes that outlive the main process keep running. With `kill-group`, SIGKILL goes to the process group. At a shutdown these units stop one by one, the last first, but those of one `stop-group` together. A repeated shutdown request is ignored.",
+        what: "Applies the rules of supervisord to a service. Any exit within `start-time` is a failed start. It is retried after 1 s, 2 s, 3 s and so on, `start-retries` times in a row, whatever `restart` and `backoff` say. Unless `kill` is \"cgroup\", processes that outlive the main process keep running. With `kill-group`, SIGKILL goes to the process group. At a shutdown these units stop one by one, the last first, but those of one `stop-group` together. A repeated shutdown request is ignored. With `sets-status`, a nonzero exit code at that stop becomes the exit status of PID 1.",
         aliases: &[],
         parse: service_keys::supervisor,
     },

@@ -280,8 +280,17 @@ pub(crate) fn supervisor(field: &mut Field<'_>, draft: &mut Draft) {
                 Some(kills) => rules.kills_group = kills,
                 None => field.refuse(value, "kill-group is none of its values", "write true or false"),
             },
+            "sets-status" => match value.get_ref().as_bool() {
+                Some(sets) => rules.sets_status = sets,
+                None => field.refuse(value, "sets-status is none of its values", "write true or false"),
+            },
             "stop-group" => rules.stop_group = field.text_at(value).map(str::to_owned),
-            other => field.unknown(value, "word", other, &["start-time", "start-retries", "kill-group", "stop-group"]),
+            other => field.unknown(
+                value,
+                "word",
+                other,
+                &["start-time", "start-retries", "kill-group", "sets-status", "stop-group"],
+            ),
         }
     }
     draft.unit.supervisor = Some(Box::new(rules));

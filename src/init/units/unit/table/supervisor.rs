@@ -13,10 +13,18 @@ pub struct Supervisor {
     pub kills_group: bool,
     /// Units with the same name here stop together in a shutdown.
     pub stop_group: Option<String>,
+    /// Whether a nonzero exit code at its stop in a shutdown becomes that of PID 1.
+    pub sets_status: bool,
 }
 
 impl Default for Supervisor {
     fn default() -> Supervisor {
-        Supervisor { start_time: Duration::from_secs(1), start_retries: 3, kills_group: false, stop_group: None }
+        Supervisor {
+            start_time: Duration::from_secs(1),
+            start_retries: 3,
+            kills_group: false,
+            stop_group: None,
+            sets_status: false,
+        }
     }
 }

@@ -1,0 +1,99 @@
+//! Writes to the container's stderr, which may have no reader. supervisord writes nothing there, so an image may rely on that.
+
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+
+use base::text::printable;
+use sys::Wait;
+use sys::descriptor::SharedFileKind;
+
+/// How long programs wait for a reader that takes nothing, and how long the exit waits for the rest.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// With this much unwritten, programs wait or lines are left out.
+const MAX_PENDING_BYTES: usize = 64 << 10;
+
+/// Logs `text`, unless stderr is full.
+pub(super) fn warn_without_waiting(text: &str) {
+    let _ = SharedFileKind::of(libc::STDERR_FILENO).write(libc::STDERR_FILENO, warning(text).as_bytes());
+}
+
+fn warning(text: &str) -> String {
+    format!("initctl: warning: {}\n", printable(text))
+}
+
+/// The copy of the automatic logs. A slow reader gets all of it.
+pub(super) struct StderrCopy {
+    kind: SharedFileKind,
+    pending: Vec<u8>,
+    /// When the reader has last taken bytes, or had none to take.
+    last_progress: Instant,
+    /// The bytes after `pending` that were left out.
+    omitted: usize,
+}
+
+impl StderrCopy {
+    pub fn new() -> StderrCopy {
+        let kind = SharedFileKind::of(libc::STDERR_FILENO);
+        StderrCopy { kind, pending: Vec::new(), last_progress: Instant::now(), omitted: 0 }
+    }
+
+    /// How much longer the caller should hold back further bytes, if at all.
+    pub fn pause(&self) -> Option<Duration> {
+        STALL_TIMEOUT.checked_sub(self.last_progress.elapsed()).filter(|_| self.pending.len() >= MAX_PENDING_BYTES)
+    }
+
+    /// Queues `bytes`, unless the reader has stalled.
+    pub fn push(&mut self, bytes: &[u8]) {
+        if self.pending.is_empty() {
+            self.last_progress = Instant::now();
+        }
+
+        if self.pending.len() < MAX_PENDING_BYTES || self.pause().is_some() {
+            self.pending.extend_from_slice(bytes);
+        } else {
+            self.omitted = self.omitted.saturating_add(bytes.len());
+        }
+    }
+
+    /// Makes `wait` end when [`StderrCopy::flush`] can go on.
+    pub fn watch(&self, wait: &mut Wait) {
+        if !self.pending.is_empty() {
+            wait.watch(libc::STDERR_FILENO, false, true);
+        }
+    }
+
+    /// Writes as much as stderr takes now.
+    pub fn flush(&mut self) {
+        while !self.pending.is_empty() {
+            // Programs write to the same pipe, so a piece ends with a line.
+            let piece = &self.pending[..self.pending.len().min(libc::PIPE_BUF)];
+            let end = piece.iter().rposition(|byte| *byte == b'\n').map_or(piece.len(), |at| at + 1);
+            match self.kind.write(libc::STDERR_FILENO, &piece[..end]) {
+                Err(Errno::EAGAIN | Errno::EINTR) => return,
+                Ok(0) | Err(_) => return self.pending.clear(),
+                Ok(length) => drop(self.pending.drain(..length)),
+            }
+            self.last_progress = Instant::now();
+
+            if self.omitted > 0 {
+                let text =
+                    format!("stderr was not read, and lacks {} bytes here; see supervisorctl tail", self.omitted);
+                self.pending.extend_from_slice(format!("\n{}", warning(&text)).as_bytes());
+                self.omitted = 0;
+            }
+        }
+    }
+
+    /// Writes the rest, for a limited time.
+    pub fn finish(mut self) -> Result<(), Errno> {
+        let deadline = self.last_progress + STALL_TIMEOUT;
+        while let Some(left) = deadline.checked_duration_since(Instant::now()).filter(|_| !self.pending.is_empty()) {
+            let mut wait = Wait::default();
+            self.watch(&mut wait);
+            wait.sleep(Some(left))?;
+            self.flush();
+        }
+        Ok(())
+    }
+}
