@@ -171,6 +171,15 @@ rotation() {
     seq 100000 | tail -c "$(wc -c <all)" | cmp - all
 }
 
+# The last byte of the program rotates its automatic log.
+rotated_tail() {
+    printf '[program:a]\ncommand=seq -f %%%%063g 2048\nstartsecs=0\nstderr_logfile=/dev/stderr\n' >s.conf
+    supervisord -c s.conf
+    is a EXITED
+    initctl stop --wait log-files
+    prints 02048 supervisorctl tail a
+}
+
 reload() {
     printf '[unix_http_server]\nfile=sock\n[program:a]\ncommand=sleep 1000\n' >s.conf
     supervisord -c s.conf
@@ -623,7 +632,7 @@ case ${1:-} in
     if unshare -pf --mount-proc --net true 2>/dev/null; then
         check session same_session session
         for name in any_uid fatal restarts rotation reload output debug_log surroundings instances stops listener socket \
-            copies pid_proxy exit_status hangup unread_stderr copied_fifo large_logs \
+            copies pid_proxy exit_status hangup unread_stderr copied_fifo large_logs rotated_tail \
             long_call costly_calls crash_during_reload full_output other_names reload_by_a_program crontab_and_procfile; do
             check "$name" "$0" --isolated "$name"
         done

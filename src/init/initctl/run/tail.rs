@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{iter, thread};
 
+use super::record::is_ours;
 use crate::readers::log_reader::{LogReader, files};
 use crate::readers::untrusted_files::open_regular;
 use crate::target::Target;
@@ -34,6 +35,7 @@ impl Log<'_> {
     /// Its last `bytes`.
     pub fn end(&self, bytes: u64) -> io::Result<Vec<u8>> {
         match *self {
+            Log::File(path) if Path::new(path).parent().is_some_and(is_ours) => of_private_file(path, bytes),
             Log::File(path) => of_file(path, bytes),
             Log::Unit(target, unit) => of_unit(target, unit, bytes),
         }
@@ -87,6 +89,14 @@ fn open_end(path: &str, bytes: u64) -> io::Result<File> {
 fn of_file(path: &str, bytes: u64) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     open_end(path, bytes)?.take(bytes).read_to_end(&mut text).map(|_| text)
+}
+
+/// The last `bytes` of an automatic log. It is rotated far more often than Supervisor's, so its backup counts too.
+fn of_private_file(path: &str, bytes: u64) -> io::Result<Vec<u8>> {
+    // In this order, a rotation between the two reads repeats nothing.
+    let mut text = of_file(&format!("{path}.1"), bytes).unwrap_or_default();
+    text.extend(of_file(path, bytes)?);
+    Ok(text.split_off(text.len().saturating_sub(usize::try_from(bytes).unwrap_or(usize::MAX))))
 }
 
 /// Opens what `unit` has written so far.
