@@ -10,11 +10,11 @@ pub use base::{logging as say, rng, text};
 #[cfg(feature = "agent")]
 pub use node::netconf;
 pub use units::{boot, jobs, logs};
+#[cfg(feature = "mesh")]
+pub use {findings, mesh, upgrade};
 #[cfg(feature = "gossip")]
 pub use {gossip, gossipd};
 pub use {logd, pid1};
-#[cfg(feature = "mesh")]
-pub use {mesh, upgrade};
 
 /// `node-agent`, with the parts of it that are in the crates `node`, `k3s` and `config`.
 #[cfg(feature = "agent")]
@@ -46,6 +46,12 @@ pub mod appliance {
         pub use appliance::config::{shared_config as shared, *};
     }
 
+    /// Its status document.
+    pub mod status {
+        pub use appliance::status::*;
+        pub use findings::{Finding as Problem, Kind as Subsystem, Severity};
+    }
+
     /// Its network.
     pub mod network {
         pub use appliance::network::*;
@@ -68,6 +74,12 @@ pub mod cli {
 pub mod cluster {
     pub use cluster::*;
     pub use k3s_policy::{self as k3s, virtual_ip};
+
+    /// The alerts.
+    pub mod alerts {
+        pub use cluster::alerts::*;
+        pub use findings as finding;
+    }
 }
 
 /// The parser of `node.yaml` and `cluster.yaml`.

@@ -76,7 +76,7 @@ impl Machine {
         self.media.clone().into_keys().for_each(|disk| self.read_partitions(disk));
         let mut boot = Boot::new(Loader { esp: Some(Guid(esp.0)), is_trial }, self.guids());
         let outcome = self.run(|facts, result| boot.next(facts, result));
-        self.problems = boot.problems().iter().map(|problem| problem.text.clone()).collect();
+        self.problems = boot.problems().iter().map(ToString::to_string).collect();
         if outcome == Outcome::OnDisk {
             let disk = self.mounted.expect("a mounted /var");
             // node-agent makes an identity where there is none, and syncs it before it is used.

@@ -3,10 +3,22 @@
 use super::source::{Finding, Source, files, finding, rust};
 
 /// The crates without I/O.
-const PURE: &[&str] =
-    &["appliance", "base", "cli", "cluster", "config", "gossip", "import", "k3s-policy", "mesh", "units", "upgrade"];
+const PURE: &[&str] = &[
+    "appliance",
+    "base",
+    "cli",
+    "cluster",
+    "config",
+    "findings",
+    "gossip",
+    "import",
+    "k3s-policy",
+    "mesh",
+    "units",
+    "upgrade",
+];
 /// The crates that perform what the pure ones decide.
-const WITH_IO: &[&str] = &["agent", "applianced", "gossipd", "initctl", "k3s", "logd", "node", "pid1", "sys"];
+const WITH_IO: &[&str] = &["agent", "applianced", "gossipd", "health", "initctl", "k3s", "logd", "node", "pid1", "sys"];
 /// Directories without I/O inside a crate that otherwise does I/O.
 const PURE_DIRECTORIES: &[&str] = &["src/init/initctl/display/", "src/init/initctl/picture/"];
 

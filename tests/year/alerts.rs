@@ -2,8 +2,7 @@
 
 use std::collections::VecDeque;
 
-use clusteros_init::appliance::{channel, image_findings};
-use clusteros_init::cluster::alerts::certificates;
+use clusteros_init::appliance::image_findings;
 use clusteros_init::cluster::alerts::machine::{Action, Event};
 use clusteros_init::cluster::alerts::message::Health;
 use clusteros_init::cluster::alerts::post::Outcome;
@@ -73,14 +72,14 @@ impl World {
         let (disk, system, agent) = self.machines[at].parts();
         let mut findings = disk.smart.findings();
         findings.extend(image_findings::findings(&system.version, Some(&system.status), 0, now));
-        findings.extend(certificates::findings(&disk.certificates, now));
+        findings.extend(disk.certificates.findings(now, false));
         findings.extend(system.config_view.findings());
-        findings.extend(agent.channel.iter().flat_map(|it| channel::findings(&disk.scheduler, now, it, &disk.ledger)));
+        findings.extend(agent.channel.iter().flat_map(|it| disk.scheduler.findings(now, it, &disk.ledger)));
         // smartctl runs beside the inspection, so the next one gets its result.
         if agent.smart_checked.is_none_or(|checked| now >= checked + CHECK_INTERVAL_SECS) {
             let output = format!(r#"{{"smart_status": {{"passed": {}}}}}"#, !disk.is_failing);
             (disk.smart, agent.smart_checked) = (disk.smart.after([("/dev/sda".to_owned(), output)]), Some(now));
         }
-        Health { problem, findings }
+        Health { problem, ..Health::new(&findings.into_iter().collect(), None) }
     }
 }

@@ -181,7 +181,7 @@ impl World {
             return match news {
                 News::Recovery => fault.absent.is_within(MAX_AGE_SECS, now),
                 News::Flapping => fault.present.is_within(15 * MINUTE, now),
-                News::Fault | News::Event => fault.present.is_within(MAX_AGE_SECS, now),
+                News::Fault | News::Event | News::Reminder => fault.present.is_within(MAX_AGE_SECS, now),
             };
         }
         if subject.key == "blocked" {

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use findings::{Finding, Kind};
+
 /// The UDP port on which a node answers, on its mesh address. Nodes of older versions do not answer, and do not count.
 pub const PORT: u16 = 7123;
 /// The size of a request and of a reply. They are equal, so a reply amplifies nothing.
@@ -162,17 +164,17 @@ impl Comparison {
         ))
     }
 
-    /// A warning with its remedy if a peer's clock differs from this node's by more than a minute.
-    pub fn warning(&self) -> Option<String> {
+    /// The finding if a peer's clock differs from this node's by more than a minute. Only the wrong clock is posted.
+    pub fn finding(&self) -> Option<Finding> {
         let differs = |reading: &Reading| reading.unix_ms.abs_diff(self.own.unix_ms) > MAX_DIFFERENCE_MS;
         let best = self.best();
         if differs(&best)
             && let Some((name, _)) = self.peers.iter().find(|(_, reading)| *reading == best)
         {
             let difference = difference(self.own, best);
-            return Some(format!(
-                "the clock of this node is {difference} that of {name}; check this host's time server"
-            ));
+            let message =
+                format!("the clock of this node is {difference} that of {name}; check this host's time server");
+            return Some(Finding::warning(Kind::Clock, message).with_key("offset"));
         }
         let others: Vec<_> = self.peers.iter().filter(|(_, reading)| differs(reading)).collect();
         let ((name, reading), rest) = others.split_first()?;
@@ -180,7 +182,9 @@ impl Comparison {
         more.extend((others.len() > MAX_NAMES).then_some("others"));
         let more = if more.is_empty() { String::new() } else { format!(", and on {}", more.join(", ")) };
         let difference = difference(*reading, self.own);
-        Some(format!("the clock of {name} is {difference} that of this node; check the time server there{more}"))
+        let message =
+            format!("the clock of {name} is {difference} that of this node; check the time server there{more}");
+        Some(Finding::note(Kind::Clock, message).with_key("peers"))
     }
 }
 
@@ -305,14 +309,22 @@ mod tests {
     fn the_warning_names_the_clock_that_is_wrong() {
         let clocks = [clock(-3 * HOUR + 1, Hardware), clock(0, Hardware), clock(0, Hardware)];
         let own = "the clock of this node is 3 h behind that of node1; check this host's time server";
-        assert_eq!(view(&clocks, 0).warning().as_deref(), Some(own));
+        assert_eq!(view(&clocks, 0).finding().as_ref().map(ToString::to_string).as_deref(), Some(own));
         let other = "the clock of node0 is 3 h behind that of this node; check the time server there";
-        assert_eq!(view(&clocks, 1).warning().as_deref(), Some(other));
-        assert_eq!(view(&[clock(0, Server), clock(60, Server)], 0).warning(), None);
+        assert_eq!(view(&clocks, 1).finding().as_ref().map(ToString::to_string).as_deref(), Some(other));
+        assert_eq!(view(&[clock(0, Server), clock(60, Server)], 0).finding().as_ref().map(ToString::to_string), None);
         assert!(
-            view(&[clock(0, Server), clock(61, Guess)], 0).warning().is_some_and(|text| text.contains("1 min ahead"))
+            view(&[clock(0, Server), clock(61, Guess)], 0)
+                .finding()
+                .as_ref()
+                .map(ToString::to_string)
+                .is_some_and(|text| text.contains("1 min ahead"))
         );
-        assert_eq!(view(&clocks[..1], 0).warning(), None, "peers of older versions do not answer");
+        assert_eq!(
+            view(&clocks[..1], 0).finding().as_ref().map(ToString::to_string),
+            None,
+            "peers of older versions do not answer"
+        );
     }
 
     #[test]

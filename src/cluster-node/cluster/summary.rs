@@ -7,8 +7,8 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use serde::{Deserialize, Serialize};
 
-use crate::alerts::finding::Finding;
 use base::text::printable;
+use findings::{Finding, Findings, Kind};
 use k3s_policy::condition::Condition;
 use mesh::Keyring;
 use mesh::keyring::MAC_BYTES;
@@ -58,12 +58,15 @@ pub struct Summary {
     /// Its cluster.yaml; `None` if its version has no such file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config: Option<SharedConfig>,
-    /// The warnings about the whole Kubernetes cluster, if it is a server.
+    /// The messages of its findings about etcd, nodes, ports and budgets, under their released key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// What its owner should hear of, besides its health.
+    /// Its findings.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
+    /// The number of further findings that did not fit into the datagram.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub more_findings: Option<usize>,
 }
 
 /// The state of cluster.yaml on a node.
@@ -153,6 +156,19 @@ impl Kubernetes {
 }
 
 impl Summary {
+    /// Sets the health and the findings. The node that asks knows by itself which members are missing.
+    #[must_use]
+    pub fn with_findings(self, all: &Findings) -> Summary {
+        let warnings = all.iter().filter(|finding| matches!(finding.kind, Kind::Etcd | Kind::Kubernetes));
+        Summary {
+            healthy: Some(all.problem().is_none()),
+            problem: all.problem(),
+            warnings: warnings.map(Finding::to_string).collect(),
+            findings: all.iter().filter(|finding| finding.kind != Kind::Missing).cloned().collect(),
+            ..self
+        }
+    }
+
     /// Shortens the texts, and replaces their control characters.
     pub fn sanitized(self) -> Summary {
         let short = |text: Option<String>, limit| text.map(|text| printable(&text).chars().take(limit).collect());
@@ -190,13 +206,17 @@ pub fn reply(nonce: Nonce, is_final: bool, summary: &Summary) -> Vec<u8> {
     loop {
         let json = serde_json::to_vec(&summary).unwrap_or_default();
         let datagram = [&REPLY[..], &nonce, &[is_final.into()], &json].concat();
-        summary.warnings.retain(|text| text != MORE_WARNINGS);
-        match summary.warnings.last_mut() {
-            _ if datagram.len() <= MAX_DATAGRAM_BYTES => return datagram,
-            Some(last) => MORE_WARNINGS.clone_into(last),
-            None if summary.findings.pop().is_some() => {}
-            None => return datagram,
+        if datagram.len() <= MAX_DATAGRAM_BYTES {
+            return datagram;
         }
+
+        if summary.findings.pop().is_some() {
+            *summary.more_findings.get_or_insert(0) += 1;
+            continue;
+        }
+        summary.warnings.retain(|text| text != MORE_WARNINGS);
+        let Some(last) = summary.warnings.last_mut() else { return datagram };
+        MORE_WARNINGS.clone_into(last);
     }
 }
 

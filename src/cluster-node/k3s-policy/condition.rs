@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use findings::{Finding, Kind};
+
 /// The conditions under which kubelet evicts pods, each with its meaning.
 const PRESSURES: [(&str, &str); 3] = [
     ("DiskPressure", "its disk is nearly full"),
@@ -91,6 +93,12 @@ impl Condition {
     /// The error if the node should run pods, and is not known to be able to.
     pub fn problem(&self) -> Option<String> {
         ((self.ready != Some(true) || !self.pressure.is_empty()) && !self.off).then(|| self.text())
+    }
+
+    /// The same as a finding.
+    pub fn finding(&self) -> Option<Finding> {
+        let text = format!("in Kubernetes this node is {}", self.problem()?);
+        Some(Finding::error(Kind::K3s, text).with_key("").with_remedy("see 'initctl logs k3s'"))
     }
 
     /// The state for `node-agent status`.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use findings::{Finding, Kind};
 use upgrade::UpgradeStatus;
 
 /// The state of a machine in this boot. Only a machine that has booted from `clusteros.img` has one.
@@ -26,7 +27,7 @@ pub struct ApplianceStatus {
     /// The fingerprint of the SSH host key, if SSH is enabled.
     pub ssh_fingerprint: Option<String>,
     /// What the owner should know, in the order in which it was found.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<Finding>,
 }
 
 /// The devices of a machine's own disks.
@@ -42,73 +43,6 @@ pub struct Disks {
     pub config: PathBuf,
     /// The data partition of `node`.
     pub data: PathBuf,
-}
-
-/// The part of the appliance that has reported a problem, and that withdraws it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Subsystem {
-    /// Finding, checking and mounting the disk.
-    Disk,
-    /// The move from a stick to a disk.
-    Install,
-    /// `node.yaml` and `units.d`.
-    Config,
-    /// `cluster.yaml`.
-    SharedConfig,
-    /// Addresses, routes and name servers.
-    Network,
-    /// The system clock.
-    Clock,
-    /// SSH and the console.
-    Login,
-    /// The SSH host key.
-    Ssh,
-    /// The disks of `disks:` in node.yaml.
-    DataDisks,
-    /// The files that pods have written to memory.
-    PodFiles,
-    /// The files for k3s on the partition `config`.
-    K3sFiles,
-    /// The k3s that node.yaml names.
-    K3sBinary,
-    /// `kernel_arguments` in node.yaml.
-    KernelArguments,
-    /// The edits of files that are only in memory.
-    Edits,
-}
-
-/// Whether a problem makes the node unhealthy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Severity {
-    /// The node is healthy, and the problem is only shown.
-    Warning,
-    /// `node-agent status --check` fails.
-    Error,
-}
-
-/// A problem of the machine.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Problem {
-    /// Who has reported it.
-    pub subsystem: Subsystem,
-    /// Whether it makes the node unhealthy.
-    pub severity: Severity,
-    /// Cause and remedy, for people. No program parses it.
-    pub text: String,
-}
-
-impl Problem {
-    /// A problem that makes the node unhealthy.
-    pub fn error(subsystem: Subsystem, text: impl Into<String>) -> Problem {
-        Problem { subsystem, severity: Severity::Error, text: text.into() }
-    }
-
-    /// A problem that is only shown.
-    pub fn warning(subsystem: Subsystem, text: impl Into<String>) -> Problem {
-        Problem { subsystem, severity: Severity::Warning, text: text.into() }
-    }
 }
 
 impl ApplianceStatus {
@@ -136,9 +70,9 @@ impl ApplianceStatus {
         }
     }
 
-    /// Replaces the problems of one subsystem.
-    pub fn set_problems(&mut self, subsystem: Subsystem, problems: impl IntoIterator<Item = Problem>) {
-        self.problems.retain(|problem| problem.subsystem != subsystem);
+    /// Replaces the problems of one kind.
+    pub fn set_problems(&mut self, kind: &Kind, problems: impl IntoIterator<Item = Finding>) {
+        self.problems.retain(|problem| problem.kind != *kind);
         self.problems.extend(problems);
     }
 }

@@ -11,8 +11,9 @@ use appliance::action::Step;
 use appliance::fat;
 use appliance::install::{Install, Request};
 use appliance::layout::SECTOR_BYTES;
-use appliance::status::{Disks, Problem, Subsystem};
+use appliance::status::Disks;
 use base::logging::reason;
+use findings::{Finding, Kind};
 use node::machine::appliance_status;
 use node::{Failure, Paths, print_text, supervisor};
 
@@ -26,7 +27,7 @@ pub fn install(paths: &Paths, arguments: &[&str]) -> Result<(), Failure> {
         let text = format!("unable to install: {cause}");
         // The messages of a unit would reach only its log.
         if std::os::unix::process::parent_id() == 1 && !std::io::stderr().is_terminal() {
-            let problem = Problem::warning(Subsystem::Install, text.clone());
+            let problem = Finding::warning(Kind::Install, text.clone());
             drop(appliance_status::update(paths, |status| {
                 if !status.problems.contains(&problem) {
                     status.problems.push(problem);

@@ -9,8 +9,8 @@ use std::process::{Command, Stdio};
 
 use log::{info, warn};
 
-use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
+use findings::{Finding, Kind};
 use mesh::firewall::ports::Protocol;
 use mesh::firewall::reserved::SSH_PORT;
 use node::machine::appliance_status;
@@ -36,13 +36,13 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
                 reason(&error)
             );
             warn!("{text}");
-            (VOLATILE_HOST_KEY, fingerprint, Some(Problem::warning(Subsystem::Ssh, text)))
+            (VOLATILE_HOST_KEY, fingerprint, Some(Finding::warning(Kind::Ssh, text)))
         }
     };
     info!("the key of this machine is {fingerprint}");
     let published = appliance_status::update(paths, |status| {
         status.ssh_fingerprint = Some(fingerprint);
-        status.set_problems(Subsystem::Ssh, problem);
+        status.set_problems(&Kind::Ssh, problem);
     });
     if let Err(error) = published {
         warn!("unable to write {}: {}; the screen lacks the key", paths.appliance_json().display(), reason(&error));

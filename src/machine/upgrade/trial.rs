@@ -7,6 +7,7 @@ use crate::boot_assessment::Assessment;
 use crate::boot_entry::is_on_trial;
 use crate::pod_evidence::{Expectation, Observation, STEADY_TIME, Streak, Verdict};
 use crate::{Baseline, BootEntry, UpgradeStatus, Version};
+use findings::{Findings, Kind};
 use units::control::status::UnitStatus;
 
 /// Time limit for a trial boot to become healthy, unless the unit table sets another.
@@ -49,6 +50,8 @@ pub enum Boot {
 /// The health of the machine at one poll.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
+    /// The findings of the machine.
+    pub findings: Findings,
     /// PID 1's units; empty if PID 1 does not answer.
     pub units: Vec<UnitStatus>,
     /// The number of network cards that have a driver.
@@ -129,6 +132,13 @@ impl Trial {
             Some(shortfall) if !self.baseline.lacked_k3s => Assessment::Bad(shortfall.clone()),
             _ => self.baseline.assess(&health.units, health.cards, health.has_address),
         };
+        // A unit that keeps restarting may be up at each poll.
+        let unsteady = health.findings.iter().find(|it| it.kind == Kind::Unit && self.baseline.units.contains(&it.key));
+        let assessment = match (assessment, unsteady) {
+            (Assessment::Good, Some(finding)) => Assessment::Bad(finding.text.clone()),
+            (assessment, _) => assessment,
+        };
+
         let verdict = self.expectation().and_then(|expectation| match assessment {
             Assessment::Good => Some(expectation.assess(health.kubernetes.as_ref())),
             Assessment::NoAddress => Some(Verdict::Unknown),

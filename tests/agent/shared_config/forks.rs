@@ -61,7 +61,7 @@ fn the_first_version_of_a_new_machine_does_not_replace_that_of_the_cluster() {
     world.publish(0, 'B', &right);
     world.run(30);
     world.converge(&right, 240);
-    assert!(world.machines.iter().all(|machine| machine.view.warnings().is_empty()));
+    assert!(world.machines.iter().all(|machine| machine.view.findings().is_empty()));
 }
 
 /// Asserts that a chain neither replaces the machine's own, nor keeps the owner from signing the next version.

@@ -183,7 +183,7 @@ fn absent_and_new_machines_get_the_newest_version_and_then_rest() {
     let before = world.requests;
     world.run(3600);
     assert!(world.requests - before <= 5 * 13, "{}", world.requests - before);
-    assert!(world.machines.iter().all(|machine| machine.view.warnings().is_empty()));
+    assert!(world.machines.iter().all(|machine| machine.view.findings().is_empty()));
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn concurrent_versions_are_reported_until_the_next_one() {
     assert!(world.apply(3, 'C', &file("ABC", "")).unwrap_err().contains("has removed ssh-ed25519"));
     world.publish(3, 'C', &file("BC", "# both"));
     world.converge(&file("BC", "# both"), 120);
-    assert!(world.machines.iter().all(|machine| machine.view.warnings().is_empty()));
+    assert!(world.machines.iter().all(|machine| machine.view.findings().is_empty()));
 }
 
 #[test]

@@ -18,7 +18,9 @@ fn an_upgrade_holds_up_a_restart_for_at_most_six_hours_and_never_a_login() {
     world.converge(&file("AB", ""), 120);
     world.publish(0, 'A', &file("AB", FATAL_K3S));
     world.run(6 * 3600 - 60);
-    assert!(world.machines.iter().all(|it| !it.has("fatal") && it.view.warnings()[0].contains("are upgraded")));
+    assert!(
+        world.machines.iter().all(|it| !it.has("fatal") && it.view.findings()[0].to_string().contains("are upgraded"))
+    );
     world.converge(&file("AB", FATAL_K3S), 300);
 }
 

@@ -5,31 +5,39 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
+
 use base::logging::reason;
 use cluster::alerts::post::Outcome;
 use k3s::subprocess;
-use node::state::config_file;
 use node::{Paths, http};
 
 /// Timeout for the child, which ends its request earlier by itself.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Posts `text` to the configured URL, or sends a heartbeat without one.
-pub(crate) fn send(paths: &Paths, text: Option<&str>) -> Outcome {
-    let url = config_file::load(paths).map(|config| config.alerts());
-    match url.map(|alerts| if text.is_some() { alerts.url } else { alerts.heartbeat }) {
-        Ok(Some(url)) => http::notify(paths, &url, text),
-        Ok(None) => Outcome::Failed("this node has no URL; set NODE_ALERT_URL".to_owned()),
-        Err(_) => Outcome::Failed("the configuration is not valid; run 'node-agent config'".to_owned()),
+/// A post, or a heartbeat if it has no text. The child reads it from stdin, since the URL is a secret.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Request {
+    pub url: Option<String>,
+    pub text: Option<String>,
+}
+
+/// Sends the request from this process.
+pub(crate) fn send(paths: &Paths, request: &Request) -> Outcome {
+    match &request.url {
+        Some(url) => http::notify(paths, url, request.text.as_deref()),
+        None => Outcome::Failed("this node has no URL; set NODE_ALERT_URL".to_owned()),
     }
 }
 
 /// Has `node-agent alerts send` do [`send`], and waits for it.
-pub(super) fn send_in_child(paths: &Paths, text: Option<&str>) -> Outcome {
+pub(super) fn send_in_child(paths: &Paths, request: &Request) -> Outcome {
     // This path also works after an upgrade of the package has replaced the program.
     let mut command = Command::new("/proc/self/exe");
     command.arg("--root").arg(paths.resolve(Path::new("/"))).args(["alerts", "send"]).env_remove("NOTIFY_SOCKET");
-    let cause = match subprocess::output(&mut command, text.unwrap_or_default(), Instant::now() + CHILD_TIMEOUT) {
+
+    let input = serde_json::to_string(request).unwrap_or_default();
+    let cause = match subprocess::output(&mut command, &input, Instant::now() + CHILD_TIMEOUT) {
         Ok(Some(output)) => match serde_json::from_str(&output.out) {
             Ok(outcome) => return outcome,
             Err(_) => output.status.to_string(),

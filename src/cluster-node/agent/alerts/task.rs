@@ -12,8 +12,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{delivery, smart};
-use crate::summary::own;
+use super::delivery::{self, Request};
+use super::smart;
 use crate::summary::responder::Datagram;
 use cluster::Reconciler;
 use cluster::alerts::journal::Stored;
@@ -24,8 +24,10 @@ use cluster::alerts::status::Status;
 use cluster::alerts::view::{Settings, View};
 use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT};
 use config::Config;
+use health::{Depth, Survey};
 use mesh::Keyring;
 use node::state::alert_files::AlertFile;
+use node::state::config_file;
 use node::{Paths, clock};
 
 /// Further datagrams are dropped, and the next round makes up for them.
@@ -34,16 +36,19 @@ const MAX_QUEUED_DATAGRAMS: usize = 256;
 /// What the task knows from the main loop.
 #[derive(Clone)]
 struct Input {
+    /// The section `alerts:` of the last configuration that has loaded, so that a typo in the file is posted.
+    urls: config::alerts::Alerts,
     settings: Settings,
     view: Option<View>,
-    /// The mesh addresses of the peers, by their names.
+    /// The mesh addresses of this node and its peers, by their names.
     addresses: BTreeMap<String, Ipv4Addr>,
     keyring: Keyring,
 }
 
 impl Input {
-    fn new(reconciler: &Reconciler, config: &Config) -> Input {
-        let (alerts, peers) = (config.alerts(), reconciler.roster().verified());
+    fn new(reconciler: &Reconciler, alerts: config::alerts::Alerts) -> Input {
+        let peers = reconciler.roster().verified().map(|peer| peer.record());
+        let records = peers.chain([&reconciler.local().record]);
         Input {
             settings: Settings {
                 has_url: alerts.url.is_some(),
@@ -52,8 +57,9 @@ impl Input {
                 urls_digest: BuildHasherDefault::<DefaultHasher>::default().hash_one((&alerts.url, &alerts.heartbeat)),
             },
             view: View::of(reconciler),
-            addresses: peers.map(|peer| (peer.record().name.clone(), peer.record().address)).collect(),
+            addresses: records.map(|record| (record.name.clone(), record.address)).collect(),
             keyring: reconciler.membership().keyring(),
+            urls: alerts,
         }
     }
 }
@@ -67,7 +73,7 @@ pub(crate) struct Task {
 
 impl Task {
     pub(crate) fn spawn(paths: &Paths, reconciler: &Reconciler, config: &Config) -> Task {
-        let (input, own) = (Input::new(reconciler, config), &reconciler.local().record);
+        let (input, own) = (Input::new(reconciler, config.alerts()), &reconciler.local().record);
         let performer = Performer {
             machine: Alerts::new(clock::clocks().boot_ms, own.name.clone(), input.settings, Stored::read(paths)),
             paths: paths.clone(),
@@ -86,8 +92,9 @@ impl Task {
     }
 
     /// Tells the task the present state.
-    pub(crate) fn update(&self, reconciler: &Reconciler, config: &Config) {
-        self.input.send_replace(Input::new(reconciler, config));
+    pub(crate) fn update(&self, reconciler: &Reconciler, config: Option<&Config>) {
+        let alerts = config.map_or_else(|| self.input.borrow().urls.clone(), Config::alerts);
+        self.input.send_replace(Input::new(reconciler, alerts));
     }
 }
 
@@ -131,6 +138,7 @@ impl Performer {
                 () = sleep(Duration::from_millis(left.unwrap_or_default())), if left.is_some() => Some(Event::Wake),
             };
             let Some(event) = event else { continue };
+            self.smart.check_if_due(&self.paths);
             self.machine.handle(clock::clocks().boot_ms, event);
             while let Some(action) = self.machine.next_action() {
                 self.perform(action).await;
@@ -147,11 +155,11 @@ impl Performer {
         let SocketAddr::V4(from) = from else { return None };
         let (_, summary) = summary::parse_reply(self.nonce, datagram).filter(|_| from.port() == PORT)?;
         summary.healthy?;
-        Some(Event::Summary(self.name_of(*from.ip())?, summary.into()))
+        Some(Event::Summary(self.name_of(*from.ip())?, Box::new(summary)))
     }
 
     async fn perform(&mut self, action: Action) {
-        let paths = self.paths.clone();
+        let (paths, urls) = (self.paths.clone(), self.input.urls.clone());
         match action {
             Action::Send(name, message) => {
                 self.send(&name, |keyring, from, to, _| message.datagrams(keyring, *from.ip(), to)).await;
@@ -160,12 +168,12 @@ impl Performer {
                 self.send(&name, |keyring, from, to, nonce| vec![summary::request(keyring, from, to, nonce)]).await;
             }
             Action::Inspect => {
-                self.smart.check_if_due(&paths);
-                self.jobs.spawn_blocking(move || Event::Inspected(Health::from(own::health(&paths))));
+                self.jobs.spawn_blocking(move || Event::Inspected(inspect(&paths)));
             }
             Action::Post(post) => {
                 self.jobs.spawn_blocking(move || {
-                    let outcome = delivery::send_in_child(&paths, Some(&post.text));
+                    let outcome =
+                        delivery::send_in_child(&paths, &Request { url: urls.url, text: Some(post.text.clone()) });
                     if outcome == Outcome::Delivered {
                         info!("posted an alert: {}", post.text.replace('\n', " | "));
                     }
@@ -173,7 +181,8 @@ impl Performer {
                 });
             }
             Action::Heartbeat => {
-                self.jobs.spawn_blocking(move || Event::HeartbeatSent(delivery::send_in_child(&paths, None)));
+                let request = Request { url: urls.heartbeat, text: None };
+                self.jobs.spawn_blocking(move || Event::HeartbeatSent(delivery::send_in_child(&paths, &request)));
             }
             Action::Store(stored) => {
                 let error = stored.write(&paths).err();
@@ -203,8 +212,8 @@ impl Performer {
         if status == self.status {
             return;
         }
-        let known = self.status.warnings();
-        status.warnings().iter().filter(|text| !known.contains(text)).for_each(|text| warn!("{text}"));
+        let known = self.status.findings();
+        status.findings().iter().filter(|finding| !known.contains(finding)).for_each(|finding| warn!("{finding}"));
         if status.sender != self.status.sender && self.machine.is_sender() {
             info!("this node sends the alerts now");
         }
@@ -213,4 +222,9 @@ impl Performer {
         }
         self.status = status;
     }
+}
+
+fn inspect(paths: &Paths) -> Health {
+    let survey = Survey::take(paths, config_file::load(paths).as_ref(), Depth::Check);
+    Health::new(&survey.findings, survey.inspected)
 }

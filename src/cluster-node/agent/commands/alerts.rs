@@ -1,48 +1,98 @@
-//! `node-agent alerts`: shows which node sends the alerts, or sends one.
+//! `node-agent alerts`: shows the open alerts and their sender, mutes one, or sends a test.
 
-use std::io;
+use std::net::UdpSocket;
+use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use clap::ValueEnum;
 
-use crate::alerts::delivery;
+use crate::alerts::delivery::{self, Request};
 use base::text::printable;
+use cluster::alerts::message::Message;
 use cluster::alerts::post::test_text;
 use cluster::alerts::status::Status;
+use cluster::summary::PORT;
+use node::health::current;
 use node::report::Document;
 use node::state::alert_files::AlertFile;
-use node::state::config_file;
-use node::{Failure, Paths, files, print_json, print_text};
+use node::state::{config_file, keyring};
+use node::{EXIT_USAGE, Failure, Paths, print_json, print_text};
+
+/// How long `mute` waits for the agent, and how often it asks.
+const MUTE_TIMEOUT: Duration = Duration::from_secs(10);
+const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The operand of `node-agent alerts`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Action {
     Test,
-    // The agent's child: it posts stdin, or sends a heartbeat if that is empty, and prints the outcome as JSON.
+    Mute,
+    Unmute,
+    // The agent's child: it sends the request on stdin, and prints the outcome as JSON.
     #[value(hide = true)]
     Send,
 }
 
-pub(super) fn command(paths: &Paths, action: Option<Action>) -> Result<(), Failure> {
-    match action {
-        None => show(paths),
-        Some(Action::Test) => test(paths),
-        Some(Action::Send) => {
-            let text = files::read_limited(io::stdin())
+pub(super) fn command(paths: &Paths, action: Option<Action>, id: Option<&str>) -> Result<(), Failure> {
+    match (action, id) {
+        (None, _) => show(paths),
+        (Some(Action::Mute), Some(id)) => set_muted(paths, id, true),
+        (Some(Action::Unmute), Some(id)) => set_muted(paths, id, false),
+        (Some(Action::Test), None) => test(paths),
+        (Some(Action::Send), None) => {
+            let request = serde_json::from_reader(io::stdin())
                 .map_err(|error| Failure::internal(format!("unable to read stdin: {error}; nothing was sent")))?;
-            let text = String::from_utf8_lossy(&text);
-            print_json(&delivery::send(paths, Some(&*text).filter(|text| !text.is_empty())))
+            print_json(&delivery::send(paths, &request))
+        }
+        _ => {
+            let text = "unable to use the ID: only 'mute' and 'unmute' take one; leave it out".to_owned();
+            Err(Failure { code: EXIT_USAGE, text })
         }
     }
 }
 
 fn show(paths: &Paths) -> Result<(), Failure> {
     let status = Status::read(paths).unwrap_or_default();
-    let sender = match &status.sender {
-        Some(sender) => format!("{} sends the alerts\n", printable(sender)),
-        None => "no node is known to send alerts; one with alerts.url begins within three minutes\n".to_owned(),
-    };
-    let warnings: String = status.warnings().iter().map(|text| format!("warning: {}\n", printable(text))).collect();
-    print_text(&(sender + &warnings))
+    let mut lines = vec![match &status.sender {
+        Some(sender) => format!("{sender} sends the alerts"),
+        None => "no node is known to send alerts; one with alerts.url begins within three minutes".to_owned(),
+    }];
+
+    lines.extend(status.findings().iter().map(|finding| format!("warning: {finding}")));
+    lines.extend(
+        status.open.iter().map(|(id, text)| format!("open: {id}: {}", text.split("; ").next().unwrap_or(text))),
+    );
+    lines.extend(status.muted.iter().map(|id| format!("muted: {id}")));
+    print_text(&lines.iter().map(|line| printable(line) + "\n").collect::<String>())
+}
+
+/// Has the agent of this node change its journal. The other nodes with a URL get the change in the next round.
+fn set_muted(paths: &Paths, id: &str, is_muted: bool) -> Result<(), Failure> {
+    let verb = if is_muted { "mute" } else { "unmute" };
+    let failed = |cause: &str| Failure { code: 1, text: printable(&format!("unable to {verb} {id}: {cause}")) };
+    let status = || Status::read(paths).unwrap_or_default();
+    let is_listed = || status().muted.iter().any(|muted| muted == id);
+
+    if config_file::load(paths)?.alerts().url.is_none() {
+        let other = status().sender.unwrap_or_else(|| "one that has it".to_owned());
+        return Err(failed(&format!("this node has no alerts.url; run the command on {other}")));
+    }
+    if !is_listed() && !status().open.contains_key(id) {
+        return Err(failed("no open or muted fault has this ID; 'node-agent alerts' lists them"));
+    }
+
+    let (own, keyring) = (current::read(paths)?.own.address, keyring::read(&paths.keyring())?.unwrap_or_default());
+    let datagram = Message::Mute(id.to_owned(), is_muted).datagrams(&keyring, own, own).concat();
+    let deadline = Instant::now() + MUTE_TIMEOUT;
+    while is_listed() != is_muted {
+        if Instant::now() >= deadline {
+            return Err(failed("the agent does not answer; look at the unit node-agent"));
+        }
+        let sent = UdpSocket::bind((own, 0)).and_then(|socket| socket.send_to(&datagram, (own, PORT)));
+        sent.map_err(|error| failed(&format!("{error}; look at the unit wg0")))?;
+        thread::sleep(REPEAT_INTERVAL);
+    }
+    print_text(&format!("{verb}d {id}\n"))
 }
 
 /// Sends a post and a heartbeat, as far as this node has their URLs.
@@ -50,10 +100,12 @@ fn test(paths: &Paths) -> Result<(), Failure> {
     let config = config_file::load(paths)?;
     let (alerts, running) = (config.alerts(), Document::read(paths).ok().flatten());
     let name = running.map(|document| document.own.name).or(config.discovery.node_name);
-    let text = test_text(name.as_deref().unwrap_or("node-agent"));
-    let post = (alerts.url.is_some() || alerts.heartbeat.is_none()).then_some(("a test alert", Some(text.as_str())));
-    for (what, text) in post.into_iter().chain(alerts.heartbeat.map(|_| ("a heartbeat", None))) {
-        if let Some(cause) = delivery::send(paths, text).cause() {
+
+    let post = Request { url: alerts.url, text: Some(test_text(name.as_deref().unwrap_or("node-agent"))) };
+    let post = (post.url.is_some() || alerts.heartbeat.is_none()).then_some(("a test alert", post));
+    let heartbeat = alerts.heartbeat.map(|url| ("a heartbeat", Request { url: Some(url), text: None }));
+    for (what, request) in post.into_iter().chain(heartbeat) {
+        if let Some(cause) = delivery::send(paths, &request).cause() {
             return Err(Failure { code: 1, text: format!("unable to send {what}: {cause}") });
         }
         print_text(&format!("sent {what}\n"))?;

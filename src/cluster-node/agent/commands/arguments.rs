@@ -181,13 +181,16 @@ pub(super) enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Show which node sends the alerts, or send one.
+    /// Show the open alerts and their sender, mute one, or send a test.
     ///
     /// `test` posts a message from this node to `alerts.url`, and requests `alerts.heartbeat`. It exits with 1 and the
-    /// cause if either fails.
+    /// cause if either fails. `mute ID` ends all posts about a fault, on every node, until `unmute ID`.
     Alerts {
         /// What to do.
         action: Option<super::alerts::Action>,
+        /// The fault to mute or unmute, as `node-agent alerts` lists it.
+        #[arg(required_if_eq_any = [("action", "mute"), ("action", "unmute")])]
+        id: Option<String>,
     },
     /// Print the mesh as metrics for Prometheus.
     ///

@@ -83,7 +83,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Mesh(_) => status::mesh_json(paths),
         Command::Nodes { watch: true, json } => nodes::watch(paths, json),
         Command::Nodes { watch: false, json } => nodes::show(paths, json),
-        Command::Alerts { action } => alerts::command(paths, action),
+        Command::Alerts { action, id } => alerts::command(paths, action, id.as_deref()),
         Command::Metrics => metrics::print(paths, &config()?),
         Command::Support { file } => support::write(paths, file.as_deref()),
         Command::Kubeconfig { mesh } => k3s::kubeconfig(paths, mesh),

@@ -127,7 +127,7 @@ impl Agent<'_> {
             }
             Action::Report { device_failed, new_members } => {
                 self.publish(device_failed, new_members).await;
-                self.alerts.update(&self.reconciler, self.present_config());
+                self.alerts.update(&self.reconciler, self.config.get(self.paths));
                 self.handle(Event::Reported);
             }
         }

@@ -8,6 +8,7 @@ use log::{Level, info, log, warn};
 use super::agent::Agent;
 use crate::diagnostics::{REASON_LIFETIME_SECS, Reason, ReasonKind, closed_ports, isolation, nat_advice};
 use cluster::{Member, Original, Status};
+use findings::{Finding, Kind};
 use mesh::overlap::Overlap;
 use node::files::{self, Location};
 use node::report::staleness::Freshness;
@@ -59,9 +60,9 @@ impl Agent<'_> {
         document.missing = reconciler.sightings().missing().to_vec();
         document.news = Freshness { heard: history.last_reply, silent: history.silent_since };
         document.overlap.clone_from(&self.outputs.overlap);
-        document.trouble = self.trouble();
+        document.findings.extend(self.copied_disk());
         document.membership = reconciler.membership().status();
-        document.trouble.extend(document.membership.problems());
+        document.findings.extend(document.membership.problems().iter().map(|it| Finding::error(Kind::Membership, it)));
         let shared = self.shares_address(members);
         document.alone_since = history.alone_since;
         document.searching = history.alone_since.is_some() && self.node.config.discovery.lan == Some(true);
@@ -93,22 +94,23 @@ impl Agent<'_> {
         }
         document.lost(&history.lost);
         match shared {
-            Some(Ok(trouble)) => document.trouble.push(trouble),
+            Some(Ok(message)) => document.findings.push(Finding::error(Kind::Mesh, message).with_key("address")),
             Some(Err(text)) => reasons.push(Reason::new(ReasonKind::Address, text)),
             None => {}
         }
         document.name_conflict = reasons.iter().find(|one| one.kind == ReasonKind::Name).map(|one| one.text.clone());
         // A copy of a machine's disk also has its name, so the roster cannot recognise it.
         if document.name_conflict.is_some() && self.paths.appliance_json().exists() {
-            document.warnings.push(SAME_NAME_ADVICE.to_owned());
+            document.findings.push(Finding::warning(Kind::Mesh, SAME_NAME_ADVICE).with_key("name"));
         }
         let predecessors = reconciler.sightings().predecessors();
         if !predecessors.is_empty() && self.config.get(self.paths).is_some_and(|config| config.is_k3s_enabled()) {
-            document.warnings.extend(predecessors.iter().map(missing::predecessor));
+            document.findings.extend(predecessors.iter().map(missing::predecessor));
         }
         let restore = self.outputs.restores.follow(self.paths, &self.config, &document);
-        document.warnings.extend(restore);
-        document.warnings.extend(self.advertised_name.warning.clone());
+        document.findings.extend(restore.map(|message| Finding::warning(Kind::K3s, message).with_key("restore")));
+        let unresolved = self.advertised_name.warning.iter();
+        document.findings.extend(unresolved.map(|message| Finding::warning(Kind::Mesh, message).with_key("advertise")));
         k3s::lan_address::follow(&mut self.outputs.lan, self.paths, &self.node.config, self.node.subnet);
         let link_status = wg::link_status(self.interface, self.node.ula()).await;
         document.observe(Mode::word(self.link.mode()), link_status, reconciler.observed(), clock::now());
@@ -117,7 +119,8 @@ impl Agent<'_> {
         nat_advice::correct(&mut reasons, &document, members, local.record.port, clock::now());
         reasons.extend(closed_ports::advice(&self.reasons.borrow(), &document, members));
         reasons.sort();
-        document.trouble.extend(isolation::refuses_all(roster, members));
+        let refusal = isolation::refuses_all(roster, members);
+        document.findings.extend(refusal.map(|message| Finding::error(Kind::Mesh, message).with_key("refusal")));
         let own = members.iter().find(|member| member.name == self.node.name).filter(|_| self.link.mode().is_some());
         let declarations = self.reasons.borrow().declarations;
         if let Some(effect) = own.and_then(|own| declarations.trouble(own, clock::since_boot())) {
@@ -126,9 +129,13 @@ impl Agent<'_> {
             let explained = |reason: &Reason| format!("{}: {}", isolation::DECLARED_FAILED, reason.text);
             match cause.or(behind_nat) {
                 None if declarations.may_be_remote(history.lost_all_at, &document.peers) => {
-                    document.warnings.push(isolation::LOSING_EACH_OTHER.to_owned());
+                    document
+                        .findings
+                        .push(Finding::warning(Kind::Mesh, isolation::LOSING_EACH_OTHER).with_key("gossip"));
                 }
-                cause => document.trouble.push(cause.map_or(effect, explained)),
+                cause => document
+                    .findings
+                    .push(Finding::error(Kind::Mesh, cause.map_or(effect, explained)).with_key("gossip")),
             }
         }
         document.reasons = reasons.into_iter().map(|reason| reason.text).collect();
@@ -199,16 +206,13 @@ impl Agent<'_> {
         )))
     }
 
-    /// Problems of this node that it can detect itself: so far, a copied disk.
-    fn trouble(&self) -> Vec<String> {
-        let copy = self.reconciler.roster().original().map(|Original { name, addr }| {
-            let advice = advice(self.paths, &self.node.config.identity.path);
-            format!(
-                "this node has the identity of {name}, which is up at {addr}: its disk is a copy of that one; type here: \
-                 {advice}"
-            )
-        });
-        copy.into_iter().collect()
+    /// The error if this node's disk is a copy of another's.
+    fn copied_disk(&self) -> Option<Finding> {
+        let Original { name, addr } = self.reconciler.roster().original()?;
+        let text =
+            format!("this node has the identity of {name}, which is up at {addr}: its disk is a copy of that one");
+        let remedy = format!("type here: {}", advice(self.paths, &self.node.config.identity.path));
+        Some(Finding::error(Kind::Mesh, text).with_key("copy").with_remedy(remedy))
     }
 
     /// Reports the status to the supervisor, if it has changed.

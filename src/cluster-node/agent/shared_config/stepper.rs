@@ -4,14 +4,14 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use log::info;
+use log::{info, warn};
 
 use super::exchange;
 use appliance::config::shared_config::follower::{Facts, Follower, Step};
 use appliance::config::shared_config::history::{Cluster, History};
 use appliance::config::shared_config::link::Link;
 use appliance::config::shared_config::view::View;
-use appliance::status::{Problem, Subsystem};
+use findings::{Finding, Kind};
 use node::files::{FileStamp, stamp};
 use node::machine::config_state::{self, Lock};
 use node::machine::{appliance_status, shared_config, upgrade_state};
@@ -101,7 +101,9 @@ impl Stepper {
         drop(lock);
         if self.view.as_ref() != Some(&view) {
             shared_config::publish_view(paths, &view).map_err(config_state::failure)?;
-            warn(paths, view.warnings());
+            appliance_status::publish(paths, &Kind::SharedConfig, Vec::new());
+            let known = self.view.as_ref().map(View::findings).unwrap_or_default();
+            view.findings().iter().filter(|finding| !known.contains(finding)).for_each(|finding| warn!("{finding}"));
             self.view = Some(view);
         }
         Ok(Some(step))
@@ -110,13 +112,9 @@ impl Stepper {
     /// Shows why a step has failed, and forgets what that step may have left half done.
     pub(super) fn fail(&mut self, paths: &Paths, failure: &Failure) {
         *self = Stepper::default();
-        warn(paths, vec![format!("this machine does not follow cluster.yaml: {}", failure.text)]);
+        let message = format!("this machine does not follow cluster.yaml: {}", failure.text);
+        appliance_status::publish(paths, &Kind::SharedConfig, vec![Finding::warning(Kind::SharedConfig, message)]);
     }
-}
-
-fn warn(paths: &Paths, texts: Vec<String>) {
-    let problems = texts.into_iter().map(|text| Problem::warning(Subsystem::SharedConfig, text));
-    appliance_status::publish(paths, Subsystem::SharedConfig, problems.collect());
 }
 
 fn log_change(what: &str, old: Option<&Link>, new: Option<&Link>) {

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use appliance::config::shared_config::link::{Link, digest_of};
-use cluster::alerts::finding::Finding;
 use cluster::summary::SharedConfig;
-use config::{Config, Platform};
+use config::Platform;
 use node::machine::shared_config;
 use node::state::config_file;
 use node::{Paths, files};
@@ -35,9 +34,4 @@ pub(crate) fn login_digests(text: &str) -> BTreeSet<String> {
     // The base64 of every key begins with the length of its type.
     let blobs = lines.filter_map(|line| line.split_whitespace().find(|word| word.starts_with("AAAA")));
     blobs.map(|blob| digest_of(blob).to_string().chars().take(SharedConfig::LOGIN_CHARS).collect()).collect()
-}
-
-/// The faults of cluster.yaml on this machine.
-pub(crate) fn findings(paths: &Paths, _config: Option<&Config>) -> Vec<Finding> {
-    shared_config::view(paths).findings()
 }

@@ -1,6 +1,4 @@
 //! The summary of this node, which `node-agent nodes` shows on any node.
 
-pub(crate) mod findings;
-pub(crate) mod hardware;
 pub(crate) mod own;
 pub(crate) mod responder;

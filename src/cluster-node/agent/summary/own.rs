@@ -5,14 +5,12 @@ use std::{fs, thread};
 use nix::unistd::{SysconfVar, sysconf};
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::{findings, hardware};
 use cluster::summary::{Kubernetes, Summary, Usage};
-use node::health::{self, current};
+use findings::file_system::STATE_DIRECTORY;
+use health::{Depth, Survey, disks};
 use node::machine::image;
-use node::machine::problems::Problems;
-use node::report::Document;
 use node::state::config_file;
-use node::{Failure, Paths, clock, firewall};
+use node::{Paths, clock};
 
 /// A summary, and whether it is the last one of its collection.
 pub(crate) type Stage = (bool, Summary);
@@ -20,19 +18,13 @@ pub(crate) type Stage = (bool, Summary);
 /// Collects in a thread, and sends each stage. A gossip, a disk or a k3s that hangs delays only the stages after it.
 pub(crate) fn collect(paths: &Paths, stages: &UnboundedSender<Stage>) {
     let (paths, sender) = (paths.clone(), stages.clone());
-    if let Err(error) = thread::Builder::new().spawn(move || drop(run(&paths, true, |stage| drop(sender.send(stage)))))
-    {
+    if let Err(error) = thread::Builder::new().spawn(move || run(&paths, |stage| drop(sender.send(stage)))) {
         let problem = Some(format!("unable to start its health check: {error}"));
         drop(stages.send((true, Summary { problem, ..Summary::default() })));
     }
 }
 
-/// The summary without the warnings about Kubernetes, which take several runs of kubectl.
-pub(crate) fn health(paths: &Paths) -> Summary {
-    run(paths, false, drop)
-}
-
-fn run(paths: &Paths, with_warnings: bool, send: impl Fn(Stage)) -> Summary {
+fn run(paths: &Paths, send: impl Fn(Stage)) {
     let mut summary = Summary {
         problem: Some("its health check has not finished: 'node-agent status' there waits for it".to_owned()),
         version: Some(image::version(paths)),
@@ -44,37 +36,25 @@ fn run(paths: &Paths, with_warnings: bool, send: impl Fn(Stage)) -> Summary {
         ..Summary::default()
     };
     send((false, summary.clone()));
-    summary.disk = paths.keyring().parent().and_then(hardware::usage);
+
+    let disk = disks::file_system(paths, STATE_DIRECTORY, true);
+    summary.disk = disk.map(|disk| Usage { used_bytes: disk.used_bytes, total_bytes: disk.total_bytes });
     summary.config = Some(crate::shared_config::summary::own(paths));
     let config = config_file::load(paths);
     let config = config.as_ref();
     summary.kubernetes =
         config.ok().and_then(|config| k3s::kubernetes_node(paths, config)).map(|_| Kubernetes::Unknown);
-    summary.findings = findings::collect(paths, config.ok());
     send((false, summary.clone()));
 
-    let document = Problems::read(paths).check().and_then(|()| current::current_report(paths, clock::now()));
-    let document = document.map(|document| Document { firewall: firewall::Status::present(paths), ..document });
-    let problem = |document: &Result<Document, Failure>| match document {
-        Ok(document) => health::assess(paths, config, document).err().map(|failure| failure.text),
-        Err(failure) => Some(failure.text.clone()),
+    let stage = |survey: &Survey, is_decided: bool| {
+        let kubernetes = survey.kubernetes.as_ref().map(Kubernetes::of).or(summary.kubernetes);
+        let stage = Summary { kubernetes, ..summary.clone() }.with_findings(&survey.findings);
+        let waiting = Some("Kubernetes has not answered yet".to_owned());
+        if is_decided { stage } else { Summary { healthy: None, problem: waiting, ..stage } }
     };
-    summary.problem = problem(&document);
-    if summary.kubernetes.is_some() {
-        let healthy = summary.problem.as_ref().map(|_| false);
-        let waiting = summary.problem.clone().or(Some("Kubernetes has not answered yet".to_owned()));
-        send((false, Summary { healthy, problem: waiting, ..summary.clone() }));
-        let kubernetes = config.ok().and_then(|config| k3s::condition(paths, config, true));
-        summary.kubernetes = kubernetes.as_ref().map(Kubernetes::of).or(summary.kubernetes);
-        summary.problem = problem(&document.map(|document| Document { kubernetes, ..document }));
-    }
-    summary.healthy = Some(summary.problem.is_none());
-    if let Some(config) = config.ok().filter(|config| with_warnings && k3s::is_server(paths, config).unwrap_or(false)) {
-        send((false, Summary { warnings: k3s::inspection::stored(paths), ..summary.clone() }));
-        summary.warnings = k3s::inspection::recent(paths, config);
-    }
-    send((true, summary.clone()));
-    summary
+    let survey =
+        Survey::in_stages(paths, config, Depth::Overview, |it, is_decided| send((false, stage(it, is_decided))));
+    send((true, stage(&survey, true)));
 }
 
 fn read(path: &str) -> String {

@@ -5,7 +5,8 @@ use std::io;
 
 use log::warn;
 
-use crate::health::{self, Excuse};
+use findings::Kind;
+use health::{Depth, Survey};
 use node::Paths;
 use node::machine::image::RunningImage;
 use node::machine::{appliance_status, config_state, upgrade_state};
@@ -83,9 +84,11 @@ pub(super) fn report(paths: &Paths) -> Report {
     report.drains_itself = true;
     report.is_busy = tries_shared_config(paths);
     report.rolled_back = report.rolled_back.map(|(version, why)| (version, truncated(&why, MAX_CAUSE_CHARS)));
-    let (health, Excuse { unreachable, is_kubernetes_down }) = health::health_and_excuse(paths, config.as_ref());
-    report.is_kubernetes_down = is_kubernetes_down;
-    report.problem = health.err().map(|failure| truncated(&failure.text, MAX_CAUSE_CHARS));
+
+    let survey = Survey::take(paths, config.as_ref(), Depth::Check);
+    report.problem = survey.findings.problem().map(|problem| truncated(&problem, MAX_CAUSE_CHARS));
+    report.is_kubernetes_down = report.problem.is_some() && survey.findings.errors().all(|it| it.kind == Kind::K3s);
+    let unreachable = unreachable(&survey);
     if let Some(baseline) = unproven(paths) {
         report.is_unproven = true;
         if report.problem.is_none() {
@@ -107,6 +110,16 @@ pub(super) fn report(paths: &Paths) -> Report {
         (report.kubernetes, report.is_server) = (Some(name), is_server);
     }
     report
+}
+
+/// The members that this node has no path to, if nothing else makes it unhealthy.
+fn unreachable(survey: &Survey) -> Vec<String> {
+    let peers = survey.report.iter().flat_map(|document| &document.peers);
+    let names: Vec<String> = peers.filter(|peer| peer.is_cut_off()).map(|peer| peer.name.clone()).collect();
+
+    let mut errors = survey.findings.errors();
+    let explains_all = errors.all(|it| it.kind == Kind::Tunnel && it.peers.iter().all(|peer| names.contains(peer)));
+    if explains_all { names } else { Vec::new() }
 }
 
 /// As many of the names as fit into a response, and at least one.

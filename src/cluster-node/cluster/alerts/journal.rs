@@ -2,13 +2,17 @@
 //!
 //! Of two entries for one subject the one with more posts wins, and then the later one. So the halves of a partition
 //! agree afterwards, and neither loses a recovery that it owes.
+//!
+//! The mutes and the time since the last reminder are entries too. They have the form of events that were told, so nodes
+//! of 0.2.0 replicate them, and post nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::finding::{self, Finding, Kind, MAX_KEY_CHARS};
+use base::text::printable;
+use findings::{Finding, Kind, MAX_KEY_CHARS, short_key};
 
 /// The number of the stored format.
 const FORMAT: u32 = 1;
@@ -22,6 +26,14 @@ const FLAPPING_WEIGHT: u8 = 4 * FLAP_WEIGHT;
 /// returned counts as ended.
 const CALM_FACTOR: u64 = 3;
 const RELAPSE_FACTOR: u64 = 6;
+/// Nodes of 0.2.0 cut the text of an entry here. A longer one would make the journals differ for ever.
+const MAX_TEXT_CHARS: usize = 300;
+/// The open faults are listed again after this time, which is stored in steps.
+const REMINDER_INTERVAL_MS: u64 = 24 * REMINDER_STEP_MS;
+const REMINDER_STEP_MS: u64 = 3_600_000;
+/// The kinds of the entries that are no findings.
+const MUTE: &str = "mute";
+const REMINDER: &str = "reminder";
 
 /// Identifies a fault or an event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
@@ -32,6 +44,23 @@ pub struct Subject {
     pub node: String,
     /// The key of its finding.
     pub key: String,
+}
+
+impl Subject {
+    /// The name by which the owner mutes it, such as `pc1/unit/web`. It needs no quotes in a shell.
+    pub fn id(&self) -> String {
+        let parts = [&self.node, self.kind.word(), self.key.trim_start_matches('/')];
+        let id = parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");
+        short_key(&id).replace(|letter: char| !letter.is_ascii_alphanumeric() && !"-_./".contains(letter), "_")
+    }
+
+    fn of_journal(kind: &str, key: &str) -> Subject {
+        Subject { kind: Kind::Other(kind.to_owned()), node: String::new(), key: short_key(key) }
+    }
+}
+
+fn short(text: &str, max_chars: usize) -> String {
+    printable(text).chars().take(max_chars).collect()
 }
 
 /// The state of a subject. The order of the fields decides which of two entries wins.
@@ -65,6 +94,8 @@ pub enum News {
     Event,
     /// A fault has ended.
     Recovery,
+    /// A fault that was told is still open.
+    Reminder,
 }
 
 /// Something that the owner has to be told.
@@ -82,6 +113,11 @@ pub struct Item {
 }
 
 impl Entry {
+    /// An event that has not been told.
+    pub(super) fn event(node: &str, text: &str) -> Entry {
+        Entry { is_event: true, node: node.to_owned(), text: short(text, MAX_TEXT_CHARS), ..Entry::default() }
+    }
+
     pub(super) fn is_open(&self) -> bool {
         !self.is_event && self.posts % 2 == 1
     }
@@ -107,7 +143,7 @@ impl Entry {
         }
         node.clone_into(&mut self.node);
         if !self.is_open() {
-            text.clone_into(&mut self.text);
+            self.text = short(text, MAX_TEXT_CHARS);
         }
     }
 
@@ -127,18 +163,22 @@ impl Entry {
         *self = Entry { posts, version: self.version, ..Entry::default() };
     }
 
-    /// Whether the change from `old` is worth a write. Of the times only that of an untold fault is.
+    /// Whether the change from `old` is worth a write. Of the times only that of an untold fault is, and
+    /// each step of the reminder's.
     fn must_be_stored(&self, old: Option<&Entry>) -> bool {
         self.is_present && !self.is_open()
+            || old.is_some_and(|old| self.is_event && old.for_ms / REMINDER_STEP_MS != self.for_ms / REMINDER_STEP_MS)
             || old.is_none_or(|old| *self != Entry { version: self.version, for_ms: self.for_ms, ..old.clone() })
     }
 
-    fn news(&self, kind: &Kind, after_ms: u64) -> Option<News> {
+    /// What the owner has to be told if faults count after `after_ms`.
+    pub(super) fn news(&self, subject: &Subject, after_ms: u64) -> Option<News> {
         let hold_ms = if self.flaps > FLAP_WEIGHT { RELAPSE_FACTOR * after_ms } else { after_ms };
+        // The pause between two checks of a disk has delayed its fault already.
+        let is_urgent = subject.kind == Kind::Smart;
         match (self.is_open(), self.is_present) {
             _ if self.is_event => (self.posts == 0).then_some(News::Event),
-            // The pause between two checks of a disk has delayed its fault already.
-            (false, true) if self.for_ms >= after_ms || *kind == Kind::Smart => Some(News::Fault),
+            (false, true) if self.for_ms >= after_ms || is_urgent => Some(News::Fault),
             (false, true) if self.flaps >= FLAPPING_WEIGHT => Some(News::Flapping),
             (true, false) if self.for_ms >= hold_ms => Some(News::Recovery),
             _ => None,
@@ -216,11 +256,12 @@ impl Journal {
 
     /// Takes the entries of another node that are ahead.
     pub(super) fn merge(&mut self, offered: Vec<(Subject, Entry)>) {
-        let short = |text: &str| finding::short(text, MAX_KEY_CHARS);
         for (Subject { kind, node, key }, entry) in offered {
-            let Finding { kind, key, text, .. } = Finding::fault(kind, key, entry.text);
-            let (subject, entry) =
-                (Subject { kind, node: short(&node), key }, Entry { node: short(&entry.node), text, ..entry });
+            let Finding { kind, key, .. } = Finding::note(kind, "").with_key(key).sanitized();
+            let subject = Subject { kind, node: short(&node, MAX_KEY_CHARS), key };
+            let entry =
+                Entry { node: short(&entry.node, MAX_KEY_CHARS), text: short(&entry.text, MAX_TEXT_CHARS), ..entry };
+
             self.clock = self.clock.max(entry.version);
             if self.entries.get(&subject).is_none_or(|own| *own < entry) {
                 self.is_unsaved |= entry.must_be_stored(self.entries.get(&subject));
@@ -240,15 +281,63 @@ impl Journal {
         }
     }
 
-    /// What the owner has to be told, the faults first.
-    pub(super) fn due(&self, after_ms: u64) -> Vec<Item> {
-        let item = |(subject, entry): (&Subject, &Entry)| {
-            let (news, posts) = (entry.news(&subject.kind, after_ms)?, entry.posts);
-            Some(Item { news, subject: subject.clone(), node: entry.node.clone(), text: entry.text.clone(), posts })
-        };
-        let mut items: Vec<Item> = self.entries.iter().filter_map(item).collect();
-        items.sort_by_key(|item| item.news);
-        items
+    /// The entries of the present mutes. Their key is the id, and their number of posts is odd.
+    pub(super) fn mutes(&self) -> impl Iterator<Item = &Subject> {
+        let is_mute = |(subject, entry): &(&Subject, &Entry)| subject.kind.word() == MUTE && entry.posts % 2 == 1;
+        self.entries.iter().filter(is_mute).map(|(subject, _)| subject)
+    }
+
+    /// Mutes the fault with this id, or ends that. A muted fault is settled without a post.
+    pub(super) fn set_muted(&mut self, id: &str, is_muted: bool) {
+        if self.mutes().any(|mute| mute.key == id) != is_muted {
+            self.update(&Subject::of_journal(MUTE, id), |it| {
+                (it.is_event, it.posts) = (true, it.posts.saturating_add(1))
+            });
+        }
+        self.settle_muted();
+    }
+
+    /// Settles the muted faults, and returns the muted ids.
+    pub(super) fn settle_muted(&mut self) -> BTreeSet<String> {
+        let ids: BTreeSet<String> = self.mutes().map(|mute| mute.key.clone()).collect();
+        let muted = self.faults().map(|(subject, _)| subject).filter(|it| !ids.is_empty() && ids.contains(&it.id()));
+        for subject in muted.cloned().collect::<Vec<_>>() {
+            self.update(&subject, Entry::close);
+        }
+        ids
+    }
+
+    /// The faults that are not settled.
+    pub(super) fn faults(&self) -> impl Iterator<Item = (&Subject, &Entry)> {
+        self.entries.iter().filter(|(_, entry)| !entry.is_event && !entry.is_settled())
+    }
+
+    /// Counts the time for which a fault has been open without a reminder.
+    pub(super) fn age(&mut self, elapsed_ms: u64) {
+        if self.entries.values().any(Entry::is_open) {
+            self.update(&Subject::of_journal(REMINDER, ""), |entry| {
+                let for_ms = entry.for_ms.saturating_add(elapsed_ms).min(REMINDER_INTERVAL_MS);
+                (entry.is_event, entry.posts, entry.for_ms) = (true, entry.posts.max(1), for_ms);
+            });
+        } else {
+            self.restart_reminder();
+        }
+    }
+
+    fn since_reminder_ms(&self) -> u64 {
+        self.entries.get(&Subject::of_journal(REMINDER, "")).map_or(0, |entry| entry.for_ms)
+    }
+
+    pub(super) fn is_reminder_due(&self) -> bool {
+        self.since_reminder_ms() >= REMINDER_INTERVAL_MS
+    }
+
+    fn restart_reminder(&mut self) {
+        if self.since_reminder_ms() > 0 {
+            self.update(&Subject::of_journal(REMINDER, ""), |it| {
+                (it.posts, it.for_ms) = (it.posts.saturating_add(1), 0)
+            });
+        }
     }
 
     /// Whether a fault will be due as flapping at its next return.
@@ -258,13 +347,15 @@ impl Journal {
 
     /// Records that `item` was delivered.
     pub(super) fn confirm(&mut self, item: &Item) {
-        if self.entries.get(&item.subject).is_some_and(|entry| entry.posts == item.posts) {
+        if item.news == News::Reminder {
+            self.restart_reminder();
+        } else if self.entries.get(&item.subject).is_some_and(|entry| entry.posts == item.posts) {
             self.update(&item.subject, |entry| {
                 entry.posts = entry.posts.saturating_add(1);
                 match item.news {
                     News::Event => entry.text.clear(),
                     News::Recovery => entry.flaps = entry.flaps.min(FLAP_WEIGHT),
-                    News::Fault | News::Flapping => {}
+                    News::Fault | News::Flapping | News::Reminder => {}
                 }
             });
         }

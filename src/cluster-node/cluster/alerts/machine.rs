@@ -2,13 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::finding::Kind;
+use super::due;
+use super::health::MAX_FINDINGS;
 use super::journal::{Item, Journal, News, Stored};
 use super::message::{Delivery, Health, Message, Standby};
 use super::observation::Round;
 use super::post::{Outcome, Post};
 use super::status::Status;
 use super::view::{Presence, Settings, View};
+use crate::summary::Summary;
+use findings::{Finding, Kind};
 
 /// How often a member is polled in one round, and the pause between those polls as a part of the interval.
 const MAX_POLLS: u8 = 3;
@@ -40,7 +43,7 @@ pub enum Event {
     /// The answer to [`Action::Inspect`].
     Inspected(Health),
     /// The answer to [`Action::AskSummary`].
-    Summary(String, Health),
+    Summary(String, Box<Summary>),
     /// The answer to [`Action::Post`].
     Posted(Outcome),
     /// The answer to [`Action::Heartbeat`].
@@ -72,6 +75,14 @@ struct Failure {
     count: u32,
 }
 
+/// Another node with a URL.
+#[derive(Debug)]
+struct Witness {
+    name: String,
+    /// Whether it was the sender. Of nodes that all lose their tunnels, one still posts.
+    was_sender: bool,
+}
+
 /// A round that waits for answers.
 #[derive(Debug)]
 struct Polling {
@@ -100,9 +111,13 @@ pub struct Alerts {
     polling: Option<Polling>,
     /// The answers since the last round ended, so that a late one counts in the next.
     answers: BTreeMap<String, Health>,
+    /// The findings that have come ahead of an answer.
+    ahead: BTreeMap<String, Vec<Finding>>,
+    /// Another node with a URL, by what this one has last heard. It reports this one if that loses touch.
+    witness: Option<Witness>,
     /// The other nodes with a URL that have answered since the last round began.
     standbys: BTreeMap<String, Standby>,
-    /// The members that have answered only a request for their summary.
+    /// The members whose version answers only a request for its summary.
     older: BTreeSet<String>,
     /// The nodes that wait for the running inspection; `None` if none runs.
     askers: Option<BTreeSet<String>>,
@@ -135,6 +150,8 @@ impl Alerts {
             last_round: now,
             polling: None,
             answers: BTreeMap::new(),
+            ahead: BTreeMap::new(),
+            witness: None,
             standbys: BTreeMap::new(),
             older: BTreeSet::new(),
             askers: None,
@@ -170,12 +187,16 @@ impl Alerts {
     /// The state for `node-agent status`.
     pub fn status(&self) -> Status {
         let mute = self.view.iter().flat_map(|view| view.names(Presence::Mute));
+        let open =
+            self.journal.faults().filter(|(_, entry)| self.settings.has_url && (entry.is_present || entry.is_open()));
         Status {
             sender: self.sender.clone(),
             is_failing: !self.is_sender() && matches!(self.delivery, Delivery::Failing | Delivery::Paused(_)),
             post_failure: self.post_failure.as_ref().map(|failure| failure.cause.clone()),
             heartbeat_failure: self.heartbeat_failure.clone(),
             older: mute.chain(&self.older).filter(|_| self.is_sender()).cloned().collect(),
+            open: open.map(|(subject, entry)| (subject.id(), entry.text.clone())).collect(),
+            muted: self.journal.mutes().map(|mute| mute.key.clone()).collect(),
         }
     }
 
@@ -191,9 +212,10 @@ impl Alerts {
             Event::View(view) => self.set_view(now, view),
             Event::Message(from, message) => self.receive(now, from, message),
             Event::Inspected(health) => self.answer(now, &health),
-            Event::Summary(from, health) if self.is_sender() && !self.answers.contains_key(&from) => {
-                self.older.insert(from.clone());
-                self.answers.insert(from, health);
+            Event::Summary(from, summary) if self.is_sender() && !self.answers.contains_key(&from) => {
+                // Every version that answers polls has `config`, so such a node is only slow.
+                self.older.extend(summary.config.is_none().then(|| from.clone()));
+                self.answers.insert(from, Health::from(*summary));
             }
             Event::Summary(..) => {}
             Event::Posted(outcome) => self.posted(now, outcome),
@@ -223,10 +245,15 @@ impl Alerts {
     }
 
     fn set_view(&mut self, now: u64, view: Option<View>) {
+        let presence = |name: &String| Some(view.as_ref()?.members.get(name)?.presence);
+        self.witness
+            .take_if(|it| view.is_some() && !matches!(presence(&it.name), Some(Presence::Alive | Presence::Unknown)));
+        let view = view.filter(|view| !view.is_blind || self.settings.has_url && self.witness.is_none());
+
         let count = |view: &Option<View>| view.as_ref().map(|view| view.members.len());
         // A cluster that this node has just joined may have a sender.
         let has_joined = count(&self.view) == Some(1) && count(&view) > Some(1);
-        let had_view = std::mem::replace(&mut self.view, view).is_some();
+        let had_view = std::mem::replace(&mut self.view, view).is_some_and(|old| !old.is_blind || self.is_blind());
         let presence = |name: &String| Some(self.view.as_ref()?.members.get(name)?.presence);
         if has_joined || self.view.is_none() {
             self.listen(now, None);
@@ -237,11 +264,16 @@ impl Alerts {
         }
     }
 
+    fn is_blind(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| view.is_blind)
+    }
+
     /// Leaves the sending to another node, for as long as its polls arrive.
     fn listen(&mut self, now: u64, sender: Option<String>) {
         (self.sender, self.polling, self.reunion_at, self.owes_flapping) = (sender, None, None, false);
         self.round_at = now + self.settings.interval_ms() * 5 / 2 + self.turn_ms();
         self.answers.clear();
+        self.ahead.clear();
     }
 
     /// How much later than others this node takes over.
@@ -256,6 +288,7 @@ impl Alerts {
                 if !self.is_sender() || (term, &self.own) > (self.term, &from) {
                     (self.term, self.delivery, self.last_round) = (self.term.max(term), delivery, now);
                     self.listen(now, Some(from.clone()));
+                    self.witness = Some(Witness { name: from.clone(), was_sender: true });
                     match delivery {
                         Delivery::Ok => (self.paused_until, self.heartbeat_failure) = (0, None),
                         Delivery::NeedsHeartbeat => self.beat(now),
@@ -277,15 +310,33 @@ impl Alerts {
                     self.actions.push_back(Action::Send(from.clone(), Message::Entries(self.journal.all())));
                 }
                 self.standbys.extend(standby.map(|standby| (from.clone(), standby)));
+                self.witness.take_if(|witness| witness.was_sender || witness.name == from);
+                if standby.is_some() {
+                    self.witness = Some(Witness { name: from.clone(), was_sender: false });
+                }
+
                 self.older.remove(&from);
+                let health = health.with(self.ahead.remove(&from).unwrap_or_default());
                 self.answers.insert(from, health);
+            }
+            Message::Findings(findings) if self.is_sender() => {
+                let ahead = self.ahead.entry(from).or_default();
+                ahead.extend(findings);
+                ahead.truncate(usize::from(MAX_POLLS) * MAX_FINDINGS);
+            }
+            Message::Mute(id, is_muted) if from == self.own && self.settings.has_url => {
+                self.journal.set_muted(&id, is_muted)
             }
             Message::Entries(entries) if self.settings.has_url => self.journal.merge(entries),
             // A sender that has restarted counts its terms anew, so its term may be lower than this node's.
             Message::Handover(term) if self.sender.as_ref() == Some(&from) => {
                 (self.term, self.round_at) = (self.term.max(term), now);
             }
-            Message::Answer(..) | Message::Entries(_) | Message::Handover(_) => {}
+            Message::Answer(..)
+            | Message::Findings(_)
+            | Message::Mute(..)
+            | Message::Entries(_)
+            | Message::Handover(_) => {}
         }
     }
 
@@ -349,7 +400,7 @@ impl Alerts {
     }
 
     fn own_poll(&mut self, now: u64) -> Message {
-        let is_waiting = self.owes_flapping || !self.journal.due(self.settings.after_ms).is_empty();
+        let is_waiting = self.owes_flapping || !due::items(&self.journal, self.settings.after_ms).is_empty();
         let delivery = if now < self.paused_until {
             Delivery::Paused((self.paused_until - now).div_ceil(1000))
         } else if is_waiting && self.post_failure.is_some() {
@@ -368,18 +419,32 @@ impl Alerts {
         let gap = began.saturating_sub(std::mem::replace(&mut self.last_round, began));
         let elapsed_ms = gap.min(MAX_GAP_ROUNDS * self.settings.interval_ms());
         self.older.retain(|name| answers.contains_key(name));
-        Round { own: &self.own, view, answers: &answers, older: &self.older, elapsed_ms, after_ms }
-            .record(&mut self.journal);
+        self.ahead.clear();
+
+        let round = Round { own: &self.own, view, answers: &answers, elapsed_ms, after_ms };
+        // The former sender lives, and reports this node. If it does not, the end of the heartbeat tells the owner.
+        if round.is_deaf() && self.witness.as_ref().is_some_and(|witness| witness.was_sender) {
+            return;
+        }
+        let mut messages = round.record(&mut self.journal);
+
         let lost = view.count(&[Presence::Lost]);
         let is_cut_off = lost >= view.count(&[Presence::Alive, Presence::Mute]);
         self.reunion_at.take_if(|at| now >= *at && !is_cut_off);
         self.replicate();
-        let due = self.journal.due(after_ms);
+
+        let mut due = due::items(&self.journal, after_ms);
+        for item in &mut due {
+            if let Some(message) = messages.remove(&item.subject).filter(|message| !message.is_empty()) {
+                item.text = message;
+            }
+        }
+
         self.owes_flapping = self.post_failure.is_some()
             && self.standbys.values().all(|standby| standby.failed_ms_ago.is_some())
             && self.journal.has_untold_flapping();
         if due.is_empty() {
-            if !self.owes_flapping {
+            if !self.owes_flapping && !self.is_blind() {
                 self.beat(began);
             }
         } else if let Some((since, _)) = self.posting {
@@ -394,7 +459,9 @@ impl Alerts {
             let is_doubtful = is_cut_off
                 && self.post_failure.is_some()
                 && self.reunion_at.is_none()
-                && due.iter().any(|item| item.subject.kind == Kind::Missing && item.news != News::Recovery);
+                && due.iter().any(|item| {
+                    item.subject.kind == Kind::Missing && matches!(item.news, News::Fault | News::Flapping)
+                });
             let post = if is_doubtful { Post::cut_off(&self.own, lost) } else { Post::new(&self.own, due) };
             self.posting = Some((now, post.items.clone()));
             self.actions.push_back(Action::Post(post));

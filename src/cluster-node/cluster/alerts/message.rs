@@ -5,9 +5,10 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use super::finding::Finding;
+pub use super::health::Health;
 use super::journal::{Entry, Subject};
-use crate::summary::{MAX_DATAGRAM_BYTES, Summary};
+use crate::summary::MAX_DATAGRAM_BYTES;
+use findings::Finding;
 use mesh::Keyring;
 use mesh::keyring::MAC_BYTES;
 
@@ -16,25 +17,6 @@ pub const PREFIX: [u8; 4] = *b"ALR1";
 /// Separates the MAC from all others.
 const LABEL: &[u8] = b"clusteros-init alerts 1";
 const MAX_BODY_BYTES: usize = MAX_DATAGRAM_BYTES - PREFIX.len() - MAC_BYTES;
-
-/// What a node says about itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(default)]
-pub struct Health {
-    /// Why it is not healthy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub problem: Option<String>,
-    /// What else its owner should hear of.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub findings: Vec<Finding>,
-}
-
-impl From<Summary> for Health {
-    fn from(summary: Summary) -> Health {
-        let Summary { healthy, problem, findings, .. } = summary.sanitized();
-        Health { problem: problem.filter(|_| healthy != Some(true)), findings }
-    }
-}
 
 /// How the sender is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -71,6 +53,10 @@ pub enum Message {
     Poll(u64, u32, Delivery),
     /// The answer to a poll.
     Answer(Health, Option<Standby>),
+    /// Findings that do not fit into the answer which follows.
+    Findings(Vec<Finding>),
+    /// A command on this node mutes the finding with this id, or ends that.
+    Mute(String, bool),
     /// A part of a journal.
     Entries(Vec<(Subject, Entry)>),
     /// The sender of this term is unable to post, and asks the receiver to take over.
@@ -78,8 +64,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// The datagrams from the mesh address `from` to `to`. Entries take as many as they need, and an answer loses the
-    /// findings that do not fit into one.
+    /// The datagrams from the mesh address `from` to `to`. Entries and findings take as many as they need.
     pub fn datagrams(self, keyring: &Keyring, from: Ipv4Addr, to: Ipv4Addr) -> Vec<Vec<u8>> {
         let body = serde_json::to_vec(&self).unwrap_or_default();
         let parts = match self {
@@ -91,8 +76,13 @@ impl Message {
                 vec![Message::Entries(first), Message::Entries(second)]
             }
             Message::Answer(mut health, standby) if !health.findings.is_empty() => {
-                health.findings.pop();
-                vec![Message::Answer(health, standby)]
+                health.total.get_or_insert(health.findings.len());
+                let ahead = health.findings.split_off(health.findings.len() / 2);
+                vec![Message::Findings(ahead), Message::Answer(health, standby)]
+            }
+            Message::Findings(mut first) if first.len() > 1 => {
+                let second = first.split_off(first.len() / 2);
+                vec![Message::Findings(first), Message::Findings(second)]
             }
             _ => Vec::new(),
         };
@@ -113,7 +103,7 @@ fn authenticated(from: Ipv4Addr, to: Ipv4Addr, body: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::{Entry, Finding, Health, Ipv4Addr, Keyring, MAX_DATAGRAM_BYTES, Message, Subject};
-    use crate::alerts::finding::Kind;
+    use findings::Kind;
 
     const ONE: Ipv4Addr = Ipv4Addr::new(10, 42, 0, 1);
     const OTHER: Ipv4Addr = Ipv4Addr::new(10, 42, 0, 2);
@@ -140,12 +130,20 @@ mod tests {
             assert!(datagrams.iter().all(|datagram| datagram.len() <= MAX_DATAGRAM_BYTES));
             datagrams.iter().map(|datagram| Message::parse(&keyring, ONE, OTHER, datagram).unwrap()).collect()
         };
-        let finding = Finding::fault(Kind::Smart, "🚀".repeat(999), "🚀".repeat(999));
+        let finding = Finding::warning(Kind::Smart, "🚀".repeat(999)).sanitized();
         let subject = Subject { kind: Kind::Smart, node: finding.key.clone(), key: finding.key.clone() };
         let entry = Entry { text: finding.text.clone(), ..Entry::default() };
         let entries = |count| Message::Entries(vec![(subject.clone(), entry.clone()); count]);
         assert_eq!(received(entries(9)), [2, 2, 2, 1, 2].map(entries));
-        let answer = |count| Message::Answer(Health { problem: None, findings: vec![finding.clone(); count] }, None);
-        assert_eq!(received(answer(9)), [answer(2)]);
+
+        let findings = (0..30).map(|key| finding.clone().with_key(key.to_string())).collect();
+        let mut parts = received(Message::Answer(Health { findings, ..Health::default() }, None));
+        let Some(Message::Answer(health, _)) = parts.pop() else { panic!("the answer is not the last") };
+        let whole = |parts: &[Message]| {
+            let findings = |part: &Message| if let Message::Findings(all) = part { all.clone() } else { Vec::new() };
+            health.clone().with(parts.iter().flat_map(findings).collect())
+        };
+        assert_eq!((whole(&parts).findings.len(), whole(&parts).is_partial), (30, false));
+        assert!(whole(&parts[1..]).is_partial);
     }
 }

@@ -1,13 +1,13 @@
 //! Decides which node tells the owner what, and when. [`machine::Alerts`] runs on every node.
 //!
-//! One of the nodes that have a URL is the sender. In each round it polls the living members for their health and their
-//! [findings](finding). It enters the results into the [journal], which says what is due, and which the other nodes with
+//! One of the nodes that have a URL is the sender. In each round it polls the living members for their
+//! [findings](health). It enters the results into the [journal], which says what is due, and which the other nodes with
 //! a URL replicate. One of them takes over when the polls end, or when the sender is unable to post.
 //!
 //! No decision uses the time of day. The journal has durations, so they outlast a sender and a reboot.
 
-pub mod certificates;
-pub mod finding;
+mod due;
+pub mod health;
 pub mod journal;
 pub mod machine;
 pub mod message;

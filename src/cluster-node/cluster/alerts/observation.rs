@@ -1,12 +1,12 @@
-//! Enters the result of a round into the journal.
+//! Enters the result of a round into the journal, and decides which node is to blame.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::finding::{Finding, Kind};
+use super::health::Health;
 use super::journal::{Entry, FLAP_WEIGHT, Journal, MAX_ENTRIES, Subject};
-use super::message::Health;
 use super::post::plain_name;
 use super::view::{Presence, View};
+use findings::{Finding, Kind};
 
 /// What the sender has learnt in a round.
 pub(super) struct Round<'a> {
@@ -14,118 +14,163 @@ pub(super) struct Round<'a> {
     pub view: &'a View,
     /// The answers, by the names of their nodes.
     pub answers: &'a BTreeMap<String, Health>,
-    /// The nodes whose version tells its health, and no findings.
-    pub older: &'a BTreeSet<String>,
     /// The time since the previous round of any sender.
     pub elapsed_ms: u64,
     pub after_ms: u64,
 }
 
-/// A finding, its node, and what its start adds to the flaps.
+/// A finding and its node.
 struct Seen<'a> {
     node: &'a str,
     finding: Finding,
+    /// What its start adds to the flaps.
     weight: u8,
+    /// Whether it follows from the fault of another node.
+    is_explained: bool,
 }
 
 impl Round<'_> {
-    pub(super) fn record(&self, journal: &mut Journal) {
-        let mut seen = self.findings(journal);
+    /// Returns the whole messages of what was seen. The journal has only their beginnings.
+    pub(super) fn record(&self, journal: &mut Journal) -> BTreeMap<Subject, String> {
+        let (muted, mut seen) = (journal.settle_muted(), self.findings(journal));
+        // A fault that was told has not ended because another one would explain it now.
+        let is_open = |subject: &Subject| journal.entries().get(subject).is_some_and(Entry::is_open);
+        seen.retain(|subject, it| (!it.is_explained || is_open(subject)) && !muted.contains(&subject.id()));
         self.arrivals(journal, &mut seen);
-        // Half of the journal stays for what is no longer seen.
-        while seen.len() > MAX_ENTRIES / 2 {
-            seen.pop_last();
-        }
-        let unseen = journal
-            .entries()
-            .iter()
-            .filter(|(subject, entry)| !entry.is_event && !entry.is_settled() && !seen.contains_key(subject));
-        for subject in unseen.map(|(subject, _)| subject.clone()).collect::<Vec<_>>() {
+
+        let unseen = journal.faults().map(|(subject, _)| subject).filter(|subject| !seen.contains_key(subject));
+        for subject in unseen.cloned().collect::<Vec<_>>() {
             journal.update(&subject, |entry| self.miss(&subject, entry));
         }
-        for (subject, Seen { node, finding, weight }) in &seen {
+
+        // Half of the journal stays for what is no longer seen.
+        let mut messages = BTreeMap::new();
+        for (subject, Seen { node, finding, weight, .. }) in seen.into_iter().take(MAX_ENTRIES / 2) {
+            let message = if finding.is_error() { format!("unhealthy: {finding}") } else { finding.to_string() };
             if !finding.is_event {
-                journal
-                    .update(subject, |entry| entry.see(node, &finding.text, *weight, self.elapsed_ms, self.after_ms));
-            } else if !journal.entries().contains_key(subject) {
-                let (node, text) = ((*node).to_owned(), finding.text.clone());
-                journal.update(subject, |entry| *entry = Entry { is_event: true, node, text, ..Entry::default() });
+                journal.update(&subject, |entry| entry.see(node, &message, weight, self.elapsed_ms, self.after_ms));
+            } else if !journal.entries().contains_key(&subject) {
+                journal.update(&subject, |entry| *entry = Entry::event(node, &message));
             }
+            messages.insert(subject, message);
         }
+        journal.age(self.elapsed_ms);
+
         if journal.entries().len() > MAX_ENTRIES {
             // An event that is dropped while it is still seen would be reported again.
-            seen.keys().chain([&first_round()]).for_each(|subject| journal.update(subject, |entry| entry.version = 0));
+            let kept: Vec<Subject> = messages.keys().chain(journal.mutes()).cloned().chain([first_round()]).collect();
+            kept.iter().for_each(|subject| journal.update(subject, |entry| entry.version = 0));
             journal.trim();
         }
+        messages
     }
 
-    /// Handles a fault that was not seen. It has ended only if its node says so.
+    /// Whether several living members are all silent. The fault is then the sender's, such as a lack of tunnels.
+    pub(super) fn is_deaf(&self) -> bool {
+        self.view.names(Presence::Alive).count() > 2 && self.answers.keys().all(|name| name == self.own)
+    }
+
+    /// Handles a fault that was not seen. One that was told has ended only if a node has looked for it.
     fn miss(&self, subject: &Subject, entry: &mut Entry) {
+        if subject.kind.is_of_kubernetes() {
+            if self.has_inspected(&subject.kind) {
+                entry.miss(self.elapsed_ms, self.after_ms);
+            }
+            return;
+        }
         let Some(member) = self.view.members.get(&entry.node).filter(|member| !member.is_ephemeral) else {
             return entry.close();
         };
-        let has_answered = if subject.kind == Kind::Unhealthy {
-            self.answers.contains_key(&entry.node) || member.presence == Presence::Mute
-        } else {
-            self.answers.contains_key(&entry.node) && !self.older.contains(&entry.node)
+
+        let answer = self.answers.get(&entry.node);
+        let has_ended = match subject.kind {
+            Kind::Missing => member.presence != Presence::Unknown,
+            Kind::Unhealthy if member.presence == Presence::Mute => true,
+            Kind::Unhealthy => answer.is_some_and(|health| health.problem.is_none() || !entry.is_open()),
+            _ => answer.is_some_and(|health| !health.is_partial),
         };
-        let is_off = matches!(member.presence, Presence::Left | Presence::Lost);
-        if has_answered
-            || subject.kind == Kind::Missing
-            || is_off && subject.kind == Kind::Unhealthy && !entry.is_open()
-        {
+        if has_ended || matches!(member.presence, Presence::Left | Presence::Lost) && !entry.is_open() {
             entry.miss(self.elapsed_ms, self.after_ms);
         }
     }
 
+    /// Whether a node has looked for this kind in Kubernetes, or no member has k3s any more.
+    fn has_inspected(&self, kind: &Kind) -> bool {
+        let whole = |name| self.answers.get(name).filter(|health| !health.is_partial);
+        let mut inspected = self.answers.keys().filter_map(whole).flat_map(|health| health.inspected.iter().flatten());
+        inspected.any(|it| it == kind)
+            || self.view.members.keys().all(|it| whole(it).is_some_and(|it| it.inspected.is_none()))
+    }
+
     fn findings(&self, journal: &Journal) -> BTreeMap<Subject, Seen<'_>> {
-        // While nodes reboot in turn, the others may fail their health checks at each reboot.
-        let mut entries = journal.entries().iter();
-        let is_in_flux = entries.any(|(subject, entry)| {
-            subject.kind == Kind::Missing
-                && !entry.is_settled()
-                && !(entry.is_open() && entry.is_present && entry.flaps <= FLAP_WEIGHT)
+        // While nodes reboot in turn, the others may have a finding at each reboot.
+        let is_in_flux = journal.faults().any(|(subject, entry)| {
+            subject.kind == Kind::Missing && !(entry.is_open() && entry.is_present && entry.flaps <= FLAP_WEIGHT)
         });
-        let unhealthy_weight = if is_in_flux { 0 } else { FLAP_WEIGHT };
-        // If several living members are all silent, the fault is the sender's, such as a lack of tunnels.
-        let is_deaf = self.view.names(Presence::Alive).count() > 2 && self.answers.keys().all(|name| name == self.own);
+
         let mut seen = BTreeMap::new();
         for (node, member) in self.view.members.iter().filter(|(_, member)| !member.is_ephemeral) {
-            let mut add = |finding: Finding, weight| {
+            let answer = self.answers.get(node).filter(|_| member.presence == Presence::Alive);
+            for finding in
+                self.outage(node, member.presence).into_iter().chain(answer.into_iter().flat_map(Health::all))
+            {
+                let weight = match &finding.kind {
+                    Kind::Missing if member.presence == Presence::Left => FLAP_WEIGHT / 2,
+                    Kind::Missing => FLAP_WEIGHT,
+                    // Each ordinary deployment lacks pods for a moment.
+                    kind if is_in_flux || kind.is_of_kubernetes() => 0,
+                    _ => FLAP_WEIGHT,
+                };
                 let scope = if finding.is_cluster_wide { String::new() } else { node.clone() };
                 let subject = Subject { kind: finding.kind.clone(), node: scope, key: finding.key.clone() };
-                seen.entry(subject).or_insert(Seen { node, finding, weight });
-            };
-            let missing = |what: &str| {
-                let text = format!("{what}; if it is gone for good: node-agent remove {}", plain_name(node));
-                Finding::fault(Kind::Missing, "", text)
-            };
-            let unhealthy = |text: String| Finding::fault(Kind::Unhealthy, "", text);
-            match (member.presence, self.answers.get(node)) {
-                (Presence::Mute, _) => {}
-                (Presence::Alive, None) if is_deaf && node != self.own => {}
-                (Presence::Left, _) => add(missing("missing since it was shut down; switch it on"), FLAP_WEIGHT / 2),
-                (Presence::Lost, _) => add(missing("missing; check its power and its network"), FLAP_WEIGHT),
-                (Presence::Alive, None) => {
-                    let text = "alive, but its node-agent does not answer; run 'node-agent status' there";
-                    add(unhealthy(text.to_owned()), unhealthy_weight);
-                }
-                (Presence::Alive, Some(Health { problem, findings })) => {
-                    if let Some(problem) = problem {
-                        let problem: String = problem.chars().take(MAX_PROBLEM_CHARS).collect();
-                        add(
-                            unhealthy(format!("unhealthy: {problem}; run 'node-agent status' there")),
-                            unhealthy_weight,
-                        );
-                    } else if is_deaf {
-                        let text = "gets no answer from any other member; run 'node-agent nodes' there";
-                        add(unhealthy(text.to_owned()), unhealthy_weight);
-                    }
-                    findings.iter().for_each(|finding| add(finding.clone().sanitized(), FLAP_WEIGHT));
-                }
+                let is_explained = self.is_explained(&finding);
+                seen.entry(subject).or_insert(Seen { node, finding, weight, is_explained });
             }
         }
         seen
+    }
+
+    /// The finding that a node cannot report by itself: that it is gone, or silent.
+    fn outage(&self, node: &str, presence: Presence) -> Option<Finding> {
+        let missing = |what| format!("{what}; if it is gone for good: node-agent remove {}", plain_name(node));
+        let (kind, message) = match presence {
+            Presence::Mute | Presence::Unknown => return None,
+            Presence::Left => (Kind::Missing, missing("missing since it was shut down; switch it on")),
+            Presence::Lost => (Kind::Missing, missing("missing; check its power and its network")),
+            Presence::Alive if self.is_deaf() => {
+                let message = "gets no answer from any other member; check that its UDP port for WireGuard is open, \
+                               and run 'node-agent nodes' there";
+                (Kind::Unhealthy, (node == self.own).then(|| message.to_owned())?)
+            }
+            Presence::Alive if self.answers.contains_key(node) => return None,
+            Presence::Alive if self.unreachable_from(self.own).any(|peers| peers.iter().any(|peer| peer == node)) => {
+                let message = "alive, but its tunnel is down; check that its UDP port for WireGuard is open, and run \
+                               'node-agent status' there";
+                (Kind::Unhealthy, message.to_owned())
+            }
+            Presence::Alive => {
+                (Kind::Unhealthy, "alive, but its node-agent does not answer; run 'node-agent status' there".to_owned())
+            }
+        };
+        Some(Finding::warning(kind, message).with_key(""))
+    }
+
+    /// The peers in each finding of `node` about its tunnels.
+    fn unreachable_from(&self, node: &str) -> impl Iterator<Item = &Vec<String>> {
+        let findings = self.answers.get(node).into_iter().flat_map(|health| &health.findings);
+        findings.filter(|finding| finding.kind == Kind::Tunnel).map(|finding| &finding.peers)
+    }
+
+    /// Whether each peer of `finding` is gone or silent, or has lost more tunnels than the finding's node.
+    fn is_explained(&self, finding: &Finding) -> bool {
+        let is_to_blame = |peer: &String| match self.view.members.get(peer).map(|member| member.presence) {
+            Some(Presence::Left | Presence::Lost) => true,
+            Some(Presence::Alive) => {
+                !self.answers.contains_key(peer) || self.unreachable_from(peer).any(|it| it.len() > finding.peers.len())
+            }
+            Some(Presence::Mute | Presence::Unknown) | None => false,
+        };
+        !finding.peers.is_empty() && finding.peers.iter().all(is_to_blame)
     }
 
     /// Adds an event for each member and guest. Those that were there before alerts began count as told.
@@ -151,13 +196,13 @@ impl Round<'_> {
                 Kind::NewMember => format!("a new member; if it is not yours: node-agent expel {}", plain_name(node)),
                 _ => format!("a new guest; if it is not yours: node-agent guest remove {}", plain_name(node)),
             };
-            seen.insert(subject, Seen { node, finding: Finding::event(kind, "", text), weight: 0 });
+            seen.insert(
+                subject,
+                Seen { node, finding: Finding::event(kind, "", text), weight: 0, is_explained: false },
+            );
         }
     }
 }
-
-/// The part of a node's problem that fits into a finding beside the advice.
-const MAX_PROBLEM_CHARS: usize = 250;
 
 /// The entry which shows that a sender has recorded the members and guests.
 fn first_round() -> Subject {

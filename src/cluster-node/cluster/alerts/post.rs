@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::finding::Kind;
 use super::journal::{Item, News};
 use base::text::printable;
+use findings::Kind;
 
 /// Discord takes 2,000 characters, a section of Slack 3,000, and ntfy 4,096 bytes.
 pub const MAX_TEXT_BYTES: usize = 1900;
@@ -64,7 +64,7 @@ impl Post {
         let (signature, mut unnamed) = (signature(sender), 0);
         for item in &rest {
             let state = if item.news == News::Recovery { "ended" } else { "fault" };
-            let line = format!("{}: {state}: {}\n", plain_name(&item.node), topic(&item.subject.kind));
+            let line = format!("{state}: {}\n", item.subject.id());
             if text.len() + line.len() + COUNT_BYTES + signature.len() <= MAX_TEXT_BYTES {
                 text += &line;
             } else {
@@ -72,7 +72,7 @@ impl Post {
             }
         }
         if unnamed > 0 {
-            text += &format!("and {unnamed} more; run 'node-agent nodes'\n");
+            text += &format!("and {unnamed} more; 'node-agent alerts' lists the open ones\n");
         }
         items.extend(rest);
         Post { items, text: text + &signature }
@@ -98,28 +98,25 @@ fn signature(sender: &str) -> String {
 fn line(item: &Item) -> String {
     // Apps make a link of a URL even in plain text.
     let text = printable(&item.text).replace("://", ":/ /");
+    let start = text.split("; ").next().unwrap_or_default();
     let text = match (item.news, &item.subject.kind) {
         (News::Recovery, Kind::Missing) => "recovered: it is back".to_owned(),
         (News::Recovery, Kind::Unhealthy) => "recovered: it is healthy again".to_owned(),
-        (News::Recovery, _) => format!("recovered from: {}", text.split("; ").next().unwrap_or_default()),
+        (News::Recovery, _) => format!("recovered from: {start}"),
+        (News::Reminder, _) => {
+            format!("still open: {start}; to accept it: node-agent alerts mute {}", item.subject.id())
+        }
         (News::Flapping, _) => format!("again and again: {text}"),
         (News::Fault | News::Event, _) => text,
     };
-    format!("{}: {text}\n", plain_name(&item.node))
+    format!("{}: {text}\n", place(item))
 }
 
-const fn topic(kind: &Kind) -> &'static str {
-    match kind {
-        Kind::Missing => "missing",
-        Kind::Unhealthy => "unhealthy",
-        Kind::DiskFull => "full disk",
-        Kind::Smart => "failing disk",
-        Kind::Certificates => "certificates",
-        Kind::OldImage => "old image",
-        Kind::Upgrade | Kind::Rollback => "upgrade",
-        Kind::Config => "configuration",
-        _ => "other",
-    }
+/// Whom a line is about. The server that has looked at Kubernetes is not to blame for what it has found.
+fn place(item: &Item) -> String {
+    let is_of_cluster =
+        item.subject.node.is_empty() && (item.subject.kind.is_of_kubernetes() || item.subject.kind == Kind::K3s);
+    if is_of_cluster { "Kubernetes".to_owned() } else { plain_name(&item.node) }
 }
 
 /// Another node has chosen the name, and the owner pastes the advice into a shell.
@@ -154,12 +151,18 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::{Item, Kind, MAX_TEXT_BYTES, News, Post, body};
-    use crate::alerts::finding::Finding;
     use crate::alerts::journal::Subject;
+    use findings::Finding;
 
     fn item(news: News, node: &str, text: &str) -> Item {
         let subject = Subject { kind: Kind::Smart, node: node.to_owned(), key: String::new() };
-        Item { news, subject, node: node.to_owned(), text: Finding::fault(Kind::Smart, "", text).text, posts: 0 }
+        Item {
+            news,
+            subject,
+            node: node.to_owned(),
+            text: Finding::warning(Kind::Smart, text).sanitized().to_string(),
+            posts: 0,
+        }
     }
 
     #[test]

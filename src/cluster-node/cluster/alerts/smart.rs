@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::finding::{Finding, Kind};
+use findings::{Finding, Kind};
 
 /// The options of `smartctl`. A disk in standby is not woken, and gets no verdict.
 pub const OPTIONS: [&str; 4] = ["--json", "--info", "--health", "--nocheck=standby"];
@@ -47,7 +47,7 @@ impl FailingDisks {
                 "the disk {device} ({label}) fails its SMART check; save its data and replace it; 'smartctl -a {device}' \
                  has the details"
             );
-            Finding::fault(Kind::Smart, label, text)
+            Finding::warning(Kind::Smart, text).with_key(label)
         };
         self.disks.iter().map(finding).collect()
     }

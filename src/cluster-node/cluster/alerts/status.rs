@@ -1,6 +1,10 @@
 //! What `node-agent status` says about alerts.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
+
+use findings::{Finding, Kind};
 
 /// The state of alerts on one node. It has no URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -16,11 +20,15 @@ pub struct Status {
     pub heartbeat_failure: Option<String>,
     /// On the sender: the members whose version tells it no findings.
     pub older: Vec<String>,
+    /// On a node with a URL: the texts of the faults that are not muted, by their ids.
+    pub open: BTreeMap<String, String>,
+    /// The ids that are muted.
+    pub muted: Vec<String>,
 }
 
 impl Status {
-    /// The warnings for the owner.
-    pub fn warnings(&self) -> Vec<String> {
+    /// The findings about alerts. They are notes, because the end of the heartbeat tells the owner when alerts fail.
+    pub fn findings(&self) -> Vec<Finding> {
         let mut warnings = Vec::new();
         if let Some(cause) = &self.post_failure {
             warnings.push(format!("posts of alerts from this node fail: {cause}; 'node-agent alerts test' tries one"));
@@ -32,6 +40,6 @@ impl Status {
             let names = self.older.join(", ");
             warnings.push(format!("alerts do not cover the disks, certificates and images of {names}; upgrade them"));
         }
-        warnings
+        warnings.iter().map(|message| Finding::note(Kind::Alerts, message)).collect()
     }
 }

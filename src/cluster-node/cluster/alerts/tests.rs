@@ -1,16 +1,18 @@
 //! Runs the machines of a cluster in simulated time. Each node has a clock of its own, and gossip lags.
 
 mod mishaps;
+mod owner;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::finding::{Finding, Kind};
 use super::journal::{MAX_ENTRIES, News, Stored};
 use super::machine::{Action, Alerts, Event};
 use super::message::Health;
 use super::post::Outcome;
 use super::view::{Member, Presence, Settings, View};
+use crate::summary::{SharedConfig, Summary};
 use base::rng::{Rng, SplitMix64};
+use findings::{Finding, Kind};
 
 const MINUTE: u64 = 60_000;
 const GOSSIP_LAG: u64 = 20_000;
@@ -30,6 +32,9 @@ struct Node {
     is_member: bool,
     is_ephemeral: bool,
     ignores_polls: bool,
+    /// Whether it ignores polls although its version knows them.
+    is_slow: bool,
+    is_blind: bool,
     has_tunnels: bool,
     /// Whether its posts never end.
     hangs: bool,
@@ -97,6 +102,8 @@ impl House {
             is_member: true,
             is_ephemeral: false,
             ignores_polls: false,
+            is_slow: false,
+            is_blind: false,
             has_tunnels: true,
             hangs: false,
             writes: 0,
@@ -146,9 +153,11 @@ impl House {
         for at in 0..self.nodes.len() {
             let members = self.nodes.iter().enumerate().filter(|(_, node)| node.is_member).map(|(other, node)| {
                 let presence = if self.reaches(at, other) { node.presence } else { node.absence };
+                let presence = if self.nodes[at].is_blind && other != at { Presence::Unknown } else { presence };
                 (name(other), Member { id: name(other), presence, is_ephemeral: node.is_ephemeral })
             });
-            let view = View { members: members.collect(), guests: self.guests.clone() };
+            let view =
+                View { members: members.collect(), guests: self.guests.clone(), is_blind: self.nodes[at].is_blind };
             self.deliver(at, Event::View(self.nodes[at].is_member.then_some(view)));
         }
         self.advance(end);
@@ -185,8 +194,11 @@ impl House {
                 (arrives && !self.nodes[to].ignores_polls).then(|| (to, Event::Message(name(at), message)))
             }
             Action::AskSummary(to) => {
-                let health = self.nodes[number(&to)].health.clone();
-                self.has_tunnel(at, number(&to)).then_some((at, Event::Summary(to, health)))
+                let Health { problem, findings, .. } = self.nodes[number(&to)].health.clone();
+                let config = self.nodes[number(&to)].is_slow.then(SharedConfig::default);
+                let summary =
+                    Summary { healthy: Some(problem.is_none()), problem, findings, config, ..Summary::default() };
+                self.has_tunnel(at, number(&to)).then_some((at, Event::Summary(to, Box::new(summary))))
             }
             Action::Inspect => Some((at, Event::Inspected(self.nodes[at].health.clone()))),
             Action::Post(_) if self.nodes[at].hangs => None,
@@ -229,7 +241,7 @@ fn failed() -> Outcome {
 }
 
 fn full_disk() -> Finding {
-    Finding::fault(Kind::DiskFull, "/var", "full")
+    Finding::warning(Kind::DiskFull, "full").with_key("/var")
 }
 
 #[test]
@@ -401,7 +413,7 @@ fn failed_posts_are_retried_with_backoff_and_stop_the_heartbeat() {
         |house: &House| house.nodes.iter().flat_map(|node| &node.machine).map(Alerts::status).collect::<Vec<_>>();
     house.run(120 * MINUTE);
     assert!((30..=3 * 40).contains(&house.attempts.len()), "{}", house.attempts.len());
-    assert!(asked(&house).iter().all(|status| status.warnings()[0].contains("fail: no route")));
+    assert!(asked(&house).iter().all(|status| status.findings()[0].text.contains("fail: no route")));
     // A heartbeat would have failed like the posts.
     assert!(asked(&house).iter().all(|status| status.heartbeat_failure.is_none()));
     house.set_outcome(&Outcome::Delivered);
@@ -409,7 +421,7 @@ fn failed_posts_are_retried_with_backoff_and_stop_the_heartbeat() {
     house.run(6 * MINUTE);
     assert_eq!((house.news(), house.heartbeats.is_empty()), (vec![(News::Event, Kind::Upgrade, 1)], false));
     house.run(61 * MINUTE);
-    assert!(asked(&house).iter().all(|status| status.warnings().is_empty()));
+    assert!(asked(&house).iter().all(|status| status.findings().is_empty()));
 }
 
 #[test]

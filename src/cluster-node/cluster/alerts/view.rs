@@ -42,6 +42,8 @@ pub enum Presence {
     Left,
     /// It has vanished, or is refused.
     Lost,
+    /// The gossip of this node is silent.
+    Unknown,
 }
 
 /// A member of the ledger.
@@ -62,17 +64,21 @@ pub struct View {
     pub members: BTreeMap<String, Member>,
     /// The names of the guests, by their public keys.
     pub guests: BTreeMap<String, String>,
+    /// Whether the gossip of this node is silent. It can then report only its own faults.
+    pub is_blind: bool,
 }
 
 impl View {
-    /// The view of a node; `None` while its gossip is silent, or if it is no member.
+    /// The view of a node; `None` if it is no member.
     pub fn of(reconciler: &Reconciler) -> Option<View> {
         let (membership, own) = (reconciler.membership(), &reconciler.local().record);
-        let is_informed = reconciler.history().silent_since.is_none() && membership.ledger().is_member(&own.node_id);
         // A node that is shut out would report all others as missing.
-        let listed =
-            reconciler.members().filter(|_| is_informed && membership.status().standing == Standing::Member)?;
-        let tags: BTreeMap<&str, _> = listed.iter().map(|member| (member.name.as_str(), &member.tags)).collect();
+        if !membership.ledger().is_member(&own.node_id) || membership.status().standing != Standing::Member {
+            return None;
+        }
+
+        let listed = reconciler.members().filter(|_| reconciler.history().silent_since.is_none());
+        let tags: BTreeMap<&str, _> = listed.into_iter().flatten().map(|it| (it.name.as_str(), &it.tags)).collect();
         let member =
             |id, presence| Member { id: ToString::to_string(id), presence, is_ephemeral: membership.is_ephemeral(id) };
         let mut members = BTreeMap::new();
@@ -104,8 +110,12 @@ impl View {
         members.retain(|_, member| {
             matches!(member.presence, Presence::Alive | Presence::Mute) || !living.contains(&member.id)
         });
+        for (_, member) in members.iter_mut().filter(|(name, _)| listed.is_none() && **name != own.name) {
+            member.presence = Presence::Unknown;
+        }
+
         let guests = membership.guests().into_iter().map(|guest| (guest.key.to_string(), guest.name.clone()));
-        Some(View { members, guests: guests.collect() })
+        Some(View { members, guests: guests.collect(), is_blind: listed.is_none() })
     }
 
     /// The number of the members that have one of these presences, and are not ephemeral.

@@ -8,6 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::role::Role;
+use findings::{Finding, Kind};
 
 /// The seconds of a day.
 pub const DAY_SECS: u64 = 86_400;
@@ -191,16 +192,17 @@ impl Certificates {
     }
 
     /// The warnings for `node-agent status`. `has_restarted`: whether the node has restarted k3s for the leaves.
-    pub fn warnings(&self, now: u64, has_restarted: bool) -> Vec<String> {
-        let mut warnings = Vec::new();
+    pub fn findings(&self, now: u64, has_restarted: bool) -> Vec<Finding> {
+        let mut findings = Vec::new();
         let mut all = self.leaves.iter().chain(&self.authorities);
         if let Some(early) = all.find(|one| one.validity.not_before > now.saturating_add(MAX_SKEW_SECS)) {
-            warnings.push(format!(
+            let message = format!(
                 "the k3s certificate {} is not valid for another {}; check the clocks of this node and of the k3s \
                  servers, then run 'initctl restart k3s'",
                 early.file,
                 span(early.validity.not_before - now)
-            ));
+            );
+            findings.push(Finding::warning(Kind::Certificates, message).with_key("early"));
         }
         if let Some(leaf) = self.oldest(now).filter(|leaf| leaf.validity.stage(now) > Stage::Fresh) {
             let next = match leaf.validity.start_of(Stage::Due).checked_sub(now) {
@@ -208,23 +210,19 @@ impl Certificates {
                 _ if has_restarted => "a restart of k3s has not renewed it yet: see 'initctl logs k3s'".to_owned(),
                 _ => "a restart of k3s is due: 'initctl logs node-agent' says what it waits for".to_owned(),
             };
-            warnings.push(format!(
-                "the k3s certificate {}; {next}; to renew it now: 'initctl restart k3s'",
-                leaf.expiry(now)
-            ));
+            let message =
+                format!("the k3s certificate {}; {next}; to renew it now: 'initctl restart k3s'", leaf.expiry(now));
+            // Until then the node renews it by itself.
+            let finding = if leaf.validity.stage(now) >= Stage::Urgent { Finding::warning } else { Finding::note };
+            findings.push(finding(Kind::Certificates, message).with_key("leaf"));
         }
-        warnings.extend(self.authority_warning(now));
-        warnings
-    }
-
-    /// The warning about a leaf that the node has long failed to renew by itself.
-    pub fn overdue_warning(&self, now: u64) -> Option<String> {
-        let leaf = self.oldest(now).filter(|leaf| leaf.validity.stage(now) >= Stage::Urgent)?;
-        Some(format!("the k3s certificate {}; to renew it, run there: initctl restart k3s", leaf.expiry(now)))
+        let authority = self.authority_warning(now).map(|message| Finding::warning(Kind::Certificates, message));
+        findings.extend(authority.map(|finding| finding.with_key("ca").cluster_wide()));
+        findings
     }
 
     /// The warning about a CA that expires soon.
-    pub fn authority_warning(&self, now: u64) -> Option<String> {
+    fn authority_warning(&self, now: u64) -> Option<String> {
         let first = self.authorities.iter().min_by_key(|ca| ca.validity.not_after);
         let ca = first.filter(|ca| ca.validity.not_after.saturating_sub(now) < CA_WARNING_SECS)?;
         Some(format!(
@@ -315,7 +313,9 @@ IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
             Certificate { file: "a", validity: YEAR },
         ];
         let node = Certificates { leaves, authorities: Vec::new() };
-        let on = |day: u64, has_restarted| node.warnings(day * DAY_SECS, has_restarted).join("\n");
+        let on = |day: u64, has_restarted| {
+            node.findings(day * DAY_SECS, has_restarted).iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+        };
         assert_eq!(on(1275, false), "");
         assert_eq!(
             on(1285, false),
@@ -330,9 +330,11 @@ IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
     #[test]
     fn a_ca_is_only_a_warning() {
         let node = Certificates { leaves: Vec::new(), authorities: vec![Certificate { file: "ca", validity: YEAR }] };
-        assert!(node.warnings(1100 * DAY_SECS, false).is_empty());
+        assert!(node.findings(1100 * DAY_SECS, false).is_empty());
         assert!(
-            node.warnings(1200 * DAY_SECS, false)[0].starts_with("the k3s CA certificate ca expires in 165 days; ")
+            node.findings(1200 * DAY_SECS, false)[0]
+                .to_string()
+                .starts_with("the k3s CA certificate ca expires in 165 days; ")
         );
         assert_eq!(node.oldest(1400 * DAY_SECS), None);
     }

@@ -4,6 +4,8 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use findings::{Finding, Kind};
+
 /// The virtual IP in `node-agent status`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Status {
@@ -68,16 +70,21 @@ impl Status {
         format!("{}, {state}", self.address)
     }
 
-    /// What the owner has to correct.
-    pub fn warning(&self) -> Option<String> {
+    /// The fault that keeps this node from holding the address.
+    pub fn finding(&self) -> Option<Finding> {
         let address = self.address;
-        match &self.state {
-            State::Foreign { mac } => Some(format!(
-                "the host with the MAC address {mac} uses the virtual IP {address}, so this node does not take it; give \
+        let (key, message) = match &self.state {
+            State::Foreign { mac } => (
+                "taken",
+                format!(
+                    "the host with the MAC address {mac} uses the virtual IP {address}, so this node does not take it; give \
                  that host another address, or set virtual_ip to a free one outside of the range of DHCP"
-            )),
-            State::Failed { why } => Some(format!("unable to hold the virtual IP {address}: {why}")),
-            _ => None,
-        }
+                ),
+            ),
+            State::Failed { why } => ("failed", format!("unable to hold the virtual IP {address}: {why}")),
+            _ => return None,
+        };
+        let is_cluster_wide = matches!(self.state, State::Foreign { .. });
+        Some(Finding { is_cluster_wide, ..Finding::warning(Kind::VirtualIp, message).with_key(key) })
     }
 }

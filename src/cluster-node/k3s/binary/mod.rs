@@ -16,10 +16,10 @@ use log::info;
 use crate::drain::own::{drain_for_upgrade, uncordon};
 use appliance::k3s_binary::supply::{Demand, Supply};
 use appliance::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service};
-use appliance::status::Subsystem;
 use base::logging::reason;
 use config::k3s_binary::{Binary, KEY, Source};
 use config::{Config, NodeYaml, Platform};
+use findings::Kind;
 use node::files::{self, Location};
 use node::http::{self, Route, Stream};
 use node::machine::{appliance_status, config_state};
@@ -110,7 +110,7 @@ pub fn fetch(paths: &Paths) -> Result<(), Failure> {
             Action::Wait(seconds) if !is_served => Action::Wait(seconds.min(MESH_POLL_SECS)),
             action => action,
         };
-        appliance_status::publish(paths, Subsystem::K3sBinary, Vec::from_iter(keeper.problem(&facts)));
+        appliance_status::publish(paths, &Kind::K3sBinary, Vec::from_iter(keeper.problem(&facts)));
         if action == Action::Exit {
             return Ok(());
         }

@@ -7,7 +7,7 @@ mod api_proxy;
 mod fitness;
 pub mod handover;
 mod lan;
-pub(crate) mod report;
+pub mod report;
 mod task;
 
 pub use task::Task;

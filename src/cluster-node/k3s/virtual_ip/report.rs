@@ -8,7 +8,7 @@ use node::files::{self, Location};
 use node::{Paths, underlay};
 
 /// The last state; `None` if the node has no virtual IP.
-pub(crate) fn read(paths: &Paths) -> Option<Status> {
+pub fn read(paths: &Paths) -> Option<Status> {
     let status: Status = serde_json::from_str(&files::read(&paths.virtual_ip_json()).ok()??).ok()?;
     // An agent that hangs has lost the address without a report.
     let has_lapsed = status.is_held() && underlay::virtual_ip().is_none();
@@ -17,7 +17,7 @@ pub(crate) fn read(paths: &Paths) -> Option<Status> {
 
 /// Logs a new state, and stores it.
 pub(super) fn write(paths: &Paths, status: &Status) {
-    match status.warning() {
+    match status.finding() {
         Some(warning) => warn!("{warning}"),
         None => info!("virtual IP {}", printable(&status.text())),
     }

@@ -5,10 +5,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::kubectl::{CONTROLLER_KUBECONFIG, Kubectl, PROXY_KUBECONFIG};
 use cluster::Status;
 use config::Config;
+use findings::{Finding, Kind};
 use k3s_policy::drain::objects::List;
 use k3s_policy::drain::requests::{self, Request};
 use k3s_policy::steward::REST_INTERVAL;
@@ -23,22 +25,34 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// `node-agent nodes --watch` has a server read the cluster at most this often.
 const FRESH_AGE: Duration = Duration::from_secs(15);
 
+/// The result of a look at the cluster.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Inspection {
+    /// The kinds that were looked for. A fault of such a kind has ended unless `findings` has it.
+    pub kinds: Vec<Kind>,
+    /// What was found.
+    pub findings: Vec<Finding>,
+}
+
 /// The warnings of the last inspection. A server repeats it by itself.
-pub fn stored(paths: &Paths) -> Vec<String> {
+pub fn stored(paths: &Paths) -> Inspection {
     younger_than(paths, REST_INTERVAL * 2).unwrap_or_default()
 }
 
 /// The warnings of an inspection in the last seconds, or else of a new one.
-pub fn recent(paths: &Paths, config: &Config) -> Vec<String> {
+pub fn recent(paths: &Paths, config: &Config) -> Inspection {
     younger_than(paths, FRESH_AGE).unwrap_or_else(|| fresh(paths, config))
 }
 
 /// The warnings of a new inspection.
-pub(super) fn fresh(paths: &Paths, config: &Config) -> Vec<String> {
+pub fn fresh(paths: &Paths, config: &Config) -> Inspection {
     match read(paths, config, INSPECTION_TIMEOUT) {
         Some(Ok(objects)) => assess(paths, config, &objects),
-        Some(Err(cause)) => vec![format!("unable to check the Kubernetes cluster: {cause}")],
-        None => Vec::new(),
+        Some(Err(cause)) => Inspection {
+            kinds: Vec::new(),
+            findings: vec![Finding::note(Kind::Kubernetes, format!("unable to check the Kubernetes cluster: {cause}"))],
+        },
+        None => Inspection::default(),
     }
 }
 
@@ -53,7 +67,7 @@ pub fn strict_budgets(paths: &Paths, config: &Config) -> Option<Vec<String>> {
     Some(warnings::strict_budgets(&objects))
 }
 
-fn younger_than(paths: &Paths, limit: Duration) -> Option<Vec<String>> {
+fn younger_than(paths: &Paths, limit: Duration) -> Option<Inspection> {
     let (at, warnings): (u64, _) = serde_json::from_str(&files::read(&paths.k3s_warnings()).ok()??).ok()?;
     (clock::since_boot().checked_sub(at)? < limit.as_secs()).then_some(warnings)
 }
@@ -96,8 +110,8 @@ pub(super) fn members(paths: &Paths) -> Option<Members> {
 }
 
 /// The warnings about `objects`. Only a server stores them, because nothing would renew them on an agent.
-pub(super) fn assess(paths: &Paths, config: &Config, objects: &Objects) -> Vec<String> {
-    let Some(mut members) = members(paths) else { return Vec::new() };
+pub(super) fn assess(paths: &Paths, config: &Config, objects: &Objects) -> Inspection {
+    let Some(mut members) = members(paths) else { return Inspection::default() };
     // With IPVS, one interface has the addresses of all Services.
     let own = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|it| it.interface_name != "kube-ipvs0");
     let own = own.filter_map(|it| Some(it.address?.as_sockaddr_in()?.ip()));
@@ -110,6 +124,10 @@ pub(super) fn assess(paths: &Paths, config: &Config, objects: &Objects) -> Vec<S
     ];
     let all =
         warnings::of(objects, &members, &ports.map(|(protocol, number, user)| OwnPort { protocol, number, user }));
+    let all = Inspection {
+        kinds: vec![Kind::Kubernetes],
+        findings: all.iter().map(|it| Finding::warning(Kind::Kubernetes, it)).collect(),
+    };
     if config.k3s_role() == Ok(Some(k3s_policy::Role::Server)) {
         let text = serde_json::json!([clock::since_boot(), all]).to_string();
         // Without the file, only the health checks lack the warnings.

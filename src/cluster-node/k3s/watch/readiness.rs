@@ -4,20 +4,15 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::inspection;
-use super::renewal::certificate_warnings;
 use crate::installation::{enabled_role, living_servers, program};
 use crate::kubectl::{KUBELET_KUBECONFIG, Kubectl, name};
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::condition::{self, Condition};
 use node::files::{self, Location};
-use node::health::current::current_report;
 use node::health::start_failure::Step;
-use node::machine::image;
-use node::report::Document;
 use node::supervisor::ActiveState;
-use node::{Failure, Paths, clock, firewall, supervisor};
+use node::{Paths, clock, supervisor};
 use units::unit::UnitState;
 
 /// Timeout for kubectl. A health check waits for it.
@@ -108,35 +103,4 @@ fn last_ready(paths: &Paths) -> Option<Condition> {
 /// Deletes the stored answer, so that the next healthcheck asks k3s.
 pub(crate) fn forget(paths: &Paths) {
     drop(fs::remove_file(paths.k3s_ready()));
-}
-
-/// Like [`current_report`], with the state of this node in Kubernetes, which may be up to a minute old if `recent`.
-/// Both are read at the same time. Without a usable `config` the state in Kubernetes is left out.
-pub fn with_kubernetes(paths: &Paths, config: Option<&Config>, now: u64, recent: bool) -> Result<Document, Failure> {
-    std::thread::scope(|scope| {
-        let condition = scope.spawn(|| condition(paths, config?, recent));
-        let warnings = scope.spawn(|| match config.filter(|config| config.is_k3s_enabled()) {
-            Some(_) if recent => inspection::stored(paths),
-            Some(config) => inspection::fresh(paths, config),
-            None => Vec::new(),
-        });
-        let mut document = current_report(paths, now);
-        let kubernetes = condition.join().unwrap_or_default();
-        if let (Ok(document), Some(config)) = (&mut document, config) {
-            document.warnings.extend(certificate_warnings(paths, config));
-            // Without the API the stored warnings are out of date, and the condition has the cause.
-            if kubernetes.as_ref().is_some_and(|condition| condition.ready.is_some()) {
-                document.warnings.extend(warnings.join().unwrap_or_default());
-            }
-            if kubernetes.as_ref().is_some_and(|condition| condition.ready == Some(true)) {
-                document.warnings.extend(failures(paths).map(|why| format!("{why}; see 'initctl logs k3s'")));
-            }
-        }
-        if let Ok(document) = &mut document {
-            document.virtual_ip = crate::virtual_ip::report::read(paths);
-            document.warnings.extend(document.virtual_ip.as_ref().and_then(|status| status.warning()));
-        }
-        let firewall = firewall::Status::present(paths);
-        document.map(|document| Document { kubernetes, firewall, system: image::state(paths), ..document })
-    })
 }

@@ -9,8 +9,8 @@ use log::{info, warn};
 use super::clock;
 use crate::installation::enabled_role;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
-use cluster::alerts::finding::Finding;
 use config::Config;
+use findings::Finding;
 use k3s_policy::Role;
 use k3s_policy::certificates::Certificates;
 use k3s_policy::facts::DATA_DIR;
@@ -22,16 +22,10 @@ use node::{Paths, supervisor};
 /// The interval between looks at an obstacle that may last for days. Each look runs kubectl.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The warnings about the certificates of k3s. Only root can read those.
-pub fn certificate_warnings(paths: &Paths, config: &Config) -> Vec<String> {
-    let Some(role) = enabled_role(config) else { return Vec::new() };
-    certificates(paths, role).warnings(node::clock::now(), stored_attempt(paths).is_some())
-}
-
-/// The certificates of k3s that need the owner.
+/// The findings about the certificates of k3s. Only root can read those.
 pub fn certificate_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let Some(role) = config.and_then(enabled_role) else { return Vec::new() };
-    cluster::alerts::certificates::findings(&certificates(paths, role), node::clock::now())
+    certificates(paths, role).findings(node::clock::now(), stored_attempt(paths).is_some())
 }
 
 fn certificates(paths: &Paths, role: Role) -> Certificates {

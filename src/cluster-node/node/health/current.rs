@@ -10,18 +10,16 @@ use tokio::time::timeout;
 use super::start_failure::Step;
 use crate::firewall::drops::Counts;
 use crate::machine::disk_facts;
-use crate::machine::problems::Problems;
 use crate::probe::passage::{self, Passage};
 use crate::report::{Document, Peer, VERSION};
 use crate::rpc::{self, Client};
-use crate::state::alert_files::AlertFile;
 use crate::state::config_file;
 use crate::state::serf_config::Gossip;
 use crate::wg::{self, Device, LinkStatus, Mode};
 use crate::{Failure, Paths, runtime};
 use cluster::Status;
-use cluster::alerts::status::Status as AlertStatus;
 use cluster::pathfinder::Outage;
+use findings::{Finding, Kind};
 
 /// Timeout for a query to the device or to gossip. On a busy host an answer can take a few seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,29 +27,21 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reads the last report, and adds the present state of gossip and of the device.
 pub fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
     let mut document = read(paths)?;
-    let problems = Problems::read(paths);
-    document.trouble.iter_mut().for_each(|text| *text = config_file::platform(paths).advice(text));
-    document.trouble.extend(problems.all_errors());
-    document.warnings.extend(problems.warnings);
     let drops = &mut document.host_firewall_drops;
     *drops = Counts::read().map_or(*drops, |counts| drops.after(counts));
-    document.warnings.extend(drops.warning(&document.own.interface));
-    document.warnings.extend(document.missing_warnings());
-    document.warnings.extend(AlertStatus::read(paths).unwrap_or_default().warnings());
-    let removals = std::fs::read_to_string(paths.k3s_removals()).unwrap_or_default();
-    document.warnings.extend(removals.lines().map(str::to_owned));
     let runtime = runtime()?;
     runtime.block_on(ask_gossip(paths, &mut document));
     runtime.block_on(verify_outages(&mut document));
     match runtime.block_on(observe(&mut document, now)) {
         Ok(()) | Err(wg::Error::Absent(_)) => {}
         Err(wg::Error::Refused(_, error)) if error.kind() == ErrorKind::TimedOut => {
-            document.trouble.push(format!("{} does not answer; look at the unit wg0", document.own.interface));
+            let message = format!("{} does not answer; look at the unit wg0", document.own.interface);
+            document.findings.push(Finding::error(Kind::Mesh, message));
         }
         Err(error) => warn!("unable to look at {}: {error}; this is what was seen last", document.own.interface),
     }
     if document.own.mode == Mode::word(None) {
-        document.trouble.extend(Step::Interface.failure(paths).map(|text| config_file::platform(paths).advice(&text)));
+        document.findings.extend(Step::Interface.failure(paths).map(|message| Finding::error(Kind::Mesh, message)));
     }
     Ok(document)
 }
@@ -78,7 +68,7 @@ async fn ask_gossip(paths: &Paths, document: &mut Document) {
     match timeout(QUERY_TIMEOUT, Client::connect(&gossip.rpc_addr, &gossip.rpc_auth)).await {
         Ok(Ok(client)) => drop(timeout(QUERY_TIMEOUT, round_trips(client, document)).await),
         Ok(Err(rpc::Error::Timeout)) | Err(_) => {
-            document.trouble.push("gossip does not answer; look at the unit gossip".to_owned());
+            document.findings.push(Finding::error(Kind::Mesh, "gossip does not answer; look at the unit gossip"));
         }
         Ok(Err(_)) => {}
     }

@@ -1,42 +1,81 @@
-//! Judges whether this node does its job, from its last report.
+//! Judges this node's place in the mesh, from its last report.
 
 pub mod current;
 pub mod start_failure;
 
-use crate::report::Document;
-use crate::state::config_file;
-use crate::{Failure, Paths, clock, firewall};
-use base::text::printable;
+use crate::firewall;
+use crate::report::{Document, Own, Peer, expelled, missing};
+use crate::wg::Mode;
 use cluster::Status;
-use config::Config;
+use cluster::membership::Standing;
+use findings::connection::Connection;
+use findings::{Finding, Kind};
 
-/// The state of the node in `document` as one line. Fails if the node is not healthy, which includes a configuration
-/// that could not be loaded.
-pub fn assess(paths: &Paths, config: Result<&Config, &Failure>, document: &Document) -> Result<String, Failure> {
-    let config = config.map_err(Failure::clone)?;
-    let text = document.mesh(config.discovery.bootstrap == Some(true), clock::since_boot()).map_err(|cause| {
-        Failure { code: 1, text: format!("unable to reach the mesh: {}", config_file::platform(paths).advice(&cause)) }
-    })?;
-    if let Some(cause) = document.unreachable() {
-        return Err(Failure { code: 1, text: format!("unable to reach the whole mesh: {}", printable(&cause)) });
+/// The findings in `document`, causes before their effects. `since_boot` is in seconds.
+pub fn findings(document: &Document, is_bootstrap: bool, since_boot: u64) -> Vec<Finding> {
+    let error = |key, message: String| Finding::error(Kind::Mesh, message).with_key(key);
+    let Own { interface, mode, .. } = &document.own;
+    let has_interface = mode != Mode::word(None);
+
+    let mut all = Vec::from_iter(document.news.stale(since_boot).map(|why| error("stale", why)));
+    all.extend(
+        document.expelled_by.iter().map(|by| Finding::error(Kind::Membership, expelled(by)).with_key("expelled")),
+    );
+    all.extend(document.findings.iter().cloned());
+    all.extend((!has_interface).then(|| error("interface", format!("{interface} is not there; look at the unit wg0"))));
+    let overlap = document.overlap.iter().filter(|clash| !clash.hides.is_empty());
+    all.extend(overlap.map(|clash| error("overlap", clash.to_string())));
+
+    // A node that is shut out cannot see healthy members.
+    if document.membership.standing == Standing::Member && document.expelled_by.is_none() {
+        all.extend(connection(document, is_bootstrap).findings().into_iter().filter(|_| has_interface));
+        all.extend(missing::findings(&document.missing));
     }
-    let text = match &document.firewall {
-        Some(firewall) if firewall.is_unhealthy() => {
-            return Err(Failure { code: 1, text: format!("unable to apply firewall.allow: {}", firewall.text()) });
-        }
-        Some(firewall) if firewall.mesh == firewall::Mesh::Open => format!("{text}; {}", firewall.text()),
-        Some(_) | None => text,
+
+    let drops = document.host_firewall_drops.warning(interface);
+    all.extend(drops.map(|message| Finding::warning(Kind::Firewall, message).with_key("host")));
+    all.extend(document.firewall.iter().flat_map(of_firewall));
+    all
+}
+
+fn of_firewall(status: &firewall::Status) -> Vec<Finding> {
+    let open = if status.is_unhealthy() {
+        Some(Finding::error(Kind::Firewall, status.text()).with_key("ports"))
+    } else {
+        (status.mesh == firewall::Mesh::Open).then(|| Finding::warning(Kind::Firewall, status.text()).with_key("mesh"))
     };
-    match &document.kubernetes {
-        None => Ok(text),
-        Some(condition) => match condition.problem() {
-            None => Ok(format!("{text}; in Kubernetes it is {}", condition.text())),
-            Some(cause) => Err(Failure {
-                code: 1,
-                text: format!("unable to run pods: in Kubernetes this node is {cause}; see 'initctl logs k3s'"),
-            }),
-        },
+    let mistake = |mistake| Finding::warning(Kind::Firewall, format!("node.yaml, {mistake}")).with_key("mistake");
+    open.into_iter().chain(status.mistakes.iter().map(mistake)).collect()
+}
+
+fn connection(document: &Document, is_bootstrap: bool) -> Connection {
+    let alive = document.peers.iter().filter(|peer| peer.verified && peer.status == Status::Alive.word());
+    let mut cut_off: Vec<&Peer> = document.peers.iter().filter(|peer| peer.is_cut_off()).collect();
+    // A forwarded path fails with the tunnel to its relay, so a direct tunnel has the cause.
+    cut_off.sort_by_key(|peer| peer.via.is_some());
+
+    Connection {
+        connected: alive.clone().filter(|peer| peer.connected).count(),
+        alive: alive.map(|peer| peer.name.clone()).collect(),
+        cut_off: cut_off.iter().map(|peer| (peer.name.clone(), peer.why.clone().unwrap_or_default())).collect(),
+        missing: document.missing.iter().map(|member| member.name.clone()).collect(),
+        asking: document.asking.clone(),
+        is_bootstrap,
+        reason: document.reasons.first().cloned(),
     }
+}
+
+/// The state of a healthy node, as one line.
+pub fn summary(document: &Document, since_boot: u64) -> String {
+    let Own { address, interface, .. } = &document.own;
+    let Connection { alive, connected, .. } = connection(document, false);
+    let parts = [
+        Some(format!("{address} on {interface}, {connected} of {} peers connected", alive.len())),
+        document.searched(since_boot).map(|duration| format!("searching for other nodes for {duration}")),
+        document.firewall.as_ref().filter(|status| status.mesh == firewall::Mesh::Open).map(firewall::Status::text),
+        document.kubernetes.as_ref().map(|condition| format!("in Kubernetes it is {}", condition.text())),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
 /// The explanations in `document`, by their label.
@@ -68,5 +107,62 @@ fn search(document: &Document, since_boot: u64) -> String {
         None => format!(
             "asking {asking}; if they have other addresses now: 'node-agent join ADDRESS', or NODE_JOIN=lan on one network"
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Document, Kind, Peer, Standing, Status, findings};
+    use crate::sample_report::document;
+    use crate::wg::LinkStatus;
+    use cluster::pathfinder::Outage;
+    use cluster::sightings::Missing;
+    use mesh::WgKey;
+    use mesh::peers::{Observed, ObservedPeer};
+
+    fn last(document: &Document, kind: &Kind) -> Option<String> {
+        findings(document, true, 0).iter().rfind(|finding| finding.kind == *kind).map(ToString::to_string)
+    }
+
+    #[test]
+    fn a_superseded_node_advises_no_expulsion() {
+        let (mut document, node_id) = (document(), mesh::Identity::from_seed(&[1; 32]).node_id().clone());
+        let name = "node1".to_owned();
+        document.missing = vec![Missing { name, node_id, last_seen: None, left: false, addresses: Vec::new() }];
+        assert!(last(&document, &Kind::Missing).is_some());
+        document.membership.standing = Standing::Superseded { says: "node1".to_owned() };
+        assert!(last(&document, &Kind::Missing).is_none());
+    }
+
+    #[test]
+    fn a_recent_handshake_does_not_hide_an_outage_and_a_name_conflict_explains_it() {
+        let key: WgKey = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=".parse().unwrap();
+        let (psk, handshake) = (mesh::keyring::Psk::none(), Some(1000));
+        let peer =
+            ObservedPeer { key, endpoint: None, allowed: Vec::new(), keepalive: 0, psk, handshake, rx: 0, tx: 0 };
+        let device = Observed { peers: vec![peer], ..Observed::default() };
+        for outage in [None, Some(Outage::NoCommonPeer)] {
+            let mut document = document();
+            (document.peers[0].key, document.peers[0].outage) = (Some(key.to_string()), outage);
+            document.observe("kernel", LinkStatus::default(), Some(&device), 1030);
+            assert_eq!(document.peers[0].connected, outage.is_none());
+            assert_eq!(last(&document, &Kind::Tunnel).is_some(), outage.is_some());
+            document.name_conflict = Some("the same name".to_owned());
+            document.observe("kernel", LinkStatus::default(), Some(&device), 1030);
+            assert_eq!(document.peers[0].why.as_deref(), outage.map(|_| "the same name"));
+        }
+    }
+
+    #[test]
+    fn a_blocked_tunnel_is_named_before_the_paths_through_it() {
+        let mut document = document();
+        let cut_off = |name: &str, via: Option<&str>, why: &str| Peer {
+            via: via.map(str::to_owned),
+            outage: Some(Outage::NoCommonPeer),
+            why: Some(why.to_owned()),
+            ..Peer::new(name, Status::Alive)
+        };
+        document.peers = vec![cut_off("pc", Some("server"), "is server up?"), cut_off("server", None, "is UDP open?")];
+        assert_eq!(last(&document, &Kind::Tunnel).as_deref(), Some("no path to server, pc: is UDP open?"));
     }
 }

@@ -5,8 +5,9 @@ use std::io;
 
 use crate::Paths;
 use crate::files::{self, Location};
-use appliance::status::{ApplianceStatus, Problem, Subsystem};
+use appliance::status::ApplianceStatus;
 use base::logging::reason;
+use findings::{Finding, Kind};
 
 /// The document; `None` if this node is not a disk appliance.
 pub fn read(paths: &Paths) -> Option<ApplianceStatus> {
@@ -28,14 +29,14 @@ pub fn update(paths: &Paths, change: impl FnOnce(&mut ApplianceStatus)) -> io::R
     files::replace(&path, &serde_json::to_string_pretty(&status)?, false, Location::Run)
 }
 
-/// Replaces the problems of a subsystem in the status, and logs the new ones.
-pub fn publish(paths: &Paths, subsystem: Subsystem, problems: Vec<Problem>) {
+/// Replaces the problems of a kind in the status, and logs the new ones.
+pub fn publish(paths: &Paths, kind: &Kind, problems: Vec<Finding>) {
     let known = read(paths).unwrap_or_default().problems;
-    if known.iter().filter(|problem| problem.subsystem == subsystem).eq(&problems) {
+    if known.iter().filter(|problem| problem.kind == *kind).eq(&problems) {
         return;
     }
-    problems.iter().filter(|problem| !known.contains(problem)).for_each(|problem| log::warn!("{}", problem.text));
-    if let Err(error) = update(paths, |status| status.set_problems(subsystem, problems)) {
+    problems.iter().filter(|problem| !known.contains(problem)).for_each(|problem| log::warn!("{problem}"));
+    if let Err(error) = update(paths, |status| status.set_problems(kind, problems)) {
         log::warn!("unable to write the status: {}; only this log has the problems", reason(&error));
     }
 }

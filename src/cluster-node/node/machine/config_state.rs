@@ -11,8 +11,8 @@ use super::appliance_status;
 use crate::files::{self, Location};
 use crate::{Failure, Paths};
 use appliance::config::change::State;
-use appliance::status::Subsystem;
 use base::logging::reason;
+use findings::Kind;
 
 /// The name of the state in its [`directory`].
 pub const STATE_FILE: &str = "state.json";
@@ -53,7 +53,7 @@ impl Lock {
     /// Writes the state, and shows its problems in the status.
     pub fn publish(&self, paths: &Paths, state: &State) -> io::Result<()> {
         self.save(state)?;
-        appliance_status::update(paths, |status| status.set_problems(Subsystem::Config, state.problems()))
+        appliance_status::update(paths, |status| status.set_problems(&Kind::Config, state.problems()))
     }
 }
 

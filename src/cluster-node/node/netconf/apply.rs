@@ -15,10 +15,10 @@ use appliance::network::assignment::Interface;
 use appliance::network::kernel_state::{Item, Route};
 use appliance::network::plan::{Plan, vlan_name};
 use appliance::network::wanted::{Step, steps};
-use appliance::status::{Problem, Severity, Subsystem};
 use base::logging::reason;
 use config::Part;
 use config::network::{Selector, Settings};
+use findings::{Finding, Kind, Severity};
 
 /// After the first NIC has carrier, the others get this long to detect theirs. Gigabit Ethernet takes about 3 s to
 /// negotiate.
@@ -43,10 +43,10 @@ pub(super) async fn bring_up(paths: &Paths, links: &Links, dhcp: bool) -> Result
 }
 
 /// Logs a problem at the level of its severity.
-pub fn log_problem(problem: &Problem) {
+pub fn log_problem(problem: &Finding) {
     match problem.severity {
-        Severity::Warning => warn!("{}", problem.text),
-        Severity::Error => error!("{}", problem.text),
+        Severity::Note | Severity::Warning => warn!("{problem}"),
+        Severity::Error => error!("{problem}"),
     }
 }
 
@@ -212,7 +212,7 @@ async fn perform(links: &Links, state: &mut NetworkState, name: &str, step: &Ste
 }
 
 /// The problem for a step that the kernel has refused. Only a missing address makes the node unhealthy.
-fn failure(name: &str, step: &Step, cause: io::Error) -> Problem {
+fn failure(name: &str, step: &Step, cause: io::Error) -> Finding {
     let text = match cause.raw_os_error() {
         Some(libc::EPERM | libc::EACCES) => format!("unable to {}: {}", step.describe(name), refused(cause)),
         _ => format!(
@@ -222,8 +222,8 @@ fn failure(name: &str, step: &Step, cause: io::Error) -> Problem {
         ),
     };
     match step {
-        Step::Set(Item::Vlan(_) | Item::Address(_)) => Problem::error(Subsystem::Network, text),
-        _ => Problem::warning(Subsystem::Network, text),
+        Step::Set(Item::Vlan(_) | Item::Address(_)) => Finding::error(Kind::Network, text),
+        _ => Finding::warning(Kind::Network, text),
     }
 }
 

@@ -1,33 +1,43 @@
-//! The warnings about missing members.
+//! The findings about missing members.
 
 use crate::clock;
 use cluster::sightings::Missing;
+use findings::{Finding, Kind};
 use mesh::NodeId;
 
 /// Further members are only counted, so that the console and the line of the health check stay readable.
 const MAX_NAMED: usize = 8;
 
-/// A warning for each member. It has a date and no age, because a machine logs each change of a warning.
-pub fn warnings(missing: &[Missing]) -> Vec<String> {
+/// A note for each member, since only the sender of alerts reports those that it misses. It has a date and no age,
+/// because a machine logs each change.
+pub fn findings(missing: &[Missing]) -> Vec<Finding> {
     let warning = |Missing { name, last_seen, left, .. }: &Missing| {
         let seen = match last_seen.map(clock::date) {
             Some(date) if *left => format!("last seen {date}, when it left"),
             Some(date) => format!("last seen {date}"),
             None => "last seen at an unknown time".to_owned(),
         };
-        format!("{name} is missing, {seen}; if it is gone for good: node-agent remove {}", shell_word(name))
+        let message =
+            format!("{name} is missing, {seen}; if it is gone for good: node-agent remove {}", shell_word(name));
+        Finding::note(Kind::Missing, message).with_key(name)
     };
     let more = missing.len().checked_sub(MAX_NAMED).filter(|more| *more > 0);
     let more = more.map(|more| format!("further missing members: {more}; 'node-agent nodes' lists all"));
-    missing.iter().take(MAX_NAMED).map(warning).chain(more).collect()
+    missing
+        .iter()
+        .take(MAX_NAMED)
+        .map(warning)
+        .chain(more.map(|message| Finding::note(Kind::Missing, message)))
+        .collect()
 }
 
 /// The warning on a node with k3s, while the earlier identity `id` with its name is a member.
-pub fn predecessor(id: &NodeId) -> String {
-    format!(
+pub fn predecessor(id: &NodeId) -> Finding {
+    let message = format!(
         "an earlier node with this name is still a member, and k3s accepts only one node per name; if this node \
          replaces it, type: node-agent remove {id}"
-    )
+    );
+    Finding::warning(Kind::Membership, message).with_key(id.as_str())
 }
 
 /// Another node has chosen the name, and the owner pastes the advice into a shell.
@@ -38,12 +48,13 @@ fn shell_word(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Missing, warnings};
+    use super::{Missing, findings};
 
     #[test]
     fn a_name_is_quoted_and_a_long_list_is_cut() {
         let (name, node_id) = ("Al's pc".to_owned(), mesh::Identity::from_seed(&[1; 32]).node_id().clone());
-        let all = warnings(&vec![Missing { name, node_id, last_seen: None, left: false, addresses: Vec::new() }; 11]);
+        let all = findings(&vec![Missing { name, node_id, last_seen: None, left: false, addresses: Vec::new() }; 11]);
+        let all: Vec<String> = all.iter().map(ToString::to_string).collect();
         assert!(all[0].ends_with(r"node-agent remove 'Al'\''s pc'"), "{all:?}");
         assert_eq!(all[8..], ["further missing members: 3; 'node-agent nodes' lists all"]);
     }

@@ -20,6 +20,7 @@ pub use cluster::reconciler::Lost;
 use cluster::reconciler::Reconciler;
 use cluster::sightings::Missing;
 use cluster::{LocalNode, Member, Roster, Status, membership};
+use findings::Findings;
 use k3s_policy::condition::Condition;
 use mesh::WgKey;
 use mesh::endpoints::{SESSION_TIMEOUT_SECS, has_live_session};
@@ -59,12 +60,9 @@ pub struct Document {
     /// What another firewall of this host drops on the interface.
     #[serde(default, skip_serializing_if = "Drops::is_none")]
     pub host_firewall_drops: Drops,
-    /// Problems of this node, each with advice.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub trouble: Vec<String>,
-    /// Problems that leave the node healthy. The commands add those of a machine's status document.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
+    /// What the agent's loop has found. `node-agent status` has all findings of the node here.
+    #[serde(flatten)]
+    pub findings: Findings,
     /// Possible reasons why gossip cannot reach other nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<String>,
@@ -77,7 +75,7 @@ pub struct Document {
     /// The node that expelled this one from the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expelled_by: Option<String>,
-    /// The state of this node's membership and key. Its problems are also in `trouble`.
+    /// The state of this node's membership and key. Its problems are also in `findings`.
     #[serde(default)]
     pub membership: membership::Status,
     /// An address or route of this host that overlaps the mesh.
@@ -178,8 +176,7 @@ impl Document {
             peers,
             missing: Vec::new(),
             host_firewall_drops: Drops::default(),
-            trouble: Vec::new(),
-            warnings: Vec::new(),
+            findings: Findings::default(),
             reasons: Vec::new(),
             name_conflict: None,
             news: Freshness::default(),
@@ -256,71 +253,11 @@ impl Document {
         }
     }
 
-    /// The living peers that this node has been unable to reach for a while, with the cause for the first one.
-    pub fn unreachable(&self) -> Option<String> {
-        let mut cut_off: Vec<&Peer> = self.peers.iter().filter(|peer| peer.is_cut_off()).collect();
-        // A forwarded path fails with the tunnel to its relay, so a direct tunnel has the cause.
-        cut_off.sort_by_key(|peer| peer.via.is_some());
-        let first = cut_off.first()?;
-        let names: Vec<&str> = cut_off.iter().map(|peer| peer.name.as_str()).collect();
-        Some(format!("no path to {}: {}", names.join(", "), first.why.as_deref().unwrap_or_default()))
-    }
-
-    /// The warnings about missing members. A node that is shut out has none, because it cannot see healthy members.
-    pub fn missing_warnings(&self) -> Vec<String> {
-        if self.membership.standing == membership::Standing::Member {
-            missing::warnings(&self.missing)
-        } else {
-            Vec::new()
-        }
-    }
-
     /// Adds since when each peer has been one, by name.
     pub fn since(&mut self, since: &BTreeMap<String, u64>) {
         for peer in self.peers.iter_mut().filter(|peer| peer.verified) {
             peer.since = since.get(&peer.name).copied();
         }
-    }
-
-    /// Returns a one-line summary of this node's connection to the mesh. Fails if the report is stale, or if the node
-    /// was expelled, has a problem, has no interface, has no tunnel to any live peer, or is alone although it has nodes
-    /// to join. The bootstrap node (`begin`) may be alone. `since_boot` is in seconds.
-    pub fn mesh(&self, begin: bool, since_boot: u64) -> Result<String, String> {
-        if let Some(why) = self.news.stale(since_boot) {
-            return Err(why);
-        }
-        if let Some(by) = &self.expelled_by {
-            return Err(expelled(by));
-        }
-        if let Some(trouble) = self.trouble.first() {
-            return Err(trouble.clone());
-        }
-        let Own { address, interface, mode, .. } = &self.own;
-        if mode == "absent" {
-            return Err(format!("{interface} is not there; look at the unit wg0"));
-        }
-        if let Some(clash) = self.overlap.as_ref().filter(|clash| !clash.hides.is_empty()) {
-            return Err(clash.to_string());
-        }
-        let alive = self.peers.iter().filter(|peer| peer.verified && peer.status == Status::Alive.word());
-        let (all, connected) = (alive.clone().count(), alive.filter(|peer| peer.connected).count());
-        if all > 0 && connected == 0 {
-            let why = self.reasons.first().map_or("is udp open between the nodes?", String::as_str);
-            return Err(format!("no tunnel to any of {all} peers; {why}"));
-        }
-        // The bootstrap node is alone until the others start, and they may wait until it is healthy.
-        if all == 0 && !begin && !self.asking.is_empty() {
-            return Err(match self.reasons.first() {
-                Some(reason) => format!("no verified peer is alive: {reason}"),
-                None => format!(
-                    "no verified peer is alive, and {} does not answer; 'node-agent peers' says why one stays out",
-                    self.asking.join(", ")
-                ),
-            });
-        }
-        let search = self.searched(since_boot).map(|duration| format!("; searching for other nodes for {duration}"));
-        let search = search.unwrap_or_default();
-        Ok(format!("{address} on {interface}, {connected} of {all} peers connected{search}"))
     }
 
     /// How long this node has been searching its networks for others; `None` if it does not. `since_boot`: seconds
@@ -343,55 +280,4 @@ pub fn expelled(by: &str) -> String {
          /var/lib/cluster-os, and give it the key of 'node-agent invite' on a member; if it ran k3s, also remove \
          /var/lib/rancher (with its local volumes) and /etc/rancher"
     )
-}
-
-#[cfg(test)]
-mod tests {
-
-    use super::peer::Peer;
-    use super::{LinkStatus, Observed, ObservedPeer, Status, WgKey};
-    use crate::sample_report::document;
-    use cluster::pathfinder::Outage;
-
-    #[test]
-    fn a_superseded_node_advises_no_expulsion() {
-        let (mut document, node_id) = (document(), mesh::Identity::from_seed(&[1; 32]).node_id().clone());
-        let name = "node1".to_owned();
-        document.missing = vec![super::Missing { name, node_id, last_seen: None, left: false, addresses: Vec::new() }];
-        assert_eq!(document.missing_warnings().len(), 1);
-        document.membership.standing = super::membership::Standing::Superseded { says: "node1".to_owned() };
-        assert!(document.missing_warnings().is_empty());
-    }
-
-    #[test]
-    fn a_recent_handshake_does_not_hide_an_outage_and_a_name_conflict_explains_it() {
-        let key: WgKey = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=".parse().unwrap();
-        let (psk, handshake) = (mesh::keyring::Psk::none(), Some(1000));
-        let peer =
-            ObservedPeer { key, endpoint: None, allowed: Vec::new(), keepalive: 0, psk, handshake, rx: 0, tx: 0 };
-        let device = Observed { peers: vec![peer], ..Observed::default() };
-        for outage in [None, Some(Outage::NoCommonPeer)] {
-            let mut document = document();
-            (document.peers[0].key, document.peers[0].outage) = (Some(key.to_string()), outage);
-            document.observe("kernel", LinkStatus::default(), Some(&device), 1030);
-            assert_eq!(document.peers[0].connected, outage.is_none());
-            assert_eq!(document.unreachable().is_some(), outage.is_some());
-            document.name_conflict = Some("the same name".to_owned());
-            document.observe("kernel", LinkStatus::default(), Some(&device), 1030);
-            assert_eq!(document.peers[0].why.as_deref(), outage.map(|_| "the same name"));
-        }
-    }
-
-    #[test]
-    fn a_blocked_tunnel_is_named_before_the_paths_through_it() {
-        let mut document = document();
-        let cut_off = |name: &str, via: Option<&str>, why: &str| Peer {
-            via: via.map(str::to_owned),
-            outage: Some(Outage::NoCommonPeer),
-            why: Some(why.to_owned()),
-            ..Peer::new(name, Status::Alive)
-        };
-        document.peers = vec![cut_off("pc", Some("server"), "is server up?"), cut_off("server", None, "is UDP open?")];
-        assert_eq!(document.unreachable().as_deref(), Some("no path to server, pc: is UDP open?"));
-    }
 }

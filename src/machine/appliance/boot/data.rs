@@ -5,7 +5,7 @@ use crate::action::{Action, Step, write_table};
 use crate::facts::{DataArea, Disk, Facts};
 use crate::gpt::Copy;
 use crate::layout::{DATA, DATA_NAME, ESP, Table, UNFORMATTED_NAME};
-use crate::status::{Problem, Subsystem};
+use findings::{Finding, Kind};
 
 /// The partition grows if the disk has more unused sectors than these behind it.
 const MIN_GROWTH_SECTORS: u64 = 4096;
@@ -91,7 +91,7 @@ impl Boot {
     }
 
     fn warn(&mut self, text: String) {
-        self.problems.push(Problem::warning(Subsystem::Disk, text));
+        self.problems.push(Finding::warning(Kind::Disk, text));
     }
 
     fn find_partition(&mut self, disk: &Disk) -> Step<Outcome> {

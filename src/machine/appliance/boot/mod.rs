@@ -11,7 +11,8 @@ mod wipe;
 use crate::action::{Action, Step};
 use crate::facts::{Facts, Marker};
 use crate::layout::{CONFIG, DATA, ESP, Guid, NewGuids, partition_path};
-use crate::status::{Disks, Problem};
+use crate::status::Disks;
+use findings::Finding;
 use state::Phase;
 pub use state::{Boot, Loader, Outcome};
 
@@ -74,7 +75,7 @@ impl Boot {
     }
 
     /// What the owner should know, besides the outcome.
-    pub fn problems(&self) -> &[Problem] {
+    pub fn problems(&self) -> &[Finding] {
         &self.problems
     }
 

@@ -10,7 +10,7 @@ use super::state::{Boot, Outcome, RelocationPhase};
 use crate::action::{Action, Range, Step};
 use crate::facts::{Disk, Facts, Marker};
 use crate::layout::{DATA, ESP, SECTOR_BYTES};
-use crate::status::{Problem, Subsystem};
+use findings::{Finding, Kind};
 
 /// How often the boot waits 100 ms for the other disk, which may need another driver.
 const MAX_TARGET_WAITS: u32 = 150;
@@ -92,7 +92,7 @@ impl Boot {
     }
 
     fn notify(&mut self, text: String) {
-        self.problems.push(Problem::warning(Subsystem::Install, text));
+        self.problems.push(Finding::warning(Kind::Install, text));
     }
 
     fn find_target(&mut self, facts: &Facts, waits: u32) -> Step<Outcome> {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::action::{Action, Step};
 use crate::facts::{Disk, Facts};
 use crate::layout::{DATA, Guid, NewGuids};
-use crate::status::Problem;
+use findings::Finding;
 
 /// What the boot loader has told the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub struct Boot {
     pub(super) node_disk: Option<PathBuf>,
     /// Why the data partition must not be written to.
     pub(super) read_only_cause: Option<String>,
-    pub(super) problems: Vec<Problem>,
+    pub(super) problems: Vec<Finding>,
 }
 
 impl Boot {

@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::difference::{Difference, Effect};
 use super::origins;
 use super::shared_config::link::Link;
-use crate::status::{ApplianceStatus, Problem, Subsystem};
+use crate::status::ApplianceStatus;
 use config::shared_config::{self, Layer};
 use config::{Mistake, NodeYaml};
+use findings::{Finding, Kind};
 
 /// The seconds after which an unconfirmed change is rolled back.
 pub const CONFIRM_TIMEOUT_SECONDS: u64 = 120;
@@ -41,9 +42,9 @@ pub struct State {
     /// Whether the last trial has timed out.
     is_rolled_back: bool,
     /// What is wrong with the stored file, or has happened to it.
-    pub file_problems: Vec<Problem>,
+    pub file_problems: Vec<Finding>,
     /// What is wrong with `units.d` of the partition.
-    pub unit_problems: Vec<Problem>,
+    pub unit_problems: Vec<Finding>,
 }
 
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
@@ -289,7 +290,7 @@ impl State {
     }
 
     /// Everything that the status shows of the configuration.
-    pub fn problems(&self) -> Vec<Problem> {
+    pub fn problems(&self) -> Vec<Finding> {
         let note = match self.trial {
             Some(_) if self.is_following() => None,
             Some(Trial { shared: Some(_), .. }) => {
@@ -301,9 +302,11 @@ impl State {
             ),
         };
         let overrides = self.wanted_shared().and_then(|layer| origins::overrides(self.wanted(), layer));
-        let notes = NodeYaml::parse(&self.merged).ignored_keys().into_iter().chain(note.map(str::to_owned));
-        let notes = notes.chain(overrides).map(|text| Problem::warning(Subsystem::Config, text));
-        self.file_problems.iter().chain(&self.unit_problems).cloned().chain(notes).collect()
+        let ignored =
+            NodeYaml::parse(&self.merged).ignored_keys().into_iter().map(|it| Finding::warning(Kind::Config, it));
+        // The owner has chosen these, or has seen them at the terminal.
+        let notes = note.map(str::to_owned).into_iter().chain(overrides).map(|text| Finding::note(Kind::Config, text));
+        self.file_problems.iter().chain(&self.unit_problems).cloned().chain(ignored).chain(notes).collect()
     }
 }
 
@@ -406,6 +409,6 @@ mod tests {
     fn a_key_of_a_later_version_is_a_warning_at_boot_and_cannot_be_applied() {
         let later = file("telemetry: true");
         let state = State::booted(&later);
-        assert!(state.problems()[0].text.contains("telemetry: unknown key") && state.propose(&later).is_err());
+        assert!(state.problems()[0].to_string().contains("telemetry: unknown key") && state.propose(&later).is_err());
     }
 }

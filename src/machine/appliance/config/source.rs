@@ -1,9 +1,9 @@
 //! Chooses the file that a boot uses: node.yaml, a misnamed one, or the last good one.
 
 use super::store::FILE;
-use crate::status::{Problem, Subsystem};
 use base::text::printable;
 use config::{Mistake, NodeYaml, Platform, joined, tree, value};
+use findings::{Finding, Kind};
 
 /// A file in the top directory of a partition `config`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub struct Listed {
 
 /// The name of the file to read, and a warning about the others. Notepad saves `node.yaml.txt`, and a browser
 /// `node (1).yaml`.
-pub fn select(files: &[Listed]) -> (Option<&str>, Option<Problem>) {
+pub fn select(files: &[Listed]) -> (Option<&str>, Option<Finding>) {
     let is_similar = |file: &&Listed| {
         let name = file.name.to_ascii_lowercase();
         name.strip_prefix("node").and_then(|rest| rest.split_once(".y")).is_some_and(|(_, end)| end.contains("ml"))
@@ -33,7 +33,7 @@ pub fn select(files: &[Listed]) -> (Option<&str>, Option<Problem>) {
         )),
         _ => None,
     };
-    let warning = warning.map(|text| Problem::warning(Subsystem::Config, printable(&text)));
+    let warning = warning.map(|text| Finding::warning(Kind::Config, printable(&text)));
     (exact.or(newest).map(|file| file.name.as_str()), warning)
 }
 
@@ -43,7 +43,7 @@ pub struct Choice<'a> {
     /// The content to use; empty if there is none.
     pub content: &'a [u8],
     /// Why the file of the partition is not good; `None` if it is, and becomes the last good one.
-    pub problem: Option<Problem>,
+    pub problem: Option<Finding>,
 }
 
 /// Chooses between the file of the partition, or the reason why it cannot be read, and the last good one. Without a
@@ -78,7 +78,7 @@ pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_
         }
         None => (own.unwrap_or_default(), fault),
     };
-    Choice { content, problem: Some(Problem::error(Subsystem::Config, text)) }
+    Choice { content, problem: Some(Finding::error(Kind::Config, text)) }
 }
 
 /// Whether `own` lacks a section of `last` that decides who reaches the machine.
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn a_revocation_that_is_not_in_force_is_named() {
         let login = format!("login: {{ssh_authorized_keys: {SSH_KEY}}}");
-        let text = |own: &[u8]| choose(Ok(own), Some(&file(&login)), false).problem.unwrap().text;
+        let text = |own: &[u8]| choose(Ok(own), Some(&file(&login)), false).problem.unwrap().to_string();
         assert!(text(&file("rols:")).contains("is used, with its former logins, until"));
         assert!(text(&file(&format!("rols:\n{login}"))).contains("is used until"));
         let rekeyed = format!("cluster: {{auth_key: {OTHER_KEY}}}\nrols:\n{login}");
@@ -156,11 +156,11 @@ mod tests {
             (Err("unreadable"), "unreadable"),
         ] {
             let Choice { content, problem } = choose(own, Some(&last), false);
-            let text = problem.unwrap().text;
+            let text = problem.unwrap().to_string();
             assert!(content == last && text.contains(cause) && text.contains("the last good file is used"), "{text}");
             for last_good in [None, Some(&b"later: 1"[..])] {
                 let Choice { content, problem } = choose(own, last_good, false);
-                assert!(content == own.unwrap_or_default() && !problem.unwrap().text.contains("last good"));
+                assert!(content == own.unwrap_or_default() && !problem.unwrap().to_string().contains("last good"));
             }
         }
     }

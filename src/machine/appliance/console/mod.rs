@@ -138,6 +138,7 @@ impl Facts {
             units: failed.map(|unit| Unit { why: None, ..unit.clone() }).collect(),
             errors: self.errors.iter().map(timeless).collect(),
             pending: self.pending.as_ref().map(timeless),
+            warnings: self.warnings.iter().map(timeless).collect(),
             notes: Vec::new(),
             ..self.clone()
         }

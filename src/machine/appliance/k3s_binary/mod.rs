@@ -12,8 +12,8 @@ mod tests;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use crate::status::{Problem, Subsystem};
 use config::k3s_binary::{Binary, Checksum, K3sBinary, KEY, Source};
+use findings::{Finding, Kind};
 
 /// The architecture of this program, as node.yaml names it.
 pub const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
@@ -292,9 +292,9 @@ impl Keeper {
     }
 
     /// The problem that the status shows. Without a program `k3s` a machine is unhealthy, which stops a rollout.
-    pub fn problem(&self, facts: &Facts) -> Option<Problem> {
-        let error = |text: String| Some(Problem::error(Subsystem::K3sBinary, text));
-        let warning = |text: String| Some(Problem::warning(Subsystem::K3sBinary, text));
+    pub fn problem(&self, facts: &Facts) -> Option<Finding> {
+        let error = |text: String| Some(Finding::error(Kind::K3sBinary, text));
+        let warning = |text: String| Some(Finding::warning(Kind::K3sBinary, text));
         let progress = |text: String| if facts.has_program { warning(text) } else { error(text) };
         let unnamed = || format!("node.yaml names no k3s for {ARCHITECTURE}; add {KEY} with 'node-agent config edit'");
         if let Some((_, failure)) = &self.failure {

@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 
 use super::{ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service, program, select_at_boot};
-use crate::status::Severity;
 use config::k3s_binary::{Binary, Checksum, K3sBinary, Source};
+use findings::Severity;
 
 const OLD: Checksum = Checksum([1; 32]);
 const NEW: Checksum = Checksum([2; 32]);
@@ -75,8 +75,8 @@ fn run(keeper: &mut Keeper, facts: &mut Facts, seconds: u64, fault: impl Fn(Acti
 
 fn error_of(keeper: &Keeper, facts: &Facts) -> String {
     let problem = keeper.problem(facts).unwrap();
-    assert!(problem.severity == Severity::Error && !problem.text.contains("secret"), "{problem:?}");
-    problem.text
+    assert!(problem.severity == Severity::Error && !problem.to_string().contains("secret"), "{problem:?}");
+    problem.to_string()
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_failed_fetch_is_named_and_leaves_the_old_binary_running() {
 fn a_switch_waits_for_the_confirmation_and_the_drain() {
     let (mut keeper, mut facts) = (Keeper::new(named(NEW)), Facts { is_confirmed: false, ..running() });
     assert_eq!(run(&mut keeper, &mut facts, 100, |_| None), [FROM_SOURCE]);
-    assert!(keeper.problem(&facts).unwrap().text.contains("config confirm"));
+    assert!(keeper.problem(&facts).unwrap().to_string().contains("config confirm"));
     facts.is_confirmed = true;
     let refused = run(&mut keeper, &mut facts, 500, |action| (action == Action::Drain).then(unavailable));
     assert_eq!(refused, [Action::Drain, Action::Uncordon]);

@@ -26,8 +26,8 @@ mod tests {
     use super::plan::Plan;
     use super::state::NetworkState;
     use super::wanted::{Step, steps};
-    use crate::status::Severity;
     use config::NodeYaml;
+    use findings::Severity;
 
     fn interfaces() -> Vec<Interface> {
         let nic = |name: &str, index, carrier| Interface {
@@ -135,7 +135,7 @@ mod tests {
         let mut state =
             leased("{}", "ip=10.7.0.5;staticroutes=10.42.128.0/17 10.7.0.1 10.42.0.0/16 10.7.0.1 10.0.0.0/8 10.7.0.1");
         assert_eq!(converge(&mut state)[1..], ["set the route to 10.0.0.0/8 over 10.7.0.1 on eth1"]);
-        assert!(state.problems()[0].text.contains("a route to 10.42.128.0/17, which is ignored"));
+        assert!(state.problems()[0].to_string().contains("a route to 10.42.128.0/17, which is ignored"));
     }
 
     #[test]
@@ -206,7 +206,7 @@ mod tests {
             "there is no link eth7, which node.yaml names; this machine has eth0 (52:54:00:00:00:02), eth1 (52:54:00:00:00:03)",
             "no DHCP server answers on eth1; it keeps the address 10.7.0.5",
         ];
-        assert_eq!(problems.iter().map(|problem| problem.text.as_str()).collect::<Vec<_>>(), expected);
+        assert_eq!(problems.iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
         assert!(problems.iter().all(|problem| problem.severity == Severity::Warning));
         configure(&mut state, "{}");
         state.bind("eth1", lease("ip=10.7.0.5").unwrap());

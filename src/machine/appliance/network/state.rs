@@ -8,7 +8,7 @@ use super::advertisement::Advertised;
 use super::kernel_state::KernelState;
 use super::lease::Lease;
 use super::plan::Plan;
-use crate::status::{Problem, Subsystem};
+use findings::{Finding, Kind};
 
 /// The content of `/run/cluster-os/network.json`. Links are identified by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -27,7 +27,7 @@ pub struct NetworkState {
     /// The MTU that each interface had before it was changed.
     pub original_mtus: BTreeMap<String, u32>,
     /// What the kernel refused at the last attempt.
-    pub failures: Vec<Problem>,
+    pub failures: Vec<Finding>,
 }
 
 impl NetworkState {
@@ -57,7 +57,7 @@ impl NetworkState {
     }
 
     /// Everything that the owner should know.
-    pub fn problems(&self) -> Vec<Problem> {
+    pub fn problems(&self) -> Vec<Finding> {
         let silent = self.silent.iter().map(|link| match self.leases.get(link) {
             Some(lease) => format!("no DHCP server answers on {link}; it keeps the address {}", lease.address),
             None => format!("no DHCP server answers on {link}; check the router, or set network.address in node.yaml"),
@@ -70,6 +70,6 @@ impl NetworkState {
             ))
         });
         let warnings = self.plan.missing.iter().cloned().chain(silent).chain(diverting);
-        self.failures.iter().cloned().chain(warnings.map(|text| Problem::warning(Subsystem::Network, text))).collect()
+        self.failures.iter().cloned().chain(warnings.map(|text| Finding::warning(Kind::Network, text))).collect()
     }
 }

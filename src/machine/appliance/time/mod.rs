@@ -5,9 +5,9 @@ pub mod pause;
 
 use std::time::Duration;
 
-use crate::status::{Problem, Subsystem};
 use chrony::Progress;
 use cluster::clocks::{Comparison, Correction};
+use findings::{Finding, Kind};
 
 /// The interval between comparisons with the peers while this clock needs no step, and while it does. An idle tunnel
 /// carries a keepalive about once a minute anyway.
@@ -39,7 +39,7 @@ impl Follower {
 }
 
 /// The problems of the clock.
-pub fn problems(servers: &[String], progress: Progress, comparison: &Comparison) -> Vec<Problem> {
+pub fn problems(servers: &[String], progress: Progress, comparison: &Comparison) -> Vec<Finding> {
     let source = if progress == Progress::Silent {
         Some(format!(
             "no time server answers yet: {}; check the network, or network.ntp in node.yaml",
@@ -55,14 +55,15 @@ pub fn problems(servers: &[String], progress: Progress, comparison: &Comparison)
     } else {
         None
     };
-    comparison.warning().into_iter().chain(source).map(|text| Problem::warning(Subsystem::Clock, text)).collect()
+    let source = source.map(|text| Finding::warning(Kind::Clock, text).with_key("server"));
+    comparison.finding().into_iter().chain(source).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::{BUSY_INTERVAL, Follower, IDLE_INTERVAL, Progress, problems};
-    use crate::status::Severity;
     use cluster::clocks::{Comparison, Reading, Source};
+    use findings::Severity;
 
     fn comparison(peers: &[(u64, Source)]) -> Comparison {
         let reading = |ahead_secs: u64, source| Reading {

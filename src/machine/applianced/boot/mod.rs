@@ -12,8 +12,8 @@ use std::process::{Command, Stdio};
 use nix::mount::{MsFlags, mount};
 
 use crate::storage::Display;
-use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
+use findings::{Finding, Kind};
 use node::machine::appliance_status;
 use node::{EXIT_USAGE, Failure, Paths};
 pub use prepare::prepare;
@@ -39,8 +39,7 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
 
     let console_level = watchdog::ConsoleLevel::read();
     if !run_child(&["boot"]) && !run_child(&["boot", "--after-crash"]) {
-        let problem =
-            Problem::error(Subsystem::Disk, "the boot has crashed twice, and the serial port shows why; reboot");
+        let problem = Finding::error(Kind::Disk, "the boot has crashed twice, and the serial port shows why; reboot");
         drop(appliance_status::update(paths, |status| status.problems.push(problem)));
     }
     console_level.restore();

@@ -14,8 +14,9 @@ use crate::drivers::{Drivers, modprobe};
 use crate::storage::{self, Display, Storage};
 use appliance::boot::{Boot, Loader, Outcome};
 use appliance::layout::{CONFIG, Guid};
-use appliance::status::{ApplianceStatus, Problem, Severity, Subsystem};
+use appliance::status::ApplianceStatus;
 use base::logging::reason;
+use findings::{Finding, Kind, Severity};
 use node::files::{self, Location};
 use node::machine::appliance_status;
 use node::{Failure, Paths};
@@ -70,7 +71,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         && let Err(error) = config::reset::restore_install_record(paths, &disks.config, &installed)
     {
         let text = format!("unable to restore {} after the reset: {}; reboot", installed.display(), reason(&error));
-        status.problems.push(Problem::warning(Subsystem::Install, text));
+        status.problems.push(Finding::warning(Kind::Install, text));
     }
 
     let own = |path: &Path| status.disks.as_ref().is_some_and(|disks| disks.node == path);
@@ -95,7 +96,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         drop(fs::write("/etc/cluster-os/units.d/99-trial.toml", read("trial.toml") + &hold));
     }
     for problem in &status.problems {
-        Display::Boot.show(if problem.severity == Severity::Error { "error" } else { "warning" }, &problem.text);
+        Display::Boot.show(if problem.severity == Severity::Error { "error" } else { "warning" }, &problem.to_string());
     }
     store(paths, &status)?;
     watchdog::ConsoleLevel::lower();
@@ -103,7 +104,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
 }
 
 /// Reboots into a trial if node.yaml has new kernel arguments. No unit has started yet, so the reboot stops nothing.
-fn try_kernel_arguments(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) -> Option<Problem> {
+fn try_kernel_arguments(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) -> Option<Finding> {
     let cause = match crate::upgrade::kernel_arguments::stage(paths, status, wanted) {
         Ok(false) => return None,
         Ok(true) => {
@@ -114,10 +115,7 @@ fn try_kernel_arguments(paths: &Paths, status: &ApplianceStatus, wanted: &[Strin
         }
         Err(cause) => cause,
     };
-    Some(Problem::warning(
-        Subsystem::KernelArguments,
-        format!("kernel_arguments of node.yaml is not in force: {cause}"),
-    ))
+    Some(Finding::warning(Kind::KernelArguments, format!("kernel_arguments of node.yaml is not in force: {cause}")))
 }
 
 /// Stores the fields of the status that the boot decides.
@@ -154,12 +152,12 @@ fn give_up(cause: &str) -> Failure {
     Failure::internal(format!("unable to reboot: {}; booting on", errno.desc()))
 }
 
-fn memory_warning() -> Problem {
+fn memory_warning() -> Finding {
     let text = match Path::new("/var/lib/cluster-os/identity.json").exists() {
         true => "this node runs from memory, without k3s: it forgets all changes at shutdown",
         false => "this machine runs from memory, and is no node: it has no identity, and makes no new one",
     };
-    Problem::warning(Subsystem::Disk, text)
+    Finding::warning(Kind::Disk, text)
 }
 
 /// The name that this machine has without `node_name`. Machines of one image need different ones.

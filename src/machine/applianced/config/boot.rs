@@ -9,9 +9,10 @@ use super::{activation, edits, nocloud, repair, units};
 use appliance::config::change::State;
 use appliance::config::source::{self, Choice};
 use appliance::config::store::{self, JOURNAL};
-use appliance::status::{Disks, Problem, Subsystem};
+use appliance::status::Disks;
 use base::logging::reason;
 use config::NodeYaml;
+use findings::{Finding, Kind};
 use node::Paths;
 use node::machine::shared_config;
 
@@ -19,7 +20,7 @@ use node::machine::shared_config;
 #[derive(Debug, Default)]
 pub struct Loaded {
     /// What the owner should know.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<Finding>,
     /// `discovery.node_name`.
     pub node_name: Option<String>,
     /// `roles.k3s`.
@@ -31,9 +32,8 @@ pub struct Loaded {
 /// Puts the configuration in force, as far as it can. `/var` must be mounted, or be in memory for good.
 /// `other_config_partitions` are searched for a repair file.
 pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partitions: &[PathBuf]) -> Loaded {
-    let unwritable = |error| {
-        Problem::error(Subsystem::Config, format!("unable to apply the configuration: {}; reboot", reason(&error)))
-    };
+    let unwritable =
+        |error| Finding::error(Kind::Config, format!("unable to apply the configuration: {}; reboot", reason(&error)));
     let lock = match Lock::take(paths) {
         Ok(lock) => lock,
         Err(error) => return Loaded { problems: vec![unwritable(error)], ..Loaded::default() },
@@ -53,7 +53,7 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
 
     if fs::remove_file(paths.resolve(Path::new(TRIAL_MARKER))).is_ok() {
         let text = "a change of node.yaml was rolled back, because it was not confirmed before the reboot";
-        state.file_problems.push(Problem::warning(Subsystem::Config, text));
+        state.file_problems.push(Finding::warning(Kind::Config, text));
     }
     let file = NodeYaml::parse(state.effective());
     let written = [remembered, activation::write_files(paths, state.effective(), &file), lock.save(&state)];
@@ -101,7 +101,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
             .and_then(|partition| partition.perform(&store::recovery(&partition.journal())))
     {
         let text = format!("unable to complete the last change of node.yaml: {}", explain(&error));
-        file_problems.push(Problem::warning(Subsystem::Config, text));
+        file_problems.push(Finding::warning(Kind::Config, text));
     }
 
     let last_good = state::last_good(paths);

@@ -16,9 +16,9 @@ use appliance::config::change::{NoTrial, Procedure, State};
 use appliance::config::difference::{Difference, Effect};
 use appliance::config::origins;
 use appliance::config::store::Write;
-use appliance::status::Severity;
 use base::logging::reason;
 use config::{NodeYaml, Platform, joined};
+use findings::Severity;
 use node::clock;
 use node::files::{self, Location};
 use node::machine::config_editor::{self, await_activation, refusal};
@@ -59,7 +59,7 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
     let stored = open(paths, &lock)?.node_yaml();
     drop(lock);
     edits::warnings(paths, &state).iter().for_each(|text| warn!("{text}"));
-    stored.warning.iter().for_each(|warning| warn!("{}", warning.text));
+    stored.warning.iter().for_each(|warning| warn!("{warning}"));
     let content = stored
         .content
         .map_err(|cause| Failure::configuration(format!("{cause}; write it with 'node-agent config edit'")))?;
@@ -287,6 +287,6 @@ pub fn update_units(paths: &Paths) -> Result<(), Failure> {
             "unable to use units.d of the partition config: {cause}; the running table stays"
         ))
     })?;
-    warnings.iter().flatten().for_each(|warning| warn!("{}", warning.text));
+    warnings.iter().flatten().for_each(|warning| warn!("{warning}"));
     Ok(())
 }

@@ -15,8 +15,8 @@ use super::state::{self, Lock};
 use super::units::{self, Files};
 use appliance::config::change::State;
 use appliance::config::edits::{self, Edit};
-use appliance::status::{Problem, Subsystem};
 use config::NodeYaml;
+use findings::{Finding, Kind};
 use node::machine::appliance_status;
 use node::{Failure, Paths};
 
@@ -97,8 +97,8 @@ pub fn warnings(paths: &Paths, state: &State) -> Vec<String> {
 
 /// Shows the edits in the status.
 pub fn publish(paths: &Paths, state: &State) {
-    let problems = warnings(paths, state).into_iter().map(|text| Problem::warning(Subsystem::Edits, text));
-    appliance_status::publish(paths, Subsystem::Edits, problems.collect());
+    let problems = warnings(paths, state).into_iter().map(|text| Finding::warning(Kind::Edits, text));
+    appliance_status::publish(paths, &Kind::Edits, problems.collect());
 }
 
 /// Warns of the edits that this login session has not been shown. It takes no lock, so a disk that hangs does not hang
@@ -110,7 +110,8 @@ pub fn warn_at_prompt(paths: &Paths) {
     let (record, mut warnings) = (state::directory(paths).join("shown-edits"), warnings(paths, &state));
     // The unit `node-yaml` is about to store an appended key, unless it has already given up, and has published that.
     let (about_keys, published) = (Edit::SshKeys.warning(), appliance_status::read(paths).unwrap_or_default().problems);
-    if with_appended_keys(paths, &state).is_some() && !published.iter().any(|problem| problem.text == about_keys) {
+    if with_appended_keys(paths, &state).is_some() && !published.iter().any(|problem| problem.to_string() == about_keys)
+    {
         warnings.retain(|text| *text != about_keys);
     }
     // A script's SSH command, whose stderr nobody reads, must not use up the warning of the owner's shell.

@@ -14,9 +14,9 @@ use crate::data::pod_files::files_below;
 use appliance::data::k3s_files::{
     self, IMAGE_DIRECTORY, IMAGE_PREFIX, MANIFEST_DIRECTORY, REGISTRIES, REGISTRY_DIRECTORY,
 };
-use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
 use base::text::printable;
+use findings::{Finding, Kind};
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::appliance_status::{self, publish};
@@ -32,15 +32,15 @@ pub fn update(paths: &Paths) {
     let mirrored = Lock::take(paths).and_then(|lock| mirror(&Partition::open(&lock, &disks.config)?, &mut problems));
     if let Err(error) = mirrored {
         let text = format!("unable to read the files for k3s on the partition config: {}", explain(&error));
-        problems.push(Problem::error(Subsystem::K3sFiles, text));
+        problems.push(Finding::error(Kind::K3sFiles, text));
     }
-    publish(paths, Subsystem::K3sFiles, problems);
+    publish(paths, &Kind::K3sFiles, problems);
 }
 
-fn mirror(partition: &Partition, problems: &mut Vec<Problem>) -> io::Result<()> {
+fn mirror(partition: &Partition, problems: &mut Vec<Finding>) -> io::Result<()> {
     let failed = |what: String, error: io::Error| {
         let text = format!("unable to {what}: {}; check /var and that file, and run 'initctl reload'", reason(&error));
-        Problem::error(Subsystem::K3sFiles, printable(&text))
+        Finding::error(Kind::K3sFiles, printable(&text))
     };
     let (mut names, mut wanted) = (Vec::new(), BTreeSet::new());
     list(partition, "", &mut names)?;
@@ -53,7 +53,7 @@ fn mirror(partition: &Partition, problems: &mut Vec<Problem>) -> io::Result<()> 
                 wanted.insert(PathBuf::from(destination));
             }
             Ok(None) => {}
-            Err(warning) => problems.push(Problem::warning(Subsystem::K3sFiles, warning)),
+            Err(warning) => problems.push(Finding::warning(Kind::K3sFiles, warning)),
         }
     }
     let images = files_below(Path::new(IMAGE_DIRECTORY))
@@ -68,7 +68,7 @@ fn mirror(partition: &Partition, problems: &mut Vec<Problem>) -> io::Result<()> 
     }
     let registries = files::read_bytes(&Path::new(REGISTRY_DIRECTORY).join(REGISTRIES)).ok().flatten();
     let mistake = registries.and_then(|content| k3s_files::registries_mistake(&content));
-    problems.extend(mistake.map(|text| Problem::error(Subsystem::K3sFiles, text)));
+    problems.extend(mistake.map(|text| Finding::error(Kind::K3sFiles, text)));
     Ok(())
 }
 

@@ -16,9 +16,9 @@ use appliance::config::store::Write;
 use appliance::layout::SECTOR_BYTES;
 use appliance::nocloud::volume::{self, Attachment, Format, Volume};
 use appliance::nocloud::{self, Applied, Files, Seed};
-use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
 use base::text::printable;
+use findings::{Finding, Kind};
 use node::Paths;
 
 /// The record of the last volume. It is beside node.yaml, so that a boot without `/var` does not undo the owner's edits.
@@ -30,7 +30,7 @@ const REPLACED: &str = "before-cidata.yaml";
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Applies a volume to the partition `own`, and returns what the owner should know.
-pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> Vec<Problem> {
+pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> Vec<Finding> {
     let last_good = state::last_good(paths);
     let has_had_key = last_good.is_some() || has_key_variable;
     let volumes = find(own, has_had_key);
@@ -53,7 +53,7 @@ pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> 
             Ok(ignored) => ignored.iter().map(|text| format!("{name}: {text}")).collect(),
             Err(cause) => vec![format!("unable to use {name}: {cause}")],
         };
-        problems.extend(texts.iter().map(|text| Problem::warning(Subsystem::Config, printable(text))));
+        problems.extend(texts.iter().map(|text| Finding::warning(Kind::Config, printable(text))));
     }
     problems
 }

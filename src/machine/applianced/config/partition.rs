@@ -13,9 +13,9 @@ use zeroize::Zeroizing;
 use super::state::Lock;
 use appliance::config::source::{self, Listed};
 use appliance::config::store::{self, JOURNAL, Write};
-use appliance::status::Problem;
 use base::logging::reason;
 use config::Platform;
+use findings::Finding;
 use node::files;
 
 /// The type and the mount options of FAT. After a power cut, a file may have clusters that are marked free. Its removal
@@ -33,7 +33,7 @@ pub struct Stored {
     /// The content, or why there is none.
     pub content: Result<Zeroizing<Vec<u8>>, String>,
     /// A warning about a misnamed file.
-    pub warning: Option<Problem>,
+    pub warning: Option<Finding>,
 }
 
 impl Partition {

@@ -11,10 +11,10 @@ use super::partition::{Partition, explain};
 use super::state::{self, Lock};
 use appliance::config::repair::{self, Machine};
 use appliance::config::store::Write;
-use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
 use base::text::printable;
 use config::NodeYaml;
+use findings::{Finding, Kind};
 use node::machine::shared_config;
 use node::state::keyring;
 use node::{Paths, files};
@@ -29,9 +29,9 @@ pub fn repair(
     lock: &Lock,
     own: &Path,
     others: &[PathBuf],
-    problems: &mut Vec<Problem>,
+    problems: &mut Vec<Finding>,
 ) -> Option<Zeroizing<Vec<u8>>> {
-    let mut warn = |text: String| problems.push(Problem::warning(Subsystem::Config, printable(&text)));
+    let mut warn = |text: String| problems.push(Finding::warning(Kind::Config, printable(&text)));
     for device in others {
         for (name, target, content) in repair_files(lock, device) {
             let source = format!("{name} on {}", device.display());

@@ -124,7 +124,7 @@ fn search_new_media(paths: &Paths, lock: &Lock, state: &mut State) {
         state.stored_shared(shared_config::history(paths).layer().cloned());
     }
     for problem in problems {
-        warn!("{}", problem.text);
+        warn!("{problem}");
         if !state.file_problems.contains(&problem) {
             state.file_problems.push(problem);
         }

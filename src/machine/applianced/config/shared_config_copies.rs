@@ -9,9 +9,9 @@ use zeroize::Zeroizing;
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
 use appliance::config::change::State;
-use appliance::status::{Problem, Subsystem};
 use config::NodeYaml;
 use config::shared_config::Layer;
+use findings::{Finding, Kind};
 use node::Paths;
 use node::machine::appliance_status;
 
@@ -37,9 +37,9 @@ pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
                 "node.yaml keeps its former SSH keys and settings, which an older image would use: {}",
                 explain(&error)
             );
-            let problem = Problem::warning(Subsystem::Config, text);
+            let problem = Finding::warning(Kind::Config, text);
             if !state.file_problems.contains(&problem) {
-                warn!("{}", problem.text);
+                warn!("{problem}");
                 state.file_problems.push(problem);
             }
         }

@@ -11,9 +11,9 @@ use std::path::Path;
 
 use super::partition::Partition;
 use super::state::{self, Lock};
-use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
 use base::text::printable;
+use findings::{Finding, Kind};
 use node::files::{Location, replace_bytes};
 use node::{Paths, supervisor};
 
@@ -52,7 +52,7 @@ impl Mirror {
 
 /// Updates the table. Returns the warnings of `initctl check`; `None` if nothing has changed. A table with a mistake
 /// would leave the machine without its own units, so it is undone, and the error names the mistake.
-pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> Result<Option<Vec<Problem>>, String> {
+pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> Result<Option<Vec<Finding>>, String> {
     let table = paths.resolve(Path::new("/etc/cluster-os/units.d"));
     let (copied, hidden) = (lock.directory().join(COPIED), lock.directory().join("hidden-units"));
     let change = |from: &Mirror, to: &Mirror| {
@@ -82,17 +82,17 @@ pub fn copy_own_units(paths: &Paths, directory: &Path) -> io::Result<bool> {
 }
 
 /// The problem for an error of [`update`].
-pub fn left_out(cause: &str) -> Problem {
-    Problem::error(Subsystem::Config, format!("units.d of the partition config is left out: {cause}"))
+pub fn left_out(cause: &str) -> Finding {
+    Finding::error(Kind::Config, format!("units.d of the partition config is left out: {cause}"))
 }
 
 /// Checks the table. Returns its warnings, or the first line of its first mistake.
-fn check() -> Result<Vec<Problem>, String> {
+fn check() -> Result<Vec<Finding>, String> {
     let report = supervisor::check_table().map_err(|error| format!("unable to check the table: {error}"))?;
     if let Some(mistake) = report.mistakes.first() {
         return Err(printable(mistake.lines().next().unwrap_or_default()));
     }
-    Ok(report.warnings.iter().map(|warning| Problem::warning(Subsystem::Config, printable(warning))).collect())
+    Ok(report.warnings.iter().map(|warning| Finding::warning(Kind::Config, printable(warning))).collect())
 }
 
 /// Reads the files of a directory that are not hidden; none if it does not exist.

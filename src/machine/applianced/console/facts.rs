@@ -10,15 +10,15 @@ use nix::net::if_::InterfaceFlags;
 
 use super::has_login;
 use appliance::console::{Address, Facts, Peer, Unit};
-use config::{Config, Platform};
-use k3s::readiness;
+use config::Platform;
+use findings::{Finding, Findings, Kind};
+use health::{Depth, Survey};
 use node::files::{FileStamp, stamp};
-use node::machine::problems::Problems;
 use node::machine::{appliance_status, image};
 use node::report::tunnel_state::State;
 use node::report::{self, Document};
 use node::state::config_file;
-use node::{Failure, Paths, clock, health, supervisor};
+use node::{Paths, clock, supervisor};
 use units::logs::line::TIMESTAMP_PREFIX_BYTES;
 use units::unit::UnitState;
 
@@ -33,7 +33,7 @@ const POD_INTERFACES: [&str; 4] = ["cni", "flannel", "kube-", "veth"];
 pub struct Inputs {
     addresses: Vec<Address>,
     units: Vec<Unit>,
-    problems: Problems,
+    findings: Findings,
     has_login: bool,
     documents: [Option<FileStamp>; 3],
 }
@@ -48,7 +48,7 @@ impl Inputs {
         Inputs {
             addresses: getifaddrs().into_iter().flatten().filter_map(address).collect(),
             units: units.collect(),
-            problems: Problems::read(paths),
+            findings: health::local(paths, None),
             has_login: has_login(),
             documents: [paths.appliance_json(), paths.peers_json(), paths.firewall_json()].map(|path| stamp(&path)),
         }
@@ -70,31 +70,36 @@ impl Inputs {
             has_login: self.has_login,
             details: system.map(|system| ("system", system)).into_iter().collect(),
             units: self.units.clone(),
-            errors: self.problems.all_errors(),
-            warnings: self.problems.warnings.clone(),
             ..Facts::default()
         };
-        let config = config_file::load(paths);
-        // Until the agent has written a report, the units say what is missing.
-        if let Ok(document) = readiness::with_kubernetes(paths, config.as_ref().ok(), clock::now(), true) {
-            add_report(&mut facts, paths, config.as_ref(), &document);
+
+        let survey = Survey::take(paths, config_file::load(paths).as_ref(), Depth::Check);
+        add_findings(&mut facts, &survey);
+        if let Ok(document) = &survey.report {
+            add_report(&mut facts, document);
         }
         facts
     }
 }
 
-fn add_report(facts: &mut Facts, paths: &Paths, config: Result<&Config, &Failure>, document: &Document) {
-    let check = health::assess(paths, config, document);
-    facts.passes_check = check.is_ok();
-    facts.errors.clone_from(&document.trouble);
-    facts.warnings.clone_from(&document.warnings);
-    facts.errors.extend(document.expelled_by.as_deref().map(report::expelled));
-    facts.pending = check.err().map(|failure| failure.text).filter(|_| facts.errors.is_empty());
+fn add_findings(facts: &mut Facts, Survey { findings, report, .. }: &Survey) {
+    // A node that is starting lacks its report, its peers and its k3s for a while.
+    let may_pass = |error: &Finding| {
+        matches!(error.kind, Kind::Agent | Kind::Tunnel | Kind::K3s)
+            || error.kind == Kind::Mesh && ["alone", "interface", "stale"].contains(&error.key.as_str())
+            || error.kind == Kind::InvalidConfig && report.is_err()
+    };
+    facts.passes_check = findings.problem().is_none();
+    facts.errors = findings.errors().filter(|error| !may_pass(error)).map(Finding::to_string).collect();
+    // Until the agent has written a report, the units say what is missing.
+    facts.pending = findings.problem().filter(|_| facts.errors.is_empty() && report.is_ok());
+    facts.warnings = findings.warnings().map(Finding::to_string).collect();
+}
+
+fn add_report(facts: &mut Facts, document: &Document) {
     facts.details.extend(document.firewall.as_ref().map(|firewall| ("firewall", firewall.text())));
     facts.details.extend(document.kubernetes.as_ref().map(|condition| ("kubernetes", condition.text())));
-    let mistakes = document.firewall.iter().flat_map(|firewall| &firewall.mistakes);
-    facts.notes.extend(mistakes.map(|mistake| ("mistake", format!("node.yaml, {mistake}"))));
-    let notes = health::notes(document, facts.uptime_secs).into_iter();
+    let notes = node::health::notes(document, facts.uptime_secs).into_iter();
     facts.notes.extend(notes.map(|(label, text)| (label, Platform::Machine.advice(&text))));
     for own in &mut facts.addresses {
         own.is_mesh = own.interface == document.own.interface;

@@ -14,10 +14,11 @@ use super::probe::{self, Listed};
 use crate::drivers::entries;
 use crate::storage;
 use appliance::data::disks::{self, Drive, Facts, Obstacle, Step, Volume};
-use appliance::status::{ApplianceStatus, Problem, Subsystem};
+use appliance::status::ApplianceStatus;
 use base::logging::reason;
 use base::text::printable;
 use config::disks::{WantedDisk, WantedDisks};
+use findings::{Finding, Kind};
 use node::files::{self, Location};
 
 /// The serial numbers of the disks whose format has begun, and that were not mounted since, one on each line.
@@ -30,7 +31,7 @@ const RETRY: &str = "run 'initctl restart data-disks'";
 #[derive(Default)]
 pub struct Outcome {
     /// What the owner should know.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<Finding>,
     /// Whether a disk has not appeared.
     pub is_missing: bool,
 }
@@ -59,7 +60,7 @@ impl Mounter {
         for point in mount_points::guarded().iter().rev().filter(|point| !self.wanted.contains_key(*point)) {
             if let Err(errno) = release(point) {
                 let text = format!("unable to unmount {point}: {}; stop what uses it, or reboot", errno.desc());
-                outcome.problems.push(Problem::warning(Subsystem::DataDisks, text));
+                outcome.problems.push(Finding::warning(Kind::DataDisks, text));
             }
         }
         if self.wanted.is_empty() {
@@ -77,14 +78,14 @@ impl Mounter {
             let name = printable(&disks::name(&wanted));
             outcome.problems.extend(match result {
                 Err(_) if outcome.is_missing && is_early => {
-                    Some(Problem::warning(Subsystem::DataDisks, format!("waiting for the disk of {point} ({name})")))
+                    Some(Finding::warning(Kind::DataDisks, format!("waiting for the disk of {point} ({name})")))
                 }
                 Err(cause) => {
                     let what = match mount_points::disk_at(&point) {
                         Some(disk) => format!("the disk of {point} ({name}), mounted from {}", disk.source),
                         None => format!("unable to mount {point} ({name})"),
                     };
-                    Some(Problem::error(Subsystem::DataDisks, format!("{what}: {cause}")))
+                    Some(Finding::error(Kind::DataDisks, format!("{what}: {cause}")))
                 }
                 Ok(()) => hidden_files(&point),
             });
@@ -192,19 +193,19 @@ fn release(point: &str) -> Result<(), Errno> {
 }
 
 /// The warning about files that were written to the data partition before the mount point got its disk.
-fn hidden_files(point: &str) -> Option<Problem> {
+fn hidden_files(point: &str) -> Option<Finding> {
     // No other path leads to the files below a mount in /var.
     if point.starts_with("/var/") {
         let text = format!(
             "the disk of {point} hides the files that were there; give it another mount point with 'node-agent config \
              edit', move them to it, and change it back"
         );
-        return mount_points::hiding_marker(point).exists().then(|| Problem::warning(Subsystem::DataDisks, text));
+        return mount_points::hiding_marker(point).exists().then(|| Finding::warning(Kind::DataDisks, text));
     }
     let kept = mount_points::kept(point);
     entries(&kept).next()?;
     let text = format!("the disk of {point} hides the files in {}; move or delete them", kept.display());
-    Some(Problem::warning(Subsystem::DataDisks, text))
+    Some(Finding::warning(Kind::DataDisks, text))
 }
 
 fn format(wanted: &WantedDisk, disk: &Volume) -> Result<(), String> {

@@ -16,10 +16,10 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
-use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
 use config::NodeYaml;
 use config::disks::WantedDisks;
+use findings::{Finding, Kind};
 pub use iscsi::iscsid;
 use node::machine::appliance_status::{self, publish};
 use node::state::config_file;
@@ -36,7 +36,7 @@ const PARTITION_SCAN_TIME: Duration = Duration::from_millis(500);
 
 /// Before any unit starts: mounts the kept directories and links the stored k3s if `/var` is on the disk, and guards
 /// the mount points of disks.
-pub fn prepare(paths: &Paths, is_on_disk: bool) -> Vec<Problem> {
+pub fn prepare(paths: &Paths, is_on_disk: bool) -> Vec<Finding> {
     let problems = if is_on_disk { mount_points::bind_kept_directories() } else { Vec::new() };
     let file = config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default();
     if is_on_disk {
@@ -54,7 +54,7 @@ pub fn serve(paths: &Paths) -> Result<(), Failure> {
     let status = appliance_status::read(paths).unwrap_or_default();
     let wanted = wanted(paths).map_err(failed)?;
     if wanted.is_empty() && !status.runs_k3s && mount_points::guarded().is_empty() {
-        publish(paths, Subsystem::DataDisks, Vec::new());
+        publish(paths, &Kind::DataDisks, Vec::new());
         notify::ready("node.yaml names no disk");
         return Ok(());
     }
@@ -79,13 +79,13 @@ fn watch(paths: &Paths, mut mounter: disks::Mounter, runs_k3s: bool) -> io::Resu
         iscsi::update_links();
         let time_left = MISSING_TIMEOUT.saturating_sub(began.elapsed());
         let outcome = mounter.converge(!time_left.is_zero());
-        publish(paths, Subsystem::DataDisks, outcome.problems);
+        publish(paths, &Kind::DataDisks, outcome.problems);
         if !is_ready && (!outcome.is_missing || time_left.is_zero()) {
             is_ready = true;
             notify::ready("");
         }
         if runs_k3s {
-            publish(paths, Subsystem::PodFiles, pods.problems());
+            publish(paths, &Kind::PodFiles, pods.problems());
         }
         let timeout = if outcome.is_missing && !time_left.is_zero() { time_left } else { POLL_INTERVAL };
         let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);

@@ -10,10 +10,10 @@ use std::{fs, io};
 
 use nix::mount::{MsFlags, mount};
 
-use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
 use base::mounts::{self, Mount};
 use config::disks::{KEPT_DIRECTORIES, mount_point};
+use findings::{Finding, Kind};
 
 /// The path of the kept directories on the data partition.
 const KEPT: &str = "/var/kept";
@@ -52,7 +52,7 @@ fn prepare_home() -> io::Result<()> {
 }
 
 /// Binds the directories of the data partition. With links, the mount table would have other paths than node.yaml.
-pub fn bind_kept_directories() -> Vec<Problem> {
+pub fn bind_kept_directories() -> Vec<Finding> {
     let mounted = table();
     let bind = |directory: &str| -> io::Result<()> {
         fs::create_dir_all(kept(directory))?;
@@ -72,7 +72,7 @@ pub fn bind_kept_directories() -> Vec<Problem> {
         let (names, cause) = (names.join(", "), reason(error));
         let text =
             format!("unable to keep {names} in {KEPT}: {cause}; files there are lost until you mend that, and reboot");
-        Problem::warning(Subsystem::Disk, text)
+        Finding::warning(Kind::Disk, text)
     };
     failed.first().map(problem).into_iter().collect()
 }

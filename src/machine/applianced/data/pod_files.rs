@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::mount_points;
 use crate::drivers::entries;
 use appliance::data::pod_files;
-use appliance::status::{Problem, Subsystem};
+use findings::{Finding, Kind};
 
 /// A file that has the mtime of all files of the image.
 const FILE_OF_IMAGE: &str = "/usr/bin/busybox";
@@ -21,7 +21,7 @@ pub struct Volumes {
 
 impl Volumes {
     /// Looks for new volumes, and returns a warning for each that has a file.
-    pub fn problems(&mut self) -> Vec<Problem> {
+    pub fn problems(&mut self) -> Vec<Finding> {
         let (host, mut namespaces) = (mount_points::table(), BTreeSet::new());
         for process in entries(Path::new("/proc")) {
             let is_pod = fs::read_to_string(process.join("cgroup")).is_ok_and(|cgroups| cgroups.contains("/kubepods"));
@@ -45,7 +45,7 @@ impl Volumes {
                 .any(|(file, found)| found.modified().ok() != built && pod_files::is_lost(&file))
         };
         let used = self.pods.iter().filter(|(path, _)| has_files(path));
-        used.map(|(path, pod)| Problem::warning(Subsystem::PodFiles, pod_files::warning(pod, path))).collect()
+        used.map(|(path, pod)| Finding::warning(Kind::PodFiles, pod_files::warning(pod, path))).collect()
     }
 }
 

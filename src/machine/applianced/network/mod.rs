@@ -18,8 +18,8 @@ pub use dhcp::dhcp;
 pub use lease::lease;
 pub use time::time;
 
-use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
+use findings::{Finding, Kind};
 use node::machine::appliance_status;
 use node::netconf::{Store, log_problem};
 use node::{Failure, Paths, files, supervisor};
@@ -32,7 +32,7 @@ fn publish(paths: &Paths, store: &mut Store, has_new_address: bool) {
     if let Err(error) = write_if_changed(&path, &store.state.resolv_conf()) {
         warn!("unable to write {}: {}; names may not resolve", path.display(), reason(&error));
     }
-    report(paths, Subsystem::Network, store.state.problems()).iter().for_each(log_problem);
+    report(paths, &Kind::Network, store.state.problems()).iter().for_each(log_problem);
     // Without an address that unit fails, and retries with a growing delay.
     if has_new_address {
         supervisor::start_unless_up("identity");
@@ -47,14 +47,14 @@ fn write_if_changed(path: &Path, text: &str) -> io::Result<()> {
     files::replace_shared(path, old.as_deref(), text.as_bytes())
 }
 
-/// Replaces the problems of a subsystem in the status document. Returns those that are new.
-fn report(paths: &Paths, subsystem: Subsystem, problems: Vec<Problem>) -> Vec<Problem> {
+/// Replaces the problems of a kind in the status document. Returns those that are new.
+fn report(paths: &Paths, kind: &Kind, problems: Vec<Finding>) -> Vec<Finding> {
     let mut new = Vec::new();
     let updated = appliance_status::update(paths, |status| {
-        let old: Vec<_> = status.problems.iter().filter(|problem| problem.subsystem == subsystem).cloned().collect();
+        let old: Vec<_> = status.problems.iter().filter(|problem| problem.kind == *kind).cloned().collect();
         if old != problems {
             new.extend(problems.iter().filter(|problem| !old.contains(problem)).cloned());
-            status.set_problems(subsystem, problems);
+            status.set_problems(kind, problems);
         }
     });
     if let Err(error) = updated {

@@ -12,11 +12,11 @@ use super::chronyd::Chronyd;
 use super::{failed, report};
 use crate::clocks;
 use appliance::network::kernel_state::Item;
-use appliance::status::Subsystem;
 use appliance::time::chrony::Progress;
 use appliance::time::pause::{Detector, Jump};
 use appliance::time::{Follower, problems};
 use cluster::clocks::Source;
+use findings::Kind;
 use node::files::watch::FileWatch;
 use node::netconf::{Store, log_problem};
 use node::probe::peer_clocks;
@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub fn time(paths: &Paths) -> Result<(), Failure> {
     let ended = runtime()?.block_on(run(paths));
     clock::lose_server(paths);
-    report(paths, Subsystem::Clock, Vec::new());
+    report(paths, &Kind::Clock, Vec::new());
     ended.map_err(failed("keep the clock"))
 }
 
@@ -71,7 +71,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
             // Until the machine has an address, a lease may still bring a time server.
             if has_address || document.is_some() {
                 let problems = problems(&chronyd.servers, chronyd.attempts.progress, &comparison);
-                report(paths, Subsystem::Clock, problems).iter().for_each(log_problem);
+                report(paths, &Kind::Clock, problems).iter().for_each(log_problem);
             }
             let (correction, mut interval) = follower.decide(&comparison, clock::since_boot());
             if let Some(correction) = correction {

@@ -25,7 +25,7 @@ pub(super) fn current(paths: &Paths, demand: Demand) -> Health {
     });
     let k3s_shortfall = binary::supply(paths).shortfall(demand);
     let units = supervisor::fresh_status().unwrap_or_default().units;
-    Health { units, cards: cards(), has_address, k3s_shortfall, kubernetes: None }
+    Health { findings: health::local(paths, None), units, cards: cards(), has_address, k3s_shortfall, kubernetes: None }
 }
 
 /// The number of network cards that have a driver.

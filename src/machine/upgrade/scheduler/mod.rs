@@ -30,7 +30,6 @@ use crate::rollout::{Plan, Report};
 use crate::turn::{Choice, MAX_TRIAL_SECS, Survey, Troubles, Turn};
 use crate::window::Window;
 use crate::{Architecture, Version};
-pub use notices::Notice;
 use notices::{ChannelFailure, Outcome};
 
 /// The number of machines that download the releases.

@@ -6,6 +6,7 @@ use super::{PollError, Scheduler, Settings};
 use crate::ledger::Ledger;
 use crate::releases::Release;
 use crate::turn::Survey;
+use findings::{Finding, Kind};
 use units::logs::line::date;
 
 /// A channel that has failed for this long is reported. A release that is being copied fails for a while, too.
@@ -16,17 +17,6 @@ const STALE_DAYS: u64 = 60;
 const MAX_DOUBTFUL_POLLS: u32 = 6;
 /// How long the result of a rollout is listed.
 const OUTCOME_SECS: u64 = 3 * 86_400;
-
-/// Something to tell the owner.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Notice {
-    /// Identifies it. Both keepers use the same key for the same matter.
-    pub key: String,
-    /// Whether it has happened once. Otherwise it is a fault, which is listed while it lasts.
-    pub is_event: bool,
-    /// The matter, and what to do.
-    pub text: String,
-}
 
 /// The polls that have failed in a row.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -76,13 +66,16 @@ impl Outcome {
 }
 
 impl Scheduler {
-    /// What the alerts report.
-    pub fn notices(&self, now: u64, settings: &Settings, ledger: &Ledger) -> Vec<Notice> {
-        let mut notices = Vec::new();
+    /// What the owner should hear of. Both keepers use the same key for the same matter.
+    pub fn findings(&self, now: u64, settings: &Settings, ledger: &Ledger) -> Vec<Finding> {
+        let mut findings = Vec::new();
         if self.channel != settings.channel {
-            return notices;
+            return findings;
         }
-        let mut add = |key: &str, is_event, text| notices.push(Notice { key: key.to_owned(), is_event, text });
+        let mut add = |key: &str, is_event, message: String| {
+            findings
+                .push(Finding { is_event, ..Finding::warning(Kind::Upgrade, message).with_key(key).cluster_wide() });
+        };
         if let Some(outcome) = self.outcome.as_ref().filter(|outcome| now.abs_diff(outcome.at) < OUTCOME_SECS) {
             add(&outcome.key, true, outcome.text.clone());
         }
@@ -108,7 +101,7 @@ impl Scheduler {
         } else if let Some(text) = &self.blocked {
             add("blocked", false, text.clone());
         }
-        notices
+        findings
     }
 
     /// The releases that a machine lacks.

@@ -224,7 +224,7 @@ impl World {
                     Step::Sleep(until) if machine.turn.is_none() => until,
                     _ => self.now + MINUTE,
                 });
-                let notices = scheduler.notices(self.now, &self.settings, &machine.ledger);
+                let notices = scheduler.findings(self.now, &self.settings, &machine.ledger);
                 self.notices.extend(notices.into_iter().map(|notice| notice.key));
                 assert!(scheduler.files().count() <= 8);
                 machine.scheduler = scheduler;

@@ -16,11 +16,13 @@ pub(super) fn warnings(paths: &Paths, nodes: &[Row]) -> Vec<String> {
         (!names.is_empty()).then(|| names.join(", "))
     };
     let has_other = |row: &Row| row.summary.config.iter().flat_map(|it| &it.logins).any(|key| !listed.contains(key));
+    // A node reports its logins before its health.
+    let is_older = |row: &Row| row.summary.config.is_none() && row.summary.healthy.is_some();
+    let may_work = |names, why| format!("if you have removed an SSH key, it may still work on {names}: {why}");
     let texts = [
         named(&has_other).map(|names| format!("an SSH key that cluster.yaml {version} lacks still works on {names}")),
-        named(&|row| row.summary.config.is_none()).map(|names| {
-            format!("if you have removed an SSH key, it may still work on {names}: off, or of an older version")
-        }),
+        named(&is_older).map(|names| may_work(names, "of an older version")),
+        named(&|row| row.summary.config.is_none() && !is_older(row)).map(|names| may_work(names, "no answer in time")),
     ];
     texts.into_iter().flatten().collect()
 }

@@ -4,13 +4,15 @@ use base::duration::format_secs;
 use base::render::columns::{self, table, truncated};
 use base::render::size;
 use cluster::summary::{SharedConfig, Summary, Usage};
+use findings::Finding;
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 /// The columns that a table loses, in this order, until it fits the terminal.
 const DISPENSABLE: [&str; 4] = ["LOAD", "UPTIME", "MEMORY", "DISK"];
 
-/// A line for each node, and then the first problem of each that has one. The table has at most `width` columns.
+/// A line for each node, and then their findings. The table has at most `width` columns.
 pub(super) fn text(nodes: &[Row], width: usize) -> String {
     let has_config = nodes
         .iter()
@@ -26,19 +28,37 @@ pub(super) fn text(nodes: &[Row], width: usize) -> String {
         }
     }
     let mut text: String = table(&rows).lines().map(|line| truncated(line, width) + "\n").collect();
-    let problem = |node: &Row| {
-        let silent = if node.answered { "" } else { " did not answer" };
-        Some(format!("{}{silent}: {}\n", node.name, node.summary.problem.as_ref()?))
-    };
-    // All servers send the same warnings.
-    let mut seen = std::collections::BTreeSet::new();
-    let warnings = nodes.iter().flat_map(|node| &node.summary.warnings).filter(|text| seen.insert(*text));
-    let problems: String =
-        nodes.iter().filter_map(problem).chain(warnings.map(|text| format!("warning: {text}\n"))).collect();
+
+    // Several nodes have the same finding about the cluster.
+    let mut seen = BTreeSet::new();
+    let lines = nodes.iter().flat_map(errors).chain(nodes.iter().flat_map(warnings));
+    let problems: String = lines.filter(|line| seen.insert(line.clone())).map(|line| line + "\n").collect();
     if !problems.is_empty() {
         text += &format!("\n{problems}");
     }
     text
+}
+
+/// The lines which say why a node is not healthy.
+fn errors(Row { name, answered, summary, .. }: &Row) -> Vec<String> {
+    let Some(problem) = &summary.problem else { return Vec::new() };
+    let silent = if *answered { "" } else { " did not answer" };
+
+    let further = summary.findings.iter().filter(|finding| finding.is_error() && !problem.contains(&finding.text));
+    [format!("{name}{silent}: {problem}")].into_iter().chain(further.map(|error| format!("{name}: {error}"))).collect()
+}
+
+/// The lines of its other findings.
+fn warnings(Row { name, summary, .. }: &Row) -> Vec<String> {
+    let line = |finding: &Finding| {
+        let label = if finding.is_warning() { "warning" } else { "upgrade" };
+        if finding.is_cluster_wide { format!("{label}: {finding}") } else { format!("{label}: {name}: {finding}") }
+    };
+    let more = |count| format!("warning: {name}: 'node-agent status' there has {count} more");
+
+    let of_cluster = summary.warnings.iter().map(|message| format!("warning: {message}"));
+    let others = summary.findings.iter().filter(|finding| !finding.is_error()).map(line);
+    of_cluster.chain(others).chain(summary.more_findings.map(more)).collect()
 }
 
 /// Empties the column with this heading, and moves it to the end, where it takes no room.

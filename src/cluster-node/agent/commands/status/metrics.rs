@@ -5,11 +5,12 @@ use log::warn;
 use base::text::printable;
 use cluster::Status;
 use config::Config;
-use k3s::readiness;
+use findings::Findings;
+use health::{Depth, Survey};
 use node::machine::image;
 use node::report::tunnel_state::State;
 use node::report::{Document, Peer};
-use node::{Failure, Paths, clock, firewall, health, print_text};
+use node::{Failure, Paths, clock, firewall, print_text};
 
 /// The name of a metric after its prefix, its help, and its value for a peer. The name of a counter ends in `_total`.
 type PeerMetric = (&'static str, &'static str, fn(&Peer) -> Option<f64>);
@@ -28,16 +29,22 @@ const PEER_METRICS: &[PeerMetric] = &[
 /// Prints the metrics. A node that is not up is reported as unhealthy, so that a collector does not keep older values.
 /// A user who cannot read the configuration gets no metrics, because the health is then unknown.
 pub(crate) fn print(paths: &Paths, config: &Config) -> Result<(), Failure> {
-    let document = readiness::with_kubernetes(paths, Some(config), clock::now(), true)
-        .inspect_err(|failure| warn!("{}", failure.text));
-    let is_healthy = document.as_ref().is_ok_and(|document| health::assess(paths, Ok(config), document).is_ok());
-    print_text(&families(document.ok().as_ref(), is_healthy, &image::version(paths), clock::since_boot()).concat())
+    let Survey { findings, report, .. } = Survey::take(paths, Ok(config), Depth::Check);
+    let document = report.inspect_err(|failure| warn!("{}", failure.text)).ok();
+    print_text(&families(document.as_ref(), &findings, &image::version(paths), clock::since_boot()).concat())
 }
 
 /// The text of each metric; empty for one without a value.
-fn families(document: Option<&Document>, is_healthy: bool, version: &str, since_boot: u64) -> Vec<String> {
+fn families(document: Option<&Document>, findings: &Findings, version: &str, since_boot: u64) -> Vec<String> {
     let single = |name, help, value: Option<f64>| family(name, help, value.map(|value| (String::new(), value)));
-    let mut all = vec![single("healthy", "Whether 'node-agent status --check' succeeds.", Some(flag(is_healthy)))];
+    let found = findings
+        .iter()
+        .map(|it| (labels(&[("kind", it.kind.word()), ("key", &it.key), ("severity", it.severity.word())]), 1.0));
+    let is_healthy = findings.problem().is_none();
+    let mut all = vec![
+        family("finding", "Something that 'node-agent status' has found.", found),
+        single("healthy", "Whether 'node-agent status --check' succeeds.", Some(flag(is_healthy))),
+    ];
     let Some(document) = document else { return all };
     let own = &document.own;
     let address = own.address.to_string();
@@ -46,7 +53,7 @@ fn families(document: Option<&Document>, is_healthy: bool, version: &str, since_
     let age = document.news.heard.map(|at| since_boot.saturating_sub(at) as f64);
     all.push(single("membership_age_seconds", "Time since the agent last read the members from gossip.", age));
     all.push(single("mtu_bytes", "MTU of the WireGuard interface.", own.mtu.map(f64::from)));
-    all.push(single("warnings", "Problems that leave the node healthy.", Some(document.warnings.len() as f64)));
+    all.push(single("warnings", "Problems that leave the node healthy.", Some(findings.warnings().count() as f64)));
     let is_closed = document.firewall.as_ref().map(|status| flag(status.mesh == firewall::Mesh::Closed));
     all.push(single("firewall_closed", "Whether the firewall closes the mesh to outer interfaces.", is_closed));
     let is_ready = document.kubernetes.as_ref().map(|condition| flag(condition.ready == Some(true)));
@@ -106,6 +113,7 @@ mod tests {
     use super::{families, firewall};
     use crate::golden::assert_golden;
     use crate::sample_report::document;
+    use findings::{Finding, Kind};
     use k3s_policy::condition::Condition;
     use k3s_policy::virtual_ip::status::{State, Status};
 
@@ -128,12 +136,14 @@ mod tests {
         });
         let state = State::Held { interface: "eth0".to_owned() };
         document.virtual_ip = Some(Status { address: [192, 168, 1, 50].into(), state });
-        let all = families(Some(&document), true, "0.1.0", 100);
+        let findings = [Finding::event(Kind::Upgrade, "done 2 3 0", "done")].into_iter().collect();
+        let all = families(Some(&document), &findings, "0.1.0", 100);
         // The manual's table is generated from the golden file.
         assert!(!all.contains(&String::new()), "the report of this test needs a value for every metric: {all:#?}");
         let metrics = all.concat();
         assert_golden("node-agent-metrics.txt", &metrics);
-        assert!(families(None, false, "0.1.0", 100).concat().ends_with("\nclusteros_mesh_healthy 0\n"));
+        let findings = [Finding::error(Kind::Agent, "no report")].into_iter().collect();
+        assert!(families(None, &findings, "0.1.0", 100).concat().ends_with("\nclusteros_mesh_healthy 0\n"));
         // Debian has promtool only in the package of the server, so the tests use it where it is installed.
         if let Ok(mut promtool) = Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).spawn() {
             promtool.stdin.take().unwrap().write_all(metrics.as_bytes()).unwrap();

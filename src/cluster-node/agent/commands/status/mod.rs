@@ -3,31 +3,28 @@
 pub(crate) mod metrics;
 mod picture;
 
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use log::warn;
 use serde::Serialize;
 
-use crate::health::health;
 use base::duration::format_secs;
 use base::render::columns::table;
 use base::render::size;
 use base::text::printable;
-use config::Config;
-use k3s::readiness::with_kubernetes;
+use findings::{Finding, Findings, Kind};
+use health::{Depth, Survey};
 use node::health::current::current_report;
 use node::health::notes;
 use node::machine::image;
-use node::machine::problems::Problems;
-use node::probe::peer_clocks;
 use node::report::tunnel_state::State;
 use node::report::{Document, Peer, VERSION, expelled};
 use node::state::config_file;
-use node::{Failure, Paths, clock, print_json, print_text, runtime};
+use node::{Failure, Paths, clock, print_json, print_text};
 use picture::Mesh;
 
-/// Timeout for the time of the peers. It is short, because peers of older versions never answer.
-const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
+/// The columns that the label of a line takes.
+const LABEL_WIDTH: usize = 10;
 
 /// The table to print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,20 +39,24 @@ pub enum View {
 pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
     let now = clock::now();
     let document = match view {
-        View::Peers => current_report(paths, now)?,
+        View::Peers => {
+            let (mut document, mut findings) = (current_report(paths, now)?, health::local(paths, None));
+            findings.extend(node::health::findings(&document, true, clock::since_boot()));
+            document.findings = findings;
+            document
+        }
         View::Status => {
             let config = config_file::load(paths);
+            let Survey { findings, report, .. } = Survey::take(paths, config.as_ref(), Depth::Status);
+
             // Any user may ask for the status, but only root may read node.yaml.
-            let config = if nix::unistd::geteuid().is_root() { config_file::or_warn(config) } else { config.ok() };
-            match with_kubernetes(paths, config.as_ref(), now, false) {
-                Err(failure) if paths.appliance_json().exists() => return show_machine(paths, json).and(Err(failure)),
-                document => {
-                    let upgrade = crate::upgrade::notices::lines(paths, config.as_ref());
-                    let mut document = Document { upgrade, ..document? };
-                    document.warnings.extend(crate::summary::hardware::disk_warnings(paths, config.as_ref()));
-                    with_clocks(paths, config.as_ref(), document)?
-                }
+            let is_shown = |it: &&Finding| it.kind != Kind::InvalidConfig || nix::unistd::geteuid().is_root();
+            let findings: Findings = findings.iter().filter(is_shown).cloned().collect();
+            if report.is_err() {
+                show_without_report(paths, &findings, json)?;
             }
+            let upgrade = crate::upgrade::notices::lines(paths, config.as_ref().ok(), &findings);
+            Document { findings, upgrade, ..report? }
         }
     };
     if json {
@@ -71,38 +72,33 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
     })
 }
 
-/// Adds a warning if the clock of a peer differs from this node's. On a machine the unit `time` reports that.
-/// A difference that keeps k3s from joining is an error on both.
-fn with_clocks(paths: &Paths, config: Option<&Config>, mut document: Document) -> Result<Document, Failure> {
-    document.trouble.extend(config.and_then(|config| k3s::clock_obstacle(paths, config)));
-    if !paths.appliance_json().exists() {
-        let comparison = runtime()?.block_on(peer_clocks::compare(paths, Some(&document), CLOCK_TIMEOUT));
-        document.warnings.extend(comparison.warning());
-    }
-    Ok(document)
-}
-
-/// Prints what is known of a machine whose node has not come up, under the keys of the [`Document`].
-fn show_machine(paths: &Paths, json: bool) -> Result<(), Failure> {
+/// Prints what is known of a node that has not come up, under the keys of the [`Document`].
+fn show_without_report(paths: &Paths, findings: &Findings, json: bool) -> Result<(), Failure> {
     #[derive(Serialize)]
-    struct Machine {
+    struct Machine<'a> {
         version: u32,
         trouble: Vec<String>,
         warnings: Vec<String>,
+        findings: &'a [Finding],
         #[serde(skip_serializing_if = "Option::is_none")]
         system: Option<String>,
     }
-    let (problems, system) = (Problems::read(paths), image::state(paths));
-    let (trouble, warnings) = (problems.all_errors(), problems.warnings);
-    if json {
-        return print_json(&Machine { version: VERSION, trouble, warnings, system });
+
+    // The command's own error says that there is no report.
+    let trouble: Vec<_> = findings.errors().filter(|error| error.kind != Kind::Agent).map(Finding::to_string).collect();
+    let (warnings, system) = (findings.warnings().map(Finding::to_string).collect::<Vec<_>>(), image::state(paths));
+    if !json {
+        print_text(&(labelled("system", &system) + &labelled("wrong", &trouble) + &labelled("warning", &warnings)))
+    } else if paths.appliance_json().exists() {
+        print_json(&Machine { version: VERSION, trouble, warnings, findings, system })
+    } else {
+        Ok(())
     }
-    print_text(&(labelled("system", &system) + &labelled("wrong", &trouble) + &labelled("warning", &warnings)))
 }
 
 /// A line for each text, behind the label.
 fn labelled<'a>(label: &str, texts: impl IntoIterator<Item = &'a String>) -> String {
-    texts.into_iter().map(|text| format!("{label:10} {}\n", printable(text))).collect()
+    texts.into_iter().map(|text| format!("{label:LABEL_WIDTH$} {}\n", printable(text))).collect()
 }
 
 /// Prints the cluster as seen by this node, as an SVG image.
@@ -120,7 +116,7 @@ pub fn mesh_json(paths: &Paths) -> Result<(), Failure> {
 /// Prints one line about this node's connection to the mesh, and its state in Kubernetes if k3s runs here. Fails if it
 /// is not connected, or not ready.
 pub fn check(paths: &Paths) -> Result<(), Failure> {
-    print_text(&(health(paths)? + "\n"))
+    print_text(&(Survey::take(paths, config_file::load(paths).as_ref(), Depth::Check).check()? + "\n"))
 }
 
 /// The text of `node-agent status`.
@@ -164,13 +160,18 @@ fn status(document: &Document, now: u64, since_boot: u64) -> String {
         text.push_str(&format!("kubernetes {}\n", printable(&condition.text())));
     }
     text.push_str(&labelled("virtual ip", &document.virtual_ip.as_ref().map(|status| status.text())));
-    text.push_str(&labelled("wrong", &document.trouble));
-    text.push_str(&labelled("wrong", &document.unreachable()));
-    text.push_str(&labelled("warning", &document.warnings));
-    for (label, note) in notes(document, since_boot) {
-        text.push_str(&labelled(label, [&note]));
+
+    let mut end: String = notes(document, since_boot).iter().map(|(label, note)| labelled(label, [note])).collect();
+    end.push_str(&labelled("expelled", &document.expelled_by.as_deref().map(expelled)));
+    // Some findings have a line with a label of their own.
+    let known: BTreeSet<String> =
+        (text.clone() + &end).lines().filter_map(|it| it.get(LABEL_WIDTH + 1..)).map(str::to_owned).collect();
+    for finding in document.findings.errors().chain(document.findings.warnings()) {
+        let message = Some(printable(&finding.to_string())).filter(|message| !known.contains(message));
+        text.push_str(&labelled(if finding.is_error() { "wrong" } else { "warning" }, &message));
     }
-    text.push_str(&labelled("expelled", &document.expelled_by.as_deref().map(expelled)));
+    text.push_str(&end);
+
     if !document.peers.is_empty() {
         text.push('\n');
         text.push_str(&peers(document, now));
@@ -222,10 +223,16 @@ fn row(peer: &Peer, now: u64) -> [String; 11] {
 
 #[cfg(test)]
 mod tests {
-    use super::{peers, status};
+    use super::{Document, Finding, Kind, peers, status};
     use crate::sample_report::document;
     use k3s_policy::condition::Condition;
     use mesh::overlap::Overlap;
+
+    /// The summary of a healthy node, or its first error.
+    fn mesh(document: &Document, is_bootstrap: bool, since_boot: u64) -> Result<String, String> {
+        let error = node::health::findings(document, is_bootstrap, since_boot).into_iter().find(Finding::is_error);
+        error.map_or_else(|| Ok(node::health::summary(document, since_boot)), |error| Err(error.to_string()))
+    }
 
     #[test]
     fn the_tables_are_as_a_person_reads_them() {
@@ -260,9 +267,9 @@ mod tests {
     #[test]
     fn a_warning_is_shown_and_leaves_the_node_healthy() {
         let mut node = document();
-        node.warnings = vec!["a\u{1b} stick".to_owned()];
+        node.findings.push(Finding::warning(Kind::Mesh, "a\u{1b} stick"));
         assert!(status(&node, 1012, 0).contains("1 refused\nwarning    a? stick\n"));
-        assert!(node.mesh(false, 0).is_ok());
+        assert!(mesh(&node, false, 0).is_ok());
     }
 
     #[test]
@@ -288,7 +295,7 @@ mod tests {
         ));
         assert_eq!(peers(&alone, 0), "no peers\n");
         alone.asking.clear();
-        alone.trouble = vec!["a copied\u{1b} disk".to_owned()];
+        alone.findings.push(Finding::error(Kind::Mesh, "a copied\u{1b} disk"));
         let text = status(&alone, 0, 0);
         assert!(text.contains("\nwrong      a copied? disk\nalone "), "{text}");
         assert!(
@@ -310,12 +317,12 @@ mod tests {
         assert!(status(&first, 0, 125).ends_with(&format!("\nalone      {searching}")));
         // This may be the first node, and the others may wait until it is healthy.
         assert_eq!(
-            first.mesh(false, 125).unwrap(),
+            mesh(&first, false, 125).unwrap(),
             "10.42.133.224 on wg0, 0 of 0 peers connected; searching for other nodes for 25s"
         );
         first.asking = vec!["10.0.0.1:7946".to_owned()];
         assert!(status(&first, 0, 125).ends_with(&format!("\nalone      asking 10.0.0.1:7946, and {searching}")));
-        assert!(first.mesh(false, 125).is_err());
+        assert!(mesh(&first, false, 125).is_err());
     }
 
     #[test]
@@ -323,47 +330,47 @@ mod tests {
         let mut node = document();
         node.expelled_by = Some("node2".to_owned());
         assert!(status(&node, 0, 0).contains("\nexpelled   node2 has expelled this node: the others refuse "));
-        assert!(node.mesh(true, 0).unwrap_err().starts_with("node2 has expelled this node: "));
+        assert!(mesh(&node, true, 0).unwrap_err().starts_with("node2 has expelled this node: "));
     }
 
     #[test]
     fn a_node_says_whether_it_is_in_the_mesh() {
         let mut node = document();
-        assert_eq!(node.mesh(false, 0).unwrap(), "10.42.133.224 on wg0, 1 of 1 peers connected");
+        assert_eq!(mesh(&node, false, 0).unwrap(), "10.42.133.224 on wg0, 1 of 1 peers connected");
         node.peers[0].connected = false;
-        assert_eq!(node.mesh(true, 0).unwrap_err(), "no tunnel to any of 1 peers; is udp open between the nodes?");
+        assert_eq!(mesh(&node, true, 0).unwrap_err(), "no tunnel to any of 1 peers; is udp open between the nodes?");
         // A peer that gossip has lost does not make this node unhealthy.
         node.peers[0].status = "failed".to_owned();
-        assert_eq!(node.mesh(false, 0).unwrap(), "10.42.133.224 on wg0, 0 of 0 peers connected");
+        assert_eq!(mesh(&node, false, 0).unwrap(), "10.42.133.224 on wg0, 0 of 0 peers connected");
         node.asking = vec!["10.0.0.1:7946".to_owned()];
         assert_eq!(
-            node.mesh(false, 0).unwrap_err(),
+            mesh(&node, false, 0).unwrap_err(),
             "no verified peer is alive, and 10.0.0.1:7946 does not answer; 'node-agent peers' says why one stays out"
         );
         node.reasons = vec!["unable to join 10.0.0.1: no route to host".to_owned()];
         assert_eq!(
-            node.mesh(false, 0).unwrap_err(),
+            mesh(&node, false, 0).unwrap_err(),
             "no verified peer is alive: unable to join 10.0.0.1: no route to host"
         );
         // A lone node is healthy if it is the bootstrap node, or if it has no addresses to join.
-        assert!(node.mesh(true, 0).is_ok());
+        assert!(mesh(&node, true, 0).is_ok());
         node.asking.clear();
-        assert!(node.mesh(false, 0).is_ok());
+        assert!(mesh(&node, false, 0).is_ok());
         let mut clash =
             Overlap { what: "10.42.126.0/24 is routed over eth0".to_owned(), hides: vec!["node2".to_owned()] };
         node.overlap = Some(clash.clone());
         let message = "10.42.126.0/24 is routed over eth0, which hides node2: take that away";
-        assert_eq!(node.mesh(true, 0).unwrap_err(), message);
+        assert_eq!(mesh(&node, true, 0).unwrap_err(), message);
         assert!(status(&node, 0, 0).contains(&format!("\noverlap    {message}\n")));
         clash.hides.clear();
         node.overlap = Some(clash);
         assert!(
-            node.mesh(true, 0).is_ok()
+            mesh(&node, true, 0).is_ok()
                 && status(&node, 0, 0).contains("\noverlap    10.42.126.0/24 is routed over eth0, which ")
         );
         node.own.mode = "absent".to_owned();
-        assert_eq!(node.mesh(true, 0).unwrap_err(), "wg0 is not there; look at the unit wg0");
-        node.trouble = vec!["a copied disk".to_owned()];
-        assert_eq!(node.mesh(true, 0).unwrap_err(), "a copied disk");
+        assert_eq!(mesh(&node, true, 0).unwrap_err(), "wg0 is not there; look at the unit wg0");
+        node.findings.push(Finding::error(Kind::Mesh, "a copied disk"));
+        assert_eq!(mesh(&node, true, 0).unwrap_err(), "a copied disk");
     }
 }

@@ -95,7 +95,7 @@ impl Keeper<'_> {
         let reading = clock::reading(paths);
         // Soon after a boot, a time server may still correct the hardware clock.
         let is_set = reading.source == Source::Server || reading.source == Source::Hardware && reading.is_established;
-        Ok(Now { unix: clock::now(), is_trusted: is_set && comparison.warning().is_none() })
+        Ok(Now { unix: clock::now(), is_trusted: is_set && comparison.finding().is_none() })
     }
 
     /// Returns why the channel is unusable, if it is. A release that is here already is installed all the same.

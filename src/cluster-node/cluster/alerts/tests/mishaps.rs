@@ -1,6 +1,6 @@
 //! Faults of the senders themselves, and of their view of the others.
 
-use super::{Finding, House, Kind, MINUTE, News, Outcome, Presence, SETTINGS, Settings, failed, full_disk};
+use super::{Finding, House, Kind, MINUTE, News, Outcome, Presence, SETTINGS, Settings, failed, full_disk, name};
 
 const NO_URLS: Settings = Settings { has_url: false, has_heartbeat: false, ..SETTINGS };
 
@@ -8,7 +8,7 @@ const NO_URLS: Settings = Settings { has_url: false, has_heartbeat: false, ..SET
 fn a_kind_of_a_later_version_keeps_its_name_and_a_failing_disk_does_not_wait() {
     let mut house = House::new(3, 0);
     let later = serde_json::from_str(r#"{"kind": "fan", "key": "", "text": "it stands"}"#).unwrap();
-    house.nodes[1].health.findings = vec![later, Finding::fault(Kind::Smart, "sda", "it fails")];
+    house.nodes[1].health.findings = vec![later, Finding::warning(Kind::Smart, "it fails").with_key("sda")];
     house.run(MINUTE);
     assert_eq!(house.news(), [(News::Fault, Kind::Smart, 1)]);
     house.run(5 * MINUTE);
@@ -53,10 +53,17 @@ fn a_sender_whose_post_hangs_hands_over() {
 fn a_node_without_tunnels_accuses_only_itself() {
     for at in 0..4 {
         let mut house = House::new(4, 0);
+        // A takeover repeats the post.
+        let posts = if house.sender() == at { 2 } else { 1 };
+        let no_path =
+            |peers: Vec<usize>| Finding::error(Kind::Tunnel, "no path").with_peers(peers.into_iter().map(name));
+        house.nodes.iter_mut().for_each(|node| node.health.findings = vec![no_path(vec![at])]);
+        house.nodes[at].health.findings = vec![no_path((0..4).filter(|other| *other != at).collect())];
         house.nodes[at].has_tunnels = false;
         house.run(20 * MINUTE);
-        // Each side has a sender.
-        assert_eq!(house.news(), vec![(News::Fault, Kind::Unhealthy, at); 2]);
+        assert_eq!(house.news(), vec![(News::Fault, Kind::Unhealthy, at); posts]);
+
+        house.nodes.iter_mut().for_each(|node| node.health.findings.clear());
         house.nodes[at].has_tunnels = true;
         house.run(20 * MINUTE);
         assert_eq!(house.news(), [(News::Recovery, Kind::Unhealthy, at)]);

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::history::Refusal;
-use cluster::alerts::finding::{Finding, Kind};
+use findings::{Finding, Kind};
 
 /// A peer's version that this machine does not take.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -95,18 +95,8 @@ impl View {
         ))
     }
 
-    /// What the alerts report.
+    /// What is wrong with cluster.yaml here, or holds it up.
     pub fn findings(&self) -> Vec<Finding> {
-        let findings = [
-            self.conflict().map(|text| Finding::fault(Kind::Config, "concurrent", text).cluster_wide()),
-            self.distrust().map(|text| Finding::fault(Kind::Config, "refused", text).cluster_wide()),
-            self.failure().map(|text| Finding::fault(Kind::Rollback, "cluster.yaml", text)),
-        ];
-        findings.into_iter().flatten().collect()
-    }
-
-    /// Everything that the status shows.
-    pub fn warnings(&self) -> Vec<String> {
         let waiting = self.pending.as_ref().and_then(|(version, obstacle)| match obstacle {
             Obstacle::Turn => Some(format!("cluster.yaml {version} is not in force yet: the machines take turns")),
             Obstacle::TrialBoot => Some(format!("cluster.yaml {version} waits until the image is marked good")),
@@ -127,7 +117,22 @@ impl View {
             "the SSH keys of a repair file replace those of cluster.yaml, until one of them signs the next version with \
              'node-agent config edit --all'",
         );
-        let texts = [self.conflict(), self.distrust(), self.failure(), waiting, unusable, silent].into_iter().flatten();
-        texts.chain([moved, repaired].into_iter().flatten().map(str::to_owned)).collect()
+
+        let findings = [
+            self.conflict().map(|text| Finding::warning(Kind::Config, text).with_key("concurrent").cluster_wide()),
+            self.distrust().map(|text| Finding::warning(Kind::Config, text).with_key("refused").cluster_wide()),
+            self.failure().map(|text| Finding::warning(Kind::Rollback, text).with_key("cluster.yaml")),
+            waiting.map(|text| Finding::note(Kind::SharedConfig, text).with_key("waiting")),
+            unusable.map(|text| Finding::warning(Kind::SharedConfig, text).with_key("invalid").cluster_wide()),
+            silent.map(|text| {
+                Finding::warning(Kind::SharedConfig, text)
+                    .with_key("silent")
+                    .with_peers(self.silent.clone())
+                    .cluster_wide()
+            }),
+            moved.map(|text| Finding::warning(Kind::SharedConfig, text).with_key("moved")),
+            repaired.map(|text| Finding::warning(Kind::SharedConfig, text).with_key("repaired")),
+        ];
+        findings.into_iter().flatten().collect()
     }
 }

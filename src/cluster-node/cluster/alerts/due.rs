@@ -1,0 +1,48 @@
+//! Chooses the items of the next post, so that the findings of one cause share it.
+
+use super::journal::{Entry, Item, Journal, News, Subject};
+use findings::Kind;
+
+/// What the owner has to be told, the faults first.
+pub(super) fn items(journal: &Journal, after_ms: u64) -> Vec<Item> {
+    let select = |news_of: &dyn Fn(&Subject, &Entry) -> Option<News>| -> Vec<Item> {
+        let item = |(subject, entry): (&Subject, &Entry)| {
+            let (news, posts) = (news_of(subject, entry)?, entry.posts);
+            Some(Item { news, subject: subject.clone(), node: entry.node.clone(), text: entry.text.clone(), posts })
+        };
+        journal.entries().iter().filter_map(item).collect()
+    };
+
+    // After a power cut the machines come back one by one, and each has had no shutdown.
+    let awaits_member = journal.faults().any(|(it, entry)| is_outage(&it.kind) && entry.is_present && !entry.is_open());
+    let due = select(&|it, entry| entry.news(it, after_ms).filter(|_| it.kind != Kind::Crash || !awaits_member));
+    if due.is_empty() {
+        let is_due = journal.is_reminder_due();
+        return select(&|_, entry| (is_due && entry.is_open() && entry.is_present).then_some(News::Reminder));
+    }
+
+    let mut items = select(&|subject, entry| {
+        // Effects begin and end later than their cause, so they need not have lasted as long.
+        let early =
+            |item: &Item| entry.news(subject, patience_ms(item, subject, after_ms)?).filter(|it| *it == item.news);
+        entry.news(subject, after_ms).or_else(|| due.iter().find_map(early))
+    });
+    items.sort_by_key(|item| item.news);
+    items
+}
+
+/// How long `other` must have lasted to share the post of `due`; `None` if it is not related.
+fn patience_ms(due: &Item, other: &Subject, after_ms: u64) -> Option<u64> {
+    let is_of_pods = other.kind.is_of_kubernetes() || other.kind == Kind::K3s;
+    if is_of_pods && (is_outage(&due.subject.kind) || due.subject.kind == Kind::K3s) {
+        // The state of one round may be an ordinary deployment.
+        return Some(after_ms / 10);
+    }
+
+    let is_same_place = other.node == due.subject.node;
+    (is_same_place || due.subject.kind.is_of_kubernetes() && is_outage(&other.kind)).then_some(after_ms / 2)
+}
+
+const fn is_outage(kind: &Kind) -> bool {
+    matches!(kind, Kind::Missing | Kind::Unhealthy)
+}

@@ -1,0 +1,70 @@
+//! What a node answers to a poll: those of its findings that are posted.
+
+use serde::{Deserialize, Serialize};
+
+use crate::summary::Summary;
+use findings::{Finding, Findings, Kind, Severity};
+
+/// The limit of the findings of one node. Workloads come last, so they give way.
+pub(super) const MAX_FINDINGS: usize = 200;
+/// A sender of 0.2.0 posts this much of a problem.
+const MAX_PROBLEM_CHARS: usize = 250;
+
+/// What a node says about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Health {
+    /// Why it is not healthy. Nodes of 0.2.0 and before have no finding for that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// What its owner should hear of, the errors first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Finding>,
+    /// The number of findings, if some of them went ahead in datagrams of their own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub total: Option<usize>,
+    /// Whether findings may be missing. The lack of one is then no recovery.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
+    /// The kinds for which it has inspected Kubernetes; `None` if it has no k3s.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inspected: Option<Vec<Kind>>,
+}
+
+impl Health {
+    /// The answer of a node with these findings.
+    pub fn new(all: &Findings, inspected: Option<Vec<Kind>>) -> Health {
+        let problem = all.problem().map(|problem| problem.chars().take(MAX_PROBLEM_CHARS).collect());
+        Health { problem, findings: posted(all), total: None, is_partial: all.is_partial(), inspected }
+    }
+
+    /// Adds the findings that went ahead. A repeated answer has sent them again.
+    pub(super) fn with(mut self, ahead: Vec<Finding>) -> Health {
+        let Some(total) = self.total.take() else { return self };
+        for finding in ahead {
+            if !self.findings.iter().any(|known| known.kind == finding.kind && known.key == finding.key) {
+                self.findings.push(finding);
+            }
+        }
+        Health { is_partial: self.is_partial || self.findings.len() != total, ..self }
+    }
+
+    /// Its findings, with one for the problem of an older node.
+    pub(super) fn all(&self) -> impl Iterator<Item = Finding> {
+        let problem = self.problem.iter().filter(|_| !self.findings.iter().any(Finding::is_error));
+        let legacy = |problem| Finding::error(Kind::Unhealthy, problem).with_remedy("run 'node-agent status' there");
+        problem.map(move |it| legacy(it).with_key("")).chain(self.findings.iter().cloned()).map(Finding::sanitized)
+    }
+}
+
+fn posted(all: &[Finding]) -> Vec<Finding> {
+    all.iter().filter(|it| it.severity > Severity::Note).take(MAX_FINDINGS).cloned().map(Finding::sanitized).collect()
+}
+
+impl From<Summary> for Health {
+    fn from(summary: Summary) -> Health {
+        let Summary { healthy, problem, findings, .. } = summary.sanitized();
+        let problem = problem.filter(|_| healthy != Some(true));
+        Health { problem, findings: posted(&findings), is_partial: true, ..Health::default() }
+    }
+}

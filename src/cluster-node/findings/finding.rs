@@ -1,0 +1,248 @@
+//! One finding, and its JSON.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::kind::Kind;
+use base::text::printable;
+
+/// The length limit of a key. Nodes of 0.2.0 cut a longer one.
+pub const MAX_KEY_CHARS: usize = 80;
+/// The limits of a finding that goes to another node. It then fits into a datagram, and into a post.
+const MAX_KIND_CHARS: usize = 20;
+const MAX_MESSAGE_BYTES: usize = 900;
+const MAX_REMEDY_BYTES: usize = 500;
+const MAX_PEERS: usize = 12;
+/// Every message of the project has this between its cause and its remedy.
+const SEPARATOR: &str = "; ";
+
+/// What follows from a finding.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// It is shown, and not posted: it is intended, ends by itself, or is posted in another way.
+    Note,
+    /// It is shown and posted, and the node is healthy.
+    #[default]
+    Warning,
+    /// The node cannot do its job, so `node-agent status --check` fails too.
+    Error,
+}
+
+impl Severity {
+    /// Its name in JSON and in metrics.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Severity::Note => "note",
+            Severity::Warning => "warning",
+            Severity::Error => "error",
+        }
+    }
+}
+
+/// A lasting fault, or a one-time event. It is displayed as `TEXT; REMEDY`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(from = "Json", into = "Json")]
+pub struct Finding {
+    /// What it is about.
+    pub kind: Kind,
+    /// Identifies it within its kind, such as a mount point or a unit. The text may change while the key stays.
+    pub key: String,
+    /// What follows from it.
+    pub severity: Severity,
+    /// What is wrong.
+    pub text: String,
+    /// What to do; empty if the text says it.
+    pub remedy: String,
+    /// An event is posted once and at once. A fault is posted when it has lasted, and again when it has ended.
+    pub is_event: bool,
+    /// Whether it concerns the whole cluster. It is then posted once, however many nodes have it.
+    pub is_cluster_wide: bool,
+    /// The members whose faults would explain it. It is not posted while all of them are reported themselves.
+    pub peers: Vec<String>,
+}
+
+impl Finding {
+    fn new(kind: Kind, severity: Severity, message: &str) -> Finding {
+        let (text, remedy) = message.split_once(SEPARATOR).unwrap_or((message, ""));
+        let (key, text, remedy) = (key_of(text), text.to_owned(), remedy.to_owned());
+        let is_cluster_wide = kind.is_of_kubernetes();
+        Finding { kind, key, severity, text, remedy, is_event: false, is_cluster_wide, peers: Vec::new() }
+    }
+
+    /// A [`Severity::Error`] with the message `TEXT; REMEDY`. Its key is the start of the text, without numbers.
+    pub fn error(kind: Kind, message: impl AsRef<str>) -> Finding {
+        Finding::new(kind, Severity::Error, message.as_ref())
+    }
+
+    /// The same for a [`Severity::Warning`].
+    pub fn warning(kind: Kind, message: impl AsRef<str>) -> Finding {
+        Finding::new(kind, Severity::Warning, message.as_ref())
+    }
+
+    /// The same for a [`Severity::Note`].
+    pub fn note(kind: Kind, message: impl AsRef<str>) -> Finding {
+        Finding::new(kind, Severity::Note, message.as_ref())
+    }
+
+    /// An event, which the node lists for a day or longer, also after a reboot. Each occurrence needs its own key.
+    pub fn event(kind: Kind, key: impl AsRef<str>, message: impl AsRef<str>) -> Finding {
+        Finding { is_event: true, ..Finding::warning(kind, message).with_key(key) }
+    }
+
+    /// Sets the key.
+    #[must_use]
+    pub fn with_key(self, key: impl AsRef<str>) -> Finding {
+        Finding { key: short_key(key.as_ref()), ..self }
+    }
+
+    /// Makes the whole message the text, and adds a remedy. This suits a text that quotes another program.
+    #[must_use]
+    pub fn with_remedy(self, remedy: impl Into<String>) -> Finding {
+        Finding { text: self.to_string(), remedy: remedy.into(), ..self }
+    }
+
+    /// Sets [`Finding::peers`].
+    #[must_use]
+    pub fn with_peers(self, peers: impl IntoIterator<Item = String>) -> Finding {
+        Finding { peers: peers.into_iter().collect(), ..self }
+    }
+
+    /// Marks it as a matter of the whole cluster.
+    #[must_use]
+    pub fn cluster_wide(self) -> Finding {
+        Finding { is_cluster_wide: true, ..self }
+    }
+
+    /// Whether it fails the health check.
+    pub fn is_error(&self) -> bool {
+        self.severity == Severity::Error
+    }
+
+    /// Whether it is shown as a warning. The result of an upgrade is not: the status has its own lines for that.
+    pub fn is_warning(&self) -> bool {
+        !(self.is_error() || self.is_event && matches!(self.kind, Kind::Upgrade | Kind::Rollback))
+    }
+
+    /// Replaces control characters, and shortens it for another node. A long text leaves the remedy whole.
+    #[must_use]
+    pub fn sanitized(self) -> Finding {
+        let kind = Kind::from(printable(self.kind.word()).chars().take(MAX_KIND_CHARS).collect::<String>());
+        let remedy = shortened(&self.remedy, MAX_REMEDY_BYTES);
+        let text = shortened(&self.text, MAX_MESSAGE_BYTES - remedy.len());
+        let peers = self.peers.iter().take(MAX_PEERS).map(|name| shortened(name, MAX_KEY_CHARS)).collect();
+        Finding { kind, key: short_key(&self.key), text, remedy, peers, ..self }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.remedy.is_empty() { "" } else { SEPARATOR };
+        write!(out, "{}{separator}{}", self.text, self.remedy)
+    }
+}
+
+/// What follows a colon is a cause, which may change while the fault stays. So may a count or a duration.
+fn key_of(text: &str) -> String {
+    let start = text.split(": ").next().unwrap_or_default();
+    let words =
+        start.split([' ', ',', '(', ')', '\'']).filter(|word| word.starts_with(|it: char| !it.is_ascii_digit()));
+    short_key(&words.collect::<Vec<_>>().join("-"))
+}
+
+/// `key` within [`MAX_KEY_CHARS`]. A longer one ends in a digest, so that different keys stay different.
+pub fn short_key(key: &str) -> String {
+    let key = printable(key);
+    if key.chars().count() <= MAX_KEY_CHARS {
+        return key;
+    }
+
+    let digest = Sha256::digest(&key).iter().take(4).fold(0, |digest, byte| digest << 8 | u32::from(*byte));
+    let end = format!("-{digest:08x}");
+    key.chars().take(MAX_KEY_CHARS - end.len()).chain(end.chars()).collect()
+}
+
+fn shortened(text: &str, max_bytes: usize) -> String {
+    let text = printable(text);
+    if text.len() <= max_bytes {
+        return text;
+    }
+
+    let kept = text.char_indices().take_while(|(at, letter)| at + letter.len_utf8() + "...".len() <= max_bytes);
+    kept.map(|(_, letter)| letter).chain("...".chars()).collect()
+}
+
+/// As released, `text` is the whole message. `remedy` repeats its end.
+#[derive(Deserialize, Serialize)]
+struct Json {
+    #[serde(alias = "subsystem")]
+    kind: Kind,
+    key: Option<String>,
+    #[serde(default)]
+    severity: Severity,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_event: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_cluster_wide: bool,
+    text: String,
+    remedy: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    peers: Vec<String>,
+}
+
+impl From<Finding> for Json {
+    fn from(finding: Finding) -> Json {
+        let text = finding.to_string();
+        let Finding { kind, key, severity, remedy, is_event, is_cluster_wide, peers, .. } = finding;
+        Json { kind, key: Some(key), severity, is_event, is_cluster_wide, text, remedy: Some(remedy), peers }
+    }
+}
+
+impl From<Json> for Finding {
+    fn from(Json { kind, key, severity, is_event, is_cluster_wide, text, remedy, peers }: Json) -> Finding {
+        let mut finding = Finding { is_event, is_cluster_wide, peers, ..Finding::new(kind, severity, &text) };
+        finding.key = key.unwrap_or(finding.key);
+
+        if let Some(remedy) = remedy
+            && let Some(start) = text.strip_suffix(&format!("{SEPARATOR}{remedy}"))
+        {
+            (finding.text, finding.remedy) = (start.to_owned(), remedy);
+        }
+        finding
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Finding, Kind, MAX_KEY_CHARS, MAX_MESSAGE_BYTES};
+
+    #[test]
+    fn a_key_outlasts_a_change_of_the_cause_and_tells_two_subjects_apart() {
+        let key = |message: &str| Finding::warning(Kind::DataDisks, message).key;
+        assert_eq!(key("/data1 is gone for 20s: EIO; wait"), key("/data1 is gone for 3m: ENODEV; look"));
+        assert_ne!(key("/data1 is gone"), key("/data2 is gone"));
+
+        let [one, other] = ["a", "b"].map(|end| key(&("x".repeat(300) + end)));
+        assert!(one != other && one.len() == MAX_KEY_CHARS);
+    }
+
+    #[test]
+    fn a_long_text_leaves_the_remedy_whole() {
+        let finding = Finding::error(Kind::Unit, "🚀; \n".repeat(999)).with_remedy("see its log").sanitized();
+        assert!(finding.text.len() < MAX_MESSAGE_BYTES && finding.to_string().ends_with("...; see its log"));
+        assert_eq!(finding.clone().sanitized(), finding);
+    }
+
+    #[test]
+    fn the_json_has_the_whole_message_as_its_text() {
+        let finding = Finding::error(Kind::Unit, "a; b").with_remedy("c");
+        let json = serde_json::to_value(&finding).unwrap();
+        assert_eq!((json["text"].as_str(), json["remedy"].as_str()), (Some("a; b; c"), Some("c")));
+        assert_eq!(serde_json::from_value::<Finding>(json).unwrap(), finding);
+
+        let released = serde_json::from_str::<Finding>(r#"{"kind": "disk_full", "key": "/var", "text": "a; b"}"#);
+        assert_eq!(released.unwrap(), Finding::warning(Kind::DiskFull, "a; b").with_key("/var"));
+    }
+}

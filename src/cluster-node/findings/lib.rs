@@ -1,0 +1,18 @@
+//! What can be wrong with a node. Pure.
+//!
+//! Everything that the owner should know of is a [`Finding`]. The crate `health` collects a node's [`Findings`], and the
+//! status, the health check, `nodes`, the console, the metrics, the alerts and the trials filter that list.
+//!
+//! The modules here judge what every node has. Each other feature judges its own state, and returns findings too.
+#![forbid(unsafe_code)]
+
+pub mod connection;
+pub mod file_system;
+mod finding;
+mod kind;
+mod list;
+pub mod unit;
+
+pub use finding::{Finding, MAX_KEY_CHARS, Severity, short_key};
+pub use kind::Kind;
+pub use list::Findings;

@@ -1,0 +1,148 @@
+//! The findings of one node, and the verdict of its health check.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+
+use serde::{Deserialize, Serialize};
+
+use crate::finding::Finding;
+use crate::kind::Kind;
+
+/// The findings of one node: the errors, and then the others. Kind and key identify each.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(from = "Json", into = "Json")]
+pub struct Findings(Vec<Finding>);
+
+impl Findings {
+    /// Adds one.
+    pub fn push(&mut self, finding: Finding) {
+        self.extend([finding]);
+    }
+
+    /// Those that fail the health check.
+    pub fn errors(&self) -> impl Iterator<Item = &Finding> {
+        self.iter().filter(|finding| finding.is_error())
+    }
+
+    /// Those that are shown as warnings.
+    pub fn warnings(&self) -> impl Iterator<Item = &Finding> {
+        self.iter().filter(|finding| finding.is_warning())
+    }
+
+    /// Whether other findings may be missing, because the report or the configuration could not be read.
+    pub fn is_partial(&self) -> bool {
+        self.errors().any(|error| matches!(error.kind, Kind::Agent | Kind::InvalidConfig))
+    }
+
+    /// Why the node is not healthy, as one line; `None` if it is.
+    pub fn problem(&self) -> Option<String> {
+        let first = self.errors().next()?;
+        if let Some(heading) = heading(first) {
+            return Some(format!("{heading}{first}"));
+        }
+
+        let heading =
+            if first.kind == Kind::Storage { "unable to use the disk" } else { "this machine is not healthy" };
+        let all: Vec<String> = self.errors().filter(|it| self::heading(it).is_none()).map(Finding::to_string).collect();
+        Some(format!("{heading}: {}", all.join("; also: ")))
+    }
+}
+
+/// How the health check begins for an error that later ones may follow from; `None` for the independent ones of a host.
+fn heading(error: &Finding) -> Option<&'static str> {
+    match error.kind {
+        Kind::Agent | Kind::InvalidConfig => Some(""),
+        Kind::Tunnel if !error.key.is_empty() => Some("unable to reach the whole mesh: "),
+        Kind::Mesh | Kind::Membership | Kind::Tunnel => Some("unable to reach the mesh: "),
+        Kind::Firewall => Some("unable to apply firewall.allow: "),
+        Kind::K3s => Some("unable to run pods: "),
+        _ => None,
+    }
+}
+
+impl FromIterator<Finding> for Findings {
+    /// Drops repetitions, and numbers different findings that have one key.
+    fn from_iter<T: IntoIterator<Item = Finding>>(all: T) -> Findings {
+        let (mut list, mut messages) = (Vec::new(), BTreeMap::<_, Vec<String>>::new());
+        for finding in all {
+            let earlier = messages.entry((finding.kind.clone(), finding.key.clone())).or_default();
+            if !earlier.contains(&finding.to_string()) {
+                earlier.push(finding.to_string());
+                let numbered = format!("{}-{}", finding.key, earlier.len());
+                list.push(if earlier.len() > 1 { finding.with_key(numbered) } else { finding });
+            }
+        }
+
+        list.sort_by_key(|finding| !finding.is_error());
+        Findings(list)
+    }
+}
+
+impl Extend<Finding> for Findings {
+    fn extend<T: IntoIterator<Item = Finding>>(&mut self, more: T) {
+        *self = self.0.drain(..).chain(more).collect();
+    }
+}
+
+impl Deref for Findings {
+    type Target = [Finding];
+
+    fn deref(&self) -> &[Finding] {
+        &self.0
+    }
+}
+
+/// The released keys `trouble` and `warnings` repeat the messages. The report of an older agent has only those.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+struct Json {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    trouble: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    findings: Vec<Finding>,
+}
+
+impl From<Findings> for Json {
+    fn from(all: Findings) -> Json {
+        let trouble = all.errors().map(Finding::to_string).collect();
+        Json { trouble, warnings: all.warnings().map(Finding::to_string).collect(), findings: all.0 }
+    }
+}
+
+impl From<Json> for Findings {
+    fn from(Json { trouble, warnings, findings }: Json) -> Findings {
+        if !findings.is_empty() {
+            return Findings(findings);
+        }
+
+        let errors = trouble.iter().map(|message| Finding::error(Kind::Mesh, message));
+        errors.chain(warnings.iter().map(|message| Finding::warning(Kind::Mesh, message))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Finding, Findings, Kind};
+
+    #[test]
+    fn only_errors_fail_the_check_and_no_finding_hides_another() {
+        let mut all = Findings::from_iter([Finding::warning(Kind::Workload, "down")]);
+        assert_eq!(all.problem(), None);
+
+        all.extend(["a: tab", "a: colon", "a: tab"].map(|message| Finding::error(Kind::Config, message)));
+        all.push(Finding::error(Kind::Mesh, "no wg0"));
+        assert_eq!(all.problem().unwrap(), "this machine is not healthy: a: tab; also: a: colon");
+        assert_eq!(all.iter().map(|it| it.key.as_str()).collect::<Vec<_>>(), ["a", "a-2", "no-wg0", "down"]);
+    }
+
+    #[test]
+    fn the_released_keys_are_written_and_read() {
+        let all: Findings = serde_json::from_str(r#"{"trouble": ["a; b"], "warnings": ["c"]}"#).unwrap();
+        assert_eq!(all.problem().unwrap(), "unable to reach the mesh: a; b");
+
+        let json = serde_json::to_string(&all).unwrap();
+        assert!(json.starts_with(r#"{"trouble":["a; b"],"warnings":["c"],"findings":[{"#), "{json}");
+    }
+}

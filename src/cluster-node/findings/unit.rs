@@ -1,0 +1,109 @@
+//! Judges a unit of PID 1. None fails the health check by itself: a broken app must not restart its node.
+
+use crate::finding::Finding;
+use crate::kind::Kind;
+use units::control::status::{HistoryEntry, UnitStatus};
+use units::unit::ExitReason;
+use units::unit::UnitState::{Backoff, Done, Failed, Starting, Stopping, Stuck, Up, Waiting};
+
+/// A service has recovered when it has been up for twice its previous run, and at least for this long.
+const MIN_RUN_MS: u64 = 10_000;
+/// A failure after a longer run is no part of a series.
+const MAX_RUN_MS: u64 = 2 * 3_600_000;
+
+/// The fault of a unit at `now_ms`, in milliseconds since 1970.
+pub fn finding(unit: &UnitStatus, now_ms: u64) -> Option<Finding> {
+    let name = &unit.name;
+    let is_down = matches!(unit.state, Failed | Stuck);
+    let (kind, text, why) = match &unit.schedule {
+        Some(_) if unit.blocked.is_some() => (Kind::Job, format!("the job {name} cannot run"), &unit.why),
+        Some(_) => {
+            let why = if is_down { &unit.why } else { &failed_run(unit)?.why };
+            (Kind::Job, format!("the last run of the job {name} has failed"), why)
+        }
+        None if is_down => (Kind::Unit, format!("the unit {name} has failed"), &unit.why),
+        None => (Kind::Unit, format!("the unit {name} keeps restarting"), &repeated_failure(unit, now_ms)?.why),
+    };
+
+    let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+    Some(Finding::warning(kind, text + &why).with_key(name).with_remedy(format!("see 'initctl logs {name}'")))
+}
+
+/// The end of a job's last run, if that has failed. It counts until the next run has succeeded.
+fn failed_run(unit: &UnitStatus) -> Option<&HistoryEntry> {
+    let end = unit.history.iter().rfind(|entry| matches!(entry.state, Done | Failed | Backoff))?;
+    (end.state != Done).then_some(end)
+}
+
+/// The last failure of a service, if it has followed another one, and the service has not recovered.
+fn repeated_failure(unit: &UnitStatus, now_ms: u64) -> Option<&HistoryEntry> {
+    let (before, since) = unit.history.split_at(unit.history.iter().rposition(|entry| entry.state == Backoff)?);
+    let (failure, after) = since.split_first()?;
+    let run = before.rsplit(|entry| entry.state == Backoff).next()?;
+    let starts = |entries: &[HistoryEntry]| entries.iter().filter(|entry| entry.state == Starting).count();
+
+    // The history is short, and may have lost the failure before. Two starts without one between them were requested.
+    let is_repeated = starts(run) <= 1 && unit.restarts as usize > starts(after);
+    let is_retried =
+        starts(after) <= 1 && after.iter().all(|it| matches!(it.state, Waiting | Starting | Up | Stopping));
+
+    let run_ms = run.iter().rfind(|entry| entry.state == Up).map_or(0, |up| failure.at.saturating_sub(up.at));
+    let up_ms = after.iter().find(|entry| entry.state == Up).map_or(0, |up| now_ms.saturating_sub(up.at));
+    // A worker may exit on purpose after some requests, so that it is started again.
+    let is_intended = unit.last_exit == Some(ExitReason::Code(0)) && run_ms >= MIN_RUN_MS && !has_stop(run);
+    let is_recent = run_ms <= MAX_RUN_MS && up_ms < MIN_RUN_MS.max(2 * run_ms);
+
+    (is_repeated && is_retried && is_recent && !is_intended).then_some(failure)
+}
+
+/// Whether PID 1 has ended the run, as after a failed probe.
+fn has_stop(run: &[HistoryEntry]) -> bool {
+    run.iter().any(|entry| entry.state == Stopping)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{ExitReason, UnitStatus, finding};
+
+    /// A unit with a history such as `starting 0, up 1`, in seconds.
+    fn unit(history: &str) -> UnitStatus {
+        let entries = history.split(", ").filter_map(|entry| entry.split_once(' '));
+        let entries = entries.map(|(state, at)| json!({"state": state, "at": at.parse::<u64>().unwrap() * 1000}));
+        let (entries, restarts) = (Vec::from_iter(entries), history.matches("starting").count() - 1);
+        let unit = json!({
+            "name": "web", "description": "", "since": 0, "restarts": restarts,
+            "state": entries.last().unwrap()["state"], "history": entries,
+        });
+        serde_json::from_value(unit).unwrap()
+    }
+
+    #[test]
+    fn a_series_of_crashes_is_a_fault_until_the_service_has_outlived_it() {
+        let slow = "starting 0, up 0, backoff 600, starting 601, up 601, backoff 1200, starting 1201, up 1201";
+        let quick = "starting 0, backoff 200, starting 201, backoff 400, starting 401, up 402";
+        for (history, now, is_fault) in [
+            ("starting 0, up 0, backoff 600", 600, false),
+            ("starting 0, up 0, backoff 600, starting 601, up 601", 602, false),
+            ("starting 0, up 0, stopping 5, starting 6, up 6, backoff 600", 600, false),
+            ("starting 0, backoff 1, starting 2, backoff 3, off 4", 5, false),
+            ("starting 0, failed 1", 9999, true),
+            (slow, 2300, true),
+            (slow, 2500, false),
+            (quick, 403, true),
+            (quick, 413, false),
+        ] {
+            assert_eq!(finding(&unit(history), now * 1000).is_some(), is_fault, "{history} at {now}");
+        }
+        assert_eq!(finding(&UnitStatus { last_exit: Some(ExitReason::Code(0)), ..unit(slow) }, 1_202_000), None);
+    }
+
+    #[test]
+    fn a_job_has_failed_until_a_run_succeeds() {
+        let job = |history| finding(&UnitStatus { schedule: Some("@daily".to_owned()), ..unit(history) }, 0);
+        let message = job("starting 0, failed 1, starting 60").unwrap().to_string();
+        assert_eq!(message, "the last run of the job web has failed; see 'initctl logs web'");
+        assert_eq!(job("starting 0, failed 1, starting 60, done 61"), None);
+    }
+}

@@ -1,0 +1,34 @@
+//! Compares this node's clock with those of its peers. On a machine the unit `time` does that.
+
+use std::path::Path;
+use std::time::Duration;
+
+use findings::Finding;
+use node::files::{self, Location};
+use node::probe::peer_clocks;
+use node::report::Document;
+use node::{Paths, clock, runtime};
+
+/// Timeout for the time of the peers. It is short, because peers of older versions never answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Has the time since the boot at which the clocks last agreed.
+const AGREED_FILE: &str = "/run/cluster-os/clocks-agreed";
+
+/// The finding about a clock that differs. The peers are not asked if all agreed within `max_age`.
+pub(crate) fn finding(paths: &Paths, document: &Document, max_age: Duration) -> Option<Finding> {
+    let (file, now) = (paths.resolve(Path::new(AGREED_FILE)), clock::since_boot());
+    let age = || now.checked_sub(files::read(&file).ok()??.parse().ok()?);
+    if paths.appliance_json().exists() || age().is_some_and(|age| age < max_age.as_secs()) {
+        return None;
+    }
+
+    let comparison = runtime().ok()?.block_on(peer_clocks::compare(paths, Some(document), ANSWER_TIMEOUT));
+    let finding = comparison.finding();
+    // Without the file, the next health check asks again.
+    if finding.is_some() {
+        drop(std::fs::remove_file(file));
+    } else if !comparison.peers.is_empty() {
+        drop(files::replace(&file, &now.to_string(), false, Location::Run));
+    }
+    finding
+}

@@ -1,0 +1,81 @@
+//! Reads the state of this node's file systems and disks.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use nix::sys::stat::{major, minor};
+use nix::sys::statvfs::{FsFlags, statvfs};
+
+use cluster::alerts::smart::FailingDisks;
+use config::Config;
+use findings::file_system::{FileSystem, STATE_DIRECTORY};
+use findings::{Finding, Kind};
+use node::Paths;
+use node::machine::disk_facts;
+use node::state::alert_files::AlertFile;
+
+/// Where a container or a Debian node may have a file system for k3s.
+const K3S_DIRECTORIES: [&str; 3] = ["/var/lib/rancher", "/var/lib/rancher/k3s", "/var/lib/kubelet"];
+
+/// The file system of `point`. As in df(1), the blocks that are reserved for root do not count.
+pub fn file_system(paths: &Paths, point: &str, is_essential: bool) -> Option<FileSystem> {
+    let path = paths.resolve(Path::new(point));
+    let found = statvfs(&path).ok()?;
+    let used = found.blocks().saturating_sub(found.blocks_free());
+    let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
+
+    Some(FileSystem {
+        point: point.to_owned(),
+        is_essential,
+        is_read_only: found.flags().contains(FsFlags::ST_RDONLY) || has_aborted(&path),
+        used_bytes: bytes(used),
+        total_bytes: bytes(used.saturating_add(found.blocks_available())),
+        used_inodes: found.files().saturating_sub(found.files_free()),
+        total_inodes: found.files(),
+    })
+}
+
+/// Recent kernels set no flag when ext4 stops writing after an error, and XFS never does. Only a write shows it, and
+/// that would wake a healthy disk, so ext4 gets one only after it has counted an error.
+fn has_aborted(path: &Path) -> bool {
+    let errors = |device: u64| {
+        let link = fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()?;
+        fs::read_to_string(Path::new("/sys/fs/ext4").join(link.file_name()?).join("errors_count")).ok()
+    };
+    let probed = fs::metadata(path).and_then(|metadata| {
+        if errors(metadata.dev()).is_some_and(|count| count.trim() != "0") {
+            File::options().write(true).custom_flags(libc::O_TMPFILE).open(path)?;
+        }
+        Ok(())
+    });
+    probed.is_err_and(|error| matches!(error.raw_os_error(), Some(libc::EROFS | libc::EIO)))
+}
+
+/// The file systems that take no writes, or are nearly full.
+pub(crate) fn file_systems(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    let device = |path: &Path| fs::metadata(paths.resolve(path)).ok().map(|metadata| metadata.dev());
+    let is_mounted = |point: &str| device(Path::new(point)) != Path::new(point).parent().and_then(device);
+    let of_k3s = K3S_DIRECTORIES.map(|point| (point, config.is_some_and(Config::is_k3s_enabled)));
+    let of_apps = config.into_iter().flat_map(|config| config.disks.keys()).map(|point| (point.as_str(), false));
+    let further = of_k3s.into_iter().chain(of_apps).filter(|(point, _)| is_mounted(point));
+
+    let mut devices = BTreeSet::new();
+    let points = [(STATE_DIRECTORY, true)].into_iter().chain(further);
+    let points = points.filter(|(point, _)| devices.insert(device(Path::new(point))));
+    let found = points.filter_map(|(point, is_essential)| file_system(paths, point, is_essential));
+    let mut all: Vec<Finding> = found.flat_map(|file_system| file_system.findings()).collect();
+
+    // A machine knows more about its data partition.
+    if let Some(message) = disk_facts::trouble(paths) {
+        all.retain(|finding| finding.kind != Kind::Storage || finding.key != STATE_DIRECTORY);
+        all.insert(0, Finding::error(Kind::Storage, message).with_key(STATE_DIRECTORY));
+    }
+    all
+}
+
+/// The result of the agent's last run of `smartctl`.
+pub(crate) fn smart(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
+    FailingDisks::read(paths).unwrap_or_default().findings()
+}

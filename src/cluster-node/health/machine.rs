@@ -1,0 +1,69 @@
+//! Reads the findings that only a machine has.
+
+use config::Config;
+use findings::{Finding, Kind};
+use node::machine::image::RunningImage;
+use node::machine::{appliance_status, shared_config, upgrade_state};
+use node::{Paths, clock};
+
+/// What the boot and the machine's own units have put into the status document.
+pub(crate) fn published(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
+    let status = appliance_status::read(paths).unwrap_or_default();
+    let moved = status.disks.filter(|disks| disks.boot != disks.node).map(|disks| {
+        let first = if paths.resolve(&disks.boot).exists() { "take the stick out, and " } else { "" };
+        Finding::warning(Kind::Install, format!("this node is on {} now: {first}reboot", disks.node.display()))
+    });
+
+    // The finding about the data partition already has the reason for running from memory.
+    let others = status.problems.into_iter().filter(|finding| status.in_memory != Some(finding.to_string()));
+    moved.into_iter().chain(others).collect()
+}
+
+pub(crate) fn shared_config(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
+    shared_config::view(paths).findings()
+}
+
+/// The age of the image, and its rollback.
+pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
+    let Some(status) = appliance_status::read(paths) else { return Vec::new() };
+    let Some(RunningImage { version, .. }) = RunningImage::read(paths) else { return Vec::new() };
+
+    let trial = upgrade_state::ledger(paths).failed_trial;
+    appliance::image_findings::findings(&version, status.upgrade.as_ref(), trial, clock::now())
+}
+
+pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    let settings = config.and_then(appliance::channel::settings).filter(|_| paths.appliance_json().exists());
+    let Some(settings) = settings else { return Vec::new() };
+
+    upgrade_state::scheduler(paths).findings(clock::now(), &settings, &upgrade_state::ledger(paths).ledger)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::{Finding, Paths, appliance_status, published};
+    use appliance::status::Disks;
+
+    fn machine(name: &str) -> Paths {
+        let root = std::env::temp_dir().join(format!("clusteros-init-problems-{}-{name}", std::process::id()));
+        fs::create_dir_all(root.join("dev")).unwrap();
+        Paths::new(root)
+    }
+
+    #[test]
+    fn the_stick_is_named_only_while_it_is_there() {
+        let paths = machine("stick");
+        let warnings = |node: &str| {
+            let disks = Disks { boot: "/dev/sdb".into(), node: node.into(), ..Disks::default() };
+            appliance_status::update(&paths, |status| status.disks = Some(disks)).unwrap();
+            published(&paths, None).iter().map(Finding::to_string).collect::<Vec<_>>()
+        };
+        assert_eq!(warnings("/dev/sda"), ["this node is on /dev/sda now: reboot"]);
+        fs::write(paths.resolve("/dev/sdb".as_ref()), "").unwrap();
+        assert_eq!(warnings("/dev/sda"), ["this node is on /dev/sda now: take the stick out, and reboot"]);
+        assert!(warnings("/dev/sdb").is_empty());
+        fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();
+    }
+}

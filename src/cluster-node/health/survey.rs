@@ -1,0 +1,177 @@
+//! Makes the whole list of this node's findings.
+
+use std::thread;
+use std::time::Duration;
+
+use crate::{clocks, sources};
+use base::text::printable;
+use config::Config;
+use findings::{Finding, Findings, Kind};
+use k3s::inspection::{self, Inspection};
+use k3s_policy::condition::Condition;
+use node::health::current::current_report;
+use node::machine::image;
+use node::report::Document;
+use node::state::config_file;
+use node::{Failure, Paths, clock, firewall};
+
+/// A health check compares the clocks at least this often.
+const MAX_CLOCKS_AGE: Duration = Duration::from_secs(240);
+
+/// How recent the costly answers have to be. kubectl takes much CPU time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    /// For what runs all the time: stored answers count.
+    Check,
+    /// For `node-agent nodes`: a server has read the cluster in the last seconds.
+    Overview,
+    /// For `node-agent status`: everything is asked now.
+    Status,
+}
+
+/// The findings of this node, and the state from which they were made.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// The list.
+    pub findings: Findings,
+    /// The agent's report, with the present state of the node.
+    pub report: Result<Document, Failure>,
+    /// The state of this node in Kubernetes.
+    pub kubernetes: Option<Condition>,
+    /// The kinds for which this node has inspected Kubernetes; `None` if it has no k3s.
+    pub inspected: Option<Vec<Kind>>,
+    /// The exit code for a configuration that does not load.
+    config_code: Option<u8>,
+}
+
+impl Survey {
+    /// Asks all sources.
+    pub fn take(paths: &Paths, config: Result<&Config, &Failure>, depth: Depth) -> Survey {
+        Survey::in_stages(paths, config, depth, |_, _| {})
+    }
+
+    /// Like [`Survey::take`]. Before each wait, `show` gets what is known, and whether that decides the health.
+    pub fn in_stages(
+        paths: &Paths,
+        config: Result<&Config, &Failure>,
+        depth: Depth,
+        show: impl Fn(&Survey, bool),
+    ) -> Survey {
+        let with_k3s = config.ok().filter(|config| config.is_k3s_enabled());
+        thread::scope(|scope| {
+            let condition = with_k3s.map(|it| scope.spawn(move || k3s::condition(paths, it, depth != Depth::Status)));
+            let inspection = with_k3s.map(|config| scope.spawn(move || inspect(paths, config, depth)));
+
+            let mut survey = Survey::without_kubernetes(paths, config);
+            show(&survey, with_k3s.is_none() || survey.findings.problem().is_some());
+
+            survey.kubernetes = condition.and_then(|thread| thread.join().ok()?);
+            survey.findings.extend(survey.kubernetes.as_ref().and_then(Condition::finding));
+            // Without the API the stored findings are out of date, and the condition has the cause.
+            let has_api = survey.kubernetes.as_ref().is_some_and(|condition| condition.ready.is_some());
+            let mut interim = survey.clone();
+            if has_api && depth == Depth::Overview {
+                interim.findings.extend(inspection::stored(paths).findings);
+            }
+            show(&interim, true);
+
+            survey.add_clocks(paths, config.ok(), depth);
+            if let Some(thread) = inspection {
+                let Inspection { kinds, findings } = thread.join().ok().filter(|_| has_api).unwrap_or_default();
+                survey.inspected = Some(kinds);
+                survey.findings.extend(findings);
+            }
+            if let Ok(document) = &mut survey.report {
+                (document.findings, document.kubernetes) = (survey.findings.clone(), survey.kubernetes.clone());
+            }
+            survey
+        })
+    }
+
+    fn without_kubernetes(paths: &Paths, config: Result<&Config, &Failure>) -> Survey {
+        let mut findings = sources::local(paths, config.ok());
+        let mut report = current_report(paths, clock::now());
+        let failed = |kind, failure: &Failure| Finding::error(kind, &failure.text).with_key("");
+        findings.extend(report.as_ref().err().map(|failure| failed(Kind::Agent, failure)));
+        findings.extend(config.err().map(|failure| failed(Kind::InvalidConfig, failure)));
+
+        if let Ok(document) = &mut report {
+            document.firewall = firewall::Status::present(paths);
+            document.virtual_ip = k3s::virtual_ip::report::read(paths);
+            document.system = image::state(paths);
+
+            // Without the configuration, a node gets the benefit of the doubt that it may be alone.
+            let is_bootstrap = config.ok().is_none_or(|config| config.discovery.bootstrap == Some(true));
+            let platform = config_file::platform(paths);
+            let reword =
+                |it: Finding| Finding { text: platform.advice(&it.text), remedy: platform.advice(&it.remedy), ..it };
+            findings
+                .extend(node::health::findings(document, is_bootstrap, clock::since_boot()).into_iter().map(reword));
+        }
+        Survey { findings, report, kubernetes: None, inspected: None, config_code: config.err().map(|it| it.code) }
+    }
+
+    fn add_clocks(&mut self, paths: &Paths, config: Option<&Config>, depth: Depth) {
+        let Ok(document) = &self.report else { return };
+        let after = config.map_or(MAX_CLOCKS_AGE, |config| config.alerts().after);
+        let max_age = if depth == Depth::Check { after.min(MAX_CLOCKS_AGE) } else { Duration::ZERO };
+        self.findings.extend(clocks::finding(paths, document, max_age));
+
+        if depth == Depth::Status || self.findings.iter().any(|finding| finding.kind == Kind::Clock) {
+            let obstacle = config.and_then(|config| k3s::clock_obstacle(paths, config));
+            self.findings.extend(obstacle.map(|message| Finding::error(Kind::K3s, message).with_key("clock")));
+        }
+    }
+
+    /// The line of `node-agent status --check`. Fails if the list has an error.
+    pub fn check(&self) -> Result<String, Failure> {
+        let with_warnings = |line: String| {
+            let further = self.findings.warnings().map(Finding::to_string).filter(|message| !line.contains(message));
+            printable(&further.fold(line.clone(), |line, message| format!("{line}; warning: {message}")))
+        };
+        let Some(problem) = self.findings.problem() else {
+            let document = self.report.as_ref().map_err(Failure::clone)?;
+            return Ok(with_warnings(node::health::summary(document, clock::since_boot())));
+        };
+
+        let code = match self.findings.errors().next().map(|error| &error.kind) {
+            Some(Kind::InvalidConfig) => self.config_code,
+            Some(Kind::Agent) => self.report.as_ref().err().map(|failure| failure.code),
+            _ => None,
+        };
+        Err(Failure { code: code.unwrap_or(1), text: with_warnings(problem) })
+    }
+}
+
+fn inspect(paths: &Paths, config: &Config, depth: Depth) -> Inspection {
+    match depth {
+        Depth::Overview if k3s::is_server(paths, config).unwrap_or(false) => inspection::recent(paths, config),
+        Depth::Check | Depth::Overview => inspection::stored(paths),
+        Depth::Status => inspection::fresh(paths, config),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::{Config, Depth, Finding, Kind, Paths, Survey};
+    use node::machine::appliance_status;
+
+    #[test]
+    fn every_finding_reaches_the_check_of_a_node_that_is_not_up() {
+        let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-health-{}", std::process::id())));
+        let add = |finding| appliance_status::update(&paths, |status| status.problems.push(finding)).unwrap();
+        let check = || Survey::take(&paths, Ok(&Config::default()), Depth::Check).check().unwrap_err();
+
+        add(Finding::warning(Kind::Clock, "late"));
+        let text = check().text;
+        assert!(text.ends_with("the node is not up: 'initctl status' says why; warning: late"), "{text}");
+
+        add(Finding::error(Kind::Config, "a tab"));
+        add(Finding::error(Kind::Network, "no route"));
+        let expected = "this machine is not healthy: a tab; also: no route; warning: late";
+        assert_eq!((check().code, &*check().text), (1, expected));
+        fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();
+    }
+}
