@@ -37,8 +37,8 @@ pub fn file_system(paths: &Paths, point: &str, is_essential: bool) -> Option<Fil
     })
 }
 
-/// Recent kernels set no flag when ext4 stops writing after an error, and XFS never does. Only a write shows it, and
-/// that would wake a healthy disk, so ext4 gets one only after it has counted an error.
+/// Recent kernels set no flag when ext4 stops writing after an error. Only a write shows it, and that would wake a
+/// healthy disk, so ext4 gets one only after it has counted an error.
 fn has_aborted(path: &Path) -> bool {
     let errors = |device: u64| {
         let link = fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()?;

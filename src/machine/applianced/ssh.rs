@@ -36,7 +36,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
                 reason(&error)
             );
             warn!("{text}");
-            (VOLATILE_HOST_KEY, fingerprint, Some(Finding::warning(Kind::Ssh, text)))
+            (VOLATILE_HOST_KEY, fingerprint, Some(Finding::warning(Kind::Ssh, text).with_key("host-key")))
         }
     };
     info!("the key of this machine is {fingerprint}");

@@ -29,8 +29,8 @@ const RELAPSE_FACTOR: u64 = 6;
 /// Nodes of 0.2.0 cut the text of an entry here. A longer one would make the journals differ for ever.
 const MAX_TEXT_CHARS: usize = 300;
 /// The open faults are listed again after this time, which is stored in steps.
-const REMINDER_INTERVAL_MS: u64 = 24 * REMINDER_STEP_MS;
-const REMINDER_STEP_MS: u64 = 3_600_000;
+const REMINDER_INTERVAL_MS: u64 = 24 * 3_600_000;
+const REMINDER_STEP_MS: u64 = 15 * 60_000;
 /// The kinds of the entries that are no findings.
 const MUTE: &str = "mute";
 const REMINDER: &str = "reminder";

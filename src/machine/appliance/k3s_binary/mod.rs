@@ -295,7 +295,8 @@ impl Keeper {
     pub fn problem(&self, facts: &Facts) -> Option<Finding> {
         let error = |text: String| Some(Finding::error(Kind::K3sBinary, text));
         let warning = |text: String| Some(Finding::warning(Kind::K3sBinary, text));
-        let progress = |text: String| if facts.has_program { warning(text) } else { error(text) };
+        let progress =
+            |text: String| if facts.has_program { Some(Finding::note(Kind::K3sBinary, text)) } else { error(text) };
         let unnamed = || format!("node.yaml names no k3s for {ARCHITECTURE}; add {KEY} with 'node-agent config edit'");
         if let Some((_, failure)) = &self.failure {
             return error(failure.clone());
