@@ -18,6 +18,7 @@ mod duplicate_identity;
 mod endpoints;
 mod expel;
 mod figures;
+mod findings;
 mod firewall;
 mod guests;
 mod history;

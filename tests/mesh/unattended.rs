@@ -72,6 +72,7 @@ fn a_good_release_is_kept_and_a_broken_one_is_rolled_back_and_reported() {
 
     install("3", BROKEN);
     site.receiver.awaits("the upgrade to 3 has stopped: n1 has rolled back");
+    site.receiver.awaits("n1: rolled back from 3 to 2");
     assert_eq!(machine.boots(), ["1", "2", "3", "3", "3", "2"]);
     assert_eq!(ssh("cat /etc/release"), "two\n");
     let status = ssh("node-agent status");
