@@ -1,0 +1,144 @@
+//! Finds a boot that had no shutdown before it.
+//!
+//! The agent marks the boot in which it starts, and removes the mark when it stops. So the mark of another boot proves a
+//! crash, and a version that knows no marks causes none.
+
+use serde::{Deserialize, Serialize};
+
+use crate::finding::Finding;
+use crate::kind::Kind;
+use base::text::printable;
+
+/// How long a crash is listed.
+const LISTED_SECS: u64 = 86_400;
+const MAX_CRASHES: usize = 5;
+const MAX_KERNEL_LINES: usize = 4;
+const MAX_LINE_CHARS: usize = 120;
+/// The lines with these words name the cause of a panic. A long dump of registers follows them.
+const CAUSES: [&str; 6] = ["Kernel panic", "BUG", "Oops:", "RIP: 0010", "Hardware Error", "Unable to handle"];
+
+/// The present boot of a machine, or run of a container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Boot {
+    /// Differs from that of every other boot.
+    pub id: String,
+    /// How long ago it began.
+    pub age_secs: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct Crash {
+    /// The id of the boot after it.
+    next_boot: String,
+    /// When that began, in seconds since 1970.
+    at: u64,
+    kernel_lines: Vec<String>,
+}
+
+/// The content of `boots.json`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Boots {
+    /// The id of the boot in which an agent has started, and has not stopped.
+    running: Option<String>,
+    /// The last crashes, the oldest first.
+    crashes: Vec<Crash>,
+}
+
+impl Boots {
+    /// The agent starts at `now`, in seconds since 1970. `kernel_log` is what the previous kernel has left, if anything.
+    pub fn start(&mut self, boot: &Boot, now: u64, kernel_log: &str) {
+        let previous = self.running.replace(boot.id.clone());
+        if previous.is_none_or(|previous| previous == boot.id) {
+            return;
+        }
+
+        let at = now.saturating_sub(boot.age_secs);
+        self.crashes.push(Crash { next_boot: boot.id.clone(), at, kernel_lines: last_lines(kernel_log) });
+        self.crashes.drain(..self.crashes.len().saturating_sub(MAX_CRASHES));
+    }
+
+    /// The agent stops in order, or the node shuts down. The mark of an earlier boot stays for the next start.
+    pub fn stop(&mut self, boot: &Boot) {
+        self.running.take_if(|running| *running == boot.id);
+    }
+
+    /// An event for each crash of the last day. `date` formats seconds since 1970.
+    pub fn findings(&self, boot: &Boot, now: u64, date: impl Fn(u64) -> String) -> Vec<Finding> {
+        let finding = |crash: &Crash| {
+            // The clock may have been set since the boot.
+            let began = now.saturating_sub(boot.age_secs);
+            let at = if crash.next_boot == boot.id && began.abs_diff(crash.at) > 60 { began } else { crash.at };
+
+            let (cause, remedy) = match crash.kernel_lines.as_slice() {
+                [] => ("it crashed, was killed or lost power".to_owned(), "check its power, memory and cooling"),
+                lines => (format!("its kernel crashed: {}", lines.join(" | ")), "test its memory, and upgrade it"),
+            };
+            let text = format!("this node booted at {} without a shutdown: {cause}", date(at));
+            let event = Finding::event(Kind::Crash, &crash.next_boot, text);
+            (now.abs_diff(at) <= LISTED_SECS).then(|| event.with_remedy(format!("if that happens again, {remedy}")))
+        };
+        self.crashes.iter().filter_map(finding).collect()
+    }
+}
+
+/// The last lines that name a cause, or else the very last ones, without their levels and times.
+fn last_lines(log: &str) -> Vec<String> {
+    let messages = log.lines().filter_map(|line| Some(line.strip_prefix('<')?.split_once('>')?.1));
+    let messages =
+        messages.map(|line| line.strip_prefix('[').and_then(|it| it.split_once(']')).map_or(line, |it| it.1));
+    let mut lines: Vec<&str> = messages.map(str::trim).filter(|line| !line.is_empty()).collect();
+
+    let names_cause = |line: &&str| CAUSES.iter().any(|cause| line.contains(cause));
+    if lines.iter().any(names_cause) {
+        lines.retain(names_cause);
+    }
+    lines.dedup();
+
+    let last = lines.iter().skip(lines.len().saturating_sub(MAX_KERNEL_LINES));
+    last.map(|line| printable(line).chars().take(MAX_LINE_CHARS).collect()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Boot, Boots, LISTED_SECS, last_lines};
+
+    fn boot(id: char, age_secs: u64) -> Boot {
+        Boot { id: id.to_string(), age_secs }
+    }
+
+    /// A small letter is a start of the agent in that boot, and a capital one its stop.
+    fn after(steps: &str) -> Boots {
+        let mut boots = Boots::default();
+        for step in steps.chars() {
+            let boot = boot(step.to_ascii_lowercase(), 0);
+            if step.is_lowercase() { boots.start(&boot, 1000, "") } else { boots.stop(&boot) }
+        }
+        boots
+    }
+
+    fn keys(boots: &Boots, boot: &Boot, now: u64) -> String {
+        boots.findings(boot, now, |at| at.to_string()).into_iter().map(|finding| finding.key).collect()
+    }
+
+    #[test]
+    fn only_the_mark_of_another_boot_is_a_crash() {
+        for (steps, crashes) in [("aa", ""), ("aaAb", ""), ("abbBc", "b"), ("aBc", "c"), ("abcdefg", "cdefg")] {
+            assert_eq!(keys(&after(steps), &boot('z', 0), 1000), crashes, "{steps}");
+        }
+    }
+
+    #[test]
+    fn a_crash_is_listed_for_a_day_also_if_the_clock_is_set() {
+        assert_eq!(keys(&after("ab"), &boot('b', 30), 9 * LISTED_SECS), "b");
+        assert_eq!(keys(&after("ab"), &boot('b', LISTED_SECS + 1), 1001 + LISTED_SECS), "");
+        assert_eq!(keys(&after("abBc"), &boot('c', 5), 1000 + LISTED_SECS), "b");
+        assert_eq!(keys(&after("abBc"), &boot('c', 5), 1001 + LISTED_SECS), "");
+    }
+
+    #[test]
+    fn the_cause_of_a_panic_is_preferred_to_its_trace() {
+        let log = "Panic#1 Part1\n<6>[ 1.0] eth0: up\n<0>[ 9.1] Kernel panic - not syncing: x\n<4>[ 9.2]  dump_stack\n";
+        assert_eq!(last_lines(log), ["Kernel panic - not syncing: x"]);
+        assert_eq!(last_lines("<6>a\n<6>b\n<6>c\n<6>d\n<6>[ 2.0] e\n"), ["b", "c", "d", "e"]);
+    }
+}
