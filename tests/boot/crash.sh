@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Kills the child of /init, which prepares the machine. After one crash the node must run from memory with its identity,
-# and after two the screen must say so. The disk must stay as it was.
+# and after two the screen must say so. The disk must stay as it was. Then the kernel panics: the status must have its
+# last line, and pstore must be empty. An orderly reboot must add no crash.
 #
 #   LAB_BIN=DIR tests/boot/crash.sh     DIR has the programs
 #
@@ -34,6 +35,22 @@ one_crash() {
 }
 two_crashes() { crashes twice && within 300 shows 'the boot has crashed twice' && ! shows 'mesh address'; }
 next_boot() { power_off && appliance 1 && same_node && inside node-agent status --check; }
+kernel_panic() {
+    inside sh -c 'sync; (sleep 2; echo c >/proc/sysrq-trigger) >/dev/null 2>&1 &'
+    within 300 has_started 2 && within 120 same_node || return
+    within 60 status_has 'its kernel crashed: Kernel panic' || because "the status is: $(inside node-agent status)" || return
+    inside grep -qw pstore /proc/mounts && [ -z "$(inside ls /sys/fs/pstore)" ]
+}
+stored_crashes() { inside grep -o '"crashes".*' /var/lib/cluster-os/boots.json; }
+orderly_reboot() {
+    local before
+    within 120 inside node-agent status --check && before=$(stored_crashes) || return
+    inside initctl reboot
+    within 300 has_started 3 && within 120 inside node-agent status --check || return
+    [ "$(stored_crashes)" = "$before" ] || because "the status is: $(inside node-agent status)"
+}
 
-for name in image first_boot one_crash two_crashes next_boot; do [ "$failed" != 0 ] || check "${name/_/-}" "$name"; done
+for name in image first_boot one_crash two_crashes next_boot kernel_panic orderly_reboot; do
+    [ "$failed" != 0 ] || check "${name/_/-}" "$name"
+done
 summary

@@ -116,6 +116,8 @@ fn alerts_test_posts_and_names_each_failure_without_the_url() {
 
     for (url, cause) in [
         (format!("http://{server}/{TOPIC}/404"), "HTTP 404"),
+        (format!("http://{server}/{TOPIC}/400"), "which was plain text"),
+        (format!("http://{server}/{TOPIC}/unknown"), "no such check"),
         (format!("http://{server}/{TOPIC}/302"), "the server redirects"),
         (format!("http://{server}/{TOPIC}/429"), "a pause of 7 s"),
         (format!("http://127.0.0.1:1/{TOPIC}"), "refused"),

@@ -19,6 +19,7 @@ mod endpoints;
 mod expel;
 mod figures;
 mod findings;
+mod findings_sources;
 mod firewall;
 mod guests;
 mod history;

@@ -28,6 +28,13 @@ pub struct Alerts {
     pub after: Duration,
 }
 
+impl Alerts {
+    /// The URLs that are set.
+    pub fn urls(&self) -> impl Iterator<Item = &String> {
+        self.url.iter().chain(&self.heartbeat)
+    }
+}
+
 impl Config {
     /// The settings of alerts.
     pub fn alerts(&self) -> Alerts {
@@ -67,7 +74,7 @@ pub(crate) fn set(config: &mut Config, key: &str, text: &str) -> Result<(), Inva
 
 fn check_url(text: &str) -> Result<(), Invalid> {
     if !["http://", "https://"].iter().any(|scheme| text.to_ascii_lowercase().starts_with(scheme)) {
-        return Err(Invalid::new("not an http or https URL", "write one such as https://ntfy.sh/TOPIC"));
+        return Err(Invalid::new("not an http or https URL", "write one such as https://HOST/TOPIC"));
     }
     if text.len() > MAX_URL_BYTES || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
         let cause = "the URL is too long, or has a space or a character outside of ASCII";

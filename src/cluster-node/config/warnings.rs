@@ -17,6 +17,9 @@ pub const IGNORED_KEYS: [(&str, &str); 6] = [
     ("cluster.election_mode", "discovery.bootstrap or discovery.expect chooses the first server"),
 ];
 
+/// The topics that the manual and the messages of 0.2.0 had as examples.
+const PUBLIC_TOPICS: [&str; 2] = ["://ntfy.sh/a-long-random-topic", "://ntfy.sh/TOPIC"];
+
 /// The warnings of a file, in the order of the lines.
 pub(super) fn find(root: &Field, config: &Config, login: &Login) -> Vec<Mistake> {
     let at = |key: &str| key.split('.').fold(root.clone(), |field, name| field.child(name));
@@ -39,6 +42,17 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login) -> Vec<Mistake>
         let cause = "a further key is ignored, because it is damaged or has options";
         reader.report(&at("login.ssh_authorized_keys"), Invalid::new(cause, "copy its whole line, without options"));
     }
+
+    let written = |key: &str| if at(key).node.is_some() { at(key) } else { at(&format!("roles.capabilities.{key}")) };
+    if config.alerts().url.is_some_and(|url| PUBLIC_TOPICS.iter().any(|topic| url.ends_with(topic))) {
+        let invalid = Invalid::new("strangers can read this topic, because it was an example", "choose a random name");
+        reader.report(&written("alerts.url"), invalid);
+    }
+    if config.upgrade().window.is_some() && config.upgrade().channel.is_none() {
+        let invalid = Invalid::new("ignored without upgrade.channel", "add that, unless cluster.yaml has it");
+        reader.report(&written("upgrade.window"), invalid);
+    }
+
     reader.list(&at("roles.enabled"), |word| match role::is_known(word) {
         true => Ok(()),
         false => Err(Invalid::new(format!("{word} is ignored, because it is no role of k3s"), "write server or agent")),
@@ -60,4 +74,23 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login) -> Vec<Mistake>
         }
     }
     reader.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::NodeYaml;
+
+    #[test]
+    fn a_public_topic_and_a_window_without_a_channel_are_only_warnings() {
+        for (text, keys) in [
+            ("alerts: {url: 'https://ntfy.sh/a-long-random-topic'}", "alerts.url"),
+            ("upgrade: {window: '0 3 * * 0'}", "upgrade.window"),
+            ("roles: {capabilities: {upgrade: {window: '0 3 * * 0'}}}", "roles.capabilities.upgrade.window"),
+            ("upgrade: {window: '0 3 * * 0', channel: 'http://a/b'}\nalerts: {url: 'http://a/b'}", ""),
+        ] {
+            let file = NodeYaml::parse(text.as_bytes());
+            assert_eq!(file.mistakes, []);
+            assert_eq!(file.warnings.iter().map(|warning| warning.key.as_str()).collect::<String>(), keys);
+        }
+    }
 }

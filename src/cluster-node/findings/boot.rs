@@ -45,16 +45,19 @@ pub struct Boots {
 }
 
 impl Boots {
+    /// Whether the mark is that of another boot.
+    pub fn has_crashed_before(&self, boot: &Boot) -> bool {
+        self.running.as_ref().is_some_and(|marked| *marked != boot.id)
+    }
+
     /// The agent starts at `now`, in seconds since 1970. `kernel_log` is what the previous kernel has left, if anything.
     pub fn start(&mut self, boot: &Boot, now: u64, kernel_log: &str) {
-        let previous = self.running.replace(boot.id.clone());
-        if previous.is_none_or(|previous| previous == boot.id) {
-            return;
+        if self.has_crashed_before(boot) {
+            let at = now.saturating_sub(boot.age_secs);
+            self.crashes.push(Crash { next_boot: boot.id.clone(), at, kernel_lines: last_lines(kernel_log) });
+            self.crashes.drain(..self.crashes.len().saturating_sub(MAX_CRASHES));
         }
-
-        let at = now.saturating_sub(boot.age_secs);
-        self.crashes.push(Crash { next_boot: boot.id.clone(), at, kernel_lines: last_lines(kernel_log) });
-        self.crashes.drain(..self.crashes.len().saturating_sub(MAX_CRASHES));
+        self.running = Some(boot.id.clone());
     }
 
     /// The agent stops in order, or the node shuts down. The mark of an earlier boot stays for the next start.

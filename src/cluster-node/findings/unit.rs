@@ -1,5 +1,9 @@
 //! Judges a unit of PID 1. None fails the health check by itself: a broken app must not restart its node.
 
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
 use crate::finding::Finding;
 use crate::kind::Kind;
 use units::control::status::{HistoryEntry, UnitStatus};
@@ -25,8 +29,37 @@ pub fn finding(unit: &UnitStatus, now_ms: u64) -> Option<Finding> {
         None => (Kind::Unit, format!("the unit {name} keeps restarting"), &repeated_failure(unit, now_ms)?.why),
     };
 
-    let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-    Some(Finding::warning(kind, text + &why).with_key(name).with_remedy(format!("see 'initctl logs {name}'")))
+    Some(fault(kind, name, text, why.as_deref()))
+}
+
+fn fault(kind: Kind, name: &str, text: String, why: Option<&str>) -> Finding {
+    let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+    Finding::warning(kind, text + &why).with_key(name).with_remedy(format!("see 'initctl logs {name}'"))
+}
+
+/// The content of `failed-jobs.json`: the cause of each failure, by the name of the job. PID 1 forgets it at a reboot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct FailedJobs(BTreeMap<String, Option<String>>);
+
+impl FailedJobs {
+    /// Takes over the results of the runs that have ended, and forgets the jobs that the table lacks.
+    pub fn update(&mut self, units: &[UnitStatus]) {
+        let entry = |unit: &UnitStatus| {
+            let why = failed_run(unit).map(|end| &end.why).or_else(|| self.earlier_failure(unit))?;
+            Some((unit.name.clone(), why.clone()))
+        };
+        self.0 = units.iter().filter(|unit| unit.schedule.is_some()).filter_map(entry).collect();
+    }
+
+    /// The fault of a job that has failed in an earlier boot, and has not succeeded since.
+    pub fn finding(&self, unit: &UnitStatus) -> Option<Finding> {
+        let text = format!("the last run of the job {} has failed, before this boot", unit.name);
+        Some(fault(Kind::Job, &unit.name, text, self.earlier_failure(unit)?.as_deref()))
+    }
+
+    fn earlier_failure(&self, unit: &UnitStatus) -> Option<&Option<String>> {
+        self.0.get(&unit.name).filter(|_| unit.schedule.is_some() && unit.last_success.is_none())
+    }
 }
 
 /// The end of a job's last run, if that has failed. It counts until the next run has succeeded.

@@ -8,13 +8,12 @@ use std::path::Path;
 use nix::sys::stat::{major, minor};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
-use cluster::alerts::smart::FailingDisks;
 use config::Config;
 use findings::file_system::{FileSystem, STATE_DIRECTORY};
 use findings::{Finding, Kind};
 use node::Paths;
 use node::machine::disk_facts;
-use node::state::alert_files::AlertFile;
+use node::state::stored::{SMART, SMART_STATUS};
 
 /// Where a container or a Debian node may have a file system for k3s.
 const K3S_DIRECTORIES: [&str; 3] = ["/var/lib/rancher", "/var/lib/rancher/k3s", "/var/lib/kubelet"];
@@ -77,5 +76,5 @@ pub(crate) fn file_systems(paths: &Paths, config: Option<&Config>) -> Vec<Findin
 
 /// The result of the agent's last run of `smartctl`.
 pub(crate) fn smart(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
-    FailingDisks::read(paths).unwrap_or_default().findings()
+    SMART_STATUS.intact(paths).or_else(|| SMART.intact(paths)).unwrap_or_default().findings()
 }

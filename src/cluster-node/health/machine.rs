@@ -4,6 +4,7 @@ use config::Config;
 use findings::{Finding, Kind};
 use node::machine::image::RunningImage;
 use node::machine::{appliance_status, shared_config, upgrade_state};
+use node::state::membership_file;
 use node::{Paths, clock};
 
 /// What the boot and the machine's own units have put into the status document.
@@ -37,6 +38,15 @@ pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let Some(settings) = settings else { return Vec::new() };
 
     upgrade_state::scheduler(paths).findings(clock::now(), &settings, &upgrade_state::ledger(paths).ledger)
+}
+
+/// A key of node.yaml with which an expelled node can make a repair stick.
+pub(crate) fn repair_keys(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    let config = config.filter(|_| paths.appliance_json().exists() && paths.expelled().exists());
+    let finding = config.and_then(|config| {
+        appliance::config::repair::leaked_key(config, &membership_file::read(&paths.membership()).ok()??)
+    });
+    Vec::from_iter(finding)
 }
 
 #[cfg(test)]

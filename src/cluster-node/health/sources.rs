@@ -1,10 +1,9 @@
 //! The sources of findings that only read files.
 
 use crate::{disks, machine};
-use cluster::alerts::status::Status as AlertStatus;
 use config::Config;
 use findings::{Finding, Findings, Kind};
-use node::state::alert_files::AlertFile;
+use node::state::{alert_urls, boots, stored};
 use node::{Paths, clock, supervisor};
 
 /// Returns the findings of one part. Each health check runs it. The configuration is `None` if it does not load.
@@ -14,12 +13,16 @@ type Source = fn(&Paths, Option<&Config>) -> Vec<Finding>;
 const SOURCES: &[Source] = &[
     disks::file_systems,
     disks::smart,
+    crashes,
+    stored_files,
     machine::published,
     machine::shared_config,
     machine::image,
     machine::channel,
+    machine::repair_keys,
     units,
     alerts,
+    former_urls,
     k3s::certificate_findings,
     virtual_ip,
     removals,
@@ -30,13 +33,26 @@ pub fn local(paths: &Paths, config: Option<&Config>) -> Findings {
     SOURCES.iter().flat_map(|source| source(paths, config)).collect()
 }
 
-fn units(_: &Paths, _: Option<&Config>) -> Vec<Finding> {
+fn crashes(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
+    boots::findings(paths)
+}
+
+fn stored_files(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
+    stored::findings(paths)
+}
+
+fn units(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
+    let earlier = stored::FAILED_JOBS.intact(paths).unwrap_or_default();
     let (units, now_ms) = (supervisor::status().unwrap_or_default().units, clock::clocks().unix_ms);
-    units.iter().filter_map(|unit| findings::unit::finding(unit, now_ms)).collect()
+    units.iter().filter_map(|unit| findings::unit::finding(unit, now_ms).or_else(|| earlier.finding(unit))).collect()
 }
 
 fn alerts(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
-    AlertStatus::read(paths).unwrap_or_default().findings()
+    stored::ALERT_STATUS.intact(paths).unwrap_or_default().findings()
+}
+
+fn former_urls(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    Vec::from_iter(config.and_then(|config| alert_urls::usable(paths, config).1))
 }
 
 fn virtual_ip(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {

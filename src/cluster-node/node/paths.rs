@@ -14,6 +14,16 @@ impl Paths {
         Paths { root }
     }
 
+    /// A file of the node's state.
+    pub(crate) fn state(&self, name: &str) -> PathBuf {
+        self.root.join("var/lib/cluster-os").join(name)
+    }
+
+    /// A file that lasts until the next boot.
+    pub(crate) fn runtime(&self, name: &str) -> PathBuf {
+        self.root.join("run/cluster-os").join(name)
+    }
+
     /// The configuration.
     pub fn node_yaml(&self) -> PathBuf {
         self.root.join("etc/cluster-os/node.yaml")

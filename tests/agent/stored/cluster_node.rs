@@ -1,6 +1,5 @@
 //! The files of `node-agent` and `gossipd`.
 
-use clusteros_init::cluster::alerts::journal;
 use clusteros_init::cluster::alerts::machine::{self as alerts, Alerts};
 use clusteros_init::cluster::alerts::message::{Delivery, Message};
 use clusteros_init::cluster::alerts::view::Settings;
@@ -8,8 +7,7 @@ use clusteros_init::cluster::membership::{Generator, Membership, Secret, Setup, 
 use clusteros_init::cluster::reconciler::Now;
 use clusteros_init::config::NodeYaml;
 use clusteros_init::gossip::serf::SnapshotState;
-use node::state::alert_files::AlertFile;
-use node::state::{expelled, last_seen, seeds};
+use node::state::{expelled, seeds, stored};
 use serde_json::Value;
 
 use super::{Release, assert_keeps};
@@ -159,11 +157,11 @@ fn an_invitation_gives_a_new_node_the_key_and_the_seeds() {
 #[test]
 fn a_missing_member_keeps_its_time_and_its_alert() {
     for release in Release::since("4d8a198") {
-        assert_keeps(&last_seen::read(&release.paths()), &release.json("last-seen.json"));
+        assert_keeps(&stored::LAST_SEEN.read(&release.paths()).unwrap(), &release.json("last-seen.json"));
 
         // A node sends its whole journal to a sender that has another.
         let settings = Settings { has_url: true, has_heartbeat: false, after_ms: 10_000, urls_digest: 0 };
-        let mut node = Alerts::new(0, "node1".to_owned(), settings, journal::Stored::read(&release.paths()));
+        let mut node = Alerts::new(0, "node1".to_owned(), settings, stored::ALERTS.intact(&release.paths()));
         node.handle(0, alerts::Event::Message("node2".to_owned(), Message::Poll(1, 0, Delivery::Ok)));
         let Some(alerts::Action::Send(_, Message::Entries(entries))) = node.next_action() else { panic!("no journal") };
         assert_keeps(&entries, &release.json("alerts.json")["entries"]);

@@ -53,14 +53,15 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// It answers a path that ends with a number with that status.
+    /// It answers a path that ends with a number with that status, and `/unknown` as healthchecks.io does.
     pub fn start(namespace: &Namespace) -> Receiver {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let recorded = requests.clone();
         let port = listen(namespace, 0, move |head, body| {
             let status = head.split(' ').nth(1).and_then(|path| path.rsplit('/').next()?.parse().ok()).unwrap_or(200);
+            let answer = if head.contains("/unknown ") { "OK (not found)" } else { "OK" };
             recorded.lock().expect("the requests").push((head, body));
-            (status, Vec::new())
+            (status, answer.into())
         });
         Receiver { port, requests }
     }

@@ -1,5 +1,6 @@
-//! Runs `smartctl` on each disk of this node, and stores the failing ones for its findings.
+//! Runs `smartctl` on each disk of this node, and stores the result for its findings.
 
+use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Command;
@@ -8,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use log::warn;
 
-use cluster::alerts::smart::{CHECK_INTERVAL_SECS, FailingDisks, OPTIONS};
+use cluster::alerts::smart::{CHECK_INTERVAL_SECS, OPTIONS, is_virtual};
 use k3s::subprocess;
-use node::state::alert_files::AlertFile;
+use node::state::stored::{SMART, SMART_STATUS};
 use node::{Paths, files};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(CHECK_INTERVAL_SECS);
@@ -43,11 +44,23 @@ fn check(paths: &Paths) {
             output => outputs.push((device, output.ok().flatten().map(|output| output.out).unwrap_or_default())),
         }
     }
-    let before = FailingDisks::read(paths).unwrap_or_default();
-    let after = before.after(outputs);
-    if after != before
-        && let Err(error) = after.write(paths)
-    {
-        warn!("unable to write {}: {error}; alerts miss the state of the disks", FailingDisks::PATH);
+
+    let before = SMART_STATUS.intact(paths).or_else(|| SMART.intact(paths)).unwrap_or_default();
+    let mut after = before.after(outputs);
+    after.expect_verdicts(|device| is_real_disk(paths, device));
+
+    for (file, value) in [(SMART_STATUS, after.clone()), (SMART, after.lasting())] {
+        if let Err(error) = file.update(paths, |stored| *stored = value)
+            && after != before
+        {
+            warn!("unable to write {}: {error}; trying again at the next check", file.path(paths).display());
+        }
     }
+}
+
+/// Sticks, card readers and virtual disks have no SMART.
+fn is_real_disk(paths: &Paths, device: &str) -> bool {
+    let directory = paths.resolve(Path::new(&device.replacen("/dev", "/sys/block", 1)));
+    let read = |name| fs::read_to_string(directory.join(name)).unwrap_or_default();
+    read("removable").trim() != "1" && !is_virtual(&(read("device/vendor") + &read("device/model")))
 }

@@ -16,7 +16,6 @@ use super::delivery::{self, Request};
 use super::smart;
 use crate::summary::responder::Datagram;
 use cluster::Reconciler;
-use cluster::alerts::journal::Stored;
 use cluster::alerts::machine::{Action, Alerts, Event};
 use cluster::alerts::message::{Health, Message};
 use cluster::alerts::post::Outcome;
@@ -26,8 +25,8 @@ use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT};
 use config::Config;
 use health::{Depth, Survey};
 use mesh::Keyring;
-use node::state::alert_files::AlertFile;
-use node::state::config_file;
+use node::state::stored::{ALERT_STATUS, ALERTS};
+use node::state::{alert_urls, config_file};
 use node::{Paths, clock};
 
 /// Further datagrams are dropped, and the next round makes up for them.
@@ -67,15 +66,17 @@ impl Input {
 /// The main loop's end of the task, which runs until this is dropped.
 pub(crate) struct Task {
     input: watch::Sender<Input>,
+    urls: alert_urls::Follower,
     /// Takes the datagrams of alerts that arrive on the port of the summaries.
     pub datagrams: mpsc::Sender<Datagram>,
 }
 
 impl Task {
     pub(crate) fn spawn(paths: &Paths, reconciler: &Reconciler, config: &Config) -> Task {
-        let (input, own) = (Input::new(reconciler, config.alerts()), &reconciler.local().record);
+        let mut urls = alert_urls::Follower::new(paths);
+        let (input, own) = (Input::new(reconciler, urls.usable(Some(config))), &reconciler.local().record);
         let performer = Performer {
-            machine: Alerts::new(clock::clocks().boot_ms, own.name.clone(), input.settings, Stored::read(paths)),
+            machine: Alerts::new(clock::clocks().boot_ms, own.name.clone(), input.settings, ALERTS.intact(paths)),
             paths: paths.clone(),
             address: own.address,
             input: input.clone(),
@@ -83,17 +84,17 @@ impl Task {
             nonce: Nonce::default(),
             jobs: JoinSet::new(),
             smart: smart::Monitor::default(),
-            status: Status::read(paths).unwrap_or_default(),
+            status: ALERT_STATUS.intact(paths).unwrap_or_default(),
             is_unsaved: false,
         };
         let ((input, inputs), (datagrams, received)) = (watch::channel(input), mpsc::channel(MAX_QUEUED_DATAGRAMS));
         tokio::spawn(performer.run(inputs, received));
-        Task { input, datagrams }
+        Task { input, urls, datagrams }
     }
 
     /// Tells the task the present state.
-    pub(crate) fn update(&self, reconciler: &Reconciler, config: Option<&Config>) {
-        let alerts = config.map_or_else(|| self.input.borrow().urls.clone(), Config::alerts);
+    pub(crate) fn update(&mut self, reconciler: &Reconciler, config: Option<&Config>) {
+        let alerts = self.urls.usable(config);
         self.input.send_replace(Input::new(reconciler, alerts));
     }
 }
@@ -185,10 +186,13 @@ impl Performer {
                 self.jobs.spawn_blocking(move || Event::HeartbeatSent(delivery::send_in_child(&paths, &request)));
             }
             Action::Store(stored) => {
-                let error = stored.write(&paths).err();
+                let error = ALERTS.write(&paths, &stored).err();
                 let had_failed = std::mem::replace(&mut self.is_unsaved, error.is_some());
                 if let Some(error) = error.filter(|_| !had_failed) {
-                    warn!("unable to write {}: {error}; alerts may be repeated after a restart", Stored::PATH);
+                    warn!(
+                        "unable to write {}: {error}; alerts may be repeated after a restart",
+                        ALERTS.path(&paths).display()
+                    );
                 }
             }
         }
@@ -217,8 +221,9 @@ impl Performer {
         if status.sender != self.status.sender && self.machine.is_sender() {
             info!("this node sends the alerts now");
         }
-        if let Err(error) = status.write(&self.paths) {
-            warn!("unable to write {}: {error}; 'node-agent status' shows what was", Status::PATH);
+        if let Err(error) = ALERT_STATUS.write(&self.paths, &status) {
+            let path = ALERT_STATUS.path(&self.paths);
+            warn!("unable to write {}: {error}; 'node-agent status' shows what was", path.display());
         }
         self.status = status;
     }

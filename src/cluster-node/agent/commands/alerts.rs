@@ -10,12 +10,11 @@ use crate::alerts::delivery::{self, Request};
 use base::text::printable;
 use cluster::alerts::message::Message;
 use cluster::alerts::post::test_text;
-use cluster::alerts::status::Status;
 use cluster::summary::PORT;
 use node::health::current;
 use node::report::Document;
-use node::state::alert_files::AlertFile;
-use node::state::{config_file, keyring};
+use node::state::stored::ALERT_STATUS;
+use node::state::{alert_urls, config_file, keyring};
 use node::{EXIT_USAGE, Failure, Paths, print_json, print_text};
 
 /// How long `mute` waits for the agent, and how often it asks.
@@ -52,7 +51,7 @@ pub(super) fn command(paths: &Paths, action: Option<Action>, id: Option<&str>) -
 }
 
 fn show(paths: &Paths) -> Result<(), Failure> {
-    let status = Status::read(paths).unwrap_or_default();
+    let status = ALERT_STATUS.intact(paths).unwrap_or_default();
     let mut lines = vec![match &status.sender {
         Some(sender) => format!("{sender} sends the alerts"),
         None => "no node is known to send alerts; one with alerts.url begins within three minutes".to_owned(),
@@ -70,7 +69,7 @@ fn show(paths: &Paths) -> Result<(), Failure> {
 fn set_muted(paths: &Paths, id: &str, is_muted: bool) -> Result<(), Failure> {
     let verb = if is_muted { "mute" } else { "unmute" };
     let failed = |cause: &str| Failure { code: 1, text: printable(&format!("unable to {verb} {id}: {cause}")) };
-    let status = || Status::read(paths).unwrap_or_default();
+    let status = || ALERT_STATUS.intact(paths).unwrap_or_default();
     let is_listed = || status().muted.iter().any(|muted| muted == id);
 
     if config_file::load(paths)?.alerts().url.is_none() {
@@ -98,7 +97,12 @@ fn set_muted(paths: &Paths, id: &str, is_muted: bool) -> Result<(), Failure> {
 /// Sends a post and a heartbeat, as far as this node has their URLs.
 fn test(paths: &Paths) -> Result<(), Failure> {
     let config = config_file::load(paths)?;
-    let (alerts, running) = (config.alerts(), Document::read(paths).ok().flatten());
+    let (alerts, withheld) = alert_urls::usable(paths, &config);
+    if let Some(finding) = withheld {
+        return Err(Failure { code: 1, text: format!("unable to send a test alert: {finding}") });
+    }
+
+    let running = Document::read(paths).ok().flatten();
     let name = running.map(|document| document.own.name).or(config.discovery.node_name);
 
     let post = Request { url: alerts.url, text: Some(test_text(name.as_deref().unwrap_or("node-agent"))) };

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use base::stop_env::{REASON_VARIABLE, Reason, TIMEOUT_VARIABLE};
 use node::rpc::{Client, Error};
 use node::state::serf_config::Gossip;
-use node::state::{hosts, local_node};
+use node::state::{boots, hosts, local_node};
 use node::{Failure, Paths, print_json, print_text, runtime};
 
 /// Timeout for leaving. Serf takes 1.3 to 1.6 s, and longer only if packets are lost.
@@ -26,6 +26,11 @@ pub fn leave(paths: &Paths, json: bool) -> Result<(), Failure> {
     if reason.is_some_and(|reason| reason != Reason::Shutdown.word()) {
         return Ok(());
     }
+    // An agent that was killed has left its mark.
+    if !by_hand {
+        boots::stop(paths);
+    }
+
     let failed = |cause: String| Failure {
         code: 1,
         text: format!("unable to leave the cluster: {cause}; the others see this node as failed until it is back"),

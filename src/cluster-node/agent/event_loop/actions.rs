@@ -16,7 +16,7 @@ use cluster::reconciler::{Action, Event, Host};
 use config::Config;
 use node::probe::peer_clocks;
 use node::state::config_file::OnDemand;
-use node::state::{host_address, last_seen, seeds};
+use node::state::{host_address, seeds, stored};
 use node::wg::{self, Changes, Mode, Settings};
 use node::{Node, clock, underlay};
 
@@ -128,6 +128,7 @@ impl Agent<'_> {
             Action::Report { device_failed, new_members } => {
                 self.publish(device_failed, new_members).await;
                 self.alerts.update(&self.reconciler, self.config.get(self.paths));
+                super::outputs::store_failed_jobs(self.paths);
                 self.handle(Event::Reported);
             }
         }
@@ -163,7 +164,7 @@ impl Agent<'_> {
     }
 
     pub(super) fn store_sightings(&mut self) {
-        let error = last_seen::write(self.paths, self.reconciler.sightings()).err();
+        let error = stored::LAST_SEEN.write(self.paths, self.reconciler.sightings()).err();
         let had_failed = std::mem::replace(&mut self.outputs.sightings_unsaved, error.is_some());
         if let Some(error) = error.filter(|_| !had_failed) {
             warn!("unable to store when the members were last seen: {error}; a restart loses those times");

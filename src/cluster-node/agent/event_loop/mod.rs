@@ -21,12 +21,22 @@ use agent::{Agent, End};
 use cluster::membership::Setup;
 use cluster::reconciler::Event;
 use node::files::watch::FileWatch;
+use node::state::{boots, stored};
 use node::wg::Changes;
 use node::{Failure, Node, Paths, clock, runtime};
 
 /// Runs until SIGTERM or SIGINT.
 pub fn start(paths: &Paths) -> Result<(), Failure> {
-    let mut node = own_record::load_for_start(paths)?;
+    let node = own_record::load_for_start(paths)?;
+
+    boots::start(paths);
+    let ended = serve(paths, node);
+    outputs::store_failed_jobs(paths);
+    boots::stop(paths);
+    ended
+}
+
+fn serve(paths: &Paths, mut node: Node) -> Result<(), Failure> {
     let runtime = runtime()?;
     runtime.spawn(k3s::watch(paths.clone()));
     let _virtual_ip = k3s::virtual_ip::Task::spawn(paths, &node)?;
@@ -70,7 +80,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
     tokio::spawn(upgrade::rollout_requests::serve(paths.clone(), agent.own()));
     let mut reasons = agent.reasons.subscribe();
     tokio::spawn(diagnostics::follow(agent.own(), agent.node.identity.node_id().clone(), agent.reasons.clone()));
-    agent.handle(Event::Sightings(node::state::last_seen::read(paths)));
+    agent.handle(Event::Sightings(stored::LAST_SEEN.intact(paths).unwrap_or_default()));
     agent.listen();
     loop {
         // A device that hangs must not delay the exit.

@@ -244,3 +244,10 @@ pub fn advice(paths: &Paths, identity: &Path) -> String {
     let identity = paths.resolve(identity);
     format!("mv {0} {0}.copied && initctl restart identity wg0 gossip node-agent", identity.display())
 }
+
+/// Stores which jobs have failed, for the next boot. A disk that takes no writes is a finding of its own.
+pub(super) fn store_failed_jobs(paths: &Paths) {
+    if let Some(status) = node::supervisor::status() {
+        drop(node::state::stored::FAILED_JOBS.update(paths, |jobs| jobs.update(&status.units)));
+    }
+}

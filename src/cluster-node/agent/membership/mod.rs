@@ -19,7 +19,7 @@ use cluster::{KeyStep, reconciler};
 pub(super) use direct::resolve;
 use mailbox::Mailbox;
 use node::rpc::{Client, Error};
-use node::state::{expelled, last_seen, membership_file, serf_config};
+use node::state::{expelled, membership_file, serf_config, stored};
 use node::{Failure, Node, Paths, random};
 
 /// Loads the initial state of this node's membership state machine.
@@ -29,7 +29,7 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
         return Err(Failure::configuration(format!("unable to start: {cause}")));
     };
     let lost = || {
-        let stored = last_seen::read(paths).lost_state(&primary)?;
+        let stored = stored::LAST_SEEN.intact(paths)?.lost_state(&primary)?;
         warn!("{} is missing; this node fetches the lost statements from the others", paths.membership().display());
         Some(stored)
     };

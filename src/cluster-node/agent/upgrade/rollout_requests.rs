@@ -19,10 +19,10 @@ use super::source::{Source, refused};
 use crate::gossip_client::Own;
 use gossip::node::UPGRADE_QUERY;
 use mesh::record::Tags;
-use node::files::{self, Location};
 use node::http::Route;
 use node::rpc::{Client, Error};
 use node::state::config_file;
+use node::state::stored::ROLLOUTS;
 use node::{Failure, Paths};
 use upgrade::UpgradeStatus;
 use upgrade::coordinator::not_rebooted;
@@ -51,7 +51,7 @@ struct Task {
 /// Serves requests until the agent exits, or restarts its loop with another address. Reconnects whenever gossip
 /// restarts.
 pub async fn serve(paths: Paths, own: Own) {
-    let runs = files::read(&paths.rollouts()).ok().flatten().and_then(|text| serde_json::from_str(&text).ok());
+    let runs = ROLLOUTS.intact(&paths);
     let task =
         Arc::new(Mutex::new(Task { participant: Participant::new(runs.unwrap_or_default()), ..Task::default() }));
     let mut tags = own.tags.clone();
@@ -121,10 +121,10 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
         Reaction::Install { version, url } => {
             info!("{coordinator} upgrades this node to {version}");
             held.transfer = None;
-            let runs = serde_json::to_string(held.participant.runs()).unwrap_or_default();
+            let runs = held.participant.runs().to_vec();
             let (paths, task) = (paths.clone(), Arc::clone(task));
             let spawned = thread::Builder::new().spawn(move || {
-                if let Err(error) = files::replace(&paths.rollouts(), &runs, false, Location::State) {
+                if let Err(error) = ROLLOUTS.write(&paths, &runs) {
                     warn!(
                         "unable to write {}: {error}; a repeated request may install again",
                         paths.rollouts().display()

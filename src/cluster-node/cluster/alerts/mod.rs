@@ -17,4 +17,5 @@ pub mod smart;
 pub mod status;
 #[cfg(test)]
 mod tests;
+pub mod url_owners;
 pub mod view;

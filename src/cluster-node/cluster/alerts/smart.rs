@@ -1,6 +1,6 @@
 //! Judges the disks of a node by the JSON of `smartctl`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -13,6 +13,16 @@ pub const OPTIONS: [&str; 4] = ["--json", "--info", "--health", "--nocheck=stand
 pub const CHECK_INTERVAL_SECS: u64 = 270;
 /// The number of the stored format.
 const FORMAT: u32 = 1;
+/// The bit for the temperature in the critical warning of an NVMe disk.
+const NVME_TEMPERATURE: u64 = 2;
+/// Words in the vendor or the model of the disks of hypervisors, clouds and iSCSI targets.
+const VIRTUAL_DISKS: [&str; 10] =
+    ["virtual", "qemu", "vmware", "vbox", "xen", "bhyve", "google", "amazon", "volume", "lio-org"];
+
+/// Whether a disk with this vendor and model has no hardware of its own.
+pub fn is_virtual(product: &str) -> bool {
+    VIRTUAL_DISKS.iter().any(|word| product.to_ascii_lowercase().contains(word))
+}
 
 /// The content of `smart.json`. It is stored because a failing disk may be asleep at the next check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -21,41 +31,105 @@ pub struct FailingDisks {
     format: u32,
     /// The model and the serial number, by the device.
     disks: BTreeMap<String, String>,
+    /// The disks whose only fault is their temperature, with that in degrees Celsius.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    warm: BTreeMap<String, (String, Option<i64>)>,
+    /// The devices that are awake, and give no verdict.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    unchecked: BTreeSet<String>,
 }
 
 impl FailingDisks {
     /// The state after a check. `outputs` has each present device, with what `smartctl` has printed for it.
     #[must_use]
     pub fn after(&self, outputs: impl IntoIterator<Item = (String, String)>) -> FailingDisks {
-        let judge = |(device, output): (String, String)| {
+        let mut after = FailingDisks::default();
+        for (device, output) in outputs {
             let json: Value = serde_json::from_str(&output).unwrap_or_default();
-            let label = match json["smart_status"]["passed"].as_bool() {
-                Some(true) => return None,
-                Some(false) => ["model_name", "serial_number"].map(|key| json[key].as_str().unwrap_or("?")).join(" "),
-                None => self.disks.get(&device)?.clone(),
-            };
-            Some((device, label))
-        };
-        let disks: BTreeMap<String, String> = outputs.into_iter().filter_map(judge).collect();
-        FailingDisks { format: if disks.is_empty() { self.format } else { FORMAT }, disks }
+            let label = ["model_name", "serial_number"].map(|key| json[key].as_str().unwrap_or("?")).join(" ");
+
+            match (json["smart_status"]["passed"].as_bool(), self.disks.get(&device)) {
+                (Some(false), _) if json["smart_status"]["nvme"]["value"] == NVME_TEMPERATURE => {
+                    after.warm.insert(device, (label, json["temperature"]["current"].as_i64()));
+                }
+                (Some(false), _) => drop(after.disks.insert(device, label)),
+                (None, Some(known)) => drop(after.disks.insert(device, known.clone())),
+                (None, None) if !is_asleep(&json) => drop(after.unchecked.insert(device)),
+                _ => {}
+            }
+        }
+        FailingDisks { format: if after.disks.is_empty() { self.format } else { FORMAT }, ..after }
     }
 
-    /// A fault for each failing disk.
+    /// Keeps the note about a missing verdict only for the devices that should have one.
+    pub fn expect_verdicts(&mut self, is_real_disk: impl Fn(&str) -> bool) {
+        self.unchecked.retain(|device| is_real_disk(device));
+    }
+
+    /// The part that outlasts a reboot.
+    #[must_use]
+    pub fn lasting(&self) -> FailingDisks {
+        FailingDisks { format: self.format, disks: self.disks.clone(), ..FailingDisks::default() }
+    }
+
+    /// A fault for each failing or warm disk, and a note for each without a verdict.
     pub fn findings(&self) -> Vec<Finding> {
-        let finding = |(device, label): (&String, &String)| {
+        let failing = |(device, label): (&String, &String)| {
             let text = format!(
                 "the disk {device} ({label}) fails its SMART check; save its data and replace it; 'smartctl -a {device}' \
                  has the details"
             );
             Finding::warning(Kind::Smart, text).with_key(label)
         };
-        self.disks.iter().map(finding).collect()
+        let warm = |(device, (label, degrees)): (&String, &(String, Option<i64>))| {
+            let (state, remedy) = match degrees {
+                Some(..=0) => ("cold", "move it to a warmer place"),
+                _ => ("warm", "check the fans, or give it a heat sink"),
+            };
+            let degrees = degrees.map(|degrees| format!(": {degrees} C")).unwrap_or_default();
+            let text = format!("the disk {device} ({label}) is too {state}{degrees}");
+            Finding::warning(Kind::WarmDisk, text).with_key(label).with_remedy(remedy)
+        };
+        let unchecked = |device: &String| {
+            let text = format!("the disk {device} gives no SMART verdict; 'smartctl -H {device}' says why");
+            Finding::note(Kind::Smart, text).with_key(device)
+        };
+
+        let faults = self.disks.iter().map(failing).chain(self.warm.iter().map(warm));
+        faults.chain(self.unchecked.iter().map(unchecked)).collect()
     }
+}
+
+/// Only a message such as `Device is in STANDBY mode` tells this from a device that does not open.
+fn is_asleep(json: &Value) -> bool {
+    let mut messages = json["smartctl"]["messages"].as_array().into_iter().flatten();
+    messages.any(|message| message["string"].as_str().is_some_and(|text| text.starts_with("Device is in ")))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::FailingDisks;
+    use super::{FailingDisks, Kind};
+    use findings::Severity::{Note, Warning};
+
+    #[test]
+    fn heat_alone_is_no_failure_and_sleep_is_no_missing_verdict() {
+        for (output, expected) in [
+            (r#"{"smart_status":{"passed":false,"nvme":{"value":2}}}"#, Some((Kind::WarmDisk, Warning))),
+            (r#"{"smart_status":{"passed":false,"nvme":{"value":6}}}"#, Some((Kind::Smart, Warning))),
+            (r#"{"smartctl":{"messages":[{"string":"/dev/sda: Unknown USB bridge"}]}}"#, Some((Kind::Smart, Note))),
+            (r#"{"smartctl":{"messages":[{"string":"Device is in STANDBY mode, exit(2)"}]}}"#, None),
+        ] {
+            let mut findings = FailingDisks::default().after([("/dev/sda".to_owned(), output.to_owned())]).findings();
+            assert_eq!(findings.pop().map(|finding| (finding.kind, finding.severity)), expected, "{output}");
+        }
+    }
+
+    #[test]
+    fn the_released_file_opens_and_is_written_as_it_was() {
+        let released = r#"{"format":1,"disks":{"/dev/sda":"WD 7"}}"#;
+        let disks: FailingDisks = serde_json::from_str(released).unwrap();
+        assert_eq!(serde_json::to_string(&disks.lasting()).unwrap(), released);
+    }
 
     #[test]
     fn only_a_verdict_or_a_removal_changes_the_state_of_a_disk() {
@@ -64,7 +138,8 @@ mod tests {
         let failing = check(&none, r#"{"model_name":"WD","serial_number":"7","smart_status":{"passed":false}}"#);
         assert_eq!(failing.findings()[0].key, "WD 7");
         for no_verdict in [r#"{"smartctl":{"exit_status":2}}"#, "", "[1]"] {
-            assert_eq!((check(&failing, no_verdict), check(&none, no_verdict)), (failing.clone(), none.clone()));
+            assert_eq!(check(&failing, no_verdict), failing);
+            assert_eq!(check(&none, no_verdict).lasting(), none);
         }
         assert!(check(&failing, r#"{"smart_status":{"passed":true}}"#).findings().is_empty());
         assert!(failing.after([]).findings().is_empty());

@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 
 use super::api;
 use super::data::{Data, staged_snapshot};
-use super::state::{cluster, open_lock, present_view, runs_etcd, store};
+use super::state::{cluster, open_lock, present_view, runs_etcd, store, store_history};
 use crate::plan::Plan;
 use crate::{address_change, settings, subprocess, token};
 use base::logging::reason;
@@ -45,7 +45,7 @@ pub fn converge(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) -> Res
         // This start of k3s is the one that an agent needs after a restore.
         let view = present_view(paths)?;
         if let Some(mark) = view.completed()
-            && let Err(failure) = store(&paths.k3s_etcd(), &History { current: Some(mark), ..view.history })
+            && let Err(failure) = store_history(paths, &History { current: Some(mark), ..view.history })
         {
             // The disk may be full, and only a running kubelet frees it.
             warn!("{}", failure.text);
@@ -88,7 +88,7 @@ pub fn converge(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) -> Res
                 }
             }
             Step::Hold(why) => unit.wait(&format!("waiting: {why}")),
-            Step::Await(epoch) => store(&paths.k3s_etcd(), &History { awaited: Some(epoch), ..view.history })?,
+            Step::Await(epoch) => store_history(paths, &History { awaited: Some(epoch), ..view.history })?,
             Step::Follow(server, mark) => unit.follow(view, &server, mark)?,
         }
     }
@@ -176,7 +176,7 @@ impl Unit<'_> {
                 self.start = Some(Start::ClusterInit);
                 info!("etcd is restored, with this server as its only member");
                 let current = Some(Mark { after: Some(after), ..intent.mark });
-                store(&self.paths.k3s_etcd(), &History { current, ..History::default() })
+                store_history(self.paths, &History { current, ..History::default() })
             }
             Err(cause) => {
                 warn!("unable to reset etcd: {cause}");
@@ -231,7 +231,7 @@ impl Unit<'_> {
         let data = Data::new(self.paths, intent.mark.epoch);
         data.put_back().map_err(|error| unwritable(&data.old_etcd(), &error))?;
         warn!("unable to restore etcd: {cause}; this server has its old data again");
-        store(&self.paths.k3s_etcd(), &History { failed: Some((intent.mark.epoch, cause)), ..view.history })
+        store_history(self.paths, &History { failed: Some((intent.mark.epoch, cause)), ..view.history })
     }
 
     /// [`Verdict::Keep`] if this server is a member of the restored etcd already, as after a join with an older version.
@@ -262,7 +262,7 @@ impl Unit<'_> {
             info!("{} has the restored etcd; the old data is in {}", server.name, data.old_etcd().display());
         }
         self.start = Some(Start::Join(server.address));
-        store(&self.paths.k3s_etcd(), &History { current: Some(mark), awaited: None, ..view.history })
+        store_history(self.paths, &History { current: Some(mark), awaited: None, ..view.history })
     }
 }
 

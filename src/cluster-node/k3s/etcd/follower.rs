@@ -2,7 +2,7 @@
 
 use log::{info, warn};
 
-use super::state::{is_converging, runs_etcd, store, view};
+use super::state::{is_converging, runs_etcd, store_history, view};
 use crate::installation::enabled_role;
 use k3s_policy::restore::{Epoch, History};
 use node::report::Document;
@@ -33,7 +33,7 @@ impl Follower {
             let mark = view.completed().filter(|mark| self.interrupted != Some(mark.epoch))?;
             if restart("etcd was restored") {
                 self.interrupted = Some(mark.epoch);
-                if let Err(failure) = store(&paths.k3s_etcd(), &History { current: Some(mark), ..view.history }) {
+                if let Err(failure) = store_history(paths, &History { current: Some(mark), ..view.history }) {
                     warn!("{}", failure.text);
                 }
             }

@@ -10,10 +10,11 @@ use crate::address_change::has_etcd;
 use crate::installation::enabled_role;
 use config::Config;
 use k3s_policy::Role;
-use k3s_policy::restore::{ClusterId, Epoch, Intent, Mark, Server, View};
+use k3s_policy::restore::{ClusterId, Epoch, History, Intent, Mark, Server, View};
 use node::failure::unwritable;
 use node::files::{self, Location};
 use node::report::Document;
+use node::state::stored::K3S_ETCD;
 use node::{Failure, Paths};
 
 const CA_CERTIFICATE: &str = "/var/lib/rancher/k3s/server/tls/server-ca.crt";
@@ -26,8 +27,7 @@ pub(super) fn view(paths: &Paths, document: Option<&Document>) -> Result<View, F
     let intent = intent.map_err(|error| {
         Failure::internal(format!("unable to read {}: {error}; remove it, and restore etcd again", path.display()))
     })?;
-    // Without its history a server only asks once more whether it is a member.
-    let history = files::read(&paths.k3s_etcd()).ok().flatten().and_then(|text| serde_json::from_str(&text).ok());
+    let history = K3S_ETCD.intact(paths);
     let peers = document.iter().flat_map(|document| &document.peers);
     let servers = peers.filter(|peer| peer.verified && peer.status == "alive").filter_map(|peer| {
         let mark = peer.etcd.as_deref().and_then(Mark::parse);
@@ -58,6 +58,10 @@ pub(super) fn cluster(paths: &Paths) -> Option<ClusterId> {
 pub(super) fn store(path: &Path, value: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(value).unwrap_or_default() + "\n";
     files::replace(path, &text, true, Location::State).map_err(|error| unwritable(path, &error))
+}
+
+pub(super) fn store_history(paths: &Paths, history: &History) -> Result<(), Failure> {
+    K3S_ETCD.write(paths, history).map_err(|error| unwritable(&paths.k3s_etcd(), &error))
 }
 
 /// Opens a lock file.

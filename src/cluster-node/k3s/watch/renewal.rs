@@ -1,8 +1,8 @@
 //! Reads the certificates of k3s, and performs the steps of [`Renewal`].
 
+use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use log::{info, warn};
 
@@ -16,8 +16,8 @@ use k3s_policy::certificates::Certificates;
 use k3s_policy::facts::DATA_DIR;
 use k3s_policy::renewal::lock::{self, Cluster, Lock};
 use k3s_policy::renewal::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
-use node::files::{self, Location};
-use node::{Paths, supervisor};
+use node::state::stored::K3S_RENEWAL;
+use node::{Paths, files, supervisor};
 
 /// The interval between looks at an obstacle that may last for days. Each look runs kubectl.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The findings about the certificates of k3s. Only root can read those.
 pub fn certificate_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let Some(role) = config.and_then(enabled_role) else { return Vec::new() };
-    certificates(paths, role).findings(node::clock::now(), stored_attempt(paths).is_some())
+    certificates(paths, role).findings(node::clock::now(), K3S_RENEWAL.intact(paths).is_some())
 }
 
 fn certificates(paths: &Paths, role: Role) -> Certificates {
@@ -33,16 +33,12 @@ fn certificates(paths: &Paths, role: Role) -> Certificates {
     Certificates::collect(role, |file| Some(files::read(&directory.join(file)).ok()??.to_string()))
 }
 
-fn stored_attempt(paths: &Paths) -> Option<Attempt> {
-    serde_json::from_str(&files::read(&paths.k3s_renewal()).ok()??).ok()
-}
-
 /// Performs the next step, while k3s is up. Returns the time until the next call, and a warning if the renewal waits.
 pub(super) fn advance(paths: &Paths, config: &Config, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
     let kubectl = if role == Role::Server { Kubectl::find(paths, config) } else { Kubectl::of_kubelet(paths, config) };
     let Ok(Some(kubectl)) = kubectl else { return (LONG_INTERVAL, None) };
     let (certificates, now) = (certificates(paths, role), node::clock::now());
-    let attempt = stored_attempt(paths);
+    let attempt = K3S_RENEWAL.intact(paths);
     let facts = Facts {
         name: &kubectl.node,
         role,
@@ -95,9 +91,7 @@ impl Performer<'_> {
     fn restart(&self, lock: Option<&Lock>, attempt: Attempt) -> Result<(), String> {
         lock.map_or(Ok(()), |lock| self.change(lock, Some(&self.kubectl.node)))?;
         let path = self.paths.k3s_renewal();
-        let text = serde_json::to_string(&attempt).map_err(io::Error::from);
-        let stored = text.and_then(|text| files::replace(&path, &text, false, Location::State));
-        stored.map_err(|error| format!("{}: {error}", path.display()))?;
+        K3S_RENEWAL.write(self.paths, &attempt).map_err(|error| format!("{}: {error}", path.display()))?;
         supervisor::try_restart("k3s").map_err(|cause| cause.to_string())
     }
 }

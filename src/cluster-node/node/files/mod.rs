@@ -1,5 +1,6 @@
 //! Reads and writes the agent's files: atomically, without following symbolic links, and secrets with mode 0600.
 
+pub mod json;
 pub mod watch;
 
 use log::warn;

@@ -17,6 +17,8 @@ use cluster::alerts::post::{self, Outcome};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause after HTTP 429, if the service names none in seconds.
 const DEFAULT_PAUSE_SECS: u64 = 60;
+/// A longer answer is no refusal.
+const MAX_ANSWER_BYTES: u64 = 4096;
 
 /// Posts `text` in the form that the service at `url` takes. Without a text it is a GET.
 pub fn notify(paths: &Paths, url: &str, text: Option<&str>) -> Outcome {
@@ -38,16 +40,25 @@ fn request(paths: &Paths, url: &str, text: Option<&str>) -> Result<Outcome, Stri
             agent.run(request.build())
         }};
     }
-    let response = match text.map(|text| post::body(&url.location, text)) {
+    let body = text.map(|text| post::body(&url.location, text));
+    let is_plain_text = body.as_ref().is_some_and(|(content_type, _)| content_type.starts_with("text/"));
+    let response = match body {
         Some((content_type, body)) => run!(request.method("POST").header("Content-Type", content_type).body(body)),
         None => run!(request.body(())),
     };
-    let response = response.map_err(|error| match error {
+    let mut response = response.map_err(|error| match error {
         Error::Timeout(_) => format!("no answer for {} s; check the server and the network", REQUEST_TIMEOUT.as_secs()),
         error => explain(error),
     })?;
     match response.status().as_u16() {
-        200..300 => Ok(Outcome::Delivered),
+        200..300 => {
+            let answer = response.body_mut().with_config().limit(MAX_ANSWER_BYTES).read_to_vec();
+            judge_answer(answer.unwrap_or_default().trim_ascii())
+        }
+        code @ (400 | 415 | 422) if is_plain_text => Err(format!(
+            "the service has not understood the post (HTTP {code}), which was plain text; use a topic of ntfy, or a \
+             webhook of Slack or Discord"
+        )),
         code @ 300..400 => Err(format!("the server redirects (HTTP {code}); write the URL that it leads to")),
         429 => {
             let header = response.headers().get("Retry-After").and_then(|value| value.to_str().ok());
@@ -55,5 +66,17 @@ fn request(paths: &Paths, url: &str, text: Option<&str>) -> Result<Outcome, Stri
             Ok(Outcome::Limited(seconds.map_or(DEFAULT_PAUSE_SECS, |seconds| seconds.ceil() as u64)))
         }
         code => Err(explain(Error::StatusCode(code))),
+    }
+}
+
+/// Some services refuse with HTTP 200. The texts are those of healthchecks.io.
+fn judge_answer(answer: &[u8]) -> Result<Outcome, String> {
+    match answer {
+        b"OK (not found)" => Err("the service has no such check (\"not found\"); copy its URL again".to_owned()),
+        b"OK (rate limited)" => Ok(Outcome::Limited(DEFAULT_PAUSE_SECS)),
+        _ if serde_json::from_slice::<serde_json::Value>(answer).is_ok_and(|json| json["ok"] == false) => {
+            Err("the service refuses it (\"ok\": false); copy its URL again".to_owned())
+        }
+        _ => Ok(Outcome::Delivered),
     }
 }

@@ -5,5 +5,6 @@ pub mod config_editor;
 pub mod config_state;
 pub mod disk_facts;
 pub mod image;
+pub mod pstore;
 pub mod shared_config;
 pub mod upgrade_state;

@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use zeroize::Zeroizing;
-
 use super::config_state::{self, Lock};
+use crate::files::json::JsonFile;
 use crate::files::{self, Location};
 use crate::state::membership_file;
 use crate::{Failure, Paths};
@@ -14,6 +13,11 @@ use appliance::config::shared_config::authoring;
 use appliance::config::shared_config::history::{Cluster, History};
 use appliance::config::shared_config::view::View;
 use base::logging::reason;
+
+pub(crate) const HISTORY: JsonFile<History> =
+    JsonFile::new(history_path, "cluster.yaml has to come from another machine, or be applied again")
+        .secret()
+        .valid_if(History::is_valid);
 
 /// The file with the versions.
 pub fn history_path(paths: &Paths) -> PathBuf {
@@ -26,8 +30,10 @@ fn view_path(paths: &Paths) -> PathBuf {
 
 /// The stored versions. A damaged file counts as none: node.yaml has the shared SSH keys, and the peers have the rest.
 pub fn try_history(paths: &Paths) -> io::Result<History> {
-    let bytes = files::read_shared(&history_path(paths))?.map(Zeroizing::new);
-    Ok(bytes.and_then(|bytes| History::parse(&bytes)).unwrap_or_default())
+    match HISTORY.read(paths) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(History::default()),
+        read => read.map(Option::unwrap_or_default),
+    }
 }
 
 /// Like [`try_history`], for a caller that goes on without them if the disk fails.
@@ -37,7 +43,7 @@ pub fn history(paths: &Paths) -> History {
 
 /// Replaces the stored versions.
 pub fn store(paths: &Paths, _lock: &Lock, history: &History) -> io::Result<()> {
-    files::replace(&history_path(paths), &Zeroizing::new(serde_json::to_string(history)?), true, Location::State)
+    HISTORY.write(paths, history)
 }
 
 /// The error for versions that cannot be read or written.

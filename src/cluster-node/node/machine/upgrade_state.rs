@@ -3,25 +3,41 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 
 use log::warn;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::Paths;
+use crate::files::json::JsonFile;
 use crate::files::{self, Location};
+use findings::Finding;
 use upgrade::ledger::Ledger;
 use upgrade::scheduler::Scheduler;
 use upgrade::{Baseline, Version};
 
-/// The format of the ledger and of the schedule. A file of another format counts as missing.
+/// The format of the ledger and of the schedule.
 const FORMAT: u32 = 1;
 
+pub(crate) const LEDGER: JsonFile<Stored<OwnLedger>> = JsonFile::new(
+    Paths::upgrade_ledger,
+    "it listed the releases that were rolled back, so this node begins no upgrade from a channel",
+)
+.valid_if(Stored::is_known);
+pub(crate) const SCHEDULE: JsonFile<Stored<Scheduler>> =
+    JsonFile::new(Paths::upgrade_schedule, "the wait for a release begins again").valid_if(Stored::is_known);
+pub(crate) const BASELINE: JsonFile<Baseline> =
+    JsonFile::new(Paths::trial, "a trial boot cannot compare with the previous image");
+
 #[derive(Deserialize, Serialize)]
-struct Stored<T> {
+pub(crate) struct Stored<T> {
     format: u32,
     state: T,
+}
+
+impl<T> Stored<T> {
+    fn is_known(&self) -> bool {
+        self.format == FORMAT
+    }
 }
 
 /// The content of the ledger's file.
@@ -36,18 +52,14 @@ pub struct OwnLedger {
     pub failed_trial: u64,
 }
 
-fn read<T: DeserializeOwned + Default>(path: &Path) -> T {
-    let stored = files::read(path).ok().flatten().and_then(|text| serde_json::from_str::<Stored<T>>(&text).ok());
-    stored.filter(|stored| stored.format == FORMAT).map(|stored| stored.state).unwrap_or_default()
-}
-
-fn write(path: &Path, state: &impl Serialize) -> io::Result<()> {
-    files::replace(path, &serde_json::to_string(&Stored { format: FORMAT, state })?, false, Location::State)
-}
-
-/// The stored ledger.
+/// The stored ledger. Whatever installs a release by itself must also ask [`lost_ledger`].
 pub fn ledger(paths: &Paths) -> OwnLedger {
-    read(&paths.upgrade_ledger())
+    LEDGER.intact(paths).map(|stored| stored.state).unwrap_or_default()
+}
+
+/// Why the ledger may lack a barred release. That lasts until the owner has removed the damaged file.
+pub fn lost_ledger(paths: &Paths) -> Option<Finding> {
+    LEDGER.finding(paths)
 }
 
 /// Changes the ledger under a lock, and returns the result. An unchanged ledger is not written.
@@ -56,11 +68,11 @@ pub fn update_ledger(paths: &Paths, change: impl FnOnce(&mut OwnLedger)) -> io::
     files::create_parent(&lock, Location::Run)?;
     let lock = File::create(lock)?;
     lock.lock()?;
-    let before = ledger(paths);
+    let before = LEDGER.read_for_update(paths)?.map(|stored| stored.state).unwrap_or_default();
     let mut own = before.clone();
     change(&mut own);
     if own != before {
-        write(&paths.upgrade_ledger(), &own)?;
+        LEDGER.write(paths, &Stored { format: FORMAT, state: own.clone() })?;
     }
     Ok(own.ledger)
 }
@@ -81,23 +93,22 @@ pub fn record_rollback(paths: &Paths, version: &Version) {
 
 /// The stored schedule.
 pub fn scheduler(paths: &Paths) -> Scheduler {
-    read(&paths.upgrade_schedule())
+    SCHEDULE.intact(paths).map(|stored| stored.state).unwrap_or_default()
 }
 
 /// Stores the schedule.
 pub fn store_scheduler(paths: &Paths, scheduler: &Scheduler) -> io::Result<()> {
-    write(&paths.upgrade_schedule(), scheduler)
+    SCHEDULE.write(paths, &Stored { format: FORMAT, state: scheduler.clone() })
 }
 
 /// The baseline that an earlier boot has stored.
 pub fn stored_baseline(paths: &Paths) -> Option<Baseline> {
-    serde_json::from_str(&files::read(&paths.trial()).ok()??).ok()
+    BASELINE.intact(paths)
 }
 
 /// Stores the baseline for the next boot.
 pub fn store_baseline(paths: &Paths, baseline: &Baseline) {
-    let text = serde_json::to_string(baseline).unwrap_or_default();
-    if let Err(error) = files::replace(&paths.trial(), &text, false, Location::State) {
+    if let Err(error) = BASELINE.write(paths, baseline) {
         warn!("unable to write {}: {error}; if the trial boot fails, the reason is lost", paths.trial().display());
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::files::{self, Location};
+use crate::files::json::JsonFile;
 use crate::{Paths, underlay};
 use base::logging::reason;
 use config::{Advertise, Config};
@@ -25,9 +25,12 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between lookups. The records of dynamic DNS usually live for a minute.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(20);
 
+pub(super) const FILE: JsonFile<Stored> =
+    JsonFile::new(Paths::advertised_json, "the advertised name has no address until DNS answers");
+
 /// The content of advertised.json.
 #[derive(Deserialize, Serialize)]
-struct Stored {
+pub(super) struct Stored {
     name: String,
     address: IpAddr,
 }
@@ -38,9 +41,7 @@ type Lookup = Result<IpAddr, String>;
 /// Gives the name in `config` its stored address.
 pub(super) fn recall(paths: &Paths, config: &mut Config) {
     let Some(Advertise::Name { name, address }) = &mut config.discovery.advertise else { return };
-    let text = files::read(&paths.advertised_json()).ok().flatten();
-    let stored = text.and_then(|text| serde_json::from_str::<Stored>(&text).ok());
-    *address = stored.filter(|stored| stored.name == *name).map(|stored| stored.address);
+    *address = FILE.intact(paths).filter(|stored| stored.name == *name).map(|stored| stored.address);
 }
 
 /// Resolves the name in `config` once. A failure is only logged.
@@ -112,9 +113,8 @@ fn apply(paths: &Paths, config: &mut Config, lookup: Lookup) -> Option<String> {
         }
     };
     if address.replace(found) != Some(found) {
-        let text = serde_json::to_string_pretty(&Stored { name: name.clone(), address: found }).unwrap_or_default();
         let path = paths.advertised_json();
-        if let Err(error) = files::replace(&path, &(text + "\n"), false, Location::State) {
+        if let Err(error) = FILE.write(paths, &Stored { name: name.clone(), address: found }) {
             warn!("unable to write {}: {error}; the next start resolves {name} again", path.display());
         }
     }

@@ -1,7 +1,8 @@
 //! The files that define this node: its configuration, identity, address and keys.
 
 pub mod advertised_name;
-pub mod alert_files;
+pub mod alert_urls;
+pub mod boots;
 pub mod config_file;
 pub mod config_summary;
 pub mod expelled;
@@ -9,8 +10,8 @@ pub mod host_address;
 pub mod hosts;
 pub mod k3s_ranges;
 pub mod keyring;
-pub mod last_seen;
 pub mod local_node;
 pub mod membership_file;
 pub mod seeds;
 pub mod serf_config;
+pub mod stored;

@@ -84,7 +84,9 @@ impl Difference {
         let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
         for key in keys.into_iter().filter(|key| before.get(*key) != after.get(*key)) {
             for (sign, value) in [('-', before.get(key)), ('+', after.get(key))] {
-                difference.lines.extend(value.map(|value| format!("{sign} {key}: {}", shown(key, value))));
+                difference
+                    .lines
+                    .extend(value.map(|value| format!("{sign} {}: {}", as_written(key), shown(key, value))));
             }
             let (effects, can_cut_off) = consequences(key);
             difference.add(true, effects, can_cut_off);
@@ -117,6 +119,12 @@ impl Difference {
             self.can_cut_off |= can_cut_off;
         }
     }
+}
+
+/// The owner writes some sections at the top level, and the node stores them below `roles.capabilities`.
+fn as_written(key: &str) -> &str {
+    let is_moved = |inner: &&str| matches!(inner.split('.').next(), Some("alerts" | "upgrade" | "virtual_ip"));
+    key.strip_prefix("roles.capabilities.").filter(is_moved).unwrap_or(key)
 }
 
 /// The effects of a change of a key of the node, and whether it can cut the owner off.
@@ -175,6 +183,12 @@ pub(super) fn shown(key: &str, value: &Value) -> String {
 mod tests {
     use super::Difference;
     use crate::config::sample::{OTHER_KEY, SSH_KEY, file};
+
+    #[test]
+    fn a_key_is_named_as_the_owner_writes_it() {
+        let lines = super::Difference::between(b"", b"alerts: {url: 'http://a/secret'}\nupgrade: {wait: 1d}").lines;
+        assert_eq!(lines, ["+ alerts.url: (not shown)", "+ upgrade.wait: 1d"]);
+    }
 
     #[test]
     fn only_what_has_changed_restarts() {

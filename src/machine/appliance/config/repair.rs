@@ -3,10 +3,14 @@
 //! The file must be named for this machine, so neither an install stick nor another node's disk changes anything. It
 //! must have the machine's cluster key, so a stranger's stick does not either.
 
+use std::collections::BTreeSet;
+
 use zeroize::Zeroizing;
 
+use cluster::membership::{Secret, Stored};
 use config::auth_key::AuthKey;
 use config::{Config, NodeYaml, joined};
+use findings::{Finding, Kind};
 
 /// What identifies a machine to a repair file.
 #[derive(Default)]
@@ -45,6 +49,21 @@ impl Machine {
 
 fn keys_of(config: &Config) -> impl Iterator<Item = Zeroizing<Vec<u8>>> {
     config.cluster.auth_key.iter().map(AuthKey::gossip_key).chain(config.discovery.encrypt_key.clone())
+}
+
+/// The finding about a key of `config` that an expelled node may know. Until the cluster has a new key, there is none.
+pub fn leaked_key(config: &Config, membership: &Stored) -> Option<Finding> {
+    let ledger = membership.ledger();
+    let keys = keys_of(config).filter_map(|key| Secret::new(&key));
+    let former = keys.filter(|key| *key != membership.key && membership.has_had(key));
+    let names: BTreeSet<&str> = former.flat_map(|key| ledger.exposed_to(key.id())).collect();
+
+    let others = if names.len() > 1 { " and others" } else { "" };
+    let text =
+        format!("this machine accepts a repair stick with a key that the expelled {}{others} knew", names.first()?);
+    let also = if config.discovery.encrypt_key.is_some() { ", and remove encrypt_key" } else { "" };
+    let remedy = format!("with 'node-agent config edit', set the auth_key that 'node-agent invite' prints{also}");
+    Some(Finding::warning(Kind::LeakedSecret, text).with_key("repair").with_remedy(remedy))
 }
 
 /// The machine that a file is for, in lower case; `None` if it is no repair file.

@@ -18,7 +18,7 @@ use appliance::status::ApplianceStatus;
 use base::logging::reason;
 use findings::{Finding, Kind, Severity};
 use node::files::{self, Location};
-use node::machine::appliance_status;
+use node::machine::{appliance_status, pstore};
 use node::{Failure, Paths};
 
 /// The file systems of the boot. ext4 does not name the checksum as a dependency.
@@ -82,6 +82,9 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     if let Some(wanted) = loaded.kernel_arguments.as_ref().filter(|_| !is_after_crash) {
         status.problems.extend(try_kernel_arguments(paths, &status, wanted));
     }
+    if !is_after_crash {
+        open_pstore(paths);
+    }
     crate::guest_agent::link_port();
     let generated = generated_name();
     nix::unistd::sethostname(loaded.node_name.unwrap_or(generated)).unwrap_or_default();
@@ -116,6 +119,14 @@ fn try_kernel_arguments(paths: &Paths, status: &ApplianceStatus, wanted: &[Strin
         Err(cause) => cause,
     };
     Some(Finding::warning(Kind::KernelArguments, format!("kernel_arguments of node.yaml is not in force: {cause}")))
+}
+
+/// Lets a panic leave its log in EFI's variables, and takes out that of the last one. A BIOS has no such store.
+fn open_pstore(paths: &Paths) {
+    modprobe(&["efi_pstore"]);
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    mount(Some("pstore"), pstore::MOUNT_POINT, Some("pstore"), flags, None::<&str>).unwrap_or_default();
+    pstore::empty(paths);
 }
 
 /// Stores the fields of the status that the boot decides.

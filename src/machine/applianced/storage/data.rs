@@ -116,6 +116,8 @@ pub fn copy_to(data: &Path, device: &Path, display: Display) -> io::Result<()> {
         let markers = Marker::ALL.map(|marker| target.join(marker.file_name()));
         markers.iter().filter(|path| path.exists()).try_for_each(fs::remove_file)?;
         fs::create_dir_all(target.join(STATE))?;
+        // The shutdown removes the mark of this boot only from the original, so the copy would report a crash.
+        node::files::ignore_missing(fs::remove_file(target.join(STATE).join("boots.json")))?;
         File::create(target.join(INSTALLED))?;
         Ok(nix::unistd::syncfs(top)?)
     })();

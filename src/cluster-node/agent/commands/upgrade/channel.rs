@@ -56,9 +56,13 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
         match step {
             Step::Survey => {
                 rollout_lock = rollout_lock.or_else(|| lock(paths).ok());
-                match rollout_lock {
-                    Some(_) => keeper.survey()?,
-                    None => keeper.scheduler.postpone(clock::now()),
+                let lost = upgrade_state::lost_ledger(paths);
+                match (&rollout_lock, &lost) {
+                    (Some(_), None) => keeper.survey()?,
+                    _ => keeper.scheduler.postpone(clock::now()),
+                }
+                if let Some(finding) = lost {
+                    outcome = Err(failed(&finding.to_string()));
                 }
             }
             Step::Sleep(_) if !is_first => return outcome,

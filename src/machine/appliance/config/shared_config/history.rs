@@ -87,12 +87,15 @@ impl Default for History {
 impl History {
     /// Parses the stored file; `None` if it is damaged, or of another format.
     pub fn parse(bytes: &[u8]) -> Option<History> {
-        serde_json::from_slice(bytes).ok().filter(|history: &History| {
-            let has = |link: &Link, file: &str| link.statement.file == digest_of(file);
-            history.format == FORMAT
-                && history.head().is_none_or(|head| has(head, &history.chain.file) && head.is_authentic())
-                && history.in_force.as_ref().is_none_or(|it| has(&it.link, &it.layer.file))
-        })
+        serde_json::from_slice(bytes).ok().filter(History::is_valid)
+    }
+
+    /// Whether it has this format, and its files match their versions.
+    pub fn is_valid(&self) -> bool {
+        let has = |link: &Link, file: &str| link.statement.file == digest_of(file);
+        self.format == FORMAT
+            && self.head().is_none_or(|head| has(head, &self.chain.file) && head.is_authentic())
+            && self.in_force.as_ref().is_none_or(|it| has(&it.link, &it.layer.file))
     }
 
     /// The accepted versions.

@@ -1,0 +1,79 @@
+//! Remembers to which cluster a URL of alerts belongs. A node that took the heartbeat along to another cluster would hide
+//! the death of its former one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+/// What identifies a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Owner {
+    /// The public ids of its keys.
+    pub keys: BTreeSet<String>,
+    /// The ids of its lasting members, with this node.
+    pub members: BTreeSet<String>,
+}
+
+impl Owner {
+    /// A cluster whose key was replaced by hand on every node is known by most of its other members.
+    fn continues_as(&self, present: &Owner) -> bool {
+        let kept_peers = self.members.intersection(&present.members).count().saturating_sub(1);
+        !self.keys.is_disjoint(&present.keys) || 2 * kept_peers > self.members.len().saturating_sub(1)
+    }
+}
+
+/// The content of `alert-urls.json`: the cluster of each URL, by the URL's digest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct UrlOwners(BTreeMap<String, Owner>);
+
+impl UrlOwners {
+    /// Whether `url` belongs to another cluster than the present one.
+    pub fn is_foreign(&self, url: &str, present: &Owner) -> bool {
+        self.0.get(&digest(url)).is_some_and(|owner| !owner.continues_as(present))
+    }
+
+    /// Records the configured URLs. Those of a node that has never had a peer are its own, and move with it.
+    pub fn record<'a>(&mut self, urls: impl IntoIterator<Item = &'a String>, present: &Owner) {
+        let entry = |url: &String| {
+            let is_shared = present.members.len() > 1 && !self.is_foreign(url, present);
+            let owner = if is_shared { present } else { self.0.get(&digest(url))? };
+            Some((digest(url), owner.clone()))
+        };
+        self.0 = urls.into_iter().filter_map(entry).collect();
+    }
+}
+
+fn digest(url: &str) -> String {
+    let start = Sha256::digest(url).first_chunk().copied().unwrap_or_default();
+    format!("{:016x}", u64::from_be_bytes(start))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Owner, UrlOwners};
+
+    #[test]
+    fn a_url_stays_with_the_cluster_that_has_used_it() {
+        // Each word is a cluster of the node `a`: digits are keys, and letters are members.
+        for (life, is_foreign) in [
+            ("1ab 12a", false),
+            ("1ab 2a", true),
+            ("1ab 2ax 2axy 3a", true),
+            ("1abc 2abx", true),
+            ("1abc 2a 2abc", false),
+            ("1ab 2ax 1ab", false),
+            ("1a 2ax", false),
+        ] {
+            let (url, mut owners, mut last) = ("http://a/b".to_owned(), UrlOwners::default(), None);
+            for word in life.split(' ') {
+                let (keys, members) = word.chars().map(String::from).partition(|it| it.parse::<u8>().is_ok());
+                owners.record([&url], last.insert(Owner { keys, members }));
+            }
+
+            let last = last.unwrap();
+            assert_eq!(owners.is_foreign(&url, &last), is_foreign, "{life}");
+            assert!(!owners.is_foreign("http://a/new", &last));
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! A stored value in JSON. An absent file and a damaged one are different answers.
+//!
+//! No write replaces a damaged file: `NAME.json` is renamed to `NAME.damaged`, and is a finding until the owner removes it.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+
+use log::warn;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use zeroize::Zeroizing;
+
+use crate::Paths;
+use crate::files::{self, Location};
+use base::logging::reason;
+use base::text;
+use findings::{Finding, Kind};
+
+/// The file of a `T`.
+pub struct JsonFile<T> {
+    path: fn(&Paths) -> PathBuf,
+    location: Location,
+    is_secret: bool,
+    is_valid: fn(&T) -> bool,
+    loss: &'static str,
+}
+
+impl<T: DeserializeOwned + Serialize> JsonFile<T> {
+    /// A file below `/var`. `loss` tells the owner what follows from its damage.
+    pub const fn new(path: fn(&Paths) -> PathBuf, loss: &'static str) -> Self {
+        JsonFile { path, location: Location::State, is_secret: false, is_valid: |_| true, loss }
+    }
+
+    /// A file below `/run`. Its writer has the value in memory, so it is never set aside.
+    pub const fn volatile(path: fn(&Paths) -> PathBuf) -> Self {
+        JsonFile { location: Location::Run, ..Self::new(path, "") }
+    }
+
+    /// Gives the file the mode 0600.
+    #[must_use]
+    pub const fn secret(self) -> Self {
+        JsonFile { is_secret: true, ..self }
+    }
+
+    /// Adds a check of the parsed value.
+    #[must_use]
+    pub const fn valid_if(self, is_valid: fn(&T) -> bool) -> Self {
+        JsonFile { is_valid, ..self }
+    }
+
+    /// Where the file is.
+    pub fn path(&self, paths: &Paths) -> PathBuf {
+        (self.path)(paths)
+    }
+
+    fn copy(&self, paths: &Paths) -> PathBuf {
+        self.path(paths).with_extension("damaged")
+    }
+
+    /// The value; `None` if there is no file. Wrong content is `InvalidData`, and the error quotes none of it.
+    pub fn read(&self, paths: &Paths) -> io::Result<Option<T>> {
+        let Some(bytes) = files::read_shared(&self.path(paths))?.map(Zeroizing::new) else { return Ok(None) };
+        let invalid = |cause: &str| io::Error::new(ErrorKind::InvalidData, cause);
+
+        let text = text::decode(&bytes).map_err(|_| invalid("it is not text"))?;
+        let value = serde_json::from_str(&text).map_err(|error| match error.is_eof() {
+            true => invalid("it ends too early"),
+            false => invalid(&format!("unexpected content in line {}, column {}", error.line(), error.column())),
+        })?;
+        if (self.is_valid)(&value) { Ok(Some(value)) } else { Err(invalid("it is altered, or of a later format")) }
+    }
+
+    /// The value, for a caller that can do without it. [`JsonFile::finding`] tells the owner of a damage.
+    pub fn intact(&self, paths: &Paths) -> Option<T> {
+        self.read(paths).ok().flatten()
+    }
+
+    /// The value, for a caller that will replace it. A damaged file is set aside.
+    pub fn read_for_update(&self, paths: &Paths) -> io::Result<Option<T>> {
+        match self.read(paths) {
+            Err(error) if is_damage(&error) => {
+                let (path, copy) = (self.path(paths), self.copy(paths));
+                fs::rename(&path, &copy)?;
+                warn!("unable to read {}: {}; it is {} now", path.display(), reason(&error), copy.display());
+                Ok(None)
+            }
+            other => other,
+        }
+    }
+
+    /// Replaces the file. A damaged one is set aside.
+    pub fn write(&self, paths: &Paths, value: &T) -> io::Result<()> {
+        if self.location != Location::Run {
+            self.read_for_update(paths)?;
+        }
+
+        let text = Zeroizing::new(serde_json::to_string(value)? + "\n");
+        files::replace(&self.path(paths), &text, self.is_secret, self.location)
+    }
+
+    /// Changes the value, and returns it. An unchanged one is not written.
+    pub fn update(&self, paths: &Paths, change: impl FnOnce(&mut T)) -> io::Result<T>
+    where
+        T: Clone + Default + PartialEq,
+    {
+        let before = self.read_for_update(paths)?.unwrap_or_default();
+        let mut value = before.clone();
+        change(&mut value);
+
+        if value != before {
+            self.write(paths, &value)?;
+        }
+        Ok(value)
+    }
+
+    /// The finding, if the file is damaged or was set aside.
+    pub fn finding(&self, paths: &Paths) -> Option<Finding> {
+        let (path, copy) = (self.path(paths), self.copy(paths));
+        let (what, damaged) = match self.read(paths).err().filter(is_damage) {
+            Some(error) => (format!("is damaged ({})", reason(&error)), &path),
+            None if copy.symlink_metadata().is_ok() => ("was damaged, and is set aside".to_owned(), &copy),
+            None => return None,
+        };
+
+        let finding = Finding::warning(Kind::StoredFile, format!("{} {what}: {}", path.display(), self.loss));
+        let remedy = format!("check the disk, and then type: rm -r {}", damaged.display());
+        Some(finding.with_key(path.file_name()?.to_string_lossy()).with_remedy(remedy))
+    }
+}
+
+/// Whether the error is the fault of the file, and not of this process.
+fn is_damage(error: &io::Error) -> bool {
+    match error.kind() {
+        ErrorKind::PermissionDenied => sys::process::own_user() == 0,
+        ErrorKind::OutOfMemory | ErrorKind::NotADirectory => false,
+        _ => !matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{JsonFile, Paths, fs};
+
+    const FILE: JsonFile<Vec<u8>> = JsonFile::<Vec<u8>>::new(Paths::rollouts, "lost").valid_if(|list| list.len() < 3);
+
+    #[test]
+    fn a_damaged_file_is_kept_and_is_a_finding_until_its_copy_is_removed() {
+        let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-json-{}", std::process::id())));
+        assert_eq!((FILE.read(&paths).unwrap(), FILE.finding(&paths)), (None, None));
+        FILE.write(&paths, &vec![1]).unwrap();
+
+        for content in [&b""[..], b"[1,", b"\0\0\0", b"\xff\x80", b"[\"secret\"]", b"[1,2,3]"] {
+            fs::write(FILE.path(&paths), content).unwrap();
+            let before = FILE.finding(&paths).unwrap();
+            assert!(FILE.read(&paths).is_err() && !before.text.contains("secret"), "{before}");
+
+            FILE.write(&paths, &vec![2]).unwrap();
+            assert_eq!(fs::read(FILE.copy(&paths)).unwrap(), content);
+            assert_eq!(FILE.finding(&paths).unwrap().key, before.key);
+
+            fs::remove_file(FILE.copy(&paths)).unwrap();
+            assert_eq!((FILE.intact(&paths), FILE.finding(&paths)), (Some(vec![2]), None));
+        }
+        fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();
+    }
+}

@@ -1,0 +1,80 @@
+//! Reads the log that a crashed kernel has left in the firmware's persistent store.
+
+use std::cmp::Reverse;
+use std::fs::{self, DirEntry};
+use std::path::Path;
+use std::time::SystemTime;
+
+use crate::Paths;
+use crate::files::{self, Location};
+
+/// Where the kernel shows the records.
+pub const MOUNT_POINT: &str = "/sys/fs/pstore";
+/// Where the boot of a machine moves them.
+const MOVED: &str = "/run/appliance/pstore";
+/// Where systemd-pstore moves them, into at most two levels of directories.
+const ARCHIVE: &str = "/var/lib/systemd/pstore";
+
+/// Moves the records into memory. EFI's store is small, and some firmware does not boot with a full one.
+pub fn empty(paths: &Paths) {
+    for record in files::entries(paths.resolve(Path::new(MOUNT_POINT))) {
+        let copy = paths.resolve(Path::new(MOVED)).join(record.file_name());
+        drop(fs::read(record.path()).and_then(|bytes| files::replace_bytes(&copy, &bytes, true, Location::Run)));
+        drop(fs::remove_file(record.path()));
+    }
+}
+
+/// The log of the last crash. Another system keeps its old records, so only those after `since` count there.
+pub(crate) fn kernel_log(paths: &Paths, since: Option<SystemTime>) -> String {
+    let below = |directory: &str| records(&paths.resolve(Path::new(directory)), 2);
+    let is_recent = |record: &DirEntry| record.metadata().and_then(|file| file.modified()).ok() > since;
+    let all = [MOUNT_POINT, ARCHIVE].into_iter().flat_map(below).filter(is_recent).chain(below(MOVED));
+
+    let contents = all.filter_map(|record| files::read_bytes(&record.path()).ok()?);
+    let mut parts: Vec<String> = contents.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).collect();
+    parts.retain(|part| position(part).is_some());
+    parts.sort_by_key(|part| position(part));
+    parts.join("\n")
+}
+
+fn records(directory: &Path, depth: u8) -> Vec<DirEntry> {
+    let expand = |entry: DirEntry| match depth.checked_sub(1) {
+        _ if entry.file_name().to_string_lossy().starts_with("dmesg-") => vec![entry],
+        Some(depth) => records(&entry.path(), depth),
+        None => Vec::new(),
+    };
+    files::entries(directory).flat_map(expand).collect()
+}
+
+/// A record begins like `Panic#2 Part1`. The first part of a dump has its last lines.
+fn position(record: &str) -> Option<(u32, Reverse<u32>)> {
+    let (dump, part) = record.lines().next()?.split_once('#')?.1.split_once(" Part")?;
+    Some((dump.parse().ok()?, Reverse(part.parse().ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{ARCHIVE, Location, MOUNT_POINT, Path, Paths, SystemTime, empty, files, fs, kernel_log};
+
+    #[test]
+    fn records_are_read_in_order_and_old_ones_only_if_this_boot_has_moved_them() {
+        let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-pstore-{}", std::process::id())));
+        for (directory, name, text) in [
+            (MOUNT_POINT, "dmesg-efi-1", "Panic#2 Part1\nc"),
+            (MOUNT_POINT, "dmesg-efi-2", "Panic#2 Part2\nb"),
+            (ARCHIVE, "17/001/dmesg-efi-3", "Oops#1 Part1\na"),
+        ] {
+            files::replace(&paths.resolve(Path::new(directory)).join(name), text, false, Location::Run).unwrap();
+        }
+        let lines = |since| kernel_log(&paths, Some(since)).lines().skip(1).step_by(2).collect::<String>();
+        let later = SystemTime::now() + Duration::from_secs(60);
+        assert_eq!([lines(SystemTime::UNIX_EPOCH), lines(later)], ["abc", ""]);
+
+        empty(&paths);
+        assert_eq!(lines(later), "bc");
+        assert_eq!(files::entries(paths.resolve(Path::new(MOUNT_POINT))).count(), 0);
+        fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();
+    }
+}

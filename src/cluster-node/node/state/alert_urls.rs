@@ -1,0 +1,100 @@
+//! Withholds the URLs of alerts that belong to a cluster which this node has left.
+
+use log::warn;
+
+use super::{membership_file, serf_config};
+use crate::Paths;
+use crate::files::json::JsonFile;
+use crate::files::{self, FileStamp};
+use crate::machine::shared_config;
+use base::logging::reason;
+use cluster::alerts::url_owners::{Owner, UrlOwners};
+use cluster::membership::{Secret, Stored};
+use config::alerts::Alerts;
+use config::{Config, NodeYaml};
+use findings::{Finding, Kind};
+
+pub(super) const FILE: JsonFile<UrlOwners> =
+    JsonFile::new(|paths| paths.state("alert-urls.json"), "the URLs of a former cluster may get alerts").secret();
+
+/// The membership, if the node has a URL. In doubt it keeps its alerts.
+fn membership(paths: &Paths, alerts: &Alerts) -> Option<Stored> {
+    alerts.urls().next()?;
+    membership_file::read(&paths.membership()).ok()?.filter(|stored| !stored.damaged)
+}
+
+fn owner(stored: &Stored) -> Owner {
+    let ledger = stored.ledger();
+    let members = ledger.members().filter(|join| !stored.is_ephemeral(&join.node));
+    Owner { keys: stored.lineage().1, members: members.map(|join| join.node.to_string()).collect() }
+}
+
+/// The settings without the URLs of a former cluster, and the finding if there is such a URL.
+pub fn usable(paths: &Paths, config: &Config) -> (Alerts, Option<Finding>) {
+    let mut alerts = config.alerts();
+    let Some(present) = membership(paths, &alerts).as_ref().map(owner) else { return (alerts, None) };
+    let owners = FILE.intact(paths).unwrap_or_default();
+
+    // The owner has signed cluster.yaml for one cluster, so that decides about its URLs.
+    let history = shared_config::history(paths);
+    let shared = history.layer().map(|layer| NodeYaml::parse(layer.file.as_bytes()).config.alerts());
+    let has_moved = history.in_force().is_some_and(|link| !present.keys.contains(&link.statement.cluster));
+    let remedy_for = |url: &String| match shared.iter().flat_map(Alerts::urls).any(|shared| shared == url) {
+        true => has_moved.then(|| "set this cluster's URLs with 'node-agent config edit --all'".to_owned()),
+        false => owners.is_foreign(url, &present).then(|| {
+            format!("set this cluster's URLs, or keep the present ones with: rm {}", FILE.path(paths).display())
+        }),
+    };
+
+    let (mut keys, mut remedy) = (Vec::new(), None);
+    for (key, url) in [("alerts.url", &mut alerts.url), ("alerts.heartbeat", &mut alerts.heartbeat)] {
+        if let Some(found) = url.as_ref().and_then(remedy_for) {
+            keys.push(key);
+            (*url, remedy) = (None, Some(found));
+        }
+    }
+
+    let text = format!("this node sends nothing to {} of its former cluster", keys.join(" and "));
+    (alerts, remedy.map(|remedy| Finding::warning(Kind::Alerts, text).with_key("former-cluster").with_remedy(remedy)))
+}
+
+fn record(paths: &Paths, config: &Config) {
+    let alerts = config.alerts();
+    let key = serf_config::gossip_key(config).ok().and_then(|key| Secret::new(&key));
+    // A file with another key is already meant for the next cluster.
+    let Some((stored, _)) = membership(paths, &alerts).zip(key).filter(|(stored, key)| stored.has_had(key)) else {
+        return;
+    };
+
+    if let Err(error) = FILE.update(paths, |owners| owners.record(alerts.urls(), &owner(&stored))) {
+        let (path, cause) = (FILE.path(paths), reason(&error));
+        warn!("unable to write {}: {cause}; remove the URLs of alerts before you move this node", path.display());
+    }
+}
+
+/// [`usable`] for the agent. It also records the URLs, and reads the files only after a change.
+pub struct Follower {
+    paths: Paths,
+    inputs: Option<(Alerts, [Option<FileStamp>; 3])>,
+    usable: Alerts,
+}
+
+impl Follower {
+    /// A follower that has seen no configuration.
+    pub fn new(paths: &Paths) -> Follower {
+        Follower { paths: paths.clone(), inputs: None, usable: Config::default().alerts() }
+    }
+
+    /// The usable settings. Without a configuration they are the last ones.
+    pub fn usable(&mut self, config: Option<&Config>) -> Alerts {
+        let paths = &self.paths;
+        let files = || [paths.membership(), shared_config::history_path(paths), FILE.path(paths)];
+        let inputs = config.map(|config| (config.alerts(), files().map(|file| files::stamp(&file))));
+
+        if let Some(config) = config.filter(|_| inputs != self.inputs) {
+            record(paths, config);
+            (self.inputs, self.usable) = (inputs, usable(paths, config).0);
+        }
+        self.usable.clone()
+    }
+}

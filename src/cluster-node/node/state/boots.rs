@@ -1,0 +1,65 @@
+//! Performs [`findings::boot`]: identifies the boot, and keeps its mark in `boots.json`.
+
+use std::fs;
+
+use log::warn;
+
+use crate::files::json::JsonFile;
+use crate::machine::pstore;
+use crate::{Paths, clock};
+use base::logging::reason;
+use findings::Finding;
+use findings::boot::{Boot, Boots};
+
+/// The unit of the times in `/proc`.
+const TICKS_PER_SEC: u64 = 100;
+/// The index of the start time among the fields of `/proc/PID/stat` that follow the name.
+const START_TIME_FIELD: usize = 19;
+
+/// The mark, and the last crashes.
+pub const FILE: JsonFile<Boots> = JsonFile::new(|paths| paths.state("boots.json"), "a recent crash is not reported");
+
+/// A container has the boot id of its host, so the start time of PID 1 is a part of the id. A re-exec keeps that.
+fn present_boot() -> Option<Boot> {
+    let kernel = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let stat = fs::read_to_string("/proc/1/stat").ok()?;
+    let ticks: u64 = stat.rsplit(')').next()?.split_whitespace().nth(START_TIME_FIELD)?.parse().ok()?;
+
+    let age_secs = clock::since_boot().saturating_sub(ticks / TICKS_PER_SEC);
+    Some(Boot { id: format!("{}-{ticks}", kernel.trim()), age_secs })
+}
+
+fn enter(paths: &Paths, boots: &mut Boots, boot: &Boot) {
+    let marked = || FILE.path(paths).metadata().and_then(|file| file.modified()).ok();
+    let log = boots.has_crashed_before(boot).then(|| pstore::kernel_log(paths, marked()));
+    boots.start(boot, clock::now(), &log.unwrap_or_default());
+}
+
+/// Marks this boot, and records a crash before it.
+pub fn start(paths: &Paths) {
+    let Some(boot) = present_boot() else { return };
+    if let Err(error) = FILE.update(paths, |boots| enter(paths, boots, &boot)) {
+        warn!("unable to write {}: {}; a crash may go unreported", FILE.path(paths).display(), reason(&error));
+    }
+}
+
+/// Removes the mark.
+pub fn stop(paths: &Paths) {
+    let Some(boot) = present_boot() else { return };
+    let stored = FILE.update(paths, |boots| {
+        enter(paths, boots, &boot);
+        boots.stop(&boot);
+    });
+
+    // A full disk must not turn a shutdown into a crash.
+    if stored.is_err() && FILE.read(paths).is_ok() {
+        drop(fs::remove_file(FILE.path(paths)));
+    }
+}
+
+/// The recent crashes, with one that the agent has been unable to store.
+pub fn findings(paths: &Paths) -> Vec<Finding> {
+    let Some((mut boots, boot)) = FILE.intact(paths).zip(present_boot()) else { return Vec::new() };
+    enter(paths, &mut boots, &boot);
+    boots.findings(&boot, clock::now(), clock::date)
+}

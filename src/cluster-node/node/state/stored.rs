@@ -1,0 +1,57 @@
+//! The files of JSON that a node can run without. The identity, the keyring and the membership have their own rules.
+
+use super::{advertised_name, alert_urls, boots};
+use crate::Paths;
+use crate::files::json::JsonFile;
+use crate::machine::{shared_config, upgrade_state};
+use cluster::alerts::smart::FailingDisks;
+use cluster::alerts::{journal, status};
+use cluster::sightings::Sightings;
+use findings::Finding;
+use findings::unit::FailedJobs;
+use k3s_policy::{renewal, restore};
+
+/// What the owner was told.
+pub const ALERTS: JsonFile<journal::Stored> =
+    JsonFile::new(|paths| paths.state("alerts.json"), "alerts may be repeated, also muted ones");
+/// The state of alerts on this node.
+pub const ALERT_STATUS: JsonFile<status::Status> = JsonFile::volatile(|paths| paths.runtime("alerts.json"));
+/// The disks that fail their SMART check.
+pub const SMART: JsonFile<FailingDisks> =
+    JsonFile::new(|paths| paths.state("smart.json"), "a failing disk is not reported while it sleeps");
+/// The whole result of the last SMART check, which must not depend on the disk that it is about.
+pub const SMART_STATUS: JsonFile<FailingDisks> = JsonFile::volatile(|paths| paths.runtime("smart.json"));
+/// The jobs whose last run has failed.
+pub const FAILED_JOBS: JsonFile<FailedJobs> =
+    JsonFile::new(|paths| paths.state("failed-jobs.json"), "a job that failed before this boot is not reported");
+/// When and where each member was last seen.
+pub const LAST_SEEN: JsonFile<Sightings> = JsonFile::new(Paths::last_seen, "it is unknown when members were last seen");
+/// The rollouts for which this machine has installed an image.
+pub const ROLLOUTS: JsonFile<Vec<String>> = JsonFile::new(Paths::rollouts, "a repeated request may install again");
+/// The restart of k3s that is to renew its certificates.
+pub const K3S_RENEWAL: JsonFile<renewal::Attempt> =
+    JsonFile::new(Paths::k3s_renewal, "k3s may restart once more for its certificates");
+/// The restores of etcd that this server knows of.
+pub const K3S_ETCD: JsonFile<restore::History> =
+    JsonFile::new(Paths::k3s_etcd, "this server asks again whether it is a member of etcd").secret();
+
+/// A finding for each file below `/var` that is damaged, or was set aside.
+pub fn findings(paths: &Paths) -> Vec<Finding> {
+    let all = [
+        ALERTS.finding(paths),
+        SMART.finding(paths),
+        FAILED_JOBS.finding(paths),
+        LAST_SEEN.finding(paths),
+        ROLLOUTS.finding(paths),
+        K3S_RENEWAL.finding(paths),
+        K3S_ETCD.finding(paths),
+        advertised_name::FILE.finding(paths),
+        alert_urls::FILE.finding(paths),
+        boots::FILE.finding(paths),
+        shared_config::HISTORY.finding(paths),
+        upgrade_state::LEDGER.finding(paths),
+        upgrade_state::SCHEDULE.finding(paths),
+        upgrade_state::BASELINE.finding(paths),
+    ];
+    all.into_iter().flatten().collect()
+}
