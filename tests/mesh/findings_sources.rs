@@ -163,7 +163,7 @@ fn a_machine_that_has_left_sends_nothing_and_the_new_key_ends_the_leak() {
         [with_urls(1, "/home"), site.plan(2), with_urls(3, "/own"), with_urls(4, "/own")].map(|it| it.start());
     let [home, by_cluster_yaml, by_node_yaml, _expelled] = &machines;
     connected(&machines);
-    succeeded("sharing", site.share("a", &[&home.address], &(site.laptop.login(&["a"]) + &site.alerts())));
+    succeeded("sharing", site.share("a", &[&home.address], &(site.laptop.login(&["a", "b"]) + &site.alerts())));
     eventually("n2 follows", || by_cluster_yaml.log("node-agent").contains(" is in force"));
 
     home.run("node-agent expel n4");
