@@ -120,6 +120,9 @@ pub struct Progress {
     pub target: Option<Fingerprint>,
     /// The members, this node included, by name. They get the key, and no other identity does.
     pub nodes: Vec<NodeProgress>,
+    /// The members that use the target key, and have yet to report that they have stored it.
+    #[serde(default)]
+    pub unconfirmed: Vec<String>,
     /// The live members of gossip without a valid record.
     pub strangers: Vec<String>,
     /// The live members of gossip that are excluded. They have another key, so gossip marks them failed within seconds.

@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 
 use super::command::{Command, NodeProgress, Progress, Reach, Recorded, Refused};
+use super::contacts::Contact;
 use super::event::NoResponse;
+use super::message::Report;
 use super::observation::Observation;
 use super::statement::{Join, Reason, is_name};
 use super::status::Standing;
@@ -21,7 +23,7 @@ impl Membership {
         let replaced = self.ring().iter().map(super::Secret::fingerprint).collect();
         let (mut expelled, mut guest) = (Vec::new(), None);
         match command {
-            Command::Progress => {}
+            Command::Progress => self.ask_for_storage(),
             Command::Invite => self.record_invitation(),
             Command::Expel { node } => expelled = self.expel(&node)?,
             Command::ExpelLeft { dry_run } => expelled = self.expel_left(dry_run)?,
@@ -193,10 +195,29 @@ impl Membership {
         Ok(())
     }
 
+    /// The members that gossip shows with the target key, and that have not reported it as stored. Gossip also shows a
+    /// key that a node holds only in its memory. A member that does not answer cannot report anything.
+    fn unconfirmed(&self) -> BTreeSet<WgKey> {
+        let Some(key) = self.target_key() else { return BTreeSet::new() };
+        let has_stored = |report: &Report| report.uses == *key.id() && report.unsaved.is_none();
+        let is_done = |contact: &Contact| {
+            matches!(contact.outcome, Some(Err(_))) || contact.report.as_ref().is_some_and(has_stored)
+        };
+
+        let switched = self.live_peers().filter(|(.., seen)| seen.direct && seen.uses(key));
+        let switched = switched.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard));
+        switched.filter(|wireguard| !self.contacts.peers.get(wireguard).is_some_and(is_done)).collect()
+    }
+
+    fn ask_for_storage(&mut self) {
+        self.unconfirmed().into_iter().for_each(|wireguard| self.push_to(wireguard));
+    }
+
     /// The progress of the key change on all members.
     pub fn progress(&self) -> Progress {
         let (listed, status) = (self.by_node(), self.status());
         let target = if self.is_settled() { Some(self.primary()) } else { self.target_key() };
+        let unconfirmed = self.unconfirmed();
         let node = |join: &Join| {
             let (seen, contact) = (listed.get(&join.node), self.contacts.peers.get(&join.wireguard));
             let report = contact.and_then(|contact| contact.report.as_ref());
@@ -230,6 +251,10 @@ impl Membership {
         Progress {
             target: target.map(super::Secret::fingerprint),
             nodes,
+            unconfirmed: unconfirmed
+                .iter()
+                .filter_map(|key| Some(self.ledger.member_with(*key)?.name.clone()))
+                .collect(),
             strangers: self.unexpelled_strangers().cloned().collect(),
             outsiders: outsiders.map(|(name, _)| name.clone()).collect(),
             guests: self.guest_overview(),

@@ -205,6 +205,9 @@ impl Obstacle {
                 ObstacleKind::Persistent,
                 format!("{node} to store the new key, which it uses: {cause}; repair its disk"),
             ),
+            _ if !progress.unconfirmed.is_empty() => {
+                obstacle(ObstacleKind::Transient, format!("{} to store the new key", progress.unconfirmed.join(", ")))
+            }
             (.., nodes) if !nodes.is_empty() => {
                 obstacle(ObstacleKind::Cosmetic, format!("gossip to show {nodes} with the new key"))
             }
