@@ -12,9 +12,6 @@
 //!    cluster that invites it.
 //!
 //! `RULES_RUNS` and `MOVES_RUNS` are the numbers of the random scenarios.
-//!
-//! Rule 4 has a known fault, which `SWIM_SEED=139104233745624 RULES_RUNS=1` replays. A newcomer is invited with a key
-//! that concurrent rotations and expulsions replace at once. It stays on that key, and still calls itself a member.
 
 mod damage;
 mod ephemeral;

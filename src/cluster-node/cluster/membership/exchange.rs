@@ -243,7 +243,7 @@ impl Membership {
             Body::Join(_) | Body::Barrier(_) | Body::Key(_) => None,
         });
         let offered: Vec<_> = offered.collect();
-        let held = offered.iter().filter(|join| self.ledger.is_expelled(&join.node)).map(|join| &join.key).collect();
+        let held = offered.iter().map(|join| &join.key).collect();
         let mut joins = self.ledger.identities().filter(|join| join.wireguard == to).chain(offered);
         let barrier = joins.find_map(|join| self.ledger.excluding(&join.node, &join.key));
         barrier.map(|barrier| self.ledger.proof(barrier, &held)).unwrap_or_default()

@@ -503,22 +503,21 @@ impl Ledger {
     }
 
     /// `barrier` and the statements that its validity depends on. They prove to a node that it is excluded, and reveal
-    /// no change after it or after the last summary. If the node holds later keys (`held`), the proof extends to them:
-    /// a node that has started over recognizes its cluster only by its key.
+    /// no change after it or after the last summary. The proof extends to the keys that the node holds (`held`), which
+    /// may be later than `barrier` or concurrent with it: a new node recognizes its cluster only by its key.
     pub fn proof(&self, barrier: &Barrier, held: &BTreeSet<&KeyId>) -> Vec<Statement> {
-        let is_later = |new: &&NewKey| held.contains(&new.key) && !self.superseding(&new.key).contains(&barrier);
-        let later: Vec<&NewKey> = self.new_keys().map(|(_, new)| new).filter(is_later).collect();
+        let held: Vec<&NewKey> = self.new_keys().map(|(_, new)| new).filter(|new| held.contains(&new.key)).collect();
         // The history has gaps, which only the summaries and their restated keys close.
         let summaries: BTreeSet<Digest> = self.summaries().map(|(digest, _)| digest).collect();
         let restated =
             self.new_keys().filter(|(_, new)| summaries.contains(&new.basis)).flat_map(|(_, new)| &new.after);
-        let latest = restated.chain(&barrier.after).chain(later.iter().flat_map(|new| &new.after));
+        let latest = restated.chain(&barrier.after).chain(held.iter().flat_map(|new| &new.after));
         let before = verdict::history(&self.bodies(), &latest.copied().collect());
         let earlier = before.iter().filter_map(|digest| self.barrier(digest));
         let known: BTreeSet<&NodeId> =
             earlier.chain([barrier]).flat_map(|one| one.knows.iter().chain(one.authorities())).collect();
         let needed = self.statements().filter(|(digest, one)| match &one.body {
-            Body::Join(join) => known.contains(&join.node) || later.iter().any(|new| new.author == join.node),
+            Body::Join(join) => known.contains(&join.node) || held.iter().any(|new| new.author == join.node),
             Body::Barrier(other) => other == barrier || before.contains(digest),
             Body::Key(new) => {
                 new.after.iter().all(|one| before.contains(one) || !self.is_valid(one) && self.is_accepted(one))

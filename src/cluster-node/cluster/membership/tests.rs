@@ -398,3 +398,21 @@ fn the_stored_format_stays_readable() {
     assert_eq!(alone.classify(&key(7), Some(&read)), Configured::Back);
     assert_eq!(read.classify(&key(8), Some(&alone)), Configured::Older);
 }
+
+#[test]
+fn a_newcomer_learns_that_a_concurrent_change_has_superseded_its_key() {
+    let [mut inviter, mut other, ..] = four();
+    inviter.rotate();
+    let invited = inviter.0.target_key().unwrap().clone();
+    other.expel("node4").unwrap();
+    inviter.receive_from(&other);
+
+    let mut newcomer = Node::start(identity(5), 5, invited.clone());
+    newcomer.meet(&[1, 3, 5], &invited);
+    let proof = inviter.response_to(&newcomer).statements;
+    let anchors = super::verdict::Anchors { keys: newcomer.0.own_keys(), open: None };
+    newcomer.0.merge(proof, Some(&anchors));
+    newcomer.drain();
+
+    assert_eq!(newcomer.0.status().standing, super::Standing::Superseded { says: "node2".to_owned() });
+}
