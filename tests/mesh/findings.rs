@@ -97,7 +97,7 @@ fn every_kind_reaches_status_nodes_metrics_and_a_post() {
 
     let why_not_posted = |kind: &Kind| match kind {
         Kind::Missing => Some("every node has it, so the sender posts its own view, and `nodes` has a row instead"),
-        Kind::Alerts => Some("posts fail, so the end of the heartbeat tells the owner"),
+        Kind::Alerts => Some("its notes say that posts fail, so the end of the heartbeat tells the owner"),
         _ => None,
     };
     // One reply to `nodes` has room for a part of the kinds.
