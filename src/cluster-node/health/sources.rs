@@ -24,6 +24,7 @@ const SOURCES: &[Source] = &[
     alerts,
     former_urls,
     k3s::certificate_findings,
+    k3s::leaked_token_findings,
     virtual_ip,
     removals,
 ];

@@ -36,6 +36,9 @@ pub struct Condition {
     /// Whether the node will undo the cordon of its drain as soon as the API answers.
     #[serde(skip)]
     pub is_returning: bool,
+    /// Whether this is an agent, and no server runs the API.
+    #[serde(skip)]
+    pub lacks_api: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's interface")]
@@ -95,10 +98,11 @@ impl Condition {
         ((self.ready != Some(true) || !self.pressure.is_empty()) && !self.off).then(|| self.text())
     }
 
-    /// The same as a finding.
+    /// The same as a finding. All agents share the one about their servers.
     pub fn finding(&self) -> Option<Finding> {
         let text = format!("in Kubernetes this node is {}", self.problem()?);
-        Some(Finding::error(Kind::K3s, text).with_key("").with_remedy("see 'initctl logs k3s'"))
+        let finding = Finding::error(Kind::K3s, text).with_remedy("see 'initctl logs k3s'");
+        Some(if self.lacks_api { finding.with_key("servers").cluster_wide() } else { finding.with_key("") })
     }
 
     /// The state for `node-agent status`.

@@ -1,12 +1,14 @@
-//! The warnings about the whole Kubernetes cluster, for `node-agent status` and `nodes`.
+//! The findings about etcd, and about the nodes, ports and budgets of Kubernetes.
 
 use std::collections::BTreeSet;
 
 use super::drain::objects::{Budget, Node, Pod, Service};
 use super::drain::outcome::names;
 use super::drain::placement::matches;
+use super::inspection::focus::{Focus, Selection};
 use super::rename::split_id;
 use super::steward::{OUT_OF_SERVICE, UNTIL_READY};
+use findings::{Finding, Kind};
 
 /// The label that k3s gives the members of etcd.
 const ETCD_LABEL: &str = "node-role.kubernetes.io/etcd";
@@ -18,7 +20,7 @@ const SERVICE_LB_LABEL: &str = "svccontroller.k3s.cattle.io/svcname";
 pub struct Objects {
     /// All nodes.
     pub nodes: Vec<Node>,
-    /// All pods.
+    /// All pods, or at least those of [`suspects`] and of the last [`port_users`].
     pub pods: Vec<Pod>,
     /// All Services.
     pub services: Vec<Service>,
@@ -37,6 +39,17 @@ pub struct Members {
     pub outer: BTreeSet<String>,
 }
 
+impl Members {
+    fn has_name_of(&self, node: &Node) -> bool {
+        self.names.contains(node.name()) || split_id(node.name()).is_some_and(|(stem, _)| self.names.contains(stem))
+    }
+
+    /// Whether gossip shows the member of `node` as dead. Kubernetes needs another minute for that.
+    pub(crate) fn has_lost(&self, node: &Node) -> bool {
+        self.has_name_of(node) && !node.has_address_in(&self.alive)
+    }
+}
+
 /// A port that a node needs for itself.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnPort {
@@ -48,23 +61,55 @@ pub struct OwnPort {
     pub user: &'static str,
 }
 
-/// All warnings, the most urgent first.
-pub fn of(objects: &Objects, members: &Members, ports: &[OwnPort]) -> Vec<String> {
+/// All findings, the most urgent first.
+pub fn of(objects: &Objects, members: &Members, ports: &[OwnPort]) -> Vec<Finding> {
     let mut all = Vec::from_iter(etcd(&objects.nodes, members));
-    all.extend(
-        objects
-            .nodes
-            .iter()
-            .filter_map(|node| without_member(node, members).or_else(|| waiting_pods(node, &objects.pods, members))),
-    );
-    all.extend(objects.nodes.iter().filter_map(still_out_of_service));
-    all.extend(ports.iter().filter_map(|port| claimed_port(objects, members, port)));
-    all.extend(budget_warning(&strict_budgets(objects)));
+    let mut add = |topic: &str, name: &str, message: Option<String>| {
+        all.extend(message.map(|it| Finding::warning(Kind::Kubernetes, it).with_key(format!("{topic}/{name}"))));
+    };
+
+    for node in &objects.nodes {
+        match without_member(node, members) {
+            None => add("waiting", node.name(), waiting_pods(node, &objects.pods, members)),
+            message => add("no-member", node.name(), message),
+        }
+        add("taint", node.name(), still_out_of_service(node));
+    }
+    for port in ports {
+        add("port", &format!("{}-{}", port.protocol, port.number), claimed_port(objects, members, port));
+    }
+    for budget in strict_budgets(objects) {
+        add("budget", &budget, budget_warning(std::slice::from_ref(&budget)));
+    }
     all
 }
 
+/// The pods of the dead nodes, and of the budgets that allow no eviction at present.
+pub fn suspects(objects: &Objects, members: &Members) -> Focus {
+    let dead = objects.nodes.iter().filter(|node| members.has_lost(node));
+    let closed = objects.budgets.iter().filter(|budget| budget.status.disruptions_allowed == 0);
+    let covered = closed.filter_map(|Budget { metadata, spec, .. }| {
+        Some(Selection::Labelled(metadata.namespace.clone(), spec.selector.as_ref()?.match_labels.clone()))
+    });
+    dead.map(|node| Selection::Node(node.name().to_owned())).chain(covered).collect()
+}
+
+/// The pods that ask for one of `ports`.
+pub fn port_users(objects: &Objects, ports: &[OwnPort]) -> Focus {
+    let users = objects.pods.iter().filter(|pod| ports.iter().any(|port| uses(pod, port)));
+    users.map(|pod| Selection::Labelled(pod.metadata.namespace.clone(), pod.metadata.labels.clone())).collect()
+}
+
+/// The API fills in `hostPort` for the ports of a pod in the host's network.
+fn uses(pod: &Pod, own: &OwnPort) -> bool {
+    let mut ports = pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|it| &it.ports);
+    !pod.is_finished()
+        && !pod.metadata.labels.contains_key(SERVICE_LB_LABEL)
+        && ports.any(|port| port.host_port == own.number && port.protocol == own.protocol)
+}
+
 /// A single server gets no warning: its owner expects no redundancy.
-fn etcd(nodes: &[Node], members: &Members) -> Option<String> {
+fn etcd(nodes: &[Node], members: &Members) -> Option<Finding> {
     let servers: Vec<&Node> = nodes.iter().filter(|node| node.metadata.labels.contains_key(ETCD_LABEL)).collect();
     let down = servers.iter().filter(|node| !(node.is_ready() && node.has_address_in(&members.alive)));
     let down: Vec<String> = down.map(|node| node.name().to_owned()).collect();
@@ -76,7 +121,10 @@ fn etcd(nodes: &[Node], members: &Members) -> Option<String> {
     };
     let up = all - down.len();
     (all > 1 && up <= quorum).then(|| {
-        format!("one more failure stops Kubernetes: etcd needs {quorum} of its {all} servers, and has {up}; {remedy}")
+        let text = format!("one more failure stops Kubernetes: etcd needs {quorum} of its {all} servers, and has {up}");
+        // In a rolling reboot some server is always down, but none for long.
+        let key = down.iter().fold("spare".to_owned(), |key, name| format!("{key}/{name}"));
+        Finding::warning(Kind::Etcd, text).with_key(key).with_remedy(remedy)
     })
 }
 
@@ -109,9 +157,7 @@ fn still_out_of_service(node: &Node) -> Option<String> {
 
 fn without_member(node: &Node, members: &Members) -> Option<String> {
     let name = node.name();
-    let has_member = members.names.contains(name)
-        || split_id(name).is_some_and(|(stem, _)| members.names.contains(stem))
-        || (node.is_ready() && node.has_address_in(&members.alive));
+    let has_member = members.has_name_of(node) || (node.is_ready() && node.has_address_in(&members.alive));
     (!has_member).then(|| {
         format!(
             "Kubernetes has a Node {name}, but the cluster has no such member; if it is gone for good, on a server: \
@@ -120,7 +166,8 @@ fn without_member(node: &Node, members: &Members) -> Option<String> {
     })
 }
 
-fn claimed_port(objects: &Objects, members: &Members, &OwnPort { protocol, number, user }: &OwnPort) -> Option<String> {
+fn claimed_port(objects: &Objects, members: &Members, own: &OwnPort) -> Option<String> {
+    let &OwnPort { protocol, number, user } = own;
     let addresses =
         || objects.nodes.iter().flat_map(|node| &node.status.addresses).map(|it| &it.address).chain(&members.outer);
     let services = objects.services.iter().filter(|Service { spec, status, .. }| {
@@ -132,13 +179,7 @@ fn claimed_port(objects: &Objects, members: &Members, &OwnPort { protocol, numbe
         let mut ports = spec.ports.iter().filter(|port| port.protocol == protocol);
         ports.any(|port| port.node_port == number || (is_on_nodes && port.port == number))
     });
-    // The API fills in `hostPort` for the ports of a pod in the host's network.
-    let pods = objects.pods.iter().filter(|pod| {
-        let mut ports = pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|it| &it.ports);
-        !pod.is_finished()
-            && !pod.metadata.labels.contains_key(SERVICE_LB_LABEL)
-            && ports.any(|port| port.host_port == number && port.protocol == protocol)
-    });
+    let pods = objects.pods.iter().filter(|pod| uses(pod, own));
     let services = services.map(|service| format!("Service {}", service.metadata.qualified_name()));
     let all: Vec<String> = services.chain(pods.map(|pod| format!("pod {}", pod.name()))).collect();
     (!all.is_empty())
@@ -156,9 +197,13 @@ pub fn strict_budgets(Objects { nodes, pods, budgets, .. }: &Objects) -> Vec<Str
             && budget.spec.selector.as_ref().is_some_and(|selector| matches(selector, &pod.metadata.labels))
     };
     let strict = budgets.iter().filter(|budget| {
-        nodes.len() > 1
-            && (1..=budget.status.desired_healthy).contains(&budget.status.expected_pods)
-            && pods.iter().any(|pod| is_plain(pod) && covers(budget, pod))
+        let (finished, live): (Vec<&Pod>, Vec<&Pod>) =
+            pods.iter().filter(|pod| covers(budget, pod)).partition(|pod| pod.is_finished());
+        // With a number in `minAvailable`, Kubernetes expects every pod with the labels. Otherwise it counts replicas.
+        let surplus = if budget.spec.min_available.is_number() { finished.len() } else { 0 };
+        let expected = budget.status.expected_pods.saturating_sub(surplus);
+
+        nodes.len() > 1 && (1..=budget.status.desired_healthy).contains(&expected) && live.into_iter().any(is_plain)
     });
     strict.map(|budget| budget.metadata.qualified_name()).collect()
 }
@@ -194,6 +239,9 @@ mod tests {
     fn warnings(objects: &Objects, alive: &str) -> String {
         let [names, alive, outer] = ["abcde", alive, "L"].map(|names| names.chars().map(String::from).collect());
         of(objects, &Members { names, alive, outer }, &[OwnPort { protocol: "UDP", number: 51820, user: "WireGuard" }])
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
             .join("\n")
     }
 

@@ -11,6 +11,7 @@ use crate::address_change::has_etcd;
 use crate::drain::client::Client;
 use crate::etcd;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use crate::leaks;
 use crate::plan::Plan;
 use crate::virtual_ip::handover;
 use cluster::Status;
@@ -98,6 +99,7 @@ impl<'a> Server<'a> {
             );
         }
         self.remember(record.serial);
+        leaks::update(self.paths, &record);
         let view = View::new(census, record, nodes.iter().map(retirement::registration).collect(), etcd);
         Ok(Observation { view, nodes })
     }

@@ -18,7 +18,7 @@ use node::state::k3s_ranges;
 use node::{Failure, Paths};
 
 /// Under /run, so that node-agent writes the token to no disk.
-const TOKEN_PATH: &str = "/run/cluster-os/k3s-token";
+pub(crate) const TOKEN_PATH: &str = "/run/cluster-os/k3s-token";
 
 /// Writes the token and config.yaml. Returns the mesh address in it.
 pub(super) fn configure(paths: &Paths, plan: &Plan, facts: &Facts, begin: &Start) -> Result<Ipv4Addr, Failure> {

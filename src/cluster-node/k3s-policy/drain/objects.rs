@@ -74,8 +74,14 @@ objects! {
         #[serde(rename = "f:tolerations")] tolerations: Option<IgnoredAny>,
         #[serde(rename = "f:unschedulable")] unschedulable: Option<IgnoredAny>,
     }
-    /// A condition of a node or a pod.
-    Condition { #[serde(rename = "type")] kind: String, status: String, last_transition_time: Option<String>, }
+    /// A condition of an object.
+    Condition {
+        #[serde(rename = "type")] kind: String,
+        status: String,
+        reason: String,
+        message: String,
+        last_transition_time: Option<String>,
+    }
 
     /// A node of Kubernetes.
     Node { metadata: Metadata, spec: NodeSpec, status: NodeStatus, }
@@ -101,13 +107,23 @@ objects! {
         containers: Vec<Container>,
         init_containers: Vec<Container>,
         volumes: Vec<PodVolume>,
+        restart_policy: String,
     }
     /// `PodStatus`.
-    PodStatus { phase: String, conditions: Vec<Condition>, container_statuses: Vec<ContainerStatus>, }
+    PodStatus {
+        phase: String,
+        conditions: Vec<Condition>,
+        container_statuses: Vec<ContainerStatus>,
+        init_container_statuses: Vec<ContainerStatus>,
+    }
     /// `ContainerStatus`.
-    ContainerStatus { state: ContainerState, }
+    ContainerStatus { name: String, ready: bool, restart_count: u32, state: ContainerState, last_state: ContainerState, }
     /// `ContainerState`.
-    ContainerState { running: Option<Running>, }
+    ContainerState { running: Option<Running>, waiting: Option<Waiting>, terminated: Option<Terminated>, }
+    /// `ContainerStateWaiting`.
+    Waiting { reason: String, }
+    /// `ContainerStateTerminated`.
+    Terminated { reason: String, exit_code: i32, started_at: Option<String>, finished_at: Option<String>, }
     /// `ContainerStateRunning`.
     Running { started_at: Option<String>, }
     /// `Toleration`.
@@ -164,6 +180,35 @@ objects! {
     /// `PodTemplateSpec`.
     Template { spec: PodSpec, }
 
+    /// A Deployment, a StatefulSet, a DaemonSet or a CronJob.
+    Workload { #[serde(skip)] kind: WorkloadKind, metadata: Metadata, spec: WorkloadSpec, status: WorkloadStatus, }
+    /// The `spec` of any workload.
+    WorkloadSpec { replicas: usize, selector: LabelSelector, suspend: bool, job_template: JobTemplate, }
+    /// The `status` of any workload.
+    WorkloadStatus {
+        #[serde(alias = "numberReady")] ready_replicas: usize,
+        desired_number_scheduled: usize,
+        current_number_scheduled: usize,
+        conditions: Vec<Condition>,
+        active: Vec<IgnoredAny>,
+        last_schedule_time: Option<String>,
+        last_successful_time: Option<String>,
+    }
+    /// `JobTemplateSpec`.
+    JobTemplate { spec: JobSpec, }
+    /// `JobSpec`.
+    JobSpec { ttl_seconds_after_finished: Option<u32>, template: Template, }
+    /// A Job.
+    Job { metadata: Metadata, status: JobStatus, }
+    /// `JobStatus`.
+    JobStatus { conditions: Vec<Condition>, }
+    /// A namespace.
+    Namespace { metadata: Metadata, }
+    /// A Lease.
+    Lease { metadata: Metadata, spec: LeaseSpec, }
+    /// `LeaseSpec`.
+    LeaseSpec { holder_identity: String, lease_duration_seconds: u64, }
+
     /// A Service.
     Service { metadata: Metadata, spec: ServiceSpec, status: ServiceStatus, }
     /// `ServiceSpec`.
@@ -192,9 +237,9 @@ objects! {
     /// A PodDisruptionBudget.
     Budget { metadata: Metadata, spec: BudgetSpec, status: BudgetStatus, }
     /// `PodDisruptionBudgetSpec`.
-    BudgetSpec { selector: Option<LabelSelector>, }
+    BudgetSpec { selector: Option<LabelSelector>, min_available: serde_json::Value, }
     /// `PodDisruptionBudgetStatus`.
-    BudgetStatus { expected_pods: i32, desired_healthy: i32, }
+    BudgetStatus { expected_pods: usize, desired_healthy: usize, disruptions_allowed: usize, }
 
     /// `PersistentVolumeClaim`.
     VolumeClaim { spec: ClaimSpec, }
@@ -208,6 +253,38 @@ objects! {
         local: Option<HostPath>,
         node_affinity: NodeAffinity,
         claim_ref: Option<Metadata>,
+    }
+}
+
+/// The kind of a [`Workload`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WorkloadKind {
+    /// Its pods belong to ReplicaSets.
+    #[default]
+    Deployment,
+    /// Its pods keep their names.
+    StatefulSet,
+    /// It has a pod on each node.
+    DaemonSet,
+    /// It creates Jobs.
+    CronJob,
+}
+
+impl WorkloadKind {
+    /// All kinds.
+    pub const ALL: [Self; 4] = [Self::Deployment, Self::StatefulSet, Self::DaemonSet, Self::CronJob];
+
+    /// Its name for kubectl.
+    pub(crate) fn word(self) -> String {
+        format!("{self:?}").to_ascii_lowercase()
+    }
+}
+
+impl Workload {
+    /// Sets the kind, which the items of a list lack.
+    #[must_use]
+    pub fn of_kind(self, kind: WorkloadKind) -> Workload {
+        Workload { kind, ..self }
     }
 }
 
@@ -260,7 +337,7 @@ impl Node {
 
 impl Pod {
     /// `NAMESPACE/NAME`.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         self.metadata.qualified_name()
     }
 

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 
-use super::objects::{Claim, Node, Pod, VolumeClaim};
+use super::objects::{Claim, Node, Pod, VolumeClaim, WorkloadKind};
 use super::{Method, Removal};
 use crate::version::Version;
 
@@ -108,6 +108,22 @@ pub fn endpoint_slices() -> Request {
 /// Lists all PodDisruptionBudgets.
 pub fn budgets() -> Request {
     get("/apis/policy/v1/poddisruptionbudgets")
+}
+
+/// Lists all namespaces.
+pub fn namespaces() -> Request {
+    get("/api/v1/namespaces")
+}
+
+/// Lists all workloads of one kind.
+pub fn workloads(kind: WorkloadKind) -> Request {
+    let group = if kind == WorkloadKind::CronJob { "batch" } else { "apps" };
+    get(&format!("/apis/{group}/v1/{}s", kind.word()))
+}
+
+/// Lists all Jobs.
+pub fn jobs() -> Request {
+    get("/apis/batch/v1/jobs")
 }
 
 /// Removes the `NoExecute` taint `key` from `node`.

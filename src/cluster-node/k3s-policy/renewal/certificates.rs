@@ -139,6 +139,11 @@ fn elements(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     })
 }
 
+/// Parses a time of Kubernetes, such as `2026-01-02T03:04:05Z`. It is a `GeneralizedTime` with separators.
+pub(crate) fn parse_api_time(text: &str) -> Option<u64> {
+    parse_time((0x18, text.replace(['-', 'T', ':'], "").as_bytes()))
+}
+
 /// Parses a `UTCTime` or a `GeneralizedTime`. A time before 1970 counts as that year's start.
 fn parse_time((tag, text): (u8, &[u8])) -> Option<u64> {
     let digits =

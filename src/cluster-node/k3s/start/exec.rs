@@ -11,7 +11,7 @@ use crate::installation::has_data;
 use crate::plan::Plan;
 use crate::settings::configure;
 use crate::subprocess::prepare_environment;
-use crate::{address_change, etcd, readiness, registration, removal};
+use crate::{address_change, etcd, leaks, readiness, registration, removal};
 use k3s_policy::facts::Facts;
 use k3s_policy::role::{Role, Start};
 use node::health::start_failure;
@@ -48,6 +48,9 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
 
     readiness::forget(paths);
     start_failure::Step::K3s.record(paths, None);
+    if plan.role == Role::Server {
+        leaks::begin(paths);
+    }
     let role = plan.role.word();
     if matches!(begin, Start::Join(_)) && !(has_data || facts.password.exists || facts.password.in_data) {
         info!(

@@ -1,18 +1,18 @@
-//! Reads the objects for [`warnings`], and stores the result for the health checks, which must not run kubectl each time.
+//! Looks at the cluster, and stores the result for the health checks, which must not run kubectl each time.
 
-use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::kubectl::{CONTROLLER_KUBECONFIG, Kubectl, PROXY_KUBECONFIG};
+use super::reader::{Reader, list};
+use crate::kubectl::Kubectl;
 use cluster::Status;
 use config::Config;
-use findings::{Finding, Kind};
-use k3s_policy::drain::objects::List;
-use k3s_policy::drain::requests::{self, Request};
+use findings::{Finding, Kind, Severity};
+use k3s_policy::drain::requests;
+use k3s_policy::inspection::focus::{self, Focus};
+use k3s_policy::inspection::validity;
+use k3s_policy::inspection::workloads::{Moment, Workloads};
 use k3s_policy::steward::REST_INTERVAL;
 use k3s_policy::warnings::{self, Members, Objects, OwnPort};
 use mesh::firewall::reserved::SSH_PORT;
@@ -20,7 +20,7 @@ use node::files::{self, Location};
 use node::report::Document;
 use node::{Paths, clock};
 
-/// Timeout for all requests. `node-agent status` waits for them.
+/// Timeout for each group of requests. `node-agent status` waits for them.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// `node-agent nodes --watch` has a server read the cluster at most this often.
 const FRESH_AGE: Duration = Duration::from_secs(15);
@@ -34,26 +34,68 @@ pub struct Inspection {
     pub findings: Vec<Finding>,
 }
 
-/// The warnings of the last inspection. A server repeats it by itself.
-pub fn stored(paths: &Paths) -> Inspection {
-    younger_than(paths, REST_INTERVAL * 2).unwrap_or_default()
+/// What a look reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) enum Scope {
+    Everything,
+    /// The nodes and the workloads, and of the rest only what is suspect or had a finding.
+    Suspects,
+    /// What a server without the Lease shows on its screen.
+    NoWorkloads,
 }
 
-/// The warnings of an inspection in the last seconds, or else of a new one.
-pub fn recent(paths: &Paths, config: &Config) -> Inspection {
-    younger_than(paths, FRESH_AGE).unwrap_or_else(|| fresh(paths, config))
+/// The last look of a server.
+#[derive(Deserialize, Serialize)]
+struct Stored {
+    /// Its start, in seconds since the boot.
+    at: u64,
+    validity: Duration,
+    scope: Scope,
+    inspection: Inspection,
+    /// The pods on which its findings rest.
+    focus: Focus,
+    /// The finding about the last write, which only the periodic look attempts.
+    refusal: Option<Finding>,
 }
 
-/// The warnings of a new inspection.
-pub fn fresh(paths: &Paths, config: &Config) -> Inspection {
-    match read(paths, config, INSPECTION_TIMEOUT) {
-        Some(Ok(objects)) => assess(paths, config, &objects),
-        Some(Err(cause)) => Inspection {
-            kinds: Vec::new(),
-            findings: vec![Finding::note(Kind::Kubernetes, format!("unable to check the Kubernetes cluster: {cause}"))],
-        },
-        None => Inspection::default(),
+impl Stored {
+    fn read(paths: &Paths) -> Option<Stored> {
+        serde_json::from_str(&files::read(&paths.k3s_warnings()).ok()??).ok()
     }
+
+    fn is_younger_than(&self, limit: Duration) -> bool {
+        clock::since_boot().checked_sub(self.at).is_some_and(|age| age < limit.as_secs())
+    }
+}
+
+/// The last inspection. An old one has only notes, so that it causes neither an alert nor a recovery.
+pub fn stored(paths: &Paths) -> Inspection {
+    match Stored::read(paths) {
+        Some(last) if last.is_younger_than(last.validity) => last.inspection,
+        Some(last) if last.is_younger_than(REST_INTERVAL * 2) => {
+            let lasting = last.inspection.findings.into_iter().filter(|finding| finding.kind != Kind::Workload);
+            let findings = lasting.map(|finding| Finding { severity: Severity::Note, ..finding }).collect();
+            Inspection { kinds: Vec::new(), findings }
+        }
+        _ => Inspection::default(),
+    }
+}
+
+/// A whole inspection of the last seconds, or else a new one.
+pub fn recent(paths: &Paths, config: &Config) -> Inspection {
+    let last = Stored::read(paths).filter(|last| last.scope == Scope::Everything && last.is_younger_than(FRESH_AGE));
+    last.map_or_else(|| fresh(paths, config), |last| last.inspection)
+}
+
+/// A new inspection.
+pub fn fresh(paths: &Paths, config: &Config) -> Inspection {
+    let Some(reader) = Reader::find(paths, config, INSPECTION_TIMEOUT) else { return Inspection::default() };
+    let refusal = Stored::read(paths).filter(|last| last.is_younger_than(last.validity)).and_then(|last| last.refusal);
+
+    look(paths, config, &reader, Scope::Everything, refusal).unwrap_or_else(|cause| Inspection {
+        kinds: Vec::new(),
+        findings: vec![Finding::note(Kind::Kubernetes, format!("unable to check the Kubernetes cluster: {cause}"))],
+    })
 }
 
 /// The PodDisruptionBudgets that would stop a rollout; `None` if this node is no server, or its API does not answer.
@@ -65,35 +107,6 @@ pub fn strict_budgets(paths: &Paths, config: &Config) -> Option<Vec<String>> {
         objects.pods = list(&admin, &requests::pods(), until).ok()?;
     }
     Some(warnings::strict_budgets(&objects))
-}
-
-fn younger_than(paths: &Paths, limit: Duration) -> Option<Inspection> {
-    let (at, warnings): (u64, _) = serde_json::from_str(&files::read(&paths.k3s_warnings()).ok()??).ok()?;
-    (clock::since_boot().checked_sub(at)? < limit.as_secs()).then_some(warnings)
-}
-
-/// Reads the cluster: a server as the admin, and an agent with the credentials of its components. `None` if k3s has
-/// never run here.
-pub(super) fn read(paths: &Paths, config: &Config, within: Duration) -> Option<Result<Objects, String>> {
-    let (kubelet, admin) = (Kubectl::of_kubelet(paths, config).ok()??, Kubectl::find(paths, config).ok()?);
-    let reader = |file: &str| {
-        let credentials = Some(paths.resolve(Path::new(file))).filter(|file| file.exists())?;
-        admin.clone().or(Some(Kubectl { credentials, ..kubelet.clone() }))
-    };
-    let (proxy, controller, until) =
-        (reader(PROXY_KUBECONFIG)?, reader(CONTROLLER_KUBECONFIG)?, Instant::now() + within);
-    thread::scope(|scope| {
-        let pods = scope.spawn(|| list(&controller, &requests::pods(), until));
-        let services = scope.spawn(|| list(&proxy, &requests::services(), until));
-        let budgets = scope.spawn(|| admin.as_ref().map_or(Ok(Vec::new()), |it| list(it, &requests::budgets(), until)));
-        let nodes = list(&proxy, &requests::nodes(), until);
-        let (pods, services, budgets) = (pods.join().ok()?, services.join().ok()?, budgets.join().ok()?);
-        Some(nodes.and_then(|nodes| Ok(Objects { nodes, pods: pods?, services: services?, budgets: budgets? })))
-    })
-}
-
-fn list<T: DeserializeOwned>(kubectl: &Kubectl, request: &Request, until: Instant) -> Result<Vec<T>, String> {
-    Ok(kubectl.read::<List<T>>(request, until)?.items)
 }
 
 /// The members, as the agent has last reported them.
@@ -109,29 +122,68 @@ pub(super) fn members(paths: &Paths) -> Option<Members> {
     })
 }
 
-/// The warnings about `objects`. Only a server stores them, because nothing would renew them on an agent.
-pub(super) fn assess(paths: &Paths, config: &Config, objects: &Objects) -> Inspection {
-    let Some(mut members) = members(paths) else { return Inspection::default() };
+/// Reads and judges the cluster. Only a server stores the result, because nothing would renew it on an agent.
+pub(super) fn look(
+    paths: &Paths,
+    config: &Config,
+    reader: &Reader,
+    scope: Scope,
+    refusal: Option<Finding>,
+) -> Result<Inspection, String> {
+    let Some(mut members) = members(paths) else { return Ok(Inspection::default()) };
+    members.outer.extend(own_addresses(config));
+    let at = clock::since_boot();
+    let after = config.alerts().after;
+
+    let last = Stored::read(paths).filter(|_| scope == Scope::Suspects);
+    let with_rest = last.as_ref().is_none_or(|it| it.inspection.findings.iter().any(|it| it.kind == Kind::Kubernetes));
+    let mut objects = reader.objects(last.is_none(), with_rest)?;
+    let workloads = if scope == Scope::NoWorkloads { None } else { reader.workloads() };
+    if let Some(Stored { mut focus, .. }) = last {
+        let known = workloads.as_ref().and_then(|result| result.as_ref().ok());
+        focus.extend(known.into_iter().flat_map(Workloads::suspects).chain(warnings::suspects(&objects, &members)));
+        objects.pods = reader.pods(focus::requests(&focus, known.map_or(&[], |it| &it.all)))?;
+    }
+
+    let ports = own_ports(config);
+    let findings = refusal.iter().cloned().chain(warnings::of(&objects, &members, &ports)).collect();
+    let mut inspection = Inspection { kinds: vec![Kind::Etcd, Kind::Kubernetes], findings };
+    let mut focus = warnings::port_users(&objects, &ports);
+    match workloads {
+        Some(Ok(workloads)) => {
+            let (findings, pods) = workloads.judge(&objects, &members, Moment { now: clock::now(), after });
+            inspection.kinds.push(Kind::Workload);
+            inspection.findings.extend(findings);
+            focus.extend(pods);
+        }
+        Some(Err(cause)) => {
+            let finding = Finding::warning(Kind::Kubernetes, format!("unable to check the workloads: {cause}"));
+            inspection.findings.push(finding.with_key("workloads").with_remedy("see 'initctl logs k3s' on a server"));
+        }
+        None => {}
+    }
+
+    let stored = Stored { at, validity: validity(after), scope, inspection, focus, refusal };
+    if reader.admin.is_some() {
+        // Without the file, the health checks say that nothing was inspected.
+        drop(files::replace(&paths.k3s_warnings(), &serde_json::json!(stored).to_string(), true, Location::Run));
+    }
+    Ok(stored.inspection)
+}
+
+fn own_addresses(config: &Config) -> Vec<String> {
     // With IPVS, one interface has the addresses of all Services.
     let own = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|it| it.interface_name != "kube-ipvs0");
     let own = own.filter_map(|it| Some(it.address?.as_sockaddr_in()?.ip()));
-    members.outer.extend(own.chain(config.roles.virtual_ip()).map(|address| address.to_string()));
+    own.chain(config.roles.virtual_ip()).map(|address| address.to_string()).collect()
+}
+
+fn own_ports(config: &Config) -> [OwnPort; 4] {
     let ports = [
         ("UDP", config.networking.listen_port, "WireGuard"),
         ("TCP", config.discovery.bind_port, "gossip"),
         ("UDP", config.discovery.bind_port, "gossip"),
         ("TCP", SSH_PORT, "SSH"),
     ];
-    let all =
-        warnings::of(objects, &members, &ports.map(|(protocol, number, user)| OwnPort { protocol, number, user }));
-    let all = Inspection {
-        kinds: vec![Kind::Kubernetes],
-        findings: all.iter().map(|it| Finding::warning(Kind::Kubernetes, it)).collect(),
-    };
-    if config.k3s_role() == Ok(Some(k3s_policy::Role::Server)) {
-        let text = serde_json::json!([clock::since_boot(), all]).to_string();
-        // Without the file, only the health checks lack the warnings.
-        drop(files::replace(&paths.k3s_warnings(), &text, true, Location::Run));
-    }
-    all
+    ports.map(|(protocol, number, user)| OwnPort { protocol, number, user })
 }

@@ -3,7 +3,9 @@
 pub(crate) mod clock;
 pub mod evidence;
 pub mod inspection;
+pub(crate) mod inspector;
 pub(crate) mod ports;
+mod reader;
 pub mod readiness;
 pub(crate) mod renewal;
 pub(crate) mod steward;

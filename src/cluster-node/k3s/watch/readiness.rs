@@ -1,6 +1,8 @@
 //! Asks k3s for the state of this node in Kubernetes.
 
 use std::fs;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -9,6 +11,7 @@ use crate::kubectl::{KUBELET_KUBECONFIG, Kubectl, name};
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::condition::{self, Condition};
+use k3s_policy::configuration::API_PORT;
 use node::files::{self, Location};
 use node::health::start_failure::Step;
 use node::supervisor::ActiveState;
@@ -20,6 +23,8 @@ const KUBECTL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Health checks reuse the answer "ready" for this many seconds. Kubernetes itself reports a node as ready for 40 s
 /// after it has died.
 const READY_CACHE_SECS: u64 = 60;
+/// A server whose k3s is down refuses a connection within this time.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Failures of k3s count for this many milliseconds.
 const FAILURE_PERIOD_MS: u64 = 30 * 60 * 1000;
 
@@ -44,7 +49,17 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
     };
     let drained = files::read(&paths.k3s_drained()).ok().flatten().map(|text| text.trim().to_owned());
     let is_returning = drained.is_some() && supervisor::state("k3s-node") == Some(ActiveState::Activating);
-    Some(Condition { drained: drained.filter(|text| !text.is_empty()), is_returning, ..condition })
+    let lacks_api = role == Role::Agent && condition.ready != Some(true) && !condition.off && are_servers_down(paths);
+    Some(Condition { drained: drained.filter(|text| !text.is_empty()), is_returning, lacks_api, ..condition })
+}
+
+/// Whether each server is off, or runs no API. A timeout is no evidence: it may be the fault of this node.
+fn are_servers_down(paths: &Paths) -> bool {
+    let refuses = |server: Ipv4Addr| {
+        TcpStream::connect_timeout(&(server, API_PORT).into(), REFUSAL_TIMEOUT)
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    };
+    living_servers(paths).is_some_and(|all| all.into_iter().all(refuses))
 }
 
 /// Says how the unit k3s has failed, if it has done so for good, or more than once lately.

@@ -1,4 +1,4 @@
-//! The task of `node-agent start` that performs the chores of a [`Steward`] on a server, and renews its warnings.
+//! The task of `node-agent start` that performs the chores of a [`Steward`] on a server.
 
 use std::time::{Duration, Instant};
 
@@ -7,6 +7,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::inspection;
+use super::reader::Reader;
 use crate::drain::client::{in_parallel, volume};
 use crate::installation::enabled_role;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
@@ -53,8 +54,9 @@ fn look(paths: &Paths, config: &Config, steward: &mut Steward, now: Duration) {
     if supervisor::state("k3s").is_some_and(|state| ![ActiveState::Active, ActiveState::NotFound].contains(&state)) {
         return;
     }
-    let Some(Ok(objects)) = inspection::read(paths, config, KUBECTL_TIMEOUT) else { return };
-    inspection::assess(paths, config, &objects);
+    let Some(Ok(objects)) = Reader::find(paths, config, KUBECTL_TIMEOUT).map(|it| it.objects(true, false)) else {
+        return;
+    };
     let view = View { nodes: objects.nodes, pods: objects.pods, has_all_pods: true, ..View::default() };
     let arguments = config.k3s.server.get("kube-apiserver-arg").map(ToString::to_string).unwrap_or_default();
     let chores = steward.look(now, view, &started, &arguments, &kubectl);

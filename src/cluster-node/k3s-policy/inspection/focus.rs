@@ -1,0 +1,50 @@
+//! Chooses the pods that a look reads. The API cannot select those that are not ready, and the list of all is large.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::drain::objects::{Map, Workload};
+use crate::drain::requests::{self, Request};
+
+/// Beyond these limits, one list of all pods is cheaper.
+const MAX_REQUESTS: usize = 6;
+const MAX_SELECTIONS: usize = 200;
+
+/// Some pods.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub enum Selection {
+    /// Those of a namespace that have all these labels.
+    Labelled(String, Map),
+    /// Those of a node.
+    Node(String),
+}
+
+/// The pods that need a look.
+pub type Focus = BTreeSet<Selection>;
+
+/// A few requests whose answers contain the pods of `focus`. Each selection contributes the label that the fewest
+/// `workloads` share, and labels with one key share a request.
+pub fn requests(focus: &Focus, workloads: &[Workload]) -> Vec<Request> {
+    let users = |(key, value): &(&String, &String)| {
+        workloads.iter().filter(|it| it.spec.selector.match_labels.get(*key) == Some(*value)).count()
+    };
+    let mut all = Vec::new();
+    let mut values = BTreeMap::<&str, Vec<&str>>::new();
+    for selection in focus {
+        match selection {
+            Selection::Node(name) => all.push(requests::pods_of(name)),
+            Selection::Labelled(namespace, labels) => {
+                match labels.iter().filter(|it| !it.1.is_empty()).min_by_key(users) {
+                    Some((key, value)) => values.entry(key).or_default().push(value),
+                    None => all.push(requests::get(&format!("/api/v1/namespaces/{namespace}/pods"))),
+                }
+            }
+        }
+    }
+
+    for (key, values) in values {
+        all.push(requests::get(&format!("/api/v1/pods?labelSelector={key}+in+({})", values.join(","))));
+    }
+    if all.len() > MAX_REQUESTS || focus.len() > MAX_SELECTIONS { vec![requests::pods()] } else { all }
+}

@@ -1,0 +1,74 @@
+//! The Lease of the server that looks at the cluster. Its renewal also shows whether etcd takes writes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::drain::objects::Lease;
+use crate::drain::requests::{self, Request};
+use findings::{Finding, Kind};
+
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+const NAME: &str = "clusteros-inspection";
+/// etcd's error during its alarm NOSPACE. The API passes it on without a code.
+const NO_SPACE: &str = "database space exceeded";
+
+/// What a server has seen of the Lease. It measures the age by itself, because clocks may differ.
+#[derive(Debug, Default)]
+pub struct Candidate {
+    version: String,
+    since: Duration,
+}
+
+impl Candidate {
+    /// Whether the server with the mesh address `own` writes `lease` now. `alive` has those of the living members.
+    pub fn claims(&mut self, lease: &Lease, own: &str, alive: &BTreeSet<String>, now: Duration) -> bool {
+        if self.version != lease.metadata.resource_version {
+            *self = Candidate { version: lease.metadata.resource_version.clone(), since: now };
+        }
+
+        let holder = &lease.spec.holder_identity;
+        let has_expired = now.saturating_sub(self.since).as_secs() >= lease.spec.lease_duration_seconds;
+        holder == own || !alive.contains(holder) || has_expired
+    }
+}
+
+/// Lists the Lease. The request also succeeds if there is none.
+pub fn read() -> Request {
+    requests::get(&format!("{LEASES}?fieldSelector=metadata.name%3D{NAME}"))
+}
+
+/// Takes or renews `lease`, unless it has changed. `stamp` is the present time, with milliseconds.
+pub fn write(lease: &Lease, own: &str, stamp: &str, duration: Duration) -> Request {
+    let version = &lease.metadata.resource_version;
+    let time = stamp.replace('Z', "000Z");
+    let object = json!({
+        "apiVersion": "coordination.k8s.io/v1",
+        "kind": "Lease",
+        "metadata": {"name": NAME, "resourceVersion": version},
+        "spec": {"holderIdentity": own, "renewTime": time, "leaseDurationSeconds": duration.as_secs()},
+    });
+
+    let (verb, end) = if version.is_empty() { ("create", String::new()) } else { ("replace", format!("/{NAME}")) };
+    let arguments = [verb, &format!("--raw={LEASES}{end}"), "--validate=false", "--filename=-"].map(str::to_owned);
+    Request { arguments: arguments.into(), input: object.to_string() }
+}
+
+/// The finding for this error of [`write()`]; `None` if another server was faster.
+pub fn refusal(error: &str) -> Option<Finding> {
+    if ["(Conflict)", "(AlreadyExists)"].iter().any(|reason| error.contains(reason)) {
+        return None;
+    }
+
+    let finding = if error.contains(NO_SPACE) {
+        Finding::warning(Kind::Etcd, "etcd takes no writes: its database is full (NOSPACE)").with_remedy(
+            "run 'initctl restart k3s --wait' on each server in turn, which defragments it; if it stays full, raise \
+             quota-backend-bytes in k3s.server.etcd-arg",
+        )
+    } else {
+        Finding::warning(Kind::Etcd, format!("Kubernetes takes no writes: {error}"))
+            .with_remedy("see 'initctl logs k3s' on a server")
+    };
+    Some(finding.with_key("writes"))
+}

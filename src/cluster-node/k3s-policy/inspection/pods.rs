@@ -1,0 +1,92 @@
+//! Judges one pod of a workload.
+
+use std::time::Duration;
+
+use crate::certificates::parse_api_time;
+use crate::drain::objects::{ContainerStatus, Pod};
+
+/// kubelet forgets its backoff after a run of this length. A start may take as long.
+const LONG_RUN_SECS: u64 = 600;
+/// A crash loop has ended when the container has run for twice its previous run, plus this time.
+const MARGIN_SECS: u64 = 30;
+
+/// The time of a look.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment {
+    /// Seconds since 1970.
+    pub now: u64,
+    /// The value of `alerts.after`.
+    pub after: Duration,
+}
+
+impl Moment {
+    fn secs_since(self, time: Option<&str>) -> Option<u64> {
+        Some(self.now.saturating_sub(parse_api_time(time?)?))
+    }
+
+    fn uptime_secs(self, container: &ContainerStatus) -> Option<u64> {
+        self.secs_since(container.state.running.as_ref()?.started_at.as_deref())
+    }
+}
+
+/// Why a workload lacks a pod, and the arguments with which kubectl shows more.
+pub(super) struct Cause {
+    pub text: String,
+    pub command: String,
+}
+
+/// The container that keeps exiting, even if it runs at this moment.
+pub(super) fn crash_loop(pod: &Pod, moment: Moment) -> Option<Cause> {
+    let unfinished = pod.status.init_container_statuses.iter().filter(|it| !it.ready || it.state.running.is_some());
+    unfinished.chain(&pod.status.container_statuses).find_map(|container| {
+        // A reboot leaves the reason `Unknown`.
+        let end = container.last_state.terminated.as_ref().filter(|end| end.reason != "Unknown")?;
+        let run = moment.secs_since(end.started_at.as_deref()).zip(moment.secs_since(end.finished_at.as_deref()));
+        let run = run.map_or(0, |(started, finished)| started.saturating_sub(finished));
+
+        // The limit keeps the wait for the proof from becoming an alert by itself.
+        let proof = (2 * run + MARGIN_SECS).min((moment.after.as_secs() / 2).max(2 * MARGIN_SECS));
+        let is_unproven = run < LONG_RUN_SECS && moment.uptime_secs(container).is_none_or(|uptime| uptime < proof);
+        let is_held = container.state.waiting.as_ref().is_some_and(|it| it.reason == "CrashLoopBackOff");
+
+        // While a container is down, plain `logs` shows its last run, and the run before that may be deleted.
+        let name = &container.name;
+        (is_held || container.restart_count > 1 && is_unproven).then(|| Cause {
+            text: format!("its container {name} keeps exiting ({}, exit status {})", end.reason, end.exit_code),
+            command: format!("logs {} -c {name}", pod.metadata.name),
+        })
+    })
+}
+
+/// Whether a ready pod has finished its start so lately that this may be the first look since.
+pub(super) fn has_just_started(pod: &Pod, moment: Moment) -> bool {
+    let ready = pod.status.conditions.iter().find(|condition| condition.kind == "Ready");
+    let ready_for = ready.and_then(|it| moment.secs_since(it.last_transition_time.as_deref()));
+    let mut uptimes = pod.status.container_statuses.iter().filter_map(|it| moment.uptime_secs(it));
+
+    // An old pod whose probe fails now and then must not hide a missing one.
+    ready_for.is_some_and(|secs| secs < super::validity(moment.after).as_secs())
+        && uptimes.any(|secs| secs < LONG_RUN_SECS.max(moment.after.as_secs()))
+}
+
+/// Why a pod that does not crash is not ready. `is_node_down`: whether its node is dead or not Ready.
+pub(super) fn obstacle(pod: &Pod, is_node_down: bool) -> Cause {
+    let status = &pod.status;
+    let unscheduled = status.conditions.iter().find(|it| it.kind == "PodScheduled" && it.status == "False");
+    let mut containers = status.init_container_statuses.iter().chain(&status.container_statuses);
+
+    let text = if is_node_down {
+        format!("its node {} is down", pod.spec.node_name)
+    } else if pod.is_terminating() {
+        "a pod is still terminating".to_owned()
+    } else if let Some(condition) = unscheduled {
+        format!("a pod is Pending ({})", condition.message.split(". ").next().unwrap_or_default())
+    } else if let Some((name, waiting)) = containers.find_map(|it| Some((&it.name, it.state.waiting.as_ref()?))) {
+        format!("its container {name} waits ({})", waiting.reason)
+    } else if status.phase == "Running" {
+        "a pod runs, but is not ready".to_owned()
+    } else {
+        format!("a pod is {}", status.phase)
+    };
+    Cause { text, command: format!("describe pod {}", pod.metadata.name) }
+}

@@ -1,0 +1,146 @@
+//! Finds the workloads that lack ready pods, and the CronJobs whose last run has failed.
+
+use std::collections::BTreeSet;
+
+use super::cron_jobs;
+use super::focus::{Focus, Selection};
+pub use super::pods::Moment;
+use super::pods::{self, Cause};
+use crate::drain::objects::{Job, Metadata, Namespace, Pod, Workload, WorkloadKind};
+use crate::drain::placement::matches;
+use crate::warnings::{Members, Objects};
+use findings::{Finding, Kind, Severity};
+
+/// With the value `off`, this annotation excludes a workload or a namespace.
+const ANNOTATION: &str = "clusteros-alerts";
+/// Further workloads are only counted.
+const MAX_FINDINGS: usize = 100;
+
+/// What a server has read of the workloads.
+#[derive(Debug, Default)]
+pub struct Workloads {
+    /// Those of all kinds.
+    pub all: Vec<Workload>,
+    /// All Jobs, if [`Workloads::needs_jobs`].
+    pub jobs: Vec<Job>,
+}
+
+impl Workloads {
+    /// Drops those that are being deleted, or have the annotation themselves or in `namespaces`.
+    pub fn exclude(&mut self, namespaces: &[Namespace]) {
+        let is_excluded = |it: &Metadata| {
+            it.deletion_timestamp.is_some() || it.annotations.get(ANNOTATION).is_some_and(|value| value == "off")
+        };
+        let excluded = namespaces.iter().map(|it| &it.metadata).filter(|it| is_excluded(it));
+        let excluded: BTreeSet<&String> = excluded.map(|it| &it.name).collect();
+        self.all.retain(|it| !is_excluded(&it.metadata) && !excluded.contains(&it.metadata.namespace));
+    }
+
+    /// Whether a CronJob may have failed.
+    pub fn needs_jobs(&self) -> bool {
+        self.all.iter().any(cron_jobs::is_suspect)
+    }
+
+    /// The pods of the workloads that Kubernetes itself shows as incomplete.
+    pub fn suspects(&self) -> Focus {
+        self.all.iter().filter(|it| it.status.ready_replicas < wanted(it)).filter_map(selection).collect()
+    }
+
+    /// The findings, and the pods that the next look has to read again. `objects` needs only the pods of the
+    /// suspects, of the dead nodes, and of the previous findings.
+    pub fn judge(&self, objects: &Objects, members: &Members, moment: Moment) -> (Vec<Finding>, Focus) {
+        let down = objects.nodes.iter().filter(|node| !node.is_ready() || members.has_lost(node));
+        let down: BTreeSet<&str> = down.map(|node| node.name()).collect();
+        let judge = |workload: &Workload| match workload.kind {
+            WorkloadKind::CronJob => {
+                Some(finding(workload, "has failed in its last run", &cron_jobs::failure(workload, &self.jobs)?))
+            }
+            _ => shortage(workload, &objects.pods, &down, moment),
+        };
+        let found: Vec<_> = self.all.iter().filter_map(|workload| Some((workload, judge(workload)?))).collect();
+        let focus = found.iter().filter_map(|(workload, _)| selection(workload)).collect();
+
+        let mut findings: Vec<Finding> = found.into_iter().map(|(_, finding)| finding).collect();
+        findings.sort_by_key(|finding| finding.severity == Severity::Note);
+        let rest = findings.split_off(findings.len().min(MAX_FINDINGS));
+        if let Some(first) = rest.first() {
+            let message = format!(
+                "{} more workloads have faults; on a server: k3s kubectl get deploy,sts,ds,jobs -A",
+                rest.len()
+            );
+            let count = Finding::warning(Kind::Workload, message).with_key("more");
+            findings.push(Finding { severity: first.severity, ..count });
+        }
+        (findings, focus)
+    }
+}
+
+fn wanted(workload: &Workload) -> usize {
+    match workload.kind {
+        WorkloadKind::DaemonSet => workload.status.desired_number_scheduled,
+        _ => workload.spec.replicas,
+    }
+}
+
+fn selection(Workload { kind, metadata, spec, .. }: &Workload) -> Option<Selection> {
+    (*kind != WorkloadKind::CronJob)
+        .then(|| Selection::Labelled(metadata.namespace.clone(), spec.selector.match_labels.clone()))
+}
+
+/// Selectors may overlap. The name of a ReplicaSet is that of its Deployment, and a hash.
+fn owns(Workload { kind, metadata, spec, .. }: &Workload, pod: &Pod) -> bool {
+    let Some(owner) = pod.controller().filter(|_| pod.metadata.namespace == metadata.namespace) else { return false };
+    match kind {
+        WorkloadKind::Deployment => {
+            owner.kind == "ReplicaSet"
+                && owner.name.rsplit_once('-').is_some_and(|(name, _)| name == metadata.name)
+                && matches(&spec.selector, &pod.metadata.labels)
+        }
+        _ => owner.uid == metadata.uid,
+    }
+}
+
+fn shortage(workload: &Workload, all: &[Pod], down: &BTreeSet<&str>, moment: Moment) -> Option<Finding> {
+    let is_down = |pod: &Pod| down.contains(pod.spec.node_name.as_str());
+    let own = all.iter().filter(|pod| owns(workload, pod) && !pod.is_finished());
+    let (good, mut bad): (Vec<&Pod>, Vec<&Pod>) =
+        own.partition(|pod| pod.is_serving() && !is_down(pod) && pods::crash_loop(pod, moment).is_none());
+
+    let (wanted, status) = (wanted(workload), &workload.status);
+    let ready = if workload.kind == WorkloadKind::DaemonSet {
+        // A node that is down needs no daemon, and has a finding of its own.
+        bad.retain(|pod| !is_down(pod));
+        status.current_number_scheduled.saturating_sub(bad.len())
+    } else {
+        let overrated = bad.iter().filter(|pod| pod.is_serving()).count();
+        status.ready_replicas.saturating_sub(overrated).max(good.len())
+    };
+    if ready >= wanted {
+        return None;
+    }
+
+    let crash = bad.iter().filter(|pod| !is_down(pod)).find_map(|pod| pods::crash_loop(pod, moment));
+    let makes_progress = crash.is_none() && good.iter().any(|pod| pods::has_just_started(pod, moment));
+    let telling = bad.iter().min_by_key(|pod| (pod.is_terminating(), !is_down(pod)));
+    let cause = crash.or_else(|| telling.map(|pod| pods::obstacle(pod, is_down(pod))));
+
+    let state = format!("has {ready} of {wanted} pods ready");
+    let finding = finding(workload, &state, &cause.unwrap_or_else(|| uncreated(workload)));
+    // A note is not posted, so each step of a rollout restarts the wait for an alert.
+    Some(if makes_progress { Finding { severity: Severity::Note, ..finding } } else { finding })
+}
+
+fn uncreated(Workload { kind, metadata, status, .. }: &Workload) -> Cause {
+    let refusal = status.conditions.iter().find(|it| it.kind == "ReplicaFailure" && it.status == "True");
+    Cause {
+        text: refusal.map_or_else(|| "a pod has not been created".to_owned(), |it| it.message.clone()),
+        command: format!("describe {} {}", kind.word(), metadata.name),
+    }
+}
+
+fn finding(Workload { kind, metadata, .. }: &Workload, state: &str, cause: &Cause) -> Finding {
+    let name = metadata.qualified_name();
+    Finding::warning(Kind::Workload, format!("the {kind:?} {name} {state}: {}", cause.text))
+        .with_key(format!("{}/{name}", kind.word()))
+        .with_remedy(format!("on a server: k3s kubectl -n {} {}", metadata.namespace, cause.command))
+}

@@ -1,0 +1,59 @@
+//! Which token of k3s each expelled node knew. Each server has its own list, since it accepts a token until it restarts.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::removal::record::{Record, Stage};
+use crate::token::Token;
+use findings::{Finding, Kind};
+use mesh::keyring::derive_hex;
+use mesh::{Expelled, NodeId};
+
+const DIGEST_LABEL: &[u8] = b"clusteros-init leaked k3s token 1";
+
+/// The expelled identities that a server has seen. Those that the owner has removed in order have no leak.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Leaks(BTreeMap<NodeId, Option<Leak>>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct Leak {
+    name: String,
+    token_digest: String,
+}
+
+impl Leaks {
+    /// The first list of a server. It cannot tell how the earlier nodes have left, or which token they had.
+    pub fn beginning_after(expelled: &Expelled) -> Leaks {
+        Leaks(expelled.iter().map(|it| (it.node_id.clone(), None)).collect())
+    }
+
+    /// Adds the new identities of `expelled`. `token` is the one in use.
+    pub fn update(&mut self, expelled: &Expelled, removals: &Record, token: &Token) {
+        for node in expelled.iter() {
+            let stage = removals.of(&node.node_id).map(|removal| removal.stage);
+            let is_orderly = matches!(stage, Some(Stage::Drained | Stage::Deleting | Stage::Done));
+            let leak = || (!is_orderly).then(|| Leak { name: node.name.clone(), token_digest: digest(token) });
+            self.0.entry(node.node_id.clone()).or_insert_with(leak);
+        }
+    }
+
+    /// A finding for each node that knows `token`.
+    pub fn findings(&self, token: &Token) -> Vec<Finding> {
+        let finding = |Leak { name, .. }: &Leak| {
+            Finding::warning(
+                Kind::LeakedSecret,
+                format!("the expelled node {name} knows the token of k3s, which still works"),
+            )
+            .with_key(format!("k3s-token/{name}"))
+            .with_remedy("follow \"Change the token\" in k3s-operations.md")
+            .cluster_wide()
+        };
+        let digest = digest(token);
+        self.0.values().flatten().filter(|leak| leak.token_digest == digest).map(finding).collect()
+    }
+}
+
+fn digest(token: &Token) -> String {
+    derive_hex(token.as_str().as_bytes(), DIGEST_LABEL).to_string()
+}

@@ -1,0 +1,107 @@
+//! The task of `node-agent start` that inspects the cluster periodically, on the server that holds the [`lease`].
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use log::debug;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::inspection::{self, Scope};
+use super::reader::{Reader, list};
+use crate::installation::enabled_role;
+use crate::kubectl::KUBECTL_TIMEOUT;
+use crate::leaks;
+use config::Config;
+use k3s_policy::Role;
+use k3s_policy::inspection::lease::{self, Candidate};
+use k3s_policy::inspection::{interval, validity};
+use k3s_policy::steward::{REST_INTERVAL, URGENT_INTERVAL};
+use node::report::Document;
+use node::state::config_file;
+use node::supervisor::{self, ActiveState};
+use node::{Paths, clock};
+use units::logs::line::stamp;
+
+/// One of this many looks reads all pods.
+const LOOKS_PER_CYCLE: u32 = 10;
+
+#[derive(Default)]
+struct Inspector {
+    candidate: Candidate,
+    is_holder: bool,
+    /// The number of looks before the next one that reads all pods.
+    countdown: u32,
+}
+
+/// Runs for ever. Any node but a server sleeps.
+pub async fn inspector(paths: Paths) {
+    let mut inspector = Inspector::default();
+    let mut alive = BTreeSet::new();
+    let mut next = Instant::now() + URGENT_INTERVAL;
+    loop {
+        sleep(next.saturating_duration_since(Instant::now()).clamp(Duration::from_secs(1), URGENT_INTERVAL)).await;
+        let present = inspection::members(&paths).unwrap_or_default().alive;
+        if present == alive && Instant::now() < next {
+            continue;
+        }
+        (alive, next) = (present.clone(), Instant::now() + URGENT_INTERVAL);
+
+        // The task `watch` warns of a configuration that cannot be loaded.
+        let Ok(config) = config_file::load(&paths) else { continue };
+        if enabled_role(&config) != Some(Role::Server) {
+            sleep(REST_INTERVAL).await;
+            continue;
+        }
+        next = Instant::now() + interval(config.alerts().after);
+
+        // kubectl may take many seconds, and the agent's loop shares this thread.
+        let paths = paths.clone();
+        let looked = spawn_blocking(move || {
+            if let Err(cause) = inspector.look(&paths, &config, &present) {
+                debug!("unable to check the Kubernetes cluster: {cause}");
+            }
+            inspector
+        });
+        let Ok(looked) = looked.await else { return };
+        inspector = looked;
+    }
+}
+
+impl Inspector {
+    fn look(&mut self, paths: &Paths, config: &Config, alive: &BTreeSet<String>) -> Result<(), String> {
+        if supervisor::state("k3s").is_some_and(|state| ![ActiveState::Active, ActiveState::NotFound].contains(&state))
+        {
+            return Ok(());
+        }
+        let Some(reader) = Reader::find(paths, config, KUBECTL_TIMEOUT) else { return Ok(()) };
+        let (Some(admin), Ok(Some(report))) = (&reader.admin, Document::read(paths)) else { return Ok(()) };
+        // A server that was upgraded without a restart of k3s has no list yet.
+        leaks::begin(paths);
+
+        let own = report.own.address.to_string();
+        let lease = list(admin, &lease::read(), Instant::now() + KUBECTL_TIMEOUT)?.pop().unwrap_or_default();
+        let claims = self.candidate.claims(&lease, &own, alive, Duration::from_secs(clock::since_boot()));
+        let renewal = lease::write(&lease, &own, &stamp(clock::clocks().unix_ms), validity(config.alerts().after));
+        let written = claims.then(|| admin.send(&renewal, Instant::now() + KUBECTL_TIMEOUT));
+
+        // While no server can write, each one looks.
+        let refusal = written.as_ref().and_then(|result| lease::refusal(result.as_ref().err()?));
+        let is_holder = matches!(written, Some(Ok(_))) || refusal.is_some();
+        if is_holder != self.is_holder {
+            (self.is_holder, self.countdown) = (is_holder, 0);
+        }
+
+        let scope = match (is_holder, self.countdown) {
+            (true, 0) => Some(Scope::Everything),
+            (true, _) => Some(Scope::Suspects),
+            (false, 0) => Some(Scope::NoWorkloads),
+            (false, _) => None,
+        };
+        if let Some(scope) = scope {
+            inspection::look(paths, config, &reader, scope, refusal)?;
+        }
+        self.countdown = self.countdown.checked_sub(1).unwrap_or(LOOKS_PER_CYCLE - 1);
+        Ok(())
+    }
+}

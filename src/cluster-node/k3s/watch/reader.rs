@@ -1,0 +1,95 @@
+//! Reads the objects of the whole cluster.
+
+use std::path::Path;
+use std::thread::{self, ScopedJoinHandle};
+use std::time::{Duration, Instant};
+
+use serde::de::DeserializeOwned;
+
+use crate::drain::client::in_parallel;
+use crate::kubectl::{CONTROLLER_KUBECONFIG, Kubectl, PROXY_KUBECONFIG};
+use config::Config;
+use k3s_policy::drain::objects::{List, Pod, Workload, WorkloadKind};
+use k3s_policy::drain::requests::{self, Request};
+use k3s_policy::inspection::workloads::Workloads;
+use k3s_policy::warnings::Objects;
+use node::Paths;
+
+/// A server reads as the admin, and an agent with the credentials of its components.
+pub(super) struct Reader {
+    pub admin: Option<Kubectl>,
+    proxy: Kubectl,
+    controller: Kubectl,
+    /// The timeout of each method.
+    timeout: Duration,
+}
+
+impl Reader {
+    /// `None` if k3s has never run here.
+    pub(super) fn find(paths: &Paths, config: &Config, timeout: Duration) -> Option<Reader> {
+        let (kubelet, admin) = (Kubectl::of_kubelet(paths, config).ok()??, Kubectl::find(paths, config).ok()?);
+        let with = |file: &str| {
+            let credentials = Some(paths.resolve(Path::new(file))).filter(|file| file.exists())?;
+            admin.clone().or(Some(Kubectl { credentials, ..kubelet.clone() }))
+        };
+        Some(Reader { proxy: with(PROXY_KUBECONFIG)?, controller: with(CONTROLLER_KUBECONFIG)?, admin, timeout })
+    }
+
+    /// The nodes, and on request all pods, and the Services and budgets.
+    pub(super) fn objects(&self, with_pods: bool, with_rest: bool) -> Result<Objects, String> {
+        let until = Instant::now() + self.timeout;
+        thread::scope(|scope| {
+            let pods = with_pods.then(|| scope.spawn(|| list(&self.controller, &requests::pods(), until)));
+            let services = with_rest.then(|| scope.spawn(|| list(&self.proxy, &requests::services(), until)));
+            let admin = self.admin.as_ref().filter(|_| with_rest);
+            let budgets = admin.map(|admin| scope.spawn(move || list(admin, &requests::budgets(), until)));
+
+            let nodes = list(&self.proxy, &requests::nodes(), until)?;
+            Ok(Objects { nodes, pods: join(pods)?, services: join(services)?, budgets: join(budgets)? })
+        })
+    }
+
+    /// The pods that these requests list, each once.
+    pub(super) fn pods(&self, requests: Vec<Request>) -> Result<Vec<Pod>, String> {
+        let until = Instant::now() + self.timeout;
+        let mut pods = Vec::new();
+        for (_, answer) in in_parallel(requests, |request| list(&self.controller, request, until)) {
+            pods.extend(answer?);
+        }
+
+        pods.sort_by_cached_key(Pod::name);
+        pods.dedup_by_key(|pod| pod.name());
+        Ok(pods)
+    }
+
+    /// The workloads that are not excluded; `None` on an agent, which may not read them.
+    pub(super) fn workloads(&self) -> Option<Result<Workloads, String>> {
+        let (admin, until) = (self.admin.as_ref()?, Instant::now() + self.timeout);
+        Some(thread::scope(|scope| {
+            let namespaces = scope.spawn(|| list(admin, &requests::namespaces(), until));
+            let of_kind = |kind: &WorkloadKind| list::<Workload>(admin, &requests::workloads(*kind), until);
+            let mut workloads = Workloads::default();
+            for (kind, answer) in in_parallel(WorkloadKind::ALL.into(), of_kind) {
+                workloads.all.extend(answer?.into_iter().map(|workload| workload.of_kind(kind)));
+            }
+
+            workloads.exclude(&join(Some(namespaces))?);
+            if workloads.needs_jobs() {
+                workloads.jobs = list(admin, &requests::jobs(), until)?;
+            }
+            Ok(workloads)
+        }))
+    }
+}
+
+pub(super) fn list<T: DeserializeOwned>(
+    kubectl: &Kubectl,
+    request: &Request,
+    until: Instant,
+) -> Result<Vec<T>, String> {
+    Ok(kubectl.read::<List<T>>(request, until)?.items)
+}
+
+fn join<T>(thread: Option<ScopedJoinHandle<'_, Result<Vec<T>, String>>>) -> Result<Vec<T>, String> {
+    thread.map_or(Ok(Vec::new()), |thread| thread.join().unwrap_or_else(|_| Err("a thread failed".to_owned())))
+}
