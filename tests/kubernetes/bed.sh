@@ -86,6 +86,12 @@ bed_down() {
     for k in $(seq 20); do
         [ ! -e "$LAB_STATE/node$k/pid" ] || bed_kill "$k"
     done
+    # This is the receiver of alerts.sh.
+    if [ -e "/run/netns/${LAB_BRIDGE}r" ]; then
+        ip netns pids "${LAB_BRIDGE}r" | xargs -r kill
+        ip link delete "${LAB_BRIDGE}r"
+        ip netns delete "${LAB_BRIDGE}r"
+    fi
     lab down --purge
 }
 

@@ -263,6 +263,15 @@ mod tests {
     }
 
     #[test]
+    fn each_server_that_is_down_makes_another_finding() {
+        let nodes = ["a", "b", "c"].map(|name| node(name, true, ETCD_LABEL));
+        for (alive, key) in [(["a", "b"], "spare/c"), (["a", "c"], "spare/b")] {
+            let members = Members { alive: alive.map(String::from).into(), ..Members::default() };
+            assert_eq!(super::etcd(&nodes, &members).unwrap().key, key);
+        }
+    }
+
+    #[test]
     fn only_the_pods_of_a_node_that_gossip_has_lost_are_to_be_freed() {
         let pods = from_value(json!([{"metadata": metadata("StatefulSet", ""), "spec": {"nodeName": "b"}}])).unwrap();
         let mut objects = Objects { nodes: vec![node("b", false, "")], pods, ..Objects::default() };

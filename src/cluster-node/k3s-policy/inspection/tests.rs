@@ -1,1 +1,129 @@
+use std::time::Duration;
 
+use serde_json::{Value, from_value, json};
+
+use super::focus::{self, Selection};
+use super::lease::{self, Candidate};
+use super::workloads::{Moment, Workloads};
+use crate::drain::objects::Workload;
+use crate::drain::objects::WorkloadKind::{self, CronJob, DaemonSet, StatefulSet};
+use crate::warnings::{Members, Objects};
+use findings::Finding;
+use findings::Severity::{Note, Warning};
+
+const NOW: u64 = 3599;
+
+fn ago(secs: u64) -> String {
+    format!("1970-01-01T00:{:02}:{:02}Z", (NOW - secs) / 60, (NOW - secs) % 60)
+}
+
+fn workload(kind: WorkloadKind, spec: &Value, status: &Value) -> Workload {
+    let object = json!({"metadata": {"namespace": "d", "name": "w", "uid": "u"}, "spec": spec, "status": status});
+    from_value::<Workload>(object).unwrap().of_kind(kind)
+}
+
+fn set(ready: u32, wanted: u32) -> Workload {
+    workload(StatefulSet, &json!({"replicas": wanted}), &json!({"readyReplicas": ready}))
+}
+
+fn ready_pod(node: &str, secs: u64) -> Value {
+    json!({
+        "metadata": {"namespace": "d", "name": "p", "ownerReferences": [{"uid": "u", "controller": true}]},
+        "spec": {"nodeName": node},
+        "status": {
+            "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": ago(secs)}],
+            "containerStatuses": [{"name": "c", "state": {"running": {"startedAt": ago(secs)}}}],
+        },
+    })
+}
+
+/// Kubernetes shows the nodes `up` and `dead` as Ready.
+fn judge(all: Vec<Workload>, pods: &[Value], jobs: &[Value]) -> Vec<Finding> {
+    let node = |name: &str| {
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}], "addresses": [{"address": name}]});
+        from_value(json!({"metadata": {"name": name}, "status": status})).unwrap()
+    };
+    let objects =
+        Objects { nodes: vec![node("up"), node("dead")], pods: from_value(json!(pods)).unwrap(), ..Objects::default() };
+    let members =
+        Members { names: ["up", "dead"].map(String::from).into(), alive: ["up".into()].into(), ..Members::default() };
+
+    let workloads = Workloads { all, jobs: from_value(json!(jobs)).unwrap() };
+    workloads.judge(&objects, &members, Moment { now: NOW, after: Duration::from_secs(300) }).0
+}
+
+#[test]
+fn a_crash_loop_counts_while_the_pod_is_ready() {
+    for (restarts, reason, uptime, count) in
+        [(2, "Error", 15, 1), (2, "Error", 80, 0), (1, "Error", 15, 0), (9, "Unknown", 15, 0)]
+    {
+        let mut pod = ready_pod("up", uptime);
+        let container = &mut pod["status"]["containerStatuses"][0];
+        container["restartCount"] = json!(restarts);
+        container["lastState"] =
+            json!({"terminated": {"reason": reason, "startedAt": ago(120), "finishedAt": ago(100)}});
+        assert_eq!(judge(vec![set(1, 1)], &[pod], &[]).len(), count, "{restarts} {reason} {uptime}");
+    }
+}
+
+#[test]
+fn a_shortage_is_a_note_while_pods_start() {
+    for (secs, severity) in [(100, Note), (200, Warning)] {
+        assert_eq!(judge(vec![set(1, 3)], &[ready_pod("up", secs)], &[])[0].severity, severity);
+    }
+    assert_eq!(judge(vec![set(0, 0), set(2, 2)], &[], &[]), []);
+}
+
+#[test]
+fn a_pod_of_a_dead_node_is_missed_at_once_unless_it_is_a_daemon() {
+    let pods = [ready_pod("dead", 900)];
+    assert_eq!(
+        judge(vec![set(2, 2)], &pods, &[])[0].text,
+        "the StatefulSet d/w has 1 of 2 pods ready: its node dead is down"
+    );
+
+    let status = json!({"desiredNumberScheduled": 2, "currentNumberScheduled": 2, "numberReady": 1});
+    assert_eq!(judge(vec![workload(DaemonSet, &json!({}), &status)], &pods, &[]), []);
+}
+
+#[test]
+fn a_failed_run_counts_until_the_next_success() {
+    let failed = [json!({
+        "metadata": {"creationTimestamp": ago(70), "ownerReferences": [{"uid": "u"}]},
+        "status": {"conditions": [{"type": "Failed", "status": "True"}]},
+    })];
+    for (success, active, jobs, count) in [(100, 1, 1, 1), (50, 1, 1, 0), (5, 0, 1, 0), (100, 1, 0, 0), (100, 0, 0, 1)]
+    {
+        let status =
+            json!({"lastScheduleTime": ago(10), "lastSuccessfulTime": ago(success), "active": vec![0; active]});
+        let both = [false, true].map(|suspend| workload(CronJob, &json!({"suspend": suspend}), &status));
+        assert_eq!(judge(both.into(), &[], &failed[..jobs]).len(), count, "{success} {active} {jobs}");
+    }
+}
+
+#[test]
+fn findings_beyond_a_hundred_are_counted() {
+    let all = judge(vec![set(0, 1); 130], &[], &[]);
+    assert_eq!((all.len(), all[100].text.as_str()), (101, "30 more workloads have faults"));
+}
+
+#[test]
+fn suspects_share_a_request_by_their_rarest_label() {
+    let labels = |name: &str| json!({"all": "x", "app": name});
+    let all = ["a", "b"].map(|it| workload(StatefulSet, &json!({"selector": {"matchLabels": labels(it)}}), &json!({})));
+    let focus = ["a", "b"].map(|it| Selection::Labelled("d".into(), from_value(labels(it)).unwrap())).into();
+    assert_eq!(focus::requests(&focus, &all), [crate::drain::requests::get("/api/v1/pods?labelSelector=app+in+(a,b)")]);
+}
+
+#[test]
+fn the_lease_passes_on_if_its_holder_is_dead_or_idle() {
+    let mut candidate = Candidate::default();
+    for (version, alive, secs, claims) in
+        [("1", "a", 500, false), ("2", "a", 700, false), ("2", "c", 710, true), ("2", "a", 850, true)]
+    {
+        let spec = json!({"holderIdentity": "a", "leaseDurationSeconds": 150});
+        let lease = from_value(json!({"metadata": {"resourceVersion": version}, "spec": spec})).unwrap();
+        assert_eq!(candidate.claims(&lease, "b", &[alive.into()].into(), Duration::from_secs(secs)), claims, "{secs}");
+    }
+    assert_eq!(lease::refusal("Error from server (Conflict): the object has been modified"), None);
+}
