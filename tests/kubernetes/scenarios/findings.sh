@@ -101,6 +101,7 @@ no_agent_is_blamed_for_the_server() {
 }
 
 open_apps_are() { [ "$(on 1 node-agent alerts | grep -c 'default/app-')" = "$1" ]; }
+nodes_are_calm() { says 1 alerts 'sends the alerts' && ! says 1 alerts ' node[0-9]/'; }
 is_not_ready() { ! is_ready "$1"; }
 
 # The test ends when Kubernetes has noticed the death too, and a later fault has been posted.
@@ -110,6 +111,8 @@ a_dead_node_makes_one_post() {
         sed 's/^metadata: {/&annotations: {clusteros-alerts: "off"}, labels: {group: apps}, /' | apply || return
     kube wait deployments -l group=apps --for=condition=Available --timeout=300s &&
         kube annotate deployments -l group=apps clusteros-alerts- || return
+    # The start of so many pods can make the nodes of a busy host miss their health checks.
+    eventually 400 nodes_are_calm || because "$(on 1 node-agent alerts)" || return
 
     : >"$posts"
     bed_kill 3 && is_posted 120 'node3: missing' && eventually 120 is_not_ready 3 || return

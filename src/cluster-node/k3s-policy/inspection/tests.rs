@@ -1,3 +1,5 @@
+//! Tests the judgement of workloads, the choice of pods, and the Lease.
+
 use std::time::Duration;
 
 use serde_json::{Value, from_value, json};
