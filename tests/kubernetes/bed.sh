@@ -43,7 +43,8 @@ bed_lay() {
     bed_copy_parts "$1" || return
     [ "${BED_ADDONS:-0}" = 0 ] || bed_copy_parts "$1/addons" addons || return
     [ "${BED_SERVERS:-1}" = 1 ] || touch "$1/several-servers"
-    rm -rf "$1/node" && cp -R "$bed_sources/node" "$1/node"
+    # The directory stays, because the supervisor of a running server works in it.
+    cp -RT --remove-destination "$bed_sources/node" "$1/node"
 }
 
 # `bed_knob K KNOB` gives node K that knob of the lab.

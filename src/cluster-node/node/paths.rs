@@ -251,11 +251,6 @@ impl Paths {
         self.root.join("run/cluster-os/k3s-removals")
     }
 
-    /// Which token of k3s each expelled node knew.
-    pub fn k3s_leaks(&self) -> PathBuf {
-        self.root.join("var/lib/cluster-os/k3s-leaks.json")
-    }
-
     /// The highest serial of a record of removals that this server has seen.
     pub fn k3s_removal_serial(&self) -> PathBuf {
         self.root.join("var/lib/cluster-os/k3s-removal-serial")

@@ -9,7 +9,7 @@ use cluster::alerts::{journal, status};
 use cluster::sightings::Sightings;
 use findings::Finding;
 use findings::unit::FailedJobs;
-use k3s_policy::{renewal, restore};
+use k3s_policy::{leaks, renewal, restore};
 
 /// What the owner was told.
 pub const ALERTS: JsonFile<journal::Stored> =
@@ -31,6 +31,10 @@ pub const ROLLOUTS: JsonFile<Vec<String>> = JsonFile::new(Paths::rollouts, "a re
 /// The restart of k3s that is to renew its certificates.
 pub const K3S_RENEWAL: JsonFile<renewal::Attempt> =
     JsonFile::new(Paths::k3s_renewal, "k3s may restart once more for its certificates");
+/// Which token of k3s each expelled node knew.
+pub const K3S_LEAKS: JsonFile<leaks::Leaks> =
+    JsonFile::new(|paths| paths.state("k3s-leaks.json"), "a token that an expelled node knows is not reported")
+        .secret();
 /// The restores of etcd that this server knows of.
 pub const K3S_ETCD: JsonFile<restore::History> =
     JsonFile::new(Paths::k3s_etcd, "this server asks again whether it is a member of etcd").secret();
@@ -44,6 +48,7 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         LAST_SEEN.finding(paths),
         ROLLOUTS.finding(paths),
         K3S_RENEWAL.finding(paths),
+        K3S_LEAKS.finding(paths),
         K3S_ETCD.finding(paths),
         advertised_name::FILE.finding(paths),
         alert_urls::FILE.finding(paths),
