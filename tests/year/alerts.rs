@@ -2,12 +2,11 @@
 
 use std::collections::VecDeque;
 
-use clusteros_init::appliance::image_findings;
 use clusteros_init::cluster::alerts::machine::{Action, Event};
-use clusteros_init::cluster::alerts::message::Health;
+use clusteros_init::cluster::alerts::message::Message;
 use clusteros_init::cluster::alerts::post::Outcome;
-use clusteros_init::cluster::alerts::smart::CHECK_INTERVAL_SECS;
 use clusteros_init::cluster::alerts::view::{Member, View};
+use clusteros_init::cluster::summary::{SharedConfig, Summary};
 use clusteros_init::rng::Rng;
 
 use crate::machine::{NAMES, index};
@@ -46,7 +45,7 @@ impl World {
             |name: &str| Some(index(name)).filter(|to| self.reaches(at, *to) && self.rng.below(100) >= LOSS_PERCENT);
         match action {
             Action::Send(name, message) => Some((receiver(&name)?, Event::Message(NAMES[at].to_owned(), message))),
-            Action::AskSummary(name) => receiver(&name).map(|to| (at, Event::Summary(name, self.inspect(to)))),
+            Action::AskSummary(name) => receiver(&name).map(|to| (at, Event::Summary(name, self.summary(to)))),
             Action::Inspect => Some((at, Event::Inspected(self.inspect(at)))),
             Action::Post(post) => {
                 if outcome == Outcome::Delivered {
@@ -56,7 +55,7 @@ impl World {
             }
             Action::Heartbeat => {
                 if outcome == Outcome::Delivered {
-                    self.audit.heartbeat_owed_since = None;
+                    self.audit_heartbeat();
                 }
                 Some((at, Event::HeartbeatSent(outcome)))
             }
@@ -67,19 +66,15 @@ impl World {
         }
     }
 
-    fn inspect(&mut self, at: usize) -> Health {
-        let (now, problem) = (self.now, (!self.is_ready(at)).then(|| "it is not Ready".to_owned()));
-        let (disk, system, agent) = self.machines[at].parts();
-        let mut findings = disk.smart.findings();
-        findings.extend(image_findings::findings(&system.version, Some(&system.status), 0, now));
-        findings.extend(disk.certificates.findings(now, false));
-        findings.extend(system.config_view.findings());
-        findings.extend(agent.channel.iter().flat_map(|it| disk.scheduler.findings(now, it, &disk.ledger)));
-        // smartctl runs beside the inspection, so the next one gets its result.
-        if agent.smart_checked.is_none_or(|checked| now >= checked + CHECK_INTERVAL_SECS) {
-            let output = format!(r#"{{"smart_status": {{"passed": {}}}}}"#, !disk.is_failing);
-            (disk.smart, agent.smart_checked) = (disk.smart.after([("/dev/sda".to_owned(), output)]), Some(now));
-        }
-        Health { problem, ..Health::new(&findings.into_iter().collect(), None) }
+    fn summary(&self, at: usize) -> Box<Summary> {
+        let summary = Summary { config: Some(SharedConfig::default()), ..Summary::default() };
+        Box::new(summary.with_findings(&self.findings(at)))
+    }
+
+    /// `node-agent alerts mute`, or `unmute`, on the machine that has the disk.
+    pub fn mute_full_disk(&mut self, at: usize, is_muted: bool) {
+        let message = Message::Mute(format!("{}/disk_full/data", NAMES[at]), is_muted);
+        self.tell_alerts(at, Event::Message(NAMES[at].to_owned(), message));
+        self.audit.machines[at].set_muted(is_muted.then_some(self.now));
     }
 }

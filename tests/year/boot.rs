@@ -8,8 +8,6 @@ use clusteros_init::appliance::config::shared_config::view::View;
 use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::Renewal;
-use clusteros_init::control::status::UnitStatus;
-use clusteros_init::unit::UnitState;
 use clusteros_init::upgrade::UpgradeStatus;
 use clusteros_init::upgrade::participant::Participant;
 use clusteros_init::upgrade::pod_evidence::Streak;
@@ -49,7 +47,7 @@ impl World {
         if let UpgradeStatus::RolledBack(failed, _) = &status {
             let failed = failed.parse().expect("a version");
             disk.has_untold_rollback |= !disk.ledger.bars(&failed);
-            self.audit.rollbacks.entry((at, failed.clone())).or_default();
+            self.audit.upgrades.rollbacks.entry((at, failed.clone())).or_default();
             disk.ledger.bar(failed);
         }
         self.machines[at].system = Some(System {
@@ -71,10 +69,15 @@ impl World {
 
     pub fn start_agent(&mut self, at: usize) {
         let machine = &mut self.machines[at];
+        machine.disk.boots.start(&machine.system().boot(self.now), self.now, "");
+        self.audit.machines[at].agent_started(machine.system().booted);
+
         let (alerts, channel) = settings(machine.system().config.effective());
         let uptime_ms = (self.now - machine.system().booted) * 1000;
         machine.agent = Some(Agent {
             alerts: Alerts::new(uptime_ms, NAMES[at].to_owned(), alerts, machine.disk.journal.clone()),
+            answer: None,
+            look: None,
             smart_checked: None,
             follower: Follower::default(),
             channel,
@@ -90,19 +93,10 @@ impl World {
         self.after(at, Timer::Renewal, 60..120);
     }
 
-    /// The units of a machine that a trial assesses.
-    pub fn units(&self, at: usize) -> Vec<UnitStatus> {
-        let unit = |name: &str, is_up| {
-            let state = if is_up { UnitState::Up } else { UnitState::Failed };
-            UnitStatus { name: name.to_owned(), state, ..UnitStatus::default() }
-        };
-        let machine = &self.machines[at];
-        vec![unit("node-agent", machine.agent.is_some()), unit("ssh", machine.system().quality != Quality::BreaksSsh)]
-    }
-
     pub fn poll_trial(&mut self, at: usize) {
         let (units, kubernetes) = (self.units(at), Some(self.observe_pods(at)));
-        let health = Health { units, kubernetes, cards: 1, has_address: true, ..Health::default() };
+        let health =
+            Health { findings: self.findings(at), units, kubernetes, cards: 1, has_address: true, ..Health::default() };
         let Machine { disk, system: Some(system), .. } = &mut self.machines[at] else { return };
         let Some(trial) = &mut system.trial else { return };
         for action in trial.poll(Duration::from_secs(self.now - system.booted), &health) {

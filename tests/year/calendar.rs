@@ -1,5 +1,7 @@
 //! What happens to the machines in one run. Times are seconds since 1970.
 
+use std::ops::Range;
+
 use clusteros_init::logs::line::date;
 use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::upgrade::Version;
@@ -22,10 +24,32 @@ pub enum Quality {
     Panics,
     /// Its unit `ssh` fails.
     BreaksSsh,
+    /// Its unit `ssh` keeps restarting.
+    CrashesSsh,
     /// Its k3s does not start.
     BreaksK3s,
     /// Its node is Ready, and starts no pod.
     BreaksPods,
+}
+
+const BROKEN: [Quality; 5] =
+    [Quality::Panics, Quality::BreaksSsh, Quality::CrashesSsh, Quality::BreaksK3s, Quality::BreaksPods];
+
+/// A fault of a machine that keeps running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defect {
+    CrashingService,
+    FailingJob,
+    BrokenWorkload,
+    /// These two are of the file system with the node's state. The model still stores that state.
+    ReadOnlyDisk,
+    NoInodes,
+    /// Its disk for apps is nearly full.
+    FullDisk,
+    /// Its peers read a time that is some minutes behind.
+    WrongClock,
+    /// It has gossip, and no tunnel.
+    BlockedPort,
 }
 
 /// A set of machines, with a bit for each.
@@ -49,6 +73,10 @@ pub enum Incident {
     Release(Quality),
     Begins(Outage),
     Ends(Outage),
+    Breaks(usize, Defect),
+    Repaired(usize, Defect),
+    /// The owner mutes the full disk of this machine, or ends that.
+    Mute(usize, bool),
     /// The disk of this machine fails its SMART check.
     DiskFails(usize),
     DiskDies(usize),
@@ -70,6 +98,8 @@ pub struct Calendar {
     /// Each period begins with a release, and has one window at this offset.
     period_secs: u64,
     window_offset: u64,
+    /// The times of the outages.
+    troubled: Vec<Range<u64>>,
     rng: SplitMix64,
 }
 
@@ -90,13 +120,25 @@ impl Calendar {
         for period in 1..53 - CALM_PERIODS {
             let times = [calendar.in_window(period), START + period * 7 * DAY + calendar.below(7 * DAY)];
             times.into_iter().for_each(|time| calendar.add_random_outage(time, 2 * DAY));
+
+            let time = START + period * 7 * DAY + calendar.below(7 * DAY);
+            calendar.add_random_defects(time, 2 * DAY);
         }
+
         let victim = if calendar.below(2) == 0 { calendar.servers[calendar.rng.below(3)] } else { calendar.agent() };
         let fails = START + 30 * DAY + calendar.below(250 * DAY);
         calendar
             .incidents
             .extend([(fails, Incident::DiskFails(victim)), (fails + 9 * DAY, Incident::DiskDies(victim))]);
-        calendar.stuck_certificate.1 = START + 200 * DAY + calendar.below(150 * DAY);
+        calendar.stuck_certificate.1 = START + 200 * DAY + calendar.below(150 * 24) * HOUR;
+
+        for month in 1..11 {
+            let time = calendar.next_calm(START + month * 30 * DAY);
+            calendar.add_blocked_port(time);
+        }
+        let muted = calendar.next_calm(START + 40 * DAY);
+        let unmuted = calendar.next_calm(muted + 30 * DAY);
+        calendar.add_full_disk(muted - 3 * DAY..unmuted + 3 * DAY, muted..unmuted);
         calendar.sorted()
     }
 
@@ -111,7 +153,13 @@ impl Calendar {
             }
             let time = calendar.in_window(period);
             calendar.incidents.push((time, Incident::Edit));
+
+            let time = calendar.in_window(period);
+            calendar.add_random_defects(time, 90 * MINUTE);
         }
+
+        calendar.add_blocked_port(START + 70 * MINUTE);
+        calendar.add_full_disk(START + HOUR..START + 90 * HOUR, START + 150 * MINUTE..START + 89 * HOUR);
         let (time, victim) = (calendar.in_window(6), calendar.agent());
         calendar.incidents.push((time, Incident::DiskDies(victim)));
         calendar.sorted()
@@ -126,7 +174,7 @@ impl Calendar {
                 2 => true,
                 _ => rng.below(4) > 0,
             };
-            let broken = [Quality::Panics, Quality::BreaksSsh, Quality::BreaksK3s, Quality::BreaksPods][rng.below(4)];
+            let broken = BROKEN[rng.below(BROKEN.len())];
             let quality = if is_good { Quality::Good } else { broken };
             incidents.push((START + period * period_secs, Incident::Release(quality)));
         }
@@ -142,6 +190,7 @@ impl Calendar {
             wait_secs,
             period_secs,
             window_offset: window.1,
+            troubled: Vec::new(),
             rng,
         }
     }
@@ -181,7 +230,56 @@ impl Calendar {
         self.add_outage(time, secs, outage);
     }
 
+    /// Quick crashes of one machine, or a defect with a second one that begins while the first is open.
+    fn add_random_defects(&mut self, time: u64, max_secs: u64) {
+        use Defect::{BrokenWorkload, CrashingService, FailingJob, NoInodes, ReadOnlyDisk, WrongClock};
+
+        let at = self.rng.below(MACHINES);
+        if self.below(8) == 0 {
+            return (0..5).for_each(|crash| self.add_outage(time + crash * 20 * MINUTE, 1, Outage::Power(1 << at)));
+        }
+
+        let limit = [15 * MINUTE, max_secs, max_secs][self.rng.below(3)];
+        let secs = 1 + self.below(limit);
+        for start in [time, time + self.below(secs)] {
+            let defect =
+                [CrashingService, FailingJob, BrokenWorkload, ReadOnlyDisk, NoInodes, WrongClock][self.rng.below(6)];
+            // Two wrong clocks could outvote a right one.
+            self.add_defect(start..start + secs, if defect == WrongClock { self.servers[1] } else { at }, defect);
+        }
+    }
+
+    /// The first hours from `time` on that are far from every outage and window, which it reserves.
+    fn next_calm(&mut self, mut time: u64) -> u64 {
+        let is_near = |time: u64, span: &Range<u64>| (span.start - 2 * HOUR..span.end + 5 * HOUR).contains(&time);
+        while (time - START) % self.period_secs + 2 * HOUR > self.window_offset
+            || self.troubled.iter().any(|span| is_near(time, span))
+        {
+            time += HOUR;
+        }
+
+        self.troubled.push(time..time + HOUR);
+        time
+    }
+
+    /// It needs a calm time: a trial cannot tell it from a broken image.
+    fn add_blocked_port(&mut self, time: u64) {
+        let (at, secs) = (self.rng.below(MACHINES), 1 + self.below(HOUR));
+        self.add_defect(time..time + secs, at, Defect::BlockedPort);
+    }
+
+    fn add_full_disk(&mut self, span: Range<u64>, muted: Range<u64>) {
+        let at = self.stuck_certificate.0;
+        self.add_defect(span, at, Defect::FullDisk);
+        self.incidents.extend([(muted.start, Incident::Mute(at, true)), (muted.end, Incident::Mute(at, false))]);
+    }
+
+    fn add_defect(&mut self, span: Range<u64>, at: usize, defect: Defect) {
+        self.incidents.extend([(span.start, Incident::Breaks(at, defect)), (span.end, Incident::Repaired(at, defect))]);
+    }
+
     fn add_outage(&mut self, time: u64, secs: u64, outage: Outage) {
+        self.troubled.push(time..time + secs);
         self.incidents.extend([(time, Incident::Begins(outage)), (time + secs, Incident::Ends(outage))]);
     }
 

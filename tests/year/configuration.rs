@@ -107,7 +107,7 @@ impl World {
             let is_alive = self.sees(at, to);
             (
                 NAMES[to].into(),
-                Peer { name: NAMES[to].into(), is_alive, is_connected: is_alive && self.is_linked(at, to) },
+                Peer { name: NAMES[to].into(), is_alive, is_connected: is_alive && self.has_tunnel(at, to) },
             )
         };
         let peers = (0..MACHINES).filter(|to| *to != at).map(peer).collect();
@@ -134,7 +134,9 @@ impl World {
             }
         };
         let (disk, system, agent) = self.machines[at].parts();
-        system.config_view = agent.follower.view(&facts, &disk.history, &system.config);
+        let view = agent.follower.view(&facts, &disk.history, &system.config);
+        agent.answer.take_if(|_| view != system.config_view);
+        system.config_view = view;
         self.set(at, Timer::Follower, Some(booted + until));
         self.activate_config(at);
     }

@@ -28,6 +28,7 @@ impl World {
         }
         loop {
             let (disk, _, agent) = self.machines[at].parts();
+            agent.answer = None;
             let Some(settings) = agent.channel.clone().filter(|_| agent.rollout.is_none()) else { return };
             match disk.scheduler.step(self.now, &settings, &disk.ledger) {
                 Step::Poll => self.poll_channel(at, &settings),

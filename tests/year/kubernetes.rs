@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use clusteros_init::cluster::k3s::Role;
+use clusteros_init::cluster::k3s::condition::Condition;
 use clusteros_init::cluster::k3s::removal::quorum::{self, EtcdMember};
 use clusteros_init::cluster::k3s::renewal::certificates::{Certificate, Certificates, Validity};
 use clusteros_init::cluster::k3s::renewal::lock::{Cluster, Lock};
@@ -49,11 +50,38 @@ impl World {
     }
 
     fn serves(&self, server: usize, at: usize) -> bool {
-        self.is_k3s_up(server) && self.is_linked(at, server)
+        self.is_k3s_up(server) && self.has_tunnel(at, server)
     }
 
     pub fn is_ready(&self, at: usize) -> bool {
         self.is_k3s_up(at) && self.calendar.servers.iter().filter(|server| self.serves(**server, at)).count() >= 2
+    }
+
+    /// What a machine makes of the answer of kubectl about its Node.
+    pub fn condition(&self, at: usize) -> Condition {
+        if self.is_ready(at) {
+            return Condition::parse("True|KubeletReady: kubelet is posting ready status\t Ready")
+                .expect("a condition");
+        }
+
+        let lacks_server = !self.calendar.servers.iter().any(|server| self.sees(at, *server));
+        let error = "The connection to the server was refused".to_owned();
+        Condition { lacks_api: self.lacks_api(at), ..Condition::unanswered(NAMES[at], error, lacks_server) }
+    }
+
+    /// Whether it is a running agent that is not Ready, and each server that it sees refuses a connection.
+    pub fn lacks_api(&self, at: usize) -> bool {
+        let is_down = |server: usize| !self.sees(at, server) || !self.is_k3s_up(server) && self.has_tunnel(at, server);
+        let machine = &self.machines[at];
+        !machine.is_server
+            && machine.system.is_some()
+            && self.calendar.servers.into_iter().all(is_down)
+            && !self.is_ready(at)
+    }
+
+    /// Whether it is not Ready for another cause than a planned restart.
+    pub fn is_out_of_service(&self, at: usize) -> bool {
+        !self.is_ready(at) && (!self.machines[at].is_restarting || self.now >= self.certificate_expiry(at))
     }
 
     pub fn is_needed_by_etcd(&self, at: usize) -> bool {

@@ -6,10 +6,12 @@ use clusteros_init::appliance::config::shared_config::history::History;
 use clusteros_init::appliance::config::shared_config::view::View;
 use clusteros_init::cluster::alerts::journal::Stored;
 use clusteros_init::cluster::alerts::machine::Alerts;
+use clusteros_init::cluster::alerts::message::Health;
 use clusteros_init::cluster::alerts::smart::FailingDisks;
 use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::certificates::Certificates;
 use clusteros_init::cluster::k3s::renewal::{Attempt, Renewal};
+use clusteros_init::findings::boot::{Boot, Boots};
 use clusteros_init::upgrade::coordinator::{Action, Coordinator};
 use clusteros_init::upgrade::ledger::Ledger;
 use clusteros_init::upgrade::participant::Participant;
@@ -19,7 +21,8 @@ use clusteros_init::upgrade::trial::Trial;
 use clusteros_init::upgrade::turn::Turn;
 use clusteros_init::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
 
-use crate::calendar::{MACHINES, Quality};
+use crate::calendar::{Defect, MACHINES, Quality};
+use crate::workloads::Look;
 
 pub const NAMES: [&str; MACHINES] = ["pc0", "pc1", "pc2", "pc3", "pc4", "pc5", "pc6", "pc7", "pc8", "pc9"];
 
@@ -35,6 +38,8 @@ pub struct Machine {
     pub has_left: bool,
     /// Whether it or its k3s restarts for a good image, a configuration or a certificate. That is no fault.
     pub is_restarting: bool,
+    /// The number of causes of each [`Defect`].
+    pub defects: [u8; Defect::BlockedPort as usize + 1],
     pub disk: Disk,
     pub system: Option<System>,
     pub agent: Option<Agent>,
@@ -53,6 +58,7 @@ pub struct Disk {
     pub runs: Vec<String>,
     pub history: History,
     pub journal: Option<Stored>,
+    pub boots: Boots,
     pub smart: FailingDisks,
     pub certificates: Certificates,
     pub renewal: Option<Attempt>,
@@ -75,6 +81,9 @@ pub struct System {
 /// The memory of `node-agent`.
 pub struct Agent {
     pub alerts: Alerts,
+    /// Its last answer to a poll, and the time of that.
+    pub answer: Option<(u64, Health)>,
+    pub look: Option<Look>,
     pub smart_checked: Option<u64>,
     pub follower: Follower,
     pub channel: Option<Settings>,
@@ -92,6 +101,12 @@ pub struct Rollout {
     pub turn: Turn,
     pub coordinator: Coordinator,
     pub action: Action,
+}
+
+impl System {
+    pub fn boot(&self, now: u64) -> Boot {
+        Boot { id: self.booted.to_string(), age_secs: now - self.booted }
+    }
 }
 
 impl Machine {

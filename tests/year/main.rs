@@ -1,14 +1,16 @@
 //! Ten simulated machines that are left alone: three k3s servers and seven agents, with cluster.yaml, alerts and a
 //! channel.
 //!
-//! The decisions are those of the programs: alerts, the follower of cluster.yaml, the scheduler, the coordinator and the
-//! participant of a rollout, the trial boot, and the renewal of certificates. Gossip, Kubernetes, the disk and the boot
-//! loader are models. `calendar` says what happens, and `audit` compares the alerts with that.
+//! The decisions are those of the programs: the findings, alerts, the follower of cluster.yaml, the scheduler, the
+//! coordinator and the participant of a rollout, the trial boot, and the renewal of certificates. Gossip, Kubernetes,
+//! PID 1, the disk and the boot loader are models. `calendar` says what happens, and `audit` compares the alerts with that.
 //!
-//! A year has weekly releases, of which a quarter are broken, power cuts, partitions, a dead disk and an expiring
-//! certificate. A storm is four days of overlapping faults, rollouts and edits. Each lasting fault must be reported
-//! within ten minutes, and each alert must be true. At the end each machine must have the last good release and the
-//! last cluster.yaml.
+//! A year has weekly releases, of which a quarter are broken, power cuts, partitions, crashes, a dead disk, an expiring
+//! certificate, and each [`calendar::Defect`]. A storm is four days of overlapping faults, rollouts and edits.
+//!
+//! Each lasting fault must be reported within ten minutes, once a day while it is open and not muted, and when it has
+//! ended. Each line of an alert must be true. At the end each machine must have the last good release and the last
+//! cluster.yaml.
 //!
 //! `YEAR_SEED` is the first seed. `YEARS` and `STORMS` are the numbers of runs. A failure prints its seed and its last
 //! `YEAR_EVENTS` events, and `--nocapture` shows the totals of each run.
@@ -18,10 +20,12 @@ mod audit;
 mod boot;
 mod calendar;
 mod configuration;
+mod health;
 mod keeper;
 mod kubernetes;
 mod machine;
 mod participant;
+mod workloads;
 mod world;
 
 use std::hash::{BuildHasher, RandomState};

@@ -35,12 +35,9 @@ impl World {
 
     fn report(&mut self, at: usize) -> Report {
         let (is_unproven, is_server) = (self.unproven(at).is_some(), self.machines[at].is_server);
-        let is_kubernetes_down = is_unproven || !self.is_ready(at);
+        let findings = self.findings(at);
         let (_, system, agent) = self.machines[at].parts();
         let mut report = Report {
-            problem: is_kubernetes_down.then(|| "it runs no pods".to_owned()),
-            is_kubernetes_down,
-            is_unproven,
             is_busy: agent.participant.is_busy() || system.config.shared_trial().is_some(),
             is_coordinator: agent.rollout.is_some(),
             kubernetes: Some(NAMES[at].to_owned()),
@@ -48,6 +45,7 @@ impl World {
             drains_itself: true,
             ..Report::default()
         };
+        report.judge(&findings, is_unproven.then(|| "it has run no pods".to_owned()));
         report.running(&system.version, Some(system.status.clone()));
         report
     }

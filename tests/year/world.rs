@@ -11,7 +11,7 @@ use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::upgrade::{BootEntry, Version};
 
 use crate::audit::Audit;
-use crate::calendar::{Calendar, DAY, Incident, MACHINES, Outage, Quality, START, version_at};
+use crate::calendar::{Calendar, DAY, Defect, Incident, MACHINES, Outage, Quality, START, version_at};
 use crate::machine::{Machine, NAMES};
 
 const NEVER: u64 = u64::MAX;
@@ -56,6 +56,8 @@ const HANDLERS: [fn(&mut World, usize); Timer::Renewal as usize + 1] = [
 pub struct World {
     pub seed: u64,
     pub now: u64,
+    /// The time of the last event.
+    pub changed: u64,
     pub rng: SplitMix64,
     pub calendar: Calendar,
     pub machines: Vec<Machine>,
@@ -76,6 +78,7 @@ impl World {
         let mut world = World {
             seed,
             now: START,
+            changed: START,
             rng: SplitMix64(!seed),
             calendar,
             machines: Vec::new(),
@@ -121,6 +124,7 @@ impl World {
 
     /// Records an event. Every change of a machine's health is one, so that the audit sees it.
     pub fn log(&mut self, source: &str, text: impl Display) {
+        self.changed = self.now;
         self.events.push(format!("{} {source}: {text}", stamp(self.now * 1000)));
     }
 
@@ -135,12 +139,19 @@ impl World {
     }
 
     pub fn stop_agent(&mut self, at: usize) {
-        self.machines[at].agent = None;
+        let machine = &mut self.machines[at];
+        machine.disk.boots.stop(&machine.system().boot(self.now));
+        machine.agent = None;
         self.timers[at][Timer::Alerts as usize..].fill(NEVER);
     }
 
     /// Stops a machine. It boots again if it has power.
     pub fn halt(&mut self, at: usize, is_orderly: bool) {
+        if is_orderly {
+            self.stop_agent(at);
+        }
+        self.audit.machines[at].has_crashed |= self.machines[at].agent.is_some();
+
         let machine = &mut self.machines[at];
         (machine.system, machine.agent, machine.has_left, machine.is_restarting) = (None, None, is_orderly, false);
         self.timers[at].fill(NEVER);
@@ -158,10 +169,20 @@ impl World {
             Incident::Ends(outage) => {
                 self.outages.remove(self.outages.iter().position(|it| *it == outage).expect("its start"));
             }
+            Incident::Breaks(at, defect) => self.machines[at].defects[defect as usize] += 1,
+            Incident::Repaired(at, defect) => self.machines[at].defects[defect as usize] -= 1,
+            Incident::Mute(at, is_muted) => self.mute_full_disk(at, is_muted),
             Incident::DiskFails(at) => self.machines[at].disk.is_failing = true,
-            Incident::DiskDies(at) => self.machines[at].disk.is_dead = true,
+            Incident::DiskDies(at) => {
+                self.machines[at].disk.is_dead = true;
+                self.audit.upgrades.death = self.now;
+            }
             Incident::Edit => self.edit_config(),
         }
+        if matches!(incident, Incident::Begins(_) | Incident::Ends(_) | Incident::Breaks(_, Defect::BlockedPort)) {
+            self.audit.disturbed = self.now;
+        }
+
         self.switch_power();
         // tests/together shows that gossip needs up to a minute after a partition.
         self.spread_news(if matches!(incident, Incident::Ends(_)) { 8..60 } else { 8..30 });
@@ -176,6 +197,19 @@ impl World {
                 self.halt(at, false);
             }
         }
+    }
+
+    pub fn has(&self, at: usize, defect: Defect) -> bool {
+        self.machines[at].defects[defect as usize] > 0
+    }
+
+    /// Whether a firewall drops the tunnel between two machines.
+    pub fn is_blocked(&self, a: usize, b: usize) -> bool {
+        a != b && (self.has(a, Defect::BlockedPort) || self.has(b, Defect::BlockedPort))
+    }
+
+    pub fn has_tunnel(&self, a: usize, b: usize) -> bool {
+        self.is_linked(a, b) && !self.is_blocked(a, b)
     }
 
     /// Whether no partition is between two machines.
@@ -201,7 +235,7 @@ impl World {
 
     /// Whether the agent of `to` gets a request of `from`.
     pub fn reaches(&self, from: usize, to: usize) -> bool {
-        self.machines[to].agent.is_some() && self.is_linked(from, to) && self.sees(from, to)
+        self.machines[to].agent.is_some() && self.has_tunnel(from, to) && self.sees(from, to)
     }
 
     /// Has the gossip of each machine notice the present state, after a delay of its own.
@@ -218,6 +252,7 @@ impl World {
         });
         let Machine { system: Some(system), agent, .. } = &mut self.machines[at] else { return };
         if std::mem::replace(&mut system.members, members) != members && agent.is_some() {
+            self.audit_faults();
             self.show_members(at);
             self.after(at, Timer::Follower, 0..2);
         }

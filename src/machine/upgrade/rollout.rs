@@ -9,6 +9,7 @@ use crate::ledger::Ledger;
 use crate::manifest::Claim;
 use crate::progress::Transfer;
 use crate::{Architecture, UpgradeStatus, Version};
+use findings::{Findings, Kind};
 
 /// A request from the coordinator to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -133,6 +134,13 @@ pub enum Progress {
 }
 
 impl Report {
+    /// Sets the health. `lack_of_proof` is the problem of an image that is marked good, and has run no pods yet.
+    pub fn judge(&mut self, findings: &Findings, lack_of_proof: Option<String>) {
+        self.is_unproven = lack_of_proof.is_some();
+        self.problem = findings.problem().or(lack_of_proof);
+        self.is_kubernetes_down = self.problem.is_some() && findings.errors().all(|error| error.kind == Kind::K3s);
+    }
+
     /// Sets the version of the running image, and the fields that follow from its status.
     pub fn running(&mut self, version: &Version, status: Option<UpgradeStatus>) {
         self.version = Some(version.to_string());

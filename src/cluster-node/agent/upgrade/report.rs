@@ -86,16 +86,10 @@ pub(super) fn report(paths: &Paths) -> Report {
     report.rolled_back = report.rolled_back.map(|(version, why)| (version, truncated(&why, MAX_CAUSE_CHARS)));
 
     let survey = Survey::take(paths, config.as_ref(), Depth::Check);
-    report.problem = survey.findings.problem().map(|problem| truncated(&problem, MAX_CAUSE_CHARS));
-    report.is_kubernetes_down = report.problem.is_some() && survey.findings.errors().all(|it| it.kind == Kind::K3s);
+    report.judge(&survey.findings, unproven(paths).map(lack_of_proof));
+    report.problem = report.problem.map(|problem| truncated(&problem, MAX_CAUSE_CHARS));
+
     let unreachable = unreachable(&survey);
-    if let Some(baseline) = unproven(paths) {
-        report.is_unproven = true;
-        if report.problem.is_none() {
-            report.problem = Some(truncated(&lack_of_proof(baseline), MAX_CAUSE_CHARS));
-            report.is_kubernetes_down = true;
-        }
-    }
     // A part of the names would excuse too much, so a list that is too long is left out.
     if unreachable.iter().map(|name| name.len() + r#""","#.len()).sum::<usize>() <= MAX_UNREACHABLE_BYTES {
         report.unreachable = unreachable;

@@ -1,0 +1,108 @@
+//! What has happened with one fault, and what the owner has read of it.
+
+use clusteros_init::cluster::alerts::journal::News;
+
+use super::{MAX_DELAY_SECS, Network, select};
+use crate::calendar::{DAY, HOUR, Machines};
+
+/// Each change of the sender may delay a reminder, and a rollout has up to ten.
+const MAX_REMINDER_DELAY_SECS: u64 = DAY + 4 * HOUR;
+
+/// When something was last true.
+#[derive(Clone, Copy, Default)]
+pub struct Last(u64);
+
+impl Last {
+    pub fn record(&mut self, is_true: bool, now: u64) {
+        self.0 = if is_true { u64::MAX } else { self.0.min(now) };
+    }
+
+    pub fn is_since(self, time: u64) -> bool {
+        self.0 >= time
+    }
+}
+
+/// Since when a post has been possible and is missing.
+#[derive(Clone, Copy, Default)]
+pub struct Debt(Option<u64>);
+
+impl Debt {
+    /// Starts or stops the clock, and returns its time.
+    pub fn age(&mut self, is_owed: bool, now: u64) -> u64 {
+        self.0 = is_owed.then(|| self.0.unwrap_or(now));
+        self.0.map_or(0, |since| now - since)
+    }
+}
+
+/// The present state of a fault. It may be present for one side of a partition, and absent for the other.
+#[derive(Clone, Copy)]
+pub struct Truth {
+    pub is_present: bool,
+    pub is_absent: bool,
+    /// The machines that can both see it and post, and those that can see its end.
+    pub witnesses: Machines,
+    pub end_witnesses: Machines,
+    /// Whether a witness need not post it while it cannot know the last message about it.
+    pub is_excusable: bool,
+    pub max_recovery_delay_secs: u64,
+}
+
+#[derive(Default)]
+pub struct Fault {
+    pub present: Last,
+    pub absent: Last,
+    /// Whether the owner's last message about it is no recovery.
+    pub is_told: bool,
+    /// When that last became so.
+    pub told_at: u64,
+    /// The machines that cannot know that message, because they have been off or apart since.
+    uninformed: Machines,
+    /// Whether that message is a fault, from a sender that knew the one before.
+    needs_recovery: bool,
+    pub post: Debt,
+    recovery: Debt,
+    reminder: Debt,
+}
+
+impl Fault {
+    /// Records the present state. Fails with the message that is overdue.
+    pub fn check(&mut self, truth: Truth, network: &Network, now: u64) -> Result<(), News> {
+        self.present.record(truth.is_present, now);
+        self.absent.record(truth.is_absent, now);
+        if self.uninformed & network.running != 0 && network.is_quiet {
+            let informed = network.running & !self.uninformed;
+            self.uninformed &= !(network.running & select(|at| network.sides[at] & informed != 0));
+        }
+
+        let excused = if truth.is_excusable { self.uninformed } else { 0 };
+        let is_new = truth.is_present && !self.is_told && truth.witnesses & !excused != 0;
+        let is_known_by = |machines: Machines| self.needs_recovery && machines & !self.uninformed != 0;
+        let has_ended = !truth.is_present && is_known_by(truth.end_witnesses);
+        let is_open = truth.is_present && is_known_by(truth.witnesses) && !network.has_changed;
+
+        if self.post.age(is_new, now) > MAX_DELAY_SECS {
+            Err(News::Fault)
+        } else if self.recovery.age(has_ended, now) > truth.max_recovery_delay_secs {
+            Err(News::Recovery)
+        } else if self.reminder.age(is_open, now) > MAX_REMINDER_DELAY_SECS {
+            Err(News::Reminder)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Records a message of `sender`, which does not reach the machines `apart`.
+    pub fn tell(&mut self, news: News, sender: usize, apart: Machines, now: u64) {
+        self.reminder = Debt::default();
+        if news == News::Reminder {
+            return;
+        }
+
+        if !self.is_told && news != News::Recovery {
+            self.told_at = now;
+        }
+        self.is_told = news != News::Recovery;
+        self.needs_recovery = self.is_told && self.uninformed >> sender & 1 == 0;
+        self.uninformed = apart;
+    }
+}

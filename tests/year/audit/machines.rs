@@ -1,0 +1,240 @@
+//! The faults and the crashes of each machine.
+
+use clusteros_init::cluster::alerts::journal::{Item, News, Subject};
+use clusteros_init::findings::Kind;
+
+use super::fault::{Debt, Fault, Last, Truth};
+use super::{MAX_AGE_SECS, MAX_DELAY_SECS, Network, select};
+use crate::calendar::{ALL, DAY, Defect, HOUR, MACHINES, MINUTE, Quality};
+use crate::machine::{NAMES, index};
+use crate::workloads::App;
+use crate::world::World;
+
+/// A machine lists its last crashes for a day.
+const LISTED_CRASHES: usize = 5;
+
+/// What can be wrong with a machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Matter {
+    Missing,
+    BlockedPort,
+    NotReady,
+    Smart,
+    Certificate,
+    ClusterYaml,
+    Ssh,
+    Service,
+    Job,
+    ReadOnlyDisk,
+    NoInodes,
+    FewInodes,
+    FullDisk,
+    Clock,
+    Workload,
+}
+
+/// The kind under which the owner hears of each, and a part of its key.
+static MATTERS: [(Matter, Kind, &str); Matter::Workload as usize + 1] = [
+    (Matter::Missing, Kind::Missing, ""),
+    (Matter::BlockedPort, Kind::Unhealthy, ""),
+    (Matter::NotReady, Kind::K3s, ""),
+    (Matter::Smart, Kind::Smart, ""),
+    (Matter::Certificate, Kind::Certificates, "leaf"),
+    (Matter::ClusterYaml, Kind::Rollback, "cluster.yaml"),
+    (Matter::Ssh, Kind::Unit, "ssh"),
+    (Matter::Service, Kind::Unit, "web"),
+    (Matter::Job, Kind::Job, "backup"),
+    (Matter::NoInodes, Kind::Storage, "inodes"),
+    (Matter::ReadOnlyDisk, Kind::Storage, "/var"),
+    (Matter::FewInodes, Kind::DiskFull, "inodes"),
+    (Matter::FullDisk, Kind::DiskFull, "/data"),
+    (Matter::Clock, Kind::Clock, "offset"),
+    (Matter::Workload, Kind::Workload, "app-"),
+];
+
+struct Crash {
+    next_boot: u64,
+    is_told: bool,
+    post: Debt,
+}
+
+/// What the audit knows of one machine.
+#[derive(Default)]
+pub struct Record {
+    faults: [Fault; Matter::Workload as usize + 1],
+    /// When another machine could last not ask it.
+    pub away: Last,
+    pub offline: Last,
+    /// Since when the owner accepts its full disk.
+    muted_since: Option<u64>,
+    /// Whether its agent has ended without a shutdown, and has not started since.
+    pub has_crashed: bool,
+    crashes: Vec<Crash>,
+}
+
+impl Record {
+    /// Whether the machine has had this fault since `time`.
+    pub fn had(&self, matter: Matter, time: u64) -> bool {
+        self.faults[matter as usize].present.is_since(time)
+    }
+
+    /// Whether it has been unable to do its job since `time`.
+    pub fn was_unhealthy(&self, time: u64) -> bool {
+        let errors = [Matter::Missing, Matter::NotReady, Matter::ReadOnlyDisk, Matter::NoInodes];
+        errors.into_iter().any(|matter| self.had(matter, time))
+    }
+
+    /// Whether it has run since `time`.
+    pub fn was_back(&self, time: u64) -> bool {
+        self.faults[Matter::Missing as usize].absent.is_since(time)
+    }
+
+    /// A mute ends the fault without a post, and it is new again afterwards.
+    pub fn set_muted(&mut self, since: Option<u64>) {
+        self.muted_since = since;
+        self.faults[Matter::FullDisk as usize] = Fault::default();
+    }
+
+    pub fn agent_started(&mut self, booted: u64) {
+        if std::mem::take(&mut self.has_crashed) {
+            self.crashes.push(Crash { next_boot: booted, is_told: false, post: Debt::default() });
+        }
+    }
+}
+
+impl World {
+    /// Records the faults of a machine, and checks that no post about it is overdue.
+    pub(super) fn audit_machine(&mut self, at: usize, network: &Network) {
+        let (now, name) = (self.now, NAMES[at]);
+        for (matter, ..) in &MATTERS {
+            let truth = self.truth(at, *matter, network);
+            if let Err(news) = self.audit.machines[at].faults[*matter as usize].check(truth, network, now) {
+                panic!("{name}: the {news:?} of {matter:?} is not reported");
+            }
+        }
+
+        let is_offline = !self.is_online(at);
+        let record = &mut self.audit.machines[at];
+        record.offline.record(is_offline, now);
+        record.away.record(self.machines[at].agent.is_none() || network.sides[at] != ALL, now);
+
+        let can_post = network.reaching[at] != 0 && !network.has_changed;
+        for crash in record.crashes.iter_mut().rev().take(LISTED_CRASHES).filter(|it| now < it.next_boot + DAY) {
+            let delay = crash.post.age(can_post && !crash.is_told, now);
+            assert!(delay <= MAX_DELAY_SECS, "{name}: its crash is not reported");
+        }
+    }
+
+    /// The same for the fault that agents have no server.
+    pub(super) fn audit_servers(&mut self, network: &Network) {
+        let lacking = (0..MACHINES).filter(|at| self.lacks_api(*at));
+        let witnesses = lacking.map(|at| network.reaching[at]).reduce(|all, more| all | more);
+        let truth = Truth {
+            is_present: witnesses.is_some(),
+            is_absent: network.ready != 0,
+            witnesses: witnesses.filter(|_| !network.has_changed).unwrap_or(0),
+            end_witnesses: network.reaching_api,
+            is_excusable: true,
+            max_recovery_delay_secs: HOUR,
+        };
+        let result = self.audit.servers.check(truth, network, self.now);
+        result.unwrap_or_else(|news| panic!("the {news:?} of the servers is not reported"));
+    }
+
+    fn truth(&self, at: usize, matter: Matter, network: &Network) -> Truth {
+        let (now, machine, reaching) = (self.now, &self.machines[at], network.reaching[at]);
+        let (system, is_parted) = (machine.system.as_ref(), network.links[at] != ALL);
+        let plain = |is_present: bool| Truth {
+            is_present,
+            is_absent: !is_present,
+            // A sender that loses a machine for a moment counts the time of its faults anew.
+            witnesses: if network.has_changed { 0 } else { reaching },
+            end_witnesses: if is_parted { 0 } else { reaching },
+            is_excusable: self.calendar.is_storm,
+            max_recovery_delay_secs: HOUR,
+        };
+        let defect = |defect| plain(self.has(at, defect));
+
+        match matter {
+            Matter::Missing => Truth {
+                // A machine is back for its own side of a partition, which may have reported that.
+                is_absent: system.is_some() || machine.is_restarting && !is_parted,
+                is_excusable: self.calendar.is_storm || is_parted,
+                witnesses: network.senders & if system.is_some() { !network.links[at] } else { ALL },
+                ..plain(is_parted || system.is_none() && !machine.is_restarting)
+            },
+            Matter::BlockedPort if system.is_some() => {
+                Truth { witnesses: network.senders, ..defect(Defect::BlockedPort) }
+            }
+            Matter::BlockedPort => plain(false),
+            Matter::NotReady => {
+                // The agents without a server share one line.
+                let witnesses = if self.lacks_api(at) { 0 } else { reaching };
+                Truth { witnesses, ..plain(self.is_out_of_service(at)) }
+            }
+            Matter::Smart => Truth { witnesses: reaching, ..plain(machine.disk.is_failing) },
+            Matter::Certificate => plain(now + 14 * DAY >= self.certificate_expiry(at)),
+            Matter::ClusterYaml => {
+                let is_trying = system.is_some_and(|it| it.config.shared_trial().is_some());
+                plain(machine.disk.history.attempts() > u32::from(is_trying))
+            }
+            Matter::Ssh => {
+                plain(system.is_some_and(|it| matches!(it.quality, Quality::BreaksSsh | Quality::CrashesSsh)))
+            }
+            Matter::Service => defect(Defect::CrashingService),
+            Matter::Job => defect(Defect::FailingJob),
+            Matter::ReadOnlyDisk => defect(Defect::ReadOnlyDisk),
+            Matter::NoInodes | Matter::FewInodes => defect(Defect::NoInodes),
+            Matter::FullDisk if self.audit.machines[at].muted_since.is_some() => {
+                Truth { witnesses: 0, ..defect(Defect::FullDisk) }
+            }
+            Matter::FullDisk => defect(Defect::FullDisk),
+            // A clock is wrong only beside another one.
+            Matter::Clock if network.sides[at] & network.running == 1 << at => {
+                Truth { is_absent: true, witnesses: 0, ..defect(Defect::WrongClock) }
+            }
+            Matter::Clock => defect(Defect::WrongClock),
+            Matter::Workload => {
+                let witnesses = if network.has_changed { 0 } else { network.reaching_api };
+                Truth { witnesses, end_witnesses: witnesses, ..plain(self.app(at) != App::Runs) }
+            }
+        }
+    }
+
+    /// Records a line about a machine, and returns whether it is true; `None` if it is about something else.
+    pub(super) fn is_true_of_machine(&mut self, sender: usize, item: &Item) -> Option<bool> {
+        let Item { news, subject: Subject { kind, key, .. }, node, .. } = item;
+        if *kind == Kind::Crash {
+            let mut crashes = self.audit.machines[index(node)].crashes.iter_mut();
+            return Some(crashes.rfind(|it| it.next_boot.to_string() == *key).map(|it| it.is_told = true).is_some());
+        }
+
+        let matter = MATTERS.iter().find(|(_, known, part)| known == kind && key.contains(part))?.0;
+        let at = index(if matter == Matter::Workload { key.split_once("app-")?.1 } else { node });
+        let (now, apart) = (self.now, select(|other| !self.reaches(sender, other)));
+        let recently = now - if matter == Matter::Workload { MAX_DELAY_SECS } else { MAX_AGE_SECS };
+
+        // A sender that cannot look says what it has seen last.
+        let record = &mut self.audit.machines[at];
+        let is_shared = matter == Matter::NotReady && item.subject.node.is_empty();
+        let is_unseen = match matter {
+            _ if is_shared => self.audit.without_api[sender].is_since(recently),
+            Matter::Missing => false,
+            Matter::Workload => self.audit.without_api[sender].is_since(recently),
+            _ => record.away.is_since(recently),
+        };
+        let is_muted = matter == Matter::FullDisk && record.muted_since.is_some_and(|it| now > it + MAX_DELAY_SECS);
+        let fault = if is_shared { &mut self.audit.servers } else { &mut record.faults[matter as usize] };
+        let is_true = match news {
+            News::Fault => fault.present.is_since(recently),
+            News::Flapping => fault.present.is_since(now - 15 * MINUTE),
+            News::Recovery => fault.absent.is_since(if is_unseen { fault.told_at } else { recently }),
+            News::Reminder => fault.present.is_since(recently) || is_unseen,
+            News::Event => false,
+        };
+
+        self.audit.max_delay_secs = self.audit.max_delay_secs.max(fault.post.age(true, now));
+        fault.tell(*news, sender, apart, now);
+        Some(is_true && !is_muted)
+    }
+}

@@ -1,0 +1,152 @@
+//! Compares what the machines do and say with what has happened to them. It reads no finding, and no journal.
+
+mod fault;
+mod machines;
+mod upgrades;
+
+use std::collections::BTreeMap;
+
+use clusteros_init::cluster::alerts::journal::News;
+use clusteros_init::cluster::alerts::post::Post;
+use clusteros_init::config::NodeYaml;
+
+use crate::calendar::{ALL, DAY, Defect, HOUR, MACHINES, MINUTE, Machines, Quality, START};
+use crate::machine::NAMES;
+use crate::world::World;
+use fault::{Debt, Fault, Last};
+use machines::{Matter, Record};
+use upgrades::Upgrades;
+
+/// The owner must know of a fault, a crash or a rollback after this time.
+const MAX_DELAY_SECS: u64 = 10 * MINUTE;
+/// The silence after which the guide has the outside service complain.
+const MAX_SILENCE_SECS: u64 = 15 * MINUTE;
+/// A post may describe the state of this long ago: gossip lags by a minute, and so does a round.
+const MAX_AGE_SECS: u64 = 2 * MINUTE;
+
+/// Which machine reaches which.
+pub struct Network {
+    running: Machines,
+    ready: Machines,
+    /// The machines that can post.
+    senders: Machines,
+    /// For each machine: those on its side of all partitions, and those of them to which it has a tunnel.
+    links: [Machines; MACHINES],
+    sides: [Machines; MACHINES],
+    /// The senders that can ask each machine, and those that can ask a working server.
+    reaching: [Machines; MACHINES],
+    reaching_api: Machines,
+    /// Whether a round has passed without an event, so that the journals agree.
+    is_quiet: bool,
+    /// Whether the power or the network has changed just now.
+    has_changed: bool,
+}
+
+#[derive(Default)]
+pub struct Audit {
+    /// The time of the next check, if no event comes first.
+    pub due: u64,
+    /// When an outage of the power or of the network has last begun or ended.
+    pub disturbed: u64,
+    pub machines: [Record; MACHINES],
+    pub upgrades: Upgrades,
+    servers: Fault,
+    heartbeat: Debt,
+    /// When each machine could last ask no working server.
+    without_api: [Last; MACHINES],
+    parted: Last,
+    reminded: u64,
+    posts: usize,
+    lines: BTreeMap<News, usize>,
+    max_delay_secs: u64,
+}
+
+fn select(is_meant: impl Fn(usize) -> bool) -> Machines {
+    (0..MACHINES).filter(|at| is_meant(*at)).map(|at| 1 << at).sum()
+}
+
+impl World {
+    fn network(&self) -> Network {
+        let (running, ready) = (select(|at| self.machines[at].system.is_some()), select(|at| self.is_ready(at)));
+        // The machines get their alerts with the first cluster.yaml.
+        let senders = running & select(|at| self.now > START + HOUR && self.is_online(at));
+        let open = select(|at| !self.has(at, Defect::BlockedPort));
+
+        let links = std::array::from_fn(|at| select(|other| self.is_linked(at, other)));
+        let sides = std::array::from_fn(|at| if open >> at & 1 == 1 { links[at] & open } else { 1 << at });
+        let reaching = std::array::from_fn(|at| if (running & open) >> at & 1 == 1 { senders & sides[at] } else { 0 });
+        let reaching_api = self.calendar.servers.iter().find(|at| ready >> **at & 1 == 1).map_or(0, |at| reaching[*at]);
+
+        let (is_quiet, has_changed) = (self.now >= self.audit.due, self.now == self.audit.disturbed);
+        Network { running, ready, senders, links, sides, reaching, reaching_api, is_quiet, has_changed }
+    }
+
+    /// Records the present faults, and checks that no post is overdue.
+    pub fn audit_faults(&mut self) {
+        let (now, network) = (self.now, self.network());
+        self.audit.due = now + MINUTE;
+        self.audit.parted.record(network.sides[0] != ALL, now);
+        assert!(self.audit.heartbeat.age(network.senders != 0, now) <= MAX_SILENCE_SECS, "the heartbeat has stopped");
+
+        for at in 0..MACHINES {
+            self.audit.without_api[at].record(network.reaching_api >> at & 1 == 0, now);
+            self.audit_machine(at, &network);
+        }
+        self.audit_servers(&network);
+        self.audit_upgrades(&network);
+    }
+
+    pub fn audit_heartbeat(&mut self) {
+        self.audit.heartbeat = Debt::default();
+    }
+
+    /// Checks that each line of a post is true.
+    pub fn audit_post(&mut self, sender: usize, post: &Post) {
+        self.audit_faults();
+        self.log("ALERT", post.text.replace('\n', " | "));
+        let (now, audit) = (self.now, &mut self.audit);
+        audit.posts += 1;
+
+        let was_cut_off = audit.machines[sender].offline.is_since(now - HOUR)
+            && audit.machines.iter().any(|record| record.had(Matter::Missing, now - MAX_AGE_SECS));
+        assert!(!post.items.is_empty() || was_cut_off, "the sender was not cut off");
+
+        if post.items.iter().any(|item| item.news == News::Reminder) {
+            let may_not_know =
+                audit.disturbed >= audit.reminded || audit.parted.is_since(audit.reminded - MAX_AGE_SECS);
+            assert!(now + MAX_DELAY_SECS >= audit.reminded + DAY || may_not_know, "two reminders in one day");
+            audit.reminded = now;
+        }
+
+        for item in &post.items {
+            *self.audit.lines.entry(item.news).or_default() += 1;
+            let is_true =
+                self.is_true_of_machine(sender, item).unwrap_or_else(|| self.is_true_of_upgrades(sender, item));
+            assert!(is_true, "an alert that is not true: {item:?}");
+        }
+    }
+
+    pub fn audit_end(&self) {
+        let good = self.releases.iter().rfind(|(_, (quality, _))| *quality == Quality::Good).expect("a release").0;
+        let file = self.edits.last().expect("an edit");
+        let keys = |content: &[u8]| NodeYaml::parse(content).login.keys;
+        for (machine, name) in self.machines.iter().zip(NAMES).filter(|(machine, _)| !machine.disk.is_dead) {
+            assert_eq!(machine.system().version, *good, "the version of {name}");
+            assert_eq!(machine.disk.history.layer().map(|it| &it.file), Some(file), "the cluster.yaml of {name}");
+            assert_eq!(keys(machine.system().config.effective()), keys(file.as_bytes()), "the logins of {name}");
+            let [own, shared] = [machine.system().config.effective(), file.as_bytes()].map(NodeYaml::parse);
+            assert!(own.firewall == shared.firewall && own.config.k3s == shared.config.k3s, "the settings of {name}");
+        }
+
+        let Audit { upgrades, posts, lines, max_delay_secs, .. } = &self.audit;
+        upgrades.check_end();
+        eprintln!(
+            "seed {}: {} of {} releases tried, {} rollbacks, {posts} posts with {lines:?}, the slowest after \
+             {max_delay_secs} s",
+            self.seed,
+            upgrades.tried.len(),
+            self.releases.len() - 1,
+            upgrades.rollbacks.len(),
+        );
+    }
+}

@@ -1,0 +1,189 @@
+//! The rollouts, and what the owner hears of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clusteros_init::cluster::alerts::journal::{Item, News};
+use clusteros_init::cluster::alerts::view::Presence;
+use clusteros_init::findings::Kind;
+use clusteros_init::upgrade::Version;
+use clusteros_init::upgrade::ledger::Attempt;
+
+use super::fault::{Debt, Fault, Truth};
+use super::machines::Matter;
+use super::{MAX_DELAY_SECS, Network, select};
+use crate::calendar::{ALL, HOUR, MACHINES, MINUTE, Quality};
+use crate::machine::{NAMES, index};
+use crate::world::World;
+
+/// A keeper reads the channel once an hour, and the end of a fault may be held back for half an hour.
+const MAX_RECOVERY_DELAY_SECS: u64 = 2 * HOUR;
+
+#[derive(Default)]
+pub struct Rollback {
+    is_told: bool,
+    post: Debt,
+}
+
+#[derive(Default)]
+pub struct Upgrades {
+    pub rollbacks: BTreeMap<(usize, Version), Rollback>,
+    /// The machine and the start of the last turn of each release.
+    last_turns: BTreeMap<Version, (usize, u64)>,
+    /// The machines that have rebooted into each release, and the releases whose result was posted.
+    pub tried: BTreeMap<Version, BTreeSet<usize>>,
+    results: BTreeSet<Version>,
+    /// It is present while any machine has a fault that can block a rollout.
+    blockage: Fault,
+    channel: Fault,
+    /// When a disk has died. A fault that only its keeper has seen stays open until the owner removes that machine.
+    pub death: u64,
+}
+
+impl Upgrades {
+    pub fn check_end(&self) {
+        assert!(!self.blockage.is_told, "the end of a blockage is not reported");
+        assert_eq!(self.tried.keys().find(|it| !self.results.contains(it)), None, "a rollout without a result");
+    }
+}
+
+impl World {
+    /// Records what holds up rollouts, and checks that no post about them is overdue.
+    pub(super) fn audit_upgrades(&mut self, network: &Network) {
+        let (now, has_trouble) = (self.now, (0..MACHINES).any(|at| self.can_block(at)));
+        let is_whole = network.sides[0] == ALL && network.senders == select(|at| !self.machines[at].disk.is_dead);
+        let newest = self.releases.keys().next_back().expect("a release");
+        let upgrades = &mut self.audit.upgrades;
+        let mut systems = self.machines.iter().filter_map(|machine| machine.system.as_ref());
+        let is_done = upgrades.blockage.is_told && systems.all(|system| system.version == *newest);
+
+        for (name, fault, is_present, has_ended) in [
+            ("a blockage", &mut upgrades.blockage, has_trouble, is_whole && is_done),
+            ("the channel", &mut upgrades.channel, network.senders != network.running, is_whole),
+        ] {
+            let truth = Truth {
+                is_present,
+                is_absent: !is_present,
+                witnesses: 0,
+                end_witnesses: if has_ended && fault.told_at > upgrades.death { network.senders } else { 0 },
+                is_excusable: false,
+                max_recovery_delay_secs: MAX_RECOVERY_DELAY_SECS,
+            };
+            fault.check(truth, network, now).unwrap_or_else(|news| panic!("the {news:?} of {name} is not reported"));
+        }
+
+        for ((at, _), rollback) in upgrades.rollbacks.iter_mut().filter(|(_, rollback)| !rollback.is_told) {
+            let delay = rollback.post.age(network.reaching[*at] != 0, now);
+            assert!(delay <= MAX_DELAY_SECS, "{}: its rollback is not reported", NAMES[*at]);
+        }
+        // That the last rollout is blocked is a result too.
+        upgrades.results.extend(upgrades.tried.keys().next_back().filter(|_| upgrades.blockage.is_told).cloned());
+    }
+
+    fn can_block(&self, at: usize) -> bool {
+        let (machine, record) = (&self.machines[at], &self.audit.machines[at]);
+        let has = |matter| record.had(matter, self.now);
+        // An agent with a lasting fault of its own holds up only a rollout in which it was the last.
+        let is_last = || self.audit.upgrades.last_turns.values().next_back().is_some_and(|(last, _)| *last == at);
+        let is_lasting = machine.disk.is_dead || has(Matter::Certificate);
+
+        record.was_unhealthy(self.now) && (machine.is_server || !is_lasting || is_last())
+            || machine.system.as_ref().is_some_and(|system| {
+                system.quality != Quality::Good || has(Matter::ReadOnlyDisk) || has(Matter::NoInodes)
+            })
+    }
+
+    /// Records a line about upgrades, and returns whether it is true.
+    pub(super) fn is_true_of_upgrades(&mut self, sender: usize, item: &Item) -> bool {
+        let (now, at, apart) = (self.now, index(&item.node), select(|other| !self.reaches(sender, other)));
+        let (upgrades, records) = (&mut self.audit.upgrades, &self.audit.machines);
+        let version = |text: &str| text.parse::<Version>().expect("a version");
+
+        match (item.news, &item.subject.kind, &Vec::from_iter(item.subject.key.split(' '))[..]) {
+            (News::Event, Kind::Rollback, [failed, _]) => {
+                upgrades.rollbacks.get_mut(&(at, version(failed))).map(|rollback| rollback.is_told = true).is_some()
+            }
+            (News::Event, Kind::Upgrade, ["stopped", name]) => {
+                upgrades.results.insert(version(name));
+                let is_broken = self.releases[&version(name)].0 != Quality::Good;
+                // A rollout also stops at a machine that has neither worked nor rolled back within four hours.
+                let is_given_up = upgrades.last_turns.get(&version(name)).is_some_and(|(machine, began)| {
+                    let limit = began + 4 * HOUR;
+                    now >= limit && (is_broken || records[*machine].was_unhealthy(limit))
+                });
+                is_given_up || upgrades.rollbacks.keys().any(|(_, failed)| *failed == version(name))
+            }
+            (News::Event, Kind::Upgrade, ["done", name, count, _]) => {
+                upgrades.results.insert(version(name));
+                let upgraded = BTreeSet::from_iter(upgrades.tried.range(version(name)..).flat_map(|(_, it)| it));
+                self.releases[&version(name)].0 == Quality::Good && upgraded.len() >= count.parse().expect("a number")
+            }
+            (news, Kind::Upgrade, ["blocked"]) => {
+                upgrades.blockage.tell(news, sender, apart, now);
+                match news {
+                    News::Recovery => !self.is_still_blocked(at, &item.text),
+                    // The rollout goes on only in its next window.
+                    News::Reminder => upgrades.blockage.is_told || records[at].away.is_since(now - HOUR),
+                    _ => upgrades.blockage.present.is_since(now - 30 * MINUTE),
+                }
+            }
+            (news, Kind::Upgrade, ["channel"]) => {
+                upgrades.channel.tell(news, sender, apart, now);
+                let (record, lately) = (&records[at], now - MAX_RECOVERY_DELAY_SECS);
+                match news {
+                    News::Recovery => self.is_online(at) || record.away.is_since(now),
+                    News::Reminder => record.offline.is_since(lately) || record.away.is_since(lately),
+                    _ => record.offline.is_since(now - MAX_DELAY_SECS),
+                }
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether the blockage that `keeper` has described by `text` certainly lasts.
+    fn is_still_blocked(&self, keeper: usize, text: &str) -> bool {
+        let (upgrades, records) = (&self.audit.upgrades, &self.audit.machines);
+        let release: Version = text.split([' ', ';']).find_map(|word| word.parse().ok()).expect("a version");
+        let since = upgrades.blockage.told_at - 30 * MINUTE;
+
+        let has_moved = upgrades.last_turns.values().any(|(_, began)| *began >= since)
+            || upgrades.rollbacks.keys().any(|(_, failed)| *failed >= release);
+        // A machine that has stood in for a keeper forgets what it has seen.
+        let is_deputy = keeper >= 2 && records[..keeper].iter().any(|record| record.away.is_since(since));
+        if has_moved || is_deputy || upgrades.blockage.absent.is_since(since) {
+            return false;
+        }
+
+        let is_behind = |at: usize| !records[at].away.is_since(since) && self.machines[at].system().version < release;
+        let awaited = text.split_once(" has not come back").map(|(name, _)| &records[index(name)]);
+        (0..MACHINES).any(is_behind) && awaited.is_none_or(|record| !record.was_back(since))
+    }
+
+    /// Checks the start of a machine's turn.
+    pub fn audit_turn(&mut self, coordinator: usize, Attempt { node, version, .. }: &Attempt) {
+        self.log(NAMES[coordinator], format_args!("upgrades {node} to {version}"));
+        self.audit.upgrades.last_turns.insert(version.clone(), (index(node), self.now));
+        assert!(self.calendar.is_in_window(self.now), "a turn begins outside of the window");
+        assert!(self.now >= self.releases[version].1 + self.calendar.wait_secs, "the release has not waited");
+        assert!(self.audit.upgrades.rollbacks.keys().all(|(_, failed)| failed != version), "it was rolled back before");
+        let is_on_trial = |at: usize| self.reaches(coordinator, at) && self.machines[at].system().trial.is_some();
+        assert!(!(0..MACHINES).any(is_on_trial), "two machines have their turn");
+    }
+
+    /// Checks the boot of an image that is on trial.
+    pub fn audit_trial(&mut self, at: usize, version: &Version) {
+        let tried = self.audit.upgrades.tried.entry(version.clone()).or_default();
+        tried.insert(at);
+        assert!(tried.len() > 1 || !self.machines[at].is_server, "a server is the first");
+        assert!(tried.len() == 1 || self.releases[version].0 == Quality::Good, "a broken release spreads");
+    }
+
+    /// Checks that a server stops its k3s on purpose only while no other one does.
+    pub fn audit_restart(&self, at: usize) {
+        // The sides of a partition take turns independently, until gossip has joined them.
+        let is_known =
+            |other: usize| self.is_linked(at, other) && self.machines[at].system().members[other] != Presence::Lost;
+        let restarts = |other: usize| other != at && self.machines[other].is_restarting && is_known(other);
+        let is_second = self.machines[at].is_server && self.calendar.servers.into_iter().any(restarts);
+        assert!(!is_second || !self.is_ready(at), "two servers restart at once");
+    }
+}
