@@ -112,7 +112,8 @@ impl Follower {
         let rest = REST_INTERVAL_SECS * self.contacts.len() as u64;
         let Some(contact) = self.contacts.get_mut(peer) else { return };
         let Some(report) = report.filter(|report| report.head.as_ref().is_none_or(Link::is_well_formed)) else {
-            let since = *contact.silent_since.get_or_insert(now);
+            contact.silent_since.get_or_insert(now);
+            let since = *contact.unanswered_since.get_or_insert(now);
             contact.due = now + now.saturating_sub(since).clamp(ACTIVE_INTERVAL_SECS, rest);
             return;
         };
@@ -124,6 +125,7 @@ impl Follower {
         let since = contact.busy_since.filter(|_| was_busy == (report.phase == Phase::Busy));
         contact.busy_since = (report.phase != Phase::Idle).then(|| since.unwrap_or(now));
         (contact.report, contact.silent_since) = (Some(report), None);
+        contact.unanswered_since = None;
     }
 
     /// Records the answer to a fetch; `None` if there was none.
@@ -197,6 +199,7 @@ impl Follower {
             }
             if let Some(contact) = self.contacts.get_mut(id).filter(|_| !peer.is_alive) {
                 contact.due = 0;
+                contact.unanswered_since = None;
                 contact.silent_since.get_or_insert(facts.now);
             }
         }
@@ -391,7 +394,7 @@ impl Follower {
         let known = || self.contacts.iter().filter_map(|(id, contact)| Some((facts.peers.get(id)?, contact)));
         let has_lasted = |since: Option<u64>, secs: u64| since.is_some_and(|since| facts.now >= since + secs);
         let obstacle = match self.plan.as_ref().map(|plan| &plan.difference) {
-            _ if facts.may_roll_back => Obstacle::TrialBoot,
+            _ if facts.may_roll_back && history.attempts() == 0 => Obstacle::TrialBoot,
             Some(Err(mistakes)) => Obstacle::Mistakes(mistakes.clone()),
             _ if history.attempts() > u32::from(state.shared_trial().is_some()) => Obstacle::RolledBack,
             _ if facts.is_upgrade_running && self.held_since.is_some() => Obstacle::Upgrade,
@@ -404,7 +407,7 @@ impl Follower {
         // A peer that has waited at the last poll may have begun since, and its agent is silent while it restarts.
         let is_busy = |it: &Contact| it.busy_since.is_some() && !has_lasted(it.busy_since, TURN_TIMEOUT_SECS);
         let is_silent =
-            |it: &Contact| it.report.is_none() && it.due > 0 && has_lasted(it.silent_since, REPORTED_SILENCE_SECS);
+            |it: &Contact| it.report.is_none() && it.due > 0 && has_lasted(it.unanswered_since, REPORTED_SILENCE_SECS);
         let silent = known().filter(|(peer, contact)| history.head().is_some() && peer.is_alive && is_silent(contact));
         View {
             pending: history.pending().map(|link| (link.name(), obstacle)),

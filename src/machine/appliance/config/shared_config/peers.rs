@@ -71,6 +71,8 @@ pub(super) struct Contact {
     pub report: Option<Report>,
     /// Since when it has not answered.
     pub silent_since: Option<u64>,
+    /// The same without the time for which it was not alive.
+    pub unanswered_since: Option<u64>,
     /// Since when it has waited for its turn, or has had it.
     pub busy_since: Option<u64>,
     /// When it is polled next, if it is alive.
