@@ -1,11 +1,11 @@
 //! The findings of one node, and the verdict of its health check.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-use crate::finding::Finding;
+use crate::finding::{Finding, short_key};
 use crate::kind::Kind;
 
 /// The findings of one node: the errors, and then the others. Kind and key identify each.
@@ -63,13 +63,21 @@ fn heading(error: &Finding) -> Option<&'static str> {
 impl FromIterator<Finding> for Findings {
     /// Drops repetitions, and numbers different findings that have one key.
     fn from_iter<T: IntoIterator<Item = Finding>>(all: T) -> Findings {
-        let (mut list, mut messages) = (Vec::new(), BTreeMap::<_, Vec<String>>::new());
+        let (mut list, mut messages) = (Vec::new(), BTreeMap::new());
         for finding in all {
-            let earlier = messages.entry((finding.kind.clone(), finding.key.clone())).or_default();
-            if !earlier.contains(&finding.to_string()) {
-                earlier.push(finding.to_string());
-                let numbered = format!("{}-{}", finding.key, earlier.len());
-                list.push(if earlier.len() > 1 { finding.with_key(numbered) } else { finding });
+            let message = finding.to_string();
+            for number in 1_usize.. {
+                let key =
+                    if number == 1 { finding.key.clone() } else { short_key(&format!("{}-{number}", finding.key)) };
+                match messages.entry((finding.kind.clone(), key.clone())) {
+                    Entry::Occupied(taken) if *taken.get() == message => break,
+                    Entry::Occupied(_) => {}
+                    Entry::Vacant(free) => {
+                        free.insert(message);
+                        list.push(Finding { key, ..finding });
+                        break;
+                    }
+                }
             }
         }
 
@@ -135,6 +143,9 @@ mod tests {
         all.push(Finding::error(Kind::Mesh, "no wg0"));
         assert_eq!(all.problem().unwrap(), "this machine is not healthy: a: tab; also: a: colon");
         assert_eq!(all.iter().map(|it| it.key.as_str()).collect::<Vec<_>>(), ["a", "a-2", "no-wg0", "down"]);
+
+        all.extend(["a: colon", "a: quote"].map(|message| Finding::error(Kind::Config, message)));
+        assert_eq!(all.errors().map(|it| it.key.as_str()).collect::<Vec<_>>(), ["a", "a-2", "no-wg0", "a-3"]);
     }
 
     #[test]

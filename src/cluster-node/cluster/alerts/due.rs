@@ -10,7 +10,7 @@ pub(super) fn items(journal: &Journal, after_ms: u64) -> Vec<Item> {
             let (news, posts) = (news_of(subject, entry)?, entry.posts);
             Some(Item { news, subject: subject.clone(), node: entry.node.clone(), text: entry.text.clone(), posts })
         };
-        journal.entries().iter().filter_map(item).collect()
+        journal.unsettled().filter_map(item).collect()
     };
 
     // After a power cut the machines come back one by one, and each has had no shutdown.
@@ -33,14 +33,17 @@ pub(super) fn items(journal: &Journal, after_ms: u64) -> Vec<Item> {
 
 /// How long `other` must have lasted to share the post of `due`; `None` if it is not related.
 fn patience_ms(due: &Item, other: &Subject, after_ms: u64) -> Option<u64> {
-    let is_of_pods = other.kind.is_of_kubernetes() || other.kind == Kind::K3s;
-    if is_of_pods && (is_outage(&due.subject.kind) || due.subject.kind == Kind::K3s) {
+    let stops_pods = is_outage(&due.subject.kind) || due.subject.kind == Kind::K3s;
+    if stops_pods && other.kind.is_of_kubernetes() {
         // The state of one round may be an ordinary deployment.
         return Some(after_ms / 10);
     }
 
-    let is_same_place = other.node == due.subject.node;
-    (is_same_place || due.subject.kind.is_of_kubernetes() && is_outage(&other.kind)).then_some(after_ms / 2)
+    // A node whose k3s merely restarts may be down for two rounds.
+    let is_related = other.node == due.subject.node
+        || stops_pods && other.kind == Kind::K3s
+        || due.subject.kind.is_of_kubernetes() && is_outage(&other.kind);
+    is_related.then_some(after_ms / 2)
 }
 
 const fn is_outage(kind: &Kind) -> bool {

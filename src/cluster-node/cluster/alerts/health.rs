@@ -33,9 +33,20 @@ pub struct Health {
 
 impl Health {
     /// The answer of a node with these findings.
-    pub fn new(all: &Findings, inspected: Option<Vec<Kind>>) -> Health {
+    pub fn new(all: &Findings, mut inspected: Option<Vec<Kind>>) -> Health {
         let problem = all.problem().map(|problem| problem.chars().take(MAX_PROBLEM_CHARS).collect());
-        Health { problem, findings: posted(all), total: None, is_partial: all.is_partial(), inspected }
+
+        // A finding that gives way has not ended.
+        let mut is_partial = all.is_partial();
+        for Finding { kind, .. } in all.iter().filter(|it| it.severity > Severity::Note).skip(MAX_FINDINGS) {
+            inspected.iter_mut().for_each(|kinds| kinds.retain(|it| it != kind));
+            is_partial |= !kind.is_of_kubernetes();
+        }
+        Health { problem, findings: posted(all), total: None, is_partial, inspected }
+    }
+
+    pub(super) fn runs_no_pods(&self) -> bool {
+        self.findings.iter().any(|finding| finding.kind == Kind::K3s && finding.is_error())
     }
 
     /// Adds the findings that went ahead. A repeated answer has sent them again.

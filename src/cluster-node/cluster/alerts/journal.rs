@@ -28,7 +28,7 @@ const CALM_FACTOR: u64 = 3;
 const RELAPSE_FACTOR: u64 = 6;
 /// Nodes of 0.2.0 cut the text of an entry here. A longer one would make the journals differ for ever.
 const MAX_TEXT_CHARS: usize = 300;
-/// The open faults are listed again after this time, which is stored in steps.
+/// The open faults are listed again after this time, which is entered in steps.
 const REMINDER_INTERVAL_MS: u64 = 24 * 3_600_000;
 const REMINDER_STEP_MS: u64 = 15 * 60_000;
 /// The kinds of the entries that are no findings.
@@ -157,6 +157,22 @@ impl Entry {
         }
     }
 
+    /// No node was able to look for the fault. One that is untold loses that time, so that no stale one is posted.
+    pub(super) fn doubt(&mut self, elapsed_ms: u64, after_ms: u64) {
+        if self.is_open() {
+            return;
+        }
+
+        if self.is_present && self.for_ms > 0 {
+            self.for_ms = self.for_ms.min(after_ms).saturating_sub(elapsed_ms);
+        } else if self.is_present {
+            // If it is seen again, that is no new start.
+            (self.is_present, self.flaps) = (false, self.flaps.saturating_sub(FLAP_WEIGHT));
+        } else {
+            self.miss(elapsed_ms, after_ms);
+        }
+    }
+
     /// Settles a fault without a post.
     pub(super) fn close(&mut self) {
         let posts = self.posts.saturating_add(self.is_open().into());
@@ -193,6 +209,11 @@ pub struct Stored {
     entries: Vec<(Subject, Entry)>,
 }
 
+fn digest(subject: &Subject, entry: &Entry) -> u32 {
+    let hash = Sha256::digest(serde_json::to_vec(&(subject, entry)).unwrap_or_default());
+    hash.iter().take(4).fold(0, |digest, byte| digest << 8 | u32::from(*byte))
+}
+
 /// The entries of one node.
 #[derive(Debug, Default)]
 pub(super) struct Journal {
@@ -201,8 +222,12 @@ pub(super) struct Journal {
     clock: u64,
     /// The subjects that this node has changed, and not yet sent.
     changed: BTreeSet<Subject>,
-    /// `None` after a change.
-    digest: Option<u32>,
+    /// The subjects that are not settled. A round reads only those.
+    unsettled: BTreeSet<Subject>,
+    /// The sum of the digests of the entries.
+    digest: u32,
+    /// The time that the reminder's entry lacks. Each change of that costs a datagram to every node with a URL.
+    unentered_ms: u64,
     pub(super) is_unsaved: bool,
 }
 
@@ -232,12 +257,24 @@ impl Journal {
     }
 
     /// Equal on two nodes if their entries are. It ignores their order, which a later version with more kinds changes.
-    pub(super) fn digest(&mut self) -> u32 {
-        let of_entry = |entry| {
-            let hash = Sha256::digest(serde_json::to_vec(&entry).unwrap_or_default());
-            hash.iter().take(4).fold(0, |digest, byte| digest << 8 | u32::from(*byte))
-        };
-        *self.digest.get_or_insert_with(|| self.entries.iter().map(of_entry).fold(0, u32::wrapping_add))
+    pub(super) fn digest(&self) -> u32 {
+        self.digest
+    }
+
+    fn insert(&mut self, subject: Subject, entry: Entry) {
+        self.remove(&subject);
+        self.digest = self.digest.wrapping_add(digest(&subject, &entry));
+        if !entry.is_settled() {
+            self.unsettled.insert(subject.clone());
+        }
+        self.entries.insert(subject, entry);
+    }
+
+    fn remove(&mut self, subject: &Subject) {
+        if let Some(entry) = self.entries.remove(subject) {
+            self.digest = self.digest.wrapping_sub(digest(subject, &entry));
+            self.unsettled.remove(subject);
+        }
     }
 
     /// Changes the entry of `subject`, or creates it.
@@ -248,14 +285,14 @@ impl Journal {
         if old != Some(&entry) {
             self.is_unsaved |= entry.must_be_stored(old);
             self.clock = self.clock.saturating_add(1);
-            self.entries.insert(subject.clone(), Entry { version: self.clock, ..entry });
+            self.insert(subject.clone(), Entry { version: self.clock, ..entry });
             self.changed.insert(subject.clone());
-            self.digest = None;
         }
     }
 
     /// Takes the entries of another node that are ahead.
-    pub(super) fn merge(&mut self, offered: Vec<(Subject, Entry)>) {
+    pub(super) fn merge(&mut self, mut offered: Vec<(Subject, Entry)>) {
+        offered.retain(|(subject, entry)| self.entries.get(subject) != Some(entry));
         for (Subject { kind, node, key }, entry) in offered {
             let Finding { kind, key, .. } = Finding::note(kind, "").with_key(key).sanitized();
             let subject = Subject { kind, node: short(&node, MAX_KEY_CHARS), key };
@@ -265,8 +302,7 @@ impl Journal {
             self.clock = self.clock.max(entry.version);
             if self.entries.get(&subject).is_none_or(|own| *own < entry) {
                 self.is_unsaved |= entry.must_be_stored(self.entries.get(&subject));
-                self.entries.insert(subject, entry);
-                self.digest = None;
+                self.insert(subject, entry);
             }
         }
         self.trim();
@@ -277,14 +313,14 @@ impl Journal {
         while self.entries.len() > MAX_ENTRIES {
             let oldest = self.entries.iter().min_by_key(|(_, entry)| (!entry.is_settled(), entry.version));
             let Some(subject) = oldest.map(|(subject, _)| subject.clone()) else { return };
-            self.entries.remove(&subject);
+            self.remove(&subject);
         }
     }
 
     /// The entries of the present mutes. Their key is the id, and their number of posts is odd.
     pub(super) fn mutes(&self) -> impl Iterator<Item = &Subject> {
         let is_mute = |(subject, entry): &(&Subject, &Entry)| subject.kind.word() == MUTE && entry.posts % 2 == 1;
-        self.entries.iter().filter(is_mute).map(|(subject, _)| subject)
+        self.entries.range(Subject::of_journal(MUTE, "")..).filter(is_mute).map(|(subject, _)| subject)
     }
 
     /// Mutes the fault with this id, or ends that. A muted fault is settled without a post.
@@ -307,21 +343,36 @@ impl Journal {
         ids
     }
 
-    /// The faults that are not settled.
+    /// The faults and the events that are not settled.
+    pub(super) fn unsettled(&self) -> impl Iterator<Item = (&Subject, &Entry)> {
+        self.unsettled.iter().filter_map(|subject| self.entries.get_key_value(subject))
+    }
+
+    /// The faults among those.
     pub(super) fn faults(&self) -> impl Iterator<Item = (&Subject, &Entry)> {
-        self.entries.iter().filter(|(_, entry)| !entry.is_event && !entry.is_settled())
+        self.unsettled().filter(|(_, entry)| !entry.is_event)
     }
 
     /// Counts the time for which a fault has been open without a reminder.
     pub(super) fn age(&mut self, elapsed_ms: u64) {
-        if self.entries.values().any(Entry::is_open) {
+        if !self.faults().any(|(_, entry)| entry.is_open()) {
+            return self.restart_reminder();
+        }
+
+        self.unentered_ms += elapsed_ms;
+        let lacking_ms = REMINDER_INTERVAL_MS.saturating_sub(self.since_reminder_ms());
+        if self.unentered_ms >= REMINDER_STEP_MS.min(lacking_ms) {
+            let elapsed_ms = std::mem::take(&mut self.unentered_ms);
             self.update(&Subject::of_journal(REMINDER, ""), |entry| {
                 let for_ms = entry.for_ms.saturating_add(elapsed_ms).min(REMINDER_INTERVAL_MS);
                 (entry.is_event, entry.posts, entry.for_ms) = (true, entry.posts.max(1), for_ms);
             });
-        } else {
-            self.restart_reminder();
         }
+    }
+
+    /// Another node counts the time from now on.
+    pub(super) fn stop_aging(&mut self) {
+        self.unentered_ms = 0;
     }
 
     fn since_reminder_ms(&self) -> u64 {
@@ -333,6 +384,7 @@ impl Journal {
     }
 
     fn restart_reminder(&mut self) {
+        self.unentered_ms = 0;
         if self.since_reminder_ms() > 0 {
             self.update(&Subject::of_journal(REMINDER, ""), |it| {
                 (it.posts, it.for_ms) = (it.posts.saturating_add(1), 0)

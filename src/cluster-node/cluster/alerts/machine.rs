@@ -272,6 +272,7 @@ impl Alerts {
     fn listen(&mut self, now: u64, sender: Option<String>) {
         (self.sender, self.polling, self.reunion_at, self.owes_flapping) = (sender, None, None, false);
         self.round_at = now + self.settings.interval_ms() * 5 / 2 + self.turn_ms();
+        self.journal.stop_aging();
         self.answers.clear();
         self.ahead.clear();
     }
@@ -399,7 +400,7 @@ impl Alerts {
         }
     }
 
-    fn own_poll(&mut self, now: u64) -> Message {
+    fn own_poll(&self, now: u64) -> Message {
         let is_waiting = self.owes_flapping || !due::items(&self.journal, self.settings.after_ms).is_empty();
         let delivery = if now < self.paused_until {
             Delivery::Paused((self.paused_until - now).div_ceil(1000))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::health::Health;
 use super::journal::{Entry, FLAP_WEIGHT, Journal, MAX_ENTRIES, Subject};
-use super::post::plain_name;
+use super::post::{ERROR_PREFIX, plain_name};
 use super::view::{Presence, View};
 use findings::{Finding, Kind};
 
@@ -35,7 +35,8 @@ impl Round<'_> {
         let (muted, mut seen) = (journal.settle_muted(), self.findings(journal));
         // A fault that was told has not ended because another one would explain it now.
         let is_open = |subject: &Subject| journal.entries().get(subject).is_some_and(Entry::is_open);
-        seen.retain(|subject, it| (!it.is_explained || is_open(subject)) && !muted.contains(&subject.id()));
+        let is_muted = |subject: &Subject| !muted.is_empty() && muted.contains(&subject.id());
+        seen.retain(|subject, it| (!it.is_explained || is_open(subject)) && !is_muted(subject));
         self.arrivals(journal, &mut seen);
 
         let unseen = journal.faults().map(|(subject, _)| subject).filter(|subject| !seen.contains_key(subject));
@@ -46,7 +47,7 @@ impl Round<'_> {
         // Half of the journal stays for what is no longer seen.
         let mut messages = BTreeMap::new();
         for (subject, Seen { node, finding, weight, .. }) in seen.into_iter().take(MAX_ENTRIES / 2) {
-            let message = if finding.is_error() { format!("unhealthy: {finding}") } else { finding.to_string() };
+            let message = if finding.is_error() { format!("{ERROR_PREFIX}{finding}") } else { finding.to_string() };
             if !finding.is_event {
                 journal.update(&subject, |entry| entry.see(node, &message, weight, self.elapsed_ms, self.after_ms));
             } else if !journal.entries().contains_key(&subject) {
@@ -75,6 +76,8 @@ impl Round<'_> {
         if subject.kind.is_of_kubernetes() {
             if self.has_inspected(&subject.kind) {
                 entry.miss(self.elapsed_ms, self.after_ms);
+            } else {
+                entry.doubt(self.elapsed_ms, self.after_ms);
             }
             return;
         }
@@ -86,11 +89,24 @@ impl Round<'_> {
         let has_ended = match subject.kind {
             Kind::Missing => member.presence != Presence::Unknown,
             Kind::Unhealthy if member.presence == Presence::Mute => true,
-            Kind::Unhealthy => answer.is_some_and(|health| health.problem.is_none() || !entry.is_open()),
+            // A sender of 0.2.0 has told of all errors of a node under this kind.
+            Kind::Unhealthy if entry.is_open() && entry.text.starts_with(ERROR_PREFIX) => {
+                answer.is_some_and(|health| health.problem.is_none())
+            }
+            Kind::Unhealthy => answer.is_some(),
+            // The agent that has missed the servers may stay off.
+            Kind::K3s if subject.node.is_empty() && self.has_inspected(&Kind::Kubernetes) => true,
+            // A node that still runs no pods has not recovered because the cause is another one now.
+            Kind::K3s if entry.is_open() && answer.is_some_and(Health::runs_no_pods) => {
+                entry.for_ms = 0;
+                false
+            }
             _ => answer.is_some_and(|health| !health.is_partial),
         };
         if has_ended || matches!(member.presence, Presence::Left | Presence::Lost) && !entry.is_open() {
             entry.miss(self.elapsed_ms, self.after_ms);
+        } else {
+            entry.doubt(self.elapsed_ms, self.after_ms);
         }
     }
 

@@ -13,6 +13,8 @@ pub const MAX_TEXT_BYTES: usize = 1900;
 const MAX_LINES_BYTES: usize = 1400;
 const COUNT_BYTES: usize = 80;
 const MAX_NAME_CHARS: usize = 63;
+/// Begins the text of a fault that fails the health check, as in the journals of 0.2.0.
+pub(super) const ERROR_PREFIX: &str = "unhealthy: ";
 /// Discord's flag `SUPPRESS_EMBEDS`.
 const SUPPRESS_EMBEDS: u32 = 1 << 2;
 
@@ -101,7 +103,10 @@ fn line(item: &Item) -> String {
     let start = text.split("; ").next().unwrap_or_default();
     let text = match (item.news, &item.subject.kind) {
         (News::Recovery, Kind::Missing) => "recovered: it is back".to_owned(),
-        (News::Recovery, Kind::Unhealthy) => "recovered: it is healthy again".to_owned(),
+        (News::Recovery, Kind::Unhealthy) if text.starts_with(ERROR_PREFIX) => {
+            "recovered: it is healthy again".to_owned()
+        }
+        (News::Recovery, Kind::Unhealthy) => "recovered: it answers again".to_owned(),
         (News::Recovery, _) => format!("recovered from: {start}"),
         (News::Reminder, _) => {
             format!("still open: {start}; to accept it: node-agent alerts mute {}", item.subject.id())

@@ -1,6 +1,7 @@
 //! Runs the machines of a cluster in simulated time. Each node has a clock of its own, and gossip lags.
 
 mod mishaps;
+mod overlaps;
 mod owner;
 
 use std::collections::{BTreeMap, VecDeque};
