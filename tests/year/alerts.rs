@@ -71,10 +71,11 @@ impl World {
         Box::new(summary.with_findings(&self.findings(at)))
     }
 
-    /// `node-agent alerts mute`, or `unmute`, on the machine that has the disk.
+    /// `node-agent alerts mute`, or `unmute`, on the last machine whose agent runs.
     pub fn mute_full_disk(&mut self, at: usize, is_muted: bool) {
         let message = Message::Mute(format!("{}/disk_full/data", NAMES[at]), is_muted);
-        self.tell_alerts(at, Event::Message(NAMES[at].to_owned(), message));
+        let on = self.machines.iter().rposition(|machine| machine.agent.is_some()).expect("an agent");
+        self.tell_alerts(on, Event::Message(NAMES[on].to_owned(), message));
         self.audit.machines[at].set_muted(is_muted.then_some(self.now));
     }
 }

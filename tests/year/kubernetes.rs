@@ -37,7 +37,7 @@ impl World {
     /// Every certificate expires within the year.
     pub fn first_certificates(&mut self, at: usize) -> Certificates {
         let (stuck, expiry) = self.calendar.stuck_certificate;
-        valid_until(if at == stuck { expiry } else { START + 100 * DAY + self.rng.next() % (250 * DAY) })
+        valid_until(if at == stuck { expiry } else { START + 100 * DAY + self.rng.next() % (250 * 24) * HOUR })
     }
 
     pub fn certificate_expiry(&self, at: usize) -> u64 {

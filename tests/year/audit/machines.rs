@@ -12,6 +12,8 @@ use crate::world::World;
 
 /// A machine lists its last crashes for a day.
 const LISTED_CRASHES: usize = 5;
+/// A crash waits for the machines that are still off, and then for room in a post.
+const MAX_CRASH_DELAY_SECS: u64 = 20 * MINUTE;
 
 /// What can be wrong with a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,7 +123,7 @@ impl World {
         let can_post = network.reaching[at] != 0 && !network.has_changed;
         for crash in record.crashes.iter_mut().rev().take(LISTED_CRASHES).filter(|it| now < it.next_boot + DAY) {
             let delay = crash.post.age(can_post && !crash.is_told, now);
-            assert!(delay <= MAX_DELAY_SECS, "{name}: its crash is not reported");
+            assert!(delay <= MAX_CRASH_DELAY_SECS, "{name}: its crash is not reported");
         }
     }
 

@@ -17,7 +17,7 @@ use fault::{Debt, Fault, Last};
 use machines::{Matter, Record};
 use upgrades::Upgrades;
 
-/// The owner must know of a fault, a crash or a rollback after this time.
+/// The owner must know of a fault or a rollback after this time.
 const MAX_DELAY_SECS: u64 = 10 * MINUTE;
 /// The silence after which the guide has the outside service complain.
 const MAX_SILENCE_SECS: u64 = 15 * MINUTE;
