@@ -28,6 +28,7 @@ pub fn table(random: &mut RandomSource) -> Table {
                 start_retries: number % 5,
                 kills_group: number.is_multiple_of(2),
                 stop_group: number.is_multiple_of(3).then(|| "group".into()),
+                sets_status: false,
             }));
         }
     }

@@ -179,11 +179,9 @@ impl Entry {
         *self = Entry { posts, version: self.version, ..Entry::default() };
     }
 
-    /// Whether the change from `old` is worth a write. Of the times only that of an untold fault is, and
-    /// each step of the reminder's.
+    /// Whether the change from `old` is worth a write. Of the times only that of an untold fault is.
     fn must_be_stored(&self, old: Option<&Entry>) -> bool {
         self.is_present && !self.is_open()
-            || old.is_some_and(|old| self.is_event && old.for_ms / REMINDER_STEP_MS != self.for_ms / REMINDER_STEP_MS)
             || old.is_none_or(|old| *self != Entry { version: self.version, for_ms: self.for_ms, ..old.clone() })
     }
 
@@ -248,7 +246,7 @@ impl Journal {
     }
 
     pub(super) fn all(&self) -> Vec<(Subject, Entry)> {
-        self.entries.clone().into_iter().collect()
+        self.entries.iter().map(|(subject, entry)| (subject.clone(), entry.clone())).collect()
     }
 
     pub(super) fn take_changes(&mut self) -> Vec<(Subject, Entry)> {
@@ -367,6 +365,8 @@ impl Journal {
                 let for_ms = entry.for_ms.saturating_add(elapsed_ms).min(REMINDER_INTERVAL_MS);
                 (entry.is_event, entry.posts, entry.for_ms) = (true, entry.posts.max(1), for_ms);
             });
+            // Only the sender stores the step, which spares the disks of the others.
+            self.is_unsaved = true;
         }
     }
 
