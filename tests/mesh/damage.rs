@@ -36,13 +36,14 @@ fn a_node_with_a_damaged_file_decides_nothing_until_a_peer_has_supplied_the_rest
     let node = damage(&mut cluster, 2, |text| change_barriers(text).replace(&name, "\"name\":\"other\""));
     cluster.cut(&[2]);
     cluster.power_on(2, node);
-    cluster.shows(2, "membership.json was damaged");
+    cluster.shows(2, "wrong      membership.json was damaged");
     cluster[2].restart_agent();
-    cluster.shows(2, "membership.json was damaged");
+    cluster.shows(2, "wrong      membership.json was damaged");
     assert!(cluster.refused(2, &["invite"]).contains("was damaged") && cluster.path(2, "membership.damaged").exists());
 
     cluster.cut(&[]);
     assert_eq!(cluster.converge(&[1, 2, 3], &[]), key);
+    cluster.shows(2, "membership.json was damaged, and is set aside");
     cluster.expel(2, 3);
     cluster.converge(&[1, 2], &[3]);
 }
@@ -78,4 +79,17 @@ fn a_new_key_comes_from_the_kernel_when_it_is_needed() {
     let key = STANDARD.decode(&cluster.keyring(1)[0]).expect("a key");
     let key: String = key.iter().map(|byte| format!("\\x{byte:02x}")).collect();
     wait_until("the kernel has returned the key", SETTLE_TIMEOUT, || has(&key));
+}
+
+#[test]
+fn a_damaged_address_file_is_set_aside_and_shown() {
+    need!("a_damaged_address_file_is_set_aside_and_shown", no_wireguard());
+    let mut cluster = Cluster::new(1);
+    let file = cluster.path(1, "address.json");
+    let node = cluster.power_off(1);
+    fs::write(&file, "{bad").expect("a file");
+
+    cluster.power_on(1, node);
+    cluster.shows(1, "address.json was damaged, and is set aside");
+    assert_eq!(fs::read_to_string(file.with_extension("damaged")).expect("the copy"), "{bad");
 }

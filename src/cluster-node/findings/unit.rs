@@ -20,7 +20,10 @@ pub fn finding(unit: &UnitStatus, now_ms: u64) -> Option<Finding> {
     let name = &unit.name;
     let is_down = matches!(unit.state, Failed | Stuck);
     let (kind, text, why) = match &unit.schedule {
-        Some(_) if unit.blocked.is_some() => (Kind::Job, format!("the job {name} cannot run"), &unit.why),
+        Some(_) if unit.blocked.is_some() => {
+            let finding = fault(Kind::Job, name, format!("the job {name} cannot run"), unit.why.as_deref());
+            return Some(Finding { remedy: "start what it waits for with 'initctl start'".to_owned(), ..finding });
+        }
         Some(_) => {
             let why = if is_down { &unit.why } else { &failed_run(unit)?.why };
             (Kind::Job, format!("the last run of the job {name} has failed"), why)

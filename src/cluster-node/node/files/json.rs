@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use log::warn;
 use serde::Serialize;
@@ -116,17 +116,24 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
 
     /// The finding, if the file is damaged or was set aside.
     pub fn finding(&self, paths: &Paths) -> Option<Finding> {
-        let (path, copy) = (self.path(paths), self.copy(paths));
-        let (what, damaged) = match self.read(paths).err().filter(is_damage) {
-            Some(error) => (format!("is damaged ({})", reason(&error)), &path),
-            None if copy.symlink_metadata().is_ok() => ("was damaged, and is set aside".to_owned(), &copy),
-            None => return None,
-        };
-
-        let finding = Finding::warning(Kind::StoredFile, format!("{} {what}: {}", path.display(), self.loss));
-        let remedy = format!("check the disk, and then type: rm -r {}", damaged.display());
-        Some(finding.with_key(path.file_name()?.to_string_lossy()).with_remedy(remedy))
+        let path = self.path(paths);
+        match self.read(paths).err().filter(is_damage) {
+            Some(error) => damage(&path, &path, &format!("is damaged ({}): {}", reason(&error), self.loss)),
+            None => set_aside(&path, self.loss),
+        }
     }
+}
+
+/// The finding about the damaged copy of `path`, if there is one.
+pub(crate) fn set_aside(path: &Path, loss: &str) -> Option<Finding> {
+    let copy = Some(path.with_extension("damaged")).filter(|copy| copy.symlink_metadata().is_ok())?;
+    damage(path, &copy, &format!("was damaged, and is set aside: {loss}"))
+}
+
+fn damage(path: &Path, damaged: &Path, state: &str) -> Option<Finding> {
+    let finding = Finding::warning(Kind::StoredFile, format!("{} {state}", path.display()));
+    let remedy = format!("check the disk, and then type: rm -r {}", damaged.display());
+    Some(finding.with_key(path.file_name()?.to_string_lossy()).with_remedy(remedy))
 }
 
 /// Whether the error is the fault of the file, and not of this process.

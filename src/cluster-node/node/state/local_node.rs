@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{config_file, expelled, host_address, keyring, serf_config};
 use crate::clock::now;
 use crate::failure::unreadable;
+use crate::files::json::JsonFile;
 use crate::files::{self, Location};
 use crate::machine::image::version;
 use crate::{Failure, Paths};
@@ -161,6 +162,10 @@ impl Node {
         if files::read(&path).is_ok_and(|stored| stored.is_some_and(|stored| *stored == text)) {
             return Ok(());
         }
+
+        if ADDRESS_FILE.read(paths).is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidData) {
+            ADDRESS_FILE.read_for_update(paths)?;
+        }
         files::replace(&path, &text, false, Location::State)
     }
 
@@ -234,9 +239,7 @@ impl Node {
 
 /// The fingerprint of the configured key from which the keyring was made, according to address.json.
 pub fn keyring_source(paths: &Paths) -> Option<String> {
-    let text = files::read(&paths.address_json()).ok().flatten()?;
-    let claim: StoredState = serde_json::from_str(&text).ok()?;
-    Some(claim.configured).filter(|configured| !configured.is_empty())
+    Some(ADDRESS_FILE.intact(paths)?.configured).filter(|configured| !configured.is_empty())
 }
 
 /// Gives up the claim to this node's address when it leaves the cluster, so that another node can take it.
@@ -281,9 +284,12 @@ pub fn name(config: &Config) -> Result<String, Failure> {
     }
 }
 
+pub(super) const ADDRESS_FILE: JsonFile<StoredState> =
+    JsonFile::new(Paths::address_json, "the mesh address is computed anew");
+
 /// The content of address.json: the state of the record at the last write.
 #[derive(PartialEq, Eq, Deserialize, Serialize)]
-struct StoredState {
+pub(super) struct StoredState {
     node_id: String,
     name: String,
     subnet: String,

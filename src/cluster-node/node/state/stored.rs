@@ -1,8 +1,8 @@
 //! The files of JSON that a node can run without. The identity, the keyring and the membership have their own rules.
 
-use super::{advertised_name, alert_urls, boots};
+use super::{advertised_name, alert_urls, boots, local_node};
 use crate::Paths;
-use crate::files::json::JsonFile;
+use crate::files::json::{JsonFile, set_aside};
 use crate::machine::{shared_config, upgrade_state};
 use cluster::alerts::smart::FailingDisks;
 use cluster::alerts::{journal, status};
@@ -53,6 +53,8 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         advertised_name::FILE.finding(paths),
         alert_urls::FILE.finding(paths),
         boots::FILE.finding(paths),
+        local_node::ADDRESS_FILE.finding(paths),
+        set_aside(&paths.membership(), "the other members supply what was lost"),
         shared_config::HISTORY.finding(paths),
         upgrade_state::LEDGER.finding(paths),
         upgrade_state::SCHEDULE.finding(paths),

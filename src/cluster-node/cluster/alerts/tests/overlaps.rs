@@ -15,6 +15,8 @@ fn not_ready() -> Finding {
 #[test]
 fn each_silence_of_a_node_with_a_lasting_error_is_told() {
     let mut house = House::new(4, 0);
+    // With a URL it would be the sender after its first silence, and the takeover would repeat the second post.
+    house.configure(2, super::Settings { has_url: false, ..super::SETTINGS });
     house.nodes[2].health = with([not_ready()]);
     house.run(10 * MINUTE);
     house.news();
