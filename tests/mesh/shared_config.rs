@@ -85,7 +85,7 @@ fn machines_get_a_second_key_and_lose_the_first() {
         assert!(within(TURNS_TIMEOUT, || table().contains(text)), "no {text:?} in {}", table());
     };
     shows(&cluster, &format!("lacks still works on {}\n", cluster.name(1)));
-    shows(&cluster, &format!("may still work on {}: off", absent.interface));
+    shows(&cluster, &format!("may still work on {}: no answer in time", absent.interface));
     follow(&cluster, &[1, 2], "b");
     assert!(cluster[2].cli(&["config", "apply", "--all", &removal]).2.contains("an earlier state of the cluster"));
 
