@@ -3,7 +3,13 @@
 # programs themselves, so they also hold for prebuilt ones. The caller defines $repo and `say`.
 
 # `elf_comments PROGRAM...` prints the lines that the compilers and toolchain.sh have left in these programs.
-elf_comments() { readelf --string-dump=.comment "$@" | sed -n 's/^ *\[ *[0-9a-f]*\]  //p' | sort -u; }
+# A script has none.
+elf_comments() {
+    local program
+    for program; do
+        [ "$(head -c 2 "$program")" = '#!' ] || readelf --string-dump=.comment "$program" || exit
+    done | sed -n 's/^ *\[ *[0-9a-f]*\]  //p' | sort -u
+}
 
 # `linked_packages PROGRAM...` prints lines for a list of packages. A program that toolchain.sh has not built gets a
 # comment instead, which sbom.jq and appliance/outdated read.
