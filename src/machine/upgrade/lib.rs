@@ -9,6 +9,7 @@ mod boot_assessment;
 pub mod boot_entry;
 pub mod boot_loader;
 pub mod channel;
+pub mod checks;
 pub mod coordinator;
 pub mod esp;
 pub mod kernel_arguments;
