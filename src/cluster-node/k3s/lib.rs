@@ -18,6 +18,7 @@ mod kubeconfig;
 mod kubectl;
 pub mod lan_address;
 mod leaks;
+pub mod maintenance;
 mod plan;
 mod registration;
 pub mod removal;

@@ -13,6 +13,7 @@ pub mod checks;
 pub mod coordinator;
 pub mod esp;
 pub mod kernel_arguments;
+pub mod lease;
 pub mod ledger;
 pub mod legacy_grub;
 pub mod manifest;

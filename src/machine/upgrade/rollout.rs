@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::lease;
 use crate::ledger::Ledger;
 use crate::manifest::Claim;
 use crate::progress::Transfer;
@@ -43,6 +44,8 @@ pub enum RemoteAction {
     Share(Ledger),
     /// Asks etcd. The report has only [`Report::is_needed_by_etcd`].
     CountEtcd,
+    /// Passes a request to the register of the maintenance lease. The report has only [`Report::lease`].
+    Lease(lease::Request),
 }
 
 /// The progress of a node in the current rollout.
@@ -94,6 +97,9 @@ pub struct Report {
     /// Whether etcd would lose its quorum without it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_needed_by_etcd: Option<bool>,
+    /// Its answer about the maintenance lease.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease: Option<lease::Answer>,
     /// Its ledger.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ledger: Option<Ledger>,

@@ -103,6 +103,10 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
     };
     match &request.act {
         RemoteAction::Share(ledger) => return shared(paths, ledger),
+        RemoteAction::Lease(request) => {
+            let is_upgrading = lock_task(task).participant.is_busy();
+            return Report { lease: k3s::maintenance::answer(paths, request, is_upgrading), ..Report::default() };
+        }
         RemoteAction::CountEtcd => {
             let config = config_file::load(paths).ok();
             let is_needed_by_etcd = config.and_then(|config| k3s::evidence::is_needed_by_etcd(paths, &config));

@@ -5,6 +5,7 @@ mod command;
 mod converge;
 mod data;
 mod follower;
+pub mod quorum;
 mod save;
 mod state;
 

@@ -11,6 +11,7 @@ use crate::upgrade::install::discard;
 use crate::upgrade::peers::Peers;
 use base::logging::reason;
 use cluster::clocks::Source;
+use k3s::maintenance;
 use node::files::{self, Location};
 use node::machine::image::NOT_AN_APPLIANCE;
 use node::machine::upgrade_state;
@@ -18,6 +19,7 @@ use node::probe::peer_clocks;
 use node::report::Document;
 use node::state::config_file;
 use node::{Failure, Paths, clock, runtime};
+use upgrade::lease::{Reason, Urgency};
 use upgrade::ledger::Ledger;
 use upgrade::rollout::{MemberState, RemoteAction};
 use upgrade::scheduler::{KEEPERS, Now, PollError, Scheduler, Settings, Step};
@@ -162,8 +164,11 @@ impl Keeper<'_> {
             return Ok(());
         }
         let answers = self.peers.share_with_all(&self.ledger);
-        if let Some(turn) = turn.filter(|turn| turn.is_granted(&answers)) {
+        if let Some(turn) = turn.filter(|turn| turn.is_granted(&answers))
+            && maintenance::take(self.peers.paths, &self.peers.own.config, Reason::Image, Urgency::Routine).is_ok()
+        {
             self.perform(&turn);
+            maintenance::release(self.peers.paths, Reason::Image);
         }
         Ok(())
     }

@@ -12,12 +12,14 @@ use crate::upgrade::progress::Meter;
 use crate::upgrade::reboot::drain_and_reboot;
 use crate::upgrade::source::{Source, UpgradeFile};
 use base::logging::reason;
+use k3s::maintenance;
 use node::files::{self, Location};
 use node::http::{Route, is_proxied, server};
 use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths, clock, print_text};
 use upgrade::Version;
 use upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, REBOOT_TIMEOUT};
+use upgrade::lease::Reason;
 use upgrade::manifest::Claim;
 use upgrade::rollout::{Phase, Plan, RemoteAction, Report};
 
@@ -49,7 +51,10 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
              'k3s kubectl get pdb -A' on a server"
         ),
     }
-    rollout.run(plan, without).map_err(|stop| stop.failure)
+
+    let result = rollout.run(plan, without);
+    maintenance::release(paths, Reason::Image);
+    result.map_err(|stop| stop.failure)
 }
 
 /// Prints a line.
@@ -154,7 +159,7 @@ impl Rollout<'_> {
                     if let RemoteAction::Install { version, .. } = &request
                         && recorded.replace(node.clone()).as_ref() != Some(&node)
                     {
-                        version.parse().iter().for_each(|version| self.record(&node, version));
+                        version.parse().iter().try_for_each(|version| self.begin_turn(&node, version))?;
                     }
                     self.answer(&node, request, &mut meter)
                 }
@@ -174,13 +179,17 @@ impl Rollout<'_> {
         }
     }
 
-    /// Records in the ledgers that the owner upgrades `node`. If it does not return, no channel repeats the version.
-    fn record(&self, node: &str, version: &Version) {
-        if !self.peers.is_unattended {
-            let mut ledger = upgrade_state::ledger(self.peers.paths).ledger;
-            ledger.begin(node, version, clock::now());
-            self.peers.share_with_all(&ledger);
-        }
+    /// Takes the lease for the owner's upgrade of `node`, and records that in the ledgers. If the machine does not return,
+    /// no channel repeats the version. A channel's keeper has done both.
+    fn begin_turn(&self, node: &str, version: &Version) -> Result<(), Failure> {
+        let Peers { paths, own, is_unattended: false, .. } = self.peers else { return Ok(()) };
+        maintenance::await_turn(paths, &own.config, Reason::Image)
+            .map_err(|obstacle| failed(&format!("{obstacle}; run the same command again to go on")))?;
+
+        let mut ledger = upgrade_state::ledger(paths).ledger;
+        ledger.begin(node, version, clock::now());
+        self.peers.share_with_all(&ledger);
+        Ok(())
     }
 
     /// Returns the URL from which other nodes download the file. Unless that is the plain http URL of the command, this
@@ -214,7 +223,7 @@ impl Rollout<'_> {
     fn upgrade_own(&self, upgrade: &UpgradeFile, version: &Version) -> Result<(), Stop> {
         let Peers { paths, own, is_unattended, .. } = self.peers;
         let name = &own.name;
-        self.record(name, version);
+        self.begin_turn(name, version)?;
         let mut meter = Meter::of(name);
         call(paths, Step::Install, upgrade, &mut move |transfer| meter.show(transfer))?;
         let started = Instant::now();
