@@ -3,9 +3,13 @@
 //! count. On a machine without an address, only the units that need none count. [`crate::pod_evidence`] assesses
 //! Kubernetes.
 
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::Version;
+use crate::checks::Check;
 use crate::pod_evidence::Expectation;
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
@@ -41,6 +45,33 @@ pub struct Baseline {
     /// The last problem that the new image has recorded; `None` if its units never started.
     #[serde(default)]
     pub wrong: Option<String>,
+    /// The checks that passed before the upgrade. They stay when the image is marked good. 0.2.0 stores none.
+    #[serde(default, deserialize_with = "known_checks", skip_serializing_if = "BTreeSet::is_empty")]
+    pub checks: BTreeSet<Check>,
+    /// The check to which `wrong` belongs.
+    #[serde(default, deserialize_with = "known_check", skip_serializing_if = "Option::is_none")]
+    pub failed: Option<Check>,
+    /// Whether a trial boot has lasted until its timeout, and `failed` is its verdict. Otherwise each boot was
+    /// interrupted, as by a power cut or a panic.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_verdict: bool,
+}
+
+/// Reads a check. One of a later version is `None`.
+fn known_check<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Check>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Stored {
+        Known(Check),
+        Other(IgnoredAny),
+    }
+    Ok(if let Stored::Known(check) = Stored::deserialize(input)? { Some(check) } else { None })
+}
+
+fn known_checks<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeSet<Check>, D::Error> {
+    #[derive(Deserialize)]
+    struct Stored(#[serde(deserialize_with = "known_check")] Option<Check>);
+    Ok(Vec::<Stored>::deserialize(input)?.into_iter().filter_map(|stored| stored.0).collect())
 }
 
 /// The result of assessing a trial boot.

@@ -1,6 +1,7 @@
 //! Observes what an upgrade needs to know of Kubernetes. [`upgrade::pod_evidence`] judges it.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -99,6 +100,14 @@ impl Drop for Observer {
     fn drop(&mut self) {
         remove_probe(&self.paths);
     }
+}
+
+/// The addresses of this node's ready pods.
+pub fn pod_addresses(paths: &Paths, config: &Config) -> Result<Vec<Ipv4Addr>, String> {
+    let kubectl = Kubectl::of_kubelet(paths, config).map_err(|failure| failure.text)?;
+    let kubectl = kubectl.ok_or("kubelet has no credentials")?;
+    let pods = kubectl.read::<List<Pod>>(&requests::pods_of(&kubectl.node), Instant::now() + KUBECTL_TIMEOUT)?;
+    Ok(probe::addresses(&pods.items))
 }
 
 /// What works in Kubernetes before an upgrade; `None` if k3s is off or broken.
