@@ -56,7 +56,7 @@ impl World {
             quality,
             status,
             trial,
-            config: State::booted_with(node_yaml().as_bytes(), disk.history.layer().cloned()),
+            config: State::booted_from(node_yaml().as_bytes(), &disk.history),
             config_view: View::default(),
             is_k3s_started: false,
             members: std::array::from_fn(|other| if other == at { Presence::Alive } else { Presence::Lost }),

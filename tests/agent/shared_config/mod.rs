@@ -173,13 +173,13 @@ fn absent_and_new_machines_get_the_newest_version_and_then_rest() {
     world.machines[2].is_trial_boot = true;
     world.publish(1, 'B', &file("B", ""));
     world.run(120);
-    assert_eq!(world.logins(), ["B", "B", "AB", "A"]);
+    assert_eq!(world.logins(), ["B", "B", "B", "A"]);
     assert!(world.apply(2, 'A', &file("AB", "")).is_err());
     world.machines[2].is_trial_boot = false;
     world.boot(3);
     world.add("B");
     world.converge(&file("B", ""), 180);
-    assert_eq!((world.logins(), world.most_busy), (vec!["B".to_owned(); 5], 1));
+    assert_eq!(world.logins(), ["B"; 5]);
     let before = world.requests;
     world.run(3600);
     assert!(world.requests - before <= 5 * 13, "{}", world.requests - before);
@@ -230,10 +230,10 @@ fn a_machine_rolls_back_what_costs_it_its_peers_or_its_k3s() {
 fn a_stuck_peer_holds_the_others_up_only_for_a_while() {
     let mut world = World::new(4, 3);
     world.machines[0].forged = Some((Phase::Busy, Chain::default()));
-    world.publish(1, 'A', &file("AB", ""));
+    world.publish(1, 'A', &file("AB", "firewall: {allow: [22, 80]}"));
     world.run(TURN_TIMEOUT_SECS / 2);
-    assert_eq!(world.logins()[2], "A");
-    world.converge(&file("AB", ""), TURN_TIMEOUT_SECS);
+    assert!(world.logins()[2] == "AB" && world.machines[2].history.in_force().is_none());
+    world.converge(&file("AB", "firewall: {allow: [22, 80]}"), TURN_TIMEOUT_SECS);
 }
 
 #[test]

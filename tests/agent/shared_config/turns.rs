@@ -56,7 +56,10 @@ fn the_owner_learns_of_a_peer_that_may_have_begun_its_turn() {
 
 #[test]
 fn ever_new_members_hold_a_machine_up_only_for_a_while() {
-    let (mut history, mut state) = (having(&handover().0), State::booted(&node_yaml("A", "")));
+    let mut history = having(&handover().0);
+    // Only the firewall, which the new version drops, needs a turn.
+    let former = clusteros_init::config::shared_config::Layer::new("firewall: {allow: [22, 80]}");
+    let mut state = State::booted_with(&node_yaml("AB", ""), Some(former));
     let (mut follower, cluster) = (Follower::default(), cluster("home"));
     let begins = (0..7 * 3600).step_by(600).any(|now| {
         let peer = Peer { name: "pc".to_owned(), is_alive: true, is_connected: true };

@@ -354,6 +354,9 @@ pub(super) struct ConfigArgs {
     /// With apply or edit: change cluster.yaml, for all machines.
     #[arg(long)]
     pub all: bool,
+    /// With apply, edit or confirm: insist on a change that is refused as unsafe.
+    #[arg(long)]
+    pub force: bool,
     /// The time to confirm a change; default: 120.
     #[arg(long, group = "option", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(10..=3600))]
     pub timeout: Option<u64>,
@@ -610,6 +613,9 @@ impl Request<'_> {
         match (request, queries.into_iter().find(|(is_given, ..)| *is_given)) {
             _ if args.timeout.is_some() && !matches!(&*word, "apply" | "edit") => {
                 Err("--timeout is for config apply and config edit".to_owned())
+            }
+            _ if args.force && !matches!(&*word, "apply" | "edit" | "confirm" | "statement") => {
+                Err("--force is for config apply, config edit and config confirm".to_owned())
             }
             (Request::Check(file), Some((.., query))) => Ok(Request::Print(query, file)),
             (_, Some((_, option, _))) => Err(format!("{option} does not go with config {word}")),

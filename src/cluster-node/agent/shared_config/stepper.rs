@@ -33,6 +33,24 @@ impl<T> Cached<T> {
     }
 }
 
+impl Cached<History> {
+    /// The versions. If their file has got lost or damaged, it is written again.
+    fn restored(&mut self, paths: &Paths, lock: &Lock) -> Result<&History, Failure> {
+        shared_config::store_held(paths, lock);
+        let present = Some(stamp(&shared_config::current_path(paths)));
+        if present != self.0 {
+            let unusable = |error| shared_config::failure(paths, &error);
+            let stored = shared_config::try_history(paths).map_err(unusable)?;
+            if stored.head().is_none() && self.1.head().is_some() {
+                shared_config::store_or_hold(paths, lock, &self.1).map_err(unusable)?;
+            } else {
+                *self = Cached(present, stored);
+            }
+        }
+        Ok(&self.1)
+    }
+}
+
 /// The state machine, and what it has last seen.
 #[derive(Default)]
 pub(super) struct Stepper {
@@ -61,7 +79,6 @@ impl Stepper {
         let readiness = OnceCell::new();
         let is_k3s_ready = || *readiness.get_or_init(|| is_k3s_ready(paths));
         let unusable = |error| shared_config::failure(paths, &error);
-        let read_history = || shared_config::try_history(paths).map_err(unusable);
         // kubectl may take long, and a rollback needs the lock. So a step that may ask gets its answer before that.
         if status.runs_k3s
             && config_state::peek(paths).is_ok_and(|state| self.follower.may_ask_k3s(&state, clock::since_boot()))
@@ -80,11 +97,11 @@ impl Stepper {
             is_k3s_ready: status.runs_k3s.then_some(&is_k3s_ready as &dyn Fn() -> bool),
         };
         let old_state = lock.load().map_err(config_state::failure)?;
-        let old_history = self.history.get(&shared_config::history_path(paths), read_history)?;
+        let old_history = self.history.restored(paths, &lock)?;
         let (mut history, mut state) = (old_history.clone(), old_state.clone());
         let step = self.follower.step(&facts, &mut history, &mut state);
         if history != *old_history {
-            shared_config::store(paths, &lock, &history).map_err(unusable)?;
+            shared_config::store_or_hold(paths, &lock, &history).map_err(unusable)?;
             log_change("has arrived", old_history.head(), history.head());
             log_change("is in force", old_history.in_force(), history.in_force());
         }

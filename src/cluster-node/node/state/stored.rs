@@ -56,6 +56,7 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         local_node::ADDRESS_FILE.finding(paths),
         set_aside(&paths.membership(), "the other members supply what was lost"),
         shared_config::HISTORY.finding(paths),
+        shared_config::unstored(paths),
         upgrade_state::LEDGER.finding(paths),
         upgrade_state::SCHEDULE.finding(paths),
         upgrade_state::BASELINE.finding(paths),

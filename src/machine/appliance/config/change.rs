@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::difference::{Difference, Effect};
 use super::origins;
+use super::shared_config::history::History;
+use super::shared_config::keys::{Origin, SharedKeys};
 use super::shared_config::link::Link;
 use crate::status::ApplianceStatus;
 use config::shared_config::{self, Layer};
@@ -26,6 +28,8 @@ pub struct State {
     confirmed: Vec<u8>,
     /// The cluster.yaml to which a trial rolls back.
     shared: Option<Layer>,
+    /// The SSH keys of the newest version of cluster.yaml. No rollback concerns them.
+    keys: Option<SharedKeys>,
     trial: Option<Trial>,
     /// The wanted node.yaml, merged with the wanted cluster.yaml.
     merged: Vec<u8>,
@@ -41,6 +45,9 @@ pub struct State {
     activated_ticks: Option<u64>,
     /// Whether the last trial has timed out.
     is_rolled_back: bool,
+    /// Whether the owner has begun the last trial of node.yaml with `--force`.
+    #[serde(default)]
+    pub is_forced: bool,
     /// What is wrong with the stored file, or has happened to it.
     pub file_problems: Vec<Finding>,
     /// What is wrong with `units.d` of the partition.
@@ -131,6 +138,44 @@ impl State {
         State { confirmed: content.to_vec(), shared, active: merged.clone(), merged, ..State::default() }
     }
 
+    /// The same, with the stored versions of cluster.yaml.
+    pub fn booted_from(content: &[u8], history: &History) -> State {
+        let mut state = State::booted_with(content, history.layer().cloned());
+        state.follow_keys(history);
+        State { active: state.merged.clone(), ..state }
+    }
+
+    /// Puts the SSH keys of the newest version in force. They stay if the versions are lost.
+    pub fn follow_keys(&mut self, history: &History) {
+        let Some(head) = history.head() else { return };
+        let origin = (!history.is_repaired()).then(|| Origin::of(head));
+        if origin.as_ref() != self.keys.as_ref().map(|keys| &keys.origin) {
+            self.keys = history.keys();
+            self.merge();
+        }
+    }
+
+    /// Records that a repair has stored this node.yaml and these versions.
+    pub fn repaired(&mut self, content: &[u8], history: &History) {
+        self.keys = history.keys();
+        self.stored(content);
+        self.stored_shared(history.layer().cloned());
+    }
+
+    /// The SSH keys of the newest version of cluster.yaml.
+    pub fn keys(&self) -> Option<&SharedKeys> {
+        self.keys.as_ref()
+    }
+
+    /// Whether SSH keys of cluster.yaml replace those of node.yaml.
+    pub fn has_shared_keys(&self) -> bool {
+        self.keys.is_some() || self.wanted_shared().is_some_and(|layer| layer.replaces_keys)
+    }
+
+    fn with_keys(&self, content: Vec<u8>) -> Vec<u8> {
+        self.keys.as_ref().and_then(|keys| keys.replacing(&content)).unwrap_or(content)
+    }
+
     /// What the units get: [`State::wanted`], merged with [`State::wanted_shared`].
     pub fn effective(&self) -> &[u8] {
         &self.merged
@@ -138,7 +183,7 @@ impl State {
 
     /// What the units would get with this node.yaml.
     pub fn effective_with(&self, content: &[u8]) -> Vec<u8> {
-        shared_config::effective(content, self.shared.as_ref())
+        self.with_keys(shared_config::effective(content, self.shared.as_ref()))
     }
 
     /// The cluster.yaml to which a trial rolls back.
@@ -174,7 +219,20 @@ impl State {
 
     /// The confirmed node.yaml with its copies of the shared values; `None` if it has exactly those.
     pub fn mirrored(&self) -> Option<Vec<u8>> {
-        self.shared.as_ref()?.mirrored(&self.confirmed)
+        self.with_copies(&self.confirmed)
+    }
+
+    /// A node.yaml with its copies of the shared values; `None` if it has exactly those.
+    pub fn with_copies(&self, own: &[u8]) -> Option<Vec<u8>> {
+        let Some(keys) = &self.keys else { return self.shared.as_ref()?.mirrored(own) };
+        let settings = self.shared.clone().and_then(|layer| Layer { replaces_keys: false, ..layer }.mirrored(own));
+        keys.mirrored(settings.as_deref().unwrap_or(own)).or(settings)
+    }
+
+    /// Records that the confirmed file has got copies of shared values. A trial goes on.
+    pub fn stored_copies(&mut self, content: &[u8]) {
+        self.confirmed = content.to_vec();
+        self.merge();
     }
 
     /// When an activation last restarted k3s.
@@ -188,7 +246,11 @@ impl State {
     }
 
     fn merge(&mut self) {
-        self.merged = shared_config::effective(self.wanted(), self.wanted_shared());
+        let merged = shared_config::effective(self.wanted(), self.wanted_shared());
+        // The owner tries the keys of the next version, unless another version has arrived meanwhile.
+        let newest = self.keys.as_ref().map(|keys| keys.origin.digest);
+        let tries_next = self.shared_trial().is_some_and(|trial| trial.link.statement.parent == newest);
+        self.merged = if tries_next { merged } else { self.with_keys(merged) };
     }
 
     /// The node.yaml that is in force, or is about to be.
@@ -223,7 +285,7 @@ impl State {
             return Err(mistakes);
         }
         let merged = self.shared.as_ref().map_or_else(|| Ok(content.to_vec()), |layer| layer.below(content))?;
-        let difference = Difference::between(&self.effective_with(&self.confirmed), &merged);
+        let difference = Difference::between(&self.effective_with(&self.confirmed), &self.with_keys(merged));
         Ok(if difference.can_cut_off { Procedure::Try } else { Procedure::Store })
     }
 
@@ -235,6 +297,9 @@ impl State {
 
     /// The file to store for a confirmation at `now`. `connection_ticks` is the start of its SSH connection, if any.
     pub fn confirm(&self, now: u64, connection_ticks: Option<u64>) -> Result<&[u8], NoTrial> {
+        // A trial that leaves the ways to this machine as they are has nothing to show by a new connection.
+        let difference = Difference::between(&self.effective_with(&self.confirmed), &self.merged);
+        let connection_ticks = connection_ticks.filter(|_| difference.can_cut_off);
         match &self.trial {
             Some(_) if self.is_following() => Err(NoTrial::None),
             Some(trial) if now >= trial.deadline => Err(NoTrial::RolledBack),

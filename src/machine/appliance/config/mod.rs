@@ -10,6 +10,7 @@ pub mod repair;
 pub mod shared_config;
 pub mod source;
 pub mod store;
+pub mod way_in;
 
 /// Files for the tests.
 #[cfg(test)]

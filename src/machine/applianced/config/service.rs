@@ -120,8 +120,7 @@ fn search_new_media(paths: &Paths, lock: &Lock, state: &mut State) {
     if let Some(content) = repair::repair(paths, lock, &disks.config, &others, &mut problems) {
         // An edit of authorized_keys may be what has locked the owner out.
         drop(std::fs::remove_file(activation::written_keys(paths)));
-        state.stored(&content);
-        state.stored_shared(shared_config::history(paths).layer().cloned());
+        state.repaired(&content, &shared_config::history(paths));
     }
     for problem in problems {
         warn!("{problem}");

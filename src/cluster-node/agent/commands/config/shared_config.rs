@@ -7,6 +7,7 @@ use appliance::config::shared_config::authoring::{self, Draft};
 use appliance::config::shared_config::history::History;
 use appliance::config::shared_config::link::{Link, NAMESPACE};
 use appliance::config::shared_config::view::View;
+use appliance::config::way_in::Lockout;
 use config::shared_config::{Layer, effective, mistakes};
 use config::{NodeYaml, Platform};
 use node::files::{self, Location};
@@ -21,13 +22,19 @@ use upgrade::ssh_signature::{self, SshSignature};
 const LAST_EDIT_FILE: &str = "last-edit.yaml";
 
 /// Performs a request.
-pub(super) fn command(paths: &Paths, request: SharedConfigRequest) -> Result<(), Failure> {
+pub(super) fn command(paths: &Paths, request: SharedConfigRequest, is_forced: bool) -> Result<(), Failure> {
     if config_file::platform(paths) != Platform::Machine {
         let text =
             "unable to use cluster.yaml: this node did not boot from clusteros.img; type the command on a machine";
         return Err(refusal(text.to_owned()));
     }
     let (_, history, state) = load(paths)?;
+    if !is_forced && !matches!(request, SharedConfigRequest::Statement(_)) && is_lost(paths, &history, &state) {
+        let text = "unable to use cluster.yaml: this machine has lost it; use another machine, or wait until one has \
+                    passed it on; if none has it, write it anew with 'node-agent config edit --all --force'";
+        return Err(refusal(text.to_owned()));
+    }
+
     match request {
         SharedConfigRequest::Export => print_text(&String::from_utf8_lossy(&authoring::current_file(&history, &state))),
         SharedConfigRequest::Statement(file) => {
@@ -36,7 +43,7 @@ pub(super) fn command(paths: &Paths, request: SharedConfigRequest) -> Result<(),
             print_text(&draft(paths, &source::name_of(file), split(&content).0, &history, &state)?.statement.text())
         }
         SharedConfigRequest::Apply(file, timeout) => {
-            apply(paths, &source::name_of(file), &source::read(file)?, timeout)
+            apply(paths, &source::name_of(file), &source::read(file)?, timeout, is_forced)
         }
         SharedConfigRequest::Edit(timeout) => {
             let on_trial = state.shared_trial().map(|trial| trial.layer.file.clone().into_bytes());
@@ -55,7 +62,7 @@ pub(super) fn command(paths: &Paths, request: SharedConfigRequest) -> Result<(),
                 let text = "unable to use the edited file: another version has arrived meanwhile; edit that one";
                 return Err(kept(refusal(text.to_owned())));
             }
-            apply(paths, "the edited file", &edited, timeout).map_err(kept)
+            apply(paths, "the edited file", &edited, timeout, is_forced).map_err(kept)
         }
     }
 }
@@ -65,6 +72,12 @@ fn load(paths: &Paths) -> Result<(Lock, History, State), Failure> {
     let state = lock.load().map_err(config_state::failure)?;
     let history = shared_config::try_history(paths).map_err(|error| shared_config::failure(paths, &error))?;
     Ok((lock, history, state))
+}
+
+/// Whether a new version would begin with an empty file, although the cluster has one.
+fn is_lost(paths: &Paths, history: &History, state: &State) -> bool {
+    history.head().is_none() && (state.keys().is_some() || shared_config::is_damaged(paths))
+        || shared_config::cluster(paths).is_ok_and(|cluster| history.lost(&cluster, state.confirmed()).is_some())
 }
 
 /// Splits a file from the signature that is appended to it.
@@ -106,11 +119,14 @@ fn obstacle(paths: &Paths, draft: &Draft, state: &State, view: &View) -> Option<
     }
 }
 
-fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), Failure> {
+fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: bool) -> Result<(), Failure> {
     let (content, appended) = split(content);
     // A terminal or an agent may block, so neither is used under the lock: the rollback of a trial needs it.
     let (_, history, state) = load(paths)?;
     let draft = draft(paths, name, content, &history, &state)?;
+    if let Some(lockout) = Lockout::by_shared(&draft.file, &history, &state).filter(|_| !is_forced) {
+        return Err(unusable(name, &format!("{}, or insist with --force", lockout.advice())));
+    }
     let check = |state: &State| {
         obstacle(paths, &draft, state, &shared_config::view(paths)).map_or(Ok(()), |cause| Err(unusable(name, &cause)))
     };

@@ -167,13 +167,14 @@ pub fn confirm(history: &mut History, state: &mut State, cluster: &Cluster) -> R
     *history = with_own(history, &link, &layer.file, state, cluster)?;
     history.keep(link, layer.clone());
     state.stored_shared(Some(layer));
+    state.follow_keys(history);
     Ok(())
 }
 
 /// The history with a version of this machine, which is judged like that of a peer.
 fn with_own(history: &History, link: &Link, file: &str, state: &State, cluster: &Cluster) -> Result<History, String> {
     let mut changed = history.clone();
-    match changed.accept(history.extended(link, file), cluster, state.confirmed()) {
+    match changed.accept_since(None, history.extended(link, file), cluster, state.confirmed()) {
         Ok(()) => Ok(changed),
         Err(_) => Err("another version has arrived meanwhile; repeat 'node-agent config edit --all'".to_owned()),
     }

@@ -156,7 +156,7 @@ impl Follower {
     /// Decides what to do next.
     pub fn step(&mut self, facts: &Facts, history: &mut History, state: &mut State) -> Step {
         // A process may have died between storing the history and the state.
-        if history.layer().map(|layer| &layer.file) != state.shared().map(|layer| &layer.file) {
+        if history.layer().is_some_and(|layer| Some(&layer.file) != state.shared().map(|layer| &layer.file)) {
             state.stored_shared(history.layer().cloned());
         }
         self.follow_members(facts);
@@ -166,6 +166,7 @@ impl Follower {
             self.contacts.entry(peer).and_modify(|contact| (contact.refusal, contact.is_judged) = (refusal, true));
             self.follow_basis(facts, history, state);
         }
+        state.follow_keys(history);
         let fetch = self.next_fetch(history);
         let was_claiming = self.is_claiming;
         let retry = if fetch.is_none() { self.advance(facts, history, state) } else { None };
