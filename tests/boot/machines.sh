@@ -55,7 +55,7 @@ first() {
 # `build_released COMMIT [ARGUMENT...]` is `first` with the scripts and the programs of COMMIT.
 build_released() {
     local programs
-    programs=${RELEASED_BIN:-$("$repo/tests/kit/build-releases.sh" release "$1")/$1} || return
+    programs=${RELEASED_BIN:-${RELEASES:-$("$repo/tests/kit/build-releases.sh" release "$1")}/$1} || return
     mkdir -p "$run/released/target" && git -C "$repo" archive "$1" | tar -x -C "$run/released" || return
     # The Debian packages of that build are kept for the next run.
     mkdir -p "$repo/target/appliance" && ln -s "$repo/target/appliance" "$run/released/target/" || return
