@@ -21,6 +21,8 @@ fi
     install_packages openssl:openssl e2fsck:e2fsprogs dbclient:dropbear-bin scp:openssh-client gpg:gpg gpg-agent:gpg-agent \
         python3:python3
 ) || exit
+# A check shows its output only when it has failed, so the compiler would look like a hang.
+[ -n "${LAB_BIN:-}" ] || echo "LAB_BIN is not set, so cargo first builds optimised programs, which takes minutes" >&2
 run=$(mktemp -d)
 export APPLIANCE_RUN=$run APPLIANCE_IMAGE=$run/image APPLIANCE_KERNEL=${APPLIANCE_KERNEL:-linux-image-cloud-amd64}
 export APPLIANCE_KEY=$run/key.pem

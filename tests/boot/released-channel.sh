@@ -27,11 +27,12 @@ awaits() { within 1200 prints "$@" || because "node$1 does not say \"$2\": $(on 
 runs() { awaits "$1" "system     $2"$'\n' node-agent status; }
 ledger=/var/lib/cluster-os/upgrade-ledger.json
 
-# `share KEY K SERIAL [SETTING]` has KEY sign a cluster.yaml on machine K, and waits until the other one has it.
+# `share KEY K SERIAL [SETTING]` has KEY sign a cluster.yaml with itself and the key b on machine K, and waits until the
+# other machine has it.
 share() {
     local said
     cat >"$run/cluster.yaml" <<END
-login: {ssh_authorized_keys: [$(<"$run/b.pub")]}
+login: {ssh_authorized_keys: [$(sort -u "$run"/{"$1",b}.pub | paste -sd ,)]}
 firewall: {allow: [22, 8443]}
 upgrade: {channel: 'http://10.99.0.254/', window: '* * * * *', wait: 0s${4:+, $4}}
 END
@@ -56,7 +57,7 @@ cluster() {
 network: {ntp: [10.99.0.254]}" appliance 2 || return
     set_server_ahead 0
     serve_time >"$run/time.log" 2>&1 &
-    within 300 by_ssh a 1 true </dev/null && share a 1 1
+    within 300 by_ssh a 1 true </dev/null && share a 1 1 && share b 1 2
 }
 # The owner installs an image, and takes it back before its first boot.
 bars() {
@@ -73,7 +74,7 @@ is_held() {
     awaits 2 'for 28 more min' node-agent status && has "$(on 1 node-agent status)" "system     $old"$'\n' &&
         has "$(on 1 cat $ledger)" '"node":"node2"' '"is_settled":false'
 }
-second_machine() { share b 2 2 'soak: 1m' && runs 1 "$new"; }
+second_machine() { share b 2 3 'soak: 1m' && runs 1 "$new"; }
 rolls_back() { has "$(on 2 node-agent rollback)" "reboots into $old" && runs 2 "$old"; }
 nothing_is_lost() {
     local k

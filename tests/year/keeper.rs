@@ -76,10 +76,10 @@ impl World {
         let version = self.releases.keys().next_back().expect("a release").clone();
         let listing = Listing { claim: Claim { architecture: Architecture::default(), version }, file: "file".into() };
         let disk = &mut self.machines[at].disk;
-        disk.scheduler.learn(reports.values(), &mut disk.ledger);
-        let files = disk.scheduler.wanted(vec![listing], &disk.ledger).into_iter().map(|it| it.claim).collect();
-        let files = if is_online { Ok(files) } else { Err(PollError::Unavailable("no route".to_owned())) };
-        disk.scheduler.polled(now, settings, &disk.ledger, files);
+        disk.scheduler.learn(reports.iter(), &mut disk.ledger);
+        let index = if is_online { Ok(vec![listing]) } else { Err(PollError::Unavailable("no route".to_owned())) };
+        let wanted = index.and_then(|index| disk.scheduler.wanted(index, &disk.ledger));
+        disk.scheduler.polled(now, &disk.ledger, wanted.map(|all| all.into_iter().map(|it| it.claim).collect()));
     }
 
     fn survey(&mut self, at: usize, settings: &Settings) {

@@ -26,6 +26,7 @@ pub mod releases;
 pub mod rollout;
 pub mod scheduler;
 pub mod signers;
+pub mod soak;
 pub mod ssh_format;
 pub mod ssh_signature;
 mod status;

@@ -2,6 +2,7 @@
 //! coordinator is the node on which the command runs. Requests and reports are JSON in gossip queries.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +10,7 @@ use crate::lease;
 use crate::ledger::Ledger;
 use crate::manifest::Claim;
 use crate::progress::Transfer;
+use crate::soak::{Soak, Standing};
 use crate::{Architecture, UpgradeStatus, Version};
 use findings::{Findings, Kind};
 
@@ -79,6 +81,9 @@ pub struct Report {
     /// The version that it has rolled back from, and why.
     #[serde(rename = "given_up")]
     pub rolled_back: Option<(String, String)>,
+    /// What keeps its last unattended upgrade from being over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub soak: Option<Standing>,
     /// Why it is not healthy.
     #[serde(rename = "wrong")]
     pub problem: Option<String>,
@@ -156,6 +161,28 @@ impl Report {
         }
     }
 
+    /// Adds the last unattended upgrade, after [`Report::running`]. `length` is `upgrade.soak`.
+    pub fn add_soak(&mut self, soak: &Soak, running: &Version, length: Duration, now: u64) {
+        self.soak = soak.standing(running, length, now).filter(|_| !self.on_trial);
+        // A keeper bars every version that it finds there.
+        self.rolled_back.take_if(|(version, _)| soak.is_excused() && *version == soak.version.to_string());
+    }
+
+    /// The report as it is sent to a keeper. One of 0.2.0 knows no soak, but waits for a trial.
+    #[must_use]
+    pub fn with_soak_as_trial(self) -> Report {
+        Report {
+            on_trial: self.on_trial || self.soak.as_ref().is_some_and(|it| !matches!(it, Standing::Retry(_))),
+            ..self
+        }
+    }
+
+    /// Undoes [`Report::with_soak_as_trial`].
+    #[must_use]
+    pub fn without_soak_as_trial(self) -> Report {
+        Report { on_trial: self.on_trial && self.soak.is_none(), ..self }
+    }
+
     /// The report without a problem that is only about the nodes in `without`.
     pub fn excused(&self, without: &[String]) -> Report {
         let is_excused = !self.unreachable.is_empty() && self.unreachable.iter().all(|name| without.contains(name));
@@ -181,6 +208,9 @@ impl Report {
         }
         if self.version.as_deref() == Some(version) {
             return self.blocker().map_or(Progress::Done, Progress::Wait);
+        }
+        if self.soak.as_ref().and_then(Standing::excused).is_some_and(|other| other.to_string() == version) {
+            return Progress::Stop("it has rolled back".to_owned());
         }
         match &self.rolled_back {
             Some((other, why)) if other == version => {

@@ -59,7 +59,9 @@ impl Peers<'_> {
 
     /// Sends a gossip query to a node. Returns `None` if the node is not alive, or does not answer.
     pub fn ask(&self, node: &str, act: RemoteAction) -> Option<Report> {
-        self.queries.ask(node, &Request { run: self.run.clone(), act, is_unattended: self.is_unattended })
+        self.queries
+            .ask(node, &Request { run: self.run.clone(), act, is_unattended: self.is_unattended })
+            .map(Report::without_soak_as_trial)
     }
 
     /// Has `node` merge `ledger` into its own. A node of an earlier version answers without a ledger.

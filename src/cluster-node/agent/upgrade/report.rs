@@ -7,10 +7,10 @@ use log::warn;
 
 use findings::Kind;
 use health::{Depth, Survey};
-use node::Paths;
 use node::machine::image::RunningImage;
-use node::machine::{appliance_status, config_state, upgrade_state};
+use node::machine::{appliance_status, config_state, soak_state, upgrade_state};
 use node::state::config_file;
+use node::{Paths, clock};
 use upgrade::lease::Reason;
 use upgrade::ledger::Ledger;
 use upgrade::rollout::Report;
@@ -79,6 +79,9 @@ pub(super) fn report(paths: &Paths) -> Report {
     // A server that gets no image still knows the budgets that stop the drains of the machines.
     let Some((version, status)) = running_image(paths) else { return Report { strict_budgets: budgets(), ..report } };
     report.running(&version, status);
+    if let Some(record) = soak_state::FILE.intact(paths) {
+        report.add_soak(&record.soak, &version, soak_state::length(paths), clock::now());
+    }
     report.architecture = Architecture::from(std::env::consts::ARCH);
     report.drains_itself = true;
     report.is_busy = is_changing(paths);

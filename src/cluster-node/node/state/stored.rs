@@ -3,7 +3,7 @@
 use super::{advertised_name, alert_urls, boots, local_node};
 use crate::Paths;
 use crate::files::json::{JsonFile, set_aside};
-use crate::machine::{shared_config, upgrade_state};
+use crate::machine::{shared_config, soak_state, upgrade_state};
 use cluster::alerts::smart::FailingDisks;
 use cluster::alerts::{journal, status};
 use cluster::sightings::Sightings;
@@ -57,6 +57,7 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         set_aside(&paths.membership(), "the other members supply what was lost"),
         shared_config::HISTORY.finding(paths),
         shared_config::unstored(paths),
+        soak_state::FILE.finding(paths),
         upgrade_state::LEDGER.finding(paths),
         upgrade_state::SCHEDULE.finding(paths),
         upgrade_state::BASELINE.finding(paths),

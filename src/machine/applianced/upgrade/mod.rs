@@ -4,6 +4,7 @@
 //! applianced trial-boot [SECONDS] [--root DIR]     the unit `upgrade`, and `node-agent upgrade --confirm`
 //! applianced upgrade verify|install [--root DIR]   called by node-agent, with the upgrade file as standard input
 //! applianced upgrade rollback                      `node-agent rollback`
+//! applianced upgrade soak                          the unit `upgrade-soak`
 //! applianced upgrade discard VERSION [--root DIR]  called by node-agent, for an image that a rollout has abandoned
 //! ```
 //!
@@ -17,6 +18,7 @@ mod payload;
 mod publication;
 mod rollback;
 mod signature;
+mod soak;
 mod trial;
 
 use std::fs::File;
@@ -48,6 +50,7 @@ pub(super) fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         ["trial-boot"] => trial::confirm(paths, DEFAULT_TRIAL_TIMEOUT),
         ["trial-boot", seconds] => trial::confirm(paths, Duration::from_secs(seconds.parse().map_err(|_| usage())?)),
         ["upgrade", "rollback"] => rollback::run(paths),
+        ["upgrade", "soak"] => soak::run(paths),
         ["upgrade", "discard", version] => rollback::discard(paths, version),
         ["upgrade", step @ ("verify" | "install")] => {
             let file = io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(|error| reason(&error));

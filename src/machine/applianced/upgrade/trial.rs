@@ -8,11 +8,11 @@ use log::{info, warn};
 
 use super::esp::{Esp, Plan, command_line};
 use super::publication::{publish, publish_current};
-use super::{health, kernel_arguments};
+use super::{health, kernel_arguments, soak};
 use base::logging::reason;
 use k3s::evidence::{self, Observer};
+use node::machine::appliance_status;
 use node::machine::image::RunningImage;
-use node::machine::{appliance_status, upgrade_state};
 use node::supervisor::reboot;
 use node::{Failure, Paths};
 use upgrade::esp::EspFacts;
@@ -64,7 +64,7 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
             if let UpgradeStatus::RolledBack(failed, _) = &status
                 && let Some(failed) = failed.parse::<Version>().ok().filter(|failed| *failed > version)
             {
-                upgrade_state::record_rollback(paths, &failed);
+                soak::rolled_back(paths, &failed);
             }
             publish(paths, status);
             if !is_in_memory && TIDY.iter().any(|plan| !plan(&facts, &version).is_empty()) {
@@ -80,6 +80,7 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
             return Ok(());
         }
         Boot::Trial(trial) => {
+            soak::prepare(paths, &version);
             info!("trial boot of {version}: it is marked good if its units are up within {} s", timeout.as_secs());
             publish(paths, UpgradeStatus::OnTrial);
             let unable = |cause: String| format!("unable to mark {version} good: {cause}");

@@ -140,9 +140,7 @@ impl World {
         if !scheduler.ranked(now.unix, &self.settings, rank) {
             return;
         }
-        self.share(index);
-        let reports = (0..self.machines.len()).filter(|at| self.reaches(index, *at)).map(|at| self.report(at));
-        let reports: Vec<Report> = reports.collect();
+        let reports = self.share(index);
         let ledger = &mut self.machines[index].ledger;
         scheduler.learn(reports.iter(), ledger);
         let version = version(self.replayed.unwrap_or(self.releases.len() as u32 - 1));
@@ -151,9 +149,9 @@ impl World {
         let wanted = scheduler.wanted(vec![listing("x86_64"), listing("aarch64")], ledger);
         let files = match self.is_channel_down {
             true => Err(PollError::Unavailable("no answer".to_owned())),
-            false => Ok(wanted.into_iter().map(|listing| listing.claim).collect()),
+            false => Ok(wanted.unwrap().into_iter().map(|listing| listing.claim).collect()),
         };
-        scheduler.polled(now, &self.settings, ledger, files);
+        scheduler.polled(now, ledger, files);
     }
 
     fn survey(&mut self, index: usize, now: Now, scheduler: &mut Scheduler) {

@@ -104,7 +104,7 @@ impl Keeper<'_> {
         Ok(Now { unix: clock::now(), is_trusted: is_set && comparison.finding().is_none() })
     }
 
-    /// Returns why the channel is unusable, if it is. A release that is here already is installed all the same.
+    /// Returns why the channel is unusable, if it is.
     fn poll(&mut self) -> Result<Option<String>, Failure> {
         let earlier = self.peers.living()?.into_iter().take_while(|name| *name < self.peers.own.name);
         let keepers = earlier.filter_map(|name| self.peers.share(&name, &self.ledger)).filter(|it| it.has_channel);
@@ -115,16 +115,20 @@ impl Keeper<'_> {
         }
         // A machine that cannot store must not download the same file every minute.
         self.store()?;
-        self.scheduler.learn(self.peers.share_with_all(&self.ledger).values(), &mut self.ledger);
-        let wanted = self.channel.index().map(|index| self.scheduler.wanted(index, &self.ledger));
-        let files = wanted.and_then(|wanted| wanted.into_iter().map(|listing| self.channel.fetch(listing)).collect());
+        self.scheduler.learn(self.peers.share_with_all(&self.ledger).iter(), &mut self.ledger);
+        let wanted = self.channel.index().and_then(|index| self.scheduler.wanted(index, &self.ledger));
+        let files = wanted.and_then(|wanted| {
+            // The replaced release makes room first.
+            self.channel.keep_only(wanted.iter().map(|listing| &listing.claim));
+            wanted.into_iter().map(|listing| self.channel.fetch(listing)).collect()
+        });
         let cause = match &files {
             Err(PollError::Unavailable(cause) | PollError::Refused(cause)) => {
                 Some(format!("{}: {cause}", self.settings.channel))
             }
             Ok(_) => None,
         };
-        self.scheduler.polled(self.now()?, &self.settings, &self.ledger, files);
+        self.scheduler.polled(self.now()?, &self.ledger, files);
         Ok(cause)
     }
 
@@ -176,7 +180,7 @@ impl Keeper<'_> {
     fn perform(&mut self, turn: &Turn) {
         let mut files = Vec::new();
         for claim in &turn.files {
-            let Some(file) = self.channel.open(claim) else { return self.scheduler.lose(claim) };
+            let Some(file) = self.channel.open(claim) else { return self.scheduler.reread() };
             files.push(file);
         }
         info!("upgrading {} to {}, from the channel", turn.attempt.node, turn.attempt.version);

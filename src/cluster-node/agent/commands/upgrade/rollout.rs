@@ -6,7 +6,7 @@ use std::fs::{File, TryLockError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::upgrade::install::{Step, call, fetch};
+use crate::upgrade::install::{Step, call, fetch, install_image};
 use crate::upgrade::peers::{Peers, failed};
 use crate::upgrade::progress::Meter;
 use crate::upgrade::reboot::drain_and_reboot;
@@ -225,7 +225,7 @@ impl Rollout<'_> {
         let name = &own.name;
         self.begin_turn(name, version)?;
         let mut meter = Meter::of(name);
-        call(paths, Step::Install, upgrade, &mut move |transfer| meter.show(transfer))?;
+        install_image(paths, upgrade, *is_unattended, &mut move |transfer| meter.show(transfer))?;
         let started = Instant::now();
         let announce = |drained: Option<String>| {
             let drained = drained.map(|outcome| format!("{name}: {outcome} ({} s)", started.elapsed().as_secs()));
