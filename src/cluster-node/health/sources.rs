@@ -25,6 +25,7 @@ const SOURCES: &[Source] = &[
     alerts,
     former_urls,
     k3s::certificate_findings,
+    k3s::setup_findings,
     k3s::leaked_token_findings,
     virtual_ip,
     removals,

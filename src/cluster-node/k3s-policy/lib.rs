@@ -24,6 +24,7 @@ pub mod steward;
 mod stop;
 mod tags;
 pub mod token;
+pub mod transition;
 pub mod version;
 pub mod virtual_ip;
 pub mod warnings;

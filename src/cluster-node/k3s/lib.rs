@@ -28,6 +28,7 @@ mod start;
 mod stop;
 pub mod subprocess;
 mod token;
+mod transition;
 pub mod virtual_ip;
 mod watch;
 
@@ -36,6 +37,7 @@ mod watch;
 mod skip;
 
 pub use address_change::{follow_address, has_etcd, must_keep_address};
+pub use binary::judgement::{ignored_taints, judge_settings};
 pub use drain::legacy_nodes::{drain_remote, is_server, uncordon_drained};
 pub use drain::own::{EXIT_PODS_TERMINATING, drain, drain_for_upgrade, uncordon};
 pub use exposure::exposure;
@@ -48,6 +50,7 @@ pub use start::election::Election;
 pub use stop::cleanup::{clear, down};
 pub use stop::port_holders::{free_gossip_ports, free_port};
 pub use token::{server_token, token};
+pub use transition::setup_findings;
 pub use watch::inspector::inspector;
 pub use watch::readiness::{self, condition, kubernetes_node};
 pub use watch::renewal::certificate_findings;

@@ -142,5 +142,7 @@ fn log_change(what: &str, old: Option<&Link>, new: Option<&Link>) {
 
 fn is_k3s_ready(paths: &Paths) -> bool {
     let condition = || k3s::condition(paths, &config_file::load(paths).ok()?, false)?.ready;
-    supervisor::state("k3s") == Some(ActiveState::Active) && k3s::binary::is_settled(paths) && condition() == Some(true)
+    supervisor::state("k3s") == Some(ActiveState::Active)
+        && k3s::binary::switch(paths) == appliance::k3s_binary::Switch::Done
+        && condition() == Some(true)
 }

@@ -14,5 +14,6 @@ pub use command::restore;
 pub(crate) use converge::converge;
 pub use follower::Follower;
 pub use save::save;
+pub(crate) use save::save_stopped;
 pub use state::gossip_tag;
 pub(crate) use state::{is_replaced, last_restore};

@@ -68,6 +68,8 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
         return Err(Failure::configuration(Platform::Machine.unusable(&paths.node_yaml(), &mistakes)));
     }
     let content = state.effective_with(&content);
+    k3s::judge_settings(paths, &content)
+        .map_err(|cause| Failure::configuration(format!("unable to use {}: {cause}", Platform::MACHINE_FILE)))?;
     let file = NodeYaml::parse(&content);
     let note = match state.deadline().map(|deadline| deadline.saturating_sub(clock::since_boot())) {
         Some(left) => format!("another file is on trial for {left} s more; keep it with 'node-agent config confirm'\n"),
@@ -111,7 +113,8 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
         })
     };
     let procedure = propose(&state)?;
-    if let Some(cause) = refused_rename(paths, &state, content) {
+    let refused_k3s = || k3s::judge_settings(paths, &state.effective_with(content)).err();
+    if let Some(cause) = refused_rename(paths, &state, content).or_else(refused_k3s) {
         let cause = Platform::Machine.advice(&cause);
         return Err(Failure::configuration(format!("unable to use {name}: {cause}; nothing was changed")));
     }
@@ -198,6 +201,7 @@ fn preview(paths: &Paths, state: &State, content: &[u8], procedure: Procedure, t
     if file.config.kernel_arguments != NodeYaml::parse(state.wanted()).config.kernel_arguments {
         lines.push("kernel_arguments takes effect only after a reboot, which tries the arguments".to_owned());
     }
+    lines.extend(k3s::ignored_taints(paths, content));
     lines.extend(config_summary::warnings(&file));
     if status.may_roll_back() {
         lines.push(

@@ -101,7 +101,14 @@ fn check_own(paths: &Paths) -> Result<(), Failure> {
     };
     let has_variable = std::env::var("CLUSTER_AUTH_KEY").is_ok_and(|key| !key.trim().is_empty());
     let mistakes = if has_variable { file.mistakes.clone() } else { file.mistakes_alone() };
-    if mistakes.is_empty() { print_text(&summary(&name, &file)) } else { Err(config_file::unusable(paths, &mistakes)) }
+    if !mistakes.is_empty() {
+        return Err(config_file::unusable(paths, &mistakes));
+    }
+
+    let content = files::read_bytes(&paths.node_yaml()).map_err(|error| unreadable(&name, &error))?;
+    k3s::judge_settings(paths, &content.unwrap_or_default())
+        .map_err(|cause| Failure::configuration(format!("unable to use {name}: {cause}")))?;
+    print_text(&summary(&name, &file))
 }
 
 /// Prints a value if it is valid. Then fails with every mistake in the file.

@@ -131,7 +131,10 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
         obstacle(paths, &draft, state, &shared_config::view(paths)).map_or(Ok(()), |cause| Err(unusable(name, &cause)))
     };
     check(&state)?;
+    let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
+    k3s::judge_settings(paths, &merged).map_err(|cause| unusable(name, &cause))?;
     print_text(&preview(&draft, &state))?;
+    k3s::ignored_taints(paths, &merged).map_or(Ok(()), |text| print_text(&format!("{text}\n")))?;
     let signature = match appended {
         [] => ssh_agent::sign(&draft.signers, &draft.statement.signed_data()).map_err(|cause| unsigned(&cause))?,
         text => SshSignature::parse(text, NAMESPACE).map_err(|cause| {
