@@ -9,6 +9,7 @@ pub mod drain;
 pub mod election;
 mod etcd;
 pub mod exposure;
+pub mod founding;
 pub mod inspection;
 pub mod kubeconfig;
 pub mod leaks;
