@@ -19,6 +19,8 @@
 mod notices;
 #[cfg(test)]
 mod simulation;
+#[cfg(test)]
+mod turn_tests;
 
 use std::collections::BTreeSet;
 
