@@ -103,7 +103,8 @@ fn a_stolen_node_is_out_for_good() {
     assert!(sent > 10 && lost == 0, "{lost} of {sent}");
 
     // Even with the new key the stolen node is refused: by nodes that have restarted, and by one that has lost
-    // its list of expelled nodes and its statements.
+    // its list of expelled nodes and its statements. A running agent would write those files again.
+    running_nodes[1].agent.end();
     fs::write(running_nodes[2].node.root.join("var/lib/cluster-os/keyring"), &new).expect("the new key");
     fs::remove_file(running_nodes[1].node.root.join("var/lib/cluster-os/expelled")).expect("the list");
     fs::remove_file(running_nodes[1].node.root.join("var/lib/cluster-os/membership.json")).expect("the statements");
@@ -121,7 +122,11 @@ fn a_stolen_node_is_out_for_good() {
             peer["verified"] == false && peer["reason"].as_str().is_some_and(|why| why.contains("was expelled"))
         });
     }
-    assert_eq!(state_file(&running_nodes[1], "expelled"), state_file(&running_nodes[0], "expelled"));
+    // A node obeys the first statement that it gets, but writes the list only when it has recovered all of them.
+    wait_until("the list is restored", SETTLE_TIMEOUT, || {
+        let listed = state_file(&running_nodes[1], "expelled");
+        listed.contains(&names[2]) && listed == state_file(&running_nodes[0], "expelled")
+    });
     wait_until("they have each other alone", SETTLE_TIMEOUT, || {
         running_nodes[..2].iter().all(|running| running.node.dump().peers.len() == 1)
     });

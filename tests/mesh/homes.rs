@@ -143,8 +143,12 @@ fn a_server_and_two_homes_reach_each_other_and_follow_a_new_public_address() {
     takes_path(one, other, None);
     has_endpoint(one, other, "203.0.113.2:51820");
     is_healthy(&nodes);
-    let status = one.cli(&["status"]).1;
-    assert!(status.contains("\nnat        other nodes see this one at 203.0.113.1\n"), "{status}");
+    // The address comes with a peer's heartbeat, which may be later than the tunnel.
+    let mut status = String::new();
+    eventually("the public address is shown", &[one], || {
+        status = one.cli(&["status"]).1;
+        status.contains("\nnat        other nodes see this one at 203.0.113.1\n")
+    });
     assert!(!status.contains("NODE_ADVERTISE"), "{status}");
 
     // The owner adds the laptop at home, and uses it in a cafe.
