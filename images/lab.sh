@@ -566,7 +566,7 @@ finish_node() {
     if ! await "" 10 gone "$k" "$pid" && ours; then
         ip link delete "$(link "$k")" 2>/dev/null || true
     fi
-    await "node$k's end" 5 test -e "$state/node$k/exit" || true
+    await "node$k's end" 5 test -s "$state/node$k/exit" || true
     remove_cgroups "$k"
     rm -f "$state/node$k"/{pid,gate}
     say "node$k has stopped (exit $(cat "$state/node$k/exit" 2>/dev/null || echo unknown))"

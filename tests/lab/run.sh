@@ -159,8 +159,11 @@ stop_start() {
     id=$(identity 3) address=$(mesh 3) at=$(size "$(log_of 1 gossip)")
     # Restarting only the unit gossip must not make the node leave the cluster.
     lab exec 3 initctl restart gossip --wait=30 || because "gossip is $(unit 3 gossip state) after a restart" || return
+    # Gossip is up before it has joined, and can tell only the members that it knows of its leave.
+    within 30 sees 3 node1 alive || because "node3 has not joined again: $(serf_of 3 members)" || return
     lab stop 3 || return
     within 10 sees 1 node3 left || because "node1 sees of node3: $(serf_of 1 members -name=node3)" || return
+    within 10 new_says "$(log_of 1 gossip)" "$at" 'EventMemberLeave: node3' || because "node1's log lacks the leave" || return
     [ "$(since "$(log_of 1 gossip)" "$at" | grep -c 'EventMemberLeave: node3')" = 1 ] || because "node3 left more than once" || return
     within 10 peers_are 1 3 || because "node1 has $(peers 1) peers while node3 is gone" || return
     [ "$(cat "$LAB_STATE/node3/exit")" = 0 ] || because "PID 1 ended with $(cat "$LAB_STATE/node3/exit")" || return
@@ -313,7 +316,7 @@ damaged_identity() {
     lab start 4 || return
     error_line 4 'identity.json' && grep -m 1 'identity.json' "$(console 4)" || return
     within 20 unit_is 4 identity failed || because "identity is $(unit 4 identity state)" || return
-    unit_is 4 logd up || because "logd is $(unit 4 logd state)" || return
+    within 20 unit_is 4 logd up || because "logd is $(unit 4 logd state)" || return
     [ "$(sum "$file")" = "$before" ] || because "the damaged file was overwritten" || return
     lab stop 4 || return
     mv "$file.kept" "$file"
@@ -341,7 +344,7 @@ TOML
     : >"$(console 4)"
     rm -f "$LAB_STATE/node4/exit"
     lab start 4 # PID 1 may exit before or after this command returns
-    within 20 test -e "$LAB_STATE/node4/exit" || because "PID 1 did not end" || return
+    within 20 test -s "$LAB_STATE/node4/exit" || because "PID 1 did not end" || return
     cat "$(console 4)"
     ended=$(cat "$LAB_STATE/node4/exit")
     for line in 2 5 8 11; do says "$(console 4)" "units.toml:$line:" || because "the mistake in line $line is not named" || return; done
@@ -484,7 +487,7 @@ other_state() {
 # Enables the example gossip-serf.toml on node2, and checks that Serf's agent forms a mesh with gossipd on the other
 # nodes.
 real_serf() {
-    local directory=$LAB_STATE/node2/etc/units.d
+    local directory=$LAB_STATE/node2/etc/units.d serf
     lab down || return
     nodes=(1 2 3)
     [ -e "$directory/gossip-serf.toml.example" ] || because "node2 has no example" || return
@@ -492,8 +495,9 @@ real_serf() {
     LAB_WITH=serf mesh_pings || return
     [ "$(program 1) $(program 2) $(program 3)" = 'gossipd serf gossipd' ] || because "gossip is $(program 1), $(program 2) and $(program 3)" || return
     rm "$directory/gossip-serf.toml"
+    serf=$(unit 2 gossip pid)
     lab exec 2 initctl reload || return
-    within 30 unit_is 2 gossip up || because "gossip is $(unit 2 gossip state) after it is gossipd again" || return
+    within 30 is_back 2 gossip "$serf" || because "gossip is $(unit 2 gossip state) after it is gossipd again" || return
     [ "$(program 2)" = gossipd ] || because "gossip of node2 is still $(program 2)" || return
     within 30 sees_all 2 3 || because "node2 sees $(serf_of 2 members)" || return
     mesh_pings
