@@ -32,6 +32,7 @@ mod key_change_time;
 mod keys;
 mod lan;
 mod laptop;
+mod lease;
 mod link;
 mod machine;
 mod membership;

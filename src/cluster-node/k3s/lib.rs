@@ -41,7 +41,7 @@ pub use binary::judgement::{ignored_taints, judge_settings};
 pub use drain::legacy_nodes::{drain_remote, is_server, uncordon_drained};
 pub use drain::own::{EXIT_PODS_TERMINATING, drain, drain_for_upgrade, uncordon};
 pub use exposure::exposure;
-pub use installation::{gossip_tag, is_in_cluster, is_missing, overlap};
+pub use installation::{enabled_role, gossip_tag, is_in_cluster, is_missing, overlap};
 pub use kubeconfig::kubeconfig;
 pub use leaks::leaked_token_findings;
 pub use registration::refused_name;

@@ -19,6 +19,10 @@ use upgrade::lease::{self, Answer, Grant, Members, Obstacle, Quorum, Reason, Reg
 use upgrade::ledger::Ledger;
 use upgrade::rollout::{self, RemoteAction, Report};
 
+/// The warning before an edit that restarts a server which has no spare.
+pub const API_OUTAGE: &str =
+    "with fewer than three servers, the API of Kubernetes stops while a server restarts; the pods keep running";
+
 /// The interval at which a command asks for the lease.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 

@@ -76,11 +76,6 @@ impl Ledger {
         self.open_attempt().filter(|attempt| now.abs_diff(attempt.began) < MAX_TURN_SECS)
     }
 
-    /// Whether a machine probably installs an image or reboots at the time `now`.
-    pub fn is_turn_running(&self, now: u64) -> bool {
-        self.open_attempt().is_some_and(|attempt| now.abs_diff(attempt.began) < MAX_TURN_SECS)
-    }
-
     /// Why the machine of the last attempt must not reboot after all: Kubernetes may have failed since the survey.
     /// `lacks_baseline`: whether the machine runs k3s, and its trial would not test that.
     pub fn objection(&self, lacks_baseline: bool, is_needed_by_etcd: bool) -> Option<&'static str> {

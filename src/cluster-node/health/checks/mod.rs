@@ -6,6 +6,7 @@ mod network;
 use std::collections::BTreeSet;
 
 use crate::{Survey, sources};
+use appliance::config::probation::Examination;
 use config::Config;
 use findings::{Finding, Findings, Kind};
 use k3s::binary;
@@ -57,6 +58,14 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
     let wanted = checks.into_iter().filter(|(check, _)| is_wanted(check));
     results.0.extend(wanted.filter_map(|(check, run)| Some((check, run()?))));
     results
+}
+
+/// Like [`run`], with the further facts by which a change of settings is judged.
+pub fn examine(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Examination {
+    let (switch, results) = (binary::switch(paths), run(paths, only));
+    let findings = sources::unit_findings(paths, &supervisor::fresh_status().unwrap_or_default().units);
+    let k3s_failure = findings.into_iter().find(|finding| finding.key == "k3s").map(|finding| finding.text);
+    Examination { results, k3s_failure, switch }
 }
 
 fn k3s_supply(paths: &Paths) -> Outcome {

@@ -10,6 +10,7 @@ use k3s_policy::Role;
 use k3s_policy::removal::quorum::{EtcdMember, is_needed};
 use node::Paths;
 use node::report::{Document, Peer};
+use node::state::config_file;
 use node::supervisor::{self, ActiveState};
 use upgrade::lease::Quorum;
 
@@ -33,6 +34,14 @@ pub fn without_own(paths: &Paths, config: &Config, down: &[String]) -> Quorum {
     }
     let servers = members.iter().filter(|member| member.votes).count();
     Quorum { servers, is_needed: is_needed_now || is_needed(&members, own) }
+}
+
+/// The number of servers that gossip knows, with this node.
+pub fn count_servers(paths: &Paths) -> usize {
+    let peers = Document::read(paths).ok().flatten().map(|report| report.peers).unwrap_or_default();
+    let is_server = config_file::load(paths).is_ok_and(|config| enabled_role(&config) == Some(Role::Server));
+    usize::from(is_server)
+        + peers.iter().filter(|it| it.verified && it.k3s.as_deref() == Some(Role::Server.word())).count()
 }
 
 /// The members of etcd according to gossip. Each of the `missing` ids that gossip has forgotten may be a server.

@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::difference::{Difference, Effect};
+use super::difference::{Difference, Effect, changed_keys};
 use super::origins;
+use super::probation::{Examination, Probation, Subject};
 use super::shared_config::history::History;
 use super::shared_config::keys::{Origin, SharedKeys};
-use super::shared_config::link::Link;
+use super::shared_config::link::{Digest, Link};
 use crate::status::ApplianceStatus;
 use config::shared_config::{self, Layer};
 use config::{Mistake, NodeYaml};
@@ -20,6 +21,10 @@ use findings::{Finding, Kind};
 
 /// The seconds after which an unconfirmed change is rolled back.
 pub const CONFIRM_TIMEOUT_SECONDS: u64 = 120;
+
+/// The delay after a version of cluster.yaml could not be tried. It doubles each time, up to the limit.
+const POSTPONEMENT_SECS: u64 = 120;
+const MAX_POSTPONEMENT_SECS: u64 = 6 * 3600;
 
 /// The configuration of a machine in this boot. Times are seconds since boot.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -33,10 +38,12 @@ pub struct State {
     trial: Option<Trial>,
     /// The wanted node.yaml, merged with the wanted cluster.yaml.
     merged: Vec<u8>,
-    /// When an activation last restarted k3s.
-    k3s_restarted: Option<u64>,
-    /// Whether cluster.yaml has just got another k3s. The unit `k3s-binary` switches to it only after the trial.
-    has_new_k3s: bool,
+    /// The change for which the machine has the maintenance lease.
+    pub(super) probation: Option<Probation>,
+    postponement: Option<Postponement>,
+    /// Whether the partition has yet to get the confirmed file back, after a change that has failed.
+    #[serde(default)]
+    pub must_restore: bool,
     /// The file that the units have, once `due` is done.
     active: Vec<u8>,
     /// The effects of an activation that has not finished.
@@ -61,6 +68,15 @@ struct Trial {
     shared: Option<SharedTrial>,
 }
 
+/// A version of cluster.yaml that is tried again later.
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+struct Postponement {
+    version: Digest,
+    delay_secs: u64,
+    until: u64,
+    cause: String,
+}
+
 /// The trial of a version of cluster.yaml.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct SharedTrial {
@@ -77,13 +93,8 @@ pub struct SharedTrial {
 pub enum Proof {
     /// The owner confirms it. No other node knows the version until then.
     Owner,
-    /// The machine works as before.
-    Health {
-        /// One of these peers must answer again, unless there is none.
-        witnesses: BTreeSet<String>,
-        /// Whether k3s must be ready again.
-        needs_k3s: bool,
-    },
+    /// Its [`Probation`] finds that the machine works as before.
+    Health,
 }
 
 /// What to do with a valid file.
@@ -211,8 +222,6 @@ impl State {
     /// Records that this cluster.yaml is stored as the one in force. That ends a trial of cluster.yaml.
     pub fn stored_shared(&mut self, layer: Option<Layer>) {
         self.trial.take_if(|trial| trial.shared.is_some());
-        let binary = |layer: &Option<Layer>| layer.as_ref().map(|it| NodeYaml::parse(it.file.as_bytes()).k3s_binary);
-        self.has_new_k3s |= binary(&self.shared).unwrap_or_default() != binary(&layer).unwrap_or_default();
         self.shared = layer;
         self.merge();
     }
@@ -235,9 +244,64 @@ impl State {
         self.merge();
     }
 
-    /// When an activation last restarted k3s.
-    pub fn k3s_restarted(&self) -> Option<u64> {
-        self.k3s_restarted
+    /// Moves the end of the trial of a version that the owner has confirmed elsewhere.
+    pub(super) fn prolong_following(&mut self, deadline: u64) {
+        let is_following = self.is_following();
+        self.trial.iter_mut().filter(|_| is_following).for_each(|trial| trial.deadline = deadline);
+    }
+
+    /// Rolls such a trial back.
+    pub(super) fn end_following(&mut self) -> Option<SharedTrial> {
+        let is_following = self.is_following();
+        let trial = self.trial.take_if(|_| is_following);
+        self.merge();
+        trial?.shared
+    }
+
+    /// Records that the version `link` cannot be tried now.
+    pub(super) fn postpone(&mut self, link: &Link, now: u64, cause: String) {
+        let last = self.postponement.take().filter(|last| last.version == link.digest());
+        let delay_secs = last.map_or(POSTPONEMENT_SECS, |last| (2 * last.delay_secs).min(MAX_POSTPONEMENT_SECS));
+        self.postponement = Some(Postponement { version: link.digest(), delay_secs, until: now + delay_secs, cause });
+    }
+
+    /// Until when the version `link` was last postponed, and why.
+    pub(super) fn postponement(&self, link: &Link) -> Option<(u64, &str)> {
+        self.postponement.as_ref().filter(|it| it.version == link.digest()).map(|it| (it.until, it.cause.as_str()))
+    }
+
+    /// The last node.yaml that is not under probation.
+    pub fn last_proven(&self) -> &[u8] {
+        match self.probation.as_ref().map(|probation| &probation.subject) {
+            Some(Subject::Own(Some(former))) => former,
+            _ => &self.confirmed,
+        }
+    }
+
+    /// Has the agent judge the wanted node.yaml, which has replaced `former` and restarts k3s.
+    pub fn begin_probation(&mut self, now: u64, former: &[u8], before: &Examination) {
+        // A login or an address must not come back, and a role or a binary may have changed the data of k3s.
+        let is_reversible = |key: &String| !key.starts_with("roles.") || key.ends_with(".virtual_ip");
+        let is_safe = self.trial.is_none()
+            && !Difference::between(former, &self.confirmed).can_cut_off
+            && changed_keys(former, &self.confirmed).iter().all(is_reversible);
+        let subject = Subject::Own(is_safe.then(|| former.to_vec()));
+
+        self.probation = Some(match self.probation.take().filter(|it| matches!(it.subject, Subject::Own(_))) {
+            Some(earlier) => earlier.continued(now, subject),
+            None => Probation::new(now, subject, [Effect::K3s].into(), before),
+        });
+    }
+
+    /// Records that the stored node.yaml has failed, and goes back to `former`.
+    pub(super) fn reject(&mut self, former: Option<Vec<u8>>, cause: &str) {
+        let Some(former) = former else { return };
+        self.stored_copies(&self.with_copies(&former).unwrap_or(former));
+        self.must_restore = true;
+
+        let text = format!("a change of node.yaml was rolled back: {cause}");
+        let remedy = "make it anew with 'node-agent config edit'; failed.yaml on the partition config has it";
+        self.file_problems.push(Finding::warning(Kind::Config, text).with_key("rolled back").with_remedy(remedy));
     }
 
     /// Whether the units have the wanted file, and have changed the kernel for it.
@@ -246,7 +310,11 @@ impl State {
     }
 
     fn merge(&mut self) {
-        let merged = shared_config::effective(self.wanted(), self.wanted_shared());
+        // The owner's login proves nothing about k3s, whose settings need the lease and a probation.
+        let by_owner = self.shared_trial().filter(|trial| trial.proof == Proof::Owner);
+        let tried = by_owner.map(|trial| trial.layer.with_k3s_of(self.shared.as_ref()));
+        let merged = shared_config::effective(self.wanted(), tried.as_ref().or(self.wanted_shared()));
+
         // The owner tries the keys of the next version, unless another version has arrived meanwhile.
         let newest = self.keys.as_ref().map(|keys| keys.origin.digest);
         let tries_next = self.shared_trial().is_some_and(|trial| trial.link.statement.parent == newest);
@@ -275,7 +343,7 @@ impl State {
 
     /// Whether the units have the wanted file.
     pub fn is_converged(&self) -> bool {
-        self.due.is_none() && self.active == self.merged && !self.has_new_k3s
+        self.due.is_none() && self.active == self.merged
     }
 
     /// Decides on a new file. It is compared with the confirmed one, so that a harmless change cannot confirm a trial.
@@ -313,7 +381,7 @@ impl State {
     }
 
     /// Whether the trial is of a cluster.yaml that the owner has confirmed on another machine.
-    fn is_following(&self) -> bool {
+    pub(super) fn is_following(&self) -> bool {
         self.shared_trial().is_some_and(|trial| trial.proof != Proof::Owner)
     }
 
@@ -321,6 +389,10 @@ impl State {
     pub fn stored(&mut self, content: &[u8]) {
         (self.confirmed, self.trial, self.is_rolled_back) = (content.to_vec(), None, false);
         self.file_problems.clear();
+        self.must_restore = false;
+        if let Some(Probation { subject: Subject::Own(former), .. }) = &mut self.probation {
+            *former = None;
+        }
         self.merge();
     }
 
@@ -330,15 +402,8 @@ impl State {
             (self.is_rolled_back, self.trial) = (!self.is_following(), None);
             self.merge();
         }
-        if std::mem::take(&mut self.has_new_k3s) {
-            self.k3s_restarted = Some(now);
-        }
         if self.active != self.merged {
-            let difference = Difference::between(&self.active, &self.merged);
-            if difference.restarts_k3s() {
-                self.k3s_restarted = Some(now);
-            }
-            let effects = difference.effects;
+            let effects = Difference::between(&self.active, &self.merged).effects;
             self.due.get_or_insert_default().extend(effects);
             self.active.clone_from(&self.merged);
         }

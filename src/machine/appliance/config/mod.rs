@@ -6,6 +6,7 @@ pub mod difference;
 pub mod edits;
 pub mod legacy_last_good;
 pub mod origins;
+pub mod probation;
 pub mod repair;
 pub mod shared_config;
 pub mod source;

@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::{self, Lock, TRIAL_MARKER, failure};
-use super::{edits, login, units, way_back};
+use super::{edits, login, probation, units, way_back};
 use crate::new_identity::NAME_FILE;
 use appliance::config::change::{NoTrial, Procedure, State};
 use appliance::config::difference::{Difference, Effect};
@@ -125,7 +125,12 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
     let mirrored = state.with_copies(content).map(Zeroizing::new);
     let content = mirrored.as_deref().map_or(content, Vec::as_slice);
 
+    let before = probation::prepare(paths, &state, content, is_forced).map_err(|obstacle| {
+        refusal(format!("unable to restart k3s for {name}: {obstacle}; nothing was changed; to insist, add --force"))
+    })?;
+
     let (lock, mut state) = lock_state(paths)?;
+    let former = Zeroizing::new(state.last_proven().to_vec());
     // A trial that could not be stored must not begin.
     let partition = open_writable(paths, &lock)?;
     let procedure = propose(&state)?;
@@ -139,6 +144,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
             state.is_forced = is_forced;
         }
     }
+    before.iter().for_each(|before| state.begin_probation(clock::since_boot(), &former, before));
     lock.publish(paths, &state).map_err(failure)?;
     drop((partition, lock));
 

@@ -9,6 +9,7 @@ mod k3s_files;
 mod login;
 mod nocloud;
 mod partition;
+mod probation;
 mod repair;
 pub mod reset;
 mod service;

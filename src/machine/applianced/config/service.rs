@@ -14,7 +14,7 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
 use super::activation::{self, Awaited};
 use super::state::{self, Lock, TRIAL_MARKER};
-use super::{edits, repair, shared_config_copies};
+use super::{edits, probation, repair, shared_config_copies};
 use appliance::config::change::{State, Step};
 use base::logging::reason;
 use node::machine::{appliance_status, shared_config};
@@ -84,6 +84,7 @@ fn next_step(paths: &Paths) -> io::Result<Step> {
     let lock = Lock::take(paths)?;
     let before = lock.load()?;
     let mut state = before.clone();
+    probation::restore(paths, &lock, &mut state);
     search_new_media(paths, &lock, &mut state);
     edits::store_appended_keys(paths, &lock, &mut state);
     shared_config_copies::store(paths, &lock, &mut state);

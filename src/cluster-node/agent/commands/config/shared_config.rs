@@ -6,14 +6,13 @@ use appliance::config::change::{Procedure, State};
 use appliance::config::shared_config::authoring::{self, Draft};
 use appliance::config::shared_config::history::History;
 use appliance::config::shared_config::link::{Link, NAMESPACE};
-use appliance::config::shared_config::view::View;
 use appliance::config::way_in::Lockout;
 use config::shared_config::{Layer, effective, mistakes};
 use config::{NodeYaml, Platform};
 use node::files::{self, Location};
 use node::machine::config_editor::{self, refusal};
 use node::machine::config_state::{self, Lock};
-use node::machine::{appliance_status, shared_config, upgrade_state};
+use node::machine::{appliance_status, shared_config};
 use node::state::{config_file, config_summary};
 use node::{Failure, Paths, clock, print_text};
 use upgrade::ssh_signature::{self, SshSignature};
@@ -102,20 +101,15 @@ fn draft(paths: &Paths, name: &str, content: &[u8], history: &History, state: &S
 }
 
 /// Why a trial cannot begin now.
-fn obstacle(paths: &Paths, draft: &Draft, state: &State, view: &View) -> Option<String> {
+fn obstacle(paths: &Paths, draft: &Draft, state: &State) -> Option<String> {
     let status = appliance_status::read(paths).unwrap_or_default();
-    let restarts_k3s = status.runs_k3s && draft.own.restarts_k3s();
-    match &view.busy {
-        _ if draft.procedure == Procedure::Store => None,
+    match draft.procedure {
+        Procedure::Store => None,
         _ if status.may_roll_back() => Some("the image is on trial; try again when it is marked good".to_owned()),
         _ if state.deadline().is_some() && state.shared_trial().is_none() => {
             Some("a change of node.yaml is on trial; confirm it, or wait for its rollback".to_owned())
         }
-        _ if restarts_k3s && upgrade_state::ledger(paths).ledger.is_turn_running(clock::now()) => {
-            Some("it restarts k3s, and a machine is being upgraded; try again in 20 minutes".to_owned())
-        }
-        Some(name) if restarts_k3s => Some(format!("k3s restarts by turns, and {name} is first; try again")),
-        _ => None,
+        Procedure::Try => None,
     }
 }
 
@@ -127,14 +121,13 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
     if let Some(lockout) = Lockout::by_shared(&draft.file, &history, &state).filter(|_| !is_forced) {
         return Err(unusable(name, &format!("{}, or insist with --force", lockout.advice())));
     }
-    let check = |state: &State| {
-        obstacle(paths, &draft, state, &shared_config::view(paths)).map_or(Ok(()), |cause| Err(unusable(name, &cause)))
-    };
+    let check = |state: &State| obstacle(paths, &draft, state).map_or(Ok(()), |cause| Err(unusable(name, &cause)));
     check(&state)?;
     let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
     k3s::judge_settings(paths, &merged).map_err(|cause| unusable(name, &cause))?;
     print_text(&preview(&draft, &state))?;
     k3s::ignored_taints(paths, &merged).map_or(Ok(()), |text| print_text(&format!("{text}\n")))?;
+    print_text(&consequences(paths, &draft, &history))?;
     let signature = match appended {
         [] => ssh_agent::sign(&draft.signers, &draft.statement.signed_data()).map_err(|cause| unsigned(&cause))?,
         text => SshSignature::parse(text, NAMESPACE).map_err(|cause| {
@@ -183,4 +176,14 @@ fn preview(draft: &Draft, state: &State) -> String {
     let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
     lines.extend(config_summary::warnings(&NodeYaml::parse(&merged)));
     lines.join("\n") + "\n"
+}
+
+/// What the version means for a change that has failed, and for Kubernetes.
+fn consequences(paths: &Paths, draft: &Draft, history: &History) -> String {
+    let stopped = history.stop().and_then(|stop| stop.warning(&history.chain().file, &draft.file));
+    let restarts = match draft.shared.restarts_k3s().then(|| k3s::etcd::quorum::count_servers(paths)) {
+        Some(1 | 2) => Some(k3s::maintenance::API_OUTAGE.to_owned()),
+        _ => None,
+    };
+    stopped.into_iter().chain(restarts).map(|text| format!("warning: {text}\n")).collect()
 }

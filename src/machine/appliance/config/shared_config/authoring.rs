@@ -165,8 +165,15 @@ impl Draft {
 pub fn confirm(history: &mut History, state: &mut State, cluster: &Cluster) -> Result<(), String> {
     let SharedTrial { link, layer, .. } = state.shared_trial().cloned().ok_or("no cluster.yaml is on trial")?;
     *history = with_own(history, &link, &layer.file, state, cluster)?;
-    history.keep(link, layer.clone());
-    state.stored_shared(Some(layer));
+
+    // The trial has left k3s alone. A version that concerns k3s stays pending, and this machine takes its turn.
+    let whole = shared_config::effective(state.confirmed(), Some(&layer));
+    if Difference::between(state.effective(), &whole).restarts_k3s() || history.stop().is_some() {
+        state.stored_shared(state.shared().cloned());
+    } else {
+        history.keep(link, layer.clone());
+        state.stored_shared(Some(layer));
+    }
     state.follow_keys(history);
     Ok(())
 }

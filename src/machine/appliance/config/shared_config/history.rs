@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::keys::{Origin, SharedKeys};
 use super::link::{Digest, Key, Link, MAX_ENDED, digest_of, signers_of};
+use super::stop::Stop;
 use config::shared_config::{Layer, MAX_FILE_BYTES};
 use config::{NodeYaml, inherited};
 
@@ -77,6 +78,9 @@ pub struct History {
     attempts: u32,
     /// Whether a stick has replaced the logins since the newest version arrived.
     is_repaired: bool,
+    /// The failure that stops the newest version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stop: Option<Stop>,
     /// What node.yaml recorded when the newest version arrived, if that had a higher serial: a fork may be shorter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     outvoted: Option<Origin>,
@@ -90,6 +94,7 @@ impl Default for History {
             in_force: None,
             attempts: 0,
             is_repaired: false,
+            stop: None,
             outvoted: None,
         }
     }
@@ -221,6 +226,7 @@ impl History {
     ) -> Result<(), Refusal> {
         self.judge(&chain, cluster, own, lost)?;
         (self.chain, self.attempts, self.is_repaired) = (chain, 0, false);
+        self.stop.take_if(|stop| !stop.applies(&self.chain.links, &self.chain.file));
         self.outvoted = self.later_origin(own);
         self.withdraw_old_keys();
         Ok(())
@@ -235,6 +241,23 @@ impl History {
     /// Records that a trial of the pending version begins.
     pub(super) fn count_attempt(&mut self) {
         self.attempts = self.attempts.saturating_add(1);
+    }
+
+    /// Records that the last trial has ended before it could show anything.
+    pub(super) fn forget_attempt(&mut self) {
+        self.attempts = self.attempts.saturating_sub(1);
+    }
+
+    /// The failure that stops the newest version.
+    pub fn stop(&self) -> Option<&Stop> {
+        self.stop.as_ref()
+    }
+
+    /// Records a failure, here or on a peer, if it is the first one that stops the newest version.
+    pub(super) fn record_stop(&mut self, stop: &Stop) {
+        if self.stop.is_none() && stop.applies(&self.chain.links, &self.chain.file) {
+            self.stop = Some(stop.clone());
+        }
     }
 
     /// Records that an accepted version is in force.

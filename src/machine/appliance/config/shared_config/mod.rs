@@ -11,4 +11,6 @@ pub mod history;
 pub mod keys;
 pub mod link;
 pub mod peers;
+pub mod stop;
+mod turn;
 pub mod view;
