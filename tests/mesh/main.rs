@@ -50,6 +50,7 @@ mod running_node;
 mod shared_config;
 mod slow_links;
 mod stream;
+mod trial;
 mod tunnels;
 mod unattended;
 mod underlay;

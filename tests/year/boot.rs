@@ -9,6 +9,7 @@ use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::Renewal;
 use clusteros_init::upgrade::UpgradeStatus;
+use clusteros_init::upgrade::checks::Results;
 use clusteros_init::upgrade::participant::Participant;
 use clusteros_init::upgrade::pod_evidence::Streak;
 use clusteros_init::upgrade::trial::{Boot, BootFacts, DEFAULT_TRIAL_TIMEOUT, Health, TrialAction};
@@ -94,15 +95,14 @@ impl World {
     }
 
     pub fn poll_trial(&mut self, at: usize) {
-        let (units, kubernetes) = (self.units(at), Some(self.observe_pods(at)));
-        let health =
-            Health { findings: self.findings(at), units, kubernetes, cards: 1, has_address: true, ..Health::default() };
+        let checks = Results::of_units(&self.units(at), &self.findings(at));
+        let health = Health { checks, kubernetes: Some(self.observe_pods(at)) };
         let Machine { disk, system: Some(system), .. } = &mut self.machines[at] else { return };
         let Some(trial) = &mut system.trial else { return };
         for action in trial.poll(Duration::from_secs(self.now - system.booted), &health) {
             match action {
                 TrialAction::StoreBaseline(baseline) => disk.baseline = Some(baseline),
-                TrialAction::MarkGood { .. } => {
+                TrialAction::MarkGood => {
                     let own = disk.entries.iter_mut().find(|entry| entry.version == system.version);
                     own.expect("its entry").tries_left = None;
                     (system.status, system.trial) = (UpgradeStatus::Good, None);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clusteros_init::upgrade::boot_entry::{BOOT_ATTEMPTS, is_retained};
+use clusteros_init::upgrade::checks::Results;
 use clusteros_init::upgrade::participant::{ImageFacts, Reaction, coordinator};
 use clusteros_init::upgrade::pod_evidence::{Expectation, STEADY_TIME};
 use clusteros_init::upgrade::rollout::{Phase, RemoteAction, Report, Request};
@@ -89,7 +90,8 @@ impl World {
         }
         let kubernetes = Expectation::of(&self.observe_pods(at), Some("pause".to_owned()), None);
         self.log(NAMES[at], format_args!("has installed {version}; expects pods: {}", kubernetes.is_some()));
-        let baseline = Baseline { kubernetes, ..Baseline::new(version.to_string(), &self.units(at), 1) };
+        let checks = Results::of_units(&self.units(at), &self.findings(at)).passed();
+        let baseline = Baseline { kubernetes, ..Baseline::new(version.to_string(), checks, 1) };
         let (disk, system, agent) = self.machines[at].parts();
         let before = disk.entries.clone();
         disk.entries.retain(|entry| is_retained(&before, &system.version, &entry.version));

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use findings::{Finding, Findings, Kind};
 use units::control::status::UnitStatus;
-use units::unit::UnitState::{Done, Off, Skipped, Up, Waiting};
+use units::unit::UnitState::{Backoff, Done, Off, Skipped, Up, Waiting};
 
 /// The unit that runs the trial of an image.
 const TRIAL_UNIT: &str = "upgrade";
@@ -62,19 +62,13 @@ impl Results {
             unit.schedule.is_none() && !matches!(unit.state, Off | Skipped) && !is_held
         };
 
-        let result = |UnitStatus { name, state, why, .. }: &UnitStatus| match findings
-            .iter()
-            .find(|it| it.kind == Kind::Unit && it.key == *name)
-        {
-            Some(finding) => Err(finding.clone()),
-            None if matches!(state, Up | Done) => Ok(()),
-            None => {
-                let why = why.as_ref().map(|why| format!(", {why}")).unwrap_or_default();
-                let finding = Finding::warning(Kind::Unit, format!("{name} is {}{why}", state.word()));
-                Err(finding.with_key(name).with_remedy(format!("see 'initctl logs {name}'")))
-            }
-        };
-        Results(units.iter().filter(applies).map(|unit| (Check::Unit(unit.name.clone()), result(unit))).collect())
+        Results(
+            units
+                .iter()
+                .filter(applies)
+                .map(|unit| (Check::Unit(unit.name.clone()), unit_result(unit, findings)))
+                .collect(),
+        )
     }
 
     /// The checks that have passed.
@@ -86,6 +80,28 @@ impl Results {
     pub fn regressions<'a>(&'a self, before: &'a BTreeSet<Check>) -> impl Iterator<Item = (&'a Check, &'a Finding)> {
         before.iter().filter_map(|check| Some((check, self.0.get(check)?.as_ref().err()?)))
     }
+}
+
+fn unit_result(unit: &UnitStatus, findings: &Findings) -> Result<(), Finding> {
+    let name = &unit.name;
+    if let Some(finding) = findings.iter().find(|it| it.kind == Kind::Unit && it.key == *name) {
+        return Err(finding.clone());
+    }
+
+    let text = |why: Option<&str>| {
+        format!("the unit {name} is {}{}", unit.state.word(), why.map(|why| format!(": {why}")).unwrap_or_default())
+    };
+    let finding = match unit.state {
+        Up | Done => return Ok(()),
+        // Another unit has the fault.
+        Waiting => {
+            Finding::note(Kind::Unit, format!("the unit {name} is {}", unit.why.as_deref().unwrap_or("waiting")))
+        }
+        // The unit's own text has a countdown, and a trial would store each new text.
+        Backoff => Finding::warning(Kind::Unit, text(unit.history.last().and_then(|entry| entry.why.as_deref()))),
+        _ => Finding::warning(Kind::Unit, text(unit.why.as_deref())),
+    };
+    Err(finding.with_key(name).with_remedy(format!("see 'initctl logs {name}'")))
 }
 
 /// The units that wait, directly or not, for a stopped unit, for the end of the trial, or for k3s, which has its own check.

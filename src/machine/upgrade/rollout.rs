@@ -222,7 +222,7 @@ impl Report {
 
     /// The problem of this node that forbids a reboot of any other one; `None` if it is healthy.
     pub(crate) fn blocker(&self) -> Option<String> {
-        let on_trial = || "it is in a trial boot, and its units are not up yet".to_owned();
+        let on_trial = || "it is in a trial boot, and its checks have not passed yet".to_owned();
         let busy = || "it is busy with another upgrade, or with cluster.yaml".to_owned();
         self.problem.clone().or_else(|| self.on_trial.then(on_trial)).or_else(|| self.is_busy.then(busy))
     }
@@ -516,7 +516,10 @@ mod tests {
             (MemberState::Silent, "c: it does not answer: its unit node-agent is not up, or older than this one"),
             (MemberState::Away("failed"), "c: gossip shows it as failed"),
             (report(Report { problem: Some("no tunnel".to_owned()), ..node("2") }), "c: no tunnel"),
-            (report(Report { on_trial: true, ..node("2") }), "c: it is in a trial boot, and its units are not up yet"),
+            (
+                report(Report { on_trial: true, ..node("2") }),
+                "c: it is in a trial boot, and its checks have not passed yet",
+            ),
         ] {
             assert_eq!(refused(state.clone(), &[]), Err(format!("{cause}{advice}")));
             assert_eq!(refused(state, &["c".to_owned()]), Ok(1));

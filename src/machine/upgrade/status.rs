@@ -13,7 +13,7 @@ pub enum UpgradeStatus {
     Good,
     /// The image is marked good, and the next boot is the trial boot of this version.
     Pending(String),
-    /// The image is on trial: its units are not up yet.
+    /// The image is on trial: its checks have not passed yet.
     OnTrial,
     /// The machine has rolled back from this version, for this reason.
     RolledBack(String, String),

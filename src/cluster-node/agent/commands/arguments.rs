@@ -282,7 +282,7 @@ pub(super) enum Command {
     /// Install a new image on a machine that boots from a disk.
     ///
     /// The image must be newer than the running one, and signed with a trusted key. The next boot tries it. If its
-    /// units are not up in three trial boots, the machine rolls back, and `status` says why.
+    /// checks fail in three trial boots, the machine rolls back, and `status` says why.
     ///
     /// A machine trusts the key that is built into its image, and the keys in upgrade.pub on the partition config. If
     /// upgrade.pub has the line `only`, the built-in key is not trusted. A machine with neither a built-in key nor

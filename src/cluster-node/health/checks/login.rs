@@ -24,6 +24,7 @@ use mesh::firewall::reserved::SSH_PORT;
 use node::state::config_file;
 use node::{Paths, files};
 use units::control::status::UnitStatus;
+use units::unit::UnitState;
 
 const KEY_DIRECTORY: &str = "/etc/dropbear";
 const AUTHORIZED_KEYS: &str = "/etc/dropbear/authorized_keys";
@@ -35,17 +36,19 @@ const START_INTERVAL: Duration = Duration::from_millis(20);
 const QUESTION: &str = "echo logged' 'in\n";
 const ANSWER: &str = "logged in";
 
-/// It applies to a machine that has a key for logins. `unit` is the unit `ssh`.
-pub(super) fn check(paths: &Paths, unit: &UnitStatus) -> Option<Result<(), Finding>> {
+/// It applies to a machine that has a key for logins, unless the owner has stopped the unit `ssh`.
+pub(super) fn check(paths: &Paths, units: &[UnitStatus]) -> Option<Result<(), Finding>> {
+    let unit = units.iter().find(|unit| unit.name == "ssh");
+    let is_off = unit.is_some_and(|unit| unit.state == UnitState::Off);
     let has_keys = paths.resolve(Path::new(AUTHORIZED_KEYS)).metadata().is_ok_and(|file| file.len() > 0);
     let wants_keys = || config_file::read(paths).ok().flatten().is_none_or(|file| !file.login.keys.is_empty());
-    if !paths.appliance_json().exists() || !has_keys && !wants_keys() {
+    if is_off || !paths.appliance_json().exists() || !has_keys && !wants_keys() {
         return None;
     }
 
-    let result = match unit.pid {
+    let result = match unit.and_then(|unit| unit.pid) {
         _ if !has_keys => Err(format!("{AUTHORIZED_KEYS} has no key")),
-        None => Err(format!("the unit ssh is {}", unit.state.word())),
+        None => Err(format!("the unit ssh is {}", unit.map_or("missing", |unit| unit.state.word()))),
         Some(pid) => await_greeting()
             .map_err(|error| format!("port {SSH_PORT} does not answer: {}", reason(&error)))
             .and_then(|()| log_in_beside(pid).map_err(|error| printable(&reason(&error)))),

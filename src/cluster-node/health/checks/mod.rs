@@ -48,7 +48,7 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
     let checks: [(Check, &dyn Fn() -> Outcome); 7] = [
         (Check::Address, &|| Some(network::address())),
         (Check::K3sSupply, &|| k3s_supply(paths)),
-        (Check::Login, &|| login::check(paths, unit("ssh")?)),
+        (Check::Login, &|| login::check(paths, &units)),
         (Check::Peer, &|| Some(network::peer(paths).map_err(|silence| mesh_fault().unwrap_or(silence)))),
         (Check::Kubernetes, &|| with_config(&|config| kubernetes(paths, config, unit("k3s")?))),
         (Check::PodTraffic, &|| with_config(&|config| unit("k3s").and_then(|_| network::pods(paths, config)))),

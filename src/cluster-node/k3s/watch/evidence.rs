@@ -110,14 +110,27 @@ pub fn pod_addresses(paths: &Paths, config: &Config) -> Result<Vec<Ipv4Addr>, St
     Ok(probe::addresses(&pods.items))
 }
 
-/// What works in Kubernetes before an upgrade; `None` if k3s is off or broken.
-pub fn expectation(paths: &Paths) -> Option<Expectation> {
+fn sandbox_image(paths: &Paths) -> Option<String> {
+    probe::sandbox_image(&fs::read_to_string(paths.resolve(Path::new(probe::CONTAINERD_FILE))).ok()?)
+}
+
+/// What should work by the configuration; `None` if k3s is off, or has never run.
+pub fn implied(paths: &Paths) -> Option<Expectation> {
+    let demand = Some(binary::demand(paths)).filter(|demand| demand.is_in_use)?;
+    let role = config_file::load(paths).ok().and_then(|config| enabled_role(&config));
+
+    // A k3s that is part of the image may have changed.
+    let server_program = (role != Some(Role::Agent) && !demand.has_own_program).then(|| "unknown".to_owned());
+    Some(Expectation { server_program, probe_image: sandbox_image(paths), ..Expectation::default() })
+}
+
+/// What works in Kubernetes before an upgrade, and the observer, whose probe still runs; `None` if k3s is off or broken.
+pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
     let config = config_file::load(paths).ok()?;
     let role = enabled_role(&config)?;
     Kubectl::of_kubelet(paths, &config).ok()??;
     supervisor::state("k3s").filter(|state| matches!(state, ActiveState::Active | ActiveState::Activating))?;
-    let containerd = fs::read_to_string(paths.resolve(Path::new(probe::CONTAINERD_FILE))).unwrap_or_default();
-    let (observer, began) = (Observer::new(paths, probe::sandbox_image(&containerd)), Instant::now());
+    let (observer, began) = (Observer::new(paths, sandbox_image(paths)), Instant::now());
     let server_program = (role == Role::Server).then(|| binary::fingerprint(paths));
     let mut best = None;
     loop {
@@ -130,7 +143,7 @@ pub fn expectation(paths: &Paths) -> Option<Expectation> {
                 }
                 Some(_) => {}
             }
-            return best;
+            return best.map(|best| (best, observer));
         }
         sleep(BASELINE_INTERVAL);
     }

@@ -87,7 +87,7 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     // An image that does not know kernel_arguments marks itself good without them, so its trial must lack them too.
     let is_plain = content.is_some_and(|content| NodeYaml::parse(&content).config.kernel_arguments.is_empty());
     let plan = facts.try_again(&running, &previous, if is_plain { &[] } else { &facts.arguments });
-    health::store_present(paths, k3s::binary::demand(paths), &previous, None);
+    health::store_baseline(paths, &health::present(paths, &previous));
     if caller == Caller::Owner {
         upgrade_state::record_rollback(paths, &running);
     }
