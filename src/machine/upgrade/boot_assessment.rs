@@ -43,6 +43,9 @@ pub struct Baseline {
     /// interrupted, as by a power cut or a panic.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_verdict: bool,
+    /// Whether Kubernetes has failed while too many of its servers were off.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacked_servers: bool,
 }
 
 /// Reads a check. One of a later version is `None`.

@@ -201,7 +201,7 @@ impl Soak {
         let blame = match &baseline.failed {
             _ if has_panicked => Blame::Image,
             _ if !baseline.has_verdict => Blame::Unknown,
-            Some(check) if check.depends_on_others() => Blame::Undecided(check.clone()),
+            Some(check) if check.depends_on_others() || baseline.lacked_servers => Blame::Undecided(check.clone()),
             _ => Blame::Image,
         };
         if self.is_open() {

@@ -81,6 +81,7 @@ pub struct Trial {
     /// When the timeout began. It begins again while the trial waits for others.
     counted_from: Duration,
     has_units_up: bool,
+    lacks_servers: bool,
     streak: Streak,
 }
 
@@ -103,6 +104,7 @@ impl BootFacts {
             runs_k3s: false,
             counted_from: Duration::ZERO,
             has_units_up: false,
+            lacks_servers: false,
             streak: Streak::default(),
         }))
     }
@@ -158,7 +160,8 @@ impl Trial {
             self.good_polls += 1;
             return self.pass(self.good_polls >= REQUIRED_GOOD_POLLS);
         };
-        if !std::mem::replace(&mut self.has_units_up, true) || verdict == Verdict::Unknown {
+        self.lacks_servers = verdict == Verdict::Unknown;
+        if !std::mem::replace(&mut self.has_units_up, true) || self.lacks_servers {
             self.counted_from = elapsed;
         }
 
@@ -166,7 +169,7 @@ impl Trial {
         match (verdict, describe(of_kubernetes)) {
             (Verdict::Unknown, _) => {
                 let problem = "it waited for the servers of k3s".to_owned();
-                self.fail(Check::Peer, problem, elapsed >= self.timeout * TIMEOUTS_WITHOUT_SERVERS)
+                self.fail(Check::Kubernetes, problem, elapsed >= self.timeout * TIMEOUTS_WITHOUT_SERVERS)
             }
             (Verdict::Broken(problem), _) => self.fail(Check::Kubernetes, problem, is_late),
             (Verdict::Working, Some((check, problem))) => self.fail(check, problem, is_late),
@@ -182,6 +185,7 @@ impl Trial {
         self.problem = None;
         is_steady.then(|| {
             (self.baseline.wrong, self.baseline.failed, self.baseline.has_verdict) = (None, None, false);
+            self.baseline.lacked_servers = false;
             TrialAction::MarkGood
         })
     }
@@ -191,7 +195,9 @@ impl Trial {
 
         // Neither a power cut nor an outage of others in a later boot may erase a verdict against the image.
         let baseline = &mut self.baseline;
-        if !baseline.has_verdict || is_late && !check.depends_on_others() {
+        let lacks_servers = self.lacks_servers && check == Check::Kubernetes;
+        if !baseline.has_verdict || is_late && !check.depends_on_others() && !lacks_servers {
+            baseline.lacked_servers = lacks_servers;
             (baseline.wrong, baseline.failed, baseline.has_verdict) = (Some(problem.clone()), Some(check), is_late);
         }
         is_late.then_some(TrialAction::Reboot(problem))
@@ -330,6 +336,7 @@ pub(super) mod tests {
 
         let (second, end) = boot(&mut stored, 1000, health).unwrap();
         assert_eq!([stored.kubernetes.is_none(), stored.failed.is_none()], [end == MarkGood; 2]);
+        assert_eq!(stored.lacked_servers, state(second).0 < 2);
         (second, stored.failed)
     }
 
@@ -344,7 +351,7 @@ pub(super) mod tests {
         let servers = |second| if second <= 200 { 0 } else { 3 };
         assert_eq!(with_kubernetes(&[], |second| (servers(second), second >= 230)), (245, None));
         assert_eq!(with_kubernetes(&[], |second| (servers(second), false)), (260, Some(Check::Kubernetes)));
-        assert_eq!(with_kubernetes(&[Check::PodTraffic], |_| (1, false)), (360, Some(Check::Peer)));
+        assert_eq!(with_kubernetes(&[Check::PodTraffic], |_| (1, false)), (360, Some(Check::Kubernetes)));
     }
 
     #[test]
