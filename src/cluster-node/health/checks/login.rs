@@ -133,9 +133,8 @@ fn log_in(mut server: Command) -> io::Result<()> {
         thread::sleep(START_INTERVAL);
     }
 
-    // With a password in its environment, the client never asks on the caller's terminal.
     let mut client = Command::new("dbclient");
-    client.env_remove("SSH_AUTH_SOCK").env("DROPBEAR_PASSWORD", "").stdin(File::open("check.input")?);
+    client.env_remove("SSH_AUTH_SOCK").stdin(File::open("check.input")?);
     match output(client.args(["-T", "-y", "-y", "-i", "check.key", "root@127.0.0.1"])) {
         Ok(said) if said.contains(ANSWER) => Ok(()),
         Ok(_) => Err(io::Error::other("root's shell does not answer")),
