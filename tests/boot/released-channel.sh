@@ -71,7 +71,8 @@ first_machine() {
 }
 # Without the soak, node1 would follow within seconds.
 is_held() {
-    awaits 2 'for 28 more min' node-agent status && has "$(on 1 node-agent status)" "system     $old"$'\n' &&
+    awaits 2 'this image soaks' "node-agent status | grep -Ev 'for (29|30) more min'" &&
+        has "$(on 1 node-agent status)" "system     $old"$'\n' &&
         has "$(on 1 cat $ledger)" '"node":"node2"' '"is_settled":false'
 }
 second_machine() { share b 2 3 'soak: 1m' && runs 1 "$new"; }
