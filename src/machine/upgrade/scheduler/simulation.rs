@@ -271,7 +271,7 @@ fn a_broken_release_reaches_one_machine_once_and_a_later_one_is_tried() {
         world.run(21 * DAY);
         assert_eq!((world.turns.len(), world.take_notices()), (1, vec![notice.to_owned()]), "{quality:?}");
         world.week(Quality::Good);
-        assert_eq!(world.versions(), [2, 2, 2, if quality == Quality::Kills { 0 } else { 2 }, 2, 2]);
+        assert_eq!(world.versions(), [if quality == Quality::Kills { 0 } else { 2 }; 6]);
     }
 }
 
@@ -306,13 +306,13 @@ fn a_channel_that_alternates_old_releases_is_reported() {
 }
 
 #[test]
-fn releases_that_come_faster_than_the_wait_are_installed() {
+fn releases_that_come_faster_than_the_wait_are_reported() {
     let mut world = World::new(1, 2);
     for _ in 0..28 {
         world.publish(Quality::Good);
         world.run(DAY);
     }
-    assert!(world.turns.len() >= 4 * 3 && world.versions().iter().all(|version| *version >= 21));
+    assert_eq!((world.turns.len(), world.take_notices()), (0, vec!["replaced".to_owned()]));
 }
 
 #[test]
@@ -325,12 +325,12 @@ fn a_dead_server_stops_only_the_other_servers_and_a_machine_that_was_off_catches
     world.machines[5].off_until = START + 15 * DAY;
     world.run(7 * DAY);
     assert_eq!(world.versions(), [1; 6]);
-    // The latest release is rolled back, so the machine gets the one before it.
+    // The latest release is rolled back, and the one before it has left the channel.
     world.machines[5].off_until = START + 29 * DAY;
     world.week(Quality::Good);
     world.week(Quality::RollsBack);
     world.run(7 * DAY);
-    assert_eq!(world.versions(), [2; 6]);
+    assert_eq!(world.versions(), [2, 2, 2, 2, 2, 1]);
 }
 
 #[test]
@@ -362,7 +362,7 @@ fn a_rollout_has_its_result_after_a_power_cut_of_days() {
     for (quality, result) in [(Quality::Good, "done 1 1 4"), (Quality::RollsBack, "stopped 1")] {
         let mut world = World::new(3, 2);
         world.publish(quality);
-        world.run(6 * DAY + 3 * HOUR + 2 * MINUTE);
+        world.run(6 * DAY + 3 * HOUR + 4 * MINUTE);
         world.machines.iter_mut().for_each(|machine| machine.off_until = START + 8 * DAY);
         world.run(3 * DAY);
         assert_eq!(world.take_notices(), [result]);
@@ -432,6 +432,9 @@ fn seeded_months_end_with_the_last_good_version() {
             world.run(START + (week + 1) * 7 * DAY - world.now);
             world.machines.iter_mut().for_each(|machine| machine.side = false);
         }
+        // A machine that has died in its turn holds all releases until its removal.
+        world.machines[dead].is_removed =
+            world.machines[dead].off_until == u64::MAX && world.machines[dead].turn.is_some();
         world.week(Quality::Good);
         world.week(Quality::RollsBack);
         let mut living = world.machines.iter().filter(|machine| machine.off_until != u64::MAX);
