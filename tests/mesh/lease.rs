@@ -32,6 +32,7 @@ fn start<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
             .settings(&site.alerts())
             .k3s("/shared/k3s")
             .at_boot(&format!("{UNITS}\necho n{} >etc/name", at + 1))
+            .at_boot(if roles[at] == "server" { "mkdir -p var/lib/rancher/k3s/server/db/etcd/member/wal" } else { "" })
             .start()
     });
     connected(&machines);

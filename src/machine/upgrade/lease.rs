@@ -65,7 +65,7 @@ pub enum Urgency {
     Routine,
     /// The owner has asked for it. One or two servers never have a spare, so there it proceeds.
     Owner,
-    /// It cannot wait for a spare server any longer.
+    /// It cannot wait for a spare server any longer, or the owner insists.
     Overdue,
 }
 

@@ -64,6 +64,14 @@ impl Peers<'_> {
             .map(Report::without_soak_as_trial)
     }
 
+    /// Whether etcd would lose its quorum without `node`; `None` if that does not tell.
+    pub fn is_needed_by_etcd(&self, node: &str) -> Option<bool> {
+        if node == self.own.name {
+            return Some(k3s::etcd::quorum::needs_own(self.paths, &self.own.config));
+        }
+        self.ask(node, RemoteAction::CountEtcd)?.is_needed_by_etcd
+    }
+
     /// Has `node` merge `ledger` into its own. A node of an earlier version answers without a ledger.
     pub fn share(&self, node: &str, ledger: &Ledger) -> Option<Report> {
         if node == self.own.name {

@@ -109,7 +109,7 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
         }
         RemoteAction::CountEtcd => {
             let config = config_file::load(paths).ok();
-            let is_needed_by_etcd = config.and_then(|config| k3s::evidence::is_needed_by_etcd(paths, &config));
+            let is_needed_by_etcd = config.map(|config| k3s::etcd::quorum::needs_own(paths, &config));
             return Report { is_needed_by_etcd, ..Report::default() };
         }
         RemoteAction::Report | RemoteAction::Install { .. } | RemoteAction::Restart => {}

@@ -272,7 +272,8 @@ impl Host<'_> {
                 let outcome =
                     drain_for_upgrade(self.paths, &self.config()?, DRAIN_TIMEOUT).map_err(Fault::Unavailable)?;
                 info!("{}", outcome.as_deref().unwrap_or("there is nothing to drain"));
-                Ok(())
+                // Another server may have failed during the drain.
+                self.perform(Action::TakeLease, keeper)
             }
             Action::Select(binary) => {
                 self.store.record(Some(binary)).map_err(unwritable)?;

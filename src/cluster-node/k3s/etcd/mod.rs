@@ -9,7 +9,7 @@ pub mod quorum;
 mod save;
 mod state;
 
-pub(crate) use api::{listens, peer_members, probe_members};
+pub(crate) use api::{peer_members, probe_members};
 pub use command::restore;
 pub(crate) use converge::converge;
 pub use follower::Follower;

@@ -36,6 +36,11 @@ pub fn without_own(paths: &Paths, config: &Config, down: &[String]) -> Quorum {
     Quorum { servers, is_needed: is_needed_now || is_needed(&members, own) }
 }
 
+/// Whether etcd would lose its quorum without this node.
+pub fn needs_own(paths: &Paths, config: &Config) -> bool {
+    without_own(paths, config, &[]).is_needed
+}
+
 /// The number of servers that gossip knows, with this node.
 pub fn count_servers(paths: &Paths) -> usize {
     let peers = Document::read(paths).ok().flatten().map(|report| report.peers).unwrap_or_default();

@@ -8,16 +8,14 @@ use std::time::{Duration, Instant};
 
 use log::warn;
 
-use crate::installation::{enabled_role, living_servers, program};
+use crate::binary;
+use crate::installation::{enabled_role, living_servers};
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
-use crate::{binary, etcd};
 use config::Config;
 use k3s_policy::drain::objects::{List, Node, Pod};
 use k3s_policy::drain::requests;
-use k3s_policy::removal::quorum;
 use k3s_policy::{Role, probe};
 use node::Paths;
-use node::report::Document;
 use node::state::config_file;
 use node::supervisor::{self, ActiveState};
 use units::logs::line::stamp;
@@ -147,13 +145,4 @@ pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
         }
         sleep(BASELINE_INTERVAL);
     }
-}
-
-/// Whether etcd would lose its quorum without this server; `None` if etcd is up, and does not answer.
-pub fn is_needed_by_etcd(paths: &Paths, config: &Config) -> Option<bool> {
-    let own = Document::read(paths).ok()??.own.address;
-    if !etcd::listens(own) {
-        return Some(false);
-    }
-    Some(quorum::is_needed(&etcd::probe_members(paths, config, &program()?, own)?, own))
 }

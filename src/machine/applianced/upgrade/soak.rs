@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use log::{info, warn};
 
 use super::rollback;
-use k3s::{binary, evidence, maintenance};
+use k3s::{binary, maintenance};
 use node::machine::image::RunningImage;
 use node::machine::soak_state::{self, FILE, Record};
 use node::machine::{appliance_status, config_state, pstore, upgrade_state};
@@ -154,7 +154,7 @@ fn go_back(paths: &Paths, mut record: Record) {
 /// Takes the lease, if etcd can spare this machine, or has had to do without it for the upgrade too.
 fn may_reboot(paths: &Paths) -> bool {
     let Ok(config) = config_file::load(paths) else { return true };
-    let is_needed = evidence::is_needed_by_etcd(paths, &config) == Some(true);
+    let is_needed = k3s::etcd::quorum::needs_own(paths, &config);
     upgrade_state::ledger(paths).ledger.objection(false, is_needed).is_none()
         && maintenance::take(paths, &config, Reason::Image, Urgency::Routine).is_ok()
 }

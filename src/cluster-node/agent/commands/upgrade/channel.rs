@@ -21,7 +21,7 @@ use node::state::config_file;
 use node::{Failure, Paths, clock, runtime};
 use upgrade::lease::{Reason, Urgency};
 use upgrade::ledger::Ledger;
-use upgrade::rollout::{MemberState, RemoteAction};
+use upgrade::rollout::MemberState;
 use upgrade::scheduler::{KEEPERS, Now, PollError, Scheduler, Settings, Step};
 use upgrade::turn::{Survey, Turn};
 
@@ -139,10 +139,7 @@ impl Keeper<'_> {
         for (name, state) in &mut members {
             let MemberState::Report(report) = state else { continue };
             if report.is_server {
-                report.is_needed_by_etcd = match *name == peers.own.name {
-                    true => k3s::evidence::is_needed_by_etcd(paths, &peers.own.config),
-                    false => peers.ask(name, RemoteAction::CountEtcd).and_then(|answer| answer.is_needed_by_etcd),
-                };
+                report.is_needed_by_etcd = peers.is_needed_by_etcd(name);
             }
             match peers.share(name, &self.ledger) {
                 Some(answer) => report.ledger = answer.ledger,

@@ -19,7 +19,7 @@ use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths, clock, print_text};
 use upgrade::Version;
 use upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, REBOOT_TIMEOUT};
-use upgrade::lease::Reason;
+use upgrade::lease::{Obstacle, Quorum, Reason, Urgency};
 use upgrade::manifest::Claim;
 use upgrade::rollout::{Phase, Plan, RemoteAction, Report};
 
@@ -159,7 +159,7 @@ impl Rollout<'_> {
                     if let RemoteAction::Install { version, .. } = &request
                         && recorded.replace(node.clone()).as_ref() != Some(&node)
                     {
-                        version.parse().iter().try_for_each(|version| self.begin_turn(&node, version))?;
+                        version.parse().iter().try_for_each(|version| self.begin_turn(&node, version, without))?;
                     }
                     self.answer(&node, request, &mut meter)
                 }
@@ -169,7 +169,10 @@ impl Rollout<'_> {
                 }
                 Action::Drain(name) => Event::Kubernetes(k3s::drain_remote(paths, config, &name, DRAIN_TIMEOUT)),
                 Action::Uncordon => Event::Kubernetes(k3s::uncordon_drained(paths, config).map(|()| String::new())),
-                Action::UpgradeSelf(file) => return self.upgrade_own(&self.files[file], &self.claims[file].version),
+                Action::UpgradeSelf(file) => {
+                    self.begin_turn(&self.peers.own.name, &self.claims[file].version, without)?;
+                    return self.upgrade_own(&self.files[file], &self.claims[file].version);
+                }
                 Action::End(result) => {
                     let cause = coordinator.cause().unwrap_or_default().to_owned();
                     return result.map_err(|text| Stop { cause, failure: failed(&text) });
@@ -181,10 +184,20 @@ impl Rollout<'_> {
 
     /// Takes the lease for the owner's upgrade of `node`, and records that in the ledgers. If the machine does not return,
     /// no channel repeats the version. A channel's keeper has done both.
-    fn begin_turn(&self, node: &str, version: &Version) -> Result<(), Failure> {
+    fn begin_turn(&self, node: &str, version: &Version, without: &[String]) -> Result<(), Failure> {
         let Peers { paths, own, is_unattended: false, .. } = self.peers else { return Ok(()) };
         maintenance::await_turn(paths, &own.config, Reason::Image)
             .map_err(|obstacle| failed(&format!("{obstacle}; run the same command again to go on")))?;
+
+        let is_needed = self.peers.is_needed_by_etcd(node) == Some(true);
+        let quorum = Quorum { servers: k3s::etcd::quorum::count_servers(paths), is_needed };
+        // An owner who leaves nodes out has seen that they are down, and insists.
+        if !quorum.allows(if without.is_empty() { Urgency::Owner } else { Urgency::Overdue }) {
+            return Err(failed(&format!("{node}: {}, and run the same command again", Obstacle::Quorum)));
+        }
+        if is_needed {
+            log::warn!("{node}: etcd cannot spare this server, so the API of Kubernetes stops during its reboot");
+        }
 
         let mut ledger = upgrade_state::ledger(paths).ledger;
         ledger.begin(node, version, clock::now());
@@ -223,7 +236,6 @@ impl Rollout<'_> {
     fn upgrade_own(&self, upgrade: &UpgradeFile, version: &Version) -> Result<(), Stop> {
         let Peers { paths, own, is_unattended, .. } = self.peers;
         let name = &own.name;
-        self.begin_turn(name, version)?;
         let mut meter = Meter::of(name);
         install_image(paths, upgrade, *is_unattended, &mut move |transfer| meter.show(transfer))?;
         let started = Instant::now();
