@@ -34,6 +34,7 @@ mod lan;
 mod laptop;
 mod lease;
 mod link;
+mod logins;
 mod machine;
 mod membership;
 mod missing;

@@ -66,7 +66,7 @@ impl World {
         let (history, state) = (&mut disk.history, &mut system.config);
         let draft = Draft::new(file.as_bytes(), history, state, &system.config_view, &CLUSTER).expect("a good file");
         let signature = key(serial).sign(&draft.statement.signed_data()).to_bytes();
-        let signature = SshSignature { key: key(serial).verifying_key().to_bytes(), signature };
+        let signature = SshSignature { key: key(serial).verifying_key().to_bytes(), signature: signature.into() };
         let deadline = self.now - system.booted + CONFIRM_TIMEOUT_SECONDS;
         draft
             .submit(Link::new(draft.statement.clone(), signature), history, state, &CLUSTER, deadline)

@@ -30,7 +30,7 @@ pub fn cluster(id: &str) -> Cluster {
 
 pub fn sign(statement: Statement, letter: char) -> Link {
     let signature = key(letter).sign(&statement.signed_data()).to_bytes();
-    Link::new(statement, SshSignature { key: key(letter).verifying_key().to_bytes(), signature })
+    Link::new(statement, SshSignature { key: key(letter).verifying_key().to_bytes(), signature: signature.into() })
 }
 
 /// The chain with one more version, made without the checks of the command.

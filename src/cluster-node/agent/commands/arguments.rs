@@ -286,7 +286,7 @@ pub(super) enum Command {
     ///
     /// A machine trusts the key that is built into its image, and the keys in upgrade.pub on the partition config. If
     /// upgrade.pub has the line `only`, the built-in key is not trusted. A machine with neither a built-in key nor
-    /// upgrade.pub trusts the ed25519 keys that may log in as root. To sign a file with an ed25519 SSH key:
+    /// upgrade.pub trusts the keys that may log in as root. To sign a file with an SSH key:
     /// `ssh-keygen -Y sign -n clusteros-upgrade -f KEY FILE; cat FILE.sig >>FILE`
     ///
     /// With `--all` every machine of the cluster installs it and reboots, one after another. A machine begins when the

@@ -2,6 +2,7 @@
 //! stored, and when a stick may repair the machine.
 
 pub mod change;
+pub mod connections;
 pub mod difference;
 pub mod edits;
 pub mod legacy_last_good;

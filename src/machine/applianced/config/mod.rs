@@ -4,6 +4,7 @@
 mod activation;
 mod boot;
 mod commands;
+mod connections;
 mod edits;
 mod k3s_files;
 mod login;

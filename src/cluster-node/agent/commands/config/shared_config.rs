@@ -2,10 +2,11 @@
 
 use super::{source, ssh_agent};
 use crate::commands::arguments::SharedConfigRequest;
+use crate::commands::nodes::{self, Verifiers};
 use appliance::config::change::{Procedure, State};
 use appliance::config::shared_config::authoring::{self, Draft};
 use appliance::config::shared_config::history::History;
-use appliance::config::shared_config::link::{Link, NAMESPACE};
+use appliance::config::shared_config::link::NAMESPACE;
 use appliance::config::way_in::Lockout;
 use config::shared_config::{Layer, effective, mistakes};
 use config::{NodeYaml, Platform};
@@ -15,6 +16,7 @@ use node::machine::config_state::{self, Lock};
 use node::machine::{appliance_status, shared_config};
 use node::state::{config_file, config_summary};
 use node::{Failure, Paths, clock, print_text};
+use upgrade::ssh_format::is_ed25519;
 use upgrade::ssh_signature::{self, SshSignature};
 
 /// The result of the last `edit --all`, for another try after a failed signature or a missed confirmation.
@@ -134,13 +136,16 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
             unusable(name, &format!("{cause}; sign its statement with 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY'"))
         })?,
     };
+    if !is_ed25519(&signature.key) {
+        name_older_machines(paths, name, is_forced)?;
+    }
     if draft.procedure == Procedure::Try {
         print_text(&format!(
             "This change can cut you off, so only this machine tries it, for {timeout} s.\n\
              To keep it and pass it on, log in anew and type: node-agent config confirm\n"
         ))?;
     }
-    let link = Link::new(draft.statement.clone(), signature);
+    let link = draft.signed(signature);
     let (version, cluster) = (link.name(), shared_config::cluster(paths)?);
 
     let (lock, mut history, mut state) = load(paths)?;
@@ -159,6 +164,28 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
         return Err(refusal(text.to_owned()));
     }
     print_text(&format!("version {version} is in force on this machine, on trial\n"))
+}
+
+/// Fails if a machine verifies only signatures of Ed25519, unless the owner insists. Warns of those that may.
+fn name_older_machines(paths: &Paths, name: &str, is_forced: bool) -> Result<(), Failure> {
+    let effect = "an older image verifies only keys of the type ed25519, and takes neither this version nor a \
+                  later one until its upgrade";
+    let Verifiers { older, mut silent, .. } = nodes::verifiers(paths)
+        .unwrap_or_else(|_| Verifiers { silent: vec!["the other nodes".to_owned()], ..Verifiers::default() });
+    if !older.is_empty() && !is_forced {
+        let names = older.join(", ");
+        return Err(unusable(
+            name,
+            &format!("{effect}; upgrade {names} first, sign with such a key, or insist with --force"),
+        ));
+    }
+
+    silent.extend(older);
+    if silent.is_empty() {
+        Ok(())
+    } else {
+        print_text(&format!("warning: {effect}; this may concern {}\n", silent.join(", ")))
+    }
 }
 
 /// Describes a change before it is made, because the session may not survive it.

@@ -2,6 +2,7 @@
 
 pub(crate) mod channel;
 mod channel_files;
+mod legacy_signers;
 pub(crate) mod rollout;
 
 use std::ffi::OsStr;

@@ -37,6 +37,7 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
     let claims = files.iter().map(UpgradeFile::claim).collect::<Result<Vec<_>, _>>()?;
     let rollout = Rollout { peers: &Peers::open(paths)?, files: &files, claims: &claims };
     let plan = rollout.plan(without)?;
+    super::legacy_signers::require_verifiable(paths, &files, &plan)?;
     for (name, why) in &plan.left_out {
         print_line(&format!("{name}: left out: {why}"))?;
     }

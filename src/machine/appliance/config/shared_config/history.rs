@@ -197,7 +197,13 @@ impl History {
     /// The keys that may sign the next version. `own` is the machine's node.yaml. A key is void as soon as its removal
     /// is known, even while that version waits for its turn.
     pub fn trusted(&self, own: &[u8]) -> BTreeSet<Key> {
-        self.head().filter(|_| !self.is_repaired).map_or_else(|| signers_of(own), |head| head.statement.signers.clone())
+        let Some(head) = self.head().filter(|_| !self.is_repaired) else { return signers_of(own) };
+
+        // A statement by an older machine lacks the keys of other kinds. Each step asks, so most files are not parsed.
+        let file = &self.chain.file;
+        let may_lack =
+            head.statement.other_signers() == 0 && ["ssh-rsa", "ecdsa-", "sk-ssh-"].iter().any(|it| file.contains(it));
+        if may_lack { signers_of(file.as_bytes()) } else { head.statement.signers.clone() }
     }
 
     /// Whether this version is one of the chain, or one that the chain has replaced.
@@ -314,9 +320,9 @@ impl History {
             && links.iter().all(Link::is_well_formed)
             && links.windows(2).all(follows)
             && links.iter().all(|link| self.chain.links.contains(link) || link.is_authentic())
-            && links.last().is_some_and(|tip| {
-                tip.statement.file == digest_of(file) && tip.statement.signers == signers_of(file.as_bytes())
-            })
+            && links
+                .last()
+                .is_some_and(|tip| tip.statement.file == digest_of(file) && tip.statement.lists_signers_of(file))
     }
 }
 
