@@ -9,6 +9,9 @@ use crate::need;
 use crate::unattended::{is_refused, logs_in};
 
 const VERSIONS: &str = "/var/lib/cluster-os/cluster-config.json";
+/// The stand-in for `/init` writes the state and the units of this version. This makes them those of 4d8a198.
+const AS_RELEASED: &str = r#"sed -i 's/^{/{"has_new_k3s":false,/' run/appliance/config/state.json
+sed -i '/^.unit.upgrade-soak/,$d' etc/cluster-os/units.d/40-upgrade.toml"#;
 
 fn ready(site: &Site, machines: &[Machine]) {
     connected(machines);
@@ -168,7 +171,7 @@ fn the_last_release_is_named_before_another_kind_of_key_signs_and_keeps_new_keys
     let site = Site::new();
     site.laptop.run("ssh-keygen -q -t ecdsa -N '' -C c -f c");
     let mut plan = site.plan(2).settings("network: {address: 203.0.113.2/24}");
-    plan.image = image::with_programs(&Path::new(&releases.expect("the releases")).join("4d8a198"));
+    plan.image = image::with_programs(&Path::new(&releases.expect("the releases")).join("4d8a198")) + AS_RELEASED;
     let machines = [site.plan(1).start(), plan.start()];
     let [new, old] = &machines;
     ready(&site, &machines);

@@ -45,6 +45,12 @@ fn machines_get_a_second_key_and_lose_the_first() {
     let said = publish(&cluster, 1, &laptop, &["config", "edit", "--all"], &format!("cp {both}"));
     assert!(said.contains("+ login.ssh_authorized_keys: ssh-ed25519") && !said.contains("hunter2"), "{said}");
     follow(&cluster, &[1, 2], "ab");
+    // The other settings come after the keys.
+    let has_settings = || {
+        let root = &cluster[2].node.root;
+        activate(root).is_some() && shared_config::history(&Paths::new(root.clone())).in_force().is_some()
+    };
+    assert!(within(TURNS_TIMEOUT, has_settings), "{}", cluster[2].log());
     let shown = cluster.run(2, &["config", "show"]);
     assert!(shown.contains("k3s.server.agent-token") && shown.contains("cluster.yaml") && !shown.contains("hunter2"));
     let stored = cluster.path(2, "cluster-config.json");
