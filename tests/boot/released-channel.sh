@@ -44,10 +44,11 @@ END
     awaits $((3 - $2)) 'is in force' "initctl logs node-agent | grep 'cluster.yaml $3-'"
 }
 publish() { cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" && "$repo/images/channel" "$run/node0/web" release.upgrade; }
-# Prints what a machine must keep.
+# Prints what a machine must keep. With the key soak, 4d8a198 wrongly warns of an edit at each login.
 state() {
     on "$1" "sha256sum /var/lib/cluster-os/identity.json && nft list ruleset | grep -o 8443 | uniq &&
-        node-agent status | grep -o '^upgrade *http://10.99.0.254/' && grep -o $barred $ledger"
+        node-agent status | grep -o '^upgrade *http://10.99.0.254/' && grep -o $barred $ledger" |
+        grep -v 'a reboot forgets the edit of /etc/cluster-os/node.yaml'
 }
 
 builds() { build new 1 && APPLIANCE_OFFLINE=yes build barred 2 && offer barred; }

@@ -51,7 +51,7 @@ fn each_reading_of_a_channel_checks_its_index_its_file_and_the_signer() {
     succeeded("removing a", site.share("b", &[&machine.address], &site.laptop.login(&["b"])));
     assert_refuses(&machine, "unable to upgrade to new.upgrade");
     fs::remove_file(file("new.upgrade.sig")).expect("a signature");
-    assert_refuses(&machine, "unable to download new.upgrade.sig");
+    assert_refuses(&machine, "new.upgrade.sig: unable to download it");
     site.release("b", "2", ":");
     succeeded("a new signature", read(&machine));
 }

@@ -108,9 +108,8 @@ impl Channel<'_> {
         self.download(&name, room, &excess, &mut upgrade.file).map_err(PollError::Unavailable)?;
         if let Err(failure) = call(self.paths, Step::Verify, &upgrade, &mut drop) {
             let mut signature = Vec::new();
-            self.download(&format!("{name}.sig"), MAX_SIGNATURE_BYTES, OTHER_CONTENT, &mut signature).map_err(
-                |cause| PollError::Refused(format!("unable to download {cause}. Without it: {}", failure.text)),
-            )?;
+            self.download(&format!("{name}.sig"), MAX_SIGNATURE_BYTES, OTHER_CONTENT, &mut signature)
+                .map_err(|cause| PollError::Refused(format!("{cause}. Without that file: {}", failure.text)))?;
             upgrade.file.seek(SeekFrom::End(0)).and_then(|_| upgrade.file.write_all(&signature)).map_err(unwritable)?;
             call(self.paths, Step::Verify, &upgrade, &mut drop).map_err(refused)?;
         }
