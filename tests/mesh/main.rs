@@ -27,6 +27,7 @@ mod homes;
 mod insider;
 mod internet;
 mod invite;
+mod k3s_changes;
 mod kernel;
 mod key_change_time;
 mod keys;

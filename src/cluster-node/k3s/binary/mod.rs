@@ -217,15 +217,10 @@ impl Host<'_> {
 
     fn report(&self, switch: Switch) {
         let report = (self.wanted.as_ref().map(|binary| binary.sha256), switch);
-        if REPORT.intact(self.paths).as_ref() == Some(&report) {
-            return;
+        if REPORT.intact(self.paths).as_ref() != Some(&report) {
+            // After a failure, the next step writes it again.
+            drop(REPORT.write(self.paths, &report));
         }
-
-        if let Switch::Postponed(cause) | Switch::Failed(cause) = &report.1 {
-            warn!("{cause}");
-        }
-        // The next step writes it again.
-        drop(REPORT.write(self.paths, &report));
     }
 
     fn judge(&self, binary: Option<Checksum>) -> Result<(), Fault> {
@@ -240,9 +235,13 @@ impl Host<'_> {
             Action::Remove(binary) => fs::remove_file(self.store.path(binary)).map_err(unwritable),
             Action::Fetch(origin) => self.wanted.iter().try_for_each(|wanted| self.receive(wanted, origin)),
             Action::Judge(binary) => self.judge(Some(binary)),
-            Action::TakeLease => maintenance::take(self.paths, &self.config()?, Reason::K3sBinary, Urgency::Owner)
-                .map(drop)
-                .map_err(|obstacle| Fault::Unavailable(obstacle.to_string())),
+            Action::TakeLease => {
+                let grant = maintenance::take(self.paths, &self.config()?, Reason::K3sBinary, Urgency::Owner);
+                if grant.map_err(|obstacle| Fault::Unavailable(obstacle.to_string()))?.stops_api {
+                    warn!("the cluster has no spare server, so the API of Kubernetes stops while k3s restarts");
+                }
+                Ok(())
+            }
             Action::ReleaseLease => {
                 maintenance::release(self.paths, Reason::K3sBinary);
                 Ok(())

@@ -319,6 +319,8 @@ impl Keeper {
         let observation = self.observation.get_or_insert_with(|| Observation::new(facts.now, facts.starts));
         let failure = observation.failure(facts.now, facts.starts, facts.service == Service::Down);
         let phase = match trial.phase {
+            // Its predecessor was not ready either. A server may need the other servers to switch, too.
+            Phase::Running if trial.before.is_empty() && observation.is_over(facts.now) => return None,
             Phase::Running => failure.map_or(Phase::Running, Phase::Failed),
             Phase::Stuck(cause) if !is_wanted => Phase::Withdrawn(cause),
             Phase::Withdrawn(_) if is_wanted => Phase::Running,
@@ -367,8 +369,10 @@ impl Keeper {
 
     /// Stores the trial, and then selects. The successor of a stuck k3s must do what worked before that one.
     fn select(&mut self, binary: Checksum, facts: &Facts) -> Action {
+        let was_starting = self.stage != Stage::Drained && facts.has_run && self.waiting_since.is_some();
+        let noted = self.before.take().or_else(|| was_starting.then(BTreeSet::new));
         let stuck = self.selected_trial(facts).filter(|_| facts.service != Service::Down);
-        if let Some(before) = stuck.map(|trial| trial.before.clone()).or(self.before.take()) {
+        if let Some(before) = stuck.map(|trial| trial.before.clone()).or(noted) {
             self.trial = Some(Trial { binary, previous: facts.selected, before, phase: Phase::Running });
         }
 

@@ -270,7 +270,11 @@ fn a_k3s_that_never_starts_is_replaced_without_a_drain() {
     assert_eq!(run(&mut Keeper::new(named(OLD)), &mut facts, 999, |_| None), []);
     let mut keeper = Keeper::new(named(NEW));
     assert_eq!(run(&mut keeper, &mut facts, 100, |_| None).last(), Some(&Action::Judge(NEW)));
-    assert_eq!(run(&mut keeper, &mut facts, 100, |_| None)[..2], [Action::Select(NEW), Action::Restart]);
+    assert_eq!(run(&mut keeper, &mut facts, 100, |_| None)[..3], SWITCH[4..7]);
+
+    // It may only be slow, so a successor that crashes still gives way to it.
+    let mut facts = Facts { service: Service::Starting, ..running() };
+    assert!(run(&mut Keeper::new(named(CRASHING)), &mut facts, 300, |_| None).contains(&Action::GoBack(Some(OLD))));
 }
 
 #[test]

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use config::k3s_binary::Checksum;
 use upgrade::checks::Check;
 
-/// How long one process of the new k3s must pass all checks.
-const STEADY_SECS: u64 = 30;
+/// How long one process of the new k3s must pass all checks. A Node stays Ready for 50 s after its last report.
+const STEADY_SECS: u64 = 60;
 /// A k3s that has kept restarting, or has been down, for this long has failed.
 const CRASHING_SECS: u64 = 60;
 /// Fewer restarts are no failure: a server exits when it loses an election.
@@ -22,7 +22,7 @@ pub struct Trial {
     pub binary: Checksum,
     /// The binary before it; `None` for that of the image.
     pub previous: Option<Checksum>,
-    /// The checks that have passed with that one.
+    /// The checks that have passed with that one; none if it was not up.
     pub before: BTreeSet<Check>,
     /// How far the trial is.
     pub phase: Phase,
@@ -76,7 +76,12 @@ impl Observation {
         }
 
         let cause = self.regression.as_deref().unwrap_or("it is not ready");
-        (now >= self.began + TIMEOUT_SECS).then(|| format!("after {TIMEOUT_SECS} s, {cause}"))
+        self.is_over(now).then(|| format!("after {TIMEOUT_SECS} s, {cause}"))
+    }
+
+    /// Whether the time of the trial is over.
+    pub fn is_over(&self, now: u64) -> bool {
+        now >= self.began + TIMEOUT_SECS
     }
 
     /// Takes the result of the checks. Returns whether the trial has passed.
