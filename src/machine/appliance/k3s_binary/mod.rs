@@ -166,6 +166,7 @@ enum Stage {
     Leased,
     Noted,
     Drained,
+    Cleared,
 }
 
 /// The stored binary that a boot selects; `None` leaves the k3s of the image, if any. `last` was selected before. The
@@ -285,7 +286,7 @@ impl Keeper {
             return Action::Restart;
         }
 
-        if self.stage != Stage::Drained {
+        if self.stage != Stage::Cleared {
             self.trial = self.trial.take().and_then(|trial| self.advance(trial, facts));
         }
         if self.trial != self.stored_trial && facts.now >= self.store_after {
@@ -357,11 +358,12 @@ impl Keeper {
         let is_waiting = self.waiting_since.is_some_and(|since| facts.now < since + START_TIMEOUT_SECS);
         match self.stage {
             Stage::Idle => Some(Action::Judge(binary)),
-            Stage::Drained => Some(self.select(binary, facts)),
+            Stage::Cleared => Some(self.select(binary, facts)),
             _ if is_waiting => None,
             // A k3s that is down costs no quorum, and cannot drain.
             _ if !facts.has_program || facts.service != Service::Up => Some(self.select(binary, facts)),
-            Stage::Judged => Some(Action::TakeLease),
+            // Another server may have failed during the drain, so the lease checks the quorum again.
+            Stage::Judged | Stage::Drained => Some(Action::TakeLease),
             Stage::Leased => Some(Action::NoteChecks),
             Stage::Noted => Some(Action::Drain),
         }
@@ -369,14 +371,14 @@ impl Keeper {
 
     /// Stores the trial, and then selects. The successor of a stuck k3s must do what worked before that one.
     fn select(&mut self, binary: Checksum, facts: &Facts) -> Action {
-        let was_starting = self.stage != Stage::Drained && facts.has_run && self.waiting_since.is_some();
+        let was_starting = self.stage != Stage::Cleared && facts.has_run && self.waiting_since.is_some();
         let noted = self.before.take().or_else(|| was_starting.then(BTreeSet::new));
         let stuck = self.selected_trial(facts).filter(|_| facts.service != Service::Down);
         if let Some(before) = stuck.map(|trial| trial.before.clone()).or(noted) {
             self.trial = Some(Trial { binary, previous: facts.selected, before, phase: Phase::Running });
         }
 
-        (self.stage, self.observation) = (Stage::Drained, None);
+        (self.stage, self.observation) = (Stage::Cleared, None);
         if self.trial == self.stored_trial { Action::Select(binary) } else { Action::StoreTrial }
     }
 
@@ -465,6 +467,7 @@ impl Keeper {
 
         match action {
             Action::Judge(_) => self.stage = Stage::Judged,
+            Action::TakeLease if self.stage == Stage::Drained => self.stage = Stage::Cleared,
             Action::TakeLease => (self.stage, self.holds_lease) = (Stage::Leased, true),
             Action::ReleaseLease => (self.stage, self.holds_lease) = (Stage::Idle, false),
             Action::NoteChecks => self.stage = Stage::Noted,

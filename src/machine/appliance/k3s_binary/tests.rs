@@ -15,11 +15,12 @@ const FROM_SOURCE: Action = Action::Fetch(Origin::Source);
 /// A k3s that exits at its start, and one whose pods get no traffic.
 const CRASHING: Checksum = Checksum([3; 32]);
 const DEAF: Checksum = Checksum([4; 32]);
-const SWITCH: [Action; 10] = [
+const SWITCH: [Action; 11] = [
     Action::Judge(NEW),
     Action::TakeLease,
     Action::NoteChecks,
     Action::Drain,
+    Action::TakeLease,
     Action::StoreTrial,
     Action::Select(NEW),
     Action::Restart,
@@ -270,7 +271,7 @@ fn a_k3s_that_never_starts_is_replaced_without_a_drain() {
     assert_eq!(run(&mut Keeper::new(named(OLD)), &mut facts, 999, |_| None), []);
     let mut keeper = Keeper::new(named(NEW));
     assert_eq!(run(&mut keeper, &mut facts, 100, |_| None).last(), Some(&Action::Judge(NEW)));
-    assert_eq!(run(&mut keeper, &mut facts, 100, |_| None)[..3], SWITCH[4..7]);
+    assert_eq!(run(&mut keeper, &mut facts, 100, |_| None)[..3], SWITCH[5..8]);
 
     // It may only be slow, so a successor that crashes still gives way to it.
     let mut facts = Facts { service: Service::Starting, ..running() };
