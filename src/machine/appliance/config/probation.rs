@@ -137,8 +137,10 @@ impl Probation {
             k3s_failure.as_deref().filter(|_| !self.had_k3s_failed && self.effects.contains(&Effect::K3s));
         self.restarting_since = k3s_failure.map(|_| self.restarting_since.unwrap_or(now));
         let regression = results.regressions(&self.checks).next();
-        let regression = regression
-            .map(|(check, finding)| Problem { text: finding.text.clone(), may_be_external: check.depends_on_others() });
+        let regression = regression.map(|(check, finding)| Problem {
+            text: finding.text.clone(),
+            may_be_external: check.depends_on_others() || check.needs_kubernetes(),
+        });
         let Some(problem) = k3s_failure.map(Problem::own).or(regression) else {
             let steady_secs = if self.effects.contains(&Effect::K3s) { K3S_STEADY_SECS } else { STEADY_SECS };
             return (now >= *self.good_since.get_or_insert(now) + steady_secs).then_some(Verdict::Good);
