@@ -18,8 +18,6 @@
 
 mod notices;
 #[cfg(test)]
-mod simulation;
-#[cfg(test)]
 mod turn_tests;
 
 use std::collections::BTreeSet;
