@@ -112,6 +112,7 @@ impl World {
             look: None,
             smart_checked: None,
             follower: Follower::default(),
+            named: Default::default(),
             channel,
             rollout: None,
             participant: Participant::new(machine.disk.runs.clone()),

@@ -8,7 +8,7 @@ use clusteros_init::appliance::config::change::{self, Proof};
 use clusteros_init::appliance::config::difference::Effect;
 use clusteros_init::appliance::config::shared_config::follower::{Facts, Step};
 use clusteros_init::appliance::config::shared_config::history::Cluster;
-use clusteros_init::appliance::config::shared_config::link::Link;
+use clusteros_init::appliance::config::shared_config::link::{Digest, Link};
 use clusteros_init::appliance::config::shared_config::peers::{Peer, Phase, Report};
 use clusteros_init::appliance::k3s_binary::ARCHITECTURE;
 use clusteros_init::cluster::alerts::machine::Event;
@@ -126,7 +126,10 @@ impl World {
         let until = loop {
             let (disk, system, agent) = self.machines[at].parts();
             match agent.follower.step(&facts, &mut disk.history, &mut system.config) {
-                Step::Poll(names) => names.iter().for_each(|name| self.poll_config(at, index(name), facts.now)),
+                Step::Poll(names) => {
+                    let head = disk.history.head().map(Link::digest);
+                    names.iter().for_each(|name| self.poll_config(at, index(name), head));
+                }
                 Step::Fetch(name) => {
                     let to = index(&name);
                     let chain = self.reaches(at, to).then(|| self.machines[to].disk.history.chain().clone());
@@ -159,17 +162,25 @@ impl World {
         self.activate_config(at);
     }
 
-    fn poll_config(&mut self, from: usize, to: usize, uptime: u64) {
+    fn poll_config(&mut self, from: usize, to: usize, head: Option<Digest>) {
         self.config_polls += 1;
-        let seems_busy = self.machines[to].script.seems_busy;
-        let head = self.machines[from].disk.history.head().map(Link::digest);
-        let report = self.reaches(from, to).then(|| {
+        let report = self.reaches(from, to).then(|| self.answer_poll(from, to, head));
+
+        let (uptime, agent) = (self.uptime(from), self.machines[from].parts().2);
+        agent.named[to].take_if(|_| report.is_none());
+        agent.follower.polled(uptime, NAMES[to], report);
+    }
+
+    /// The program takes a step after each poll. Here it skips those that would find nothing to do.
+    fn answer_poll(&mut self, from: usize, to: usize, head: Option<Digest>) -> Report {
+        let agent = self.machines[to].parts().2;
+        let (report, is_news) = (agent.follower.report().clone(), head.is_none() || agent.named[from] != head);
+        if is_news {
+            agent.named[from] = head;
+            agent.follower.was_polled(NAMES[from], head);
             self.after(to, Timer::Follower, 0..2);
-            let follower = &mut self.machines[to].parts().2.follower;
-            follower.was_polled(NAMES[from], head);
-            let report = follower.report().clone();
-            if seems_busy { Report { phase: Phase::Busy, ..report } } else { report }
-        });
-        self.machines[from].parts().2.follower.polled(uptime, NAMES[to], report);
+        }
+
+        if self.machines[to].script.seems_busy { Report { phase: Phase::Busy, ..report } } else { report }
     }
 }

@@ -3,6 +3,7 @@
 use clusteros_init::appliance::config::change::State;
 use clusteros_init::appliance::config::shared_config::follower::Follower;
 use clusteros_init::appliance::config::shared_config::history::History;
+use clusteros_init::appliance::config::shared_config::link::Digest;
 use clusteros_init::appliance::config::shared_config::view::View;
 use clusteros_init::cluster::alerts::journal::Stored;
 use clusteros_init::cluster::alerts::machine::Alerts;
@@ -109,6 +110,8 @@ pub struct Agent {
     pub look: Option<Look>,
     pub smart_checked: Option<u64>,
     pub follower: Follower,
+    /// The version that each peer has named in its last poll, unless it has been silent since.
+    pub named: [Option<Digest>; MACHINES],
     pub channel: Option<Settings>,
     /// The turn that it coordinates, under the rollout lock.
     pub rollout: Option<Rollout>,
