@@ -41,6 +41,15 @@ impl Build {
         checksum.map(decode).unwrap_or_default()
     }
 
+    /// The build whose checksum a file has. The follower asks at each step, and the parser would be too slow.
+    fn named_in(file: &[u8]) -> Build {
+        let text = String::from_utf8_lossy(file);
+        Build::of(
+            text.split_once("sha256")
+                .and_then(|(_, rest)| rest.split(|it: char| !it.is_ascii_hexdigit()).find_map(Checksum::parse)),
+        )
+    }
+
     pub fn checksum(self) -> Checksum {
         let mut bytes = [0xab; 32];
         bytes[..3].copy_from_slice(&[self.minor, self.patch, self.is_broken.into()]);
@@ -117,7 +126,7 @@ impl World {
         let (role, last, named) = (self.role(at), machine.disk.k3s.last, machine.system().active.values.build);
 
         move |merged| {
-            let build = Some(Active::of(merged).values.build).filter(|it| *it != named && it.patch.is_multiple_of(2));
+            let build = Some(Build::named_in(merged)).filter(|it| *it != named && it.patch.is_multiple_of(2));
             match build.zip(role).map(|(build, role)| build.judge(role, last, None)) {
                 Some(Err(Objection::Refused(text) | Objection::NeedsRestore(text))) => Err(text),
                 _ => Ok(()),

@@ -9,7 +9,7 @@ use super::fault::{Debt, Last};
 use super::machines::Matter;
 use super::{MAX_AGE_SECS, MAX_DELAY_SECS, Network};
 use crate::binary::Build;
-use crate::calendar::{DAY, Defect, HOUR, MACHINES, MINUTE};
+use crate::calendar::{DAY, Defect, HOUR, MACHINES, MINUTE, START};
 use crate::machine::NAMES;
 use crate::world::World;
 
@@ -49,7 +49,7 @@ pub struct Changes {
     cut_off: [Last; MACHINES],
     /// When there last was a fault that a trial may take for that of its change.
     pub trouble: Last,
-    /// When etcd could last spare any one server.
+    /// When etcd could last spare any one server, or else when the run began.
     spare: Last,
     is_stop_told: bool,
     stop_post: Debt,
@@ -65,7 +65,7 @@ impl World {
                 || self.has(at, Defect::BlockedPort)
         };
         let has_trouble = !self.outages.is_empty() || network.has_changed || self.all().any(is_troubled);
-        let has_spare = self.servers().filter(|at| self.is_ready(*at)).count() >= 3;
+        let has_spare = self.now == START || self.servers().filter(|at| self.is_ready(*at)).count() >= 3;
         self.audit.changes.trouble.record(has_trouble, self.now);
         self.audit.changes.spare.record(has_spare, self.now);
 
