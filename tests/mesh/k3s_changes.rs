@@ -74,7 +74,7 @@ fn cluster<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
 }
 
 fn awaits(machine: &Machine, version: &str) {
-    let runs = || machine.shell("initctl is-active k3s && wget -q -O - http://127.0.0.1:6443/version").1;
+    let runs = || machine.shell("systemctl is-active k3s && wget -q -O - http://127.0.0.1:6443/version").1;
     eventually(&format!("{} runs {version}", machine.name), || runs().contains(&format!("v{version}+")));
 }
 

@@ -1,6 +1,6 @@
 # Three servers are machines with a cluster.yaml. It brings a good k3s, one that does not start, and an option that
 # kubelet refuses. The good k3s must reach all three. A bad change must reach one, which goes back. Each change is made
-# once more while node3 is dead, and must then wait for its return.
+# twice: first while node3 is dead, when it must wait for its return, and then with all servers.
 #
 # All the time the agent writes to the API. No write may fail on all servers, and k3s must be up on two of them.
 #
@@ -32,9 +32,9 @@ become_machine() {
     printf '[unit.%s]\nneeds = ["boot"]\n' identity node-yaml k3s-binary >>"$etc/units.d/machine.toml"
 }
 
-# `release VERSION [COMMAND]` writes a k3s to node1. A server runs COMMAND first.
+# `release VERSION [COMMAND]` writes a k3s to each server, whose start runs COMMAND first.
 release() {
-    cat >"$(root_of 1)/k3s-$1" <<END
+    tee "$(root_of 1)/k3s-$1" "$(root_of 2)/k3s-$1" >"$(root_of 3)/k3s-$1" <<END
 #!/bin/sh
 [ "\$*" != --version ] || exec echo 'k3s version v$1+k3s1'
 [ "\$*" != server ] || { { echo k3s-$1 && cat /etc/rancher/k3s/config.yaml; } >>/var/lib/rancher/starts; ${2:-:}; }
@@ -42,19 +42,23 @@ exec /var/lib/rancher/k3s/data/parts/node/k3s "\$@"
 END
 }
 
-# `share VERSION [YAML]` signs and applies a cluster.yaml with that k3s.
-share() {
-    local file=$checks/cluster.yaml sum k
-    for k in 2 3; do
-        [ ! -e "$LAB_STATE/node$k/pid" ] || cp "$(root_of 1)"/k3s-* "$(root_of "$k")/"
-    done
-    sum=$(sha256sum <"$(root_of 1)/k3s-$1" | cut -c 1-64)
-    printf '%s\n' "$(login)" "roles: {capabilities: {k3s_binary: {source: /k3s-$1, sha256: '$sum'}}}" "${2:-}" >"$file"
+# `apply LINE...` signs and applies a cluster.yaml, and sets `version`.
+apply() {
+    local file=$checks/cluster.yaml
+    printf '%s\n' "$(login)" "$@" >"$file"
 
     on 1 node-agent config statement - <"$file" >"$checks/statement" &&
         ssh-keygen -q -Y sign -n clusteros-config -f "$owner_key" <"$checks/statement" >>"$file" &&
         on 1 node-agent config apply --all - <"$file" | tee "$checks/applied" || return
-    version=$(sed -n 's/^version \([^ ]*\) is signed.*/\1/p' "$checks/applied" | grep .)
+    ! grep -q 'on trial' "$checks/applied" || on 1 node-agent config confirm || return
+    version=$(sed -n 's/^version \([^ ]*\) is .*/\1/p' "$checks/applied" | grep .)
+}
+
+# `share VERSION [YAML]` applies a cluster.yaml with that k3s.
+share() {
+    local sum
+    sum=$(sha256sum <"$(root_of 1)/k3s-$1" | cut -c 1-64)
+    apply "roles: {capabilities: {k3s_binary: {source: /k3s-$1, sha256: '$sum'}}}" "${2:-}"
 }
 
 # --- the stream of requests ----------------------------------------------------------------------------------------
@@ -98,7 +102,7 @@ api_goes_on() {
 
 machines() {
     ssh-keygen -q -t ed25519 -N '' -f "$owner_key" && become_machine 1 && become_machine 2 && become_machine 3 &&
-        web_up web 2 && kube create configmap stream || return
+        apply && web_up web 2 && all_log "$version is in force" 2 3 && kube create configmap stream || return
     stream >"$checks/stream" 2>&1 &
     writer=$!
     api_goes_on 3
@@ -135,7 +139,7 @@ share_without_node3() {
 
     share "$@" && all_log "$version waits: " 1 2 && api_goes_on 20 || return
     [ "$(unit 1 k3s pid) $(unit 2 k3s pid)" = "$pids" ] || because "a k3s has restarted without a spare server" || return
-    lab start 3 && cp "$(root_of 1)"/k3s-* "$(root_of 3)/"
+    lab start 3
 }
 
 stops_at_one() {
@@ -154,10 +158,10 @@ wrong_option() { "$1" "$kept" "k3s: {server: {kubelet-arg: [$2=1]}}" && stops_at
 
 step() { [ "$failed" != 0 ] || check "$@"; }
 step changes-servers-become-machines machines
-step changes-a-good-k3s-reaches-all good_k3s share 1.34.4
-step changes-a-broken-k3s-stops-at-one broken_k3s share 1.34.5
-step changes-a-wrong-option-stops-at-one wrong_option share unknown-option
-step changes-a-broken-k3s-with-a-dead-server broken_k3s share_without_node3 1.34.6
+step changes-a-good-k3s-with-a-dead-server good_k3s share_without_node3 1.34.4
+step changes-a-broken-k3s-with-a-dead-server broken_k3s share_without_node3 1.34.5
 step changes-a-wrong-option-with-a-dead-server wrong_option share_without_node3 misspelt-option
-step changes-a-good-k3s-with-a-dead-server good_k3s share_without_node3 1.34.7
+step changes-a-broken-k3s-stops-at-one broken_k3s share 1.34.6
+step changes-a-wrong-option-stops-at-one wrong_option share unknown-option
+step changes-a-good-k3s-reaches-all good_k3s share 1.34.7
 [ -z "$writer" ] || { kill "$writer" && echo "# the API has taken $(writes) writes"; }
