@@ -19,6 +19,7 @@ case $* in
 --version) echo "k3s version v$version+k3s1" ;;
 'kubectl get node '*) netstat -ltn | grep -q :6443 && printf 'True|: \t Ready' ;;
 'kubectl get --raw=/version '*) wget -q -O - "http://${4#*//}/version" ;;
+'kubectl get --raw=/cacerts '*) wget -q -O - "http://${6#*//}/version" ;;
 kubectl*) echo '{"items": []}' ;;
 server | agent)
     echo "$(hostname) $version" >>/shared/starts
@@ -188,7 +189,7 @@ fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
     let wipe = "[ ! -e shared/wipe ] || rm -r shared/wipe var/lib/rancher var/lib/cluster-os/*";
     let machines = [plan(&site, 1, "server").at_boot(wipe).start(), plan(&site, 2, "server").start()];
     let [first, second] = &machines;
-    awaits(second, FIRST);
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
     assert!(first.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
 
     first.power_off();
