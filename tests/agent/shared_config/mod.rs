@@ -2,6 +2,7 @@
 
 mod forks;
 mod inherited;
+mod turns;
 mod versions;
 
 use clusteros_init::appliance::config::change::State;

@@ -18,6 +18,7 @@ use crate::status::ApplianceStatus;
 use config::shared_config::{self, Layer};
 use config::{Mistake, NodeYaml};
 use findings::{Finding, Kind};
+use upgrade::checks::Check;
 
 /// The seconds after which an unconfirmed change is rolled back.
 pub const CONFIRM_TIMEOUT_SECONDS: u64 = 120;
@@ -75,6 +76,9 @@ struct Postponement {
     delay_secs: u64,
     until: u64,
     cause: String,
+    /// The checks that must pass again first. Else the next trial would take the last one's damage for an old fault.
+    #[serde(default)]
+    awaited: BTreeSet<Check>,
 }
 
 /// The trial of a version of cluster.yaml.
@@ -259,10 +263,16 @@ impl State {
     }
 
     /// Records that the version `link` cannot be tried now.
-    pub(super) fn postpone(&mut self, link: &Link, now: u64, cause: String) {
+    pub(super) fn postpone(&mut self, link: &Link, now: u64, cause: String, awaited: BTreeSet<Check>) {
         let last = self.postponement.take().filter(|last| last.version == link.digest());
         let delay_secs = last.map_or(POSTPONEMENT_SECS, |last| (2 * last.delay_secs).min(MAX_POSTPONEMENT_SECS));
-        self.postponement = Some(Postponement { version: link.digest(), delay_secs, until: now + delay_secs, cause });
+        self.postponement =
+            Some(Postponement { version: link.digest(), delay_secs, until: now + delay_secs, cause, awaited });
+    }
+
+    /// The checks that must pass before the version `link` is tried again.
+    pub(super) fn awaited_checks(&self, link: &Link) -> Option<&BTreeSet<Check>> {
+        self.postponement.as_ref().filter(|it| it.version == link.digest()).map(|it| &it.awaited)
     }
 
     /// Until when the version `link` was last postponed, and why.

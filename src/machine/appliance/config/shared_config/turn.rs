@@ -175,13 +175,17 @@ impl Turn {
         }
         let postponed = state.postponement(&link).map(|(until, _)| until).filter(|until| now < *until);
         if history.stop().is_some() || postponed.is_some() {
+            // The others leave a trial without a verdict to a machine that waits for it.
+            self.wait =
+                (history.stop().is_none() && history.attempts() > 0).then(|| Wait { since: now, ..Wait::default() });
             return Need::Pause(postponed);
         }
 
         let mut wait = wait.unwrap_or(Wait { since: now, ..Wait::default() });
         let restarts_k3s = effects.contains(&Effect::K3s) || effects.contains(&Effect::K3sBinary);
         let results = (self.lease.take(), self.examination.take());
-        match wait.advance(&Queue { facts, contacts, history, restarts_k3s }, results) {
+        let queue = Queue { facts, contacts, history, restarts_k3s, awaited: state.awaited_checks(&link) };
+        match wait.advance(&queue, results) {
             Err(need) => {
                 self.is_released &= !matches!(need, Need::Lease(_));
                 self.wait = Some(wait);
@@ -211,7 +215,7 @@ impl Turn {
             history.forget_attempt();
             state.probation = Some(probation.continued(now, Subject::Rollback(None)));
         } else if let Some(verdict) = probation.judge(now, examination.as_ref().filter(|_| is_active)) {
-            let next = conclude(probation.subject.clone(), verdict, now, history, state);
+            let next = conclude(&probation, verdict, now, history, state);
             state.probation = next.map(|subject| probation.continued(now, subject));
         } else {
             state.prolong_following(probation.deadline);
@@ -232,8 +236,14 @@ impl Turn {
 }
 
 /// Acts on a verdict. Returns the rollback, if there is one: the machine keeps the lease until that has worked.
-fn conclude(subject: Subject, verdict: Verdict, now: u64, history: &mut History, state: &mut State) -> Option<Subject> {
-    match (subject, verdict) {
+fn conclude(
+    probation: &Probation,
+    verdict: Verdict,
+    now: u64,
+    history: &mut History,
+    state: &mut State,
+) -> Option<Subject> {
+    match (probation.subject.clone(), verdict) {
         (Subject::Shared(_), Verdict::Good) => {
             let SharedTrial { link, layer, .. } = state.shared_trial()?.clone();
             history.keep(link, layer.clone());
@@ -251,7 +261,7 @@ fn conclude(subject: Subject, verdict: Verdict, now: u64, history: &mut History,
         (Subject::Shared(_), Verdict::Postponed(cause)) => {
             let link = state.end_following()?.link;
             history.forget_attempt();
-            state.postpone(&link, now, cause);
+            state.postpone(&link, now, cause, BTreeSet::new());
             Some(Subject::Rollback(None))
         }
         (Subject::Rollback(stop), Verdict::Good) => {
@@ -259,7 +269,8 @@ fn conclude(subject: Subject, verdict: Verdict, now: u64, history: &mut History,
             None
         }
         (Subject::Rollback(Some(_)), Verdict::Bad(problem)) => {
-            state.postpone(history.pending()?, now, format!("with and without it, {}", problem.text));
+            let awaited = probation.checks.iter().filter(|check| !check.depends_on_others()).cloned().collect();
+            state.postpone(history.pending()?, now, format!("with and without it, {}", problem.text), awaited);
             None
         }
         (Subject::Own(former), Verdict::Bad(problem)) => {
@@ -298,11 +309,19 @@ struct Queue<'a> {
     contacts: &'a BTreeMap<String, Contact>,
     history: &'a History,
     restarts_k3s: bool,
+    awaited: Option<&'a BTreeSet<Check>>,
 }
 
 impl Queue<'_> {
     fn has_busy_peer(&self) -> bool {
         self.contacts.values().any(|contact| contact.is_in_turn(self.facts.now))
+    }
+
+    /// Whether a peer waits to repeat its trial of the version, and this machine has had none.
+    fn has_repeating_peer(&self) -> bool {
+        let mut reports = self.contacts.values().filter(|it| it.has_answered()).filter_map(|it| it.report.as_ref());
+        let repeating = (Phase::Waiting, Some(Rank::Interrupted), self.history.head());
+        self.history.attempts() == 0 && reports.any(|it| (it.phase, it.rank, it.head.as_ref()) == repeating)
     }
 
     /// Whether a peer that ranks before `own` has yet to try the version.
@@ -336,8 +355,14 @@ impl Wait {
             (Stage::Paused, _) => (Stage::Polling, Need::Poll),
             (Stage::Polling, _) if !self.must_yield(queue) => (Stage::Claiming, lease),
             (Stage::Claiming, (Some(Ok(())), _)) => (Stage::PollingAgain, Need::Poll),
-            (Stage::PollingAgain, _) if !queue.has_busy_peer() => (Stage::Examining, Need::Examination(None)),
+            (Stage::PollingAgain, _) if !queue.has_busy_peer() && !queue.has_repeating_peer() => {
+                (Stage::Examining, Need::Examination(None))
+            }
             (Stage::Examining, (_, Some(before))) => {
+                if queue.awaited.is_some_and(|checks| before.results.regressions(checks).next().is_some()) {
+                    return Err(self.pause(now, MAX_PAUSE_SECS, None));
+                }
+
                 self.lacks_kubernetes = queue.restarts_k3s && !before.results.passed().contains(&Check::Kubernetes);
                 // A machine that was off gets the version before its k3s is ready. A new one may need the version for that.
                 let is_starting = now < K3S_TIMEOUT_SECS && queue.history.in_force().is_some();
@@ -358,7 +383,9 @@ impl Wait {
 
     fn must_yield(&self, queue: &Queue) -> bool {
         let own = Rank::of(queue.facts.k3s.filter(|_| !self.lacks_kubernetes), queue.history.attempts());
-        queue.has_busy_peer() || queue.facts.now < self.since + PATIENCE_SECS && queue.has_peer_before(own)
+        queue.has_busy_peer()
+            || queue.has_repeating_peer()
+            || queue.facts.now < self.since + PATIENCE_SECS && queue.has_peer_before(own)
     }
 
     fn pause(&mut self, now: u64, secs: u64, refusal: Option<lease::Obstacle>) -> Need {
