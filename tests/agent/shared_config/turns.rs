@@ -101,3 +101,14 @@ fn a_trial_without_a_verdict_is_repeated_by_the_same_machine() {
     second.answer.iter_mut().for_each(|report| report.phase = Phase::Idle);
     assert!(second.begins_trial_within(60));
 }
+
+#[test]
+fn a_lost_poll_does_not_hide_the_verdict_of_a_peer() {
+    let mut machine = Machine::new();
+    machine.answer.iter_mut().for_each(|report| report.phase = Phase::Busy);
+    assert!(!machine.begins_trial_within(60));
+
+    machine.answer = None;
+    assert!(!machine.begins_trial_within(300));
+    assert!(machine.begins_trial_within(400));
+}

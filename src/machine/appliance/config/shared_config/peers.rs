@@ -144,8 +144,10 @@ impl Contact {
     /// Whether it has its turn, as far as its reports show.
     pub fn is_in_turn(&self, now: u64) -> bool {
         let Some((report, since)) = self.report.as_ref().zip(self.busy_since) else { return false };
+        // The lease of a living peer may be free although its answer, with the failure of its trial, has got lost.
+        let owes_verdict = report.phase == Phase::Busy && self.unanswered_since.is_some();
         match self.silent_since {
-            Some(silent) => report.rank.is_none() && now < silent + SILENT_TURN_TIMEOUT_SECS,
+            Some(silent) => (report.rank.is_none() || owes_verdict) && now < silent + SILENT_TURN_TIMEOUT_SECS,
             None => report.phase != Phase::Waiting && now < since + TURN_TIMEOUT_SECS,
         }
     }
