@@ -112,3 +112,15 @@ fn a_lost_poll_does_not_hide_the_verdict_of_a_peer() {
     assert!(!machine.begins_trial_within(300));
     assert!(machine.begins_trial_within(400));
 }
+
+#[test]
+fn a_machine_that_boots_with_a_pending_version_awaits_its_peers_and_checks() {
+    let booted = || Machine { now: 10, ..Machine::new() };
+    assert!(booted().begins_trial_within(20));
+
+    for mut machine in [Machine { answer: None, ..booted() }, Machine { failing: vec![Check::PodTraffic], ..booted() }]
+    {
+        assert!(!machine.begins_trial_within(150));
+        assert!(machine.begins_trial_within(60));
+    }
+}

@@ -28,6 +28,8 @@ const SHORT_PAUSE_SECS: u64 = 5;
 const MAX_PAUSE_SECS: u64 = 300;
 /// A peer of a lower rank goes first, unless no machine has begun a turn for this long.
 const PATIENCE_SECS: u64 = 600;
+/// The time after its boot in which a machine finds its peers, and starts its units and pods.
+const BOOT_SECS: u64 = 180;
 /// A version is stopped when this many of its trials have ended without a verdict.
 const MAX_ATTEMPTS: u32 = 3;
 
@@ -83,6 +85,8 @@ pub(super) struct Turn {
     /// A new agent does not know whether its predecessor has had the lease.
     is_released: bool,
     next_examination: u64,
+    /// The serial of the newest version at the first step, or 0.
+    first_serial: Option<u64>,
     /// The results of the last need.
     pub lease: Option<Result<(), lease::Obstacle>>,
     pub examination: Option<Examination>,
@@ -97,6 +101,7 @@ impl Turn {
         history: &mut History,
         state: &mut State,
     ) -> Need {
+        self.first_serial.get_or_insert(history.head().map_or(0, |head| head.statement.serial));
         if let Some(probation) = state.probation.take() {
             (self.wait, self.is_released) = (None, false);
             return self.follow(probation, facts.now, history, state);
@@ -184,7 +189,9 @@ impl Turn {
         let mut wait = wait.unwrap_or(Wait { since: now, ..Wait::default() });
         let restarts_k3s = effects.contains(&Effect::K3s) || effects.contains(&Effect::K3sBinary);
         let results = (self.lease.take(), self.examination.take());
-        let queue = Queue { facts, contacts, history, restarts_k3s, awaited: state.awaited_checks(&link) };
+        let has_just_booted = now < BOOT_SECS && self.first_serial == Some(link.statement.serial);
+        let queue =
+            Queue { facts, contacts, history, restarts_k3s, has_just_booted, awaited: state.awaited_checks(&link) };
         match wait.advance(&queue, results) {
             Err(need) => {
                 self.is_released &= !matches!(need, Need::Lease(_));
@@ -309,6 +316,8 @@ struct Queue<'a> {
     contacts: &'a BTreeMap<String, Contact>,
     history: &'a History,
     restarts_k3s: bool,
+    /// Whether this machine has just booted with the version, which may have been stopped while it was off.
+    has_just_booted: bool,
     awaited: Option<&'a BTreeSet<Check>>,
 }
 
@@ -361,6 +370,12 @@ impl Wait {
             (Stage::Examining, (_, Some(before))) => {
                 if queue.awaited.is_some_and(|checks| before.results.regressions(checks).next().is_some()) {
                     return Err(self.pause(now, MAX_PAUSE_SECS, None));
+                }
+
+                let is_up =
+                    before.results.0.values().all(Result::is_ok) && queue.contacts.values().any(Contact::has_answered);
+                if queue.has_just_booted && !is_up {
+                    return Err(self.pause(now, SHORT_PAUSE_SECS, None));
                 }
 
                 self.lacks_kubernetes = queue.restarts_k3s && !before.results.passed().contains(&Check::Kubernetes);
