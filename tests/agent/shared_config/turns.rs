@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::versions::{cluster, file, node_yaml, signed};
+use super::versions::{cluster, file, letters, node_yaml, sign, signed};
 use clusteros_init::appliance::config::change::State;
 use clusteros_init::appliance::config::probation::Examination;
+use clusteros_init::appliance::config::shared_config::authoring::{Draft, confirm};
 use clusteros_init::appliance::config::shared_config::follower::{Facts, Follower, Step};
 use clusteros_init::appliance::config::shared_config::history::{Chain, History};
 use clusteros_init::appliance::config::shared_config::peers::{Peer, Phase, Rank, Report};
+use clusteros_init::appliance::config::shared_config::view::View;
 use clusteros_init::appliance::k3s_binary::Switch;
 use clusteros_init::findings::{Finding, Kind};
 use clusteros_init::upgrade::checks::{Check, Results};
@@ -123,4 +125,24 @@ fn a_machine_that_boots_with_a_pending_version_awaits_its_peers_and_checks() {
         assert!(!machine.begins_trial_within(150));
         assert!(machine.begins_trial_within(60));
     }
+}
+
+#[test]
+fn the_trial_of_a_new_key_does_not_bring_a_stopped_firewall_back() {
+    let mut machine = Machine::new();
+    machine.fail_trial(&[Check::Peer]);
+    machine.failing.clear();
+    assert!(!machine.begins_trial_within(60) && machine.history.stop().is_some());
+
+    let (Machine { mut history, mut state, now, .. }, home) = (machine, cluster("home"));
+    let has_only_the_key = |state: &State| {
+        letters(state.effective()) == "AB" && !String::from_utf8_lossy(state.effective()).contains("8080")
+    };
+    let draft =
+        Draft::new(file("AB", FIREWALL).as_bytes(), &history, &state, &View::default(), &home).expect("a draft");
+    draft.submit(sign(draft.statement.clone(), 'A'), &mut history, &mut state, &home, now + 120).expect("a trial");
+    assert!(has_only_the_key(&state));
+
+    confirm(&mut history, &mut state, &home).expect("a version");
+    assert!(has_only_the_key(&state));
 }

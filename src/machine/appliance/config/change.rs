@@ -56,6 +56,9 @@ pub struct State {
     /// Whether the owner has begun the last trial of node.yaml with `--force`.
     #[serde(default)]
     pub is_forced: bool,
+    /// Whether the trial of cluster.yaml leaves out all but the SSH keys, because the rest is stopped.
+    #[serde(default)]
+    tries_only_keys: bool,
     /// What is wrong with the stored file, or has happened to it.
     pub file_problems: Vec<Finding>,
     /// What is wrong with `units.d` of the partition.
@@ -219,7 +222,13 @@ impl State {
     /// Puts a cluster.yaml in force until `deadline`. It replaces an earlier trial.
     pub fn begin_shared_trial(&mut self, trial: SharedTrial, deadline: u64) {
         self.trial = Some(Trial { content: self.confirmed.clone(), deadline, shared: Some(trial) });
-        self.is_rolled_back = false;
+        (self.is_rolled_back, self.tries_only_keys) = (false, false);
+        self.merge();
+    }
+
+    /// Limits the owner's trial of cluster.yaml to its SSH keys.
+    pub(super) fn try_only_keys(&mut self) {
+        self.tries_only_keys = true;
         self.merge();
     }
 
@@ -323,7 +332,12 @@ impl State {
         // The owner's login proves nothing about k3s, whose settings need the lease and a probation.
         let by_owner = self.shared_trial().filter(|trial| trial.proof == Proof::Owner);
         let tried = by_owner.map(|trial| trial.layer.with_k3s_of(self.shared.as_ref()));
-        let merged = shared_config::effective(self.wanted(), tried.as_ref().or(self.wanted_shared()));
+        let only_keys = by_owner.filter(|_| self.tries_only_keys).and_then(|trial| {
+            let keys = NodeYaml::parse(trial.layer.file.as_bytes()).login.keys;
+            shared_config::with_keys(&self.effective_with(self.wanted()), &keys)
+        });
+        let merged = only_keys
+            .unwrap_or_else(|| shared_config::effective(self.wanted(), tried.as_ref().or(self.wanted_shared())));
 
         // The owner tries the keys of the next version, unless another version has arrived meanwhile.
         let newest = self.keys.as_ref().map(|keys| keys.origin.digest);

@@ -6,7 +6,7 @@ use super::history::{Cluster, History, Refusal};
 use super::link::{Key, Link, MAX_ENDED, MAX_SIGNERS, Statement, digest_of, key_tag, only_ed25519, signers_of};
 use super::view::View;
 use crate::config::change::{Procedure, Proof, SharedTrial, State};
-use crate::config::difference::Difference;
+use crate::config::difference::{Difference, changed_keys};
 use config::shared_config::{self, Layer};
 use config::{NodeYaml, inherited, joined};
 use upgrade::ssh_format;
@@ -170,6 +170,13 @@ impl Draft {
             Procedure::Try => {
                 let trial = SharedTrial { link, layer: Layer::new(&self.file), proof: Proof::Owner };
                 state.begin_shared_trial(trial, deadline);
+
+                // An older machine knows no stop, so the owner has to try a new firewall or password all the same.
+                let changed = changed_keys(history.chain().file.as_bytes(), self.file.as_bytes());
+                let needs_trial = changed.iter().any(|key| key.starts_with("firewall") || key.starts_with("login"));
+                if accepted.stop().is_some() && !needs_trial {
+                    state.try_only_keys();
+                }
             }
         }
         Ok(())
