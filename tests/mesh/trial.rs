@@ -52,7 +52,7 @@ fn a_login_is_tested_without_a_trace_and_units_that_need_not_run_fail_no_trial()
     need!("a_login_is_tested_without_a_trace", no_machines());
     let site = Site::new();
     let mut plan = site.plan(1).units(WEB).units(
-        "[unit.broken]\nexec = ['false']\n\
+        "[unit.broken]\ntype = 'oneshot'\nexec = ['false']\n\
          [unit.late]\nexec = ['sleep', '9999']\nneeds = ['upgrade']\n\
          [unit.proxy]\nexec = ['sleep', '9999']\nneeds = ['web']",
     );
