@@ -131,8 +131,8 @@ pub struct Look {
 pub struct Faults(BTreeMap<Check, Duration>);
 
 impl Faults {
-    /// Adds a look, and returns whether a check has failed for `limit`.
-    fn add(&mut self, look: &Look, limit: Duration) -> bool {
+    /// Adds a look, and returns its first fault that has lasted for `limit`.
+    fn add<'a>(&mut self, look: &'a Look, limit: Duration) -> Option<(&'a Check, &'a Finding)> {
         self.0.retain(|check, _| look.results.0.contains_key(check));
         for (check, result) in &look.results.0 {
             let time = self.0.entry(check.clone()).or_default();
@@ -142,7 +142,9 @@ impl Faults {
                 Err(_) => *time + look.elapsed.min(limit / 2),
             };
         }
-        self.0.values().any(|time| *time >= limit)
+
+        let mut lasting = look.results.0.iter().filter(|(check, _)| self.0.get(*check).is_some_and(|it| *it >= limit));
+        lasting.find_map(|(check, result)| Some((check, result.as_ref().err()?)))
     }
 }
 
@@ -177,21 +179,20 @@ impl Soak {
         *ran += look.elapsed;
 
         let crashes = look.crashes.difference(earlier_crashes).count();
-        let is_lasting = faults.add(look, (length / 4).clamp(MIN_FAULT, DEFAULT_TRIAL_TIMEOUT));
-        let fault = look.results.0.iter().find_map(|(check, result)| Some((check, result.as_ref().err()?)));
-        match fault {
+        let is_well = look.results.0.values().all(Result::is_ok);
+        match faults.add(look, (length / 4).clamp(MIN_FAULT, DEFAULT_TRIAL_TIMEOUT)) {
             _ if length.is_zero() => self.stage = Stage::Passed,
             _ if crashes >= MAX_CRASHES => {
                 let blame = if look.has_panicked { Blame::Image } else { Blame::Unknown };
                 self.fail(look.now, Some(format!("the machine crashed or lost power {crashes} times")), blame);
             }
-            Some((check, finding)) if is_lasting => {
+            Some((check, finding)) => {
                 let is_doubtful = check.depends_on_others() || check.needs_kubernetes();
                 let blame = if is_doubtful { Blame::Undecided(check.clone()) } else { Blame::Image };
                 self.fail(look.now, Some(finding.text.clone()), blame);
             }
             // After one crash the image gets the time to crash again.
-            None if *ran >= length * (1 + u32::from(crashes > 0)) => self.stage = Stage::Passed,
+            None if is_well && *ran >= length * (1 + u32::from(crashes > 0)) => self.stage = Stage::Passed,
             _ => {}
         }
     }
@@ -311,6 +312,18 @@ mod tests {
         assert_eq!(run(&Check::Peer, |_| true, &[]), (8, Some(Blame::Undecided(Check::Peer))));
         assert_eq!(run(&Check::Login, |_| false, &[20]), (60, None));
         assert_eq!(run(&Check::Login, |_| false, &[20, 40]), (40, Some(Blame::Unknown)));
+    }
+
+    #[test]
+    fn a_brief_fault_is_not_blamed_for_a_lasting_one() {
+        let (mut soak, mut faults) = (installed(None), Faults::default());
+        for now in 1..=8 {
+            let mut both = results(&Check::Channel, true);
+            both.0.extend(results(&Check::Login, now == 8).0);
+            let look = Look { now, elapsed: MINUTE, results: both, crashes: [].into(), has_panicked: false };
+            soak.observe(&mut faults, &look, 30 * MINUTE);
+        }
+        assert_eq!(soak.doubted_check(), Some(&Check::Channel));
     }
 
     #[test]

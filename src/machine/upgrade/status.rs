@@ -70,7 +70,7 @@ impl UpgradeStatus {
         match self {
             UpgradeStatus::Good => version.to_string(),
             UpgradeStatus::Pending(next) => format!("{version}; the next start tries {next}"),
-            UpgradeStatus::OnTrial => format!("{version}, on trial until its units are up"),
+            UpgradeStatus::OnTrial => format!("{version}, on trial until its checks pass"),
             UpgradeStatus::RolledBack(other, why) => {
                 format!("{version} again, because {other} did not become good in three tries: {why}")
             }
@@ -96,7 +96,7 @@ mod tests {
             UpgradeStatus::of(&entries.collect::<Vec<_>>(), &running, Some(&baseline)).text(&running)
         };
         assert_eq!(line(&["1", "2"]), "2");
-        assert_eq!(line(&["1", "2+0-3"]), "2, on trial until its units are up");
+        assert_eq!(line(&["1", "2+0-3"]), "2, on trial until its checks pass");
         assert_eq!(line(&["2", "3+3"]), "2; the next start tries 3");
         assert_eq!(
             line(&["2", "3+0-3"]),

@@ -14,7 +14,7 @@ use node::machine::soak_state::{self, FILE, Record};
 use node::machine::{appliance_status, config_state, pstore, upgrade_state};
 use node::state::{boots, config_file};
 use node::{Failure, Paths, clock, supervisor};
-use upgrade::checks::Check;
+use upgrade::checks::{Check, Results};
 use upgrade::lease::{Reason, Urgency};
 use upgrade::soak::{Faults, Look, Soak, Stage};
 use upgrade::{Baseline, Version};
@@ -83,25 +83,53 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
 fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
     let (mut faults, mut last, mut expected) = (Faults::default(), Instant::now(), None);
     let version = record.soak.version.clone();
+    count_crashes(paths, &mut record);
+
     while record.soak.is_open() {
         sleep(pause(paths));
         let expected = expected.get_or_insert_with(|| expected_checks(paths, &version));
         let results = health::checks::run(paths, Some(expected));
-        let crashes = boots::findings(paths).into_iter().map(|crash| crash.key).collect();
-        let has_panicked = pstore::has_panic(paths);
-        let look = Look { now: clock::now(), elapsed: last.elapsed(), results, crashes, has_panicked };
+        let look = look_with(paths, results, last.elapsed());
         last = Instant::now();
 
         FILE.intact(paths).filter(|stored| stored.soak.version == version && stored.soak.is_open())?;
         if !is_changing(paths) {
+            let before = record.soak.clone();
             record.soak.observe(&mut faults, &look, soak_state::length(paths));
-            record.store(paths);
+
+            // An outage of the channel must not bar the release, and the keepers wait for a success that is stored.
+            let awaits_channel = !can_be_excused(&record) && record.soak.doubted_check() == Some(&Check::Channel);
+            if awaits_channel || !record.store(paths) && record.soak.stage == Stage::Passed {
+                record.soak = before;
+            }
         }
         if record.soak.stage == Stage::Passed {
             info!("{version} has passed its soak");
         }
     }
     Some(record)
+}
+
+/// Counts the crashes at once, since the next one may come before the first checks. No soak passes without those.
+fn count_crashes(paths: &Paths, record: &mut Record) {
+    let mut soak = record.soak.clone();
+    let look = look_with(paths, Results::default(), Duration::ZERO);
+    soak.observe(&mut Faults::default(), &look, soak_state::length(paths));
+
+    if soak != record.soak && soak.stage != Stage::Passed {
+        record.soak = soak;
+        record.store(paths);
+    }
+}
+
+fn look_with(paths: &Paths, results: Results, elapsed: Duration) -> Look {
+    let crashes = boots::findings(paths).into_iter().map(|crash| crash.key).collect();
+    Look { now: clock::now(), elapsed, results, crashes, has_panicked: pstore::has_panic(paths) }
+}
+
+/// Only a previous image that boots, and reads the record, can excuse a failure.
+fn can_be_excused(record: &Record) -> bool {
+    record.installer.is_some() && record.obstacle.is_none()
 }
 
 /// After an upgrade from 0.2.0, the measure is what works at the end of the trial.
@@ -124,8 +152,7 @@ fn is_changing(paths: &Paths) -> bool {
 fn go_back(paths: &Paths, mut record: Record) {
     let version = record.soak.version.clone();
     record.soak.finding(&version, record.obstacle.as_deref(), clock::now()).iter().for_each(|it| warn!("{it}"));
-    // Only a previous image that reads this failure can excuse it.
-    if record.soak.bars() || record.installer.is_none() || record.obstacle.is_some() || !record.store(paths) {
+    if record.soak.bars() || !can_be_excused(&record) || !record.store(paths) {
         upgrade_state::record_rollback(paths, &version);
     }
     if record.obstacle.is_some() {
