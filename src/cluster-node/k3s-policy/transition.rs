@@ -51,10 +51,14 @@ impl Setup {
     }
 
     /// The record for data that ran with `last`, and now runs with this setup. `flannel-external-ip` stays allowed,
-    /// because the trial of its removal may be rolled back.
+    /// because the trial of its removal may be rolled back. A broken binary that names no version erases none.
     #[must_use]
     pub fn after(self, last: Setup) -> Setup {
-        Setup { flannel_external_ip: self.flannel_external_ip || last.flannel_external_ip, ..self }
+        Setup {
+            version: self.version.or(last.version),
+            flannel_external_ip: self.flannel_external_ip || last.flannel_external_ip,
+            ..self
+        }
     }
 }
 
