@@ -85,3 +85,20 @@ fn a_machine_that_keeps_crashing_in_the_soak_rolls_back() {
     site.receiver.awaits("during its soak: the machine crashed or lost power 2 times");
     assert_eq!(machine.boots(), ["1", "2", "2", "2", "1"]);
 }
+
+#[test]
+fn a_held_release_is_barred_when_the_owner_installs_another() {
+    need!("a_held_release_is_barred_when_the_owner_installs_another", no_machines());
+    let site = Site::new();
+    let [machine] = start(&site, [1]);
+    let is_barred = || machine.run("cat /var/lib/cluster-os/upgrade-ledger.json").contains(r#""barred":["2"]"#);
+
+    site.release("a", "3", ":");
+    machine.run("cat /shared/new.upgrade /shared/new.upgrade.sig >/var/signed");
+    site.release("a", "2", "exit 1");
+    site.receiver.awaits("the upgrade to 2 has stopped");
+    assert!(!is_barred());
+
+    machine.run("node-agent upgrade /var/signed");
+    assert!(is_barred());
+}
