@@ -506,7 +506,7 @@ pub(super) struct UpgradeArgs {
     /// Read upgrade.channel of node.yaml now, and do what is due; a machine does that by itself.
     #[arg(long, conflicts_with_all = ["file", "all", "without", "confirm"])]
     pub channel: bool,
-    /// As a unit: mark a new image good once its units are up, or reboot after SECONDS; default: 600.
+    /// As a unit: mark a new image good once its checks pass, or reboot after SECONDS; default: 600.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(value_parser = |text: &str| seconds_or(text, DEFAULT_TRIAL_TIMEOUT))]
     #[arg(conflicts_with_all = ["file", "all", "without"])]
