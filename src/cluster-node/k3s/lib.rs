@@ -37,7 +37,7 @@ mod watch;
 mod skip;
 
 pub use address_change::{follow_address, has_etcd, must_keep_address};
-pub use binary::judgement::{ignored_taints, judge_settings};
+pub use binary::judgement::{built_in_refusal, ignored_taints, judge_settings};
 pub use drain::legacy_nodes::{drain_remote, is_server, uncordon_drained};
 pub use drain::own::{EXIT_PODS_TERMINATING, drain, drain_for_upgrade, uncordon};
 pub use exposure::exposure;

@@ -70,6 +70,7 @@ pub fn examine(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Examination {
 
 fn k3s_supply(paths: &Paths) -> Outcome {
     let lack = paths.appliance_json().exists().then(|| binary::supply(paths).shortfall(binary::demand(paths)))?;
+    let lack = lack.or_else(|| k3s::built_in_refusal(paths));
     Some(lack.map_or(Ok(()), |message| Err(Finding::error(Kind::K3sBinary, message))))
 }
 

@@ -41,6 +41,19 @@ pub(super) fn judge_binary(paths: &Paths, config: &Config, version: Version) -> 
     })
 }
 
+/// Why the k3s that is built into the image must not start on this node's data. A trial boot can still go back from it.
+pub fn built_in_refusal(paths: &Paths) -> Option<String> {
+    let store = Store::new(paths);
+    K3S_SETUP.intact(paths).filter(|_| store.selected().is_none())?;
+
+    // A trial boot may have turned k3s off by the environment, so only the file counts.
+    let config = config_file::read(paths).ok()??.config;
+    match judge(&transition::to(paths, &config, enabled_role(&config)?, store.running_version())).err()? {
+        Objection::Refused(text) => Some(text),
+        Objection::ServersFirst(_) | Objection::NeedsRestore(_) => None,
+    }
+}
+
 /// The version of a binary, as far as it is known without a download.
 fn expected_version(store: &Store, binary: &Binary) -> Option<Version> {
     store.version(Some(binary.sha256)).ok().or_else(|| match &binary.source {
