@@ -19,7 +19,6 @@ mod real;
 mod refusals;
 mod start;
 mod token;
-mod transition;
 #[path = "../cgroup/tree.rs"]
 #[expect(dead_code, reason = "shared with the tests of cgroups")]
 mod tree;

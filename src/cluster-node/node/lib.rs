@@ -32,7 +32,6 @@ pub mod state;
 mod stdout;
 pub mod supervisor;
 pub mod underlay;
-pub mod upgrade_queries;
 pub mod wg;
 
 #[cfg(test)]

@@ -15,5 +15,7 @@ mod observation;
 pub mod post;
 pub mod smart;
 pub mod status;
+#[cfg(test)]
+mod tests;
 pub mod url_owners;
 pub mod view;

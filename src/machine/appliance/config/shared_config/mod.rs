@@ -8,9 +8,6 @@
 pub mod authoring;
 pub mod follower;
 pub mod history;
-pub mod keys;
 pub mod link;
 pub mod peers;
-pub mod stop;
-mod turn;
 pub mod view;
