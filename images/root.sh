@@ -90,6 +90,11 @@ install_program() {
 for program in busybox "$@"; do
     install_program "$program"
 done
+# A trial logs in to the SSH server, with a key that it makes.
+if [ -e "$out/usr/bin/dropbear" ]; then
+    install_program dbclient
+    install_program dropbearkey
+fi
 # iptables loads its extensions with dlopen, so ldd does not list them.
 if [ -e "$out/usr/bin/iptables" ]; then
     for extension in "$foreign"/usr/lib/"$machine"-*/xtables/*.so; do

@@ -16,6 +16,7 @@ mod page;
 mod refusal_docs;
 mod shared_config;
 mod shells;
+mod signers;
 #[path = "../kit/skip.rs"]
 mod skip;
 mod stored;

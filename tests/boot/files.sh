@@ -36,7 +36,7 @@ echo $minor \$* >>/run/k3s-calls
 case \$1 in
 --version) echo k3s version v1.$minor.0+k3s1 ;;
 kubectl) echo '{"items": []}' ;;
-*) echo $minor >/run/k3s-runs; exec sleep 1d ;;
+*) ! grep -q tpyo /etc/cluster-os/node.yaml || exit 1; echo $minor >/run/k3s-runs; exec sleep 1d ;;
 esac
 END
     done
@@ -64,6 +64,12 @@ wrong_files() {
     # shellcheck disable=SC2016 # the machine's shell expands it
     on 1 sh -c 'fallocate -l $(($(df -k /var | awk "END { print \$4 }") * 1024 - 30000000)) /var/large' || return
     names 1 http://10.99.0.254/k3s-36 k3s-36 && says 1 '/var lacks' && runs 1 35 && keeps_only 1 k3s-35
+}
+wrong_option() {
+    on 2 sh -c '{ cat /etc/cluster-os/node.yaml; echo "k3s: {agent: {snapshotter: tpyo}}"; } | node-agent config apply -' &&
+        on 2 rm /run/k3s-runs && says 2 'a change of node.yaml was rolled back: the unit k3s' && runs 2 35 || return
+    [[ $(on 2 applianced config read failed.yaml) == *tpyo* ]] || because "the edit is lost" || return
+    [[ $(on 2 applianced config read node.yaml) != *tpyo* ]] || because "the next boot has the wrong option"
 }
 # The full disk of the check before has held the change up. With this file the node has something to drain.
 drains_and_changes() {
@@ -97,6 +103,7 @@ step start start
 step k3s-comes-from-the-web from_the_web
 step k3s-comes-from-a-peer from_a_peer
 step only-members-get-it only_for_members
+step a-wrong-option-is-rolled-back wrong_option
 step wrong-files-and-a-full-disk-change-nothing wrong_files
 step a-new-k3s-follows-the-drain drains_and_changes
 step a-power-cut-loses-nothing power_cut

@@ -21,6 +21,8 @@ fi
     install_packages openssl:openssl e2fsck:e2fsprogs dbclient:dropbear-bin scp:openssh-client gpg:gpg gpg-agent:gpg-agent \
         python3:python3
 ) || exit
+# A check shows its output only when it has failed, so the compiler would look like a hang.
+[ -n "${LAB_BIN:-}" ] || echo "LAB_BIN is not set, so cargo first builds optimised programs, which takes minutes" >&2
 run=$(mktemp -d)
 export APPLIANCE_RUN=$run APPLIANCE_IMAGE=$run/image APPLIANCE_KERNEL=${APPLIANCE_KERNEL:-linux-image-cloud-amd64}
 export APPLIANCE_KEY=$run/key.pem
@@ -55,7 +57,7 @@ first() {
 # `build_released COMMIT [ARGUMENT...]` is `first` with the scripts and the programs of COMMIT.
 build_released() {
     local programs
-    programs=${RELEASED_BIN:-$("$repo/tests/kit/build-releases.sh" release "$1")/$1} || return
+    programs=${RELEASED_BIN:-${RELEASES:-$("$repo/tests/kit/build-releases.sh" release "$1")}/$1} || return
     mkdir -p "$run/released/target" && git -C "$repo" archive "$1" | tar -x -C "$run/released" || return
     # The Debian packages of that build are kept for the next run.
     mkdir -p "$repo/target/appliance" && ln -s "$repo/target/appliance" "$run/released/target/" || return

@@ -62,7 +62,7 @@ step() { [ "$failed" != 0 ] || check "$@"; }
 step images images
 step install installs
 step rollback-from-a-panic boots panicking 1 "$(rollback "$old" "$panicking" 'it stopped before')"
-step rollback-from-an-unhealthy-image boots unhealthy 4 "$(rollback "$old" "$unhealthy" 'when it was last seen, identity is')"
+step rollback-from-an-unhealthy-image boots unhealthy 4 "$(rollback "$old" "$unhealthy" 'when it was last seen, the unit identity')"
 step upgrade keeps
 step rollback-to-the-new-image boots broken 1 "$(rollback "$good" "$broken" 'it stopped before')"
 summary

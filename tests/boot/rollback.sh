@@ -31,9 +31,9 @@ reboots_by() {
 # `configure [LINE]` replaces the line kernel_arguments of node.yaml.
 configure() { inside sh -c "{ grep -v ^kernel_arguments /etc/cluster-os/node.yaml; echo '${1:-}'; } | node-agent config apply -"; }
 
+first_disk() { if [ -n "$commit" ]; then build_released "$commit"; else first; fi; }
 upgrades() {
-    if [ -n "$commit" ]; then build_released "$commit"; else first; fi || return
-    build new 1 && offer new && ssh-keygen -q -t ed25519 -N '' -f "$run/openssh-key" || return
+    offer new && ssh-keygen -q -t ed25519 -N '' -f "$run/openssh-key" || return
     login="login: {ssh_authorized_keys: [$(<"$run/openssh-key.pub")]}"
     APPLIANCE_CONFIG=$login appliance 1 && before=$(identity) &&
         inside node-agent upgrade "$url" && reboots_by 'initctl reboot' && runs "$new"
@@ -70,6 +70,8 @@ refuses_unit() {
 rolls_back() { configure && reboots_by 'node-agent rollback' && runs "$old" && with_key second true </dev/null; }
 
 step() { [ "$failed" != 0 ] || check "$@"; }
+step first-disk first_disk
+step next-image build new 1
 step upgrade upgrades
 [ "$commit" = 7fafa6c ] || step boot-menu menu
 step ssh-copy-id copies_key

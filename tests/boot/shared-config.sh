@@ -65,7 +65,7 @@ first_key_goes() {
 removed_key_cannot_sign() {
     yaml a b >"$run/back.yaml" && signed a 1 "$run/back.yaml" >"$run/signed.yaml" || return
     has "$(by_ssh b 1 node-agent config apply --all - <"$run/signed.yaml")" 'may not log in here' &&
-        has "$(by_ssh b 1 node-agent config apply --all - <"$run/back.yaml")" 'the SSH agent has no ed25519 key'
+        has "$(by_ssh b 1 node-agent config apply --all - <"$run/back.yaml")" 'the SSH agent has no key that may log in'
 }
 
 # images/appliance/run writes the first key into each node.yaml again, where it must have no effect.

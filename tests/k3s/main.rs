@@ -19,6 +19,7 @@ mod real;
 mod refusals;
 mod start;
 mod token;
+mod transition;
 #[path = "../cgroup/tree.rs"]
 #[expect(dead_code, reason = "shared with the tests of cgroups")]
 mod tree;

@@ -22,7 +22,7 @@
 //! | image | a shell script that changes the fresh root; [`image`] can give it the programs of another version |
 //! | boot loader | [`loader`], on a directory |
 //! | `/init`, time server | [`init`]; unlike `/init`, it never holds k3s back during a trial |
-//! | partition `config` | a directory, which `applianced` cannot mount: cluster.yaml works, but no node.yaml is stored |
+//! | partition `config` | a directory |
 //! | k3s | the test's script, by [`Plan::k3s`] |
 //!
 //! [`bare`] applies the same stand-ins to a node without PID 1.

@@ -4,11 +4,11 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use clusteros_init::agent::machine::{appliance_status, shared_config, upgrade_state};
+use clusteros_init::agent::machine::shared_config;
 use clusteros_init::agent::paths::Paths;
 
 use crate::cluster::Cluster;
-use crate::kit::{wait_until, within};
+use crate::kit::within;
 use crate::machine::TURNS_TIMEOUT;
 use crate::machine::bare::{activate, boot, publish};
 use crate::machine::laptop::Laptop;
@@ -20,26 +20,6 @@ fn follow(cluster: &Cluster, numbers: &[u8], names: &str) {
     let logins = || Vec::from_iter(numbers.iter().map(|number| activate(&cluster[*number].node.root)));
     let has_followed = within(TURNS_TIMEOUT, || logins().iter().all(|found| found.as_deref() == Some(names)));
     assert!(has_followed, "{:?}\n{}", logins(), String::from_iter(numbers.iter().map(|number| cluster[*number].log())));
-}
-
-#[test]
-fn the_owner_cannot_restart_k3s_while_a_machine_is_upgraded() {
-    need!("the_owner_cannot_restart_k3s", no_wireguard());
-    let node = Node::new();
-    let (laptop, paths) = (Laptop::new(node.root.join("laptop")), Paths::new(node.root.clone()));
-    boot(&node.root, &laptop.login(&["a"]));
-    let cluster = Cluster::of([(node, Gossip::Ours)]);
-    wait_until("its membership", TURNS_TIMEOUT, || shared_config::cluster(&paths).is_ok());
-    appliance_status::update(&paths, |status| status.runs_k3s = true).expect("the status");
-    let begun = upgrade_state::update_ledger(&paths, |own| {
-        own.ledger.begin("other", &"2".parse().expect("a version"), crate::namespaces::now());
-    });
-    assert!(begun.is_ok());
-    let keys = laptop.login(&["a", "b"]);
-    let restart = laptop.write("k3s.yaml", &format!("{keys}k3s: {{server: {{v: 1}}}}\n"));
-    let (code, _, error) = cluster[1].cli(&["config", "apply", "--all", &restart]);
-    assert!(code == Some(78) && error.contains("a machine is being upgraded"), "{error}");
-    publish(&cluster, 1, &laptop, &["config", "apply", "--all", &laptop.write("keys.yaml", &keys)], "");
 }
 
 #[test]
@@ -65,6 +45,12 @@ fn machines_get_a_second_key_and_lose_the_first() {
     let said = publish(&cluster, 1, &laptop, &["config", "edit", "--all"], &format!("cp {both}"));
     assert!(said.contains("+ login.ssh_authorized_keys: ssh-ed25519") && !said.contains("hunter2"), "{said}");
     follow(&cluster, &[1, 2], "ab");
+    // The other settings come after the keys.
+    let has_settings = || {
+        let root = &cluster[2].node.root;
+        activate(root).is_some() && shared_config::history(&Paths::new(root.clone())).in_force().is_some()
+    };
+    assert!(within(TURNS_TIMEOUT, has_settings), "{}", cluster[2].log());
     let shown = cluster.run(2, &["config", "show"]);
     assert!(shown.contains("k3s.server.agent-token") && shown.contains("cluster.yaml") && !shown.contains("hunter2"));
     let stored = cluster.path(2, "cluster-config.json");

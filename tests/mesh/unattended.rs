@@ -11,12 +11,12 @@ use crate::need;
 const BROKEN: &str = r#"rm usr/bin/gossipd
 sed -i 's/"trial-boot"/&, "5"/' etc/cluster-os/units.d/40-upgrade.toml"#;
 
-fn logs_in(site: &Site, key: &str, machine: &Machine) -> bool {
+pub fn logs_in(site: &Site, key: &str, machine: &Machine) -> bool {
     let (code, name, _) = site.ssh(key, machine, "hostname");
     code == Some(0) && name.trim() == machine.name
 }
 
-fn is_refused(site: &Site, key: &str, machine: &Machine) -> bool {
+pub fn is_refused(site: &Site, key: &str, machine: &Machine) -> bool {
     let (code, _, error) = site.ssh(key, machine, "true");
     code == Some(255) && error.contains("Permission denied (publickey)")
 }

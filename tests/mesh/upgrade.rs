@@ -1,6 +1,8 @@
 //! Tests `node-agent upgrade --all` on [machines](crate::machine). A script stands in for k3s.
 
 mod channel;
+mod releases;
+mod soak;
 
 use std::fs;
 use std::path::PathBuf;

@@ -2,17 +2,38 @@
 
 use std::collections::VecDeque;
 
+use clusteros_init::cluster::alerts::journal::Item;
 use clusteros_init::cluster::alerts::machine::{Action, Event};
-use clusteros_init::cluster::alerts::message::Message;
+use clusteros_init::cluster::alerts::message::{Health, Message};
 use clusteros_init::cluster::alerts::post::Outcome;
-use clusteros_init::cluster::alerts::view::{Member, View};
+use clusteros_init::cluster::alerts::view::{Member, Presence, View};
 use clusteros_init::cluster::summary::{SharedConfig, Summary};
 use clusteros_init::rng::Rng;
 
+use crate::calendar::MACHINES;
 use crate::machine::{NAMES, index};
 use crate::world::{Timer, World};
 
-const LOSS_PERCENT: usize = 1;
+/// A line that the owner has read.
+pub struct Told {
+    pub time: u64,
+    pub sender: usize,
+    pub item: Item,
+}
+
+/// What the service for alerts has got, and what that has cost.
+#[derive(Default)]
+pub struct Inbox {
+    pub told: Vec<Told>,
+    pub posts: usize,
+    /// The times of all posts, including those that have failed.
+    pub attempts: Vec<u64>,
+    pub heartbeats: Vec<u64>,
+    /// Whether it refuses all posts, while heartbeats work.
+    pub is_revoked: bool,
+    pub messages: usize,
+    pub writes: [usize; MACHINES],
+}
 
 impl World {
     pub fn wake_alerts(&mut self, at: usize) {
@@ -20,10 +41,21 @@ impl World {
     }
 
     pub fn show_members(&mut self, at: usize) {
-        let member =
-            |(name, presence): (&str, _)| (name.into(), Member { id: name.into(), presence, is_ephemeral: false });
-        let members = NAMES.into_iter().zip(self.machines[at].system().members).map(member).collect();
-        self.tell_alerts(at, Event::View(Some(View { members, ..View::default() })));
+        let own = &self.machines[at];
+        let member = |other: usize| {
+            let script = &self.machines[other].script;
+            let presence = match own.system().members[other] {
+                _ if own.script.is_blind && other != at => Presence::Unknown,
+                Presence::Alive if script.is_mute => Presence::Mute,
+                presence => presence,
+            };
+            let member = Member { id: NAMES[other].into(), presence, is_ephemeral: script.is_ephemeral };
+            (!script.is_removed).then(|| (NAMES[other].into(), member))
+        };
+
+        let members = self.all().filter_map(member).collect();
+        let view = View { members, guests: self.guests.clone(), is_blind: own.script.is_blind };
+        self.tell_alerts(at, Event::View((!own.script.is_removed).then_some(view)));
     }
 
     pub fn tell_alerts(&mut self, at: usize, event: Event) {
@@ -41,34 +73,59 @@ impl World {
 
     fn perform(&mut self, at: usize, action: Action) -> Option<(usize, Event)> {
         let outcome = if self.is_online(at) { Outcome::Delivered } else { Outcome::Failed("no route".to_owned()) };
-        let mut receiver =
-            |name: &str| Some(index(name)).filter(|to| self.reaches(at, *to) && self.rng.below(100) >= LOSS_PERCENT);
+        let outcome = self.machines[at].script.outcome.clone().unwrap_or(outcome);
+        self.inbox.messages += usize::from(matches!(action, Action::Send(..)));
+
+        let mut receiver = |name: &str| {
+            Some(index(name)).filter(|to| self.reaches(at, *to) && self.rng.below(100) >= self.loss_percent)
+        };
         match action {
-            Action::Send(name, message) => Some((receiver(&name)?, Event::Message(NAMES[at].to_owned(), message))),
+            Action::Send(name, message) => {
+                let to = receiver(&name).filter(|to| !self.machines[*to].script.ignores_polls)?;
+                Some((to, Event::Message(NAMES[at].to_owned(), message)))
+            }
             Action::AskSummary(name) => receiver(&name).map(|to| (at, Event::Summary(name, self.summary(to)))),
             Action::Inspect => Some((at, Event::Inspected(self.inspect(at)))),
+            Action::Post(_) if self.machines[at].script.hangs => None,
+            Action::Post(_) if self.inbox.is_revoked => Some((at, Event::Posted(Outcome::Failed("403".to_owned())))),
             Action::Post(post) => {
+                self.inbox.attempts.push(self.now);
                 if outcome == Outcome::Delivered {
                     self.audit_post(at, &post);
+                    self.inbox.posts += 1;
+                    self.inbox.told.extend(post.items.into_iter().map(|item| Told {
+                        time: self.now,
+                        sender: at,
+                        item,
+                    }));
                 }
                 Some((at, Event::Posted(outcome)))
             }
             Action::Heartbeat => {
                 if outcome == Outcome::Delivered {
                     self.audit_heartbeat();
+                    self.inbox.heartbeats.push(self.now);
                 }
                 Some((at, Event::HeartbeatSent(outcome)))
             }
             Action::Store(stored) => {
                 self.machines[at].disk.journal = Some(stored);
+                self.inbox.writes[at] += 1;
                 None
             }
         }
     }
 
     fn summary(&self, at: usize) -> Box<Summary> {
-        let summary = Summary { config: Some(SharedConfig::default()), ..Summary::default() };
-        Box::new(summary.with_findings(&self.findings(at)))
+        let script = &self.machines[at].script;
+        let config = (!script.ignores_polls || script.is_slow).then(SharedConfig::default);
+        let summary = Summary { config, ..Summary::default() };
+        Box::new(match script.health.clone() {
+            Some(Health { problem, findings, .. }) => {
+                Summary { healthy: Some(problem.is_none()), problem, findings, ..summary }
+            }
+            None => summary.with_findings(&self.findings(at)),
+        })
     }
 
     /// `node-agent alerts mute`, or `unmute`, on the last machine whose agent runs.

@@ -6,34 +6,35 @@ use clusteros_init::logs::line::date;
 use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::upgrade::Version;
 
+use crate::owner::Edit;
+use crate::release::{BROKEN, Quality};
+
 pub const MINUTE: u64 = 60;
 pub const HOUR: u64 = 3600;
 pub const DAY: u64 = 86_400;
 /// Monday, 2027-01-04.
 pub const START: u64 = 1_799_020_800;
+/// The size of the largest cluster.
 pub const MACHINES: usize = 10;
 pub const WINDOW_SECS: u64 = 4 * HOUR;
-/// The last periods have no new fault: one with a good release, and one with a broken one.
-const CALM_PERIODS: u64 = 2;
+/// The last periods have no new fault: two with a good release, and one with a broken one.
+const CALM_PERIODS: u64 = 3;
 
-/// What an image does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Quality {
-    Good,
-    /// Its kernel panics before any unit starts.
-    Panics,
-    /// Its unit `ssh` fails.
-    BreaksSsh,
-    /// Its unit `ssh` keeps restarting.
-    CrashesSsh,
-    /// Its k3s does not start.
-    BreaksK3s,
-    /// Its node is Ready, and starts no pod.
-    BreaksPods,
-}
+/// The number of machines, and how many of them are servers. Without a server none runs k3s.
+pub type Shape = (usize, usize);
+pub const LARGE: Shape = (MACHINES, 3);
+pub const SMALL: [Shape; 5] = [(1, 1), (2, 1), (2, 2), (3, 1), (3, 3)];
 
-const BROKEN: [Quality; 5] =
-    [Quality::Panics, Quality::BreaksSsh, Quality::CrashesSsh, Quality::BreaksK3s, Quality::BreaksPods];
+const GOOD_EDITS: [Edit; 5] = [Edit::Firewall, Edit::Option, Edit::Patch, Edit::Minor, Edit::Everything];
+const WRONG_EDITS: [Edit; 7] = [
+    Edit::Unconfirmed,
+    Edit::Typo,
+    Edit::ClosedSsh,
+    Edit::WrongOption,
+    Edit::WrongAgentOption,
+    Edit::BrokenPatch,
+    Edit::SkippedMinor,
+];
 
 /// A fault of a machine that keeps running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +55,6 @@ pub enum Defect {
 
 /// A set of machines, with a bit for each.
 pub type Machines = u16;
-pub const ALL: Machines = (1 << MACHINES) - 1;
 
 /// A fault that ends by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ pub enum Incident {
     DiskFails(usize),
     DiskDies(usize),
     /// The owner signs another cluster.yaml.
-    Edit,
+    Edit(Edit),
 }
 
 pub struct Calendar {
@@ -89,11 +89,12 @@ pub struct Calendar {
     pub incidents: Vec<(u64, Incident)>,
     pub end: u64,
     pub is_storm: bool,
-    pub servers: [usize; 3],
+    pub size: usize,
+    pub servers: Vec<usize>,
     /// The agent whose certificate no restart renews, and when that expires.
-    pub stuck_certificate: (usize, u64),
+    pub stuck_certificate: Option<(usize, u64)>,
     /// The values of `upgrade.window` and `upgrade.wait`.
-    pub window: &'static str,
+    pub window: Option<&'static str>,
     pub wait_secs: u64,
     /// Each period begins with a release, and has one window at this offset.
     period_secs: u64,
@@ -110,13 +111,44 @@ pub fn version_at(time: u64) -> Version {
 }
 
 impl Calendar {
-    /// Weekly releases and faults. In about half of the years the disk that dies is a server's.
-    pub fn year(seed: u64) -> Calendar {
-        let mut calendar = Calendar::new(seed, 53, 7 * DAY, ("0 3 * * 0", 6 * DAY + 3 * HOUR), 3 * DAY);
+    /// A window each Sunday, and no incident.
+    pub fn weekly(seed: u64, (size, servers): Shape) -> Calendar {
+        // The names decide which machines read the channel, so the servers have other ones in each run.
+        let first = seed as usize / SMALL.len() % size;
+        Calendar {
+            incidents: Vec::new(),
+            end: START,
+            is_storm: false,
+            size,
+            servers: (first..first + servers).map(|at| at % size).collect(),
+            stuck_certificate: None,
+            window: Some("0 3 * * 0"),
+            wait_secs: 3 * DAY,
+            period_secs: 7 * DAY,
+            window_offset: 6 * DAY + 3 * HOUR,
+            troubled: Vec::new(),
+            rng: SplitMix64(seed),
+        }
+    }
+
+    /// Three windows a day, and no incident.
+    pub fn hurried(seed: u64, shape: Shape) -> Calendar {
+        Calendar {
+            window: Some("0 3,11,19 * * *"),
+            wait_secs: HOUR,
+            period_secs: 8 * HOUR,
+            window_offset: 3 * HOUR,
+            ..Calendar::weekly(seed, shape)
+        }
+    }
+
+    /// Weekly releases and faults, and monthly edits. With three servers a disk dies, in half of the years a server's.
+    pub fn year(seed: u64, shape: Shape) -> Calendar {
+        let mut calendar = Calendar::weekly(seed, shape).with_releases(53);
         // One machine misses the owner's last edits, and returns weeks later.
-        let absent = Outage::Power(1 << calendar.rng.below(MACHINES));
+        let absent = Outage::Power(1 << calendar.rng.below(calendar.size));
         calendar.add_outage(START + 2 * HOUR, 20 * DAY, absent);
-        calendar.incidents.extend([3, 5].map(|hours| (START + hours * HOUR, Incident::Edit)));
+        calendar.incidents.extend([3, 5].map(|hours| (START + hours * HOUR, Incident::Edit(Edit::Option))));
         for period in 1..53 - CALM_PERIODS {
             let times = [calendar.in_window(period), START + period * 7 * DAY + calendar.below(7 * DAY)];
             times.into_iter().for_each(|time| calendar.add_random_outage(time, 2 * DAY));
@@ -125,16 +157,24 @@ impl Calendar {
             calendar.add_random_defects(time, 2 * DAY);
         }
 
-        let victim = if calendar.below(2) == 0 { calendar.servers[calendar.rng.below(3)] } else { calendar.agent() };
-        let fails = START + 30 * DAY + calendar.below(250 * DAY);
-        calendar
-            .incidents
-            .extend([(fails, Incident::DiskFails(victim)), (fails + 9 * DAY, Incident::DiskDies(victim))]);
-        calendar.stuck_certificate.1 = START + 200 * DAY + calendar.below(150 * 24) * HOUR;
+        if calendar.servers.len() == 3 {
+            let is_server = shape != LARGE || calendar.below(2) == 0;
+            let victim = if is_server { calendar.servers[calendar.rng.below(3)] } else { calendar.agent() };
+            let fails = START + 30 * DAY + calendar.below(250 * DAY);
+            calendar
+                .incidents
+                .extend([(fails, Incident::DiskFails(victim)), (fails + 9 * DAY, Incident::DiskDies(victim))]);
+        }
+        let expiry = START + 200 * DAY + calendar.below(150 * 24) * HOUR;
+        calendar.stuck_certificate = (shape == LARGE).then_some(((calendar.servers[0] + 3) % MACHINES, expiry));
 
         for month in 1..11 {
             let time = calendar.next_calm(START + month * 30 * DAY);
             calendar.add_blocked_port(time);
+
+            let time = calendar.in_window(month * 5 - 2);
+            calendar.add_edit(time, &WRONG_EDITS);
+            calendar.add_edit(time + 2 * DAY, &GOOD_EDITS);
         }
         let muted = calendar.next_calm(START + 40 * DAY);
         let unmuted = calendar.next_calm(muted + 30 * DAY);
@@ -143,16 +183,16 @@ impl Calendar {
     }
 
     /// Three releases a day. Faults overlap in each window, and the owner edits cluster.yaml meanwhile.
-    pub fn storm(seed: u64) -> Calendar {
-        let mut calendar = Calendar::new(seed, 12, 8 * HOUR, ("0 3,11,19 * * *", 3 * HOUR), HOUR);
+    pub fn storm(seed: u64, shape: Shape) -> Calendar {
+        let mut calendar = Calendar::hurried(seed, shape).with_releases(13);
         calendar.is_storm = true;
-        for period in 1..12 - CALM_PERIODS {
+        for period in 1..13 - CALM_PERIODS {
             for _ in 0..calendar.below(5) {
                 let time = calendar.in_window(period);
                 calendar.add_random_outage(time, 3 * HOUR);
             }
             let time = calendar.in_window(period);
-            calendar.incidents.push((time, Incident::Edit));
+            calendar.add_edit(time, if period % 2 == 0 { &WRONG_EDITS } else { &GOOD_EDITS });
 
             let time = calendar.in_window(period);
             calendar.add_random_defects(time, 90 * MINUTE);
@@ -160,39 +200,42 @@ impl Calendar {
 
         calendar.add_blocked_port(START + 70 * MINUTE);
         calendar.add_full_disk(START + HOUR..START + 90 * HOUR, START + 150 * MINUTE..START + 89 * HOUR);
-        let (time, victim) = (calendar.in_window(6), calendar.agent());
-        calendar.incidents.push((time, Incident::DiskDies(victim)));
+        if shape == LARGE {
+            let (time, victim) = (calendar.in_window(6), calendar.agent());
+            calendar.incidents.push((time, Incident::DiskDies(victim)));
+        }
         calendar.sorted()
     }
 
-    fn new(seed: u64, periods: u64, period_secs: u64, window: (&'static str, u64), wait_secs: u64) -> Calendar {
-        let mut rng = SplitMix64(seed);
-        let mut incidents = vec![(START + 20 * MINUTE, Incident::Edit)];
+    /// Adds a release for each period, and the first and the last edit.
+    fn with_releases(mut self, periods: u64) -> Calendar {
         for period in 0..periods {
             let is_good = match periods - period {
                 1 => false,
-                2 => true,
-                _ => rng.below(4) > 0,
+                2..=CALM_PERIODS => true,
+                _ => self.below(3) > 0,
             };
-            let broken = BROKEN[rng.below(BROKEN.len())];
-            let quality = if is_good { Quality::Good } else { broken };
-            incidents.push((START + period * period_secs, Incident::Release(quality)));
+            let quality = if is_good { Quality::Good } else { BROKEN[self.rng.below(BROKEN.len())] };
+            self.incidents.push((START + period * self.period_secs, Incident::Release(quality)));
         }
-        // The names decide which machines read the channel, so the servers have other ones in each run.
-        let first = rng.below(MACHINES);
-        Calendar {
-            incidents,
-            end: START + periods * period_secs,
-            is_storm: false,
-            servers: [0, 1, 2].map(|at| (first + at) % MACHINES),
-            stuck_certificate: ((first + 3) % MACHINES, START + 365 * DAY),
-            window: window.0,
-            wait_secs,
-            period_secs,
-            window_offset: window.1,
-            troubled: Vec::new(),
-            rng,
+
+        self.end = START + periods * self.period_secs;
+        self.incidents.push((START + 20 * MINUTE, Incident::Edit(Edit::Firewall)));
+        self.incidents.push((self.end - 2 * self.period_secs, Incident::Edit(Edit::Everything)));
+        self
+    }
+
+    /// One of `edits`. A change of the keys may follow, while its result is open or after it.
+    fn add_edit(&mut self, time: u64, edits: &[Edit]) {
+        self.incidents.push((time, Incident::Edit(edits[self.rng.below(edits.len())])));
+        if self.below(2) == 0 {
+            let later = time + 1 + self.below(2 * HOUR);
+            self.incidents.push((later, Incident::Edit(Edit::Keys)));
         }
+    }
+
+    pub fn everyone(&self) -> Machines {
+        (1 << self.size) - 1
     }
 
     pub fn is_in_window(&self, time: u64) -> bool {
@@ -214,13 +257,14 @@ impl Calendar {
     }
 
     fn add_random_outage(&mut self, time: u64, max_secs: u64) {
-        let (one, some) = (1 << self.rng.below(MACHINES), 1 + self.below(u64::from(ALL) - 1) as Machines);
+        let (one, some) =
+            (1 << self.rng.below(self.size), 1 + self.below(u64::from(self.everyone() - 1).max(1)) as Machines);
         let outage = match self.below(9) {
             0 | 1 => Outage::Power(one),
             // The first machine is usually the coordinator.
             2 => Outage::Power(1),
             3 => Outage::Power(some),
-            4 => Outage::Power(ALL),
+            4 => Outage::Power(self.everyone()),
             5 => Outage::Partition { machines: one, is_online: false },
             kind @ (6 | 7) => Outage::Partition { machines: some, is_online: kind == 6 },
             _ => Outage::Internet,
@@ -234,7 +278,7 @@ impl Calendar {
     fn add_random_defects(&mut self, time: u64, max_secs: u64) {
         use Defect::{BrokenWorkload, CrashingService, FailingJob, NoInodes, ReadOnlyDisk, WrongClock};
 
-        let at = self.rng.below(MACHINES);
+        let at = self.rng.below(self.size);
         if self.below(8) == 0 {
             return (0..5).for_each(|crash| self.add_outage(time + crash * 20 * MINUTE, 1, Outage::Power(1 << at)));
         }
@@ -245,7 +289,7 @@ impl Calendar {
             let defect =
                 [CrashingService, FailingJob, BrokenWorkload, ReadOnlyDisk, NoInodes, WrongClock][self.rng.below(6)];
             // Two wrong clocks could outvote a right one.
-            self.add_defect(start..start + secs, if defect == WrongClock { self.servers[1] } else { at }, defect);
+            self.add_defect(start..start + secs, if defect == WrongClock { self.servers[0] } else { at }, defect);
         }
     }
 
@@ -262,14 +306,18 @@ impl Calendar {
         time
     }
 
-    /// It needs a calm time: a trial cannot tell it from a broken image.
+    /// It needs a calm time: a trial cannot tell it from a broken image. Only a third machine shows whose port it is.
     fn add_blocked_port(&mut self, time: u64) {
-        let (at, secs) = (self.rng.below(MACHINES), 1 + self.below(HOUR));
+        if self.size < MACHINES {
+            return;
+        }
+
+        let (at, secs) = (self.rng.below(self.size), 1 + self.below(HOUR));
         self.add_defect(time..time + secs, at, Defect::BlockedPort);
     }
 
     fn add_full_disk(&mut self, span: Range<u64>, muted: Range<u64>) {
-        let at = self.stuck_certificate.0;
+        let at = (self.servers[0] + 3) % self.size;
         self.add_defect(span, at, Defect::FullDisk);
         self.incidents.extend([(muted.start, Incident::Mute(at, true)), (muted.end, Incident::Mute(at, false))]);
     }

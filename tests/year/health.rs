@@ -1,5 +1,8 @@
 //! What a machine can read about itself. The functions of the programs make its findings of that.
 
+use std::collections::BTreeSet;
+
+use clusteros_init::appliance::config::probation::Examination;
 use clusteros_init::appliance::image_findings;
 use clusteros_init::cluster::alerts::message::Health;
 use clusteros_init::cluster::alerts::smart::CHECK_INTERVAL_SECS;
@@ -7,16 +10,18 @@ use clusteros_init::cluster::clocks::{Comparison, Reading, Source};
 use clusteros_init::control::status::{HistoryEntry, UnitStatus};
 use clusteros_init::findings::connection::Connection;
 use clusteros_init::findings::file_system::{FileSystem, STATE_DIRECTORY};
-use clusteros_init::findings::{Findings, unit};
+use clusteros_init::findings::{Finding, Findings, Kind, unit};
 use clusteros_init::logs::line::stamp;
 use clusteros_init::unit::UnitState::{self, Backoff, Done, Failed, Starting, Up};
+use clusteros_init::upgrade::checks::{Check, Results};
 
-use crate::calendar::{Defect, HOUR, MACHINES, MINUTE, Quality};
+use crate::calendar::{Defect, HOUR, MINUTE};
 use crate::machine::NAMES;
+use crate::release::Flaw;
 use crate::world::World;
 
 /// A service that crashes runs for this long, and is restarted at once. So it is up at every look.
-const RUN_SECS: u64 = 3;
+pub const RUN_SECS: u64 = 3;
 /// After an event the facts change by themselves for at most this long, and otherwise only at a full hour.
 const SETTLING_SECS: u64 = 5 * MINUTE;
 
@@ -43,14 +48,66 @@ impl World {
         all.extend(self.units(at).iter().filter_map(|it| unit::finding(it, now * 1000)));
         all.extend(disk.certificates.findings(now, disk.renewal.is_some()));
         all.extend(self.connection(at).findings());
-        all.extend(self.condition(at).finding());
+        all.extend(self.role(at).and_then(|_| self.condition(at).finding()));
+        all.extend(system.binary.problem.clone());
+        all.extend(disk.soak.as_ref().and_then(|soak| soak.finding(&system.version, None, now)));
         all.extend(self.clocks(at).finding());
         all.extend(machine.agent.iter().flat_map(|agent| &agent.look).flat_map(|look| look.findings.clone()));
         all.into_iter().collect()
     }
 
+    /// Runs all checks of a trial, or `only` these.
+    pub fn run_checks(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Results {
+        let units = self.units(at);
+        let findings = units.iter().filter_map(|it| unit::finding(it, self.now * 1000)).collect();
+        let mut results = Results::of_units(&units, &findings);
+
+        let probes = [
+            (Check::Login, self.runs_ssh(at)),
+            (Check::Peer, self.has_peer(at)),
+            (Check::Channel, self.reads_channel(at)),
+            (Check::Kubernetes, self.is_ready(at)),
+            (Check::PodTraffic, self.is_ready(at) && !self.shows(at, Flaw::PodTraffic)),
+        ];
+        for (check, works) in probes {
+            let result = if works { Ok(()) } else { Err(Finding::error(Kind::Unhealthy, format!("{check:?} fails"))) };
+            results.0.insert(check, result);
+        }
+
+        results.0.retain(|check, _| only.is_none_or(|only| only.contains(check)));
+        results
+    }
+
+    pub fn examine(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Examination {
+        Examination {
+            results: self.run_checks(at, only),
+            k3s_failure: unit::finding(&self.k3s_unit(at), self.now * 1000).map(|finding| finding.text),
+            switch: self.machines[at].system().binary.switch.clone(),
+        }
+    }
+
+    pub fn runs_ssh(&self, at: usize) -> bool {
+        !matches!(self.machines[at].flaw, Some(Flaw::FailedSsh | Flaw::CrashingSsh | Flaw::Logins))
+    }
+
+    pub fn has_peer(&self, at: usize) -> bool {
+        self.others(at).any(|to| self.machines[to].system.is_some() && self.sees(at, to) && self.has_tunnel(at, to))
+    }
+
+    pub fn reads_channel(&self, at: usize) -> bool {
+        self.is_online(at) && !self.shows(at, Flaw::Channel)
+    }
+
+    pub fn is_service_crashing(&self, at: usize) -> bool {
+        self.has(at, Defect::CrashingService) || self.shows(at, Flaw::Service)
+    }
+
     /// The answer to a poll. A year has five million, so one is repeated for as long as its facts stay.
     pub fn inspect(&mut self, at: usize) -> Health {
+        if let Some(health) = &self.machines[at].script.health {
+            return health.clone();
+        }
+
         let is_current = |taken: u64| taken >= self.changed + SETTLING_SECS && taken / HOUR == self.now / HOUR;
         let known = self.machines[at].agent.as_ref().and_then(|agent| agent.answer.as_ref());
         if let Some((_, health)) = known.filter(|(taken, _)| is_current(*taken)) {
@@ -79,9 +136,9 @@ impl World {
         let machine = &self.machines[at];
         let booted = machine.system().booted;
         let agent = unit_status("node-agent", [(if machine.agent.is_some() { Up } else { Starting }, booted)]);
-        let ssh = match machine.system().quality {
-            Quality::BreaksSsh => unit_status("ssh", [(Starting, booted), (Failed, booted)]),
-            quality => self.service(at, "ssh", quality == Quality::CrashesSsh),
+        let ssh = match machine.flaw {
+            Some(Flaw::FailedSsh) => unit_status("ssh", [(Starting, booted), (Failed, booted)]),
+            flaw => self.service(at, "ssh", flaw == Some(Flaw::CrashingSsh)),
         };
 
         // The job runs for the first half of each minute.
@@ -91,7 +148,12 @@ impl World {
         let backup = unit_status("backup", runs.filter(|(_, time)| *time <= self.now));
         let backup = UnitStatus { schedule: Some("* * * * *".to_owned()), ..backup };
 
-        vec![agent, ssh, self.service(at, "web", self.has(at, Defect::CrashingService)), backup]
+        vec![agent, ssh, self.service(at, "web", self.is_service_crashing(at)), backup, self.k3s_unit(at)]
+    }
+
+    fn k3s_unit(&self, at: usize) -> UnitStatus {
+        let unit = self.service(at, "k3s", self.is_k3s_crashing(at));
+        UnitStatus { state: if self.is_k3s_up(at) { Up } else { Starting }, ..unit }
     }
 
     fn service(&self, at: usize, name: &str, crashes: bool) -> UnitStatus {
@@ -116,8 +178,8 @@ impl World {
     }
 
     fn connection(&self, at: usize) -> Connection {
-        let mut connection = Connection::default();
-        for peer in (0..MACHINES).filter(|peer| *peer != at) {
+        let mut connection = Connection { is_bootstrap: at == 0, ..Connection::default() };
+        for peer in self.others(at) {
             let name = NAMES[peer].to_owned();
             if !self.sees(at, peer) {
                 connection.asking.push(format!("192.0.2.{peer}"));
@@ -141,7 +203,7 @@ impl World {
             let lag = if self.has(of, Defect::WrongClock) { 3 * MINUTE } else { of as u64 };
             Reading { unix_ms: (self.now - lag) * 1000, source: Source::Server, is_established: true }
         };
-        let peers = (0..MACHINES).filter(|peer| *peer != at && self.reaches(at, *peer));
+        let peers = self.all().filter(|peer| *peer != at && self.reaches(at, *peer));
         Comparison { own: reading(at), peers: peers.map(|peer| (NAMES[peer].to_owned(), reading(peer))).collect() }
     }
 }

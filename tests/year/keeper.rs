@@ -6,13 +6,14 @@ use std::time::Duration;
 use clusteros_init::upgrade::Architecture;
 use clusteros_init::upgrade::channel::Listing;
 use clusteros_init::upgrade::coordinator::{Action, Coordinator, Event};
+use clusteros_init::upgrade::lease::{Reason, Urgency};
 use clusteros_init::upgrade::ledger::Ledger;
 use clusteros_init::upgrade::manifest::Claim;
 use clusteros_init::upgrade::rollout::{MemberState, RemoteAction, Report};
 use clusteros_init::upgrade::scheduler::{KEEPERS, Now, PollError, Settings, Step};
 use clusteros_init::upgrade::turn::Survey;
 
-use crate::calendar::{MACHINES, MINUTE};
+use crate::calendar::MINUTE;
 use crate::machine::{NAMES, Rollout, index};
 use crate::world::{Timer, World};
 
@@ -22,8 +23,9 @@ impl World {
         if self.machines[at].disk.has_untold_rollback {
             self.machines[at].disk.has_untold_rollback = self.share_with_all(at).len() == 1;
         }
+        self.end_needless_soak(at);
         self.gather_evidence(at);
-        if self.machines[at].disk.has_untold_rollback || self.unproven(at).is_some() {
+        if self.machines[at].disk.has_untold_rollback && self.calendar.size > 1 || self.unproven(at).is_some() {
             self.after(at, Timer::Channel, MINUTE..MINUTE + 1);
         }
         loop {
@@ -43,17 +45,18 @@ impl World {
     /// A clock is trusted once it has a time server, or has run for ten minutes.
     fn clock(&self, at: usize) -> Now {
         let is_trusted = self.is_online(at) || self.now >= self.machines[at].system().booted + 10 * MINUTE;
-        Now { unix: self.now, is_trusted }
+        Now { unix: self.now, is_trusted: is_trusted && !self.machines[at].script.doubts_clock }
     }
 
     /// Has `to` merge the ledger of `from`.
     fn share(&mut self, from: usize, to: usize) -> Option<Report> {
         let offered = self.reaches(from, to).then(|| self.machines[from].disk.ledger.clone())?;
+        let is_busy = self.is_changing(to);
         let (disk, system, agent) = self.machines[to].parts();
         let before = disk.ledger.clone();
         disk.ledger.merge(&offered);
         let (ledger, version) = (Some(disk.ledger.clone()), Some(system.version.to_string()));
-        let (has_channel, is_busy) = (agent.channel.is_some(), system.config.shared_trial().is_some());
+        let has_channel = agent.channel.is_some();
         let report = Report { ledger, version, has_channel, is_busy, ..Report::default() };
         if disk.ledger != before {
             self.after(to, Timer::Channel, 1..2);
@@ -62,7 +65,7 @@ impl World {
     }
 
     fn share_with_all(&mut self, from: usize) -> BTreeMap<String, Report> {
-        (0..MACHINES).filter_map(|to| Some((NAMES[to].to_owned(), self.share(from, to)?))).collect()
+        self.all().filter_map(|to| Some((NAMES[to].to_owned(), self.share(from, to)?))).collect()
     }
 
     fn poll_channel(&mut self, at: usize, settings: &Settings) {
@@ -72,27 +75,36 @@ impl World {
         if !disk.scheduler.ranked(self.now, settings, keepers.len()) {
             return keepers.iter().for_each(|other| disk.ledger.merge(other));
         }
-        let (reports, now, is_online) = (self.share_with_all(at), self.clock(at), self.is_online(at));
-        let version = self.releases.keys().next_back().expect("a release").clone();
+        let (reports, now, is_online) = (self.share_with_all(at), self.clock(at), self.reads_channel(at));
+        let version =
+            self.machines[at].script.offered.as_ref().or(self.releases.keys().next_back()).expect("a release").clone();
         let listing = Listing { claim: Claim { architecture: Architecture::default(), version }, file: "file".into() };
         let disk = &mut self.machines[at].disk;
-        disk.scheduler.learn(reports.values(), &mut disk.ledger);
-        let files = disk.scheduler.wanted(vec![listing], &disk.ledger).into_iter().map(|it| it.claim).collect();
-        let files = if is_online { Ok(files) } else { Err(PollError::Unavailable("no route".to_owned())) };
-        disk.scheduler.polled(now, settings, &disk.ledger, files);
+        disk.scheduler.learn(reports.iter(), &mut disk.ledger);
+        let index = if is_online { Ok(vec![listing]) } else { Err(PollError::Unavailable("no route".to_owned())) };
+        let wanted = index.and_then(|index| disk.scheduler.wanted(index, &disk.ledger));
+        disk.scheduler.polled(now, &disk.ledger, wanted.map(|all| all.into_iter().map(|it| it.claim).collect()));
+    }
+
+    pub fn member_states(&mut self, at: usize, run: &str) -> Vec<(String, MemberState)> {
+        let members = Vec::from_iter(self.all().filter(|to| !self.machines[*to].script.is_removed));
+        let mut state = |to| match self.ask(at, to, run, RemoteAction::Report) {
+            Some(report) => MemberState::Report(Box::new(report)),
+            None if self.sees(at, to) => MemberState::Silent,
+            None => MemberState::Away("failed"),
+        };
+        members.into_iter().map(|to| (NAMES[to].to_owned(), state(to))).collect()
     }
 
     fn survey(&mut self, at: usize, settings: &Settings) {
         let run = format!("{} {}", NAMES[at], self.now);
-        let mut state = |to| match self.ask(at, to, &run, RemoteAction::Report).zip(self.share(at, to)) {
-            Some((report, Report { ledger, .. })) => {
-                let is_needed_by_etcd = report.is_server.then(|| self.is_needed_by_etcd(to));
-                MemberState::Report(Box::new(Report { ledger, is_needed_by_etcd, ..report }))
-            }
-            None if self.sees(at, to) => MemberState::Silent,
-            None => MemberState::Away("failed"),
-        };
-        let members: Vec<_> = (0..MACHINES).map(|to| (NAMES[to].to_owned(), state(to))).collect();
+        let mut members = self.member_states(at, &run);
+        for (name, state) in &mut members {
+            let MemberState::Report(report) = state else { continue };
+            report.is_needed_by_etcd = report.is_server.then(|| self.is_needed_by_etcd(index(name)));
+            report.ledger = self.share(at, index(name)).and_then(|answer| answer.ledger);
+        }
+
         let survey = Survey { own: NAMES[at], members: &members, can_drain: self.machines[at].is_server };
         let (now, disk) = (self.clock(at), &mut self.machines[at].disk);
         let before = disk.ledger.clone();
@@ -102,6 +114,10 @@ impl World {
         }
         let answers = self.share_with_all(at);
         let Some(turn) = turn.filter(|turn| turn.is_granted(&answers)) else { return };
+        if self.take_lease(at, Reason::Image, Urgency::Routine).is_err() {
+            return;
+        }
+
         self.audit_turn(at, &turn.attempt);
         let (versions, urls) = (vec![turn.attempt.version.to_string()], vec![String::new()]);
         let (coordinator, action) =
@@ -132,6 +148,7 @@ impl World {
         self.log(NAMES[at], format_args!("ends a turn: {result:?}"));
         let (disk, _, agent) = self.machines[at].parts();
         disk.scheduler.turn_ended(&agent.rollout.take().expect("a rollout").turn, result);
+        self.release_lease(at, Reason::Image);
         self.follow_channel(at);
     }
 }

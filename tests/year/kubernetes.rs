@@ -9,22 +9,40 @@ use clusteros_init::cluster::k3s::renewal::certificates::{Certificate, Certifica
 use clusteros_init::cluster::k3s::renewal::lock::{Cluster, Lock};
 use clusteros_init::cluster::k3s::renewal::{Facts, Step, Surroundings};
 use clusteros_init::rng::Rng;
+use clusteros_init::upgrade::lease::{Reason, Urgency};
 use clusteros_init::upgrade::pod_evidence::{Observation, Pods};
 
-use crate::calendar::{DAY, HOUR, Quality, START};
+use crate::audit::Cause;
+use crate::binary::Build;
+use crate::calendar::{DAY, HOUR, MINUTE, START};
+use crate::lease::Reach;
 use crate::machine::NAMES;
+use crate::release::Flaw;
 use crate::world::{Timer, World};
 
-/// What the API answers.
-struct Api(Option<Cluster>);
+/// The state of the unit `k3s`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Process {
+    Starting,
+    Up,
+    Crashing,
+}
 
-impl Surroundings for Api {
+impl Surroundings for Reach<'_> {
     fn is_clock_confirmed(&mut self) -> bool {
         true
     }
 
     fn cluster(&mut self) -> Result<Cluster, String> {
-        self.0.clone().ok_or_else(|| "no answer".to_owned())
+        let down = self.world.servers().filter(|server| !self.world.serves(*server, self.at));
+        let servers_down = down.map(|server| NAMES[server].to_owned()).collect();
+        let cluster = Cluster { lock: self.world.renewal_lock.clone(), servers_down };
+        self.world.is_ready(self.at).then_some(cluster).ok_or_else(|| "no answer".to_owned())
+    }
+
+    fn take_lease(&mut self, is_overdue: bool) -> Result<(), String> {
+        let urgency = if is_overdue { Urgency::Overdue } else { Urgency::Routine };
+        self.world.take_lease(self.at, Reason::Certificates, urgency).map_err(|obstacle| obstacle.to_string())
     }
 }
 
@@ -36,8 +54,30 @@ fn valid_until(not_after: u64) -> Certificates {
 impl World {
     /// Every certificate expires within the year.
     pub fn first_certificates(&mut self, at: usize) -> Certificates {
-        let (stuck, expiry) = self.calendar.stuck_certificate;
-        valid_until(if at == stuck { expiry } else { START + 100 * DAY + self.rng.next() % (250 * 24) * HOUR })
+        match self.calendar.stuck_certificate {
+            Some((stuck, expiry)) if stuck == at => valid_until(expiry),
+            _ => valid_until(START + 100 * DAY + self.rng.next() % (250 * 24) * HOUR),
+        }
+    }
+
+    pub fn servers(&self) -> impl Iterator<Item = usize> {
+        self.calendar.servers.iter().copied()
+    }
+
+    pub fn role(&self, at: usize) -> Option<Role> {
+        self.servers().next().map(|_| if self.machines[at].is_server { Role::Server } else { Role::Agent })
+    }
+
+    pub fn build(&self, at: usize) -> Build {
+        Build::of(self.machines[at].disk.k3s.selected)
+    }
+
+    pub fn k3s_option(&self, at: usize) -> i64 {
+        self.machines[at].system().active.values.options[usize::from(self.machines[at].is_server)]
+    }
+
+    pub fn is_k3s_crashing(&self, at: usize) -> bool {
+        self.shows(at, Flaw::K3s) || self.machines[at].system.as_ref().is_some_and(|it| it.k3s == Process::Crashing)
     }
 
     pub fn certificate_expiry(&self, at: usize) -> u64 {
@@ -45,16 +85,18 @@ impl World {
     }
 
     pub fn is_k3s_up(&self, at: usize) -> bool {
-        self.machines[at].system.as_ref().is_some_and(|it| it.is_k3s_started && it.quality != Quality::BreaksK3s)
+        self.machines[at].system.as_ref().is_some_and(|it| it.k3s == Process::Up)
+            && !self.shows(at, Flaw::K3s)
             && self.now < self.certificate_expiry(at)
     }
 
-    fn serves(&self, server: usize, at: usize) -> bool {
+    pub fn serves(&self, server: usize, at: usize) -> bool {
         self.is_k3s_up(server) && self.has_tunnel(at, server)
     }
 
     pub fn is_ready(&self, at: usize) -> bool {
-        self.is_k3s_up(at) && self.calendar.servers.iter().filter(|server| self.serves(**server, at)).count() >= 2
+        self.is_k3s_up(at)
+            && 2 * self.servers().filter(|server| self.serves(*server, at)).count() > self.calendar.servers.len()
     }
 
     /// What a machine makes of the answer of kubectl about its Node.
@@ -73,69 +115,88 @@ impl World {
     pub fn lacks_api(&self, at: usize) -> bool {
         let is_down = |server: usize| !self.sees(at, server) || !self.is_k3s_up(server) && self.has_tunnel(at, server);
         let machine = &self.machines[at];
-        !machine.is_server
+        self.role(at) == Some(Role::Agent)
             && machine.system.is_some()
-            && self.calendar.servers.into_iter().all(is_down)
+            && self.servers().all(is_down)
             && !self.is_ready(at)
     }
 
     /// Whether it is not Ready for another cause than a planned restart.
     pub fn is_out_of_service(&self, at: usize) -> bool {
-        !self.is_ready(at) && (!self.machines[at].is_restarting || self.now >= self.certificate_expiry(at))
+        self.role(at).is_some()
+            && !self.is_ready(at)
+            && (!self.machines[at].is_restarting || self.now >= self.certificate_expiry(at))
     }
 
     pub fn is_needed_by_etcd(&self, at: usize) -> bool {
         let address = |at: usize| Ipv4Addr::new(10, 0, 0, at as u8);
         let member = |server| EtcdMember { address: address(server), is_up: self.serves(server, at), votes: true };
-        quorum::is_needed(&self.calendar.servers.map(member), address(at))
+        quorum::is_needed(&Vec::from_iter(self.servers().map(member)), address(at))
     }
 
     pub fn observe_pods(&self, at: usize) -> Observation {
-        let pods = Pods { has_probe: self.machines[at].system().quality != Quality::BreaksPods, ..Pods::default() };
+        let pods = Pods { has_probe: !self.shows(at, Flaw::Pods), ..Pods::default() };
         Observation {
             servers: self.calendar.servers.iter().filter(|server| self.sees(at, **server)).count(),
             pods: if self.is_ready(at) { Ok(pods) } else { Err("no answer".to_owned()) },
         }
     }
 
-    pub fn restart_k3s(&mut self, at: usize) {
-        self.log(NAMES[at], "restarts k3s");
-        self.audit_restart(at);
-        self.machines[at].is_restarting |= self.is_k3s_up(at);
-        self.machines[at].system.as_mut().expect("a running machine").is_k3s_started = false;
+    pub fn restart_k3s(&mut self, at: usize, cause: Cause) {
+        self.log(NAMES[at], format_args!("restarts k3s: {cause:?}"));
+        self.audit_quorum(at, cause);
+        self.machines[at].is_restarting |= self.is_ready(at);
+        self.machines[at].running().1.k3s = Process::Starting;
         self.after(at, Timer::K3sStart, 20..90);
     }
 
     pub fn k3s_started(&mut self, at: usize) {
-        self.log(NAMES[at], "k3s has started");
-        if at != self.calendar.stuck_certificate.0 && self.certificate_expiry(at) < self.now + 90 * DAY {
+        let build = self.build(at);
+        let is_allowed = self.judge_build(at, build).is_ok();
+        if is_allowed {
+            self.audit_version(at);
+            self.machines[at].disk.k3s.last = build;
+        } else {
+            self.after(at, Timer::K3sStart, MINUTE..2 * MINUTE);
+        }
+
+        let works = is_allowed && !build.is_broken && self.k3s_option(at) >= 0;
+        let process = if works { Process::Up } else { Process::Crashing };
+        self.log(NAMES[at], format_args!("k3s 1.{}.{} is {process:?}", build.minor, build.patch));
+        self.machines[at].is_restarting = false;
+        self.machines[at].running().1.k3s = process;
+
+        let is_stuck = self.calendar.stuck_certificate.is_some_and(|(stuck, _)| stuck == at);
+        if works && !is_stuck && self.certificate_expiry(at) < self.now + 90 * DAY {
             self.machines[at].disk.certificates = valid_until(self.now + 365 * DAY);
         }
-        self.machines[at].is_restarting = false;
-        self.machines[at].system.as_mut().expect("a running machine").is_k3s_started = true;
     }
 
     pub fn renew_certificates(&mut self, at: usize) {
-        let down = self.calendar.servers.into_iter().filter(|server| !self.serves(*server, at));
-        let servers_down = down.map(|server| NAMES[server].to_owned()).collect();
-        let mut api = Api(self.is_ready(at).then(|| Cluster { lock: self.renewal_lock.clone(), servers_down }));
-        let (now, role) = (self.now, if self.machines[at].is_server { Role::Server } else { Role::Agent });
-        let (disk, system, agent) = self.machines[at].parts();
-        let (certificates, since_boot) = (&disk.certificates, now - system.booted);
+        self.after(at, Timer::Renewal, HOUR..HOUR + 1);
+        let Some(role) = self.role(at).filter(|_| self.machines[at].system().k3s == Process::Up) else { return };
+        self.release_lease(at, Reason::Certificates);
+
+        let (now, since_boot) = (self.now, self.uptime(at));
+        let (disk, _, agent) = self.machines[at].parts();
+        let (certificates, mut renewal) = (&disk.certificates.clone(), std::mem::take(&mut agent.renewal));
         let facts = Facts { name: NAMES[at], role, certificates, attempt: disk.renewal, now, since_boot };
-        match if system.is_k3s_started { agent.renewal.step(&facts, &mut api) } else { Step::Idle } {
+        let step = renewal.step(&facts, &mut Reach { world: self, at });
+
+        let (disk, _, agent) = self.machines[at].parts();
+        agent.renewal = renewal;
+        match step {
             Step::Idle | Step::Wait(_) => {}
             Step::Restart { lock, attempt } => {
                 disk.renewal = Some(attempt);
                 if lock.is_some() {
                     self.renewal_lock = Lock { holder: Some(NAMES[at].to_owned()), version: Some(now.to_string()) };
                 }
-                self.restart_k3s(at);
+                self.restart_k3s(at, Cause::Renewal);
                 self.after(at, Timer::Renewal, 90..120);
             }
             Step::Release(_) => self.renewal_lock.holder = None,
             Step::Finish => disk.renewal = None,
         }
-        self.after(at, Timer::Renewal, HOUR..HOUR + 1);
     }
 }

@@ -3,6 +3,7 @@
 use clusteros_init::appliance::config::change::State;
 use clusteros_init::appliance::config::shared_config::follower::Follower;
 use clusteros_init::appliance::config::shared_config::history::History;
+use clusteros_init::appliance::config::shared_config::link::Digest;
 use clusteros_init::appliance::config::shared_config::view::View;
 use clusteros_init::cluster::alerts::journal::Stored;
 use clusteros_init::cluster::alerts::machine::Alerts;
@@ -13,15 +14,23 @@ use clusteros_init::cluster::k3s::renewal::certificates::Certificates;
 use clusteros_init::cluster::k3s::renewal::{Attempt, Renewal};
 use clusteros_init::findings::boot::{Boot, Boots};
 use clusteros_init::upgrade::coordinator::{Action, Coordinator};
+use clusteros_init::upgrade::lease::Register;
 use clusteros_init::upgrade::ledger::Ledger;
 use clusteros_init::upgrade::participant::Participant;
 use clusteros_init::upgrade::pod_evidence::Streak;
 use clusteros_init::upgrade::scheduler::{Scheduler, Settings};
+use clusteros_init::upgrade::soak::{Faults, Soak};
 use clusteros_init::upgrade::trial::Trial;
 use clusteros_init::upgrade::turn::Turn;
 use clusteros_init::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
 
-use crate::calendar::{Defect, MACHINES, Quality};
+use crate::audit::Cause;
+use crate::binary;
+use crate::calendar::{Defect, MACHINES};
+use crate::configuration::Active;
+use crate::kubernetes::Process;
+use crate::release::Flaw;
+use crate::script::Script;
 use crate::workloads::Look;
 
 pub const NAMES: [&str; MACHINES] = ["pc0", "pc1", "pc2", "pc3", "pc4", "pc5", "pc6", "pc7", "pc8", "pc9"];
@@ -40,6 +49,10 @@ pub struct Machine {
     pub is_restarting: bool,
     /// The number of causes of each [`Defect`].
     pub defects: [u8; Defect::BlockedPort as usize + 1],
+    /// The image that it has last booted, and the flaw that this shows now.
+    pub image: Option<Version>,
+    pub flaw: Option<Flaw>,
+    pub script: Script,
     pub disk: Disk,
     pub system: Option<System>,
     pub agent: Option<Agent>,
@@ -51,6 +64,12 @@ pub struct Disk {
     pub is_failing: bool,
     pub is_dead: bool,
     pub entries: Vec<BootEntry>,
+    /// The image that has failed its soak. It boots again if the previous one fails its trial.
+    pub fallback: Option<Version>,
+    pub has_panic_log: bool,
+    pub soak: Option<Soak>,
+    pub node_yaml: Vec<u8>,
+    pub k3s: binary::Store,
     pub baseline: Option<Baseline>,
     pub ledger: Ledger,
     pub has_untold_rollback: bool,
@@ -68,12 +87,17 @@ pub struct Disk {
 pub struct System {
     pub booted: u64,
     pub version: Version,
-    pub quality: Quality,
+    pub faults: Faults,
+    pub register: Register,
     pub status: UpgradeStatus,
     pub trial: Option<Box<Trial>>,
     pub config: State,
     pub config_view: View,
-    pub is_k3s_started: bool,
+    pub active: Active,
+    pub k3s: Process,
+    pub binary: binary::Unit,
+    pub must_restart: Option<Cause>,
+    pub must_uncordon: bool,
     /// How its gossip shows each machine.
     pub members: [Presence; MACHINES],
 }
@@ -86,6 +110,8 @@ pub struct Agent {
     pub look: Option<Look>,
     pub smart_checked: Option<u64>,
     pub follower: Follower,
+    /// The version that each peer has named in its last poll, unless it has been silent since.
+    pub named: [Option<Digest>; MACHINES],
     pub channel: Option<Settings>,
     /// The turn that it coordinates, under the rollout lock.
     pub rollout: Option<Rollout>,
@@ -93,6 +119,8 @@ pub struct Agent {
     /// The rollout and the version of its last install.
     pub install: Option<(String, Version)>,
     pub streak: Streak,
+    /// Whether it has found that no other machine has soaked its image.
+    pub is_first: bool,
     pub renewal: Renewal,
 }
 
@@ -112,6 +140,10 @@ impl System {
 impl Machine {
     pub fn system(&self) -> &System {
         self.system.as_ref().expect("a running machine")
+    }
+
+    pub fn running(&mut self) -> (&mut Disk, &mut System) {
+        (&mut self.disk, self.system.as_mut().expect("a running machine"))
     }
 
     /// The parts of a machine whose agent runs.

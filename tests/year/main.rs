@@ -1,12 +1,17 @@
-//! Ten simulated machines that are left alone: three k3s servers and seven agents, with cluster.yaml, alerts and a
-//! channel.
+//! Simulated clusters of one, two, three and ten machines, with k3s, cluster.yaml, alerts and a channel.
 //!
-//! The decisions are those of the programs: the findings, alerts, the follower of cluster.yaml, the scheduler, the
-//! coordinator and the participant of a rollout, the trial boot, and the renewal of certificates. Gossip, Kubernetes,
-//! PID 1, the disk and the boot loader are models. `calendar` says what happens, and `audit` compares the alerts with that.
+//! The decisions are those of the programs: the findings, alerts, the maintenance lease, the follower of cluster.yaml,
+//! the scheduler, the coordinator and the participant of a rollout, the trial boot, the soak, the keeper and the judge of
+//! k3s, and the renewal of certificates. Gossip, Kubernetes, PID 1, the disk and the boot loader are models. `calendar`
+//! says what happens, and `audit` compares what the machines do and say with that.
 //!
-//! A year has weekly releases, of which a quarter are broken, power cuts, partitions, crashes, a dead disk, an expiring
-//! certificate, and each [`calendar::Defect`]. A storm is four days of overlapping faults, rollouts and edits.
+//! A year has weekly releases, of which a third have a [`release::Flaw`], good and wrong [edits](owner::Edit), power cuts,
+//! partitions, crashes, a dead disk, an expiring certificate, and each [`calendar::Defect`]. A storm is four days in which
+//! these overlap. `scenes` has short scripts on the same world.
+//!
+//! After each event, at most one machine may have run a change that fails within its trial, no change may have cost etcd
+//! its quorum, and exactly the keys of the newest version that has reached a machine must log in there.
+//! `audit/changes.rs` names the exceptions.
 //!
 //! Each lasting fault must be reported within ten minutes, once a day while it is open and not muted, and when it has
 //! ended. Each line of an alert must be true. At the end each machine must have the last good release and the last
@@ -17,21 +22,28 @@
 
 mod alerts;
 mod audit;
+mod binary;
 mod boot;
 mod calendar;
 mod configuration;
 mod health;
 mod keeper;
 mod kubernetes;
+mod lease;
 mod machine;
+mod owner;
 mod participant;
+mod release;
+mod scenes;
+mod script;
+mod soak;
 mod workloads;
 mod world;
 
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 
-use calendar::Calendar;
+use calendar::{Calendar, LARGE, SMALL};
 use world::World;
 
 fn number(name: &str) -> Option<u64> {
@@ -44,11 +56,23 @@ fn seeds(count: &str, default: u64) -> Range<u64> {
 }
 
 #[test]
-fn a_year_with_nothing_typed() {
-    seeds("YEARS", 1).for_each(|seed| World::new(seed, Calendar::year(seed)).run());
+fn a_year_of_ten_machines() {
+    seeds("YEARS", 1).for_each(|seed| World::new(seed, Calendar::year(seed, LARGE)).run());
 }
 
 #[test]
-fn storms_of_faults_and_changes_in_each_window() {
-    seeds("STORMS", 4).for_each(|seed| World::new(seed, Calendar::storm(seed)).run());
+fn a_year_of_a_small_cluster() {
+    seeds("YEARS", 1).for_each(|seed| World::new(seed, Calendar::year(seed, SMALL[seed as usize % SMALL.len()])).run());
+}
+
+#[test]
+fn storms_on_ten_machines() {
+    seeds("STORMS", 2).for_each(|seed| World::new(seed, Calendar::storm(seed, LARGE)).run());
+}
+
+#[test]
+fn storms_on_each_small_cluster() {
+    for seed in seeds("STORMS", 1) {
+        SMALL.into_iter().for_each(|shape| World::new(seed, Calendar::storm(seed, shape)).run());
+    }
 }

@@ -6,9 +6,10 @@ use clusteros_init::upgrade::boot_entry::{BOOT_ATTEMPTS, is_retained};
 use clusteros_init::upgrade::participant::{ImageFacts, Reaction, coordinator};
 use clusteros_init::upgrade::pod_evidence::{Expectation, STEADY_TIME};
 use clusteros_init::upgrade::rollout::{Phase, RemoteAction, Report, Request};
+use clusteros_init::upgrade::soak::Soak;
 use clusteros_init::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
 
-use crate::calendar::Quality;
+use crate::audit::Cause;
 use crate::machine::{NAMES, index};
 use crate::world::{Timer, World};
 
@@ -35,18 +36,19 @@ impl World {
 
     fn report(&mut self, at: usize) -> Report {
         let (is_unproven, is_server) = (self.unproven(at).is_some(), self.machines[at].is_server);
-        let findings = self.findings(at);
-        let (_, system, agent) = self.machines[at].parts();
+        let (findings, is_changing, role) = (self.findings(at), self.is_changing(at), self.role(at));
+        let (disk, system, agent) = self.machines[at].parts();
         let mut report = Report {
-            is_busy: agent.participant.is_busy() || system.config.shared_trial().is_some(),
+            is_busy: agent.participant.is_busy() || is_changing,
             is_coordinator: agent.rollout.is_some(),
-            kubernetes: Some(NAMES[at].to_owned()),
+            kubernetes: role.map(|_| NAMES[at].to_owned()),
             is_server,
             drains_itself: true,
             ..Report::default()
         };
         report.judge(&findings, is_unproven.then(|| "it has run no pods".to_owned()));
         report.running(&system.version, Some(system.status.clone()));
+        disk.soak.iter().for_each(|soak| report.add_soak(soak, &system.version, system.active.soak, self.now));
         report
     }
 
@@ -89,8 +91,11 @@ impl World {
         }
         let kubernetes = Expectation::of(&self.observe_pods(at), Some("pause".to_owned()), None);
         self.log(NAMES[at], format_args!("has installed {version}; expects pods: {}", kubernetes.is_some()));
-        let baseline = Baseline { kubernetes, ..Baseline::new(version.to_string(), &self.units(at), 1) };
+        self.keep_flaw_visible(at, &version);
+        let checks = self.run_checks(at, None).passed();
+        let baseline = Baseline { kubernetes, ..Baseline::new(version.to_string(), checks, 1) };
         let (disk, system, agent) = self.machines[at].parts();
+        (disk.soak, disk.fallback) = (Some(Soak::installed(version.clone(), disk.soak.as_ref())), None);
         let before = disk.entries.clone();
         disk.entries.retain(|entry| is_retained(&before, &system.version, &entry.version));
         disk.entries.push(BootEntry { version, tries_left: Some(BOOT_ATTEMPTS) });
@@ -107,14 +112,14 @@ impl World {
         if had_pods && !self.is_ready(at) {
             return self.refuse(at, "the drain has failed");
         }
-        if let Some(cause) = self.machines[at].disk.ledger.objection(!had_pods, self.is_needed_by_etcd(at)) {
+        let lacks_baseline = !had_pods && self.role(at).is_some();
+        if let Some(cause) = self.machines[at].disk.ledger.objection(lacks_baseline, self.is_needed_by_etcd(at)) {
             return self.refuse(at, cause);
         }
-        self.log(NAMES[at], "reboots");
-        self.audit_restart(at);
+
         let (_, version) = self.install(at);
-        self.halt(at, true);
-        self.machines[at].is_restarting = self.releases[&version].0 == Quality::Good;
+        self.reboot(at, Cause::Upgrade);
+        self.machines[at].is_restarting = self.flaw_of(at, &version).is_none();
     }
 
     fn refuse(&mut self, at: usize, cause: &str) {
@@ -132,7 +137,7 @@ impl World {
         }
     }
 
-    fn discard_image(&mut self, at: usize) {
+    pub fn discard_image(&mut self, at: usize) {
         self.log(NAMES[at], "discards its new image");
         let (disk, system, _) = self.machines[at].parts();
         disk.entries.retain(|entry| entry.version <= system.version);

@@ -7,7 +7,7 @@ use clusteros_init::cluster::k3s::warnings::{Members, Objects};
 use clusteros_init::findings::{Finding, Kind};
 use serde_json::{from_value, json};
 
-use crate::calendar::{Defect, MACHINES};
+use crate::calendar::Defect;
 use crate::machine::NAMES;
 use crate::world::World;
 
@@ -20,7 +20,7 @@ pub enum App {
 
 /// What a server has last read, and its findings about that.
 pub struct Look {
-    apps: [App; MACHINES],
+    apps: Vec<App>,
     pub findings: Vec<Finding>,
 }
 
@@ -37,25 +37,25 @@ impl World {
 
     /// Has the first working server look at the cluster. Returns the kinds for which this machine has looked.
     pub fn look_at_workloads(&mut self, at: usize) -> Vec<Kind> {
-        if self.calendar.servers.into_iter().find(|server| self.is_ready(*server)) != Some(at) {
+        if self.servers().find(|server| self.is_ready(*server)) != Some(at) {
             self.machines[at].parts().2.look = None;
             return Vec::new();
         }
 
-        let apps = std::array::from_fn(|of| self.app(of));
+        let apps = Vec::from_iter(self.all().map(|of| self.app(of)));
         let look = &mut self.machines[at].parts().2.look;
         if look.as_ref().is_none_or(|look| look.apps != apps) {
-            *look = Some(Look { apps, findings: judge(apps, self.now).expect("the objects of the API") });
+            *look = Some(Look { findings: judge(&apps, self.now).expect("the objects of the API"), apps });
         }
         vec![Kind::Kubernetes, Kind::Workload]
     }
 }
 
-fn judge(apps: [App; MACHINES], now: u64) -> serde_json::Result<Vec<Finding>> {
+fn judge(apps: &[App], now: u64) -> serde_json::Result<Vec<Finding>> {
     let ready = |is_ready| json!([{"type": "Ready", "status": if is_ready { "True" } else { "False" }}]);
     let (mut workloads, mut objects) = (Workloads::default(), Objects::default());
 
-    for (node, app) in NAMES.into_iter().zip(apps) {
+    for (node, &app) in NAMES.into_iter().zip(apps) {
         let name = format!("app-{node}");
         let status = json!({"conditions": ready(app != App::LacksNode)});
         objects.nodes.push(from_value(json!({"metadata": {"name": node}, "status": status}))?);

@@ -10,9 +10,12 @@ use clusteros_init::logs::line::stamp;
 use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::upgrade::{BootEntry, Version};
 
-use crate::audit::Audit;
-use crate::calendar::{Calendar, DAY, Defect, Incident, MACHINES, Outage, Quality, START, version_at};
+use crate::alerts::Inbox;
+use crate::audit::{Audit, Cause};
+use crate::calendar::{Calendar, DAY, Defect, HOUR, Incident, MACHINES, Outage, START, version_at};
 use crate::machine::{Machine, NAMES};
+use crate::owner::{FIRST_KEY, Published, node_yaml};
+use crate::release::{Flaw, Quality};
 
 const NEVER: u64 = u64::MAX;
 
@@ -24,6 +27,9 @@ pub enum Timer {
     K3sStart,
     Gossip,
     Trial,
+    Flaw,
+    Soak,
+    Binary,
     NodeYaml,
     Alerts,
     Follower,
@@ -42,6 +48,9 @@ const HANDLERS: [fn(&mut World, usize); Timer::Renewal as usize + 1] = [
     World::k3s_started,
     World::gossip,
     World::poll_trial,
+    World::show_flaw,
+    World::soak,
+    World::keep_binary,
     World::activate_config,
     World::wake_alerts,
     World::follow_config,
@@ -64,10 +73,16 @@ pub struct World {
     /// The quality of each release, and when it was published.
     pub releases: BTreeMap<Version, (Quality, u64)>,
     /// The versions of cluster.yaml that the owner has published.
-    pub edits: Vec<String>,
+    pub edits: Vec<Published>,
     pub renewal_lock: Lock,
     pub audit: Audit,
-    outages: Vec<Outage>,
+    pub inbox: Inbox,
+    /// The names of the guests, by their keys.
+    pub guests: BTreeMap<String, String>,
+    /// The share of the datagrams of alerts that get lost.
+    pub loss_percent: usize,
+    pub config_polls: usize,
+    pub outages: Vec<Outage>,
     timers: [[u64; HANDLERS.len()]; MACHINES],
     events: Vec<String>,
 }
@@ -86,24 +101,50 @@ impl World {
             edits: Vec::new(),
             renewal_lock: Lock::default(),
             audit: Audit::default(),
+            inbox: Inbox::default(),
+            guests: BTreeMap::new(),
+            loss_percent: 1,
+            config_polls: 0,
             outages: Vec::new(),
             timers: [[NEVER; HANDLERS.len()]; MACHINES],
             events: Vec::new(),
         };
-        for at in 0..MACHINES {
+        for at in world.all() {
             let mut machine = Machine { is_server: world.calendar.servers.contains(&at), ..Machine::default() };
             machine.disk.entries.push(BootEntry { version: version.clone(), tries_left: None });
             machine.disk.certificates = world.first_certificates(at);
+            machine.disk.node_yaml = node_yaml(&[FIRST_KEY]);
             world.machines.push(machine);
         }
         world.switch_power();
         world
     }
 
+    pub fn all(&self) -> Range<usize> {
+        0..self.calendar.size
+    }
+
+    pub fn others(&self, at: usize) -> impl Iterator<Item = usize> + use<> {
+        self.all().filter(move |other| *other != at)
+    }
+
+    pub fn uptime(&self, at: usize) -> u64 {
+        self.now - self.machines[at].system().booted
+    }
+
+    /// Runs the whole calendar.
     pub fn run(mut self) {
-        while self.now < self.calendar.end {
-            let timers = self.timers.as_flattened();
-            let due = timers.iter().copied().min().unwrap_or(NEVER).min(self.audit.due);
+        self.pass(self.calendar.end - self.now);
+        self.audit_end();
+    }
+
+    pub fn pass(&mut self, secs: u64) {
+        let end = self.now + secs;
+        self.audit_faults();
+
+        while self.now < end {
+            let timers = self.timers[self.all()].as_flattened();
+            let due = timers.iter().copied().min().unwrap_or(NEVER).min(self.audit.due).min(end);
             let events = self.events.len();
             if let Some((time, incident)) = self.calendar.incidents.pop_if(|(time, _)| *time <= due) {
                 self.now = time;
@@ -112,14 +153,13 @@ impl World {
                 self.now = self.now.max(due);
                 if let Some(slot) = timers.iter().position(|time| *time == due) {
                     self.timers.as_flattened_mut()[slot] = NEVER;
-                    HANDLERS[slot % HANDLERS.len()](&mut self, slot / HANDLERS.len());
+                    HANDLERS[slot % HANDLERS.len()](self, slot / HANDLERS.len());
                 }
             }
             if self.events.len() > events || self.now >= self.audit.due {
                 self.audit_faults();
             }
         }
-        self.audit_end();
     }
 
     /// Records an event. Every change of a machine's health is one, so that the audit sees it.
@@ -145,6 +185,12 @@ impl World {
         self.timers[at][Timer::Alerts as usize..].fill(NEVER);
     }
 
+    pub fn reboot(&mut self, at: usize, cause: Cause) {
+        self.log(NAMES[at], "reboots");
+        self.audit_quorum(at, cause);
+        self.halt(at, true);
+    }
+
     /// Stops a machine. It boots again if it has power.
     pub fn halt(&mut self, at: usize, is_orderly: bool) {
         if is_orderly {
@@ -154,6 +200,9 @@ impl World {
 
         let machine = &mut self.machines[at];
         (machine.system, machine.agent, machine.has_left, machine.is_restarting) = (None, None, is_orderly, false);
+        if machine.flaw.take() == Some(Flaw::Mesh) {
+            (machine.has_left, self.audit.disturbed) = (false, self.now);
+        }
         self.timers[at].fill(NEVER);
         if machine.has_power {
             self.after(at, Timer::Boot, 30..120);
@@ -161,7 +210,7 @@ impl World {
         self.spread_news(if is_orderly { 1..3 } else { 8..30 });
     }
 
-    fn suffer(&mut self, incident: Incident) {
+    pub fn suffer(&mut self, incident: Incident) {
         self.log("calendar", format_args!("{incident:?}"));
         match incident {
             Incident::Release(quality) => drop(self.releases.insert(version_at(self.now), (quality, self.now))),
@@ -173,11 +222,18 @@ impl World {
             Incident::Repaired(at, defect) => self.machines[at].defects[defect as usize] -= 1,
             Incident::Mute(at, is_muted) => self.mute_full_disk(at, is_muted),
             Incident::DiskFails(at) => self.machines[at].disk.is_failing = true,
+            // A machine that dies in its turn holds up all releases until the owner removes it. A scene shows that.
+            Incident::DiskDies(at)
+                if self.machines[at].disk.ledger.open_attempt().is_some_and(|it| it.node == NAMES[at]) =>
+            {
+                let later = self.calendar.incidents.partition_point(|(time, _)| *time > self.now + HOUR);
+                self.calendar.incidents.insert(later, (self.now + HOUR, incident));
+            }
             Incident::DiskDies(at) => {
                 self.machines[at].disk.is_dead = true;
                 self.audit.upgrades.death = self.now;
             }
-            Incident::Edit => self.edit_config(),
+            Incident::Edit(edit) => self.edit_config(edit),
         }
         if matches!(incident, Incident::Begins(_) | Incident::Ends(_) | Incident::Breaks(_, Defect::BlockedPort)) {
             self.audit.disturbed = self.now;
@@ -189,7 +245,7 @@ impl World {
     }
 
     fn switch_power(&mut self) {
-        for (at, name) in NAMES.into_iter().enumerate() {
+        for (at, name) in self.all().zip(NAMES) {
             let is_cut = self.outages.iter().any(|it| matches!(it, Outage::Power(machines) if machines >> at & 1 == 1));
             let has_power = !is_cut && !self.machines[at].disk.is_dead;
             if std::mem::replace(&mut self.machines[at].has_power, has_power) != has_power {
@@ -216,7 +272,7 @@ impl World {
     pub fn is_linked(&self, a: usize, b: usize) -> bool {
         let splits =
             |it: &Outage| matches!(it, Outage::Partition { machines, .. } if (machines >> a ^ machines >> b) & 1 == 1);
-        !self.outages.iter().any(splits)
+        a == b || !self.outages.iter().any(splits) && !self.shows(a, Flaw::Mesh) && !self.shows(b, Flaw::Mesh)
     }
 
     /// Whether a machine reaches the channel and the service for alerts.
@@ -240,16 +296,16 @@ impl World {
 
     /// Has the gossip of each machine notice the present state, after a delay of its own.
     pub fn spread_news(&mut self, secs: Range<u64>) {
-        (0..MACHINES).for_each(|at| self.after(at, Timer::Gossip, secs.clone()));
+        self.all().for_each(|at| self.after(at, Timer::Gossip, secs.clone()));
     }
 
     fn gossip(&mut self, at: usize) {
-        let members = std::array::from_fn(|other| match &self.machines[other] {
-            _ if !self.is_linked(at, other) => Presence::Lost,
-            Machine { system: Some(_), .. } => Presence::Alive,
-            Machine { has_left: true, .. } => Presence::Left,
-            _ => Presence::Lost,
-        });
+        let members =
+            std::array::from_fn(|other| match self.machines.get(other).filter(|_| self.is_linked(at, other)) {
+                Some(Machine { system: Some(_), .. }) => Presence::Alive,
+                Some(Machine { has_left: true, .. }) => Presence::Left,
+                _ => Presence::Lost,
+            });
         let Machine { system: Some(system), agent, .. } = &mut self.machines[at] else { return };
         if std::mem::replace(&mut system.members, members) != members && agent.is_some() {
             self.audit_faults();
@@ -265,9 +321,10 @@ impl Drop for World {
             let shown = crate::number("YEAR_EVENTS").unwrap_or(120) as usize;
             eprintln!("{}", self.events[self.events.len().saturating_sub(shown)..].join("\n"));
             eprintln!(
-                "{} YEAR_SEED={} has failed; servers: {:?}",
+                "{} YEAR_SEED={} has failed; {} machines, servers: {:?}",
                 stamp(self.now * 1000),
                 self.seed,
+                self.calendar.size,
                 self.calendar.servers
             );
         }

@@ -57,7 +57,7 @@ add_k3s_files() {
 # `lay_programs ROOT` creates the root file system ROOT with our programs, Debian's, and their files.
 lay_programs() {
     local root=$1 command
-    local programs=(wg mke2fs e2fsck resize2fs sfdisk blkid cp chronyd chronyc dropbear dropbearkey sftp-server scp
+    local programs=(wg mke2fs e2fsck resize2fs sfdisk blkid cp chronyd chronyc dropbear sftp-server scp
         lspci ethtool smartctl fstrim zstd)
     # The df of busybox would also list each bind mount, and the guard below each further disk.
     programs+=(df)

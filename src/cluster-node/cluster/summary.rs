@@ -81,6 +81,9 @@ pub struct SharedConfig {
     pub pending: Option<String>,
     /// The start of the SHA-256 of each key in its `authorized_keys`.
     pub logins: Vec<String>,
+    /// Whether it verifies the signatures of every kind of SSH key, and not only those of Ed25519.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub verifies_all_keys: bool,
 }
 
 impl SharedConfig {

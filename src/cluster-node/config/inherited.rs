@@ -17,6 +17,8 @@ use base::text;
 pub const KEY: &str = "roles.capabilities.inherited";
 /// The entry below [`KEY`] that names the version of cluster.yaml which the inviting machine had.
 pub const VERSION: &str = "version";
+/// The entry below [`KEY`] that names the version of cluster.yaml whose SSH keys the file has.
+const KEYS_ORIGIN: &str = "keys";
 
 const FIREWALL: &str = "firewall";
 const ALLOW: &str = "firewall.allow";
@@ -75,6 +77,16 @@ pub fn version(content: &[u8]) -> Option<String> {
     Some(mark_of(&sections(content), VERSION)?.as_str()?.to_owned())
 }
 
+/// The version of cluster.yaml whose SSH keys a node.yaml has.
+pub fn keys_origin(content: &[u8]) -> Option<String> {
+    Some(mark_of(&sections(content), KEYS_ORIGIN)?.as_str()?.to_owned())
+}
+
+/// A node.yaml with this [`keys_origin`]; `None` if it has a syntax error.
+pub fn with_keys_origin(content: &[u8], origin: &str) -> Option<Vec<u8>> {
+    tree::edit(content, |file| set(file, &format!("{KEY}.{KEYS_ORIGIN}"), origin.into())).ok()
+}
+
 /// The sections of a node.yaml without its inherited values, and without their marks.
 pub fn chosen(content: &[u8]) -> Map<String, Value> {
     let mut file = sections(content);
@@ -92,6 +104,7 @@ pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
     let mut offered = settings(shared);
     offered.extend(get(shared, crate::virtual_ip::KEY).map(|address| (VIRTUAL_IP.to_owned(), address.clone())));
     let (mut marks, lacked_list) = (Map::new(), lacks_list_of_ports(file));
+    marks.extend(mark_of(file, KEYS_ORIGIN).map(|origin| (KEYS_ORIGIN.to_owned(), origin.clone())));
     for (key, value) in settings(file) {
         let is_offered = overlaps(&offered, &key);
         match Source::of(file, &key, &value) {

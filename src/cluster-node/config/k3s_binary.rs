@@ -5,6 +5,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use serde::{Deserialize, Serialize};
+
 use crate::Invalid;
 pub use crate::mistake::K3S_BINARY_KEY as KEY;
 use crate::reader::{Field, Reader};
@@ -16,13 +18,28 @@ const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
 const FIELDS: [&str; 2] = ["source", "sha256"];
 
 /// A SHA-256. As text it has 64 hexadecimal digits in lower case.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(try_from = "String", into = "String")]
 pub struct Checksum(pub [u8; 32]);
 
 impl Checksum {
     /// Parses 64 hexadecimal digits in either case: PowerShell prints capitals.
     pub fn parse(digits: &str) -> Option<Checksum> {
         text::from_hex(digits).map(Checksum)
+    }
+}
+
+impl TryFrom<String> for Checksum {
+    type Error = &'static str;
+
+    fn try_from(digits: String) -> Result<Checksum, Self::Error> {
+        Checksum::parse(&digits).ok_or("not 64 hexadecimal digits")
+    }
+}
+
+impl From<Checksum> for String {
+    fn from(checksum: Checksum) -> String {
+        checksum.to_string()
     }
 }
 

@@ -40,6 +40,32 @@ impl Proxies {
         }
     }
 
+    /// The variables that k3s needs besides those that `read` returns. Its own traffic to the `direct` networks passes no
+    /// proxy, and containerd pulls images through that of node.yaml unless a variable names another.
+    pub fn for_k3s(&self, direct: &[String], read: impl Fn(&str) -> Option<String>) -> Vec<(&'static str, String)> {
+        let given =
+            |name: &str| [read(name), read(&name.to_lowercase())].into_iter().flatten().find(|it| !it.is_empty());
+        let has_proxy = |prefix| ["HTTP", "HTTPS"].iter().any(|kind| given(&format!("{prefix}{kind}_PROXY")).is_some());
+        let exceptions =
+            |name, further: &[String]| (name, [given(name).as_slice(), further, direct].concat().join(","));
+
+        if has_proxy("") {
+            return vec![exceptions("NO_PROXY", &[])];
+        }
+        let Some(text) = self.https.as_deref().filter(|_| !has_proxy("CONTAINERD_")) else { return Vec::new() };
+        let Ok(Url { location, .. }) = parse(text) else { return Vec::new() };
+
+        // The location has our default port, which is not that of Go, and lacks the password.
+        let user =
+            text.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@')).map(|(user, _)| format!("{user}@"));
+        let url = location.replacen("://", &format!("://{}", user.unwrap_or_default()), 1);
+        vec![
+            ("CONTAINERD_HTTP_PROXY", url.clone()),
+            ("CONTAINERD_HTTPS_PROXY", url),
+            exceptions("CONTAINERD_NO_PROXY", &self.exceptions),
+        ]
+    }
+
     /// The proxy for a server; `None` if the server is reached directly.
     pub fn choose(&self, is_https: bool, host: &str) -> Option<Result<Url, Invalid>> {
         let proxy = if is_https { &self.https } else { &self.http };

@@ -31,6 +31,22 @@ impl Layer {
         Layer { file: file.to_owned(), replaces_keys: true }
     }
 
+    /// This layer with the values of `other` for all that restarts k3s.
+    #[must_use]
+    pub fn with_k3s_of(&self, other: Option<&Layer>) -> Layer {
+        let other = other.and_then(|other| tree::parse(other.file.as_bytes()).ok()).unwrap_or_default();
+        let edited = tree::edit(self.file.as_bytes(), |sections| {
+            for key in ["k3s", "roles", "virtual_ip"] {
+                match other.get(key) {
+                    Some(value) => sections.insert(key.to_owned(), value.clone()),
+                    None => sections.remove(key),
+                };
+            }
+        });
+        let file = edited.map_or_else(|_| self.file.clone(), |file| String::from_utf8_lossy(&file).into_owned());
+        Layer { file, ..*self }
+    }
+
     /// The node.yaml `own`, with the shared values for which the owner has chosen none there.
     ///
     /// # Errors

@@ -10,9 +10,11 @@ use units::jobs::Schedule;
 
 /// The name of the section, at the top level and below `roles.capabilities`.
 const KEY: &str = "upgrade";
-const KEYS: [&str; 4] = ["channel", "window", "window_length", "wait"];
+const KEYS: [&str; 5] = ["channel", "window", "window_length", "wait", "soak"];
 const DAY_SECS: u64 = 86_400;
 const DEFAULT_WAIT_SECS: u64 = 3 * DAY_SECS;
+/// The default of `upgrade.soak`.
+pub const DEFAULT_SOAK_SECS: u64 = 30 * 60;
 const DEFAULT_LENGTH_SECS: u64 = 4 * 3600;
 /// A rollout waits half an hour for a missing member, which must leave time for the others.
 const MIN_LENGTH_SECS: u64 = 3600;
@@ -26,6 +28,8 @@ pub struct Upgrade<'a> {
     pub window: Option<(Schedule, u64)>,
     /// How long a release must have been known.
     pub wait_secs: u64,
+    /// How long the first machine runs a release before the second begins.
+    pub soak_secs: u64,
 }
 
 impl Config {
@@ -38,6 +42,7 @@ impl Config {
             channel: text("channel"),
             window: schedule.map(|schedule| (schedule, duration("window_length", DEFAULT_LENGTH_SECS))),
             wait_secs: duration("wait", DEFAULT_WAIT_SECS),
+            soak_secs: duration("soak", DEFAULT_SOAK_SECS),
         }
     }
 }

@@ -5,6 +5,7 @@
 use crate::login::Login;
 use crate::reader::{Field, Reader};
 use crate::{Config, Invalid, Mistake};
+use k3s_policy::transition::{FLANNEL_EXTERNAL_IP, FLANNEL_HARM, Setup};
 use k3s_policy::{catalog, config_values, role};
 
 /// The keys that exist only so that a file of ClusterOS stays valid, each with the reason why it has no effect.
@@ -72,6 +73,11 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login) -> Vec<Mistake>
         for (key, cause) in config_values::mistakes(extra, config.networking.listen_port, config.discovery.bind_port) {
             reader.report(&at(section).child(key), format!("k3s will not start, because {cause}"));
         }
+    }
+    let is_accepted = config.k3s.ignore.iter().any(|name| name == FLANNEL_EXTERNAL_IP);
+    if Setup::new(None, &config.k3s.server).flannel_external_ip && !is_accepted {
+        let invalid = Invalid::new(format!("it {FLANNEL_HARM}"), "remove it, or add it to k3s.ignore");
+        reader.report(&at("k3s.server").child(FLANNEL_EXTERNAL_IP), invalid);
     }
     reader.finish()
 }

@@ -3,7 +3,7 @@
 use config::Config;
 use findings::{Finding, Kind};
 use node::machine::image::RunningImage;
-use node::machine::{appliance_status, shared_config, upgrade_state};
+use node::machine::{appliance_status, shared_config, soak_state, upgrade_state};
 use node::state::membership_file;
 use node::{Paths, clock};
 
@@ -30,7 +30,10 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     let Some(RunningImage { version, .. }) = RunningImage::read(paths) else { return Vec::new() };
 
     let trial = upgrade_state::ledger(paths).failed_trial;
-    appliance::image_findings::findings(&version, status.upgrade.as_ref(), trial, clock::now())
+    let mut findings = appliance::image_findings::findings(&version, status.upgrade.as_ref(), trial, clock::now());
+    let record = soak_state::FILE.intact(paths);
+    findings.extend(record.and_then(|it| it.soak.finding(&version, it.obstacle.as_deref(), clock::now())));
+    findings
 }
 
 pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {

@@ -5,6 +5,7 @@ use config::Config;
 use findings::{Finding, Findings, Kind};
 use node::state::{alert_urls, boots, stored};
 use node::{Paths, clock, supervisor};
+use units::control::status::UnitStatus;
 
 /// Returns the findings of one part. Each health check runs it. The configuration is `None` if it does not load.
 type Source = fn(&Paths, Option<&Config>) -> Vec<Finding>;
@@ -24,6 +25,7 @@ const SOURCES: &[Source] = &[
     alerts,
     former_urls,
     k3s::certificate_findings,
+    k3s::setup_findings,
     k3s::leaked_token_findings,
     virtual_ip,
     removals,
@@ -43,8 +45,12 @@ fn stored_files(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 }
 
 fn units(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
+    unit_findings(paths, &supervisor::status().unwrap_or_default().units)
+}
+
+pub(crate) fn unit_findings(paths: &Paths, units: &[UnitStatus]) -> Vec<Finding> {
     let earlier = stored::FAILED_JOBS.intact(paths).unwrap_or_default();
-    let (units, now_ms) = (supervisor::status().unwrap_or_default().units, clock::clocks().unix_ms);
+    let now_ms = clock::clocks().unix_ms;
     units.iter().filter_map(|unit| findings::unit::finding(unit, now_ms).or_else(|| earlier.finding(unit))).collect()
 }
 

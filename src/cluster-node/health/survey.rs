@@ -88,7 +88,7 @@ impl Survey {
         })
     }
 
-    fn without_kubernetes(paths: &Paths, config: Result<&Config, &Failure>) -> Survey {
+    pub(crate) fn without_kubernetes(paths: &Paths, config: Result<&Config, &Failure>) -> Survey {
         let mut findings = sources::local(paths, config.ok());
         let mut report = current_report(paths, clock::now());
         let failed = |kind, failure: &Failure| Finding::error(kind, &failure.text).with_key("");

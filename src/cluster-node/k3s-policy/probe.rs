@@ -1,6 +1,8 @@
 //! The *probe*, a pod that shows whether a node can start pods. It is a static pod, so it needs no rights in the API and
 //! runs on a cordoned node, too. Its image is that of the sandbox, which every pod needs anyway.
 
+use std::net::Ipv4Addr;
+
 use serde_json::json;
 
 use super::drain::objects::{Node, Pod};
@@ -46,6 +48,12 @@ pub fn is_ready(nodes: &[Node]) -> bool {
 /// Whether the probe `id` runs. The API may still show a probe of an earlier boot as running.
 pub fn runs(id: u64, pods: &[Pod]) -> bool {
     pods.iter().any(|pod| pod.metadata.name.starts_with(&format!("{PREFIX}{id:016x}")) && pod.is_serving())
+}
+
+/// The addresses of the pods that serve in the pod network.
+pub fn addresses(pods: &[Pod]) -> Vec<Ipv4Addr> {
+    let serving = pods.iter().filter(|pod| pod.is_serving() && !pod.spec.host_network);
+    serving.filter_map(|pod| pod.status.pod_ip.parse().ok()).collect()
 }
 
 /// The other pods that should serve: the name, what identifies its workload, whether it serves, and whether

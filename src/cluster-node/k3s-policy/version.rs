@@ -2,13 +2,17 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use serde::{Deserialize, Serialize};
+
 /// The version of Kubernetes 1 in a k3s: `1.MINOR.PATCH`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Version {
     /// The minor version.
     pub minor: u32,
     /// The patch.
     pub patch: u32,
+    /// The number behind `+k3s`; 0 if there is none.
+    pub revision: u32,
 }
 
 impl Version {
@@ -17,7 +21,14 @@ impl Version {
         let number = text.split_whitespace().find_map(|word| word.strip_prefix("v1."))?;
         let (minor, rest) = number.split_once('.')?;
         let patch: String = rest.chars().take_while(char::is_ascii_digit).collect();
-        Some(Version { minor: minor.parse().ok()?, patch: patch.parse().ok()? })
+        let revision = rest.split_once("+k3s").and_then(|(_, number)| number.parse().ok()).unwrap_or_default();
+        Some(Version { minor: minor.parse().ok()?, patch: patch.parse().ok()?, revision })
+    }
+
+    /// The version in the link of a release, which ends like `/v1.36.2%2Bk3s1/k3s`.
+    pub fn of_release_url(url: &str) -> Option<Version> {
+        let tag = url.rsplit('/').nth(1)?.to_ascii_lowercase().replace("%2b", "+");
+        Version::parse(&tag).filter(|version| version.revision > 0)
     }
 
     /// Whether kubelet refuses cgroup v1 unless its configuration allows it.
@@ -61,5 +72,8 @@ mod tests {
         assert_eq!(read("k3s version v1.21.3+k3s1 (1d1f220f)\ngo version go1.16.6\n").as_deref(), Some("1.21.3"));
         assert_eq!(read("k3s version v1.36.2-rc1+k3s1 (0f0bc1a8)\n").as_deref(), Some("1.36.2"));
         assert_eq!((read("k3s version v0.0.0+stand-in\n"), read("")), (None, None));
+
+        let linked = ["https://a/v1.33.7%2Bk3s3/k3s", "https://a/v1.2.0/k3s"].map(Version::of_release_url);
+        assert_eq!(linked, [Some(Version { minor: 33, patch: 7, revision: 3 }), None]);
     }
 }

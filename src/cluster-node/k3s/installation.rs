@@ -14,7 +14,7 @@ use node::state::config_file;
 use node::{Failure, Paths, files};
 
 /// The role of this node, if k3s is enabled.
-pub(crate) fn enabled_role(config: &Config) -> Option<Role> {
+pub fn enabled_role(config: &Config) -> Option<Role> {
     config.k3s_role().ok().flatten().filter(|_| config.is_k3s_enabled())
 }
 

@@ -5,12 +5,14 @@ use std::net::IpAddr;
 
 use log::{info, warn};
 
+use crate::maintenance;
 use config::Config;
 use k3s_policy::address_change::LanWatch;
 use mesh::Subnet;
 use node::files::{self, Location};
 use node::state::host_address;
 use node::{Paths, clock, supervisor};
+use upgrade::lease::{Reason, Urgency};
 
 /// The address at which other computers reach this host.
 pub(super) fn present(config: &Config, subnet: Subnet) -> Option<IpAddr> {
@@ -41,6 +43,17 @@ pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subn
             .filter(|now| now.is_ipv4() || !started.is_some_and(|old| old.is_ipv4()))
     };
     let Some(now) = watch.moved(started, address, clock::since_boot()) else { return };
+
+    // The lease takes requests, which the agent's loop must go on to serve.
+    let (paths, config) = (paths.clone(), config.clone());
+    drop(tokio::task::spawn_blocking(move || restart(&paths, &config, now)));
+}
+
+/// The lease ends by its timeout. Without it the watch tries again in some minutes.
+fn restart(paths: &Paths, config: &Config, now: IpAddr) {
+    if let Err(obstacle) = maintenance::take(paths, config, Reason::Address, Urgency::Owner) {
+        return warn!("unable to restart k3s for the address {now} yet: {obstacle}; trying again");
+    }
     match supervisor::try_restart("k3s") {
         Ok(()) => info!("this host's address is now {now}: k3s starts again if it runs, and pods keep running"),
         Err(cause) => warn!("unable to restart k3s for the address {now}: {cause}; run 'initctl restart k3s'"),

@@ -11,7 +11,7 @@ use k3s_policy::configuration::{self, ExtraConfig};
 use k3s_policy::ranges::Ranges;
 use k3s_policy::version::Version;
 use k3s_policy::{Role, catalog, config_values};
-use node::state::{k3s_ranges, local_node, seeds};
+use node::state::{config_file, k3s_ranges, local_node, seeds};
 use node::{Failure, Node, Paths};
 
 /// Environment variable with names of findings to ignore for one start.
@@ -97,6 +97,14 @@ impl Plan {
         self.own.as_ref().map(|(_, address)| *address)
     }
 
+    /// The variables about proxies that k3s gets.
+    pub(crate) fn proxy_variables(&self, paths: &Paths) -> Vec<(&'static str, String)> {
+        let direct =
+            [self.config.networking.subnet.to_string(), self.ranges.pods.to_string(), self.ranges.services.to_string()];
+        let file = config_file::read(paths).ok().flatten().unwrap_or_default();
+        file.proxies.for_k3s(&direct, |name| std::env::var(name).ok())
+    }
+
     /// The additional keys for config.yaml from node.yaml.
     pub(crate) fn extra(&self) -> &ExtraConfig {
         extra(&self.config, self.role)
@@ -104,7 +112,7 @@ impl Plan {
 }
 
 /// The findings to ignore: those in node.yaml, and for this start those in the environment.
-fn ignored(config: &Config) -> BTreeSet<String> {
+pub(crate) fn ignored(config: &Config) -> BTreeSet<String> {
     let variable = std::env::var(IGNORE_VARIABLE).unwrap_or_default();
     let names = variable.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned);
     config.k3s.ignore.iter().cloned().chain(names).collect()

@@ -1,6 +1,5 @@
 //! Reads the [`View`] of a server, and performs the steps that [`k3s_policy::removal`] decides.
 
-use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -10,11 +9,12 @@ use serde::de::DeserializeOwned;
 use crate::address_change::has_etcd;
 use crate::drain::client::Client;
 use crate::etcd;
+use crate::etcd::quorum::presumed_members;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
 use crate::leaks;
+use crate::maintenance;
 use crate::plan::Plan;
 use crate::virtual_ip::handover;
-use cluster::Status;
 use config::Config;
 use k3s_policy::address_change::DATABASE_DIR;
 use k3s_policy::configuration::API_PORT;
@@ -26,12 +26,13 @@ use k3s_policy::removal::messages::{Answer, Departure, LocalVolume, Request};
 use k3s_policy::removal::quorum::{EtcdMember, Need};
 use k3s_policy::removal::record::Record;
 use k3s_policy::removal::{Refusal, Step, View};
-use k3s_policy::role::{Role, Start};
+use k3s_policy::role::Start;
 use mesh::NodeId;
 use node::files::{self, Location};
-use node::report::{Document, Peer};
+use node::report::Document;
 use node::state::config_file;
 use node::{Failure, Node, Paths, clock};
+use upgrade::lease::{Reason, Urgency};
 
 /// The time limit of one drain. A drain that has not succeeded is reported, and repeated.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(45);
@@ -208,10 +209,19 @@ impl<'a> Server<'a> {
                 self.store(record)
             }
             Step::Delete(name) => {
+                if seen.view.needs_lease() {
+                    maintenance::take(self.paths, &self.config, Reason::Removal, Urgency::Owner)
+                        .map_err(|obstacle| obstacle.to_string())?;
+                }
                 info!("deleting the Node {name} from Kubernetes");
                 node(&name).map_or(Ok(()), |node| self.send(&retirement::delete(node)))
             }
-            Step::Expel(id) => expel(&id),
+            Step::Expel(id) => {
+                if !seen.view.needs_lease() {
+                    maintenance::release(self.paths, Reason::Removal);
+                }
+                expel(&id)
+            }
         }
     }
 }
@@ -250,16 +260,6 @@ pub fn check_wipe(paths: &Paths, rejoin: bool) -> Result<(), String> {
     Need::of(&members, own, rejoin).map_or(Ok(()), |need| Err(need.to_string()))
 }
 
-/// The members of etcd according to gossip. Each of the `missing` ids that gossip has forgotten may be a server.
-fn presumed_members<'a>(own: Ipv4Addr, peers: &[Peer], missing: impl Iterator<Item = &'a str>) -> Vec<EtcdMember> {
-    let known = || peers.iter().filter(|peer| peer.verified);
-    let servers = known().filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
-    let servers = servers.map(|peer| (peer.address, peer.connected && peer.status == Status::Alive.word()));
-    let forgotten = missing.filter(|id| known().all(|peer| peer.node_id.as_deref() != Some(id)));
-    let all = servers.chain(forgotten.map(|_| (None, false))).chain([(Some(own), true)]);
-    all.map(|(at, is_up)| EtcdMember { address: at.unwrap_or(Ipv4Addr::UNSPECIFIED), is_up, votes: true }).collect()
-}
-
 /// Whether k3s has noted that this server was taken out of etcd.
 fn has_tombstone(paths: &Paths) -> bool {
     paths.resolve(Path::new(DATABASE_DIR)).join("etcd/tombstone").exists()
@@ -292,30 +292,4 @@ pub(crate) fn check_rejoin(paths: &Paths, plan: &Plan, start: &Start) -> Result<
         return Err(Failure::configuration(text.to_owned()));
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Ipv4Addr, Need, Peer, presumed_members};
-
-    #[test]
-    fn without_etcd_a_forgotten_member_counts_as_a_server_that_is_down() {
-        let own = Ipv4Addr::new(10, 42, 0, 1);
-        let peer = |id: &str, role: &str, status: &str| Peer {
-            node_id: Some(id.to_owned()),
-            k3s: Some(role.to_owned()),
-            status: status.to_owned(),
-            verified: true,
-            connected: true,
-            ..Peer::default()
-        };
-        let is_needed = |peers: &[Peer], missing: &[&str]| {
-            Need::of(&presumed_members(own, peers, missing.iter().copied()), own, false).is_some()
-        };
-        let mut peers = [peer("a", "server", "alive"), peer("b", "server", "alive"), peer("c", "agent", "failed")];
-        assert!(!is_needed(&peers, &["c"]) && !is_needed(&[], &[]));
-        assert!(is_needed(&peers, &["c", "d"]) && is_needed(&[], &["a", "b"]));
-        peers[1] = peer("b", "server", "failed");
-        assert!(is_needed(&peers, &["b", "c"]));
-    }
 }

@@ -32,6 +32,7 @@ pub mod state;
 mod stdout;
 pub mod supervisor;
 pub mod underlay;
+pub mod upgrade_queries;
 pub mod wg;
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let words = words.strip_prefix(&["applianced"]).unwrap_or(&words);
     // The owner types these commands as those of node-agent, and reads their messages.
     let is_typed = matches!(words, ["config" | "install" | "new-identity" | "reset" | "upgrade", ..])
-        && !matches!(words, ["config", "serve" | "k3s-files"]);
+        && !matches!(words, ["config", "serve" | "k3s-files"] | ["upgrade", "soak"]);
     let program = if is_typed { "node-agent" } else { "applianced" };
     // The hook inherits udhcpc's stderr, which is discarded.
     let target = if matches!(words, ["lease", ..]) { env_logger::Target::Stdout } else { env_logger::Target::Stderr };

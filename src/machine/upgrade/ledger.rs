@@ -71,9 +71,9 @@ impl Ledger {
         self.is_settled = true;
     }
 
-    /// Whether a machine probably installs an image or reboots at the time `now`.
-    pub fn is_turn_running(&self, now: u64) -> bool {
-        self.open_attempt().is_some_and(|attempt| now.abs_diff(attempt.began) < MAX_TURN_SECS)
+    /// The attempt whose machine probably installs an image or reboots at the time `now`.
+    pub fn running_attempt(&self, now: u64) -> Option<&Attempt> {
+        self.open_attempt().filter(|attempt| now.abs_diff(attempt.began) < MAX_TURN_SECS)
     }
 
     /// Why the machine of the last attempt must not reboot after all: Kubernetes may have failed since the survey.

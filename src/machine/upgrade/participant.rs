@@ -89,7 +89,7 @@ impl Participant {
                 self.phase = Phase::Restarting;
                 return Reaction::Reboot;
             }
-            RemoteAction::Share(_) | RemoteAction::CountEtcd => Phase::Idle,
+            RemoteAction::Share(_) | RemoteAction::CountEtcd | RemoteAction::Lease(_) => Phase::Idle,
             _ if is_current => self.phase.clone(),
             RemoteAction::Report => Phase::Idle,
             RemoteAction::Install { .. } if is_known => Phase::Idle,

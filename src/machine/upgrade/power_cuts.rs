@@ -248,7 +248,7 @@ impl Machine {
                     self.write(Write::Data(first, text));
                 }
                 EspAction::StoreBaseline => {
-                    self.store_baseline(&Baseline::new(new.to_string(), &health(UnitState::Up).units, 1));
+                    self.store_baseline(&Baseline::new(new.to_string(), health(UnitState::Up).checks.passed(), 1));
                 }
                 EspAction::Sync => self.sync()?,
             }
@@ -311,7 +311,7 @@ impl Machine {
             match action {
                 TrialAction::StoreBaseline(baseline) => self.store_baseline(&baseline),
                 TrialAction::Reboot(_) => return Ok(None),
-                TrialAction::MarkGood { .. } => {
+                TrialAction::MarkGood => {
                     self.perform(self.cached.facts().mark_good(&version(running)), 0)?;
                     return Ok(Some(UpgradeStatus::of(&self.cached.facts().entries(), &version(running), None)));
                 }

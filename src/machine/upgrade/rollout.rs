@@ -2,12 +2,15 @@
 //! coordinator is the node on which the command runs. Requests and reports are JSON in gossip queries.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::lease;
 use crate::ledger::Ledger;
 use crate::manifest::Claim;
 use crate::progress::Transfer;
+use crate::soak::{Soak, Standing};
 use crate::{Architecture, UpgradeStatus, Version};
 use findings::{Findings, Kind};
 
@@ -43,6 +46,8 @@ pub enum RemoteAction {
     Share(Ledger),
     /// Asks etcd. The report has only [`Report::is_needed_by_etcd`].
     CountEtcd,
+    /// Passes a request to the register of the maintenance lease. The report has only [`Report::lease`].
+    Lease(lease::Request),
 }
 
 /// The progress of a node in the current rollout.
@@ -76,6 +81,9 @@ pub struct Report {
     /// The version that it has rolled back from, and why.
     #[serde(rename = "given_up")]
     pub rolled_back: Option<(String, String)>,
+    /// What keeps its last unattended upgrade from being over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub soak: Option<Standing>,
     /// Why it is not healthy.
     #[serde(rename = "wrong")]
     pub problem: Option<String>,
@@ -94,6 +102,9 @@ pub struct Report {
     /// Whether etcd would lose its quorum without it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_needed_by_etcd: Option<bool>,
+    /// Its answer about the maintenance lease.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease: Option<lease::Answer>,
     /// Its ledger.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ledger: Option<Ledger>,
@@ -150,6 +161,28 @@ impl Report {
         }
     }
 
+    /// Adds the last unattended upgrade, after [`Report::running`]. `length` is `upgrade.soak`.
+    pub fn add_soak(&mut self, soak: &Soak, running: &Version, length: Duration, now: u64) {
+        self.soak = soak.standing(running, length, now).filter(|_| !self.on_trial);
+        // A keeper bars every version that it finds there.
+        self.rolled_back.take_if(|(version, _)| soak.is_excused() && *version == soak.version.to_string());
+    }
+
+    /// The report as it is sent to a keeper. One of 0.2.0 knows no soak, but waits for a trial.
+    #[must_use]
+    pub fn with_soak_as_trial(self) -> Report {
+        Report {
+            on_trial: self.on_trial || self.soak.as_ref().is_some_and(|it| !matches!(it, Standing::Retry(_))),
+            ..self
+        }
+    }
+
+    /// Undoes [`Report::with_soak_as_trial`].
+    #[must_use]
+    pub fn without_soak_as_trial(self) -> Report {
+        Report { on_trial: self.on_trial && self.soak.is_none(), ..self }
+    }
+
     /// The report without a problem that is only about the nodes in `without`.
     pub fn excused(&self, without: &[String]) -> Report {
         let is_excused = !self.unreachable.is_empty() && self.unreachable.iter().all(|name| without.contains(name));
@@ -176,6 +209,9 @@ impl Report {
         if self.version.as_deref() == Some(version) {
             return self.blocker().map_or(Progress::Done, Progress::Wait);
         }
+        if self.soak.as_ref().and_then(Standing::excused).is_some_and(|other| other.to_string() == version) {
+            return Progress::Stop("it has rolled back".to_owned());
+        }
         match &self.rolled_back {
             Some((other, why)) if other == version => {
                 Progress::Stop(format!("it has rolled back: the new image failed its trial boots; {why}"))
@@ -186,7 +222,7 @@ impl Report {
 
     /// The problem of this node that forbids a reboot of any other one; `None` if it is healthy.
     pub(crate) fn blocker(&self) -> Option<String> {
-        let on_trial = || "it is in a trial boot, and its units are not up yet".to_owned();
+        let on_trial = || "it is in a trial boot, and its checks have not passed yet".to_owned();
         let busy = || "it is busy with another upgrade, or with cluster.yaml".to_owned();
         self.problem.clone().or_else(|| self.on_trial.then(on_trial)).or_else(|| self.is_busy.then(busy))
     }
@@ -480,7 +516,10 @@ mod tests {
             (MemberState::Silent, "c: it does not answer: its unit node-agent is not up, or older than this one"),
             (MemberState::Away("failed"), "c: gossip shows it as failed"),
             (report(Report { problem: Some("no tunnel".to_owned()), ..node("2") }), "c: no tunnel"),
-            (report(Report { on_trial: true, ..node("2") }), "c: it is in a trial boot, and its units are not up yet"),
+            (
+                report(Report { on_trial: true, ..node("2") }),
+                "c: it is in a trial boot, and its checks have not passed yet",
+            ),
         ] {
             assert_eq!(refused(state.clone(), &[]), Err(format!("{cause}{advice}")));
             assert_eq!(refused(state, &["c".to_owned()]), Ok(1));

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::{Signature, VerifyingKey};
 
-use crate::ssh_format;
+use crate::ssh_format::{self, KeyId, is_ed25519};
 
 /// The prefix of every Ed25519 public key in DER.
 pub const ED25519_DER_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
@@ -16,7 +16,7 @@ const ONLY: &str = "only";
 /// The public keys whose signatures are accepted.
 #[derive(Debug, Default)]
 pub struct TrustedKeys {
-    keys: Vec<VerifyingKey>,
+    keys: Vec<KeyId>,
     /// Whether these keys replace those of the image.
     is_exclusive: bool,
 }
@@ -36,7 +36,9 @@ impl TrustedKeys {
             } else if line.starts_with('-') && line.contains("PRIVATE KEY") {
                 return Err(format!("line {number} begins a private key, which must not be on a machine"));
             } else if !is_frame && !line.starts_with('#') {
-                trusted.keys.push(key(line).ok_or(format!("line {number} is no public Ed25519 key"))?);
+                trusted.keys.push(
+                    key(line).ok_or(format!("line {number} is no public Ed25519 key in PEM, and no public SSH key"))?,
+                );
             }
         }
         Ok(trusted)
@@ -51,7 +53,7 @@ impl TrustedKeys {
         self
     }
 
-    /// These keys of the image, or else the Ed25519 keys among the lines of root's `authorized_keys`. Those keys gain no
+    /// These keys of the image, or else those of root's `authorized_keys`. Those keys gain no
     /// right, because root can write `upgrade.pub`.
     pub fn or_logins(mut self, logins: &[String]) -> TrustedKeys {
         if self.keys.is_empty() {
@@ -68,25 +70,30 @@ impl TrustedKeys {
                 Err("upgrade.pub on the partition config has the line 'only' and no key; add your public key")
             }
             (true, false) => {
-                Err("this image has no key for upgrades; write your public ed25519 key to upgrade.pub on the \
+                Err("this image has no key for upgrades; write your public SSH key to upgrade.pub on the \
                                   partition config, and sign the file with it")
             }
         }
     }
 
-    /// Whether one of the keys has signed `message`.
+    /// Whether this is one of the keys.
+    pub fn contains(&self, key: &KeyId) -> bool {
+        self.keys.contains(key)
+    }
+
+    /// Whether one of the Ed25519 keys has signed `message`.
     pub fn have_signed(&self, message: &[u8], signature: &Signature) -> bool {
-        self.keys.iter().any(|key| key.verify_strict(message, signature).is_ok())
+        let mut keys = self.keys.iter().filter(|key| is_ed25519(key)).flat_map(VerifyingKey::from_bytes);
+        keys.any(|key| key.verify_strict(message, signature).is_ok())
     }
 }
 
 /// Parses the line of a PEM block, or that of an SSH key.
-fn key(line: &str) -> Option<VerifyingKey> {
-    let bytes = match line.split_whitespace().collect::<Vec<_>>().as_slice() {
-        [ssh_format::KEY_TYPE, blob, ..] => ssh_format::typed(&STANDARD.decode(blob).ok()?)?.to_vec(),
-        _ => STANDARD.decode(line).ok()?.strip_prefix(&ED25519_DER_PREFIX)?.to_vec(),
-    };
-    VerifyingKey::from_bytes(&bytes.try_into().ok()?).ok()
+fn key(line: &str) -> Option<KeyId> {
+    let in_pem = || STANDARD.decode(line).ok()?.strip_prefix(&ED25519_DER_PREFIX)?.try_into().ok().filter(is_ed25519);
+    ssh_format::key_of_line(line)
+        .or_else(in_pem)
+        .filter(|key| !is_ed25519(key) || VerifyingKey::from_bytes(key).is_ok())
 }
 
 /// The name of a file of the partition `config` that is probably meant as `upgrade.pub`, such as Notepad's
@@ -118,7 +125,10 @@ mod tests {
     #[test]
     fn a_wrong_line_or_name_is_not_skipped() {
         for line in ["abc", "onyl", "only:", &format!("only {PUBLIC_KEY}"), &PUBLIC_KEY[..60], "ssh-rsa AAAA"] {
-            assert_eq!(TrustedKeys::parse(&(public(1) + line)).unwrap_err(), "line 4 is no public Ed25519 key");
+            assert_eq!(
+                TrustedKeys::parse(&(public(1) + line)).unwrap_err(),
+                "line 4 is no public Ed25519 key in PEM, and no public SSH key"
+            );
         }
         assert!(TrustedKeys::parse("-----END PUBLIC KEY-----only").is_err());
         assert!(TrustedKeys::parse("-----BEGIN OPENSSH PRIVATE KEY-----").unwrap_err().contains("private key"));

@@ -1,38 +1,66 @@
-//! Parses the fields of SSH keys and signatures.
+//! Names SSH keys of every kind by 32 bytes, which is the room that older machines have for one.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use ssh_key::public::{Ed25519PublicKey, KeyData};
+use ssh_key::{HashAlg, PublicKey};
 
-/// The one type of key that is supported.
-pub const KEY_TYPE: &str = "ssh-ed25519";
+pub use ssh_key::encoding;
 
-/// Takes a field with its length before it (RFC 4251, section 5) from the start of `rest`.
-pub fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (length, after) = rest.split_first_chunk::<4>()?;
-    let (field, after) = after.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-    *rest = after;
-    Some(field)
+/// An Ed25519 key itself. For any other kind it is [`OTHER_KIND`], and then the rest of the key's SHA-256.
+pub type KeyId = [u8; 32];
+
+/// The start of the id of a key that is not of the type `ssh-ed25519`.
+pub const OTHER_KIND: [u8; 8] = *b"ssh-hash";
+
+/// Whether the id is that of a key of the type `ssh-ed25519`.
+pub fn is_ed25519(id: &KeyId) -> bool {
+    !id.starts_with(&OTHER_KIND)
 }
 
-/// The bytes of a key or a signature of [`KEY_TYPE`].
-pub fn typed(mut blob: &[u8]) -> Option<&[u8]> {
-    take(&mut blob).filter(|kind| *kind == KEY_TYPE.as_bytes())?;
-    take(&mut blob).filter(|_| blob.is_empty())
+/// An id with another start.
+pub fn with_prefix(mut id: KeyId, prefix: &[u8]) -> KeyId {
+    id.iter_mut().zip(prefix).for_each(|(byte, new)| *byte = *new);
+    id
 }
 
-/// The bytes with their length before them.
-pub fn field(bytes: &[u8]) -> Vec<u8> {
-    [&u32::try_from(bytes.len()).unwrap_or_default().to_be_bytes()[..], bytes].concat()
+pub(crate) fn id_of(key: &KeyData) -> Option<KeyId> {
+    match key {
+        KeyData::Ed25519(key) => Some(key.0).filter(is_ed25519),
+        KeyData::Rsa(_) | KeyData::Ecdsa(_) | KeyData::SkEd25519(_) | KeyData::SkEcdsaSha2NistP256(_) => {
+            Some(with_prefix(key.fingerprint(HashAlg::Sha256).sha256()?, &OTHER_KIND))
+        }
+        _ => None,
+    }
 }
 
-/// The key of a line of `authorized_keys`; `None` unless it is of [`KEY_TYPE`], and has no options.
-pub fn key_of_line(line: &str) -> Option<[u8; 32]> {
-    let mut words = line.split_whitespace();
-    words.next().filter(|kind| *kind == KEY_TYPE)?;
-    typed(&STANDARD.decode(words.next()?).ok()?)?.try_into().ok()
+fn parse_line(line: &str) -> Option<PublicKey> {
+    PublicKey::from_openssh(&Vec::from_iter(line.split_whitespace().take(2)).join(" ")).ok()
 }
 
-/// The line of `authorized_keys` for a key, without a comment.
+/// The id of a key in SSH's wire format.
+pub fn key_of_blob(blob: &[u8]) -> Option<KeyId> {
+    id_of(PublicKey::from_bytes(blob).ok()?.key_data())
+}
+
+/// The id of the key of a line of `authorized_keys`; `None` if the line has options.
+pub fn key_of_line(line: &str) -> Option<KeyId> {
+    id_of(parse_line(line)?.key_data())
+}
+
+/// The fingerprint of the key of such a line, as `ssh-keygen -l` and dropbear print it.
+pub fn fingerprint_of_line(line: &str) -> Option<String> {
+    Some(parse_line(line)?.fingerprint(HashAlg::Sha256).to_string())
+}
+
+/// The line of `authorized_keys` for an Ed25519 key, without a comment.
 pub fn line_of_key(key: &[u8; 32]) -> String {
-    format!("{KEY_TYPE} {}", STANDARD.encode([field(KEY_TYPE.as_bytes()), field(key)].concat()))
+    PublicKey::from(Ed25519PublicKey(*key)).to_openssh().unwrap_or_default()
+}
+
+/// How a message names a key: by its line, or by the end of its fingerprint.
+pub fn name_of_key(id: &KeyId) -> String {
+    if is_ed25519(id) {
+        return line_of_key(id);
+    }
+    let fingerprint = ssh_key::Fingerprint::Sha256(*id).to_string();
+    format!("the key SHA256:...{}", fingerprint.get(fingerprint.len().saturating_sub(24)..).unwrap_or_default())
 }

@@ -3,29 +3,33 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ed25519_dalek::{Signature, VerifyingKey};
+use ed25519_dalek::VerifyingKey;
+use ssh_key::encoding::{Decode, Decoder, Encode};
+use ssh_key::public::KeyData;
+use ssh_key::{Algorithm, HashAlg, PublicKey, Signature, SshSig};
 
 use crate::TrustedKeys;
-use crate::ssh_format::{field, take, typed};
+use crate::ssh_format::{KeyId, id_of, is_ed25519};
 
-/// The end of a file in which a signature is searched. That of a large RSA key fits, so that it gets its message.
+/// The end of a file in which a signature is searched. That of the largest RSA key fits.
 pub const MAX_SIGNATURE_BYTES: u64 = 8192;
 
 /// The namespace makes a signature for another purpose, such as that of a commit, invalid here.
 const NAMESPACE: &str = "clusteros-upgrade";
-const HASH: &str = "sha512";
-const MAGIC: &[u8] = b"SSHSIG";
-const VERSION: [u8; 4] = 1_u32.to_be_bytes();
+const HASH: HashAlg = HashAlg::Sha512;
+/// The flag by which a hardware key says that it was touched. A login needs it, too.
+const USER_PRESENT: u8 = 1;
 const BEGIN: &str = "-----BEGIN SSH SIGNATURE-----";
 const END: &str = "-----END SSH SIGNATURE-----";
 
-/// An Ed25519 signature, and the key that it names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A signature, and the key that it names.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SshSignature {
-    /// The public key.
-    pub key: [u8; 32],
-    /// The signature of [`signed_data`].
-    pub signature: [u8; 64],
+    /// The key.
+    pub key: KeyId,
+    /// The 64 bytes with which an Ed25519 key signs [`signed_data`]. For any other kind, its public key and its
+    /// signature in SSH's wire format.
+    pub signature: Vec<u8>,
 }
 
 impl SshSignature {
@@ -35,32 +39,64 @@ impl SshSignature {
     /// The cause, about the file that has the signature.
     pub fn parse(text: &[u8], namespace: &str) -> Result<SshSignature, &'static str> {
         let blob = decode(text).ok_or("its SSH signature is damaged, or there are two")?;
-        let mut rest = blob.strip_prefix(MAGIC).and_then(|rest| rest.strip_prefix(&VERSION)).unwrap_or_default();
-        let [Some(key), Some(named), Some(_reserved), Some(hash), Some(signature)] = [(); 5].map(|()| take(&mut rest))
-        else {
-            return Err("its SSH signature is damaged");
-        };
-        if named != namespace.as_bytes() || hash != HASH.as_bytes() {
+        let parsed = Decoder::from_bytes(&blob).ok().and_then(|mut decoder| SshSig::decode(&mut decoder).ok());
+        let parsed = parsed.ok_or("its SSH signature is damaged")?;
+        if parsed.namespace() != namespace || parsed.hash_alg() != HASH {
             return Err("its SSH signature has another namespace or hash");
         }
-        SshSignature::of_blobs(key, signature).ok_or("its SSH signature is not of a key of the type ed25519")
+
+        SshSignature::of(parsed.public_key(), parsed.signature())
+            .ok_or("its SSH signature is of a kind of key that cannot log in")
     }
 
-    /// Parses a key and a signature in SSH's wire format; `None` unless both are of Ed25519.
+    /// Parses a key and a signature in SSH's wire format.
     pub fn of_blobs(key: &[u8], signature: &[u8]) -> Option<SshSignature> {
-        Some(SshSignature { key: typed(key)?.try_into().ok()?, signature: typed(signature)?.try_into().ok()? })
+        SshSignature::of(PublicKey::from_bytes(key).ok()?.key_data(), &Signature::try_from(signature).ok()?)
+    }
+
+    fn of(key: &KeyData, signature: &Signature) -> Option<SshSignature> {
+        let signature = match key {
+            KeyData::Ed25519(_) => signature.as_bytes().to_vec(),
+            _ => [key.encode_vec().ok()?, signature.encode_vec().ok()?].concat(),
+        };
+        Some(SshSignature { key: id_of(key)?, signature })
     }
 
     /// Whether its key has signed the content that has this SHA-512.
     pub fn is_valid(&self, namespace: &str, sha512: &[u8]) -> bool {
-        let (signed, signature) = (signed_data(namespace, sha512), Signature::from_bytes(&self.signature));
-        VerifyingKey::from_bytes(&self.key).is_ok_and(|key| key.verify_strict(&signed, &signature).is_ok())
+        self.verify(namespace, sha512).is_some()
+    }
+
+    fn verify(&self, namespace: &str, sha512: &[u8]) -> Option<()> {
+        // The crate's own check is not the strict one, which older machines apply to the same signature.
+        if is_ed25519(&self.key) {
+            let signature = ed25519_dalek::Signature::from_slice(&self.signature).ok()?;
+            let signed = SshSig::signed_data_for_prehash(namespace, HASH, sha512).ok()?;
+            return VerifyingKey::from_bytes(&self.key).ok()?.verify_strict(&signed, &signature).ok();
+        }
+
+        let mut decoder = Decoder::from_bytes(&self.signature).ok()?;
+        let key = KeyData::decode(&mut decoder).ok().filter(|key| id_of(key) == Some(self.key))?;
+        let signature = Signature::decode(&mut decoder).ok().filter(|_| decoder.is_finished())?;
+
+        // The flags and a counter of four bytes end the signature of a hardware key.
+        let is_hardware = matches!(key.algorithm(), Algorithm::SkEd25519 | Algorithm::SkEcdsaSha2NistP256);
+        if is_hardware && signature.as_bytes().iter().nth_back(4)? & USER_PRESENT == 0 {
+            return None;
+        }
+        let signature = SshSig::new(key.clone(), namespace, HASH, signature).ok()?;
+        PublicKey::from(key).verify_prehash(namespace, sha512, &signature).ok()
     }
 }
 
 /// The bytes that the key signs for the content that has this SHA-512.
 pub fn signed_data(namespace: &str, sha512: &[u8]) -> Vec<u8> {
-    [MAGIC.to_vec(), [namespace.as_bytes(), b"", HASH.as_bytes(), sha512].map(field).concat()].concat()
+    SshSig::signed_data_for_prehash(namespace, HASH, sha512).unwrap_or_default()
+}
+
+/// The key that the signature in the `tail` of an upgrade file names.
+pub fn signer(tail: &[u8]) -> Option<KeyId> {
+    Some(SshSignature::parse(tail.get(find(tail)?..)?, NAMESPACE).ok()?.key)
 }
 
 /// The offset of the signature in the `tail` of a file.
@@ -79,9 +115,8 @@ pub fn verify(text: &[u8], sha512: &[u8], trusted: &TrustedKeys) -> Result<(), S
              that beside it in a channel"
         )
     };
-    let signature = Signature::from_bytes(&SshSignature::parse(text, NAMESPACE).map_err(refused)?.signature);
-    let signed = signed_data(NAMESPACE, sha512);
-    if trusted.have_signed(&signed, &signature) {
+    let signature = SshSignature::parse(text, NAMESPACE).map_err(refused)?;
+    if trusted.contains(&signature.key) && signature.is_valid(NAMESPACE, sha512) {
         return Ok(());
     }
     Err(refused(
@@ -90,6 +125,7 @@ pub fn verify(text: &[u8], sha512: &[u8], trusted: &TrustedKeys) -> Result<(), S
     ))
 }
 
+/// Unlike the crate, this takes lines of any length, as ssh-keygen does.
 fn decode(text: &[u8]) -> Option<Vec<u8>> {
     let body = std::str::from_utf8(text).ok()?.trim_end().strip_prefix(BEGIN)?.strip_suffix(END)?;
     STANDARD.decode(body.split_whitespace().collect::<String>()).ok()

@@ -13,7 +13,7 @@ pub enum UpgradeStatus {
     Good,
     /// The image is marked good, and the next boot is the trial boot of this version.
     Pending(String),
-    /// The image is on trial: its units are not up yet.
+    /// The image is on trial: its checks have not passed yet.
     OnTrial,
     /// The machine has rolled back from this version, for this reason.
     RolledBack(String, String),
@@ -70,7 +70,7 @@ impl UpgradeStatus {
         match self {
             UpgradeStatus::Good => version.to_string(),
             UpgradeStatus::Pending(next) => format!("{version}; the next start tries {next}"),
-            UpgradeStatus::OnTrial => format!("{version}, on trial until its units are up"),
+            UpgradeStatus::OnTrial => format!("{version}, on trial until its checks pass"),
             UpgradeStatus::RolledBack(other, why) => {
                 format!("{version} again, because {other} did not become good in three tries: {why}")
             }
@@ -96,7 +96,7 @@ mod tests {
             UpgradeStatus::of(&entries.collect::<Vec<_>>(), &running, Some(&baseline)).text(&running)
         };
         assert_eq!(line(&["1", "2"]), "2");
-        assert_eq!(line(&["1", "2+0-3"]), "2, on trial until its units are up");
+        assert_eq!(line(&["1", "2+0-3"]), "2, on trial until its checks pass");
         assert_eq!(line(&["2", "3+3"]), "2; the next start tries 3");
         assert_eq!(
             line(&["2", "3+0-3"]),

@@ -1,23 +1,25 @@
 //! Decides what the unit `upgrade` does after a boot: it marks the image of a trial boot good once that is healthy, or
 //! reboots, which uses up a boot attempt. After the last attempt the boot loader rolls back.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::boot_assessment::Assessment;
 use crate::boot_entry::is_on_trial;
+use crate::checks::{Check, Results};
 use crate::pod_evidence::{Expectation, Observation, STEADY_TIME, Streak, Verdict};
 use crate::{Baseline, BootEntry, UpgradeStatus, Version};
-use findings::{Findings, Kind};
-use units::control::status::UnitStatus;
+use findings::{Finding, Severity};
 
 /// Time limit for a trial boot to become healthy, unless the unit table sets another.
 pub const DEFAULT_TRIAL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Number of consecutive polls that must find all units up.
+/// Number of consecutive polls in which all checks must pass.
 const REQUIRED_GOOD_POLLS: u32 = 3;
 
-/// While the other servers are off, a trial waits for this many times its timeout. It then marks the image good, because
-/// the image may be the fix that the cluster needs. A rollout still waits for the evidence.
+/// The number of failed checks that the owner is told.
+const MAX_NAMED_FAILURES: usize = 4;
+
+/// While the other servers are off, as after a power cut, a trial waits for this many times its timeout.
 const TIMEOUTS_WITHOUT_SERVERS: u32 = 6;
 
 /// What is known after a boot.
@@ -50,16 +52,8 @@ pub enum Boot {
 /// The health of the machine at one poll.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
-    /// The findings of the machine.
-    pub findings: Findings,
-    /// PID 1's units; empty if PID 1 does not answer.
-    pub units: Vec<UnitStatus>,
-    /// The number of network cards that have a driver.
-    pub cards: usize,
-    /// Whether the machine has an address that other nodes can reach.
-    pub has_address: bool,
-    /// What the image lacks for the k3s that is in use, with the remedy.
-    pub k3s_shortfall: Option<String>,
+    /// The results of [`Trial::checks`].
+    pub checks: Results,
     /// Kubernetes, if the trial has an [expectation](Trial::expectation) and k3s is enabled.
     pub kubernetes: Option<Observation>,
 }
@@ -70,10 +64,7 @@ pub enum TrialAction {
     /// Stores the baseline with its latest problem, so that the old image can report that even after a crash.
     StoreBaseline(Baseline),
     /// Marks the image good, and ends the trial.
-    MarkGood {
-        /// Whether some units still wait for an address, which is no fault of the image.
-        lacks_address: bool,
-    },
+    MarkGood,
     /// Reboots because of this problem, and ends the trial.
     Reboot(String),
 }
@@ -84,11 +75,13 @@ pub struct Trial {
     baseline: Baseline,
     timeout: Duration,
     good_polls: u32,
+    problem: Option<String>,
     /// Whether k3s runs during the trial.
     runs_k3s: bool,
     /// When the timeout began. It begins again while the trial waits for others.
     counted_from: Duration,
     has_units_up: bool,
+    lacks_servers: bool,
     streak: Streak,
 }
 
@@ -107,9 +100,11 @@ impl BootFacts {
             baseline: Baseline::for_trial(self.baseline, &self.running),
             timeout,
             good_polls: 0,
+            problem: None,
             runs_k3s: false,
             counted_from: Duration::ZERO,
             has_units_up: false,
+            lacks_servers: false,
             streak: Streak::default(),
         }))
     }
@@ -126,108 +121,137 @@ impl Trial {
         self.baseline.kubernetes.as_ref().filter(|_| self.runs_k3s)
     }
 
+    /// The checks that must pass. The [expectation](Trial::expectation) includes [`Check::Kubernetes`].
+    pub fn checks(&self) -> BTreeSet<Check> {
+        let mut checks = self.baseline.expected();
+        checks
+            .retain(|check| *check != Check::Kubernetes && (self.expectation().is_some() || !check.needs_kubernetes()));
+        checks
+    }
+
+    /// Expects only the basic units from now on, at the owner's request.
+    pub fn waive(&mut self) {
+        self.baseline.checks.clear();
+        self.baseline.kubernetes = None;
+    }
+
+    /// What has failed in the last poll.
+    pub fn problem(&self) -> Option<&str> {
+        self.problem.as_deref()
+    }
+
     /// Handles a poll, `elapsed` after the trial began.
     pub fn poll(&mut self, elapsed: Duration, health: &Health) -> Vec<TrialAction> {
-        let assessment = match &health.k3s_shortfall {
-            Some(shortfall) if !self.baseline.lacked_k3s => Assessment::Bad(shortfall.clone()),
-            _ => self.baseline.assess(&health.units, health.cards, health.has_address),
-        };
-        // A unit that keeps restarting may be up at each poll.
-        let unsteady = health.findings.iter().find(|it| it.kind == Kind::Unit && self.baseline.units.contains(&it.key));
-        let assessment = match (assessment, unsteady) {
-            (Assessment::Good, Some(finding)) => Assessment::Bad(finding.text.clone()),
-            (assessment, _) => assessment,
-        };
-
-        let verdict = self.expectation().and_then(|expectation| match assessment {
-            Assessment::Good => Some(expectation.assess(health.kubernetes.as_ref())),
-            Assessment::NoAddress => Some(Verdict::Unknown),
-            Assessment::Bad(_) => None,
-        });
-        if let Some(verdict) = verdict {
-            return self.follow_kubernetes(elapsed, verdict, assessment == Assessment::NoAddress);
-        }
-        self.streak = Streak::default();
-        self.good_polls = if assessment == Assessment::Good { self.good_polls + 1 } else { 0 };
-        let problem = match &assessment {
-            Assessment::Good => None,
-            Assessment::NoAddress => Some("it had no address".to_owned()),
-            Assessment::Bad(problem) => Some(problem.clone()),
-        };
-        let mut actions = Vec::from_iter(problem.and_then(|problem| self.record(problem)));
-        let is_late = elapsed >= self.counted_from + self.timeout;
-        actions.extend(match assessment {
-            Assessment::Good if self.good_polls >= REQUIRED_GOOD_POLLS => {
-                Some(TrialAction::MarkGood { lacks_address: false })
-            }
-            Assessment::NoAddress if is_late => Some(TrialAction::MarkGood { lacks_address: true }),
-            Assessment::Bad(problem) if is_late => Some(TrialAction::Reboot(problem)),
-            _ => None,
-        });
-        actions
+        let before = self.baseline.clone();
+        let end = self.judge(elapsed, health);
+        let store = (self.baseline != before).then(|| TrialAction::StoreBaseline(self.baseline.clone()));
+        store.into_iter().chain(end).collect()
     }
 
-    /// Handles a poll that has found no failure of the units.
-    fn follow_kubernetes(&mut self, elapsed: Duration, verdict: Verdict, lacks_address: bool) -> Vec<TrialAction> {
-        if !std::mem::replace(&mut self.has_units_up, true) || verdict == Verdict::Unknown {
+    /// Returns the action that ends the trial, if it is time for one.
+    fn judge(&mut self, elapsed: Duration, health: &Health) -> Option<TrialAction> {
+        let expected = self.checks();
+        let (of_kubernetes, others) = health.checks.regressions(&expected).partition(|it| it.0.needs_kubernetes());
+        if let Some((check, problem)) = describe(others) {
+            return self.fail(check, problem, elapsed >= self.counted_from + self.timeout);
+        }
+
+        let Some(verdict) = self.expectation().map(|it| it.assess(health.kubernetes.as_ref())) else {
+            self.good_polls += 1;
+            return self.pass(self.good_polls >= REQUIRED_GOOD_POLLS);
+        };
+        self.lacks_servers = verdict == Verdict::Unknown;
+        if !std::mem::replace(&mut self.has_units_up, true) || self.lacks_servers {
             self.counted_from = elapsed;
         }
-        if self.streak.extend(elapsed, &verdict, STEADY_TIME.min(self.timeout / 4)) {
-            self.baseline.kubernetes = None;
-            return vec![TrialAction::StoreBaseline(self.baseline.clone()), TrialAction::MarkGood { lacks_address }];
+
+        let is_late = elapsed >= self.counted_from + self.timeout;
+        match (verdict, describe(of_kubernetes)) {
+            (Verdict::Unknown, _) => {
+                let problem = "it waited for the servers of k3s".to_owned();
+                self.fail(Check::Kubernetes, problem, elapsed >= self.timeout * TIMEOUTS_WITHOUT_SERVERS)
+            }
+            (Verdict::Broken(problem), _) => self.fail(Check::Kubernetes, problem, is_late),
+            (Verdict::Working, Some((check, problem))) => self.fail(check, problem, is_late),
+            (Verdict::Working, None) => {
+                let is_steady = self.streak.extend(elapsed, &Verdict::Working, STEADY_TIME.min(self.timeout / 4));
+                self.baseline.kubernetes.take_if(|_| is_steady);
+                self.pass(is_steady)
+            }
         }
-        let (problem, end) = match verdict {
-            Verdict::Working => return Vec::new(),
-            // An image that has failed with the servers must not pass without them.
-            Verdict::Unknown if self.baseline.has_failed_pods => {
-                let problem = self.baseline.wrong.clone().unwrap_or_default();
-                let is_late = elapsed >= self.timeout * TIMEOUTS_WITHOUT_SERVERS;
-                return Vec::from_iter(is_late.then_some(TrialAction::Reboot(problem)));
-            }
-            Verdict::Unknown => {
-                let is_late = elapsed >= self.timeout * TIMEOUTS_WITHOUT_SERVERS;
-                (
-                    "it waited for the servers of k3s".to_owned(),
-                    is_late.then_some(TrialAction::MarkGood { lacks_address }),
-                )
-            }
-            Verdict::Broken(problem) if elapsed >= self.counted_from + self.timeout => {
-                (self.baseline.has_failed_pods, self.baseline.wrong) = (true, Some(problem.clone()));
-                return vec![TrialAction::StoreBaseline(self.baseline.clone()), TrialAction::Reboot(problem)];
-            }
-            Verdict::Broken(problem) => (problem, None),
-        };
-        self.record(problem).into_iter().chain(end).collect()
     }
 
-    /// Stores a problem, if it is another than the last.
-    fn record(&mut self, problem: String) -> Option<TrialAction> {
-        let is_new = self.baseline.wrong.as_ref() != Some(&problem);
-        self.baseline.wrong = Some(problem);
-        is_new.then(|| TrialAction::StoreBaseline(self.baseline.clone()))
+    fn pass(&mut self, is_steady: bool) -> Option<TrialAction> {
+        self.problem = None;
+        is_steady.then(|| {
+            (self.baseline.wrong, self.baseline.failed, self.baseline.has_verdict) = (None, None, false);
+            self.baseline.lacked_servers = false;
+            TrialAction::MarkGood
+        })
     }
+
+    fn fail(&mut self, check: Check, problem: String, is_late: bool) -> Option<TrialAction> {
+        (self.good_polls, self.streak, self.problem) = (0, Streak::default(), Some(problem.clone()));
+
+        // Neither a power cut nor an outage of others in a later boot may erase a verdict against the image.
+        let baseline = &mut self.baseline;
+        let lacks_servers = self.lacks_servers && check == Check::Kubernetes;
+        if !baseline.has_verdict || is_late && !check.depends_on_others() && !lacks_servers {
+            baseline.lacked_servers = lacks_servers;
+            (baseline.wrong, baseline.failed, baseline.has_verdict) = (Some(problem.clone()), Some(check), is_late);
+        }
+        is_late.then_some(TrialAction::Reboot(problem))
+    }
+}
+
+/// The failed check that is the likeliest cause of the others, and a text that begins with it.
+fn describe(mut failures: Vec<(&Check, &Finding)>) -> Option<(Check, String)> {
+    // A unit that only waits comes after the other units.
+    failures.sort_by_key(|&(check, finding)| match check {
+        Check::Unit(_) => (Check::Unit(String::new()), finding.severity == Severity::Note),
+        other => (other.clone(), false),
+    });
+
+    let (first, finding) = *failures.first()?;
+    let text = match first {
+        // Only these remedies still apply after the rollback.
+        Check::K3sSupply | Check::Address => finding.to_string(),
+        _ => Vec::from_iter(failures.iter().take(MAX_NAMED_FAILURES).map(|(_, it)| &*it.text)).join("; "),
+    };
+    Some((first.clone(), text))
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use std::time::Duration;
 
-    use super::{Boot, BootFacts, Health, Trial, TrialAction};
+    use super::TrialAction::{MarkGood, Reboot, StoreBaseline};
+    use super::{Boot, BootFacts, Check, Health, Results, Trial, TrialAction};
+    use crate::boot_assessment::BASIC_UNITS;
     use crate::pod_evidence::{Expectation, Observation, Pods};
     use crate::{Baseline, BootEntry};
+    use findings::{Finding, Findings, Kind};
     use units::control::status::UnitStatus;
     use units::unit::UnitState;
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// A machine with an address, whose unit `gossip` is in this state. The other units are up.
+    /// A machine whose unit `gossip` is in this state. The other units are up.
     pub(crate) fn health(gossip: UnitState) -> Health {
         let unit = |name: &str| {
             let state = if name == "gossip" { gossip } else { UnitState::Up };
             UnitStatus { name: name.to_owned(), state, ..UnitStatus::default() }
         };
-        let units = ["network", "identity", "wg0", "gossip", "node-agent", "ssh"].map(unit).to_vec();
-        Health { units, cards: 1, has_address: true, ..Health::default() }
+        Health { checks: Results::of_units(&BASIC_UNITS.map(unit), &Findings::default()), kubernetes: None }
+    }
+
+    fn failing(checks: &[Check]) -> Health {
+        let results = checks.iter().map(|check| (check.clone(), Err(Finding::error(Kind::Mesh, "broken"))));
+        Health { checks: Results(results.collect()), kubernetes: None }
+    }
+
+    fn expecting(checks: &[Check]) -> Baseline {
+        Baseline::new("2".to_owned(), checks.iter().cloned().collect(), 1)
     }
 
     fn facts(baseline: Option<Baseline>) -> BootFacts {
@@ -246,94 +270,108 @@ pub(super) mod tests {
         *trial
     }
 
+    /// Polls each second, until the power is cut after `seconds`. Returns when and how the trial has ended.
+    fn boot(stored: &mut Baseline, seconds: u64, health: impl Fn(u64) -> Health) -> Option<(u64, TrialAction)> {
+        let mut trial = trial(Some(stored.clone()));
+        trial.include_kubernetes();
+        for second in 0..seconds {
+            for action in trial.poll(Duration::from_secs(second), &health(second)) {
+                match action {
+                    StoreBaseline(baseline) => *stored = baseline,
+                    end => return Some((second, end)),
+                }
+            }
+        }
+        None
+    }
+
     #[test]
     fn an_image_is_good_after_three_healthy_polls_in_a_row() {
         let mut trial = trial(None);
         let mut poll = |state| trial.poll(Duration::ZERO, &health(state));
         assert_eq!([poll(UnitState::Up), poll(UnitState::Up)], [[], []]);
-        assert!(matches!(poll(UnitState::Backoff)[..], [TrialAction::StoreBaseline(_)]));
+        assert!(matches!(poll(UnitState::Backoff)[..], [StoreBaseline(_)]));
         assert_eq!([poll(UnitState::Backoff), poll(UnitState::Up), poll(UnitState::Up)], [[], [], []]);
-        assert_eq!(poll(UnitState::Up), [TrialAction::MarkGood { lacks_address: false }]);
+        assert_eq!(poll(UnitState::Up).last(), Some(&MarkGood));
     }
 
     #[test]
-    fn an_image_that_loses_k3s_is_not_good() {
-        let lost = Health { k3s_shortfall: Some("no k3s".to_owned()), ..health(UnitState::Up) };
-        // This is the baseline of an image that does not know the question.
-        let old = serde_json::from_str::<Baseline>(r#"{"version": "2", "units": ["wg0"], "cards": 1}"#).unwrap();
-        let end = |baseline: Baseline| {
-            let mut trial = trial(Some(baseline));
-            [Duration::ZERO, Duration::ZERO, TIMEOUT].map(|elapsed| trial.poll(elapsed, &lost)).concat().pop()
+    fn only_what_worked_before_fails_a_trial() {
+        let web = Check::Unit("web".to_owned());
+        for check in [Check::K3sSupply, Check::Address, web, Check::Login, Check::Peer, Check::Channel] {
+            let checks = [check];
+            let end = |before| boot(&mut expecting(before), 99, |_| failing(&checks));
+            assert_eq!(end(&checks), Some((60, Reboot("broken".to_owned()))), "{checks:?}");
+            assert_eq!(end(&[]), Some((2, MarkGood)), "{checks:?}");
+        }
+    }
+
+    #[test]
+    fn the_baseline_tells_a_verdict_from_an_interruption() {
+        let both = [Check::Login, Check::Peer];
+        let mut stored = expecting(&both);
+        let mut after = |seconds, checks: &[Check]| {
+            boot(&mut stored, seconds, |_| failing(checks));
+            (stored.failed.clone(), stored.has_verdict)
         };
-        assert_eq!(end(old.clone()), Some(TrialAction::Reboot("no k3s".to_owned())));
-        assert_eq!(end(Baseline { lacked_k3s: true, ..old }), Some(TrialAction::MarkGood { lacks_address: false }));
+
+        assert_eq!(after(9, &both), (Some(Check::Login), false));
+        assert_eq!(after(99, &[Check::Peer]), (Some(Check::Peer), true));
+        assert_eq!(after(9, &both), (Some(Check::Peer), true));
+        assert_eq!(after(99, &both), (Some(Check::Login), true));
+        assert_eq!(after(99, &[Check::Peer]), (Some(Check::Login), true));
+        after(99, &[]);
+        assert_eq!(stored, expecting(&both));
     }
 
-    fn expecting_probe() -> Baseline {
+    /// A trial in which `state` gives the number of servers, and whether the probe runs. Returns its end and verdict.
+    fn with_kubernetes(broken: &[Check], state: impl Fn(u64) -> (usize, bool)) -> (u64, Option<Check>) {
         let expectation = Expectation { servers: 3, probe_image: Some("pause".to_owned()), ..Expectation::default() };
-        Baseline { kubernetes: Some(expectation), ..Baseline::unknown("2".to_owned()) }
-    }
-
-    fn with_kubernetes(state: impl Fn(u64) -> (usize, bool)) -> (u64, TrialAction, bool) {
-        boot(&mut expecting_probe(), state)
-    }
-
-    /// Polls each second, with the number of servers and whether the probe runs. Returns the time and the last action,
-    /// and whether the stored baseline still expects something.
-    fn boot(stored: &mut Baseline, state: impl Fn(u64) -> (usize, bool)) -> (u64, TrialAction, bool) {
-        let mut trial = trial(Some(stored.clone()));
-        trial.include_kubernetes();
-        for second in 0..1000 {
+        let mut stored = Baseline { kubernetes: Some(expectation), ..expecting(&[Check::PodTraffic]) };
+        let health = |second| {
             let (servers, has_probe) = state(second);
             let kubernetes = Some(Observation { servers, pods: Ok(Pods { has_probe, others: Vec::new() }) });
-            for action in trial.poll(Duration::from_secs(second), &Health { kubernetes, ..health(UnitState::Up) }) {
-                match action {
-                    TrialAction::StoreBaseline(baseline) => *stored = baseline,
-                    end => return (second, end, stored.kubernetes.is_some()),
-                }
-            }
-        }
-        panic!("the trial does not end");
-    }
-
-    #[test]
-    fn an_image_that_breaks_only_pods_is_rolled_back_unless_the_servers_are_off() {
-        let good = || TrialAction::MarkGood { lacks_address: false };
-        let reboot = || TrialAction::Reboot("no new pod started on it".to_owned());
-        assert_eq!(with_kubernetes(|second| (3, second >= 10)), (25, good(), false));
-        assert_eq!(with_kubernetes(|_| (3, false)), (60, reboot(), true));
-        assert_eq!(with_kubernetes(|second| (3, second % 10 != 0)), (60, reboot(), true));
-        // The servers return late after a power cut, or never.
-        assert_eq!(with_kubernetes(|second| (if second <= 200 { 0 } else { 3 }, second >= 230)), (245, good(), false));
-        assert_eq!(with_kubernetes(|second| (if second <= 200 { 0 } else { 3 }, false)), (260, reboot(), true));
-        assert_eq!(with_kubernetes(|_| (1, false)), (360, good(), true));
-        // After a failed boot, only working pods keep the image.
-        let mut stored = expecting_probe();
-        boot(&mut stored, |_| (3, false));
-        assert_eq!(boot(&mut stored, |_| (1, false)), (360, reboot(), true));
-        assert_eq!(boot(&mut stored, |_| (3, true)), (15, good(), false));
-    }
-
-    #[test]
-    fn an_install_during_the_trial_does_not_waive_kubernetes() {
-        let expects = |version: &str| {
-            let kubernetes = Some(Expectation::default());
-            let mut trial = trial(Some(Baseline { kubernetes, ..Baseline::unknown(version.to_owned()) }));
-            trial.include_kubernetes();
-            trial.expectation().is_some()
+            Health { kubernetes, ..failing(broken) }
         };
-        assert_eq!(["1", "2", "3"].map(expects), [false, true, true]);
+
+        let (second, end) = boot(&mut stored, 1000, health).unwrap();
+        assert_eq!([stored.kubernetes.is_none(), stored.failed.is_none()], [end == MarkGood; 2]);
+        assert_eq!(stored.lacked_servers, state(second).0 < 2);
+        (second, stored.failed)
     }
 
     #[test]
-    fn at_the_timeout_only_a_local_problem_reboots() {
+    fn an_image_that_breaks_only_pods_is_rolled_back() {
+        assert_eq!(with_kubernetes(&[], |second| (3, second >= 10)), (25, None));
+        assert_eq!(with_kubernetes(&[], |_| (3, false)), (60, Some(Check::Kubernetes)));
+        assert_eq!(with_kubernetes(&[], |second| (3, second % 10 != 0)), (60, Some(Check::Kubernetes)));
+        assert_eq!(with_kubernetes(&[Check::PodTraffic], |_| (3, true)), (60, Some(Check::PodTraffic)));
+
+        // The servers return late after a power cut, or never.
+        let servers = |second| if second <= 200 { 0 } else { 3 };
+        assert_eq!(with_kubernetes(&[], |second| (servers(second), second >= 230)), (245, None));
+        assert_eq!(with_kubernetes(&[], |second| (servers(second), false)), (260, Some(Check::Kubernetes)));
+        assert_eq!(with_kubernetes(&[Check::PodTraffic], |_| (1, false)), (360, Some(Check::Kubernetes)));
+    }
+
+    #[test]
+    fn an_install_during_the_trial_waives_nothing() {
+        let expects = |version: &str| {
+            let mut trial = trial(Some(Baseline::implied(version.to_owned(), Some(Expectation::default()))));
+            assert!(!trial.checks().contains(&Check::PodTraffic), "k3s is held back");
+            trial.include_kubernetes();
+            [trial.expectation().is_some(), trial.checks().contains(&Check::Login)]
+        };
+        assert_eq!(["1", "2", "3"].map(expects), [[false; 2], [true; 2], [true; 2]]);
+    }
+
+    #[test]
+    fn without_its_own_baseline_a_trial_expects_the_basic_units() {
         let failed = health(UnitState::Failed);
-        let reboot = TrialAction::Reboot("gossip is failed".to_owned());
+        let reboot = Reboot("the unit gossip is failed".to_owned());
         assert_eq!(trial(None).poll(TIMEOUT, &failed).last(), Some(&reboot));
-        let alone = Health { has_address: false, ..failed.clone() };
-        assert_eq!(trial(None).poll(TIMEOUT, &alone).last(), Some(&TrialAction::MarkGood { lacks_address: true }));
-        // A unit that was down before does not count, unless the baseline is that of another upgrade.
-        let baseline = |version: &str| Some(Baseline::new(version.to_owned(), &failed.units, 1));
+
+        let baseline = |version: &str| Some(Baseline::new(version.to_owned(), failed.checks.passed(), 1));
         assert_eq!(trial(baseline("2")).poll(TIMEOUT, &failed), []);
         assert_eq!(trial(baseline("3")).poll(TIMEOUT, &failed).last(), Some(&reboot));
         assert_eq!(BootFacts { is_in_memory: true, ..facts(None) }.classify(TIMEOUT), Boot::Uncounted);

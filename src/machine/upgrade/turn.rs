@@ -4,7 +4,7 @@
 //! Where `upgrade --all` refuses to begin, this waits for [`TROUBLE_TIMEOUT_SECS`], and then goes on without the troubled
 //! member. That member may be alive behind a partition, so the coordinator needs a majority.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +13,7 @@ use crate::ledger::{Attempt, Ledger};
 use crate::manifest::Claim;
 use crate::releases::Release;
 use crate::rollout::{MemberState, Plan, Report, Target};
+use crate::soak::Standing;
 
 /// How long a member must have been away or unhealthy before a rollout goes on without it. A reboot takes less.
 pub const TROUBLE_TIMEOUT_SECS: u64 = 30 * 60;
@@ -25,6 +26,8 @@ const MAX_FAILED_TURNS: usize = 2;
 const SPARE_SERVER_TIMEOUT_DAYS: u64 = 30;
 /// The most that the time between two surveys counts for that. A clock may jump, and a keeper may be off for months.
 const MAX_SPARE_SERVER_STEP_SECS: u64 = 15 * 86_400;
+/// The most members without an image that are remembered.
+const MAX_CONTAINERS: usize = 256;
 
 /// The members, as a coordinator has just seen them.
 #[derive(Clone, Copy, Debug)]
@@ -87,6 +90,8 @@ pub(crate) struct Troubles {
     on_trial_since: BTreeMap<String, u64>,
     /// When no working server could last be spared, and for how many seconds by then. That outlasts windows, too.
     no_spare: Option<(u64, u64)>,
+    /// The members that have answered without an image. None of them can be a keeper.
+    containers: BTreeSet<String>,
     /// The causes of the failed turns of each machine.
     pub failures: BTreeMap<String, Vec<String>>,
 }
@@ -100,11 +105,36 @@ impl<'a> Survey<'a> {
         })
     }
 
+    /// The report of the member `name`.
+    fn report(self, name: &str) -> Option<&'a Report> {
+        self.reports().find(|(member, _)| *member == name).map(|(_, report)| report)
+    }
+
+    /// Whether another machine has completed the soak of the image that `name` runs, with pods if `name` has some.
+    pub fn has_soaked_for(self, name: &str) -> bool {
+        let Some(own) = self.report(name) else { return false };
+        self.reports().any(|(member, other)| {
+            let is_alike = (&other.version, &other.architecture) == (&own.version, &own.architecture)
+                && (other.kubernetes.is_some() || own.kubernetes.is_none());
+            member != name && is_alike && !other.on_trial && !other.is_unproven && other.soak.is_none()
+        })
+    }
+
+    /// The standing that keeps `attempt` open.
+    pub(crate) fn standing(self, attempt: &Attempt) -> Option<&'a Standing> {
+        self.report(&attempt.node)?.soak.as_ref().filter(|standing| match standing {
+            Standing::Soaking(_) => !self.has_soaked_for(&attempt.node),
+            Standing::Failed => true,
+            Standing::Suspended(version) | Standing::Retry(version) => *version == attempt.version,
+        })
+    }
+
     /// Whether the result of `attempt` is known: its machine works with the version, or runs another one.
     pub(crate) fn settles(self, attempt: &Attempt) -> bool {
         match self.members.iter().find(|(name, _)| *name == attempt.node).map(|(_, state)| state) {
             None | Some(MemberState::Stranger) => true,
             Some(MemberState::Silent | MemberState::Away(_)) => false,
+            Some(MemberState::Report(_)) if self.standing(attempt).is_some() => false,
             Some(MemberState::Report(report)) => {
                 let is_as_before = !attempt.was_healthy && report.is_kubernetes_down && !report.is_unproven;
                 let works = report.problem.is_none() || is_as_before;
@@ -169,11 +199,21 @@ impl Troubles {
         self.failures.clear();
     }
 
+    /// Notes whether a member is a machine. A member of 0.1.0 answers without an image and without a ledger.
+    pub fn classify(&mut self, name: &str, report: &Report) {
+        if report.version.is_some() {
+            self.containers.remove(name);
+        } else if report.ledger.is_some() && self.containers.len() < MAX_CONTAINERS {
+            self.containers.insert(name.to_owned());
+        }
+    }
+
     /// Updates the times. Returns whether every trouble has lasted too long to be that of a reboot.
     pub fn observe(&mut self, now: u64, survey: Survey<'_>) -> bool {
         let since = |times: &BTreeMap<String, u64>, name: &String| {
             (name.clone(), times.get(name).map_or(now, |since| now.min(*since)))
         };
+        self.containers.retain(|name| survey.members.iter().any(|(member, _)| member == name));
         let troubled = survey.members.iter().filter(|(_, state)| trouble(state).is_some());
         self.since = troubled.map(|(name, _)| since(&self.since, name)).collect();
         let on_trial = survey.reports().filter(|(_, report)| report.on_trial || report.is_busy);
@@ -182,8 +222,16 @@ impl Troubles {
             && self.on_trial_since.values().all(|since| now - since >= MAX_TRIAL_SECS)
     }
 
-    /// Chooses the next machine for `release`, in the window that began at `window_start`.
-    pub fn choose(&mut self, now: u64, window_start: u64, survey: Survey<'_>, release: &Release) -> Choice {
+    /// Chooses the next machine for `release`, in the window that began at `window_start`. If the last attempt is still
+    /// `open`, only its machine may be next: otherwise each build with the same fault would take one more.
+    pub fn choose(
+        &mut self,
+        now: u64,
+        window_start: u64,
+        survey: Survey<'_>,
+        release: &Release,
+        open: Option<&Attempt>,
+    ) -> Choice {
         let has_waited = self.observe(now, survey);
         if survey.reports().any(|(_, it)| it.is_server && !it.is_kubernetes_down && self.can_spare(survey, it)) {
             self.no_spare = None;
@@ -200,7 +248,10 @@ impl Troubles {
         if let Some((name, _)) = survey.reports().find(|(_, report)| is_doubtful(report)) {
             return Choice::Blocked(format!("it does not work on {name}; see 'node-agent status' there"));
         }
-        if !survey.has_majority(window_start) {
+        let may_be_rival = |(name, state): &(String, MemberState)| {
+            matches!(state, MemberState::Away(_)) && !self.containers.contains(name)
+        };
+        if survey.members.iter().any(may_be_rival) && !survey.has_majority(window_start) {
             return Choice::Blocked(
                 "half of the members or more are missing; start them, or type 'node-agent remove NAME'".to_owned(),
             );
@@ -223,7 +274,8 @@ impl Troubles {
         }
         let without: Vec<String> = left_out.keys().cloned().collect();
         let plan = Plan::new(survey.own, &members, &release.files, survey.can_drain, &without);
-        for target in plan.iter().flat_map(|plan| &plan.order) {
+        let order = plan.iter().flat_map(|plan| &plan.order);
+        for target in order.filter(|target| open.is_none_or(|attempt| attempt.node == target.name)) {
             let Some((_, report)) = survey.reports().find(|(name, _)| **name == target.name) else { continue };
             let may_stop_etcd = report.is_server && !self.can_spare(survey, report);
             let cause = if report.is_kubernetes_down && survey.awaits_test(release) {
@@ -239,6 +291,12 @@ impl Troubles {
                 return Choice::Next { target: target.clone(), was_healthy, may_stop_etcd, excused };
             };
             left_out.insert(target.name.clone(), cause);
+        }
+        if let Some(Attempt { node, version, .. }) = open {
+            let cause = left_out.remove(node).map(|cause| format!(" ({cause})")).unwrap_or_default();
+            return Choice::Blocked(format!(
+                "{node} has not recovered from its upgrade to {version}{cause}; repair it, or type 'node-agent remove {node}'"
+            ));
         }
         let mut behind = survey.reports().filter(|(_, report)| report.version.is_some() && !has(report, release));
         let cause = behind.find_map(|(name, report)| {

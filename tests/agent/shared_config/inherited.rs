@@ -14,7 +14,7 @@ use clusteros_init::config::shared_config::Layer;
 use clusteros_init::config::{NodeYaml, inherited, joined, tree};
 use serde_json::{Value, json};
 
-use super::world::{file, node_yaml, signed};
+use super::versions::{file, node_yaml, signed};
 use crate::{KEY, Node, YAML};
 
 const WEB: &str = "firewall: {allow: [22, 80]}";

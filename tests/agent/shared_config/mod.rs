@@ -1,19 +1,17 @@
-//! Tests the decisions about cluster.yaml. `SHARED_CONFIG_SEEDS` sets the number of random lifetimes.
+//! Tests the decisions about cluster.yaml.
 
 mod forks;
 mod inherited;
 mod turns;
-mod world;
+mod versions;
 
 use clusteros_init::appliance::config::change::State;
 use clusteros_init::appliance::config::origins;
 use clusteros_init::appliance::config::shared_config::history::{Chain, History, MAX_LINKS, Refusal};
 use clusteros_init::appliance::config::shared_config::link::Statement;
-use clusteros_init::appliance::config::shared_config::peers::{Phase, TURN_TIMEOUT_SECS};
 use clusteros_init::config::shared_config::{self, Layer};
 use clusteros_init::config::{NodeYaml, joined};
-use clusteros_init::rng::Rng;
-use world::{FATAL_FIREWALL, FATAL_K3S, World, cluster, file, letters, node_yaml, signed};
+use versions::{cluster, file, letters, node_yaml, signed};
 
 fn next(chain: &Chain, letter: char, letters: &str) -> Chain {
     signed(chain, letter, &file(letters, ""), |_| {})
@@ -42,7 +40,7 @@ fn long(mut chain: Chain, letter: char, letters: &str) -> Chain {
     for _ in 0..MAX_LINKS {
         let head = chain.links.last().expect("a link");
         let (serial, parent) = (head.statement.serial + 1, Some(head.digest()));
-        chain.links.push(world::sign(Statement { serial, parent, ..head.statement.clone() }, letter));
+        chain.links.push(versions::sign(Statement { serial, parent, ..head.statement.clone() }, letter));
     }
     chain.links.drain(..chain.links.len() - MAX_LINKS);
     chain
@@ -154,162 +152,5 @@ fn node_yaml_overrides_all_but_the_keys() {
     ] {
         let found = joined(&shared_config::mistakes(text.as_bytes()));
         assert!(found.starts_with(mistake), "{found}");
-    }
-}
-
-#[test]
-fn absent_and_new_machines_get_the_newest_version_and_then_rest() {
-    let mut world = World::new(1, 4);
-    world.machines[3].is_on = false;
-    assert!(world.apply(0, 'A', &file("B", "")).unwrap_err().contains("add the new key first"));
-    world.apply(0, 'A', &file("AC", "")).expect("a trial");
-    world.run(60);
-    assert!(world.logins()[..2] == ["AC", "A"] && world.machines.iter().all(|it| it.history.head().is_none()));
-    world.run(70);
-    assert_eq!(world.logins()[0], "A");
-
-    world.publish(0, 'A', &file("AB", ""));
-    world.converge(&file("AB", ""), 120);
-    world.machines[2].is_trial_boot = true;
-    world.publish(1, 'B', &file("B", ""));
-    world.run(120);
-    assert_eq!(world.logins(), ["B", "B", "AB", "A"]);
-    assert!(world.apply(2, 'A', &file("AB", "")).is_err());
-    world.machines[2].is_trial_boot = false;
-    world.boot(3);
-    world.add("B");
-    world.converge(&file("B", ""), 180);
-    assert_eq!((world.logins(), world.most_busy), (vec!["B".to_owned(); 5], 1));
-    let before = world.requests;
-    world.run(3600);
-    assert!(world.requests - before <= 5 * 13, "{}", world.requests - before);
-    assert!(world.machines.iter().all(|machine| machine.view.findings().is_empty()));
-}
-
-#[test]
-fn concurrent_versions_are_reported_until_the_next_one() {
-    let mut world = World::new(2, 4);
-    world.publish(0, 'A', &file("ABC", ""));
-    world.converge(&file("ABC", ""), 120);
-    (world.machines[2].side, world.machines[3].side) = (1, 1);
-    world.publish(0, 'B', &file("BC", ""));
-    world.publish(2, 'C', &file("ABC", "# one"));
-    world.publish(2, 'C', &file("ABC", "# two"));
-    world.run(200);
-    (world.machines[2].side, world.machines[3].side) = (0, 0);
-    world.run(30);
-    assert!(world.machines.iter().all(|machine| machine.view.conflict().is_some()));
-    assert_eq!(world.logins(), ["BC", "BC", "ABC", "ABC"]);
-    assert!(world.apply(3, 'C', &file("ABC", "")).unwrap_err().contains("has removed ssh-ed25519"));
-    world.publish(3, 'C', &file("BC", "# both"));
-    world.converge(&file("BC", "# both"), 120);
-    assert!(world.machines.iter().all(|machine| machine.view.findings().is_empty()));
-}
-
-#[test]
-fn a_machine_rolls_back_what_costs_it_its_peers_or_its_k3s() {
-    for (fatal, mark) in [(FATAL_FIREWALL, "6666"), (FATAL_K3S, "fatal")] {
-        let mut world = World::new(3, 4);
-        world.publish(0, 'A', &file("A", ""));
-        world.converge(&file("A", ""), 120);
-        (world.machines[1].is_fragile, world.machines[2].is_fragile) = (true, true);
-        world.publish(0, 'A', &file("A", fatal));
-        world.run(2400);
-        let is_kept = |at: usize| world.machines[at].history.layer().is_some_and(|layer| layer.file.contains(mark));
-        assert_eq!([0, 1, 2, 3].map(is_kept), [true, false, false, true]);
-        assert!(world.machines[1].view.failure().is_some() && world.most_busy == 1, "{}", world.most_busy);
-        while world.machines.iter().any(|it| it.state.deadline().is_some() || !it.is_k3s_ready(world.now)) {
-            world.run(1);
-        }
-        world.publish(0, 'A', &file("A", "k3s: {server: {good: true}}"));
-        world.converge(&file("A", "k3s: {server: {good: true}}"), 1200);
-    }
-}
-
-#[test]
-fn a_stuck_peer_holds_the_others_up_only_for_a_while() {
-    let mut world = World::new(4, 3);
-    world.machines[0].forged = Some((Phase::Busy, Chain::default()));
-    world.publish(1, 'A', &file("AB", ""));
-    world.run(TURN_TIMEOUT_SECS / 2);
-    assert_eq!(world.logins()[2], "A");
-    world.converge(&file("AB", ""), TURN_TIMEOUT_SECS);
-}
-
-#[test]
-fn a_repair_stick_replaces_lost_keys() {
-    let mut world = World::new(5, 3);
-    world.publish(0, 'A', &file("A", "firewall: {allow: [22]}"));
-    world.converge(&file("A", "firewall: {allow: [22]}"), 240);
-    for (at, letters) in [(0, "N"), (1, "AN")] {
-        world.machines[at].own = node_yaml(letters, "");
-        world.machines[at].history.repair(&node_yaml(letters, ""));
-        world.boot(at);
-    }
-    world.run(600);
-    assert!(world.logins() == ["N", "AN", "A"] && world.machines[0].has("allow"));
-    world.publish(0, 'N', &file("NM", ""));
-    world.run(300);
-    assert!(world.logins() == ["NM", "NM", "A"] && world.machines[2].view.distrust().is_some());
-}
-
-/// Machines lose their power, also between two writes, and are cut off, while the owner replaces the key again and
-/// again. A thief has a node and every removed key.
-#[test]
-fn random_lifetimes_end_with_the_last_version() {
-    let seeds = std::env::var("SHARED_CONFIG_SEEDS").map_or(6, |seeds| seeds.parse().expect("a number"));
-    for seed in 0..seeds {
-        let mut world = World::new(seed, 5);
-        world.machines[4].forged = Some((Phase::Idle, Chain::default()));
-        let (mut chains, mut last) = (Vec::<Chain>::new(), String::new());
-        for (old, new) in [('A', 'B'), ('B', 'C'), ('C', 'D')] {
-            let setting = ["", "firewall: {allow: [22]}", "k3s: {server: {a: 1}}"][world.rng.below(3)];
-            for (signer, keys) in [(old, format!("{old}{new}")), (new, new.to_string())] {
-                last = file(&keys, setting);
-                world.publish(0, signer, &last);
-                chains.push(world.machines[0].history.chain().clone());
-                for _ in 0..4 {
-                    let (at, seconds) = (1 + world.rng.below(3), world.rng.below(40) as u64);
-                    match world.rng.below(5) {
-                        0 => world.machines[at].is_on = false,
-                        1 => world.machines[at].is_doomed = true,
-                        2 => world.machines[at].side ^= 1,
-                        _ => world.boot(at),
-                    }
-                    // The thief signs only with a key whose removal every machine knows.
-                    let base = &chains[world.rng.below(chains.len())];
-                    let serial = |at: usize| world.machines[at].history.head().map_or(0, |head| head.statement.serial);
-                    let is_removed = (0..4).all(|at| serial(at) >= 2);
-                    let forged = if is_removed { next(base, 'A', "AX") } else { base.clone() };
-                    world.machines[4].forged = Some((Phase::Idle, forged));
-                    let before: Vec<u64> =
-                        (0..4).map(|at| world.machines[at].history.chain().links.len() as u64).collect();
-                    world.run(seconds);
-                    for (machine, before) in world.machines.iter().zip(before) {
-                        let chain = machine.history.chain();
-                        assert!(chain.links.is_empty() || chains.contains(chain), "seed {seed}");
-                        assert!(chain.links.len() as u64 >= before && !machine.logins().is_empty(), "seed {seed}");
-                    }
-                }
-            }
-        }
-        for at in 1..4 {
-            world.machines[at].side = 0;
-            world.boot(at);
-        }
-        world.converge(&last, 3600);
-        assert_eq!(world.logins()[..4], ["D"; 4], "seed {seed}");
-    }
-}
-
-#[test]
-fn k3s_restarts_on_one_machine_at_a_time_in_every_order() {
-    for seed in 0..12 {
-        let mut world = World::new(seed, 4);
-        for (file, limit) in [(file("A", ""), 120), (file("A", "k3s: {server: {a: 1}}"), 400)] {
-            world.publish(0, 'A', &file);
-            world.converge(&file, limit);
-        }
-        assert_eq!(world.most_busy, 1, "seed {seed}");
     }
 }

@@ -1,79 +1,148 @@
-//! Tests when a machine tries a version, and what it then demands.
+//! Tests when one machine begins a trial, given what its checks and its only peer say. It always gets the lease.
 
 use std::collections::BTreeMap;
 
+use super::versions::{cluster, file, letters, node_yaml, sign, signed};
 use clusteros_init::appliance::config::change::State;
-use clusteros_init::appliance::config::shared_config::follower::{Facts, Follower, K3S_TIMEOUT_SECS, Step};
-use clusteros_init::appliance::config::shared_config::history::Chain;
-use clusteros_init::appliance::config::shared_config::peers::{Peer, Phase, Report, TURN_TIMEOUT_SECS};
+use clusteros_init::appliance::config::probation::Examination;
+use clusteros_init::appliance::config::shared_config::authoring::{Draft, confirm};
+use clusteros_init::appliance::config::shared_config::follower::{Facts, Follower, Step};
+use clusteros_init::appliance::config::shared_config::history::{Chain, History};
+use clusteros_init::appliance::config::shared_config::peers::{Peer, Phase, Rank, Report};
+use clusteros_init::appliance::config::shared_config::view::View;
+use clusteros_init::appliance::k3s_binary::Switch;
+use clusteros_init::findings::{Finding, Kind};
+use clusteros_init::upgrade::checks::{Check, Results};
 
-use super::world::{FATAL_K3S, World, cluster, file, node_yaml};
-use super::{handover, having};
+const FIREWALL: &str = "firewall: {allow: [22, 8080]}";
 
-#[test]
-fn an_upgrade_holds_up_a_restart_for_at_most_six_hours_and_never_a_login() {
-    let mut world = World::new(3, 2);
-    world.is_upgrade_running = true;
-    world.publish(0, 'A', &file("AB", ""));
-    world.converge(&file("AB", ""), 120);
-    world.publish(0, 'A', &file("AB", FATAL_K3S));
-    world.run(6 * 3600 - 60);
-    assert!(
-        world.machines.iter().all(|it| !it.has("fatal") && it.view.findings()[0].to_string().contains("are upgraded"))
-    );
-    world.converge(&file("AB", FATAL_K3S), 300);
+struct Machine {
+    now: u64,
+    follower: Follower,
+    history: History,
+    state: State,
+    failing: Vec<Check>,
+    /// The peer's answer to a poll.
+    answer: Option<Report>,
 }
 
-#[test]
-fn a_machine_that_was_off_rolls_back_what_costs_it_its_k3s() {
-    let mut world = World::new(7, 2);
-    world.publish(0, 'A', &file("A", ""));
-    world.converge(&file("A", ""), 120);
-    (world.machines[1].is_on, world.machines[1].is_fragile) = (false, true);
-    world.publish(0, 'A', &file("A", FATAL_K3S));
-    world.converge(&file("A", FATAL_K3S), 120);
-    // All simulated machines count their time from the same boot.
-    assert!(world.now + 60 < K3S_TIMEOUT_SECS);
-    world.boot(1);
-    world.machines[1].k3s_up = world.now + 60;
-    world.run(K3S_TIMEOUT_SECS + 60);
-    assert!(world.machines[1].view.failure().is_some() && !world.machines[1].has("fatal"));
-}
+impl Machine {
+    /// It has been up for a day, and [`FIREWALL`] is pending.
+    fn new() -> Machine {
+        let history = super::having(&signed(&Chain::default(), 'A', &file("A", FIREWALL), |_| {}));
+        let state = State::booted_from(&node_yaml("A", ""), &history);
+        let answer = Some(Report { head: history.head().cloned(), rank: Some(Rank::Other), ..Report::default() });
+        Machine { now: 86_400, follower: Follower::default(), history, state, failing: Vec::new(), answer }
+    }
 
-#[test]
-fn the_owner_learns_of_a_peer_that_may_have_begun_its_turn() {
-    let mut world = World::new(8, 2);
-    world.machines[1].forged = Some((Phase::Waiting, Chain::default()));
-    world.publish(0, 'A', &file("A", ""));
-    world.run(10);
-    assert_eq!(world.machines[0].view.busy.as_deref(), Some("pc1"));
-    world.machines[1].is_on = false;
-    world.run(10);
-    assert_eq!(world.machines[0].view.busy.as_deref(), Some("pc1"));
-    world.run(TURN_TIMEOUT_SECS + 300);
-    assert_eq!(world.machines[0].view.busy, None);
-}
-
-#[test]
-fn ever_new_members_hold_a_machine_up_only_for_a_while() {
-    let (mut history, mut state) = (having(&handover().0), State::booted(&node_yaml("A", "")));
-    let (mut follower, cluster) = (Follower::default(), cluster("home"));
-    let begins = (0..7 * 3600).step_by(600).any(|now| {
-        let peer = Peer { name: "pc".to_owned(), is_alive: true, is_connected: true };
-        let peers = BTreeMap::from([(now.to_string(), peer)]);
+    fn step(&mut self) {
         let facts = Facts {
-            now,
-            id: "own",
-            cluster: &cluster,
-            peers: &peers,
+            now: self.now,
+            name: "a",
+            cluster: &cluster("home"),
+            peers: &BTreeMap::from([("b".to_owned(), Peer { name: "b".to_owned(), is_alive: true })]),
             may_roll_back: false,
-            is_upgrade_running: false,
-            is_k3s_ready: None,
+            k3s: None,
+            judge_k3s: &|_| Ok(()),
         };
-        if let Step::Poll(polled) = follower.step(&facts, &mut history, &mut state) {
-            polled.iter().for_each(|id| follower.polled(now, id, Some(Report::default())));
+        match self.follower.step(&facts, &mut self.history, &mut self.state) {
+            Step::Poll(peers) => peers.iter().for_each(|it| self.follower.polled(self.now, it, self.answer.clone())),
+            Step::TakeLease(_) => self.follower.leased(Ok(())),
+            Step::Examine(_) => {
+                let passed = [Check::Peer, Check::PodTraffic].map(|check| (check, Ok(())));
+                let failed =
+                    self.failing.iter().map(|check| (check.clone(), Err(Finding::error(Kind::Mesh, "silent"))));
+                let results = Results(passed.into_iter().chain(failed).collect());
+                self.follower.examined(Examination { results, k3s_failure: None, switch: Switch::Done });
+            }
+            Step::Wait(_) => self.now += 5,
+            Step::Fetch(_) | Step::ReleaseLease => {}
         }
-        state.deadline().is_some()
-    });
-    assert!(begins);
+
+        self.state.next(self.now);
+        self.state.activated(Some(self.now));
+    }
+
+    fn begins_trial_within(&mut self, secs: u64) -> bool {
+        let end = self.now + secs;
+        while self.now < end && self.state.shared_trial().is_none() {
+            self.step();
+        }
+        self.state.shared_trial().is_some()
+    }
+
+    /// Runs a trial in which these checks begin to fail, up to its rollback.
+    fn fail_trial(&mut self, failing: &[Check]) {
+        assert!(self.begins_trial_within(60));
+        self.failing = failing.to_vec();
+        while self.state.shared_trial().is_some() {
+            self.step();
+        }
+    }
+}
+
+#[test]
+fn damage_that_outlasts_the_rollback_does_not_pass_the_next_trial() {
+    let mut machine = Machine::new();
+    machine.fail_trial(&[Check::Peer, Check::PodTraffic]);
+    assert!(!machine.begins_trial_within(1800));
+
+    // The peer may be off for good.
+    machine.failing = vec![Check::Peer];
+    assert!(machine.begins_trial_within(400));
+}
+
+#[test]
+fn a_trial_without_a_verdict_is_repeated_by_the_same_machine() {
+    let mut first = Machine::new();
+    first.fail_trial(&[Check::Peer]);
+    assert!(!first.begins_trial_within(240));
+
+    let mut second = Machine { answer: Some(first.follower.report().clone()), ..Machine::new() };
+    assert!(!second.begins_trial_within(1800));
+    second.answer.iter_mut().for_each(|report| report.phase = Phase::Idle);
+    assert!(second.begins_trial_within(60));
+}
+
+#[test]
+fn a_lost_poll_does_not_hide_the_verdict_of_a_peer() {
+    let mut machine = Machine::new();
+    machine.answer.iter_mut().for_each(|report| report.phase = Phase::Busy);
+    assert!(!machine.begins_trial_within(60));
+
+    machine.answer = None;
+    assert!(!machine.begins_trial_within(300));
+    assert!(machine.begins_trial_within(400));
+}
+
+#[test]
+fn a_machine_that_boots_with_a_pending_version_awaits_its_peers_and_checks() {
+    let booted = || Machine { now: 10, ..Machine::new() };
+    assert!(booted().begins_trial_within(20));
+
+    for mut machine in [Machine { answer: None, ..booted() }, Machine { failing: vec![Check::PodTraffic], ..booted() }]
+    {
+        assert!(!machine.begins_trial_within(150));
+        assert!(machine.begins_trial_within(60));
+    }
+}
+
+#[test]
+fn the_trial_of_a_new_key_does_not_bring_a_stopped_firewall_back() {
+    let mut machine = Machine::new();
+    machine.fail_trial(&[Check::Peer]);
+    machine.failing.clear();
+    assert!(!machine.begins_trial_within(60) && machine.history.stop().is_some());
+
+    let (Machine { mut history, mut state, now, .. }, home) = (machine, cluster("home"));
+    let has_only_the_key = |state: &State| {
+        letters(state.effective()) == "AB" && !String::from_utf8_lossy(state.effective()).contains("8080")
+    };
+    let draft =
+        Draft::new(file("AB", FIREWALL).as_bytes(), &history, &state, &View::default(), &home).expect("a draft");
+    draft.submit(sign(draft.statement.clone(), 'A'), &mut history, &mut state, &home, now + 120).expect("a trial");
+    assert!(has_only_the_key(&state));
+
+    confirm(&mut history, &mut state, &home).expect("a version");
+    assert!(has_only_the_key(&state));
 }

@@ -2,59 +2,11 @@
 # node/boot. node3 coordinates them.
 #
 # A good image stays on the server and on the agent. One that starts no pod, or breaks one workload, is rolled back. A
-# trial without the server is made up for later, and no probe is left. The scenario takes about 22 minutes.
+# trial without the server is repeated, and no probe is left. The scenario takes about 22 minutes.
 # shellcheck shell=bash disable=SC2154
 
-node_parts=/var/lib/rancher/k3s/data/parts
-signing_key=$LAB_STATE/node3/upgrade.key
-
-# `become_machine K` gives node K an ESP with the good image 1, and the unit `upgrade`.
-become_machine() {
-    openssl pkey -in "$signing_key" -pubout -out "$LAB_STATE/node$1/etc/upgrade.pub" || return
-    cat >"$LAB_STATE/node$1/etc/units.d/machine.toml" <<END
-[unit.boot]
-type = "oneshot"
-exec = ["$node_parts/node/boot"]
-[unit.identity]
-needs = ["boot"]
-[unit.upgrade]
-type = "oneshot"
-exec = ["sh", "-c", "xargs applianced trial-boot </run/image/trial-seconds"]
-needs = ["boot"]
-END
-    on "$1" sh -e <<END
-rm -rf /esp && mkdir -p /esp/loader/entries /esp/EFI/clusteros
-echo true >/esp/EFI/clusteros/1.efi
-printf 'title ClusterOS 1\nsort-key clusteros\nversion 1\nefi /EFI/clusteros/1.efi\n' >/esp/loader/entries/clusteros-1.conf
-$node_parts/node/boot
-applianced trial-boot
-initctl restart node-agent
-END
-}
-
-# `release K VERSION SCRIPT` writes a signed upgrade file to /VERSION.upgrade on node K.
-release() {
-    local head=$checks/manifest signature
-    printf 'clusteros upgrade 1\nproduct clusteros %s\nversion %s\nsize %s\nsha256 %s\n' \
-        "$(uname -m)" "$2" "${#3}" "$(printf %s "$3" | sha256sum | cut -c 1-64)" >"$head"
-    signature=$(openssl pkeyutl -sign -rawin -inkey "$signing_key" -in "$head" | base64 -w 0) || return
-    printf '%s\nsignature %s\n%s' "$(<"$head")" "$signature" "$3" >"/proc/$(pid1 "$1")/root/$2.upgrade"
-}
-
-# `baseline K FILTER` succeeds if that filter of jq holds for the baseline of node K.
-baseline() { jq -e "$2" "$LAB_STATE/node$1/lib/trial.json"; }
-
-# `has_booted K VERSIONS` succeeds if the last boots of node K were of these images.
-has_booted() { [[ $(xargs <"$LAB_STATE/node$1/over/upper/esp/boots") == *"$2" ]]; }
-
-# `powered COMMAND...` starts each machine whose PID 1 has exited for a reboot, and runs COMMAND.
-powered() {
-    local k
-    for k in 1 2; do
-        [ ! -e "$LAB_STATE/node$k/exit" ] || { bed_kill "$k" && lab start "$k"; }
-    done
-    "$@"
-}
+# shellcheck source=tests/kubernetes/machines.sh
+. "$bed_sources/machines.sh"
 
 has_exited() { [ ! -e "/proc/$1" ]; }
 
@@ -158,13 +110,14 @@ both_images_are_rolled_back() {
     baseline 1 "$driver_fails" && eventually 60 says 1 status 'did not become good'
 }
 
-# The trial waits for six times its timeout. The agent makes the test when the server is back.
-image_is_tested_after_an_outage() {
-    release 2 7 'echo 10 >/run/image/trial-seconds' && on 2 node-agent upgrade /7.upgrade || return
+image_is_not_blamed_for_an_outage() {
+    release 2 7 'echo 20 >/run/image/trial-seconds' && on 2 node-agent upgrade /7.upgrade || return
     lab stop 2 && lab stop 1 && lab start 2 || return
-    eventually 120 on 2 test -e /esp/loader/entries/clusteros-7.conf || return
-    baseline 2 '.kubernetes and .wrong == "it waited for the servers of k3s"' || return
-    lab start 1 && eventually 400 baseline 2 '.kubernetes == null' && eventually 180 is_at_rest
+    eventually 240 baseline 2 '.has_verdict and .lacked_servers' || return
+
+    # The next attempt has the server, and the usual time.
+    echo true >"$LAB_STATE/node2/over/upper/esp/EFI/clusteros/7.efi" && lab start 1 || return
+    eventually 600 powered on 2 test -e /esp/loader/entries/clusteros-7.conf && eventually 180 is_at_rest
 }
 
 machines_become_nodes() {
@@ -190,5 +143,5 @@ check upgrade-trial-notices-a-broken-workload trial_notices_the_workload
 check upgrade-install-during-a-trial-waives-nothing both_images_are_rolled_back
 check upgrade-rollback-of-the-server-leaves-no-probe eventually 180 is_at_rest
 [ "$failed" = 0 ] || return
-check upgrade-without-the-server-is-tested-later image_is_tested_after_an_outage
+check upgrade-without-the-server-is-tried-again image_is_not_blamed_for_an_outage
 check upgrade-machines-become-nodes machines_become_nodes

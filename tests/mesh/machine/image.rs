@@ -16,7 +16,7 @@ const PROGRAMS_PREFIX: &str = "# programs: ";
 
 /// Lays out the root `$1` with the programs of `$2`, and with the logins of the disk image.
 const BUILD: &str = r#"
-images/root.sh "$1" "$2" dropbear dropbearkey nft
+images/root.sh "$1" "$2" dropbear nft
 install -m 755 images/appliance/disk/login-shell "$1/usr/bin/"
 cd "$1"
 sed -i '/^root:/s|/bin/sh$|/bin/login-shell|' etc/passwd

@@ -108,8 +108,9 @@ fn prepare_machine(root: &Path, choice: &Choice, file: &NodeYaml) {
 /// Merges a node.yaml with the stored cluster.yaml, publishes that state, and writes its SSH keys.
 pub fn load_configuration(root: &Path, content: &[u8]) -> State {
     let paths = Paths::new(root.to_owned());
-    let state = State::booted_with(content, shared_config::history(&paths).layer().cloned());
-    Lock::take(&paths).and_then(|lock| lock.publish(&paths, &state)).expect("the state");
+    let lock = Lock::take(&paths).expect("the lock");
+    let state = shared_config::boot(&paths, &lock, content);
+    lock.publish(&paths, &state).expect("the state");
     write_keys(root, state.effective());
     state
 }

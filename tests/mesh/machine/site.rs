@@ -81,10 +81,10 @@ impl Site {
         format!("alerts: {{url: '{server}/alert', heartbeat: '{server}/beat', after: 10s}}\n")
     }
 
-    /// The section `upgrade` for the channel, with a window that is always open.
+    /// The section `upgrade` for the channel, with a window that is always open, and no soak.
     pub fn channel(&self, wait: &str) -> String {
         let url = format!("http://me:secret@{}:8080/c", address(OWNER));
-        format!("upgrade: {{channel: '{url}', window: '* * * * *', wait: {wait}}}\n")
+        format!("upgrade: {{channel: '{url}', window: '* * * * *', wait: {wait}, soak: 0s}}\n")
     }
 
     /// Makes an image the release of the channel, and signs it with an SSH key.

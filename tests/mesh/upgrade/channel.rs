@@ -16,12 +16,15 @@ use crate::need;
 /// The agent looks at its schedule once a minute.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A trial that ends 8 s after the node is up.
-const SHORT_TRIAL: &str = r#"
-[unit.upgrade]
-exec = ["applianced", "trial-boot", "8"]
-wants = ["node-agent", "ssh"]
+/// A short trial. It expects a peer, and a tunnel may take longer than such a trial, so it begins when one is up.
+const TRIAL: &str = r#"#!/bin/sh
+peer=n1.mesh
+[ "$(hostname)" != n1 ] || peer=n2.mesh
+until grep -qx VERSION_ID=1 /etc/os-release || ping -c 1 -W 1 $peer >/dev/null 2>&1; do sleep 0.5; done
+[ ! -e /nopods ] || exec applianced trial-boot 8
+exec applianced trial-boot 40
 "#;
+const TRIAL_UNIT: &str = "[unit.upgrade]\nexec = ['/shared/trial']\nwants = ['node-agent', 'ssh']";
 
 /// A k3s that is up, and lists its pods, unless the image has the file `/nopods`.
 const K3S: &str = r#"#!/bin/sh
@@ -67,9 +70,10 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     let directory = &site.shared;
     kit::write_program(directory.join("kubectl"), KUBECTL);
     kit::write_program(directory.join("k3s"), K3S);
+    kit::write_program(directory.join("trial"), TRIAL);
     let machines = [1, 2, 3].map(|number| {
         let plan = k3s_agent(&site, number).settings(&site.channel("0s"));
-        plan.units(SHORT_TRIAL).units(K3S_UNIT).at_boot(CONTAINERD).start()
+        plan.units(TRIAL_UNIT).units(K3S_UNIT).at_boot(CONTAINERD).start()
     });
     connected(&machines);
     let versions = |machines: &[Machine]| machines.iter().map(Machine::version).collect::<Vec<_>>();

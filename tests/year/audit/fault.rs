@@ -3,7 +3,7 @@
 use clusteros_init::cluster::alerts::journal::News;
 
 use super::{MAX_DELAY_SECS, Network, select};
-use crate::calendar::{DAY, HOUR, Machines};
+use crate::calendar::{DAY, HOUR, MACHINES, Machines};
 
 /// Each change of the sender may delay a reminder, and a rollout has up to ten.
 const MAX_REMINDER_DELAY_SECS: u64 = DAY + 4 * HOUR;
@@ -71,7 +71,7 @@ impl Fault {
         self.absent.record(truth.is_absent, now);
         if self.uninformed & network.running != 0 && network.is_quiet {
             let informed = network.running & !self.uninformed;
-            self.uninformed &= !(network.running & select(|at| network.sides[at] & informed != 0));
+            self.uninformed &= !(network.running & select(0..MACHINES, |at| network.sides[at] & informed != 0));
         }
 
         let excused = if truth.is_excusable { self.uninformed } else { 0 };

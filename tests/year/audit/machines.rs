@@ -5,8 +5,9 @@ use clusteros_init::findings::Kind;
 
 use super::fault::{Debt, Fault, Last, Truth};
 use super::{MAX_AGE_SECS, MAX_DELAY_SECS, Network, select};
-use crate::calendar::{ALL, DAY, Defect, HOUR, MACHINES, MINUTE, Quality};
+use crate::calendar::{DAY, Defect, HOUR, MINUTE};
 use crate::machine::{NAMES, index};
+use crate::release::Flaw;
 use crate::workloads::App;
 use crate::world::World;
 
@@ -24,6 +25,10 @@ pub enum Matter {
     Smart,
     Certificate,
     ClusterYaml,
+    Delay,
+    K3sBinary,
+    K3sUnit,
+    Soak,
     Ssh,
     Service,
     Job,
@@ -43,6 +48,10 @@ static MATTERS: [(Matter, Kind, &str); Matter::Workload as usize + 1] = [
     (Matter::Smart, Kind::Smart, ""),
     (Matter::Certificate, Kind::Certificates, "leaf"),
     (Matter::ClusterYaml, Kind::Rollback, "cluster.yaml"),
+    (Matter::Delay, Kind::SharedConfig, "blocked"),
+    (Matter::K3sBinary, Kind::K3sBinary, ""),
+    (Matter::K3sUnit, Kind::Unit, "k3s"),
+    (Matter::Soak, Kind::Upgrade, "soak"),
     (Matter::Ssh, Kind::Unit, "ssh"),
     (Matter::Service, Kind::Unit, "web"),
     (Matter::Job, Kind::Job, "backup"),
@@ -82,7 +91,7 @@ impl Record {
 
     /// Whether it has been unable to do its job since `time`.
     pub fn was_unhealthy(&self, time: u64) -> bool {
-        let errors = [Matter::Missing, Matter::NotReady, Matter::ReadOnlyDisk, Matter::NoInodes];
+        let errors = [Matter::Missing, Matter::NotReady, Matter::ReadOnlyDisk, Matter::NoInodes, Matter::K3sBinary];
         errors.into_iter().any(|matter| self.had(matter, time))
     }
 
@@ -118,7 +127,7 @@ impl World {
         let is_offline = !self.is_online(at);
         let record = &mut self.audit.machines[at];
         record.offline.record(is_offline, now);
-        record.away.record(self.machines[at].agent.is_none() || network.sides[at] != ALL, now);
+        record.away.record(self.machines[at].agent.is_none() || network.sides[at] != network.all, now);
 
         let can_post = network.reaching[at] != 0 && !network.has_changed;
         for crash in record.crashes.iter_mut().rev().take(LISTED_CRASHES).filter(|it| now < it.next_boot + DAY) {
@@ -129,7 +138,7 @@ impl World {
 
     /// The same for the fault that agents have no server.
     pub(super) fn audit_servers(&mut self, network: &Network) {
-        let lacking = (0..MACHINES).filter(|at| self.lacks_api(*at));
+        let lacking = self.all().filter(|at| self.lacks_api(*at));
         let witnesses = lacking.map(|at| network.reaching[at]).reduce(|all, more| all | more);
         let truth = Truth {
             is_present: witnesses.is_some(),
@@ -145,7 +154,7 @@ impl World {
 
     fn truth(&self, at: usize, matter: Matter, network: &Network) -> Truth {
         let (now, machine, reaching) = (self.now, &self.machines[at], network.reaching[at]);
-        let (system, is_parted) = (machine.system.as_ref(), network.links[at] != ALL);
+        let (system, is_parted) = (machine.system.as_ref(), network.links[at] != network.all);
         let plain = |is_present: bool| Truth {
             is_present,
             is_absent: !is_present,
@@ -156,13 +165,15 @@ impl World {
             max_recovery_delay_secs: HOUR,
         };
         let defect = |defect| plain(self.has(at, defect));
+        // These states are also those of a change that goes well, so they need no post.
+        let possible = |is_present| Truth { is_absent: true, witnesses: 0, ..plain(is_present) };
 
         match matter {
             Matter::Missing => Truth {
                 // A machine is back for its own side of a partition, which may have reported that.
                 is_absent: system.is_some() || machine.is_restarting && !is_parted,
                 is_excusable: self.calendar.is_storm || is_parted,
-                witnesses: network.senders & if system.is_some() { !network.links[at] } else { ALL },
+                witnesses: network.senders & if system.is_some() { !network.links[at] } else { network.all },
                 ..plain(is_parted || system.is_none() && !machine.is_restarting)
             },
             Matter::BlockedPort if system.is_some() => {
@@ -176,14 +187,16 @@ impl World {
             }
             Matter::Smart => Truth { witnesses: reaching, ..plain(machine.disk.is_failing) },
             Matter::Certificate => plain(now + 14 * DAY >= self.certificate_expiry(at)),
-            Matter::ClusterYaml => {
-                let is_trying = system.is_some_and(|it| it.config.shared_trial().is_some());
-                plain(machine.disk.history.attempts() > u32::from(is_trying))
+            Matter::ClusterYaml | Matter::Delay => possible(self.is_behind(at)),
+            Matter::K3sBinary => {
+                possible(system.is_some_and(|it| {
+                    it.active.values.build != self.build(at) || it.must_uncordon || self.is_behind(at)
+                }))
             }
-            Matter::Ssh => {
-                plain(system.is_some_and(|it| matches!(it.quality, Quality::BreaksSsh | Quality::CrashesSsh)))
-            }
-            Matter::Service => defect(Defect::CrashingService),
+            Matter::K3sUnit => plain(self.is_k3s_crashing(at)),
+            Matter::Soak => possible(machine.flaw.is_some() || self.may_have_failed(at)),
+            Matter::Ssh => plain(matches!(machine.flaw, Some(Flaw::FailedSsh | Flaw::CrashingSsh))),
+            Matter::Service => plain(self.is_service_crashing(at)),
             Matter::Job => defect(Defect::FailingJob),
             Matter::ReadOnlyDisk => defect(Defect::ReadOnlyDisk),
             Matter::NoInodes | Matter::FewInodes => defect(Defect::NoInodes),
@@ -206,6 +219,9 @@ impl World {
     /// Records a line about a machine, and returns whether it is true; `None` if it is about something else.
     pub(super) fn is_true_of_machine(&mut self, sender: usize, item: &Item) -> Option<bool> {
         let Item { news, subject: Subject { kind, key, .. }, node, .. } = item;
+        if *kind == Kind::Rollback && key == "stopped" {
+            return Some(self.is_true_of_stop(*news, index(node)));
+        }
         if *kind == Kind::Crash {
             let mut crashes = self.audit.machines[index(node)].crashes.iter_mut();
             return Some(crashes.rfind(|it| it.next_boot.to_string() == *key).map(|it| it.is_told = true).is_some());
@@ -213,7 +229,7 @@ impl World {
 
         let matter = MATTERS.iter().find(|(_, known, part)| known == kind && key.contains(part))?.0;
         let at = index(if matter == Matter::Workload { key.split_once("app-")?.1 } else { node });
-        let (now, apart) = (self.now, select(|other| !self.reaches(sender, other)));
+        let (now, apart) = (self.now, select(self.all(), |other| !self.reaches(sender, other)));
         let recently = now - if matter == Matter::Workload { MAX_DELAY_SECS } else { MAX_AGE_SECS };
 
         // A sender that cannot look says what it has seen last.

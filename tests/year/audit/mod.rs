@@ -1,18 +1,22 @@
 //! Compares what the machines do and say with what has happened to them. It reads no finding, and no journal.
 
+mod changes;
 mod fault;
 mod machines;
 mod upgrades;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use clusteros_init::cluster::alerts::journal::News;
 use clusteros_init::cluster::alerts::post::Post;
-use clusteros_init::config::NodeYaml;
 
-use crate::calendar::{ALL, DAY, Defect, HOUR, MACHINES, MINUTE, Machines, Quality, START};
+use crate::calendar::{DAY, Defect, HOUR, MACHINES, MINUTE, Machines, START};
 use crate::machine::NAMES;
+use crate::release::Quality;
 use crate::world::World;
+pub use changes::Cause;
+use changes::Changes;
 use fault::{Debt, Fault, Last};
 use machines::{Matter, Record};
 use upgrades::Upgrades;
@@ -26,6 +30,7 @@ const MAX_AGE_SECS: u64 = 2 * MINUTE;
 
 /// Which machine reaches which.
 pub struct Network {
+    all: Machines,
     running: Machines,
     ready: Machines,
     /// The machines that can post.
@@ -46,66 +51,95 @@ pub struct Network {
 pub struct Audit {
     /// The time of the next check, if no event comes first.
     pub due: u64,
+    /// Whether a scene has faults that the audit does not know, and checks the posts itself.
+    pub skips_alerts: bool,
     /// When an outage of the power or of the network has last begun or ended.
     pub disturbed: u64,
     pub machines: [Record; MACHINES],
     pub upgrades: Upgrades,
+    pub changes: Changes,
     servers: Fault,
     heartbeat: Debt,
     /// When each machine could last ask no working server.
     without_api: [Last; MACHINES],
     parted: Last,
     reminded: u64,
-    posts: usize,
     lines: BTreeMap<News, usize>,
     max_delay_secs: u64,
 }
 
-fn select(is_meant: impl Fn(usize) -> bool) -> Machines {
-    (0..MACHINES).filter(|at| is_meant(*at)).map(|at| 1 << at).sum()
+fn select(machines: Range<usize>, is_meant: impl Fn(usize) -> bool) -> Machines {
+    machines.filter(|at| is_meant(*at)).map(|at| 1 << at).sum()
 }
 
 impl World {
     fn network(&self) -> Network {
-        let (running, ready) = (select(|at| self.machines[at].system.is_some()), select(|at| self.is_ready(at)));
+        let (running, ready) =
+            (select(self.all(), |at| self.machines[at].system.is_some()), select(self.all(), |at| self.is_ready(at)));
         // The machines get their alerts with the first cluster.yaml.
-        let senders = running & select(|at| self.now > START + HOUR && self.is_online(at));
-        let open = select(|at| !self.has(at, Defect::BlockedPort));
+        let senders = running & select(self.all(), |at| self.now > START + HOUR && self.is_online(at));
+        let open = select(self.all(), |at| !self.has(at, Defect::BlockedPort));
 
-        let links = std::array::from_fn(|at| select(|other| self.is_linked(at, other)));
+        let links =
+            std::array::from_fn(|at| select(self.all(), |other| at < self.calendar.size && self.is_linked(at, other)));
         let sides = std::array::from_fn(|at| if open >> at & 1 == 1 { links[at] & open } else { 1 << at });
         let reaching = std::array::from_fn(|at| if (running & open) >> at & 1 == 1 { senders & sides[at] } else { 0 });
         let reaching_api = self.calendar.servers.iter().find(|at| ready >> **at & 1 == 1).map_or(0, |at| reaching[*at]);
 
         let (is_quiet, has_changed) = (self.now >= self.audit.due, self.now == self.audit.disturbed);
-        Network { running, ready, senders, links, sides, reaching, reaching_api, is_quiet, has_changed }
+        Network {
+            all: self.calendar.everyone(),
+            running,
+            ready,
+            senders,
+            links,
+            sides,
+            reaching,
+            reaching_api,
+            is_quiet,
+            has_changed,
+        }
     }
 
     /// Records the present faults, and checks that no post is overdue.
     pub fn audit_faults(&mut self) {
         let (now, network) = (self.now, self.network());
-        self.audit.due = now + MINUTE;
-        self.audit.parted.record(network.sides[0] != ALL, now);
+        // Long after an event the truth changes only at a full hour, and each post is checked when it comes.
+        self.audit.due = if now < self.changed + MAX_DELAY_SECS { now + MINUTE } else { now - now % HOUR + HOUR };
+        self.audit_changes(&network);
+        if self.audit.skips_alerts {
+            return;
+        }
+
+        self.audit.parted.record(network.sides[0] != network.all, now);
         assert!(self.audit.heartbeat.age(network.senders != 0, now) <= MAX_SILENCE_SECS, "the heartbeat has stopped");
 
-        for at in 0..MACHINES {
+        for at in self.all() {
             self.audit.without_api[at].record(network.reaching_api >> at & 1 == 0, now);
             self.audit_machine(at, &network);
         }
         self.audit_servers(&network);
         self.audit_upgrades(&network);
+        self.audit_stop_post(&network);
     }
 
     pub fn audit_heartbeat(&mut self) {
+        assert!(
+            self.audit.heartbeat.age(!self.audit.skips_alerts, self.now) <= MAX_SILENCE_SECS,
+            "the heartbeat is late"
+        );
         self.audit.heartbeat = Debt::default();
+        self.audit.heartbeat.age(true, self.now);
     }
 
     /// Checks that each line of a post is true.
     pub fn audit_post(&mut self, sender: usize, post: &Post) {
         self.audit_faults();
         self.log("ALERT", post.text.replace('\n', " | "));
+        if self.audit.skips_alerts {
+            return;
+        }
         let (now, audit) = (self.now, &mut self.audit);
-        audit.posts += 1;
 
         let was_cut_off = audit.machines[sender].offline.is_since(now - HOUR)
             && audit.machines.iter().any(|record| record.had(Matter::Missing, now - MAX_AGE_SECS));
@@ -128,25 +162,33 @@ impl World {
 
     pub fn audit_end(&self) {
         let good = self.releases.iter().rfind(|(_, (quality, _))| *quality == Quality::Good).expect("a release").0;
-        let file = self.edits.last().expect("an edit");
-        let keys = |content: &[u8]| NodeYaml::parse(content).login.keys;
-        for (machine, name) in self.machines.iter().zip(NAMES).filter(|(machine, _)| !machine.disk.is_dead) {
-            assert_eq!(machine.system().version, *good, "the version of {name}");
-            assert_eq!(machine.disk.history.layer().map(|it| &it.file), Some(file), "the cluster.yaml of {name}");
-            assert_eq!(keys(machine.system().config.effective()), keys(file.as_bytes()), "the logins of {name}");
-            let [own, shared] = [machine.system().config.effective(), file.as_bytes()].map(NodeYaml::parse);
-            assert!(own.firewall == shared.firewall && own.config.k3s == shared.config.k3s, "the settings of {name}");
+        let edit = self.edits.last().expect("an edit");
+        let has_dead_server = self.servers().any(|at| self.machines[at].disk.is_dead);
+        // A storm is too short for the upgrade of servers without a spare.
+        let must_wait = self.calendar.is_storm && self.calendar.servers.len() == 2;
+
+        for at in self.all().filter(|at| !self.machines[*at].disk.is_dead) {
+            let (name, system) = (NAMES[at], self.machines[at].system());
+            assert!(system.version >= *good || must_wait, "{name} has only {}", system.version);
+            assert_eq!(self.flaw_of(at, &system.version), None, "the image of {name}");
+            assert_eq!(system.active.keys, edit.keys, "the logins of {name}");
+            if !has_dead_server {
+                assert_eq!((&system.active.values, self.build(at)), (&edit.values, edit.values.build), "{name}");
+            }
         }
 
-        let Audit { upgrades, posts, lines, max_delay_secs, .. } = &self.audit;
-        upgrades.check_end();
+        let Audit { upgrades, lines, max_delay_secs, .. } = &self.audit;
+        upgrades.check_end(must_wait);
         eprintln!(
-            "seed {}: {} of {} releases tried, {} rollbacks, {posts} posts with {lines:?}, the slowest after \
-             {max_delay_secs} s",
+            "seed {}: {} of {} releases tried, {} rollbacks, {} edits, {} bad changes, {} posts with \
+             {lines:?}, the slowest after {max_delay_secs} s",
             self.seed,
             upgrades.tried.len(),
             self.releases.len() - 1,
             upgrades.rollbacks.len(),
+            self.edits.len(),
+            self.audit.changes.victims.len(),
+            self.inbox.posts,
         );
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clusteros_init::cluster::alerts::journal::{Item, News};
-use clusteros_init::cluster::alerts::view::Presence;
+
 use clusteros_init::findings::Kind;
 use clusteros_init::upgrade::Version;
 use clusteros_init::upgrade::ledger::Attempt;
@@ -11,8 +11,9 @@ use clusteros_init::upgrade::ledger::Attempt;
 use super::fault::{Debt, Fault, Truth};
 use super::machines::Matter;
 use super::{MAX_DELAY_SECS, Network, select};
-use crate::calendar::{ALL, HOUR, MACHINES, MINUTE, Quality};
+use crate::calendar::{HOUR, MACHINES, MINUTE};
 use crate::machine::{NAMES, index};
+use crate::release::{Flaw, Quality};
 use crate::world::World;
 
 /// A keeper reads the channel once an hour, and the end of a fault may be held back for half an hour.
@@ -29,6 +30,8 @@ pub struct Upgrades {
     pub rollbacks: BTreeMap<(usize, Version), Rollback>,
     /// The machine and the start of the last turn of each release.
     last_turns: BTreeMap<Version, (usize, u64)>,
+    /// When the last turn of each machine began.
+    turns: [u64; MACHINES],
     /// The machines that have rebooted into each release, and the releases whose result was posted.
     pub tried: BTreeMap<Version, BTreeSet<usize>>,
     results: BTreeSet<Version>,
@@ -40,8 +43,8 @@ pub struct Upgrades {
 }
 
 impl Upgrades {
-    pub fn check_end(&self) {
-        assert!(!self.blockage.is_told, "the end of a blockage is not reported");
+    pub fn check_end(&self, is_blocked: bool) {
+        assert!(self.blockage.is_told == is_blocked, "a blockage or its end is not reported");
         assert_eq!(self.tried.keys().find(|it| !self.results.contains(it)), None, "a rollout without a result");
     }
 }
@@ -49,8 +52,9 @@ impl Upgrades {
 impl World {
     /// Records what holds up rollouts, and checks that no post about them is overdue.
     pub(super) fn audit_upgrades(&mut self, network: &Network) {
-        let (now, has_trouble) = (self.now, (0..MACHINES).any(|at| self.can_block(at)));
-        let is_whole = network.sides[0] == ALL && network.senders == select(|at| !self.machines[at].disk.is_dead);
+        let (now, has_trouble) = (self.now, self.all().any(|at| self.can_block(at)));
+        let is_whole = network.sides[0] == network.all
+            && network.senders == select(self.all(), |at| !self.machines[at].disk.is_dead);
         let newest = self.releases.keys().next_back().expect("a release");
         let upgrades = &mut self.audit.upgrades;
         let mut systems = self.machines.iter().filter_map(|machine| machine.system.as_ref());
@@ -87,14 +91,15 @@ impl World {
         let is_lasting = machine.disk.is_dead || has(Matter::Certificate);
 
         record.was_unhealthy(self.now) && (machine.is_server || !is_lasting || is_last())
+            || self.calendar.servers.len() == 2
             || machine.system.as_ref().is_some_and(|system| {
-                system.quality != Quality::Good || has(Matter::ReadOnlyDisk) || has(Matter::NoInodes)
+                self.flaw_of(at, &system.version).is_some() || has(Matter::ReadOnlyDisk) || has(Matter::NoInodes)
             })
     }
 
     /// Records a line about upgrades, and returns whether it is true.
     pub(super) fn is_true_of_upgrades(&mut self, sender: usize, item: &Item) -> bool {
-        let (now, at, apart) = (self.now, index(&item.node), select(|other| !self.reaches(sender, other)));
+        let (now, at, apart) = (self.now, index(&item.node), select(self.all(), |other| !self.reaches(sender, other)));
         let (upgrades, records) = (&mut self.audit.upgrades, &self.audit.machines);
         let version = |text: &str| text.parse::<Version>().expect("a version");
 
@@ -102,7 +107,7 @@ impl World {
             (News::Event, Kind::Rollback, [failed, _]) => {
                 upgrades.rollbacks.get_mut(&(at, version(failed))).map(|rollback| rollback.is_told = true).is_some()
             }
-            (News::Event, Kind::Upgrade, ["stopped", name]) => {
+            (News::Event, Kind::Upgrade, ["stopped", name, ..]) => {
                 upgrades.results.insert(version(name));
                 let is_broken = self.releases[&version(name)].0 != Quality::Good;
                 // A rollout also stops at a machine that has neither worked nor rolled back within four hours.
@@ -110,12 +115,17 @@ impl World {
                     let limit = began + 4 * HOUR;
                     now >= limit && (is_broken || records[*machine].was_unhealthy(limit))
                 });
-                is_given_up || upgrades.rollbacks.keys().any(|(_, failed)| *failed == version(name))
+                // After a failed soak the post may come before the rollback.
+                let is_leaving = upgrades.last_turns.get(&version(name)).is_some_and(|(machine, began)| {
+                    self.machines[*machine].image == Some(version(name)) && self.audit.changes.trouble.is_since(*began)
+                });
+                is_leaving || is_given_up || upgrades.rollbacks.keys().any(|(_, failed)| *failed == version(name))
             }
             (News::Event, Kind::Upgrade, ["done", name, count, _]) => {
                 upgrades.results.insert(version(name));
                 let upgraded = BTreeSet::from_iter(upgrades.tried.range(version(name)..).flat_map(|(_, it)| it));
-                self.releases[&version(name)].0 == Quality::Good && upgraded.len() >= count.parse().expect("a number")
+                !matches!(self.releases[&version(name)].0, Quality::Broken(_))
+                    && upgraded.len() >= count.parse().expect("a number")
             }
             (news, Kind::Upgrade, ["blocked"]) => {
                 upgrades.blockage.tell(news, sender, apart, now);
@@ -134,6 +144,12 @@ impl World {
                     News::Reminder => record.offline.is_since(lately) || record.away.is_since(lately),
                     _ => record.offline.is_since(now - MAX_DELAY_SECS),
                 }
+            }
+            (news, Kind::Upgrade, ["replaced"]) => {
+                let is_incomplete = |release: &Version| {
+                    upgrades.tried.get(release).is_none_or(|tried| tried.len() < self.calendar.size)
+                };
+                news == News::Recovery || self.releases.keys().filter(|release| is_incomplete(release)).count() > 3
             }
             _ => false,
         }
@@ -155,7 +171,7 @@ impl World {
 
         let is_behind = |at: usize| !records[at].away.is_since(since) && self.machines[at].system().version < release;
         let awaited = text.split_once(" has not come back").map(|(name, _)| &records[index(name)]);
-        (0..MACHINES).any(is_behind) && awaited.is_none_or(|record| !record.was_back(since))
+        self.all().any(is_behind) && awaited.is_none_or(|record| !record.was_back(since))
     }
 
     /// Checks the start of a machine's turn.
@@ -164,26 +180,39 @@ impl World {
         self.audit.upgrades.last_turns.insert(version.clone(), (index(node), self.now));
         assert!(self.calendar.is_in_window(self.now), "a turn begins outside of the window");
         assert!(self.now >= self.releases[version].1 + self.calendar.wait_secs, "the release has not waited");
-        assert!(self.audit.upgrades.rollbacks.keys().all(|(_, failed)| failed != version), "it was rolled back before");
+
+        let has_failed = self.audit.upgrades.rollbacks.keys().any(|(_, failed)| failed == version);
+        let may_be_good = matches!(self.releases[version].0, Quality::Good | Quality::Broken(Flaw::Reset));
+        let had_outage = self.audit.disturbed >= self.releases[version].1;
+        assert!(!has_failed || may_be_good || had_outage, "it was rolled back before");
+        self.audit.upgrades.turns[index(node)] = self.now;
+
         let is_on_trial = |at: usize| self.reaches(coordinator, at) && self.machines[at].system().trial.is_some();
-        assert!(!(0..MACHINES).any(is_on_trial), "two machines have their turn");
+        assert!(!self.all().any(is_on_trial), "two machines have their turn");
     }
 
-    /// Checks the boot of an image that is on trial.
-    pub fn audit_trial(&mut self, at: usize, version: &Version) {
-        let tried = self.audit.upgrades.tried.entry(version.clone()).or_default();
+    /// Whether another fault has met a machine's last upgrade.
+    pub(super) fn may_have_failed(&self, at: usize) -> bool {
+        self.audit.changes.trouble.is_since(self.audit.upgrades.turns[at])
+    }
+
+    /// Checks a boot into another image.
+    pub fn audit_boot(&mut self, at: usize, version: &Version, is_trial: bool) {
+        let Some(last) = self.machines[at].image.clone().filter(|last| last != version) else { return };
+        if *version < last || !is_trial {
+            assert!(self.flaw_of(at, &last).is_some() || self.may_have_failed(at), "a good image is rolled back");
+            self.audit.upgrades.rollbacks.entry((at, last)).or_default();
+            return;
+        }
+
+        let has_agent = self
+            .all()
+            .any(|it| !self.machines[it].is_server && !self.audit.machines[it].was_unhealthy(self.now - HOUR));
+        let upgrades = &mut self.audit.upgrades;
+        // A machine whose last upgrade has no clear result goes first.
+        let has_failed = upgrades.rollbacks.keys().any(|(machine, _)| *machine == at);
+        let tried = upgrades.tried.entry(version.clone()).or_default();
         tried.insert(at);
-        assert!(tried.len() > 1 || !self.machines[at].is_server, "a server is the first");
-        assert!(tried.len() == 1 || self.releases[version].0 == Quality::Good, "a broken release spreads");
-    }
-
-    /// Checks that a server stops its k3s on purpose only while no other one does.
-    pub fn audit_restart(&self, at: usize) {
-        // The sides of a partition take turns independently, until gossip has joined them.
-        let is_known =
-            |other: usize| self.is_linked(at, other) && self.machines[at].system().members[other] != Presence::Lost;
-        let restarts = |other: usize| other != at && self.machines[other].is_restarting && is_known(other);
-        let is_second = self.machines[at].is_server && self.calendar.servers.into_iter().any(restarts);
-        assert!(!is_second || !self.is_ready(at), "two servers restart at once");
+        assert!(tried.len() > 1 || !self.machines[at].is_server || !has_agent || has_failed, "a server is the first");
     }
 }

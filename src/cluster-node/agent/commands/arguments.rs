@@ -282,11 +282,11 @@ pub(super) enum Command {
     /// Install a new image on a machine that boots from a disk.
     ///
     /// The image must be newer than the running one, and signed with a trusted key. The next boot tries it. If its
-    /// units are not up in three trial boots, the machine rolls back, and `status` says why.
+    /// checks fail in three trial boots, the machine rolls back, and `status` says why.
     ///
     /// A machine trusts the key that is built into its image, and the keys in upgrade.pub on the partition config. If
     /// upgrade.pub has the line `only`, the built-in key is not trusted. A machine with neither a built-in key nor
-    /// upgrade.pub trusts the ed25519 keys that may log in as root. To sign a file with an ed25519 SSH key:
+    /// upgrade.pub trusts the keys that may log in as root. To sign a file with an SSH key:
     /// `ssh-keygen -Y sign -n clusteros-upgrade -f KEY FILE; cat FILE.sig >>FILE`
     ///
     /// With `--all` every machine of the cluster installs it and reboots, one after another. A machine begins when the
@@ -354,6 +354,9 @@ pub(super) struct ConfigArgs {
     /// With apply or edit: change cluster.yaml, for all machines.
     #[arg(long)]
     pub all: bool,
+    /// With apply, edit or confirm: insist on a change that is refused as unsafe.
+    #[arg(long)]
+    pub force: bool,
     /// The time to confirm a change; default: 120.
     #[arg(long, group = "option", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(10..=3600))]
     pub timeout: Option<u64>,
@@ -503,7 +506,7 @@ pub(super) struct UpgradeArgs {
     /// Read upgrade.channel of node.yaml now, and do what is due; a machine does that by itself.
     #[arg(long, conflicts_with_all = ["file", "all", "without", "confirm"])]
     pub channel: bool,
-    /// As a unit: mark a new image good once its units are up, or reboot after SECONDS; default: 600.
+    /// As a unit: mark a new image good once its checks pass, or reboot after SECONDS; default: 600.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(value_parser = |text: &str| seconds_or(text, DEFAULT_TRIAL_TIMEOUT))]
     #[arg(conflicts_with_all = ["file", "all", "without"])]
@@ -610,6 +613,9 @@ impl Request<'_> {
         match (request, queries.into_iter().find(|(is_given, ..)| *is_given)) {
             _ if args.timeout.is_some() && !matches!(&*word, "apply" | "edit") => {
                 Err("--timeout is for config apply and config edit".to_owned())
+            }
+            _ if args.force && !matches!(&*word, "apply" | "edit" | "confirm" | "statement") => {
+                Err("--force is for config apply, config edit and config confirm".to_owned())
             }
             (Request::Check(file), Some((.., query))) => Ok(Request::Print(query, file)),
             (_, Some((_, option, _))) => Err(format!("{option} does not go with config {word}")),

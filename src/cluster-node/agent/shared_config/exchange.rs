@@ -24,7 +24,7 @@ pub(super) fn verified_peers(paths: &Paths) -> Option<BTreeMap<String, report::P
 
 /// What the state machine needs of a peer.
 pub(super) fn facts(peer: &report::Peer) -> Peer {
-    Peer { name: printable(&peer.name), is_alive: peer.status == Status::Alive.word(), is_connected: peer.connected }
+    Peer { name: printable(&peer.name), is_alive: peer.status == Status::Alive.word() }
 }
 
 /// How a peer is reached.

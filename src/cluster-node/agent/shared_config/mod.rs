@@ -60,7 +60,8 @@ impl Task {
         let (sender, answers) = watch::channel((!is_machine).then(Default::default));
         let (polls, received) = mpsc::channel(MAX_QUEUED_POLLS);
         let (identity, port) = (Arc::clone(&node.identity), node.config.discovery.bind_port);
-        let follower = is_machine.then(|| follow(paths.clone(), Arc::clone(&identity), port, sender, received));
+        let follower =
+            is_machine.then(|| follow(paths.clone(), node.name.clone(), Arc::clone(&identity), port, sender, received));
         Task { paths: paths.clone(), identity, answers, polls, follower: follower.map(tokio::spawn) }
     }
 
@@ -90,6 +91,7 @@ impl Drop for Task {
 
 async fn follow(
     paths: Paths,
+    name: String,
     identity: Arc<Identity>,
     port: u16,
     answers: watch::Sender<Answers>,
@@ -103,9 +105,9 @@ async fn follow(
         while let Ok((peer, head)) = polls.try_recv() {
             stepper.follower.was_polled(&peer, head);
         }
-        let (own_paths, id) = (paths.clone(), identity.node_id().to_string());
+        let (own_paths, name) = (paths.clone(), name.clone());
         let stepped = spawn_blocking(move || {
-            let step = stepper.step(&own_paths, &id).inspect_err(|failure| stepper.fail(&own_paths, failure));
+            let step = stepper.step(&own_paths, &name).inspect_err(|failure| stepper.fail(&own_paths, failure));
             let asks = matches!(step, Ok(Some(Step::Poll(_) | Step::Fetch(_))));
             (stepper, step, asks.then(|| gossip_client::members(&own_paths)).flatten().unwrap_or_default())
         });
@@ -145,6 +147,14 @@ async fn follow(
                 let (id, response) = ask(peer, Request::Fetch).await;
                 let chain = if let Some(Response::Chain(chain)) = response { Some(chain) } else { None };
                 stepper.follower.fetched(clock::since_boot(), &id, chain);
+            }
+            step @ (Step::TakeLease(_) | Step::ReleaseLease | Step::Examine(_)) => {
+                let paths = paths.clone();
+                let performed = spawn_blocking(move || {
+                    stepper.perform(&paths, step);
+                    stepper
+                });
+                stepper = performed.await.unwrap_or_default();
             }
             Step::Wait(until) => {
                 tokio::select! {

@@ -1,6 +1,5 @@
-//! Takes one step of the [`Follower`] on the files of this machine. It blocks, on the lock and on kubectl.
+//! Takes one step of the [`Follower`] on the files of this machine. It blocks, on the lock, the lease and the checks.
 
-use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -10,14 +9,19 @@ use super::exchange;
 use appliance::config::shared_config::follower::{Facts, Follower, Step};
 use appliance::config::shared_config::history::{Cluster, History};
 use appliance::config::shared_config::link::Link;
+use appliance::config::shared_config::peers::Phase;
 use appliance::config::shared_config::view::View;
 use findings::{Finding, Kind};
+use k3s::maintenance;
 use node::files::{FileStamp, stamp};
 use node::machine::config_state::{self, Lock};
-use node::machine::{appliance_status, shared_config, upgrade_state};
+use node::machine::{appliance_status, shared_config};
 use node::state::config_file;
-use node::supervisor::{self, ActiveState};
 use node::{Failure, Paths, clock, report};
+use upgrade::lease::{Reason, Urgency};
+
+/// The longest time that a command needs from taking the lease to making its change.
+const STRAY_LEASE_SECS: u64 = 180;
 
 /// The content of a file that is parsed again only after a change.
 #[derive(Default)]
@@ -33,6 +37,24 @@ impl<T> Cached<T> {
     }
 }
 
+impl Cached<History> {
+    /// The versions. If their file has got lost or damaged, it is written again.
+    fn restored(&mut self, paths: &Paths, lock: &Lock) -> Result<&History, Failure> {
+        shared_config::store_held(paths, lock);
+        let present = Some(stamp(&shared_config::current_path(paths)));
+        if present != self.0 {
+            let unusable = |error| shared_config::failure(paths, &error);
+            let stored = shared_config::try_history(paths).map_err(unusable)?;
+            if stored.head().is_none() && self.1.head().is_some() {
+                shared_config::store_or_hold(paths, lock, &self.1).map_err(unusable)?;
+            } else {
+                *self = Cached(present, stored);
+            }
+        }
+        Ok(&self.1)
+    }
+}
+
 /// The state machine, and what it has last seen.
 #[derive(Default)]
 pub(super) struct Stepper {
@@ -41,6 +63,8 @@ pub(super) struct Stepper {
     history: Cached<History>,
     cluster: Cached<Cluster>,
     view: Option<View>,
+    /// Since when this machine has had the lease for settings, without a trial.
+    stray_since: Option<u64>,
 }
 
 impl Stepper {
@@ -50,7 +74,7 @@ impl Stepper {
     }
 
     /// Takes a step, and stores and publishes its results; `None` while the node has not started.
-    pub(super) fn step(&mut self, paths: &Paths, id: &str) -> Result<Option<Step>, Failure> {
+    pub(super) fn step(&mut self, paths: &Paths, name: &str) -> Result<Option<Step>, Failure> {
         let Some(peers) = exchange::verified_peers(paths).filter(|_| paths.membership().exists()) else {
             return Ok(None);
         };
@@ -58,33 +82,25 @@ impl Stepper {
         let peers = self.peers.iter().map(|(id, peer)| (id.clone(), exchange::facts(peer))).collect();
         let cluster = self.cluster.get(&paths.membership(), || shared_config::cluster(paths))?;
         let status = appliance_status::read(paths).unwrap_or_default();
-        let readiness = OnceCell::new();
-        let is_k3s_ready = || *readiness.get_or_init(|| is_k3s_ready(paths));
+        let config = status.runs_k3s.then(|| config_file::load(paths).ok()).flatten();
         let unusable = |error| shared_config::failure(paths, &error);
-        let read_history = || shared_config::try_history(paths).map_err(unusable);
-        // kubectl may take long, and a rollback needs the lock. So a step that may ask gets its answer before that.
-        if status.runs_k3s
-            && config_state::peek(paths).is_ok_and(|state| self.follower.may_ask_k3s(&state, clock::since_boot()))
-        {
-            is_k3s_ready();
-        }
 
         let lock = Lock::take(paths).map_err(config_state::failure)?;
         let facts = Facts {
             now: clock::since_boot(),
-            id,
+            name,
             cluster,
             peers: &peers,
             may_roll_back: status.may_roll_back(),
-            is_upgrade_running: upgrade_state::ledger(paths).ledger.is_turn_running(clock::now()),
-            is_k3s_ready: status.runs_k3s.then_some(&is_k3s_ready as &dyn Fn() -> bool),
+            k3s: config.as_ref().and_then(k3s::enabled_role),
+            judge_k3s: &|merged| k3s::judge_settings(paths, merged),
         };
         let old_state = lock.load().map_err(config_state::failure)?;
-        let old_history = self.history.get(&shared_config::history_path(paths), read_history)?;
+        let old_history = self.history.restored(paths, &lock)?;
         let (mut history, mut state) = (old_history.clone(), old_state.clone());
         let step = self.follower.step(&facts, &mut history, &mut state);
         if history != *old_history {
-            shared_config::store(paths, &lock, &history).map_err(unusable)?;
+            shared_config::store_or_hold(paths, &lock, &history).map_err(unusable)?;
             log_change("has arrived", old_history.head(), history.head());
             log_change("is in force", old_history.in_force(), history.in_force());
         }
@@ -106,7 +122,34 @@ impl Stepper {
             view.findings().iter().filter(|finding| !known.contains(finding)).for_each(|finding| warn!("{finding}"));
             self.view = Some(view);
         }
+        self.release_stray_lease(paths, clock::since_boot());
         Ok(Some(step))
+    }
+
+    /// A command may have been interrupted between taking the lease and making its change.
+    fn release_stray_lease(&mut self, paths: &Paths, now: u64) {
+        let is_stray =
+            self.follower.report().phase == Phase::Idle && maintenance::reasons(paths).contains(&Reason::K3sSettings);
+        self.stray_since = is_stray.then(|| self.stray_since.unwrap_or(now));
+        if self.stray_since.is_some_and(|since| now >= since + STRAY_LEASE_SECS) {
+            maintenance::release(paths, Reason::K3sSettings);
+        }
+    }
+
+    /// Performs a step that concerns only this machine and the lease.
+    pub(super) fn perform(&mut self, paths: &Paths, step: Step) {
+        match step {
+            Step::TakeLease(reason) => {
+                let config = config_file::or_warn(config_file::load(paths)).unwrap_or_default();
+                self.follower.leased(maintenance::take(paths, &config, reason, Urgency::Owner).map(drop));
+            }
+            Step::ReleaseLease => {
+                maintenance::release(paths, Reason::Settings);
+                maintenance::release(paths, Reason::K3sSettings);
+            }
+            Step::Examine(only) => self.follower.examined(health::checks::examine(paths, only.as_ref())),
+            Step::Poll(_) | Step::Fetch(_) | Step::Wait(_) => {}
+        }
     }
 
     /// Shows why a step has failed, and forgets what that step may have left half done.
@@ -121,9 +164,4 @@ fn log_change(what: &str, old: Option<&Link>, new: Option<&Link>) {
     if let Some(link) = new.filter(|_| old != new) {
         info!("cluster.yaml {} {what}", link.name());
     }
-}
-
-fn is_k3s_ready(paths: &Paths) -> bool {
-    let condition = || k3s::condition(paths, &config_file::load(paths).ok()?, false)?.ready;
-    supervisor::state("k3s") == Some(ActiveState::Active) && k3s::binary::is_settled(paths) && condition() == Some(true)
 }

@@ -22,6 +22,7 @@ pub(crate) fn own(paths: &Paths) -> SharedConfig {
     let keys = files::read_bytes(&paths.resolve(Path::new(AUTHORIZED_KEYS))).ok().flatten().unwrap_or_default();
     SharedConfig {
         is_machine: true,
+        verifies_all_keys: true,
         version: history.in_force().map(Link::name),
         pending: history.pending().map(Link::name),
         logins: login_digests(&String::from_utf8_lossy(&keys)).into_iter().collect(),

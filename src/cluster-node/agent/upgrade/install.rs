@@ -7,10 +7,12 @@ use std::process::{Command, Stdio};
 use super::source::{self, Source, UpgradeFile, refused};
 use base::logging::reason;
 use node::http::Route;
-use node::machine::appliance_status;
 use node::machine::image::NOT_AN_APPLIANCE;
+use node::machine::soak_state::{FILE, Record};
+use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths};
 use upgrade::progress::{Message, Transfer};
+use upgrade::soak::{Soak, Stage};
 
 /// Opens or downloads an upgrade for this machine, unless that would refuse any file.
 pub(crate) fn fetch(
@@ -46,6 +48,40 @@ pub(crate) enum Step {
     Verify,
     /// Also writes it to the ESP, if it is newer than the running image and all good ones.
     Install,
+}
+
+/// Installs an image, and records it for a soak if no owner watches. The record comes first, because a power cut after
+/// the install boots the image.
+pub(crate) fn install_image(
+    paths: &Paths,
+    upgrade: &UpgradeFile,
+    is_unattended: bool,
+    progress: &mut dyn FnMut(Transfer),
+) -> Result<(), Failure> {
+    let earlier = FILE.intact(paths);
+    if is_unattended {
+        let soak = Soak::installed(upgrade.claim()?.version, earlier.as_ref().map(|record| &record.soak));
+        let unwritable =
+            |error| format!("unable to write {}: {}; check the disk", FILE.path(paths).display(), reason(&error));
+        let written = FILE.write(paths, &Record::new(soak, Some(std::process::id())));
+        written.map_err(|error| refused(&upgrade.source.name, unwritable(error)))?;
+    }
+
+    let result = call(paths, Step::Install, upgrade, progress);
+
+    // The record of a failure is about to go, and only that has kept its release from the other machines.
+    if let Some(Record { soak, .. }) = earlier.as_ref().filter(|_| result.is_ok() && !is_unattended)
+        && matches!(soak.stage, Stage::Failed { .. })
+        && upgrade.claim().is_ok_and(|claim| claim.version != soak.version)
+    {
+        upgrade_state::record_rollback(paths, &soak.version);
+    }
+    match (&result, is_unattended, earlier) {
+        (Err(_), true, Some(earlier)) => _ = earlier.store(paths),
+        (Err(_), true, None) | (Ok(()), false, _) => drop(std::fs::remove_file(FILE.path(paths))),
+        _ => {}
+    }
+    result
 }
 
 /// Runs `applianced upgrade`, and passes its progress on.

@@ -4,9 +4,11 @@ use super::report::{lack_of_proof, unproven};
 use appliance::channel;
 use config::Config;
 use findings::{Finding, Kind};
+use node::machine::soak_state;
 use node::machine::upgrade_state::{ledger, scheduler};
 use node::{Paths, clock};
 use upgrade::scheduler::Settings;
+use upgrade::soak::Standing;
 
 fn settings(paths: &Paths, config: Option<&Config>) -> Option<Settings> {
     channel::settings(config?).filter(|_| paths.appliance_json().exists())
@@ -16,8 +18,15 @@ fn settings(paths: &Paths, config: Option<&Config>) -> Option<Settings> {
 pub(crate) fn lines(paths: &Paths, config: Option<&Config>, findings: &[Finding]) -> Vec<String> {
     let advice = || format!("; no rollout goes on until they do, or you delete {}", paths.trial().display());
     let unproven = unproven(paths).map(|baseline| lack_of_proof(baseline) + &advice());
-    let Some(settings) = settings(paths, config) else { return Vec::from_iter(unproven) };
+    let soak = soak_state::standing(paths).and_then(|standing| match standing {
+        Standing::Soaking(left) => Some(format!("this image soaks for {} more min", left.div_ceil(60).max(1))),
+        Standing::Suspended(version) => Some(format!("{version} is held: the cause of its failure may be another")),
+        Standing::Retry(version) => Some(format!("{version} gets another try here, if the channel still has it")),
+        Standing::Failed => None,
+    });
+    let own = unproven.into_iter().chain(soak);
+    let Some(settings) = settings(paths, config) else { return own.collect() };
     let line = scheduler(paths).line(clock::now(), &settings, &ledger(paths).ledger);
     let of_channel = findings.iter().filter(|finding| finding.kind == Kind::Upgrade).map(Finding::to_string);
-    [line].into_iter().chain(unproven).chain(of_channel).collect()
+    [line].into_iter().chain(own).chain(of_channel).collect()
 }

@@ -28,8 +28,8 @@ pub(crate) fn drain_and_reboot(
     if is_unattended {
         let ledger = upgrade_state::ledger(paths).ledger;
         let (lacks_baseline, is_needed) =
-            (condition.is_some_and(|it| !it.off), k3s::evidence::is_needed_by_etcd(paths, config));
-        if let Some(cause) = ledger.objection(lacks_baseline, is_needed == Some(true)) {
+            (condition.is_some_and(|it| !it.off), k3s::etcd::quorum::needs_own(paths, config));
+        if let Some(cause) = ledger.objection(lacks_baseline, is_needed) {
             return Err(not_rebooted(cause.to_owned()));
         }
     }

@@ -7,10 +7,11 @@ use log::warn;
 
 use findings::Kind;
 use health::{Depth, Survey};
-use node::Paths;
 use node::machine::image::RunningImage;
-use node::machine::{appliance_status, config_state, upgrade_state};
+use node::machine::{appliance_status, config_state, soak_state, upgrade_state};
 use node::state::config_file;
+use node::{Paths, clock};
+use upgrade::lease::Reason;
 use upgrade::ledger::Ledger;
 use upgrade::rollout::Report;
 use upgrade::{Architecture, Baseline, UpgradeStatus, Version};
@@ -43,8 +44,10 @@ pub(super) fn has_disk(paths: &Paths) -> bool {
     appliance_status::read(paths).is_some_and(|status| status.esp_for_upgrade().is_ok())
 }
 
-fn tries_shared_config(paths: &Paths) -> bool {
-    config_state::peek(paths).is_ok_and(|state| state.shared_trial().is_some())
+/// Whether this node is in a change other than an upgrade. A coordinator of 0.2.0 knows the lease only by this.
+fn is_changing(paths: &Paths) -> bool {
+    k3s::maintenance::reasons(paths).iter().any(|reason| *reason != Reason::Image)
+        || config_state::peek(paths).is_ok_and(|state| state.shared_trial().is_some())
 }
 
 /// Merges `other` into this node's ledger, and returns the answer. A node that cannot store it reports no ledger.
@@ -52,13 +55,9 @@ pub(super) fn shared(paths: &Paths, other: &Ledger) -> Report {
     let merged = upgrade_state::update_ledger(paths, |own| own.ledger.merge(other));
     let ledger =
         merged.inspect_err(|error| warn!("unable to write {}: {error}", paths.upgrade_ledger().display())).ok();
-    // The follower may have read the former ledger. It holds this lock until it has stored the trial that it begins.
-    if other.open_attempt().is_some() && config_state::directory(paths).exists() {
-        drop(config_state::Lock::take(paths));
-    }
     Report {
         ledger,
-        is_busy: tries_shared_config(paths),
+        is_busy: is_changing(paths),
         version: running_image(paths).map(|(version, _)| version.to_string()),
         architecture: Architecture::from(std::env::consts::ARCH),
         has_channel: has_disk(paths) && config_file::load(paths).is_ok_and(|config| config.upgrade().channel.is_some()),
@@ -80,9 +79,12 @@ pub(super) fn report(paths: &Paths) -> Report {
     // A server that gets no image still knows the budgets that stop the drains of the machines.
     let Some((version, status)) = running_image(paths) else { return Report { strict_budgets: budgets(), ..report } };
     report.running(&version, status);
+    if let Some(record) = soak_state::FILE.intact(paths) {
+        report.add_soak(&record.soak, &version, soak_state::length(paths), clock::now());
+    }
     report.architecture = Architecture::from(std::env::consts::ARCH);
     report.drains_itself = true;
-    report.is_busy = tries_shared_config(paths);
+    report.is_busy = is_changing(paths);
     report.rolled_back = report.rolled_back.map(|(version, why)| (version, truncated(&why, MAX_CAUSE_CHARS)));
 
     let survey = Survey::take(paths, config.as_ref(), Depth::Check);

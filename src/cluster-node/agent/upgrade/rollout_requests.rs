@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::install::{Step, call, discard, fetch};
+use super::install::{discard, fetch, install_image};
 use super::progress::Meter;
 use super::reboot;
 use super::report::{report, running_image, shared, truncated};
@@ -103,14 +103,19 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
     };
     match &request.act {
         RemoteAction::Share(ledger) => return shared(paths, ledger),
+        RemoteAction::Lease(request) => {
+            let is_upgrading = lock_task(task).participant.is_busy();
+            return Report { lease: k3s::maintenance::answer(paths, request, is_upgrading), ..Report::default() };
+        }
         RemoteAction::CountEtcd => {
             let config = config_file::load(paths).ok();
-            let is_needed_by_etcd = config.and_then(|config| k3s::evidence::is_needed_by_etcd(paths, &config));
+            let is_needed_by_etcd = config.map(|config| k3s::etcd::quorum::needs_own(paths, &config));
             return Report { is_needed_by_etcd, ..Report::default() };
         }
         RemoteAction::Report | RemoteAction::Install { .. } | RemoteAction::Restart => {}
     }
-    let unattended = request.is_unattended.then(|| request.run.clone());
+    let is_unattended = request.is_unattended;
+    let unattended = is_unattended.then(|| request.run.clone());
     let (running, status) = running_image(paths).unzip();
     let is_pending = matches!(status.flatten(), Some(UpgradeStatus::Pending(_)));
     let image = ImageFacts { running: running.map(|version| version.to_string()), is_pending };
@@ -130,7 +135,7 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
                         paths.rollouts().display()
                     );
                 }
-                let phase = match install(&paths, &task, &version, url) {
+                let phase = match install(&paths, &task, &version, url, is_unattended) {
                     Ok(()) => Phase::Installed,
                     Err(failure) => {
                         warn!("{}", failure.text);
@@ -158,7 +163,7 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
             info!("this machine reboots into its new image, as {coordinator} asks");
             let (paths, task) = (paths.clone(), Arc::clone(task));
             let spawned = thread::Builder::new().spawn(move || {
-                if let Err(cause) = drain_and_reboot(&paths, &task, unattended.is_some()) {
+                if let Err(cause) = drain_and_reboot(&paths, &task, is_unattended) {
                     warn!("{cause}");
                     lock_task(&task).participant.finish(Phase::Refused(truncated(&cause, MAX_REFUSAL_CHARS)));
                 }
@@ -174,7 +179,7 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
     let is_busy = held.participant.is_busy();
     drop(held);
     if phase == Phase::Idle {
-        let report = report(paths);
+        let report = if is_unattended { report(paths).with_soak_as_trial() } else { report(paths) };
         Report { is_busy: is_busy || report.is_busy, ..report }
     } else {
         Report { phase, transfer, drained, ..Report::default() }
@@ -197,7 +202,7 @@ fn drain_and_reboot(paths: &Paths, task: &Mutex<Task>, is_unattended: bool) -> R
 }
 
 /// Installs the upgrade at `url`, if its version is still `version`.
-fn install(paths: &Paths, task: &Mutex<Task>, version: &str, url: String) -> Result<(), Failure> {
+fn install(paths: &Paths, task: &Mutex<Task>, version: &str, url: String, is_unattended: bool) -> Result<(), Failure> {
     let source = Source::new(url.into());
     // Remote requests must not name local paths.
     if source.url().is_none() {
@@ -214,5 +219,5 @@ fn install(paths: &Paths, task: &Mutex<Task>, version: &str, url: String) -> Res
         let cause = format!("it is {found} now, and was {version} when the command began; run it again");
         return Err(refused(&file.source.name, cause));
     }
-    call(paths, Step::Install, &file, &mut progress)
+    install_image(paths, &file, is_unattended, &mut progress)
 }

@@ -2,6 +2,7 @@
 //! when that is due. That command is a process of its own, so that the agent stays small.
 
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -9,17 +10,20 @@ use log::{info, warn};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::install::discard;
 use super::peers::Peers;
 use super::reboot::undo_drain;
-use super::report::{has_disk, unproven};
+use super::report::{has_disk, running_image, unproven};
 use k3s::evidence::Observer;
 use node::files::watch::FileWatch;
-use node::machine::upgrade_state;
+use node::machine::{soak_state, upgrade_state};
 use node::state::config_file;
-use node::{Paths, clock};
-use upgrade::Baseline;
+use node::{Paths, clock, supervisor};
 use upgrade::pod_evidence::{STEADY_TIME, Streak, Verdict};
 use upgrade::scheduler::Step;
+use upgrade::soak::{Stage, Standing};
+use upgrade::turn::Survey;
+use upgrade::{Baseline, UpgradeStatus};
 
 /// The interval between looks. The first one waits for it, too, so that gossip has found the other nodes.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -29,6 +33,8 @@ struct Task {
     /// Watches the pods of an image that was marked good without them.
     evidence: Option<(Observer, Instant, Streak)>,
     command: Option<Child>,
+    /// Whether a survey has shown that this machine is the first with its image.
+    is_first: bool,
 }
 
 /// Runs for ever on a machine.
@@ -50,6 +56,8 @@ pub(crate) async fn run(paths: Paths) {
 impl Task {
     fn look(mut self, paths: &Paths) -> Task {
         tell_rollback(paths);
+        discard_orphan(paths);
+        self.end_needless_soak(paths);
         self.gather_evidence(paths);
         self.command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
         let Ok(config) = config_file::load(paths) else { return self };
@@ -67,6 +75,25 @@ impl Task {
             self.command = spawned.inspect_err(|error| warn!("unable to read the channel: {error}; trying again")).ok();
         }
         self
+    }
+
+    /// Ends the soak if another machine has done it.
+    fn end_needless_soak(&mut self, paths: &Paths) {
+        if self.is_first || !matches!(soak_state::standing(paths), Some(Standing::Soaking(_))) {
+            return;
+        }
+        let Ok(peers) = Peers::open(paths) else { return };
+        let Ok(members) = peers.members() else { return };
+
+        let own = &peers.own.name;
+        if !(Survey { own, members: &members, can_drain: false }).has_soaked_for(own) {
+            self.is_first = members.len() > 1;
+        } else if let Some(mut record) = soak_state::FILE.intact(paths)
+            && matches!(record.soak.stage, Stage::Running { .. })
+        {
+            record.soak.stage = Stage::Passed;
+            record.store(paths);
+        }
     }
 
     fn gather_evidence(&mut self, paths: &Paths) {
@@ -89,6 +116,18 @@ impl Task {
         if changed != baseline && unproven(paths) == Some(baseline) {
             upgrade_state::store_baseline(paths, &changed);
         }
+    }
+}
+
+/// Removes an image whose unattended install has lost its process. Only a power cut would still boot it.
+fn discard_orphan(paths: &Paths) {
+    let Some((_, Some(UpgradeStatus::Pending(pending)))) = running_image(paths) else { return };
+    let record = soak_state::FILE.intact(paths).filter(|record| record.soak.version.to_string() == pending);
+    let has_ended = |pid: u32| !Path::new(&format!("/proc/{pid}")).exists();
+
+    if record.and_then(|record| record.installer).is_some_and(has_ended) && !supervisor::is_shutdown() {
+        info!("removing {pending}, because its rollout was interrupted");
+        discard(paths, &pending);
     }
 }
 

@@ -413,3 +413,21 @@ impl Journal {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::Journal;
+
+    #[test]
+    fn the_digest_of_a_changed_entry_is_that_of_its_released_json() {
+        let mut journal = Journal::default();
+        journal.set_muted("pc1/missing", true);
+        journal.set_muted("pc1/missing", false);
+
+        let json = concat!(
+            r#"[{"kind":"mute","node":"","key":"pc1/missing"},{"posts":2,"version":2,"is_event":true,"#,
+            r#""is_present":false,"for_ms":0,"flaps":0,"node":"","text":""}]"#
+        );
+        assert_eq!(journal.digest().to_be_bytes(), <sha2::Sha256 as sha2::Digest>::digest(json)[..4]);
+    }
+}

@@ -15,7 +15,5 @@ mod observation;
 pub mod post;
 pub mod smart;
 pub mod status;
-#[cfg(test)]
-mod tests;
 pub mod url_owners;
 pub mod view;

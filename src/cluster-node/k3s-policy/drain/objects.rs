@@ -100,6 +100,7 @@ objects! {
     Pod { metadata: Metadata, spec: PodSpec, status: PodStatus, }
     /// `PodSpec`.
     PodSpec {
+        host_network: bool,
         node_name: String,
         node_selector: Map,
         affinity: Affinity,
@@ -111,6 +112,7 @@ objects! {
     }
     /// `PodStatus`.
     PodStatus {
+        #[serde(rename = "podIP")] pod_ip: String,
         phase: String,
         conditions: Vec<Condition>,
         container_statuses: Vec<ContainerStatus>,

@@ -170,6 +170,11 @@ impl View {
         self.etcd_member(id).is_some_and(|member| member.is_up && member.votes)
     }
 
+    /// Whether a server of the present quorum is about to leave etcd, which needs the maintenance lease.
+    pub fn needs_lease(&self) -> bool {
+        self.record.open().any(|removal| removal.stage == Stage::Deleting && self.is_in_quorum(&removal.id))
+    }
+
     fn shortfall_without<'a>(&self, ids: impl IntoIterator<Item = &'a NodeId>) -> Option<Shortfall> {
         let leaving: Vec<_> = ids.into_iter().filter_map(|id| self.etcd_member(id)).collect();
         Shortfall::of(self.etcd.iter().filter(|member| !leaving.contains(member)).copied())

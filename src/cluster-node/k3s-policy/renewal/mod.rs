@@ -1,7 +1,7 @@
 //! Decides when this node restarts k3s to renew its certificates. A restart leaves the pods running.
 //!
-//! Servers restart one at a time, because each is a member of etcd. They take a lock in Kubernetes first, and release
-//! it when their k3s is up again. The lock has no date, so it does not depend on the clocks of the nodes.
+//! A node takes the maintenance lease first, and releases it when its k3s is up again. A server also takes a lock in
+//! Kubernetes, which is all that servers of older versions know.
 
 pub mod certificates;
 pub mod lock;
@@ -54,6 +54,11 @@ pub trait Surroundings {
     fn is_clock_confirmed(&mut self) -> bool;
     /// Asks Kubernetes, or returns why it does not answer.
     fn cluster(&mut self) -> Result<Cluster, String>;
+    /// Takes the maintenance lease, or returns what it waits for. `is_overdue`: whether no time is left to wait for a
+    /// spare server.
+    fn take_lease(&mut self, _is_overdue: bool) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 /// What the node does next.
@@ -83,8 +88,10 @@ pub enum Obstacle {
     Clock,
     /// An agent's k3s would not come up without a server, and a server cannot take the lock. With the cause.
     NoAnswer(String),
-    /// This server is not Ready, so etcd may need all others for its quorum.
+    /// This server has taken the lock, and is not Ready after its restart.
     ServerDown(String),
+    /// The maintenance lease cannot be had, for this cause.
+    Lease(String),
     /// This server holds the lock.
     Locked(String),
 }
@@ -97,6 +104,7 @@ impl Display for Obstacle {
             Obstacle::ServerDown(name) => {
                 write!(f, "the server {name} is not Ready; shortly before the expiry k3s is restarted all the same")
             }
+            Obstacle::Lease(cause) => write!(f, "{cause}; shortly before the expiry k3s is restarted all the same"),
             Obstacle::Locked(name) => write!(f, "the server {name} restarts its k3s first"),
         }
     }
@@ -147,6 +155,9 @@ impl Renewal {
                 None => Some(cluster.lock),
             },
         };
+        if let Err(cause) = surroundings.take_lease(stage >= Stage::Urgent) {
+            return Step::Wait(Obstacle::Lease(cause));
+        }
         self.is_released = false;
         Step::Restart { lock, attempt }
     }
@@ -160,7 +171,7 @@ impl Renewal {
     ) -> Option<Obstacle> {
         let since = self.foreign_lock.take().filter(|(seen, _)| seen == lock).map_or(facts.since_boot, |(_, at)| at);
         self.foreign_lock = Some((lock.clone(), since));
-        if let Some(name) = servers_down.iter().find(|name| *name != facts.name).filter(|_| stage < Stage::Urgent) {
+        if let Some(name) = lock.holder.as_ref().filter(|name| servers_down.contains(name) && stage < Stage::Urgent) {
             return Some(Obstacle::ServerDown(name.clone()));
         }
         lock.holder.clone().filter(|_| facts.since_boot.saturating_sub(since) < LOCK_TIMEOUT_SECS).map(Obstacle::Locked)

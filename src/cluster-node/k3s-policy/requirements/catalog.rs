@@ -1,6 +1,7 @@
 //! The list of all findings. The tables of `docs/reference/k3s-findings.md` are generated from it.
 
 use super::finding::Need::{self, May, Must, Should};
+use crate::transition::is_override;
 use base::suggest::nearest;
 
 /// The name of a finding, its importance, its requirement, and the repair. The texts are Markdown.
@@ -61,9 +62,10 @@ pub fn all() -> impl Iterator<Item = &'static Entry> {
     TOPICS.iter().flat_map(|(_, entries)| *entries)
 }
 
-/// Fails, with advice, unless a finding has this name.
+/// Fails, with advice, unless a finding or an override has this name.
 pub fn validate(name: &str) -> Result<(), String> {
     match nearest(name, all().map(|(name, ..)| *name)) {
+        _ if is_override(name) => Ok(()),
         Some(near) if near == name => Ok(()),
         Some(near) => Err(format!("{name} is not a finding; did you mean {near}?")),
         None => Err(format!("{name} is not a finding; 'node-agent k3s --check' names them")),

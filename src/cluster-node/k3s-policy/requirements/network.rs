@@ -102,7 +102,9 @@ fn servers(text: &str) -> (Vec<IpAddr>, Vec<IpAddr>) {
     let mut all: Vec<IpAddr> = Vec::new();
     for line in text.lines() {
         if let Some(server) = line.trim().strip_prefix("nameserver") {
-            all.extend(server.trim().parse::<IpAddr>());
+            // A link-local address has a zone, as in `fe80::1%eth0`, and a comment may follow.
+            let address = server.trim().split(['%', ' ', '\t']).next().unwrap_or_default();
+            all.extend(address.parse::<IpAddr>());
         }
         if let Some((_, list)) = line.split_once("ExtServers:") {
             let list = list.trim().trim_start_matches('[').trim_end_matches(']');

@@ -292,7 +292,7 @@ mod tests {
         };
         assert_eq!(obstacles(&facts), ["cgroup-v2"], "one cause, one line");
         // An older k3s takes the host's cgroups, and needs no configuration for that.
-        let of = |minor| Facts { version: Some(Version { minor, patch: 0 }), ..facts.clone() };
+        let of = |minor| Facts { version: Some(Version { minor, patch: 0, revision: 1 }), ..facts.clone() };
         assert_eq!((obstacles(&of(34)), accept_v1(&of(34))), (Vec::new(), None));
         assert_eq!(obstacles(&of(35)), ["cgroup-v2"]);
         assert!(accept_v1(&of(35)).is_some() && accept_v1(&facts).is_some() && accept_v1(&self::facts()).is_none());
@@ -315,7 +315,7 @@ mod tests {
     #[test]
     fn containerd_does_without_oom_scores_where_they_cannot_be_set() {
         let facts = with(|facts| drop_right(facts, 24));
-        let of = |minor, patch| Facts { version: Some(Version { minor, patch }), ..facts.clone() };
+        let of = |minor, patch| Facts { version: Some(Version { minor, patch, revision: 1 }), ..facts.clone() };
         let (template, settings) = (format!("write {TEMPLATE}"), format!("write {DROP_IN}"));
         for mut newest in [facts.clone(), of(36, 2), of(34, 6)] {
             todo(&newest, "oom-score", &[&settings]);
@@ -327,7 +327,7 @@ mod tests {
         assert_eq!(written(&mut older).state, State::Fine);
         assert!(older.containerd.template.as_ref().is_some_and(|text| text.contains("\nimports = [")));
         // A second `imports` would be an error in the configuration of a newer one.
-        older.version = Some(Version { minor: 36, patch: 0 });
+        older.version = Some(Version { minor: 36, patch: 0, revision: 1 });
         todo(&older, "oom-score", &[&template]);
         assert_eq!(written(&mut older).state, State::Fine);
         assert!(older.containerd.template.is_some_and(|text| !text.contains("imports")));

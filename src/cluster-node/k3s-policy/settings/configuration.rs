@@ -150,6 +150,8 @@ fn yaml(all: &BTreeMap<String, Value>) -> String {
     let mut text = String::new();
     for (key, value) in all {
         match value.as_array() {
+            // k3s would turn a key without a value into an option with an empty text.
+            Some(list) if list.is_empty() => {}
             Some(list) => {
                 text.push_str(&format!("{key}:\n"));
                 list.iter().for_each(|value| text.push_str(&format!("  - {value}\n")));

@@ -1,9 +1,11 @@
-//! `node-agent k3s --fetch`, the unit `k3s-binary` of a machine: fetches the k3s that node.yaml names, switches to it,
+//! `node-agent k3s --fetch`, the unit `k3s-binary` of a machine: fetches the k3s that node.yaml names, tries it,
 //! and serves it to peers. [`appliance::k3s_binary`] decides.
 
+pub(crate) mod judgement;
 mod sharing;
 mod store;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read;
 use std::net::Ipv4Addr;
@@ -11,25 +13,32 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use log::info;
+use log::{info, warn};
 
 use crate::drain::own::{drain_for_upgrade, uncordon};
+use crate::maintenance;
+use appliance::config::change::Proof;
 use appliance::k3s_binary::supply::{Demand, Supply};
-use appliance::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service};
+use appliance::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service, Switch};
 use base::logging::reason;
-use config::k3s_binary::{Binary, KEY, Source};
+use config::k3s_binary::{Binary, Checksum, KEY, Source};
 use config::{Config, NodeYaml, Platform};
 use findings::Kind;
+use judgement::judge_binary;
+use node::files::json::JsonFile;
 use node::files::{self, Location};
 use node::http::{self, Route, Stream};
 use node::machine::{appliance_status, config_state};
 use node::probe::peer_clocks;
 use node::report::Document;
 use node::state::config_file;
+use node::state::stored::K3S_TRIAL;
 use node::supervisor::ActiveState;
 use node::{Failure, Paths, supervisor};
 use store::Store;
+use upgrade::checks::{Check, Results};
 use upgrade::coordinator::DRAIN_TIMEOUT;
+use upgrade::lease::{Reason, Urgency};
 
 /// The files of the facts with these names. A reboot restarts and uncordons, too.
 const MUST_RESTART: &str = "/run/appliance/k3s-must-restart";
@@ -38,13 +47,25 @@ const MUST_UNCORDON: &str = "/run/appliance/k3s-must-uncordon";
 const MESH_POLL_SECS: u64 = 5;
 /// A program that only an image with the tools for k3s has.
 const TOOL: &str = "/usr/bin/conntrack";
+/// The binary that the unit wants, and how far it is.
+const REPORT: JsonFile<(Option<Checksum>, Switch)> =
+    JsonFile::volatile(|paths| paths.resolve(Path::new("/run/appliance/k3s-switch.json")));
+
+/// Runs all checks of a trial, or only the given ones.
+pub type RunChecks = fn(&Paths, Option<&BTreeSet<Check>>) -> Results;
 
 /// Before PID 1 looks for the program `k3s`: links the stored binary that is to run. The unit reports what is missing.
 pub fn select_at_boot(paths: &Paths, file: &NodeYaml) {
-    let (named, store) = (&file.k3s_binary, Store::new(paths));
-    if let Some(binary) = k3s_binary::select_at_boot(named, &store.list(), store.last_selected(), store.has_program()) {
+    let store = Store::new(paths);
+    let (stored, last) = (store.list(), store.last_selected());
+    // Only the unit ends a trial, because the image's k3s may be too old for the data by now.
+    let on_trial = K3S_TRIAL.intact(paths).flatten().map(|trial| trial.binary);
+    let on_trial = on_trial.filter(|binary| last == Some(*binary) && stored.contains(binary));
+    let binary = on_trial.or_else(|| k3s_binary::select_at_boot(&file.k3s_binary, &stored, last, store.has_program()));
+
+    drop(store.record(binary));
+    if binary.is_some() {
         store.remove_unpacked();
-        drop(store.record(binary));
         drop(store.link(binary));
     }
 }
@@ -67,24 +88,41 @@ pub fn supply(paths: &Paths) -> Supply {
     }
 }
 
-/// Whether no rollback takes the binary back. A file that is on trial is not the last good one yet.
+/// Whether the owner has confirmed the binary, here or on another machine.
 fn is_confirmed(paths: &Paths, wanted: Option<&Binary>) -> bool {
     let checksum = |binary: Option<&Binary>| binary.map(|binary| binary.sha256);
-    let layer = config_state::peek(paths).ok().and_then(|state| state.shared().cloned());
+    let layer = config_state::peek(paths).ok().and_then(|state| match state.shared_trial() {
+        Some(trial) if trial.proof != Proof::Owner => Some(trial.layer.clone()),
+        _ => state.shared().cloned(),
+    });
     files::read_bytes(&paths.last_good_node_yaml()).ok().flatten().is_none_or(|content| {
         let file = NodeYaml::parse(&config::shared_config::effective(&content, layer.as_ref()));
         checksum(file.k3s_binary.of(ARCHITECTURE)) == checksum(wanted)
     })
 }
 
-/// Whether the unit has done all that it may: it has fetched the wanted binary, and has switched to a confirmed one.
-pub fn is_settled(paths: &Paths) -> bool {
+/// How far the unit is with the binary that the active node.yaml names.
+pub fn switch(paths: &Paths) -> Switch {
+    let runs_k3s = appliance_status::read(paths).is_some_and(|status| status.runs_k3s);
+    if !runs_k3s || supply(paths) == Supply::Nothing {
+        return Switch::Done;
+    }
+
     let named = config_file::read(paths).ok().flatten().unwrap_or_default().k3s_binary;
-    let Some(wanted) = named.of(ARCHITECTURE).filter(|_| supply(paths) != Supply::Nothing) else { return true };
-    let store = Store::new(paths);
-    let is_switching = [MUST_RESTART, MUST_UNCORDON].iter().any(|mark| paths.resolve(Path::new(mark)).exists());
-    let has_switched = store.selected() == Some(wanted.sha256) && !is_switching;
-    has_switched || store.list().contains(&wanted.sha256) && !is_confirmed(paths, Some(wanted))
+    let wanted = named.of(ARCHITECTURE).map(|binary| binary.sha256);
+    let reported = REPORT.intact(paths).filter(|(binary, _)| *binary == wanted).map(|(_, switch)| switch);
+    let is_off = || {
+        matches!(
+            supervisor::state("k3s-binary"),
+            Some(ActiveState::Inactive | ActiveState::Failed | ActiveState::NotFound)
+        )
+    };
+    match reported {
+        Some(switch) if switch != Switch::Running => switch,
+        _ if !is_off() => Switch::Running,
+        None if wanted.is_none() || wanted == Store::new(paths).selected() => Switch::Done,
+        _ => Switch::Postponed("the unit k3s-binary does not run; type: initctl start k3s-binary".to_owned()),
+    }
 }
 
 /// Identifies the program `k3s`, as far as the image decides it.
@@ -93,14 +131,15 @@ pub fn fingerprint(paths: &Paths) -> String {
 }
 
 /// Runs the unit. A change of the key restarts it.
-pub fn fetch(paths: &Paths) -> Result<(), Failure> {
+pub fn fetch(paths: &Paths, run_checks: RunChecks) -> Result<(), Failure> {
     if config_file::platform(paths) != Platform::Machine {
         let text = "unable to fetch k3s: this node did not boot from clusteros.img; put k3s into its PATH";
         return Err(Failure::configuration(text));
     }
-    let mut keeper = Keeper::new(config_file::read(paths)?.unwrap_or_default().k3s_binary);
+    let mut keeper =
+        Keeper::resume(config_file::read(paths)?.unwrap_or_default().k3s_binary, K3S_TRIAL.intact(paths).flatten());
     let wanted = keeper.wanted().cloned();
-    let mut host = Host { paths, store: Store::new(paths), wanted, began: Instant::now(), listening: None };
+    let mut host = Host { paths, store: Store::new(paths), wanted, began: Instant::now(), listening: None, run_checks };
     host.store.remove_damaged(host.wanted.as_ref().map(|binary| binary.sha256));
     loop {
         let document = Document::read(paths).ok().flatten();
@@ -111,10 +150,11 @@ pub fn fetch(paths: &Paths) -> Result<(), Failure> {
             action => action,
         };
         appliance_status::publish(paths, &Kind::K3sBinary, Vec::from_iter(keeper.problem(&facts)));
+        host.report(keeper.switch(&facts));
         if action == Action::Exit {
             return Ok(());
         }
-        let result = host.perform(action);
+        let result = host.perform(action, &mut keeper);
         keeper.record(action, result, host.began.elapsed().as_secs());
     }
 }
@@ -125,6 +165,7 @@ struct Host<'a> {
     store: Store,
     wanted: Option<Binary>,
     began: Instant,
+    run_checks: RunChecks,
     /// The address and the index of the interface to which the server is bound.
     listening: Option<(Ipv4Addr, u32)>,
 }
@@ -140,6 +181,7 @@ impl Host<'_> {
     }
 
     fn facts(&self, document: Option<&Document>) -> Facts {
+        let units = supervisor::status().unwrap_or_default().units;
         Facts {
             now: self.began.elapsed().as_secs(),
             stored: self.store.list(),
@@ -152,6 +194,7 @@ impl Host<'_> {
                 Some(ActiveState::Inactive | ActiveState::Failed | ActiveState::NotFound) => Service::Down,
                 _ => Service::Starting,
             },
+            starts: units.iter().find(|unit| unit.name == "k3s").map_or(0, |unit| unit.restarts),
             is_confirmed: is_confirmed(self.paths, self.wanted.as_ref()),
             must_restart: self.path(MUST_RESTART).exists(),
             must_uncordon: self.path(MUST_UNCORDON).exists(),
@@ -172,13 +215,54 @@ impl Host<'_> {
         Ok(self.listening.is_some())
     }
 
-    fn perform(&self, action: Action) -> Result<(), Fault> {
+    fn report(&self, switch: Switch) {
+        let report = (self.wanted.as_ref().map(|binary| binary.sha256), switch);
+        if REPORT.intact(self.paths).as_ref() != Some(&report) {
+            // After a failure, the next step writes it again.
+            drop(REPORT.write(self.paths, &report));
+        }
+    }
+
+    fn judge(&self, binary: Option<Checksum>) -> Result<(), Fault> {
+        judge_binary(self.paths, &self.config()?, self.store.version(binary)?)
+    }
+
+    fn perform(&self, action: Action, keeper: &mut Keeper) -> Result<(), Fault> {
         let unwritable = |error| self.store.unwritable(&error);
         let mark = |path| files::replace(&self.path(path), "", false, Location::Run).map_err(unwritable);
         let unmark = |path| fs::remove_file(self.path(path)).map_err(unwritable);
         match action {
             Action::Remove(binary) => fs::remove_file(self.store.path(binary)).map_err(unwritable),
             Action::Fetch(origin) => self.wanted.iter().try_for_each(|wanted| self.receive(wanted, origin)),
+            Action::Judge(binary) => self.judge(Some(binary)),
+            Action::TakeLease => {
+                let grant = maintenance::take(self.paths, &self.config()?, Reason::K3sBinary, Urgency::Owner);
+                if grant.map_err(|obstacle| Fault::Unavailable(obstacle.to_string()))?.stops_api {
+                    warn!("the cluster has no spare server, so the API of Kubernetes stops while k3s restarts");
+                }
+                Ok(())
+            }
+            Action::ReleaseLease => {
+                maintenance::release(self.paths, Reason::K3sBinary);
+                Ok(())
+            }
+            Action::NoteChecks => {
+                keeper.noted(&(self.run_checks)(self.paths, None));
+                Ok(())
+            }
+            Action::RepeatChecks => {
+                let results = (self.run_checks)(self.paths, keeper.trial().map(|trial| &trial.before));
+                keeper.checked(&results, self.began.elapsed().as_secs());
+                Ok(())
+            }
+            Action::StoreTrial => K3S_TRIAL.write(self.paths, &keeper.trial().cloned()).map_err(unwritable),
+            Action::GoBack(previous) => {
+                self.judge(previous)?;
+                // A full disk must not keep the failed k3s running. After a reboot the stored trial leads here again.
+                drop(self.store.record(previous));
+                mark(MUST_RESTART)?;
+                self.store.link(previous).map_err(unwritable)
+            }
             Action::Drain => {
                 // A node that the owner has drained stays so.
                 if !self.paths.k3s_drained().exists() {
@@ -187,15 +271,16 @@ impl Host<'_> {
                 let outcome =
                     drain_for_upgrade(self.paths, &self.config()?, DRAIN_TIMEOUT).map_err(Fault::Unavailable)?;
                 info!("{}", outcome.as_deref().unwrap_or("there is nothing to drain"));
-                Ok(())
+                // Another server may have failed during the drain.
+                self.perform(Action::TakeLease, keeper)
             }
             Action::Select(binary) => {
-                self.store.record(binary).map_err(unwritable)?;
+                self.store.record(Some(binary)).map_err(unwritable)?;
                 mark(MUST_RESTART)?;
-                self.store.link(binary).map_err(unwritable)
+                self.store.link(Some(binary)).map_err(unwritable)
             }
             Action::Restart => {
-                info!("starting the new k3s");
+                info!("starting the selected k3s");
                 let restarted = restart().map_err(|cause| format!("{cause}; run 'initctl reload', or reboot"));
                 restarted.map_err(Fault::Unavailable).and_then(|()| unmark(MUST_RESTART))
             }

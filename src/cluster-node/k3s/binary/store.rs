@@ -78,16 +78,39 @@ impl Store {
         Checksum::parse(&fs::read_to_string(self.directory.join(LAST_SELECTED)).ok()?)
     }
 
-    /// Records a binary for later boots.
-    pub fn record(&self, binary: Checksum) -> io::Result<()> {
-        if self.last_selected() == Some(binary) {
-            return Ok(());
-        }
-        files::replace(&self.directory.join(LAST_SELECTED), &binary.to_string(), false, Location::State)
+    /// The file of a stored binary. `None` stands for the k3s of the image, once a link has replaced it.
+    fn file(&self, binary: Option<Checksum>) -> PathBuf {
+        binary.map_or_else(|| self.program.with_extension("image"), |binary| self.path(binary))
     }
 
-    /// Makes a binary the program `k3s`, in one step.
-    pub fn link(&self, binary: Checksum) -> io::Result<()> {
+    /// The version of a stored binary, or of the image's.
+    pub fn version(&self, binary: Option<Checksum>) -> Result<Version, Fault> {
+        version(&self.file(binary))
+    }
+
+    /// The version of the program `k3s`.
+    pub fn running_version(&self) -> Option<Version> {
+        version(&self.program).ok()
+    }
+
+    /// Records a stored binary, or the image's, for later boots.
+    pub fn record(&self, binary: Option<Checksum>) -> io::Result<()> {
+        let file = self.directory.join(LAST_SELECTED);
+        match binary {
+            _ if self.last_selected() == binary => Ok(()),
+            Some(binary) => files::replace(&file, &binary.to_string(), false, Location::State),
+            None => fs::remove_file(file).and_then(|()| File::open(&self.directory)?.sync_all()),
+        }
+    }
+
+    /// Makes a stored binary, or the image's, the program `k3s`, in one step.
+    pub fn link(&self, binary: Option<Checksum>) -> io::Result<()> {
+        let of_image = self.file(None);
+        let Some(binary) = binary else { return fs::rename(of_image, &self.program) };
+        if self.has_program() && self.selected().is_none() && !of_image.exists() {
+            fs::hard_link(&self.program, of_image)?;
+        }
+
         let new = self.program.with_extension("new");
         drop(fs::remove_file(&new));
         symlink(self.path(binary), &new)?;

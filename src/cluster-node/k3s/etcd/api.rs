@@ -94,8 +94,7 @@ fn get(binary: &Path, server: Ipv4Addr, port: u16, path: &str, kubeconfig: &Path
     TcpStream::connect_timeout(&(server, port).into(), CONNECT_TIMEOUT).ok()?;
     let mut command = Command::new(binary);
     command.args(["kubectl", "get", "--raw", path, "--request-timeout=10s", "--server", &url(server, port)]);
-    // A proxy for image pulls must not get the token.
-    command.env("KUBECONFIG", kubeconfig).env("NO_PROXY", "*");
+    command.env("KUBECONFIG", kubeconfig);
     if port == ETCD_PEER_PORT {
         // etcd offers HTTP/2 to its peers, and then closes such a connection.
         command.env("DISABLE_HTTP2", "1");

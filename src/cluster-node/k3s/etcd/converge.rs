@@ -26,6 +26,7 @@ use k3s_policy::restore::{History, Intent, Mark, Server, Source, Step, Verdict, 
 use k3s_policy::role::Start;
 use node::failure::unwritable;
 use node::files::{self, Location};
+use node::state::stored::K3S_SETUP;
 use node::{Failure, Paths, notify};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -167,6 +168,10 @@ impl Unit<'_> {
         let result = result.and_then(|()| self.run_reset(intent.source)).and_then(|()| {
             // A current k3s also exits with 0 when it is interrupted.
             let after = cluster(self.paths).filter(|_| data.reset_flag().exists()).ok_or("k3s has not reset etcd")?;
+            // The record is about the data that the snapshot has replaced.
+            if intent.source == Source::Snapshot {
+                drop(fs::remove_file(K3S_SETUP.path(self.paths)));
+            }
             data.sync().map_err(|error| format!("unable to write the data: {}", reason(&error)))?;
             Ok(after)
         });
@@ -196,7 +201,7 @@ impl Unit<'_> {
         if source == Source::Snapshot {
             command.arg("--cluster-reset-restore-path").arg(staged_snapshot(self.paths));
         }
-        subprocess::prepare_environment(&mut command);
+        subprocess::prepare_environment(command.envs(self.plan.proxy_variables(self.paths)));
         // On a new disk a current k3s refuses a restore whose token is only in `token-file`.
         let token = token::required_token(self.paths, &self.plan.config).map_err(|failure| failure.text)?;
         command.env("K3S_TOKEN", token.as_str()).env_remove("NOTIFY_SOCKET");

@@ -5,13 +5,15 @@ mod command;
 mod converge;
 mod data;
 mod follower;
+pub mod quorum;
 mod save;
 mod state;
 
-pub(crate) use api::{listens, peer_members, probe_members};
+pub(crate) use api::{peer_members, probe_members};
 pub use command::restore;
 pub(crate) use converge::converge;
 pub use follower::Follower;
 pub use save::save;
+pub(crate) use save::save_stopped;
 pub use state::gossip_tag;
 pub(crate) use state::{is_replaced, last_restore};

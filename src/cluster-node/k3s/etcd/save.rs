@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use sha2::{Digest, Sha256};
+
 use crate::subprocess::{self, prepare_environment};
 use crate::token::required_token;
 use base::logging::reason;
@@ -17,6 +19,7 @@ use k3s_policy::token::Token;
 use node::{Failure, Paths, clock, files, print_text};
 
 const SNAPSHOT_DIR: &str = "/var/lib/rancher/k3s/server/db/snapshots";
+const DATABASE: &str = "/var/lib/rancher/k3s/server/db/etcd/member/snap/db";
 const SAVE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Saves a snapshot as `file`, or to stdout for `-`. Without a file it stays among k3s's own snapshots.
@@ -47,6 +50,26 @@ pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
     }
     result.map_err(failed)?;
     if is_stdout { Ok(()) } else { print_text(&format!("{}\n", file.unwrap_or(&saved).display())) }
+}
+
+/// Saves a snapshot while k3s does not run: etcd's format is its database, followed by the SHA-256 of that. Returns
+/// whether there is a database.
+pub(crate) fn save_stopped(paths: &Paths, file: &Path) -> Result<bool, String> {
+    let mut database = match File::open(paths.resolve(Path::new(DATABASE))) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        opened => opened.map_err(|error| format!("{DATABASE}: {}", reason(&error)))?,
+    };
+
+    let mut copy = |to: &mut dyn Write| {
+        let (mut sum, mut piece) = (Sha256::new(), Vec::new());
+        while (&mut database).take(1 << 20).read_to_end(&mut piece)? > 0 {
+            sum.update(&piece);
+            to.write_all(&piece)?;
+            piece.clear();
+        }
+        to.write_all(&sum.finalize())
+    };
+    write_new(file, |to| copy(to).map_err(|error| reason(&error))).map(|()| true)
 }
 
 /// Runs `k3s etcd-snapshot save`, and returns the path of the snapshot.

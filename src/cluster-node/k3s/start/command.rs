@@ -5,6 +5,7 @@ use log::info;
 use super::{exec, log_link};
 use crate::installation::program;
 use crate::plan::Plan;
+use crate::transition;
 use config::Config;
 use k3s_policy::cgroups::unit_cgroup;
 use k3s_policy::checker::Failures;
@@ -23,7 +24,8 @@ pub fn command(paths: &Paths, config: Config, check: bool, json: bool) -> Result
         let plan = Plan::new(paths, config, role, binary.as_deref(), true)?;
         let mut facts = plan.inspect(paths, None, Vec::new());
         facts.cgroup.own = unit_cgroup(&facts.cgroup).to_owned();
-        return show(paths, &plan, &facts, json);
+        show(paths, &plan, &facts, json)?;
+        return transition::check(paths, &plan).map(drop);
     }
     let Some(binary) = binary else { return skipped(check, "there is no k3s in PATH") };
     log_link::link_log(paths, role);

@@ -11,7 +11,7 @@ use crate::installation::has_data;
 use crate::plan::Plan;
 use crate::settings::configure;
 use crate::subprocess::prepare_environment;
-use crate::{address_change, etcd, leaks, readiness, registration, removal};
+use crate::{address_change, etcd, leaks, readiness, registration, removal, transition};
 use k3s_policy::facts::Facts;
 use k3s_policy::role::{Role, Start};
 use node::health::start_failure;
@@ -27,6 +27,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
             etcd::converge(paths, plan, binary, facts)?.unwrap_or(begin)
         }
     };
+    let change = transition::check(paths, plan)?;
     removal::check_rejoin(paths, plan, &begin)?;
     let has_data = has_data(paths);
     if let Start::Join(server) = begin
@@ -46,6 +47,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
         )));
     }
 
+    transition::begin(paths, &change)?;
     readiness::forget(paths);
     start_failure::Step::K3s.record(paths, None);
     if plan.role == Role::Server {
@@ -78,7 +80,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
     // k3s sends no status of its own, so this one stays while it is up.
     notify::status(&format!("k3s {role} at {address}"));
     let mut command = Command::new(binary);
-    command.arg(role);
+    command.arg(role).envs(plan.proxy_variables(paths));
     prepare_environment(&mut command);
     let error = command.exec();
     Err(Failure::internal(format!("unable to run {}: {error}; put a k3s for this machine there", binary.display())))

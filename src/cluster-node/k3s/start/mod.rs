@@ -3,5 +3,6 @@
 pub(crate) mod command;
 pub(crate) mod election;
 mod exec;
+mod founding;
 mod log_link;
 mod server_choice;

@@ -13,6 +13,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
 use super::election::Election;
+use super::founding::Founding;
 use crate::plan::Plan;
 use crate::subprocess::{self, prepare_environment};
 use k3s_policy::Role;
@@ -46,6 +47,7 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
     let choice = Choice { role: plan.role, bootstrap: plan.bootstrap, expect, has_data, stored, silent };
     let voter = choice.election_size().zip(plan.own.as_ref());
     let mut election = voter.map(|(size, (id, _))| Election::new(paths, id, &plan.name, size)).transpose()?;
+    let mut founding = plan.bootstrap.then(|| Founding::new(paths, &plan.config)).flatten();
     let mut watch = None;
     loop {
         let document = Document::read(paths).ok().flatten();
@@ -61,6 +63,9 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
                 store_silent(paths, server, stored.server());
                 return Ok(Start::Join(server));
             }
+            (Decision::Begin, _) if founding.as_mut().is_some_and(|it| it.must_wait(document.as_ref())) => {
+                Some(POLL_INTERVAL)
+            }
             (Decision::Begin, _) => return Ok(Start::ClusterInit),
             (Decision::Elect, Some(election)) => match election.turn(document.as_ref())? {
                 Ok(()) => return Ok(Start::ClusterInit),
@@ -71,7 +76,7 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
         match &watch {
             // The watch must exist before the next read of the file, so that no change is missed.
             None => {
-                if election.is_none() {
+                if election.is_none() && founding.is_none() {
                     info!(
                         "waiting for a server of k3s: no member of the gossip is one; the first has NODE_BOOTSTRAP=true, or the first few \
                          have NODE_EXPECT"

@@ -1,22 +1,21 @@
 //! Observes what an upgrade needs to know of Kubernetes. [`upgrade::pod_evidence`] judges it.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use log::warn;
 
-use crate::installation::{enabled_role, living_servers, program};
+use crate::binary;
+use crate::installation::{enabled_role, living_servers};
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
-use crate::{binary, etcd};
 use config::Config;
 use k3s_policy::drain::objects::{List, Node, Pod};
 use k3s_policy::drain::requests;
-use k3s_policy::removal::quorum;
 use k3s_policy::{Role, probe};
 use node::Paths;
-use node::report::Document;
 use node::state::config_file;
 use node::supervisor::{self, ActiveState};
 use units::logs::line::stamp;
@@ -101,14 +100,35 @@ impl Drop for Observer {
     }
 }
 
-/// What works in Kubernetes before an upgrade; `None` if k3s is off or broken.
-pub fn expectation(paths: &Paths) -> Option<Expectation> {
+/// The addresses of this node's ready pods.
+pub fn pod_addresses(paths: &Paths, config: &Config) -> Result<Vec<Ipv4Addr>, String> {
+    let kubectl = Kubectl::of_kubelet(paths, config).map_err(|failure| failure.text)?;
+    let kubectl = kubectl.ok_or("kubelet has no credentials")?;
+    let pods = kubectl.read::<List<Pod>>(&requests::pods_of(&kubectl.node), Instant::now() + KUBECTL_TIMEOUT)?;
+    Ok(probe::addresses(&pods.items))
+}
+
+fn sandbox_image(paths: &Paths) -> Option<String> {
+    probe::sandbox_image(&fs::read_to_string(paths.resolve(Path::new(probe::CONTAINERD_FILE))).ok()?)
+}
+
+/// What should work by the configuration; `None` if k3s is off, or has never run.
+pub fn implied(paths: &Paths) -> Option<Expectation> {
+    let demand = Some(binary::demand(paths)).filter(|demand| demand.is_in_use)?;
+    let role = config_file::load(paths).ok().and_then(|config| enabled_role(&config));
+
+    // A k3s that is part of the image may have changed.
+    let server_program = (role != Some(Role::Agent) && !demand.has_own_program).then(|| "unknown".to_owned());
+    Some(Expectation { server_program, probe_image: sandbox_image(paths), ..Expectation::default() })
+}
+
+/// What works in Kubernetes before an upgrade, and the observer, whose probe still runs; `None` if k3s is off or broken.
+pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
     let config = config_file::load(paths).ok()?;
     let role = enabled_role(&config)?;
     Kubectl::of_kubelet(paths, &config).ok()??;
     supervisor::state("k3s").filter(|state| matches!(state, ActiveState::Active | ActiveState::Activating))?;
-    let containerd = fs::read_to_string(paths.resolve(Path::new(probe::CONTAINERD_FILE))).unwrap_or_default();
-    let (observer, began) = (Observer::new(paths, probe::sandbox_image(&containerd)), Instant::now());
+    let (observer, began) = (Observer::new(paths, sandbox_image(paths)), Instant::now());
     let server_program = (role == Role::Server).then(|| binary::fingerprint(paths));
     let mut best = None;
     loop {
@@ -121,17 +141,8 @@ pub fn expectation(paths: &Paths) -> Option<Expectation> {
                 }
                 Some(_) => {}
             }
-            return best;
+            return best.map(|best| (best, observer));
         }
         sleep(BASELINE_INTERVAL);
     }
-}
-
-/// Whether etcd would lose its quorum without this server; `None` if etcd is up, and does not answer.
-pub fn is_needed_by_etcd(paths: &Paths, config: &Config) -> Option<bool> {
-    let own = Document::read(paths).ok()??.own.address;
-    if !etcd::listens(own) {
-        return Some(false);
-    }
-    Some(quorum::is_needed(&etcd::probe_members(paths, config, &program()?, own)?, own))
 }

@@ -9,6 +9,7 @@ use log::{info, warn};
 use super::clock;
 use crate::installation::enabled_role;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use crate::maintenance;
 use config::Config;
 use findings::Finding;
 use k3s_policy::Role;
@@ -18,6 +19,7 @@ use k3s_policy::renewal::lock::{self, Cluster, Lock};
 use k3s_policy::renewal::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
 use node::state::stored::K3S_RENEWAL;
 use node::{Paths, files, supervisor};
+use upgrade::lease::{Reason, Urgency};
 
 /// The interval between looks at an obstacle that may last for days. Each look runs kubectl.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -47,7 +49,10 @@ pub(super) fn advance(paths: &Paths, config: &Config, role: Role, renewal: &mut 
         now,
         since_boot: node::clock::since_boot(),
     };
-    let mut node = Performer { paths, role, kubectl: &kubectl };
+    // k3s is up, so an earlier restart is over.
+    maintenance::release(paths, Reason::Certificates);
+
+    let mut node = Performer { paths, config, role, kubectl: &kubectl };
     let unable = |cause: &str| Some(format!("unable to renew the certificates of k3s yet: {cause}; trying again"));
     match renewal.step(&facts, &mut node) {
         Step::Idle => (LONG_INTERVAL, None),
@@ -75,6 +80,7 @@ pub(super) fn advance(paths: &Paths, config: &Config, role: Role, renewal: &mut 
 /// Makes the requests of a renewal.
 struct Performer<'a> {
     paths: &'a Paths,
+    config: &'a Config,
     role: Role,
     kubectl: &'a Kubectl,
 }
@@ -99,6 +105,12 @@ impl Performer<'_> {
 impl Surroundings for Performer<'_> {
     fn is_clock_confirmed(&mut self) -> bool {
         clock::is_confirmed(self.paths)
+    }
+
+    fn take_lease(&mut self, is_overdue: bool) -> Result<(), String> {
+        // One or two servers never have a spare, so they gain nothing by waiting for one.
+        let urgency = if is_overdue { Urgency::Overdue } else { Urgency::Owner };
+        maintenance::take(self.paths, self.config, Reason::Certificates, urgency).map(drop).map_err(|it| it.to_string())
     }
 
     fn cluster(&mut self) -> Result<Cluster, String> {

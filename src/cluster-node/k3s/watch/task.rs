@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::clock;
 use super::renewal::{self, LONG_INTERVAL, SHORT_INTERVAL};
 use crate::installation::enabled_role;
+use crate::transition;
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::renewal::Renewal;
@@ -46,7 +47,12 @@ pub async fn watch(paths: Paths) {
 /// Returns the time until the next look, and a warning.
 fn look(paths: &Paths, config: &Config, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
     match supervisor::state("k3s") {
-        Some(ActiveState::Active) => renewal::advance(paths, config, role, renewal),
+        Some(ActiveState::Active) => {
+            if role == Role::Agent {
+                transition::watch_servers(paths, config);
+            }
+            renewal::advance(paths, config, role, renewal)
+        }
         Some(ActiveState::Activating | ActiveState::Deactivating) => {
             (SHORT_INTERVAL, clock::clock_obstacle(paths, config))
         }

@@ -137,7 +137,7 @@ fn damage(path: &Path, damaged: &Path, state: &str) -> Option<Finding> {
 }
 
 /// Whether the error is the fault of the file, and not of this process.
-fn is_damage(error: &io::Error) -> bool {
+pub(crate) fn is_damage(error: &io::Error) -> bool {
     match error.kind() {
         ErrorKind::PermissionDenied => sys::process::own_user() == 0,
         ErrorKind::OutOfMemory | ErrorKind::NotADirectory => false,

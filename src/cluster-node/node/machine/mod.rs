@@ -7,4 +7,5 @@ pub mod disk_facts;
 pub mod image;
 pub mod pstore;
 pub mod shared_config;
+pub mod soak_state;
 pub mod upgrade_state;

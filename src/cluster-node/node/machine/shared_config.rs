@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::config_state::{self, Lock};
-use crate::files::json::JsonFile;
+use crate::files::json::{self, JsonFile};
 use crate::files::{self, Location};
 use crate::state::membership_file;
 use crate::{Failure, Paths};
@@ -13,11 +13,16 @@ use appliance::config::shared_config::authoring;
 use appliance::config::shared_config::history::{Cluster, History};
 use appliance::config::shared_config::view::View;
 use base::logging::reason;
+use findings::{Finding, Kind};
 
 pub(crate) const HISTORY: JsonFile<History> =
-    JsonFile::new(history_path, "cluster.yaml has to come from another machine, or be applied again")
+    JsonFile::new(history_path, "the shared alerts, upgrades and password may be missing until cluster.yaml has come from another machine, or is applied again")
         .secret()
         .valid_if(History::is_valid);
+
+/// The versions while the disk does not take them. They replace the stored ones until the reboot.
+const UNSTORED: JsonFile<History> =
+    JsonFile::volatile(|paths| config_state::directory(paths).join("unstored-versions.json")).secret();
 
 /// The file with the versions.
 pub fn history_path(paths: &Paths) -> PathBuf {
@@ -28,10 +33,24 @@ fn view_path(paths: &Paths) -> PathBuf {
     config_state::directory(paths).join("cluster-view.json")
 }
 
-/// The stored versions. A damaged file counts as none: node.yaml has the shared SSH keys, and the peers have the rest.
+/// The file that has the versions now.
+pub fn current_path(paths: &Paths) -> PathBuf {
+    Some(UNSTORED.path(paths)).filter(|path| path.exists()).unwrap_or_else(|| history_path(paths))
+}
+
+/// Whether the stored versions are damaged, or were set aside.
+pub fn is_damaged(paths: &Paths) -> bool {
+    HISTORY.finding(paths).is_some()
+}
+
+/// The versions. A damaged file counts as none: node.yaml has the newest SSH keys and names their version, and the
+/// peers have the rest.
 pub fn try_history(paths: &Paths) -> io::Result<History> {
+    if let Some(history) = UNSTORED.read(paths)? {
+        return Ok(history);
+    }
     match HISTORY.read(paths) {
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(History::default()),
+        Err(error) if json::is_damage(&error) => Ok(History::default()),
         read => read.map(Option::unwrap_or_default),
     }
 }
@@ -43,7 +62,48 @@ pub fn history(paths: &Paths) -> History {
 
 /// Replaces the stored versions.
 pub fn store(paths: &Paths, _lock: &Lock, history: &History) -> io::Result<()> {
-    HISTORY.write(paths, history)
+    HISTORY.write(paths, history)?;
+    files::ignore_missing(fs::remove_file(UNSTORED.path(paths)))
+}
+
+/// Like [`store`], but keeps the versions in memory if the disk does not take them.
+pub fn store_or_hold(paths: &Paths, lock: &Lock, history: &History) -> io::Result<()> {
+    if store(paths, lock, history).is_ok() {
+        return Ok(());
+    }
+    UNSTORED.write(paths, history)?;
+
+    // An older image would take removed keys from the old file. Its inode and blocks may also be enough for the new one.
+    let keys = |history: &History| history.keys().map(|keys| keys.lines);
+    if HISTORY.intact(paths).is_some_and(|stored| keys(&stored) != keys(history)) {
+        drop(fs::remove_file(history_path(paths)).and_then(|()| store(paths, lock, history)));
+    }
+    Ok(())
+}
+
+/// Stores the versions that are only in memory, if the disk takes them now.
+pub fn store_held(paths: &Paths, lock: &Lock) {
+    if let Some(history) = UNSTORED.intact(paths) {
+        drop(store(paths, lock, &history));
+    }
+}
+
+/// The finding while the versions are only in memory.
+pub(crate) fn unstored(paths: &Paths) -> Option<Finding> {
+    let text = "cluster.yaml is only in memory, because /var is full or cannot be written";
+    let finding = Finding::warning(Kind::StoredFile, text).with_key("unstored-versions");
+    UNSTORED.path(paths).exists().then(|| finding.with_remedy("free space and inodes there, or check the disk"))
+}
+
+/// The state of a machine that boots with the node.yaml `content`.
+pub fn boot(paths: &Paths, lock: &Lock, content: &[u8]) -> State {
+    let stored = history(paths);
+    let mut history = stored.clone();
+    history.forget_if_outdated(content);
+    if history != stored {
+        drop(store_or_hold(paths, lock, &history));
+    }
+    State::booted_from(content, &history)
 }
 
 /// The error for versions that cannot be read or written.
@@ -86,9 +146,5 @@ pub fn repair(paths: &Paths, lock: &Lock, content: &[u8]) -> io::Result<()> {
     let mut history = before.clone();
     history.repair(content);
     // A full disk must not keep the owner out.
-    if history == before {
-        Ok(())
-    } else {
-        store(paths, lock, &history).or_else(|_| fs::remove_file(history_path(paths)))
-    }
+    if history == before { Ok(()) } else { store_or_hold(paths, lock, &history) }
 }

@@ -106,6 +106,11 @@ pub fn stored_baseline(paths: &Paths) -> Option<Baseline> {
     BASELINE.intact(paths)
 }
 
+/// Whether there is a baseline that cannot be read.
+pub fn is_baseline_damaged(paths: &Paths) -> bool {
+    BASELINE.read(paths).is_err()
+}
+
 /// Stores the baseline for the next boot.
 pub fn store_baseline(paths: &Paths, baseline: &Baseline) {
     if let Err(error) = BASELINE.write(paths, baseline) {

@@ -159,6 +159,16 @@ fn routes(document: &Document, limits: &Limits) -> BTreeMap<IpAddr, u32> {
 
 /// Whether `peer` answers one of a few small pings. It does not if this process may not send any.
 pub(crate) async fn answers(own: Ipv4Addr, peer: Ipv4Addr) -> bool {
+    answers_from(Some(own), peer).await
+}
+
+/// Whether one of `targets` answers a ping. With `own`, the ping must leave from that address.
+pub async fn any_answers(own: Option<Ipv4Addr>, targets: impl Iterator<Item = Ipv4Addr>) -> bool {
+    let pings = stream::iter(targets).map(|target| answers_from(own, target));
+    pings.buffer_unordered(MAX_CONCURRENT).any(std::future::ready).await
+}
+
+async fn answers_from(own: Option<Ipv4Addr>, peer: Ipv4Addr) -> bool {
     let mut token = Token::default();
     let (Ok(Some(socket)), Ok(())) = (connect(own, peer).await, getrandom::fill(&mut token)) else { return false };
     let request = echo_request(0, token);
@@ -171,8 +181,8 @@ pub(crate) async fn answers(own: Ipv4Addr, peer: Ipv4Addr) -> bool {
     false
 }
 
-/// A socket for pings to `peer`; `None` if they would not take the mesh.
-async fn connect(own: Ipv4Addr, peer: Ipv4Addr) -> io::Result<Option<UdpSocket>> {
+/// A socket for pings to `peer`; `None` if they would not leave from `own`.
+async fn connect(own: Option<Ipv4Addr>, peer: Ipv4Addr) -> io::Result<Option<UdpSocket>> {
     // A ping socket needs net.ipv4.ping_group_range, and a raw one CAP_NET_RAW. Container engines grant one of them.
     let open =
         |kind| socket(AddressFamily::Inet, kind, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, SockProtocol::Icmp);
@@ -180,13 +190,14 @@ async fn connect(own: Ipv4Addr, peer: Ipv4Addr) -> io::Result<Option<UdpSocket>>
     fragmentation::ignore_route_mtu(&fd)?;
     let socket = UdpSocket::from_std(fd.into())?;
     // While the interface is being recreated, another route may lead to the peer's address.
-    let takes_mesh = socket.connect((peer, 0)).await.is_ok() && socket.local_addr()?.ip() == own;
-    Ok(takes_mesh.then_some(socket))
+    let is_connected = socket.connect((peer, 0)).await.is_ok();
+    let source = socket.local_addr()?.ip();
+    Ok((is_connected && own.is_none_or(|own| source == own)).then_some(socket))
 }
 
 /// The MTU of the path to `peer`; `None` if the peer does not answer.
 async fn measure(own: Ipv4Addr, peer: Ipv4Addr, link_mtu: u32) -> io::Result<Option<u32>> {
-    let Some(socket) = connect(own, peer).await? else { return Ok(None) };
+    let Some(socket) = connect(Some(own), peer).await? else { return Ok(None) };
     let mut search = Search::new(link_mtu);
     loop {
         match search.step() {

@@ -3,13 +3,14 @@
 use super::{advertised_name, alert_urls, boots, local_node};
 use crate::Paths;
 use crate::files::json::{JsonFile, set_aside};
-use crate::machine::{shared_config, upgrade_state};
+use crate::machine::{shared_config, soak_state, upgrade_state};
+use appliance::k3s_binary;
 use cluster::alerts::smart::FailingDisks;
 use cluster::alerts::{journal, status};
 use cluster::sightings::Sightings;
 use findings::Finding;
 use findings::unit::FailedJobs;
-use k3s_policy::{leaks, renewal, restore};
+use k3s_policy::{leaks, renewal, restore, transition};
 
 /// What the owner was told.
 pub const ALERTS: JsonFile<journal::Stored> =
@@ -38,6 +39,14 @@ pub const K3S_LEAKS: JsonFile<leaks::Leaks> =
 /// The restores of etcd that this server knows of.
 pub const K3S_ETCD: JsonFile<restore::History> =
     JsonFile::new(Paths::k3s_etcd, "this server asks again whether it is a member of etcd").secret();
+/// What the data of k3s last ran with. The file is beside that data, so that both are kept or removed together.
+pub const K3S_SETUP: JsonFile<transition::Setup> = JsonFile::new(
+    |paths| paths.resolve("/var/lib/rancher/k3s/clusteros-setup.json".as_ref()),
+    "one start of k3s is not checked against its data",
+);
+/// The trial of a new k3s on a machine.
+pub const K3S_TRIAL: JsonFile<Option<k3s_binary::trial::Trial>> =
+    JsonFile::new(|paths| paths.state("k3s-trial.json"), "a k3s that fails may stay, or be tried again");
 
 /// A finding for each file below `/var` that is damaged, or was set aside.
 pub fn findings(paths: &Paths) -> Vec<Finding> {
@@ -50,12 +59,16 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         K3S_RENEWAL.finding(paths),
         K3S_LEAKS.finding(paths),
         K3S_ETCD.finding(paths),
+        K3S_SETUP.finding(paths),
+        K3S_TRIAL.finding(paths),
         advertised_name::FILE.finding(paths),
         alert_urls::FILE.finding(paths),
         boots::FILE.finding(paths),
         local_node::ADDRESS_FILE.finding(paths),
         set_aside(&paths.membership(), "the other members supply what was lost"),
         shared_config::HISTORY.finding(paths),
+        shared_config::unstored(paths),
+        soak_state::FILE.finding(paths),
         upgrade_state::LEDGER.finding(paths),
         upgrade_state::SCHEDULE.finding(paths),
         upgrade_state::BASELINE.finding(paths),

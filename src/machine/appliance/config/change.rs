@@ -8,16 +8,24 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::difference::{Difference, Effect};
+use super::difference::{Difference, Effect, changed_keys};
 use super::origins;
-use super::shared_config::link::Link;
+use super::probation::{Examination, Probation, Subject};
+use super::shared_config::history::History;
+use super::shared_config::keys::{Origin, SharedKeys};
+use super::shared_config::link::{Digest, Link};
 use crate::status::ApplianceStatus;
 use config::shared_config::{self, Layer};
 use config::{Mistake, NodeYaml};
 use findings::{Finding, Kind};
+use upgrade::checks::Check;
 
 /// The seconds after which an unconfirmed change is rolled back.
 pub const CONFIRM_TIMEOUT_SECONDS: u64 = 120;
+
+/// The delay after a version of cluster.yaml could not be tried. It doubles each time, up to the limit.
+const POSTPONEMENT_SECS: u64 = 120;
+const MAX_POSTPONEMENT_SECS: u64 = 6 * 3600;
 
 /// The configuration of a machine in this boot. Times are seconds since boot.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -26,13 +34,17 @@ pub struct State {
     confirmed: Vec<u8>,
     /// The cluster.yaml to which a trial rolls back.
     shared: Option<Layer>,
+    /// The SSH keys of the newest version of cluster.yaml. No rollback concerns them.
+    keys: Option<SharedKeys>,
     trial: Option<Trial>,
     /// The wanted node.yaml, merged with the wanted cluster.yaml.
     merged: Vec<u8>,
-    /// When an activation last restarted k3s.
-    k3s_restarted: Option<u64>,
-    /// Whether cluster.yaml has just got another k3s. The unit `k3s-binary` switches to it only after the trial.
-    has_new_k3s: bool,
+    /// The change for which the machine has the maintenance lease.
+    pub(super) probation: Option<Probation>,
+    postponement: Option<Postponement>,
+    /// Whether the partition has yet to get the confirmed file back, after a change that has failed.
+    #[serde(default)]
+    pub must_restore: bool,
     /// The file that the units have, once `due` is done.
     active: Vec<u8>,
     /// The effects of an activation that has not finished.
@@ -41,6 +53,12 @@ pub struct State {
     activated_ticks: Option<u64>,
     /// Whether the last trial has timed out.
     is_rolled_back: bool,
+    /// Whether the owner has begun the last trial of node.yaml with `--force`.
+    #[serde(default)]
+    pub is_forced: bool,
+    /// Whether the trial of cluster.yaml leaves out all but the SSH keys, because the rest is stopped.
+    #[serde(default)]
+    tries_only_keys: bool,
     /// What is wrong with the stored file, or has happened to it.
     pub file_problems: Vec<Finding>,
     /// What is wrong with `units.d` of the partition.
@@ -52,6 +70,18 @@ struct Trial {
     content: Vec<u8>,
     deadline: u64,
     shared: Option<SharedTrial>,
+}
+
+/// A version of cluster.yaml that is tried again later.
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+struct Postponement {
+    version: Digest,
+    delay_secs: u64,
+    until: u64,
+    cause: String,
+    /// The checks that must pass again first. Else the next trial would take the last one's damage for an old fault.
+    #[serde(default)]
+    awaited: BTreeSet<Check>,
 }
 
 /// The trial of a version of cluster.yaml.
@@ -70,13 +100,8 @@ pub struct SharedTrial {
 pub enum Proof {
     /// The owner confirms it. No other node knows the version until then.
     Owner,
-    /// The machine works as before.
-    Health {
-        /// One of these peers must answer again, unless there is none.
-        witnesses: BTreeSet<String>,
-        /// Whether k3s must be ready again.
-        needs_k3s: bool,
-    },
+    /// Its [`Probation`] finds that the machine works as before.
+    Health,
 }
 
 /// What to do with a valid file.
@@ -131,6 +156,44 @@ impl State {
         State { confirmed: content.to_vec(), shared, active: merged.clone(), merged, ..State::default() }
     }
 
+    /// The same, with the stored versions of cluster.yaml.
+    pub fn booted_from(content: &[u8], history: &History) -> State {
+        let mut state = State::booted_with(content, history.layer().cloned());
+        state.follow_keys(history);
+        State { active: state.merged.clone(), ..state }
+    }
+
+    /// Puts the SSH keys of the newest version in force. They stay if the versions are lost.
+    pub fn follow_keys(&mut self, history: &History) {
+        let Some(head) = history.head() else { return };
+        let origin = (!history.is_repaired()).then(|| Origin::of(head));
+        if origin.as_ref() != self.keys.as_ref().map(|keys| &keys.origin) {
+            self.keys = history.keys();
+            self.merge();
+        }
+    }
+
+    /// Records that a repair has stored this node.yaml and these versions.
+    pub fn repaired(&mut self, content: &[u8], history: &History) {
+        self.keys = history.keys();
+        self.stored(content);
+        self.stored_shared(history.layer().cloned());
+    }
+
+    /// The SSH keys of the newest version of cluster.yaml.
+    pub fn keys(&self) -> Option<&SharedKeys> {
+        self.keys.as_ref()
+    }
+
+    /// Whether SSH keys of cluster.yaml replace those of node.yaml.
+    pub fn has_shared_keys(&self) -> bool {
+        self.keys.is_some() || self.wanted_shared().is_some_and(|layer| layer.replaces_keys)
+    }
+
+    fn with_keys(&self, content: Vec<u8>) -> Vec<u8> {
+        self.keys.as_ref().and_then(|keys| keys.replacing(&content)).unwrap_or(content)
+    }
+
     /// What the units get: [`State::wanted`], merged with [`State::wanted_shared`].
     pub fn effective(&self) -> &[u8] {
         &self.merged
@@ -138,7 +201,7 @@ impl State {
 
     /// What the units would get with this node.yaml.
     pub fn effective_with(&self, content: &[u8]) -> Vec<u8> {
-        shared_config::effective(content, self.shared.as_ref())
+        self.with_keys(shared_config::effective(content, self.shared.as_ref()))
     }
 
     /// The cluster.yaml to which a trial rolls back.
@@ -159,27 +222,105 @@ impl State {
     /// Puts a cluster.yaml in force until `deadline`. It replaces an earlier trial.
     pub fn begin_shared_trial(&mut self, trial: SharedTrial, deadline: u64) {
         self.trial = Some(Trial { content: self.confirmed.clone(), deadline, shared: Some(trial) });
-        self.is_rolled_back = false;
+        (self.is_rolled_back, self.tries_only_keys) = (false, false);
+        self.merge();
+    }
+
+    /// Limits the owner's trial of cluster.yaml to its SSH keys.
+    pub(super) fn try_only_keys(&mut self) {
+        self.tries_only_keys = true;
         self.merge();
     }
 
     /// Records that this cluster.yaml is stored as the one in force. That ends a trial of cluster.yaml.
     pub fn stored_shared(&mut self, layer: Option<Layer>) {
         self.trial.take_if(|trial| trial.shared.is_some());
-        let binary = |layer: &Option<Layer>| layer.as_ref().map(|it| NodeYaml::parse(it.file.as_bytes()).k3s_binary);
-        self.has_new_k3s |= binary(&self.shared).unwrap_or_default() != binary(&layer).unwrap_or_default();
         self.shared = layer;
         self.merge();
     }
 
     /// The confirmed node.yaml with its copies of the shared values; `None` if it has exactly those.
     pub fn mirrored(&self) -> Option<Vec<u8>> {
-        self.shared.as_ref()?.mirrored(&self.confirmed)
+        self.with_copies(&self.confirmed)
     }
 
-    /// When an activation last restarted k3s.
-    pub fn k3s_restarted(&self) -> Option<u64> {
-        self.k3s_restarted
+    /// A node.yaml with its copies of the shared values; `None` if it has exactly those.
+    pub fn with_copies(&self, own: &[u8]) -> Option<Vec<u8>> {
+        let Some(keys) = &self.keys else { return self.shared.as_ref()?.mirrored(own) };
+        let settings = self.shared.clone().and_then(|layer| Layer { replaces_keys: false, ..layer }.mirrored(own));
+        keys.mirrored(settings.as_deref().unwrap_or(own)).or(settings)
+    }
+
+    /// Records that the confirmed file has got copies of shared values. A trial goes on.
+    pub fn stored_copies(&mut self, content: &[u8]) {
+        self.confirmed = content.to_vec();
+        self.merge();
+    }
+
+    /// Moves the end of the trial of a version that the owner has confirmed elsewhere.
+    pub(super) fn prolong_following(&mut self, deadline: u64) {
+        let is_following = self.is_following();
+        self.trial.iter_mut().filter(|_| is_following).for_each(|trial| trial.deadline = deadline);
+    }
+
+    /// Rolls such a trial back.
+    pub(super) fn end_following(&mut self) -> Option<SharedTrial> {
+        let is_following = self.is_following();
+        let trial = self.trial.take_if(|_| is_following);
+        self.merge();
+        trial?.shared
+    }
+
+    /// Records that the version `link` cannot be tried now.
+    pub(super) fn postpone(&mut self, link: &Link, now: u64, cause: String, awaited: BTreeSet<Check>) {
+        let last = self.postponement.take().filter(|last| last.version == link.digest());
+        let delay_secs = last.map_or(POSTPONEMENT_SECS, |last| (2 * last.delay_secs).min(MAX_POSTPONEMENT_SECS));
+        self.postponement =
+            Some(Postponement { version: link.digest(), delay_secs, until: now + delay_secs, cause, awaited });
+    }
+
+    /// The checks that must pass before the version `link` is tried again.
+    pub(super) fn awaited_checks(&self, link: &Link) -> Option<&BTreeSet<Check>> {
+        self.postponement.as_ref().filter(|it| it.version == link.digest()).map(|it| &it.awaited)
+    }
+
+    /// Until when the version `link` was last postponed, and why.
+    pub(super) fn postponement(&self, link: &Link) -> Option<(u64, &str)> {
+        self.postponement.as_ref().filter(|it| it.version == link.digest()).map(|it| (it.until, it.cause.as_str()))
+    }
+
+    /// The last node.yaml that is not under probation.
+    pub fn last_proven(&self) -> &[u8] {
+        match self.probation.as_ref().map(|probation| &probation.subject) {
+            Some(Subject::Own(Some(former))) => former,
+            _ => &self.confirmed,
+        }
+    }
+
+    /// Has the agent judge the wanted node.yaml, which has replaced `former` and restarts k3s.
+    pub fn begin_probation(&mut self, now: u64, former: &[u8], before: &Examination) {
+        // A login or an address must not come back, and a role or a binary may have changed the data of k3s.
+        let is_reversible = |key: &String| !key.starts_with("roles.") || key.ends_with(".virtual_ip");
+        let is_safe = self.trial.is_none()
+            && !Difference::between(former, &self.confirmed).can_cut_off
+            && changed_keys(former, &self.confirmed).iter().all(is_reversible);
+        let subject = Subject::Own(is_safe.then(|| former.to_vec()));
+
+        self.probation = Some(match self.probation.take().filter(|it| matches!(it.subject, Subject::Own(_))) {
+            Some(earlier) => earlier.continued(now, subject),
+            None => Probation::new(now, subject, [Effect::K3s].into(), before),
+        });
+    }
+
+    /// Records that the stored node.yaml has failed, and goes back to `former`.
+    pub(super) fn reject(&mut self, former: Option<Vec<u8>>, cause: &str) {
+        let Some(former) = former else { return };
+        self.stored_copies(&self.with_copies(&former).unwrap_or(former));
+        self.must_restore = true;
+
+        let text = format!("a change of node.yaml was rolled back: {cause}");
+        let remedy = "make it anew with 'node-agent config edit'; failed.yaml on the partition config has it";
+        self.file_problems.push(Finding::warning(Kind::Config, text).with_key("rolled back").with_remedy(remedy));
     }
 
     /// Whether the units have the wanted file, and have changed the kernel for it.
@@ -188,7 +329,20 @@ impl State {
     }
 
     fn merge(&mut self) {
-        self.merged = shared_config::effective(self.wanted(), self.wanted_shared());
+        // The owner's login proves nothing about k3s, whose settings need the lease and a probation.
+        let by_owner = self.shared_trial().filter(|trial| trial.proof == Proof::Owner);
+        let tried = by_owner.map(|trial| trial.layer.with_k3s_of(self.shared.as_ref()));
+        let only_keys = by_owner.filter(|_| self.tries_only_keys).and_then(|trial| {
+            let keys = NodeYaml::parse(trial.layer.file.as_bytes()).login.keys;
+            shared_config::with_keys(&self.effective_with(self.wanted()), &keys)
+        });
+        let merged = only_keys
+            .unwrap_or_else(|| shared_config::effective(self.wanted(), tried.as_ref().or(self.wanted_shared())));
+
+        // The owner tries the keys of the next version, unless another version has arrived meanwhile.
+        let newest = self.keys.as_ref().map(|keys| keys.origin.digest);
+        let tries_next = self.shared_trial().is_some_and(|trial| trial.link.statement.parent == newest);
+        self.merged = if tries_next { merged } else { self.with_keys(merged) };
     }
 
     /// The node.yaml that is in force, or is about to be.
@@ -213,7 +367,7 @@ impl State {
 
     /// Whether the units have the wanted file.
     pub fn is_converged(&self) -> bool {
-        self.due.is_none() && self.active == self.merged && !self.has_new_k3s
+        self.due.is_none() && self.active == self.merged
     }
 
     /// Decides on a new file. It is compared with the confirmed one, so that a harmless change cannot confirm a trial.
@@ -223,7 +377,7 @@ impl State {
             return Err(mistakes);
         }
         let merged = self.shared.as_ref().map_or_else(|| Ok(content.to_vec()), |layer| layer.below(content))?;
-        let difference = Difference::between(&self.effective_with(&self.confirmed), &merged);
+        let difference = Difference::between(&self.effective_with(&self.confirmed), &self.with_keys(merged));
         Ok(if difference.can_cut_off { Procedure::Try } else { Procedure::Store })
     }
 
@@ -235,6 +389,9 @@ impl State {
 
     /// The file to store for a confirmation at `now`. `connection_ticks` is the start of its SSH connection, if any.
     pub fn confirm(&self, now: u64, connection_ticks: Option<u64>) -> Result<&[u8], NoTrial> {
+        // A trial that leaves the ways to this machine as they are has nothing to show by a new connection.
+        let difference = Difference::between(&self.effective_with(&self.confirmed), &self.merged);
+        let connection_ticks = connection_ticks.filter(|_| difference.can_cut_off);
         match &self.trial {
             Some(_) if self.is_following() => Err(NoTrial::None),
             Some(trial) if now >= trial.deadline => Err(NoTrial::RolledBack),
@@ -248,7 +405,7 @@ impl State {
     }
 
     /// Whether the trial is of a cluster.yaml that the owner has confirmed on another machine.
-    fn is_following(&self) -> bool {
+    pub(super) fn is_following(&self) -> bool {
         self.shared_trial().is_some_and(|trial| trial.proof != Proof::Owner)
     }
 
@@ -256,6 +413,10 @@ impl State {
     pub fn stored(&mut self, content: &[u8]) {
         (self.confirmed, self.trial, self.is_rolled_back) = (content.to_vec(), None, false);
         self.file_problems.clear();
+        self.must_restore = false;
+        if let Some(Probation { subject: Subject::Own(former), .. }) = &mut self.probation {
+            *former = None;
+        }
         self.merge();
     }
 
@@ -265,15 +426,8 @@ impl State {
             (self.is_rolled_back, self.trial) = (!self.is_following(), None);
             self.merge();
         }
-        if std::mem::take(&mut self.has_new_k3s) {
-            self.k3s_restarted = Some(now);
-        }
         if self.active != self.merged {
-            let difference = Difference::between(&self.active, &self.merged);
-            if difference.restarts_k3s() {
-                self.k3s_restarted = Some(now);
-            }
-            let effects = difference.effects;
+            let effects = Difference::between(&self.active, &self.merged).effects;
             self.due.get_or_insert_default().extend(effects);
             self.active.clone_from(&self.merged);
         }

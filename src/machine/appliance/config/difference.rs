@@ -121,8 +121,22 @@ impl Difference {
     }
 }
 
+/// The keys whose values differ between two files.
+pub(super) fn changed_keys(old: &[u8], new: &[u8]) -> BTreeSet<String> {
+    let [before, after] = [old, new].map(|content| values(&NodeYaml::parse(content)));
+    before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key)).cloned().collect()
+}
+
+/// Those of the [`changed_keys`] of two versions of cluster.yaml that restart something.
+pub(super) fn restarting_keys(old: &[u8], new: &[u8]) -> Vec<String> {
+    let restarts = |key: &String| {
+        !consequences(key).0.is_empty() || key.starts_with("firewall") || key.starts_with(k3s_binary::KEY)
+    };
+    changed_keys(old, new).into_iter().filter(restarts).collect()
+}
+
 /// The owner writes some sections at the top level, and the node stores them below `roles.capabilities`.
-fn as_written(key: &str) -> &str {
+pub(super) fn as_written(key: &str) -> &str {
     let is_moved = |inner: &&str| matches!(inner.split('.').next(), Some("alerts" | "upgrade" | "virtual_ip"));
     key.strip_prefix("roles.capabilities.").filter(is_moved).unwrap_or(key)
 }

@@ -2,14 +2,17 @@
 //! stored, and when a stick may repair the machine.
 
 pub mod change;
+pub mod connections;
 pub mod difference;
 pub mod edits;
 pub mod legacy_last_good;
 pub mod origins;
+pub mod probation;
 pub mod repair;
 pub mod shared_config;
 pub mod source;
 pub mod store;
+pub mod way_in;
 
 /// Files for the tests.
 #[cfg(test)]

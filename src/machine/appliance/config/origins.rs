@@ -36,6 +36,14 @@ pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option
     rows
 }
 
+/// Replaces the SSH keys among `rows` by those that cluster.yaml has given to the merged file `effective`.
+pub fn show_shared_keys(rows: &mut Vec<[String; 3]>, effective: &[u8]) {
+    let name = "login.ssh_authorized_keys";
+    rows.retain(|[key, ..]| key != name);
+    rows.extend(NodeYaml::parse(effective).login.keys.iter().map(|key| [name, "cluster.yaml", key].map(str::to_owned)));
+    rows.sort_by(|one, other| one.first().cmp(&other.first()));
+}
+
 /// The warning about the values of cluster.yaml that node.yaml overrides. They may be older than cluster.yaml, so the
 /// owner may have forgotten them.
 pub(super) fn overrides(own: &[u8], layer: &Layer) -> Option<String> {

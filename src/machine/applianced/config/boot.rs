@@ -115,7 +115,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
     if problem.is_none() && (last_good.is_none() || !state::may_roll_back(paths)) {
         state::keep_as_last_good(paths, content);
     }
-    let mut state = State::booted_with(content, shared_config::history(paths).layer().cloned());
+    let mut state = shared_config::boot(paths, lock, content);
     state.file_problems = problem.into_iter().chain(warning).chain(file_problems).collect();
     state.unit_problems = unit_problems;
     state

@@ -10,12 +10,13 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::{self, Lock, TRIAL_MARKER, failure};
-use super::{edits, login, units, way_back};
+use super::{edits, login, probation, units, way_back};
 use crate::new_identity::NAME_FILE;
 use appliance::config::change::{NoTrial, Procedure, State};
 use appliance::config::difference::{Difference, Effect};
 use appliance::config::origins;
 use appliance::config::store::Write;
+use appliance::config::way_in::Lockout;
 use base::logging::reason;
 use config::{NodeYaml, Platform, joined};
 use findings::Severity;
@@ -67,6 +68,8 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
         return Err(Failure::configuration(Platform::Machine.unusable(&paths.node_yaml(), &mistakes)));
     }
     let content = state.effective_with(&content);
+    k3s::judge_settings(paths, &content)
+        .map_err(|cause| Failure::configuration(format!("unable to use {}: {cause}", Platform::MACHINE_FILE)))?;
     let file = NodeYaml::parse(&content);
     let note = match state.deadline().map(|deadline| deadline.saturating_sub(clock::since_boot())) {
         Some(left) => format!("another file is on trial for {left} s more; keep it with 'node-agent config confirm'\n"),
@@ -92,12 +95,12 @@ pub fn read(paths: &Paths, name: &str) -> Result<(), Failure> {
 }
 
 /// Applies the file on stdin, which the owner knows as `name`.
-pub fn apply_stdin(paths: &Paths, name: &str, timeout: u64) -> Result<(), Failure> {
-    apply(paths, name, &config_summary::read_all(name, io::stdin())?, timeout)
+pub fn apply_stdin(paths: &Paths, name: &str, timeout: u64, is_forced: bool) -> Result<(), Failure> {
+    apply(paths, name, &config_summary::read_all(name, io::stdin())?, timeout, is_forced)
 }
 
 /// Checks a file, shows how it differs, and asks the unit `node-yaml` to put it in force.
-fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), Failure> {
+fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: bool) -> Result<(), Failure> {
     // The line numbers of mistakes must be those of the owner's text.
     let moved = config::virtual_ip::stored_form(content).filter(|_| NodeYaml::parse(content).mistakes.is_empty());
     let content = moved.as_deref().map_or(content, Vec::as_slice);
@@ -110,15 +113,24 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), 
         })
     };
     let procedure = propose(&state)?;
-    if let Some(cause) = refused_rename(paths, &state, content) {
+    let refused_k3s = || k3s::judge_settings(paths, &state.effective_with(content)).err();
+    if let Some(cause) = refused_rename(paths, &state, content).or_else(refused_k3s) {
         let cause = Platform::Machine.advice(&cause);
         return Err(Failure::configuration(format!("unable to use {name}: {cause}; nothing was changed")));
     }
     print_text(&preview(paths, &state, content, procedure, timeout))?;
-    let mirrored = state.shared().and_then(|layer| layer.mirrored(content)).map(Zeroizing::new);
+    if let Some(lockout) = Lockout::by_own(content, &state).filter(|_| !is_forced) {
+        print_text(&format!("warning: this file cannot be confirmed without --force: {}\n", lockout.advice()))?;
+    }
+    let mirrored = state.with_copies(content).map(Zeroizing::new);
     let content = mirrored.as_deref().map_or(content, Vec::as_slice);
 
+    let before = probation::prepare(paths, &state, content, is_forced).map_err(|obstacle| {
+        refusal(format!("unable to restart k3s for {name}: {obstacle}; nothing was changed; to insist, add --force"))
+    })?;
+
     let (lock, mut state) = lock_state(paths)?;
+    let former = Zeroizing::new(state.last_proven().to_vec());
     // A trial that could not be stored must not begin.
     let partition = open_writable(paths, &lock)?;
     let procedure = propose(&state)?;
@@ -129,8 +141,10 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), 
             way_back::record(paths, state.confirmed(), content);
             drop(files::replace(&paths.resolve(Path::new(TRIAL_MARKER)), "", false, Location::State));
             state.begin_trial(content, clock::since_boot().saturating_add(timeout));
+            state.is_forced = is_forced;
         }
     }
+    before.iter().for_each(|before| state.begin_probation(clock::since_boot(), &former, before));
     lock.publish(paths, &state).map_err(failure)?;
     drop((partition, lock));
 
@@ -193,6 +207,7 @@ fn preview(paths: &Paths, state: &State, content: &[u8], procedure: Procedure, t
     if file.config.kernel_arguments != NodeYaml::parse(state.wanted()).config.kernel_arguments {
         lines.push("kernel_arguments takes effect only after a reboot, which tries the arguments".to_owned());
     }
+    lines.extend(k3s::ignored_taints(paths, content));
     lines.extend(config_summary::warnings(&file));
     if status.may_roll_back() {
         lines.push(
@@ -219,7 +234,7 @@ fn store(paths: &Paths, partition: &Partition, state: &mut State, content: &[u8]
 }
 
 /// Stores the file that is on trial.
-pub fn confirm(paths: &Paths) -> Result<(), Failure> {
+pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
     let connection = login::ssh_connection_start();
     if lock_state(paths)?.1.confirm(clock::since_boot(), connection) == Err(NoTrial::NotActive) {
         await_activation(paths)?;
@@ -246,6 +261,12 @@ pub fn confirm(paths: &Paths) -> Result<(), Failure> {
         drop(lock);
         return print_text("confirmed, and stored; the other machines follow one at a time: see 'node-agent nodes'\n");
     }
+    if let Some(lockout) = Lockout::by_own(&content, &state).filter(|_| !is_forced && !state.is_forced) {
+        let advice = lockout.advice();
+        return Err(refusal(format!(
+            "unable to confirm a change: {advice}, or insist with 'node-agent config confirm --force'"
+        )));
+    }
     store(paths, &open_writable(paths, &lock)?, &mut state, &content)?;
     lock.publish(paths, &state).map_err(failure)?;
     drop(lock);
@@ -253,13 +274,13 @@ pub fn confirm(paths: &Paths) -> Result<(), Failure> {
 }
 
 /// Lets the owner edit a copy of the stored file, or of the one on trial, and applies it.
-pub fn edit(paths: &Paths, timeout: u64) -> Result<(), Failure> {
+pub fn edit(paths: &Paths, timeout: u64, is_forced: bool) -> Result<(), Failure> {
     let (lock, state) = lock_state(paths)?;
     let stored = open_writable(paths, &lock)?.node_yaml().content.ok().filter(|_| state.deadline().is_none());
     drop(lock);
     let content = stored.as_deref().map_or(state.wanted(), Vec::as_slice);
     let edited = config_editor::edit(paths, content, |content| NodeYaml::parse(content).mistakes_alone())?;
-    apply(paths, "the edited file", &edited, timeout)
+    apply(paths, "the edited file", &edited, timeout, is_forced)
 }
 
 /// Copies `units.d` and the files for k3s from the partition, for a reload. Fails only if the table has a mistake.

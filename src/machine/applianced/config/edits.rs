@@ -63,10 +63,6 @@ pub fn has_keys_of(paths: &Paths, content: &[u8]) -> bool {
     edits::has_keys_of(&NodeYaml::parse(content), &text(paths, AUTHORIZED_KEYS))
 }
 
-fn has_shared_keys(state: &State) -> bool {
-    state.wanted_shared().is_some_and(|layer| layer.replaces_keys)
-}
-
 /// The names of the files that differ, each with whether it exists.
 fn differing(found: &Files, expected: &Files) -> BTreeSet<(String, bool)> {
     let names = found.keys().chain(expected.keys()).filter(|name| found.get(*name) != expected.get(*name));
@@ -80,7 +76,7 @@ pub fn warnings(paths: &Paths, state: &State) -> Vec<String> {
     }
     let file = NodeYaml::parse(state.effective());
     let mut found = edits::of_logins(&file, &text(paths, AUTHORIZED_KEYS), &text(paths, "/etc/shadow"));
-    for edit in found.iter_mut().filter(|edit| **edit == Edit::SshKeys && has_shared_keys(state)) {
+    for edit in found.iter_mut().filter(|edit| **edit == Edit::SshKeys && state.has_shared_keys()) {
         *edit = Edit::SharedSshKeys;
     }
     found.extend(is_copy_edited(paths, state).then_some(Edit::NodeYaml));
@@ -124,7 +120,7 @@ pub fn warn_at_prompt(paths: &Paths) {
 
 /// The node.yaml with the appended keys, unless storing it would end a trial or overwrite an edit of the copy.
 fn with_appended_keys(paths: &Paths, state: &State) -> Option<Zeroizing<Vec<u8>>> {
-    if has_shared_keys(state) {
+    if state.has_shared_keys() {
         return None;
     }
     let keys = text(paths, AUTHORIZED_KEYS);
@@ -161,7 +157,7 @@ pub fn store_keys_now(paths: &Paths) -> Result<(), Failure> {
     if has_keys_of(paths, state.effective()) {
         return Ok(());
     }
-    if has_shared_keys(&state) {
+    if state.has_shared_keys() {
         let text = "unable to keep the key beyond a reboot: the SSH keys are those of cluster.yaml; add the key with \
                     'node-agent config edit --all'";
         return Err(Failure { code: 1, text: text.to_owned() });

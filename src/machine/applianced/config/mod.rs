@@ -4,11 +4,13 @@
 mod activation;
 mod boot;
 mod commands;
+mod connections;
 mod edits;
 mod k3s_files;
 mod login;
 mod nocloud;
 mod partition;
+mod probation;
 mod repair;
 pub mod reset;
 mod service;
@@ -33,11 +35,12 @@ pub fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         text: "unable to read the command line; run 'node-agent help config'".to_owned(),
     };
     let seconds = |text: &str| text.parse().map_err(|_| usage());
+    let (is_forced, words) = words.strip_prefix(&["--force"]).map_or((false, words), |rest| (true, rest));
     match words {
         ["check"] => commands::check(paths),
-        ["apply", timeout, name] => commands::apply_stdin(paths, name, seconds(timeout)?),
-        ["edit", timeout] => commands::edit(paths, seconds(timeout)?),
-        ["confirm"] => commands::confirm(paths),
+        ["apply", timeout, name] => commands::apply_stdin(paths, name, seconds(timeout)?, is_forced),
+        ["edit", timeout] => commands::edit(paths, seconds(timeout)?, is_forced),
+        ["confirm"] => commands::confirm(paths, is_forced),
         ["units"] => commands::update_units(paths),
         ["k3s-files"] => {
             k3s_files::update(paths);

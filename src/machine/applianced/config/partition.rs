@@ -57,6 +57,11 @@ impl Partition {
     }
 
     fn mount(lock: &Lock, device: &Path, (kind, options): (&str, &str), flags: MsFlags) -> io::Result<Partition> {
+        // On a machine without disks, such as one in namespaces, the partition is a directory, as the ESP is.
+        if device.is_dir() {
+            return Ok(Partition { root: File::open(device)? });
+        }
+
         let point = lock.directory().join("mount");
         fs::create_dir_all(&point)?;
         let flags = flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME;

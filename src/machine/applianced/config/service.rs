@@ -13,8 +13,9 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
 use super::activation::{self, Awaited};
+use super::connections::Connections;
 use super::state::{self, Lock, TRIAL_MARKER};
-use super::{edits, repair, shared_config_copies};
+use super::{edits, probation, repair, shared_config_copies};
 use appliance::config::change::{State, Step};
 use base::logging::reason;
 use node::machine::{appliance_status, shared_config};
@@ -37,6 +38,7 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
     events.add_watch("/dev", AddWatchFlags::IN_CREATE)?;
     // This is `Some` while a unit has yet to apply a trial. A login before that would prove nothing.
     let mut pending: Option<Awaited> = None;
+    let mut connections = Connections::default();
     loop {
         // The owner may have removed a directory, and made it again.
         for directory in edits::WATCHED {
@@ -45,7 +47,7 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
         }
         // The events are read before the state, so no change is missed.
         while events.read_events().is_ok() {}
-        match next_step(paths)? {
+        match next_step(paths, &mut connections)? {
             Step::Activate(content, effects) => {
                 let units: Vec<_> = effects.iter().flat_map(|effect| effect.units()).copied().collect();
                 info!("putting node.yaml in force; units that it concerns: [{}]", units.join(", "));
@@ -60,6 +62,7 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
                 record_activation(paths, true)?;
             }
             Step::Wait(deadline) => {
+                let deadline = deadline.into_iter().chain(connections.due()).min();
                 let left = deadline.map(|deadline| Duration::from_secs(deadline.saturating_sub(clock::since_boot())));
                 let left = if pending.is_some() { Some(EFFECT_POLL_INTERVAL) } else { left };
                 let timeout = left.map_or(PollTimeout::NONE, |left| left.try_into().unwrap_or(PollTimeout::MAX));
@@ -80,10 +83,11 @@ fn record_activation(paths: &Paths, is_applied: bool) -> io::Result<()> {
 }
 
 /// Decides the next step, and saves the state that this leads to.
-fn next_step(paths: &Paths) -> io::Result<Step> {
+fn next_step(paths: &Paths, connections: &mut Connections) -> io::Result<Step> {
     let lock = Lock::take(paths)?;
     let before = lock.load()?;
     let mut state = before.clone();
+    probation::restore(paths, &lock, &mut state);
     search_new_media(paths, &lock, &mut state);
     edits::store_appended_keys(paths, &lock, &mut state);
     shared_config_copies::store(paths, &lock, &mut state);
@@ -99,6 +103,7 @@ fn next_step(paths: &Paths) -> io::Result<Step> {
         drop(std::fs::remove_file(paths.resolve(Path::new(TRIAL_MARKER))));
     }
     edits::publish(paths, &state);
+    connections.follow(paths, &state);
     Ok(step)
 }
 
@@ -120,8 +125,7 @@ fn search_new_media(paths: &Paths, lock: &Lock, state: &mut State) {
     if let Some(content) = repair::repair(paths, lock, &disks.config, &others, &mut problems) {
         // An edit of authorized_keys may be what has locked the owner out.
         drop(std::fs::remove_file(activation::written_keys(paths)));
-        state.stored(&content);
-        state.stored_shared(shared_config::history(paths).layer().cloned());
+        state.repaired(&content, &shared_config::history(paths));
     }
     for problem in problems {
         warn!("{problem}");

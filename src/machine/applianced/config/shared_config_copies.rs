@@ -9,29 +9,32 @@ use zeroize::Zeroizing;
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
 use appliance::config::change::State;
+use appliance::config::difference::Difference;
 use config::NodeYaml;
-use config::shared_config::Layer;
 use findings::{Finding, Kind};
 use node::Paths;
 use node::machine::appliance_status;
 
-/// Stores the copies, unless node.yaml has them, or a change or the image is on trial.
+/// Stores the copies, unless node.yaml has them. While a change or the image is on trial, it stores only new SSH keys,
+/// which a rollback must not undo.
 pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
-    if state.deadline().is_some() || state::may_roll_back(paths) {
-        return;
-    }
-    let (Some(content), Some(layer)) = (state.mirrored().map(Zeroizing::new), state.shared()) else { return };
-    match store_on_partition(paths, lock, layer) {
+    let is_on_trial = state.deadline().is_some() || state::may_roll_back(paths);
+    let copy = |own: &[u8]| match is_on_trial {
+        true => state.keys().filter(|keys| keys.replacing(own).is_some())?.mirrored(own).map(Zeroizing::new),
+        false => state.with_copies(own).map(Zeroizing::new),
+    };
+    let Some(content) = copy(state.confirmed()) else { return };
+
+    // The previous image has a last good file of its own.
+    let is_good = !is_on_trial && NodeYaml::parse(&content).is_bootable();
+    let last_good = if is_good { Some(content.clone()) } else { state::last_good(paths).and_then(|it| copy(&it)) };
+    match store_on_partition(paths, lock, copy) {
         Ok(()) => {
-            if NodeYaml::parse(&content).is_bootable() {
-                state::keep_as_last_good(paths, &content);
-            }
-            // The partition may have another file than the one in force, and its problems stay.
-            let problems = std::mem::take(&mut state.file_problems);
-            state.stored(&content);
-            state.file_problems = problems;
+            last_good.iter().for_each(|content| state::replace_last_good(paths, content));
+            state.stored_copies(&content);
             info!("stored the SSH keys and settings of cluster.yaml in node.yaml");
         }
+        Err(_) if Difference::between(state.confirmed(), &content).lines.is_empty() => {}
         Err(error) => {
             let text = format!(
                 "node.yaml keeps its former SSH keys and settings, which an older image would use: {}",
@@ -46,9 +49,13 @@ pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
     }
 }
 
-fn store_on_partition(paths: &Paths, lock: &Lock, layer: &Layer) -> io::Result<()> {
+fn store_on_partition(
+    paths: &Paths,
+    lock: &Lock,
+    copy: impl Fn(&[u8]) -> Option<Zeroizing<Vec<u8>>>,
+) -> io::Result<()> {
     let disks = appliance_status::read(paths).and_then(|status| status.disks).ok_or(io::ErrorKind::NotFound)?;
     let partition = Partition::open_writable(lock, &disks.config)?;
-    let mirrored = partition.node_yaml().content.ok().and_then(|stored| layer.mirrored(&stored)).map(Zeroizing::new);
+    let mirrored = partition.node_yaml().content.ok().and_then(|stored| copy(&stored));
     mirrored.map_or(Ok(()), |content| partition.store(&content))
 }

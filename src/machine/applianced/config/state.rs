@@ -62,6 +62,11 @@ pub fn last_good(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
 /// Keeps a good file on the data partition.
 pub fn keep_as_last_good(paths: &Paths, content: &[u8]) {
     way_back::close(paths, content);
+    replace_last_good(paths, content);
+}
+
+/// Like [`keep_as_last_good`], for a file with the same cluster key.
+pub fn replace_last_good(paths: &Paths, content: &[u8]) {
     if last_good(paths).is_some_and(|kept| *kept == content) {
         return;
     }

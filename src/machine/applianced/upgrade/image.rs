@@ -90,7 +90,7 @@ impl<'a> NewImage<'a> {
 
     /// Stores the present health of the machine as the baseline for the trial boot of this image.
     pub fn store_baseline(&self) {
-        health::store_present(self.paths, self.demand, &self.manifest.version, health::next_expectation(self.paths));
+        health::store_baseline(self.paths, &health::for_upgrade(self.paths, &self.manifest.version));
     }
 
     fn read_from(

@@ -48,12 +48,7 @@ pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) 
     let planned = record.with_extension("planned");
     files::replace(&planned, &line, false, Location::State).map_err(unwritable)?;
     // The image stays the same, so it cannot lose k3s.
-    let baseline = Baseline {
-        cards: health::cards(),
-        lacked_k3s: true,
-        needs_address: true,
-        ..Baseline::unknown(running.to_string())
-    };
+    let baseline = Baseline { lacked_k3s: true, ..Baseline::unknown(running.to_string()) };
     health::store_baseline(paths, &baseline);
     esp.perform(&plan, None).and_then(|()| fs::rename(planned, record)).map(|()| true).map_err(unwritable)
 }

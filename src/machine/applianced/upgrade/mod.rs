@@ -4,6 +4,7 @@
 //! applianced trial-boot [SECONDS] [--root DIR]     the unit `upgrade`, and `node-agent upgrade --confirm`
 //! applianced upgrade verify|install [--root DIR]   called by node-agent, with the upgrade file as standard input
 //! applianced upgrade rollback                      `node-agent rollback`
+//! applianced upgrade soak                          the unit `upgrade-soak`
 //! applianced upgrade discard VERSION [--root DIR]  called by node-agent, for an image that a rollout has abandoned
 //! ```
 //!
@@ -17,6 +18,7 @@ mod payload;
 mod publication;
 mod rollback;
 mod signature;
+mod soak;
 mod trial;
 
 use std::fs::File;
@@ -48,6 +50,7 @@ pub(super) fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         ["trial-boot"] => trial::confirm(paths, DEFAULT_TRIAL_TIMEOUT),
         ["trial-boot", seconds] => trial::confirm(paths, Duration::from_secs(seconds.parse().map_err(|_| usage())?)),
         ["upgrade", "rollback"] => rollback::run(paths),
+        ["upgrade", "soak"] => soak::run(paths),
         ["upgrade", "discard", version] => rollback::discard(paths, version),
         ["upgrade", step @ ("verify" | "install")] => {
             let file = io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(|error| reason(&error));
@@ -309,9 +312,27 @@ mod tests {
         // A machine that has lost its k3s already still takes upgrades.
         write(machine.paths.node_yaml(), "roles: {k3s: true}");
         fs::remove_file(program).unwrap();
-        assert!(health::current(&machine.paths, k3s::binary::demand(&machine.paths)).k3s_shortfall.is_some());
         assert_eq!(install("tools"), Ok(()));
         assert!(health::stored_baseline(&machine.paths).unwrap().lacked_k3s);
+    }
+
+    #[test]
+    fn a_damaged_baseline_expects_the_kubernetes_of_the_configuration() {
+        let machine = Machine::new("damaged");
+        let paths = &machine.paths;
+        for path in [paths.trial(), paths.k3s_address()] {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "10.42.0.1").unwrap();
+        }
+        let expects = |roles: &str| {
+            fs::write(paths.node_yaml(), format!("roles: {roles}")).unwrap();
+            let baseline = health::in_place_of_damaged(paths, &"2".parse().unwrap()).unwrap();
+            (baseline.kubernetes.is_some(), health::trial_includes_k3s(paths))
+        };
+
+        assert_eq!(expects("{k3s: false}"), (false, false));
+        assert_eq!(expects("{k3s: true, enabled: [worker]}"), (true, true));
+        assert_eq!(expects("{k3s: true, enabled: [server]}"), (true, false));
     }
 
     #[test]

@@ -30,12 +30,32 @@ fn refusal(cause: impl std::fmt::Display) -> Failure {
     Failure { code: 1, text: format!("unable to roll back: {cause}") }
 }
 
+/// What has asked for a rollback.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caller {
+    Owner,
+    /// A soak, which decides itself whether the version is barred.
+    Soak {
+        has_new_settings: bool,
+    },
+}
+
 /// Performs the command.
 pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
+    roll_back(paths, Caller::Owner)
+}
+
+/// Leaves an image that has failed its soak. The previous one is asked about node.yaml only if that has changed since.
+pub(super) fn after_soak(paths: &Paths, has_new_settings: bool) -> Result<(), Failure> {
+    roll_back(paths, Caller::Soak { has_new_settings })
+}
+
+fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     let machine = appliance_status::read(paths).zip(RunningImage::read(paths));
     let (status, RunningImage { version: running, .. }) = machine.ok_or_else(|| refusal(NOT_AN_APPLIANCE))?;
     let device = status.esp_for_upgrade().map_err(refusal)?;
-    let content = crate::config::stored_node_yaml(paths);
+    let is_known = caller == Caller::Soak { has_new_settings: false };
+    let content = (!is_known).then(|| crate::config::stored_node_yaml(paths));
     let esp = Esp::open(paths, device, true).map_err(refusal)?;
     let failed =
         |error: io::Error| refusal(format!("the ESP {} fails: {}; try again", device.display(), reason(&error)));
@@ -59,14 +79,18 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
             return Err(refusal(format!("the disk has no image that is older than {running}; nothing was changed")));
         }
     };
-    let content = content?;
-    drop(print_text(&format!("Checking that {previous} accepts node.yaml and your units ...\n")));
-    check_configuration(paths, &esp, facts.loader(), &previous, &content).map_err(refusal)?;
+    let content = content.transpose()?;
+    if let Some(content) = &content {
+        drop(print_text(&format!("Checking that {previous} accepts node.yaml and your units ...\n")));
+        check_configuration(paths, &esp, facts.loader(), &previous, content).map_err(refusal)?;
+    }
     // An image that does not know kernel_arguments marks itself good without them, so its trial must lack them too.
-    let arguments = NodeYaml::parse(&content).config.kernel_arguments;
-    let plan = facts.try_again(&running, &previous, if arguments.is_empty() { &[] } else { &facts.arguments });
-    health::store_present(paths, k3s::binary::demand(paths), &previous, None);
-    upgrade_state::record_rollback(paths, &running);
+    let is_plain = content.is_some_and(|content| NodeYaml::parse(&content).config.kernel_arguments.is_empty());
+    let plan = facts.try_again(&running, &previous, if is_plain { &[] } else { &facts.arguments });
+    health::store_baseline(paths, &health::present(paths, &previous));
+    if caller == Caller::Owner {
+        upgrade_state::record_rollback(paths, &running);
+    }
     esp.perform(&plan.ok_or_else(on_trial)?, None).map_err(failed)?;
     publish(paths, UpgradeStatus::Pending(previous.to_string()));
     drop(esp);

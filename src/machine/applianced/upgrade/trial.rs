@@ -8,13 +8,14 @@ use log::{info, warn};
 
 use super::esp::{Esp, Plan, command_line};
 use super::publication::{publish, publish_current};
-use super::{health, kernel_arguments};
+use super::{health, kernel_arguments, soak};
 use base::logging::reason;
 use k3s::evidence::{self, Observer};
+use node::machine::appliance_status;
 use node::machine::image::RunningImage;
-use node::machine::{appliance_status, upgrade_state};
 use node::supervisor::reboot;
 use node::{Failure, Paths};
+use upgrade::checks::Check;
 use upgrade::esp::EspFacts;
 use upgrade::trial::{Boot, BootFacts, Health, Trial, TrialAction};
 use upgrade::{UpgradeStatus, Version};
@@ -23,6 +24,9 @@ use upgrade::{UpgradeStatus, Version};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The same if Kubernetes is asked, too. kubectl takes much CPU time from a node that is starting its pods.
 const KUBERNETES_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The checks that a trial does not repeat once they have passed. They fill logs, or ask a foreign server.
+const CHECKED_ONCE: [Check; 2] = [Check::Login, Check::Channel];
 
 /// What a good image does to the ESP.
 const TIDY: [Plan; 2] = [EspFacts::remove_leftovers, EspFacts::extend_loader];
@@ -49,7 +53,11 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
     // An install publishes its status before it releases the ESP, so the status is read after the entries.
     let published = appliance_status::read(paths).and_then(|status| status.upgrade);
     let has_loader_seen = disks.boot == disks.node && matches!(published, None | Some(UpgradeStatus::Skipped(..)));
-    let (entries, baseline) = (facts.entries(), health::stored_baseline(paths));
+    let implied = health::in_place_of_damaged(paths, &version).filter(|_| status.may_roll_back());
+    if let Some(implied) = &implied {
+        health::store_baseline(paths, implied);
+    }
+    let (entries, baseline) = (facts.entries(), implied.or_else(|| health::stored_baseline(paths)));
     match (BootFacts { running: version.clone(), entries, baseline, is_in_memory, has_loader_seen }).classify(timeout) {
         Boot::Ordinary(status) => {
             let is_chosen = command_line(paths).split_whitespace().any(|word| word == "clusteros.chosen");
@@ -64,7 +72,7 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
             if let UpgradeStatus::RolledBack(failed, _) = &status
                 && let Some(failed) = failed.parse::<Version>().ok().filter(|failed| *failed > version)
             {
-                upgrade_state::record_rollback(paths, &failed);
+                soak::rolled_back(paths, &failed);
             }
             publish(paths, status);
             if !is_in_memory && TIDY.iter().any(|plan| !plan(&facts, &version).is_empty()) {
@@ -80,7 +88,11 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
             return Ok(());
         }
         Boot::Trial(trial) => {
-            info!("trial boot of {version}: it is marked good if its units are up within {} s", timeout.as_secs());
+            soak::prepare(paths, &version);
+            info!(
+                "trial boot of {version}: it is marked good if what worked before works within {} s",
+                timeout.as_secs()
+            );
             publish(paths, UpgradeStatus::OnTrial);
             let unable = |cause: String| format!("unable to mark {version} good: {cause}");
             await_healthy(paths, &version, *trial, timeout)
@@ -114,30 +126,31 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
         trial.include_kubernetes();
     }
     let mut observer = trial.expectation().map(|expectation| Observer::new(paths, expectation.probe_image.clone()));
-    let began = Instant::now();
+    let (began, is_stored) = (Instant::now(), paths.trial().exists());
+    let (mut due, mut shown) = (trial.checks(), None);
     loop {
+        // A check may take long, and only what is seen after the timeout makes a verdict.
+        let elapsed = began.elapsed();
         let kubernetes = observer.as_ref().and_then(Observer::observe);
-        // The owner waives the test of Kubernetes by deleting the baseline. A later problem creates that file again.
-        observer.take_if(|_| !paths.trial().exists());
-        let kubernetes = kubernetes.filter(|_| observer.is_some());
-        let health = Health { kubernetes, ..health::current(paths, k3s::binary::demand(paths)) };
-        for action in trial.poll(began.elapsed(), &health) {
+        let checks = ::health::checks::run(paths, Some(&due));
+        due.retain(|check| !CHECKED_ONCE.contains(check) || checks.0.get(check) != Some(&Ok(())));
+
+        // The owner waives the checks by deleting the baseline. A later problem creates that file again.
+        if is_stored && !paths.trial().exists() {
+            trial.waive();
+            (due, observer) = (trial.checks(), None);
+        }
+
+        let actions = trial.poll(elapsed, &Health { checks, kubernetes });
+        if let Some(problem) = trial.problem().filter(|problem| Some(*problem) != shown.as_deref()) {
+            info!("{running} is not good yet: {problem}");
+            shown = Some(problem.to_owned());
+        }
+
+        for action in actions {
             match action {
-                TrialAction::StoreBaseline(baseline) => {
-                    // All units are up while the trial waits for pods, so nothing else names the cause.
-                    if let Some(problem) = baseline.wrong.as_ref().filter(|_| baseline.kubernetes.is_some()) {
-                        info!("{running} is not good yet: {problem}");
-                    }
-                    health::update_baseline(paths, running, &baseline);
-                }
-                TrialAction::MarkGood { lacks_address } => {
-                    if lacks_address {
-                        info!(
-                            "this machine has no address, and nothing else is wrong: that is no fault of the new image"
-                        );
-                    }
-                    return Ok(());
-                }
+                TrialAction::StoreBaseline(baseline) => health::update_baseline(paths, running, &baseline),
+                TrialAction::MarkGood => return Ok(()),
                 TrialAction::Reboot(problem) => {
                     // The shutdown may kill this process before the request returns.
                     drop(observer);

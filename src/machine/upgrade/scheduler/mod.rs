@@ -1,7 +1,7 @@
 //! Upgrades by themselves: when a machine reads its channel, and when it coordinates the turn of the next machine.
 //!
 //! The first [`KEEPERS`] living machines that have a channel are its *keepers*. Each downloads and verifies the
-//! releases, and counts their wait. In a window, a keeper takes the rollout lock, surveys the members, and performs
+//! release, and counts its wait. In a window, a keeper takes the rollout lock, surveys the members, and performs
 //! one [`Turn`] after another. It stores nothing that the rollout needs: if it dies, the other keeper goes on.
 //!
 //! ```text
@@ -13,20 +13,23 @@
 //!                send the ledger to all               -> Turn::is_granted
 //!                run a Coordinator                    -> turn_ended
 //! ```
+//!
+//! A survey that finds a turn due first has the channel read again, since the owner may have withdrawn the release.
 
 mod notices;
 #[cfg(test)]
-mod simulation;
+mod turn_tests;
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::channel::Listing;
+use crate::channel::{INDEX_NAME, Listing};
 use crate::ledger::{Attempt, Ledger};
 use crate::manifest::Claim;
-use crate::releases::{Release, Releases};
+use crate::releases::Release;
 use crate::rollout::{Plan, Report};
+use crate::soak::Standing;
 use crate::turn::{Choice, MAX_TRIAL_SECS, Survey, Troubles, Turn};
 use crate::window::Window;
 use crate::{Architecture, Version};
@@ -43,6 +46,8 @@ const BUSY_SURVEY_SECS: u64 = 60;
 const IDLE_SURVEY_SECS: u64 = 20 * 60;
 /// A machine that has not come back from its turn after this time is reported.
 const OVERDUE_SECS: u64 = 3600;
+/// The reading of the channel before a turn is valid for this long.
+const RECHECK_SECS: u64 = 600;
 /// A machine deletes its files when it has not been a keeper for this many polls.
 const MAX_STANDBY_POLLS: u32 = 24;
 
@@ -86,6 +91,16 @@ pub enum PollError {
     Refused(String),
 }
 
+/// The reading of the channel that comes directly before a turn.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Recheck {
+    #[default]
+    None,
+    Wanted,
+    /// The channel had the release at this time.
+    Done(u64),
+}
+
 /// The state of one machine. It is stored after each change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
@@ -103,9 +118,16 @@ pub struct Scheduler {
     newest: Option<Version>,
     /// The architectures of the machines, and the oldest version that runs on each.
     oldest: Vec<Claim>,
-    releases: Releases,
+    /// The last one is what the channel offers. Only 0.2.0 has stored more than that.
+    releases: Vec<Release>,
+    /// How many releases in a row were replaced before all machines had them.
+    replaced: u32,
+    #[serde(skip)]
+    recheck: Recheck,
+    /// What was left of the soak at the last survey, in seconds.
+    soak_left: Option<u64>,
     surveyed_at: Option<u64>,
-    /// Since when the surveys have had no long break.
+    /// Since when the surveys have had no long break, and no soak has advanced.
     watched_since: u64,
     is_idle: bool,
     /// The end of the window in which `troubles` began.
@@ -147,8 +169,13 @@ impl Scheduler {
         if ledger.open_attempt().is_some() || self.rolling.is_some() {
             return Some(earliest);
         }
-        let due = self.releases.usable(ledger).map(|release| release.due(settings.wait_secs)).min()?.max(earliest);
+        let due = self.release(ledger)?.due(settings.wait_secs).max(earliest);
         Some(due.max(window.start(due).saturating_add(stagger)))
+    }
+
+    /// The release of the channel, unless it was rolled back.
+    fn release(&self, ledger: &Ledger) -> Option<&Release> {
+        self.releases.last().filter(|release| !release.is_barred(ledger))
     }
 
     fn is_keeper(&self) -> bool {
@@ -170,9 +197,10 @@ impl Scheduler {
     }
 
     /// Notes the images and the ledgers of the members that have answered, including this machine.
-    pub fn learn<'a>(&mut self, reports: impl Iterator<Item = &'a Report>, ledger: &mut Ledger) {
+    pub fn learn<'a>(&mut self, reports: impl Iterator<Item = (&'a String, &'a Report)>, ledger: &mut Ledger) {
         let mut images = Vec::new();
-        for report in reports {
+        for (name, report) in reports {
+            self.troubles.classify(name, report);
             report.ledger.iter().for_each(|other| ledger.merge(other));
             let Some(version) = report.version.as_ref().and_then(|text| text.parse::<Version>().ok()) else { continue };
             // An older image keeps no ledger.
@@ -188,27 +216,51 @@ impl Scheduler {
         self.oldest.dedup_by(|later, first| later.architecture == first.architecture);
     }
 
-    /// The files of `index` that this cluster needs.
-    pub fn wanted(&self, mut index: Vec<Listing>, ledger: &Ledger) -> Vec<Listing> {
-        if index.iter().any(|listing| ledger.bars(&listing.claim.version)) {
-            return Vec::new();
-        }
+    /// The files of `index` that this cluster needs. Any other release is forgotten, whether or not they can be had.
+    ///
+    /// # Errors
+    /// The index has a file for none of the machines.
+    pub fn wanted(&mut self, mut index: Vec<Listing>, ledger: &Ledger) -> Result<Vec<Listing>, PollError> {
+        let is_barred = index.iter().any(|listing| ledger.bars(&listing.claim.version));
         index.retain(|listing| self.oldest.iter().any(|image| image.architecture == listing.claim.architecture));
         index.sort_by(|a, b| a.claim.cmp(&b.claim));
-        index
+
+        let is_listed = |release: &Release| release.files.iter().eq(index.iter().map(|listing| &listing.claim));
+        self.replaced = match self.release(ledger) {
+            Some(release) if !self.is_news(release) => 0,
+            Some(release) if !is_listed(release) && self.blocked.is_none() => self.replaced.saturating_add(1),
+            _ => self.replaced,
+        };
+        self.releases.retain(|release| !is_barred && is_listed(release));
+
+        match self.oldest.first() {
+            _ if is_barred => Ok(Vec::new()),
+            Some(Claim { architecture, .. }) if index.is_empty() => Err(PollError::Unavailable(format!(
+                "{INDEX_NAME} lists no file for {architecture}; add one with images/channel"
+            ))),
+            _ => Ok(index),
+        }
     }
 
     /// Ends a poll with the wanted files, each of which is verified and stored.
-    pub fn polled(&mut self, now: Now, settings: &Settings, ledger: &Ledger, result: Result<Vec<Claim>, PollError>) {
+    pub fn polled(&mut self, now: Now, ledger: &Ledger, result: Result<Vec<Claim>, PollError>) {
         self.polled_at = Some(now.unix);
+        let was_wanted = std::mem::take(&mut self.recheck) == Recheck::Wanted;
+        if was_wanted && result.is_ok() {
+            (self.recheck, self.surveyed_at) = (Recheck::Done(now.unix), None);
+        }
+        self.is_idle |= was_wanted && result.is_err();
+
         match result {
             Ok(files) => {
+                self.is_idle &= self.failure.is_none();
                 self.failure = None;
                 let newest = files.iter().map(|file| file.version.clone()).max();
                 if newest > self.newest {
                     (self.newest, self.news_at) = (newest, None);
                 }
-                if self.releases.offer(files) {
+                if self.releases.is_empty() && !files.is_empty() {
+                    self.releases.push(Release { files, seen: None });
                     self.is_idle = false;
                 }
             }
@@ -216,11 +268,12 @@ impl Scheduler {
         }
         self.doubtful_polls = if now.is_trusted { 0 } else { self.doubtful_polls.saturating_add(1) };
         if now.is_trusted {
-            self.releases.date(now.unix);
-            self.news_at = Some(self.news_at.map_or(now.unix, |at| at.min(now.unix)));
+            // A wrong clock may have dated them ahead.
+            for time in self.releases.iter_mut().map(|release| &mut release.seen).chain([&mut self.news_at]) {
+                *time = Some(time.map_or(now.unix, |at| at.min(now.unix)));
+            }
         }
-        self.releases.prune(now.unix, settings.wait_secs, ledger);
-        if !self.releases.0.iter().any(|release| self.is_news(release)) {
+        if ledger.open_attempt().is_none() && !self.release(ledger).is_some_and(|release| self.is_news(release)) {
             self.blocked = None;
         }
     }
@@ -232,12 +285,11 @@ impl Scheduler {
 
     /// The files to keep.
     pub fn files(&self) -> impl Iterator<Item = &Claim> {
-        self.releases.0.iter().flat_map(|release| &release.files)
+        self.releases.iter().flat_map(|release| &release.files)
     }
 
-    /// Forgets the releases with a file that is lost or damaged, and has the channel read again.
-    pub fn lose(&mut self, file: &Claim) {
-        self.releases.0.retain(|release| !release.files.contains(file));
+    /// Has the channel read again, because a stored file is lost or damaged.
+    pub fn reread(&mut self) {
         self.polled_at = None;
     }
 
@@ -252,7 +304,8 @@ impl Scheduler {
     /// Takes a survey that was made under the rollout lock. If `ledger` changes, it is to be stored and sent to all.
     pub fn surveyed(&mut self, now: Now, settings: &Settings, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Turn> {
         self.postpone(now.unix);
-        self.learn(survey.reports().map(|(_, report)| report), ledger);
+        let recheck = std::mem::take(&mut self.recheck);
+        self.learn(survey.reports(), ledger);
         if survey.reports().any(|(name, report)| report.is_coordinator && name != survey.own) {
             return None;
         }
@@ -263,21 +316,9 @@ impl Scheduler {
             self.window_end = now.unix.saturating_add(settings.window.as_ref()?.length_secs);
         }
         let start = settings.window.as_ref()?.start(now.unix);
-        let release = self.releases.usable(ledger).filter(|release| release.due(settings.wait_secs) <= now.unix).last();
-        let release = release.filter(|_| start <= now.unix).cloned();
-        // Only a later release goes on without the result of an attempt.
-        let is_awaited = |attempt: &&Attempt| {
-            now.unix.abs_diff(attempt.began) < MAX_TRIAL_SECS
-                || release.as_ref().is_none_or(|it| it.has(&attempt.version))
-        };
-        if let Some(Attempt { node, version, began, .. }) = open.as_ref().filter(is_awaited) {
+        let release = self.release(ledger).filter(|it| it.due(settings.wait_secs).max(start) <= now.unix).cloned();
+        if open.as_ref().is_some_and(|attempt| self.awaits(now.unix, survey, attempt, release.as_ref())) {
             self.troubles.observe(now.unix, survey);
-            // After a power cut of all machines, the trial has only just begun.
-            if now.unix.abs_diff(*began) >= OVERDUE_SECS && now.unix.abs_diff(self.watched_since) >= OVERDUE_SECS {
-                let text =
-                    format!("{node} has not come back healthy from its upgrade to {version}; look at that machine");
-                (self.blocked, self.is_idle) = (Some(text), true);
-            }
             return None;
         }
         // A rollout whose last machine has not come back has no result but that.
@@ -293,7 +334,7 @@ impl Scheduler {
             self.is_idle = true;
             return None;
         }
-        match self.troubles.choose(now.unix, start, survey, &release) {
+        match self.troubles.choose(now.unix, start, survey, &release, open.as_ref()) {
             Choice::Wait => None,
             Choice::Done => {
                 self.blocked = None;
@@ -303,9 +344,18 @@ impl Scheduler {
                 self.blocked = Some(format!("the upgrade to {} is blocked: {cause}", release.name()));
                 self.rest(now.unix, survey)
             }
+            Choice::Next { .. } if !matches!(recheck, Recheck::Done(at) if now.unix.abs_diff(at) < RECHECK_SECS) => {
+                // A refused file is large, and waits for its usual poll.
+                match self.failure.as_ref().is_some_and(|failure| failure.is_refusal) {
+                    true => self.is_idle = true,
+                    false => (self.recheck, self.polled_at) = (Recheck::Wanted, None),
+                }
+                None
+            }
             Choice::Next { target, was_healthy, may_stop_etcd, excused } => {
-                // The new attempt replaces the record of one from which a machine has never returned.
-                open.into_iter().for_each(|attempt| ledger.bar(attempt.version));
+                // The new attempt replaces the record of one from which the machine has not recovered.
+                let failed = open.filter(|attempt| survey.standing(attempt).and_then(Standing::excused).is_none());
+                failed.into_iter().for_each(|attempt| ledger.bar(attempt.version));
                 let attempt = ledger.begin(&target.name, &release.files[target.file].version, now.unix);
                 (attempt.was_healthy, attempt.may_stop_etcd) = (was_healthy, may_stop_etcd);
                 let attempt = attempt.clone();
@@ -322,10 +372,43 @@ impl Scheduler {
         }
     }
 
+    /// Whether the open `attempt` keeps every machine from beginning the `due` release. Reports one that takes too long.
+    fn awaits(&mut self, now: u64, survey: Survey<'_>, attempt: &Attempt, due: Option<&Release>) -> bool {
+        let Attempt { node, version, began, .. } = attempt;
+        let has_later = due.is_some_and(|release| !release.has(version));
+        match survey.standing(attempt) {
+            Some(Standing::Retry(_)) => return false,
+            Some(Standing::Suspended(_)) => {
+                self.is_idle = !has_later && now.abs_diff(*began) >= OVERDUE_SECS;
+                return !has_later;
+            }
+            Some(Standing::Soaking(left)) => {
+                if self.soak_left != Some(*left) {
+                    (self.soak_left, self.watched_since, self.blocked) = (Some(*left), now, None);
+                }
+                self.is_idle = *left > 2 * IDLE_SURVEY_SECS;
+                if now.abs_diff(self.watched_since) < OVERDUE_SECS {
+                    return true;
+                }
+            }
+            Some(Standing::Failed) | None => {}
+        }
+        if has_later && now.abs_diff(*began) >= MAX_TRIAL_SECS {
+            return false;
+        }
+
+        // After a power cut of all machines, the trial has only just begun.
+        if now.abs_diff(*began) >= OVERDUE_SECS && now.abs_diff(self.watched_since) >= OVERDUE_SECS {
+            let text = format!("{node} has not come back healthy from its upgrade to {version}; look at that machine");
+            (self.blocked, self.is_idle) = (Some(text), true);
+        }
+        true
+    }
+
     /// Settles the last attempt if `survey` shows its result. Returns an attempt that is still open.
     fn follow_attempt(&mut self, now: u64, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Attempt> {
         if let Some(attempt) = ledger.open_attempt().cloned() {
-            let release = self.releases.0.iter().rfind(|release| release.has(&attempt.version));
+            let release = self.releases.iter().rfind(|release| release.has(&attempt.version));
             self.rolling = release.cloned().or(self.rolling.take());
             if survey.settles(&attempt) {
                 // The image may be why the owner had to remove the machine.
@@ -333,6 +416,8 @@ impl Scheduler {
                     ledger.bar(attempt.version);
                 }
                 ledger.settle();
+            } else if survey.standing(&attempt).and_then(Standing::excused).is_some() {
+                (self.outcome, self.blocked) = (Some(Outcome::suspended(&attempt)), None);
             }
         }
         if let Some(release) = self.rolling.take_if(|release| release.is_barred(ledger)) {

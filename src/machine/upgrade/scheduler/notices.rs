@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{PollError, Scheduler, Settings};
-use crate::ledger::Ledger;
+use crate::ledger::{Attempt, Ledger};
 use crate::releases::Release;
 use crate::turn::Survey;
 use findings::{Finding, Kind};
@@ -15,6 +15,8 @@ const FAILING_SECS: u64 = 3 * 3600;
 const STALE_DAYS: u64 = 60;
 /// A clock is reported after this many polls in a row. It is doubtful for some minutes after a boot.
 const MAX_DOUBTFUL_POLLS: u32 = 6;
+/// This many releases in a row that were replaced before all machines had them are reported.
+const MAX_REPLACED: u32 = 3;
 /// How long the result of a rollout is listed.
 const OUTCOME_SECS: u64 = 3 * 86_400;
 
@@ -54,6 +56,14 @@ impl Outcome {
         Outcome { at, key: format!("stopped {name}"), text }
     }
 
+    pub fn suspended(Attempt { node, version, began, serial, .. }: &Attempt) -> Outcome {
+        let text = format!(
+            "the upgrade to {version} has stopped: {node} has rolled back; it tries again only if the power or the \
+             network may be the cause"
+        );
+        Outcome { at: *began, key: format!("stopped {version} {serial}"), text }
+    }
+
     /// `None` if no machine has the release.
     pub fn paused(at: u64, release: &Release, survey: Survey<'_>) -> Option<Outcome> {
         let (name, (done, behind)) = (release.name(), survey.count(release));
@@ -91,7 +101,7 @@ impl Scheduler {
             _ => {}
         }
         if settings.window.is_none() {
-            if let Some(name) = self.awaited(ledger).last().map(Release::name) {
+            if let Some(name) = self.awaited(ledger).map(Release::name) {
                 let text =
                     format!("{name} is available; set upgrade.window, or type 'node-agent upgrade --all' with its URL");
                 add(&format!("available {name}"), true, text);
@@ -100,20 +110,22 @@ impl Scheduler {
             add("clock", false, "upgrades are blocked, because the clock may be wrong; check the time server".into());
         } else if let Some(text) = &self.blocked {
             add("blocked", false, text.clone());
+        } else if self.replaced >= MAX_REPLACED && self.awaited(ledger).is_some() {
+            let text = "the channel's releases are replaced before the machines have them; publish less often, shorten \
+                        upgrade.wait or upgrade.soak, or open upgrade.window more often";
+            add("replaced", false, text.into());
         }
         findings
     }
 
-    /// The releases that a machine lacks.
-    fn awaited<'a>(&'a self, ledger: &'a Ledger) -> impl Iterator<Item = &'a Release> {
-        self.releases.usable(ledger).filter(|release| self.is_keeper() && self.is_news(release))
+    /// The release, if a machine lacks it.
+    fn awaited(&self, ledger: &Ledger) -> Option<&Release> {
+        self.release(ledger).filter(|release| self.is_keeper() && self.is_news(release))
     }
 
     /// The line of `node-agent status`.
     pub fn line(&self, now: u64, settings: &Settings, ledger: &Ledger) -> String {
-        let first = self.awaited(ledger).next();
-        let due = self.awaited(ledger).filter(|release| release.due(settings.wait_secs) <= now).last();
-        let state = match (due.or(first), &settings.window, &self.failure) {
+        let state = match (self.awaited(ledger), &settings.window, &self.failure) {
             _ if self.channel != settings.channel => "not read yet".to_owned(),
             _ if !self.is_keeper() => "two machines with earlier names read it".to_owned(),
             (.., Some(failure)) => format!("{} (as of {})", failure.cause, utc(failure.last)),
@@ -121,6 +133,9 @@ impl Scheduler {
             (None, ..) => "nothing to install".to_owned(),
             (Some(release), None, _) => format!("{} is available", release.name()),
             (Some(Release { seen: None, .. }), ..) => "waiting for a clock that can be trusted".to_owned(),
+            (Some(release), ..) if let Some(attempt) = ledger.open_attempt() => {
+                format!("{} waits for the result of {} on {}", release.name(), attempt.version, attempt.node)
+            }
             (Some(release), Some(window), _) => {
                 let earliest = release.due(settings.wait_secs).max(now);
                 match window.start(earliest).max(earliest) {

@@ -23,13 +23,14 @@ use source::{name_of, open};
 /// Performs `node-agent config`. With `has_root`, the option `--root` was given, so the files are not this machine's.
 pub(super) fn command(paths: &Paths, args: &ConfigArgs, has_root: bool) -> Result<(), Failure> {
     let is_machine = config_file::platform(paths) == Platform::Machine && !has_root;
+    let applianced = |words: &[&str], stdin| applianced(words, args.force, stdin);
     match Request::parse(args).map_err(usage_error)? {
         Request::Check(Some(source)) => check_file(source),
         Request::Check(None) if is_machine => Err(applianced(&["check"], Stdio::inherit())),
         Request::Check(None) => check_own(paths),
         Request::Print(query, source) => print_value(paths, query, source),
         Request::Show => show(paths),
-        Request::SharedConfig(request) => shared_config::command(paths, request),
+        Request::SharedConfig(request) => shared_config::command(paths, request, args.force),
         _ if !is_machine => Err(Failure {
             code: 1,
             text: format!(
@@ -53,7 +54,11 @@ fn show(paths: &Paths) -> Result<(), Failure> {
     let mut rows = vec![["KEY", "FROM", "VALUE"].map(str::to_owned)];
     if config_file::platform(paths) == Platform::Machine {
         let state = config_state::peek(paths).map_err(config_state::failure)?;
-        rows.extend(origins::rows(state.wanted(), state.wanted_shared(), variable));
+        let mut settings = origins::rows(state.wanted(), state.wanted_shared(), variable);
+        if state.has_shared_keys() {
+            origins::show_shared_keys(&mut settings, state.effective());
+        }
+        rows.extend(settings);
     } else {
         let path = paths.node_yaml();
         let content = files::read_bytes(&path).map_err(|error| unreadable(&path.to_string_lossy(), &error))?;
@@ -63,8 +68,9 @@ fn show(paths: &Paths) -> Result<(), Failure> {
 }
 
 /// Executes `applianced config`. Returns only if that fails.
-fn applianced(words: &[&str], stdin: Stdio) -> Failure {
-    let error = Command::new("/usr/bin/applianced").arg("config").args(words).stdin(stdin).exec();
+fn applianced(words: &[&str], is_forced: bool, stdin: Stdio) -> Failure {
+    let force = is_forced.then_some("--force");
+    let error = Command::new("/usr/bin/applianced").arg("config").args(force).args(words).stdin(stdin).exec();
     Failure::internal(format!("unable to execute /usr/bin/applianced: {}; nothing was changed", reason(&error)))
 }
 
@@ -95,7 +101,14 @@ fn check_own(paths: &Paths) -> Result<(), Failure> {
     };
     let has_variable = std::env::var("CLUSTER_AUTH_KEY").is_ok_and(|key| !key.trim().is_empty());
     let mistakes = if has_variable { file.mistakes.clone() } else { file.mistakes_alone() };
-    if mistakes.is_empty() { print_text(&summary(&name, &file)) } else { Err(config_file::unusable(paths, &mistakes)) }
+    if !mistakes.is_empty() {
+        return Err(config_file::unusable(paths, &mistakes));
+    }
+
+    let content = files::read_bytes(&paths.node_yaml()).map_err(|error| unreadable(&name, &error))?;
+    k3s::judge_settings(paths, &content.unwrap_or_default())
+        .map_err(|cause| Failure::configuration(format!("unable to use {name}: {cause}")))?;
+    print_text(&summary(&name, &file))
 }
 
 /// Prints a value if it is valid. Then fails with every mistake in the file.

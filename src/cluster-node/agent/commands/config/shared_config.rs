@@ -2,32 +2,40 @@
 
 use super::{source, ssh_agent};
 use crate::commands::arguments::SharedConfigRequest;
+use crate::commands::nodes::{self, Verifiers};
 use appliance::config::change::{Procedure, State};
 use appliance::config::shared_config::authoring::{self, Draft};
 use appliance::config::shared_config::history::History;
-use appliance::config::shared_config::link::{Link, NAMESPACE};
-use appliance::config::shared_config::view::View;
+use appliance::config::shared_config::link::NAMESPACE;
+use appliance::config::way_in::Lockout;
 use config::shared_config::{Layer, effective, mistakes};
 use config::{NodeYaml, Platform};
 use node::files::{self, Location};
 use node::machine::config_editor::{self, refusal};
 use node::machine::config_state::{self, Lock};
-use node::machine::{appliance_status, shared_config, upgrade_state};
+use node::machine::{appliance_status, shared_config};
 use node::state::{config_file, config_summary};
 use node::{Failure, Paths, clock, print_text};
+use upgrade::ssh_format::is_ed25519;
 use upgrade::ssh_signature::{self, SshSignature};
 
 /// The result of the last `edit --all`, for another try after a failed signature or a missed confirmation.
 const LAST_EDIT_FILE: &str = "last-edit.yaml";
 
 /// Performs a request.
-pub(super) fn command(paths: &Paths, request: SharedConfigRequest) -> Result<(), Failure> {
+pub(super) fn command(paths: &Paths, request: SharedConfigRequest, is_forced: bool) -> Result<(), Failure> {
     if config_file::platform(paths) != Platform::Machine {
         let text =
             "unable to use cluster.yaml: this node did not boot from clusteros.img; type the command on a machine";
         return Err(refusal(text.to_owned()));
     }
     let (_, history, state) = load(paths)?;
+    if !is_forced && !matches!(request, SharedConfigRequest::Statement(_)) && is_lost(paths, &history, &state) {
+        let text = "unable to use cluster.yaml: this machine has lost it; use another machine, or wait until one has \
+                    passed it on; if none has it, write it anew with 'node-agent config edit --all --force'";
+        return Err(refusal(text.to_owned()));
+    }
+
     match request {
         SharedConfigRequest::Export => print_text(&String::from_utf8_lossy(&authoring::current_file(&history, &state))),
         SharedConfigRequest::Statement(file) => {
@@ -36,7 +44,7 @@ pub(super) fn command(paths: &Paths, request: SharedConfigRequest) -> Result<(),
             print_text(&draft(paths, &source::name_of(file), split(&content).0, &history, &state)?.statement.text())
         }
         SharedConfigRequest::Apply(file, timeout) => {
-            apply(paths, &source::name_of(file), &source::read(file)?, timeout)
+            apply(paths, &source::name_of(file), &source::read(file)?, timeout, is_forced)
         }
         SharedConfigRequest::Edit(timeout) => {
             let on_trial = state.shared_trial().map(|trial| trial.layer.file.clone().into_bytes());
@@ -55,7 +63,7 @@ pub(super) fn command(paths: &Paths, request: SharedConfigRequest) -> Result<(),
                 let text = "unable to use the edited file: another version has arrived meanwhile; edit that one";
                 return Err(kept(refusal(text.to_owned())));
             }
-            apply(paths, "the edited file", &edited, timeout).map_err(kept)
+            apply(paths, "the edited file", &edited, timeout, is_forced).map_err(kept)
         }
     }
 }
@@ -65,6 +73,12 @@ fn load(paths: &Paths) -> Result<(Lock, History, State), Failure> {
     let state = lock.load().map_err(config_state::failure)?;
     let history = shared_config::try_history(paths).map_err(|error| shared_config::failure(paths, &error))?;
     Ok((lock, history, state))
+}
+
+/// Whether a new version would begin with an empty file, although the cluster has one.
+fn is_lost(paths: &Paths, history: &History, state: &State) -> bool {
+    history.head().is_none() && (state.keys().is_some() || shared_config::is_damaged(paths))
+        || shared_config::cluster(paths).is_ok_and(|cluster| history.lost(&cluster, state.confirmed()).is_some())
 }
 
 /// Splits a file from the signature that is appended to it.
@@ -89,46 +103,49 @@ fn draft(paths: &Paths, name: &str, content: &[u8], history: &History, state: &S
 }
 
 /// Why a trial cannot begin now.
-fn obstacle(paths: &Paths, draft: &Draft, state: &State, view: &View) -> Option<String> {
+fn obstacle(paths: &Paths, draft: &Draft, state: &State) -> Option<String> {
     let status = appliance_status::read(paths).unwrap_or_default();
-    let restarts_k3s = status.runs_k3s && draft.own.restarts_k3s();
-    match &view.busy {
-        _ if draft.procedure == Procedure::Store => None,
+    match draft.procedure {
+        Procedure::Store => None,
         _ if status.may_roll_back() => Some("the image is on trial; try again when it is marked good".to_owned()),
         _ if state.deadline().is_some() && state.shared_trial().is_none() => {
             Some("a change of node.yaml is on trial; confirm it, or wait for its rollback".to_owned())
         }
-        _ if restarts_k3s && upgrade_state::ledger(paths).ledger.is_turn_running(clock::now()) => {
-            Some("it restarts k3s, and a machine is being upgraded; try again in 20 minutes".to_owned())
-        }
-        Some(name) if restarts_k3s => Some(format!("k3s restarts by turns, and {name} is first; try again")),
-        _ => None,
+        Procedure::Try => None,
     }
 }
 
-fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), Failure> {
+fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: bool) -> Result<(), Failure> {
     let (content, appended) = split(content);
     // A terminal or an agent may block, so neither is used under the lock: the rollback of a trial needs it.
     let (_, history, state) = load(paths)?;
     let draft = draft(paths, name, content, &history, &state)?;
-    let check = |state: &State| {
-        obstacle(paths, &draft, state, &shared_config::view(paths)).map_or(Ok(()), |cause| Err(unusable(name, &cause)))
-    };
+    if let Some(lockout) = Lockout::by_shared(&draft.file, &history, &state).filter(|_| !is_forced) {
+        return Err(unusable(name, &format!("{}, or insist with --force", lockout.advice())));
+    }
+    let check = |state: &State| obstacle(paths, &draft, state).map_or(Ok(()), |cause| Err(unusable(name, &cause)));
     check(&state)?;
+    let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
+    k3s::judge_settings(paths, &merged).map_err(|cause| unusable(name, &cause))?;
     print_text(&preview(&draft, &state))?;
+    k3s::ignored_taints(paths, &merged).map_or(Ok(()), |text| print_text(&format!("{text}\n")))?;
+    print_text(&consequences(paths, &draft, &history))?;
     let signature = match appended {
         [] => ssh_agent::sign(&draft.signers, &draft.statement.signed_data()).map_err(|cause| unsigned(&cause))?,
         text => SshSignature::parse(text, NAMESPACE).map_err(|cause| {
             unusable(name, &format!("{cause}; sign its statement with 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY'"))
         })?,
     };
+    if !is_ed25519(&signature.key) {
+        name_older_machines(paths, name, is_forced)?;
+    }
     if draft.procedure == Procedure::Try {
         print_text(&format!(
             "This change can cut you off, so only this machine tries it, for {timeout} s.\n\
              To keep it and pass it on, log in anew and type: node-agent config confirm\n"
         ))?;
     }
-    let link = Link::new(draft.statement.clone(), signature);
+    let link = draft.signed(signature);
     let (version, cluster) = (link.name(), shared_config::cluster(paths)?);
 
     let (lock, mut history, mut state) = load(paths)?;
@@ -149,6 +166,28 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), 
     print_text(&format!("version {version} is in force on this machine, on trial\n"))
 }
 
+/// Fails if a machine verifies only signatures of Ed25519, unless the owner insists. Warns of those that may.
+fn name_older_machines(paths: &Paths, name: &str, is_forced: bool) -> Result<(), Failure> {
+    let effect = "an older image verifies only keys of the type ed25519, and takes neither this version nor a \
+                  later one until its upgrade";
+    let Verifiers { older, mut silent, .. } = nodes::verifiers(paths)
+        .unwrap_or_else(|_| Verifiers { silent: vec!["the other nodes".to_owned()], ..Verifiers::default() });
+    if !older.is_empty() && !is_forced {
+        let names = older.join(", ");
+        return Err(unusable(
+            name,
+            &format!("{effect}; upgrade {names} first, sign with such a key, or insist with --force"),
+        ));
+    }
+
+    silent.extend(older);
+    if silent.is_empty() {
+        Ok(())
+    } else {
+        print_text(&format!("warning: {effect}; this may concern {}\n", silent.join(", ")))
+    }
+}
+
 /// Describes a change before it is made, because the session may not survive it.
 fn preview(draft: &Draft, state: &State) -> String {
     let mut lines = draft.shared.lines.clone();
@@ -164,4 +203,14 @@ fn preview(draft: &Draft, state: &State) -> String {
     let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
     lines.extend(config_summary::warnings(&NodeYaml::parse(&merged)));
     lines.join("\n") + "\n"
+}
+
+/// What the version means for a change that has failed, and for Kubernetes.
+fn consequences(paths: &Paths, draft: &Draft, history: &History) -> String {
+    let stopped = history.stop().and_then(|stop| stop.warning(&history.chain().file, &draft.file));
+    let restarts = match draft.shared.restarts_k3s().then(|| k3s::etcd::quorum::count_servers(paths)) {
+        Some(1 | 2) => Some(k3s::maintenance::API_OUTAGE.to_owned()),
+        _ => None,
+    };
+    stopped.into_iter().chain(restarts).map(|text| format!("warning: {text}\n")).collect()
 }

@@ -7,44 +7,64 @@ use std::time::Duration;
 
 use appliance::config::shared_config::link::{Hex, Key};
 use base::logging::reason;
-use upgrade::ssh_format::{field, take, typed};
+use upgrade::ssh_format::encoding::{Decode, Decoder, Encode};
+use upgrade::ssh_format::{is_ed25519, key_of_blob};
 use upgrade::ssh_signature::SshSignature;
 
 const REQUEST_IDENTITIES: u8 = 11;
 const IDENTITIES_ANSWER: u8 = 12;
 const SIGN_REQUEST: u8 = 13;
 const SIGN_RESPONSE: u8 = 14;
+/// Without this flag an RSA key signs with SHA-1.
+const RSA_SHA2_512: u32 = 4;
 /// The size limit of a message, as in OpenSSH.
 const MAX_MESSAGE_BYTES: usize = 256 << 10;
 /// An agent may ask its owner before it signs.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Signs `data` with one of `keys`. The error is the cause.
+/// Signs `data` with one of `keys`, if possible with one that older machines can verify. The error is the cause.
 pub(super) fn sign(keys: &BTreeSet<Key>, data: &[u8]) -> Result<SshSignature, String> {
     let path = std::env::var_os("SSH_AUTH_SOCK").filter(|path| !path.is_empty()).ok_or("there is no SSH agent")?;
     let failed = |error: io::Error| format!("the SSH agent does not answer: {}", reason(&error));
     let mut agent = UnixStream::connect(path).map_err(failed)?;
     agent.set_read_timeout(Some(ANSWER_TIMEOUT)).map_err(failed)?;
-    let identities = ask(&mut agent, &[REQUEST_IDENTITIES]).map_err(failed)?;
-    // The number of keys follows the type. Each key has a comment.
-    let mut rest = identities.strip_prefix(&[IDENTITIES_ANSWER]).and_then(|rest| rest.get(4..)).unwrap_or_default();
-    let mut cause = "the SSH agent has no ed25519 key that may log in here and is in the file";
-    while let (Some(blob), Some(_comment)) = (take(&mut rest), take(&mut rest)) {
-        if typed(blob).and_then(|key| key.try_into().ok()).is_some_and(|key| keys.contains(&Hex(key))) {
-            let request = [vec![SIGN_REQUEST], field(blob), field(data), vec![0; 4]].concat();
-            let response = ask(&mut agent, &request).map_err(failed)?;
-            let signature = response.strip_prefix(&[SIGN_RESPONSE]).and_then(|mut rest| take(&mut rest));
-            if let Some(signature) = signature.and_then(|signature| SshSignature::of_blobs(blob, signature)) {
-                return Ok(signature);
-            }
-            cause = "the SSH agent has refused to sign";
+
+    let blobs = identities(&ask(&mut agent, &[REQUEST_IDENTITIES]).map_err(failed)?).unwrap_or_default();
+    let mut usable: Vec<_> = blobs.iter().filter_map(|blob| Some((key_of_blob(blob)?, blob))).collect();
+    usable.retain(|(key, _)| keys.contains(&Hex(*key)));
+    usable.sort_by_key(|(key, _)| !is_ed25519(key));
+
+    let mut cause = "the SSH agent has no key that may log in here and is in the file";
+    for (_, blob) in usable {
+        let response =
+            ask(&mut agent, &sign_request(blob, data).ok_or("the statement is too long")?).map_err(failed)?;
+        if let Some(signature) = signature(&response).and_then(|signature| SshSignature::of_blobs(blob, &signature)) {
+            return Ok(signature);
         }
+        cause = "the SSH agent has refused to sign";
     }
     Err(cause.to_owned())
 }
 
+/// The public keys of an answer, without their comments.
+fn identities(answer: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let mut decoder = Decoder::from_bytes(answer.strip_prefix(&[IDENTITIES_ANSWER])?).ok()?;
+    let count = u32::decode(&mut decoder).ok()?;
+    (0..count).map(|_| Vec::<u8>::decode(&mut decoder).ok().filter(|_| decoder.drain_prefixed().is_ok())).collect()
+}
+
+fn sign_request(key: &[u8], data: &[u8]) -> Option<Vec<u8>> {
+    // Some agents refuse the flag for a key of another kind.
+    let flags = if key.starts_with(&"ssh-rsa".encode_vec().ok()?) { RSA_SHA2_512 } else { 0 };
+    Some([vec![SIGN_REQUEST], key.encode_vec().ok()?, data.encode_vec().ok()?, flags.encode_vec().ok()?].concat())
+}
+
+fn signature(response: &[u8]) -> Option<Vec<u8>> {
+    Vec::<u8>::decode(&mut Decoder::from_bytes(response.strip_prefix(&[SIGN_RESPONSE])?).ok()?).ok()
+}
+
 fn ask(agent: &mut UnixStream, request: &[u8]) -> io::Result<Vec<u8>> {
-    agent.write_all(&field(request))?;
+    agent.write_all(&request.encode_vec().map_err(io::Error::other)?)?;
     let mut length = [0; 4];
     agent.read_exact(&mut length)?;
     let length = Some(u32::from_be_bytes(length) as usize).filter(|length| *length <= MAX_MESSAGE_BYTES);

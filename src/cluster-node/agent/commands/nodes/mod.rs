@@ -89,6 +89,31 @@ fn width() -> usize {
     terminal::size(io::stdout()).map_or(usize::MAX, |(width, _)| width)
 }
 
+/// The names of the other nodes that may refuse a signature by a key that is not of the type `ssh-ed25519`.
+#[derive(Default)]
+pub(super) struct Verifiers {
+    /// These machines take cluster.yaml, and refuse it.
+    pub older: Vec<String>,
+    /// These nodes are older than cluster.yaml.
+    pub oldest: Vec<String>,
+    /// These nodes have not answered.
+    pub silent: Vec<String>,
+}
+
+/// Asks all nodes which signatures they verify.
+pub(super) fn verifiers(paths: &Paths) -> Result<Verifiers, Failure> {
+    let mut found = Verifiers::default();
+    for row in survey(paths)?.nodes.into_iter().filter(|row| !row.is_own) {
+        match row.summary.config {
+            Some(config) if config.is_machine && !config.verifies_all_keys => found.older.push(row.name),
+            Some(_) => {}
+            None if row.summary.healthy.is_some() => found.oldest.push(row.name),
+            None => found.silent.push(row.name),
+        }
+    }
+    Ok(found)
+}
+
 /// Asks all nodes once.
 fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     let document = current::read(paths)?;

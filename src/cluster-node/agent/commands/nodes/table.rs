@@ -176,7 +176,7 @@ mod tests {
                 version: Some("0.2.0-20270115.090000".to_owned()),
                 memory: usage,
                 disk: usage,
-                config: Some(SharedConfig { is_machine: true, version, pending, logins: Vec::new() }),
+                config: Some(SharedConfig { is_machine: true, version, pending, ..SharedConfig::default() }),
                 ..Summary::default()
             };
             text(&[row("node-3f9a2c", true, summary)], 80)

@@ -57,6 +57,7 @@ const FILES: &[&str] = &[
     "/var/lib/cluster-os/trial.json",
     "/var/lib/cluster-os/upgrade-ledger.json",
     "/var/lib/cluster-os/upgrade-schedule.json",
+    "/var/lib/cluster-os/upgrade-soak.json",
 ];
 
 /// A path in the archive, and the content.

@@ -11,6 +11,7 @@ use crate::upgrade::install::discard;
 use crate::upgrade::peers::Peers;
 use base::logging::reason;
 use cluster::clocks::Source;
+use k3s::maintenance;
 use node::files::{self, Location};
 use node::machine::image::NOT_AN_APPLIANCE;
 use node::machine::upgrade_state;
@@ -18,8 +19,9 @@ use node::probe::peer_clocks;
 use node::report::Document;
 use node::state::config_file;
 use node::{Failure, Paths, clock, runtime};
+use upgrade::lease::{Reason, Urgency};
 use upgrade::ledger::Ledger;
-use upgrade::rollout::{MemberState, RemoteAction};
+use upgrade::rollout::MemberState;
 use upgrade::scheduler::{KEEPERS, Now, PollError, Scheduler, Settings, Step};
 use upgrade::turn::{Survey, Turn};
 
@@ -102,7 +104,7 @@ impl Keeper<'_> {
         Ok(Now { unix: clock::now(), is_trusted: is_set && comparison.finding().is_none() })
     }
 
-    /// Returns why the channel is unusable, if it is. A release that is here already is installed all the same.
+    /// Returns why the channel is unusable, if it is.
     fn poll(&mut self) -> Result<Option<String>, Failure> {
         let earlier = self.peers.living()?.into_iter().take_while(|name| *name < self.peers.own.name);
         let keepers = earlier.filter_map(|name| self.peers.share(&name, &self.ledger)).filter(|it| it.has_channel);
@@ -113,16 +115,20 @@ impl Keeper<'_> {
         }
         // A machine that cannot store must not download the same file every minute.
         self.store()?;
-        self.scheduler.learn(self.peers.share_with_all(&self.ledger).values(), &mut self.ledger);
-        let wanted = self.channel.index().map(|index| self.scheduler.wanted(index, &self.ledger));
-        let files = wanted.and_then(|wanted| wanted.into_iter().map(|listing| self.channel.fetch(listing)).collect());
+        self.scheduler.learn(self.peers.share_with_all(&self.ledger).iter(), &mut self.ledger);
+        let wanted = self.channel.index().and_then(|index| self.scheduler.wanted(index, &self.ledger));
+        let files = wanted.and_then(|wanted| {
+            // The replaced release makes room first.
+            self.channel.keep_only(wanted.iter().map(|listing| &listing.claim));
+            wanted.into_iter().map(|listing| self.channel.fetch(listing)).collect()
+        });
         let cause = match &files {
             Err(PollError::Unavailable(cause) | PollError::Refused(cause)) => {
                 Some(format!("{}: {cause}", self.settings.channel))
             }
             Ok(_) => None,
         };
-        self.scheduler.polled(self.now()?, &self.settings, &self.ledger, files);
+        self.scheduler.polled(self.now()?, &self.ledger, files);
         Ok(cause)
     }
 
@@ -133,10 +139,7 @@ impl Keeper<'_> {
         for (name, state) in &mut members {
             let MemberState::Report(report) = state else { continue };
             if report.is_server {
-                report.is_needed_by_etcd = match *name == peers.own.name {
-                    true => k3s::evidence::is_needed_by_etcd(paths, &peers.own.config),
-                    false => peers.ask(name, RemoteAction::CountEtcd).and_then(|answer| answer.is_needed_by_etcd),
-                };
+                report.is_needed_by_etcd = peers.is_needed_by_etcd(name);
             }
             match peers.share(name, &self.ledger) {
                 Some(answer) => report.ledger = answer.ledger,
@@ -162,8 +165,11 @@ impl Keeper<'_> {
             return Ok(());
         }
         let answers = self.peers.share_with_all(&self.ledger);
-        if let Some(turn) = turn.filter(|turn| turn.is_granted(&answers)) {
+        if let Some(turn) = turn.filter(|turn| turn.is_granted(&answers))
+            && maintenance::take(self.peers.paths, &self.peers.own.config, Reason::Image, Urgency::Routine).is_ok()
+        {
             self.perform(&turn);
+            maintenance::release(self.peers.paths, Reason::Image);
         }
         Ok(())
     }
@@ -171,7 +177,7 @@ impl Keeper<'_> {
     fn perform(&mut self, turn: &Turn) {
         let mut files = Vec::new();
         for claim in &turn.files {
-            let Some(file) = self.channel.open(claim) else { return self.scheduler.lose(claim) };
+            let Some(file) = self.channel.open(claim) else { return self.scheduler.reread() };
             files.push(file);
         }
         info!("upgrading {} to {}, from the channel", turn.attempt.node, turn.attempt.version);

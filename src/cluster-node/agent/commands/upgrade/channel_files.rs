@@ -13,9 +13,10 @@ use crate::upgrade::source::{Source, UpgradeFile};
 use base::logging::reason;
 use node::files::{self, Location};
 use node::http::{Route, open_url};
+use node::machine::image::read_manifest;
 use node::{Failure, Paths};
 use upgrade::channel::{INDEX_NAME, Listing, MAX_INDEX_BYTES, file_url, parse_index};
-use upgrade::manifest::Claim;
+use upgrade::manifest::{Claim, MAX_MANIFEST_BYTES};
 use upgrade::scheduler::PollError;
 use upgrade::ssh_signature::MAX_SIGNATURE_BYTES;
 
@@ -25,6 +26,8 @@ const INCOMING: &str = "incoming";
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The space that a download leaves free, so that the node and its pods can still write.
 const RESERVE_BYTES: u64 = 256 << 20;
+/// The error for an index or a signature that is too large to be one.
+const OTHER_CONTENT: &str = "the server sends something else, such as a web page; check the URL, and upload that file";
 
 /// A channel, and this machine's copies of its files.
 pub(super) struct Channel<'a> {
@@ -38,8 +41,8 @@ impl Channel<'_> {
         self.paths.channel_files().join(format!("{}-{}.upgrade", claim.version, claim.architecture))
     }
 
-    /// Copies the file `name` of the channel to `out`.
-    fn download(&self, name: &str, max_bytes: u64, out: &mut dyn Write) -> Result<(), String> {
+    /// Copies the file `name` of the channel to `out`. `excess` is the error for one above `max_bytes`.
+    fn download(&self, name: &str, max_bytes: u64, excess: &str, out: &mut dyn Write) -> Result<(), String> {
         let (began, mut buffer, mut done) = (Instant::now(), vec![0; 1 << 16], 0);
         let failed = |cause: &str| format!("{name}: {cause}");
         let url = file_url(self.url, name);
@@ -48,7 +51,7 @@ impl Channel<'_> {
             let count = (stream.read)(&mut buffer).map_err(|cause| failed(&cause))?;
             done += count as u64;
             if done.max(stream.total.unwrap_or_default()) > max_bytes {
-                return Err(failed(&format!("there is room for only {max_bytes} bytes; check that file, and /var")));
+                return Err(failed(excess));
             }
             if began.elapsed() > DOWNLOAD_TIMEOUT {
                 return Err(failed("its download takes more than an hour; check the server and the network"));
@@ -65,15 +68,33 @@ impl Channel<'_> {
     /// Reads the index.
     pub fn index(&self) -> Result<Vec<Listing>, PollError> {
         let mut bytes = Vec::new();
-        let index = self.download(INDEX_NAME, MAX_INDEX_BYTES, &mut bytes).and_then(|()| parse_index(&bytes));
+        let index =
+            self.download(INDEX_NAME, MAX_INDEX_BYTES, OTHER_CONTENT, &mut bytes).and_then(|()| parse_index(&bytes));
         index.map_err(PollError::Unavailable)
     }
 
-    /// Stores the verified file of `listing`, unless it is here already.
+    /// Whether the channel's file `name` still begins with the manifest of `copy`, which has the image's checksum.
+    fn still_offers(&self, name: &str, copy: &UpgradeFile) -> Result<bool, String> {
+        let mut stream = open_url(self.paths, &file_url(self.url, name), Route::Environment)?;
+        let (mut start, mut done) = (vec![0; MAX_MANIFEST_BYTES], 0);
+        while done < start.len() {
+            match (stream.read)(&mut start[done..])? {
+                0 => break,
+                count => done += count,
+            }
+        }
+        Ok(done > 0 && read_manifest(&copy.file).is_ok_and(|own| own.starts_with(&start[..done])))
+    }
+
+    /// Stores the verified file of `listing`. A copy serves only while its signer is trusted, and the channel has it.
     pub fn fetch(&self, Listing { claim, file: name }: Listing) -> Result<Claim, PollError> {
-        if self.path(&claim).exists() {
+        if let Some(copy) = self.open(&claim)
+            && self.still_offers(&name, &copy).map_err(|cause| PollError::Unavailable(format!("{name}: {cause}")))?
+        {
             return Ok(claim);
         }
+        drop(fs::remove_file(self.path(&claim)));
+
         let incoming = self.paths.channel_files().join(INCOMING);
         let unwritable = |error: io::Error| PollError::Unavailable(self.unwritable(&error));
         let refused = |failure: Failure| PollError::Refused(failure.text);
@@ -82,10 +103,13 @@ impl Channel<'_> {
         let mut upgrade = UpgradeFile { source: Source::new(name.as_str().into()), file: file.map_err(unwritable)? };
         let free = statvfs(&incoming).map_or(u64::MAX, |it| it.blocks_available().saturating_mul(it.fragment_size()));
         info!("downloading {name} from the channel");
-        self.download(&name, free.saturating_sub(RESERVE_BYTES), &mut upgrade.file).map_err(PollError::Unavailable)?;
+        let room = free.saturating_sub(RESERVE_BYTES);
+        let excess = format!("there is room for only {room} bytes; check that file, and /var");
+        self.download(&name, room, &excess, &mut upgrade.file).map_err(PollError::Unavailable)?;
         if let Err(failure) = call(self.paths, Step::Verify, &upgrade, &mut drop) {
             let mut signature = Vec::new();
-            self.download(&format!("{name}.sig"), MAX_SIGNATURE_BYTES, &mut signature).map_err(|_| refused(failure))?;
+            self.download(&format!("{name}.sig"), MAX_SIGNATURE_BYTES, OTHER_CONTENT, &mut signature)
+                .map_err(|cause| PollError::Refused(format!("{cause}. Without that file: {}", failure.text)))?;
             upgrade.file.seek(SeekFrom::End(0)).and_then(|_| upgrade.file.write_all(&signature)).map_err(unwritable)?;
             call(self.paths, Step::Verify, &upgrade, &mut drop).map_err(refused)?;
         }

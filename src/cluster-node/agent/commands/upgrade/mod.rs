@@ -2,6 +2,7 @@
 
 pub(crate) mod channel;
 mod channel_files;
+mod legacy_signers;
 pub(crate) mod rollout;
 
 use std::ffi::OsStr;
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use log::info;
 
-use crate::upgrade::install::{Step, applianced, call, fetch, program};
+use crate::upgrade::install::{applianced, fetch, install_image, program};
 use crate::upgrade::progress::Meter;
 use crate::upgrade::source::Source;
 use base::logging::reason;
@@ -26,7 +27,7 @@ pub fn upgrade(paths: &Paths, operand: &OsStr) -> Result<(), Failure> {
         Source::from_command_line(&[operand.to_owned()]).pop().unwrap_or_else(|| Source::new(operand.to_owned()));
     let mut meter = Meter::new();
     let file = fetch(paths, source, Route::Environment, &mut |transfer| meter.show(transfer))?;
-    call(paths, Step::Install, &file, &mut |transfer| meter.show(transfer))?;
+    install_image(paths, &file, false, &mut |transfer| meter.show(transfer))?;
     drop(meter);
     let (new, old) = (file.claim()?.version, RunningImage::read(paths).map(|image| image.version.to_string()));
     print_text(&format!(

@@ -6,18 +6,20 @@ use std::fs::{File, TryLockError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::upgrade::install::{Step, call, fetch};
+use crate::upgrade::install::{Step, call, fetch, install_image};
 use crate::upgrade::peers::{Peers, failed};
 use crate::upgrade::progress::Meter;
 use crate::upgrade::reboot::drain_and_reboot;
 use crate::upgrade::source::{Source, UpgradeFile};
 use base::logging::reason;
+use k3s::maintenance;
 use node::files::{self, Location};
 use node::http::{Route, is_proxied, server};
 use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths, clock, print_text};
 use upgrade::Version;
 use upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, REBOOT_TIMEOUT};
+use upgrade::lease::{Obstacle, Quorum, Reason, Urgency};
 use upgrade::manifest::Claim;
 use upgrade::rollout::{Phase, Plan, RemoteAction, Report};
 
@@ -35,6 +37,7 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
     let claims = files.iter().map(UpgradeFile::claim).collect::<Result<Vec<_>, _>>()?;
     let rollout = Rollout { peers: &Peers::open(paths)?, files: &files, claims: &claims };
     let plan = rollout.plan(without)?;
+    super::legacy_signers::require_verifiable(paths, &files, &plan)?;
     for (name, why) in &plan.left_out {
         print_line(&format!("{name}: left out: {why}"))?;
     }
@@ -49,7 +52,10 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
              'k3s kubectl get pdb -A' on a server"
         ),
     }
-    rollout.run(plan, without).map_err(|stop| stop.failure)
+
+    let result = rollout.run(plan, without);
+    maintenance::release(paths, Reason::Image);
+    result.map_err(|stop| stop.failure)
 }
 
 /// Prints a line.
@@ -154,7 +160,7 @@ impl Rollout<'_> {
                     if let RemoteAction::Install { version, .. } = &request
                         && recorded.replace(node.clone()).as_ref() != Some(&node)
                     {
-                        version.parse().iter().for_each(|version| self.record(&node, version));
+                        version.parse().iter().try_for_each(|version| self.begin_turn(&node, version, without))?;
                     }
                     self.answer(&node, request, &mut meter)
                 }
@@ -164,7 +170,10 @@ impl Rollout<'_> {
                 }
                 Action::Drain(name) => Event::Kubernetes(k3s::drain_remote(paths, config, &name, DRAIN_TIMEOUT)),
                 Action::Uncordon => Event::Kubernetes(k3s::uncordon_drained(paths, config).map(|()| String::new())),
-                Action::UpgradeSelf(file) => return self.upgrade_own(&self.files[file], &self.claims[file].version),
+                Action::UpgradeSelf(file) => {
+                    self.begin_turn(&self.peers.own.name, &self.claims[file].version, without)?;
+                    return self.upgrade_own(&self.files[file], &self.claims[file].version);
+                }
                 Action::End(result) => {
                     let cause = coordinator.cause().unwrap_or_default().to_owned();
                     return result.map_err(|text| Stop { cause, failure: failed(&text) });
@@ -174,13 +183,27 @@ impl Rollout<'_> {
         }
     }
 
-    /// Records in the ledgers that the owner upgrades `node`. If it does not return, no channel repeats the version.
-    fn record(&self, node: &str, version: &Version) {
-        if !self.peers.is_unattended {
-            let mut ledger = upgrade_state::ledger(self.peers.paths).ledger;
-            ledger.begin(node, version, clock::now());
-            self.peers.share_with_all(&ledger);
+    /// Takes the lease for the owner's upgrade of `node`, and records that in the ledgers. If the machine does not return,
+    /// no channel repeats the version. A channel's keeper has done both.
+    fn begin_turn(&self, node: &str, version: &Version, without: &[String]) -> Result<(), Failure> {
+        let Peers { paths, own, is_unattended: false, .. } = self.peers else { return Ok(()) };
+        maintenance::await_turn(paths, &own.config, Reason::Image)
+            .map_err(|obstacle| failed(&format!("{obstacle}; run the same command again to go on")))?;
+
+        let is_needed = self.peers.is_needed_by_etcd(node) == Some(true);
+        let quorum = Quorum { servers: k3s::etcd::quorum::count_servers(paths), is_needed };
+        // An owner who leaves nodes out has seen that they are down, and insists.
+        if !quorum.allows(if without.is_empty() { Urgency::Owner } else { Urgency::Overdue }) {
+            return Err(failed(&format!("{node}: {}, and run the same command again", Obstacle::Quorum)));
         }
+        if is_needed {
+            log::warn!("{node}: etcd cannot spare this server, so the API of Kubernetes stops during its reboot");
+        }
+
+        let mut ledger = upgrade_state::ledger(paths).ledger;
+        ledger.begin(node, version, clock::now());
+        self.peers.share_with_all(&ledger);
+        Ok(())
     }
 
     /// Returns the URL from which other nodes download the file. Unless that is the plain http URL of the command, this
@@ -214,9 +237,8 @@ impl Rollout<'_> {
     fn upgrade_own(&self, upgrade: &UpgradeFile, version: &Version) -> Result<(), Stop> {
         let Peers { paths, own, is_unattended, .. } = self.peers;
         let name = &own.name;
-        self.record(name, version);
         let mut meter = Meter::of(name);
-        call(paths, Step::Install, upgrade, &mut move |transfer| meter.show(transfer))?;
+        install_image(paths, upgrade, *is_unattended, &mut move |transfer| meter.show(transfer))?;
         let started = Instant::now();
         let announce = |drained: Option<String>| {
             let drained = drained.map(|outcome| format!("{name}: {outcome} ({} s)", started.elapsed().as_secs()));

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::history::{Cluster, History, Refusal};
-use super::link::{Key, Link, MAX_ENDED, MAX_SIGNERS, Statement, digest_of, signers_of};
+use super::link::{Key, Link, MAX_ENDED, MAX_SIGNERS, Statement, digest_of, key_tag, only_ed25519, signers_of};
 use super::view::View;
 use crate::config::change::{Procedure, Proof, SharedTrial, State};
-use crate::config::difference::Difference;
+use crate::config::difference::{Difference, changed_keys};
 use config::shared_config::{self, Layer};
 use config::{NodeYaml, inherited, joined};
 use upgrade::ssh_format;
+use upgrade::ssh_signature::SshSignature;
 
 /// A checked file that waits for its signature.
 pub struct Draft {
@@ -66,12 +67,13 @@ impl Draft {
                 .to_owned());
         }
         let listed = signers_of(content);
-        if listed.len() > MAX_SIGNERS {
+        let ed25519 = only_ed25519(&listed).len();
+        if ed25519 > MAX_SIGNERS {
             return Err(format!("it has more than {MAX_SIGNERS} keys of the type ed25519; remove some"));
         }
         let signers: BTreeSet<Key> = history.trusted(state.confirmed()).intersection(&listed).copied().collect();
         if signers.is_empty() {
-            return Err("it keeps no ed25519 key that may log in now, so none could sign it; add the new key first, \
+            return Err("it keeps no SSH key that may log in now, so none could sign it; add the new key first, \
                         and remove the old one in a second version"
                 .to_owned());
         }
@@ -90,7 +92,7 @@ impl Draft {
             match &rival.refusal {
                 Refusal::Concurrent { removed, branch } => match removed.intersection(&listed).next() {
                     Some(key) => {
-                        let (version, key) = (&rival.version, ssh_format::line_of_key(&key.0));
+                        let (version, key) = (&rival.version, ssh_format::name_of_key(&key.0));
                         return Err(format!("the concurrent version {version} has removed {key}; remove it here, too"));
                     }
                     None => ends.extend(branch.iter().enumerate()),
@@ -102,9 +104,11 @@ impl Draft {
         // If not all fit, the versions that the peers have now come first.
         ends.sort();
         untrusted.sort();
+        let room = MAX_ENDED - (listed.len() - ed25519);
+        let file_digest = digest_of(&file);
         let mut ended = BTreeSet::new();
         for (_, digest) in ends.into_iter().chain(untrusted) {
-            ended.extend((ended.len() < MAX_ENDED).then_some(*digest));
+            ended.extend((ended.len() < room && !digest.0.starts_with(key_tag(&file_digest))).then_some(*digest));
         }
         let head = history.head();
         let statement = Statement {
@@ -113,7 +117,7 @@ impl Draft {
             parent: head.map(Link::digest),
             ends: ended,
             signers: listed,
-            file: digest_of(&file),
+            file: file_digest,
         };
         let shared = Difference::between(&current_file(history, state), content);
         let own = Difference::between(&state.effective_with(state.confirmed()), &merged);
@@ -121,6 +125,21 @@ impl Draft {
         let is_risky = shared.can_cut_off || own.can_cut_off || head.is_none() || !statement.ends.is_empty();
         let procedure = if is_risky { Procedure::Try } else { Procedure::Store };
         Ok(Draft { file, statement, signers, shared, own, procedure })
+    }
+
+    /// The statement that an older machine makes of the same file.
+    fn older_statement(&self) -> Statement {
+        Statement { signers: only_ed25519(&self.statement.signers), ..self.statement.clone() }
+    }
+
+    /// The version with this signature, which may be of the statement of an older machine.
+    pub fn signed(&self, signature: SshSignature) -> Link {
+        let older = Link::new(self.older_statement(), signature.clone());
+        if older.is_well_formed() && older.is_authentic() {
+            older
+        } else {
+            Link::new(self.statement.clone(), signature)
+        }
     }
 
     /// Publishes the signed version, or begins its trial, which ends at `deadline`. Afterwards the caller stores
@@ -136,13 +155,13 @@ impl Draft {
         cluster: &Cluster,
         deadline: u64,
     ) -> Result<(), String> {
-        if link.statement != self.statement || !link.is_authentic() {
+        if link.statement != self.statement && link.statement != self.older_statement() || !link.is_authentic() {
             return Err(
                 "its signature is for another file, or an earlier state of the cluster; sign it again".to_owned()
             );
         }
         if !self.signers.contains(&link.signer) {
-            let key = ssh_format::line_of_key(&link.signer.0);
+            let key = ssh_format::name_of_key(&link.signer.0);
             return Err(format!("{key} may not log in here, or is not in the file; sign with a key that is both"));
         }
         let accepted = with_own(history, &link, &self.file, state, cluster)?;
@@ -151,6 +170,13 @@ impl Draft {
             Procedure::Try => {
                 let trial = SharedTrial { link, layer: Layer::new(&self.file), proof: Proof::Owner };
                 state.begin_shared_trial(trial, deadline);
+
+                // An older machine knows no stop, so the owner has to try a new firewall or password all the same.
+                let changed = changed_keys(history.chain().file.as_bytes(), self.file.as_bytes());
+                let needs_trial = changed.iter().any(|key| key.starts_with("firewall") || key.starts_with("login"));
+                if accepted.stop().is_some() && !needs_trial {
+                    state.try_only_keys();
+                }
             }
         }
         Ok(())
@@ -165,15 +191,23 @@ impl Draft {
 pub fn confirm(history: &mut History, state: &mut State, cluster: &Cluster) -> Result<(), String> {
     let SharedTrial { link, layer, .. } = state.shared_trial().cloned().ok_or("no cluster.yaml is on trial")?;
     *history = with_own(history, &link, &layer.file, state, cluster)?;
-    history.keep(link, layer.clone());
-    state.stored_shared(Some(layer));
+
+    // The trial has left k3s alone. A version that concerns k3s stays pending, and this machine takes its turn.
+    let whole = shared_config::effective(state.confirmed(), Some(&layer));
+    if Difference::between(state.effective(), &whole).restarts_k3s() || history.stop().is_some() {
+        state.stored_shared(state.shared().cloned());
+    } else {
+        history.keep(link, layer.clone());
+        state.stored_shared(Some(layer));
+    }
+    state.follow_keys(history);
     Ok(())
 }
 
 /// The history with a version of this machine, which is judged like that of a peer.
 fn with_own(history: &History, link: &Link, file: &str, state: &State, cluster: &Cluster) -> Result<History, String> {
     let mut changed = history.clone();
-    match changed.accept(history.extended(link, file), cluster, state.confirmed()) {
+    match changed.accept_since(None, history.extended(link, file), cluster, state.confirmed()) {
         Ok(()) => Ok(changed),
         Err(_) => Err("another version has arrived meanwhile; repeat 'node-agent config edit --all'".to_owned()),
     }

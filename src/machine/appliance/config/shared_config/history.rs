@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::keys::{Origin, SharedKeys};
 use super::link::{Digest, Key, Link, MAX_ENDED, digest_of, signers_of};
+use super::stop::Stop;
 use config::shared_config::{Layer, MAX_FILE_BYTES};
 use config::{NodeYaml, inherited};
 
@@ -76,11 +78,25 @@ pub struct History {
     attempts: u32,
     /// Whether a stick has replaced the logins since the newest version arrived.
     is_repaired: bool,
+    /// The failure that stops the newest version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stop: Option<Stop>,
+    /// What node.yaml recorded when the newest version arrived, if that had a higher serial: a fork may be shorter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    outvoted: Option<Origin>,
 }
 
 impl Default for History {
     fn default() -> History {
-        History { format: FORMAT, chain: Chain::default(), in_force: None, attempts: 0, is_repaired: false }
+        History {
+            format: FORMAT,
+            chain: Chain::default(),
+            in_force: None,
+            attempts: 0,
+            is_repaired: false,
+            stop: None,
+            outvoted: None,
+        }
     }
 }
 
@@ -133,6 +149,41 @@ impl History {
         self.is_repaired
     }
 
+    /// The SSH keys that may log in; `None` if those of node.yaml do.
+    pub fn keys(&self) -> Option<SharedKeys> {
+        let origin = Origin::of(self.head().filter(|_| !self.is_repaired)?);
+        Some(SharedKeys { origin, lines: NodeYaml::parse(self.chain.file.as_bytes()).login.keys })
+    }
+
+    /// Forgets the chain if the node.yaml `own` has the keys of a later version, which the disk did not take.
+    pub fn forget_if_outdated(&mut self, own: &[u8]) {
+        if !self.is_repaired && self.later_origin(own).is_some_and(|origin| Some(origin) != self.outvoted) {
+            self.chain = Chain::default();
+            self.withdraw_old_keys();
+        }
+    }
+
+    fn later_origin(&self, own: &[u8]) -> Option<Origin> {
+        let head = &self.head()?.statement;
+        Origin::recorded(own).filter(|origin| origin.cluster == head.cluster && origin.serial > head.serial)
+    }
+
+    /// The version of this cluster that the machine has had, if it has none now.
+    pub fn lost(&self, cluster: &Cluster, own: &[u8]) -> Option<Origin> {
+        if self.head().is_some() && !self.has_moved(cluster) {
+            return None;
+        }
+        Origin::recorded(own).filter(|origin| cluster.lineage.contains(&origin.cluster))
+    }
+
+    /// An older image takes the keys of the file in force. If they are outdated, it has to take those of node.yaml.
+    fn withdraw_old_keys(&mut self) {
+        let keys = |file: &str| NodeYaml::parse(file.as_bytes()).login.keys;
+        if let Some(InForce { layer, .. }) = self.in_force.as_mut().filter(|it| it.layer.file != self.chain.file) {
+            layer.replaces_keys &= keys(&layer.file) == keys(&self.chain.file);
+        }
+    }
+
     /// Whether the machine has left the cluster of its versions. They stay in force, so that its logins stay.
     pub fn has_moved(&self, cluster: &Cluster) -> bool {
         self.head().is_some_and(|head| !cluster.lineage.contains(&head.statement.cluster))
@@ -146,7 +197,13 @@ impl History {
     /// The keys that may sign the next version. `own` is the machine's node.yaml. A key is void as soon as its removal
     /// is known, even while that version waits for its turn.
     pub fn trusted(&self, own: &[u8]) -> BTreeSet<Key> {
-        self.head().filter(|_| !self.is_repaired).map_or_else(|| signers_of(own), |head| head.statement.signers.clone())
+        let Some(head) = self.head().filter(|_| !self.is_repaired) else { return signers_of(own) };
+
+        // A statement by an older machine lacks the keys of other kinds. Each step asks, so most files are not parsed.
+        let file = &self.chain.file;
+        let may_lack =
+            head.statement.other_signers() == 0 && ["ssh-rsa", "ecdsa-", "sk-ssh-"].iter().any(|it| file.contains(it));
+        if may_lack { signers_of(file.as_bytes()) } else { head.statement.signers.clone() }
     }
 
     /// Whether this version is one of the chain, or one that the chain has replaced.
@@ -162,8 +219,22 @@ impl History {
     /// # Errors
     /// Why the machine keeps its own chain.
     pub fn accept(&mut self, chain: Chain, cluster: &Cluster, own: &[u8]) -> Result<(), Refusal> {
-        self.judge(&chain, cluster, own)?;
+        self.accept_since(self.lost(cluster, own), chain, cluster, own)
+    }
+
+    /// Like [`History::accept`]. A first chain must not be older than `lost`.
+    pub(super) fn accept_since(
+        &mut self,
+        lost: Option<Origin>,
+        chain: Chain,
+        cluster: &Cluster,
+        own: &[u8],
+    ) -> Result<(), Refusal> {
+        self.judge(&chain, cluster, own, lost)?;
         (self.chain, self.attempts, self.is_repaired) = (chain, 0, false);
+        self.stop.take_if(|stop| !stop.applies(&self.chain.links, &self.chain.file));
+        self.outvoted = self.later_origin(own);
+        self.withdraw_old_keys();
         Ok(())
     }
 
@@ -178,9 +249,27 @@ impl History {
         self.attempts = self.attempts.saturating_add(1);
     }
 
+    /// Records that the last trial has ended before it could show anything.
+    pub(super) fn forget_attempt(&mut self) {
+        self.attempts = self.attempts.saturating_sub(1);
+    }
+
+    /// The failure that stops the newest version.
+    pub fn stop(&self) -> Option<&Stop> {
+        self.stop.as_ref()
+    }
+
+    /// Records a failure, here or on a peer, if it is the first one that stops the newest version.
+    pub(super) fn record_stop(&mut self, stop: &Stop) {
+        if self.stop.is_none() && stop.applies(&self.chain.links, &self.chain.file) {
+            self.stop = Some(stop.clone());
+        }
+    }
+
     /// Records that an accepted version is in force.
     pub(super) fn keep(&mut self, link: Link, layer: Layer) {
         (self.in_force, self.attempts) = (Some(InForce { link, layer }), 0);
+        self.withdraw_old_keys();
     }
 
     /// Lets the SSH keys of a repair file count, until one of them signs a later version. A file that has no keys, or
@@ -198,7 +287,7 @@ impl History {
     }
 
     /// Decides whether a chain replaces the machine's own.
-    fn judge(&self, chain: &Chain, cluster: &Cluster, own: &[u8]) -> Result<(), Refusal> {
+    fn judge(&self, chain: &Chain, cluster: &Cluster, own: &[u8], lost: Option<Origin>) -> Result<(), Refusal> {
         let head = self.head().filter(|_| !self.has_moved(cluster));
         let max_serial = head.map_or(MAX_FIRST_SERIAL, |head| head.statement.serial.saturating_add(MAX_SERIAL_GAP));
         let tip = chain.links.last().filter(|tip| tip.statement.serial <= max_serial && self.is_intact(chain));
@@ -211,7 +300,10 @@ impl History {
         }
         let offer = Offer::new(self, &chain.links, tip, self.trusted(own));
         match head {
-            None => offer.as_first_chain(inherited::version(own).as_deref()),
+            None => {
+                offer.as_first_chain(lost.map(|origin| origin.full_name()).as_deref())?;
+                offer.as_first_chain(inherited::version(own).as_deref())
+            }
             Some(head) if offer.ancestor.is_some_and(|it| it.is_same(head)) => offer.as_continuation(head),
             Some(head) => offer.as_fork(head),
         }
@@ -228,9 +320,9 @@ impl History {
             && links.iter().all(Link::is_well_formed)
             && links.windows(2).all(follows)
             && links.iter().all(|link| self.chain.links.contains(link) || link.is_authentic())
-            && links.last().is_some_and(|tip| {
-                tip.statement.file == digest_of(file) && tip.statement.signers == signers_of(file.as_bytes())
-            })
+            && links
+                .last()
+                .is_some_and(|tip| tip.statement.file == digest_of(file) && tip.statement.lists_signers_of(file))
     }
 }
 

@@ -8,6 +8,9 @@
 pub mod authoring;
 pub mod follower;
 pub mod history;
+pub mod keys;
 pub mod link;
 pub mod peers;
+pub mod stop;
+mod turn;
 pub mod view;

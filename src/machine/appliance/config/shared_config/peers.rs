@@ -1,16 +1,36 @@
 //! The messages about cluster.yaml between two nodes, and what a machine knows of each peer.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use super::history::{Chain, Refusal};
+use super::history::{Chain, Cluster, Refusal};
 use super::link::{Digest, Link};
+use super::stop::Stop;
+use k3s_policy::Role;
 
-/// A peer may hold this machine up for this long. That covers a trial with k3s, and its rollback.
-pub const TURN_TIMEOUT_SECS: u64 = 1200;
-/// A peer that wanted a turn and is silent may be in a trial that has cut it off. It is awaited for this long.
+/// A busy peer is awaited for this long. After that only its lease counts.
+const TURN_TIMEOUT_SECS: u64 = 1200;
+/// A machine of 0.2.0 takes no lease. If it has wanted a turn and is silent, it is awaited for this long.
 const SILENT_TURN_TIMEOUT_SECS: u64 = 600;
-/// Any other living peer that is silent may be restarting its agent. It is awaited for this long.
-const SILENCE_TIMEOUT_SECS: u64 = 60;
+
+/// What the machine and its peers are like now.
+pub struct Facts<'a> {
+    /// The time, in seconds since boot.
+    pub now: u64,
+    /// Its name.
+    pub name: &'a str,
+    /// Its cluster.
+    pub cluster: &'a Cluster,
+    /// The other members, by their ids.
+    pub peers: &'a BTreeMap<String, Peer>,
+    /// Whether its image is on trial.
+    pub may_roll_back: bool,
+    /// The role of its k3s, if it runs one.
+    pub k3s: Option<Role>,
+    /// Says why its k3s cannot take a merged node.yaml.
+    pub judge_k3s: &'a dyn Fn(&[u8]) -> Result<(), String>,
+}
 
 /// A request to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -37,9 +57,40 @@ pub struct Report {
     pub head: Option<Link>,
     /// Its part in the taking of turns.
     pub phase: Phase,
+    /// Its place in the order of the turns. A machine of 0.2.0 has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rank: Option<Rank>,
+    /// The failure that stops its newest version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop: Option<Stop>,
 }
 
-/// Machines take turns by Burns's algorithm: each publishes its claim before it polls the others.
+/// The order in which machines try a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub enum Rank {
+    /// Its trial has ended without a verdict. The version may have crashed it.
+    Interrupted,
+    /// It is a server, and Kubernetes supports no kubelet that is newer than the servers.
+    Server,
+    /// It is an agent.
+    Agent,
+    /// It has no working k3s, so its trial shows least.
+    Other,
+}
+
+impl Rank {
+    /// The rank of a machine whose working k3s has this role, after this many trials.
+    pub(super) fn of(k3s: Option<Role>, attempts: u32) -> Rank {
+        match k3s {
+            _ if attempts > 0 => Rank::Interrupted,
+            Some(Role::Server) => Rank::Server,
+            Some(Role::Agent) => Rank::Agent,
+            None => Rank::Other,
+        }
+    }
+}
+
+/// How far a machine is with its turn. Machines of 0.2.0 exclude each other by this alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Phase {
     /// It wants no turn.
@@ -47,7 +98,7 @@ pub enum Phase {
     Idle,
     /// It waits for a turn.
     Waiting,
-    /// It takes the turn if its next poll finds no other claim.
+    /// It is of 0.2.0, and takes the turn if its next poll finds no other claim.
     Claiming,
     /// It tries a change, or its k3s restarts.
     Busy,
@@ -60,8 +111,6 @@ pub struct Peer {
     pub name: String,
     /// Whether gossip shows it as alive.
     pub is_alive: bool,
-    /// Whether its tunnel is up.
-    pub is_connected: bool,
 }
 
 /// What a machine has learnt from one peer. Each peer has only this one place, so none displaces another.
@@ -81,8 +130,6 @@ pub(super) struct Contact {
     pub refusal: Option<Refusal>,
     /// Whether that refusal is about the present state of this machine.
     pub is_judged: bool,
-    /// How long it has kept this machine from trying the pending version.
-    pub blocked_secs: u64,
 }
 
 impl Contact {
@@ -94,19 +141,14 @@ impl Contact {
         self.report.is_some() && self.silent_since.is_none()
     }
 
-    /// The phase that this machine has to assume.
-    pub fn assumed_phase(&self, now: u64, is_alive: bool) -> Phase {
-        let reported = self.report.as_ref().map_or(Phase::Idle, |report| report.phase);
-        let timeout = match reported {
-            Phase::Idle if is_alive => SILENCE_TIMEOUT_SECS,
-            Phase::Idle => 0,
-            _ => SILENT_TURN_TIMEOUT_SECS,
-        };
+    /// Whether it has its turn, as far as its reports show.
+    pub fn is_in_turn(&self, now: u64) -> bool {
+        let Some((report, since)) = self.report.as_ref().zip(self.busy_since) else { return false };
+        // The lease of a living peer may be free although its answer, with the failure of its trial, has got lost.
+        let owes_verdict = report.phase == Phase::Busy && self.unanswered_since.is_some();
         match self.silent_since {
-            _ if self.blocked_secs >= TURN_TIMEOUT_SECS => Phase::Idle,
-            None => reported,
-            Some(since) if now < since + timeout => Phase::Busy,
-            Some(_) => Phase::Idle,
+            Some(silent) => (report.rank.is_none() || owes_verdict) && now < silent + SILENT_TURN_TIMEOUT_SECS,
+            None => report.phase != Phase::Waiting && now < since + TURN_TIMEOUT_SECS,
         }
     }
 }

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::history::Refusal;
 use findings::{Finding, Kind};
+use upgrade::lease;
 
 /// A peer's version that this machine does not take.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -23,10 +24,12 @@ pub enum Obstacle {
     Turn,
     /// The image is on trial.
     TrialBoot,
-    /// A machine has its turn in an upgrade.
-    Upgrade,
-    /// Its trial has failed.
-    RolledBack,
+    /// The maintenance lease was refused.
+    Lease(lease::Obstacle),
+    /// It cannot be tried now, for this cause.
+    Postponed(String),
+    /// A trial has failed, here or on another machine, as this text says.
+    Stopped(String),
     /// It has these mistakes together with this machine's node.yaml.
     Mistakes(String),
 }
@@ -38,8 +41,6 @@ pub struct View {
     pub pending: Option<(String, Obstacle)>,
     /// The refused versions of peers.
     pub rivals: Vec<Rival>,
-    /// The name of a peer that has its turn, or waits for it.
-    pub busy: Option<String>,
     /// The living peers that have not answered for a long time.
     pub silent: Vec<String>,
     /// Whether the versions are of a cluster that this machine has left.
@@ -81,28 +82,36 @@ impl View {
         ))
     }
 
-    /// The text about a version that does not work on this machine, if there is one.
-    pub fn failure(&self) -> Option<String> {
-        let cause = match self.pending.as_ref()? {
-            (_, Obstacle::Turn | Obstacle::TrialBoot | Obstacle::Upgrade) => return None,
-            (version, Obstacle::RolledBack) => format!(
-                "{version} was rolled back, and is tried again later: this machine lost its peers, its k3s or its power"
-            ),
-            (version, Obstacle::Mistakes(text)) => format!("{version} does not go with this node.yaml: {text}"),
+    /// Why the newest version is not in force here.
+    fn delay(&self) -> Option<Finding> {
+        let (version, obstacle) = self.pending.as_ref()?;
+        let text = |rest: &str| format!("cluster.yaml {version} {rest}");
+        let note = |rest: &str| Finding::note(Kind::SharedConfig, text(rest)).with_key("waiting");
+        let blocked = |rest: &str| Finding::warning(Kind::SharedConfig, text(rest)).with_key("blocked");
+        let failure = |text: String, alternative: &str| {
+            Finding { text, ..Finding::warning(Kind::Rollback, "") }
+                .with_remedy(format!("correct it with 'node-agent config edit --all', or {alternative}"))
         };
-        Some(format!(
-            "cluster.yaml {cause}; correct it with 'node-agent config edit --all', or override it in node.yaml"
-        ))
+
+        Some(match obstacle {
+            Obstacle::Turn => note("is not in force yet: the machines take turns"),
+            Obstacle::TrialBoot => note("waits until the image is marked good"),
+            Obstacle::Lease(cause @ lease::Obstacle::Quorum) => blocked(&format!("waits: {cause}")),
+            Obstacle::Lease(cause) => note(&format!("waits while {cause}")),
+            Obstacle::Postponed(cause) => blocked(&format!("is tried again later: {cause}")),
+            Obstacle::Stopped(stop) => {
+                let text = format!("cluster.yaml was rolled back, and no further machine tries it: {stop}");
+                failure(text, "save it unchanged there for another try").with_key("stopped").cluster_wide()
+            }
+            Obstacle::Mistakes(mistakes) => {
+                failure(text(&format!("does not go with this node.yaml: {mistakes}")), "override it in node.yaml")
+                    .with_key("cluster.yaml")
+            }
+        })
     }
 
     /// What is wrong with cluster.yaml here, or holds it up.
     pub fn findings(&self) -> Vec<Finding> {
-        let waiting = self.pending.as_ref().and_then(|(version, obstacle)| match obstacle {
-            Obstacle::Turn => Some(format!("cluster.yaml {version} is not in force yet: the machines take turns")),
-            Obstacle::TrialBoot => Some(format!("cluster.yaml {version} waits until the image is marked good")),
-            Obstacle::Upgrade => Some(format!("cluster.yaml {version} waits while the machines are upgraded")),
-            _ => None,
-        });
         let unusable = self.rivals_that(|refusal| matches!(refusal, Refusal::Invalid | Refusal::OtherCluster));
         let unusable = unusable.map(|it| format!("cluster.yaml {it} is invalid, or of another cluster; it is ignored"));
         let silent = listed(self.silent.iter().cloned()).map(|names| {
@@ -121,8 +130,7 @@ impl View {
         let findings = [
             self.conflict().map(|text| Finding::warning(Kind::Config, text).with_key("concurrent").cluster_wide()),
             self.distrust().map(|text| Finding::warning(Kind::Config, text).with_key("refused").cluster_wide()),
-            self.failure().map(|text| Finding::warning(Kind::Rollback, text).with_key("cluster.yaml")),
-            waiting.map(|text| Finding::note(Kind::SharedConfig, text).with_key("waiting")),
+            self.delay(),
             unusable.map(|text| Finding::warning(Kind::SharedConfig, text).with_key("invalid").cluster_wide()),
             silent.map(|text| {
                 Finding::warning(Kind::SharedConfig, text)

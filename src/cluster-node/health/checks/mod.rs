@@ -1,0 +1,87 @@
+//! Runs the [checks](upgrade::checks) that every trial compares.
+
+mod login;
+mod network;
+
+use std::collections::BTreeSet;
+
+use crate::{Survey, sources};
+use appliance::config::probation::Examination;
+use config::Config;
+use findings::{Finding, Findings, Kind};
+use k3s::binary;
+use node::state::config_file;
+use node::{Paths, supervisor};
+use units::control::status::UnitStatus;
+use units::unit::UnitState;
+use upgrade::checks::{Check, Results};
+
+/// The result of a check; `None` if it does not apply.
+type Outcome = Option<Result<(), Finding>>;
+
+/// Runs all checks, or `only` these. It blocks for about a second, and for at most two minutes if nothing answers. It
+/// must not run within an async task.
+pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
+    let is_wanted = |check: &Check| only.is_none_or(|only| only.contains(check));
+    let config = config_file::load(paths);
+    let units = supervisor::fresh_status().unwrap_or_default().units;
+    let findings = Findings::from_iter(sources::unit_findings(paths, &units));
+
+    let mut results = Results::of_units(&units, &findings);
+    results.0.retain(|check, _| is_wanted(check));
+    if units.is_empty() {
+        let silence = Finding::error(Kind::Unit, "PID 1 does not answer; see 'initctl status'");
+        let expected = only.into_iter().flatten().filter(|check| matches!(check, Check::Unit(_)));
+        results.0.extend(expected.map(|check| (check.clone(), Err(silence.clone()))));
+    }
+
+    // Settings that do not load have not turned a feature off.
+    let with_config = |check: &dyn Fn(&Config) -> Outcome| match &config {
+        Ok(config) => check(config),
+        Err(failure) => Some(Err(Finding::error(Kind::InvalidConfig, &failure.text).with_key(""))),
+    };
+    let mesh_fault = || {
+        let findings = Survey::without_kubernetes(paths, config.as_ref()).findings;
+        findings.errors().find(|it| matches!(it.kind, Kind::Agent | Kind::Mesh | Kind::Tunnel)).cloned()
+    };
+    let unit = |name: &str| units.iter().find(|unit| unit.name == name && unit.state != UnitState::Off);
+    let checks: [(Check, &dyn Fn() -> Outcome); 7] = [
+        (Check::Address, &|| Some(network::address())),
+        (Check::K3sSupply, &|| k3s_supply(paths)),
+        (Check::Login, &|| login::check(paths, &units)),
+        (Check::Peer, &|| Some(network::peer(paths).map_err(|silence| mesh_fault().unwrap_or(silence)))),
+        (Check::Kubernetes, &|| with_config(&|config| kubernetes(paths, config, unit("k3s")?))),
+        (Check::PodTraffic, &|| with_config(&|config| unit("k3s").and_then(|_| network::pods(paths, config)))),
+        (Check::Channel, &|| with_config(&|config| network::channel(paths, config))),
+    ];
+
+    let wanted = checks.into_iter().filter(|(check, _)| is_wanted(check));
+    results.0.extend(wanted.filter_map(|(check, run)| Some((check, run()?))));
+    results
+}
+
+/// Like [`run`], with the further facts by which a change of settings is judged.
+pub fn examine(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Examination {
+    let (switch, results) = (binary::switch(paths), run(paths, only));
+    let findings = sources::unit_findings(paths, &supervisor::fresh_status().unwrap_or_default().units);
+    let k3s_failure = findings.into_iter().find(|finding| finding.key == "k3s").map(|finding| finding.text);
+    Examination { results, k3s_failure, switch }
+}
+
+fn k3s_supply(paths: &Paths) -> Outcome {
+    let lack = paths.appliance_json().exists().then(|| binary::supply(paths).shortfall(binary::demand(paths)))?;
+    let lack = lack.or_else(|| k3s::built_in_refusal(paths));
+    Some(lack.map_or(Ok(()), |message| Err(Finding::error(Kind::K3sBinary, message))))
+}
+
+fn kubernetes(paths: &Paths, config: &Config, unit: &UnitStatus) -> Outcome {
+    let condition = config.is_k3s_enabled().then(|| k3s::condition(paths, config, false))?;
+    match condition {
+        Some(condition) if condition.off => None,
+        Some(condition) if condition.ready == Some(true) && unit.state == UnitState::Up => Some(Ok(())),
+        _ => {
+            let text = format!("k3s is {}, and this node is not Ready; see 'initctl logs k3s'", unit.state.word());
+            Some(Err(condition.and_then(|it| it.finding()).unwrap_or_else(|| Finding::error(Kind::K3s, text))))
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The checks of the network: an address, a peer, a pod and the channel.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use cluster::Status;
+use config::Config;
+use findings::{Finding, Kind};
+use node::Paths;
+use node::health::current;
+use node::http::{Route, open_url};
+use node::probe::path_mtu;
+use sys::socket::address::addresses;
+use upgrade::channel::{INDEX_NAME, MAX_INDEX_BYTES, file_url, parse_index};
+
+/// The number of peers or pods that get a ping.
+const MAX_TARGETS: usize = 32;
+const CHANNEL_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) fn address() -> Result<(), Finding> {
+    let is_local = |address: &IpAddr| match address {
+        IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local(),
+        IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local(),
+    };
+    if addresses().iter().any(|(name, address)| name != "lo" && !is_local(address)) {
+        return Ok(());
+    }
+    Err(Finding::error(Kind::Network, "it has no address; check the cable, the DHCP server and the card's driver"))
+}
+
+/// A node without peers fails too: after a boot without a network it may know of none.
+pub(super) fn peer(paths: &Paths) -> Result<(), Finding> {
+    let answers = current::read(paths).is_ok_and(|mut document| {
+        document.peers.sort_by_key(|peer| !peer.connected);
+        let living = document.peers.iter().filter(|peer| peer.status == Status::Alive.word());
+        any_answers(Some(document.own.address), living.filter_map(|peer| peer.address))
+    });
+    let silence = || Finding::error(Kind::Tunnel, "no peer answers through the mesh; see 'node-agent status'");
+    answers.then_some(()).ok_or_else(silence)
+}
+
+/// It does not apply to a node without a ready pod in the pod network.
+pub(super) fn pods(paths: &Paths, config: &Config) -> Option<Result<(), Finding>> {
+    let text = match config.is_k3s_enabled().then(|| k3s::evidence::pod_addresses(paths, config))? {
+        Ok(pods) if pods.is_empty() => return None,
+        Ok(pods) if any_answers(None, pods.iter().copied()) => return Some(Ok(())),
+        Ok(_) => "no pod of this node answers a ping".to_owned(),
+        Err(cause) => format!("unable to list the pods of this node: {cause}"),
+    };
+    Some(Err(Finding::error(Kind::K3s, text).with_remedy("see 'initctl logs k3s'")))
+}
+
+fn any_answers(source: Option<Ipv4Addr>, targets: impl Iterator<Item = Ipv4Addr>) -> bool {
+    node::runtime().is_ok_and(|runtime| runtime.block_on(path_mtu::any_answers(source, targets.take(MAX_TARGETS))))
+}
+
+pub(super) fn channel(paths: &Paths, config: &Config) -> Option<Result<(), Finding>> {
+    let url = file_url(config.upgrade().channel?, INDEX_NAME);
+    let (paths, (sender, receiver)) = (paths.clone(), mpsc::channel());
+
+    // A download waits minutes for a silent server, so its thread is left to end by itself.
+    drop(thread::Builder::new().spawn(move || sender.send(read_index(&paths, &url))));
+    let read = receiver.recv_timeout(CHANNEL_TIMEOUT).unwrap_or_else(|_| Err("no answer; check its server".to_owned()));
+    Some(read.map_err(|cause| Finding::warning(Kind::Upgrade, format!("unable to read the channel: {cause}"))))
+}
+
+fn read_index(paths: &Paths, url: &str) -> Result<(), String> {
+    let mut stream = open_url(paths, url, Route::Environment)?;
+    let (mut index, mut buffer) = (Vec::new(), [0; 1024]);
+    loop {
+        let count = (stream.read)(&mut buffer)?;
+        index.extend(buffer.iter().take(count));
+        if count == 0 || index.len() as u64 > MAX_INDEX_BYTES {
+            return parse_index(&index).map(drop);
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! Judges a change of k3s against what the node's data last ran with. `node-agent config`, a machine's switch to
+//! another binary, and each start of k3s all ask [`judge`].
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::role::Role;
+use crate::settings::configuration::ExtraConfig;
+use crate::version::Version;
+
+/// The option of k3s that moves the pods' traffic out of the mesh. It is also the name of its override.
+pub const FLANNEL_EXTERNAL_IP: &str = "flannel-external-ip";
+/// What [`FLANNEL_EXTERNAL_IP`] does.
+pub const FLANNEL_HARM: &str = "sends the pods' traffic outside the mesh, unencrypted";
+const SECRETS_ENCRYPTION: &str = "secrets-encryption";
+/// An override names one minor version, so a forgotten one does not cover the next upgrade.
+const VERSION_OVERRIDE: &str = "version-1.";
+
+/// The snapshot that a server saves before it first runs a new minor version.
+pub const MINOR_SNAPSHOT: &str = "/var/lib/rancher/k3s/server/db/before-minor-upgrade.db";
+/// The same for a patch release, which must not replace the way back from a minor version.
+pub const PATCH_SNAPSHOT: &str = "/var/lib/rancher/k3s/server/db/before-patch-upgrade.db";
+
+/// The first k3s with etcd 3.5.26. Without that step, etcd 3.6 of k3s 1.34 can bring removed members back.
+const ETCD_STEP: Version = Version { minor: 33, patch: 7, revision: 3 };
+
+/// The part of a k3s and of its options that cannot change freely.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Setup {
+    /// The version; `None` if it is unknown.
+    pub version: Option<Version>,
+    /// Whether `secrets-encryption` is on.
+    pub secrets_encryption: bool,
+    /// Whether `flannel-external-ip` is on.
+    pub flannel_external_ip: bool,
+}
+
+impl Setup {
+    /// The setup of a k3s with these options.
+    pub fn new(version: Option<Version>, options: &ExtraConfig) -> Setup {
+        // These are the words that Go takes for true.
+        let is_true = |text: &str| ["true", "t", "1"].iter().any(|word| word.eq_ignore_ascii_case(text));
+        let is_on = |key| options.get(key).is_some_and(|value| is_true(value.to_string().trim_matches('"')));
+        Setup {
+            version,
+            secrets_encryption: is_on(SECRETS_ENCRYPTION),
+            flannel_external_ip: is_on(FLANNEL_EXTERNAL_IP),
+        }
+    }
+
+    /// The record for data that ran with `last`, and now runs with this setup. `flannel-external-ip` stays allowed,
+    /// because the trial of its removal may be rolled back. A broken binary that names no version erases none.
+    #[must_use]
+    pub fn after(self, last: Setup) -> Setup {
+        Setup {
+            version: self.version.or(last.version),
+            flannel_external_ip: self.flannel_external_ip || last.flannel_external_ip,
+            ..self
+        }
+    }
+}
+
+/// The state of a server's `cred/encryption-config.json`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EncryptionKeys {
+    /// There is no such file, so k3s would draw a key for this server alone.
+    Missing,
+    /// The servers share the file, and write Secrets in plain text.
+    Idle,
+    /// Secrets are encrypted.
+    InUse,
+}
+
+impl EncryptionKeys {
+    /// The state for this content of the file. Kubernetes writes with the first provider.
+    pub fn parse(content: &str) -> EncryptionKeys {
+        let file: Value = serde_json::from_str(content).unwrap_or_default();
+        match file.pointer("/resources/0/providers/0/identity") {
+            _ if content.is_empty() => EncryptionKeys::Missing,
+            Some(Value::Object(_)) => EncryptionKeys::Idle,
+            _ => EncryptionKeys::InUse,
+        }
+    }
+}
+
+/// A change of k3s on one node.
+#[derive(Clone, Debug)]
+pub struct Transition {
+    /// The node's role.
+    pub role: Role,
+    /// What its data last ran with; `None` without data, or without a record.
+    pub last: Option<Setup>,
+    /// What is to run.
+    pub new: Setup,
+    /// The state of its keys for Secrets.
+    pub keys: EncryptionKeys,
+    /// The oldest version of the other servers that have answered.
+    pub oldest_server: Option<Version>,
+    /// The names in `k3s.ignore`.
+    pub ignored: BTreeSet<String>,
+}
+
+/// Why a change must not happen. Each text names the next step, or the override.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Objection {
+    /// It is allowed once the other servers are upgraded.
+    ServersFirst(String),
+    /// It is allowed only together with a restore of etcd.
+    NeedsRestore(String),
+    /// It is not allowed.
+    Refused(String),
+}
+
+impl Objection {
+    /// The cause and the remedy.
+    pub fn text(&self) -> &str {
+        let (Objection::ServersFirst(text) | Objection::NeedsRestore(text) | Objection::Refused(text)) = self;
+        text
+    }
+}
+
+impl Transition {
+    fn versions(&self) -> Option<(Version, Version)> {
+        self.last?.version.zip(self.new.version)
+    }
+
+    /// Whether the minor version rises. Only then does [`Transition::oldest_server`] matter.
+    pub fn is_minor_upgrade(&self) -> bool {
+        self.versions().is_some_and(|(old, new)| new.minor > old.minor)
+    }
+
+    /// The path of the snapshot that is due before the start.
+    pub fn snapshot(&self) -> Option<&'static str> {
+        self.versions().filter(|(old, new)| self.role == Role::Server && new > old)?;
+        Some(if self.is_minor_upgrade() { MINOR_SNAPSHOT } else { PATCH_SNAPSHOT })
+    }
+}
+
+/// Whether this name in `k3s.ignore` overrides an objection.
+pub fn is_override(name: &str) -> bool {
+    let is_version = name.strip_prefix(VERSION_OVERRIDE).is_some_and(|minor| minor.parse::<u32>().is_ok());
+    is_version || [SECRETS_ENCRYPTION, FLANNEL_EXTERNAL_IP].contains(&name)
+}
+
+/// Allows what runs already or has no record, patch releases, and the next minor version with the servers first.
+pub fn judge(change: &Transition) -> Result<(), Objection> {
+    if let Some(last) = change.last.filter(|_| change.role == Role::Server) {
+        judge_options(change, last)?;
+    }
+    change.versions().map_or(Ok(()), |(old, new)| judge_version(change, old, new))
+}
+
+fn judge_options(change: &Transition, last: Setup) -> Result<(), Objection> {
+    let refuse = |key: &str, cause: &str| match change.ignored.contains(key) {
+        true => Ok(()),
+        false => Err(Objection::Refused(format!("k3s.server.{key} {cause}, or add {key} to k3s.ignore"))),
+    };
+
+    if change.new.flannel_external_ip && !last.flannel_external_ip {
+        refuse(FLANNEL_EXTERNAL_IP, &format!("{FLANNEL_HARM}; remove it"))?;
+    }
+    match (last.secrets_encryption, change.new.secrets_encryption, change.keys) {
+        (false, true, EncryptionKeys::Missing) => refuse(
+            SECRETS_ENCRYPTION,
+            "would give each server a key of its own, which no snapshot has; follow k3s's procedure for a running \
+             cluster, which begins with 'k3s secrets-encrypt enable'",
+        ),
+        (true, false, EncryptionKeys::InUse) => refuse(
+            SECRETS_ENCRYPTION,
+            "is needed to read the stored Secrets; follow k3s's procedure, which begins with 'k3s secrets-encrypt \
+             disable'",
+        ),
+        _ => Ok(()),
+    }
+}
+
+fn judge_version(change: &Transition, old: Version, new: Version) -> Result<(), Objection> {
+    let name = format!("{VERSION_OVERRIDE}{}", new.minor);
+    if new.minor == old.minor || change.ignored.contains(&name) {
+        return Ok(());
+    }
+
+    let text = |cause: &str, step: &str| format!("k3s {new} {cause}; {step}, or add {name} to k3s.ignore");
+    let newest_of = |minor: u32| format!("first upgrade to the newest k3s 1.{minor}");
+    let next = old.minor.saturating_add(1);
+    let lacks_etcd_step = old.minor == ETCD_STEP.minor && old < ETCD_STEP;
+    let skip = |step: &str| text(&format!("skips a minor version, because this node last ran {old}"), step);
+    let servers_first = |server: Version| {
+        let cause = format!("is too new for a server that runs {server}");
+        Objection::ServersFirst(text(&cause, "upgrade each server first"))
+    };
+
+    // An agent has no data that a version could convert, so it may go back, and may catch up in one step.
+    Err(match (change.role, change.oldest_server) {
+        (Role::Agent, _) if new < old => return Ok(()),
+        (Role::Agent, Some(server)) if new.minor > server.minor => servers_first(server),
+        (Role::Agent, None) if new.minor > next => {
+            Objection::ServersFirst(skip("wait until a server shows that version"))
+        }
+        (Role::Server, _) if new < old => Objection::NeedsRestore(text(
+            &format!("cannot use data that {old} has run with"),
+            &format!(
+                "to go back, stop k3s on each node, put k3s {new} in place, and run 'node-agent etcd restore \
+                 {MINOR_SNAPSHOT}' here"
+            ),
+        )),
+        (Role::Server, _) if new.minor > next && lacks_etcd_step => {
+            Objection::Refused(skip(&format!("{}, and then to 1.{next}", newest_of(old.minor))))
+        }
+        (Role::Server, _) if new.minor > next => Objection::Refused(skip(&newest_of(next))),
+        (Role::Server, _) if lacks_etcd_step => Objection::Refused(text(
+            &format!("has etcd 3.6, which can bring removed members back unless {ETCD_STEP}+k3s3 or later ran before"),
+            &newest_of(old.minor),
+        )),
+        (Role::Server, Some(server)) if server.minor < old.minor => servers_first(server),
+        (Role::Server, Some(server)) if old.minor == ETCD_STEP.minor && server < ETCD_STEP => servers_first(server),
+        _ => return Ok(()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{EncryptionKeys, MINOR_SNAPSHOT, PATCH_SNAPSHOT, Role, Setup, Transition, Version, is_override, judge};
+
+    fn change(role: Role, old: &str, new: &str, server: &str) -> Transition {
+        let version = |text| Version::parse(&format!("v1.{text}"));
+        let setup = |text| Setup { version: version(text), ..Setup::default() };
+        let (last, new, keys) = (Some(setup(old)), setup(new), EncryptionKeys::Missing);
+        Transition { role, last, new, keys, oldest_server: version(server), ignored: [].into() }
+    }
+
+    /// Also checks that the named override works, and that data without a record starts.
+    fn verdict(change: &Transition) -> String {
+        assert_eq!(judge(&Transition { last: None, ..change.clone() }), Ok(()));
+        let Err(objection) = judge(change) else { return "allowed".to_owned() };
+
+        let name = objection.text().rsplit(' ').nth(2).unwrap().to_owned();
+        assert!(is_override(&name), "{objection:?}");
+        assert_eq!(judge(&Transition { ignored: [name].into(), ..change.clone() }), Ok(()));
+        assert!(judge(&Transition { ignored: ["version-1.20".to_owned()].into(), ..change.clone() }).is_err());
+        format!("{objection:?}")
+    }
+
+    #[test]
+    fn versions_move_by_one_minor_with_the_servers_first() {
+        for (role, old, new, server, expected) in [
+            (Role::Server, "34.2", "34.9", "33.1", "allowed"),
+            (Role::Server, "34.9", "34.2", "", "allowed"),
+            (Role::Server, "34.2", "35.0", "34.2", "allowed"),
+            (Role::Server, "", "36.0", "", "allowed"),
+            (Role::Server, "34.2", "36.0", "36.0", "the newest k3s 1.35,"),
+            (Role::Server, "33.4", "36.0", "", "the newest k3s 1.33, and then to 1.34"),
+            (Role::Server, "35.0", "34.2", "", "NeedsRestore"),
+            (Role::Server, "35.0", "36.0", "34.2", "ServersFirst"),
+            (Role::Server, "33.7+k3s1", "34.2", "", "etcd 3.6"),
+            (Role::Server, "33.7+k3s3", "34.2", "33.8+k3s1", "allowed"),
+            (Role::Server, "33.8+k3s1", "34.2", "33.4+k3s1", "ServersFirst"),
+            (Role::Agent, "34.2", "34.9", "34.2", "allowed"),
+            (Role::Agent, "34.2", "35.0", "34.9", "ServersFirst"),
+            (Role::Agent, "33.2", "36.1", "36.0", "allowed"),
+            (Role::Agent, "33.2", "36.1", "", "ServersFirst"),
+            (Role::Agent, "35.0", "34.2", "35.0", "allowed"),
+        ] {
+            let verdict = verdict(&change(role, old, new, server));
+            assert!(verdict.contains(expected), "{role:?} from {old} to {new}: {verdict}");
+        }
+    }
+
+    #[test]
+    fn going_back_replaces_no_snapshot() {
+        let due = ["34.1", "34.2", "34.3", "35.0"].map(|new| change(Role::Server, "34.2", new, "").snapshot());
+        assert_eq!(due, [None, None, Some(PATCH_SNAPSHOT), Some(MINOR_SNAPSHOT)]);
+    }
+
+    #[test]
+    fn harmful_options_are_refused_unless_they_run_already() {
+        let setup = |options| Setup::new(None, &serde_json::from_value(options).unwrap());
+        let plain = setup(json!({"secrets-encryption": "false"}));
+        let encrypted = setup(json!({"secrets-encryption": true}));
+        let external = setup(json!({"flannel-external-ip": "True"}));
+        let idle = r#"{"resources": [{"providers": [{"identity": {}}]}]}"#;
+        let in_use = r#"{"resources": [{"providers": [{"aescbc": {}}, {"identity": {}}]}]}"#;
+
+        for (last, new, keys, expected) in [
+            (plain, encrypted, "", "secrets-encrypt enable"),
+            (plain, encrypted, idle, "allowed"),
+            (encrypted, encrypted, "", "allowed"),
+            (encrypted, plain, in_use, "secrets-encrypt disable"),
+            (encrypted, plain, idle, "allowed"),
+            (plain, external, "", "unencrypted"),
+            (external, plain, "", "allowed"),
+            (plain.after(external), external, "", "allowed"),
+        ] {
+            let keys = EncryptionKeys::parse(keys);
+            let verdict = verdict(&Transition { last: Some(last), new, keys, ..change(Role::Server, "", "", "") });
+            assert!(verdict.contains(expected), "from {last:?} to {new:?}: {verdict}");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Finds out whether etcd can spare this server.
+
+use std::net::Ipv4Addr;
+
+use super::api::{listens, probe_members};
+use crate::installation::{enabled_role, program};
+use cluster::Status;
+use config::Config;
+use k3s_policy::Role;
+use k3s_policy::removal::quorum::{EtcdMember, is_needed};
+use node::Paths;
+use node::report::{Document, Peer};
+use node::state::config_file;
+use node::supervisor::{self, ActiveState};
+use upgrade::lease::Quorum;
+
+/// What a stop of this node's k3s means for etcd. The members in `down` do not count as up. If etcd names no members,
+/// gossip does.
+pub fn without_own(paths: &Paths, config: &Config, down: &[String]) -> Quorum {
+    let has_etcd = enabled_role(config) == Some(Role::Server) && config.k3s.server.get("datastore-endpoint").is_none();
+    let Some(report) = Document::read(paths).ok().flatten().filter(|_| has_etcd) else { return Quorum::default() };
+    let own = report.own.address;
+    if supervisor::state("k3s") != Some(ActiveState::Active) && !listens(own) {
+        return Quorum::default();
+    }
+
+    let asked = program().and_then(|binary| probe_members(paths, config, &binary, own)).filter(|it| !it.is_empty());
+    let missing = report.missing.iter().map(|it| it.node_id.as_str());
+    let mut members = asked.unwrap_or_else(|| presumed_members(own, &report.peers, missing));
+    let is_needed_now = is_needed(&members, own);
+
+    for member in &mut members {
+        member.is_up &= !report.peers.iter().any(|it| it.address == Some(member.address) && down.contains(&it.name));
+    }
+    let servers = members.iter().filter(|member| member.votes).count();
+    Quorum { servers, is_needed: is_needed_now || is_needed(&members, own) }
+}
+
+/// Whether etcd would lose its quorum without this node.
+pub fn needs_own(paths: &Paths, config: &Config) -> bool {
+    without_own(paths, config, &[]).is_needed
+}
+
+/// The number of servers that gossip knows, with this node.
+pub fn count_servers(paths: &Paths) -> usize {
+    let peers = Document::read(paths).ok().flatten().map(|report| report.peers).unwrap_or_default();
+    let is_server = config_file::load(paths).is_ok_and(|config| enabled_role(&config) == Some(Role::Server));
+    usize::from(is_server)
+        + peers.iter().filter(|it| it.verified && it.k3s.as_deref() == Some(Role::Server.word())).count()
+}
+
+/// The members of etcd according to gossip. Each of the `missing` ids that gossip has forgotten may be a server.
+pub(crate) fn presumed_members<'a>(
+    own: Ipv4Addr,
+    peers: &[Peer],
+    missing: impl Iterator<Item = &'a str>,
+) -> Vec<EtcdMember> {
+    let known = || peers.iter().filter(|peer| peer.verified);
+    let servers = known().filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
+    let servers = servers.map(|peer| (peer.address, peer.connected && peer.status == Status::Alive.word()));
+    let forgotten = missing.filter(|id| known().all(|peer| peer.node_id.as_deref() != Some(id)));
+    let all = servers.chain(forgotten.map(|_| (None, false))).chain([(Some(own), true)]);
+    all.map(|(at, is_up)| EtcdMember { address: at.unwrap_or(Ipv4Addr::UNSPECIFIED), is_up, votes: true }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Ipv4Addr, Peer, presumed_members};
+    use k3s_policy::removal::quorum::Need;
+
+    #[test]
+    fn without_etcd_a_forgotten_member_counts_as_a_server_that_is_down() {
+        let own = Ipv4Addr::new(10, 42, 0, 1);
+        let peer = |id: &str, role: &str, status: &str| Peer {
+            node_id: Some(id.to_owned()),
+            k3s: Some(role.to_owned()),
+            status: status.to_owned(),
+            verified: true,
+            connected: true,
+            ..Peer::default()
+        };
+        let is_needed = |peers: &[Peer], missing: &[&str]| {
+            Need::of(&presumed_members(own, peers, missing.iter().copied()), own, false).is_some()
+        };
+        let mut peers = [peer("a", "server", "alive"), peer("b", "server", "alive"), peer("c", "agent", "failed")];
+        assert!(!is_needed(&peers, &["c"]) && !is_needed(&[], &[]));
+        assert!(is_needed(&peers, &["c", "d"]) && is_needed(&[], &["a", "b"]));
+        peers[1] = peer("b", "server", "failed");
+        assert!(is_needed(&peers, &["b", "c"]));
+    }
+}

@@ -1,0 +1,72 @@
+//! Reads the [`Surroundings`] of a node that is about to create Kubernetes.
+
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use log::info;
+
+use crate::installation::has_data;
+use base::text::printable;
+use config::Config;
+use k3s_policy::founding::Surroundings;
+use node::probe::peer_clocks;
+use node::report::Document;
+use node::supervisor::{self, ActiveState};
+use node::{Paths, notify};
+
+const KUBELET_PORT: u16 = 10250;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The wait for an existing cluster.
+pub(super) struct Founding {
+    began: Instant,
+    connected_since: Option<Instant>,
+    has_kubelet: bool,
+    logged: String,
+}
+
+impl Founding {
+    /// `None` if k3s has run on this disk, or if no cluster could find the node: it has no network, or no agent.
+    pub fn new(paths: &Paths, config: &Config) -> Option<Founding> {
+        let is_fresh = !has_data(paths) && !paths.k3s_address().exists();
+        let has_agent = || {
+            paths.peers_json().exists()
+                || matches!(supervisor::state("node-agent"), Some(ActiveState::Active | ActiveState::Activating))
+        };
+        let founding =
+            Founding { began: Instant::now(), connected_since: None, has_kubelet: false, logged: String::new() };
+        (is_fresh && has_network(config) && has_agent()).then_some(founding)
+    }
+
+    /// Whether the node has to wait. Reports why.
+    pub fn must_wait(&mut self, document: Option<&Document>) -> bool {
+        let mut seen = Surroundings { waited: self.began.elapsed(), ..Surroundings::default() };
+        if let Some(document) = document {
+            let others = document.missing.iter().filter(|member| member.name != document.own.name);
+            seen.missing = others.map(|member| printable(&member.name)).collect();
+
+            for (_, peer) in peer_clocks::reachable(document) {
+                seen.connected = self.connected_since.get_or_insert_with(Instant::now).elapsed();
+                if !self.has_kubelet && !seen.missing.is_empty() {
+                    self.has_kubelet =
+                        TcpStream::connect_timeout(&(peer, KUBELET_PORT).into(), CONNECT_TIMEOUT).is_ok();
+                }
+            }
+        }
+        seen.has_kubelet = self.has_kubelet;
+
+        let Some(obstacle) = seen.obstacle() else { return false };
+        if obstacle != self.logged {
+            info!("waiting: {obstacle}");
+            notify::status(&format!("waiting: {obstacle}"));
+            self.logged = obstacle;
+        }
+        true
+    }
+}
+
+fn has_network(config: &Config) -> bool {
+    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let outer = all.filter(|entry| !["lo", &config.networking.interface].contains(&entry.interface_name.as_str()));
+    outer.filter_map(|entry| entry.address).any(|it| it.as_sockaddr_in().is_some() || it.as_sockaddr_in6().is_some())
+}

@@ -1,0 +1,159 @@
+//! Gathers the facts for [`judge`], and keeps the record of what this node's data last ran with.
+
+use std::fs;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+
+use crate::etcd;
+use crate::installation::{enabled_role, extra, has_data, living_servers};
+use crate::kubectl::{KUBELET_KUBECONFIG, Kubectl};
+use crate::plan::{self, Plan};
+use base::logging::reason;
+use config::Config;
+use findings::{Finding, Kind};
+use k3s_policy::Role;
+use k3s_policy::configuration::API_PORT;
+use k3s_policy::transition::{EncryptionKeys, FLANNEL_EXTERNAL_IP, FLANNEL_HARM, Objection, Setup, Transition, judge};
+use k3s_policy::version::Version;
+use node::files::json::JsonFile;
+use node::state::stored::K3S_SETUP;
+use node::{Failure, Paths, notify};
+
+const ENCRYPTION_KEYS: &str = "/var/lib/rancher/k3s/server/cred/encryption-config.json";
+/// Timeout for the request for one server's version.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an agent with a new minor version waits for an answer. A new container has no tunnel at first.
+const SERVERS_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Whether k3s has last started on data without a record.
+const UNCHECKED: JsonFile<bool> = JsonFile::volatile(|paths| paths.resolve(Path::new("/run/cluster-os/k3s-unchecked")));
+/// The oldest version of the servers, as this agent last saw it.
+const OLDEST_SERVER: JsonFile<Version> =
+    JsonFile::volatile(|paths| paths.resolve(Path::new("/run/cluster-os/k3s-oldest-server.json")));
+
+/// Whether this node has been part of a Kubernetes cluster.
+pub(crate) fn has_joined(paths: &Paths) -> bool {
+    has_data(paths) || paths.resolve(Path::new(KUBELET_KUBECONFIG)).exists()
+}
+
+/// Whether the node has what a record could be about. A restore takes the data of a server away.
+fn has_history(paths: &Paths, role: Role) -> bool {
+    if role == Role::Server { has_data(paths) } else { has_joined(paths) }
+}
+
+/// The change from the record to `version` with the options of `config`. No server is asked.
+pub(crate) fn to(paths: &Paths, config: &Config, role: Role, version: Option<Version>) -> Transition {
+    let keys = fs::read_to_string(paths.resolve(Path::new(ENCRYPTION_KEYS))).unwrap_or_default();
+    Transition {
+        role,
+        last: K3S_SETUP.intact(paths).filter(|_| has_history(paths, role)),
+        new: Setup::new(version, extra(config, role)),
+        keys: EncryptionKeys::parse(&keys),
+        oldest_server: None,
+        ignored: plan::ignored(config),
+    }
+}
+
+/// Asks each other living server for its version.
+pub(crate) fn oldest_server(paths: &Paths, config: &Config) -> Option<Version> {
+    let kubectl = Kubectl::of_kubelet(paths, config).ok()??;
+    let ask = |server| {
+        let arguments = ["get", "--raw=/version", &format!("--server=https://{server}:{API_PORT}")].map(str::to_owned);
+        let answer = kubectl.run(&arguments, Instant::now() + REQUEST_TIMEOUT).ok()?;
+        Version::parse(serde_json::from_str::<serde_json::Value>(&answer).ok()?.get("gitVersion")?.as_str()?)
+    };
+    living_servers(paths)?.into_iter().filter_map(ask).min()
+}
+
+/// Judges a start, and changes nothing.
+pub(crate) fn check(paths: &Paths, plan: &Plan) -> Result<Transition, Failure> {
+    let mut change = to(paths, &plan.config, plan.role, plan.version);
+    let until = Instant::now() + SERVERS_TIMEOUT;
+    while change.is_minor_upgrade() {
+        change.oldest_server = oldest_server(paths, &plan.config);
+        if change.oldest_server.is_some() || plan.role == Role::Server || Instant::now() >= until {
+            break;
+        }
+        notify::status("asking the servers for their version");
+        sleep(POLL_INTERVAL);
+    }
+
+    judge(&change).map(|()| change).map_err(|objection| {
+        let text = format!("unable to start k3s: {}", objection.text());
+        if matches!(objection, Objection::ServersFirst(_)) {
+            Failure::internal(text)
+        } else {
+            Failure::configuration(text)
+        }
+    })
+}
+
+/// Saves the snapshot that is due, and records the new setup. Only a new minor version depends on these writes,
+/// because k3s has to start on a full disk, too.
+pub(crate) fn begin(paths: &Paths, change: &Transition) -> Result<(), Failure> {
+    let failed = |file: &Path, cause: String| {
+        let text = format!("unable to write {}: {cause}; check the space in /var, and the disk", file.display());
+        if change.role == Role::Server && change.is_minor_upgrade() {
+            return Err(Failure::internal(text));
+        }
+        warn!("{text}");
+        Ok(())
+    };
+
+    if let Some(file) = change.snapshot().map(|file| paths.resolve(Path::new(file))) {
+        match etcd::save_stopped(paths, &file) {
+            Ok(true) => info!("saved a snapshot of etcd as {}", file.display()),
+            Ok(false) => warn!("there is no database of etcd, so no snapshot precedes the new k3s"),
+            Err(cause) => failed(&file, cause)?,
+        }
+    }
+
+    let record = change.new.after(change.last.unwrap_or_default());
+    if change.last != Some(record) {
+        K3S_SETUP.write(paths, &record).or_else(|error| failed(&K3S_SETUP.path(paths), reason(&error)))?;
+    }
+    drop(UNCHECKED.write(paths, &(change.last.is_none() && has_history(paths, change.role))));
+    drop(fs::remove_file(OLDEST_SERVER.path(paths)));
+    Ok(())
+}
+
+/// The versions of this agent and of a server, if the agent is too new for it.
+fn skew(paths: &Paths) -> Option<(Version, Version)> {
+    let server = OLDEST_SERVER.intact(paths)?;
+    K3S_SETUP.intact(paths)?.version.filter(|own| own.minor > server.minor).map(|own| (own, server))
+}
+
+/// Compares a running agent with the servers until they are new enough. Before it has joined, it cannot ask them.
+pub(crate) fn watch_servers(paths: &Paths, config: &Config) {
+    if (OLDEST_SERVER.intact(paths).is_none() || skew(paths).is_some())
+        && let Some(version) = oldest_server(paths, config)
+    {
+        drop(OLDEST_SERVER.write(paths, &version));
+    }
+}
+
+/// The findings about a k3s that has started only because it ran already, or had no record.
+pub fn setup_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    let Some((role, config)) = config.and_then(enabled_role).zip(config) else { return Vec::new() };
+    let mut found = Vec::new();
+
+    if UNCHECKED.intact(paths) == Some(true) {
+        let text =
+            "k3s has started unchecked, because its data had no record of the version that last ran; it has one now";
+        found.push(Finding::note(Kind::K3sBinary, text).with_key("unchecked"));
+    }
+    if let Some((own, server)) = skew(paths) {
+        let text = format!("k3s {own} is too new for a server that runs {server}; upgrade each server");
+        found.push(Finding::warning(Kind::K3sBinary, text).with_key("skew"));
+    }
+    if Setup::new(None, extra(config, role)).flannel_external_ip && !plan::ignored(config).contains(FLANNEL_EXTERNAL_IP)
+    {
+        let text = format!("k3s.server.{FLANNEL_EXTERNAL_IP} {FLANNEL_HARM}; remove it, or add it to k3s.ignore");
+        found.push(Finding::warning(Kind::Config, text).with_key(FLANNEL_EXTERNAL_IP));
+    }
+    found
+}

@@ -1,0 +1,57 @@
+//! Reads and writes the state of the last image that this machine has installed without its owner.
+
+use std::time::Duration;
+
+use log::warn;
+use serde::{Deserialize, Serialize};
+
+use super::appliance_status;
+use super::image::RunningImage;
+use crate::files::json::JsonFile;
+use crate::state::config_file;
+use crate::{Paths, clock};
+use config::upgrade::DEFAULT_SOAK_SECS;
+use upgrade::soak::{Soak, Standing};
+
+/// The file. The previous image reads it too, after a rollback.
+pub const FILE: JsonFile<Record> =
+    JsonFile::new(|paths| paths.state("upgrade-soak.json"), "the last upgrade from the channel is not watched");
+
+/// The content of [`FILE`].
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Record {
+    /// The image, and how it has done.
+    pub soak: Soak,
+    /// The pid of the process that has installed the image; `None` if that was of 0.2.0, which knows no soak.
+    pub installer: Option<u32>,
+    /// A hash of the node.yaml with which the previous image has run.
+    pub node_yaml: Option<u64>,
+    /// Why the machine stays with the image if that fails, and the remedy.
+    pub obstacle: Option<String>,
+}
+
+impl Record {
+    /// The record of an install.
+    pub fn new(soak: Soak, installer: Option<u32>) -> Record {
+        Record { soak, installer, node_yaml: None, obstacle: None }
+    }
+
+    /// Stores it, and returns whether that has worked.
+    pub fn store(&self, paths: &Paths) -> bool {
+        let path = FILE.path(paths);
+        let written = FILE.write(paths, self);
+        written.inspect_err(|error| warn!("unable to write {}: {error}; check the disk", path.display())).is_ok()
+    }
+}
+
+/// The value of `upgrade.soak`.
+pub fn length(paths: &Paths) -> Duration {
+    Duration::from_secs(config_file::load(paths).map_or(DEFAULT_SOAK_SECS, |config| config.upgrade().soak_secs))
+}
+
+/// The standing of this machine. It has none during a trial boot.
+pub fn standing(paths: &Paths) -> Option<Standing> {
+    let soak = FILE.intact(paths)?.soak;
+    appliance_status::read(paths).filter(|status| !status.may_roll_back())?;
+    soak.standing(&RunningImage::read(paths)?.version, length(paths), clock::now())
+}

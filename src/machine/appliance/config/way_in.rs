@@ -1,0 +1,53 @@
+//! Finds the changes after which the owner could not log in. They need `--force`.
+//!
+//! A confirmation does not rule them out: it may come through the mesh, from a machine that closes its own port next.
+
+use super::change::State;
+use super::shared_config::history::History;
+use config::NodeYaml;
+use config::shared_config::{Layer, effective};
+
+/// How a file keeps the owner out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lockout {
+    /// It has neither an SSH key nor a password.
+    NoLogin,
+    /// It has SSH keys, and its firewall closes their port.
+    ClosedPort,
+}
+
+impl Lockout {
+    fn of(content: &[u8]) -> Option<Lockout> {
+        let file = NodeYaml::parse(content);
+        if file.login.keys.is_empty() {
+            file.login.password_hash.is_none().then_some(Lockout::NoLogin)
+        } else {
+            file.firewall.closes_ssh().then_some(Lockout::ClosedPort)
+        }
+    }
+
+    /// The owner has accepted what the old file does, and a first key takes nothing away.
+    fn between(old: &[u8], new: &[u8]) -> Option<Lockout> {
+        Lockout::of(new).filter(|new| Lockout::of(old).is_none_or(|old| old != *new && old != Lockout::NoLogin))
+    }
+
+    /// That of a new node.yaml.
+    pub fn by_own(content: &[u8], state: &State) -> Option<Lockout> {
+        Lockout::between(&state.effective_with(state.confirmed()), &state.effective_with(content))
+    }
+
+    /// That of a new cluster.yaml, on this machine or on those that override nothing.
+    pub fn by_shared(file: &str, history: &History, state: &State) -> Option<Lockout> {
+        let merged = effective(state.confirmed(), Some(&Layer::new(file)));
+        let here = Lockout::between(&state.effective_with(state.confirmed()), &merged);
+        here.or(Lockout::of(file.as_bytes()).filter(|new| Lockout::of(history.chain().file.as_bytes()) != Some(*new)))
+    }
+
+    /// The cause, and how to correct the file.
+    pub fn advice(self) -> &'static str {
+        match self {
+            Lockout::NoLogin => "it leaves no SSH key and no password; add a key to login.ssh_authorized_keys",
+            Lockout::ClosedPort => "it closes port 22, which can lock you out; add 22 to firewall.allow",
+        }
+    }
+}

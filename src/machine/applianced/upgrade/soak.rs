@@ -1,0 +1,217 @@
+//! The unit `upgrade-soak`: performs the decisions of [`upgrade::soak`]. It needs neither gossip nor the agent, since
+//! the image may break those.
+
+use std::collections::BTreeSet;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+
+use super::rollback;
+use k3s::{binary, maintenance};
+use node::machine::image::RunningImage;
+use node::machine::soak_state::{self, FILE, Record};
+use node::machine::{appliance_status, config_state, pstore, upgrade_state};
+use node::state::{boots, config_file};
+use node::{Failure, Paths, clock, supervisor};
+use upgrade::checks::{Check, Results};
+use upgrade::lease::{Reason, Urgency};
+use upgrade::soak::{Faults, Look, Soak, Stage};
+use upgrade::{Baseline, Version};
+
+/// The pause between two looks is this part of the soak, within the limits below.
+const LOOKS_PER_SOAK: u32 = 60;
+const MIN_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
+
+/// Notes at the trial boot of `running` what the way back depends on.
+pub(super) fn prepare(paths: &Paths, running: &Version) {
+    let baseline = baseline(paths, running);
+    let stored = FILE.intact(paths).filter(|record| record.soak.version == *running);
+    let record = stored.or_else(|| legacy_record(paths, running, &baseline));
+    let Some(mut record) = record.filter(|record| record.soak.stage == Stage::Installed) else { return };
+
+    record.node_yaml = record.node_yaml.or_else(|| node_yaml_hash(paths));
+    if baseline.kubernetes.is_some_and(|before| !before.allows_trial(|| binary::fingerprint(paths))) {
+        record.obstacle = Some("its k3s may have migrated the data, so it stays: publish a corrected release".into());
+    }
+    record.store(paths);
+}
+
+/// 0.2.0 stores neither a record nor checks. Its ledger shows that a rollout has brought the image.
+fn legacy_record(paths: &Paths, running: &Version, baseline: &Baseline) -> Option<Record> {
+    let is_rolled_out = upgrade_state::ledger(paths).ledger.open_attempt().is_some_and(|it| it.version == *running);
+    let has_window = config_file::load(paths).is_ok_and(|config| config.upgrade().window.is_some());
+    (baseline.checks.is_empty() && is_rolled_out && has_window)
+        .then(|| Record::new(Soak::installed(running.clone(), None), None))
+}
+
+/// Bars the version `failed`, whose trial boots are used up, unless the cause may be another.
+pub(super) fn rolled_back(paths: &Paths, failed: &Version) {
+    if let Some(mut record) = FILE.intact(paths).filter(|record| record.soak.version == *failed) {
+        record.soak.rolled_back(clock::now(), &baseline(paths, failed), pstore::has_panic(paths));
+        if record.store(paths) && record.soak.is_excused() {
+            return;
+        }
+    }
+    upgrade_state::record_rollback(paths, failed);
+}
+
+/// Runs the unit. It ends when nothing is left to decide.
+pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
+    let Some(RunningImage { version: running, .. }) = RunningImage::read(paths) else { return Ok(()) };
+    let awaits_verdict = || {
+        let status = appliance_status::read(paths).filter(|status| status.disks.is_some());
+        status.is_some_and(|status| status.may_roll_back() || status.upgrade.is_none())
+    };
+    while awaits_verdict() {
+        sleep(MIN_PAUSE);
+    }
+
+    match FILE.intact(paths) {
+        Some(record) if record.soak.version == running => {
+            let failed = watch(paths, record).filter(|record| record.soak.stage != Stage::Passed);
+            failed.into_iter().for_each(|record| go_back(paths, record));
+        }
+        Some(record) if record.soak.version > running => compare(paths, record),
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Runs the checks until the soak has a result; `None` if another process has ended it.
+fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
+    let (mut faults, mut last, mut expected) = (Faults::default(), Instant::now(), None);
+    let version = record.soak.version.clone();
+    count_crashes(paths, &mut record);
+
+    while record.soak.is_open() {
+        sleep(pause(paths));
+        let expected = expected.get_or_insert_with(|| expected_checks(paths, &version));
+        let results = health::checks::run(paths, Some(expected));
+        let look = look_with(paths, results, last.elapsed());
+        last = Instant::now();
+
+        FILE.intact(paths).filter(|stored| stored.soak.version == version && stored.soak.is_open())?;
+        if !is_changing(paths) {
+            let before = record.soak.clone();
+            record.soak.observe(&mut faults, &look, soak_state::length(paths));
+
+            // An outage of the channel must not bar the release, and the keepers wait for a success that is stored.
+            let awaits_channel = !can_be_excused(&record) && record.soak.doubted_check() == Some(&Check::Channel);
+            if awaits_channel || !record.store(paths) && record.soak.stage == Stage::Passed {
+                record.soak = before;
+            }
+        }
+        if record.soak.stage == Stage::Passed {
+            info!("{version} has passed its soak");
+        }
+    }
+    Some(record)
+}
+
+/// Counts the crashes at once, since the next one may come before the first checks. No soak passes without those.
+fn count_crashes(paths: &Paths, record: &mut Record) {
+    let mut soak = record.soak.clone();
+    let look = look_with(paths, Results::default(), Duration::ZERO);
+    soak.observe(&mut Faults::default(), &look, soak_state::length(paths));
+
+    if soak != record.soak && soak.stage != Stage::Passed {
+        record.soak = soak;
+        record.store(paths);
+    }
+}
+
+fn look_with(paths: &Paths, results: Results, elapsed: Duration) -> Look {
+    let crashes = boots::findings(paths).into_iter().map(|crash| crash.key).collect();
+    Look { now: clock::now(), elapsed, results, crashes, has_panicked: pstore::has_panic(paths) }
+}
+
+/// Only a previous image that boots, and reads the record, can excuse a failure.
+fn can_be_excused(record: &Record) -> bool {
+    record.installer.is_some() && record.obstacle.is_none()
+}
+
+/// After an upgrade from 0.2.0, the measure is what works at the end of the trial.
+fn expected_checks(paths: &Paths, version: &Version) -> BTreeSet<Check> {
+    let Baseline { checks, units, .. } = baseline(paths, version);
+    if !checks.is_empty() {
+        return checks;
+    }
+    units.into_iter().map(Check::Unit).chain(health::checks::run(paths, None).passed()).collect()
+}
+
+/// Whether a fault may be that of another change, which has its own trial.
+fn is_changing(paths: &Paths) -> bool {
+    config_state::peek(paths).is_ok_and(|state| state.deadline().is_some())
+        || maintenance::reasons(paths).iter().any(|reason| *reason != Reason::Image)
+        || supervisor::is_shutdown()
+}
+
+/// Leaves the failed image as soon as that is safe.
+fn go_back(paths: &Paths, mut record: Record) {
+    let version = record.soak.version.clone();
+    record.soak.finding(&version, record.obstacle.as_deref(), clock::now()).iter().for_each(|it| warn!("{it}"));
+    if record.soak.bars() || !can_be_excused(&record) || !record.store(paths) {
+        upgrade_state::record_rollback(paths, &version);
+    }
+    if record.obstacle.is_some() {
+        return;
+    }
+
+    while !may_reboot(paths) {
+        sleep(MAX_PAUSE);
+    }
+    // A later release may have come meanwhile.
+    if FILE.intact(paths).is_some_and(|stored| stored.soak.version == version) {
+        // This image boots again only if the previous one fails its trial, and must not go back a second time.
+        record.obstacle = Some("if this machine does not roll back now, publish a corrected release".to_owned());
+        record.store(paths);
+
+        let has_new_settings = record.node_yaml != node_yaml_hash(paths);
+        let Err(failure) = rollback::after_soak(paths, has_new_settings) else { return };
+        warn!("{}", failure.text);
+        record.obstacle = Some(failure.text);
+        record.store(paths);
+        upgrade_state::record_rollback(paths, &version);
+    }
+    maintenance::release(paths, Reason::Image);
+}
+
+/// Takes the lease, if etcd can spare this machine, or has had to do without it for the upgrade too.
+fn may_reboot(paths: &Paths) -> bool {
+    let Ok(config) = config_file::load(paths) else { return true };
+    let is_needed = k3s::etcd::quorum::needs_own(paths, &config);
+    upgrade_state::ledger(paths).ledger.objection(false, is_needed).is_none()
+        && maintenance::take(paths, &config, Reason::Image, Urgency::Routine).is_ok()
+}
+
+/// Runs the check that the newer image has failed, until it is known whether that image is at fault.
+fn compare(paths: &Paths, mut record: Record) {
+    let began = Instant::now();
+    while let Some(check) = record.soak.doubted_check().cloned() {
+        let results = health::checks::run(paths, Some(&BTreeSet::from([check])));
+        let Some(before) = FILE.intact(paths).filter(|stored| *stored == record) else { return };
+
+        record.soak.compare(&results, began.elapsed());
+        if record.soak.bars() {
+            upgrade_state::record_rollback(paths, &record.soak.version);
+        }
+        if record != before {
+            record.store(paths);
+        }
+        sleep(pause(paths));
+    }
+}
+
+fn pause(paths: &Paths) -> Duration {
+    (soak_state::length(paths) / LOOKS_PER_SOAK).clamp(MIN_PAUSE, MAX_PAUSE)
+}
+
+fn baseline(paths: &Paths, version: &Version) -> Baseline {
+    upgrade_state::stored_baseline(paths).filter(|it| it.version == version.to_string()).unwrap_or_default()
+}
+
+fn node_yaml_hash(paths: &Paths) -> Option<u64> {
+    config_state::peek(paths).ok().map(|state| base::text::hash(state.confirmed().iter().copied()))
+}

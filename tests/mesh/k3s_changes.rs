@@ -1,0 +1,203 @@
+//! Machines take a k3s from cluster.yaml. A script stands for k3s, and the units that start and replace it are real.
+//!
+//! Tags: long
+
+use std::fs;
+
+use clusteros_init::cluster::k3s::catalog;
+use sha2::{Digest, Sha256};
+
+use crate::machine::site::Site;
+use crate::machine::{Machine, Plan, connected, eventually, no_machines, succeeded};
+use crate::{kit, need};
+
+const FIRST: &str = "1.34.2";
+
+/// It lists its starts in `/shared/starts`. A version that ends in 13 exits at once.
+const K3S: &str = r#"
+case $* in
+--version) echo "k3s version v$version+k3s1" ;;
+'kubectl get node '*) netstat -ltn | grep -q :6443 && printf 'True|: \t Ready' ;;
+'kubectl get --raw=/version '*) wget -q -O - "http://${4#*//}/version" ;;
+'kubectl get --raw=/cacerts '*) wget -q -O - "http://${6#*//}/version" ;;
+kubectl*) echo '{"items": []}' ;;
+server | agent)
+    echo "$(hostname) $version" >>/shared/starts
+    [ "${version##*.}" != 13 ] || exit 1
+    [ "$1" = agent ] || mkdir -p /var/lib/rancher/k3s/server/db/etcd/member/wal
+    echo "{\"gitVersion\": \"v$version+k3s1\"}" >/tmp/version
+    exec httpd -f -p 6443 -h /tmp
+    ;;
+esac
+"#;
+
+/// This stands for the choice of `/init`.
+const BOOT: &str = r#"
+touch usr/bin/conntrack
+store=/var/lib/cluster-os-k3s
+[ ! -e $store/selected ] || { mv usr/bin/k3s usr/bin/k3s.image && ln -s "$store/$(cat $store/selected)" usr/bin/k3s; }
+"#;
+
+/// Writes a k3s, and returns a cluster.yaml that names it.
+fn naming(site: &Site, version: &str) -> String {
+    let script = format!("#!/bin/sh\nversion={version}{K3S}");
+    kit::write_program(site.shared.join(version), &script);
+
+    let sum = Vec::from_iter(Sha256::digest(script).iter().map(|byte| format!("{byte:02x}"))).concat();
+    let binary = format!("{{source: /shared/{version}, sha256: '{sum}'}}");
+    format!("{}roles: {{capabilities: {{k3s_binary: {binary}}}}}\n", site.laptop.login(&["a"]))
+}
+
+/// All requirements of k3s are ignored, so that nothing on the host is repaired.
+fn plan(site: &Site, number: u8, role: &str) -> Plan {
+    let ignored = Vec::from_iter(catalog::all().map(|entry| entry.0)).join(",");
+    let units = format!(
+        r#"[unit.k3s]
+        exec = ["env", "NODE_K3S_IGNORE={ignored}", "node-agent", "k3s"]
+        wants = ["node-agent"]
+        ready = {{ probe = ["sh", "-c", "netstat -ltn | grep -q :6443"] }}
+        [unit.k3s-binary]
+        exec = ["node-agent", "k3s", "--fetch"]
+        restart = "on-failure""#
+    );
+
+    let mut plan = site.plan(number).k3s(&format!("/shared/{FIRST}")).at_boot(BOOT).units(&units);
+    plan.node_yaml = plan.node_yaml.replace("node_name: n1,", "node_name: n1, bootstrap: true,");
+    plan.settings(&format!("roles: {{k3s: true, enabled: [{role}]}}"))
+}
+
+fn cluster<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
+    naming(site, FIRST);
+    let machines = std::array::from_fn(|index| plan(site, index as u8 + 1, roles[index]).start());
+    connected(&machines);
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    machines
+}
+
+fn awaits(machine: &Machine, version: &str) {
+    let runs = || machine.shell("systemctl is-active k3s && wget -q -O - http://127.0.0.1:6443/version").1;
+    eventually(&format!("{} runs {version}", machine.name), || runs().contains(&format!("v{version}+")));
+}
+
+fn says(machine: &Machine, text: &str) {
+    eventually(&format!("{} says {text:?}", machine.name), || {
+        machine.shell("node-agent status --json").1.contains(text)
+    });
+}
+
+fn share(site: &Site, machine: &Machine, version: &str) {
+    succeeded(version, site.share("a", &[&machine.address], &naming(site, version)));
+}
+
+/// The machines that have started this version, in that order.
+fn starters(site: &Site, version: &str) -> Vec<String> {
+    let starts = fs::read_to_string(site.shared.join("starts")).unwrap_or_default();
+    let mut names =
+        Vec::from_iter(starts.lines().filter_map(|line| Some(line.strip_suffix(version)?.trim().to_owned())));
+    names.dedup();
+    names
+}
+
+fn first_to_try<'a>(site: &Site, machines: &'a [Machine], version: &str) -> &'a Machine {
+    eventually("a machine tries it", || !starters(site, version).is_empty());
+    machines.iter().find(|machine| machine.name == starters(site, version)[0]).expect("a machine")
+}
+
+#[test]
+fn a_broken_k3s_stops_at_the_first_server_and_only_a_patch_release_goes_back() {
+    need!("k3s_changes::a_broken_k3s_stops_at_the_first_server", no_machines());
+    let site = Site::new();
+    let machines = cluster(&site, ["server"; 3]);
+
+    share(&site, &machines[0], "1.34.13");
+    machines.iter().for_each(|machine| says(machine, "it keeps restarting"));
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+
+    share(&site, &machines[0], "1.35.13");
+    let stuck = first_to_try(&site, &machines, "1.35.13");
+    machines.iter().for_each(|machine| says(machine, "It stays, because"));
+    says(stuck, "node-agent etcd restore");
+    assert!(stuck.run("k3s --version").contains("1.35.13"));
+
+    // The way back begins with a stop. The old k3s then returns, and does not start without the restore.
+    stuck.run("initctl stop k3s --wait");
+    eventually("the old k3s is in place", || stuck.run("k3s --version").contains(FIRST));
+    stuck.run("initctl start k3s");
+    eventually("its start is refused", || stuck.log("k3s").contains("cannot use data that 1.35.13 has run with"));
+    assert_eq!(["1.34.13", "1.35.13"].map(|version| starters(&site, version).len()), [1, 1]);
+}
+
+#[test]
+fn a_trial_outlasts_a_power_cut() {
+    need!("k3s_changes::a_trial_outlasts_a_power_cut", no_machines());
+    let site = Site::new();
+    let machines = cluster(&site, ["server", "agent"]);
+
+    share(&site, &machines[0], "1.34.13");
+    let server = first_to_try(&site, &machines, "1.34.13");
+    server.power_off();
+    server.power_on();
+
+    says(&machines[1], "it keeps restarting");
+    awaits(server, FIRST);
+    assert_eq!(starters(&site, "1.34.13"), ["n1"]);
+}
+
+#[test]
+fn the_server_goes_first_and_skips_no_minor_version() {
+    need!("k3s_changes::the_server_goes_first", no_machines());
+    let site = Site::new();
+    let [server, agent] = cluster(&site, ["server", "agent"]);
+
+    let linked = naming(&site, "1.36.1").replace("/shared/1.36.1", "http://203.0.113.100:8080/v1.36.1%2Bk3s1/k3s");
+    let encrypted = site.laptop.login(&["a"]) + "k3s: {server: {secrets-encryption: true}}\n";
+    for (file, remedy) in [(linked, "the newest k3s 1.35"), (encrypted, "k3s secrets-encrypt enable")] {
+        let (code, _, err) = site.share("a", &[&server.address], &file);
+        assert!(code == Some(78) && err.contains(remedy), "{err}");
+    }
+
+    share(&site, &agent, "1.36.1");
+    says(&agent, "skips a minor version");
+
+    share(&site, &agent, "1.35.1");
+    awaits(&agent, "1.35.1");
+    assert_eq!(starters(&site, "1.35.1"), ["n1", "n2"]);
+    assert!(starters(&site, "1.36.1").is_empty());
+}
+
+#[test]
+fn an_agent_waits_for_a_server_that_overrides_the_binary() {
+    need!("k3s_changes::an_agent_waits_for_a_server", no_machines());
+    let site = Site::new();
+    let mut server = plan(&site, 1, "server");
+    let own = naming(&site, FIRST);
+    let capabilities = own.split_once("roles: {").expect("the section").1;
+    server.node_yaml = server.node_yaml.replace("[server]}\n", &format!("[server], {capabilities}"));
+    let machines = [server.start(), plan(&site, 2, "agent").start()];
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+
+    share(&site, &machines[0], "1.35.1");
+    says(&machines[1], "too new for a server that runs 1.34.2");
+    assert!(starters(&site, "1.35.1").is_empty());
+}
+
+#[test]
+fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
+    need!("k3s_changes::a_reinstalled_first_server_joins", no_machines());
+    let site = Site::new();
+    naming(&site, FIRST);
+    let wipe = "[ ! -e shared/wipe ] || rm -r shared/wipe var/lib/rancher var/lib/cluster-os/*";
+    let machines = [plan(&site, 1, "server").at_boot(wipe).start(), plan(&site, 2, "server").start()];
+    let [first, second] = &machines;
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    assert!(first.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
+
+    first.power_off();
+    eventually("gossip misses it", || second.run("cat /run/cluster-os/peers.json").contains("\"failed\""));
+    fs::write(site.shared.join("wipe"), "").expect("a file");
+    first.power_on();
+
+    awaits(first, FIRST);
+    let yaml = first.run("cat /etc/rancher/k3s/config.yaml");
+    assert!(yaml.contains("server: \"https://") && !yaml.contains("cluster-init"), "{yaml}");
+}

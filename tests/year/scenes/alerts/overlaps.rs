@@ -1,0 +1,87 @@
+//! One fault beside another: neither may hide, end or hasten the other.
+
+use super::{Finding, Health, Kind, MINUTE, News, Presence, World, full_disk};
+
+/// The limit of the findings in one answer.
+const MAX_FINDINGS: usize = 200;
+
+fn with(findings: impl IntoIterator<Item = Finding>) -> Health {
+    Health::new(&findings.into_iter().collect(), Some(Vec::new()))
+}
+
+fn not_ready() -> Finding {
+    Finding::error(Kind::K3s, "not ready").with_key("")
+}
+
+#[test]
+fn each_silence_of_a_node_with_a_lasting_error_is_told() {
+    let mut house = World::house(4, 0);
+    // With a URL it would be the sender after its first silence, and the takeover would repeat the second post.
+    house.configure(2, super::Settings { has_url: false, ..super::SETTINGS });
+    *house.health(2) = with([not_ready()]);
+    house.play(10 * MINUTE);
+    house.news();
+
+    for news in [News::Fault, News::Recovery, News::Fault] {
+        house.set_tunnels(2, news == News::Recovery);
+        house.play(30 * MINUTE);
+        assert_eq!(house.news(), [(news, Kind::Unhealthy, 2)]);
+    }
+}
+
+#[test]
+fn an_agent_recovers_neither_by_losing_its_servers_nor_keeps_their_fault_open() {
+    let mut house = World::house(3, 0);
+    for finding in [not_ready(), not_ready().with_key("servers").cluster_wide()] {
+        *house.health(2) = with([finding]);
+        house.play(20 * MINUTE);
+        assert_eq!(house.news(), [(News::Fault, Kind::K3s, 2)]);
+    }
+
+    house.off(2, Presence::Lost);
+    house.play(20 * MINUTE);
+    house.health(0).inspected = Some(vec![Kind::Kubernetes]);
+    house.play(20 * MINUTE);
+    assert_eq!(house.news(), [(News::Fault, Kind::Missing, 2), (News::Recovery, Kind::K3s, 2)]);
+}
+
+#[test]
+fn a_dead_node_brings_no_short_restart_and_no_old_deployment_into_its_post() {
+    for seconds in (0..360).step_by(30) {
+        let mut house = World::house(3, 0);
+        *house.health(1) = with([Finding::warning(Kind::Workload, "no ready pod")]);
+        house.play(3 * MINUTE);
+        *house.health(1) = with([]);
+        house.play(60 * MINUTE);
+
+        house.off(2, Presence::Lost);
+        house.play(seconds);
+        *house.health(1) = with([not_ready()]);
+        house.play(2 * MINUTE);
+        *house.health(1) = with([]);
+        house.play(20 * MINUTE);
+        assert_eq!(house.news(), [(News::Fault, Kind::Missing, 2)], "{seconds}");
+    }
+}
+
+#[test]
+fn a_finding_that_gives_way_to_others_has_not_ended() {
+    let mut house = World::house(2, 0);
+    for count in [0, MAX_FINDINGS] {
+        let units = (0..count).map(|key| Finding::warning(Kind::Unit, "failed").with_key(key.to_string()));
+        *house.health(1) = with(units.chain([full_disk()]));
+        house.play(10 * MINUTE);
+    }
+    assert!(house.news().iter().all(|(news, ..)| *news == News::Fault));
+}
+
+#[test]
+fn an_open_fault_costs_four_datagrams_an_hour_for_each_node() {
+    let mut house = World::house(3, 0);
+    *house.health(1) = with([full_disk()]);
+    house.play(10 * MINUTE);
+
+    house.inbox.messages = 0;
+    house.play(60 * MINUTE);
+    assert_eq!(house.inbox.messages, 2 * (2 * 60 + 4));
+}

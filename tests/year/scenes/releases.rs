@@ -1,0 +1,188 @@
+//! Releases from the channel. They are numbered from 1.
+
+use clusteros_init::findings::Kind;
+
+use crate::calendar::{Calendar, DAY, HOUR, Incident, MINUTE, Shape};
+use crate::release::{BROKEN, Flaw, Quality};
+use crate::world::World;
+
+fn cluster(shape: Shape) -> World {
+    World::settled(Calendar::hurried(0, shape))
+}
+
+impl World {
+    /// Publishes a release, and waits for the end of its window.
+    fn release(&mut self, quality: Quality) {
+        self.suffer(Incident::Release(quality));
+        self.pass(8 * HOUR);
+    }
+
+    /// Publishes a release, and waits until a machine has booted it.
+    fn begin_release(&mut self, quality: Quality) {
+        self.suffer(Incident::Release(quality));
+        self.pass_until(|world| world.versions().contains(&(world.releases.len() - 1)));
+    }
+
+    fn versions(&self) -> Vec<usize> {
+        let number = |at: usize| self.releases.keys().position(|it| Some(it) == self.machines[at].image.as_ref());
+        self.all().filter_map(number).collect()
+    }
+}
+
+#[test]
+fn the_result_is_the_only_notice_of_a_good_release() {
+    for shape in [(1, 0), (1, 1), (2, 1), (3, 0), (3, 3), (5, 3)] {
+        let mut world = cluster(shape);
+        world.release(Quality::Good);
+        assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![1; shape.0], vec!["done"]));
+    }
+}
+
+#[test]
+fn each_broken_release_reaches_one_machine_and_a_later_one_is_tried() {
+    for quality in BROKEN {
+        let mut world = cluster((3, 3));
+        world.release(quality);
+        assert_eq!((world.victims(), world.versions()), (1, vec![0; 3]), "{quality:?}");
+        assert!(world.notices(&Kind::Upgrade).contains(&"stopped"), "{quality:?}");
+
+        world.release(Quality::Good);
+        assert_eq!(world.versions(), [2; 3], "{quality:?}");
+    }
+}
+
+#[test]
+fn a_flaw_after_the_soak_is_reported_and_a_fix_is_taken() {
+    let mut world = cluster((3, 1));
+    world.release(Quality::Late(Flaw::Service, 2 * HOUR));
+    assert_eq!(world.notices(&Kind::Unit), ["web"; 3]);
+
+    world.release(Quality::Good);
+    assert_eq!(world.versions(), [2; 3]);
+}
+
+#[test]
+fn a_broken_kubernetes_takes_a_fix() {
+    let mut world = cluster((4, 3));
+    world.release(Quality::Late(Flaw::K3s, 2 * HOUR));
+    assert!(world.all().all(|at| !world.is_ready(at)));
+
+    world.release(Quality::Good);
+    assert_eq!(world.versions(), [2; 4]);
+}
+
+#[test]
+fn a_machine_that_dies_in_its_turn_holds_all_releases_until_its_removal() {
+    let mut world = cluster((4, 3));
+    world.begin_release(Quality::Broken(Flaw::Panic));
+    world.cut_power(1 << 3);
+    world.pass(8 * HOUR);
+    assert_eq!(world.notices(&Kind::Upgrade), ["blocked"]);
+
+    world.audit.skips_alerts = true;
+    world.machines[3].script.is_removed = true;
+    world.pass(14 * HOUR);
+    assert_eq!(world.versions(), [0, 0, 0, 1]);
+
+    world.release(Quality::Good);
+    assert_eq!(world.versions(), [2, 2, 2, 1]);
+}
+
+#[test]
+fn releases_that_come_faster_than_the_wait_are_reported() {
+    let mut world = World::settled(Calendar::weekly(0, (1, 1)));
+    (0..5).for_each(|_| world.release(Quality::Good));
+    assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![0], vec!["replaced"]));
+}
+
+#[test]
+fn servers_without_a_spare_wait_for_30_days_each_time() {
+    let mut world = cluster((4, 3));
+    world.cut_power(1 << 2);
+    world.release(Quality::Good);
+    assert!(world.versions() == [0, 0, 0, 1] && world.notices(&Kind::Upgrade).contains(&"blocked"));
+
+    world.pass(31 * DAY);
+    assert_eq!(world.versions(), [1, 1, 0, 1]);
+
+    world.end_outages();
+    world.pass(8 * HOUR);
+    world.cut_power(1 << 2);
+    world.release(Quality::Good);
+    assert_eq!(world.versions(), [1, 1, 1, 2]);
+}
+
+#[test]
+fn neither_a_minority_nor_a_majority_without_servers_takes_a_release() {
+    let mut world = cluster((5, 3));
+    world.part(0b11);
+    world.release(Quality::Broken(Flaw::Pods));
+    assert_eq!((world.victims(), world.notices(&Kind::Upgrade)), (0, vec!["blocked"; 2]));
+}
+
+#[test]
+fn a_rollout_has_its_result_after_a_power_cut_of_days() {
+    for (quality, result) in [(Quality::Good, "done"), (Quality::Broken(Flaw::Logins), "stopped")] {
+        let mut world = cluster((3, 1));
+        world.begin_release(quality);
+        world.cut_power(0b111);
+        world.pass(2 * DAY);
+        world.end_outages();
+        world.pass(4 * HOUR);
+        assert_eq!(world.notices(&Kind::Upgrade), [result]);
+    }
+}
+
+#[test]
+fn power_cuts_in_each_trial_boot_bar_no_good_release() {
+    let mut world = cluster((2, 1));
+    world.begin_release(Quality::Good);
+    while world.versions() != [0, 0] {
+        world.cut_power(2);
+        world.end_outages();
+        world.pass_until(|world| world.machines[1].system.is_some());
+    }
+    world.pass(DAY + 90 * MINUTE);
+    assert_eq!(world.versions(), [1, 1]);
+}
+
+#[test]
+fn the_survivor_of_two_takes_a_release_if_it_is_healthy_alone() {
+    for dead in [0, 1] {
+        let mut world = cluster((2, 0));
+        world.cut_power(1 << dead);
+        world.release(Quality::Good);
+        world.pass(3 * DAY);
+        // Only pc0 has `bootstrap: true`.
+        assert_eq!(world.versions(), [dead, 0]);
+        assert!(dead == 1 || world.notices(&Kind::Upgrade) == ["blocked"]);
+    }
+}
+
+#[test]
+fn what_keeps_an_upgrade_from_happening_is_reported() {
+    for notice in ["available", "channel", "clock"] {
+        let mut calendar = Calendar::hurried(0, (1, 1));
+        calendar.window.take_if(|_| notice == "available");
+        let mut world = World::settled(calendar);
+        world.audit.skips_alerts = true;
+        world.machines[0].flaw = (notice == "channel").then_some(Flaw::Channel);
+        world.machines[0].script.doubts_clock = notice == "clock";
+
+        world.release(Quality::Good);
+        assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![0], vec![notice]));
+    }
+}
+
+#[test]
+fn a_channel_that_alternates_old_releases_is_reported_after_60_days() {
+    let mut world = cluster((1, 0));
+    world.audit.skips_alerts = true;
+    world.release(Quality::Good);
+    for day in 1..=60 {
+        assert_eq!(world.notices(&Kind::Upgrade), ["done"]);
+        world.machines[0].script.offered = world.releases.keys().nth(day % 2).cloned();
+        world.pass(DAY);
+    }
+    assert_eq!(world.notices(&Kind::Upgrade), ["done", "stale"]);
+}
