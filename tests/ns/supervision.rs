@@ -139,8 +139,8 @@ fn a_daemon_is_followed_by_its_pid_file() {
         + "user = 3333\ngroup = 3333\n"
         + &unit("fails", "[\"sh\", \"-c\", \"exit 3\"]")
         + &unit("missing", "[\"no-such-program\"]")
-        // The pid of another unit's process is rejected.
-        + &unit("foreign", "[\"sh\", \"-c\", \"until pid=$(grep -s . @/daemon.pid); do sleep 0.02; done; echo $pid > @/foreign.pid\"]");
+        // The pid of another unit's process is rejected. The stale 1 stands in the file until that unit starts.
+        + &unit("foreign", "[\"sh\", \"-c\", \"until pid=$(grep -svx 1 @/daemon.pid); do sleep 0.02; done; echo $pid > @/foreign.pid\"]");
     let prepared = "sh -c 'chmod 777 @/.; echo 1 > @/daemon.pid; chmod 666 @/daemon.pid; exec \"$@\"' sh {}";
     let mut node = Plan::new("pid-file").table(&table).started_as(prepared).start();
     node.wait_state("daemon", "up");
