@@ -82,6 +82,7 @@ impl Results {
     }
 }
 
+#[expect(clippy::result_large_err, reason = "a result is stored in a map, and not passed up through calls")]
 fn unit_result(unit: &UnitStatus, findings: &Findings) -> Result<(), Finding> {
     let name = &unit.name;
     if let Some(finding) = findings.iter().find(|it| it.kind == Kind::Unit && it.key == *name) {

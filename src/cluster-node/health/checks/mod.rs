@@ -1,5 +1,7 @@
 //! Runs the [checks](upgrade::checks) that every trial compares.
 
+#![expect(clippy::result_large_err, reason = "a result is stored in a map, and not passed up through calls")]
+
 mod login;
 mod network;
 

@@ -271,8 +271,7 @@ impl Host<'_> {
                 let outcome =
                     drain_for_upgrade(self.paths, &self.config()?, DRAIN_TIMEOUT).map_err(Fault::Unavailable)?;
                 info!("{}", outcome.as_deref().unwrap_or("there is nothing to drain"));
-                // Another server may have failed during the drain.
-                self.perform(Action::TakeLease, keeper)
+                Ok(())
             }
             Action::Select(binary) => {
                 self.store.record(Some(binary)).map_err(unwritable)?;

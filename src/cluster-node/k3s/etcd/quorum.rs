@@ -17,7 +17,7 @@ use upgrade::lease::Quorum;
 /// What a stop of this node's k3s means for etcd. The members in `down` do not count as up. If etcd names no members,
 /// gossip does.
 pub fn without_own(paths: &Paths, config: &Config, down: &[String]) -> Quorum {
-    let has_etcd = enabled_role(config) == Some(Role::Server) && config.k3s.server.get("datastore-endpoint").is_none();
+    let has_etcd = enabled_role(config) == Some(Role::Server) && !config.k3s.server.contains_key("datastore-endpoint");
     let Some(report) = Document::read(paths).ok().flatten().filter(|_| has_etcd) else { return Quorum::default() };
     let own = report.own.address;
     if supervisor::state("k3s") != Some(ActiveState::Active) && !listens(own) {

@@ -54,9 +54,9 @@ fn unavailable() -> Fault {
 
 /// The channel has never worked.
 fn checks(facts: &Facts) -> Results {
-    let failed = |text| Err(Finding::error(Kind::K3s, text));
-    let traffic = if facts.selected == Some(DEAF) { failed("no pod answers") } else { Ok(()) };
-    Results([(Check::PodTraffic, traffic), (Check::Channel, failed("no channel"))].into())
+    let failed = |text| Finding::error(Kind::K3s, text);
+    let traffic = if facts.selected == Some(DEAF) { Err(failed("no pod answers")) } else { Ok(()) };
+    Results([(Check::PodTraffic, traffic), (Check::Channel, Err(failed("no channel")))].into())
 }
 
 fn service(facts: &Facts) -> Service {
