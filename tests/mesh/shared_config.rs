@@ -48,7 +48,9 @@ fn machines_get_a_second_key_and_lose_the_first() {
     // The other settings come after the keys.
     let has_settings = || {
         let root = &cluster[2].node.root;
-        activate(root).is_some() && shared_config::history(&Paths::new(root.clone())).in_force().is_some()
+        let is_stored = shared_config::history(&Paths::new(root.clone())).in_force().is_some();
+        // The agent stores the versions before the state that `config show` reads. This call waits for its lock.
+        activate(root).is_some() && is_stored
     };
     assert!(within(TURNS_TIMEOUT, has_settings), "{}", cluster[2].log());
     let shown = cluster.run(2, &["config", "show"]);
