@@ -49,7 +49,7 @@ fn with_json_only_units_without_a_prefix_are_unchanged() {
 #[test]
 fn a_long_line_without_a_prefix_is_shown_whole() {
     let line = format!("{}\n", "x".repeat(300_000));
-    assert!(streams("long", "", &[(API.0, &line)])[0] == line);
+    assert!(streams("long-shown", "", &[(API.0, &line)])[0] == line);
 }
 
 #[test]
@@ -75,8 +75,9 @@ fn burst_without_files(test: &str, count: usize, may_read: impl Fn(&Logd, &threa
     File::create(&dir).expect("in the way");
     let (reader, mut writer) = pipe().expect("a pipe");
     let mut logd = Logd::start(&dir, Stdio::piped(), &[(&reader, "a")]);
-    let text = format!("{}\n", "x".repeat(999)).repeat(count);
-    let writing = thread::spawn(move || writer.write_all(text.as_bytes()).expect("written"));
+    // Each line is one write, because a pause within a line would end it.
+    let line = format!("{}\n", "x".repeat(999));
+    let writing = thread::spawn(move || (0..count).for_each(|_| writer.write_all(line.as_bytes()).expect("written")));
     may_read(&logd, &writing);
     let mut shown = String::new();
     logd.0.stdout.take().expect("piped").read_to_string(&mut shown).expect("read");

@@ -34,6 +34,7 @@ fn an_idle_pid_1_never_wakes_up() {
     node.wait_state("web", "up");
     let switches = || (node.fact("voluntary_ctxt_switches"), node.fact("nonvoluntary_ctxt_switches"));
     node.wait_state("logd", "up");
+    node.running_as("say", "sleep");
     node.wait_idle();
     let before = switches();
     std::thread::sleep(Duration::from_secs(20));

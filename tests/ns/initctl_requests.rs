@@ -268,7 +268,8 @@ fn it_waits_where_no_inotify_instance_is_left() {
     need!("it_waits_where", kit::no_namespaces());
     let initctl = env!("CARGO_BIN_EXE_initctl");
     let script = format!(
-        "{initctl} restart web --wait && {initctl} reload && {initctl} logs --follow --lines 1 web | head -n 5 | wc -l; \
+        "until [ -s /var/log/cluster-os/web.log ]; do sleep 0.02; done; \
+         {initctl} restart web --wait && {initctl} reload && {initctl} logs --follow --lines 1 web | head -n 5 | wc -l; \
          echo instances: $(cat /proc/sys/user/max_inotify_instances)"
     );
     let table = format!(

@@ -539,14 +539,22 @@ fn the_runtime_directory_is_made_anew_and_links_are_not_followed() {
     drop(std::fs::remove_dir_all(precious));
 }
 
+/// Creates the file `go` once logd writes to its directory, which it protects only after it has created it.
+fn release_thief(node: &kit::Node) {
+    node.wait_for("log/cluster-os/init.log", "thief is up");
+    std::fs::write(node.dir.join("go"), "").expect("a file");
+}
+
 /// `/run` is like a Kubernetes volume: world-writable without the sticky bit.
 #[test]
 fn other_users_cannot_replace_the_directories_of_pid_1() {
     need!("other_users_cannot_replace_the_directories_of_pid_1", kit::no_namespaces());
-    let table = "[unit.thief]\nuser = 65534\ngroup = 65534\nexec = [\"sh\", \"-c\", \"for to in run log; do mv @/$to/cluster-os @/$to/x || \
+    let table = "[unit.thief]\nuser = 65534\ngroup = 65534\nexec = [\"sh\", \"-c\", \"until [ -e @/go ]; do sleep 0.01; done; \
+                 for to in run log; do mv @/$to/cluster-os @/$to/x || \
                  echo refused; done; ln -s / /run/cluster-os/status.new || echo refused; exec sleep 1000\"]\n";
     let open = "sh -c 'umask 0; chmod 0777 /run /var/log; exec \"$@\"' sh {}";
     let mut node = Plan::new("open").table(table).started_as(open).start();
+    release_thief(&node);
     wait_until("it has tried", SOON, || node.read("out").matches("refused").count() == 3);
     node.wait_state("thief", "up");
     let mode = |name: &str| {
@@ -562,12 +570,13 @@ fn other_users_cannot_replace_the_directories_of_pid_1() {
 #[test]
 fn a_symlink_that_replaces_our_directory_is_not_followed() {
     need!("a_symlink_that_replaces_our_directory_is_not_followed", kit::no_namespaces());
-    let table = "[unit.thief]\nuser = 65534\ngroup = 65534\nexec = [\"sh\", \"-c\", \"cd @/ && until [ -d log/cluster-os ]; do sleep 0.01; done; mv run/cluster-os run/ours && \
+    let table = "[unit.thief]\nuser = 65534\ngroup = 65534\nexec = [\"sh\", \"-c\", \"cd @/ && until [ -e go ]; do sleep 0.01; done; mv run/cluster-os run/ours && \
                  mv log/cluster-os log/ours && ln -s @/precious run/cluster-os && ln -s @/precious log/cluster-os && echo moved; \
                  exec sleep 1000\"]\n";
     let open = "sh -c 'mkdir -p @/precious/table/1 @/precious/notify; echo kept >@/precious/status.json; chmod 0777 /run /var/log; exec \"$@\"' sh ";
     let refusing = refusing("chmod", &std::env::current_exe().expect("our own path"));
     let mut node = Plan::new("moved").table(table).started_as(&format!("{open}{refusing}")).start();
+    release_thief(&node);
     node.wait_for("log/ours/thief.log", "moved");
     node.signal(1);
     node.wait_for("run/ours/status.json", "\"generation\":2");

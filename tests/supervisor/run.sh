@@ -39,7 +39,7 @@ session() {
     supervisord 2>/dev/null
     # An update must use the environment of supervisord.
     GREETING=other
-    is web RUNNING
+    for name in web worker:worker_0{0,1}; do is "$name" RUNNING; done
     is Once EXITED
     has /var/log/web.err trouble
     within 30 prints 'I am' supervisorctl tail worker:worker_01
@@ -54,6 +54,7 @@ session() {
     local before
     before=$(supervisorctl pid web)
     say reread 'update new no' reread update
+    is new RUNNING
     is worker:worker_00 RUNNING
     say 'status new worker:' 'restart worker:*'
     rm more.ini
@@ -305,6 +306,8 @@ pid_proxy() {
     printf '[program:a]\ncommand=/missing/pidproxy pid sh -c "sh daemon; echo wrapper >>got"\nstartsecs=0\n' >s.conf
     supervisord -c s.conf
     has pid .
+    # The proxy blocks its signals only after it has started the wrapper.
+    has "/proc/$(supervisorctl pid a)/stat" '(initctl) S'
     supervisorctl signal hup a
     has got HUP
     supervisorctl stop a
@@ -346,7 +349,10 @@ END
 instances() {
     printf '[program:a]\ncommand=cat\nstartsecs=0\n' >a.conf
     printf '[supervisord]\nuser=nobody\n[program:b]\ncommand=cat\nstartsecs=0\n' >b.conf
-    for name in a b; do supervisord -n -c $name.conf >$name.out 2>&1 & done
+    # Two users that start at the same moment may both choose /run/cluster-os.
+    supervisord -n -c a.conf >a.out 2>&1 &
+    is a RUNNING
+    supervisord -n -c b.conf >b.out 2>&1 &
     for name in a b; do within 30 prints "^$name .*RUNNING" supervisorctl -c $name.conf status; done
     prints '^b: stopped' supervisorctl -c b.conf <<<'stop b'
     supervisorctl -c b.conf shutdown
@@ -487,13 +493,13 @@ costly_calls() {
     prints RUNNING call supervisor.getState 'xmlns:a='{1..17}
 }
 
-# Each log has 40 MB, in lines of 1000 bytes.
+# Each log has 40 MB, in lines of 1000 bytes. The program writes whole lines, because logd ends a line at a pause.
 large_logs() {
     with_port <<'END'
 [supervisord]
 logfile=log
 [program:a]
-command=seq -f %%0999g 40000
+command=dd if=log bs=4000 count=10000 status=none
 startsecs=0
 stdout_logfile_maxbytes=100MB
 END
@@ -555,8 +561,14 @@ other_names() {
 }
 
 reload_by_a_program() {
-    printf '[program:a]\ncommand=sh -c "mkdir once && supervisorctl reload || echo again >a; cat"\nstopasgroup=true\n' >s.conf
+    cat >s.conf <<'END'
+[program:a]
+command=sh -c "until [ -e go ]; do sleep 0.1; done; mkdir once && supervisorctl reload || echo again >a; cat"
+stopasgroup=true
+END
     supervisord -c s.conf
+    # supervisorctl finds the init only after supervisord has written its pid.
+    touch go
     has a again
     is a RUNNING
     prints '"restarts": *1' initctl status --json a

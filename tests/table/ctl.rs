@@ -501,7 +501,8 @@ fn pid_1_is_known_whatever_its_file_is_called() {
 #[test]
 fn a_process_that_would_be_harmed_is_not_asked() {
     let dir = TempRoot::new("harm");
-    dir.put(&document("up", Duration::from_secs(90)).to_json());
+    // This age is shown in hours, so the time that the test takes does not change it.
+    dir.put(&document("up", Duration::from_secs(36 * 3600)).to_json());
     let mut child = Command::new("sleep").arg("600").spawn().expect("sleep");
     let pid = child.id().to_string();
     let (code, out, err) = run(&["status", "--root", dir.root(), "--pid", &pid]);
@@ -514,7 +515,7 @@ fn a_process_that_would_be_harmed_is_not_asked() {
     assert_eq!(
         err,
         format!(
-            "initctl: warning: unable to ask process {pid} for its status: it does not wait for USR1, so it is not clusteros-init; showing what was written 1m30s ago\n"
+            "initctl: warning: unable to ask process {pid} for its status: it does not wait for USR1, so it is not clusteros-init; showing what was written 1d12h ago\n"
         )
     );
 }
