@@ -37,9 +37,10 @@ class Receiver(http.server.BaseHTTPRequestHandler):
 http.server.HTTPServer(("10.99.0.254", 8080), Receiver).serve_forever()' "$run/alerts"
 }
 # `publish BUILD` makes that build the release of the channel. A machine would find it within an hour; node1 reads now.
+# Its agent runs the same command for each survey, and that one does not read the channel.
 publish() {
     cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" && "$repo/images/channel" "$run/node0/web" release.upgrade &&
-        inside sh -c 'setsid node-agent upgrade --channel >>/run/channel.log 2>&1 &'
+        inside sh -c 'setsid sh -c "while node-agent upgrade --channel 2>&1 | tee -a /run/channel.log | grep runs.already; do sleep 2; done" </dev/null >/dev/null 2>&1 &'
 }
 was_told() { grep -qsF "$1" "$run/alerts"; }
 # `is_told TEXT` waits for an alert.

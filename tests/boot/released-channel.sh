@@ -76,7 +76,11 @@ is_held() {
         has "$(on 1 node-agent status)" "system     $old"$'\n' &&
         has "$(on 1 cat $ledger)" '"node":"node2"' '"is_settled":false'
 }
-second_machine() { share b 2 3 'soak: 1m' && runs 1 "$new"; }
+# The next step reboots the only peer of node1, which could fail so short a soak.
+second_machine() {
+    share b 2 3 'soak: 1m' && runs 1 "$new" &&
+        awaits 1 'no soak' "node-agent status | grep 'this image soaks' || echo no soak"
+}
 rolls_back() { has "$(on 2 node-agent rollback)" "reboots into $old" && runs 2 "$old"; }
 nothing_is_lost() {
     local k
