@@ -25,7 +25,7 @@ const UNITS: &str = r#"printf '%s\n' '[unit.k3s]' 'exec = ["k3s", "run"]' '[unit
     >>etc/cluster-os/units.toml"#;
 
 fn start<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
-    write_program(&site.shared.join("k3s"), K3S);
+    write_program(site.shared.join("k3s"), K3S);
     let machines = std::array::from_fn(|at| {
         site.plan(at as u8 + 1)
             .settings(&format!("roles: {{k3s: true, enabled: [{}]}}", roles[at]))
@@ -102,6 +102,23 @@ fn a_stopped_version_outlasts_a_power_cut_and_is_tried_again_on_request() {
 }
 
 #[test]
+fn a_wrong_option_in_node_yaml_is_rolled_back_in_spite_of_a_power_cut() {
+    need!("a_wrong_option_in_node_yaml_is_rolled_back", no_machines());
+    let site = Site::new();
+    let [server] = start(&site, ["server"]);
+    server.run("(cat /config/node.yaml; echo 'k3s: {agent: {snapshotter: tpyo}}') | node-agent config apply -");
+    says(&server, "a change of node.yaml is on trial");
+
+    server.power_off();
+    server.power_on();
+    says(&server, "a change of node.yaml was rolled back: the unit k3s");
+    eventually("the former file is back", || {
+        server.shell("grep tpyo /config/failed.yaml && ! grep tpyo /config/node.yaml && initctl status k3s").0
+            == Some(0)
+    });
+}
+
+#[test]
 fn no_server_restarts_while_one_of_three_is_off() {
     need!("no_server_restarts_while_one_of_three_is_off", no_machines());
     let site = Site::new();
@@ -115,6 +132,11 @@ fn no_server_restarts_while_one_of_three_is_off() {
     let (code, _, error) = machines[0].shell(edit);
     assert!(code == Some(1) && error.contains("etcd would lose its quorum") && error.contains("--force"), "{error}");
     assert_eq!(starts(&site, "native"), [""; 0]);
+
+    let network = "(cat /config/node.yaml; echo 'network: {mtu: 1400}') | node-agent config apply -";
+    let (code, _, error) = machines[0].shell(network);
+    assert!(code == Some(1) && error.contains("etcd would lose its quorum"), "{error}");
+    machines[0].run(&format!("{network} --force && node-agent config apply /config/node.yaml"));
 
     machines[2].power_on();
     for count in 1..=3 {

@@ -1,6 +1,7 @@
 //! Tests by SSH that exactly the owner's present keys log in to [machines](crate::machine), whatever else goes wrong.
 
 use std::path::Path;
+use std::process::Stdio;
 use std::{fs, thread};
 
 use crate::machine::site::Site;
@@ -10,7 +11,7 @@ use crate::unattended::{is_refused, logs_in};
 
 const VERSIONS: &str = "/var/lib/cluster-os/cluster-config.json";
 /// The stand-in for `/init` writes the state and the units of this version. This makes them those of 4d8a198.
-const AS_RELEASED: &str = r#"sed -i 's/^{/{"has_new_k3s":false,/' run/appliance/config/state.json
+pub const AS_RELEASED: &str = r#"sed -i 's/^{/{"has_new_k3s":false,/' run/appliance/config/state.json
 sed -i '/^.unit.upgrade-soak/,$d' etc/cluster-os/units.d/40-upgrade.toml"#;
 
 fn ready(site: &Site, machines: &[Machine]) {
@@ -160,6 +161,58 @@ fn a_machine_that_cannot_store_a_version_takes_its_keys_and_passes_it_on() {
         absent.power_off();
         boots_with_only_b(&site, faulty);
     }
+}
+
+/// Tags: long
+#[test]
+fn the_owner_replaces_a_key_on_a_machine_with_a_full_disk() {
+    need!("the_owner_replaces_a_key_on_a_machine_with_a_full_disk", no_machines());
+    let site = Site::new();
+    let machines = [1, 2].map(|number| site.plan(number).start());
+    let [full, other] = &machines;
+    ready(&site, &machines);
+    full.run("! touch $(seq 2000 | sed 's|^|/var/|')");
+
+    fs::write(site.shared.join("both"), site.laptop.login(&["a", "b"])).expect("a file");
+    let agent = format!("-oIdentityAgent={}", site.laptop.directory.join("agent").display());
+    let edit = "EDITOR='cp /shared/both' node-agent config edit --all";
+    succeeded(edit, site.ssh_to("a", &["-A", &agent, &full.address], edit, Stdio::null()));
+    let said = succeeded("the confirmation", site.ssh("b", full, "node-agent config confirm"));
+    assert!(said.contains("only in memory"), "{said}");
+
+    succeeded("removing a", share(&site, "b", full, &["b"], ""));
+    machines.iter().for_each(|machine| has_only_b(&site, machine));
+    other.power_off();
+    boots_with_only_b(&site, full);
+}
+
+/// Tags: long
+#[test]
+fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
+    need!("a_firewall_under_which_the_peers_are_lost", no_machines());
+    let site = Site::new();
+    let machines = [1, 2].map(|number| site.plan(number).start());
+    let [first, second] = &machines;
+    ready(&site, &machines);
+    succeeded("a harmless firewall", share(&site, "a", first, &["a"], "firewall: {allow: [22, 80]}\n"));
+    has_in_force(second, 1);
+
+    let text = site.laptop.login(&["a"]) + "firewall: {allow: [22, 8080]}\n";
+    fs::write(site.shared.join("file"), &text).expect("a file");
+    let statement = |_: &str| first.run("node-agent config statement /shared/file");
+    fs::copy(site.laptop.signed(&text, "-n clusteros-config -f a", statement), site.shared.join("file"))
+        .expect("a copy");
+    first.run("node-agent config apply --all /shared/file --timeout 900");
+    second.run("(cat /config/node.yaml; echo 'network: {mtu: 1400}') | node-agent config apply - --timeout 900");
+
+    // No valid firewall closes the ports of the mesh, so the link stands in for the harm.
+    second.run("ip link set wire down");
+    refused(first.shell("node-agent config confirm"), "since it began, ");
+    assert!(!first.run("node-agent config export").contains("8080"));
+    assert!(first.run("node-agent config confirm --force && node-agent config export").contains("8080"));
+
+    let (code, _, error) = second.shell("node-agent config confirm");
+    assert!(code == Some(0) && error.contains("since this change, "), "{error}");
 }
 
 /// Tags: released

@@ -10,6 +10,7 @@ pub mod disks;
 mod machine;
 mod sources;
 mod survey;
+pub mod traffic;
 
 pub use sources::local;
 pub use survey::{Depth, Survey};

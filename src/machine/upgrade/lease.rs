@@ -20,7 +20,7 @@ pub enum Reason {
     Image,
     /// It switches to another k3s.
     K3sBinary,
-    /// It tries settings that restart k3s.
+    /// It tries settings that restart k3s, or can cut it off.
     K3sSettings,
     /// It tries other settings.
     Settings,
@@ -41,8 +41,8 @@ impl Reason {
         match self {
             Reason::K3sSettings => 90 * 60,
             Reason::Image | Reason::K3sBinary => 30 * 60,
-            Reason::Settings | Reason::Certificates | Reason::Other => 10 * 60,
-            Reason::Address | Reason::Removal => 2 * 60,
+            Reason::Settings | Reason::Certificates | Reason::Address | Reason::Other => 10 * 60,
+            Reason::Removal => 2 * 60,
         }
     }
 
@@ -51,10 +51,11 @@ impl Reason {
         matches!(self, Reason::K3sBinary | Reason::K3sSettings | Reason::Certificates | Reason::Address)
     }
 
-    /// Whether one node may hold the lease for both. One edit can bring settings and a binary.
+    /// Whether one node may hold the lease for both. One edit can bring settings, and a binary or an address.
     fn goes_with(self, other: Reason) -> bool {
         let is_edit = |reason| matches!(reason, Reason::K3sBinary | Reason::K3sSettings | Reason::Settings);
-        self == other || is_edit(self) && is_edit(other)
+        let is_move = [Reason::K3sSettings, Reason::Address].iter().all(|it| [self, other].contains(it));
+        self == other || is_move || is_edit(self) && is_edit(other)
     }
 }
 
@@ -127,6 +128,9 @@ pub struct Answer {
     pub is_busy: bool,
     /// Whether its k3s is not up. The etcd of a k3s that keeps failing is up at times, and must not be counted on.
     pub is_k3s_down: bool,
+    /// The reason of the restart since which its k3s does not work.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed: Option<Reason>,
 }
 
 /// What one member knows of the lease in this boot. Times are seconds since its boot.
@@ -190,6 +194,8 @@ pub enum Obstacle {
     Held(Holder),
     /// This member has not finished a change.
     Busy(String),
+    /// The same change has failed on this member.
+    Failed(String),
     /// etcd cannot spare this server.
     Quorum,
 }
@@ -203,6 +209,7 @@ impl Display for Obstacle {
                 );
             }
             Obstacle::Busy(node) => (node, "is in an upgrade, or tries new settings"),
+            Obstacle::Failed(node) => (node, "has no working k3s since the same restart"),
             Obstacle::Held(Holder { node, reason }) => match reason {
                 Reason::Image => (node, "upgrades a machine"),
                 Reason::K3sBinary => (node, "tries another k3s"),
@@ -259,6 +266,9 @@ fn collect(
         granted.push(member.clone());
         if answer.is_busy && minds_busy {
             return Err(Obstacle::Busy(member));
+        }
+        if answer.failed == Some(claim.reason) && urgency != Urgency::Overdue {
+            return Err(Obstacle::Failed(member));
         }
         down.extend(answer.is_k3s_down.then_some(member));
     }
@@ -323,6 +333,7 @@ mod tests {
         /// A node that asks for the lease after this many requests, and whether it has got it.
         rival: Option<(&'static str, usize)>,
         has_rival_won: bool,
+        failed: Option<Reason>,
     }
 
     impl Cluster {
@@ -353,7 +364,8 @@ mod tests {
                 other => self.rival = other.map(|(rival, left)| (rival, left - 1)),
             }
             let register = self.registers.entry(member.to_owned()).or_default();
-            (self.off != Some(member)).then(|| register.handle(member, self.now, request))
+            (self.off != Some(member))
+                .then(|| Answer { failed: self.failed, ..register.handle(member, self.now, request) })
         }
 
         fn quorum(&mut self, _: &[String]) -> Quorum {
@@ -386,6 +398,14 @@ mod tests {
         assert_eq!(cluster.take("b", Reason::Image), held("c", Reason::K3sSettings));
         cluster.off = Some("c");
         assert!(cluster.take("b", Reason::Image).is_ok());
+    }
+
+    #[test]
+    fn a_failed_restart_stops_only_its_own_kind_and_nothing_overdue() {
+        let failed = || Cluster { own: "b", failed: Some(Reason::Certificates), ..Cluster::default() };
+        assert_eq!(failed().take("b", Reason::Certificates), Err(Obstacle::Failed("a".to_owned())));
+        assert!(failed().take("b", Reason::K3sSettings).is_ok());
+        assert!(take(&mut failed(), Reason::Certificates, Urgency::Overdue).is_ok());
     }
 
     #[test]

@@ -9,9 +9,10 @@ use clusteros_init::appliance::config::change::State;
 use clusteros_init::appliance::config::origins;
 use clusteros_init::appliance::config::shared_config::history::{Chain, History, MAX_LINKS, Refusal};
 use clusteros_init::appliance::config::shared_config::link::Statement;
+use clusteros_init::appliance::config::way_in::Lockout;
 use clusteros_init::config::shared_config::{self, Layer};
 use clusteros_init::config::{NodeYaml, joined};
-use versions::{cluster, file, letters, node_yaml, signed};
+use versions::{PASSWORD, cluster, file, letters, node_yaml, signed};
 
 fn next(chain: &Chain, letter: char, letters: &str) -> Chain {
     signed(chain, letter, &file(letters, ""), |_| {})
@@ -129,6 +130,7 @@ fn node_yaml_overrides_all_but_the_keys() {
         "k3s.server.a node.yaml (not shown)",
         "k3s.server.b cluster.yaml (not shown)",
         "firewall.allow cluster.yaml [22]",
+        "virtual_ip node.yaml 10.0.0.51",
         "discovery.bind_port default 7946",
         "login.ssh_authorized_keys cluster.yaml ssh-ed25519",
     ] {
@@ -153,4 +155,31 @@ fn node_yaml_overrides_all_but_the_keys() {
         let found = joined(&shared_config::mistakes(text.as_bytes()));
         assert!(found.starts_with(mistake), "{found}");
     }
+}
+
+#[test]
+fn the_password_is_the_last_way_in_behind_a_closed_port() {
+    for (port, lockout) in [(80, Some(Lockout::LastPassword)), (22, None)] {
+        let without = format!("firewall: {{allow: [{port}]}}");
+        let with = format!("{PASSWORD}\n{without}");
+        let by_own = |old: &str, new: &str| Lockout::by_own(&node_yaml("B", new), &State::booted(&node_yaml("A", old)));
+        assert_eq!(by_own(&with, &without), lockout);
+        assert_eq!([by_own(&with, &with), by_own(&without, &without), by_own(&without, &with)], [None; 3]);
+
+        // This machine keeps its port open, and the others do not.
+        let history = having(&signed(&Chain::default(), 'A', &file("A", &with), |_| {}));
+        let state = State::booted(&node_yaml("A", "firewall: {allow: [22, 443]}"));
+        assert_eq!(Lockout::by_shared(&file("A", &without), &history, &state), lockout);
+    }
+}
+
+#[test]
+fn a_warning_about_the_merged_file_names_the_file_and_its_line() {
+    let own = node_yaml("A", "roles: {enabled: [storage]}");
+    let shared = file("ABC", "upgrade: {window: '0 3 * * 0'}");
+    let merged = NodeYaml::parse(&shared_config::effective(&own, Some(&Layer::new(&shared))));
+
+    let said = String::from_iter(merged.warnings.iter().map(|warning| origins::located(warning, &own, &shared)));
+    assert!(said.contains("node.yaml: line 5: roles.enabled"), "{said}");
+    assert!(said.contains("cluster.yaml: line 6: upgrade.window"), "{said}");
 }

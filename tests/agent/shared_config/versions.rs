@@ -9,6 +9,9 @@ use clusteros_init::upgrade::ssh_format::line_of_key;
 use clusteros_init::upgrade::ssh_signature::SshSignature;
 use ed25519_dalek::{Signer, SigningKey};
 
+/// A further line for the section `login` of [`file`].
+pub const PASSWORD: &str = "  password_hash: $5$salt$xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx";
+
 /// The SSH key that a letter names.
 fn key(letter: char) -> SigningKey {
     SigningKey::from_bytes(&[letter as u8; 32])

@@ -136,8 +136,15 @@ pub fn confirm(paths: &Paths, lock: &Lock, state: &mut State) -> Result<(), Fail
     let mut history = try_history(paths).map_err(|error| failure(paths, &error))?;
     authoring::confirm(&mut history, state, &cluster(paths)?)
         .map_err(|cause| Failure { code: 1, text: format!("unable to confirm a change: {cause}") })?;
-    store(paths, lock, &history).map_err(|error| failure(paths, &error))?;
+    store_or_hold(paths, lock, &history).map_err(|error| failure(paths, &error))?;
     lock.publish(paths, state).map_err(config_state::failure)
+}
+
+/// What a command says of the version that it has just published.
+pub fn outlook(paths: &Paths) -> String {
+    let risk = "a reboot keeps its SSH keys, and needs another machine for the rest";
+    let warning = unstored(paths).map(|finding| format!("warning: {}; {risk}\n", finding.text));
+    format!("{}\n{}", authoring::outlook(&history(paths)), warning.unwrap_or_default())
 }
 
 /// Lets the SSH keys of a repair file count.

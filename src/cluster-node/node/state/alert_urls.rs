@@ -38,7 +38,7 @@ pub fn usable(paths: &Paths, config: &Config) -> (Alerts, Option<Finding>) {
     // The owner has signed cluster.yaml for one cluster, so that decides about its URLs.
     let history = shared_config::history(paths);
     let shared = history.layer().map(|layer| NodeYaml::parse(layer.file.as_bytes()).config.alerts());
-    let has_moved = history.in_force().is_some_and(|link| !present.keys.contains(&link.statement.cluster));
+    let has_moved = history.layer_version().is_some_and(|link| !present.keys.contains(&link.statement.cluster));
     let remedy_for = |url: &String| match shared.iter().flat_map(Alerts::urls).any(|shared| shared == url) {
         true => has_moved.then(|| "set this cluster's URLs with 'node-agent config edit --all'".to_owned()),
         false => owners.is_foreign(url, &present).then(|| {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::difference::{Difference, Effect, changed_keys};
 use super::origins;
-use super::probation::{Examination, Probation, Subject};
+use super::probation::{Examination, Probation, Subject, Unproven};
 use super::shared_config::history::History;
 use super::shared_config::keys::{Origin, SharedKeys};
 use super::shared_config::link::{Digest, Link};
@@ -56,6 +56,9 @@ pub struct State {
     /// Whether the owner has begun the last trial of node.yaml with `--force`.
     #[serde(default)]
     pub is_forced: bool,
+    /// The checks that have passed before the owner's last trial, if that changes the network or the firewall.
+    #[serde(default)]
+    pub worked_before: BTreeSet<Check>,
     /// Whether the trial of cluster.yaml leaves out all but the SSH keys, because the rest is stopped.
     #[serde(default)]
     tries_only_keys: bool,
@@ -312,6 +315,29 @@ impl State {
         });
     }
 
+    /// The probation of the stored node.yaml, if it has a way back. It does not change with the time.
+    pub fn unproven(&self) -> Option<Unproven> {
+        let probation = self.probation.clone().filter(|it| matches!(it.subject, Subject::Own(Some(_))))?;
+        Some(Unproven { content: self.confirmed.clone(), probation: probation.rebooted(0) })
+    }
+
+    /// Goes on with a probation of the last boot, unless node.yaml has got other settings since.
+    pub fn resume(&mut self, now: u64, Unproven { content, probation }: Unproven) {
+        if self.trial.is_none() && Difference::between(&content, &self.confirmed).lines.is_empty() {
+            self.probation.get_or_insert(probation.rebooted(now));
+        }
+    }
+
+    /// Whether a node.yaml waits for its confirmation.
+    pub fn tries_node_yaml(&self) -> bool {
+        self.trial.as_ref().is_some_and(|trial| trial.shared.is_none())
+    }
+
+    /// Whether a node.yaml or a cluster.yaml does.
+    pub fn awaits_confirmation(&self) -> bool {
+        self.trial.is_some() && !self.is_following()
+    }
+
     /// Records that the stored node.yaml has failed, and goes back to `former`.
     pub(super) fn reject(&mut self, former: Option<Vec<u8>>, cause: &str) {
         let Some(former) = former else { return };
@@ -445,12 +471,19 @@ impl State {
 
     /// Everything that the status shows of the configuration.
     pub fn problems(&self) -> Vec<Finding> {
+        let subject = self.probation.as_ref().map(|probation| &probation.subject);
         let note = match self.trial {
             Some(_) if self.is_following() => None,
             Some(Trial { shared: Some(_), .. }) => {
                 Some("a change of cluster.yaml is on trial; keep it with 'node-agent config confirm'")
             }
             Some(_) => Some("a change of node.yaml is on trial; keep it with 'node-agent config confirm'"),
+            None if matches!(subject, Some(Subject::Own(Some(_)))) => {
+                Some("a change of node.yaml is on trial: the machine keeps it if its checks pass")
+            }
+            None if matches!(subject, Some(Subject::Own(None))) => {
+                Some("the machine checks a change of node.yaml, and other changes wait for that")
+            }
             None => self.is_rolled_back.then_some(
                 "a change of the settings was rolled back, because it was not confirmed in time; correct it, and apply it again",
             ),

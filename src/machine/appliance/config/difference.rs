@@ -73,6 +73,7 @@ pub struct Difference {
     pub effects: BTreeSet<Effect>,
     /// Whether the owner might not reach the machine afterwards, directly or through the mesh.
     pub can_cut_off: bool,
+    changes_firewall: bool,
 }
 
 impl Difference {
@@ -98,7 +99,8 @@ impl Difference {
         difference.add(old.login != new.login, &[], true);
         difference.add(old.login.keys.is_empty() != new.login.keys.is_empty(), &[Effect::Ssh], true);
         difference.add(old.network != new.network, &[Effect::Network], true);
-        difference.add(old.firewall != new.firewall, &[Effect::Agent], true);
+        difference.changes_firewall = old.firewall != new.firewall;
+        difference.add(difference.changes_firewall, &[Effect::Agent], true);
         difference.add(old.k3s_binary != new.k3s_binary || old.proxies != new.proxies, &[Effect::K3sBinary], false);
         // The units report the mistakes of the file with which they have started, or have failed by them.
         let differ = |part| old.mistakes_in(part) != new.mistakes_in(part);
@@ -111,6 +113,17 @@ impl Difference {
     /// Whether k3s restarts, on a machine that runs it.
     pub fn restarts_k3s(&self) -> bool {
         self.effects.contains(&Effect::K3s) || self.effects.contains(&Effect::K3sBinary)
+    }
+
+    /// Whether the addresses or the tunnels change, so that the machine may lose its peers.
+    pub fn changes_network(&self) -> bool {
+        [Effect::Network, Effect::WireGuard, Effect::Gossip].iter().any(|it| self.effects.contains(it))
+            && self.can_cut_off
+    }
+
+    /// Whether the network or the firewall changes.
+    pub fn changes_traffic(&self) -> bool {
+        self.changes_network() || self.changes_firewall
     }
 
     fn add(&mut self, applies: bool, effects: &[Effect], can_cut_off: bool) {
@@ -127,12 +140,12 @@ pub(super) fn changed_keys(old: &[u8], new: &[u8]) -> BTreeSet<String> {
     before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key)).cloned().collect()
 }
 
-/// Those of the [`changed_keys`] of two versions of cluster.yaml that restart something.
-pub(super) fn restarting_keys(old: &[u8], new: &[u8]) -> Vec<String> {
-    let restarts = |key: &String| {
-        !consequences(key).0.is_empty() || key.starts_with("firewall") || key.starts_with(k3s_binary::KEY)
+/// Those of the [`changed_keys`] of two versions of cluster.yaml that need a trial.
+pub(super) fn tried_keys(old: &[u8], new: &[u8]) -> Vec<String> {
+    let is_tried = |key: &String| {
+        !consequences(key).0.is_empty() || ["firewall", "login", k3s_binary::KEY].iter().any(|it| key.starts_with(it))
     };
-    changed_keys(old, new).into_iter().filter(restarts).collect()
+    changed_keys(old, new).into_iter().filter(is_tried).collect()
 }
 
 /// The owner writes some sections at the top level, and the node stores them below `roles.capabilities`.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::difference::{flatten, shown, values};
+use super::difference::{as_written, flatten, shown, values};
 use base::text::printable;
 use config::shared_config::{self, Layer};
-use config::{NodeYaml, inherited, tree};
+use config::{Mistake, NodeYaml, inherited, tree};
 
 /// A row for each setting: its key, its source, and its value unless that is a secret. `variable` reads the environment.
 pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option<String>) -> Vec<[String; 3]> {
@@ -27,7 +27,7 @@ pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option
             Some((name, _)) => *name,
             None => "default",
         };
-        rows.push([printable(&key), source.to_owned(), printable(&shown(&key, &value))]);
+        rows.push([printable(as_written(&key)), source.to_owned(), printable(&shown(&key, &value))]);
     }
     let has_shared_keys = layer.is_some_and(|it| it.replaces_keys) || NodeYaml::parse(own).login.keys.is_empty();
     let source = if has_shared_keys { "cluster.yaml" } else { "node.yaml" };
@@ -66,6 +66,21 @@ pub fn replaced(own: &[u8], layer: &Layer) -> Option<String> {
     (!keys.is_empty()).then(|| {
         format!("cluster.yaml replaces {keys} of this file; to override it, change it with 'node-agent config edit'")
     })
+}
+
+/// The line for a warning about a merged file, with its place in node.yaml or cluster.yaml.
+pub fn located(warning: &Mistake, own: &[u8], shared: &str) -> String {
+    let without_line = |warning: &Mistake| Mistake { line: None, ..warning.clone() };
+    let find = |name: &str, content: &[u8]| {
+        let found =
+            NodeYaml::parse(content).warnings.into_iter().find(|it| without_line(it) == without_line(warning))?;
+        Some(format!("warning: {name}: {found}"))
+    };
+
+    // node.yaml may only have a copy of the shared value.
+    find("cluster.yaml", shared.as_bytes())
+        .or_else(|| find("node.yaml", own))
+        .unwrap_or_else(|| format!("warning: {}", without_line(warning)))
 }
 
 /// The values of node.yaml that override cluster.yaml.

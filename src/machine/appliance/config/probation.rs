@@ -55,6 +55,10 @@ pub struct Problem {
 }
 
 impl Problem {
+    fn not_applied() -> Problem {
+        Problem::own("the unit node-yaml or node-agent has not applied it in time")
+    }
+
     fn own(text: &str) -> Problem {
         Problem { text: text.to_owned(), may_be_external: false }
     }
@@ -69,6 +73,14 @@ pub enum Verdict {
     Bad(Problem),
     /// The new k3s cannot be tried yet, for this cause.
     Postponed(String),
+}
+
+/// What the next boot needs to go on with the probation of a node.yaml.
+#[derive(PartialEq, Eq, Deserialize, Serialize)]
+pub struct Unproven {
+    /// That file.
+    pub(super) content: Vec<u8>,
+    pub(super) probation: Probation,
 }
 
 /// A change that has yet to prove itself. Times are seconds since boot.
@@ -100,7 +112,7 @@ impl Probation {
             had_k3s_failed: before.k3s_failure.is_some(),
             good_since: None,
             restarting_since: None,
-            problem: Problem::own("the unit node-yaml or node-agent has not applied it in time"),
+            problem: Problem::not_applied(),
         };
         probation.continued(now, subject)
     }
@@ -111,6 +123,25 @@ impl Probation {
         let restarts_k3s = self.effects.contains(&Effect::K3s) || self.effects.contains(&Effect::K3sBinary);
         let deadline = now + if restarts_k3s { K3S_TIMEOUT_SECS } else { TIMEOUT_SECS };
         Probation { subject, deadline, began: now, good_since: None, restarting_since: None, ..self }
+    }
+
+    /// Begins again after a reboot. The same power cut may have hit other computers, so their checks no longer count.
+    pub(super) fn rebooted(mut self, now: u64) -> Probation {
+        self.checks.retain(|check| !check.depends_on_others());
+        let subject = self.subject.clone();
+        Probation { problem: Problem::not_applied(), ..self }.continued(now, subject)
+    }
+
+    /// Whether the change, and so its rollback, restarts k3s even without another binary.
+    pub(super) fn has_k3s_settings(&self) -> bool {
+        self.effects.contains(&Effect::K3s)
+    }
+
+    /// Moves the deadline, within the time of a switch. Returns whether that time lasts beyond the new deadline.
+    pub(super) fn prolong(&mut self, now: u64) -> bool {
+        let limit = self.began + SWITCH_TIMEOUT_SECS;
+        self.deadline = (now + K3S_TIMEOUT_SECS).min(limit);
+        self.deadline < limit
     }
 
     /// The verdict, if there is one. An `examination` must be of the time after the units have got the change.
@@ -124,10 +155,12 @@ impl Probation {
             _ if !self.effects.contains(&Effect::K3sBinary) => {}
             Switch::Done => {}
             Switch::Failed(cause) => return Some(Verdict::Bad(Problem::own(cause))),
+            // k3s has restarted with the other settings, and no second machine may get those without a verdict.
+            Switch::Postponed(_) if self.has_k3s_settings() => {}
             Switch::Postponed(cause) => return Some(Verdict::Postponed(cause.clone())),
             Switch::Running => {
                 self.problem = Problem::own("the switch to the new k3s has not ended within an hour");
-                self.deadline = (now + K3S_TIMEOUT_SECS).min(self.began + SWITCH_TIMEOUT_SECS);
+                self.prolong(now);
                 self.good_since = None;
                 return None;
             }
@@ -143,7 +176,12 @@ impl Probation {
         });
         let Some(problem) = k3s_failure.map(Problem::own).or(regression) else {
             let steady_secs = if self.effects.contains(&Effect::K3s) { K3S_STEADY_SECS } else { STEADY_SECS };
-            return (now >= *self.good_since.get_or_insert(now) + steady_secs).then_some(Verdict::Good);
+            return (now >= *self.good_since.get_or_insert(now) + steady_secs).then(|| match switch {
+                Switch::Postponed(cause) if self.effects.contains(&Effect::K3sBinary) => {
+                    Verdict::Postponed(cause.clone())
+                }
+                _ => Verdict::Good,
+            });
         };
 
         (self.good_since, self.problem) = (None, problem.clone());

@@ -14,6 +14,8 @@ pub enum Lockout {
     NoLogin,
     /// It has SSH keys, and its firewall closes their port.
     ClosedPort,
+    /// It removes the password while that port is closed.
+    LastPassword,
 }
 
 impl Lockout {
@@ -28,7 +30,14 @@ impl Lockout {
 
     /// The owner has accepted what the old file does, and a first key takes nothing away.
     fn between(old: &[u8], new: &[u8]) -> Option<Lockout> {
-        Lockout::of(new).filter(|new| Lockout::of(old).is_none_or(|old| old != *new && old != Lockout::NoLogin))
+        let has_password = |content| NodeYaml::parse(content).login.password_hash.is_some();
+        match (Lockout::of(old), Lockout::of(new)?) {
+            (Some(Lockout::NoLogin), _) => None,
+            (Some(Lockout::ClosedPort), Lockout::ClosedPort) => {
+                (has_password(old) && !has_password(new)).then_some(Lockout::LastPassword)
+            }
+            (_, lockout) => Some(lockout),
+        }
     }
 
     /// That of a new node.yaml.
@@ -40,7 +49,10 @@ impl Lockout {
     pub fn by_shared(file: &str, history: &History, state: &State) -> Option<Lockout> {
         let merged = effective(state.confirmed(), Some(&Layer::new(file)));
         let here = Lockout::between(&state.effective_with(state.confirmed()), &merged);
-        here.or(Lockout::of(file.as_bytes()).filter(|new| Lockout::of(history.chain().file.as_bytes()) != Some(*new)))
+        here.or(match history.head() {
+            Some(_) => Lockout::between(history.chain().file.as_bytes(), file.as_bytes()),
+            None => Lockout::of(file.as_bytes()),
+        })
     }
 
     /// The cause, and how to correct the file.
@@ -48,6 +60,7 @@ impl Lockout {
         match self {
             Lockout::NoLogin => "it leaves no SSH key and no password; add a key to login.ssh_authorized_keys",
             Lockout::ClosedPort => "it closes port 22, which can lock you out; add 22 to firewall.allow",
+            Lockout::LastPassword => "it removes the password while port 22 is closed; add 22 to firewall.allow",
         }
     }
 }

@@ -4,6 +4,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use log::warn;
 use zeroize::Zeroizing;
@@ -20,6 +21,7 @@ use appliance::config::way_in::Lockout;
 use base::logging::reason;
 use config::{NodeYaml, Platform, joined};
 use findings::Severity;
+use health::traffic::{self, RECOVERY_TIMEOUT};
 use node::clock;
 use node::files::{self, Location};
 use node::machine::config_editor::{self, await_activation, refusal};
@@ -125,6 +127,15 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
     let mirrored = state.with_copies(content).map(Zeroizing::new);
     let content = mirrored.as_deref().map_or(content, Vec::as_slice);
 
+    let difference = Difference::between(&state.effective_with(state.confirmed()), &state.effective_with(content));
+    let working = traffic::working(paths, &state, &difference);
+    if difference.changes_network() && !difference.effects.contains(&Effect::K3s) && !is_forced {
+        probation::spare_quorum(paths, &state, &working).map_err(|obstacle| {
+            refusal(format!(
+                "unable to try the network of {name}: {obstacle}; nothing was changed; to insist, add --force"
+            ))
+        })?;
+    }
     let before = probation::prepare(paths, &state, content, is_forced).map_err(|obstacle| {
         refusal(format!("unable to restart k3s for {name}: {obstacle}; nothing was changed; to insist, add --force"))
     })?;
@@ -141,7 +152,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
             way_back::record(paths, state.confirmed(), content);
             drop(files::replace(&paths.resolve(Path::new(TRIAL_MARKER)), "", false, Location::State));
             state.begin_trial(content, clock::since_boot().saturating_add(timeout));
-            state.is_forced = is_forced;
+            (state.worked_before, state.is_forced) = (working, is_forced);
         }
     }
     before.iter().for_each(|before| state.begin_probation(clock::since_boot(), &former, before));
@@ -175,13 +186,13 @@ fn set_untried_aside(partition: &Partition, state: &State) -> io::Result<()> {
 }
 
 /// Describes a change before it is made, because the session may not survive it.
-fn preview(paths: &Paths, state: &State, content: &[u8], procedure: Procedure, timeout: u64) -> String {
-    let own_keys = NodeYaml::parse(content).login.keys;
-    let replaced = state.shared().and_then(|layer| origins::replaced(content, layer));
-    let content = &state.effective_with(content);
+fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeout: u64) -> String {
+    let own_keys = NodeYaml::parse(own).login.keys;
+    let replaced = state.shared().and_then(|layer| origins::replaced(own, layer));
+    let content = &state.effective_with(own);
     let Difference { mut lines, mut effects, .. } = Difference::between(state.effective(), content);
     let status = appliance_status::read(paths).unwrap_or_default();
-    let file = NodeYaml::parse(content);
+    let mut file = NodeYaml::parse(content);
     if lines.is_empty() {
         lines.push("no setting changes".to_owned());
     }
@@ -208,6 +219,8 @@ fn preview(paths: &Paths, state: &State, content: &[u8], procedure: Procedure, t
         lines.push("kernel_arguments takes effect only after a reboot, which tries the arguments".to_owned());
     }
     lines.extend(k3s::ignored_taints(paths, content));
+    let shared = state.shared().map_or("", |layer| &layer.file);
+    lines.extend(file.warnings.drain(..).map(|warning| origins::located(&warning, own, shared)));
     lines.extend(config_summary::warnings(&file));
     if status.may_roll_back() {
         lines.push(
@@ -233,12 +246,34 @@ fn store(paths: &Paths, partition: &Partition, state: &mut State, content: &[u8]
     Ok(())
 }
 
+/// Fails if the cluster.yaml on trial has broken what worked before it, because a confirmation would pass it on.
+fn require_traffic(paths: &Paths, connection: Option<u64>) -> Result<(), Failure> {
+    let (_, state) = lock_state(paths)?;
+    let now = clock::since_boot();
+    if state.shared_trial().is_none() || state.confirm(now, connection).is_err() {
+        return Ok(());
+    }
+
+    // After the rollback the checks would pass.
+    let left = Duration::from_secs(state.deadline().unwrap_or(now).saturating_sub(now));
+    traffic::regression(paths, &state.worked_before, left.min(RECOVERY_TIMEOUT)).map_or(Ok(()), |problem| {
+        Err(refusal(format!(
+            "unable to confirm a change: since it began, {problem}; correct it, wait for its rollback, or insist with \
+             'node-agent config confirm --force'"
+        )))
+    })
+}
+
 /// Stores the file that is on trial.
 pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
     let connection = login::ssh_connection_start();
     if lock_state(paths)?.1.confirm(clock::since_boot(), connection) == Err(NoTrial::NotActive) {
         await_activation(paths)?;
     }
+    if !is_forced {
+        require_traffic(paths, connection)?;
+    }
+
     let (lock, mut state) = lock_state(paths)?;
     let content =
         Zeroizing::new(state.confirm(clock::since_boot(), connection).map(<[u8]>::to_vec).map_err(|why| {
@@ -258,8 +293,9 @@ pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
     }
     if state.shared_trial().is_some() {
         shared_config::confirm(paths, &lock, &mut state)?;
+        let outlook = shared_config::outlook(paths);
         drop(lock);
-        return print_text("confirmed, and stored; the other machines follow one at a time: see 'node-agent nodes'\n");
+        return print_text(&format!("confirmed, and stored; {outlook}"));
     }
     if let Some(lockout) = Lockout::by_own(&content, &state).filter(|_| !is_forced && !state.is_forced) {
         let advice = lockout.advice();
@@ -270,7 +306,13 @@ pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
     store(paths, &open_writable(paths, &lock)?, &mut state, &content)?;
     lock.publish(paths, &state).map_err(failure)?;
     drop(lock);
-    print_text("confirmed, and stored\n")
+    print_text("confirmed, and stored\n")?;
+
+    // The owner may be moving the machine away from its peers, and node.yaml does not spread, so this only warns.
+    if !is_forced && let Some(problem) = traffic::regression(paths, &state.worked_before, RECOVERY_TIMEOUT) {
+        warn!("since this change, {problem}; unless you expect that, undo it with 'node-agent config edit'");
+    }
+    Ok(())
 }
 
 /// Lets the owner edit a copy of the stored file, or of the one on trial, and applies it.

@@ -1,9 +1,12 @@
 //! A change of node.yaml that restarts k3s: takes the maintenance lease before it, and stores the former file again after
-//! a failure. The agent judges the change, and releases the lease.
+//! a failure. The agent judges the change, and releases the lease. A server also takes it for a change of its network.
 
-use std::io;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::{fs, io};
 
 use log::warn;
+use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
@@ -11,16 +14,44 @@ use appliance::config::change::State;
 use appliance::config::difference::{Difference, Effect};
 use appliance::config::probation::Examination;
 use appliance::config::store::Write;
+use base::logging::reason;
 use findings::{Finding, Kind};
+use k3s::etcd::quorum;
 use k3s::maintenance;
-use node::Paths;
+use node::files::{self, Location};
 use node::machine::appliance_status;
 use node::state::config_file;
 use node::supervisor::{self, ActiveState};
+use node::{Paths, clock};
+use upgrade::checks::Check;
 use upgrade::lease::{Obstacle, Reason, Urgency};
 
 /// The name under which the partition keeps a node.yaml that has failed.
 const FAILED: &str = "failed.yaml";
+/// Has the probation of a node.yaml for the next boot.
+const UNPROVEN: &str = "/var/lib/cluster-os/config-unproven.json";
+
+/// Takes the lease if a change of the network can cut a running server off from etcd. Nothing holds up the repair of a
+/// machine that has lost its peers, or the correction of a trial.
+pub fn spare_quorum(paths: &Paths, state: &State, working: &BTreeSet<Check>) -> Result<(), Obstacle> {
+    let is_connected = working.contains(&Check::Peer) && !state.tries_node_yaml();
+    let Some(config) = config_file::load(paths).ok().filter(|_| is_connected) else { return Ok(()) };
+    if quorum::without_own(paths, &config, &[]).servers == 0 {
+        return Ok(());
+    }
+
+    let grant = match maintenance::take(paths, &config, Reason::K3sSettings, Urgency::Owner) {
+        Err(Obstacle::Held(_) | Obstacle::Busy(_)) => {
+            warn!("another change is under way; with --force this one does not wait for it");
+            maintenance::await_turn(paths, &config, Reason::K3sSettings)?
+        }
+        taken => taken?,
+    };
+    if grant.stops_api {
+        warn!("with fewer than three servers, the API of Kubernetes stops if this change cuts the server off");
+    }
+    Ok(())
+}
 
 /// Takes the lease if `content` restarts k3s, and returns what works before that. With `is_forced`, or if k3s is not up
 /// anyway, the change goes on without a lease that cannot be had at once.
@@ -35,6 +66,37 @@ pub fn prepare(paths: &Paths, state: &State, content: &[u8], is_forced: bool) ->
         warn!("{}", maintenance::API_OUTAGE);
     }
     Ok(Some(health::checks::examine(paths, None)))
+}
+
+/// Keeps the probation of a node.yaml on the disk while it lasts.
+pub fn remember(paths: &Paths, state: &State) {
+    let path = paths.resolve(Path::new(UNPROVEN));
+    let Some(unproven) = state.unproven() else { return drop(fs::remove_file(path)) };
+
+    let record = Zeroizing::new(serde_json::to_vec(&unproven).unwrap_or_default());
+    if files::read_bytes(&path).ok().flatten().as_ref() != Some(&record)
+        && let Err(error) = files::replace_bytes(&path, &record, true, Location::State)
+    {
+        warn!("unable to write {UNPROVEN}: {}; a reboot would keep the change of node.yaml", reason(&error));
+    }
+}
+
+/// Goes on with a probation that a reboot has interrupted. An image on trial would be judged with it, so there it ends.
+pub fn resume(paths: &Paths) -> io::Result<()> {
+    let record = fs::read(paths.resolve(Path::new(UNPROVEN))).map(Zeroizing::new);
+    match record.and_then(|record| Ok(serde_json::from_slice(&record)?)) {
+        Ok(unproven) if !state::may_roll_back(paths) => {
+            let lock = Lock::take(paths)?;
+            let mut state = lock.load()?;
+            state.resume(clock::since_boot(), unproven);
+            lock.publish(paths, &state)?;
+        }
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            warn!("unable to read {UNPROVEN}: {}; the last change of node.yaml stays", reason(&error));
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 /// Stores the confirmed file in place of one that has failed.

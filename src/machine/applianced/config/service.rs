@@ -39,6 +39,7 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
     // This is `Some` while a unit has yet to apply a trial. A login before that would prove nothing.
     let mut pending: Option<Awaited> = None;
     let mut connections = Connections::default();
+    probation::resume(paths)?;
     loop {
         // The owner may have removed a directory, and made it again.
         for directory in edits::WATCHED {
@@ -91,6 +92,7 @@ fn next_step(paths: &Paths, connections: &mut Connections) -> io::Result<Step> {
     search_new_media(paths, &lock, &mut state);
     edits::store_appended_keys(paths, &lock, &mut state);
     shared_config_copies::store(paths, &lock, &mut state);
+    probation::remember(paths, &state);
     let was_on_trial = state.deadline().is_some();
     let step = state.next(clock::since_boot());
     if was_on_trial && state.deadline().is_none() {

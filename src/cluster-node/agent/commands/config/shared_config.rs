@@ -4,6 +4,7 @@ use super::{source, ssh_agent};
 use crate::commands::arguments::SharedConfigRequest;
 use crate::commands::nodes::{self, Verifiers};
 use appliance::config::change::{Procedure, State};
+use appliance::config::origins;
 use appliance::config::shared_config::authoring::{self, Draft};
 use appliance::config::shared_config::history::History;
 use appliance::config::shared_config::link::NAMESPACE;
@@ -108,7 +109,7 @@ fn obstacle(paths: &Paths, draft: &Draft, state: &State) -> Option<String> {
     match draft.procedure {
         Procedure::Store => None,
         _ if status.may_roll_back() => Some("the image is on trial; try again when it is marked good".to_owned()),
-        _ if state.deadline().is_some() && state.shared_trial().is_none() => {
+        _ if state.tries_node_yaml() => {
             Some("a change of node.yaml is on trial; confirm it, or wait for its rollback".to_owned())
         }
         Procedure::Try => None,
@@ -147,17 +148,22 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
     }
     let link = draft.signed(signature);
     let (version, cluster) = (link.name(), shared_config::cluster(paths)?);
+    let working = health::traffic::working(paths, &state, &draft.own);
 
     let (lock, mut history, mut state) = load(paths)?;
     check(&state)?;
     let deadline = clock::since_boot().saturating_add(timeout);
     draft.submit(link.clone(), &mut history, &mut state, &cluster, deadline).map_err(|cause| unusable(name, &cause))?;
-    // A trial that could not be stored must not begin.
-    shared_config::store(paths, &lock, &history).map_err(|error| shared_config::failure(paths, &error))?;
+    if draft.procedure == Procedure::Try {
+        state.worked_before = working;
+    }
+    // A full disk must not keep the owner from removing a key.
+    shared_config::store_or_hold(paths, &lock, &history).map_err(|error| shared_config::failure(paths, &error))?;
     lock.publish(paths, &state).map_err(config_state::failure)?;
+    let outlook = shared_config::outlook(paths);
     drop(lock);
     if draft.procedure == Procedure::Store {
-        return print_text(&format!("version {version} is signed; the machines take it: see 'node-agent nodes'\n"));
+        return print_text(&format!("version {version} is signed; {outlook}"));
     }
     if config_editor::await_activation(paths)?.shared_trial().is_none_or(|trial| trial.link != link) {
         let text = "unable to keep the change: it has timed out, or another one has replaced it; apply it again";
@@ -194,20 +200,20 @@ fn preview(draft: &Draft, state: &State) -> String {
     if lines.is_empty() {
         lines.push("no setting changes".to_owned());
     }
-    let is_hidden = |line: &&String| line.starts_with('+') && !draft.own.lines.contains(line);
-    let hidden = draft.shared.lines.iter().filter(is_hidden).filter_map(|line| line.get(2..)?.split(':').next());
-    lines.extend(hidden.map(|key| format!("this machine does not try {key}: its node.yaml sets it")));
+    lines.extend(draft.overridden.iter().map(|key| format!("this machine does not try {key}: its node.yaml sets it")));
     if !draft.statement.ends.is_empty() {
         lines.push("this version also replaces the concurrent ones, with their settings and SSH keys".to_owned());
     }
     let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
-    lines.extend(config_summary::warnings(&NodeYaml::parse(&merged)));
+    let mut merged = NodeYaml::parse(&merged);
+    lines.extend(merged.warnings.drain(..).map(|warning| origins::located(&warning, state.confirmed(), &draft.file)));
+    lines.extend(config_summary::warnings(&merged));
     lines.join("\n") + "\n"
 }
 
 /// What the version means for a change that has failed, and for Kubernetes.
 fn consequences(paths: &Paths, draft: &Draft, history: &History) -> String {
-    let stopped = history.stop().and_then(|stop| stop.warning(&history.chain().file, &draft.file));
+    let stopped = draft.warning(history, &shared_config::view(paths));
     let restarts = match draft.shared.restarts_k3s().then(|| k3s::etcd::quorum::count_servers(paths)) {
         Some(1 | 2) => Some(k3s::maintenance::API_OUTAGE.to_owned()),
         _ => None,

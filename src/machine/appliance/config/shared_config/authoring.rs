@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::history::{Cluster, History, Refusal};
 use super::link::{Key, Link, MAX_ENDED, MAX_SIGNERS, Statement, digest_of, key_tag, only_ed25519, signers_of};
-use super::view::View;
+use super::view::{View, listed};
 use crate::config::change::{Procedure, Proof, SharedTrial, State};
-use crate::config::difference::{Difference, changed_keys};
+use crate::config::difference::{Difference, as_written, changed_keys, tried_keys, values};
 use config::shared_config::{self, Layer};
 use config::{NodeYaml, inherited, joined};
 use upgrade::ssh_format;
@@ -24,6 +24,8 @@ pub struct Draft {
     pub shared: Difference,
     /// What changes on this machine.
     pub own: Difference,
+    /// The changed keys for which this machine's node.yaml has other values.
+    pub overridden: Vec<String>,
     /// Whether the owner has to confirm it here.
     pub procedure: Procedure,
 }
@@ -37,6 +39,22 @@ pub fn current_file(history: &History, state: &State) -> Vec<u8> {
         Some(_) if !history.is_repaired() => file.to_vec(),
         Some(_) => shared_config::with_keys(file, &keys).unwrap_or_default(),
         None => shared_config::with_keys(start, &keys).unwrap_or_default(),
+    }
+}
+
+/// The keys that `new` changes, and whose values do not reach the `merged` file.
+fn overridden_keys(old: &[u8], new: &[u8], merged: &[u8]) -> Vec<String> {
+    let [shared, merged] = [new, merged].map(|content| values(&NodeYaml::parse(content)));
+    let is_overridden = |key: &&String| shared.get(*key).is_some_and(|value| merged.get(*key) != Some(value));
+    changed_keys(old, new).iter().filter(is_overridden).map(|key| as_written(key).to_owned()).collect()
+}
+
+/// What becomes of the version that this machine has just published.
+pub fn outlook(history: &History) -> String {
+    match history.stop() {
+        Some(stop) => format!("the machines take its SSH keys, and the rest stays stopped: {}", stop.text()),
+        None if history.pending().is_some() => "the machines take it: see 'node-agent nodes'".to_owned(),
+        None => "the other machines follow one at a time: see 'node-agent nodes'".to_owned(),
     }
 }
 
@@ -124,7 +142,25 @@ impl Draft {
         // Other machines may have other keys, or a concurrent version, and so change more than this one.
         let is_risky = shared.can_cut_off || own.can_cut_off || head.is_none() || !statement.ends.is_empty();
         let procedure = if is_risky { Procedure::Try } else { Procedure::Store };
-        Ok(Draft { file, statement, signers, shared, own, procedure })
+        let overridden = overridden_keys(&current_file(history, state), content, &merged);
+        Ok(Draft { file, statement, signers, shared, own, overridden, procedure })
+    }
+
+    /// What the owner must know before signing if the newest version has failed, or may still fail.
+    pub fn warning(&self, history: &History, view: &View) -> Option<String> {
+        let (serial, newest) = (history.head()?.statement.serial, &history.chain().file);
+        if let Some(stop) = history.stop() {
+            return stop.warning(newest, &self.file);
+        }
+
+        let here = history.pending().map(|_| "this machine".to_owned());
+        let machines = listed(here.into_iter().chain(view.undecided.iter().cloned()))?;
+        let consequence = if self.file != *newest && tried_keys(newest.as_bytes(), self.file.as_bytes()).is_empty() {
+            "only the SSH keys of this file are sure to take effect"
+        } else {
+            "one machine may try the values that this file keeps a second time"
+        };
+        Some(format!("version {serial} has no result from {machines} yet; if it fails, {consequence}"))
     }
 
     /// The statement that an older machine makes of the same file.
@@ -194,8 +230,11 @@ pub fn confirm(history: &mut History, state: &mut State, cluster: &Cluster) -> R
 
     // The trial has left k3s alone. A version that concerns k3s stays pending, and this machine takes its turn.
     let whole = shared_config::effective(state.confirmed(), Some(&layer));
-    if Difference::between(state.effective(), &whole).restarts_k3s() || history.stop().is_some() {
+    if history.stop().is_some() {
         state.stored_shared(state.shared().cloned());
+    } else if Difference::between(state.effective(), &whole).restarts_k3s() {
+        history.keep_part(link, layer.with_k3s_of(state.shared()));
+        state.stored_shared(history.layer().cloned());
     } else {
         history.keep(link, layer.clone());
         state.stored_shared(Some(layer));

@@ -147,7 +147,8 @@ impl Follower {
 
         let head = history.head().filter(|_| !history.has_moved(facts.cluster)).cloned();
         let stop = head.as_ref().and(history.stop()).cloned();
-        self.report = Report { head, phase: self.turn.phase(state), rank: Some(self.turn.rank(facts, history)), stop };
+        let (phase, rank) = (self.turn.phase(state), Some(self.turn.rank(facts, history)));
+        self.report = Report { head, phase, rank, stop, is_pending: history.pending().is_some() };
         step
     }
 
@@ -225,7 +226,15 @@ impl Follower {
         let is_silent =
             |it: &Contact| it.report.is_none() && it.due > 0 && has_lasted(it.unanswered_since, REPORTED_SILENCE_SECS);
         let silent = known().filter(|(peer, contact)| history.head().is_some() && peer.is_alive && is_silent(contact));
+
+        // A peer that has fallen silent in its turn may come back with a failure.
+        let may_fail = |(peer, contact): &(&Peer, &Contact)| {
+            let report =
+                contact.report.as_ref().filter(|it| it.rank.is_some() && (peer.is_alive || it.phase == Phase::Busy));
+            report.is_some_and(|it| it.is_pending || it.head.as_ref() != history.head())
+        };
         View {
+            undecided: known().filter(may_fail).map(|(peer, _)| peer.name.clone()).collect(),
             pending: history.pending().map(|link| (link.name(), self.turn.obstacle(link, facts, history, state))),
             rivals: known().filter_map(rival).collect(),
             silent: silent.map(|(peer, _)| peer.name.clone()).collect(),

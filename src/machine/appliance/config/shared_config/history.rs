@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::keys::{Origin, SharedKeys};
 use super::link::{Digest, Key, Link, MAX_ENDED, digest_of, signers_of};
 use super::stop::Stop;
+use crate::config::difference::tried_keys;
 use config::shared_config::{Layer, MAX_FILE_BYTES};
 use config::{NodeYaml, inherited};
 
@@ -74,6 +75,9 @@ pub struct History {
     format: u32,
     chain: Chain,
     in_force: Option<InForce>,
+    /// What the owner has confirmed here of a later version, whose settings of k3s are not in force yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    confirmed_part: Option<InForce>,
     /// How often a trial of the newest version has begun. A trial that ends in a crash counts, too.
     attempts: u32,
     /// Whether a stick has replaced the logins since the newest version arrived.
@@ -92,6 +96,7 @@ impl Default for History {
             format: FORMAT,
             chain: Chain::default(),
             in_force: None,
+            confirmed_part: None,
             attempts: 0,
             is_repaired: false,
             stop: None,
@@ -131,7 +136,12 @@ impl History {
 
     /// The file that is in force.
     pub fn layer(&self) -> Option<&Layer> {
-        self.in_force.as_ref().map(|it| &it.layer)
+        self.confirmed_part.as_ref().or(self.in_force.as_ref()).map(|it| &it.layer)
+    }
+
+    /// The version from which that file comes.
+    pub fn layer_version(&self) -> Option<&Link> {
+        self.confirmed_part.as_ref().or(self.in_force.as_ref()).map(|it| &it.link)
     }
 
     /// The newest version, if it has yet to be put in force.
@@ -231,7 +241,11 @@ impl History {
         own: &[u8],
     ) -> Result<(), Refusal> {
         self.judge(&chain, cluster, own, lost)?;
-        (self.chain, self.attempts, self.is_repaired) = (chain, 0, false);
+
+        // A trial without a verdict stays with this machine if the new version has the same settings.
+        let is_open = self.attempts > 0 && self.stop.is_none() && chain.file != self.chain.file;
+        let must_repeat = is_open && tried_keys(self.chain.file.as_bytes(), chain.file.as_bytes()).is_empty();
+        (self.chain, self.attempts, self.is_repaired) = (chain, must_repeat.into(), false);
         self.stop.take_if(|stop| !stop.applies(&self.chain.links, &self.chain.file));
         self.outvoted = self.later_origin(own);
         self.withdraw_old_keys();
@@ -269,7 +283,13 @@ impl History {
     /// Records that an accepted version is in force.
     pub(super) fn keep(&mut self, link: Link, layer: Layer) {
         (self.in_force, self.attempts) = (Some(InForce { link, layer }), 0);
+        self.confirmed_part = None;
         self.withdraw_old_keys();
+    }
+
+    /// Records that this part of the pending version is in force. The SSH keys stay those of [`History::keys`].
+    pub(super) fn keep_part(&mut self, link: Link, layer: Layer) {
+        self.confirmed_part = Some(InForce { link, layer: Layer { replaces_keys: false, ..layer } });
     }
 
     /// Lets the SSH keys of a repair file count, until one of them signs a later version. A file that has no keys, or

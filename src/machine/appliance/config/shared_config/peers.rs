@@ -63,6 +63,9 @@ pub struct Report {
     /// The failure that stops its newest version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop: Option<Stop>,
+    /// Whether its newest version is not in force there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pending: bool,
 }
 
 /// The order in which machines try a version.

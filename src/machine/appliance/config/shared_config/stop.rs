@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::link::{Digest, Link, digest_of};
-use crate::config::difference::{as_written, restarting_keys, values};
+use crate::config::difference::{as_written, tried_keys, values};
 use base::text::printable;
 use config::NodeYaml;
 
@@ -38,7 +38,7 @@ fn shortened(text: &str) -> String {
 impl Stop {
     /// The stop for the version `link`, which `node` tries in place of the file `former`. It has no cause yet.
     pub fn new(node: &str, link: &Link, former: &str, file: &str) -> Stop {
-        let keys = Vec::from_iter(restarting_keys(former.as_bytes(), file.as_bytes()).into_iter().take(MAX_KEYS));
+        let keys = Vec::from_iter(tried_keys(former.as_bytes(), file.as_bytes()).into_iter().take(MAX_KEYS));
         let values = digest_of_values(file, &keys);
         Stop { serial: link.statement.serial, node: node.to_owned(), cause: String::new(), keys, values }
     }
@@ -74,10 +74,11 @@ impl Stop {
 
     /// What the owner must know before signing `file` in place of `stopped`; `None` if it has none of the failed values.
     pub fn warning(&self, stopped: &str, file: &str) -> Option<String> {
-        let changed = restarting_keys(stopped.as_bytes(), file.as_bytes());
+        let changed = tried_keys(stopped.as_bytes(), file.as_bytes());
         let kept = Vec::from_iter(self.keys.iter().filter(|key| !changed.contains(key)).map(|key| as_written(key)));
         let consequence = match kept.as_slice() {
             _ if file == stopped => "this file is unchanged, so one machine tries it again".to_owned(),
+            [] if self.keys.is_empty() => "one machine tries it again with this file".to_owned(),
             [] => return None,
             _ if self.has_all_values(file) => {
                 "this file has the same values, so it stays stopped, and only its SSH keys are sure to take effect"

@@ -32,6 +32,8 @@ const PATIENCE_SECS: u64 = 600;
 const BOOT_SECS: u64 = 180;
 /// A version is stopped when this many of its trials have ended without a verdict.
 const MAX_ATTEMPTS: u32 = 3;
+/// A machine whose next try is this far off no longer goes first. It may be an agent whose k3s waits for the servers.
+const MAX_PRECEDENCE_SECS: u64 = 3600;
 
 /// What the turn needs next.
 pub(super) enum Need {
@@ -107,6 +109,12 @@ impl Turn {
             return self.follow(probation, facts.now, history, state);
         }
 
+        // The command may have taken the lease for this trial.
+        if state.tries_node_yaml() {
+            (self.wait, self.is_released) = (None, false);
+            return Need::Pause(None);
+        }
+
         let need = self.approach(facts, contacts, history, state);
         if matches!(need, Need::Pause(_)) && state.probation.is_none() && !self.is_released {
             self.is_released = true;
@@ -138,11 +146,12 @@ impl Turn {
         let stop = history.stop().map(|stop| Obstacle::Stopped(stop.text()));
         let postponement = state.postponement(link).map(|(_, cause)| Obstacle::Postponed(cause.to_owned()));
         let refusal = self.wait.as_ref().and_then(|wait| wait.refusal.clone()).map(Obstacle::Lease);
+        let is_tried = state.shared_trial().is_some_and(|trial| trial.link == *link);
 
         (stop.or(self.mistakes.clone().map(Obstacle::Mistakes)).or(postponement))
             .or(facts.may_roll_back.then_some(Obstacle::TrialBoot))
             .or(refusal)
-            .unwrap_or(Obstacle::Turn)
+            .unwrap_or(if is_tried { Obstacle::Trial } else { Obstacle::Turn })
     }
 
     /// Keeps a pending version that restarts nothing, and moves any other towards its trial.
@@ -217,13 +226,32 @@ impl Turn {
             self.next_examination = now + SHORT_PAUSE_SECS;
         }
 
+        let lease = self.lease.take();
         if is_shared && !state.is_following() && now < probation.deadline {
-            // A change of the owner has replaced the trial.
-            history.forget_attempt();
+            // A change of the owner has replaced the trial. One attempt stays, so that this machine repeats it.
+            if history.attempts() > 1 {
+                history.forget_attempt();
+            }
             state.probation = Some(probation.continued(now, Subject::Rollback(None)));
         } else if let Some(verdict) = probation.judge(now, examination.as_ref().filter(|_| is_active)) {
-            let next = conclude(&probation, verdict, now, history, state);
-            state.probation = next.map(|subject| probation.continued(now, subject));
+            // The settings work, so their rollback can wait for a spare server.
+            let can_wait = is_shared && probation.has_k3s_settings() && matches!(verdict, Verdict::Postponed(_));
+            if can_wait && lease.is_none() {
+                (state.probation, self.examination) = (Some(probation), examination);
+                return Need::Lease(Reason::K3sSettings);
+            }
+
+            let is_refused = can_wait && matches!(lease, Some(Err(_)));
+            state.probation = if is_refused && probation.prolong(now) {
+                state.prolong_following(probation.deadline);
+                Some(probation)
+            } else {
+                conclude(&probation, verdict, now, history, state).map(|subject| probation.continued(now, subject))
+            };
+            // The refusal has ended the lease. For this reason it is granted without a spare server.
+            if is_refused {
+                return Need::Lease(Reason::Settings);
+            }
         } else {
             state.prolong_following(probation.deadline);
             state.probation = Some(probation);
@@ -269,6 +297,9 @@ fn conclude(
             let link = state.end_following()?.link;
             history.forget_attempt();
             state.postpone(&link, now, cause, BTreeSet::new());
+            if state.postponement(&link).is_some_and(|(until, _)| until >= now + MAX_PRECEDENCE_SECS) {
+                history.forget_attempt();
+            }
             Some(Subject::Rollback(None))
         }
         (Subject::Rollback(stop), Verdict::Good) => {

@@ -20,8 +20,10 @@ pub struct Rival {
 /// Why the newest version is not in force.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Obstacle {
-    /// It waits for its turn, or is on trial.
+    /// It waits for its turn.
     Turn,
+    /// This machine tries it now.
+    Trial,
     /// The image is on trial.
     TrialBoot,
     /// The maintenance lease was refused.
@@ -39,6 +41,9 @@ pub enum Obstacle {
 pub struct View {
     /// The name of the newest version and what holds it up, unless it is in force.
     pub pending: Option<(String, Obstacle)>,
+    /// The peers that have not reported the newest version as in force, and may yet stop it.
+    #[serde(default)]
+    pub undecided: Vec<String>,
     /// The refused versions of peers.
     pub rivals: Vec<Rival>,
     /// The living peers that have not answered for a long time.
@@ -52,7 +57,7 @@ pub struct View {
 /// The most names in one message.
 const MAX_NAMES: usize = 5;
 
-fn listed(names: impl Iterator<Item = String>) -> Option<String> {
+pub(super) fn listed(names: impl Iterator<Item = String>) -> Option<String> {
     let names: Vec<String> = names.collect();
     let more = if names.len() > MAX_NAMES { " and others" } else { "" };
     (!names.is_empty()).then(|| names.iter().take(MAX_NAMES).cloned().collect::<Vec<_>>().join(", ") + more)
@@ -95,6 +100,7 @@ impl View {
 
         Some(match obstacle {
             Obstacle::Turn => note("is not in force yet: the machines take turns"),
+            Obstacle::Trial => note("is on trial here: the machine keeps it if its checks pass"),
             Obstacle::TrialBoot => note("waits until the image is marked good"),
             Obstacle::Lease(cause @ lease::Obstacle::Quorum) => blocked(&format!("waits: {cause}")),
             Obstacle::Lease(cause) => note(&format!("waits while {cause}")),

@@ -1,0 +1,61 @@
+//! The checks around the owner's trial of a network or a firewall. The owner waits at a terminal, and may be repairing
+//! the network, so they have a time limit.
+
+use std::collections::BTreeSet;
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::checks;
+use appliance::config::change::State;
+use appliance::config::difference::Difference;
+use node::Paths;
+use upgrade::checks::{Check, Results};
+
+const CHECKS: [Check; 4] = [Check::Peer, Check::Kubernetes, Check::PodTraffic, Check::Channel];
+/// A check that takes longer before the change was not seen to work.
+const BEFORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time in which the checks must pass again.
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The checks that a change with this `difference` from the confirmed settings must not break.
+pub fn working(paths: &Paths, state: &State, difference: &Difference) -> BTreeSet<Check> {
+    if !difference.changes_traffic() {
+        return BTreeSet::new();
+    }
+    // The trial that this one replaces may have broken them already.
+    if state.awaits_confirmation() && !state.worked_before.is_empty() {
+        return state.worked_before.clone();
+    }
+    run_until(paths, CHECKS.into(), Instant::now() + BEFORE_TIMEOUT).iter().flat_map(Results::passed).collect()
+}
+
+/// Waits until the checks `before` pass again. Returns what does not work after `timeout`.
+pub fn regression(paths: &Paths, before: &BTreeSet<Check>, timeout: Duration) -> Option<String> {
+    let deadline = Instant::now() + timeout;
+    let mut problem = "the checks of peers, pods and the channel have not ended in time".to_owned();
+    loop {
+        let results = run_until(paths, before.clone(), deadline);
+        match results.iter().find_map(|results| results.regressions(before).next()) {
+            Some((_, finding)) => problem.clone_from(&finding.text),
+            None if results.len() == before.len() => return None,
+            None => {}
+        }
+
+        if Instant::now() + POLL_INTERVAL >= deadline {
+            return Some(problem);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// One entry for each check that has ended in time. A slower one is left to end with the command.
+fn run_until(paths: &Paths, wanted: BTreeSet<Check>, deadline: Instant) -> Vec<Results> {
+    let (sender, receiver) = mpsc::channel();
+    let (paths, count) = (paths.clone(), wanted.len());
+    let run = move || wanted.into_iter().all(|check| sender.send(checks::run(&paths, Some(&[check].into()))).is_ok());
+    drop(thread::Builder::new().spawn(run));
+
+    (0..count).map_while(|_| receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()).collect()
+}
