@@ -143,6 +143,7 @@ fn a_damaged_ledger_stops_the_channel_until_the_owner_removes_it() {
     let refuses =
         || (machine.shell("node-agent upgrade --channel").2 + &machine.console()).contains("begins no upgrade");
     eventually("the refusal", refuses);
+    assert!(machine.status().contains("/c: this machine has lost the list of barred"), "{}", machine.status());
     shows(&machine, &format!("rm -r {STATE}/upgrade-ledger.damaged"));
     assert_eq!(machine.run(&format!("cat {STATE}/upgrade-ledger.damaged")), "broken\n");
     assert_eq!(machine.run("ls /esp/loader/entries").lines().count(), 1);

@@ -32,6 +32,11 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     let trial = upgrade_state::ledger(paths).failed_trial;
     let mut findings = appliance::image_findings::findings(&version, status.upgrade.as_ref(), trial, clock::now());
     let record = soak_state::FILE.intact(paths);
+    if let Some(record) = record.as_ref().filter(|record| record.soak.version > version)
+        && let Some(rollback) = findings.iter_mut().find(|finding| finding.kind == Kind::Rollback)
+    {
+        rollback.remedy = record.soak.remedy().to_owned();
+    }
     findings.extend(record.and_then(|it| it.soak.finding(&version, it.obstacle.as_deref(), clock::now())));
     findings
 }

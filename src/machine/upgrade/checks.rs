@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use findings::{Finding, Findings, Kind};
 use units::control::status::UnitStatus;
-use units::unit::UnitState::{Backoff, Done, Off, Skipped, Up, Waiting};
+use units::unit::UnitState::{self, Backoff, Done, Off, Skipped, Up, Waiting};
 
 /// The unit that runs the trial of an image.
 const TRIAL_UNIT: &str = "upgrade";
@@ -82,6 +82,11 @@ impl Results {
     }
 }
 
+/// A unit's state, as the end of "the unit X is".
+pub fn describe(state: UnitState) -> &'static str {
+    if state == Backoff { "waiting for its restart" } else { state.word() }
+}
+
 #[expect(clippy::result_large_err, reason = "a result is stored in a map, and not passed up through calls")]
 fn unit_result(unit: &UnitStatus, findings: &Findings) -> Result<(), Finding> {
     let name = &unit.name;
@@ -90,7 +95,7 @@ fn unit_result(unit: &UnitStatus, findings: &Findings) -> Result<(), Finding> {
     }
 
     let text = |why: Option<&str>| {
-        format!("the unit {name} is {}{}", unit.state.word(), why.map(|why| format!(": {why}")).unwrap_or_default())
+        format!("the unit {name} is {}{}", describe(unit.state), why.map(|why| format!(": {why}")).unwrap_or_default())
     };
     let finding = match unit.state {
         Up | Done => return Ok(()),

@@ -27,7 +27,7 @@ const RECOVERY_FACTOR: u32 = 4;
 const MAX_CRASHES: usize = 2;
 /// The time for the previous image to reach its peers and the channel after its boot.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(90);
-/// The pause before the second try of a release whose boots were cut short.
+/// The pause before the second try of a release whose failure has no known cause.
 pub const RETRY_SECS: u64 = 86_400;
 /// This many failures bar a release, whatever their causes seemed to be.
 const MAX_FAILURES: u32 = 3;
@@ -43,6 +43,9 @@ pub struct Soak {
     pub stage: Stage,
     /// How often this version has failed here.
     failures: u32,
+    /// Whether one of those failures had no known cause.
+    #[serde(default)]
+    was_unexplained: bool,
 }
 
 /// The stage of a [`Soak`].
@@ -77,7 +80,7 @@ pub enum Stage {
 pub enum Blame {
     /// The image. The release is barred.
     Image,
-    /// Boots were cut short without a trace, so it may have been the power.
+    /// The image, or something that is over: a power cut, or an outage that has ended during the rollback.
     Unknown,
     /// This check also depends on other computers, and the previous image has yet to run it.
     Undecided(Check),
@@ -126,6 +129,20 @@ pub struct Look {
     pub has_panicked: bool,
 }
 
+impl Look {
+    /// Whether peers that are off would explain every fault. The channel must show that the own network works.
+    pub fn lacks_only_peers(&self) -> bool {
+        let results = &self.results.0;
+        matches!((results.get(&Check::Peer), results.get(&Check::Channel)), (Some(Err(_)), Some(Ok(()))))
+            && results.iter().all(|(check, result)| result.is_ok() || is_doubtful(check))
+    }
+}
+
+/// Whether an outage of other computers can fail `check` during a soak.
+fn is_doubtful(check: &Check) -> bool {
+    check.depends_on_others() || check.needs_kubernetes()
+}
+
 /// For how long each check has been failing in this boot.
 #[derive(Clone, Debug, Default)]
 pub struct Faults(BTreeMap<Check, Duration>);
@@ -151,8 +168,10 @@ impl Faults {
 impl Soak {
     /// The state after an install of `version`. It replaces `earlier`.
     pub fn installed(version: Version, earlier: Option<&Soak>) -> Soak {
-        let failures = earlier.filter(|it| it.version == version).map_or(0, |it| it.failures);
-        Soak { version, stage: Stage::Installed, failures }
+        match earlier.filter(|it| it.version == version) {
+            Some(earlier) => Soak { stage: Stage::Installed, ..earlier.clone() },
+            None => Soak { version, stage: Stage::Installed, failures: 0, was_unexplained: false },
+        }
     }
 
     /// Whether the image has neither passed nor failed.
@@ -187,8 +206,7 @@ impl Soak {
                 self.fail(look.now, Some(format!("the machine crashed or lost power {crashes} times")), blame);
             }
             Some((check, finding)) => {
-                let is_doubtful = check.depends_on_others() || check.needs_kubernetes();
-                let blame = if is_doubtful { Blame::Undecided(check.clone()) } else { Blame::Image };
+                let blame = if is_doubtful(check) { Blame::Undecided(check.clone()) } else { Blame::Image };
                 self.fail(look.now, Some(finding.text.clone()), blame);
             }
             // After one crash the image gets the time to crash again.
@@ -212,7 +230,13 @@ impl Soak {
 
     fn fail(&mut self, at: u64, late_fault: Option<String>, blame: Blame) {
         self.failures += 1;
-        let is_repeated = self.failures >= MAX_FAILURES || self.failures > 1 && blame == Blame::Unknown;
+        self.blame(at, late_fault, blame);
+    }
+
+    /// Records the cause of the last failure. One that keeps coming back is taken for the image's.
+    fn blame(&mut self, at: u64, late_fault: Option<String>, blame: Blame) {
+        let is_repeated = self.failures >= MAX_FAILURES || self.was_unexplained && blame == Blame::Unknown;
+        self.was_unexplained |= blame == Blame::Unknown;
         self.stage = Stage::Failed { at, late_fault, blame: if is_repeated { Blame::Image } else { blame } };
     }
 
@@ -227,15 +251,16 @@ impl Soak {
     /// Takes the results of the previous image, which has been running that check for `elapsed`.
     pub fn compare(&mut self, results: &Results, elapsed: Duration) {
         let Some(check) = self.doubted_check().cloned() else { return };
-        let Stage::Failed { blame, .. } = &mut self.stage else { return };
+        let Stage::Failed { at, late_fault, blame } = self.stage.clone() else { return };
 
         let timeout = if check.needs_kubernetes() { DEFAULT_TRIAL_TIMEOUT } else { NETWORK_TIMEOUT };
-        *blame = match (&*blame, results.0.get(&check)) {
-            (Blame::Undecided(_), Some(Ok(()))) => Blame::Image,
+        let blame = match (blame, results.0.get(&check)) {
+            (Blame::Undecided(_), Some(Ok(()))) => Blame::Unknown,
             (Blame::Undecided(_), _) if elapsed < timeout => return,
             (_, Some(Err(_))) => Blame::Outside(check),
             _ => Blame::Cleared,
         };
+        self.blame(at, late_fault, blame);
     }
 
     /// The standing of a machine whose image `running` is marked good.
@@ -268,7 +293,15 @@ impl Soak {
         }
         let text = format!("rolled back from {version} to {running} during its soak: {fault}");
         let event = Finding::event(Kind::Rollback, format!("{version} {at}"), text);
-        (running < version && now.abs_diff(*at) < LISTED_SECS).then(|| event.with_remedy("install a corrected release"))
+        (running < version && now.abs_diff(*at) < LISTED_SECS).then(|| event.with_remedy(self.remedy()))
+    }
+
+    /// What the owner is to do after the rollback.
+    pub fn remedy(&self) -> &'static str {
+        match self.is_excused() {
+            true => "check the power and the network, which may be the cause",
+            false => "install a corrected release",
+        }
     }
 }
 
@@ -343,17 +376,54 @@ mod tests {
     #[test]
     fn the_previous_image_shows_whether_the_peers_were_off() {
         let after = |looks: &[bool]| {
-            let mut soak = installed(None);
-            soak.rolled_back(
-                0,
-                &Baseline { has_verdict: true, failed: Some(Check::Peer), ..Baseline::default() },
-                false,
-            );
-            (0..).zip(looks).for_each(|(at, fails)| soak.compare(&results(&Check::Peer, *fails), MINUTE * at));
+            let soak = failed_trial(None, &Check::Peer, looks);
             (soak.bars(), standing(&soak, 0))
         };
-        assert_eq!(after(&[true, false]), (true, None));
         assert!(matches!(after(&[true, true, true]), (false, Some(Standing::Suspended(_)))));
         assert!(matches!(after(&[true, true, true, false]), (false, Some(Standing::Retry(_)))));
+    }
+
+    /// A trial that `check` fails. `looks` says for each minute whether it fails with the previous image.
+    fn failed_trial(earlier: Option<&Soak>, check: &Check, looks: &[bool]) -> Soak {
+        let mut soak = installed(earlier);
+        soak.rolled_back(0, &Baseline { has_verdict: true, failed: Some(check.clone()), ..Baseline::default() }, false);
+        (0..).zip(looks).for_each(|(at, fails)| soak.compare(&results(check, *fails), MINUTE * at));
+        soak
+    }
+
+    #[test]
+    fn an_outage_that_ends_during_the_rollback_bars_a_release_only_the_second_time() {
+        for check in [Check::Address, Check::Peer, Check::Channel] {
+            let proven_outage = failed_trial(None, &check, &[true, true, true, false]);
+            for earlier in [None, Some(&proven_outage)] {
+                let soak = failed_trial(earlier, &check, &[true, false]);
+                assert!(matches!(standing(&soak, RETRY_SECS - 1), Some(Standing::Suspended(_))));
+                assert!(matches!(standing(&soak, RETRY_SECS), Some(Standing::Retry(_))));
+                assert!(failed_trial(Some(&soak), &check, &[false]).bars());
+            }
+        }
+        assert!(failed_trial(None, &Check::Login, &[]).bars());
+    }
+
+    #[test]
+    fn only_a_barred_release_is_said_to_need_a_correction() {
+        for (blame, advice) in [(Blame::Unknown, "check the power"), (Blame::Image, "a corrected release")] {
+            let mut soak = installed(None);
+            soak.fail(0, Some("it crashed".to_owned()), blame);
+            assert!(soak.finding(&"1".parse().unwrap(), None, 0).unwrap().remedy.contains(advice));
+        }
+    }
+
+    #[test]
+    fn absent_peers_explain_neither_a_dead_network_nor_a_failed_login() {
+        let explains = |failed: &[Check]| {
+            let all = [Check::Login, Check::Peer, Check::Kubernetes, Check::Channel];
+            let results = Results(all.iter().flat_map(|check| results(check, failed.contains(check)).0).collect());
+            Look { now: 0, elapsed: MINUTE, results, crashes: [].into(), has_panicked: false }.lacks_only_peers()
+        };
+        assert!(explains(&[Check::Peer, Check::Kubernetes]));
+        assert!(!explains(&[Check::Kubernetes]));
+        assert!(!explains(&[Check::Peer, Check::Channel]));
+        assert!(!explains(&[Check::Peer, Check::Login]));
     }
 }

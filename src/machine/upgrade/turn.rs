@@ -218,6 +218,10 @@ impl Troubles {
         self.since = troubled.map(|(name, _)| since(&self.since, name)).collect();
         let on_trial = survey.reports().filter(|(_, report)| report.on_trial || report.is_busy);
         self.on_trial_since = on_trial.map(|(name, _)| since(&self.on_trial_since, name)).collect();
+        if survey.reports().any(|(_, it)| it.is_server && !it.is_kubernetes_down && self.can_spare(survey, it)) {
+            self.no_spare = None;
+        }
+
         self.since.values().all(|since| now - since >= TROUBLE_TIMEOUT_SECS)
             && self.on_trial_since.values().all(|since| now - since >= MAX_TRIAL_SECS)
     }
@@ -233,9 +237,6 @@ impl Troubles {
         open: Option<&Attempt>,
     ) -> Choice {
         let has_waited = self.observe(now, survey);
-        if survey.reports().any(|(_, it)| it.is_server && !it.is_kubernetes_down && self.can_spare(survey, it)) {
-            self.no_spare = None;
-        }
         if survey.count(release).1 == 0 {
             return Choice::Done;
         }
@@ -305,6 +306,11 @@ impl Troubles {
             Some(format!("{name}: {}", no_file.or_else(|| left_out.remove(name))?))
         });
         Choice::Blocked(cause.or(plan.err().map(|obstacle| obstacle.text)).unwrap_or_default())
+    }
+
+    /// Whether the wait for a spare server has begun, and none has been seen since.
+    pub fn lacks_spare(&self) -> bool {
+        self.no_spare.is_some()
     }
 
     /// Begins or continues the wait for a spare server, and returns whether it is over.

@@ -1,9 +1,11 @@
 //! Tests which release a machine takes from its channel, and what it says about an unusable one.
 
 use std::fs;
+use std::path::PathBuf;
 
+use crate::logins::AS_RELEASED;
 use crate::machine::site::Site;
-use crate::machine::{Machine, Outcome, eventually, no_machines, succeeded};
+use crate::machine::{Machine, Outcome, connected, eventually, image, no_machines, succeeded};
 use crate::need;
 
 /// Has the machine read its channel. The agent may be running the same command.
@@ -102,4 +104,79 @@ fn an_image_is_removed_if_the_process_of_its_rollout_dies() {
     machine.run("initctl restart node-agent");
     eventually("the removal", || !machine.disk.join("esp/EFI/clusteros/2.efi").exists());
     assert_eq!(machine.boots(), ["1"]);
+}
+
+/// Tags: long
+#[test]
+fn the_owners_command_reads_the_channel_while_a_survey_is_due_and_on_any_machine() {
+    need!("the_owners_command_reads_the_channel_while_a_survey_is_due", no_machines());
+    let site = Site::new();
+    let machines = [1, 2, 3].map(|number| site.plan(number).settings(&site.channel("0s")).start());
+    connected(&machines);
+    site.release("a", "1", ":");
+    for machine in &machines {
+        succeeded("the running release", read(machine));
+    }
+
+    fs::remove_file(site.shared.join("channel.txt")).expect("an index");
+    machines[0].run(r#"sed -i 's/"surveyed_at":[0-9]*,//' /var/lib/cluster-os/upgrade-schedule.json"#);
+    machines.iter().for_each(|machine| assert_refuses(machine, "channel.txt"));
+}
+
+fn no_older_machines() -> Option<String> {
+    let lacks_releases = std::env::var_os("RELEASES").is_none();
+    no_machines().or_else(|| lacks_releases.then(|| "RELEASES names no directory of releases".to_owned()))
+}
+
+/// An image with the programs of the last release.
+fn older_image() -> String {
+    image::with_programs(&PathBuf::from(std::env::var_os("RELEASES").expect("RELEASES")).join("4d8a198")) + AS_RELEASED
+}
+
+/// Tags: released
+#[test]
+fn an_older_machine_that_cannot_verify_a_release_is_named_before_its_wait() {
+    need!("an_older_machine_that_cannot_verify_a_release_is_named", no_older_machines());
+    let site = Site::new();
+    site.laptop.run("ssh-keygen -q -t ecdsa -N '' -f nist");
+    let (mut keeper, mut older) = (site.plan(1).settings(&site.channel("3d")), site.plan(2));
+    keeper.login = site.laptop.login(&["a", "nist"]);
+    older.image = older_image();
+    let machines = [keeper.start(), older.start()];
+    connected(&machines);
+
+    site.release("nist", "2", ":");
+    let cause = "the image of n2 verifies only keys of the type ed25519";
+    assert_refuses(&machines[0], cause);
+    assert!(machines[0].status().contains(cause), "{}", machines[0].status());
+
+    site.release("a", "2", ":");
+    succeeded("the same file with another signature", read(&machines[0]));
+}
+
+/// Tags: released
+#[test]
+fn the_first_soak_after_an_older_image_waits_for_peers_that_are_off() {
+    need!("the_first_soak_after_an_older_image_waits_for_peers", no_older_machines());
+    let site = Site::new();
+    let mut plan = site.plan(1).settings(&site.channel("0s").replace(", soak: 0s", ""));
+    plan.image = older_image();
+    let machines = [plan.start(), site.plan(2).container().start()];
+    let [machine, peer] = &machines;
+    connected(&machines);
+
+    site.release("a", "2", ":");
+    eventually("the release boots", || {
+        machine.shell("node-agent upgrade --channel");
+        machine.version() == "2"
+    });
+    let record = || machine.shell("cat /var/lib/cluster-os/upgrade-soak.json").1;
+    eventually("the first look", || record().contains("running") && !record().contains(r#""secs":0,"#));
+
+    peer.power_off();
+    eventually("the wait", || machine.console().contains("waits for a peer"));
+    let waiting = record();
+    peer.power_on();
+    eventually("the soak goes on", || record() != waiting);
+    assert!(record().contains("running"), "{}", record());
 }

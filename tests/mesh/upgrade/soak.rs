@@ -84,6 +84,7 @@ fn a_machine_that_keeps_crashing_in_the_soak_rolls_back() {
     }
     site.receiver.awaits("during its soak: the machine crashed or lost power 2 times");
     assert_eq!(machine.boots(), ["1", "2", "2", "2", "1"]);
+    assert!(machine.status().contains("lost power 2 times; check the power"), "{}", machine.status());
 }
 
 #[test]

@@ -1,11 +1,11 @@
 //! Reads the state of the channel for `node-agent status`.
 
-use super::report::{lack_of_proof, unproven};
+use super::report::{lack_of_proof, running_image, unproven};
 use appliance::channel;
 use config::Config;
 use findings::{Finding, Kind};
 use node::machine::soak_state;
-use node::machine::upgrade_state::{ledger, scheduler};
+use node::machine::upgrade_state::{ledger, lost_ledger, scheduler};
 use node::{Paths, clock};
 use upgrade::scheduler::Settings;
 use upgrade::soak::Standing;
@@ -24,9 +24,19 @@ pub(crate) fn lines(paths: &Paths, config: Option<&Config>, findings: &[Finding]
         Standing::Retry(version) => Some(format!("{version} gets another try here, if the channel still has it")),
         Standing::Failed => None,
     });
-    let own = unproven.into_iter().chain(soak);
+    let own = unproven.into_iter().chain(late_rollback(paths)).chain(soak);
+
     let Some(settings) = settings(paths, config) else { return own.collect() };
-    let line = scheduler(paths).line(clock::now(), &settings, &ledger(paths).ledger);
+    let line = match lost_ledger(paths) {
+        Some(_) => format!("{}: this machine has lost the list of barred releases, and begins none", settings.channel),
+        None => scheduler(paths).line(clock::now(), &settings, &ledger(paths).ledger),
+    };
     let of_channel = findings.iter().filter(|finding| finding.kind == Kind::Upgrade).map(Finding::to_string);
     [line].into_iter().chain(own).chain(of_channel).collect()
+}
+
+/// A rollback during the soak. The line `system` tells only of one after the trial boots.
+fn late_rollback(paths: &Paths) -> Option<String> {
+    let finding = soak_state::FILE.intact(paths)?.soak.finding(&running_image(paths)?.0, None, clock::now())?;
+    finding.is_event.then(|| finding.to_string())
 }

@@ -28,6 +28,9 @@ use upgrade::{Baseline, UpgradeStatus};
 /// The interval between looks. The first one waits for it, too, so that gossip has found the other nodes.
 const INTERVAL: Duration = Duration::from_secs(60);
 
+/// Tells `node-agent upgrade --channel` that this task has started it, and not the owner.
+pub(crate) const SCHEDULED_VARIABLE: &str = "CLUSTEROS_UPGRADE_SCHEDULED";
+
 #[derive(Default)]
 struct Task {
     /// Watches the pods of an image that was marked good without them.
@@ -71,7 +74,7 @@ impl Task {
         if self.command.is_none() && !matches!(step, Step::Sleep(_)) && has_disk(paths) {
             let mut command = Command::new("/proc/self/exe");
             command.args(["upgrade", "--channel", "--root"]).arg(paths.resolve("/".as_ref())).stdin(Stdio::null());
-            let spawned = command.arg0("node-agent").spawn();
+            let spawned = command.arg0("node-agent").env(SCHEDULED_VARIABLE, "1").spawn();
             self.command = spawned.inspect_err(|error| warn!("unable to read the channel: {error}; trying again")).ok();
         }
         self

@@ -25,6 +25,7 @@ use node::state::config_file;
 use node::{Paths, files};
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
+use upgrade::checks::describe;
 
 const KEY_DIRECTORY: &str = "/etc/dropbear";
 const AUTHORIZED_KEYS: &str = "/etc/dropbear/authorized_keys";
@@ -48,7 +49,7 @@ pub(super) fn check(paths: &Paths, units: &[UnitStatus]) -> Option<Result<(), Fi
 
     let result = match unit.and_then(|unit| unit.pid) {
         _ if !has_keys => Err(format!("{AUTHORIZED_KEYS} has no key")),
-        None => Err(format!("the unit ssh is {}", unit.map_or("missing", |unit| unit.state.word()))),
+        None => Err(format!("the unit ssh is {}", unit.map_or("missing", |unit| describe(unit.state)))),
         Some(pid) => await_greeting()
             .map_err(|error| format!("port {SSH_PORT} does not answer: {}", reason(&error)))
             .and_then(|()| log_in_beside(pid).map_err(|error| printable(&reason(&error)))),

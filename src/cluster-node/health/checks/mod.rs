@@ -16,7 +16,7 @@ use node::state::config_file;
 use node::{Paths, supervisor};
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
-use upgrade::checks::{Check, Results};
+use upgrade::checks::{Check, Results, describe};
 
 /// The result of a check; `None` if it does not apply.
 type Outcome = Option<Result<(), Finding>>;
@@ -82,7 +82,7 @@ fn kubernetes(paths: &Paths, config: &Config, unit: &UnitStatus) -> Outcome {
         Some(condition) if condition.off => None,
         Some(condition) if condition.ready == Some(true) && unit.state == UnitState::Up => Some(Ok(())),
         _ => {
-            let text = format!("k3s is {}, and this node is not Ready; see 'initctl logs k3s'", unit.state.word());
+            let text = format!("k3s is {}, and this node is not Ready; see 'initctl logs k3s'", describe(unit.state));
             Some(Err(condition.and_then(|it| it.finding()).unwrap_or_else(|| Finding::error(Kind::K3s, text))))
         }
     }

@@ -130,6 +130,12 @@ pub fn fingerprint(paths: &Paths) -> String {
     Store::new(paths).built_in().map_or_else(|| "not in the image".to_owned(), |checksum| checksum.to_string())
 }
 
+/// Whether the program `k3s` is known to have the minor version that this node's data last ran with.
+pub fn has_minor_of_data(paths: &Paths) -> bool {
+    let last = node::state::stored::K3S_SETUP.intact(paths).and_then(|setup| setup.version);
+    last.is_some_and(|last| Store::new(paths).running_version().is_some_and(|own| own.minor == last.minor))
+}
+
 /// Runs the unit. A change of the key restarts it.
 pub fn fetch(paths: &Paths, run_checks: RunChecks) -> Result<(), Failure> {
     if config_file::platform(paths) != Platform::Machine {

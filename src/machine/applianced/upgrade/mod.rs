@@ -106,14 +106,18 @@ mod tests {
     use std::cell::RefCell;
     use std::fs::{self, File};
     use std::path::PathBuf;
+    use std::process::Command;
 
-    use super::{Esp, command, health, upgrade};
+    use super::{Esp, command, health, soak, upgrade};
     use crate::sample_upgrade_file::{public, uki, upgrade as signed};
     use appliance::status::Disks;
     use node::Paths;
     use node::machine::appliance_status;
+    use node::machine::soak_state::{FILE, Record};
+    use node::state::stored::K3S_SETUP;
     use upgrade::pod_evidence::Expectation;
     use upgrade::progress::{Stage, Transfer};
+    use upgrade::soak::Soak;
     use upgrade::{Baseline, BootEntry, UpgradeStatus};
 
     /// A machine that runs the version 2, and whose ESP is a directory.
@@ -333,6 +337,34 @@ mod tests {
         assert_eq!(expects("{k3s: false}"), (false, false));
         assert_eq!(expects("{k3s: true, enabled: [worker]}"), (true, true));
         assert_eq!(expects("{k3s: true, enabled: [server]}"), (true, false));
+    }
+
+    #[test]
+    fn a_server_keeps_an_image_whose_k3s_may_migrate_its_data_also_if_it_was_not_ready() {
+        let machine = Machine::new("migrates");
+        let paths = &machine.paths;
+        for path in [paths.k3s_address(), K3S_SETUP.path(paths), machine.root.join("usr/bin/conntrack")] {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "10.42.0.1").unwrap();
+        }
+        // The child of another test could inherit this process's descriptor of the program, and keep it from running.
+        let script = r"printf '#!/bin/sh\necho k3s version v1.36.2+k3s1\n' >usr/bin/k3s && chmod +x usr/bin/k3s";
+        assert!(Command::new("sh").args(["-c", script]).current_dir(&machine.root).status().unwrap().success());
+
+        let stays = |role: &str, minor: Option<u32>| {
+            let version = minor.map(|minor| serde_json::json!({"minor": minor, "patch": 0, "revision": 1}));
+            let setup =
+                serde_json::json!({"version": version, "secrets_encryption": false, "flannel_external_ip": false});
+            fs::write(K3S_SETUP.path(paths), setup.to_string()).unwrap();
+            fs::write(paths.node_yaml(), format!("roles: {{k3s: true, enabled: [{role}]}}")).unwrap();
+
+            let record = Record::new(Soak::installed("2".parse().unwrap(), None), Some(1));
+            assert!(record.store(paths));
+            soak::prepare(paths, &record.soak.version);
+            FILE.intact(paths).unwrap().obstacle.is_some()
+        };
+        assert_eq!([Some(35), None, Some(36)].map(|minor| stays("server", minor)), [true, true, false]);
+        assert!(!stays("worker", Some(35)));
     }
 
     #[test]

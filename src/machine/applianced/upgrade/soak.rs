@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use log::{info, warn};
 
 use super::rollback;
-use k3s::{binary, maintenance};
+use cluster::Status;
+use k3s::{binary, evidence, maintenance};
+use node::health::current;
 use node::machine::image::RunningImage;
 use node::machine::soak_state::{self, FILE, Record};
 use node::machine::{appliance_status, config_state, pstore, upgrade_state};
@@ -23,6 +25,8 @@ use upgrade::{Baseline, Version};
 const LOOKS_PER_SOAK: u32 = 60;
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
+/// How long a soak waits for peers that are off, if its failure would bar the release.
+const PEERS_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 /// Notes at the trial boot of `running` what the way back depends on.
 pub(super) fn prepare(paths: &Paths, running: &Version) {
@@ -32,7 +36,11 @@ pub(super) fn prepare(paths: &Paths, running: &Version) {
     let Some(mut record) = record.filter(|record| record.soak.stage == Stage::Installed) else { return };
 
     record.node_yaml = record.node_yaml.or_else(|| node_yaml_hash(paths));
-    if baseline.kubernetes.is_some_and(|before| !before.allows_trial(|| binary::fingerprint(paths))) {
+
+    // A server that was not Ready at the install has noted nothing of its k3s.
+    let before = baseline.kubernetes.or_else(|| evidence::implied(paths));
+    let has_other_k3s = before.is_some_and(|before| !before.allows_trial(|| binary::fingerprint(paths)));
+    if has_other_k3s && !binary::has_minor_of_data(paths) {
         record.obstacle = Some("its k3s may have migrated the data, so it stays: publish a corrected release".into());
     }
     record.store(paths);
@@ -83,6 +91,7 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
 fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
     let (mut faults, mut last, mut expected) = (Faults::default(), Instant::now(), None);
     let version = record.soak.version.clone();
+    let mut without_peers = Duration::ZERO;
     count_crashes(paths, &mut record);
 
     while record.soak.is_open() {
@@ -93,7 +102,13 @@ fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
         last = Instant::now();
 
         FILE.intact(paths).filter(|stored| stored.soak.version == version && stored.soak.is_open())?;
-        if !is_changing(paths) {
+        let awaits_peers = !can_be_excused(&record) && look.lacks_only_peers() && are_peers_off(paths);
+        if awaits_peers && without_peers < PEERS_TIMEOUT {
+            if without_peers.is_zero() {
+                info!("the soak of {version} waits for a peer: all are off");
+            }
+            without_peers += look.elapsed;
+        } else if !is_changing(paths) {
             let before = record.soak.clone();
             record.soak.observe(&mut faults, &look, soak_state::length(paths));
 
@@ -130,6 +145,11 @@ fn look_with(paths: &Paths, results: Results, elapsed: Duration) -> Look {
 /// Only a previous image that boots, and reads the record, can excuse a failure.
 fn can_be_excused(record: &Record) -> bool {
     record.installer.is_some() && record.obstacle.is_none()
+}
+
+/// A peer that gossip still hears would show that the fault is in the mesh.
+fn are_peers_off(paths: &Paths) -> bool {
+    current::read(paths).is_ok_and(|document| document.peers.iter().all(|peer| peer.status != Status::Alive.word()))
 }
 
 /// After an upgrade from 0.2.0, the measure is what works at the end of the trial.

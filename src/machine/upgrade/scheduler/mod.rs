@@ -169,8 +169,13 @@ impl Scheduler {
         if ledger.open_attempt().is_some() || self.rolling.is_some() {
             return Some(earliest);
         }
-        let due = self.release(ledger)?.due(settings.wait_secs).max(earliest);
-        Some(due.max(window.start(due).saturating_add(stagger)))
+        let due = self.release(ledger).map(|release| release.due(settings.wait_secs).max(earliest));
+        let in_window = due.map(|due| due.max(window.start(due).saturating_add(stagger)));
+
+        // A spare server may come and go between two windows. The pause after a look for it must not delay a window.
+        let between = after(self.surveyed_at, POLL_SECS + stagger, now).max(now);
+        let has_time = in_window.is_none_or(|start| between.saturating_add(2 * IDLE_SURVEY_SECS) <= start);
+        if self.troubles.lacks_spare() && has_time { Some(between) } else { in_window }
     }
 
     /// The release of the channel, unless it was rolled back.
@@ -324,7 +329,9 @@ impl Scheduler {
         // A rollout whose last machine has not come back has no result but that.
         self.rolling.take_if(|_| open.is_some());
         let Some(release) = release else {
+            self.troubles.observe(now.unix, survey);
             self.troubles.end_window();
+            self.window_end = now.unix;
             if self.rolling.is_some() {
                 self.blocked = None;
             }

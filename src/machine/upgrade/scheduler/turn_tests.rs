@@ -110,3 +110,18 @@ fn two_stopped_containers_do_not_block_the_only_machine_but_two_machines_do() {
         assert_eq!(keeper.next(24, "2", [runs("1"), AWAY, AWAY]).as_deref(), next);
     }
 }
+
+#[test]
+fn a_spare_server_between_two_windows_ends_the_wait_for_one() {
+    let server = |is_needed| {
+        let MemberState::Report(report) = runs("1") else { unreachable!() };
+        MemberState::Report(Box::new(Report { is_server: true, is_needed_by_etcd: Some(is_needed), ..*report }))
+    };
+    let without_spare = || [server(true), server(true), AWAY];
+
+    let mut keeper = Keeper::default();
+    assert_eq!(keeper.next(20 * 24 + 12, "2", without_spare()), None);
+    assert_eq!(keeper.next(2, "2", [false; 3].map(server)), None);
+    assert_eq!(keeper.next(30 * 24, "2", without_spare()), None);
+    assert!(keeper.next(48, "2", without_spare()).is_some());
+}

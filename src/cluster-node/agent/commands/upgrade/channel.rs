@@ -6,9 +6,11 @@ use std::time::Duration;
 use log::{info, warn};
 
 use super::channel_files::Channel;
+use super::legacy_signers;
 use super::rollout::{Rollout, lock};
 use crate::upgrade::install::discard;
 use crate::upgrade::peers::Peers;
+use crate::upgrade::task::SCHEDULED_VARIABLE;
 use base::logging::reason;
 use cluster::clocks::Source;
 use k3s::maintenance;
@@ -19,8 +21,10 @@ use node::probe::peer_clocks;
 use node::report::Document;
 use node::state::config_file;
 use node::{Failure, Paths, clock, runtime};
+use upgrade::channel::Listing;
 use upgrade::lease::{Reason, Urgency};
 use upgrade::ledger::Ledger;
+use upgrade::manifest::Claim;
 use upgrade::rollout::MemberState;
 use upgrade::scheduler::{KEEPERS, Now, PollError, Scheduler, Settings, Step};
 use upgrade::turn::{Survey, Turn};
@@ -32,7 +36,7 @@ fn failed(cause: &str) -> Failure {
     Failure { code: 1, text: format!("unable to follow the channel: {cause}") }
 }
 
-/// Performs what is due. If nothing is, the owner has typed the command, and the channel is read at once.
+/// Performs what is due. If the owner has typed the command, the channel is read first.
 pub fn follow(paths: &Paths) -> Result<(), Failure> {
     if !paths.appliance_json().exists() {
         return Err(failed(NOT_AN_APPLIANCE));
@@ -42,7 +46,8 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
     let single = single.map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
     single.try_lock().map_err(|_| failed("the same command runs already; see 'initctl logs node-agent'"))?;
     // The rollout lock is held from one turn to the next.
-    let (mut scheduler, mut rollout_lock, mut is_first) = (upgrade_state::scheduler(paths), None, true);
+    let (mut scheduler, mut rollout_lock) = (upgrade_state::scheduler(paths), None);
+    let mut must_read = std::env::var_os(SCHEDULED_VARIABLE).is_none();
     let mut outcome = Ok(());
     loop {
         // The owner may end a rollout by changing node.yaml.
@@ -51,7 +56,7 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
             .zip(config.upgrade().channel)
             .ok_or_else(|| failed("upgrade.channel is not set; add it with 'node-agent config edit'"))?;
         let ledger = upgrade_state::ledger(paths).ledger;
-        let step = scheduler.step(clock::now(), &settings, &ledger);
+        let step = if must_read { Step::Poll } else { scheduler.step(clock::now(), &settings, &ledger) };
         let mut peers = Peers::open(paths)?;
         peers.is_unattended = true;
         let mut keeper = Keeper { peers, channel: Channel { paths, url }, settings, scheduler: &mut scheduler, ledger };
@@ -67,11 +72,11 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
                     outcome = Err(failed(&finding.to_string()));
                 }
             }
-            Step::Sleep(_) if !is_first => return outcome,
-            Step::Poll | Step::Sleep(_) => outcome = keeper.poll()?.map_or(Ok(()), |cause| Err(failed(&cause))),
+            Step::Sleep(_) => return outcome,
+            Step::Poll => outcome = keeper.poll(must_read)?.map_or(Ok(()), |cause| Err(failed(&cause))),
         }
         keeper.store()?;
-        is_first = false;
+        must_read = false;
     }
 }
 
@@ -104,32 +109,48 @@ impl Keeper<'_> {
         Ok(Now { unix: clock::now(), is_trusted: is_set && comparison.finding().is_none() })
     }
 
-    /// Returns why the channel is unusable, if it is.
-    fn poll(&mut self) -> Result<Option<String>, Failure> {
+    /// Returns why the channel is unusable, if it is. A machine that is no keeper reads at most the index.
+    fn poll(&mut self, must_read: bool) -> Result<Option<String>, Failure> {
         let earlier = self.peers.living()?.into_iter().take_while(|name| *name < self.peers.own.name);
         let keepers = earlier.filter_map(|name| self.peers.share(&name, &self.ledger)).filter(|it| it.has_channel);
         let keepers: Vec<_> = keepers.take(KEEPERS).collect();
         if !self.scheduler.ranked(clock::now(), &self.settings, keepers.len()) {
             keepers.iter().filter_map(|keeper| keeper.ledger.as_ref()).for_each(|other| self.ledger.merge(other));
-            return Ok(None);
+            if !must_read {
+                return Ok(None);
+            }
+            info!("reading only the index: two machines with earlier names verify and install the release");
+            return Ok(self.channel.index().err().map(|error| self.cause(&error)));
         }
         // A machine that cannot store must not download the same file every minute.
         self.store()?;
         self.scheduler.learn(self.peers.share_with_all(&self.ledger).iter(), &mut self.ledger);
         let wanted = self.channel.index().and_then(|index| self.scheduler.wanted(index, &self.ledger));
-        let files = wanted.and_then(|wanted| {
+        let files: Result<Vec<Claim>, _> = wanted.and_then(|wanted| {
             // The replaced release makes room first.
             self.channel.keep_only(wanted.iter().map(|listing| &listing.claim));
-            wanted.into_iter().map(|listing| self.channel.fetch(listing)).collect()
+            wanted.into_iter().map(|listing| self.fetch(listing)).collect()
         });
-        let cause = match &files {
-            Err(PollError::Unavailable(cause) | PollError::Refused(cause)) => {
-                Some(format!("{}: {cause}", self.settings.channel))
-            }
-            Ok(_) => None,
-        };
+        let cause = files.as_ref().err().map(|error| self.cause(error));
         self.scheduler.polled(self.now()?, &self.ledger, files);
         Ok(cause)
+    }
+
+    fn cause(&self, (PollError::Unavailable(cause) | PollError::Refused(cause)): &PollError) -> String {
+        format!("{}: {cause}", self.settings.channel)
+    }
+
+    /// Stores the file of `listing`, unless a machine that needs it could not verify its signature.
+    fn fetch(&self, listing: Listing) -> Result<Claim, PollError> {
+        let name = listing.file.clone();
+        let claim = self.channel.fetch(listing)?;
+        let path = self.channel.path(&claim);
+        let objection = File::open(&path).ok().and_then(|file| legacy_signers::objection(&self.peers, &file, &claim));
+        let Some(objection) = objection else { return Ok(claim) };
+
+        // The copy includes its signature, and would hide a new one.
+        drop(std::fs::remove_file(path));
+        Err(PollError::Refused(format!("{name}: {objection}")))
     }
 
     /// All members with their states, their ledgers, and whether etcd needs them.

@@ -37,7 +37,8 @@ pub(super) struct Channel<'a> {
 }
 
 impl Channel<'_> {
-    fn path(&self, claim: &Claim) -> PathBuf {
+    /// Where the copy of a file is.
+    pub fn path(&self, claim: &Claim) -> PathBuf {
         self.paths.channel_files().join(format!("{}-{}.upgrade", claim.version, claim.architecture))
     }
 

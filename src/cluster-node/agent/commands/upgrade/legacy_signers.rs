@@ -1,18 +1,22 @@
 //! Names the machines that cannot verify the signature of an upgrade file, before any machine is changed.
 
+use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use crate::commands::nodes;
-use crate::upgrade::peers::failed;
+use crate::upgrade::peers::{Peers, failed};
 use crate::upgrade::source::UpgradeFile;
 use node::{Failure, Paths};
-use upgrade::rollout::Plan;
+use upgrade::Version;
+use upgrade::manifest::Claim;
+use upgrade::rollout::{Plan, RemoteAction, Report};
 use upgrade::ssh_format::{KeyId, is_ed25519};
 use upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES};
 
 /// Fails if an older machine of `plan` gets a file that a key of another kind than Ed25519 has signed.
 pub(super) fn require_verifiable(paths: &Paths, files: &[UpgradeFile], plan: &Plan) -> Result<(), Failure> {
-    let is_other_kind = |file: usize| files.get(file).and_then(signer).is_some_and(|key| !is_ed25519(&key));
+    let is_other_kind =
+        |file: usize| files.get(file).and_then(|it| signer(&it.file)).is_some_and(|key| !is_ed25519(&key));
     let mut names: Vec<String> =
         plan.others.iter().filter(|it| is_other_kind(it.file)).map(|it| it.name.clone()).collect();
     if names.is_empty() {
@@ -24,13 +28,28 @@ pub(super) fn require_verifiable(paths: &Paths, files: &[UpgradeFile], plan: &Pl
     if names.is_empty() {
         return Ok(());
     }
-    Err(failed(&format!(
-        "the image of {} verifies only keys of the type ed25519; sign the file with such a key (nothing was changed)",
-        names.join(", ")
-    )))
+    Err(failed(&format!("{} (nothing was changed)", advice(&names))))
 }
 
-fn signer(UpgradeFile { file, .. }: &UpgradeFile) -> Option<KeyId> {
+/// Names the older machines that need this file of a channel, if a key of another kind than Ed25519 has signed it.
+pub(super) fn objection(peers: &Peers<'_>, file: &File, claim: &Claim) -> Option<String> {
+    signer(file).filter(|key| !is_ed25519(key))?;
+    let needs_it = |report: Report| {
+        let running = report.version.and_then(|text| text.parse::<Version>().ok());
+        report.architecture == claim.architecture && running.is_some_and(|running| running < claim.version)
+    };
+
+    let verifiers = nodes::verifiers(peers.paths).ok()?;
+    let mut names = [verifiers.older, verifiers.oldest].concat();
+    names.retain(|name| peers.ask(name, RemoteAction::Report).is_some_and(needs_it));
+    (!names.is_empty()).then(|| advice(&names))
+}
+
+fn advice(names: &[String]) -> String {
+    format!("the image of {} verifies only keys of the type ed25519; sign the file with such a key", names.join(", "))
+}
+
+fn signer(file: &File) -> Option<KeyId> {
     let length = file.metadata().ok()?.len();
     let start = length.saturating_sub(MAX_SIGNATURE_BYTES);
     let mut tail = vec![0; usize::try_from(length - start).ok()?];
