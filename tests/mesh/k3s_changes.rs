@@ -5,25 +5,35 @@
 use std::fs;
 
 use clusteros_init::cluster::k3s::catalog;
+use clusteros_init::config::auth_key::AuthKey;
+use clusteros_init::upgrade::checks::Check;
 use sha2::{Digest, Sha256};
 
 use crate::machine::site::Site;
 use crate::machine::{Machine, Plan, connected, eventually, no_machines, succeeded};
+use crate::trial::{install_briefly, rolls_back};
 use crate::{kit, need};
 
 const FIRST: &str = "1.34.2";
 
-/// It lists its starts in `/shared/starts`. A version that ends in 13 exits at once.
+/// It lists its starts in `/shared/starts`. A version that ends in 13 exits at once, and so does any while
+/// `/shared/broken` exists. A new cluster takes its CA from `/shared/ca`.
 const K3S: &str = r#"
 case $* in
 --version) echo "k3s version v$version+k3s1" ;;
 'kubectl get node '*) netstat -ltn | grep -q :6443 && printf 'True|: \t Ready' ;;
 'kubectl get --raw=/version '*) wget -q -O - "http://${4#*//}/version" ;;
-'kubectl get --raw=/cacerts '*) wget -q -O - "http://${6#*//}/version" ;;
+'kubectl get --raw=/cacerts '*) wget -q -O - "http://${6#*//}/cacerts" ;;
 kubectl*) echo '{"items": []}' ;;
 server | agent)
     echo "$(hostname) $version" >>/shared/starts
-    [ "${version##*.}" != 13 ] || exit 1
+    [ "${version##*.}" != 13 ] && [ ! -e /shared/broken ] || exit 1
+    cd /var/lib/rancher/k3s
+    cat /proc/sys/kernel/random/uuid >agent/client-kubelet.crt
+    joined=$(sed -n 's,^server: "https\(.*\)",http\1,p' /etc/rancher/k3s/config.yaml)
+    { cat server/tls/server-ca.crt || timeout 5 wget -q -O - "$joined/cacerts" || cat /shared/ca; } >/tmp/cacerts
+    cp /tmp/cacerts agent/server-ca.crt
+    [ "$1" = agent ] || { mkdir -p server/tls server/cred && cp /tmp/cacerts server/tls/server-ca.crt; }
     [ "$1" = agent ] || mkdir -p /var/lib/rancher/k3s/server/db/etcd/member/wal
     echo "{\"gitVersion\": \"v$version+k3s1\"}" >/tmp/version
     exec httpd -f -p 6443 -h /tmp
@@ -37,6 +47,9 @@ touch usr/bin/conntrack
 store=/var/lib/cluster-os-k3s
 [ ! -e $store/selected ] || { mv usr/bin/k3s usr/bin/k3s.image && ln -s "$store/$(cat $store/selected)" usr/bin/k3s; }
 "#;
+
+/// This stands for a reinstall.
+const WIPE: &str = "[ ! -e shared/wipe ] || rm -r shared/wipe var/lib/rancher var/lib/cluster-os/*";
 
 /// Writes a k3s, and returns a cluster.yaml that names it.
 fn naming(site: &Site, version: &str) -> String {
@@ -52,7 +65,11 @@ fn naming(site: &Site, version: &str) -> String {
 fn plan(site: &Site, number: u8, role: &str) -> Plan {
     let ignored = Vec::from_iter(catalog::all().map(|entry| entry.0)).join(",");
     let units = format!(
-        r#"[unit.k3s]
+        r#"[unit.k3s-pods]
+        type = "oneshot"
+        exec = ["true"]
+        [unit.k3s]
+        binds = ["k3s-pods"]
         exec = ["env", "NODE_K3S_IGNORE={ignored}", "node-agent", "k3s"]
         wants = ["node-agent"]
         ready = {{ probe = ["sh", "-c", "netstat -ltn | grep -q :6443"] }}
@@ -186,8 +203,7 @@ fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
     need!("k3s_changes::a_reinstalled_first_server_joins", no_machines());
     let site = Site::new();
     naming(&site, FIRST);
-    let wipe = "[ ! -e shared/wipe ] || rm -r shared/wipe var/lib/rancher var/lib/cluster-os/*";
-    let machines = [plan(&site, 1, "server").at_boot(wipe).start(), plan(&site, 2, "server").start()];
+    let machines = [plan(&site, 1, "server").at_boot(WIPE).start(), plan(&site, 2, "server").start()];
     let [first, second] = &machines;
     machines.iter().for_each(|machine| awaits(machine, FIRST));
     assert!(first.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
@@ -200,4 +216,169 @@ fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
     awaits(first, FIRST);
     let yaml = first.run("cat /etc/rancher/k3s/config.yaml");
     assert!(yaml.contains("server: \"https://") && !yaml.contains("cluster-init"), "{yaml}");
+}
+
+#[test]
+fn a_reinstalled_first_server_waits_for_a_server_that_gossip_has_forgotten() {
+    need!("k3s_changes::a_reinstalled_first_server_waits", no_machines());
+    let site = Site::new();
+    naming(&site, FIRST);
+    let machines = [plan(&site, 1, "server").at_boot(WIPE), plan(&site, 2, "server"), site.plan(3)].map(Plan::start);
+    let [first, second, third] = &machines;
+    connected(&machines);
+    [first, second].into_iter().for_each(|machine| awaits(machine, FIRST));
+
+    machines.iter().for_each(Machine::power_off);
+    fs::write(site.shared.join("wipe"), "").expect("a file");
+    [first, third].into_iter().for_each(Machine::power_on);
+    eventually("it waits", || first.console().contains("Kubernetes may be n2; start that node"));
+
+    second.power_on();
+    awaits(first, FIRST);
+    assert!(!first.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
+}
+
+/// A server that creates Kubernetes without a wait.
+fn founder(site: &Site, number: u8) -> Plan {
+    naming(site, FIRST);
+    plan(site, number, "server").settings("k3s: {ignore: [existing-cluster]}")
+}
+
+fn reboot(machine: &Machine) {
+    let boots = machine.boots().len();
+    machine.shell("initctl reboot");
+    eventually("the next boot", || machine.boots().len() > boots && machine.is_settled());
+}
+
+#[test]
+fn a_first_server_with_a_join_key_or_seeds_waits_for_its_cluster() {
+    need!("k3s_changes::a_first_server_with_a_join_key", no_machines());
+    let site = Site::new();
+    let first = founder(&site, 1).start();
+    awaits(&first, FIRST);
+    first.power_off();
+
+    let [mut invited, seeded] = [2, 3].map(|number| {
+        let mut plan = plan(&site, number, "server");
+        plan.node_yaml = plan.node_yaml.replace("discovery: {", "discovery: {bootstrap: true, ");
+        plan
+    });
+    let key = AuthKey::Cluster(crate::router::KEY.to_vec().into());
+    let join_key = AuthKey::for_invitation(None, key.gossip_key(), key.token());
+    invited.node_yaml = invited.node_yaml.replace(key.text().as_str(), &join_key.text());
+
+    let seeded = seeded.start();
+    eventually("the long wait", || seeded.console().contains("has 300 s to find this node"));
+    drop(seeded);
+    let invited = invited.start();
+    eventually("the wait without an end", || invited.console().contains("key is of an existing cluster"));
+
+    first.power_on();
+    awaits(&invited, FIRST);
+    assert!(!invited.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
+}
+
+#[test]
+fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
+    need!("k3s_changes::a_second_kubernetes", no_machines());
+    let [old_ca, new_ca] =
+        [include_str!("../k3s/client-kubelet.crt"), include_str!("../k3s/client-kubelet-with-id.crt")];
+    let site = Site::new();
+    let found = |number, ca| {
+        fs::write(site.shared.join("ca"), ca).expect("a file");
+        let mut plan = founder(&site, number).settings(&site.alerts());
+        plan.node_yaml = plan.node_yaml.replace("n2, bootstrap_peers: [203.0.113.1]", "n2, bootstrap: true");
+        let machine = plan.start();
+        awaits(&machine, FIRST);
+        machine
+    };
+    let machines = [found(1, new_ca), found(2, old_ca), plan(&site, 3, "agent").start()];
+    let [new, old, agent] = &machines;
+    awaits(agent, FIRST);
+
+    old.run(&format!("node-agent join {}", new.address));
+    connected(&machines);
+    let text = "two Kubernetes clusters: that of n1 is newer than that of n2";
+    [new, old].into_iter().for_each(|machine| says(machine, text));
+    site.receiver.awaits(text);
+
+    // Without its CA the agent is a new node, which would prefer the server that it has stored.
+    agent.run("rm /var/lib/rancher/k3s/agent/server-ca.crt && initctl restart k3s --wait");
+    assert_eq!(agent.run("cat /tmp/cacerts"), old_ca);
+    old.run("initctl restart k3s --wait");
+    assert!(old.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
+
+    let status = new.shell("node-agent status --json").1;
+    let remedy = status.split_once("its servers, type: ").and_then(|(_, rest)| rest.split_once('"')).expect(&status).0;
+    remedy.split("; then on each: ").for_each(|command| drop(new.run(command)));
+    eventually("it joins the older cluster", || new.run("cat /tmp/cacerts") == old_ca);
+    eventually("the finding ends", || !(new.status() + &old.status()).contains("two Kubernetes"));
+}
+
+#[test]
+fn a_record_that_has_missed_a_start_refuses_nothing() {
+    need!("k3s_changes::a_record_that_has_missed_a_start", no_machines());
+    let site = Site::new();
+    naming(&site, "1.36.1");
+    let machine = founder(&site, 1).at_boot("[ ! -e shared/newer ] || ln -sf /shared/1.36.1 usr/bin/k3s").start();
+    awaits(&machine, FIRST);
+
+    fs::write(site.shared.join("newer"), "").expect("a file");
+    reboot(&machine);
+    eventually("the refusal", || machine.console().contains("skips a minor version"));
+
+    // An older node-agent likewise executes k3s, and leaves the record alone.
+    machine.run("initctl stop k3s --wait");
+    let _k3s = machine.spawn("k3s server");
+    eventually("it runs", || machine.shell("netstat -ltn | grep -q :6443").0 == Some(0));
+    reboot(&machine);
+    awaits(&machine, "1.36.1");
+    says(&machine, "k3s has started unchecked");
+}
+
+#[test]
+fn an_image_whose_own_k3s_is_refused_is_rolled_back() {
+    need!("k3s_changes::an_image_whose_own_k3s_is_refused", no_machines());
+    let site = Site::new();
+    naming(&site, "1.36.1");
+    let machine = founder(&site, 1).start();
+    awaits(&machine, FIRST);
+
+    install_briefly(&site, &machine, "2", "ln -sf /shared/1.36.1 usr/bin/k3s");
+    let told = rolls_back(&machine, "2", Check::K3sSupply);
+    assert!(told.contains("first upgrade to the newest k3s 1.35"), "{told}");
+    awaits(&machine, FIRST);
+    assert!(starters(&site, "1.36.1").is_empty());
+}
+
+#[test]
+fn a_failed_restart_for_a_new_address_is_told_and_stops_the_next_node() {
+    need!("k3s_changes::a_failed_restart_for_a_new_address", no_machines());
+    let site = Site::new();
+    let machines = [founder(&site, 1), plan(&site, 2, "agent")].map(|plan| plan.settings(&site.alerts()).start());
+    let [server, agent] = &machines;
+    connected(&machines);
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    let moves = |machine: &Machine| {
+        let old = &machine.address;
+        machine.run(&format!(
+            "ip address del {old}/24 dev wire && ip address add {old}0/24 dev wire &&
+            ip route replace default via 203.0.113.100"
+        ));
+    };
+
+    fs::write(site.shared.join("broken"), "").expect("a file");
+    moves(agent);
+    site.receiver.awaits("since its restart for a new address");
+
+    connected(&machines);
+    moves(server);
+    eventually("the server waits", || {
+        server.log("node-agent").contains("n2 has no working k3s since the same restart")
+    });
+    awaits(server, FIRST);
+
+    fs::remove_file(site.shared.join("broken")).expect("removed");
+    agent.run("initctl restart k3s --wait");
+    eventually("the finding ends", || !agent.status().contains("since its restart"));
 }

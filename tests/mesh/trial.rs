@@ -28,14 +28,14 @@ fn install(site: &Site, machine: &Machine, version: &str, image: &str) {
 }
 
 /// Installs an image that has one trial boot of 20 s.
-fn install_briefly(site: &Site, machine: &Machine, version: &str, image: &str) {
+pub fn install_briefly(site: &Site, machine: &Machine, version: &str, image: &str) {
     let brief = r#"sed -i 's/"trial-boot"/&, "20"/' etc/cluster-os/units.d/40-upgrade.toml"#;
     install(site, machine, version, &format!("{image}\n{brief}"));
     machine.run(&format!("cd /esp/loader/entries && mv clusteros-{version}+*.conf clusteros-{version}+1-2.conf"));
 }
 
 /// Reboots into `version`, and checks that it is rolled back because of `check`. Returns what the owner is told.
-fn rolls_back(machine: &Machine, version: &str, check: Check) -> String {
+pub fn rolls_back(machine: &Machine, version: &str, check: Check) -> String {
     machine.shell("initctl reboot");
     eventually("the trial boot", || machine.version() == version);
     eventually("its end", || machine.version() == "1" || machine.console().contains("is marked good\n"));

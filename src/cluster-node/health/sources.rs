@@ -26,6 +26,8 @@ const SOURCES: &[Source] = &[
     former_urls,
     k3s::certificate_findings,
     k3s::setup_findings,
+    k3s::restart_findings,
+    k3s::split_findings,
     k3s::leaked_token_findings,
     virtual_ip,
     removals,

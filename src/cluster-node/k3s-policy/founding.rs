@@ -3,8 +3,13 @@
 
 use std::time::Duration;
 
+/// The name in `k3s.ignore` with which the node creates Kubernetes without a wait.
+pub const OVERRIDE: &str = "existing-cluster";
+
 /// The members try the address of a lost node at least every 50 s.
 const SEARCH_TIME: Duration = Duration::from_secs(60);
+/// Silent nodes get the time for a boot. They prove nothing, since all nodes of a new cluster may list each other.
+const BOOT_TIME: Duration = Duration::from_secs(300);
 /// After the first tunnel is up, the list of members arrives within this time.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
@@ -19,25 +24,37 @@ pub struct Surroundings {
     pub has_kubelet: bool,
     /// The members that are away, without this node's predecessor. Each may be a server.
     pub missing: Vec<String>,
+    /// Whether an earlier node with this name is a member, which shows a reinstall.
+    pub has_predecessor: bool,
+    /// Whether its key shows that the cluster exists: it is a join key, or a member has called it superseded.
+    pub is_newcomer: bool,
+    /// Whether it has the address of another node.
+    pub has_seeds: bool,
 }
 
 impl Surroundings {
     /// Why the node must not create Kubernetes yet.
     pub fn obstacle(&self) -> Option<String> {
-        if self.has_kubelet && !self.missing.is_empty() {
+        self.cause().map(|cause| format!("{cause}; to create a new Kubernetes now, add {OVERRIDE} to k3s.ignore"))
+    }
+
+    fn cause(&self) -> Option<String> {
+        if (self.has_kubelet || self.has_predecessor) && !self.missing.is_empty() {
             return Some(format!(
-                "this cluster has Kubernetes, and its server may be {}; start that node, or use 'node-agent remove' if \
-                 it is gone for good",
+                "the server of this cluster's Kubernetes may be {}; start that node, or use 'node-agent remove' if it \
+                 is gone for good",
                 self.missing.join(" or ")
             ));
         }
+        if self.connected >= SETTLE_TIME {
+            return None;
+        }
+        if self.is_newcomer {
+            return Some("this node's key is of an existing cluster, and it has reached no member yet".to_owned());
+        }
 
-        (self.waited < SEARCH_TIME && self.connected < SETTLE_TIME).then(|| {
-            format!(
-                "an existing cluster has {} s to find this node, before it creates Kubernetes",
-                SEARCH_TIME.as_secs()
-            )
-        })
+        let limit = if self.has_seeds || !self.missing.is_empty() { BOOT_TIME } else { SEARCH_TIME };
+        (self.waited < limit).then(|| format!("an existing cluster has {} s to find this node", limit.as_secs()))
     }
 }
 
@@ -46,17 +63,27 @@ mod tests {
     use super::{Duration, Surroundings};
 
     #[test]
-    fn only_a_kubernetes_whose_server_may_return_is_awaited_for_ever() {
-        for (waited, connected, has_kubelet, missing, waits) in [
-            (50, 0, false, 0, true),
-            (60, 0, false, 0, false),
-            (5, 3, false, 1, false),
-            (5, 3, true, 0, false),
-            (9999, 9999, true, 1, true),
+    fn only_evidence_of_a_cluster_makes_a_node_wait_for_ever() {
+        let alone = Surroundings::default;
+        let bereft = || Surroundings { missing: vec!["pc2".to_owned()], ..alone() };
+
+        // The seconds after which it creates Kubernetes: without a peer, and with one.
+        for (seen, expected) in [
+            (alone(), [Some(60), Some(3)]),
+            (Surroundings { has_seeds: true, ..alone() }, [Some(300), Some(3)]),
+            (bereft(), [Some(300), Some(3)]),
+            (Surroundings { has_kubelet: true, has_predecessor: true, ..alone() }, [Some(60), Some(3)]),
+            (Surroundings { is_newcomer: true, ..alone() }, [None, Some(3)]),
+            (Surroundings { has_kubelet: true, ..bereft() }, [None, None]),
+            (Surroundings { has_predecessor: true, ..bereft() }, [None, None]),
         ] {
-            let [waited, connected] = [waited, connected].map(Duration::from_secs);
-            let seen = Surroundings { waited, connected, has_kubelet, missing: vec!["pc2".to_owned(); missing] };
-            assert_eq!(seen.obstacle().is_some(), waits, "{seen:?}");
+            let end = |peers: u64| {
+                (0..4000).find(|secs| {
+                    let [waited, connected] = [*secs, secs * peers].map(Duration::from_secs);
+                    Surroundings { waited, connected, ..seen.clone() }.obstacle().is_none()
+                })
+            };
+            assert_eq!([0, 1].map(end), expected, "{seen:?}");
         }
     }
 }

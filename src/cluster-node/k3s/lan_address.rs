@@ -2,17 +2,24 @@
 //! Services of type LoadBalancer, so it is restarted when DHCP changes the address.
 
 use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
 use log::{info, warn};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
-use crate::maintenance;
+use crate::{maintenance, restart};
 use config::Config;
 use k3s_policy::address_change::LanWatch;
 use mesh::Subnet;
 use node::files::{self, Location};
 use node::state::host_address;
-use node::{Paths, clock, supervisor};
+use node::{Paths, clock};
 use upgrade::lease::{Reason, Urgency};
+
+/// How long the members may take to find a host at its new address.
+const REUNION_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The address at which other computers reach this host.
 pub(super) fn present(config: &Config, subnet: Subnet) -> Option<IpAddr> {
@@ -46,16 +53,38 @@ pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subn
 
     // The lease takes requests, which the agent's loop must go on to serve.
     let (paths, config) = (paths.clone(), config.clone());
-    drop(tokio::task::spawn_blocking(move || restart(&paths, &config, now)));
+    drop(tokio::spawn(async move {
+        await_members(&paths).await;
+        if started_with(&paths) == Some(started) {
+            drop(spawn_blocking(move || restart(&paths, &config, now)));
+        }
+    }));
 }
 
-/// The lease ends by its timeout. Without it the watch tries again in some minutes.
+/// Right after a move the answers go to the old address, so no member could refuse the lease.
+async fn await_members(paths: &Paths) {
+    let until = Instant::now() + REUNION_TIMEOUT;
+    while Instant::now() < until {
+        let paths = paths.clone();
+        if spawn_blocking(move || maintenance::do_members_answer(&paths)).await.unwrap_or(true) {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The trial releases the lease. Without the lease the watch tries again in some minutes.
 fn restart(paths: &Paths, config: &Config, now: IpAddr) {
     if let Err(obstacle) = maintenance::take(paths, config, Reason::Address, Urgency::Owner) {
         return warn!("unable to restart k3s for the address {now} yet: {obstacle}; trying again");
     }
-    match supervisor::try_restart("k3s") {
-        Ok(()) => info!("this host's address is now {now}: k3s starts again if it runs, and pods keep running"),
+
+    let is_on_trial = restart::begin(paths, config, Reason::Address);
+    if is_on_trial != Ok(true) {
+        maintenance::release(paths, Reason::Address);
+    }
+    match is_on_trial {
+        Ok(_) => info!("this host's address is now {now}: k3s starts again if it runs, and pods keep running"),
         Err(cause) => warn!("unable to restart k3s for the address {now}: {cause}; run 'initctl restart k3s'"),
     }
 }

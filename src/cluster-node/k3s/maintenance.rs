@@ -8,10 +8,12 @@ use std::time::Duration;
 use log::warn;
 
 use crate::etcd::quorum;
+use crate::restart;
 use config::Config;
 use node::files::json::JsonFile;
 use node::files::{self, Location};
 use node::machine::{appliance_status, upgrade_state};
+use node::report::Document;
 use node::supervisor::{self, ActiveState};
 use node::upgrade_queries::Queries;
 use node::{Node, Paths, clock};
@@ -65,6 +67,16 @@ pub fn await_turn(paths: &Paths, config: &Config, reason: Reason) -> Result<Gran
     }
 }
 
+/// Whether each living member answers. A node that has lost all its peers may be cut off itself.
+pub(crate) fn do_members_answer(paths: &Paths) -> bool {
+    let mut cluster = Cluster::open(paths, Node::load(paths).ok());
+    let living = cluster.living();
+    if living.is_empty() {
+        return Document::read(paths).ok().flatten().is_none_or(|report| report.peers.is_empty());
+    }
+    living.iter().all(|member| cluster.ask(member, &Request::Show).is_some())
+}
+
 /// See [`lease::release`].
 pub fn release(paths: &Paths, reason: Reason) {
     if reasons(paths).contains(&reason) {
@@ -79,11 +91,12 @@ pub fn reasons(paths: &Paths) -> Vec<Reason> {
 
 /// Handles the request of another member. `is_upgrading`: whether this node takes an image.
 pub fn answer(paths: &Paths, request: &Request, is_upgrading: bool) -> Option<Answer> {
-    let own = Node::load(paths).ok()?.name;
+    let own = Node::load(paths).ok()?;
     Some(Answer {
         is_busy: is_upgrading || appliance_status::read(paths).is_some_and(|status| status.may_roll_back()),
         is_k3s_down: supervisor::state("k3s").is_some_and(|state| state != ActiveState::Active),
-        ..with_register(paths, |register, now| register.handle(&own, now, request))
+        failed: restart::failed(paths, &own.config),
+        ..with_register(paths, |register, now| register.handle(&own.name, now, request))
     })
 }
 

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use log::{info, warn};
 
-use crate::etcd;
 use crate::installation::{enabled_role, extra, has_data, living_servers};
 use crate::kubectl::{KUBELET_KUBECONFIG, Kubectl};
 use crate::plan::{self, Plan};
+use crate::{etcd, legacy_starts};
 use base::logging::reason;
 use config::Config;
 use findings::{Finding, Kind};
@@ -45,12 +45,17 @@ fn has_history(paths: &Paths, role: Role) -> bool {
     if role == Role::Server { has_data(paths) } else { has_joined(paths) }
 }
 
+/// What the data last ran with, if that is known.
+pub(crate) fn record(paths: &Paths) -> Option<Setup> {
+    K3S_SETUP.intact(paths).filter(|_| !legacy_starts::is_record_stale(paths))
+}
+
 /// The change from the record to `version` with the options of `config`. No server is asked.
 pub(crate) fn to(paths: &Paths, config: &Config, role: Role, version: Option<Version>) -> Transition {
     let keys = fs::read_to_string(paths.resolve(Path::new(ENCRYPTION_KEYS))).unwrap_or_default();
     Transition {
         role,
-        last: K3S_SETUP.intact(paths).filter(|_| has_history(paths, role)),
+        last: record(paths).filter(|_| has_history(paths, role)),
         new: Setup::new(version, extra(config, role)),
         keys: EncryptionKeys::parse(&keys),
         oldest_server: None,
@@ -112,6 +117,12 @@ pub(crate) fn begin(paths: &Paths, change: &Transition) -> Result<(), Failure> {
         }
     }
 
+    // On a full disk the stale record would otherwise count again.
+    if legacy_starts::is_record_stale(paths) {
+        drop(fs::remove_file(K3S_SETUP.path(paths)));
+    }
+    legacy_starts::note_own_start(paths);
+
     let record = change.new.after(change.last.unwrap_or_default());
     if change.last != Some(record) {
         K3S_SETUP.write(paths, &record).or_else(|error| failed(&K3S_SETUP.path(paths), reason(&error)))?;
@@ -124,7 +135,7 @@ pub(crate) fn begin(paths: &Paths, change: &Transition) -> Result<(), Failure> {
 /// The versions of this agent and of a server, if the agent is too new for it.
 fn skew(paths: &Paths) -> Option<(Version, Version)> {
     let server = OLDEST_SERVER.intact(paths)?;
-    K3S_SETUP.intact(paths)?.version.filter(|own| own.minor > server.minor).map(|own| (own, server))
+    record(paths)?.version.filter(|own| own.minor > server.minor).map(|own| (own, server))
 }
 
 /// Compares a running agent with the servers until they are new enough. Before it has joined, it cannot ask them.

@@ -1,6 +1,6 @@
 //! Decides when this node restarts k3s to renew its certificates. A restart leaves the pods running.
 //!
-//! A node takes the maintenance lease first, and releases it when its k3s is up again. A server also takes a lock in
+//! A node takes the maintenance lease first, and releases it after the restart's trial. A server also takes a lock in
 //! Kubernetes, which is all that servers of older versions know.
 
 pub mod certificates;

@@ -10,7 +10,6 @@ use k3s_policy::Role;
 use k3s_policy::transition::{Objection, Setup, Transition, judge};
 use k3s_policy::version::Version;
 use node::state::config_file;
-use node::state::stored::K3S_SETUP;
 use node::{Paths, supervisor};
 
 /// The change to `version` and `new`. Without a record, the k3s and the options that are in force stand for it.
@@ -23,7 +22,7 @@ fn change(paths: &Paths, active: &Config, new: &Config, role: Role, version: Opt
 
 /// A restore needs the old binary in place. The record keeps that from starting on the new data.
 fn may_prepare_restore(paths: &Paths) -> bool {
-    K3S_SETUP.intact(paths).is_some() && supervisor::is_inactive("k3s")
+    transition::record(paths).is_some() && supervisor::is_inactive("k3s")
 }
 
 /// Judges a switch to a binary of this version.
@@ -44,7 +43,7 @@ pub(super) fn judge_binary(paths: &Paths, config: &Config, version: Version) -> 
 /// Why the k3s that is built into the image must not start on this node's data. A trial boot can still go back from it.
 pub fn built_in_refusal(paths: &Paths) -> Option<String> {
     let store = Store::new(paths);
-    K3S_SETUP.intact(paths).filter(|_| store.selected().is_none())?;
+    transition::record(paths).filter(|_| store.selected().is_none())?;
 
     // A trial boot may have turned k3s off by the environment, so only the file counts.
     let config = config_file::read(paths).ok()??.config;

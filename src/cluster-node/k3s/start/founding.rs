@@ -6,11 +6,14 @@ use std::time::{Duration, Instant};
 use log::info;
 
 use crate::installation::has_data;
+use crate::plan::Plan;
 use base::text::printable;
+use cluster::membership::Standing;
 use config::Config;
-use k3s_policy::founding::Surroundings;
+use config::auth_key::AuthKey;
+use k3s_policy::founding::{OVERRIDE, Surroundings};
 use node::probe::peer_clocks;
-use node::report::Document;
+use node::report::{Document, missing};
 use node::supervisor::{self, ActiveState};
 use node::{Paths, notify};
 
@@ -22,28 +25,43 @@ pub(super) struct Founding {
     began: Instant,
     connected_since: Option<Instant>,
     has_kubelet: bool,
+    has_join_key: bool,
     logged: String,
 }
 
 impl Founding {
-    /// `None` if k3s has run on this disk, or if no cluster could find the node: it has no network, or no agent.
-    pub fn new(paths: &Paths, config: &Config) -> Option<Founding> {
+    /// `None` if k3s has run on this disk, or if the owner wants no wait. Likewise if no cluster could find the node:
+    /// it has no agent, or neither a network nor a join key.
+    pub fn new(paths: &Paths, Plan { config, ignored, .. }: &Plan) -> Option<Founding> {
         let is_fresh = !has_data(paths) && !paths.k3s_address().exists();
         let has_agent = || {
             paths.peers_json().exists()
                 || matches!(supervisor::state("node-agent"), Some(ActiveState::Active | ActiveState::Activating))
         };
-        let founding =
-            Founding { began: Instant::now(), connected_since: None, has_kubelet: false, logged: String::new() };
-        (is_fresh && has_network(config) && has_agent()).then_some(founding)
+        let has_join_key = matches!(config.cluster.auth_key, Some(AuthKey::Join { .. }));
+
+        let waits = is_fresh && !ignored.contains(OVERRIDE) && (has_join_key || has_network(config)) && has_agent();
+        waits.then(|| Founding {
+            began: Instant::now(),
+            connected_since: None,
+            has_kubelet: false,
+            has_join_key,
+            logged: String::new(),
+        })
     }
 
     /// Whether the node has to wait. Reports why.
     pub fn must_wait(&mut self, document: Option<&Document>) -> bool {
-        let mut seen = Surroundings { waited: self.began.elapsed(), ..Surroundings::default() };
+        let mut seen =
+            Surroundings { waited: self.began.elapsed(), is_newcomer: self.has_join_key, ..Surroundings::default() };
         if let Some(document) = document {
             let others = document.missing.iter().filter(|member| member.name != document.own.name);
             seen.missing = others.map(|member| printable(&member.name)).collect();
+            seen.has_predecessor = document.findings.iter().any(missing::is_predecessor);
+            seen.is_newcomer |= matches!(document.membership.standing, Standing::Superseded { .. });
+            // All nodes may have the same list of seeds, with only the first node's name.
+            let is_own = |seed: &String| seed.split([':', '.']).next() == Some(document.own.name.as_str());
+            seen.has_seeds = !document.asking.iter().all(is_own);
 
             for (_, peer) in peer_clocks::reachable(document) {
                 seen.connected = self.connected_since.get_or_insert_with(Instant::now).elapsed();

@@ -4,7 +4,6 @@ use std::fs;
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -15,7 +14,7 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use super::election::Election;
 use super::founding::Founding;
 use crate::plan::Plan;
-use crate::subprocess::{self, prepare_environment};
+use crate::{split, subprocess};
 use k3s_policy::Role;
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::role::Start;
@@ -44,15 +43,28 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
     let is_obsolete = has_data && stored.server().is_some_and(|server| is_expelled(paths, plan, server));
     let stored = if is_obsolete { Stored::Unusable } else { stored };
     let (expect, silent) = (plan.config.discovery.expect, silent_servers(paths));
-    let choice = Choice { role: plan.role, bootstrap: plan.bootstrap, expect, has_data, stored, silent };
+    let mut choice = Choice { role: plan.role, bootstrap: plan.bootstrap, expect, has_data, stored, silent };
     let voter = choice.election_size().zip(plan.own.as_ref());
     let mut election = voter.map(|(size, (id, _))| Election::new(paths, id, &plan.name, size)).transpose()?;
-    let mut founding = plan.bootstrap.then(|| Founding::new(paths, &plan.config)).flatten();
+    let mut founding = plan.bootstrap.then(|| Founding::new(paths, plan)).flatten();
     let mut watch = None;
     loop {
         let document = Document::read(paths).ok().flatten();
-        let shown = document.as_ref().map(shown).unwrap_or_default();
-        let accepting: Vec<_> = to_probe(&shown).into_iter().filter(|server| accepts(*server)).collect();
+        let mut shown = document.as_ref().map(shown).unwrap_or_default();
+        let mut accepting: Vec<_> = to_probe(&shown).into_iter().filter(|server| accepts(*server)).collect();
+
+        let living = Vec::from_iter(shown.iter().filter(|(_, is_alive)| *is_alive).map(|(server, _)| *server));
+        let is_up = |server| accepting.contains(&server) || living.len() == 1 && accepts(server);
+        let foreign = split::foreign_servers(paths, &living, is_up);
+        for other in foreign {
+            warn!("not joining {other}, a server of another Kubernetes cluster; see 'node-agent status' there");
+            shown.retain(|(server, _)| *server != other);
+            accepting.retain(|server| *server != other);
+            if choice.stored == Stored::Server(other) {
+                choice.stored = Stored::Unusable;
+            }
+        }
+
         let pause = match (choice.decide(&shown, &accepting), &mut election) {
             (Decision::Join(server), _) => {
                 store(paths, server, stored.server());
@@ -110,13 +122,8 @@ pub(super) fn wait_for(binary: &Path, server: Ipv4Addr) {
     let until = Instant::now() + SERVER_START_TIMEOUT;
     let mut logged = false;
     while Instant::now() < until {
-        let mut command = Command::new(binary);
-        command.args(["kubectl", "get", "--raw=/cacerts", "--insecure-skip-tls-verify", "--token=none"]);
-        command.args([format!("--server=https://{server}:{API_PORT}"), "--request-timeout=5s".to_owned()]);
-        command.env("KUBECONFIG", "/dev/null");
-        prepare_environment(&mut command);
         // Without an answer in time, or if it cannot be executed, k3s itself reports the cause.
-        let Ok(Some(output)) = subprocess::output(&mut command, "", until) else { return };
+        let Ok(Some(output)) = subprocess::output(&mut split::request(binary, server), "", until) else { return };
         if output.status.success() {
             return;
         }

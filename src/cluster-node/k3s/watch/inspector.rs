@@ -12,6 +12,7 @@ use super::reader::{Reader, list};
 use crate::installation::enabled_role;
 use crate::kubectl::KUBECTL_TIMEOUT;
 use crate::leaks;
+use crate::split::SplitWatch;
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::inspection::lease::{self, Candidate};
@@ -32,6 +33,7 @@ struct Inspector {
     is_holder: bool,
     /// The number of looks before the next one that reads all pods.
     countdown: u32,
+    split: SplitWatch,
 }
 
 /// Runs for ever. Any node but a server sleeps.
@@ -61,6 +63,7 @@ pub async fn inspector(paths: Paths) {
             if let Err(cause) = inspector.look(&paths, &config, &present) {
                 debug!("unable to check the Kubernetes cluster: {cause}");
             }
+            inspector.split.look(&paths);
             inspector
         });
         let Ok(looked) = looked.await else { return };

@@ -9,7 +9,7 @@ use log::{info, warn};
 use super::clock;
 use crate::installation::enabled_role;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
-use crate::maintenance;
+use crate::{maintenance, restart};
 use config::Config;
 use findings::Finding;
 use k3s_policy::Role;
@@ -18,7 +18,7 @@ use k3s_policy::facts::DATA_DIR;
 use k3s_policy::renewal::lock::{self, Cluster, Lock};
 use k3s_policy::renewal::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
 use node::state::stored::K3S_RENEWAL;
-use node::{Paths, files, supervisor};
+use node::{Paths, files};
 use upgrade::lease::{Reason, Urgency};
 
 /// The interval between looks at an obstacle that may last for days. Each look runs kubectl.
@@ -49,7 +49,7 @@ pub(super) fn advance(paths: &Paths, config: &Config, role: Role, renewal: &mut 
         now,
         since_boot: node::clock::since_boot(),
     };
-    // k3s is up, so an earlier restart is over.
+    // No trial runs, so an earlier restart is over, or has never begun.
     maintenance::release(paths, Reason::Certificates);
 
     let mut node = Performer { paths, config, role, kubectl: &kubectl };
@@ -98,7 +98,7 @@ impl Performer<'_> {
         lock.map_or(Ok(()), |lock| self.change(lock, Some(&self.kubectl.node)))?;
         let path = self.paths.k3s_renewal();
         K3S_RENEWAL.write(self.paths, &attempt).map_err(|error| format!("{}: {error}", path.display()))?;
-        supervisor::try_restart("k3s").map_err(|cause| cause.to_string())
+        restart::begin(self.paths, self.config, Reason::Certificates).map(drop)
     }
 }
 

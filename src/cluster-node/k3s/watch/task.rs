@@ -1,16 +1,16 @@
 //! The task of `node-agent start` that looks after k3s: while k3s starts it checks the clock, and while k3s is up it
-//! renews the certificates.
+//! renews the certificates. It also advances the trial of a restart.
 
 use std::time::Duration;
 
 use log::warn;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::clock;
 use super::renewal::{self, LONG_INTERVAL, SHORT_INTERVAL};
 use crate::installation::enabled_role;
-use crate::transition;
+use crate::{legacy_starts, maintenance, restart, transition};
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::renewal::Renewal;
@@ -20,11 +20,14 @@ use node::{Paths, supervisor};
 
 /// The interval between looks while k3s is stopped or has failed.
 const STOPPED_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval between looks during the trial of a restart.
+const TRIAL_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Runs for ever. A warning is logged once, as long as it stays the same.
 pub async fn watch(paths: Paths) {
     let (mut renewal, mut interval, mut logged) = (Renewal::default(), SHORT_INTERVAL, None);
     loop {
-        sleep(interval).await;
+        let _: Result<(), _> = timeout(interval, restart::BEGUN.notified()).await;
         let config = config_file::or_warn(config_file::load(&paths));
         let Some((role, config)) = config.as_ref().and_then(enabled_role).zip(config) else {
             interval = LONG_INTERVAL;
@@ -46,6 +49,19 @@ pub async fn watch(paths: Paths) {
 
 /// Returns the time until the next look, and a warning.
 fn look(paths: &Paths, config: &Config, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
+    legacy_starts::seal_record(paths);
+    let Some((reason, trial)) = restart::advance(paths, config) else { return tend(paths, config, role, renewal) };
+    if trial.is_some_and(|trial| !trial.has_failed) {
+        return (TRIAL_INTERVAL, None);
+    }
+
+    // The repair of a failure needs the lease. This node's answers hold back the same restart elsewhere.
+    maintenance::release(paths, reason);
+    let (interval, warning) = tend(paths, config, role, renewal);
+    (if trial.is_some() { SHORT_INTERVAL } else { interval }, warning)
+}
+
+fn tend(paths: &Paths, config: &Config, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
     match supervisor::state("k3s") {
         Some(ActiveState::Active) => {
             if role == Role::Agent {

@@ -40,6 +40,11 @@ pub fn predecessor(id: &NodeId) -> Finding {
     Finding::warning(Kind::Membership, message).with_key(id.as_str())
 }
 
+/// Whether this finding is that of [`predecessor`]. All others about the membership are errors.
+pub fn is_predecessor(finding: &Finding) -> bool {
+    finding.kind == Kind::Membership && finding.is_warning()
+}
+
 /// Another node has chosen the name, and the owner pastes the advice into a shell.
 fn shell_word(name: &str) -> String {
     let is_plain = name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter));

@@ -1,0 +1,93 @@
+//! Judges a restart of k3s for new certificates or a new address of the host. It has no way back, so a failed trial
+//! lasts until k3s works again.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// It is shorter than the maintenance lease.
+const TIMEOUT: Duration = Duration::from_secs(8 * 60);
+/// One process must work for this long.
+const STEADY_TIME: Duration = Duration::from_secs(10);
+
+/// The state of k3s at one look.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// The unit is up.
+    Up {
+        /// Its process.
+        pid: i32,
+        /// Whether the Node is Ready.
+        is_ready: bool,
+    },
+    /// It stops, waits or starts.
+    Starting,
+    /// It has failed, or keeps restarting.
+    Failing,
+    /// The owner has stopped it.
+    Off,
+}
+
+/// The trial of one restart. Times are since the boot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Trial {
+    began: Duration,
+    former_pid: i32,
+    was_ready: bool,
+    /// The new process, and since when it works.
+    working: Option<(i32, Duration)>,
+    /// Whether the restart has failed.
+    pub has_failed: bool,
+}
+
+impl Trial {
+    /// Begins before the restart; `None` if k3s is not up, so that there is nothing to lose.
+    pub fn begin(before: State, now: Duration) -> Option<Trial> {
+        let State::Up { pid, is_ready } = before else { return None };
+        Some(Trial { began: now, former_pid: pid, was_ready: is_ready, working: None, has_failed: false })
+    }
+
+    /// The trial after this look; `None` if it is over.
+    pub fn after(self, state: State, now: Duration) -> Option<Trial> {
+        let working = match state {
+            State::Off => return None,
+            State::Up { pid, is_ready } if pid != self.former_pid && (is_ready || !self.was_ready) => {
+                self.working.filter(|(known, _)| *known == pid).or(Some((pid, now)))
+            }
+            _ => None,
+        };
+
+        let has_failed = self.has_failed || state == State::Failing || now >= self.began + TIMEOUT;
+        working.is_none_or(|(_, since)| now < since + STEADY_TIME).then_some(Trial { working, has_failed, ..self })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::State::{Failing, Off, Starting, Up};
+    use super::{Duration, Trial};
+
+    #[test]
+    fn a_trial_ends_when_one_new_process_works_as_the_former_did() {
+        let ready = |pid| Up { pid, is_ready: true };
+        let unready = |pid| Up { pid, is_ready: false };
+
+        for (before, looks, has_failed) in [
+            (ready(1), vec![(5, ready(1)), (15, ready(1))], Some(false)),
+            (ready(1), vec![(5, ready(2)), (15, ready(3))], Some(false)),
+            (ready(1), vec![(5, ready(2)), (15, ready(2))], None),
+            (ready(1), vec![(5, unready(2)), (480, unready(2))], Some(true)),
+            (unready(1), vec![(5, unready(2)), (15, unready(2))], None),
+            (ready(1), vec![(5, Failing), (10, Starting), (15, ready(2))], Some(true)),
+            (ready(1), vec![(5, Failing), (900, ready(2)), (910, ready(2))], None),
+            (ready(1), vec![(5, Failing), (10, Off)], None),
+            (Starting, vec![(5, Failing)], None),
+        ] {
+            let mut trial = Trial::begin(before, Duration::ZERO);
+            for (secs, state) in &looks {
+                trial = trial.and_then(|trial| trial.after(*state, Duration::from_secs(*secs)));
+            }
+            assert_eq!(trial.map(|trial| trial.has_failed), has_failed, "{looks:?}");
+        }
+    }
+}

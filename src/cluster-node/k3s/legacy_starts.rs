@@ -1,0 +1,43 @@
+//! Finds out whether an older node-agent has started k3s, as after a rollback. It does not update the record of what
+//! the data last ran with.
+//!
+//! k3s gets a new certificate for kubelet at each start. The *seal* is a copy of the one from the last start by this
+//! version, so any other certificate shows a start that the record has missed.
+
+use std::fs;
+use std::path::Path;
+
+use k3s_policy::rename::KUBELET_CERTIFICATE;
+use node::Paths;
+use node::files::{self, Location};
+use node::supervisor::{self, ActiveState};
+
+const SEAL: &str = "/var/lib/rancher/k3s/clusteros-setup.seal";
+/// It exists if this version has started k3s in this boot.
+const OWN_START: &str = "/run/cluster-os/k3s-recorded";
+
+fn read(paths: &Paths, file: &str) -> Option<String> {
+    fs::read_to_string(paths.resolve(Path::new(file))).ok()
+}
+
+/// Whether k3s has had a start that the record has missed. In doubt the record counts.
+pub(crate) fn is_record_stale(paths: &Paths) -> bool {
+    read(paths, OWN_START).is_none()
+        && read(paths, SEAL).zip(read(paths, KUBELET_CERTIFICATE)).is_some_and(|(seal, present)| seal != present)
+}
+
+/// Notes a start by this version. Its certificate is not known yet.
+pub(crate) fn note_own_start(paths: &Paths) {
+    drop(fs::remove_file(paths.resolve(Path::new(SEAL))));
+    drop(files::replace(&paths.resolve(Path::new(OWN_START)), "", false, Location::Run));
+}
+
+/// Stores the seal, unless k3s is still starting. After a failure, the next call tries again.
+pub fn seal_record(paths: &Paths) {
+    if let Some(present) = read(paths, OWN_START).and_then(|_| read(paths, KUBELET_CERTIFICATE))
+        && read(paths, SEAL).as_ref() != Some(&present)
+        && supervisor::state("k3s") != Some(ActiveState::Activating)
+    {
+        drop(files::replace(&paths.resolve(Path::new(SEAL)), &present, false, Location::State));
+    }
+}

@@ -1,0 +1,93 @@
+//! Restarts k3s for new certificates or a new address of the host, and keeps the [`Trial`] of that.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use log::warn;
+use tokio::sync::Notify;
+
+use crate::installation::enabled_role;
+use crate::watch::readiness;
+use config::Config;
+use findings::{Finding, Kind};
+use k3s_policy::restart::{State, Trial};
+use node::files::json::JsonFile;
+use node::state::stored::K3S_RENEWAL;
+use node::{Paths, clock, supervisor};
+use units::unit::UnitState;
+use upgrade::lease::Reason;
+
+/// Wakes the task that advances the trial.
+pub(crate) static BEGUN: Notify = Notify::const_new();
+
+const TRIAL: JsonFile<(Reason, Trial)> =
+    JsonFile::volatile(|paths| paths.resolve(Path::new("/run/cluster-os/k3s-restart.json")));
+
+fn now() -> Duration {
+    Duration::from_secs(clock::since_boot())
+}
+
+/// `is_ready` is called only if the unit is up.
+fn state(is_ready: impl FnOnce() -> bool) -> State {
+    let units = supervisor::status().unwrap_or_default().units;
+    let Some(unit) = units.iter().find(|unit| unit.name == "k3s") else { return State::Starting };
+    match (unit.state, unit.pid) {
+        (UnitState::Off | UnitState::Skipped, _) => State::Off,
+        (UnitState::Up, Some(pid)) => State::Up { pid, is_ready: is_ready() },
+        _ if findings::unit::finding(unit, clock::clocks().unix_ms).is_some() => State::Failing,
+        _ => State::Starting,
+    }
+}
+
+fn observe(paths: &Paths, config: &Config) -> State {
+    state(|| readiness::condition(paths, config, false).is_some_and(|it| it.ready == Some(true)))
+}
+
+fn store(paths: &Paths, reason: Reason, trial: Option<Trial>) {
+    let path = TRIAL.path(paths);
+    if let Err(error) = trial.map_or_else(|| fs::remove_file(&path), |trial| TRIAL.write(paths, &(reason, trial))) {
+        warn!("unable to write {}: {error}; check that file system", path.display());
+    }
+}
+
+/// Restarts k3s if it runs, and returns whether a trial has begun. The caller has the lease for `reason`.
+pub(crate) fn begin(paths: &Paths, config: &Config, reason: Reason) -> Result<bool, String> {
+    let trial = Trial::begin(observe(paths, config), now());
+    supervisor::try_restart("k3s").map_err(|cause| cause.to_string())?;
+
+    if trial.is_some() {
+        store(paths, reason, trial);
+        BEGUN.notify_one();
+    }
+    Ok(trial.is_some())
+}
+
+/// Looks at k3s if there is a trial. Returns its reason, and the trial unless it is over now.
+pub(crate) fn advance(paths: &Paths, config: &Config) -> Option<(Reason, Option<Trial>)> {
+    let (reason, before) = TRIAL.intact(paths)?;
+    let trial = before.after(observe(paths, config), now());
+    if trial != Some(before) {
+        store(paths, reason, trial);
+    }
+    Some((reason, trial))
+}
+
+/// The reason of the restart since which k3s does not work. After a reboot only an unfinished renewal is known.
+pub(crate) fn failed(paths: &Paths, config: &Config) -> Option<Reason> {
+    enabled_role(config)?;
+    match TRIAL.intact(paths) {
+        Some((reason, trial)) => trial.has_failed.then_some(reason),
+        None => {
+            (K3S_RENEWAL.intact(paths).is_some() && state(|| true) == State::Failing).then_some(Reason::Certificates)
+        }
+    }
+}
+
+/// The finding about a restart that has failed.
+pub fn restart_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    let Some(reason) = config.and_then(|config| failed(paths, config)) else { return Vec::new() };
+    let purpose = if reason == Reason::Address { "a new address of the host" } else { "new certificates" };
+    let text = format!("k3s does not work since its restart for {purpose}, so the other nodes postpone theirs");
+    vec![Finding::warning(Kind::K3s, text).with_key("restart").with_remedy("see 'initctl logs k3s'")]
+}

@@ -1,0 +1,93 @@
+//! Asks the servers for their CAs, by which [`k3s_policy::split`] tells two Kubernetes clusters apart.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use crate::installation::{enabled_role, has_data, living_servers, program};
+use crate::subprocess::{self, prepare_environment};
+use base::text::printable;
+use config::Config;
+use findings::Finding;
+use k3s_policy::Role;
+use k3s_policy::configuration::API_PORT;
+use k3s_policy::facts::DATA_DIR;
+use k3s_policy::split::{self, Authority};
+use node::Paths;
+use node::files::json::JsonFile;
+use node::report::Document;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const FINDING: JsonFile<Option<Finding>> =
+    JsonFile::volatile(|paths| paths.resolve(Path::new("/run/cluster-os/k3s-split.json")));
+
+/// The command that prints the CA of `server`. It needs no credentials.
+pub(crate) fn request(binary: &Path, server: Ipv4Addr) -> Command {
+    let mut command = Command::new(binary);
+    command.args(["kubectl", "get", "--raw=/cacerts", "--insecure-skip-tls-verify", "--token=none"]);
+    command.args([format!("--server=https://{server}:{API_PORT}"), "--request-timeout=5s".to_owned()]);
+    command.env("KUBECONFIG", "/dev/null");
+    prepare_environment(&mut command);
+    command
+}
+
+fn ask(server: Ipv4Addr) -> Option<Authority> {
+    let output = subprocess::output(&mut request(&program()?, server), "", Instant::now() + REQUEST_TIMEOUT);
+    Authority::parse(&output.ok()??.out)
+}
+
+fn own(paths: &Paths) -> Option<Authority> {
+    let file = if has_data(paths) { "server/tls/server-ca.crt" } else { "agent/server-ca.crt" };
+    Authority::parse(&fs::read_to_string(paths.resolve(Path::new(DATA_DIR)).join(file)).ok()?)
+}
+
+/// Those of the `living` servers that this node must not join. It asks only those whose k3s `is_up`.
+pub(crate) fn foreign_servers(paths: &Paths, living: &[Ipv4Addr], is_up: impl Fn(Ipv4Addr) -> bool) -> Vec<Ipv4Addr> {
+    let own = own(paths);
+    let is_bound = has_data(paths) && own.is_some();
+    if living.len() < 2 && !is_bound {
+        return Vec::new();
+    }
+
+    let answers = Vec::from_iter(living.iter().map(|&server| (server, is_up(server).then(|| ask(server)).flatten())));
+    split::foreign_servers(own.as_ref(), is_bound, &answers)
+}
+
+/// The last answer of each other living server.
+#[derive(Default)]
+pub(crate) struct SplitWatch(BTreeMap<Ipv4Addr, Authority>);
+
+impl SplitWatch {
+    /// Compares this server with the others, and publishes the finding. One of the same cluster is asked only once.
+    pub(crate) fn look(&mut self, paths: &Paths) {
+        let finding = self.compare(paths);
+        if FINDING.intact(paths).flatten() != finding {
+            // After a failure, the next look writes it again.
+            drop(FINDING.write(paths, &finding));
+        }
+    }
+
+    fn compare(&mut self, paths: &Paths) -> Option<Finding> {
+        let own = own(paths)?;
+        let living = living_servers(paths)?;
+        self.0.retain(|server, _| living.contains(server));
+        for server in living {
+            if !self.0.get(&server).is_some_and(|known| known.is_same(&own)) {
+                self.0.extend(ask(server).map(|answer| (server, answer)));
+            }
+        }
+
+        let report = Document::read(paths).ok()??;
+        report.peers.iter().find_map(|peer| {
+            split::finding((&report.own.name, &own), (&printable(&peer.name), self.0.get(&peer.address?)?))
+        })
+    }
+}
+
+/// The finding of a server that has seen a server of another Kubernetes cluster.
+pub fn split_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    Vec::from_iter(FINDING.intact(paths).flatten().filter(|_| config.and_then(enabled_role) == Some(Role::Server)))
+}
