@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::drain::objects::{Budget, Node, Pod, Service};
+use super::drain::objects::{Budget, ETCD_LABEL, Node, Pod, Service};
 use super::drain::outcome::names;
 use super::drain::placement::matches;
 use super::inspection::focus::{Focus, Selection};
@@ -10,8 +10,6 @@ use super::rename::split_id;
 use super::steward::{OUT_OF_SERVICE, UNTIL_READY};
 use findings::{Finding, Kind};
 
-/// The label that k3s gives the members of etcd.
-const ETCD_LABEL: &str = "node-role.kubernetes.io/etcd";
 /// The label of the pods that ServiceLB creates for a Service.
 const SERVICE_LB_LABEL: &str = "svccontroller.k3s.cattle.io/svcname";
 
@@ -135,7 +133,9 @@ fn waiting_pods(node: &Node, pods: &[Pod], members: &Members) -> Option<String> 
     let name = node.name();
     // A volume that is attached to the dead node also holds up the replacement of a Deployment's pod.
     let waits = |pod: &Pod| {
-        pod.is_controlled_by("StatefulSet") || (pod.is_controlled_by("ReplicaSet") && pod.claims().next().is_some())
+        pod.is_controlled_by("StatefulSet")
+            || (pod.is_controlled_by("ReplicaSet") && pod.claims().next().is_some())
+            || (pod.has_data() && !pod.is_finished() && !pod.belongs_to_node())
     };
     let waiting = pods.iter().filter(|pod| pod.spec.node_name == name && waits(pod));
     let waiting: Vec<String> = waiting.map(Pod::name).collect();

@@ -11,14 +11,7 @@ use super::requests::Request;
 /// The API paths of the pods of `node` to mark as not ready. A pod keeps its requests if no other node serves its
 /// Service, because other pods may need it while they stop.
 pub fn withdrawals(slices: &[EndpointSlice], node: &str) -> Vec<String> {
-    let ready = || {
-        slices.iter().flat_map(|slice| {
-            let service = (&slice.metadata.namespace, slice.metadata.labels.get("kubernetes.io/service-name"));
-            // With `publishNotReadyAddresses` an endpoint is always ready, but not always serving.
-            let ready = slice.endpoints.iter().flatten().filter(|it| it.conditions.ready);
-            ready.filter(|it| it.conditions.serving != Some(false)).map(move |endpoint| (service, endpoint))
-        })
-    };
+    let ready = || slices.iter().flat_map(EndpointSlice::serving);
     let elsewhere: BTreeSet<_> = ready().filter(|(_, it)| it.node_name != node).map(|(service, _)| service).collect();
     let here = ready().filter(|(service, it)| it.node_name == node && elsewhere.contains(service));
     let targets = here.map(|(_, it)| &it.target_ref).filter(|target| target.kind == "Pod");

@@ -28,6 +28,11 @@ const SYSTEM_PATHS: &[&str] = &[
     "/usr/share/zoneinfo",
 ];
 
+/// The label that k3s gives the members of etcd.
+pub(crate) const ETCD_LABEL: &str = "node-role.kubernetes.io/etcd";
+/// The types of volume that kubelet fills anew for each pod.
+const GENERATED_VOLUMES: [&str; 6] = ["configMap", "downwardAPI", "gitRepo", "image", "projected", "secret"];
+
 /// Labels, annotations, or quantities by resource.
 pub type Map = BTreeMap<String, String>;
 
@@ -131,12 +136,18 @@ objects! {
     /// `Toleration`.
     Toleration { key: String, operator: String, value: String, effect: String, toleration_seconds: Option<i64>, }
     /// `Container`.
-    Container { resources: Resources, ports: Vec<Port>, volume_mounts: Vec<VolumeMount>, restart_policy: String, }
+    Container {
+        resources: Resources,
+        ports: Vec<Port>,
+        volume_mounts: Vec<VolumeMount>,
+        volume_devices: Vec<VolumeMount>,
+        restart_policy: String,
+    }
     /// `ResourceRequirements`.
     Resources { requests: Map, }
     /// `ContainerPort`.
     Port { host_port: u16, protocol: String, }
-    /// `VolumeMount`.
+    /// `VolumeMount` or `VolumeDevice`.
     VolumeMount { name: String, read_only: bool, }
     /// `Volume`.
     PodVolume {
@@ -145,13 +156,16 @@ objects! {
         empty_dir: Option<EmptyDir>,
         ephemeral: Option<IgnoredAny>,
         persistent_volume_claim: Option<ClaimSource>,
+        #[serde(flatten)] other: BTreeMap<String, OtherSource>,
     }
+    /// The source of a volume of any other type, such as `nfs` or `csi`.
+    OtherSource { read_only: bool, }
     /// `HostPathVolumeSource`.
     HostPath { path: String, #[serde(rename = "type")] kind: String, }
     /// `EmptyDirVolumeSource`.
     EmptyDir { medium: String, }
     /// `PersistentVolumeClaimVolumeSource`.
-    ClaimSource { claim_name: String, }
+    ClaimSource { claim_name: String, read_only: bool, }
 
     /// `Affinity`.
     Affinity { node_affinity: NodeAffinity, pod_affinity: PodAffinity, pod_anti_affinity: PodAffinity, }
@@ -230,7 +244,7 @@ objects! {
     /// Some endpoints of a Service.
     EndpointSlice { metadata: Metadata, endpoints: Option<Vec<Endpoint>>, }
     /// `Endpoint`.
-    Endpoint { node_name: String, conditions: EndpointConditions, target_ref: Target, }
+    Endpoint { hostname: String, node_name: String, conditions: EndpointConditions, target_ref: Target, }
     /// `EndpointConditions`.
     EndpointConditions { ready: bool, serving: Option<bool>, }
     /// The object behind an endpoint.
@@ -337,6 +351,16 @@ impl Node {
     }
 }
 
+impl EndpointSlice {
+    /// The endpoints that get requests, each with the namespace and the name of the Service.
+    pub(crate) fn serving(&self) -> impl Iterator<Item = ((&String, Option<&String>), &Endpoint)> {
+        let service = (&self.metadata.namespace, self.metadata.labels.get("kubernetes.io/service-name"));
+        // With `publishNotReadyAddresses` an endpoint is always ready, but not always serving.
+        let ready = self.endpoints.iter().flatten().filter(|it| it.conditions.ready);
+        ready.filter(|it| it.conditions.serving != Some(false)).map(move |endpoint| (service, endpoint))
+    }
+}
+
 impl Pod {
     /// `NAMESPACE/NAME`.
     pub fn name(&self) -> String {
@@ -351,11 +375,11 @@ impl Pod {
         self.controller().is_some_and(|owner| owner.kind == kind)
     }
 
-    /// Whether it is a live pod of a Deployment that neither a `nodeName` nor a `hostPath` ties to its node.
+    /// Whether it is a live pod of a Deployment that has no data, and no `nodeName` that ties it to its node.
     pub(crate) fn is_replaceable(&self) -> bool {
         self.is_controlled_by("ReplicaSet")
             && !(self.is_finished() || self.is_terminating() || self.names_its_node())
-            && self.writable_host_path().is_none()
+            && !self.has_data()
     }
 
     /// Whether one of its containers has run since before `time`. The API's times are UTC, so they sort as texts.
@@ -403,14 +427,28 @@ impl Pod {
         sources.map(|source| Claim { namespace: self.metadata.namespace.clone(), name: source.claim_name.clone() })
     }
 
+    /// Whether it can write to a volume that outlives it. A type that is not known counts as such a volume.
+    pub(crate) fn has_data(&self) -> bool {
+        let holds_data = |volume: &PodVolume| {
+            volume.persistent_volume_claim.as_ref().is_some_and(|source| !source.read_only)
+                || volume.other.iter().any(|(kind, source)| !source.read_only && !GENERATED_VOLUMES.contains(&&**kind))
+        };
+        self.writable_host_path().is_some() || self.spec.volumes.iter().any(|it| holds_data(it) && self.may_write(it))
+    }
+
+    fn may_write(&self, volume: &PodVolume) -> bool {
+        let containers = self.spec.containers.iter().chain(&self.spec.init_containers);
+        let mut mounts = containers.flat_map(|it| it.volume_mounts.iter().chain(&it.volume_devices));
+        mounts.any(|mount| mount.name == volume.name && !mount.read_only)
+    }
+
     /// A path of the host in which it can store data.
     pub(crate) fn writable_host_path(&self) -> Option<&str> {
-        let mounts = || self.spec.containers.iter().chain(&self.spec.init_containers).flat_map(|it| &it.volume_mounts);
         let is_system = |path: &str| SYSTEM_PATHS.iter().any(|system| Path::new(path).starts_with(system));
         self.spec.volumes.iter().find_map(|volume| {
             let source =
                 volume.host_path.as_ref().filter(|source| source.kind != "Socket" && !is_system(&source.path))?;
-            mounts().any(|mount| mount.name == volume.name && !mount.read_only).then_some(source.path.as_str())
+            self.may_write(volume).then_some(source.path.as_str())
         })
     }
 

@@ -131,6 +131,18 @@ pub fn untaint(node: &Node, key: &str) -> Request {
     Request::new(&["taint", "node", node.name(), &format!("{key}:NoExecute-")])
 }
 
+/// Marks a pod as not ready, with the admin's credentials. A patch does not conflict with that of another server.
+pub fn mark_not_ready(namespace: &str, name: &str) -> Request {
+    let patch = format!("--patch={}", json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}));
+    Request::new(&[
+        "patch",
+        &format!("pod/{name}"),
+        &format!("--namespace={namespace}"),
+        "--subresource=status",
+        &patch,
+    ])
+}
+
 /// Reads the ReplicaSet that controls `pod`.
 pub fn replica_set(pod: &Pod) -> Option<Request> {
     Some(get(&format!("/apis/apps/v1/namespaces/{}/replicasets/{}", pod.metadata.namespace, pod.controller()?.name)))

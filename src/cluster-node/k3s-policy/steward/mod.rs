@@ -1,5 +1,6 @@
-//! What a server does by itself so that pods run where they can: it replaces the pods of a dead node early, takes a node
-//! back into service, and spreads the pods after one node was alone. Several servers may do so at once.
+//! What a server does by itself so that pods run where they can: it takes the pods of a dead node out of their Services,
+//! replaces them early, takes a node back into service, and spreads the pods after one node was alone. Several servers may
+//! do so at once. A pod with data is never replaced or moved: its node may only be cut off, and still write.
 //!
 //! A short default toleration would also move pods early. But Kubernetes would then delete the pods without a controller
 //! in every slow reboot, and after a power cut give all pods to the node that boots first.
@@ -7,11 +8,12 @@
 mod spread;
 #[cfg(test)]
 mod tests;
+mod withdrawal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::drain::objects::{Claim, Node, Pod, ReplicaSet, Toleration, Volume};
+use super::drain::objects::{EndpointSlice, Node, Pod, ReplicaSet, Toleration};
 use super::drain::placement;
 use super::drain::requests::{self, Chore};
 use super::drain::{Method, View, removal};
@@ -25,6 +27,8 @@ pub const UNTIL_READY: &str = "until-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 /// How long a pod tolerates that taint unless its owner says otherwise. Kubernetes then deletes the pod by itself.
 const DEFAULT_TOLERATION: Duration = Duration::from_secs(300);
+/// After this time Kubernetes itself has marked the pods of a dead node as not ready.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between looks while the pods of a dead node wait for their replacement.
 pub const URGENT_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between looks while other work is pending.
@@ -34,8 +38,6 @@ pub const REST_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Reads the objects that only some pods need. `None` means that the API has not answered.
 pub trait Lookup {
-    /// The volume of a claim.
-    fn volume(&self, claim: &Claim) -> Option<Volume>;
     /// The ReplicaSet that controls `pod`.
     fn replica_set(&self, pod: &Pod) -> Option<ReplicaSet>;
 }
@@ -47,6 +49,8 @@ pub struct Steward {
     alive: BTreeSet<String>,
     /// When each member was lost that this server has seen alive. After a power cut the others may only be booting.
     lost: BTreeMap<String, Duration>,
+    /// The lost members whose pods are still in their Services.
+    unwithdrawn: BTreeSet<String>,
     /// When a member last came or went.
     last_change: Duration,
     next_look: Duration,
@@ -58,6 +62,10 @@ impl Steward {
     pub fn is_due(&mut self, now: Duration, alive: BTreeSet<String>) -> bool {
         self.lost.extend(self.alive.difference(&alive).map(|address| (address.clone(), now)));
         self.lost.retain(|address, since| !alive.contains(address) && now < *since + DEFAULT_TOLERATION);
+        self.unwithdrawn.extend(self.alive.difference(&alive).cloned());
+        self.unwithdrawn
+            .retain(|address| self.lost.get(address).is_some_and(|since| now < *since + WITHDRAWAL_TIMEOUT));
+
         let is_due = alive != self.alive || now >= self.next_look;
         if is_due {
             // This interval applies if the API does not answer.
@@ -67,6 +75,21 @@ impl Steward {
             (self.alive, self.last_change) = (alive, now);
         }
         is_due
+    }
+
+    /// Whether the caller has to perform [`Steward::withdrawals`] before the look, which lists all pods and is slower.
+    pub fn must_withdraw(&self) -> bool {
+        !self.unwithdrawn.is_empty()
+    }
+
+    /// The chores that take the pods of the lost members out of their Services.
+    pub fn withdrawals(&self, nodes: &[Node], slices: &[EndpointSlice]) -> Vec<Chore> {
+        withdrawal::chores(&self.unwithdrawn, &self.alive, nodes, slices)
+    }
+
+    /// Notes that those chores have succeeded. They are not repeated, so that the server does not fight a living kubelet.
+    pub fn note_withdrawn(&mut self) {
+        self.unwithdrawn.clear();
     }
 
     /// Decides on a fresh view. `started` is the time zero as the API writes times. `server_arguments` are the owner's
@@ -104,13 +127,13 @@ impl Steward {
                 if is_silent
                     && (is_lost || !is_first_back)
                     && !has_own_delay(pod, lookup)
-                    && can_run_elsewhere(pod, &view, lookup)
+                    && can_run_elsewhere(pod, &view)
                 {
                     chores.push(replacement(pod, node));
                 }
             }
         }
-        self.next_look = now + interval;
+        self.next_look = now + if self.must_withdraw() { URGENT_INTERVAL } else { interval };
         chores
     }
 }
@@ -123,17 +146,9 @@ fn is_first_back(view: &View, started: &str) -> bool {
         && !view.pods.iter().any(|pod| pod.runs_since_before(started) && view.node_of(pod).is_some_and(is_up))
 }
 
-/// Whether a living node suits the pod, and has its data. Room is not checked: a replacement may as well wait for it.
-fn can_run_elsewhere(pod: &Pod, view: &View, lookup: &impl Lookup) -> bool {
-    let Some(volumes) = pod.claims().map(|claim| lookup.volume(&claim)).collect::<Option<Vec<_>>>() else {
-        return false;
-    };
-    let is_on = |node: &Node, Volume { spec, .. }: &Volume| {
-        (spec.host_path.is_none() || spec.node_affinity.required.is_some())
-            && placement::admits(&spec.node_affinity, node)
-    };
-    let mut nodes = view.nodes.iter().filter(|node| view.takes_pods(node) && placement::suits(pod, node));
-    nodes.any(|node| volumes.iter().all(|volume| is_on(node, volume)))
+/// Whether a living node suits the pod. Room is not checked: a replacement may as well wait for it.
+fn can_run_elsewhere(pod: &Pod, view: &View) -> bool {
+    view.nodes.iter().any(|node| view.takes_pods(node) && placement::suits(pod, node))
 }
 
 fn replacement(pod: &Pod, node: &Node) -> Chore {

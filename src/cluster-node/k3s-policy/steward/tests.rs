@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, from_value, json};
 
-use super::{Claim, Lookup, OUT_OF_SERVICE, Pod, ReplicaSet, Steward, UNREACHABLE, UNTIL_READY, View, Volume};
+use super::{EndpointSlice, Lookup, OUT_OF_SERVICE, Pod, ReplicaSet, Steward, UNREACHABLE, UNTIL_READY, View};
+use crate::drain::objects::ETCD_LABEL;
 
 const BEFORE: &str = "2026-01-01T00:00:00Z";
 const STARTED: &str = "2026-01-02T00:00:00Z";
@@ -46,14 +47,10 @@ fn drained(index: usize, mut view: View) -> View {
     view
 }
 
-/// The name of a claim is the `spec` of its volume, and that of a ReplicaSet is the tolerations of its template.
+/// The name of a ReplicaSet is the tolerations of its template.
 struct Names;
 
 impl Lookup for Names {
-    fn volume(&self, claim: &Claim) -> Option<Volume> {
-        Some(Volume { spec: serde_json::from_str(&claim.name).ok()?, ..Volume::default() })
-    }
-
     fn replica_set(&self, pod: &Pod) -> Option<ReplicaSet> {
         let tolerations: Value = serde_json::from_str(&pod.controller()?.name).ok()?;
         from_value(json!({"spec": {"template": {"spec": {"tolerations": tolerations}}}})).ok()
@@ -64,6 +61,7 @@ impl Lookup for Names {
 fn tick(steward: &mut Steward, secs: u64, alive: &str, view: View) -> Option<String> {
     let now = Duration::from_secs(secs);
     let is_due = steward.is_due(now, alive.chars().map(String::from).collect());
+    steward.note_withdrawn();
     let chores = is_due.then(|| steward.look(now, view, STARTED, "", &Names))?;
     Some(chores.iter().filter_map(|chore| chore.text.rsplit('/').next()).collect::<Vec<_>>().join(" "))
 }
@@ -125,9 +123,6 @@ fn data_and_the_owners_tolerations_keep_a_pod() {
         pod.spec.volumes = from_value(json!([{"name": "v", "hostPath": {"path": path, "type": "File"}}])).unwrap();
         pod.spec.containers = from_value(json!([{"volumeMounts": [{"name": "v"}]}])).unwrap();
     }
-    fn claim(pod: &mut Pod, name: &str) {
-        pod.spec.volumes = from_value(json!([{"persistentVolumeClaim": {"claimName": name}}])).unwrap();
-    }
     fn own_tolerations(pod: &mut Pod, template: &Value) {
         pod.metadata.managed_fields = from_value(json!([{"fieldsV1": {"f:spec": {"f:tolerations": {}}}}])).unwrap();
         pod.metadata.owner_references[0].name = template.to_string();
@@ -145,14 +140,76 @@ fn data_and_the_owners_tolerations_keep_a_pod() {
     assert!(!is_replaced(|pod| own_tolerations(pod, &json!("unreadable"))));
     assert!(is_replaced(|pod| own_tolerations(pod, &json!([{"key": "CriticalAddonsOnly"}]))));
     assert!(is_replaced(|pod| own_tolerations(pod, &json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]))));
-    assert!(is_replaced(|pod| claim(pod, r#"{"nfs": {}}"#)));
-    assert!(!is_replaced(|pod| claim(pod, r#"{"hostPath": {}}"#)));
-    assert!(!is_replaced(|pod| claim(pod, r#"{"nodeAffinity": {"required": {}}}"#)));
-    assert!(!is_replaced(|pod| claim(pod, "unreadable")));
     assert!(!is_replaced(|pod| mount(pod, "/srv/app.db")));
     assert!(!is_replaced(|pod| mount(pod, "/system")));
     assert!(is_replaced(|pod| mount(pod, "/etc/localtime")));
     assert!(is_replaced(|pod| mount(pod, "/usr/share/zoneinfo/Europe/Berlin")));
+}
+
+#[test]
+fn a_writable_volume_of_any_type_keeps_a_pod() {
+    let writes = json!({"volumeMounts": [{"name": "v"}]});
+    for (kind, source, container, expected) in [
+        ("persistentVolumeClaim", json!({"claimName": "c"}), &writes, ""),
+        ("persistentVolumeClaim", json!({"claimName": "c"}), &json!({"volumeDevices": [{"name": "v"}]}), ""),
+        ("nfs", json!({"server": "nas", "path": "/"}), &writes, ""),
+        ("iscsi", json!({"lun": 0, "portals": ["nas"]}), &writes, ""),
+        ("csi", json!({"driver": "smb.csi.k8s.io"}), &writes, ""),
+        ("aFutureType", json!({}), &writes, ""),
+        ("persistentVolumeClaim", json!({"claimName": "c", "readOnly": true}), &writes, "w1"),
+        ("csi", json!({"driver": "secrets-store.csi.k8s.io", "readOnly": true}), &writes, "w1"),
+        ("nfs", json!({}), &json!({"volumeMounts": [{"name": "v", "readOnly": true}]}), "w1"),
+        ("configMap", json!({"name": "c", "defaultMode": 420}), &writes, "w1"),
+        ("emptyDir", json!({}), &writes, "w1"),
+    ] {
+        let mut pod = pod("w1", "b", BEFORE);
+        pod.spec.volumes = from_value(json!([{"name": "v", kind: source}])).unwrap();
+        pod.spec.containers = from_value(json!([container])).unwrap();
+        assert_eq!(tick(&mut at_rest(), 5, "ac", view("b", &[pod])).unwrap(), expected, "{kind} {source} {container}");
+    }
+}
+
+/// The pods that are marked. A Service is a list of pods, and the last letter of a pod is its node. Those with a
+/// capital letter have DNS names.
+fn withdrawn(steward: &mut Steward, secs: u64, alive: &str, servers: usize, services: &[&str]) -> String {
+    let slice = |pods: &&str| -> EndpointSlice {
+        let endpoints = Vec::from_iter(pods.split(' ').map(|pod| {
+            let hostname = if pod.starts_with(char::is_uppercase) { pod } else { "" };
+            let target = json!({"kind": "Pod", "name": pod});
+            json!({"hostname": hostname, "nodeName": pod[1..], "conditions": {"ready": true}, "targetRef": target})
+        }));
+        from_value(json!({"metadata": {"labels": {"kubernetes.io/service-name": pods}}, "endpoints": endpoints}))
+            .unwrap()
+    };
+    let mut nodes = view("", &[]).nodes;
+    for node in &mut nodes[..servers] {
+        node.metadata.labels.insert(ETCD_LABEL.to_owned(), "true".to_owned());
+    }
+
+    steward.is_due(Duration::from_secs(secs), alive.chars().map(String::from).collect());
+    let chores = steward.withdrawals(&nodes, &Vec::from_iter(services.iter().map(slice)));
+    chores.iter().filter_map(|chore| chore.text.rsplit('/').next()).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_lost_pod_leaves_its_services_only_if_living_nodes_serve_them_all() {
+    assert_eq!(withdrawn(&mut at_rest(), 5, "ac", 3, &["wb wc", "xb", "ya yb", "yb", "Da Db"]), "wb");
+    assert_eq!(withdrawn(&mut at_rest(), 5, "a", 1, &["wb wc", "xa xb xc"]), "xb xc");
+}
+
+#[test]
+fn a_server_that_has_lost_most_servers_withdraws_nothing() {
+    assert_eq!(withdrawn(&mut at_rest(), 5, "a", 3, &["wa wb"]), "");
+    assert_eq!(withdrawn(&mut at_rest(), 5, "ac", 2, &["wa wb"]), "");
+}
+
+#[test]
+fn a_withdrawal_is_tried_for_a_minute_and_succeeds_once_for_each_loss() {
+    let (steward, web) = (&mut at_rest(), ["wa wb"]);
+    assert_eq!([5, 60, 65].map(|secs| withdrawn(steward, secs, "ac", 1, &web)), ["wb", "wb", ""]);
+    assert_eq!([(70, "abc"), (75, "ac")].map(|(secs, alive)| withdrawn(steward, secs, alive, 1, &web)), ["", "wb"]);
+    steward.note_withdrawn();
+    assert_eq!(withdrawn(steward, 80, "ac", 1, &web), "");
 }
 
 #[test]

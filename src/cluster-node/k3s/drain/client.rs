@@ -128,7 +128,7 @@ fn list<T: DeserializeOwned>(
     Ok(None)
 }
 
-pub(crate) fn volume(kubectl: &Kubectl, claim: &Claim, until: Instant) -> Result<Volume, String> {
+fn volume(kubectl: &Kubectl, claim: &Claim, until: Instant) -> Result<Volume, String> {
     let claim: VolumeClaim = kubectl.read(&requests::claim(claim), until)?;
     requests::volume(&claim).map_or_else(|| Ok(Volume::default()), |request| kubectl.read(&request, until))
 }
