@@ -82,6 +82,8 @@ pub struct Trial {
     counted_from: Duration,
     has_units_up: bool,
     lacks_servers: bool,
+    /// When so many servers were last off that etcd had none to spare.
+    lacked_spare: Option<Duration>,
     streak: Streak,
 }
 
@@ -105,6 +107,7 @@ impl BootFacts {
             counted_from: Duration::ZERO,
             has_units_up: false,
             lacks_servers: false,
+            lacked_spare: None,
             streak: Streak::default(),
         }))
     }
@@ -143,9 +146,23 @@ impl Trial {
     /// Handles a poll, `elapsed` after the trial began.
     pub fn poll(&mut self, elapsed: Duration, health: &Health) -> Vec<TrialAction> {
         let before = self.baseline.clone();
-        let end = self.judge(elapsed, health);
+        let must_stay = self.awaits_spare(elapsed, health.kubernetes.as_ref());
+        let end = self.judge(elapsed, health).filter(|end| !(must_stay && matches!(end, TrialAction::Reboot(_))));
         let store = (self.baseline != before).then(|| TrialAction::StoreBaseline(self.baseline.clone()));
         store.into_iter().chain(end).collect()
+    }
+
+    /// Whether a reboot has to wait, because a server has failed since the install and etcd now needs this one.
+    fn awaits_spare(&mut self, elapsed: Duration, observation: Option<&Observation>) -> bool {
+        let before = self.expectation().filter(|it| it.server_program.is_some() && it.servers > 2);
+        let Some((quorum, now)) = before.map(|it| it.servers / 2 + 1).zip(observation) else { return false };
+        if now.servers <= quorum {
+            self.lacked_spare = Some(elapsed);
+        }
+
+        // Gossip shows a server before its etcd is up.
+        let lacks_spare = self.lacked_spare.is_some_and(|last| elapsed < last + self.timeout / 2);
+        lacks_spare && now.servers >= quorum && now.pods.is_ok() && elapsed < self.timeout * TIMEOUTS_WITHOUT_SERVERS
     }
 
     /// Returns the action that ends the trial, if it is time for one.
@@ -375,5 +392,11 @@ pub(super) mod tests {
         assert_eq!(trial(baseline("2")).poll(TIMEOUT, &failed), []);
         assert_eq!(trial(baseline("3")).poll(TIMEOUT, &failed).last(), Some(&reboot));
         assert_eq!(BootFacts { is_in_memory: true, ..facts(None) }.classify(TIMEOUT), Boot::Uncounted);
+    }
+
+    #[test]
+    fn a_unit_between_two_starts_is_described_in_words() {
+        let reboot = Reboot("the unit gossip is waiting for its restart".to_owned());
+        assert_eq!(trial(None).poll(TIMEOUT, &health(UnitState::Backoff)).last(), Some(&reboot));
     }
 }
