@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clusteros_init::appliance::config::change::State;
 use clusteros_init::appliance::config::shared_config::follower::Follower;
+use clusteros_init::appliance::config::shared_config::history::History;
 use clusteros_init::appliance::config::shared_config::view::View;
 use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::view::Presence;
@@ -69,6 +70,7 @@ impl World {
             soak.rolled_back(self.now, baseline, has_panicked);
         }
 
+        disk.history = History::parse(&serde_json::to_vec(&disk.history).expect("JSON")).expect("a valid history");
         let config = State::booted_from(&disk.node_yaml, &disk.history);
         let active = Active::of(config.effective());
         disk.k3s.select_at_boot(&active);
@@ -150,7 +152,7 @@ impl World {
                 }
                 TrialAction::Reboot(problem) => {
                     self.log(NAMES[at], format_args!("fails its trial: {problem}"));
-                    return self.reboot(at, Cause::WayBack);
+                    return self.reboot(at, Cause::FailedBoot);
                 }
             }
         }

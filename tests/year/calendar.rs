@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use clusteros_init::logs::line::date;
 use clusteros_init::rng::{Rng, SplitMix64};
-use clusteros_init::upgrade::Version;
+use clusteros_init::upgrade::{Architecture, Version};
 
 use crate::owner::Edit;
 use crate::release::{BROKEN, Quality};
@@ -16,6 +16,7 @@ pub const DAY: u64 = 86_400;
 pub const START: u64 = 1_799_020_800;
 /// The size of the largest cluster.
 pub const MACHINES: usize = 10;
+pub const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 pub const WINDOW_SECS: u64 = 4 * HOUR;
 /// The last periods have no new fault: two with a good release, and one with a broken one.
 const CALM_PERIODS: u64 = 3;
@@ -232,6 +233,11 @@ impl Calendar {
             let later = time + 1 + self.below(2 * HOUR);
             self.incidents.push((later, Incident::Edit(Edit::Keys)));
         }
+    }
+
+    /// In a cluster of six or more, every fourth machine has the second architecture.
+    pub fn architecture(&self, at: usize) -> Architecture {
+        ARCHITECTURES[usize::from(self.size >= 6 && at % 4 == 3)].into()
     }
 
     pub fn everyone(&self) -> Machines {

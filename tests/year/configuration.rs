@@ -4,10 +4,10 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use clusteros_init::appliance::channel;
-use clusteros_init::appliance::config::change::{self, Proof};
+use clusteros_init::appliance::config::change::{self, Proof, State};
 use clusteros_init::appliance::config::difference::Effect;
 use clusteros_init::appliance::config::shared_config::follower::{Facts, Step};
-use clusteros_init::appliance::config::shared_config::history::Cluster;
+use clusteros_init::appliance::config::shared_config::history::{Chain, Cluster, History};
 use clusteros_init::appliance::config::shared_config::link::{Digest, Link};
 use clusteros_init::appliance::config::shared_config::peers::{Peer, Phase, Report};
 use clusteros_init::appliance::k3s_binary::ARCHITECTURE;
@@ -20,8 +20,10 @@ use clusteros_init::upgrade::scheduler;
 
 use crate::audit::Cause;
 use crate::binary::{self, Build};
+use crate::calendar::{Incident, Outage};
 use crate::machine::{NAMES, index};
 use crate::owner::Values;
+use crate::script::Tear;
 use crate::world::{Timer, World};
 
 pub static CLUSTER: LazyLock<Cluster> =
@@ -124,15 +126,24 @@ impl World {
         };
 
         let until = loop {
+            let is_doomed = self.machines[at].script.tear.is_some();
             let (disk, system, agent) = self.machines[at].parts();
-            match agent.follower.step(&facts, &mut disk.history, &mut system.config) {
+            let before = is_doomed.then(|| (disk.history.clone(), system.config.clone()));
+            let step = agent.follower.step(&facts, &mut disk.history, &mut system.config);
+            if before.is_some_and(|(history, state)| self.tear_write(at, &history, state)) {
+                return;
+            }
+
+            match step {
                 Step::Poll(names) => {
-                    let head = disk.history.head().map(Link::digest);
+                    let head = self.offered_chain(at).links.last().map(Link::digest);
                     names.iter().for_each(|name| self.poll_config(at, index(name), head));
                 }
                 Step::Fetch(name) => {
                     let to = index(&name);
-                    let chain = self.reaches(at, to).then(|| self.machines[to].disk.history.chain().clone());
+                    let chain = self.reaches(at, to).then(|| self.offered_chain(to).clone());
+                    let script = &mut self.machines[to].script;
+                    script.forged_fetches += usize::from(chain.is_some() && chain == script.forged);
                     chain.iter().for_each(|chain| self.audit_arrival(at, &chain.file));
                     self.machines[at].parts().2.follower.fetched(facts.now, &name, chain);
                 }
@@ -162,7 +173,37 @@ impl World {
         self.activate_config(at);
     }
 
-    fn poll_config(&mut self, from: usize, to: usize, head: Option<Digest>) {
+    /// Takes the files from before a step. Returns whether the agent has ended after storing only the history.
+    fn tear_write(&mut self, at: usize, history: &History, state: State) -> bool {
+        let machine = &mut self.machines[at];
+        let Some((tear, writes)) = machine.script.tear.take_if(|_| machine.disk.history != *history) else {
+            return false;
+        };
+        if writes > 0 {
+            machine.script.tear = Some((tear, writes - 1));
+            return false;
+        }
+
+        machine.running().1.config = state;
+        self.log(NAMES[at], format_args!("stores only its history: {tear:?}"));
+        match tear {
+            Tear::PowerCut => {
+                self.suffer(Incident::Begins(Outage::Power(1 << at)));
+                self.suffer(Incident::Ends(Outage::Power(1 << at)));
+            }
+            Tear::AgentCrash => {
+                self.stop_agent(at);
+                self.start_agent(at);
+            }
+        }
+        true
+    }
+
+    fn offered_chain(&self, at: usize) -> &Chain {
+        self.machines[at].script.forged.as_ref().unwrap_or(self.machines[at].disk.history.chain())
+    }
+
+    pub fn poll_config(&mut self, from: usize, to: usize, head: Option<Digest>) {
         self.config_polls += 1;
         let report = self.reaches(from, to).then(|| self.answer_poll(from, to, head));
 
@@ -181,6 +222,11 @@ impl World {
             self.after(to, Timer::Follower, 0..2);
         }
 
-        if self.machines[to].script.seems_busy { Report { phase: Phase::Busy, ..report } } else { report }
+        let script = &self.machines[to].script;
+        Report {
+            head: script.forged.as_ref().map_or(report.head, |chain| chain.links.last().cloned()),
+            phase: if script.seems_busy { Phase::Busy } else { report.phase },
+            ..report
+        }
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use clusteros_init::upgrade::Architecture;
 use clusteros_init::upgrade::channel::Listing;
 use clusteros_init::upgrade::coordinator::{Action, Coordinator, Event};
 use clusteros_init::upgrade::lease::{Reason, Urgency};
@@ -13,7 +12,7 @@ use clusteros_init::upgrade::rollout::{MemberState, RemoteAction, Report};
 use clusteros_init::upgrade::scheduler::{KEEPERS, Now, PollError, Settings, Step};
 use clusteros_init::upgrade::turn::Survey;
 
-use crate::calendar::MINUTE;
+use crate::calendar::{ARCHITECTURES, MINUTE};
 use crate::machine::{NAMES, Rollout, index};
 use crate::world::{Timer, World};
 
@@ -57,7 +56,8 @@ impl World {
         disk.ledger.merge(&offered);
         let (ledger, version) = (Some(disk.ledger.clone()), Some(system.version.to_string()));
         let has_channel = agent.channel.is_some();
-        let report = Report { ledger, version, has_channel, is_busy, ..Report::default() };
+        let architecture = self.calendar.architecture(to);
+        let report = Report { ledger, version, architecture, has_channel, is_busy, ..Report::default() };
         if disk.ledger != before {
             self.after(to, Timer::Channel, 1..2);
         }
@@ -78,10 +78,17 @@ impl World {
         let (reports, now, is_online) = (self.share_with_all(at), self.clock(at), self.reads_channel(at));
         let version =
             self.machines[at].script.offered.as_ref().or(self.releases.keys().next_back()).expect("a release").clone();
-        let listing = Listing { claim: Claim { architecture: Architecture::default(), version }, file: "file".into() };
+        let listing = |name: &str| Listing {
+            claim: Claim { architecture: name.into(), version: version.clone() },
+            file: name.into(),
+        };
         let disk = &mut self.machines[at].disk;
         disk.scheduler.learn(reports.iter(), &mut disk.ledger);
-        let index = if is_online { Ok(vec![listing]) } else { Err(PollError::Unavailable("no route".to_owned())) };
+        let index = if is_online {
+            Ok(ARCHITECTURES.map(listing).to_vec())
+        } else {
+            Err(PollError::Unavailable("no route".to_owned()))
+        };
         let wanted = index.and_then(|index| disk.scheduler.wanted(index, &disk.ledger));
         disk.scheduler.polled(now, &disk.ledger, wanted.map(|all| all.into_iter().map(|it| it.claim).collect()));
     }
@@ -101,7 +108,8 @@ impl World {
         let mut members = self.member_states(at, &run);
         for (name, state) in &mut members {
             let MemberState::Report(report) = state else { continue };
-            report.is_needed_by_etcd = report.is_server.then(|| self.is_needed_by_etcd(index(name)));
+            let can_count = report.is_server && !self.machines[index(name)].script.cannot_count_etcd;
+            report.is_needed_by_etcd = can_count.then(|| self.is_needed_by_etcd(index(name)));
             report.ledger = self.share(at, index(name)).and_then(|answer| answer.ledger);
         }
 
@@ -119,7 +127,8 @@ impl World {
         }
 
         self.audit_turn(at, &turn.attempt);
-        let (versions, urls) = (vec![turn.attempt.version.to_string()], vec![String::new()]);
+        let (versions, urls) =
+            turn.files.iter().map(|it| (it.version.to_string(), it.architecture.to_string())).unzip();
         let (coordinator, action) =
             Coordinator::start(turn.plan.clone(), versions, urls, turn.excused.clone(), Duration::from_secs(self.now));
         self.machines[at].parts().2.rollout = Some(Rollout { run, turn, coordinator, action });

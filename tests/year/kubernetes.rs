@@ -41,7 +41,7 @@ impl Surroundings for Reach<'_> {
     }
 
     fn take_lease(&mut self, is_overdue: bool) -> Result<(), String> {
-        let urgency = if is_overdue { Urgency::Overdue } else { Urgency::Routine };
+        let urgency = if is_overdue { Urgency::Overdue } else { Urgency::Owner };
         self.world.take_lease(self.at, Reason::Certificates, urgency).map_err(|obstacle| obstacle.to_string())
     }
 }
@@ -145,6 +145,7 @@ impl World {
     pub fn restart_k3s(&mut self, at: usize, cause: Cause) {
         self.log(NAMES[at], format_args!("restarts k3s: {cause:?}"));
         self.audit_quorum(at, cause);
+        self.audit.machines[at].restarts.push(self.now);
         self.machines[at].is_restarting |= self.is_ready(at);
         self.machines[at].running().1.k3s = Process::Starting;
         self.after(at, Timer::K3sStart, 20..90);

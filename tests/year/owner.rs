@@ -2,7 +2,7 @@
 
 use clusteros_init::appliance::config::change::CONFIRM_TIMEOUT_SECONDS;
 use clusteros_init::appliance::config::shared_config::authoring::{self, Draft};
-use clusteros_init::appliance::config::shared_config::link::Link;
+use clusteros_init::appliance::config::shared_config::link::{Link, Statement};
 use clusteros_init::appliance::config::way_in::Lockout;
 use clusteros_init::rng::Rng;
 use clusteros_init::upgrade::ssh_format::line_of_key;
@@ -38,6 +38,8 @@ pub enum Edit {
     WrongOption,
     /// The same in the section of the agents, so the servers keep the version.
     WrongAgentOption,
+    /// A wrong option together with a good patch release.
+    WrongOptionAndPatch,
     BrokenPatch,
     BrokenMinor,
     SkippedMinor,
@@ -66,6 +68,12 @@ pub fn key_line(key: u8) -> String {
     line_of_key(SigningKey::from_bytes(&[key; 32]).verifying_key().as_bytes())
 }
 
+pub fn sign(statement: Statement, signer: u8) -> Link {
+    let key = SigningKey::from_bytes(&[signer; 32]);
+    let signature = key.sign(&statement.signed_data()).to_bytes().into();
+    Link::new(statement, SshSignature { key: key.verifying_key().to_bytes(), signature })
+}
+
 pub fn login(keys: &[u8]) -> String {
     keys.iter().fold("login:\n  ssh_authorized_keys:\n".to_owned(), |text, key| text + "  - " + &key_line(*key) + "\n")
 }
@@ -80,17 +88,25 @@ impl World {
         let is_fit = |at: &usize| {
             let machine = &self.machines[*at];
             let is_usable = machine.agent.is_some() && machine.system().trial.is_none() && self.runs_ssh(*at);
-            is_usable && machine.disk.history.chain().links.len() == self.edits.len()
+            is_usable && machine.script.forged.is_none() && machine.disk.history.chain().links.len() == self.edits.len()
         };
         let fit = Vec::from_iter(self.all().filter(is_fit));
-        let Some(&at) = fit.get(self.rng.below(fit.len().max(1))) else { return };
+        if let Some(&at) = fit.get(self.rng.below(fit.len().max(1))) {
+            self.edit_on(at, edit);
+        }
+    }
 
+    pub fn edit_on(&mut self, at: usize, edit: Edit) {
         let signer = FIRST_KEY + self.edits.len() as u8;
         let keys = if edit == Edit::Unconfirmed { [signer - 1, signer] } else { [signer, signer + 1] };
         let (values, is_wrong) = self.edited(edit);
         let file = login(&keys) + &self.settings_text(&values) + if edit == Edit::Typo { "firewal: {}\n" } else { "" };
 
-        match self.apply(at, signer, &file) {
+        self.audit.changes.editing = Some(at);
+        let result = self.apply(at, signer, &file);
+        self.audit.changes.editing = None;
+
+        match result {
             Err(cause) => {
                 self.log(NAMES[at], format_args!("refuses the edit: {cause}"));
                 assert!(is_wrong, "a good edit is refused");
@@ -127,6 +143,7 @@ impl World {
             Edit::ClosedSsh => (Values { ports: vec![80, 443], ..old }, true),
             Edit::WrongOption => (Values { options: [-option; 2], ..old }, true),
             Edit::WrongAgentOption => (Values { options: [-option, old.options[1]], ..old }, true),
+            Edit::WrongOptionAndPatch => (Values { options: [-option; 2], build: build(0, false), ..old }, true),
             Edit::BrokenPatch => (Values { build: build(0, true), ..old }, true),
             Edit::BrokenMinor => (Values { build: build(1, true), ..old }, true),
             Edit::SkippedMinor => (Values { build: build(2, false), ..old }, true),
@@ -161,10 +178,8 @@ impl World {
         Lockout::by_shared(file, history, state).map_or(Ok(()), |lockout| Err(lockout.advice()))?;
         judge(file.as_bytes())?;
 
-        let key = SigningKey::from_bytes(&[signer; 32]);
-        let signature = key.sign(&draft.statement.signed_data()).to_bytes().into();
-        let link = Link::new(draft.statement.clone(), SshSignature { key: key.verifying_key().to_bytes(), signature });
-        draft.submit(link, history, state, &CLUSTER, deadline)?;
+        draft.submit(sign(draft.statement.clone(), signer), history, state, &CLUSTER, deadline)?;
+        self.audit_interruption(at);
         self.config_changed(at);
         Ok(())
     }

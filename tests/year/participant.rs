@@ -21,7 +21,8 @@ impl World {
         let image = ImageFacts { running: Some(system.version.to_string()), is_pending };
         let phase = match agent.participant.handle(request, &image) {
             Reaction::Answer(phase) => phase,
-            Reaction::Install { version, .. } => {
+            Reaction::Install { version, url } => {
+                assert_eq!(url, self.calendar.architecture(to).to_string(), "the file for {}", NAMES[to]);
                 disk.runs = agent.participant.runs().to_vec();
                 self.begin_install(to, run.to_owned(), version.parse().expect("a version"));
                 Phase::Installing
@@ -43,6 +44,7 @@ impl World {
             is_coordinator: agent.rollout.is_some(),
             kubernetes: role.map(|_| NAMES[at].to_owned()),
             is_server,
+            architecture: self.calendar.architecture(at),
             drains_itself: true,
             ..Report::default()
         };
@@ -89,7 +91,8 @@ impl World {
             }
             return self.refuse(at, "the download has failed");
         }
-        let kubernetes = Expectation::of(&self.observe_pods(at), Some("pause".to_owned()), None);
+        let server_program = self.machines[at].is_server.then(|| "k3s".to_owned());
+        let kubernetes = Expectation::of(&self.observe_pods(at), Some("pause".to_owned()), server_program);
         self.log(NAMES[at], format_args!("has installed {version}; expects pods: {}", kubernetes.is_some()));
         self.keep_flaw_visible(at, &version);
         let checks = self.run_checks(at, None).passed();

@@ -39,6 +39,8 @@ pub enum Quality {
     Late(Flaw, u64),
     /// The agents, which are upgraded first, do not have the flaw.
     OnServers(Flaw),
+    /// Only the file for this architecture has the flaw, which shows during the soak.
+    OnArchitecture(Flaw, &'static str),
 }
 
 pub const BROKEN: [Quality; 17] = [
@@ -69,6 +71,9 @@ impl World {
             Quality::Broken(flaw) => Some((flaw, 0)),
             Quality::Late(flaw, secs) => Some((flaw, secs)),
             Quality::OnServers(flaw) => self.machines[at].is_server.then_some((flaw, 0)),
+            Quality::OnArchitecture(flaw, name) => {
+                (self.calendar.architecture(at) == name.into()).then_some((flaw, 20 * MINUTE))
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! What only a scene does to a machine.
 
+use clusteros_init::appliance::config::shared_config::history::Chain;
 use clusteros_init::cluster::alerts::message::Health;
 use clusteros_init::cluster::alerts::post::Outcome;
 use clusteros_init::cluster::alerts::view::Settings;
@@ -26,4 +27,17 @@ pub struct Script {
     pub doubts_clock: bool,
     /// Whether it always reports a trial of cluster.yaml.
     pub seems_busy: bool,
+    /// Whether it is of a version that does not report whether etcd needs it.
+    pub cannot_count_etcd: bool,
+    /// The versions of cluster.yaml that a thief has it offer, and how often a peer has fetched them.
+    pub forged: Option<Chain>,
+    pub forged_fetches: usize,
+    /// What ends its agent between a write of the history and that of the state, and how many writes succeed first.
+    pub tear: Option<(Tear, usize)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Tear {
+    PowerCut,
+    AgentCrash,
 }

@@ -196,6 +196,7 @@ impl World {
         if is_orderly {
             self.stop_agent(at);
         }
+        self.audit_interruption(at);
         self.audit.machines[at].has_crashed |= self.machines[at].agent.is_some();
 
         let machine = &mut self.machines[at];

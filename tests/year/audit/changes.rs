@@ -1,4 +1,5 @@
 //! What no change may do: spread although it fails, cost etcd its quorum, or lock the owner out.
+//! Each exception stands in `src/docs/reference/rollouts.md`.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +8,9 @@ use clusteros_init::upgrade::Version;
 
 use super::fault::{Debt, Last};
 use super::machines::Matter;
-use super::{MAX_AGE_SECS, MAX_DELAY_SECS, Network};
+use super::{MAX_AGE_SECS, MAX_DELAY_SECS, Network, select};
 use crate::binary::Build;
-use crate::calendar::{DAY, Defect, HOUR, MACHINES, MINUTE, START};
+use crate::calendar::{DAY, Defect, HOUR, MACHINES, MINUTE, Machines, Outage, START};
 use crate::machine::NAMES;
 use crate::world::World;
 
@@ -17,6 +18,14 @@ use crate::world::World;
 const SOAK_SECS: u64 = 30 * MINUTE;
 /// The time in which a machine leaves a failing change, and the owner hears of it, if nothing else is wrong.
 const MAX_FAILING_SECS: u64 = HOUR;
+/// How long a machine that has granted the lease waits for its silent holder.
+const LEASE_SECS: u64 = 20 * MINUTE;
+/// The time from a machine's last poll to the start of its new k3s: a download and a drain.
+const SWITCH_SECS: u64 = 4 * MINUTE;
+/// The time in which the agent learns that a k3s binary has failed.
+const VERDICT_SECS: u64 = 5;
+/// A way back that can wait for a spare server does so until its trial is at least this old.
+const SPARE_WAIT_SECS: u64 = 50 * MINUTE;
 
 /// Why a machine stops its k3s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +33,9 @@ pub enum Cause {
     Upgrade,
     Edit,
     Renewal,
-    /// A trial has failed.
+    /// A trial boot has failed.
+    FailedBoot,
+    /// The trial of an edit has ended without a success.
     WayBack,
 }
 
@@ -36,17 +47,36 @@ pub enum Bad {
     Binary(Build),
 }
 
+/// One machine's last trial of a bad change.
+pub struct Trial {
+    began: u64,
+    running: Last,
+    /// Whether a reboot, or an edit on that machine, has come before the verdict.
+    is_interrupted: bool,
+    /// The machines that have granted its lease, and have neither rebooted nor seen it end.
+    grantors: Machines,
+    /// The machines that have had the time to ask for its verdict.
+    informed: Machines,
+}
+
 #[derive(Default)]
 pub struct Changes {
-    /// The machines that have run each bad change, and whether an outage has met their last trial of it.
-    pub victims: BTreeMap<Bad, BTreeMap<usize, bool>>,
+    /// The machines that have run each bad change.
+    pub victims: BTreeMap<Bad, BTreeMap<usize, Trial>>,
     running: [Vec<Bad>; MACHINES],
+    /// The last k3s of each machine that was not broken.
+    sound: [Build; MACHINES],
     failing: [Debt; MACHINES],
     /// The newest edit that has reached each machine.
     arrived: [Option<usize>; MACHINES],
     arrival: [Debt; MACHINES],
-    /// When each machine was last off or behind a partition.
-    cut_off: [Last; MACHINES],
+    /// The machine on which the owner is applying keys that are not published yet.
+    pub editing: Option<usize>,
+    /// When each machine could last not ask each other one.
+    apart: [[Last; MACHINES]; MACHINES],
+    /// When each machine last had a cause to end the trial of an edit, and when it last restarted k3s for one.
+    must_go_back: [Last; MACHINES],
+    edited: [u64; MACHINES],
     /// When there last was a fault that a trial may take for that of its change.
     pub trouble: Last,
     /// When etcd could last spare any one server, or else when the run began.
@@ -70,9 +100,18 @@ impl World {
         self.audit.changes.spare.record(has_spare, self.now);
 
         for at in self.all() {
-            let is_cut_off = !self.machines[at].has_power || network.sides[at] != network.all;
-            self.audit.changes.cut_off[at].record(is_cut_off, self.now);
+            for other in self.all() {
+                let is_near = network.running >> at & (network.running & network.sides[at]) >> other & 1 == 1;
+                self.audit.changes.apart[at][other].record(!is_near, self.now);
+            }
+
+            let fails_check = self.machines[at].flaw.is_some()
+                || !self.is_online(at)
+                || self.is_service_crashing(at)
+                || self.is_k3s_up(at) && network.ready >> at & 1 == 0;
+            self.audit.changes.must_go_back[at].record(fails_check, self.now);
         }
+        self.follow_trials(network);
         for at in self.all() {
             self.audit_spread(at);
             self.audit_login(at, network);
@@ -85,45 +124,96 @@ impl World {
         let mut all = Vec::from_iter(machine.image.as_ref().filter(fails).cloned().map(Bad::Image));
 
         // Without a valid certificate no k3s works, so none fails a trial.
-        if machine.system.is_some() && self.now < self.certificate_expiry(at) {
-            all.extend(Some(self.k3s_option(at)).filter(|option| *option < 0).map(Bad::Option));
+        if self.now < self.certificate_expiry(at) {
+            all.extend(
+                machine.system.as_ref().map(|_| self.k3s_option(at)).filter(|option| *option < 0).map(Bad::Option),
+            );
             all.extend(Some(self.build(at)).filter(|build| build.is_broken).map(Bad::Binary));
         }
         all
     }
 
-    /// An image stays with one machine in any case. An edit needs no majority, so a second machine may try it if an
-    /// outage hides the first one, or has left its trial without a result.
-    fn audit_spread(&mut self, at: usize) {
-        let (now, name, running) = (self.now, NAMES[at], self.bad_changes(at));
-        let has_outage = !self.outages.is_empty() || self.servers().any(|it| self.machines[it].disk.is_dead);
-        let changes = &mut self.audit.changes;
-
-        for bad in running.iter().filter(|bad| !changes.running[at].contains(bad)) {
-            let victims = changes.victims.entry(bad.clone()).or_default();
-            let is_repeated = victims.insert(at, false);
-            let is_edit = !matches!(bad, Bad::Image(_));
-            assert!(!is_edit || is_repeated != Some(false), "{name} tries {bad:?} again");
-
-            for (&other, &was_disturbed) in victims.iter().filter(|(other, _)| **other != at && is_repeated.is_none()) {
-                let is_hidden = changes.cut_off[other].is_since(now - 2 * MAX_AGE_SECS);
-                let lacks_result = was_disturbed && !changes.running[other].contains(bad);
-                assert!(is_edit && (is_hidden || lacks_result), "{bad:?} spreads from {} to {name}", NAMES[other]);
+    /// Records what the other machines can know of each trial.
+    fn follow_trials(&mut self, network: &Network) {
+        let (now, all, Changes { victims, apart, .. }) = (self.now, self.all(), &mut self.audit.changes);
+        for (_, trials) in victims.iter_mut().filter(|(bad, _)| !matches!(bad, Bad::Image(_))) {
+            for (&at, trial) in trials {
+                let near_since = |time| select(all.clone(), |other| !apart[at][other].is_since(time));
+                trial.grantors &= network.running;
+                if !trial.running.is_since(now) {
+                    trial.grantors &= !near_since(now);
+                }
+                if !trial.is_interrupted && !trial.running.is_since(now - MAX_DELAY_SECS) {
+                    trial.informed |= near_since(now - MAX_DELAY_SECS);
+                }
             }
         }
+    }
 
-        let is_disturbed = !self.outages.is_empty() || self.edits.last().is_some_and(|edit| edit.time == now);
-        for bad in running.iter().chain(&changes.running[at]).filter(|_| is_disturbed) {
-            changes.victims.entry(bad.clone()).or_default().insert(at, true);
+    /// Records that a machine stops, or that the owner edits there. Both end its trial of an edit.
+    pub fn audit_interruption(&mut self, at: usize) {
+        let changes = &mut self.audit.changes;
+        changes.must_go_back[at].record(true, self.now);
+        for trial in changes.victims.values_mut().filter_map(|trials| trials.get_mut(&at)) {
+            trial.is_interrupted |= trial.running.is_since(self.now - VERDICT_SECS);
+        }
+    }
+
+    /// An image stays with one machine in any case. An edit needs no majority, so a machine may try it as the second if
+    /// it can neither ask the first, nor have heard of its failure, and the lease that it has granted is over.
+    fn audit_trial(&mut self, at: usize, bad: &Bad) {
+        let (now, name, is_edit) = (self.now, NAMES[at], !matches!(bad, Bad::Image(_)));
+        let grantors = select(self.all(), |it| !self.audit.changes.apart[at][it].is_since(now - MAX_AGE_SECS));
+        let Changes { victims, apart, .. } = &mut self.audit.changes;
+        let trials = victims.entry(bad.clone()).or_default();
+
+        let mut trial = Trial { began: now, running: Last::default(), is_interrupted: false, grantors, informed: 0 };
+        trial.running.record(true, now);
+        if let Some(earlier) = trials.insert(at, trial) {
+            assert!(!is_edit || earlier.is_interrupted, "{name} tries {bad:?} again");
+            return;
         }
 
-        // A server has no way back from a minor version.
-        let minor = self.edits.iter().rfind(|edit| !edit.is_wrong).map(|edit| edit.values.build.minor);
-        let can_leave = running.iter().any(|bad| !matches!(bad, Bad::Binary(build) if Some(build.minor) > minor));
-        let is_same = running == changes.running[at];
-        let secs = changes.failing[at].age(can_leave && is_same && !has_outage, now);
-        assert!(secs <= MAX_FAILING_SECS, "{name} keeps {running:?}");
-        changes.running[at] = running;
+        for (&other, first) in trials.iter().filter(|(other, _)| **other != at) {
+            let is_leased = first.grantors >> at & 1 == 1 && now < first.began + LEASE_SECS;
+            let is_hidden = apart[at][other].is_since(now - SWITCH_SECS) && first.informed >> at & 1 == 0 && !is_leased;
+            // A machine that is unable to switch to a k3s holds up the others for only an hour.
+            let has_yielded =
+                matches!(bad, Bad::Binary(_)) && first.is_interrupted && !first.running.is_since(now - HOUR);
+            assert!(is_edit && (is_hidden || has_yielded), "{bad:?} spreads from {} to {name}", NAMES[other]);
+        }
+    }
+
+    fn audit_spread(&mut self, at: usize) {
+        let running = self.bad_changes(at);
+        let before = std::mem::take(&mut self.audit.changes.running[at]);
+        running.iter().filter(|bad| !before.contains(bad)).for_each(|bad| self.audit_trial(at, bad));
+        for bad in before.iter().filter(|bad| !running.contains(bad)) {
+            let trial = self.audit.changes.victims.get_mut(bad).and_then(|trials| trials.get_mut(&at));
+            trial.expect("its trial").running.record(false, self.now);
+        }
+
+        if !self.build(at).is_broken {
+            self.audit.changes.sound[at] = self.build(at);
+        }
+        let must_leave = running == before && running.iter().any(|bad| self.can_leave(at, bad));
+        let secs = self.audit.changes.failing[at].age(must_leave, self.now);
+        assert!(secs <= MAX_FAILING_SECS, "{} keeps {running:?}", NAMES[at]);
+        self.audit.changes.running[at] = running;
+    }
+
+    /// Whether a machine has a safe way back.
+    fn can_leave(&self, at: usize, bad: &Bad) -> bool {
+        let machine = &self.machines[at];
+        let is_parted = self.outages.iter().any(|outage| matches!(outage, Outage::Partition { .. }));
+        match bad {
+            _ if !machine.has_power => false,
+            // The previous image has failed its own trial.
+            Bad::Image(version) if machine.disk.fallback.as_ref() == Some(version) => false,
+            Bad::Image(_) => !is_parted && self.servers().all(|server| self.machines[server].has_power),
+            Bad::Binary(build) => !machine.is_server || build.minor <= self.audit.changes.sound[at].minor,
+            Bad::Option(_) => true,
+        }
     }
 
     /// Only a bad image may keep the owner out, which [`World::audit_spread`] limits to one machine and one hour.
@@ -134,7 +224,8 @@ impl World {
         let is_owed = is_near(at) && (0..MACHINES).any(has_newer) && !network.has_changed;
         assert!(changes.arrival[at].age(is_owed, self.now) <= MAX_DELAY_SECS, "the new keys do not reach {name}");
 
-        let Some((system, arrived)) = self.machines[at].system.as_ref().zip(changes.arrived[at]) else { return };
+        let arrived = changes.arrived[at].filter(|_| changes.editing != Some(at));
+        let Some((system, arrived)) = self.machines[at].system.as_ref().zip(arrived) else { return };
         let (active, keys) = (&system.active, &self.edits[arrived].keys);
         assert!(active.values.ports.is_empty() || active.values.ports.contains(&22), "{name} has closed port 22");
         assert!(active.keys.iter().all(|key| keys.contains(key)), "a removed key logs in on {name}");
@@ -148,18 +239,28 @@ impl World {
     }
 
     /// Checks that a machine may stop its k3s.
-    pub fn audit_quorum(&self, at: usize, cause: Cause) {
+    pub fn audit_quorum(&mut self, at: usize, cause: Cause) {
         let servers = self.calendar.servers.len();
         let up = self.servers().filter(|server| self.serves(*server, at)).count();
         let costs_quorum = self.machines[at].is_server && self.is_k3s_up(at) && up == servers / 2 + 1;
 
+        if cause == Cause::Edit {
+            self.audit.changes.edited[at] = self.now;
+        }
+
+        let (changes, lately) = (&self.audit.changes, self.now - MAX_AGE_SECS);
+        let is_overdue = !changes.spare.is_since(self.now - 30 * DAY);
         let is_allowed = match cause {
             _ if servers == 1 => true,
-            Cause::Edit => servers == 2,
-            Cause::Upgrade => !self.audit.changes.spare.is_since(self.now - 30 * DAY),
-            Cause::Renewal => self.certificate_expiry(at) < self.now + 30 * DAY,
-            // The start of that trial was checked. If a server has failed since, the way back does not wait for it.
-            Cause::WayBack => true,
+            Cause::Upgrade => is_overdue,
+            // Gossip needs a moment to miss a server.
+            Cause::FailedBoot => is_overdue || self.uptime(at) >= SPARE_WAIT_SECS || self.audit.disturbed >= lately,
+            _ if servers == 2 => true,
+            Cause::Edit => false,
+            Cause::Renewal => self.certificate_expiry(at) <= self.now + 14 * DAY,
+            Cause::WayBack => {
+                changes.must_go_back[at].is_since(lately) || self.now >= changes.edited[at] + SPARE_WAIT_SECS
+            }
         };
         assert!(!costs_quorum || is_allowed, "{} costs etcd its quorum: {cause:?}", NAMES[at]);
     }
@@ -187,7 +288,7 @@ impl World {
         let parts = [Bad::Option(edit.values.options[0]), Bad::Binary(edit.values.build)];
         let mut victims = parts.iter().filter_map(|bad| changes.victims.get(bad)).flatten();
 
-        let is_known = victims.any(|(at, was_disturbed)| !was_disturbed && network.reaching[*at] != 0);
+        let is_known = victims.any(|(at, trial)| !trial.is_interrupted && network.reaching[*at] != 0);
         let delay = changes.stop_post.age(is_known && !changes.is_stop_told && self.outages.is_empty(), self.now);
         assert!(delay <= MAX_FAILING_SECS, "the failure of an edit is not reported");
     }

@@ -81,6 +81,8 @@ pub struct Record {
     /// Whether its agent has ended without a shutdown, and has not started since.
     pub has_crashed: bool,
     crashes: Vec<Crash>,
+    /// The times of the planned restarts of its k3s.
+    pub restarts: Vec<u64>,
 }
 
 impl Record {
@@ -242,10 +244,13 @@ impl World {
             _ => record.away.is_since(recently),
         };
         let is_muted = matter == Matter::FullDisk && record.muted_since.is_some_and(|it| now > it + MAX_DELAY_SECS);
+        // One planned restart is no fault, but a trial with its rollback has up to four.
+        let keeps_restarting =
+            matter == Matter::NotReady && record.restarts.iter().nth_back(2) > Some(&(now - 30 * MINUTE));
         let fault = if is_shared { &mut self.audit.servers } else { &mut record.faults[matter as usize] };
         let is_true = match news {
             News::Fault => fault.present.is_since(recently),
-            News::Flapping => fault.present.is_since(now - 15 * MINUTE),
+            News::Flapping => fault.present.is_since(now - 15 * MINUTE) || keeps_restarting,
             News::Recovery => fault.absent.is_since(if is_unseen { fault.told_at } else { recently }),
             News::Reminder => fault.present.is_since(recently) || is_unseen,
             News::Event => false,

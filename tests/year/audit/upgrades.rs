@@ -21,6 +21,8 @@ const MAX_RECOVERY_DELAY_SECS: u64 = 2 * HOUR;
 
 #[derive(Default)]
 pub struct Rollback {
+    /// When the turn began that has led to it.
+    began: u64,
     is_told: bool,
     post: Debt,
 }
@@ -92,6 +94,7 @@ impl World {
 
         record.was_unhealthy(self.now) && (machine.is_server || !is_lasting || is_last())
             || self.calendar.servers.len() == 2
+            || machine.disk.fallback.is_some() && machine.disk.fallback == machine.image
             || machine.system.as_ref().is_some_and(|system| {
                 self.flaw_of(at, &system.version).is_some() || has(Matter::ReadOnlyDisk) || has(Matter::NoInodes)
             })
@@ -133,6 +136,10 @@ impl World {
                     News::Recovery => !self.is_still_blocked(at, &item.text),
                     // The rollout goes on only in its next window.
                     News::Reminder => upgrades.blockage.is_told || records[at].away.is_since(now - HOUR),
+                    // Without its channel a keeper can neither post a blockage nor end it.
+                    _ if records[at].offline.is_since(now - MAX_DELAY_SECS) => {
+                        self.releases.values().nth_back(1).is_some_and(|it| upgrades.blockage.present.is_since(it.1))
+                    }
                     _ => upgrades.blockage.present.is_since(now - 30 * MINUTE),
                 }
             }
@@ -181,10 +188,15 @@ impl World {
         assert!(self.calendar.is_in_window(self.now), "a turn begins outside of the window");
         assert!(self.now >= self.releases[version].1 + self.calendar.wait_secs, "the release has not waited");
 
-        let has_failed = self.audit.upgrades.rollbacks.keys().any(|(_, failed)| failed == version);
-        let may_be_good = matches!(self.releases[version].0, Quality::Good | Quality::Broken(Flaw::Reset));
-        let had_outage = self.audit.disturbed >= self.releases[version].1;
-        assert!(!has_failed || may_be_good || had_outage, "it was rolled back before");
+        let rollback = self.audit.upgrades.rollbacks.iter().find(|((_, failed), _)| failed == version);
+        let may_be_good = matches!(
+            self.releases[version].0,
+            Quality::Good
+                | Quality::Broken(Flaw::Reset | Flaw::Mesh | Flaw::Channel)
+                | Quality::Late(Flaw::Mesh | Flaw::K3s, _)
+        );
+        let had_outage = rollback.is_some_and(|(_, rollback)| self.audit.disturbed >= rollback.began);
+        assert!(rollback.is_none() || may_be_good || had_outage, "it was rolled back before");
         self.audit.upgrades.turns[index(node)] = self.now;
 
         let is_on_trial = |at: usize| self.reaches(coordinator, at) && self.machines[at].system().trial.is_some();
@@ -201,7 +213,7 @@ impl World {
         let Some(last) = self.machines[at].image.clone().filter(|last| last != version) else { return };
         if *version < last || !is_trial {
             assert!(self.flaw_of(at, &last).is_some() || self.may_have_failed(at), "a good image is rolled back");
-            self.audit.upgrades.rollbacks.entry((at, last)).or_default();
+            self.audit.upgrades.rollbacks.entry((at, last)).or_default().began = self.audit.upgrades.turns[at];
             return;
         }
 

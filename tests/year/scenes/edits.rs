@@ -2,8 +2,9 @@
 
 use clusteros_init::findings::Kind;
 
-use crate::calendar::{Calendar, HOUR, Incident, MINUTE, SMALL, Shape};
+use crate::calendar::{Calendar, HOUR, Incident, MINUTE, Outage, SMALL, Shape};
 use crate::owner::Edit;
+use crate::script::Tear;
 use crate::world::World;
 
 fn cluster(shape: Shape) -> World {
@@ -16,8 +17,15 @@ impl World {
         self.pass(HOUR);
     }
 
+    /// Makes a wrong edit, and waits for the machine that tries it.
+    fn begin_wrong_edit(&mut self, edit: Edit) -> usize {
+        self.suffer(Incident::Edit(edit));
+        self.pass_until(|world| world.victims() > 0);
+        self.all().find(|at| self.k3s_option(*at) < 0 || self.build(*at).is_broken).expect("a victim")
+    }
+
     /// The machines that are Ready with the last edit.
-    fn followers(&self) -> Vec<usize> {
+    pub(super) fn followers(&self) -> Vec<usize> {
         let values = &self.edits.last().expect("an edit").values;
         let has_it = |at: usize| self.machines[at].system().active.values == *values && self.build(at) == values.build;
         self.all().filter(|at| self.is_ready(*at) && has_it(*at)).collect()
@@ -115,4 +123,96 @@ fn a_machine_that_was_off_rolls_back_what_costs_it_its_k3s() {
     world.end_outages();
     world.pass(HOUR);
     assert_eq!((world.victims(), world.is_ready(1), world.notices(&Kind::Rollback)), (1, true, vec!["stopped"]));
+}
+
+#[test]
+fn an_interrupted_trial_is_repeated_by_the_same_machine_in_spite_of_new_keys() {
+    for edit in [Edit::WrongOption, Edit::BrokenPatch] {
+        for has_power_cut in [false, true] {
+            let mut world = cluster((3, 3));
+            let first = world.begin_wrong_edit(edit);
+            if has_power_cut {
+                world.cut_power(1 << first);
+                world.end_outages();
+            }
+
+            world.edit_on((first + usize::from(has_power_cut)) % 3, Edit::Keys);
+            world.pass(HOUR);
+            assert_eq!((world.victims(), world.notices(&Kind::Rollback)), (1, vec!["stopped"]), "{edit:?}");
+        }
+    }
+}
+
+#[test]
+fn a_machine_that_dies_in_its_trial_holds_an_edit_for_the_time_of_its_lease() {
+    let mut world = cluster((4, 1));
+    let first = world.begin_wrong_edit(Edit::WrongAgentOption);
+    world.cut_power(1 << first);
+    world.pass(19 * MINUTE);
+    assert_eq!(world.victims(), 1);
+
+    world.pass(HOUR);
+    world.end_outages();
+    world.pass(HOUR);
+    assert!(world.victims() == 2 && world.all().all(|at| world.is_ready(at)));
+}
+
+#[test]
+fn a_wrong_option_stops_although_its_k3s_cannot_be_fetched() {
+    let mut world = cluster((3, 3));
+    world.suffer(Incident::Begins(Outage::Internet));
+    world.edit(Edit::WrongOptionAndPatch);
+    world.end_outages();
+    world.pass(HOUR);
+    assert_eq!((world.victims(), world.notices(&Kind::Rollback)), (1, vec!["stopped"]));
+}
+
+#[test]
+fn good_options_stay_while_their_k3s_waits_for_a_missing_server() {
+    for (absence, stays) in [(40 * MINUTE, true), (2 * HOUR, false)] {
+        let mut world = cluster((3, 3));
+        let trying = |world: &World| world.all().find(|at| world.k3s_option(*at) != 0);
+        world.suffer(Incident::Edit(Edit::Everything));
+        world.pass_until(|world| trying(world).is_some());
+
+        let first = trying(&world).expect("a trial");
+        world.cut_power(1 << ((first + 1) % 3));
+        world.pass(absence);
+        assert_eq!(world.k3s_option(first) != 0, stays);
+
+        world.end_outages();
+        world.pass(HOUR);
+        assert_eq!(world.followers().len(), 3);
+    }
+}
+
+#[test]
+fn an_interrupted_agent_lets_the_servers_take_a_minor_version_first() {
+    let mut world = cluster((4, 3));
+    world.cut_power(1);
+    world.suffer(Incident::Edit(Edit::Minor));
+    world.pass_until(|world| world.machines[3].system().active.values.build != world.build(3));
+
+    world.cut_power(1 << 3);
+    world.pass(5 * MINUTE);
+    world.end_outages();
+    world.pass(4 * HOUR);
+    assert_eq!(world.followers().len(), 4);
+}
+
+/// An agent writes its history when a version arrives, when the trial begins, and with the verdict.
+#[test]
+fn no_torn_write_loses_a_version_or_a_stop() {
+    for (edit, followers, victims) in [(Edit::Everything, 3, 0), (Edit::WrongAgentOption, 1, 1)] {
+        for tear in (0..3).flat_map(|writes| [(Tear::PowerCut, writes), (Tear::AgentCrash, writes)]) {
+            let mut world = cluster((3, 1));
+            world.machines[1..].iter_mut().for_each(|machine| machine.script.tear = Some(tear));
+            world.edit_on(0, edit);
+            world.pass(90 * MINUTE);
+
+            assert!(world.machines[1..].iter().any(|machine| machine.script.tear.is_none()), "{edit:?}, {tear:?}");
+            assert_eq!((world.followers().len(), world.victims()), (followers, victims), "{edit:?}, {tear:?}");
+            assert!(world.all().all(|at| world.is_ready(at)), "{edit:?}, {tear:?}");
+        }
+    }
 }

@@ -3,6 +3,7 @@
 mod alerts;
 mod edits;
 mod releases;
+mod thief;
 mod versions;
 
 use clusteros_init::cluster::alerts::journal::News;

@@ -2,7 +2,7 @@
 
 use clusteros_init::findings::Kind;
 
-use crate::calendar::{Calendar, DAY, HOUR, Incident, MINUTE, Shape};
+use crate::calendar::{ARCHITECTURES, Calendar, DAY, HOUR, Incident, MINUTE, Shape};
 use crate::release::{BROKEN, Flaw, Quality};
 use crate::world::World;
 
@@ -48,6 +48,20 @@ fn each_broken_release_reaches_one_machine_and_a_later_one_is_tried() {
 
         world.release(Quality::Good);
         assert_eq!(world.versions(), [2; 3], "{quality:?}");
+    }
+}
+
+#[test]
+fn a_flaw_that_looks_like_an_outage_is_barred_after_a_second_try_on_the_same_machine() {
+    for quality in [Quality::Broken(Flaw::Mesh), Quality::Late(Flaw::Mesh, 8 * MINUTE)] {
+        let mut world = cluster((3, 3));
+        world.release(quality);
+        let version = world.releases.keys().next_back().expect("a release").clone();
+        let barred = |world: &World| world.all().filter(|at| world.machines[*at].disk.ledger.bars(&version)).count();
+        assert_eq!(barred(&world), 0, "{quality:?}");
+
+        world.pass(2 * DAY);
+        assert_eq!((barred(&world), world.victims(), world.versions()), (3, 1, vec![0; 3]), "{quality:?}");
     }
 }
 
@@ -146,16 +160,71 @@ fn power_cuts_in_each_trial_boot_bar_no_good_release() {
     assert_eq!(world.versions(), [1, 1]);
 }
 
+/// Only pc0 has `bootstrap: true`. pc1 is unhealthy while it finds no peer, since the fault may be its own, and no
+/// rollout reboots an unhealthy machine.
 #[test]
-fn the_survivor_of_two_takes_a_release_if_it_is_healthy_alone() {
-    for dead in [0, 1] {
+fn the_survivor_of_two_takes_a_release_or_says_why_not() {
+    for (dead, versions) in [(1, [1, 0]), (0, [0, 0])] {
         let mut world = cluster((2, 0));
         world.cut_power(1 << dead);
         world.release(Quality::Good);
         world.pass(3 * DAY);
-        // Only pc0 has `bootstrap: true`.
-        assert_eq!(world.versions(), [dead, 0]);
+        assert_eq!(world.versions(), versions);
         assert!(dead == 1 || world.notices(&Kind::Upgrade) == ["blocked"]);
+        assert_eq!(world.notices(&Kind::Missing).len(), 1);
+
+        world.end_outages();
+        world.pass(8 * HOUR);
+        assert_eq!(world.versions(), [1, 1]);
+    }
+}
+
+#[test]
+fn an_agent_of_each_architecture_is_first_and_then_come_the_servers() {
+    let mut world = cluster((6, 3));
+    world.suffer(Incident::Release(Quality::Good));
+    for versions in [[0, 0, 0, 1, 0, 0], [0, 0, 0, 1, 1, 0], [1, 1, 1, 1, 1, 0], [1; 6]] {
+        world.pass_until(|world| world.versions() == versions);
+    }
+    world.pass(HOUR);
+    assert_eq!(world.notices(&Kind::Upgrade), ["done"]);
+}
+
+#[test]
+fn each_architecture_has_its_own_soak_whose_failure_stops_both() {
+    for (architecture, versions) in ARCHITECTURES.into_iter().zip([[0, 0, 0, 1, 0, 0], [0; 6]]) {
+        let mut world = cluster((6, 3));
+        world.release(Quality::OnArchitecture(Flaw::Logins, architecture));
+        assert_eq!((world.victims(), world.versions()), (1, versions.to_vec()), "{architecture}");
+
+        world.release(Quality::Good);
+        assert_eq!(world.versions(), [2; 6], "{architecture}");
+    }
+}
+
+#[test]
+fn two_servers_that_cannot_count_etcd_are_left_out() {
+    let mut world = cluster((3, 2));
+    world.machines.iter_mut().for_each(|machine| machine.script.cannot_count_etcd = true);
+    world.release(Quality::Good);
+    assert!(world.versions() == [0, 0, 1] && world.machines[..2].iter().all(|machine| machine.disk.soak.is_none()));
+}
+
+#[test]
+fn a_failed_trial_boot_waits_for_a_missing_server_but_not_for_ever() {
+    for returns in [true, false] {
+        let mut world = cluster((3, 3));
+        world.begin_release(Quality::Broken(Flaw::Logins));
+        let first = world.versions().iter().position(|version| *version == 1).expect("a trial");
+        world.cut_power(1 << ((first + 1) % 3));
+        world.pass(40 * MINUTE);
+        assert_eq!(world.uptime(first), 40 * MINUTE);
+
+        if returns {
+            world.end_outages();
+        }
+        world.pass(if returns { 40 * MINUTE } else { 3 * HOUR });
+        assert_eq!(world.versions(), [0; 3]);
     }
 }
 

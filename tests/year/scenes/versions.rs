@@ -35,7 +35,7 @@ impl World {
         self.pass(4 * MINUTE);
     }
 
-    fn chain(&self, at: usize) -> Chain {
+    pub(super) fn chain(&self, at: usize) -> Chain {
         self.machines[at].disk.history.chain().clone()
     }
 
