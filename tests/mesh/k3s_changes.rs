@@ -271,7 +271,7 @@ fn a_first_server_with_a_join_key_or_seeds_waits_for_its_cluster() {
     eventually("the long wait", || seeded.console().contains("has 300 s to find this node"));
     drop(seeded);
     let invited = invited.start();
-    eventually("the wait without an end", || invited.console().contains("key is of an existing cluster"));
+    eventually("the long wait", || invited.console().contains("has 300 s to find this node"));
 
     first.power_on();
     awaits(&invited, FIRST);

@@ -26,8 +26,10 @@ pub struct Surroundings {
     pub missing: Vec<String>,
     /// Whether an earlier node with this name is a member, which shows a reinstall.
     pub has_predecessor: bool,
-    /// Whether its key shows that the cluster exists: it is a join key, or a member has called it superseded.
-    pub is_newcomer: bool,
+    /// Whether a member has called its key superseded, which shows that the cluster exists.
+    pub is_superseded: bool,
+    /// Whether it has a join key. The owner may also have kept that from a cluster that is gone.
+    pub has_join_key: bool,
     /// Whether it has the address of another node.
     pub has_seeds: bool,
 }
@@ -35,7 +37,9 @@ pub struct Surroundings {
 impl Surroundings {
     /// Why the node must not create Kubernetes yet.
     pub fn obstacle(&self) -> Option<String> {
-        self.cause().map(|cause| format!("{cause}; to create a new Kubernetes now, add {OVERRIDE} to k3s.ignore"))
+        self.cause().map(|cause| {
+            format!("{cause}; to create a new Kubernetes now, add {OVERRIDE} to k3s.ignore for this start")
+        })
     }
 
     fn cause(&self) -> Option<String> {
@@ -49,11 +53,12 @@ impl Surroundings {
         if self.connected >= SETTLE_TIME {
             return None;
         }
-        if self.is_newcomer {
+        if self.is_superseded {
             return Some("this node's key is of an existing cluster, and it has reached no member yet".to_owned());
         }
 
-        let limit = if self.has_seeds || !self.missing.is_empty() { BOOT_TIME } else { SEARCH_TIME };
+        let limit =
+            if self.has_join_key || self.has_seeds || !self.missing.is_empty() { BOOT_TIME } else { SEARCH_TIME };
         (self.waited < limit).then(|| format!("an existing cluster has {} s to find this node", limit.as_secs()))
     }
 }
@@ -71,9 +76,10 @@ mod tests {
         for (seen, expected) in [
             (alone(), [Some(60), Some(3)]),
             (Surroundings { has_seeds: true, ..alone() }, [Some(300), Some(3)]),
+            (Surroundings { has_join_key: true, ..alone() }, [Some(300), Some(3)]),
             (bereft(), [Some(300), Some(3)]),
             (Surroundings { has_kubelet: true, has_predecessor: true, ..alone() }, [Some(60), Some(3)]),
-            (Surroundings { is_newcomer: true, ..alone() }, [None, Some(3)]),
+            (Surroundings { is_superseded: true, ..alone() }, [None, Some(3)]),
             (Surroundings { has_kubelet: true, ..bereft() }, [None, None]),
             (Surroundings { has_predecessor: true, ..bereft() }, [None, None]),
         ] {

@@ -53,12 +53,12 @@ impl Founding {
     /// Whether the node has to wait. Reports why.
     pub fn must_wait(&mut self, document: Option<&Document>) -> bool {
         let mut seen =
-            Surroundings { waited: self.began.elapsed(), is_newcomer: self.has_join_key, ..Surroundings::default() };
+            Surroundings { waited: self.began.elapsed(), has_join_key: self.has_join_key, ..Surroundings::default() };
         if let Some(document) = document {
             let others = document.missing.iter().filter(|member| member.name != document.own.name);
             seen.missing = others.map(|member| printable(&member.name)).collect();
             seen.has_predecessor = document.findings.iter().any(missing::is_predecessor);
-            seen.is_newcomer |= matches!(document.membership.standing, Standing::Superseded { .. });
+            seen.is_superseded = matches!(document.membership.standing, Standing::Superseded { .. });
             // All nodes may have the same list of seeds, with only the first node's name.
             let is_own = |seed: &String| seed.split([':', '.']).next() == Some(document.own.name.as_str());
             seen.has_seeds = !document.asking.iter().all(is_own);
