@@ -328,6 +328,11 @@ impl State {
         }
     }
 
+    /// Whether neither a trial nor a probation runs.
+    pub fn tries_nothing(&self) -> bool {
+        self.trial.is_none() && self.probation.is_none()
+    }
+
     /// Whether a node.yaml waits for its confirmation.
     pub fn tries_node_yaml(&self) -> bool {
         self.trial.as_ref().is_some_and(|trial| trial.shared.is_none())

@@ -140,7 +140,10 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
         refusal(format!("unable to restart k3s for {name}: {obstacle}; nothing was changed; to insist, add --force"))
     })?;
 
+    // The guard is declared before the lock, so that it asks the peers without that.
+    let mut lease = probation::UnusedLease(None);
     let (lock, mut state) = lock_state(paths)?;
+    lease.0 = (state.tries_nothing() && (before.is_some() || difference.changes_network())).then_some(paths);
     let former = Zeroizing::new(state.last_proven().to_vec());
     // A trial that could not be stored must not begin.
     let partition = open_writable(paths, &lock)?;
@@ -158,6 +161,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
     before.iter().for_each(|before| state.begin_probation(clock::since_boot(), &former, before));
     lock.publish(paths, &state).map_err(failure)?;
     drop((partition, lock));
+    lease.0 = None;
 
     if await_activation(paths)?.wanted() != content {
         let text = "unable to keep the change: it has timed out, or another one has replaced it; apply it again";

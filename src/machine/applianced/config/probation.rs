@@ -31,6 +31,17 @@ const FAILED: &str = "failed.yaml";
 /// Has the probation of a node.yaml for the next boot.
 const UNPROVEN: &str = "/var/lib/cluster-os/config-unproven.json";
 
+/// Releases the lease when it is dropped with the paths. The agent does so only for a change that has begun.
+pub struct UnusedLease<'a>(pub Option<&'a Paths>);
+
+impl Drop for UnusedLease<'_> {
+    fn drop(&mut self) {
+        if let Some(paths) = self.0 {
+            maintenance::release(paths, Reason::K3sSettings);
+        }
+    }
+}
+
 /// Takes the lease if a change of the network can cut a running server off from etcd. Nothing holds up the repair of a
 /// machine that has lost its peers, or the correction of a trial.
 pub fn spare_quorum(paths: &Paths, state: &State, working: &BTreeSet<Check>) -> Result<(), Obstacle> {
