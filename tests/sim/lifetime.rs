@@ -566,6 +566,13 @@ impl Lifetime {
                 if text.is_empty() || text.contains('\n') {
                     return Err(format!("not a line: {text:?}"));
                 }
+                // A oneshot whose `finish` cannot be forked is done only now, and its service keeps running too.
+                if let Some((name, _)) = text.split_once(" left a service in the background")
+                    && self.state(name) == "done"
+                    && let Some(index) = self.kernel.table.units.iter().position(|unit| unit.name == name)
+                {
+                    self.kernel.spare(UnitId(index as u16));
+                }
             }
             Action::Halt(verdict) => {
                 self.halted = true;
