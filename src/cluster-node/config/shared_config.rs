@@ -34,9 +34,19 @@ impl Layer {
     /// This layer with the values of `other` for all that restarts k3s.
     #[must_use]
     pub fn with_k3s_of(&self, other: Option<&Layer>) -> Layer {
+        self.with_sections_of(other, &["k3s", "roles", "virtual_ip"])
+    }
+
+    /// This layer with the k3s binary of `other`, which is the only shared key below `roles`.
+    #[must_use]
+    pub fn with_binary_of(&self, other: Option<&Layer>) -> Layer {
+        self.with_sections_of(other, &["roles"])
+    }
+
+    fn with_sections_of(&self, other: Option<&Layer>, keys: &[&str]) -> Layer {
         let other = other.and_then(|other| tree::parse(other.file.as_bytes()).ok()).unwrap_or_default();
         let edited = tree::edit(self.file.as_bytes(), |sections| {
-            for key in ["k3s", "roles", "virtual_ip"] {
+            for &key in keys {
                 match other.get(key) {
                     Some(value) => sections.insert(key.to_owned(), value.clone()),
                     None => sections.remove(key),

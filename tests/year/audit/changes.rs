@@ -24,7 +24,7 @@ const LEASE_SECS: u64 = 20 * MINUTE;
 const SWITCH_SECS: u64 = 4 * MINUTE;
 /// The time in which the agent learns that a k3s binary has failed.
 const VERDICT_SECS: u64 = 5;
-/// A way back that can wait for a spare server does so until its trial is at least this old.
+/// A failed trial boot waits for a spare server until it is at least this old.
 const SPARE_WAIT_SECS: u64 = 50 * MINUTE;
 
 /// Why a machine stops its k3s.
@@ -74,9 +74,8 @@ pub struct Changes {
     pub editing: Option<usize>,
     /// When each machine could last not ask each other one.
     apart: [[Last; MACHINES]; MACHINES],
-    /// When each machine last had a cause to end the trial of an edit, and when it last restarted k3s for one.
+    /// When each machine last had a cause to end the trial of an edit.
     must_go_back: [Last; MACHINES],
-    edited: [u64; MACHINES],
     /// When there last was a fault that a trial may take for that of its change.
     pub trouble: Last,
     /// When etcd could last spare any one server, or else when the run began.
@@ -244,10 +243,6 @@ impl World {
         let up = self.servers().filter(|server| self.serves(*server, at)).count();
         let costs_quorum = self.machines[at].is_server && self.is_k3s_up(at) && up == servers / 2 + 1;
 
-        if cause == Cause::Edit {
-            self.audit.changes.edited[at] = self.now;
-        }
-
         let (changes, lately) = (&self.audit.changes, self.now - MAX_AGE_SECS);
         let is_overdue = !changes.spare.is_since(self.now - 30 * DAY);
         let is_allowed = match cause {
@@ -258,9 +253,7 @@ impl World {
             _ if servers == 2 => true,
             Cause::Edit => false,
             Cause::Renewal => self.certificate_expiry(at) <= self.now + 14 * DAY,
-            Cause::WayBack => {
-                changes.must_go_back[at].is_since(lately) || self.now >= changes.edited[at] + SPARE_WAIT_SECS
-            }
+            Cause::WayBack => changes.must_go_back[at].is_since(lately),
         };
         assert!(!costs_quorum || is_allowed, "{} costs etcd its quorum: {cause:?}", NAMES[at]);
     }

@@ -169,7 +169,7 @@ fn a_wrong_option_stops_although_its_k3s_cannot_be_fetched() {
 
 #[test]
 fn good_options_stay_while_their_k3s_waits_for_a_missing_server() {
-    for (absence, stays) in [(40 * MINUTE, true), (2 * HOUR, false)] {
+    for absence in [40 * MINUTE, 2 * HOUR] {
         let mut world = cluster((3, 3));
         let trying = |world: &World| world.all().find(|at| world.k3s_option(*at) != 0);
         world.suffer(Incident::Edit(Edit::Everything));
@@ -178,7 +178,7 @@ fn good_options_stay_while_their_k3s_waits_for_a_missing_server() {
         let first = trying(&world).expect("a trial");
         world.cut_power(1 << ((first + 1) % 3));
         world.pass(absence);
-        assert_eq!(world.k3s_option(first) != 0, stays);
+        assert_ne!(world.k3s_option(first), 0);
 
         world.end_outages();
         world.pass(HOUR);

@@ -137,13 +137,6 @@ impl Probation {
         self.effects.contains(&Effect::K3s)
     }
 
-    /// Moves the deadline, within the time of a switch. Returns whether that time lasts beyond the new deadline.
-    pub(super) fn prolong(&mut self, now: u64) -> bool {
-        let limit = self.began + SWITCH_TIMEOUT_SECS;
-        self.deadline = (now + K3S_TIMEOUT_SECS).min(limit);
-        self.deadline < limit
-    }
-
     /// The verdict, if there is one. An `examination` must be of the time after the units have got the change.
     pub fn judge(&mut self, now: u64, examination: Option<&Examination>) -> Option<Verdict> {
         if now >= self.deadline {
@@ -160,7 +153,7 @@ impl Probation {
             Switch::Postponed(cause) => return Some(Verdict::Postponed(cause.clone())),
             Switch::Running => {
                 self.problem = Problem::own("the switch to the new k3s has not ended within an hour");
-                self.prolong(now);
+                self.deadline = (now + K3S_TIMEOUT_SECS).min(self.began + SWITCH_TIMEOUT_SECS);
                 self.good_since = None;
                 return None;
             }

@@ -75,7 +75,7 @@ pub struct History {
     format: u32,
     chain: Chain,
     in_force: Option<InForce>,
-    /// What the owner has confirmed here of a later version, whose settings of k3s are not in force yet.
+    /// What the owner or a trial has confirmed here of a later version, whose k3s or its settings still wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     confirmed_part: Option<InForce>,
     /// How often a trial of the newest version has begun. A trial that ends in a crash counts, too.

@@ -226,7 +226,6 @@ impl Turn {
             self.next_examination = now + SHORT_PAUSE_SECS;
         }
 
-        let lease = self.lease.take();
         if is_shared && !state.is_following() && now < probation.deadline {
             // A change of the owner has replaced the trial. One attempt stays, so that this machine repeats it.
             if history.attempts() > 1 {
@@ -234,24 +233,8 @@ impl Turn {
             }
             state.probation = Some(probation.continued(now, Subject::Rollback(None)));
         } else if let Some(verdict) = probation.judge(now, examination.as_ref().filter(|_| is_active)) {
-            // The settings work, so their rollback can wait for a spare server.
-            let can_wait = is_shared && probation.has_k3s_settings() && matches!(verdict, Verdict::Postponed(_));
-            if can_wait && lease.is_none() {
-                (state.probation, self.examination) = (Some(probation), examination);
-                return Need::Lease(Reason::K3sSettings);
-            }
-
-            let is_refused = can_wait && matches!(lease, Some(Err(_)));
-            state.probation = if is_refused && probation.prolong(now) {
-                state.prolong_following(probation.deadline);
-                Some(probation)
-            } else {
-                conclude(&probation, verdict, now, history, state).map(|subject| probation.continued(now, subject))
-            };
-            // The refusal has ended the lease. For this reason it is granted without a spare server.
-            if is_refused {
-                return Need::Lease(Reason::Settings);
-            }
+            let next = conclude(&probation, verdict, now, history, state);
+            state.probation = next.map(|subject| probation.continued(now, subject));
         } else {
             state.prolong_following(probation.deadline);
             state.probation = Some(probation);
@@ -294,7 +277,13 @@ fn conclude(
             Some(Subject::Rollback(problem.may_be_external.then_some(stop)))
         }
         (Subject::Shared(_), Verdict::Postponed(cause)) => {
-            let link = state.end_following()?.link;
+            let SharedTrial { link, layer, .. } = state.end_following()?;
+            // These settings have passed. Their rollback would restart k3s, perhaps while etcd has no spare server.
+            if probation.has_k3s_settings() {
+                history.keep_part(link.clone(), layer.with_binary_of(state.shared()));
+                state.stored_shared(history.layer().cloned());
+            }
+
             history.forget_attempt();
             state.postpone(&link, now, cause, BTreeSet::new());
             if state.postponement(&link).is_some_and(|(until, _)| until >= now + MAX_PRECEDENCE_SECS) {
