@@ -185,7 +185,9 @@ impl World {
             Matter::NotReady => {
                 // The agents without a server share one line.
                 let witnesses = if self.lacks_api(at) { 0 } else { reaching };
-                Truth { witnesses, ..plain(self.is_out_of_service(at)) }
+                // The other side of a new partition may still post the end of the last such fault.
+                let is_excusable = self.calendar.is_storm || is_parted;
+                Truth { witnesses, is_excusable, ..plain(self.is_out_of_service(at)) }
             }
             Matter::Smart => Truth { witnesses: reaching, ..plain(machine.disk.is_failing) },
             Matter::Certificate => plain(now + 14 * DAY >= self.certificate_expiry(at)),

@@ -155,6 +155,7 @@ impl World {
             (news, Kind::Upgrade, ["replaced"]) => {
                 let is_incomplete = |release: &Version| {
                     upgrades.tried.get(release).is_none_or(|tried| tried.len() < self.calendar.size)
+                        || upgrades.rollbacks.keys().any(|(_, failed)| failed == release)
                 };
                 news == News::Recovery || self.releases.keys().filter(|release| is_incomplete(release)).count() > 3
             }

@@ -144,6 +144,11 @@ fn after(last: Option<u64>, pause: u64, now: u64) -> u64 {
     last.filter(|last| *last <= now).map_or(now, |last| last.saturating_add(pause))
 }
 
+/// The blockage by an attempt that takes too long.
+fn overdue(Attempt { node, version, .. }: &Attempt) -> String {
+    format!("{node} has not come back healthy from its upgrade to {version}; look at that machine")
+}
+
 impl Scheduler {
     /// What is due at the time `now`.
     pub fn step(&self, now: u64, settings: &Settings, ledger: &Ledger) -> Step {
@@ -381,7 +386,7 @@ impl Scheduler {
 
     /// Whether the open `attempt` keeps every machine from beginning the `due` release. Reports one that takes too long.
     fn awaits(&mut self, now: u64, survey: Survey<'_>, attempt: &Attempt, due: Option<&Release>) -> bool {
-        let Attempt { node, version, began, .. } = attempt;
+        let Attempt { version, began, .. } = attempt;
         let has_later = due.is_some_and(|release| !release.has(version));
         match survey.standing(attempt) {
             Some(Standing::Retry(_)) => return false,
@@ -406,8 +411,7 @@ impl Scheduler {
 
         // After a power cut of all machines, the trial has only just begun.
         if now.abs_diff(*began) >= OVERDUE_SECS && now.abs_diff(self.watched_since) >= OVERDUE_SECS {
-            let text = format!("{node} has not come back healthy from its upgrade to {version}; look at that machine");
-            (self.blocked, self.is_idle) = (Some(text), true);
+            (self.blocked, self.is_idle) = (Some(overdue(attempt)), true);
         }
         true
     }
@@ -424,7 +428,10 @@ impl Scheduler {
                 }
                 ledger.settle();
             } else if survey.standing(&attempt).and_then(Standing::excused).is_some() {
-                (self.outcome, self.blocked) = (Some(Outcome::suspended(&attempt)), None);
+                // What has blocked a release since that rollback stays reported between the windows.
+                let outcome = Some(Outcome::suspended(&attempt));
+                self.blocked.take_if(|cause| self.outcome != outcome || *cause == overdue(&attempt));
+                self.outcome = outcome;
             }
         }
         if let Some(release) = self.rolling.take_if(|release| release.is_barred(ledger)) {

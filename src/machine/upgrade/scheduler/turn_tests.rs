@@ -125,3 +125,14 @@ fn a_spare_server_between_two_windows_ends_the_wait_for_one() {
     assert_eq!(keeper.next(30 * 24, "2", without_spare()), None);
     assert!(keeper.next(48, "2", without_spare()).is_some());
 }
+
+#[test]
+fn a_blocked_retry_stays_reported_after_its_window() {
+    let retries = member(Some("1"), Some(Standing::Retry("2".parse().unwrap())));
+    let MemberState::Report(mut report) = retries else { unreachable!() };
+    report.problem = Some("its disk is read-only".to_owned());
+
+    let mut keeper = Keeper::begun();
+    assert_eq!(keeper.next(36, "2", [runs("1"), MemberState::Report(report), runs("1")]), None);
+    assert!(keeper.scheduler.blocked.as_ref().unwrap().contains("read-only"));
+}
