@@ -238,7 +238,7 @@ impl World {
     }
 
     /// Checks that a machine may stop its k3s.
-    pub fn audit_quorum(&mut self, at: usize, cause: Cause) {
+    pub fn audit_quorum(&self, at: usize, cause: Cause) {
         let servers = self.calendar.servers.len();
         let up = self.servers().filter(|server| self.serves(*server, at)).count();
         let costs_quorum = self.machines[at].is_server && self.is_k3s_up(at) && up == servers / 2 + 1;

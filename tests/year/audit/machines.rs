@@ -215,7 +215,8 @@ impl World {
             Matter::Clock => defect(Defect::WrongClock),
             Matter::Workload => {
                 let witnesses = if network.has_changed { 0 } else { network.reaching_api };
-                Truth { witnesses, end_witnesses: witnesses, ..plain(self.app(at) != App::Runs) }
+                let is_excusable = self.calendar.is_storm || is_parted;
+                Truth { witnesses, end_witnesses: witnesses, is_excusable, ..plain(self.app(at) != App::Runs) }
             }
         }
     }
