@@ -266,6 +266,23 @@ fn the_trial_of_a_node_yaml_goes_on_after_a_reboot() {
 }
 
 #[test]
+fn a_second_edit_in_the_trial_of_a_node_yaml_keeps_the_way_back_unless_it_changes_a_login() {
+    let (former, with_key) = (node_yaml("A", ""), node_yaml("AB", OPTION));
+    let with_alerts = node_yaml("A", &format!("{OPTION}\nalerts: {{after: 9m}}"));
+
+    for (second, kept) in [(&with_alerts, &former), (&with_key, &with_key)] {
+        let mut machine = Machine { history: History::default(), answer: None, ..Machine::new() };
+        machine.failing = vec![Check::PodTraffic];
+        machine.state = State::booted(&node_yaml("A", OPTION));
+        machine.state.begin_probation(machine.now, &former, &examination(&[]));
+        machine.state.stored(second);
+
+        machine.run(600);
+        assert!(machine.state.confirmed() == kept.as_slice());
+    }
+}
+
+#[test]
 fn a_restarted_agent_leaves_the_lease_to_the_trial_of_a_network() {
     let mut machine = Machine { has_lease: true, ..Machine::with_pending("") };
     machine.state.begin_trial(&node_yaml("A", "networking: {listen_port: 51821}"), machine.now + 120);

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::difference::{Difference, Effect, changed_keys};
+use super::difference::{Difference, Effect, as_written, changed_keys};
 use super::origins;
 use super::probation::{Examination, Probation, Subject, Unproven};
 use super::shared_config::history::History;
@@ -145,6 +145,12 @@ pub enum Step {
     Activate(Vec<u8>, BTreeSet<Effect>),
     /// Wait for a change of the state, at most until this time.
     Wait(Option<u64>),
+}
+
+/// A login or an address must not come back, and a role or a binary may have changed the data of k3s.
+fn is_reversible(former: &[u8], content: &[u8]) -> bool {
+    !Difference::between(former, content).can_cut_off
+        && changed_keys(former, content).iter().map(|key| as_written(key)).all(|key| !key.starts_with("roles."))
 }
 
 impl State {
@@ -302,11 +308,7 @@ impl State {
 
     /// Has the agent judge the wanted node.yaml, which has replaced `former` and restarts k3s.
     pub fn begin_probation(&mut self, now: u64, former: &[u8], before: &Examination) {
-        // A login or an address must not come back, and a role or a binary may have changed the data of k3s.
-        let is_reversible = |key: &String| !key.starts_with("roles.") || key.ends_with(".virtual_ip");
-        let is_safe = self.trial.is_none()
-            && !Difference::between(former, &self.confirmed).can_cut_off
-            && changed_keys(former, &self.confirmed).iter().all(is_reversible);
+        let is_safe = self.trial.is_none() && is_reversible(former, &self.confirmed);
         let subject = Subject::Own(is_safe.then(|| former.to_vec()));
 
         self.probation = Some(match self.probation.take().filter(|it| matches!(it.subject, Subject::Own(_))) {
@@ -446,7 +448,7 @@ impl State {
         self.file_problems.clear();
         self.must_restore = false;
         if let Some(Probation { subject: Subject::Own(former), .. }) = &mut self.probation {
-            *former = None;
+            former.take_if(|former| !is_reversible(former, content));
         }
         self.merge();
     }

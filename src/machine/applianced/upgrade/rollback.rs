@@ -56,6 +56,8 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     let device = status.esp_for_upgrade().map_err(refusal)?;
     let is_known = caller == Caller::Soak { has_new_settings: false };
     let content = (!is_known).then(|| crate::config::stored_node_yaml(paths));
+    // After a failed soak the owner may be unable to log in and repair the file. The trial boot judges without it.
+    let content = content.filter(|content| content.is_ok() || caller == Caller::Owner);
     let esp = Esp::open(paths, device, true).map_err(refusal)?;
     let failed =
         |error: io::Error| refusal(format!("the ESP {} fails: {}; try again", device.display(), reason(&error)));
