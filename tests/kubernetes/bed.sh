@@ -158,3 +158,15 @@ pods_of() { kube get pods -l "app=$1" -o 'jsonpath={range .items[*]}{.metadata.n
 
 # `service_address NAME` prints the cluster IP of that Service.
 service_address() { kube get service "$1" -o 'jsonpath={.spec.clusterIP}'; }
+
+# `replicas LABEL` prints the node of each pod with that label, or `-` for one that does not serve.
+replicas() {
+    kube get pods -A -l "$1" -o json | jq -r '.items[] | if .metadata.deletionTimestamp == null and
+        any(.status.conditions[]?; .type == "Ready" and .status == "True") then .spec.nodeName else "-" end' | sort | xargs
+}
+
+# `are_apart LABEL [K]` succeeds if two replicas serve on different nodes, one of which is node K.
+are_apart() {
+    [[ $(replicas "$1") =~ ^(node.)\ (node.)$ ]] &&
+        [[ ${BASH_REMATCH[1]} != "${BASH_REMATCH[2]}" && ${BASH_REMATCH[0]} == *node${2:-}* ]]
+}

@@ -1,22 +1,38 @@
 #!/usr/bin/env bash
-# Measures the virtual IP on the test bed. A client on the LAN sends it 20 requests a second, and two replicas answer.
-# The power of each agent is cut in turn, while it has a replica. The address must answer again within 5 s, and two
-# replicas must be ready within 90 s. It needs root, and an otherwise idle host.
+# Measures what a power cut costs, on the test bed with three servers, an agent, CoreDNS and Traefik. A client on the LAN
+# sends 20 requests a second to the virtual IP, and each surviving node 5 DNS queries. The power of each node is cut in
+# turn, while it holds the address and runs one of the two replicas of the app, of Traefik and of CoreDNS.
 #
-#   tests/kubernetes/failover.sh            cuts each agent as the holder of the address, and as another node
-#   tests/kubernetes/failover.sh K:H...     cuts node K while node H holds the address
+# The last request or query that fails must start within 10 s, or 25 s if the node had the leading controller manager.
+# For comparison, the same cuts follow without the marking of a dead node's pods. It needs root, and an idle host.
+#
+#   tests/kubernetes/failover.sh                    all cuts, with and without the marking
+#   tests/kubernetes/failover.sh MARKING:ROLE...    only these, such as on:agent; the roles are at `cut_power`
+#   BED_KEEP=1                                      reuse the bed of an earlier run, and do not remove it on exit
 set -uo pipefail
 
+BED_SERVERS=3 BED_ADDONS=1
 # shellcheck source=tests/kubernetes/bed.sh
 . "$(dirname "${BASH_SOURCE[0]}")/bed.sh"
-address=${LAB_NET%.*}.50 client=${LAB_BRIDGE}c log=$LAB_STATE/requests sender='' status=0
-[ "$#" != 0 ] || set -- 2:2 3:3 2:3 3:2
+address=${LAB_NET%.*}.50 client=${LAB_BRIDGE}c requests=$LAB_STATE/requests queries=$LAB_STATE/queries
+apps=(app=web k8s-app=kube-dns app.kubernetes.io/name=traefik)
+senders=() status=0
+[ "$#" != 0 ] || set -- on:drain {on,off}:{agent,server,etcd-leader,leader}
 
 fail() { echo "not ok: $*" && exit 1; }
 now() { awk '{ printf "%.0f\n", $1 * 1000 }' /proc/uptime; }
-in_network() { nsenter -t "$1" -n "${@:2}"; }
 pid1() { cut -d ' ' -f 1 "$LAB_STATE/node$1/pid"; }
-holds() { [ -n "$(in_network "$(pid1 "$1")" ip -o address show to "$address")" ]; }
+in_network() { nsenter -t "$(pid1 "$1")" -n "${@:2}"; }
+others() { seq 4 | grep -vx "$1"; }
+holds() { [ -n "$(in_network "$1" ip -o address show to "$address")" ]; }
+serves() { ip netns exec "$client" timeout 2 busybox wget -q -O /dev/null "http://${LAB_NET%.*}.1$1/" 2>/dev/null; }
+
+# --- the client ----------------------------------------------------------------------------------------------------
+
+client_up() {
+    ip netns add "$client" && ip link add "$client" up master "$LAB_BRIDGE" type veth peer name eth0 netns "$client" &&
+        ip -n "$client" address add "${LAB_NET%.*}.99/24" dev eth0 && ip -n "$client" link set eth0 up
+}
 
 # Runs kubectl on the client, with the file of `node-agent kubeconfig`.
 client_kube() {
@@ -24,114 +40,173 @@ client_kube() {
         --cache-dir "$LAB_STATE/cache" --kubeconfig "$LAB_STATE/kubeconfig" "$@"
 }
 
-clean_up() {
-    [ -z "$sender" ] || kill "$sender"
-    ip link delete "$client"
-    ip netns delete "$client"
-    rm -rf "$LAB_STATE/cache" "$LAB_STATE/kubeconfig" "$log"
-    bed_down
+# `start_senders K` starts the requests, and the queries of all nodes but K.
+start_senders() {
+    local k
+    rm -f "$requests" "$queries"
+    ip netns exec "$client" "$bed_sources/failover.pl" "$address" >>"$requests" &
+    senders=($!)
+    for k in $(others "$1"); do
+        nsenter -t "$(pid1 "$k")" -n "$bed_sources/failover.pl" "$dns" web.default.svc.cluster.local >>"$queries" &
+        senders+=($!)
+    done
 }
 
-client_up() {
-    ip netns add "$client" && ip link add "$client" up master "$LAB_BRIDGE" type veth peer name eth0 netns "$client" &&
-        ip -n "$client" address add "${LAB_NET%.*}.99/24" dev eth0 && ip -n "$client" link set eth0 up
+stop_senders() {
+    [ "${#senders[@]}" = 0 ] || { kill "${senders[@]}" && wait "${senders[@]}"; }
+    senders=()
 }
 
-# The bed has no ServiceLB. As in k3s, each node gets a pod with a hostPort, which passes connections to the Service.
-load_balancer_up() {
-    kube apply -f - <<END
-apiVersion: apps/v1
-kind: DaemonSet
-metadata: {name: svclb}
-spec:
-  selector: {matchLabels: {app: svclb}}
-  template:
-    metadata: {labels: {app: svclb}}
-    spec:
-      containers:
-      - name: lb
-        image: bed.invalid/busybox:1
-        command: [nc, -ll, -p, '80', -e, nc, -w, '2', '$(service_address web)', '80']
-        ports: [{containerPort: 80, hostPort: 80}]
-END
+# `is_steady SECONDS SINCE` succeeds if requests and queries have been answered for so long after that time, and none lost.
+is_steady() {
+    local log
+    for log in "$requests" "$queries"; do
+        awk -v span=$(($1 * 1000)) -v since="$2" 'NR == 1 && $1 > since { since = $1 }
+            $3 == "lost" && $2 > since { since = $2 } $3 == "ok" && $1 > newest { newest = $1 }
+            END { exit newest < since + span }' "$log" || return
+    done
 }
 
-# Prints the node of each replica that is ready.
-replicas() {
-    client_kube get pods -l app=web -o json | jq -r '.items[] | select(.metadata.deletionTimestamp == null) |
-        select(any(.status.conditions[]?; .type == "Ready" and .status == "True")) | .spec.nodeName'
+# `losses FILE SINCE` prints how many were lost from that time on, and after how many milliseconds the last one started.
+losses() {
+    awk -v since="$2" '$2 >= since && $3 == "lost" { lost++; if ($1 - since > last) last = $1 - since }
+        END { print lost + 0, last + 0 }' "$1"
 }
-two_replicas_without() { [ "$(replicas | grep -vc "node$1")" = 2 ]; }
-has_one_replica() { [ "$(replicas | sed "s/node$1/here/; s/node./other/" | sort | xargs)" = 'here other' ]; }
-loses_nothing() { [ "$(tail -n 60 "$log" | grep -c ok)" = 60 ]; }
-serves() { ip netns exec "$client" timeout 2 busybox wget -q -O /dev/null "http://${LAB_NET%.*}.1$1/" 2>/dev/null; }
+
+# --- the cluster ---------------------------------------------------------------------------------------------------
+
+# `move_replicas K` puts one replica of each app on node K.
+move_replicas() {
+    local app pod
+    kube cordon -l "kubernetes.io/hostname!=node$1" || return
+    for app in "${apps[@]}"; do
+        [[ $(replicas "$app") != *node$1* ]] || continue
+        pod=$(kube get pods -A -l "$app" -o json | jq -r 'first(.items[].metadata | select(.deletionTimestamp == null)) |
+            "--namespace=\(.namespace) \(.name)"')
+        kube delete pod "${pod% *}" "${pod#* }" --wait=false || return
+    done
+    for app in "${apps[@]}"; do eventually 120 are_apart "$app" "$1" || return; done
+    kube uncordon -l kubernetes.io/hostname
+}
 
 # `move_address K` marks the other nodes as a drain does, until node K holds the address.
 move_address() {
     local k marker=/run/cluster-os/virtual-ip-handover
-    for k in 1 2 3; do [ "$k" = "$1" ] || on "$k" touch "$marker"; done
+    for k in $(others "$1"); do on "$k" touch "$marker"; done
     eventually 60 holds "$1" || return
-    for k in 1 2 3; do on "$k" rm -f "$marker"; done
+    for k in $(others "$1"); do on "$k" rm -f "$marker"; done
 }
 
-# `move_replica K` puts one of the two replicas on node K.
-move_replica() {
-    has_one_replica "$1" && return
-    kube cordon node1 "node$((5 - $1))" && kube delete pod "$(pods_of web | awk 'NR == 1 { print $1 }')" --wait=false &&
-        eventually 90 has_one_replica "$1" && kube uncordon node1 "node$((5 - $1))"
-}
+# `ask_etcd K PATH JSON` calls the maintenance API of that server's etcd.
+ask_etcd() { on "$1" timeout 10 wget -q -O - --post-data "$3" "http://127.0.0.1:2379/v3/maintenance/$2"; }
+leads_etcd() { ask_etcd "$1" status '{}' | jq -en 'input | .leader == .header.member_id' >/dev/null; }
 
-# `losses SINCE` describes the requests from that time on.
-losses() {
-    awk -v since="$1" '$2 >= since { all++ } $2 >= since && $3 == "lost" { lost++; last = $1 - since }
-        END { printf "%d of %d requests lost", lost, all; if (lost) printf ", the last at %d ms", last }' "$log"
-}
-
-# `cut_power K H` cuts node K while node H holds the address, and starts it again after the measurement.
-cut_power() {
-    local at dead answered back
-    { move_replica "$1" >/dev/null && move_address "$2" && eventually 60 loses_nothing; } || fail "unable to prepare $1:$2"
-    client_kube get --raw /readyz >/dev/null || fail "the API does not answer at node$2"
-    at=$(now)
-    ip link set "${LAB_BRIDGE}n$1" down
-    dead=$(now)
-    bed_kill "$1"
-    # Each call of kubectl takes CPU time from the nodes.
-    until sleep 2 && two_replicas_without "$1" 2>/dev/null; do
-        [ $(($(now) - at)) -lt 180000 ] || fail "no two replicas: $(kube get pods -o wide)"
+# `move_etcd_lead K` makes server K the leader of etcd.
+move_etcd_lead() {
+    local k id
+    id=$(ask_etcd "$1" status '{}' | jq -r .header.member_id)
+    for k in 1 2 3; do
+        [ "$k" = "$1" ] || ! leads_etcd "$k" || ask_etcd "$k" transfer-leadership "{\"targetID\": \"$id\"}"
     done
-    back=$(($(now) - at))
-    eventually 60 loses_nothing || fail "requests are still lost"
-    answered=$(awk -v at="$at" -v dead="$dead" '$1 > dead && $3 == "ok" { print $2 - at; exit }' "$log")
-    if [ "$answered" -gt 5000 ] || [ "$back" -gt 90000 ]; then status=1 && printf 'not '; fi
-    echo "ok: node$1 cut, node$2 held: an answer after $answered ms, two replicas after $back ms; $(losses "$at")"
-    { lab start "$1" >/dev/null 2>&1 && eventually 180 serves "$1" && eventually 60 is_ready "$1"; } || fail "node$1 is not back"
+    leads_etcd "$1"
 }
 
-# `drain K` drains node K while it holds the address.
+# `set_marking on|off` uses a switch of node/k3s.
+set_marking() {
+    local parts
+    for parts in "$LAB_STATE"/node?/rancher/lib/k3s/data/parts; do
+        if [ "$1" = on ]; then rm -f "$parts/no-marking"; else touch "$parts/no-marking"; fi
+    done
+}
+
+# `prepare K` returns once node K holds the address and its replicas, and the senders lose nothing.
+prepare() {
+    { move_replicas "$1" >/dev/null && move_address "$1"; } || fail "unable to prepare node$1: $(kube get pods -A -o wide)"
+    client_kube get --raw /readyz >/dev/null || fail "the API does not answer at node$1"
+    start_senders "$1"
+    eventually 90 is_steady 3 "$(now)" || fail "requests or queries are lost before the cut of node$1"
+}
+
+restart() {
+    local app
+    { lab start "$1" >/dev/null 2>&1 && eventually 240 serves "$1" && eventually 60 is_ready "$1"; } || fail "node$1 is not back"
+    for app in "${apps[@]}"; do eventually 180 are_apart "$app" || fail "$app runs on: $(replicas "$app")"; done
+}
+
+# --- the measurements ----------------------------------------------------------------------------------------------
+
+# `cut_power MARKING ROLE` cuts the node with that role, and starts it again after ten seconds without a loss.
+cut_power() {
+    local leader followers victim etcd_leader limit=10000 at lost_requests last_request lost_queries last_query
+    leader=$(eventually 60 leading_server) || fail "no controller manager leads"
+    mapfile -t followers < <(others "$leader")
+    case $2 in
+    agent) victim=4 etcd_leader=$leader ;;
+    server) victim=${followers[0]} etcd_leader=$leader ;;
+    etcd-leader) victim=${followers[1]} etcd_leader=$victim ;;
+    leader) victim=$leader etcd_leader=$leader limit=25000 ;;
+    *) fail "there is no role '$2'; choose agent, server, etcd-leader, leader or drain" ;;
+    esac
+
+    set_marking "$1"
+    eventually 60 move_etcd_lead "$etcd_leader" >/dev/null || fail "node$etcd_leader does not lead etcd"
+    prepare "$victim"
+    { [ "$(leading_server)" = "$leader" ] && leads_etcd "$etcd_leader"; } || fail "a leader has changed before the cut"
+
+    at=$(now)
+    bed_kill "$victim"
+    eventually 240 is_steady 10 "$at" || fail "requests or queries are still lost: $(kube get pods -A -o wide)"
+    stop_senders
+
+    read -r lost_requests last_request < <(losses "$requests" "$at")
+    read -r lost_queries last_query < <(losses "$queries" "$at")
+    if [ "$1" = on ] && ((last_request > limit || last_query > limit)); then status=1 && printf 'not '; fi
+    echo "ok: marking $1, $2 node$victim: $lost_requests requests lost, the last at $last_request ms;" \
+        "$lost_queries queries lost, the last at $last_query ms"
+    restart "$victim"
+}
+
+# Drains the agent while it holds the address.
 drain() {
     local at
-    { move_address "$1" && eventually 60 loses_nothing; } || fail "node$1 does not serve the address"
+    prepare 4
     at=$(now)
-    on "$1" initctl stop --wait=150 k3s-node >/dev/null || fail "unable to drain node$1"
-    ! holds "$1" || fail "node$1 is drained, and holds the address"
-    on "$1" node-agent status | grep '^virtual ip'
-    { on "$1" initctl start k3s-node >/dev/null && eventually 60 loses_nothing; } || fail "requests are still lost"
-    echo "ok: node$1 drained as the holder: $(losses "$at")"
+    on 4 initctl stop --wait=150 k3s-node >/dev/null || fail "unable to drain node4"
+    ! holds 4 || fail "node4 is drained, and holds the address"
+    { on 4 initctl start k3s-node >/dev/null && eventually 60 is_steady 3 "$(now)"; } || fail "requests are still lost"
+    stop_senders
+    echo "ok: the holder is drained: $(losses "$requests" "$at" | cut -d ' ' -f 1) requests and" \
+        "$(losses "$queries" "$at" | cut -d ' ' -f 1) queries lost in $(($(now) - at)) ms"
+}
+
+set_up() {
+    local k app
+    for k in 1 2 3 4; do
+        mkdir -p "$LAB_STATE/node$k/etc"
+        printf 'virtual_ip: %s\nfirewall: {allow: [80, 6443]}\n' "$address" >"$LAB_STATE/node$k/etc/node.yaml"
+    done
+    { bed_up 4 && client_up && web_up web 2 && kube create ingress web '--rule=/*=web:80'; } >/dev/null || fail "the bed is not up"
+    for app in "${apps[@]}"; do eventually 240 are_apart "$app" || fail "$app runs on: $(replicas "$app")"; done
+    for k in 1 2 3 4; do eventually 120 serves "$k" || fail "node$k does not serve port 80"; done
+
+    (umask 077 && on 1 node-agent kubeconfig >"$LAB_STATE/kubeconfig")
+    grep -q "https://$address:6443" "$LAB_STATE/kubeconfig" || fail "the kubeconfig is not for $address"
+}
+
+clean_up() {
+    stop_senders
+    [ -z "${BED_KEEP:-}" ] || return 0
+    ip link delete "$client"
+    ip netns delete "$client"
+    rm -rf "$LAB_STATE/cache" "$LAB_STATE/kubeconfig" "$requests" "$queries"
+    bed_down
 }
 
 trap 'clean_up >/dev/null 2>&1' EXIT
 trap 'exit 143' TERM INT HUP
-for k in 1 2 3; do
-    mkdir -p "$LAB_STATE/node$k/etc"
-    printf 'virtual_ip: %s\nfirewall: {allow: [80, 6443]}\n' "$address" >"$LAB_STATE/node$k/etc/node.yaml"
+{ [ -n "${BED_KEEP:-}" ] && [ -e "$LAB_STATE/kubeconfig" ]; } || set_up
+dns=$(kube --namespace=kube-system get service kube-dns -o 'jsonpath={.spec.clusterIP}') || fail "there is no Service kube-dns"
+for round; do
+    if [ "${round#*:}" = drain ]; then drain; else cut_power "${round%:*}" "${round#*:}"; fi
 done
-{ bed_up 3 && client_up && web_up web 2 && load_balancer_up; } >/dev/null || fail "the bed is not up"
-for k in 1 2 3; do eventually 120 serves "$k" || fail "node$k does not serve port 80"; done
-(umask 077 && on 1 node-agent kubeconfig >"$LAB_STATE/kubeconfig")
-grep -q "https://$address:6443" "$LAB_STATE/kubeconfig" || fail "the kubeconfig is not for $address"
-ip netns exec "$client" "$bed_sources/failover.pl" "$address" >>"$log" &
-sender=$!
-for round; do cut_power "${round%:*}" "${round#*:}"; done
-drain 2
 [ "$status" = 0 ]

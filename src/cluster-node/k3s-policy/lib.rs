@@ -3,6 +3,7 @@
 //! IP. The crate is pure: `k3s` gathers the facts and performs the steps.
 #![forbid(unsafe_code)]
 
+pub mod addons;
 pub mod address_change;
 pub mod condition;
 pub mod drain;

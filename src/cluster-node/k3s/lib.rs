@@ -57,6 +57,7 @@ pub use stop::cleanup::{clear, down};
 pub use stop::port_holders::{free_gossip_ports, free_port};
 pub use token::{server_token, token};
 pub use transition::setup_findings;
+pub use watch::addons::replicate_addons;
 pub use watch::inspector::inspector;
 pub use watch::readiness::{self, condition, kubernetes_node};
 pub use watch::renewal::certificate_findings;

@@ -1,6 +1,7 @@
 # Three servers are voting members of etcd, a pod resolves a Service by CoreDNS, and an Ingress answers through Traefik.
-# Then the server with the leading controller manager loses its power. The API must take writes, another controller
-# manager must lead, and the agent must run a new pod. The server rejoins, and has what was written meanwhile.
+# Both get two replicas. Then the server with the leading controller manager loses its power. The API must take writes,
+# another controller manager must lead, and the agent must run a new pod. The server rejoins, and has what was written
+# meanwhile.
 #
 # Bed: BED_SERVERS=3 BED_ADDONS=1
 # shellcheck shell=bash disable=SC2154
@@ -73,6 +74,8 @@ remove_workloads() { kube delete ingress/web configmap/note deployment/client de
 
 check servers-are-three-voters three_voters
 check servers-workloads workloads
+check servers-coredns-has-two-replicas eventually 240 are_apart k8s-app=kube-dns
+check servers-traefik-has-two-replicas eventually 240 are_apart app.kubernetes.io/name=traefik
 check servers-a-pod-resolves-a-service eventually 60 resolves
 check servers-an-ingress-answers-on-each-node ingress_answers
 [ "$failed" = 0 ] || return

@@ -78,7 +78,15 @@ objects! {
         #[serde(rename = "f:nodeName")] node_name: Option<IgnoredAny>,
         #[serde(rename = "f:tolerations")] tolerations: Option<IgnoredAny>,
         #[serde(rename = "f:unschedulable")] unschedulable: Option<IgnoredAny>,
+        #[serde(rename = "f:replicas")] replicas: Option<IgnoredAny>,
+        #[serde(rename = "f:template")] template: TemplateFields,
+        #[serde(rename = "f:set")] set: Option<IgnoredAny>,
+        #[serde(rename = "f:values")] values: Option<IgnoredAny>,
+        #[serde(rename = "f:valuesContent")] values_content: Option<IgnoredAny>,
+        #[serde(rename = "f:valuesSecrets")] values_secrets: Option<IgnoredAny>,
     }
+    /// A set of fields of a pod template.
+    TemplateFields { #[serde(rename = "f:spec")] spec: Option<IgnoredAny>, }
     /// A condition of an object.
     Condition {
         #[serde(rename = "type")] kind: String,
@@ -109,6 +117,7 @@ objects! {
         node_name: String,
         node_selector: Map,
         affinity: Affinity,
+        topology_spread_constraints: Vec<SpreadConstraint>,
         tolerations: Vec<Toleration>,
         containers: Vec<Container>,
         init_containers: Vec<Container>,
@@ -186,6 +195,8 @@ objects! {
         namespace_selector: Option<IgnoredAny>,
         topology_key: String,
     }
+    /// `TopologySpreadConstraint`.
+    SpreadConstraint { topology_key: String, }
     /// `LabelSelector`.
     LabelSelector { match_labels: Map, match_expressions: Vec<Requirement>, }
 
@@ -195,6 +206,16 @@ objects! {
     ReplicaSetSpec { template: Template, }
     /// `PodTemplateSpec`.
     Template { spec: PodSpec, }
+    /// A Deployment, with its template.
+    Deployment { metadata: Metadata, spec: DeploymentSpec, }
+    /// `DeploymentSpec`.
+    DeploymentSpec { replicas: usize, selector: LabelSelector, template: Template, }
+    /// A HorizontalPodAutoscaler.
+    Autoscaler { spec: AutoscalerSpec, }
+    /// `HorizontalPodAutoscalerSpec`.
+    AutoscalerSpec { scale_target_ref: Target, }
+    /// A HelmChart or a HelmChartConfig of k3s.
+    HelmObject { metadata: Metadata, }
 
     /// A Deployment, a StatefulSet, a DaemonSet or a CronJob.
     Workload { #[serde(skip)] kind: WorkloadKind, metadata: Metadata, spec: WorkloadSpec, status: WorkloadStatus, }
@@ -232,6 +253,8 @@ objects! {
         #[serde(rename = "type")] kind: String,
         #[serde(rename = "externalIPs")] external_ips: Vec<String>,
         ports: Vec<ServicePort>,
+        internal_traffic_policy: String,
+        external_traffic_policy: String,
     }
     /// `ServicePort`.
     ServicePort { port: u16, node_port: u16, protocol: String, }
@@ -247,7 +270,7 @@ objects! {
     Endpoint { hostname: String, node_name: String, conditions: EndpointConditions, target_ref: Target, }
     /// `EndpointConditions`.
     EndpointConditions { ready: bool, serving: Option<bool>, }
-    /// The object behind an endpoint.
+    /// The object behind an endpoint or an autoscaler.
     Target { kind: String, namespace: String, name: String, }
 
     /// A PodDisruptionBudget.

@@ -8,7 +8,7 @@ use super::{Method, Removal};
 use crate::version::Version;
 
 /// The name under which the API records the fields that these requests set.
-const FIELD_MANAGER: &str = "clusteros";
+pub(crate) const FIELD_MANAGER: &str = "clusteros";
 /// The first minor version of Kubernetes with evictions in `policy/v1`.
 const POLICY_V1_MINOR: u32 = 22;
 
@@ -23,7 +23,7 @@ pub struct Request {
 
 impl Request {
     /// A call without input.
-    pub(super) fn new(arguments: &[&str]) -> Request {
+    pub(crate) fn new(arguments: &[&str]) -> Request {
         Request { arguments: arguments.iter().map(|&word| word.to_owned()).collect(), input: String::new() }
     }
 }

@@ -13,7 +13,7 @@ mod withdrawal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::drain::objects::{EndpointSlice, Node, Pod, ReplicaSet, Toleration};
+use super::drain::objects::{EndpointSlice, Node, Pod, ReplicaSet, Service, Toleration};
 use super::drain::placement;
 use super::drain::requests::{self, Chore};
 use super::drain::{Method, View, removal};
@@ -32,7 +32,7 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between looks while the pods of a dead node wait for their replacement.
 pub const URGENT_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between looks while other work is pending.
-const BUSY_INTERVAL: Duration = Duration::from_secs(15);
+pub(crate) const BUSY_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval between looks while no member comes or goes.
 pub const REST_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -82,9 +82,10 @@ impl Steward {
         !self.unwithdrawn.is_empty()
     }
 
-    /// The chores that take the pods of the lost members out of their Services.
-    pub fn withdrawals(&self, nodes: &[Node], slices: &[EndpointSlice]) -> Vec<Chore> {
-        withdrawal::chores(&self.unwithdrawn, &self.alive, nodes, slices)
+    /// The chores that take the pods of the lost members out of their Services. `own` is the name of this server's Node.
+    pub fn withdrawals(&self, own: &str, nodes: &[Node], services: &[Service], slices: &[EndpointSlice]) -> Vec<Chore> {
+        let (dead, living) = withdrawal::dead_and_living(own, &self.unwithdrawn, &self.alive, nodes);
+        withdrawal::chores(&dead, &living, services, slices)
     }
 
     /// Notes that those chores have succeeded. They are not repeated, so that the server does not fight a living kubelet.

@@ -169,8 +169,8 @@ fn a_writable_volume_of_any_type_keeps_a_pod() {
     }
 }
 
-/// The pods that are marked. A Service is a list of pods, and the last letter of a pod is its node. Those with a
-/// capital letter have DNS names.
+/// The pods that the server `a` marks. A Service is a list of pods, and the last letter of a pod is its node. Those with a
+/// capital letter have DNS names. The Services `ia ib` and `ea eb` have a traffic policy.
 fn withdrawn(steward: &mut Steward, secs: u64, alive: &str, servers: usize, services: &[&str]) -> String {
     let slice = |pods: &&str| -> EndpointSlice {
         let endpoints = Vec::from_iter(pods.split(' ').map(|pod| {
@@ -187,20 +187,33 @@ fn withdrawn(steward: &mut Steward, secs: u64, alive: &str, servers: usize, serv
     }
 
     steward.is_due(Duration::from_secs(secs), alive.chars().map(String::from).collect());
-    let chores = steward.withdrawals(&nodes, &Vec::from_iter(services.iter().map(slice)));
+    let local = [("ia ib", "internalTrafficPolicy"), ("ea eb", "externalTrafficPolicy")]
+        .map(|(name, policy)| from_value(json!({"metadata": {"name": name}, "spec": {policy: "Local"}})).unwrap());
+    let chores = steward.withdrawals("a", &nodes, &local, &Vec::from_iter(services.iter().map(slice)));
     chores.iter().filter_map(|chore| chore.text.rsplit('/').next()).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
 fn a_lost_pod_leaves_its_services_only_if_living_nodes_serve_them_all() {
-    assert_eq!(withdrawn(&mut at_rest(), 5, "ac", 3, &["wb wc", "xb", "ya yb", "yb", "Da Db"]), "wb");
+    assert_eq!(withdrawn(&mut at_rest(), 5, "ac", 3, &["wb wc", "xb", "yb yc", "yb", "Db Dc"]), "wb");
     assert_eq!(withdrawn(&mut at_rest(), 5, "a", 1, &["wb wc", "xa xb xc"]), "xb xc");
+}
+
+#[test]
+fn a_pod_stays_in_a_service_whose_requests_stay_on_their_node() {
+    assert_eq!(withdrawn(&mut at_rest(), 5, "ac", 1, &["ia ib", "ea eb", "wa wb"]), "wb");
+}
+
+#[test]
+fn a_server_relies_on_its_own_pods_only_if_no_other_server_can_act() {
+    assert_eq!(withdrawn(&mut at_rest(), 5, "ac", 3, &["wa wb", "xb xc"]), "xb");
+    assert_eq!(withdrawn(&mut at_rest(), 5, "ac", 1, &["wa wb", "xb xc"]), "wb xb");
 }
 
 #[test]
 fn a_server_that_has_lost_most_servers_withdraws_nothing() {
     assert_eq!(withdrawn(&mut at_rest(), 5, "a", 3, &["wa wb"]), "");
-    assert_eq!(withdrawn(&mut at_rest(), 5, "ac", 2, &["wa wb"]), "");
+    assert_eq!(withdrawn(&mut at_rest(), 5, "ac", 2, &["wb wc"]), "");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Observes a running k3s: its readiness, its certificates, the clock and the cluster.
 
+pub(crate) mod addons;
 pub(crate) mod clock;
 pub mod evidence;
 pub mod inspection;

@@ -90,6 +90,6 @@ pub(super) fn list<T: DeserializeOwned>(
     Ok(kubectl.read::<List<T>>(request, until)?.items)
 }
 
-fn join<T>(thread: Option<ScopedJoinHandle<'_, Result<Vec<T>, String>>>) -> Result<Vec<T>, String> {
+pub(super) fn join<T>(thread: Option<ScopedJoinHandle<'_, Result<Vec<T>, String>>>) -> Result<Vec<T>, String> {
     thread.map_or(Ok(Vec::new()), |thread| thread.join().unwrap_or_else(|_| Err("a thread failed".to_owned())))
 }

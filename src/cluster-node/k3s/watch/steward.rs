@@ -1,5 +1,6 @@
 //! The task of `node-agent start` that performs the chores of a [`Steward`] on a server.
 
+use std::thread;
 use std::time::{Duration, Instant};
 
 use log::{info, warn};
@@ -7,7 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::inspection;
-use super::reader::{Reader, list};
+use super::reader::{Reader, join, list};
 use crate::drain::client::in_parallel;
 use crate::installation::enabled_role;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
@@ -59,11 +60,8 @@ pub async fn steward(paths: Paths) {
 
 fn look(paths: &Paths, config: &Config, steward: &mut Steward, now: Duration) {
     let started = stamp(clock::now().saturating_sub(now.as_secs()) * 1000);
-    let Ok(Some(kubectl)) = Kubectl::find(paths, config) else { return };
-    if supervisor::state("k3s").is_some_and(|state| ![ActiveState::Active, ActiveState::NotFound].contains(&state)) {
-        return;
-    }
-    if steward.must_withdraw() && withdraw(&kubectl, steward) {
+    let Some(kubectl) = admin(paths, config) else { return };
+    if steward.must_withdraw() && withdrawals(&kubectl, steward).is_ok_and(|chores| perform(&kubectl, chores)) {
         steward.note_withdrawn();
     }
 
@@ -75,15 +73,24 @@ fn look(paths: &Paths, config: &Config, steward: &mut Steward, now: Duration) {
     perform(&kubectl, steward.look(now, view, &started, &arguments, &kubectl));
 }
 
-/// Returns whether it has succeeded.
-fn withdraw(kubectl: &Kubectl, steward: &Steward) -> bool {
-    let Ok(nodes) = list(kubectl, &requests::nodes(), until()) else { return false };
-    let Ok(slices) = list(kubectl, &requests::endpoint_slices(), until()) else { return false };
-    perform(kubectl, steward.withdrawals(&nodes, &slices))
+/// The admin's kubectl; `None` while k3s is down.
+pub(super) fn admin(paths: &Paths, config: &Config) -> Option<Kubectl> {
+    let kubectl = Kubectl::find(paths, config).ok()??;
+    let is_up = supervisor::state("k3s").is_none_or(|it| [ActiveState::Active, ActiveState::NotFound].contains(&it));
+    is_up.then_some(kubectl)
+}
+
+fn withdrawals(kubectl: &Kubectl, steward: &Steward) -> Result<Vec<Chore>, String> {
+    thread::scope(|scope| {
+        let services = scope.spawn(|| list(kubectl, &requests::services(), until()));
+        let slices = scope.spawn(|| list(kubectl, &requests::endpoint_slices(), until()));
+        let nodes = list(kubectl, &requests::nodes(), until())?;
+        Ok(steward.withdrawals(&kubectl.node, &nodes, &join(Some(services))?, &join(Some(slices))?))
+    })
 }
 
 /// Returns whether all chores have succeeded.
-fn perform(kubectl: &Kubectl, chores: Vec<Chore>) -> bool {
+pub(super) fn perform(kubectl: &Kubectl, chores: Vec<Chore>) -> bool {
     let results = in_parallel(chores, |chore| kubectl.send(&chore.request, until()));
     for (chore, result) in &results {
         match result {
@@ -94,7 +101,7 @@ fn perform(kubectl: &Kubectl, chores: Vec<Chore>) -> bool {
     results.iter().all(|(_, result)| result.is_ok())
 }
 
-fn until() -> Instant {
+pub(super) fn until() -> Instant {
     Instant::now() + KUBECTL_TIMEOUT
 }
 

@@ -1,4 +1,4 @@
-# CoreDNS, with the names and labels that it has in k3s. It forwards no query, because the bed has no way out.
+# CoreDNS, with the names, labels and placement that it has in k3s. It forwards no query, because the bed has no way out.
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -38,8 +38,13 @@ spec:
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: coredns, namespace: kube-system, labels: {k8s-app: kube-dns}}
+metadata:
+  name: coredns
+  namespace: kube-system
+  labels: {k8s-app: kube-dns}
+  annotations: {objectset.rio.cattle.io/owner-name: coredns}
 spec:
+  strategy: {rollingUpdate: {maxUnavailable: 1}}
   selector: {matchLabels: {k8s-app: kube-dns}}
   template:
     metadata: {labels: {k8s-app: kube-dns}}
@@ -47,6 +52,8 @@ spec:
       serviceAccountName: coredns
       priorityClassName: system-cluster-critical
       tolerations: [{key: CriticalAddonsOnly, operator: Exists}]
+      topologySpreadConstraints:
+      - {maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: DoNotSchedule, labelSelector: {matchLabels: {k8s-app: kube-dns}}}
       dnsPolicy: Default
       volumes: [{name: config, configMap: {name: coredns}}]
       containers:

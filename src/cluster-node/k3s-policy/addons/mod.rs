@@ -1,0 +1,196 @@
+//! Gives k3s's CoreDNS and Traefik two replicas on different nodes, unless the owner has configured them. Several servers
+//! may do so at once.
+//!
+//! Each start of k3s applies its manifest of CoreDNS as a three-way merge, which keeps the fields that the manifest lacks.
+//! So a patch of the Deployment lasts. Helm would reset a patch of Traefik, or fail on the conflict and reinstall the
+//! chart. So Traefik gets a HelmChartConfig. The API's `managedFields` tell the owner's changes from k3s's and from these.
+
+mod requests;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::drain::objects::{Autoscaler, Deployment, HelmObject, Metadata, Node, Pod, SpecFields};
+use crate::drain::placement::{self, Placed};
+use crate::drain::requests::{Chore, FIELD_MANAGER, remove};
+use crate::drain::{Method, View, removal};
+use crate::steward::{BUSY_INTERVAL, REST_INTERVAL};
+use crate::version::Version;
+use requests::{COREDNS, TRAEFIK};
+pub use requests::{autoscalers, chart_configs, charts, deployments, pods};
+
+/// The annotation in which k3s names the manifest of an object.
+const MANIFEST_ANNOTATION: &str = "objectset.rio.cattle.io/owner-name";
+/// The first minor version of Kubernetes with `nodeTaintsPolicy`. Without it, a replica would be Pending during a drain.
+const TAINTS_POLICY_MINOR: u32 = 26;
+/// No replica is evicted sooner than this after a member came or went, or after another change.
+const EVICTION_DELAY: Duration = Duration::from_secs(30);
+
+/// When a server looks. The intervals grow after each change, because a new node needs minutes to become Ready.
+#[derive(Debug, Default)]
+pub struct Schedule {
+    /// The mesh addresses of the living members.
+    alive: BTreeSet<String>,
+    last_change: Duration,
+    last_look: Duration,
+}
+
+impl Schedule {
+    /// Takes the mesh addresses of the living members. If a look is due, returns the time since the last change.
+    pub fn due(&mut self, now: Duration, alive: &BTreeSet<String>) -> Option<Duration> {
+        if *alive != self.alive {
+            self.alive.clone_from(alive);
+            self.note_change(now);
+        }
+
+        let calm = now.saturating_sub(self.last_change);
+        if now < self.last_look + (calm / 4).clamp(BUSY_INTERVAL, REST_INTERVAL) {
+            return None;
+        }
+        self.last_look = now;
+        Some(calm)
+    }
+
+    /// Notes that a chore has succeeded.
+    pub fn note_change(&mut self, now: Duration) {
+        (self.last_change, self.last_look) = (now, now);
+    }
+}
+
+/// The objects of `kube-system` that configure the add-ons.
+#[derive(Debug, Default)]
+pub struct Addons {
+    /// The Deployments.
+    pub deployments: Vec<Deployment>,
+    /// The HelmChartConfigs.
+    pub configs: Vec<HelmObject>,
+    /// The HelmCharts.
+    pub charts: Vec<HelmObject>,
+    /// The HorizontalPodAutoscalers.
+    pub autoscalers: Vec<Autoscaler>,
+}
+
+impl Addons {
+    /// Whether the Deployments and the HelmChartConfigs leave nothing to decide, so that the rest need not be read.
+    pub fn are_absent(&self) -> bool {
+        self.config().is_none() && [COREDNS, TRAEFIK].iter().all(|name| self.unconfigured(name).is_none())
+    }
+
+    /// Decides on all nodes and the pods of `kube-system`. `alive` has the mesh addresses of the living members, and
+    /// `calm` is the answer of [`Schedule::due`].
+    pub fn chores(&self, nodes: Vec<Node>, pods: Vec<Pod>, alive: &BTreeSet<String>, calm: Duration) -> Vec<Chore> {
+        let away = nodes.iter().filter(|node| !node.has_address_in(alive));
+        let away = away.filter_map(|node| Some(node.mesh_address()?.to_owned())).collect();
+        let view = View { nodes, pods, away, ..View::default() };
+        [self.coredns(&view, calm), self.traefik(&view, calm)].into_iter().flatten().collect()
+    }
+
+    fn coredns(&self, view: &View, calm: Duration) -> Option<Chore> {
+        let deployment = self.unconfigured(COREDNS).filter(|it| is_from_manifest(&it.metadata))?;
+        let is_doubled = deployment.spec.replicas == 2 && is_ours(&deployment.metadata, |it| it.replicas.is_some());
+        if !is_doubled {
+            return can_double(deployment, view).then(|| requests::double_coredns(deployment));
+        }
+
+        if has_one_host(deployment, view) {
+            return Some(requests::halve_coredns(deployment));
+        }
+        separate(deployment, view, calm)
+    }
+
+    fn traefik(&self, view: &View, calm: Duration) -> Option<Chore> {
+        let chart = self.charts.iter().map(|it| &it.metadata).find(|it| it.name == TRAEFIK);
+        let is_bundled = chart.is_some_and(|it| is_from_manifest(it) && !is_owners(it, has_values));
+        let deployment = self.unconfigured(TRAEFIK);
+        let Some(config) = self.config() else {
+            return (is_bundled && can_double(deployment?, view)).then(requests::double_traefik);
+        };
+
+        if !is_ours(config, |it| it.values_content.is_some()) {
+            return None;
+        }
+        // Helm would merge the owner's values with these, and two replicas cannot share a volume or ACME's account.
+        if is_owners(config, has_values) {
+            return Some(requests::yield_traefik(config));
+        }
+        if !is_bundled || has_one_host(deployment?, view) {
+            return Some(requests::halve_traefik(config));
+        }
+        separate(deployment?, view, calm)
+    }
+
+    fn config(&self) -> Option<&Metadata> {
+        self.configs.iter().map(|it| &it.metadata).find(|it| it.name == TRAEFIK)
+    }
+
+    /// The Deployment `name`, unless it has a volume with data, or the owner has scaled it or changed its pods.
+    fn unconfigured(&self, name: &str) -> Option<&Deployment> {
+        let deployment = self.deployments.iter().find(|it| it.metadata.name == name)?;
+        let mut targets = self.autoscalers.iter().map(|it| &it.spec.scale_target_ref);
+        let is_configured = is_owners(&deployment.metadata, |it| it.replicas.is_some() || it.template.spec.is_some())
+            || targets.any(|target| target.kind == "Deployment" && target.name == name)
+            || template(deployment).has_data();
+        (!is_configured).then_some(deployment)
+    }
+}
+
+/// k3s names the manifest like the object. An owner's replacement needs another file name, or `disable` would delete it.
+fn is_from_manifest(object: &Metadata) -> bool {
+    object.annotations.get(MANIFEST_ANNOTATION) == Some(&object.name)
+}
+
+fn has_values(fields: &SpecFields) -> bool {
+    [&fields.values_content, &fields.values, &fields.values_secrets, &fields.set].iter().any(|it| it.is_some())
+}
+
+/// Whether a server has written one of the fields that `selects` looks for.
+fn is_ours(object: &Metadata, selects: impl Fn(&SpecFields) -> bool) -> bool {
+    object.managed_fields.iter().any(|entry| entry.manager == FIELD_MANAGER && selects(&entry.fields.spec))
+}
+
+/// Whether the owner has written one of these fields. k3s writes as `deploy@NODE`, and its charts as `helm`.
+fn is_owners(object: &Metadata, selects: impl Fn(&SpecFields) -> bool) -> bool {
+    let is_builtin = |manager: &str| matches!(manager.split('@').next(), Some(FIELD_MANAGER | "deploy" | "helm"));
+    object.managed_fields.iter().any(|entry| !is_builtin(&entry.manager) && selects(&entry.fields.spec))
+}
+
+fn template(deployment: &Deployment) -> Pod {
+    Pod { spec: deployment.spec.template.spec.clone(), ..Pod::default() }
+}
+
+fn can_double(deployment: &Deployment, view: &View) -> bool {
+    let pod = template(deployment);
+    let version = |node: &Node| Version::parse(&node.status.node_info.kubelet_version);
+    deployment.spec.replicas == 1
+        && view.nodes.iter().all(|node| version(node).is_some_and(|it| it.minor >= TAINTS_POLICY_MINOR))
+        && view.nodes.iter().filter(|node| view.takes_pods(node) && placement::suits(&pod, node)).count() > 1
+}
+
+/// A node that is only down or cordoned still counts, so that a reboot causes no rollout.
+fn has_one_host(deployment: &Deployment, view: &View) -> bool {
+    let pod = template(deployment);
+    let is_host = |node: &&Node| {
+        let mut node = Node::clone(node);
+        node.spec.taints.retain(|taint| !taint.key.starts_with("node.kubernetes.io/"));
+        placement::suits(&pod, &node)
+    };
+    view.nodes.iter().filter(is_host).count() == 1
+}
+
+/// Evicts one of two replicas that came to share a node while the others were away. All servers choose the same one.
+fn separate(deployment: &Deployment, view: &View, calm: Duration) -> Option<Chore> {
+    let running = || view.pods.iter().filter(|pod| !pod.is_finished());
+    let replicas = running().filter(|pod| placement::matches(&deployment.spec.selector, &pod.metadata.labels));
+    let [stays, moves] = Vec::from_iter(replicas)[..] else { return None };
+    let node = view.node_of(moves).filter(|node| view.takes_pods(node) && node.name() == stays.spec.node_name)?;
+
+    let placed: Vec<Placed<'_>> = running().filter_map(|pod| Some((pod, view.node_of(pod)?))).collect();
+    let mut others = view.nodes.iter().filter(|other| other.name() != node.name() && view.takes_pods(other));
+    let is_steady = calm >= EVICTION_DELAY && stays.is_sibling(moves) && stays.is_serving() && moves.is_serving();
+    (is_steady && others.any(|other| placement::fits(moves, other, &placed))).then(|| Chore {
+        request: remove(&removal(moves, Method::Evict), node),
+        text: format!("{} runs both replicas of {}: moving {}", node.name(), deployment.metadata.name, moves.name()),
+    })
+}

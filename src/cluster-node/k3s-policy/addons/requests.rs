@@ -1,0 +1,118 @@
+//! The requests that read and change the add-ons. A change fails if the object has changed since it was read.
+
+use serde_json::{Value, json};
+
+use crate::drain::objects::{Deployment, Metadata};
+use crate::drain::requests::{Chore, FIELD_MANAGER, Request, get};
+
+/// The names of the add-ons' objects.
+pub(super) const COREDNS: &str = "coredns";
+pub(super) const TRAEFIK: &str = "traefik";
+
+const CONFIGS_PATH: &str = "/apis/helm.cattle.io/v1/namespaces/kube-system/helmchartconfigs";
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+
+/// The values for Traefik's chart. The owner may read and edit them, so they explain themselves.
+const TRAEFIK_VALUES: &str = "\
+# node-agent has written these values. Once you change them, it leaves them alone.
+deployment:
+  replicas: 2
+# The replicas share a node only while no other node takes pods.
+topologySpreadConstraints:
+- maxSkew: 1
+  topologyKey: kubernetes.io/hostname
+  whenUnsatisfiable: DoNotSchedule
+  nodeTaintsPolicy: Honor
+  labelSelector:
+    matchLabels:
+      app.kubernetes.io/name: traefik
+# By default Traefik would watch a dead server for 45 s, and send requests to that server's pods meanwhile.
+env:
+- name: HTTP2_READ_IDLE_TIMEOUT_SECONDS
+  value: '2'
+- name: HTTP2_PING_TIMEOUT_SECONDS
+  value: '3'
+";
+
+/// Lists the Deployments of `kube-system`.
+pub fn deployments() -> Request {
+    get("/apis/apps/v1/namespaces/kube-system/deployments")
+}
+
+/// Lists its HelmChartConfigs.
+pub fn chart_configs() -> Request {
+    get(CONFIGS_PATH)
+}
+
+/// Lists its HelmCharts.
+pub fn charts() -> Request {
+    get("/apis/helm.cattle.io/v1/namespaces/kube-system/helmcharts")
+}
+
+/// Lists its HorizontalPodAutoscalers.
+pub fn autoscalers() -> Request {
+    get("/apis/autoscaling/v1/namespaces/kube-system/horizontalpodautoscalers")
+}
+
+/// Lists its pods.
+pub fn pods() -> Request {
+    get("/api/v1/namespaces/kube-system/pods")
+}
+
+/// k3s's constraint also counts nodes that are cordoned or dead, and would keep a replica Pending for them.
+pub(super) fn double_coredns(deployment: &Deployment) -> Chore {
+    let mut spec = json!({"replicas": 2});
+    if deployment.spec.template.spec.topology_spread_constraints.iter().any(|it| it.topology_key == HOSTNAME_LABEL) {
+        let constraint = json!({"topologyKey": HOSTNAME_LABEL, "nodeTaintsPolicy": "Honor"});
+        spec["template"] = json!({"spec": {"topologySpreadConstraints": [constraint]}});
+    }
+
+    let request = patch("deployment", "strategic", &deployment.metadata, &spec);
+    Chore { request, text: "several nodes can run CoreDNS: giving it two replicas".to_owned() }
+}
+
+pub(super) fn halve_coredns(deployment: &Deployment) -> Chore {
+    let request = patch("deployment", "strategic", &deployment.metadata, &json!({"replicas": 1}));
+    Chore { request, text: "only one node can run CoreDNS: removing its second replica".to_owned() }
+}
+
+pub(super) fn double_traefik() -> Chore {
+    let config = json!({
+        "apiVersion": "helm.cattle.io/v1",
+        "kind": "HelmChartConfig",
+        "metadata": {"name": TRAEFIK},
+        "spec": {"valuesContent": TRAEFIK_VALUES},
+    });
+    let request = send("create", &format!("{CONFIGS_PATH}?fieldManager={FIELD_MANAGER}"), &config);
+    Chore { request, text: "several nodes can run Traefik: giving it two replicas".to_owned() }
+}
+
+pub(super) fn halve_traefik(config: &Metadata) -> Chore {
+    let options = json!({"preconditions": {"resourceVersion": config.resource_version}});
+    let request = send("delete", &format!("{CONFIGS_PATH}/{TRAEFIK}"), &options);
+    Chore { request, text: "k3s's Traefik needs no second replica: deleting its HelmChartConfig".to_owned() }
+}
+
+pub(super) fn yield_traefik(config: &Metadata) -> Chore {
+    let request = patch("helmchartconfig.helm.cattle.io", "merge", config, &json!({"valuesContent": null}));
+    Chore {
+        request,
+        text: "Traefik's HelmChartConfig has values of the owner: removing those of node-agent".to_owned(),
+    }
+}
+
+fn send(verb: &str, path: &str, body: &Value) -> Request {
+    Request { input: body.to_string(), ..Request::new(&[verb, &format!("--raw={path}"), "--filename=-"]) }
+}
+
+fn patch(kind: &str, style: &str, object: &Metadata, spec: &Value) -> Request {
+    let patch = json!({"metadata": {"resourceVersion": object.resource_version}, "spec": spec});
+    Request::new(&[
+        "patch",
+        &format!("{kind}/{}", object.name),
+        "--namespace=kube-system",
+        &format!("--type={style}"),
+        &format!("--field-manager={FIELD_MANAGER}"),
+        &format!("--patch={patch}"),
+    ])
+}

@@ -1,0 +1,86 @@
+//! The task of `node-agent start` that keeps two replicas of CoreDNS and Traefik. It is apart from the steward, which
+//! must not wait for these requests when a node dies.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use log::debug;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::inspection;
+use super::reader::list;
+use super::steward::{admin, perform, until};
+use crate::installation::enabled_role;
+use crate::kubectl::Kubectl;
+use k3s_policy::Role;
+use k3s_policy::addons::{self, Addons, Schedule};
+use k3s_policy::drain::objects::HelmObject;
+use k3s_policy::drain::requests::{self, Chore, Request};
+use k3s_policy::steward::{REST_INTERVAL, URGENT_INTERVAL};
+use node::Paths;
+use node::state::config_file;
+
+/// How kubectl begins the error for HTTP status 404.
+const NOT_FOUND: &str = "Error from server (NotFound)";
+
+/// Runs for ever. Any node but a server sleeps.
+pub async fn replicate_addons(paths: Paths) {
+    let (mut schedule, started) = (Schedule::default(), Instant::now());
+    loop {
+        sleep(URGENT_INTERVAL).await;
+        let Some(alive) = inspection::members(&paths).map(|members| members.alive) else { continue };
+        let Some(calm) = schedule.due(started.elapsed(), &alive) else { continue };
+
+        // The task `watch` warns of a configuration that cannot be loaded.
+        let Ok(config) = config_file::load(&paths) else { continue };
+        if enabled_role(&config) != Some(Role::Server) {
+            sleep(REST_INTERVAL).await;
+            continue;
+        }
+
+        // kubectl may take many seconds, and the agent's loop shares this thread.
+        let paths = paths.clone();
+        let looked = spawn_blocking(move || admin(&paths, &config).is_some_and(|kubectl| look(&kubectl, &alive, calm)));
+        let Ok(has_changed) = looked.await else { return };
+        if has_changed {
+            schedule.note_change(started.elapsed());
+        }
+    }
+}
+
+/// Returns whether it has changed the cluster.
+fn look(kubectl: &Kubectl, alive: &BTreeSet<String>, calm: Duration) -> bool {
+    match chores(kubectl, alive, calm) {
+        Ok(chores) => !chores.is_empty() && perform(kubectl, chores),
+        Err(cause) => {
+            debug!("unable to check the replicas of CoreDNS and Traefik: {cause}");
+            false
+        }
+    }
+}
+
+fn chores(kubectl: &Kubectl, alive: &BTreeSet<String>, calm: Duration) -> Result<Vec<Chore>, String> {
+    let mut addons = Addons {
+        deployments: list(kubectl, &addons::deployments(), until())?,
+        configs: helm_objects(kubectl, &addons::chart_configs())?,
+        ..Addons::default()
+    };
+    if addons.are_absent() {
+        return Ok(Vec::new());
+    }
+
+    addons.charts = helm_objects(kubectl, &addons::charts())?;
+    addons.autoscalers = list(kubectl, &addons::autoscalers(), until())?;
+    let nodes = list(kubectl, &requests::nodes(), until())?;
+    let pods = list(kubectl, &addons::pods(), until())?;
+    Ok(addons.chores(nodes, pods, alive, calm))
+}
+
+/// The API lacks these kinds if k3s's Helm controller is disabled.
+fn helm_objects(kubectl: &Kubectl, request: &Request) -> Result<Vec<HelmObject>, String> {
+    match list(kubectl, request, until()) {
+        Err(cause) if cause.starts_with(NOT_FOUND) => Ok(Vec::new()),
+        result => result,
+    }
+}

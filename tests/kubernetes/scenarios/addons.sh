@@ -1,0 +1,71 @@
+# CoreDNS and Traefik get two replicas on different nodes, and keep them through a restart of k3s with newer manifests.
+# With two nodes, a drain leaves no pod Pending and causes no finding, and the replicas part again afterwards. The last
+# node runs one of each. What the owner has set stays when a second node is back.
+#
+# Bed: BED_ADDONS=1
+# shellcheck shell=bash disable=SC2154
+
+coredns=k8s-app=kube-dns traefik=app.kubernetes.io/name=traefik
+
+system() { kube --namespace=kube-system "$@"; }
+run_on() { [[ $(replicas "$coredns") == "$1" && $(replicas "$traefik") == "$1" ]]; }
+where() { because "the pods are: $(system get pods -o wide)"; }
+both_are_spread() { { eventually 240 are_apart "$coredns" && eventually 120 are_apart "$traefik"; } || where; }
+
+# A server looks soon after the start of its node-agent, and otherwise perhaps only after ten minutes.
+hasten() { on 1 initctl restart node-agent; }
+changes() { grep -cE 'CoreDNS|Traefik' <<<"$(on 1 initctl logs node-agent)"; }
+
+is_newer() { [ "$(system get pods -l "$1" -o 'jsonpath={.items[*].metadata.annotations.release}')" = 'newer newer' ]; }
+
+# Neither Deployment needs a repair by the server.
+an_upgrade_keeps_them() {
+    local before files=$LAB_STATE/node1/rancher/lib/k3s/data/parts/node
+    before=$(changes)
+    sed -i 's/^    metadata: {labels: /    metadata: {annotations: {release: newer}, labels: /' "$files"/{addons/coredns,chart/traefik}.yaml
+    on 1 initctl restart k3s --wait=300 && eventually 180 is_newer "$coredns" && eventually 120 is_newer "$traefik" || where || return
+    [ "$(changes)" = "$before" ] || because "the server has had to repair them" || return
+    hasten && both_are_spread
+}
+
+# `delete_node K` takes an agent out of Kubernetes, until its k3s starts again.
+delete_node() { on "$1" initctl stop k3s --wait=200 && kube delete node "node$1"; }
+
+two_nodes() { delete_node 3 && hasten && { eventually 240 run_on 'node1 node2' || where; }; }
+
+a_drain_leaves_none_pending() {
+    on 2 initctl stop k3s-node --wait=150 && eventually 120 run_on 'node1 node1' || where || return
+    ! says 1 status 'coredns|traefik'
+}
+
+they_part_again() { on 2 initctl start k3s-node && hasten && { eventually 240 run_on 'node1 node2' || where; }; }
+
+one_node_runs_one() { delete_node 2 && hasten && { eventually 240 run_on node1 || where; }; }
+
+configure_traefik() {
+    system apply -f - <<'END'
+apiVersion: helm.cattle.io/v1
+kind: HelmChartConfig
+metadata: {name: traefik}
+spec: {valuesContent: 'deployment: {replicas: 1}'}
+END
+}
+
+# A server decides on both in one look, so the one that it changes shows that it has left the other alone.
+the_owners_config_stays() {
+    configure_traefik && on 2 initctl start k3s k3s-node --wait=300 && hasten && eventually 240 are_apart "$coredns" || where || return
+    [ "$(system get helmchartconfig traefik -o 'jsonpath={.spec.valuesContent}')" = 'deployment: {replicas: 1}' ]
+}
+
+the_owners_scale_stays() {
+    system scale deployment coredns --replicas=1 && system delete helmchartconfig traefik && hasten || return
+    eventually 240 are_apart "$traefik" || where || return
+    [ "$(system get deployment coredns -o 'jsonpath={.spec.replicas}')" = 1 ]
+}
+
+node3_is_back() { on 3 initctl start k3s k3s-node --wait=300 && eventually 120 is_ready 3; }
+
+for step in both_are_spread an_upgrade_keeps_them two_nodes a_drain_leaves_none_pending they_part_again one_node_runs_one \
+    the_owners_config_stays the_owners_scale_stays node3_is_back; do
+    [ "$failed" != 0 ] || check "addons-${step//_/-}" "$step"
+done
