@@ -22,9 +22,9 @@ x-node: &node
   pids_limit: -1
   # A node returns after its own `reboot`, and after that of the host. `docker stop` keeps it off.
   restart: unless-stopped
-  # What a node needs to drain itself and stop its pods; 9 s would be PID 1's own limit in a container.
-  stop_grace_period: 105s
-  command: ["--budget", "100s"]
+  # A node drains itself, and gives its pods their grace periods; 9 s would be PID 1's own limit in a container.
+  stop_grace_period: 3605s
+  command: ["--budget", "1h"]
   healthcheck:
     test: ["CMD-SHELL", "initctl status && node-agent status --check"]
     interval: 5s

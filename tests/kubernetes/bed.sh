@@ -65,7 +65,7 @@ bed_up() {
         bed_lay "$LAB_STATE/node$k/rancher/lib/k3s/data/parts" || return
         # On a busy machine the replacement of a pod may need more than the 45 s of a drain to start.
         mkdir -p "$LAB_STATE/node$k/etc/units.d"
-        printf '[unit.k3s-node]\nstop-timeout = "150s"\n' >"$LAB_STATE/node$k/etc/units.d/bed.toml"
+        printf '[unit.k3s-node]\nenv = { CLUSTEROS_DRAIN_TIMEOUT = "150s" }\n' >"$LAB_STATE/node$k/etc/units.d/bed.toml"
         bed_knob "$k" private-sysctls
         [ -e /sys/fs/cgroup/cgroup.controllers ] || bed_knob "$k" NODE_K3S_IGNORE=cgroup-v2
         if [ "$servers" != 1 ] && [ "$k" -le "$servers" ]; then bed_knob "$k" NODE_ROLES=server; fi

@@ -57,6 +57,7 @@ fn real_fault(kind: &Kind) -> (&'static str, &str) {
         Kind::Install => ("boot/install.sh", "take the stick out"),
         Kind::KernelArguments => ("boot/rollback.sh", "is not in force"),
         Kind::PodFiles => ("boot/volumes.sh", "which is in memory"),
+        Kind::PodStop => ("kubernetes/scenarios/grace-periods.sh", kind.word()),
         Kind::Disk => ("boot/faults.sh", "runs from memory"),
         Kind::Network => ("boot/lease.sh", "no DHCP server answers"),
         Kind::DataDisks => ("boot/data.sh", "unable to mount /srv/late"),

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use clusteros_init::cluster::k3s::stop_budget::{DRAIN_STOP_TIMEOUT, FULL_BUDGET, PODS_STOP_TIMEOUT};
 use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::unit::parser::parse_table;
 
@@ -17,6 +18,16 @@ fn it_is_good() {
     let name = |id: clusteros_init::unit::UnitId| table.units[id.index()].name.as_str();
     let order: Vec<&str> = table.order().into_iter().map(name).collect();
     assert_eq!(order, ["identity", "wg0", "gossip", "node-agent", "k3s-pods", "k3s", "k3s-node"]);
+}
+
+/// PID 1 gives each of the two units at most half of the budget that is left.
+#[test]
+fn the_full_budget_covers_the_grace_periods_of_pods() {
+    let table = parse_table(&[("units.toml".to_owned(), text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
+    let timeout = |name: &str| table.units.iter().find(|unit| unit.name == name).expect(name).stop_timeout;
+
+    assert_eq!([timeout("k3s-node"), timeout("k3s-pods")], [DRAIN_STOP_TIMEOUT, PODS_STOP_TIMEOUT]);
+    assert!(timeout("k3s-node") + timeout("k3s") + 2 * timeout("k3s-pods") <= FULL_BUDGET);
 }
 
 /// `gossipd` does not need the cluster key.

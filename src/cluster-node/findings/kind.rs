@@ -103,6 +103,8 @@ kinds! {
     Upgrade = "upgrade",
     /// The node cannot run pods.
     K3s = "k3s",
+    /// A stop has killed pods, or would have too little time for them.
+    PodStop = "pod_stop",
     /// Certificates of k3s expire.
     Certificates = "certificates",
     /// The node cannot hold the virtual IP.

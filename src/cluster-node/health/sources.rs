@@ -29,6 +29,8 @@ const SOURCES: &[Source] = &[
     k3s::restart_findings,
     k3s::split_findings,
     k3s::leaked_token_findings,
+    k3s::killed_pod_findings,
+    k3s::grace_period_findings,
     virtual_ip,
     removals,
 ];

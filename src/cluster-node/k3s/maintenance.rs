@@ -93,7 +93,9 @@ pub fn reasons(paths: &Paths) -> Vec<Reason> {
 pub fn answer(paths: &Paths, request: &Request, is_upgrading: bool) -> Option<Answer> {
     let own = Node::load(paths).ok()?;
     Some(Answer {
-        is_busy: is_upgrading || appliance_status::read(paths).is_some_and(|status| status.may_roll_back()),
+        is_busy: is_upgrading
+            || supervisor::is_shutting_down()
+            || appliance_status::read(paths).is_some_and(|status| status.may_roll_back()),
         is_k3s_down: supervisor::state("k3s").is_some_and(|state| state != ActiveState::Active),
         failed: restart::failed(paths, &own.config),
         ..with_register(paths, |register, now| register.handle(&own.name, now, request))

@@ -194,7 +194,7 @@ impl<'a> Server<'a> {
                 hand_over(&removal.id);
                 let kubectl = Kubectl { node: name, ..self.kubectl.clone() };
                 let client = Client::new(self.paths, &kubectl, Cordoner::Coordinator);
-                let (outcome, _) = client.drain(Purpose::Removal, DRAIN_TIMEOUT, |_| ());
+                let (outcome, _) = client.drain(Purpose::Removal, DRAIN_TIMEOUT, DRAIN_TIMEOUT, |_| ());
                 // Without the Node, a StatefulSet would replace a pod that is still terminating.
                 let has_succeeded = outcome.allows_reboot() && outcome.terminating.is_empty();
                 let text = outcome.text(&kubectl.node);

@@ -132,9 +132,14 @@ pub fn start_unless_up(unit: &str) {
     }
 }
 
-/// Asks PID 1 to reboot the machine.
+/// Whether a shutdown is in progress.
+pub fn is_shutting_down() -> bool {
+    status().is_some_and(|status| status.goal.is_some())
+}
+
+/// Asks PID 1 to reboot the machine, unless it shuts down already: a second request would kill the pods that still stop.
 pub fn reboot() -> Result<(), Error> {
-    run(&mut initctl(INITCTL, &["reboot"]))
+    if is_shutting_down() { Ok(()) } else { run(&mut initctl(INITCTL, &["reboot"])) }
 }
 
 /// What [`request`] asks for.

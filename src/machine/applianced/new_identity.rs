@@ -19,6 +19,9 @@ use node::supervisor::{self, Request};
 use node::{Failure, Paths, print_text, random};
 use units::unit::Goal;
 
+/// k3s stops first, and then the pods get their grace periods.
+const STOP_TIMEOUT_SECS: u32 = 25 * 60;
+
 /// The generated host name. The boot generates another if the file is missing.
 pub const NAME_FILE: &str = "/var/lib/cluster-os/name";
 
@@ -44,7 +47,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
     let new = Identity::from_seed(&seed);
     // A running k3s would write its files again. PID 1 stops k3s before its pods.
     if appliance_status::read(paths).is_some_and(|status| status.runs_k3s)
-        && supervisor::request(Request::StopAndWait(60), &["k3s", "k3s-pods"]).is_err()
+        && supervisor::request(Request::StopAndWait(STOP_TIMEOUT_SECS), &["k3s", "k3s-pods"]).is_err()
     {
         return Err(refused("k3s does not stop; see 'initctl status k3s-pods', and repeat the command".to_owned()));
     }

@@ -4,7 +4,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::SignalFd;
@@ -13,6 +13,8 @@ use base::logging::reason;
 use node::Failure;
 use node::supervisor::{self, Ping};
 use sys::poll::Wait;
+use units::control::status::UnitStatus;
+use units::unit::UnitState;
 
 const DEVICE: &str = "/dev/watchdog";
 
@@ -24,6 +26,7 @@ const MAGIC_CLOSE: &[u8] = b"V";
 
 const FEED_INTERVAL: Duration = Duration::from_secs(10);
 const TABLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn open() -> io::Result<File> {
     OpenOptions::new().write(true).open(DEVICE)
@@ -33,7 +36,8 @@ fn failure(error: &io::Error) -> Failure {
     Failure::internal(format!("unable to use {DEVICE}: {}; if it is armed, it resets the machine", reason(error)))
 }
 
-/// Feeds the watchdog until SIGTERM. At a shutdown it stays armed, in case that hangs, too.
+/// Feeds the watchdog until SIGTERM, and in a shutdown until the other units have stopped. It then stays armed, in case
+/// the rest of the shutdown hangs.
 pub fn run() -> Result<(), Failure> {
     feed().map_err(|error| failure(&error))
 }
@@ -51,12 +55,32 @@ fn feed() -> io::Result<()> {
         wait.add(signals.as_raw_fd());
         wait.sleep(Some(FEED_INTERVAL))?;
         if wait.ready(signals.as_raw_fd()) {
-            return if fs::exists(DISARM_FILE)? { device.write_all(MAGIC_CLOSE) } else { Ok(()) };
+            return if fs::exists(DISARM_FILE)? { device.write_all(MAGIC_CLOSE) } else { outlast_units(device) };
         }
         if ping.is_some_and(|ping| ping.is_answered()) {
             device.write_all(b".")?;
         }
     }
+}
+
+/// Pods, or a unit with a long `stop-timeout`, may need more time than the watchdog allows.
+fn outlast_units(mut device: File) -> io::Result<()> {
+    let stops = |unit: &UnitStatus| unit.name != "watchdog" && unit.state == UnitState::Stopping;
+    // The file may still be from before the shutdown.
+    let mut status = supervisor::fresh_status();
+    let (mut ping, mut sent) = (Ping::send(), Instant::now());
+
+    while status.is_some_and(|status| status.goal.is_some() && status.units.iter().any(stops)) {
+        if ping.take_if(|ping| ping.is_answered()).is_some() {
+            device.write_all(b".")?;
+        }
+        if sent.elapsed() >= FEED_INTERVAL {
+            (ping, sent) = (Ping::send(), Instant::now());
+        }
+        std::thread::sleep(SHUTDOWN_POLL_INTERVAL);
+        status = supervisor::status();
+    }
+    Ok(())
 }
 
 /// The unit's `stop` command. It tells the feeder to switch the watchdog off, unless the machine shuts down.

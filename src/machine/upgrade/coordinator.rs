@@ -11,6 +11,8 @@ use base::text::printable;
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Timeout for a node to reboot and become healthy.
 pub const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// How long a node may take for its drain and its shutdown, if its pods use their grace periods.
+pub const MAX_STOP_TIME: Duration = Duration::from_secs(60 * 60);
 /// Timeout for a node to download, verify and install the image.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// The answer to a request to install may be lost. The request is idempotent.
@@ -67,6 +69,8 @@ pub struct Coordinator {
     step: Step,
     /// When the install, the drain or the reboot of that node began.
     since: Duration,
+    /// For how long after that the node has answered that it is still stopping.
+    stop_time: Duration,
     has_shown_drain: bool,
     lines: Vec<String>,
     cause: Option<String>,
@@ -95,6 +99,7 @@ impl Coordinator {
             at: 0,
             step,
             since: now,
+            stop_time: Duration::ZERO,
             has_shown_drain: false,
             lines,
             cause: None,
@@ -176,8 +181,11 @@ impl Coordinator {
                 Ok(Action::Ask(node, RemoteAction::Report))
             }
             Step::Rebooting => {
+                if report.as_ref().is_some_and(|report| report.phase == Phase::Restarting) {
+                    self.stop_time = now.saturating_sub(self.since).min(MAX_STOP_TIME);
+                }
                 let progress = report.map(|report| self.reboot_progress(now, target, &report));
-                if !self.is_done(now, progress, DRAIN_TIMEOUT + REBOOT_TIMEOUT)? {
+                if !self.is_done(now, progress, self.stop_time.max(DRAIN_TIMEOUT) + REBOOT_TIMEOUT)? {
                     return Ok(Action::Poll(node));
                 }
                 self.step = Step::Uncordoning;
@@ -197,7 +205,7 @@ impl Coordinator {
     }
 
     fn request_reboot(&mut self, now: Duration, node: String) -> Action {
-        (self.step, self.since) = (Step::RebootRequested, now);
+        (self.step, self.since, self.stop_time) = (Step::RebootRequested, now, Duration::ZERO);
         Action::Ask(node, RemoteAction::Restart)
     }
 
@@ -389,6 +397,21 @@ mod tests {
             }
             assert_eq!(rollout.seconds - began, minutes * 60);
             assert!(rollout.failure().starts_with(&format!("a: after {minutes} min it does not answer")));
+        }
+    }
+
+    #[test]
+    fn the_time_for_the_reboot_begins_when_the_pods_have_stopped() {
+        for (stop_minutes, minutes) in [(1, 20), (25, 40), (999, 75)] {
+            let mut rollout = Rollout::new(false, false);
+            rollout.install("a");
+            let began = rollout.seconds;
+            while !matches!(rollout.action, Action::End(_)) {
+                let is_stopping = rollout.seconds - began < stop_minutes * 60;
+                let event = if is_stopping { phase(Phase::Restarting) } else { Event::Answer(None) };
+                rollout.reply(rollout.action.clone(), event);
+            }
+            assert_eq!(rollout.seconds - began, minutes * 60);
         }
     }
 

@@ -3,9 +3,12 @@
 # shellcheck shell=bash disable=SC2154
 
 # `stubborn_workloads K` creates a DaemonSet without a preStop hook, and a StatefulSet on node K. Its pod needs longer
-# than a drain, and mounts a file of the host.
+# than a drain, and mounts a file of the host. The agent's drain may not wait for it, as with a short budget.
 stubborn_workloads() {
-    rm -f "$LAB_STATE/node$1/etc/units.d/bed.toml" && on "$1" initctl reload && kube cordon "node$((3 - $1))" node3 || return
+    local table=$LAB_STATE/node$1/etc/units.d/bed.toml
+    rm -f "$table"
+    [ "$1" = 1 ] || printf '[unit.k3s-node]\nstop-timeout = "45s"\n' >"$table"
+    on "$1" initctl reload && kube cordon "node$((3 - $1))" node3 || return
     kube apply -f - <<'END' || return
 apiVersion: apps/v1
 kind: DaemonSet

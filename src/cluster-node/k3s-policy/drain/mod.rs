@@ -13,6 +13,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::stop_budget::MAX_GRACE_PERIOD;
 use objects::{Claim, Node, Pod, Volume};
 use outcome::{Fate, Obstacle, Outcome};
 use placement::Placed;
@@ -25,6 +26,8 @@ const API_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_SHUTDOWN_FAILURES: usize = 3;
 /// How long the drain waits for replacements after the last evicted pod has ended.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long after a grace period kubelet may take to kill the pod, and to report that.
+const KILL_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a node is drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,15 +35,19 @@ pub enum Purpose {
     /// It shuts down, whatever the outcome. A pod whose eviction is still refused in the last quarter of the time is
     /// deleted: it ends anyway, and its controller would otherwise wait five minutes before replacing it.
     Shutdown,
-    /// It shuts down, and the API ends with it. A StatefulSet replaces a pod only once the API knows of its end. So such
-    /// a pod is deleted after the first quarter of the time, and killed if it still runs in the last eighth.
-    ApiShutdown,
     /// It keeps running.
     Maintenance,
     /// It reboots if the outcome allows that. So PodDisruptionBudgets must also allow the end of the pods that stay.
     Upgrade,
     /// It leaves the cluster. The pods that cannot move are evicted, too, or they would run beside their replacements.
     Removal,
+}
+
+impl Purpose {
+    /// Whether the node stops after the drain, which therefore waits for the pods that it has evicted.
+    fn awaits_grace_periods(self) -> bool {
+        matches!(self, Purpose::Shutdown | Purpose::Upgrade)
+    }
 }
 
 /// The cluster at one moment.
@@ -85,6 +92,15 @@ pub struct Removal {
     name: String,
     uid: String,
     method: Method,
+    /// Replaces the grace period of the pod.
+    grace_period: Option<Duration>,
+}
+
+impl Removal {
+    /// `NAMESPACE/NAME` of the pod, unless this is a dry run.
+    pub fn removed_pod(&self) -> Option<String> {
+        (self.method != Method::DryRun).then(|| format!("{}/{}", self.namespace, self.name))
+    }
 }
 
 /// What the caller does next. It answers each action but the last with an [`Event`].
@@ -98,8 +114,6 @@ pub enum Action {
     ReadVolumes(Vec<Claim>),
     /// Removes these pods of this node.
     Remove(Box<Node>, Vec<Removal>),
-    /// Kills the processes of these pods, which are given as names by uid. kubelet reports their end.
-    Kill(BTreeMap<String, String>),
     /// Reports the outcome. The node stays cordoned.
     Finish(Outcome),
 }
@@ -115,8 +129,6 @@ pub enum Event {
     VolumesRead(Vec<(Claim, Result<Volume, String>)>),
     /// Of [`Action::Remove`].
     Removed(Vec<(Removal, Result<(), String>)>),
-    /// Of [`Action::Kill`].
-    Killed,
 }
 
 /// What the drain wants for a pod that still runs on the node.
@@ -147,10 +159,6 @@ struct Tracked {
 }
 
 impl Tracked {
-    fn holds_up_replacement(&self) -> bool {
-        self.verdict == Verdict::Move && self.pod.is_controlled_by("StatefulSet")
-    }
-
     fn is_cleared_for_reboot(&self) -> bool {
         self.asked == Some(Method::DryRun) && self.refusal.is_none()
     }
@@ -161,7 +169,13 @@ impl Tracked {
 pub struct Drain {
     node: String,
     purpose: Purpose,
+    /// The time for moving the pods.
     within: Duration,
+    /// When the drain ends. Pods that use their grace period move it from `within` towards `limit`.
+    deadline: Duration,
+    limit: Duration,
+    /// When each pod began to terminate, as far as this drain has seen, by uid.
+    terminating_since: BTreeMap<String, Duration>,
     view: View,
     /// The uids of the pods in the first view. Only other pods can be replacements.
     initial: Option<BTreeSet<String>>,
@@ -176,12 +190,16 @@ pub struct Drain {
 }
 
 impl Drain {
-    /// Begins a drain of `node` that ends after `within` at the latest. Returns it with its first action.
-    pub fn start(node: &str, purpose: Purpose, within: Duration) -> (Drain, Action) {
+    /// Begins a drain of `node`, and returns it with its first action. It ends after `within` at the latest. Before a stop
+    /// of the node, pods that use their grace period may prolong it to `limit`.
+    pub fn start(node: &str, purpose: Purpose, within: Duration, limit: Duration) -> (Drain, Action) {
         let drain = Drain {
             node: node.to_owned(),
             purpose,
             within,
+            deadline: within,
+            limit: if purpose.awaits_grace_periods() { limit.max(within) } else { within },
+            terminating_since: BTreeMap::new(),
             view: View::default(),
             initial: None,
             tracked: BTreeMap::new(),
@@ -193,6 +211,11 @@ impl Drain {
         (drain, Action::Observe(Duration::ZERO))
     }
 
+    /// When the present action has to be done.
+    pub fn deadline(&self) -> Duration {
+        self.deadline
+    }
+
     /// Handles the result of the last action, and returns the next one.
     pub fn handle(&mut self, now: Duration, event: Event) -> Action {
         match event {
@@ -200,7 +223,6 @@ impl Drain {
             Event::Observed(Ok(view)) => self.observed(now, view),
             // Of two nodes that stop at once, at least one sees the other's cordon in this second view.
             Event::Cordoned(Ok(())) => self.observe(now, Duration::ZERO),
-            Event::Killed => self.observe(now, POLL_INTERVAL),
             Event::VolumesRead(volumes) => {
                 self.volumes.extend(volumes);
                 self.decide(now)
@@ -210,9 +232,12 @@ impl Drain {
                     let Some(tracked) = self.tracked.get_mut(&removal.uid) else { continue };
                     tracked.is_removed = result.is_ok() && removal.method != Method::DryRun;
                     // The deadline cuts the last request short, and its error would hide a budget's refusal.
-                    let earlier = tracked.refusal.take().filter(|_| now >= self.within);
+                    let earlier = tracked.refusal.take().filter(|_| now >= self.deadline);
                     tracked.refusal = result.err().map(|cause| earlier.unwrap_or(cause));
                     tracked.asked = Some(removal.method);
+                    if tracked.is_removed {
+                        self.terminating_since.entry(removal.uid).or_insert(now);
+                    }
                 }
                 self.observe(now, POLL_INTERVAL)
             }
@@ -220,8 +245,9 @@ impl Drain {
     }
 
     /// Begins the next round, if there is time for one.
-    fn observe(&self, now: Duration, pause: Duration) -> Action {
-        if now + pause < self.within {
+    fn observe(&mut self, now: Duration, pause: Duration) -> Action {
+        self.extend(now);
+        if now + pause < self.deadline {
             return Action::Observe(pause);
         }
         // The deadline cuts the last request short, which says nothing about the API.
@@ -234,9 +260,7 @@ impl Drain {
         self.failures.push(cause.clone());
         let lasts = now.saturating_sub(self.last_success.unwrap_or_default());
         let gives_up = match self.purpose {
-            Purpose::Shutdown | Purpose::ApiShutdown => {
-                self.failures.len() >= MAX_SHUTDOWN_FAILURES || lasts >= self.within / 3
-            }
+            Purpose::Shutdown => self.failures.len() >= MAX_SHUTDOWN_FAILURES || lasts >= self.within / 3,
             Purpose::Maintenance | Purpose::Upgrade | Purpose::Removal => lasts >= API_TIMEOUT,
         };
         if gives_up { Action::Finish(self.outcome(Some(cause))) } else { self.observe(now, POLL_INTERVAL) }
@@ -287,7 +311,7 @@ impl Drain {
         }
         self.failures.clear();
         self.last_success = Some(now);
-        self.track();
+        self.track(now);
         self.volumes.retain(|_, volume| volume.is_ok());
         let claims = self.tracked.values().filter(|tracked| !tracked.is_removed).flat_map(|it| it.pod.claims());
         let unknown: BTreeSet<Claim> = claims.filter(|claim| !self.volumes.contains_key(claim)).collect();
@@ -297,8 +321,13 @@ impl Drain {
         Action::ReadVolumes(unknown.into_iter().collect())
     }
 
-    /// Updates `tracked` from the view.
-    fn track(&mut self) {
+    /// Updates `tracked` and `terminating_since` from the view.
+    fn track(&mut self, now: Duration) {
+        let terminating = self.residents().filter(|pod| pod.is_terminating());
+        for uid in terminating.map(|pod| pod.metadata.uid.clone()).collect::<Vec<_>>() {
+            self.terminating_since.entry(uid).or_insert(now);
+        }
+
         let running = self.residents().filter(|pod| !pod.is_terminating());
         let running: BTreeMap<String, Pod> = running.map(|pod| (pod.metadata.uid.clone(), pod.clone())).collect();
         self.tracked.retain(|uid, tracked| {
@@ -325,16 +354,8 @@ impl Drain {
             tracked.verdict = if is_left && self.purpose == Purpose::Removal { Verdict::Withdraw } else { verdict };
         }
         let present = || self.tracked.values().filter(|tracked| !tracked.is_removed);
-        let is_late = |tracked: &Tracked| match self.purpose {
-            Purpose::ApiShutdown if tracked.holds_up_replacement() => now >= self.within / 4,
-            Purpose::Shutdown | Purpose::ApiShutdown => now >= self.within * 3 / 4,
-            Purpose::Maintenance | Purpose::Upgrade | Purpose::Removal => false,
-        };
         let leaving = present().filter(|tracked| matches!(tracked.verdict, Verdict::Move | Verdict::Withdraw));
-        let method = |tracked: &Tracked| {
-            if is_late(tracked) && tracked.refusal.is_some() { Method::Delete } else { Method::Evict }
-        };
-        let mut removals: Vec<Removal> = leaving.map(|tracked| removal(&tracked.pod, method(tracked))).collect();
+        let mut removals: Vec<Removal> = leaving.map(|tracked| self.removal(now, tracked)).collect();
         let is_empty = present().all(|tracked| matches!(tracked.verdict, Verdict::Stay(_)))
             && !self.residents().any(Pod::is_terminating);
         let since = if is_empty { self.empty_since.unwrap_or(now) } else { now };
@@ -344,22 +365,37 @@ impl Drain {
             removals.extend(unchecked.map(|tracked| removal(&tracked.pod, Method::DryRun)));
         }
         self.empty_since = is_empty.then_some(since);
-        let overdue = self.overdue(now);
+        self.extend(now);
         match self.own() {
             _ if removals.is_empty() && is_settled => Action::Finish(self.outcome(None)),
-            Some(own) if !removals.is_empty() && now < self.within => Action::Remove(Box::new(own.clone()), removals),
-            _ if !overdue.is_empty() => Action::Kill(overdue),
+            Some(own) if !removals.is_empty() && now < self.deadline => Action::Remove(Box::new(own.clone()), removals),
             _ => self.observe(now, POLL_INTERVAL),
         }
     }
 
-    /// The terminating pods that have to end now, so that their replacements start before the API stops.
-    fn overdue(&self, now: Duration) -> BTreeMap<String, String> {
-        let is_time =
-            self.purpose == Purpose::ApiShutdown && now >= self.within * 7 / 8 && self.targets().next().is_some();
-        let holds_up = |pod: &&Pod| self.tracked.get(&pod.metadata.uid).is_some_and(Tracked::holds_up_replacement);
-        let pods = self.residents().filter(|pod| is_time && pod.is_terminating()).filter(holds_up);
-        pods.map(|pod| (pod.metadata.uid.clone(), pod.name())).collect()
+    fn removal(&self, now: Duration, tracked: &Tracked) -> Removal {
+        let is_forced = self.purpose == Purpose::Shutdown && now >= self.within * 3 / 4 && tracked.refusal.is_some();
+        let removal = removal(&tracked.pod, if is_forced { Method::Delete } else { Method::Evict });
+
+        let is_capped = self.purpose.awaits_grace_periods() && tracked.pod.grace_period() > MAX_GRACE_PERIOD;
+        Removal { grace_period: is_capped.then_some(MAX_GRACE_PERIOD), ..removal }
+    }
+
+    /// Postpones the deadline while a pod uses its grace period. If k3s stopped now, the pod would get its hook and its
+    /// signal a second time. And a StatefulSet starts a replacement only after the pod's end, which takes the API.
+    fn extend(&mut self, now: Duration) {
+        let is_late = now + POLL_INTERVAL >= self.within;
+        let is_awaited = |pod: &&Pod| is_late || pod.is_controlled_by("StatefulSet");
+        // A pod may also be Terminating because of a finalizer, or of a kubelet that hangs.
+        let is_stopping = |pod: &Pod| {
+            let time = pod.grace_period().min(MAX_GRACE_PERIOD) + KILL_REPORT_TIMEOUT;
+            let since = self.terminating_since.get(&pod.metadata.uid);
+            pod.has_running_container() && since.is_some_and(|since| now < *since + time)
+        };
+
+        if self.residents().filter(is_awaited).any(is_stopping) {
+            self.deadline = self.deadline.max(now + REPLACEMENT_TIMEOUT).min(self.limit);
+        }
     }
 
     /// Judges each pod that has not been removed. Returns the verdicts by uid.
@@ -501,5 +537,5 @@ impl Drain {
 
 pub(super) fn removal(pod: &Pod, method: Method) -> Removal {
     let objects::Metadata { namespace, name, uid, .. } = &pod.metadata;
-    Removal { namespace: namespace.clone(), name: name.clone(), uid: uid.clone(), method }
+    Removal { namespace: namespace.clone(), name: name.clone(), uid: uid.clone(), method, grace_period: None }
 }

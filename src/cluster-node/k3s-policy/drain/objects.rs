@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -62,6 +63,7 @@ objects! {
         resource_version: String,
         creation_timestamp: String,
         deletion_timestamp: Option<String>,
+        deletion_grace_period_seconds: Option<u64>,
         labels: Map,
         annotations: Map,
         owner_references: Vec<Owner>,
@@ -122,6 +124,7 @@ objects! {
         containers: Vec<Container>,
         init_containers: Vec<Container>,
         volumes: Vec<PodVolume>,
+        termination_grace_period_seconds: Option<u64>,
         restart_policy: String,
     }
     /// `PodStatus`.
@@ -423,6 +426,17 @@ impl Pod {
 
     pub(crate) fn is_finished(&self) -> bool {
         matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
+    }
+
+    /// The grace period of its deletion, or else the one that it asks for.
+    pub(crate) fn grace_period(&self) -> Duration {
+        let seconds = self.metadata.deletion_grace_period_seconds.or(self.spec.termination_grace_period_seconds);
+        seconds.map_or(Duration::ZERO, Duration::from_secs)
+    }
+
+    pub(crate) fn has_running_container(&self) -> bool {
+        let mut all = self.status.container_statuses.iter().chain(&self.status.init_container_statuses);
+        all.any(|container| container.state.running.is_some())
     }
 
     pub(crate) fn is_terminating(&self) -> bool {

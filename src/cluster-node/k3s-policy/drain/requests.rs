@@ -184,10 +184,12 @@ pub fn release(node: &Node, uncordon: bool) -> Option<Request> {
 
 /// Evicts or deletes a pod of `node`.
 pub fn remove(removal: &Removal, node: &Node) -> Request {
-    let Removal { namespace, name, uid, method } = removal;
+    let Removal { namespace, name, uid, method, grace_period } = removal;
+    let seconds = grace_period.map(|time| time.as_secs());
     let path = format!("--raw=/api/v1/namespaces/{namespace}/pods/{name}");
     if *method == Method::Delete {
-        return Request::new(&["delete", &path]);
+        let query = seconds.map(|seconds| format!("?gracePeriodSeconds={seconds}")).unwrap_or_default();
+        return Request::new(&["delete", &(path + &query)]);
     }
     // The API is at least as new as kubelet.
     let is_old = Version::parse(&node.status.node_info.kubelet_version).is_some_and(|it| it.minor < POLICY_V1_MINOR);
@@ -196,7 +198,7 @@ pub fn remove(removal: &Removal, node: &Node) -> Request {
         "kind": "Eviction",
         "metadata": {"namespace": namespace, "name": name},
         // A StatefulSet gives the replacement the same name.
-        "deleteOptions": {"preconditions": {"uid": uid}},
+        "deleteOptions": {"preconditions": {"uid": uid}, "gracePeriodSeconds": seconds},
     });
     let query = if *method == Method::DryRun { "?dryRun=All" } else { "" };
     let arguments = vec!["create".to_owned(), format!("{path}/eviction{query}"), "--filename=-".to_owned()];

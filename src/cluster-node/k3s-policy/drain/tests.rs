@@ -63,6 +63,12 @@ struct World {
     /// When the API fails. A write in the first second is performed, and its answer is lost.
     outage: std::ops::Range<u64>,
     hides_other_pods: bool,
+    /// The grace period of all pods.
+    grace_secs: u64,
+    /// The time to which grace periods may prolong a drain.
+    limit_secs: u64,
+    /// Whether the containers of a terminating pod have exited already.
+    has_finalizers: bool,
     /// The number of pods that were deleted in place of an eviction.
     deletions: usize,
     /// The apps that had no serving pod after a removal.
@@ -76,7 +82,8 @@ fn app(kind: Kind) -> App {
 impl World {
     /// `apps` has each workload with the nodes of its pods.
     fn new(others: &[State], apps: &[(App, &[usize])]) -> World {
-        let mut world = World { nodes: [&[State::Up], others].concat(), ..World::default() };
+        let mut world =
+            World { nodes: [&[State::Up], others].concat(), grace_secs: 3600, limit_secs: 718, ..World::default() };
         for (number, (app, nodes)) in apps.iter().enumerate() {
             world.apps.push(*app);
             world.pods.extend(nodes.iter().map(|node| Pod {
@@ -120,6 +127,7 @@ impl World {
                 _ => json!({}),
             };
             spec["nodeName"] = pod.node.map_or("", |node| NAMES[node]).into();
+            spec["terminationGracePeriodSeconds"] = self.grace_secs.into();
             let owner = match kind {
                 Kind::Daemon => "DaemonSet",
                 Kind::Stateful => "StatefulSet",
@@ -130,7 +138,11 @@ impl World {
                 "deletionTimestamp": pod.gone_at.map(|_| "2026-01-01T00:00:00Z"),
                 "ownerReferences": [{"kind": owner, "uid": pod.app.to_string(), "controller": kind != Kind::Bare}],
             });
-            let status = json!({"conditions": ready(pod.node.is_some() && pod.ready_at <= self.now)});
+            let state = if self.has_finalizers && pod.gone_at.is_some() { "terminated" } else { "running" };
+            let status = json!({
+                "conditions": ready(pod.node.is_some() && pod.ready_at <= self.now),
+                "containerStatuses": [{"state": {state: {}}}],
+            });
             from_value(json!({"metadata": metadata, "spec": spec, "status": status}))
         };
         let is_listed = |(_, pod): &(usize, &Pod)| {
@@ -162,7 +174,8 @@ impl World {
         let target = self.nodes.iter().position(|state| *state == State::Up);
         assert!(target.is_some(), "no node can take {removal:?} in {self:?}");
         self.deletions += usize::from(removal.method == Method::Delete);
-        self.pods[uid].gone_at = Some(now + app.stop_time);
+        self.pods[uid].gone_at =
+            Some(now + app.stop_time.min(removal.grace_period.map_or(u64::MAX, |it| it.as_secs())));
         let node = target.filter(|_| matches!(app.kind, Kind::Plain | Kind::Stateful | Kind::SharedClaim));
         self.pods.push(Pod { app: number, node, ready_at: now + app.start_time, gone_at: None });
         if self.serving(number) == 0 {
@@ -187,7 +200,9 @@ impl World {
     /// Runs a drain. Returns `None` if it is interrupted after `steps` actions.
     fn drain_for(&mut self, purpose: Purpose, within: u64, steps: usize) -> Option<Outcome> {
         let started = self.now;
-        let (mut drain, mut action) = Drain::start("a", purpose, Duration::from_secs(within));
+        let limit = self.limit_secs.max(within);
+        let (mut drain, mut action) =
+            Drain::start("a", purpose, Duration::from_secs(within), Duration::from_secs(limit));
         for _ in 0..steps {
             let event = match action {
                 Action::Observe(pause) => {
@@ -211,20 +226,16 @@ impl World {
                         |removal: Removal| (removal.clone(), self.write(|world| world.remove(&removal, purpose)));
                     Event::Removed(removals.into_iter().map(remove).collect())
                 }
-                Action::Kill(pods) => {
-                    pods.keys().for_each(|uid| self.pods[uid.parse::<usize>().unwrap()].gone_at = Some(self.now));
-                    Event::Killed
-                }
                 Action::Finish(outcome) => return Some(outcome),
             };
-            assert!(self.now - started <= within, "too late in {self:?}");
+            assert!(self.now - started <= limit, "too late in {self:?}");
             action = drain.handle(Duration::from_secs(self.now - started), event);
         }
         None
     }
 
     fn drain(&mut self, purpose: Purpose) -> Outcome {
-        self.drain_for(purpose, 43, 500).expect("an end")
+        self.drain_for(purpose, 43, 5000).expect("an end")
     }
 }
 
@@ -256,24 +267,45 @@ fn each_pod_is_named_with_its_fate() {
 }
 
 #[test]
-fn a_stateful_pod_ends_before_the_api_does() {
+fn before_a_stop_the_drain_waits_for_a_pod_in_its_grace_period() {
     for (purpose, kind, min_available, stop_time, end) in [
-        (Purpose::ApiShutdown, Kind::Stateful, 0, 50, 38),
-        (Purpose::ApiShutdown, Kind::Stateful, 0, 30, 31),
-        (Purpose::ApiShutdown, Kind::Stateful, 1, 20, 33),
-        (Purpose::ApiShutdown, Kind::Plain, 0, 50, 51),
         (Purpose::Shutdown, Kind::Stateful, 0, 50, 51),
+        (Purpose::Shutdown, Kind::Plain, 0, 500, 501),
+        (Purpose::Upgrade, Kind::Plain, 0, 500, 501),
+        // The budget delays the start of the grace period.
+        (Purpose::Shutdown, Kind::Stateful, 1, 590, 625),
+        // kubelet kills it after ten minutes.
+        (Purpose::Shutdown, Kind::Stateful, 0, 3000, 601),
     ] {
         let mut world = World::new(&[State::Up], &[(App { min_available, stop_time, ..app(kind) }, &[0])]);
-        world.drain(purpose);
-        assert_eq!(world.pods[0].gone_at, Some(end), "{purpose:?} {kind:?} {stop_time}");
+        let outcome = world.drain(purpose);
+        assert_eq!(outcome.text("a").split("; deleted").next(), Some("drained a; moved: 0/0"), "{world:?}");
+        assert!(world.pods[0].gone_at == Some(end) && (end..end + 5).contains(&world.now), "{world:?}");
     }
+}
+
+#[test]
+fn nothing_else_prolongs_a_drain() {
+    let end = |purpose, app: App, change: fn(&mut World)| {
+        let mut world = World::new(&[State::Up], &[(app, &[0])]);
+        change(&mut world);
+        world.drain(purpose);
+        world.now
+    };
+    let slow = App { stop_time: 500, ..app(Kind::Plain) };
+    assert_eq!(end(Purpose::Shutdown, app(Kind::Stateful), |_| ()), 4);
+    assert_eq!(end(Purpose::Shutdown, App { min_available: 1, start_time: 999, ..app(Kind::Plain) }, |_| ()), 42);
+    assert_eq!(end(Purpose::Maintenance, slow, |_| ()), 42);
+    assert_eq!(end(Purpose::Shutdown, slow, |world| world.has_finalizers = true), 42);
+    // The pod outlasts its grace period, because kubelet hangs.
+    assert_eq!(end(Purpose::Shutdown, slow, |world| world.grace_secs = 20), 42);
+    assert_eq!(end(Purpose::Shutdown, slow, |world| world.limit_secs = 100), 99);
 }
 
 #[test]
 fn the_drain_of_a_cancelled_removal_does_not_cordon_again() {
     let mut world = World::new(&[State::Up], &[(app(Kind::Plain), &[0])]);
-    let (mut drain, _) = Drain::start("a", Purpose::Removal, Duration::from_secs(45));
+    let (mut drain, _) = Drain::start("a", Purpose::Removal, Duration::from_secs(45), Duration::ZERO);
     let actions = [State::Up, State::Cordoned, State::Up].map(|state| {
         world.nodes[0] = state;
         drain.handle(Duration::ZERO, Event::Observed(Ok(world.view())))
@@ -382,6 +414,7 @@ fn random_world(rng: &mut SplitMix64) -> World {
     let from = rng.next() % 8;
     world.outage = from..from + [0, 0, 1, 10, 1000][rng.below(5)];
     world.hides_other_pods = rng.below(8) == 0;
+    world.limit_secs = [0, 70][rng.below(2)];
     world
 }
 
@@ -395,7 +428,7 @@ fn random_drains_keep_their_promises() {
         let within = [3, 43, 43, 60][rng.below(4)];
         // The first drain is interrupted, unless it is done by then.
         let first = world.drain_for(purpose, within, rng.below(2) * rng.below(8));
-        let outcome = first.or_else(|| world.drain_for(purpose, within, 500));
+        let outcome = first.or_else(|| world.drain_for(purpose, within, 5000));
         let outcome = outcome.unwrap_or_else(|| panic!("seed {seed}: no end"));
         let context = format!("seed {seed}: {outcome:?} in {world:?}");
         assert!(world.deletions == 0 || purpose == Purpose::Shutdown, "{context}");

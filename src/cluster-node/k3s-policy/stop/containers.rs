@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::bolt::Bucket;
+use super::stop_budget::MAX_GRACE_PERIOD;
 use base::signal;
 
 /// The extension in which containerd's CRI plugin stores the request that has created a container.
@@ -18,6 +19,8 @@ const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(30);
 const MIN_SIGNAL_TIME: Duration = Duration::from_secs(2);
 /// Upper limit of the time that is kept for the containers that stop last.
 const MAX_LAST_RESERVE: Duration = Duration::from_secs(5);
+/// How much earlier than a drain kubelet may learn that the API has accepted an eviction.
+const MAX_KUBELET_LEAD: Duration = Duration::from_millis(300);
 const SIGTERM: i32 = 15;
 
 /// A preStop hook.
@@ -55,7 +58,7 @@ pub struct Container {
     pub hook: Option<Hook>,
     /// The signal for its main process: the `STOPSIGNAL` of its image, or SIGTERM.
     pub signal: i32,
-    /// The time from the start of the hook to SIGKILL.
+    /// The grace period that its pod asks for. It begins with the hook.
     pub grace: Duration,
     /// Whether it stops after the others, which may need it for their volumes, network or DNS.
     pub is_last: bool,
@@ -172,12 +175,24 @@ impl Container {
     /// The timeout of the hook, if the node leaves the container the time `within`. A hook that hangs must not take the
     /// time in which the main process saves its data.
     pub fn hook_timeout(&self, within: Duration) -> Duration {
-        if self.grace.saturating_add(MIN_SIGNAL_TIME) <= within { self.grace } else { self.grace.min(within * 2 / 3) }
+        let grace = self.granted();
+        if grace + MIN_SIGNAL_TIME <= within { grace } else { grace.min(within * 2 / 3) }
     }
 
     /// When the container is killed if it got its signal at `signalled`. All times count from the start of the hook.
     pub fn kill_time(&self, signalled: Duration, within: Duration) -> Duration {
-        self.grace.max(signalled + MIN_SIGNAL_TIME).min(within)
+        self.granted().max(signalled + MIN_SIGNAL_TIME).min(within)
+    }
+
+    /// The part of its grace period that a stop grants, if it has the time.
+    pub fn granted(&self) -> Duration {
+        self.grace.min(MAX_GRACE_PERIOD)
+    }
+
+    /// Whether an exit at this time after the pod's eviction is kubelet's SIGKILL. Only the shim gets the exit status,
+    /// and the API forgets it with the pod. A pod with a grace period of 0 asks to be killed, and does not count.
+    pub fn is_killed_by_kubelet(&self, after: Duration) -> bool {
+        !self.grace.is_zero() && after + MAX_KUBELET_LEAD >= self.granted().max(MIN_SIGNAL_TIME)
     }
 }
 
@@ -259,6 +274,19 @@ mod tests {
         assert_eq!((db.hook_timeout(seconds(60)), db.hook_timeout(seconds(30))), (seconds(40), seconds(20)));
         let kill = |signalled, within| db.kill_time(seconds(signalled), seconds(within)).as_secs();
         assert_eq!([kill(3, 60), kill(40, 60), kill(3, 30)], [40, 42, 30]);
+
+        let slow = Container { grace: Duration::MAX, ..db };
+        assert_eq!([slow.hook_timeout(seconds(1200)), slow.kill_time(seconds(1), seconds(1200))], [seconds(600); 2]);
+    }
+
+    #[test]
+    fn only_an_exit_at_the_end_of_the_grace_period_is_kubelets_kill() {
+        for (grace, millis, is_killed) in
+            [(40, 39_000, false), (40, 39_900, true), (1, 1_200, false), (0, 5_000, false), (3600, 600_000, true)]
+        {
+            let container = Container { grace: Duration::from_secs(grace), ..Container::default() };
+            assert_eq!(container.is_killed_by_kubelet(Duration::from_millis(millis)), is_killed, "{grace} {millis}");
+        }
     }
 
     #[test]

@@ -2,5 +2,6 @@
 
 mod bolt;
 pub mod containers;
+pub mod killed_pods;
 pub mod leftovers;
 pub mod stop_budget;

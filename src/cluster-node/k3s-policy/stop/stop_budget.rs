@@ -1,21 +1,45 @@
 //! The time that a step of a node's stop may take.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::drain::outcome::names;
+use base::duration::{self, short};
 use base::stop_env::Reason;
+use findings::{Finding, Kind};
 
-/// The time budget if PID 1 has given none, because an operator runs the command.
-const MANUAL_TIMEOUT: Duration = Duration::from_secs(120);
+/// The longest grace period that a planned stop gives a pod.
+pub const MAX_GRACE_PERIOD: Duration = Duration::from_secs(10 * 60);
+/// The `stop-timeout` of `k3s-node`. A pod that is evicted late still gets its grace period, and then a replacement.
+pub const DRAIN_STOP_TIMEOUT: Duration = Duration::from_secs(12 * 60);
+/// The `stop-timeout` of `k3s-pods`. It has two grace periods, because some containers stop after the others.
+pub const PODS_STOP_TIMEOUT: Duration = Duration::from_secs(21 * 60);
+/// A `--budget` of PID 1 that grants both, although each unit gets at most half of what is left of it.
+pub const FULL_BUDGET: Duration = Duration::from_secs(60 * 60);
+/// The variable with the time that the `stop` command of `k3s-node` has for moving pods.
+pub const DRAIN_TIMEOUT_VARIABLE: &str = "CLUSTEROS_DRAIN_TIMEOUT";
+
+/// Its default.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(45);
+/// The same if an operator runs the command.
+const MANUAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Upper limit of the time that a drain keeps for writing its outcome.
 const MAX_DRAIN_RESERVE: Duration = Duration::from_secs(2);
 /// Upper limit of the time that the end of pods keeps for SIGKILL, and for removing their mounts and interfaces.
 const MAX_CLEANUP_RESERVE: Duration = Duration::from_secs(4);
+/// What a drain without a delay and the stop of k3s take of the budget.
+const USUAL_DRAIN_TIME: Duration = Duration::from_secs(10);
+/// PID 1's budget in a container, without `--budget`.
+const DEFAULT_CONTAINER_BUDGET: Duration = Duration::from_secs(9);
 
 /// The time that a `stop` command may take, and whether the node shuts down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StopBudget {
     shutdown: bool,
+    /// PID 1 kills the command after this time.
     within: Duration,
+    /// The part of it for everything but the grace periods of pods.
+    timeout: Duration,
 }
 
 impl StopBudget {
@@ -23,7 +47,15 @@ impl StopBudget {
     /// [`TIMEOUT_VARIABLE`](base::stop_env::TIMEOUT_VARIABLE). Without them, an operator has run the command.
     pub fn new(reason: Option<&str>, span: Option<&str>) -> StopBudget {
         let span = span.and_then(|text| text.parse().ok()).map(Duration::from_micros);
-        StopBudget { shutdown: reason == Some(Reason::Shutdown.word()), within: span.unwrap_or(MANUAL_TIMEOUT) }
+        let within = span.unwrap_or(PODS_STOP_TIMEOUT);
+        let timeout = if reason.is_some() { DRAIN_TIMEOUT } else { MANUAL_DRAIN_TIMEOUT };
+        StopBudget { shutdown: reason == Some(Reason::Shutdown.word()), within, timeout: timeout.min(within) }
+    }
+
+    /// Applies the value of [`DRAIN_TIMEOUT_VARIABLE`].
+    #[must_use]
+    pub fn with_drain_timeout(self, timeout: Duration) -> StopBudget {
+        StopBudget { timeout: timeout.min(self.within), ..self }
     }
 
     /// Whether the node shuts down.
@@ -31,14 +63,19 @@ impl StopBudget {
         self.shutdown
     }
 
-    /// The timeout of a drain, and of any other use of the API.
+    /// The timeout of a drain, unless it waits for a pod that is in its grace period.
     pub fn drain(self) -> Duration {
+        self.timeout - (self.timeout / 3).min(MAX_DRAIN_RESERVE)
+    }
+
+    /// The time after which the API is no longer used.
+    pub fn api(self) -> Duration {
         self.within - (self.within / 3).min(MAX_DRAIN_RESERVE)
     }
 
     /// The timeout for taking the remaining pods out of their Services.
     pub fn withdrawal(self) -> Duration {
-        self.within / 4
+        self.timeout / 4
     }
 
     /// The time after which pods are killed, whatever their grace period.
@@ -47,22 +84,88 @@ impl StopBudget {
     }
 }
 
+/// The time for the pods that stay, in a container whose shutdown is too short for [`MAX_GRACE_PERIOD`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ContainerLimit(Duration);
+
+impl ContainerLimit {
+    /// Derives it from `/proc/1/cmdline`. The runtime's own timeout is not visible in a container, and `--budget` stands
+    /// for it. `None` if the budget is long enough, or if PID 1 is another program.
+    pub fn of(command_line: &str) -> Option<ContainerLimit> {
+        let words: Vec<&str> = command_line.split('\0').take_while(|word| *word != "--").collect();
+        words.first().filter(|program| program.ends_with("clusteros-init"))?;
+
+        let value = |(at, word): (usize, &&'_ str)| match word.strip_prefix("--budget")? {
+            "" => duration::parse(words.get(at + 1)?),
+            rest => duration::parse(rest.strip_prefix('=')?),
+        };
+        let budget = words.iter().enumerate().rev().find_map(value).unwrap_or(DEFAULT_CONTAINER_BUDGET);
+
+        let limit = (budget.saturating_sub(USUAL_DRAIN_TIME) / 2).saturating_sub(MAX_CLEANUP_RESERVE);
+        (limit < MAX_GRACE_PERIOD).then_some(ContainerLimit(limit))
+    }
+
+    /// Names those of the pods whose grace period is longer.
+    pub fn finding(self, grace_periods: &BTreeMap<String, Duration>) -> Option<Finding> {
+        let longer = grace_periods.iter().filter(|(_, grace)| **grace > self.0);
+        let pods: Vec<String> = longer.map(|(pod, grace)| format!("{pod} ({} s)", grace.as_secs())).collect();
+
+        let text = format!(
+            "a stop of this container leaves its pods about {} s, which is less than the grace period of {}; start it \
+             with --budget {} after the image's name, and with Docker's --stop-timeout {}",
+            self.0.as_secs(),
+            names(&pods),
+            short(FULL_BUDGET),
+            FULL_BUDGET.as_secs() + 5,
+        );
+        (!pods.is_empty()).then(|| Finding::note(Kind::PodStop, text).with_key("budget"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::StopBudget;
+    use super::{BTreeMap, ContainerLimit, Duration, StopBudget};
 
     #[test]
     fn every_step_ends_before_pid_1_kills_it() {
         // The shipped table, a container with the default budget, a second request, a call by hand.
         for (reason, span, expected) in [
-            (Some("shutdown"), Some("45000000"), (43_000, 41_000)),
-            (Some("shutdown"), Some("4500000"), (3_000, 2_250)),
-            (Some("shutdown"), Some("1000000"), (666, 500)),
-            (None, None, (118_000, 116_000)),
-            (None, Some("soon"), (118_000, 116_000)),
+            (Some("shutdown"), Some("1260000000"), [43_000, 11_250, 1_258_000, 1_256_000]),
+            (Some("shutdown"), Some("4500000"), [3_000, 1_125, 3_000, 2_250]),
+            (Some("shutdown"), Some("1000000"), [666, 250, 666, 500]),
+            (None, None, [118_000, 30_000, 1_258_000, 1_256_000]),
+            (None, Some("soon"), [118_000, 30_000, 1_258_000, 1_256_000]),
         ] {
             let budget = StopBudget::new(reason, span);
-            assert_eq!((budget.drain().as_millis(), budget.pods().as_millis()), expected, "{reason:?} {span:?}");
+            let times = [budget.drain(), budget.withdrawal(), budget.api(), budget.pods()];
+            assert_eq!(times.map(|time| time.as_millis()), expected, "{reason:?} {span:?}");
         }
+
+        let budget = StopBudget::new(Some("shutdown"), Some("100000000"));
+        let drain = |seconds| budget.with_drain_timeout(Duration::from_secs(seconds)).drain().as_secs();
+        assert_eq!([drain(0), drain(80), drain(500)], [0, 78, 98]);
+    }
+
+    #[test]
+    fn the_limit_of_a_container_follows_from_its_budget() {
+        for (arguments, seconds) in [
+            ("", Some(0)),
+            ("--budget 100s", Some(41)),
+            ("--resume 7 --budget=1h --budget=1m40s", Some(41)),
+            ("--budget 100s -- app --budget 1h", Some(41)),
+            ("--budget 1h", None),
+        ] {
+            let limit = ContainerLimit::of(&format!("/bin/clusteros-init {arguments} ").replace(' ', "\0"));
+            assert_eq!(limit.map(|limit| limit.0.as_secs()), seconds, "{arguments}");
+        }
+        assert_eq!(ContainerLimit::of("/lib/systemd/systemd\0"), None);
+    }
+
+    #[test]
+    fn only_the_pods_that_need_more_are_named() {
+        let pods = BTreeMap::from([("d/web", 30), ("d/db", 120)].map(|(pod, s)| (pod.into(), Duration::from_secs(s))));
+        let text = |limit| ContainerLimit(Duration::from_secs(limit)).finding(&pods).map(|finding| finding.text);
+        assert!(text(41).unwrap().ends_with("about 41 s, which is less than the grace period of d/db (120 s)"));
+        assert_eq!(text(120), None);
     }
 }

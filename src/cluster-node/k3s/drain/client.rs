@@ -5,11 +5,9 @@ use std::path::Path;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use log::warn;
 use serde::de::DeserializeOwned;
 
 use crate::kubectl::{CONTROLLER_KUBECONFIG, KUBECTL_TIMEOUT, Kubectl, PROXY_KUBECONFIG};
-use crate::stop::pods::Pods;
 use cluster::Status;
 use k3s_policy::drain::objects::{Claim, List, Node, Volume, VolumeClaim};
 use k3s_policy::drain::outcome::Outcome;
@@ -26,13 +24,14 @@ const FORBIDDEN: &str = "Error from server (Forbidden)";
 /// The number of requests that run at once. Each is a process of about 50 MB.
 const MAX_PARALLEL_REQUESTS: usize = 4;
 
-/// How far the cordon of the node is.
-#[derive(Clone, Copy)]
-pub(crate) enum CordonStep {
-    /// The request is about to be sent. The API may perform it even if no answer arrives.
-    Begins,
+/// What a drain reports while it runs.
+pub(crate) enum Step {
+    /// The cordon is about to be sent. The API may perform it even if no answer arrives.
+    Cordoning,
     /// The node is cordoned.
-    Done,
+    Cordoned,
+    /// The API has accepted the eviction or deletion of the pod with this name.
+    Removed(String),
 }
 
 /// The access of one drain to the API.
@@ -55,18 +54,19 @@ impl<'a> Client<'a> {
         Client { paths, kubectl, by, node_readers: readers.clone(), pod_readers: readers }
     }
 
-    /// Drains the node. Reports each step of its cordon to `record`. Returns the outcome, and the node as
-    /// last seen.
+    /// Drains the node. [`Drain::start`] explains the times. Returns the outcome, and the node as last seen.
     pub(crate) fn drain(
         mut self,
         purpose: Purpose,
         within: Duration,
-        record: impl Fn(CordonStep),
+        limit: Duration,
+        record: impl Fn(Step) + Sync,
     ) -> (Outcome, Option<Node>) {
         let (started, kubectl, mut own) = (Instant::now(), self.kubectl, None);
-        let until = || (Instant::now() + KUBECTL_TIMEOUT.min(within * 2 / 3)).min(started + within);
-        let (mut drain, mut action) = Drain::start(&kubectl.node, purpose, within);
+        let (mut drain, mut action) = Drain::start(&kubectl.node, purpose, within, limit);
         loop {
+            let deadline = started + drain.deadline();
+            let until = || (Instant::now() + KUBECTL_TIMEOUT.min(within * 2 / 3)).min(deadline);
             let event = match action {
                 Action::Observe(pause) => {
                     sleep(pause);
@@ -76,26 +76,18 @@ impl<'a> Client<'a> {
                     Event::Observed(view)
                 }
                 Action::Cordon(node) => {
-                    record(CordonStep::Begins);
+                    record(Step::Cordoning);
                     let result = kubectl.read(&requests::cordon(&node, self.by), until());
-                    Event::Cordoned(result.map(|node| own = Some(node)).inspect(|()| record(CordonStep::Done)))
+                    Event::Cordoned(result.map(|node| own = Some(node)).inspect(|()| record(Step::Cordoned)))
                 }
                 Action::ReadVolumes(claims) => {
                     Event::VolumesRead(in_parallel(claims, |claim| volume(kubectl, claim, until())))
                 }
                 Action::Remove(node, removals) => Event::Removed(in_parallel(removals, |removal| {
-                    kubectl.send(&requests::remove(removal, &node), until()).map(drop)
+                    kubectl.send(&requests::remove(removal, &node), until())?;
+                    removal.removed_pod().into_iter().for_each(|pod| record(Step::Removed(pod)));
+                    Ok(())
                 })),
-                Action::Kill(pods) => {
-                    for (uid, name) in pods {
-                        if Pods::new(self.paths).kill_pod(&uid) {
-                            warn!(
-                                "killed {name} before the end of its grace period: its replacement has to start before the API stops"
-                            );
-                        }
-                    }
-                    Event::Killed
-                }
                 Action::Finish(outcome) => return (outcome, own),
             };
             action = drain.handle(started.elapsed(), event);

@@ -9,6 +9,7 @@ use config::Config;
 use k3s_policy::drain::Purpose;
 use k3s_policy::drain::objects::{List, Node};
 use k3s_policy::drain::requests::{self, Cordoner};
+use k3s_policy::stop_budget::DRAIN_STOP_TIMEOUT;
 use node::{Failure, Paths};
 
 /// Whether this node is a server, and so can drain others.
@@ -25,7 +26,8 @@ fn kubectl(paths: &Paths, config: &Config) -> Result<Kubectl, String> {
 /// Drains `node`, and returns the outcome. If the node must not reboot, it is uncordoned again, and the error says why.
 pub fn drain_remote(paths: &Paths, config: &Config, node: &str, within: Duration) -> Result<String, String> {
     let kubectl = Kubectl { node: node.to_owned(), ..kubectl(paths, config)? };
-    let (outcome, _) = Client::new(paths, &kubectl, Cordoner::Coordinator).drain(Purpose::Upgrade, within, |_| ());
+    let client = Client::new(paths, &kubectl, Cordoner::Coordinator);
+    let (outcome, _) = client.drain(Purpose::Upgrade, within, within + DRAIN_STOP_TIMEOUT, |_| ());
     if outcome.allows_reboot() {
         return Ok(outcome.text(node));
     }

@@ -8,20 +8,22 @@ use std::time::{Duration, Instant};
 
 use log::{info, warn};
 
-use super::client::{Client, CordonStep};
+use super::client::{Client, Step};
 use super::farewell::Farewell;
-use crate::installation::living_servers;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
 use crate::stop::cleanup;
+use crate::stop::killed_pods::{self, Report};
+use crate::stop::running::Running;
 use crate::virtual_ip::handover;
 use crate::watch::readiness;
-use base::stop_env;
+use base::{duration, stop_env};
 use config::Config;
 use k3s_policy::disabled_components;
 use k3s_policy::drain::Purpose;
 use k3s_policy::drain::objects::{List, Node};
 use k3s_policy::drain::outcome::Outcome;
 use k3s_policy::drain::requests::{self, Cordoner};
+use k3s_policy::stop_budget::{DRAIN_STOP_TIMEOUT, DRAIN_TIMEOUT_VARIABLE, StopBudget};
 use node::files::{self, Location};
 use node::{Failure, Paths, supervisor};
 
@@ -32,21 +34,19 @@ pub const EXIT_PODS_TERMINATING: u8 = 3;
 /// Drains this node within the time that PID 1 gives its `stop` command.
 pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
     let Some(kubectl) = Kubectl::of_kubelet(paths, config)? else { return Ok(()) };
-    let budget = cleanup::stop_budget();
+    let (started, budget) = (Instant::now(), stop_budget());
     let is_server = config.k3s_role() == Ok(Some(k3s_policy::Role::Server));
-    let purpose = match budget.is_shutdown() {
-        // One other server is no quorum.
-        true if is_server && living_servers(paths).is_some_and(|others| others.len() < 2) => Purpose::ApiShutdown,
-        true => Purpose::Shutdown,
-        false => Purpose::Maintenance,
-    };
+    let purpose = if budget.is_shutdown() { Purpose::Shutdown } else { Purpose::Maintenance };
     let farewell = Farewell::new(paths, config).filter(|_| is_server && budget.is_shutdown());
     let reserve = if farewell.is_some() { budget.withdrawal() / 2 } else { Duration::ZERO };
-    let until = Instant::now() + budget.drain();
-    let outcome = run(paths, &kubectl, purpose, budget.drain().saturating_sub(reserve));
+
+    let [within, limit] = [budget.drain(), budget.api()].map(|time| time.saturating_sub(reserve));
+    let outcome = run(paths, &kubectl, purpose, within, limit);
     if let Some(farewell) = farewell.filter(|_| outcome.error.is_none() && !outcome.is_alone) {
-        farewell.withdraw_before_stop(until);
+        let time = budget.drain().max(started.elapsed() + budget.withdrawal());
+        farewell.withdraw_before_stop(started + time.min(budget.api()));
     }
+
     let text = outcome.text(&kubectl.node);
     let by_hand = std::env::var_os(stop_env::REASON_VARIABLE).is_none();
     match purpose {
@@ -54,10 +54,21 @@ pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
             return Err(Failure { code: EXIT_PODS_TERMINATING, text });
         }
         _ if outcome.is_complete() => info!("{text}"),
-        Purpose::Shutdown | Purpose::ApiShutdown => warn!("{text}; what is left here stops with the node"),
+        Purpose::Shutdown => warn!("{text}; what is left here stops with the node"),
         _ => return Err(Failure { code: 1, text: format!("{text}; what is left here keeps running") }),
     }
     Ok(())
+}
+
+/// The budget of the `stop` command, with the owner's timeout for the drain. A mistake in that must not prevent a drain.
+fn stop_budget() -> StopBudget {
+    let budget = cleanup::stop_budget();
+    let Ok(text) = std::env::var(DRAIN_TIMEOUT_VARIABLE) else { return budget };
+    let Some(timeout) = duration::parse(&text) else {
+        warn!("unable to read {DRAIN_TIMEOUT_VARIABLE}: {text:?} is not {}; using the default", duration::SYNTAX_HINT);
+        return budget;
+    };
+    budget.with_drain_timeout(timeout)
 }
 
 /// Drains this node before a rollout reboots it. Returns the outcome, or `None` if there is nothing to drain. If the
@@ -69,7 +80,7 @@ pub fn drain_for_upgrade(paths: &Paths, config: &Config, within: Duration) -> Re
         return Ok(None);
     };
     let was_drained = is_marked(paths);
-    let outcome = run(paths, &kubectl, Purpose::Upgrade, within);
+    let outcome = run(paths, &kubectl, Purpose::Upgrade, within, within + DRAIN_STOP_TIMEOUT);
     let text = outcome.text(&kubectl.node);
     if outcome.allows_reboot() {
         return Ok(Some(text));
@@ -81,19 +92,25 @@ pub fn drain_for_upgrade(paths: &Paths, config: &Config, within: Duration) -> Re
 }
 
 /// Performs a drain, and records it unless the owner has cordoned the node.
-fn run(paths: &Paths, kubectl: &Kubectl, purpose: Purpose, within: Duration) -> Outcome {
+fn run(paths: &Paths, kubectl: &Kubectl, purpose: Purpose, within: Duration, limit: Duration) -> Outcome {
     let started = Instant::now();
     handover::begin(paths);
-    let within = within.saturating_sub(started.elapsed());
+    let [within, limit] = [within, limit].map(|time| time.saturating_sub(started.elapsed()));
     let record = |path: &Path, text: &str| {
         if let Err(error) = files::replace(path, text, false, Location::State) {
             warn!("unable to write {}: {error}; the status does not show the drain", path.display());
         }
     };
     let had_marker = paths.k3s_drained().exists();
-    let (outcome, node) = Client::new(paths, kubectl, Cordoner::Itself).drain(purpose, within, |step| match step {
-        CordonStep::Begins => record(&paths.k3s_cordoning(), ""),
-        CordonStep::Done => record(&paths.k3s_drained(), "a drain has begun, and has not ended"),
+    let client = Client::new(paths, kubectl, Cordoner::Itself);
+    // Before a stop the drain waits for the pods that it evicts, so it sees which of them kubelet kills.
+    let containers = (purpose != Purpose::Maintenance).then(|| Running::all(paths)).flatten().unwrap_or_default();
+    let (outcome, node) = killed_pods::record(paths, &containers, purpose == Purpose::Shutdown, |reports| {
+        client.drain(purpose, within, limit, |step| match step {
+            Step::Cordoning => record(&paths.k3s_cordoning(), ""),
+            Step::Cordoned => record(&paths.k3s_drained(), "a drain has begun, and has not ended"),
+            Step::Removed(pod) => drop(reports.send(Report::Removed(pod, Instant::now()))),
+        })
     });
     if node.is_some_and(|node| requests::is_cordoned_by_drain(&node, had_marker)) {
         record(&paths.k3s_drained(), &outcome.text(&kubectl.node));

@@ -9,8 +9,9 @@ use log::{info, warn};
 use nix::mount::{MntFlags, umount2};
 use tokio::runtime::Builder;
 
-use super::containers;
 use super::pods::{Pods, processes, root};
+use super::running::Running;
+use super::{containers, killed_pods};
 use crate::drain::farewell::Farewell;
 use crate::iptables;
 use crate::requirements::facts;
@@ -25,6 +26,8 @@ use node::{Failure, Paths, files};
 
 /// Upper limit of the time between TERM and KILL for processes of pods that k3s's containerd does not know.
 const MAX_UNKNOWN_GRACE: Duration = Duration::from_secs(10);
+/// Timeout for all that follows the end of the containers.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The reason and the time limit of this stop, from the variables that PID 1 gives to a `stop` command.
 pub(crate) fn stop_budget() -> StopBudget {
@@ -40,19 +43,26 @@ pub fn down(paths: &Paths) -> Result<(), Failure> {
     }
     let mut left = Vec::new();
     let (started, budget) = (Instant::now(), stop_budget());
+    let running = Running::all(paths);
+    let all = running.as_deref().unwrap_or_default();
+    let time_left = || budget.pods().saturating_sub(started.elapsed());
     // The pods also have to stop without a configuration.
     let mut farewell = config_file::load(paths).ok().and_then(|config| Farewell::new(paths, &config));
-    if let Some(farewell) = &mut farewell {
-        farewell.withdraw_after_stop(paths, started + budget.withdrawal());
-    }
-    let within = budget.pods().saturating_sub(started.elapsed());
+    killed_pods::record(paths, all, budget.is_shutdown(), |reports| {
+        if let Some(farewell) = &mut farewell {
+            farewell.withdraw_after_stop(paths, started + budget.withdrawal());
+        }
+        containers::stop_all(paths, all, time_left(), reports);
+    });
+
+    exit_if_cleanup_hangs();
     // After the containers, only sandboxes are left, which have no data. Pods of another runtime get TERM first.
-    let grace = if containers::stop_all(paths, within) { Duration::ZERO } else { within.min(MAX_UNKNOWN_GRACE) };
+    let grace = if running.is_some() { Duration::ZERO } else { time_left().min(MAX_UNKNOWN_GRACE) };
     pods.terminate(grace, &mut left);
     remove_leftovers(paths, &mut left);
     // A StatefulSet must not start a replacement while a process or a mount of the old pod is left.
     if let Some(mut farewell) = farewell.filter(|_| left.is_empty()) {
-        farewell.confirm_ends(paths, (started + budget.drain()).min(Instant::now() + budget.withdrawal()));
+        farewell.confirm_ends(paths, (started + budget.api()).min(Instant::now() + budget.withdrawal()));
     }
     let runtime = Builder::new_current_thread().enable_all().build();
     match runtime.and_then(|runtime| runtime.block_on(delete_links())) {
@@ -67,6 +77,15 @@ pub fn down(paths: &Paths) -> Result<(), Failure> {
     let Some(last) = left.pop() else { return Ok(()) };
     left.iter().for_each(|what| warn!("unable to remove {what}; remove it by hand"));
     Err(Failure { code: 1, text: format!("unable to remove {last}; remove it by hand") })
+}
+
+/// PID 1's timeout is made for the grace periods. An unmount that waits for a dead server must not get that much.
+fn exit_if_cleanup_hangs() {
+    std::thread::spawn(|| {
+        std::thread::sleep(CLEANUP_TIMEOUT);
+        warn!("unable to remove what the pods have left in {} s; a mount may hang", CLEANUP_TIMEOUT.as_secs());
+        std::process::exit(1);
+    });
 }
 
 /// Removes the iptables rules of k3s's components.
@@ -107,6 +126,7 @@ fn refusal_reason(paths: &Paths, pods: &Pods) -> Option<String> {
 /// Removes the mounts and the address leases of pods that are left after a crash of the node. Nothing is changed while
 /// a pod runs. What cannot be removed is logged, and does not keep k3s from starting.
 pub fn clear(paths: &Paths) -> Result<(), Failure> {
+    killed_pods::enter_boot(paths);
     if Pods::new(paths).are_running() {
         info!("pods run here: nothing of theirs is removed");
         return Ok(());

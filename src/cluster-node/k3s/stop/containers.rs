@@ -1,68 +1,45 @@
 //! Stops the containers of pods as kubelet would, after k3s has stopped: the preStop hook, the stop signal to the main
 //! process, and SIGKILL after the grace period.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
+use std::sync::mpsc::Sender;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use log::{info, warn};
 use nix::sched::{CloneFlags, setns};
-use serde::Deserialize;
 
 use super::http_hook;
+use super::killed_pods::Report;
+use super::running::{DATABASE, Running};
 use crate::subprocess;
 use k3s_policy::containers::{Container, Hook, first_share};
 use k3s_policy::drain::outcome::names;
 use k3s_policy::environment;
+use k3s_policy::killed_pods::Cause;
 use node::state::config_file;
-use node::{Node, Paths, files};
+use node::{Node, Paths};
 use sys::signal;
 use units::boot::proc_stat::ProcStat;
 
-/// The OCI bundles of the running containers, each in a directory with the container's id.
-const BUNDLES: &str = "/run/k3s/containerd/io.containerd.runtime.v2.task/k8s.io";
-/// containerd's database.
-const DATABASE: &str = "/var/lib/rancher/k3s/agent/containerd/io.containerd.metadata.v1.bolt/meta.db";
 /// The state directory that the shims give to runc.
 const RUNC_ROOT: &str = "/run/containerd/runc/k8s.io";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// After this time the log says which container holds the stop up.
+const SLOW_STOP: Duration = Duration::from_secs(10);
 
-/// A part of a bundle's `config.json`.
-#[derive(Deserialize)]
-struct Spec {
-    annotations: BTreeMap<String, String>,
-}
-
-/// A container whose main process runs.
-struct Running {
-    id: String,
-    bundle: PathBuf,
-    pid: i32,
-    container: Container,
-}
-
-/// Stops all containers within this time, but not the sandboxes of their pods. Returns false if containerd has no
-/// running container or sandbox.
-pub(super) fn stop_all(paths: &Paths, within: Duration) -> bool {
+/// Stops these containers within this time.
+pub(super) fn stop_all(paths: &Paths, all: &[Running], within: Duration, reports: &Sender<Report>) {
     let started = Instant::now();
-    let bundles = files::entries(paths.resolve(Path::new(BUNDLES)));
-    let mut all: Vec<Running> = bundles.filter_map(|entry| Running::find(entry.path())).collect();
-    if all.is_empty() {
-        return false;
+    for running in all.iter().filter(|running| !running.is_known()) {
+        let path = paths.resolve(Path::new(DATABASE));
+        warn!("unable to find the container {} in {}; it gets no preStop hook", running.id, path.display());
     }
-    all.retain(|running| !running.is_sandbox());
-    let path = paths.resolve(Path::new(DATABASE));
-    let database = fs::read(&path).unwrap_or_default();
-    for running in &mut all {
-        match Container::read(&database, &running.id) {
-            Some(container) => running.container = container,
-            None => warn!("unable to find the container {} in {}; it gets no preStop hook", running.id, path.display()),
-        }
-    }
+
     // Only the hook of a pod in the host's network needs the address, so the pods also stop without a configuration.
     let node = config_file::or_warn(Node::load(paths)).map(|node| node.address);
     let (last, first): (Vec<_>, Vec<_>) = all.iter().partition(|running| running.container.is_last);
@@ -70,41 +47,19 @@ pub(super) fn stop_all(paths: &Paths, within: Duration) -> bool {
     for (group, until) in [(first, started + share), (last, started + within)] {
         thread::scope(|scope| {
             for running in group {
-                scope.spawn(move || running.stop(paths, node, until.saturating_duration_since(Instant::now())));
+                scope
+                    .spawn(move || running.stop(paths, node, until.saturating_duration_since(Instant::now()), reports));
             }
         });
     }
-    let mut pods: Vec<String> = all.into_iter().map(|running| running.container.pod).collect();
-    pods.sort();
-    pods.dedup();
+
+    let pods: BTreeSet<String> = all.iter().map(|running| running.container.pod.clone()).collect();
     if !pods.is_empty() {
-        info!("stopped {}", names(&pods));
+        info!("stopped {}", names(&Vec::from_iter(pods)));
     }
-    true
 }
 
 impl Running {
-    fn find(bundle: PathBuf) -> Option<Running> {
-        let id = bundle.file_name()?.to_str()?.to_owned();
-        let pid = fs::read_to_string(bundle.join("init.pid")).ok()?.trim().parse().ok()?;
-        Some(Running { id, bundle, pid, container: Container::default() }).filter(Running::is_alive)
-    }
-
-    fn is_sandbox(&self) -> bool {
-        let spec = fs::read(self.bundle.join("config.json")).ok();
-        let spec = spec.and_then(|bytes| serde_json::from_slice::<Spec>(&bytes).ok());
-        spec.is_some_and(|spec| {
-            spec.annotations.get("io.kubernetes.cri.container-type").is_some_and(|it| it == "sandbox")
-        })
-    }
-
-    /// Whether the main process runs. Its cgroup has the container's id, unlike that of a process that reuses the pid.
-    fn is_alive(&self) -> bool {
-        let read = |file: &str| fs::read(format!("/proc/{}/{file}", self.pid)).unwrap_or_default();
-        String::from_utf8_lossy(&read("cgroup")).contains(&self.id)
-            && ProcStat::parse(&read("stat")).is_some_and(|stat| !stat.has_exited)
-    }
-
     /// Waits for the exit of the main process until the time `until`. Returns whether it has exited.
     fn wait(&self, until: Instant) -> bool {
         while self.is_alive() {
@@ -122,7 +77,7 @@ impl Running {
         }
     }
 
-    fn stop(&self, paths: &Paths, node: Option<Ipv4Addr>, within: Duration) {
+    fn stop(&self, paths: &Paths, node: Option<Ipv4Addr>, within: Duration, reports: &Sender<Report>) {
         let (started, Container { pod, grace, .. }) = (Instant::now(), &self.container);
         // With a grace period of 0 kubelet runs no hook either.
         if let Some(hook) = self.container.hook.as_ref().filter(|_| !grace.is_zero())
@@ -131,18 +86,31 @@ impl Running {
             warn!("unable to complete the preStop hook of {pod}: {}; it stops anyway", base::text::printable(&cause));
         }
         self.send(self.container.signal);
-        if self.wait(started + self.container.kill_time(started.elapsed(), within)) {
+        let kill_time = started + self.container.kill_time(started.elapsed(), within);
+        if self.wait(kill_time.min(started + SLOW_STOP)) {
             return;
         }
+        if let Some(rest) = kill_time.checked_duration_since(Instant::now()) {
+            info!("waiting up to {} s for {pod} to exit", rest.as_secs());
+        }
+        if self.wait(kill_time) {
+            return;
+        }
+
+        let (after, granted) = (started.elapsed().as_secs(), self.container.granted());
+        let cause = if granted > within { Cause::CutShort } else { Cause::GracePeriod };
+        // A pod with a grace period of 0 asks to be killed.
+        if !grace.is_zero() {
+            drop(reports.send(Report::Killed(pod.clone(), cause)));
+        }
         self.send(libc::SIGKILL);
-        let (after, period) = (started.elapsed().as_secs(), grace.as_secs());
-        if *grace > within {
-            warn!(
-                "unable to give {pod} its grace period of {period} s: killed it after {after} s; raise the \
-                 stop-timeout of k3s-pods, and the --budget of clusteros-init"
-            );
-        } else {
-            warn!("killed {pod}: it has not exited in its grace period of {period} s");
+        match cause {
+            Cause::GracePeriod => {
+                warn!("killed {pod}: it has not exited in its grace period of {} s", granted.as_secs())
+            }
+            Cause::CutShort => {
+                warn!("killed {pod} after {after} s of its {} s: the stop has no more time", grace.as_secs())
+            }
         }
     }
 

@@ -3,5 +3,7 @@
 pub(crate) mod cleanup;
 mod containers;
 mod http_hook;
+pub(crate) mod killed_pods;
 pub(crate) mod pods;
 pub(crate) mod port_holders;
+pub(crate) mod running;

@@ -85,13 +85,6 @@ impl Pods {
         all().filter(|pid| selects(*pid)).filter_map(kill).collect()
     }
 
-    /// Kills the containers of the pod with this uid. Returns whether it had any.
-    pub fn kill_pod(&self, uid: &str) -> bool {
-        // kubelet's driver for systemd writes the uid with underscores.
-        let cgroup = |pid| fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default().replace('_', "-");
-        !self.kill_containers(|pid| cgroup(pid).contains(&format!("pod{uid}"))).is_empty()
-    }
-
     /// The processes below the shims, and those in the cgroups of pods: if a shim was killed, its container has become
     /// a child of PID 1.
     fn processes(&self, cgroups: &[PathBuf]) -> BTreeSet<i32> {

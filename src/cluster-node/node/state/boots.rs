@@ -19,8 +19,9 @@ const START_TIME_FIELD: usize = 19;
 /// The mark, and the last crashes.
 pub const FILE: JsonFile<Boots> = JsonFile::new(|paths| paths.state("boots.json"), "a recent crash is not reported");
 
-/// A container has the boot id of its host, so the start time of PID 1 is a part of the id. A re-exec keeps that.
-fn present_boot() -> Option<Boot> {
+/// This boot. A container has the boot id of its host, so the start time of PID 1 is a part of the id. A re-exec
+/// keeps that.
+pub fn present_boot() -> Option<Boot> {
     let kernel = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let stat = fs::read_to_string("/proc/1/stat").ok()?;
     let ticks: u64 = stat.rsplit(')').next()?.split_whitespace().nth(START_TIME_FIELD)?.parse().ok()?;

@@ -10,6 +10,7 @@ use cluster::alerts::{journal, status};
 use cluster::sightings::Sightings;
 use findings::Finding;
 use findings::unit::FailedJobs;
+use k3s_policy::killed_pods::KilledPods;
 use k3s_policy::{leaks, renewal, restore, transition};
 
 /// What the owner was told.
@@ -47,6 +48,9 @@ pub const K3S_SETUP: JsonFile<transition::Setup> = JsonFile::new(
 /// The trial of a new k3s on a machine.
 pub const K3S_TRIAL: JsonFile<Option<k3s_binary::trial::Trial>> =
     JsonFile::new(|paths| paths.state("k3s-trial.json"), "a k3s that fails may stay, or be tried again");
+/// The pods that the last stops have killed.
+pub const KILLED_PODS: JsonFile<KilledPods> =
+    JsonFile::new(|paths| paths.state("killed-pods.json"), "a pod that a stop has killed is not reported");
 
 /// A finding for each file below `/var` that is damaged, or was set aside.
 pub fn findings(paths: &Paths) -> Vec<Finding> {
@@ -61,6 +65,7 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         K3S_ETCD.finding(paths),
         K3S_SETUP.finding(paths),
         K3S_TRIAL.finding(paths),
+        KILLED_PODS.finding(paths),
         advertised_name::FILE.finding(paths),
         alert_urls::FILE.finding(paths),
         boots::FILE.finding(paths),

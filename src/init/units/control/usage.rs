@@ -17,7 +17,7 @@ pub const OPTIONS: &[(&str, &str)] = &[
     ("--units FILE", "use this unit table"),
     ("--check", "print every mistake in the unit table, and start nothing"),
     ("--mode MODE", "either container or appliance (PC, VM); detected by default"),
-    ("--budget TIME", "shutdown timeout; container 9s, disk image 90s, else 60s"),
+    ("--budget TIME", "shutdown timeout; container 9s, disk image 1h, else 60s"),
     ("-v, --verbose", "log more; if given twice, log every signal and orphan"),
     ("--log-level NAME", "with a unit table: off, error, warn, info or debug"),
     ("-s", "adopt orphans; needed only when run as tini or dumb-init"),

@@ -55,9 +55,8 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
 
     let status = appliance_status::read(paths).unwrap_or_default();
     let mut pid1 = Command::new("/usr/bin/clusteros-init");
-    // The budget is twice the stop-timeout of the drain and of the pods. With the 25 s that PID 1 may take after it, a
-    // shutdown still ends before the watchdog's 120 s.
-    pid1.args(["--budget", "90s"]);
+    // Only pods need this much. Every other unit is limited by its own stop-timeout.
+    pid1.args(["--budget", &base::duration::short(k3s_policy::stop_budget::FULL_BUDGET)]);
     // Without its data a server would begin a second cluster, and the images of pods would fill the memory.
     if status.runs_k3s || status.in_memory.is_some() {
         pid1.env("NODE_K3S_ENABLED", status.in_memory.is_none().to_string());

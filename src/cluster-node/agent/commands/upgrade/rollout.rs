@@ -18,7 +18,7 @@ use node::http::{Route, is_proxied, server};
 use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths, clock, print_text};
 use upgrade::Version;
-use upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, REBOOT_TIMEOUT};
+use upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, MAX_STOP_TIME};
 use upgrade::lease::{Obstacle, Quorum, Reason, Urgency};
 use upgrade::manifest::Claim;
 use upgrade::rollout::{Phase, Plan, RemoteAction, Report};
@@ -257,8 +257,8 @@ impl Rollout<'_> {
             cause,
         })?;
         // Hold the rollout lock until the reboot, so that no second rollout begins.
-        sleep(REBOOT_TIMEOUT);
-        let minutes = REBOOT_TIMEOUT.as_secs() / 60;
+        sleep(MAX_STOP_TIME);
+        let minutes = MAX_STOP_TIME.as_secs() / 60;
         Err(failed(&format!("{name}: it has not rebooted after {minutes} min; type: initctl reboot")).into())
     }
 }

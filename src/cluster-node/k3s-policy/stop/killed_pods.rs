@@ -1,0 +1,181 @@
+//! The pods that a stop has killed, as `killed-pods.json` stores them.
+//!
+//! A shutdown may itself be killed, by a second request or by the container's runtime. So it first records every running
+//! pod as cut short, and then removes each one that exits. What the record still has at the next boot is the finding.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::drain::outcome::names;
+use findings::boot::Boot;
+use findings::{Finding, Kind};
+
+/// How long a stop is listed.
+const LISTED_SECS: u64 = 86_400;
+const MAX_STOPS: usize = 5;
+
+/// Why a pod was killed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    /// It has not exited in its grace period.
+    GracePeriod,
+    /// The stop had less time than that, or was killed.
+    CutShort,
+}
+
+/// Causes by `NAMESPACE/POD`.
+pub type Kills = BTreeMap<String, Cause>;
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct Shutdown {
+    /// The id of the boot that it ends.
+    boot: String,
+    pods: Kills,
+}
+
+/// A stop that is over.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct Stop {
+    /// The boot in which it is first listed, and the age of that boot by then.
+    boot: String,
+    age_secs: u64,
+    /// The same time, in seconds since 1970.
+    at: u64,
+    pods: Kills,
+}
+
+/// The content of `killed-pods.json`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct KilledPods {
+    shutdown: Option<Shutdown>,
+    /// The oldest first.
+    stops: Vec<Stop>,
+}
+
+impl KilledPods {
+    /// Lists the shutdown of an earlier boot, from the start of this one. `now` is in seconds since 1970.
+    pub fn enter(&mut self, boot: &Boot, now: u64) {
+        if let Some(Shutdown { pods, .. }) = self.shutdown.take_if(|shutdown| shutdown.boot != boot.id) {
+            self.list(&Boot { age_secs: 0, ..boot.clone() }, now.saturating_sub(boot.age_secs), pods);
+        }
+    }
+
+    /// Records what would be killed if the shutdown ended now. A pod that an earlier step has killed stays recorded.
+    pub fn set_shutdown(&mut self, boot: &Boot, now: u64, mut pods: Kills) {
+        self.enter(boot, now);
+
+        let earlier = self.shutdown.take().into_iter().flat_map(|shutdown| shutdown.pods);
+        pods.extend(earlier.filter(|(_, cause)| *cause == Cause::GracePeriod));
+        self.shutdown = (!pods.is_empty()).then(|| Shutdown { boot: boot.id.clone(), pods });
+    }
+
+    /// Lists the pods of a stop that is over, from now on.
+    pub fn list(&mut self, boot: &Boot, now: u64, pods: Kills) {
+        if !pods.is_empty() {
+            self.stops.push(Stop { boot: boot.id.clone(), age_secs: boot.age_secs, at: now, pods });
+            self.stops.drain(..self.stops.len().saturating_sub(MAX_STOPS));
+        }
+    }
+
+    /// An event for each cause in each stop of the last day.
+    pub fn findings(&self, boot: &Boot, now: u64) -> Vec<Finding> {
+        // The clock may have been set since the boot.
+        let age = |stop: &Stop| match stop.boot == boot.id {
+            true => boot.age_secs.saturating_sub(stop.age_secs),
+            false => now.abs_diff(stop.at),
+        };
+        let listed = self.stops.iter().filter(|stop| age(stop) <= LISTED_SECS);
+        listed
+            .flat_map(|stop| [Cause::GracePeriod, Cause::CutShort].map(|cause| stop.finding(cause)))
+            .flatten()
+            .collect()
+    }
+}
+
+impl Stop {
+    fn finding(&self, cause: Cause) -> Option<Finding> {
+        let pods: Vec<String> = self.pods.iter().filter(|(_, it)| **it == cause).map(|(pod, _)| pod.clone()).collect();
+        let (word, text, remedy) = match cause {
+            Cause::GracePeriod => (
+                "grace-period",
+                "a stop of this node killed pods at the end of their grace period",
+                "check their data, and make them exit at SIGTERM, or raise terminationGracePeriodSeconds (600 at most)",
+            ),
+            Cause::CutShort => (
+                "cut-short",
+                "a stop of this node was hurried or cut short, and killed pods before the end of their grace period",
+                "check their data, and let a stop finish: a second request hurries it, and a container needs a long \
+                 --budget and --stop-timeout",
+            ),
+        };
+
+        let key = format!("{}-{}-{word}", self.boot, self.age_secs);
+        (!pods.is_empty())
+            .then(|| Finding::event(Kind::PodStop, key, format!("{text}: {}", names(&pods))).with_remedy(remedy))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Boot, Cause, KilledPods, Kills, LISTED_SECS, MAX_STOPS};
+
+    fn boot(id: &str, age_secs: u64) -> Boot {
+        Boot { id: id.to_owned(), age_secs }
+    }
+
+    fn kills(pods: &[(&str, Cause)]) -> Kills {
+        pods.iter().map(|(pod, cause)| ((*pod).to_owned(), *cause)).collect()
+    }
+
+    /// The pods of each finding.
+    fn named(record: &KilledPods, boot: &Boot, now: u64) -> Vec<String> {
+        let mut record = record.clone();
+        record.enter(boot, now);
+        record.findings(boot, now).iter().map(|it| it.text.rsplit(": ").next().unwrap().to_owned()).collect()
+    }
+
+    #[test]
+    fn what_a_shutdown_leaves_recorded_is_a_finding_of_the_next_boot() {
+        let (mut record, first) = (KilledPods::default(), boot("a", 50));
+        let drain = [("evicted", Cause::GracePeriod), ("db", Cause::CutShort), ("web", Cause::CutShort)];
+        record.set_shutdown(&first, 1000, kills(&drain));
+        assert!(named(&record, &first, 1000).is_empty());
+        assert_eq!(named(&record, &boot("b", 5), 2000), ["evicted", "db, web"]);
+
+        record.set_shutdown(&first, 1001, kills(&[("db", Cause::CutShort)]));
+        assert_eq!(named(&record, &boot("b", 5), 2000), ["evicted", "db"]);
+    }
+
+    #[test]
+    fn a_clean_shutdown_leaves_nothing() {
+        let mut record = KilledPods::default();
+        record.set_shutdown(&boot("a", 50), 1000, kills(&[("db", Cause::CutShort)]));
+        record.set_shutdown(&boot("a", 51), 1001, Kills::new());
+        assert_eq!(record, KilledPods::default());
+    }
+
+    #[test]
+    fn a_kill_is_listed_for_a_day_from_the_next_boot_also_if_the_clock_is_set() {
+        let (mut record, later) = (KilledPods::default(), 9 * LISTED_SECS);
+        record.set_shutdown(&boot("a", 50), 1000, kills(&[("db", Cause::CutShort)]));
+        record.enter(&boot("b", 5), later + 5);
+        record.set_shutdown(&boot("b", 60), later + 60, Kills::new());
+
+        assert_eq!(named(&record, &boot("b", LISTED_SECS), 0), ["db"]);
+        assert!(named(&record, &boot("b", LISTED_SECS + 1), later).is_empty());
+        assert_eq!(named(&record, &boot("c", 5), later + LISTED_SECS), ["db"]);
+        assert!(named(&record, &boot("c", 5), later + LISTED_SECS + 1).is_empty());
+    }
+
+    #[test]
+    fn each_of_the_last_stops_has_its_own_key() {
+        let mut record = KilledPods::default();
+        (0..9).for_each(|age| record.list(&boot("a", age), age, kills(&[("db", Cause::GracePeriod)])));
+
+        let mut keys: Vec<String> = record.findings(&boot("a", 9), 9).into_iter().map(|it| it.key).collect();
+        keys.dedup();
+        assert_eq!(keys.len(), MAX_STOPS);
+    }
+}

@@ -1,0 +1,142 @@
+# PostgreSQL from conda-forge goes through seven reboots and three upgrades of node2, while a client writes. It never needs
+# its crash recovery, and keeps each committed row. In one reboot and one upgrade it needs 50 s to stop, because it waits
+# for an open transaction.
+# shellcheck shell=bash disable=SC2154
+
+# shellcheck source=tests/kubernetes/machines.sh
+. "$bed_sources/machines.sh"
+
+postgresql=$LAB_STATE/node2/rancher/lib/postgresql
+volume=$LAB_STATE/node2/rancher/lib/database
+committed=$checks/committed
+
+# The programs have their prefix compiled in, so the pod mounts them at the same path. They need the host's C library.
+fetch_postgresql() {
+    micromamba create --yes --quiet --root-prefix "$LAB_STATE/node2/mamba" --prefix "$postgresql" --override-channels \
+        --channel conda-forge postgresql=17 || return
+    mkdir -p "$postgresql/host" && install -d -o 999 "$volume" || return
+    ldd "$postgresql"/bin/{postgres,initdb,pg_controldata} | grep -oE '[[:space:]]/(usr/)?lib[^ ]*' | sort -u |
+        xargs cp -L -t "$postgresql/host" || return
+    echo 'postgres:x:999:999::/data:/bin/sh' >"$postgresql/passwd"
+}
+
+# Clients use the socket in the volume.
+sql() { "$postgresql/bin/psql" -XqAt -v ON_ERROR_STOP=1 -h "$volume" -U postgres "$@"; }
+
+database_runs() {
+    local loader
+    loader=$(ldd "$BASH" | awk '$1 ~ /ld-linux/ { print $1 }')
+    openssl genpkey -algorithm ed25519 -out "$signing_key" && become_machine 2 && fetch_postgresql || return
+    rm -f "$LAB_STATE/node2/etc/units.d/bed.toml" && on 2 initctl reload && kube apply -f - <<END || return
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: postgresql}
+spec:
+  selector: {matchLabels: {app: postgresql}}
+  template:
+    metadata: {labels: {app: postgresql}}
+    spec:
+      nodeSelector: {kubernetes.io/hostname: node2}
+      terminationGracePeriodSeconds: 120
+      securityContext: {runAsUser: 999}
+      volumes:
+      - {name: programs, hostPath: {path: /var/lib/rancher/postgresql}}
+      - {name: data, hostPath: {path: /var/lib/rancher/database}}
+      containers:
+      - name: postgresql
+        image: bed.invalid/busybox:1
+        env:
+        - {name: PATH, value: '$postgresql/bin:/bin'}
+        - {name: LD_LIBRARY_PATH, value: '$postgresql/host'}
+        - {name: PGDATA, value: /data/pg}
+        command:
+        - sh
+        - -ec
+        - |
+          exec >>/data/log 2>&1
+          [ -e /data/pg/PG_VERSION ] || initdb --no-locale --auth=trust
+          pg_controldata | grep 'cluster state'
+          exec postgres -k /data -h ''
+        volumeMounts:
+        - {name: programs, mountPath: '$postgresql', readOnly: true}
+        - {name: programs, mountPath: '$loader', subPath: 'host/${loader##*/}', readOnly: true}
+        - {name: programs, mountPath: /etc/passwd, subPath: passwd, readOnly: true}
+        - {name: data, mountPath: /data}
+END
+    eventually 240 sql -c 'create table rows (id serial primary key)' || because "$(cat "$volume/log"; kube describe pod postgresql-0)"
+}
+
+insert='insert into rows default values returning id'
+
+# It ends with the shell that started it.
+write_rows() {
+    while [ -e "/proc/$$" ]; do
+        sql -c "$insert" 2>/dev/null
+        sleep 0.2
+    done >>"$committed"
+}
+
+# `has_logged COUNT TEXT` succeeds if PostgreSQL has logged TEXT that often.
+has_logged() { [ "$(grep -c "$2" "$volume/log")" = "$1" ]; }
+
+# `slow_transaction ROUND` commits a row 50 s after PostgreSQL has got the SIGTERM of that round.
+slow_transaction() {
+    {
+        echo "begin; $insert;"
+        within 900 has_logged "$1" 'received smart shutdown request' && sleep 50 && echo 'commit;'
+    } | sql >"$checks/slow" && cat "$checks/slow" >>"$committed"
+}
+
+has_exited() { [ ! -e "/proc/$1" ]; }
+has_more_rows() { [ "$(wc -l <"$committed")" -gt "$1" ]; }
+
+reboot_node2() { on 2 initctl reboot; }
+upgrade_node2() {
+    release 3 "$1" true && on 3 node-agent upgrade --all "/$1.upgrade" && has_booted 2 "$1"
+}
+
+# `round NUMBER quick|slow COMMAND...` runs COMMAND, which reboots node2.
+round() {
+    local client='' command lost
+    if [ "$2" = slow ]; then
+        rm -f "$checks/slow"
+        slow_transaction "$1" &
+        client=$!
+        within 60 test -s "$checks/slow" || because "the transaction has not begun" || return
+    fi
+
+    "${@:3}" &
+    command=$!
+    eventually 600 powered has_logged $(($1 + 1)) 'ready to accept connections'
+    eventually 600 has_exited "$command" || kill "$command"
+    wait "$command" || because "$3 has failed" || return
+
+    has_logged $(($1 + 1)) 'cluster state: *shut down$' && has_logged 0 'automatic recovery' ||
+        because "PostgreSQL was not shut down, or is not back: $(tail -n 12 "$volume/log")" || return
+    [ -z "$client" ] || wait "$client" || because "the open transaction was not committed" || return
+
+    within 60 has_more_rows $(($(wc -l <"$committed") + 3)) || because "the client writes no more" || return
+    sort "$committed" >"$checks/expected" && lost=$(sql -c 'select id from rows' | sort | comm -13 - "$checks/expected")
+    [ -z "$lost" ] || because "committed rows are lost: $lost" || return
+    within 240 unit_is 2 k3s-node 'done'
+}
+
+no_pod_was_killed() {
+    on 2 node-agent status --json | jq -e 'all(.findings[]; .kind != "pod_stop")' && kube delete statefulset postgresql --cascade=foreground
+}
+
+check postgresql-runs database_runs
+[ "$failed" = 0 ] || return
+write_rows &
+writer=$!
+
+number=0
+for step in 'slow reboot' 'quick reboot' 'slow upgrade 2' 'quick reboot' 'quick reboot' 'quick upgrade 3' 'quick reboot' \
+    'quick reboot' 'quick upgrade 4' 'quick reboot'; do
+    read -r pace action version <<<"$step"
+    number=$((number + 1))
+    [ "$failed" != 0 ] || check "postgresql-$number-$pace-$action" round "$number" "$pace" "${action}_node2" "$version"
+done
+
+kill "$writer"
+[ "$failed" != 0 ] || check postgresql-was-never-killed no_pod_was_killed
