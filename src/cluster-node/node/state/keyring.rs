@@ -3,6 +3,7 @@
 //! a Serf key operation from any node.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -18,6 +19,9 @@ use mesh::Keyring;
 
 /// Advice for a damaged keyring.
 const DAMAGE_ADVICE: &str = "move it away, and it is made anew from the last key of the cluster (nothing was changed)";
+/// `serf agent` truncates the file, and then writes it. A file that has been empty for this long is damaged.
+const REWRITE_TIMEOUT: Duration = Duration::from_secs(2);
+const REWRITE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Reads the keyring; `None` if there is no file. A damaged file is an error and is not changed.
 pub fn read(path: &Path) -> Result<Option<Keyring>, Failure> {
@@ -31,12 +35,26 @@ fn keyring(keys: &[Zeroizing<Vec<u8>>]) -> Keyring {
 
 /// Reads all keys in the file; `None` if there is no file.
 fn keys(path: &Path) -> Result<Option<Vec<Zeroizing<Vec<u8>>>>, Failure> {
-    let Some(text) = files::read(path).map_err(|error| failure::unreadable(path, &error, DAMAGE_ADVICE))? else {
+    let Some(text) = read_whole(path).map_err(|error| failure::unreadable(path, &error, DAMAGE_ADVICE))? else {
         return Ok(None);
     };
     parse(&text)
         .map(Some)
         .map_err(|cause| Failure::configuration(format!("unable to read {}: {cause}; {DAMAGE_ADVICE}", path.display())))
+}
+
+/// Reads the file, and again while it has just been truncated.
+fn read_whole(path: &Path) -> std::io::Result<Option<Zeroizing<String>>> {
+    let began = Instant::now();
+    let is_recent = |time: SystemTime| !time.elapsed().is_ok_and(|age| age > REWRITE_TIMEOUT);
+    loop {
+        let text = files::read(path)?;
+        let is_empty = text.as_ref().is_some_and(|text| text.is_empty());
+        if !is_empty || began.elapsed() > REWRITE_TIMEOUT || !path.metadata()?.modified().is_ok_and(is_recent) {
+            return Ok(text);
+        }
+        std::thread::sleep(REWRITE_POLL_INTERVAL);
+    }
 }
 
 /// Parses the content of the file. The error never contains a value, which may be a key.
@@ -163,8 +181,8 @@ impl Reader {
         Reader { path, last_error: String::new() }
     }
 
-    /// The keys in the file. `None` if it cannot be read, for example while Serf is writing it in place: the caller
-    /// then keeps the previous keys. Logs a new problem once.
+    /// The keys in the file. `None` if it cannot be read: the caller then keeps the previous keys. Logs a new problem
+    /// once.
     pub fn read(&mut self) -> Option<Keyring> {
         match read(&self.path) {
             Ok(keyring) => {
@@ -203,6 +221,21 @@ mod tests {
         let read = parse(&text).unwrap();
         assert_eq!(keyring(&read), Keyring::new(keys.iter().take(4).map(<[u8; 32]>::as_slice)));
         assert_eq!(read.len(), 5, "a key that was just added is known, too");
+    }
+
+    #[test]
+    fn a_keyring_that_serf_rewrites_in_place_is_never_taken_for_empty() {
+        let path = std::env::temp_dir().join(format!("clusteros-keyring-{}", std::process::id()));
+        let rewrite = || std::fs::write(&path, format!("[\"{}\"]", STANDARD.encode([1; 32]))).unwrap();
+        rewrite();
+
+        std::thread::scope(|scope| {
+            let serf = scope.spawn(|| (0..200).for_each(|_| rewrite()));
+            while !serf.is_finished() {
+                assert_eq!(super::read(&path).map_err(|it| it.text), Ok(Some(Keyring::new([&[1; 32][..]]))));
+            }
+        });
+        std::fs::remove_file(&path).unwrap();
     }
 
     #[test]
