@@ -131,6 +131,27 @@ impl Machine {
 }
 
 #[test]
+fn a_machine_whose_own_firewall_closes_ssh_keeps_the_shared_password() {
+    for (port, keeps_it) in [(80, true), (22, false)] {
+        let first = signed(&Chain::default(), 'A', &file("A", PASSWORD), |_| {});
+        let mut machine = Machine::with_pending(PASSWORD);
+        machine.state =
+            State::booted_from(&node_yaml("A", &format!("firewall: {{allow: [{port}]}}")), &machine.history);
+        machine.run(600);
+        assert!(has(&machine.state, "password_hash"));
+
+        let second = signed(&first, 'A', &file("AB", ""), |_| {});
+        machine.history.accept(second, &cluster("home"), machine.state.confirmed()).expect("a newer version");
+        machine.run(600);
+
+        assert_eq!(has(&machine.state, "password_hash"), keeps_it);
+        assert_eq!(letters(machine.state.effective()), "AB");
+        let is_told = machine.view.findings().iter().any(|it| it.text.contains("port 22 is closed"));
+        assert_eq!(is_told, keeps_it);
+    }
+}
+
+#[test]
 fn damage_that_outlasts_the_rollback_does_not_pass_the_next_trial() {
     let mut machine = Machine::new();
     machine.fail_trial(&[Check::Peer, Check::PodTraffic]);

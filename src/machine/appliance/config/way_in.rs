@@ -55,6 +55,12 @@ impl Lockout {
         })
     }
 
+    /// That of a cluster.yaml which is harmless by itself, on a machine whose node.yaml turns it into `merged`. The
+    /// author of `file` could not see that, and so has not insisted on it.
+    pub(super) fn by_merge(file: &str, effective: &[u8], merged: &[u8]) -> Option<Lockout> {
+        Lockout::between(effective, merged).filter(|_| Lockout::of(file.as_bytes()).is_none())
+    }
+
     /// The cause, and how to correct the file.
     pub fn advice(self) -> &'static str {
         match self {

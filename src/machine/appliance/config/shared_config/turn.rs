@@ -17,6 +17,7 @@ use super::view::Obstacle;
 use crate::config::change::{Proof, SharedTrial, State};
 use crate::config::difference::{Difference, Effect};
 use crate::config::probation::{Examination, K3S_TIMEOUT_SECS, Probation, Subject, Verdict};
+use crate::config::way_in::Lockout;
 use config::joined;
 use config::shared_config::Layer;
 use upgrade::checks::Check;
@@ -312,7 +313,9 @@ fn conclude(
 impl Plan {
     fn new(basis: (Digest, Vec<u8>, Vec<u8>), layer: &Layer) -> Plan {
         let (_, own, effective) = &basis;
-        let merged = layer.below(own).map_err(|mistakes| joined(&mistakes));
+        let merged = layer.below(own).map_err(|mistakes| joined(&mistakes)).and_then(|merged| {
+            Lockout::by_merge(&layer.file, effective, &merged).map_or(Ok(merged), |it| Err(it.advice().to_owned()))
+        });
         Plan { change: merged.map(|merged| (merged.clone(), Difference::between(effective, &merged))), basis }
     }
 
