@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-use crate::reader::{Fields, Reader};
-use crate::{Config, Invalid};
+use crate::reader::{Field, Fields, Reader};
+use crate::{Config, Invalid, capabilities};
 use base::duration;
 use base::url::Url;
 
@@ -47,9 +47,14 @@ impl Config {
     }
 }
 
+/// The stored form, below the section `roles`.
+pub(crate) fn stored<'a>(roles: &Field<'a>) -> Field<'a> {
+    capabilities::section(roles, KEY, &KEYS)
+}
+
 /// Reads the section. Each key at the top level takes precedence over its stored form.
 pub(crate) fn read(reader: &mut Reader, sections: &Fields, config: &mut Config) {
-    for section in [sections.get("roles").child("capabilities").child(KEY), sections.get(KEY)] {
+    for section in [stored(&sections.get("roles")), sections.get(KEY)] {
         let keys = reader.fields(&section, &KEYS);
         for key in KEYS {
             reader.parsed(&keys.get(key), |text| set(config, key, text));

@@ -7,6 +7,8 @@
 mod advertise;
 pub mod alerts;
 pub mod auth_key;
+mod capabilities;
+pub mod comments;
 pub mod disks;
 mod document;
 pub mod environment;

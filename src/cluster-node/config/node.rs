@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use crate::auth_key::AuthKey;
 use crate::disks::{self, WantedDisks};
 use crate::reader::{Field, Fields, Reader};
-use crate::{Advertise, Invalid, kernel_arguments, value, virtual_ip};
+use crate::{Advertise, Invalid, capabilities, kernel_arguments, value, virtual_ip};
 use k3s_policy::configuration::ExtraConfig;
 use k3s_policy::role::{Role, role};
 use mesh::{Subnet, record};
@@ -386,7 +386,7 @@ impl Roles {
             k3s: reader.boolean(&keys.get("k3s")),
             capabilities: keys.get("capabilities").to_value(),
         };
-        if let Some(ephemeral) = reader.boolean(&keys.get("capabilities").child("ephemeral")) {
+        if let Some(ephemeral) = reader.boolean(&capabilities::ephemeral(section)) {
             roles.set_ephemeral(ephemeral);
         }
         roles
@@ -404,7 +404,7 @@ impl Roles {
 
     /// The address that the nodes of a LAN share. [`crate::virtual_ip`] says why it is stored in this section.
     pub fn virtual_ip(&self) -> Option<Ipv4Addr> {
-        self.capabilities.as_ref()?.get(virtual_ip::KEY)?.as_str()?.parse().ok()
+        virtual_ip::parse(self.capabilities.as_ref()?.get(virtual_ip::KEY)?.as_str()?).ok()
     }
 
     pub(crate) fn set_virtual_ip(&mut self, address: Ipv4Addr) {

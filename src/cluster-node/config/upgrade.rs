@@ -3,8 +3,8 @@
 
 use serde_json::{Map, Value};
 
-use crate::reader::{Fields, Reader};
-use crate::{Config, Invalid};
+use crate::reader::{Field, Fields, Reader};
+use crate::{Config, Invalid, capabilities};
 use base::url::Url;
 use units::jobs::Schedule;
 
@@ -47,9 +47,14 @@ impl Config {
     }
 }
 
+/// The stored form, below the section `roles`.
+pub(crate) fn stored<'a>(roles: &Field<'a>) -> Field<'a> {
+    capabilities::section(roles, KEY, &KEYS)
+}
+
 /// Reads the section. Each key at the top level takes precedence over its stored form.
 pub(crate) fn read(reader: &mut Reader, sections: &Fields, config: &mut Config) {
-    let stored = sections.get("roles").child("capabilities").child(KEY);
+    let stored = stored(&sections.get("roles"));
     let mut values: Map<String, Value> = stored.to_value().and_then(|it| it.as_object().cloned()).unwrap_or_default();
     for section in [stored, sections.get(KEY)] {
         let keys = reader.fields(&section, &KEYS);

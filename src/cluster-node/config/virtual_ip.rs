@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 use crate::network::Settings;
 use crate::reader::{Field, Fields};
-use crate::{Invalid, tree};
+use crate::{Invalid, capabilities, comments, tree};
 
 /// The name of the key, at the top level and below `roles.capabilities`.
 pub(crate) const KEY: &str = "virtual_ip";
@@ -28,10 +28,14 @@ pub(crate) fn parse(text: &str) -> Result<Ipv4Addr, Invalid> {
     Err(Invalid::new(cause, "write a free address of the nodes' LAN, such as 192.168.1.50"))
 }
 
+/// The stored form, below the section `roles`.
+pub(crate) fn stored<'a>(roles: &Field<'a>) -> Field<'a> {
+    capabilities::setting(roles, KEY, |field| field.scalar().is_some_and(|text| parse(text).is_ok()))
+}
+
 /// The field that sets the address. The top level takes precedence over the stored form.
 pub(crate) fn field<'a>(sections: &Fields<'a>) -> Field<'a> {
-    let stored = || sections.get("roles").child("capabilities").child(KEY);
-    Some(sections.get(KEY)).filter(|field| field.node.is_some()).unwrap_or_else(stored)
+    Some(sections.get(KEY)).filter(|field| field.node.is_some()).unwrap_or_else(|| stored(&sections.get("roles")))
 }
 
 /// The mistake of an address that the section `network` shows to be taken.
@@ -55,7 +59,7 @@ pub(crate) fn network_conflict(address: Ipv4Addr, network: &Settings) -> Option<
 }
 
 /// The file with each of the [`MOVED_KEYS`] moved below `roles.capabilities`; `None` if it has no such key, or a syntax
-/// error. A section keeps the stored keys that it does not have itself.
+/// error. A section keeps the stored keys that it does not have itself, and the comments stay.
 pub fn stored_form(content: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let moved = tree::edit(content, |sections| {
         for key in MOVED_KEYS {
@@ -72,7 +76,7 @@ pub fn stored_form(content: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
             sections.insert("roles".to_owned(), roles.into());
         }
     });
-    moved.ok().map(Zeroizing::new).filter(|moved| **moved != content)
+    moved.ok().map(Zeroizing::new).filter(|moved| **moved != content).map(|moved| comments::keep(content, &moved))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 
 use crate::login::Login;
 use crate::reader::{Field, Reader};
-use crate::{Config, Invalid, Mistake};
+use crate::{Config, Invalid, Mistake, alerts, capabilities, upgrade, virtual_ip};
 use k3s_policy::transition::{FLANNEL_EXTERNAL_IP, FLANNEL_HARM, Setup};
 use k3s_policy::{catalog, config_values, role};
 
@@ -29,13 +29,23 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login) -> Vec<Mistake>
         &at("roles.capabilities"),
         &["k3s_binary", "ephemeral", "virtual_ip", "alerts", "upgrade", "inherited"],
     );
-    let mut capabilities = reader.finish();
-    for warning in &mut capabilities {
+    let mut unknown = reader.finish();
+    for warning in &mut unknown {
         warning.invalid.cause =
             "ignored, because only k3s_binary, ephemeral, alerts, upgrade and virtual_ip have an effect here"
                 .to_owned();
     }
-    let mut reader = Reader::new(capabilities);
+    let mut reader = Reader::new(unknown);
+    for (setting, form) in [
+        (capabilities::ephemeral(&at("roles")), "true or false"),
+        (virtual_ip::stored(&at("roles")), "an address of a LAN, such as 192.168.1.50"),
+        (alerts::stored(&at("roles")), "a section with a key such as url"),
+        (upgrade::stored(&at("roles")), "a section with a key such as channel"),
+    ] {
+        if setting.node.is_none() && at(&setting.key).node.is_some() {
+            reader.report(&setting, format!("ignored, because it is not {form}"));
+        }
+    }
     for (key, reason) in IGNORED_KEYS.into_iter().filter(|(key, _)| at(key).node.is_some()) {
         reader.report(&at(key), Invalid::new(format!("ignored, because {reason}"), "remove it"));
     }

@@ -118,7 +118,9 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
         );
     }
     let written = config.text().and_then(|text| {
-        files::replace(&path, &text, true, Location::Configuration).map_err(|error| error.to_string())
+        let old = files::read_bytes(&path).ok().flatten().unwrap_or_default();
+        let content = config::comments::keep(&old, text.as_bytes());
+        files::replace_bytes(&path, &content, true, Location::Configuration).map_err(|error| error.to_string())
     });
     match written {
         Ok(()) if exists => {

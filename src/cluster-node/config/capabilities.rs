@@ -1,0 +1,52 @@
+//! The settings below `roles.capabilities`. 9a9763c and earlier versions accept any key and value there, so a value
+//! that has another form than the setting of its name is the owner's own. It is ignored, with a warning.
+
+use crate::reader::{Field, Reader};
+
+/// The setting `name` of the section `roles`. It has no value unless it has the form for which `is_ours` looks.
+pub(crate) fn setting<'a>(roles: &Field<'a>, name: &str, is_ours: impl Fn(&Field) -> bool) -> Field<'a> {
+    let field = roles.child("capabilities").child(name);
+    if is_ours(&field) { field } else { Field { node: None, ..field } }
+}
+
+/// A setting that is a section with at least one of these keys.
+pub(crate) fn section<'a>(roles: &Field<'a>, name: &str, keys: &[&str]) -> Field<'a> {
+    setting(roles, name, |field| field.entries().iter().any(|entry| keys.contains(&entry.key.as_str())))
+}
+
+/// The setting that makes a node ephemeral.
+pub(crate) fn ephemeral<'a>(roles: &Field<'a>) -> Field<'a> {
+    setting(roles, "ephemeral", |field| Reader::default().boolean(field).is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::NodeYaml;
+
+    #[test]
+    fn the_owners_own_values_are_only_warnings_and_are_written_back() {
+        for entry in [
+            "ephemeral: 20GB",
+            "ephemeral: [a]",
+            "alerts: true",
+            "alerts: {email: root}",
+            "upgrade: manual",
+            "virtual_ip: true",
+            "virtual_ip: 192.168.1.50/24",
+            "virtual_ip: 127.0.0.1",
+        ] {
+            let file = NodeYaml::parse(format!("roles: {{capabilities: {{{entry}}}}}").as_bytes());
+            assert_eq!(file.mistakes, [], "{entry}");
+            assert!(matches!(&file.warnings[..], [one] if one.invalid.cause.starts_with("ignored")), "{entry}");
+
+            let roles = &file.config.roles;
+            assert!(!roles.is_ephemeral() && roles.virtual_ip().is_none() && file.config.alerts().url.is_none());
+            assert!(NodeYaml::parse(file.config.text().unwrap().as_bytes()).config == file.config, "{entry}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_value_in_one_of_our_sections_is_a_mistake() {
+        assert_eq!(NodeYaml::parse(b"roles: {capabilities: {alerts: {url: nowhere}}}").mistakes.len(), 1);
+    }
+}
