@@ -12,6 +12,8 @@ name: cluster-os
 
 x-node: &node
   image: ${CLUSTEROS_IMAGE:-cluster-os-node:latest}
+  # images/lab.sh --docker sets this to yes, and leaves other containers alone.
+  labels: { clusteros.lab: "${CLUSTEROS_LAB:-no}" }
   # What runs here has a tree of cgroups of its own. The host's is never mounted into it.
   cgroup: private
   privileged: ${CLUSTEROS_PRIVILEGED:-false}

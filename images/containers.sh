@@ -50,6 +50,37 @@ mode() { ask "$1" /run/cluster-os/peers.json .self.mode; }
 tail_of() { docker logs --tail 15 "cluster-os-node$1" 2>&1 | sed "s/^/    node$1: /" >&2; }
 running() { docker ps --filter name='^/?cluster-os-node[1-5]$' --format '{{.Names}}' | sed 's/^cluster-os-node//' | sort -n; }
 
+# --- ownership -----------------------------------------------------------------------------------------------------
+
+# An owner who runs compose.yaml directly gets the same names, so the lab marks its containers and volumes with a label.
+label=clusteros.lab
+
+# `is_of_unlabelled_lab TIME` succeeds if an object without the label, made at TIME, is of a lab of 0.2.0 or earlier.
+# Such a lab has made its key first, and has no file `labelled`.
+is_of_unlabelled_lab() {
+    [ -e "$state/cluster.key" ] && [ ! -e "$state/labelled" ] && [ "$(date -d "$1" +%s)" -ge "$(date -r "$state/cluster.key" +%s)" ]
+}
+
+# Fails if a container or volume with one of the lab's names was made by something else.
+refuse_foreign() {
+    local made name mark foreign=()
+    while read -r made name mark; do
+        [ "$mark" = yes ] || { [ "$mark" != no ] && is_of_unlabelled_lab "$made"; } || foreign+=("${name#/}")
+    done < <(
+        docker container inspect --format "{{.Created}} {{.Name}} {{index .Config.Labels \"$label\"}}" cluster-os-node{1..5} 2>/dev/null | grep . || true
+        docker volume inspect --format "{{.CreatedAt}} {{.Name}} {{index .Labels \"$label\"}}" cluster-os_node{1..5}-var 2>/dev/null | grep . || true
+    )
+    [ "${#foreign[@]}" = 0 ] ||
+        fail "unable to run the lab: it has not made ${foreign[*]}; manage them with 'docker compose -f images/compose.yaml', or run the lab on another Docker engine (nothing was changed)"
+}
+
+# `make_volume K` creates the volume of node K as compose would, but with the lab's label.
+make_volume() {
+    docker volume inspect "cluster-os_node$1-var" >/dev/null 2>&1 ||
+        docker volume create --label "$label=yes" --label com.docker.compose.project=cluster-os \
+            --label "com.docker.compose.volume=node$1-var" "cluster-os_node$1-var" >/dev/null
+}
+
 # --- compose -------------------------------------------------------------------------------------------------------
 
 # `compose ARGUMENT...` runs `docker compose` or `docker-compose`, whichever is installed.
@@ -77,7 +108,9 @@ up() {
     fi
     local nodes=() k
     for ((k = 1; k <= n; k++)); do nodes+=("node$k"); done
-    compose up -d "${nodes[@]}" 9>&- || fail "unable to start the nodes: see above; images/lab.sh --docker logs node1 shows more"
+    # docker-compose 1.29 creates the volumes of all nodes.
+    for k in {1..5}; do make_volume "$k"; done
+    CLUSTEROS_LAB=yes compose up -d "${nodes[@]}" 9>&- || fail "unable to start the nodes: see above; images/lab.sh --docker logs node1 shows more"
     meet "$n"
     say "up after $((SECONDS - started_at)) s; try: docker exec cluster-os-node1 initctl status"
 }
@@ -93,7 +126,7 @@ status() {
 down() {
     if [ "${1:-}" = --purge ]; then
         compose down --volumes
-        rm -rf "${state:?}"/{cluster.key,compose.yaml,apt.log}
+        rm -rf "${state:?}"/{cluster.key,labelled,compose.yaml,apt.log}
         rmdir "$state" 2>/dev/null || true
         say "down; nothing is left of the nodes"
     else
@@ -119,7 +152,7 @@ up | down)
     if ! mkdir -p "$state" 2>/dev/null || ! [ -w "$state" ]; then
         fail "unable to keep the cluster's key in $state: this user cannot write there; run it with sudo, or name another LAB_STATE"
     fi
-    [ -s "$state/cluster.key" ] || (umask 077 && head -c 32 /dev/urandom | base64 >"$state/cluster.key")
+    [ -s "$state/cluster.key" ] || (umask 077 && touch "$state/labelled" && head -c 32 /dev/urandom | base64 >"$state/cluster.key")
     CLUSTER_AUTH_KEY=${CLUSTER_AUTH_KEY:-$(<"$state/cluster.key")}
     export CLUSTER_AUTH_KEY
     ;;
@@ -135,6 +168,7 @@ if ! command -v docker >/dev/null || ! { docker compose version || command -v do
 fi
 install_packages jq:jq
 docker version >/dev/null 2>&1 || fail "unable to reach Docker: no engine answers; start it (systemctl start docker), or name it in DOCKER_HOST"
+case $command in up | down | start | stop) refuse_foreign ;; esac
 case $command in
 up) up "${1:-}" ;;
 status) status ;;

@@ -237,6 +237,23 @@ down_keeps_and_purge_does_not() {
     [ ! -e "$LAB_STATE/cluster.key" ] || because "the key is left"
 }
 
+# An owner's own cluster from compose.yaml has these names.
+foreign_ones_stay() {
+    local said
+    docker volume create --label com.docker.compose.project=cluster-os cluster-os_node2-var || return
+    ! said=$(lab up 2>&1) && [[ $said == *'has not made cluster-os_node2-var'* ]] || because "up says: $said" || return
+    ! lab down --purge && docker volume rm cluster-os_node2-var || because "the volume is purged" || return
+
+    docker create --name cluster-os-node1 cluster-os-node:latest || return
+    ! said=$(lab start 1 2>&1) && [[ $said == *'has not made cluster-os-node1'* ]] || because "start says: $said" || return
+    docker rm --volumes cluster-os-node1 || return
+
+    # A lab of 0.2.0 has left a key, and a volume without the label.
+    rm "$LAB_STATE/labelled" && docker volume create --label com.docker.compose.project=cluster-os \
+        --label com.docker.compose.volume=node1-var cluster-os_node1-var && lab down --purge || return
+    [ -z "$(docker volume ls --quiet)" ] || because "the volume of an older lab is left"
+}
+
 # --- on Debian, with k3s -------------------------------------------------------------------------------------------
 
 missing=kmsg,kernel-sysctls,cgroup-v2
@@ -356,6 +373,7 @@ check restart restart_keeps
 check health healthcheck
 check cut-off-shows cut_off_shows
 check down down_keeps_and_purge_does_not
+check foreign-ones-stay foreign_ones_stay
 check k3s-mesh k3s_mesh
 check k3s-lines k3s_says
 [ -n "${K3S:-}" ] || check k3s-follows k3s_follows
