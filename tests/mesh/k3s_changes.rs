@@ -3,6 +3,7 @@
 //! Tags: long
 
 use std::fs;
+use std::time::Duration;
 
 use clusteros_init::cluster::k3s::catalog;
 use clusteros_init::config::auth_key::AuthKey;
@@ -28,6 +29,7 @@ kubectl*) echo '{"items": []}' ;;
 server | agent)
     echo "$(hostname) $version" >>/shared/starts
     [ "${version##*.}" != 13 ] && [ ! -e /shared/broken ] || exit 1
+    [ ! -e /shared/breaks-logins ] || chmod 777 /etc/dropbear
     cd /var/lib/rancher/k3s
     cat /proc/sys/kernel/random/uuid >agent/client-kubelet.crt
     joined=$(sed -n 's,^server: "https\(.*\)",http\1,p' /etc/rancher/k3s/config.yaml)
@@ -351,6 +353,34 @@ fn an_image_whose_own_k3s_is_refused_is_rolled_back() {
     assert!(starters(&site, "1.36.1").is_empty());
 }
 
+fn moves(machine: &Machine) {
+    let old = &machine.address;
+    machine.run(&format!(
+        "ip address del {old}/24 dev wire && ip address add {old}0/24 dev wire &&
+        ip route replace default via 203.0.113.100"
+    ));
+}
+
+#[test]
+fn a_restart_after_which_no_login_works_is_told() {
+    need!("k3s_changes::a_restart_after_which_no_login_works", no_machines());
+    let site = Site::new();
+    let machine = founder(&site, 1).start();
+    awaits(&machine, FIRST);
+
+    fs::write(site.shared.join("breaks-logins"), "").expect("a file");
+    moves(&machine);
+    let is_told = || machine.status().contains("postpone that: a login by SSH fails");
+    // The trial fails after eight minutes.
+    kit::wait_until("the finding", Duration::from_secs(720), || {
+        std::thread::sleep(Duration::from_secs(5));
+        is_told()
+    });
+
+    machine.run("chmod 700 /etc/dropbear");
+    eventually("the finding ends", || !is_told());
+}
+
 #[test]
 fn a_failed_restart_for_a_new_address_is_told_and_stops_the_next_node() {
     need!("k3s_changes::a_failed_restart_for_a_new_address", no_machines());
@@ -359,13 +389,6 @@ fn a_failed_restart_for_a_new_address_is_told_and_stops_the_next_node() {
     let [server, agent] = &machines;
     connected(&machines);
     machines.iter().for_each(|machine| awaits(machine, FIRST));
-    let moves = |machine: &Machine| {
-        let old = &machine.address;
-        machine.run(&format!(
-            "ip address del {old}/24 dev wire && ip address add {old}0/24 dev wire &&
-            ip route replace default via 203.0.113.100"
-        ));
-    };
 
     fs::write(site.shared.join("broken"), "").expect("a file");
     moves(agent);

@@ -47,8 +47,9 @@ impl Trial {
         Some(Trial { began: now, former_pid: pid, was_ready: is_ready, working: None, has_failed: false })
     }
 
-    /// The trial after this look; `None` if it is over.
-    pub fn after(self, state: State, now: Duration) -> Option<Trial> {
+    /// The trial after this look; `None` if it is over. `is_intact` says whether all else works that did before the
+    /// restart. It is called only while k3s works.
+    pub fn after(self, state: State, now: Duration, is_intact: impl FnOnce() -> bool) -> Option<Trial> {
         let working = match state {
             State::Off => return None,
             State::Up { pid, is_ready } if pid != self.former_pid && (is_ready || !self.was_ready) => {
@@ -58,7 +59,8 @@ impl Trial {
         };
 
         let has_failed = self.has_failed || state == State::Failing || now >= self.began + TIMEOUT;
-        working.is_none_or(|(_, since)| now < since + STEADY_TIME).then_some(Trial { working, has_failed, ..self })
+        let has_passed = working.is_some_and(|(_, since)| now >= since + STEADY_TIME) && is_intact();
+        (!has_passed).then_some(Trial { working, has_failed, ..self })
     }
 }
 
@@ -85,9 +87,22 @@ mod tests {
         ] {
             let mut trial = Trial::begin(before, Duration::ZERO);
             for (secs, state) in &looks {
-                trial = trial.and_then(|trial| trial.after(*state, Duration::from_secs(*secs)));
+                trial = trial.and_then(|trial| trial.after(*state, Duration::from_secs(*secs), || true));
             }
             assert_eq!(trial.map(|trial| trial.has_failed), has_failed, "{looks:?}");
         }
+    }
+
+    #[test]
+    fn a_ready_k3s_does_not_pass_while_a_check_fails() {
+        let look = |trial: Option<Trial>, secs, is_intact| {
+            trial.unwrap().after(Up { pid: 2, is_ready: true }, Duration::from_secs(secs), || is_intact)
+        };
+        let begun = Trial::begin(Up { pid: 1, is_ready: true }, Duration::ZERO);
+
+        let waiting = look(look(begun, 5, false), 60, false);
+        let failed = look(waiting, 480, false);
+        assert_eq!([waiting, failed].map(|it| it.map(|trial| trial.has_failed)), [Some(false), Some(true)]);
+        assert_eq!(look(failed, 490, true), None);
     }
 }

@@ -8,7 +8,7 @@ use log::{info, warn};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::{maintenance, restart};
+use crate::{RunChecks, maintenance, restart};
 use config::Config;
 use k3s_policy::address_change::LanWatch;
 use mesh::Subnet;
@@ -40,7 +40,7 @@ pub(super) fn store(paths: &Paths, address: Option<IpAddr>) {
 }
 
 /// Restarts k3s if the host has moved to another address since k3s was started.
-pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subnet) {
+pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subnet, checks: RunChecks) {
     let Some(started) = started_with(paths) else { return };
     let address = if host_address::has_fixed_address(config, subnet) {
         config.discovery.advertised_name().and(config.discovery.advertised_address())
@@ -56,7 +56,7 @@ pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subn
     drop(tokio::spawn(async move {
         await_members(&paths).await;
         if started_with(&paths) == Some(started) {
-            drop(spawn_blocking(move || restart(&paths, &config, now)));
+            drop(spawn_blocking(move || restart(&paths, &config, now, checks)));
         }
     }));
 }
@@ -74,12 +74,12 @@ async fn await_members(paths: &Paths) {
 }
 
 /// The trial releases the lease. Without the lease the watch tries again in some minutes.
-fn restart(paths: &Paths, config: &Config, now: IpAddr) {
+fn restart(paths: &Paths, config: &Config, now: IpAddr, checks: RunChecks) {
     if let Err(obstacle) = maintenance::take(paths, config, Reason::Address, Urgency::Owner) {
         return warn!("unable to restart k3s for the address {now} yet: {obstacle}; trying again");
     }
 
-    let is_on_trial = restart::begin(paths, config, Reason::Address);
+    let is_on_trial = restart::begin(paths, config, Reason::Address, checks);
     if is_on_trial != Ok(true) {
         maintenance::release(paths, Reason::Address);
     }

@@ -49,7 +49,7 @@ pub use kubeconfig::kubeconfig;
 pub use leaks::leaked_token_findings;
 pub use legacy_starts::seal_record;
 pub use registration::refused_name;
-pub use restart::restart_findings;
+pub use restart::{RunChecks, restart_findings};
 pub use split::split_findings;
 pub use start::command::command;
 pub use start::election::Election;

@@ -1,10 +1,12 @@
 //! Restarts k3s for new certificates or a new address of the host, and keeps the [`Trial`] of that.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use log::warn;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::installation::enabled_role;
@@ -16,12 +18,26 @@ use node::files::json::JsonFile;
 use node::state::stored::K3S_RENEWAL;
 use node::{Paths, clock, supervisor};
 use units::unit::UnitState;
+use upgrade::checks::{Check, Results};
 use upgrade::lease::Reason;
 
 /// Wakes the task that advances the trial.
 pub(crate) static BEGUN: Notify = Notify::const_new();
 
-const TRIAL: JsonFile<(Reason, Trial)> =
+/// Runs all checks that trials compare, or only these. It blocks.
+pub type RunChecks = fn(&Paths, Option<&BTreeSet<Check>>) -> Results;
+
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+struct Restart {
+    reason: Reason,
+    trial: Trial,
+    /// The checks that have passed before the restart, and not since.
+    awaited: BTreeSet<Check>,
+    /// What the first of them has said at this look.
+    fault: Option<String>,
+}
+
+const RESTART: JsonFile<Restart> =
     JsonFile::volatile(|paths| paths.resolve(Path::new("/run/cluster-os/k3s-restart.json")));
 
 fn now() -> Duration {
@@ -44,40 +60,49 @@ fn observe(paths: &Paths, config: &Config) -> State {
     state(|| readiness::condition(paths, config, false).is_some_and(|it| it.ready == Some(true)))
 }
 
-fn store(paths: &Paths, reason: Reason, trial: Option<Trial>) {
-    let path = TRIAL.path(paths);
-    if let Err(error) = trial.map_or_else(|| fs::remove_file(&path), |trial| TRIAL.write(paths, &(reason, trial))) {
+fn store(paths: &Paths, restart: Option<&Restart>) {
+    let path = RESTART.path(paths);
+    if let Err(error) = restart.map_or_else(|| fs::remove_file(&path), |restart| RESTART.write(paths, restart)) {
         warn!("unable to write {}: {error}; check that file system", path.display());
     }
 }
 
 /// Restarts k3s if it runs, and returns whether a trial has begun. The caller has the lease for `reason`.
-pub(crate) fn begin(paths: &Paths, config: &Config, reason: Reason) -> Result<bool, String> {
+pub(crate) fn begin(paths: &Paths, config: &Config, reason: Reason, checks: RunChecks) -> Result<bool, String> {
+    let awaited = checks(paths, None).passed();
     let trial = Trial::begin(observe(paths, config), now());
     supervisor::try_restart("k3s").map_err(|cause| cause.to_string())?;
 
-    if trial.is_some() {
-        store(paths, reason, trial);
+    if let Some(trial) = trial {
+        store(paths, Some(&Restart { reason, trial, awaited, fault: None }));
         BEGUN.notify_one();
     }
     Ok(trial.is_some())
 }
 
 /// Looks at k3s if there is a trial. Returns its reason, and the trial unless it is over now.
-pub(crate) fn advance(paths: &Paths, config: &Config) -> Option<(Reason, Option<Trial>)> {
-    let (reason, before) = TRIAL.intact(paths)?;
-    let trial = before.after(observe(paths, config), now());
-    if trial != Some(before) {
-        store(paths, reason, trial);
+pub(crate) fn advance(paths: &Paths, config: &Config, checks: RunChecks) -> Option<(Reason, Option<Trial>)> {
+    let before = RESTART.intact(paths)?;
+    let (mut awaited, mut fault) = (before.awaited.clone(), None);
+    let trial = before.trial.after(observe(paths, config), now(), || {
+        let results = checks(paths, Some(&before.awaited));
+        awaited = results.regressions(&before.awaited).map(|(check, _)| check.clone()).collect();
+        fault = results.regressions(&before.awaited).next().map(|(_, finding)| finding.text.clone());
+        awaited.is_empty()
+    });
+
+    let after = trial.map(|trial| Restart { reason: before.reason, trial, awaited, fault });
+    if after.as_ref() != Some(&before) {
+        store(paths, after.as_ref());
     }
-    Some((reason, trial))
+    Some((before.reason, trial))
 }
 
-/// The reason of the restart since which k3s does not work. After a reboot only an unfinished renewal is known.
+/// The reason of the restart since which something does not work. After a reboot only an unfinished renewal is known.
 pub(crate) fn failed(paths: &Paths, config: &Config) -> Option<Reason> {
     enabled_role(config)?;
-    match TRIAL.intact(paths) {
-        Some((reason, trial)) => trial.has_failed.then_some(reason),
+    match RESTART.intact(paths) {
+        Some(restart) => restart.trial.has_failed.then_some(restart.reason),
         None => {
             (K3S_RENEWAL.intact(paths).is_some() && state(|| true) == State::Failing).then_some(Reason::Certificates)
         }
@@ -88,6 +113,11 @@ pub(crate) fn failed(paths: &Paths, config: &Config) -> Option<Reason> {
 pub fn restart_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let Some(reason) = config.and_then(|config| failed(paths, config)) else { return Vec::new() };
     let purpose = if reason == Reason::Address { "a new address of the host" } else { "new certificates" };
-    let text = format!("k3s does not work since its restart for {purpose}, so the other nodes postpone theirs");
+    let text = match RESTART.intact(paths).and_then(|restart| restart.fault) {
+        Some(fault) => {
+            format!("a check fails since k3s restarted for {purpose}, so the other nodes postpone that: {fault}")
+        }
+        None => format!("k3s does not work since its restart for {purpose}, so the other nodes postpone theirs"),
+    };
     vec![Finding::warning(Kind::K3s, text).with_key("restart").with_remedy("see 'initctl logs k3s'")]
 }

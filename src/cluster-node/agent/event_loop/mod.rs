@@ -39,7 +39,7 @@ pub fn start(paths: &Paths) -> Result<(), Failure> {
 
 fn serve(paths: &Paths, mut node: Node) -> Result<(), Failure> {
     let runtime = runtime()?;
-    runtime.spawn(k3s::watch(paths.clone()));
+    runtime.spawn(k3s::watch(paths.clone(), health::checks::run));
     let _virtual_ip = k3s::virtual_ip::Task::spawn(paths, &node)?;
     runtime.spawn(k3s::unblock_ports(paths.clone(), node::firewall::host(&node)));
     runtime.spawn(upgrade::task::run(paths.clone()));

@@ -111,7 +111,13 @@ impl Agent<'_> {
         document.findings.extend(restore.map(|message| Finding::warning(Kind::K3s, message).with_key("restore")));
         let unresolved = self.advertised_name.warning.iter();
         document.findings.extend(unresolved.map(|message| Finding::warning(Kind::Mesh, message).with_key("advertise")));
-        k3s::lan_address::follow(&mut self.outputs.lan, self.paths, &self.node.config, self.node.subnet);
+        k3s::lan_address::follow(
+            &mut self.outputs.lan,
+            self.paths,
+            &self.node.config,
+            self.node.subnet,
+            health::checks::run,
+        );
         let link_status = wg::link_status(self.interface, self.node.ula()).await;
         document.observe(Mode::word(self.link.mode()), link_status, reconciler.observed(), clock::now());
         self.path_mtu.follow(&mut document);

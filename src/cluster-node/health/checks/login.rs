@@ -34,8 +34,8 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 const START_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The input of root's shell, and its output. After a command, that shell would take the key for an owner's edit.
-const QUESTION: &str = "echo logged' 'in\n";
-const ANSWER: &str = "logged in";
+const SHELL_INPUT: &str = "echo logged' 'in\n";
+const SHELL_OUTPUT: &str = "logged in";
 
 /// It applies to a machine that has a key for logins, unless the owner has stopped the unit `ssh`.
 pub(super) fn check(paths: &Paths, units: &[UnitStatus]) -> Option<Result<(), Finding>> {
@@ -126,7 +126,7 @@ fn log_in(mut server: Command) -> io::Result<()> {
     let generated = output(Command::new("dropbearkey").args(["-t", "ed25519", "-f", "check.key"]))?;
     let key = generated.lines().find(|line| line.starts_with("ssh-ed25519 ")).unwrap_or_default();
     fs::write("authorized_keys", format!("{key}\n"))?;
-    fs::write("check.input", QUESTION)?;
+    fs::write("check.input", SHELL_INPUT)?;
 
     server.args(["-P", "check.pid"]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create("check.log")?);
     let mut server = Process(server.spawn()?);
@@ -137,7 +137,7 @@ fn log_in(mut server: Command) -> io::Result<()> {
     let mut client = Command::new("dbclient");
     client.env_remove("SSH_AUTH_SOCK").stdin(File::open("check.input")?);
     match output(client.args(["-T", "-y", "-y", "-i", "check.key", "root@127.0.0.1"])) {
-        Ok(said) if said.contains(ANSWER) => Ok(()),
+        Ok(said) if said.contains(SHELL_OUTPUT) => Ok(()),
         Ok(_) => Err(io::Error::other("root's shell does not answer")),
         Err(error) => Err(refusal(&fs::read_to_string("check.log")?).map_or(error, io::Error::other)),
     }

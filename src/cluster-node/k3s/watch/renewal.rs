@@ -9,7 +9,7 @@ use log::{info, warn};
 use super::clock;
 use crate::installation::enabled_role;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
-use crate::{maintenance, restart};
+use crate::{RunChecks, maintenance, restart};
 use config::Config;
 use findings::Finding;
 use k3s_policy::Role;
@@ -36,7 +36,13 @@ fn certificates(paths: &Paths, role: Role) -> Certificates {
 }
 
 /// Performs the next step, while k3s is up. Returns the time until the next call, and a warning if the renewal waits.
-pub(super) fn advance(paths: &Paths, config: &Config, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
+pub(super) fn advance(
+    paths: &Paths,
+    config: &Config,
+    role: Role,
+    renewal: &mut Renewal,
+    checks: RunChecks,
+) -> (Duration, Option<String>) {
     let kubectl = if role == Role::Server { Kubectl::find(paths, config) } else { Kubectl::of_kubelet(paths, config) };
     let Ok(Some(kubectl)) = kubectl else { return (LONG_INTERVAL, None) };
     let (certificates, now) = (certificates(paths, role), node::clock::now());
@@ -52,7 +58,7 @@ pub(super) fn advance(paths: &Paths, config: &Config, role: Role, renewal: &mut 
     // No trial runs, so an earlier restart is over, or has never begun.
     maintenance::release(paths, Reason::Certificates);
 
-    let mut node = Performer { paths, config, role, kubectl: &kubectl };
+    let mut node = Performer { paths, config, role, kubectl: &kubectl, checks };
     let unable = |cause: &str| Some(format!("unable to renew the certificates of k3s yet: {cause}; trying again"));
     match renewal.step(&facts, &mut node) {
         Step::Idle => (LONG_INTERVAL, None),
@@ -83,6 +89,7 @@ struct Performer<'a> {
     config: &'a Config,
     role: Role,
     kubectl: &'a Kubectl,
+    checks: RunChecks,
 }
 
 impl Performer<'_> {
@@ -98,7 +105,7 @@ impl Performer<'_> {
         lock.map_or(Ok(()), |lock| self.change(lock, Some(&self.kubectl.node)))?;
         let path = self.paths.k3s_renewal();
         K3S_RENEWAL.write(self.paths, &attempt).map_err(|error| format!("{}: {error}", path.display()))?;
-        restart::begin(self.paths, self.config, Reason::Certificates).map(drop)
+        restart::begin(self.paths, self.config, Reason::Certificates, self.checks).map(drop)
     }
 }
 

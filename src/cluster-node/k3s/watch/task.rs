@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::clock;
 use super::renewal::{self, LONG_INTERVAL, SHORT_INTERVAL};
 use crate::installation::enabled_role;
-use crate::{legacy_starts, maintenance, restart, transition};
+use crate::{RunChecks, legacy_starts, maintenance, restart, transition};
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::renewal::Renewal;
@@ -24,7 +24,7 @@ const STOPPED_INTERVAL: Duration = Duration::from_secs(60);
 const TRIAL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs for ever. A warning is logged once, as long as it stays the same.
-pub async fn watch(paths: Paths) {
+pub async fn watch(paths: Paths, checks: RunChecks) {
     let (mut renewal, mut interval, mut logged) = (Renewal::default(), SHORT_INTERVAL, None);
     loop {
         let _: Result<(), _> = timeout(interval, restart::BEGUN.notified()).await;
@@ -35,7 +35,8 @@ pub async fn watch(paths: Paths) {
         };
         // kubectl may take many seconds, and the agent's loop shares this thread.
         let paths = paths.clone();
-        let Ok(looked) = spawn_blocking(move || (look(&paths, &config, role, &mut renewal), renewal)).await else {
+        let Ok(looked) = spawn_blocking(move || (look(&paths, &config, role, &mut renewal, checks), renewal)).await
+        else {
             return;
         };
         let warning;
@@ -48,26 +49,40 @@ pub async fn watch(paths: Paths) {
 }
 
 /// Returns the time until the next look, and a warning.
-fn look(paths: &Paths, config: &Config, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
+fn look(
+    paths: &Paths,
+    config: &Config,
+    role: Role,
+    renewal: &mut Renewal,
+    checks: RunChecks,
+) -> (Duration, Option<String>) {
     legacy_starts::seal_record(paths);
-    let Some((reason, trial)) = restart::advance(paths, config) else { return tend(paths, config, role, renewal) };
+    let Some((reason, trial)) = restart::advance(paths, config, checks) else {
+        return tend(paths, config, role, renewal, checks);
+    };
     if trial.is_some_and(|trial| !trial.has_failed) {
         return (TRIAL_INTERVAL, None);
     }
 
     // The repair of a failure needs the lease. This node's answers hold back the same restart elsewhere.
     maintenance::release(paths, reason);
-    let (interval, warning) = tend(paths, config, role, renewal);
+    let (interval, warning) = tend(paths, config, role, renewal, checks);
     (if trial.is_some() { SHORT_INTERVAL } else { interval }, warning)
 }
 
-fn tend(paths: &Paths, config: &Config, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
+fn tend(
+    paths: &Paths,
+    config: &Config,
+    role: Role,
+    renewal: &mut Renewal,
+    checks: RunChecks,
+) -> (Duration, Option<String>) {
     match supervisor::state("k3s") {
         Some(ActiveState::Active) => {
             if role == Role::Agent {
                 transition::watch_servers(paths, config);
             }
-            renewal::advance(paths, config, role, renewal)
+            renewal::advance(paths, config, role, renewal, checks)
         }
         Some(ActiveState::Activating | ActiveState::Deactivating) => {
             (SHORT_INTERVAL, clock::clock_obstacle(paths, config))
