@@ -18,9 +18,9 @@ cluster_key() { inside cat $state/keyring | jq -er '.[0]'; }
 # `disk_has TEXT` searches the partition config and the data partition, with their free space.
 disk_has() { grep -qaF -e "$1" <(dd if="$run/disks/node1.img" bs=1M skip=513 status=none | tr -s '\0' '\n'); }
 
-# `reset BOOTS [OPTION]` resets the machine, and waits for its boot with that number.
+# `reset BOOTS` resets the machine, and waits for its boot with that number.
 reset() {
-    inside sh -c "node-agent reset --yes ${2:-} >/run/said 2>&1 &"
+    inside sh -c "node-agent reset --yes >/run/said 2>&1 &"
     within 400 has_started "$1" || because "the machine does not start again: $(inside cat /run/said)"
 }
 
@@ -32,10 +32,19 @@ asks_first() {
     inside test ! -e /var/reset
 }
 
+asks_a_terminal() {
+    types '' && within 60 shows 'node1 login: ' && types root && within 60 shows 'Password: ' && types 'a password' &&
+        within 60 shows '~ # ' || because "the console has no login" || return
+    types 'node-agent reset' && within 60 shows 'Reset this machine? [y/N]' && shows "is lost: ${volume##*/}" ||
+        because "it does not ask: $(tail "$run/node1/console.log")" || return
+    types '' && within 60 shows 'it is not confirmed (nothing was changed)' && inside test ! -e /var/reset
+}
+
 rejoins() {
     local private key
     private=$(private_key) && key=$(cluster_key) && disk_has "$private" || return
-    reset 2 --rejoin && within 120 cluster_key || return
+    types 'node-agent reset --rejoin' && within 60 shows 'joins its cluster as a new node' && types yes &&
+        within 400 has_started 2 && within 120 cluster_key || because "no reset: $(tail "$run/node1/console.log")" || return
     [ "$(cluster_key)" = "$key" ] || because "it does not have the rotated key" || return
     ! disk_has "$private" || because "the disk has the old private key" || return
     ! inside grep bootstrap: /etc/cluster-os/node.yaml || because "it would begin a second cluster" || return
@@ -56,6 +65,7 @@ leaves() {
 
 check disk first
 [ "$failed" != 0 ] || check asks-first asks_first
+[ "$failed" != 0 ] || check asks-a-terminal asks_a_terminal
 [ "$failed" != 0 ] || check rejoins-as-a-new-node rejoins
 [ "$failed" != 0 ] || check leaves-no-key-and-takes-a-new-one leaves
 summary

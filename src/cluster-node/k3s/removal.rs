@@ -1,5 +1,6 @@
 //! Reads the [`View`] of a server, and performs the steps that [`k3s_policy::removal`] decides.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -244,9 +245,23 @@ pub fn answer(paths: &Paths, request: &Request, census: impl Fn() -> Result<Cens
 
 /// Fails if the cluster needs this node's copy of etcd, or if that is unknown.
 pub fn check_wipe(paths: &Paths, rejoin: bool) -> Result<(), String> {
+    let need = etcd_members(paths)?.and_then(|(members, own)| Need::of(&members, own, rejoin));
+    need.map_or(Ok(()), |need| Err(need.to_string()))
+}
+
+/// Whether this node is known to be the only member of etcd.
+pub fn has_only_etcd(paths: &Paths) -> bool {
+    etcd_members(paths)
+        .ok()
+        .flatten()
+        .is_some_and(|(members, own)| Need::of(&members, own, true) == Some(Need::OnlyServer))
+}
+
+/// The members of etcd, and this node's address; `None` if its etcd is of no use to the cluster.
+fn etcd_members(paths: &Paths) -> Result<Option<(Vec<EtcdMember>, Ipv4Addr)>, String> {
     let report = Document::read(paths).ok().flatten();
     if !has_etcd(paths) || has_tombstone(paths) || report.as_ref().is_some_and(|it| it.expelled_by.is_some()) {
-        return Ok(());
+        return Ok(None);
     }
     let own = Node::load(paths).map_err(|failure| failure.text)?.address;
     let asked = Server::find(paths).and_then(|server| server.answering_etcd().ok());
@@ -257,7 +272,7 @@ pub fn check_wipe(paths: &Paths, rejoin: bool) -> Result<(), String> {
     let members = asked.filter(|members| members.iter().any(|member| member.address == own)).or_else(presumed);
     let members = members
         .ok_or("the other servers may need it, and neither etcd nor node-agent answers; see 'initctl status'")?;
-    Need::of(&members, own, rejoin).map_or(Ok(()), |need| Err(need.to_string()))
+    Ok(Some((members, own)))
 }
 
 /// Whether k3s has noted that this server was taken out of etcd.

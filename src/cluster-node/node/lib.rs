@@ -49,4 +49,4 @@ pub use failure::{EXIT_CONFIG, EXIT_INTERNAL, EXIT_USAGE, Failure};
 pub use host_resources::{random, runtime};
 pub use paths::Paths;
 pub use state::local_node::Node;
-pub use stdout::{print_json, print_text};
+pub use stdout::{confirm, print_json, print_text};

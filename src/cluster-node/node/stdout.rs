@@ -1,6 +1,6 @@
-//! Prints the result of a command.
+//! Prints the result of a command, and its questions.
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 
 use serde::Serialize;
 
@@ -24,4 +24,16 @@ pub fn print_json(document: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(document)
         .map_err(|error| Failure::internal(format!("unable to write JSON: {error}; nothing else was changed")))?;
     print_text(&(text + "\n"))
+}
+
+/// Asks a question whose default is no. `None` if stdin or stdout is no terminal, as in a script.
+pub fn confirm(question: &str) -> Option<bool> {
+    if !std::io::stdin().is_terminal() || !std::io::stdout().is_terminal() {
+        return None;
+    }
+
+    let mut answer = String::new();
+    let is_answered =
+        print_text(&format!("{question} [y/N] ")).is_ok() && std::io::stdin().read_line(&mut answer).is_ok();
+    Some(is_answered && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()))
 }

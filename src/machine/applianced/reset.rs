@@ -20,24 +20,35 @@ use base::logging::reason;
 use base::text::printable;
 use config::disks::LOCAL_PATH_DIRECTORY;
 use node::machine::appliance_status;
-use node::{Failure, Node, Paths, files, print_text};
+use node::{Failure, Node, Paths, confirm, files, print_text};
 use units::unit::Goal;
 use upgrade::UpgradeStatus;
 
-/// Performs the command. Nothing changes unless it `is_confirmed`.
+/// Performs the command. Nothing changes unless it `is_confirmed`, or the owner agrees at a terminal.
 pub fn run(paths: &Paths, rejoin: bool, is_confirmed: bool, force: bool) -> Result<(), Failure> {
     let refused = |cause: String| Failure { code: 1, text: format!("unable to reset this machine: {cause}") };
-    let _install = lock(paths, "install.lock", "an install").map_err(refused)?;
-    let _upgrade = lock(paths, "esp.lock", "an upgrade").map_err(refused)?;
-    if !force {
-        let needed = |cause| refused(format!("{cause}; to wipe it even if Kubernetes is lost, add --force"));
-        k3s::removal::check_wipe(paths, rejoin).map_err(needed)?;
-    }
-    let node_yaml = disks(paths).and_then(|disks| next_node_yaml(paths, &disks, rejoin)).map_err(refused)?;
+    let prepare = || {
+        let locks = (lock(paths, "install.lock", "an install")?, lock(paths, "esp.lock", "an upgrade")?);
+        if !force {
+            let needed = |cause| format!("{cause}; to wipe it even if Kubernetes is lost, add --force");
+            k3s::removal::check_wipe(paths, rejoin).map_err(needed)?;
+        }
+        Ok((locks, next_node_yaml(paths, &disks(paths)?, rejoin)?))
+    };
+
+    let mut prepared = prepare().map_err(refused)?;
     print_text(&consequences(paths, rejoin))?;
     if !is_confirmed {
-        return Err(refused("it is not confirmed; repeat the command with --yes".to_owned()));
+        // The answer may take hours. An upgrade must not wait for it, and another server may fail meanwhile.
+        drop(prepared);
+        prepared = match confirm("Reset this machine?") {
+            Some(true) => prepare().map_err(refused)?,
+            Some(false) => return Err(refused("it is not confirmed (nothing was changed)".to_owned())),
+            None => return Err(refused("it is not confirmed; repeat the command with --yes".to_owned())),
+        };
     }
+
+    let (_locks, node_yaml) = prepared;
     let mut storage = Storage::new(Path::new("/var"), Display::Command, Drivers::default());
     if let Err(error) = reset::order(node_yaml).iter().try_for_each(|action| storage.perform(action)) {
         // An order that was reported as failed must not wipe the machine at some later boot.
@@ -96,7 +107,9 @@ fn consequences(paths: &Paths, rejoin: bool) -> String {
     for volume in files::entries(LOCAL_PATH_DIRECTORY).filter(|it| device(&it.path()) == device(Path::new("/var"))) {
         text += &format!("This local volume is lost: {}\n", printable(&volume.file_name().to_string_lossy()));
     }
-    if k3s::has_etcd(paths) {
+    if k3s::removal::has_only_etcd(paths) {
+        text += "This is the only server: etcd and its snapshots are lost, and with them all objects of Kubernetes.\n";
+    } else if k3s::has_etcd(paths) {
         text +=
             "This server's copy of etcd and its snapshots are lost. Kubernetes needs more than half of its servers.\n";
     }

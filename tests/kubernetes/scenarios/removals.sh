@@ -48,6 +48,14 @@ END
     set_virtual_ip 2 && set_virtual_ip 3 && web_up web 3 && kube rollout status statefulset/db --timeout=120s && holds 2
 }
 
+a_terminal_is_asked_first() {
+    local asked
+    # shellcheck disable=SC2154 # bed.sh sets it
+    ! asked=$(echo n | script -qec "$bed_sources/../../images/lab.sh exec 3 node-agent remove node2" /dev/null) &&
+        [[ $asked == *'will be lost: db'*'[y/N]'*'nothing was changed'* ]] || because "it said: $asked" || return
+    refuses 'not being removed' on 1 node-agent remove --cancel node2 && db_runs
+}
+
 the_address_moves_before_the_drain() {
     on 3 node-agent remove node2 >"$said" 2>&1 &
     eventually 120 cordon_is true || because "it said: $(cat "$said")" || return
@@ -79,7 +87,7 @@ a_dead_node_is_removed() {
         eventually 150 web_is_on 'node1 node1 node1'
 }
 
-for step in node2_has_work the_address_moves_before_the_drain a_removal_that_waits_is_cancelled \
+for step in node2_has_work a_terminal_is_asked_first the_address_moves_before_the_drain a_removal_that_waits_is_cancelled \
     an_earlier_record_removes_nothing no_pod_outlives_its_node a_dead_node_is_removed; do
     # shellcheck disable=SC2154 # check.sh counts the failures
     [ "$failed" != 0 ] || check "${step//_/-}" "$step"

@@ -98,13 +98,13 @@ pub(super) enum Command {
     NewIdentity,
     /// Wipe this machine's data and keys.
     ///
-    /// Without --yes, only shows what would be lost. With --yes, the machine reboots, and wipes its identity, the
+    /// Shows what would be lost, and asks at a terminal. Then the machine reboots, and wipes its identity, the
     /// cluster's keys and its data partition. Its logins, its network settings and further disks stay.
     Reset {
         /// Join the same cluster again, as a new node.
         #[arg(long)]
         rejoin: bool,
-        /// Perform the reset.
+        /// Do not ask. Without a terminal, nothing is wiped unless this is given.
         #[arg(long)]
         yes: bool,
         /// Reset a server of k3s even if the other servers need it, or are unreachable.
@@ -437,6 +437,9 @@ pub(super) struct RemoveArgs {
     /// Cancel a removal that has not begun to delete the node, and uncordon the node.
     #[arg(long, conflicts_with = "dry_run")]
     pub cancel: bool,
+    /// Do not ask at a terminal before local volumes are lost.
+    #[arg(long)]
+    pub yes: bool,
     /// As JSON.
     #[arg(long)]
     pub json: bool,

@@ -23,7 +23,7 @@ use k3s_policy::removal::record::Stage;
 use mesh::NodeId;
 use node::health::current;
 use node::state::config_file;
-use node::{Failure, Paths, print_json, print_text};
+use node::{Failure, Paths, confirm, print_json, print_text};
 
 /// Interval between requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -76,13 +76,15 @@ fn run(paths: &Paths, args: &RemoveArgs) -> Result<RemoveResult, String> {
     let servers = find_servers(paths)?;
     let report = current::read(paths).ok();
     if !servers.all.is_empty() || k3s::is_in_cluster(paths, &config, report.as_ref()) && !k3s::is_missing(&config) {
+        if state == State::Removed {
+            confirm_loss(&submit(&servers, &Request::Check(ids.clone()), &ids)?, &name, args)?;
+        }
         lost_volumes = submit(&servers, &request, if args.cancel { &[] } else { &ids })?;
         if state == State::Removed {
             match hosts.iter().all(|host| host.presence == Presence::Expelled) {
                 true => info!("{} is expelled already; checking that Kubernetes has deleted it", printable(&name)),
                 false => info!("the removal of {} is recorded, and goes on if this command ends", printable(&name)),
             }
-            lost_volumes.iter().for_each(|volume| warn!("this local volume will be lost: {}", describe(volume)));
             follow(paths, &ids, is_own)?;
         }
     } else if args.cancel {
@@ -98,6 +100,16 @@ fn run(paths: &Paths, args: &RemoveArgs) -> Result<RemoveResult, String> {
     let guests_to_review = reply.map(|reply| reply.progress.status.guests_to_review).unwrap_or_default();
     let has_successor = census.hosts.iter().any(|host| host.name == name && host.is_up() && !ids.contains(&host.id));
     Ok(RemoveResult { version: 1, name, node_ids: ids, state, lost_volumes, guests_to_review, has_successor })
+}
+
+/// Names the volumes before the removal is recorded. Fails if the owner is asked, and does not agree.
+fn confirm_loss(volumes: &[LocalVolume], name: &str, args: &RemoveArgs) -> Result<(), String> {
+    volumes.iter().for_each(|volume| warn!("this local volume will be lost: {}", describe(volume)));
+    let asks = !volumes.is_empty() && !args.yes && !args.json;
+    if asks && confirm(&format!("Remove {}, and lose that data?", printable(name))) == Some(false) {
+        return Err(unchanged("it is not confirmed"));
+    }
+    Ok(())
 }
 
 fn unchanged(cause: impl std::fmt::Display) -> String {
