@@ -27,13 +27,14 @@ spec:
 END
 }
 
-# The command is killed as soon as it has named the volume.
+# The command is killed as soon as the removal is recorded.
 remove_completes_by_itself() {
     local said=$LAB_STATE/node2/remove.said
     volume_on node1 && volume_on node2 || return
     # shellcheck disable=SC2016 # the node's shell expands it
     on 2 sh -c 'echo $$ >/run/remove.pid && exec node-agent remove node2' >"$said" 2>&1 &
-    within 120 grep -q 'will be lost: on-node2, in /srv/photos' "$said" || because "it said: $(cat "$said")" || return
+    within 120 grep -q 'is recorded, and goes on' "$said" && grep -q 'will be lost: on-node2, in /srv/photos' "$said" ||
+        because "it said: $(cat "$said")" || return
     on 2 sh -c 'xargs kill -KILL </run/remove.pid'
     ! grep on-node1 "$said" || because "a volume of node1 is named" || return
     eventually 240 grep -q ' node2$' "$LAB_STATE/node1/lib/expelled" || because "$(on 1 node-agent status)" || return

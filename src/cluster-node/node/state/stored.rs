@@ -4,6 +4,7 @@ use super::{advertised_name, alert_urls, boots, local_node};
 use crate::Paths;
 use crate::files::json::{JsonFile, set_aside};
 use crate::machine::{shared_config, soak_state, upgrade_state};
+use appliance::data::takeover::Takeovers;
 use appliance::k3s_binary;
 use cluster::alerts::smart::FailingDisks;
 use cluster::alerts::{journal, status};
@@ -51,6 +52,11 @@ pub const K3S_TRIAL: JsonFile<Option<k3s_binary::trial::Trial>> =
 /// The pods that the last stops have killed.
 pub const KILLED_PODS: JsonFile<KilledPods> =
     JsonFile::new(|paths| paths.state("killed-pods.json"), "a pod that a stop has killed is not reported");
+/// Which disks have taken their mount points over.
+pub const DISK_TAKEOVERS: JsonFile<Takeovers> = JsonFile::new(
+    |paths| paths.state("disks.json"),
+    "a new disk that is not empty may hide the files in its mount point",
+);
 
 /// A finding for each file below `/var` that is damaged, or was set aside.
 pub fn findings(paths: &Paths) -> Vec<Finding> {
@@ -66,6 +72,7 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         K3S_SETUP.finding(paths),
         K3S_TRIAL.finding(paths),
         KILLED_PODS.finding(paths),
+        DISK_TAKEOVERS.finding(paths),
         advertised_name::FILE.finding(paths),
         alert_urls::FILE.finding(paths),
         boots::FILE.finding(paths),

@@ -90,7 +90,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     nix::unistd::sethostname(loaded.node_name.unwrap_or(generated)).unwrap_or_default();
     status.runs_k3s = loaded.runs_k3s && status.in_memory.is_none();
     status.problems.extend(loaded.problems);
-    status.problems.extend(crate::data::prepare(paths, status.in_memory.is_none()));
+    status.problems.extend(crate::data::prepare(paths, status.in_memory.is_none(), loader.is_trial));
     // The stored k3s is linked by now. The unit `upgrade` must see the same program, or it waits for a held k3s.
     if loader.is_trial {
         let read = |name| fs::read_to_string(Path::new("/usr/libexec/cluster-os").join(name)).unwrap_or_default();

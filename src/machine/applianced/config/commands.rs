@@ -12,6 +12,7 @@ use zeroize::Zeroizing;
 use super::partition::{Partition, explain};
 use super::state::{self, Lock, TRIAL_MARKER, failure};
 use super::{edits, login, probation, units, way_back};
+use crate::data::takeover;
 use crate::new_identity::NAME_FILE;
 use appliance::config::change::{NoTrial, Procedure, State};
 use appliance::config::difference::{Difference, Effect};
@@ -215,6 +216,9 @@ fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeo
     let units: Vec<_> = effects.iter().flat_map(|effect| effect.units()).copied().collect();
     if !units.is_empty() {
         lines.push(format!("these units restart: {}", units.join(", ")));
+    }
+    for (point, _) in file.config.disks.iter().filter(|(point, disk)| takeover::awaits_boot(paths, point, disk)) {
+        lines.push(format!("{point} has files, so it gets its disk only at the next boot, which moves them"));
     }
     if file.config.is_k3s_enabled() != status.runs_k3s && status.in_memory.is_none() {
         lines.push("roles.k3s takes effect only after a reboot".to_owned());

@@ -9,17 +9,20 @@ use log::info;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount, umount2};
 
-use super::mount_points;
 use super::probe::{self, Listed};
+use super::{mount_points, takeover};
 use crate::drivers::entries;
 use crate::storage;
 use appliance::data::disks::{self, Drive, Facts, Obstacle, Step, Volume};
+use appliance::data::takeover::Stage;
 use appliance::status::ApplianceStatus;
 use base::logging::reason;
 use base::text::printable;
 use config::disks::{WantedDisk, WantedDisks};
 use findings::{Finding, Kind};
+use node::Paths;
 use node::files::{self, Location};
+use node::machine::appliance_status::publish;
 
 /// The serial numbers of the disks whose format has begun, and that were not mounted since, one on each line.
 const FORMATTING: &str = "/var/lib/cluster-os/formatting";
@@ -38,6 +41,7 @@ pub struct Outcome {
 
 /// Makes the mounts follow `disks:`.
 pub struct Mounter {
+    paths: Paths,
     wanted: WantedDisks,
     is_on_disk: bool,
     /// The disks as they were listed when `drives` was read.
@@ -45,13 +49,23 @@ pub struct Mounter {
     drives: Vec<Drive>,
     /// Why a format or a mount has failed, by mount point. It is tried again when the disks change.
     failures: BTreeMap<String, String>,
+    /// The mount points whose disks were found to be new. A full `/var` cannot record that.
+    new_disks: BTreeSet<String>,
 }
 
 impl Mounter {
     /// A mounter that has not looked at any disk.
-    pub fn new(wanted: WantedDisks, status: &ApplianceStatus) -> Mounter {
+    pub fn new(paths: &Paths, wanted: WantedDisks, status: &ApplianceStatus) -> Mounter {
         let is_on_disk = status.in_memory.is_none();
-        Mounter { wanted, is_on_disk, listed: None, drives: Vec::new(), failures: BTreeMap::new() }
+        Mounter {
+            paths: paths.clone(),
+            wanted,
+            is_on_disk,
+            listed: None,
+            drives: Vec::new(),
+            failures: BTreeMap::new(),
+            new_disks: BTreeSet::new(),
+        }
     }
 
     /// Does all that can be done now. While `is_early`, a missing disk is only a warning.
@@ -73,6 +87,11 @@ impl Mounter {
             self.read_drives();
         }
         for (point, wanted) in self.wanted.clone() {
+            if takeover::awaits_boot(&self.paths, &point, &wanted) {
+                self.record(&point, &wanted, Stage::New);
+                outcome.problems.push(self.unused_disk(&point, &wanted));
+                continue;
+            }
             let was_missing = std::mem::take(&mut outcome.is_missing);
             let result = self.converge_entry(&point, &wanted, &mut outcome.is_missing);
             let name = printable(&disks::name(&wanted));
@@ -80,6 +99,8 @@ impl Mounter {
                 Err(_) if outcome.is_missing && is_early => {
                     Some(Finding::warning(Kind::DataDisks, format!("waiting for the disk of {point} ({name})")))
                 }
+                // The files of a disk that cannot take them go back into use.
+                Err(_) if self.lift_guard(&point, &wanted) => Some(self.unused_disk(&point, &wanted)),
                 Err(cause) => {
                     let what = match mount_points::disk_at(&point) {
                         Some(disk) => format!("the disk of {point} ({name}), mounted from {}", disk.source),
@@ -87,11 +108,49 @@ impl Mounter {
                     };
                     Some(Finding::error(Kind::DataDisks, format!("{what}: {cause}")))
                 }
-                Ok(()) => hidden_files(&point),
+                Ok(()) => {
+                    self.record(&point, &wanted, Stage::Established);
+                    hidden_files(&point)
+                }
             });
             outcome.is_missing |= was_missing;
         }
         outcome
+    }
+
+    /// A full `/var` must not keep a disk from its users. The next pass tries again.
+    fn record(&self, point: &str, wanted: &WantedDisk, stage: Stage) {
+        if takeover::stage(&self.paths, point, wanted) != stage {
+            drop(takeover::record(&self.paths, point, wanted, stage));
+        }
+    }
+
+    /// Whether the files on the data partition are known to count.
+    fn is_new(&self, point: &str, wanted: &WantedDisk) -> bool {
+        match takeover::stage(&self.paths, point, wanted) {
+            Stage::Unknown => self.new_disks.contains(point),
+            stage => stage == Stage::New,
+        }
+    }
+
+    /// Unmounts the guard if it hides files that count, and returns whether it did.
+    fn lift_guard(&self, point: &str, wanted: &WantedDisk) -> bool {
+        let is_on_top = mount_points::is_guarded(point) && mount_points::disk_at(point).is_none();
+        let hides_files = is_on_top && mount_points::hiding_marker(point).exists();
+        hides_files && self.is_new(point, wanted) && umount2(point, MntFlags::MNT_DETACH).is_ok()
+    }
+
+    /// The warning about a new disk whose mount point has files in use.
+    fn unused_disk(&self, point: &str, wanted: &WantedDisk) -> Finding {
+        let facts = Facts { drives: &self.drives, mounted: None, is_formatting: is_formatting(wanted) };
+        let remedy = match (self.failures.get(point), disks::next(wanted, facts)) {
+            (Some(failure), _) => format!("{failure}; then reboot"),
+            (None, Step::Report(obstacle)) => format!("{obstacle}; then reboot"),
+            _ => "reboot to move them to the disk".to_owned(),
+        };
+        let name = printable(&disks::name(wanted));
+        let text = format!("the disk of {point} ({name}) is unused, and the files there stay on the system disk");
+        Finding::warning(Kind::DataDisks, text).with_remedy(remedy)
     }
 
     fn read_drives(&mut self) {
@@ -116,10 +175,7 @@ impl Mounter {
             let facts = Facts {
                 drives: &self.drives,
                 mounted: mounted.as_ref().map(|mount| mount.device.as_str()),
-                is_formatting: wanted
-                    .serial
-                    .as_ref()
-                    .is_some_and(|serial| formatting().unwrap_or_default().contains(serial)),
+                is_formatting: is_formatting(wanted),
             };
             let unmount = |flags| umount2(point, flags).map_err(|errno| format!("{}; stop what uses it", errno.desc()));
             let performed = match disks::next(wanted, facts) {
@@ -134,7 +190,7 @@ impl Mounter {
                 Step::Report(obstacle) => return Err(format!("{obstacle}; then {RETRY}")),
                 Step::Unmount => Ok(unmount(MntFlags::empty())?),
                 Step::Detach => Ok(unmount(MntFlags::MNT_DETACH)?),
-                Step::Mount(volume) => self.mount(point, volume),
+                Step::Mount(volume) => self.mount(point, wanted, &volume.clone()),
                 Step::Format(disk) if has_formatted => {
                     Err(format!("{} does not keep what is written; replace it", disk.path))
                 }
@@ -159,7 +215,7 @@ impl Mounter {
         self.failures.get(point).cloned().map_or(Ok(()), Err)
     }
 
-    fn mount(&self, point: &str, volume: &Volume) -> Result<(), String> {
+    fn mount(&mut self, point: &str, wanted: &WantedDisk, volume: &Volume) -> Result<(), String> {
         let (device, kind) = (&volume.path, volume.signature.as_deref().unwrap_or_default());
         let drive = self.drives.iter().find(|drive| drive.volumes().any(|own| own == volume));
         if let Some(serial) = drive.and_then(|drive| drive.serial.as_ref()) {
@@ -172,7 +228,22 @@ impl Mounter {
         }
         let (driver, options) = if kind == "xfs" { (kind, "") } else { ("ext4", "errors=remount-ro") };
         let flags = MsFlags::MS_NOATIME | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        match mount(Some(device.as_str()), point, Some(driver), flags, Some(options)) {
+        let mount_on = |directory: &str| mount(Some(device.as_str()), directory, Some(driver), flags, Some(options));
+
+        let stage = takeover::stage(&self.paths, point, wanted);
+        if stage == Stage::Copied || stage.may_be_new() && mount_points::hiding_marker(point).exists() {
+            let note = Finding::note(Kind::DataDisks, format!("moving the files in {point} to {device}"));
+            publish(&self.paths, &Kind::DataDisks, vec![note]);
+
+            let mut is_new = self.is_new(point, wanted);
+            let moved = takeover::move_files(&self.paths, point, wanted, &mut is_new, |at| Ok(mount_on(at)?));
+            self.new_disks.extend(is_new.then(|| point.to_owned()));
+            moved.map_err(|error| {
+                let cause = printable(&reason(&error));
+                format!("moving the files to {device} has failed: {cause}; correct that, or name another disk")
+            })?;
+        }
+        match mount_on(point) {
             Ok(()) => info!("mounted {device} on {point}"),
             Err(Errno::ENODEV) => return Err(format!("this image has no driver for {kind}; build it with --k3s")),
             Err(errno) => {
@@ -185,14 +256,14 @@ impl Mounter {
 
 /// Unmounts the disk and the guard of a mount point that node.yaml no longer has.
 fn release(point: &str) -> Result<(), Errno> {
-    while mount_points::guarded().iter().any(|guarded| guarded == point) {
+    while mount_points::is_guarded(point) {
         umount(point)?;
     }
     info!("unmounted {point}");
     Ok(())
 }
 
-/// The warning about files that were written to the data partition before the mount point got its disk.
+/// The warning about files on the data partition that are hidden by a disk which may have been in use before.
 fn hidden_files(point: &str) -> Option<Finding> {
     // No other path leads to the files below a mount in /var.
     if point.starts_with("/var/") {
@@ -221,6 +292,10 @@ fn format(wanted: &WantedDisk, disk: &Volume) -> Result<(), String> {
     made.and_then(|()| File::open(device)?.sync_all()).map_err(|error| {
         format!("formatting {} has failed: {}; check the disk, then {RETRY}", disk.path, reason(&error))
     })
+}
+
+fn is_formatting(wanted: &WantedDisk) -> bool {
+    wanted.serial.as_ref().is_some_and(|serial| formatting().unwrap_or_default().contains(serial))
 }
 
 fn formatting() -> io::Result<BTreeSet<String>> {

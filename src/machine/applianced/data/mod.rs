@@ -6,16 +6,19 @@ mod iscsi;
 mod mount_points;
 pub(crate) mod pod_files;
 mod probe;
+pub(crate) mod takeover;
 
 use std::convert::Infallible;
 use std::io;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
+use log::warn;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
+use appliance::data::takeover::Stage;
 use base::logging::reason;
 use config::NodeYaml;
 use config::disks::WantedDisks;
@@ -36,14 +39,22 @@ const PARTITION_SCAN_TIME: Duration = Duration::from_millis(500);
 
 /// Before any unit starts: mounts the kept directories and links the stored k3s if `/var` is on the disk, and guards
 /// the mount points of disks.
-pub fn prepare(paths: &Paths, is_on_disk: bool) -> Vec<Finding> {
+pub fn prepare(paths: &Paths, is_on_disk: bool, is_trial: bool) -> Vec<Finding> {
     let problems = if is_on_disk { mount_points::bind_kept_directories() } else { Vec::new() };
     let file = config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default();
     if is_on_disk {
         k3s::binary::select_at_boot(paths, &file);
     }
-    // The unit `data-disks` tries again, and reports a failure.
-    file.config.disks.keys().for_each(|point| drop(mount_points::guard(point)));
+    if let Err(error) = takeover::record_boot(paths, &file.config.disks) {
+        warn!("unable to record the disks in /var: {}; check that file system", reason(&error));
+    }
+
+    for (point, disk) in &file.config.disks {
+        // A long copy would fail the trial of a good image. The unit `data-disks` reports a guard that has failed.
+        if !(is_trial && takeover::stage(paths, point, disk) == Stage::New && mount_points::has_files(point)) {
+            drop(mount_points::guard(point));
+        }
+    }
     problems
 }
 
@@ -58,7 +69,7 @@ pub fn serve(paths: &Paths) -> Result<(), Failure> {
         notify::ready("node.yaml names no disk");
         return Ok(());
     }
-    let Err(error) = watch(paths, disks::Mounter::new(wanted, &status), status.runs_k3s);
+    let Err(error) = watch(paths, disks::Mounter::new(paths, wanted, &status), status.runs_k3s);
     Err(failed(error))
 }
 

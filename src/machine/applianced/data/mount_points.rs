@@ -86,6 +86,16 @@ pub fn guarded() -> Vec<String> {
     guards.map(|mount| mount.point).filter(|point| mount_point(point).is_ok()).collect()
 }
 
+/// Whether a mount point has its guard.
+pub fn is_guarded(point: &str) -> bool {
+    guarded().iter().any(|guarded| guarded == point)
+}
+
+/// Whether a directory exists, and is not empty.
+pub fn has_files(point: &str) -> bool {
+    fs::read_dir(point).is_ok_and(|mut all| all.next().is_some())
+}
+
 /// The mount on top of the guard of a mount point.
 pub fn disk_at(point: &str) -> Option<Mount> {
     table().into_iter().rfind(|mount| mount.point == point).filter(|mount| mount.source != GUARD_SOURCE)
@@ -98,7 +108,7 @@ pub fn hiding_marker(point: &str) -> PathBuf {
 
 /// Gives a mount point its guard, unless it has one.
 pub fn guard(point: &str) -> io::Result<()> {
-    if guarded().iter().any(|guarded| guarded == point) {
+    if is_guarded(point) {
         return Ok(());
     }
     fs::create_dir_all(point)?;
@@ -106,8 +116,8 @@ pub fn guard(point: &str) -> io::Result<()> {
     if fs::canonicalize(point)? != Path::new(point) {
         return Err(io::Error::other("its path has a symbolic link"));
     }
-    let (marker, has_files) = (hiding_marker(point), fs::read_dir(point).is_ok_and(|mut all| all.next().is_some()));
-    drop(if has_files { fs::write(marker, "") } else { fs::remove_file(marker) });
+    let marker = hiding_marker(point);
+    drop(if has_files(point) { fs::write(marker, "") } else { fs::remove_file(marker) });
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     Ok(mount(Some(GUARD_SOURCE), point, Some("tmpfs"), flags, Some("size=4k,mode=0555"))?)
 }

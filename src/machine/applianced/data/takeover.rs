@@ -1,0 +1,168 @@
+//! Moves the files of a mount point to its new disk, by the stages of [`appliance::data::takeover`].
+//!
+//! The boot has put the guard over the files before any unit started, so no process changes them meanwhile. A thread
+//! reaches them, and the disk, in a mount namespace of its own.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::Path;
+
+use nix::mount::{MntFlags, MsFlags, mount, umount, umount2};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::statvfs::statvfs;
+use nix::unistd::syncfs;
+
+use super::mount_points;
+use crate::storage::tools;
+use appliance::data::takeover::Stage;
+use base::logging::reason;
+use base::text::printable;
+use config::disks::{WantedDisk, WantedDisks};
+use node::state::stored::DISK_TAKEOVERS;
+use node::{Paths, files};
+
+/// Where the thread mounts the disk.
+const DISK: &str = "/run/appliance/new-disk";
+/// The directory on the disk that receives the copy.
+const INCOMING: &str = ".clusteros-incoming";
+
+/// Brings the record up to date, before any guard is mounted.
+pub fn record_boot(paths: &Paths, wanted: &WantedDisks) -> io::Result<()> {
+    DISK_TAKEOVERS.update(paths, |record| record.boot(wanted)).map(drop)
+}
+
+/// The stage of an entry.
+pub fn stage(paths: &Paths, point: &str, disk: &WantedDisk) -> Stage {
+    DISK_TAKEOVERS.intact(paths).unwrap_or_default().stage(point, disk)
+}
+
+/// Stores the stage of an entry durably, even if it is unchanged.
+pub fn record(paths: &Paths, point: &str, disk: &WantedDisk, stage: Stage) -> io::Result<()> {
+    let write = || {
+        let mut record = DISK_TAKEOVERS.read_for_update(paths)?.unwrap_or_default();
+        record.set(point, disk, stage);
+        DISK_TAKEOVERS.write(paths, &record)
+    };
+    write().map_err(|error| io::Error::other(format!("/var: {}", reason(&error))))
+}
+
+/// Whether the mount point has files that may be in use, and that the disk would hide.
+pub fn awaits_boot(paths: &Paths, point: &str, disk: &WantedDisk) -> bool {
+    !mount_points::is_guarded(point) && mount_points::has_files(point) && stage(paths, point, disk).may_be_new()
+}
+
+/// Moves the files below the guard of `point` to the disk, which `mount_disk` mounts on a directory. `is_new` is set if
+/// the disk turns out to be empty. The files stay hidden if it is neither new nor empty.
+pub fn move_files(
+    paths: &Paths,
+    point: &str,
+    disk: &WantedDisk,
+    is_new: &mut bool,
+    mount_disk: impl FnOnce(&str) -> io::Result<()> + Send,
+) -> io::Result<()> {
+    let (from, to) = (Path::new(point), Path::new(DISK));
+    let mut transfer = || {
+        if stage(paths, point, disk) != Stage::Copied {
+            *is_new |= names(to)?.is_empty();
+            if !*is_new {
+                return Ok(());
+            }
+            // A full /var is to fail before the copy, and not after it.
+            record(paths, point, disk, Stage::New)?;
+            copy(from, to)?;
+            record(paths, point, disk, Stage::Copied)?;
+        }
+        finish(from, to)
+    };
+    let in_namespace = || {
+        fs::create_dir_all(DISK)?;
+        unshare(CloneFlags::CLONE_NEWNS)?;
+        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
+        umount2(point, MntFlags::MNT_DETACH)?;
+        mount_disk(DISK)?;
+
+        let result = transfer();
+        umount(DISK).unwrap_or_default();
+        result
+    };
+
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, in_namespace)?;
+        thread.join().unwrap_or_else(|_| Err(io::Error::other("its thread has failed")))
+    })
+}
+
+/// The entries of a directory that are the owner's.
+fn names(directory: &Path) -> io::Result<Vec<OsString>> {
+    let mut names: Vec<_> = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()?;
+    names.retain(|name| name != "lost+found" && name != INCOMING);
+    Ok(names)
+}
+
+fn exists(path: &Path) -> bool {
+    path.symlink_metadata().is_ok()
+}
+
+fn sync(directory: &Path) -> io::Result<()> {
+    Ok(syncfs(File::open(directory)?)?)
+}
+
+/// Each boot tries the move again, so a disk that is too small must not be filled first.
+fn check_room(from: &Path, to: &Path) -> io::Result<()> {
+    let usage = String::from_utf8_lossy(&tools::tool("du", &["-sxk"], from)?.stdout).into_owned();
+    let needed_kib: u64 = usage.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or_default();
+    let space = statvfs(to)?;
+    let free_kib = space.blocks_free() * space.fragment_size() / 1024;
+
+    if needed_kib > free_kib {
+        let [needed, free] = [needed_kib.div_ceil(1024), free_kib / 1024];
+        return Err(io::Error::other(format!("they need {needed} MiB, and the disk has {free} MiB free")));
+    }
+    Ok(())
+}
+
+/// Copies the files into [`INCOMING`]. GNU cp keeps owners, hard links, holes and extended attributes.
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    if let Some(name) = names(from)?.iter().find(|name| exists(&to.join(name))) {
+        let name = printable(&name.to_string_lossy());
+        return Err(io::Error::other(format!("the disk has a {name} already")));
+    }
+
+    let incoming = to.join(INCOMING);
+    files::ignore_missing(fs::remove_dir_all(&incoming))?;
+    check_room(from, to)?;
+    let copied = tools::tool("cp", &["-aTx", &from.to_string_lossy()], &incoming).and_then(tools::succeed);
+    if copied.is_err() {
+        drop(fs::remove_dir_all(&incoming));
+    }
+    copied?;
+
+    // A database checks the owner and the mode of its directory, which the root of an empty disk replaces.
+    if names(to)?.is_empty() {
+        let original = from.metadata()?;
+        chown(to, Some(original.uid()), Some(original.gid()))?;
+        fs::set_permissions(to, original.permissions())?;
+    }
+    sync(to)
+}
+
+/// Gives the copies their places, and deletes each original that has one. It may be repeated after a power cut.
+fn finish(from: &Path, to: &Path) -> io::Result<()> {
+    let incoming = to.join(INCOMING);
+    if exists(&incoming) {
+        names(&incoming)?.iter().try_for_each(|name| fs::rename(incoming.join(name), to.join(name)))?;
+        fs::remove_dir_all(&incoming)?;
+    }
+    sync(to)?;
+
+    for original in names(from)?.iter().filter(|name| exists(&to.join(name))).map(|name| from.join(name)) {
+        if original.symlink_metadata()?.is_dir() { fs::remove_dir_all(original) } else { fs::remove_file(original) }?;
+    }
+    sync(from)?;
+    if names(from)?.is_empty() {
+        files::ignore_missing(fs::remove_file(mount_points::hiding_marker(&from.to_string_lossy())))?;
+    }
+    Ok(())
+}
