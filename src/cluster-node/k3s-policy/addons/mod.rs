@@ -112,7 +112,8 @@ impl Addons {
             return None;
         }
         // Helm would merge the owner's values with these, and two replicas cannot share a volume or ACME's account.
-        if is_owners(config, has_values) {
+        // k3s has no HelmChartConfig of its own, so what it applies here is a manifest of the owner.
+        if config.managed_fields.iter().any(|entry| entry.manager != FIELD_MANAGER && has_values(&entry.fields.spec)) {
             return Some(requests::yield_traefik(config));
         }
         if !is_bundled || has_one_host(deployment?, view) {

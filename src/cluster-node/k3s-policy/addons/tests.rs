@@ -153,9 +153,11 @@ fn an_addon_that_the_owner_has_configured_or_replaced_stays_as_it_is() {
 
 #[test]
 fn the_values_for_traefik_reach_no_configuration_of_the_owner() {
-    let mut addons = doubled();
-    write(&mut addons.configs[0].metadata, "kubectl-client-side-apply", &json!({"f:values": {}}));
-    assert!(chores(&addons, nodes("ab"), Vec::new()).concat().ends_with("removing those of node-agent"));
+    for manager in ["kubectl-client-side-apply", "deploy@a"] {
+        let mut addons = doubled();
+        write(&mut addons.configs[0].metadata, manager, &json!({"f:values": {}}));
+        assert!(chores(&addons, nodes("ab"), Vec::new()).concat().ends_with("removing those of node-agent"));
+    }
 
     let disabled = Addons { configs: doubled().configs, ..Addons::default() };
     assert!(!disabled.are_absent());
