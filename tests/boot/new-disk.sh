@@ -9,7 +9,6 @@ set -uo pipefail
 
 # shellcheck source=tests/boot/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
-export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios}
 
 storage=/var/lib/rancher/k3s/storage
 entries="disks:
@@ -25,14 +24,15 @@ inventory() {
         stat -c '%n %u %a %h %Y %s' \"\$file\" && head -c 30000000 \"\$file\" | md5sum; done"
 }
 is_intact() { [ "$(inventory)" = "$(<"$run/inventory")" ] || because "the files are now: $(inventory)"; }
+has_row() { grep -qaF "$1-row" <(tr -s '\0' '\n' <"$run/SLOW"); }
 is_on_new_disk() { inside grep -q "^/dev/vd. $storage ext4 " /proc/mounts; }
 
-# The first disk writes 2 MB a second, so that the power can be cut during the move.
+# The first disk writes 1 MB a second, so that the power can be cut during the move.
 boot() {
     local name qemu=''
     for name in SLOW SMALL TAKEN; do
         qemu+=" -drive if=none,id=d$name,format=raw,file=$run/$name"
-        [ "$name" != SLOW ] || qemu+=,throttling.bps-write=2000000
+        [ "$name" != SLOW ] || qemu+=,throttling.bps-write=1000000
         qemu+=" -device virtio-blk-pci,drive=d$name,serial=$name"
     done
     APPLIANCE_QEMU=$qemu power_on
@@ -40,10 +40,11 @@ boot() {
 }
 
 start() {
-    new_disk && truncate -s 320M "$run/SLOW" && truncate -s 16M "$run"/{SMALL,TAKEN} && mkdir "$run/taken" &&
+    new_disk && truncate -s 96M "$run/SLOW" && truncate -s 16M "$run"/{SMALL,TAKEN} && mkdir "$run/taken" &&
         echo theirs >"$run/taken/db" && mke2fs -q -t ext4 -d "$run/taken" "$run/TAKEN" && boot || return
     inside sh -ec "mkdir -p $storage/pvc-1/pg $storage/pvc-2 /opt/app; cd $storage/pvc-1/pg
-        head -c 20000000 /dev/urandom >table; ln table link; truncate -s 1G sparse; chown 70 table; chmod 600 table
+        { echo first-row; head -c 20000000 /dev/urandom; echo last-row; } >table
+        ln table link; truncate -s 1G sparse; chown 70 table; chmod 600 table
         echo photo >$storage/pvc-2/.hidden; cp table /data/; echo ours >/opt/app/db; echo page >/srv/index; sync" &&
         inventory >"$run/inventory" && [ "$(wc -l <"$run/inventory")" = 14 ]
 }
@@ -57,9 +58,10 @@ stay_in_use() {
 
 power_cut() {
     inside sh -c 'initctl reboot &'
-    within 300 has_started 2 && says "moving the files in $storage" || return
-    within 120 grep -qaF .clusteros-incoming "$run/SLOW" && ! is_on_new_disk || because "the move is not under way" || return
-    power_off && boot
+    within 400 has_row first || because "no move begins: $(inside node-agent status)" || return
+    # After SIGTERM, QEMU would complete the writes that it has queued.
+    pkill -KILL -f "^[^ ]*qemu-system.*file=$run/SLOW" && power_off && ! has_row last || because "the cut has come too late" || return
+    boot
 }
 
 moved() {
