@@ -61,7 +61,8 @@ power_cut() {
     within 400 has_row first || because "no move begins: $(inside node-agent status)" || return
     # After SIGTERM, QEMU would complete the writes that it has queued.
     pkill -KILL -f "^[^ ]*qemu-system.*file=$run/SLOW" && power_off && ! has_row last || because "the cut has come too late" || return
-    boot
+    # images/appliance/run writes node.yaml anew at each start.
+    APPLIANCE_CONFIG=$entries boot
 }
 
 moved() {
