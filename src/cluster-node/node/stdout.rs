@@ -35,5 +35,9 @@ pub fn confirm(question: &str) -> Option<bool> {
     let mut answer = String::new();
     let is_answered =
         print_text(&format!("{question} [y/N] ")).is_ok() && std::io::stdin().read_line(&mut answer).is_ok();
+    // Ctrl-D leaves the cursor behind the question.
+    if !answer.ends_with('\n') {
+        drop(print_text("\n"));
+    }
     Some(is_answered && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()))
 }

@@ -258,6 +258,7 @@ objects! {
         ports: Vec<ServicePort>,
         internal_traffic_policy: String,
         external_traffic_policy: String,
+        publish_not_ready_addresses: bool,
     }
     /// `ServicePort`.
     ServicePort { port: u16, node_port: u16, protocol: String, }
@@ -378,9 +379,14 @@ impl Node {
 }
 
 impl EndpointSlice {
+    /// The namespace and the name of its Service.
+    pub(crate) fn service(&self) -> (&String, Option<&String>) {
+        (&self.metadata.namespace, self.metadata.labels.get("kubernetes.io/service-name"))
+    }
+
     /// The endpoints that get requests, each with the namespace and the name of the Service.
     pub(crate) fn serving(&self) -> impl Iterator<Item = ((&String, Option<&String>), &Endpoint)> {
-        let service = (&self.metadata.namespace, self.metadata.labels.get("kubernetes.io/service-name"));
+        let service = self.service();
         // With `publishNotReadyAddresses` an endpoint is always ready, but not always serving.
         let ready = self.endpoints.iter().flatten().filter(|it| it.conditions.ready);
         ready.filter(|it| it.conditions.serving != Some(false)).map(move |endpoint| (service, endpoint))

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 
-use super::objects::{Claim, Node, Pod, VolumeClaim, WorkloadKind};
+use super::objects::{Claim, Metadata, Node, Pod, VolumeClaim, WorkloadKind};
 use super::{Method, Removal};
 use crate::version::Version;
 
@@ -140,6 +140,26 @@ pub fn mark_not_ready(namespace: &str, name: &str) -> Request {
         &format!("--namespace={namespace}"),
         "--subresource=status",
         &patch,
+    ])
+}
+
+/// Marks endpoints of an EndpointSlice as not ready. Each has its index and the name of its pod, and the request fails if
+/// the controller has moved one meanwhile.
+pub(crate) fn mark_endpoints(slice: &Metadata, endpoints: &[(usize, &str)]) -> Request {
+    let operations = endpoints.iter().flat_map(|(index, pod)| {
+        let path = |field: &str| format!("/endpoints/{index}/{field}");
+        [
+            json!({"op": "test", "path": path("targetRef/name"), "value": pod}),
+            json!({"op": "add", "path": path("conditions/ready"), "value": false}),
+            json!({"op": "add", "path": path("conditions/serving"), "value": false}),
+        ]
+    });
+    Request::new(&[
+        "patch",
+        &format!("endpointslice.discovery.k8s.io/{}", slice.name),
+        &format!("--namespace={}", slice.namespace),
+        "--type=json",
+        &format!("--patch={}", serde_json::Value::from_iter(operations)),
     ])
 }
 

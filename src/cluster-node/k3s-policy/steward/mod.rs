@@ -85,7 +85,7 @@ impl Steward {
     /// The chores that take the pods of the lost members out of their Services. `own` is the name of this server's Node.
     pub fn withdrawals(&self, own: &str, nodes: &[Node], services: &[Service], slices: &[EndpointSlice]) -> Vec<Chore> {
         let (dead, living) = withdrawal::dead_and_living(own, &self.unwithdrawn, &self.alive, nodes);
-        withdrawal::chores(&dead, &living, services, slices)
+        withdrawal::chores(&dead, &living, nodes, services, slices)
     }
 
     /// Notes that those chores have succeeded. They are not repeated, so that the server does not fight a living kubelet.

@@ -211,6 +211,35 @@ fn a_server_relies_on_its_own_pods_only_if_no_other_server_can_act() {
 }
 
 #[test]
+fn the_endpoints_of_a_lost_server_do_not_wait_for_a_controller_manager() {
+    let slice = |(name, manager): (&str, &str)| -> EndpointSlice {
+        let endpoints = ["c", "b"].map(|node| {
+            let target = json!({"kind": "Pod", "name": format!("w{node}")});
+            json!({"nodeName": node, "conditions": {"ready": true}, "targetRef": target})
+        });
+        let labels = json!({"kubernetes.io/service-name": name, "endpointslice.kubernetes.io/managed-by": manager});
+        from_value(json!({"metadata": {"name": name, "labels": labels}, "endpoints": endpoints})).unwrap()
+    };
+    let controller = "endpointslice-controller.k8s.io";
+    let slices = [("web", controller), ("peers", controller), ("own", "owner")].map(slice);
+    let peers = json!({"metadata": {"name": "peers"}, "spec": {"publishNotReadyAddresses": true}});
+    let patches = |servers: usize| {
+        let (mut steward, mut nodes) = (at_rest(), view("", &[]).nodes);
+        for node in &mut nodes[..servers] {
+            node.metadata.labels.insert(ETCD_LABEL.to_owned(), "true".to_owned());
+        }
+        steward.is_due(Duration::from_secs(5), ["a", "c"].map(String::from).into());
+        let chores = steward.withdrawals("a", &nodes, &[from_value(peers.clone()).unwrap()], &slices);
+        Vec::from_iter(chores.into_iter().map(|chore| chore.request.arguments))
+    };
+
+    assert_eq!(patches(1).len(), 1, "the controller manager outlives an agent");
+    let [pod, slice] = &patches(3)[..] else { panic!("{:?}", patches(3)) };
+    assert_eq!([&pod[1], &slice[1]], ["pod/wb", "endpointslice.discovery.k8s.io/web"]);
+    assert!(slice[4].contains("/endpoints/1/conditions/ready") && !slice[4].contains("/endpoints/0/"), "{slice:?}");
+}
+
+#[test]
 fn a_server_that_has_lost_most_servers_withdraws_nothing() {
     assert_eq!(withdrawn(&mut at_rest(), 5, "a", 3, &["wa wb"]), "");
     assert_eq!(withdrawn(&mut at_rest(), 5, "ac", 2, &["wb wc"]), "");

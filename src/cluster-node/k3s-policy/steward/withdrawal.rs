@@ -1,10 +1,16 @@
 //! Takes the pods of a lost node out of their Services, a minute before Kubernetes would. If the node lives, its kubelet
 //! undoes that within ten seconds. The Node is never marked, because its taint would start the deletion of its pods.
+//!
+//! The controller manager copies the mark into the EndpointSlices. It may have died with a server, and its successor needs
+//! 20 s or more, so the slices of a server's pods are changed here too. The controller undoes that for a ready pod.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::drain::objects::{ETCD_LABEL, EndpointSlice, Node, Service};
 use crate::drain::requests::{self, Chore};
+
+/// The label and its value on the EndpointSlices that follow the readiness of pods.
+const MANAGED_BY: (&str, &str) = ("endpointslice.kubernetes.io/managed-by", "endpointslice-controller.k8s.io");
 
 /// The names of Nodes.
 type Names<'a> = BTreeSet<&'a str>;
@@ -36,6 +42,7 @@ pub(super) fn dead_and_living<'a>(
 pub(super) fn chores(
     dead: &Names<'_>,
     living: &Names<'_>,
+    nodes: &[Node],
     services: &[Service],
     slices: &[EndpointSlice],
 ) -> Vec<Chore> {
@@ -59,12 +66,39 @@ pub(super) fn chores(
 
     pods.retain(|_, is_spare| *is_spare);
     let mut pods = Vec::from_iter(pods.into_keys());
+    let servers = Names::from_iter(servers(nodes).map(Node::name));
+    let on_servers = pods.iter().filter(|(node, ..)| servers.contains(node.as_str()));
+    let on_servers = BTreeSet::from_iter(on_servers.map(|(_, namespace, name)| (*namespace, *name)));
+    let edits = slices.iter().filter(|it| follows_pods(it, services)).filter_map(|it| edit(it, &on_servers));
+
     // Only a few requests run at once, and all apps depend on CoreDNS and Traefik.
     pods.sort_by_key(|(_, namespace, _)| *namespace != "kube-system");
-    Vec::from_iter(pods.into_iter().map(|(node, namespace, name)| Chore {
+    let marks = pods.into_iter().map(|(node, namespace, name)| Chore {
         request: requests::mark_not_ready(namespace, name),
         text: format!("{node} does not answer: sending no more requests to its pod {namespace}/{name}"),
-    }))
+    });
+    marks.chain(edits).collect()
+}
+
+/// Whether the controller manager would copy a pod's mark into `slice`.
+fn follows_pods(slice: &EndpointSlice, services: &[Service]) -> bool {
+    let ignores_readiness = |Service { metadata, spec, .. }: &Service| {
+        spec.publish_not_ready_addresses && slice.service() == (&metadata.namespace, Some(&metadata.name))
+    };
+    slice.metadata.labels.get(MANAGED_BY.0).is_some_and(|it| it == MANAGED_BY.1)
+        && !services.iter().any(ignores_readiness)
+}
+
+/// Marks the endpoints of `pods` in `slice`, if it has any.
+fn edit(slice: &EndpointSlice, pods: &BTreeSet<(&String, &String)>) -> Option<Chore> {
+    let targets = slice.endpoints.iter().flatten().map(|it| &it.target_ref).enumerate();
+    let marked = targets.filter(|(_, it)| pods.contains(&(&it.namespace, &it.name)));
+    let marked = Vec::from_iter(marked.map(|(index, it)| (index, it.name.as_str())));
+
+    (!marked.is_empty()).then(|| Chore {
+        request: requests::mark_endpoints(&slice.metadata, &marked),
+        text: format!("taking a lost server's pods out of the EndpointSlice {}", slice.metadata.qualified_name()),
+    })
 }
 
 /// The API answers, so most servers live. If gossip denies that, the fault is this server's, and the others withdraw its

@@ -79,8 +79,8 @@ impl KilledPods {
         }
     }
 
-    /// An event for each cause in each stop of the last day.
-    pub fn findings(&self, boot: &Boot, now: u64) -> Vec<Finding> {
+    /// An event for each cause in each stop of the last day. `date` formats seconds since 1970.
+    pub fn findings(&self, boot: &Boot, now: u64, date: impl Fn(u64) -> String) -> Vec<Finding> {
         // The clock may have been set since the boot.
         let age = |stop: &Stop| match stop.boot == boot.id {
             true => boot.age_secs.saturating_sub(stop.age_secs),
@@ -88,32 +88,32 @@ impl KilledPods {
         };
         let listed = self.stops.iter().filter(|stop| age(stop) <= LISTED_SECS);
         listed
-            .flat_map(|stop| [Cause::GracePeriod, Cause::CutShort].map(|cause| stop.finding(cause)))
+            .flat_map(|stop| [Cause::GracePeriod, Cause::CutShort].map(|cause| stop.finding(cause, &date(stop.at))))
             .flatten()
             .collect()
     }
 }
 
 impl Stop {
-    fn finding(&self, cause: Cause) -> Option<Finding> {
+    fn finding(&self, cause: Cause, date: &str) -> Option<Finding> {
         let pods: Vec<String> = self.pods.iter().filter(|(_, it)| **it == cause).map(|(pod, _)| pod.clone()).collect();
         let (word, text, remedy) = match cause {
             Cause::GracePeriod => (
                 "grace-period",
-                "a stop of this node killed pods at the end of their grace period",
+                "killed pods at the end of their grace period",
                 "check their data, and make them exit at SIGTERM, or raise terminationGracePeriodSeconds (600 at most)",
             ),
             Cause::CutShort => (
                 "cut-short",
-                "a stop of this node was hurried or cut short, and killed pods before the end of their grace period",
+                "was hurried or cut short, and killed pods before the end of their grace period",
                 "check their data, and let a stop finish: a second request hurries it, and a container needs a long \
                  --budget and --stop-timeout",
             ),
         };
 
         let key = format!("{}-{}-{word}", self.boot, self.age_secs);
-        (!pods.is_empty())
-            .then(|| Finding::event(Kind::PodStop, key, format!("{text}: {}", names(&pods))).with_remedy(remedy))
+        let text = format!("before {date}, a stop of this node {text}: {}", names(&pods));
+        (!pods.is_empty()).then(|| Finding::event(Kind::PodStop, key, text).with_remedy(remedy))
     }
 }
 
@@ -133,7 +133,11 @@ mod tests {
     fn named(record: &KilledPods, boot: &Boot, now: u64) -> Vec<String> {
         let mut record = record.clone();
         record.enter(boot, now);
-        record.findings(boot, now).iter().map(|it| it.text.rsplit(": ").next().unwrap().to_owned()).collect()
+        record
+            .findings(boot, now, |at| at.to_string())
+            .iter()
+            .map(|it| it.text.rsplit(": ").next().unwrap().to_owned())
+            .collect()
     }
 
     #[test]
@@ -174,7 +178,8 @@ mod tests {
         let mut record = KilledPods::default();
         (0..9).for_each(|age| record.list(&boot("a", age), age, kills(&[("db", Cause::GracePeriod)])));
 
-        let mut keys: Vec<String> = record.findings(&boot("a", 9), 9).into_iter().map(|it| it.key).collect();
+        let mut keys: Vec<String> =
+            record.findings(&boot("a", 9), 9, |at| at.to_string()).into_iter().map(|it| it.key).collect();
         keys.dedup();
         assert_eq!(keys.len(), MAX_STOPS);
     }

@@ -107,5 +107,5 @@ pub fn killed_pod_findings(paths: &Paths, _: Option<&config::Config>) -> Vec<Fin
     let Some(boot) = present_boot() else { return Vec::new() };
 
     record.enter(&boot, clock::now());
-    record.findings(&boot, clock::now())
+    record.findings(&boot, clock::now(), clock::date)
 }
