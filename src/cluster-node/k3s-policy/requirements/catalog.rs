@@ -35,7 +35,7 @@ pub const TOPICS: &[(&str, &[Entry])] = &[
         ("wg0", Must, "The node has an identity, and its WireGuard interface is up with the mesh address.", "None. The unit tries again."),
         ("node-ip", Must, "A server with etcd's data still has the mesh address by which etcd knows it.", "None."),
         ("iptables", Must, "The host's iptables, if it has one, is not 1.8.0 to 1.8.4. Those versions lose rules.", "Tells k3s to use its own."),
-        ("forwarding", Should, "The kernel forwards IPv4, passes bridged packets to iptables, and has no strict reverse-path filter.", "Sets the sysctls. A strict filter becomes a loose one."),
+        ("forwarding", Should, "The kernel forwards IPv4, passes bridged packets to iptables, has no strict reverse-path filter, and soon forgets a connection to a dead pod.", "Sets the sysctls. A strict filter becomes a loose one. `nf_conntrack_tcp_timeout_syn_sent` becomes 5, if it is the default of 120."),
         ("default-route", Should, "There is a route to the range of Services, normally the default route. Without it, the host's processes reach no Service.", "None."),
         ("dns", Should, "`/etc/resolv.conf` names only servers that pods can reach: no loopback or link-local address.", "Gives k3s a file with the reachable servers. If there are none, pods ask 8.8.8.8."),
         ("ranges", Should, "The [ranges of pods and Services](k3s.md#networks) overlap no network of the host.", "None."),

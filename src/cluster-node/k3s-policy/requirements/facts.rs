@@ -109,6 +109,9 @@ pub const CHECKED_PATHS: &[&str] = &[
     ETCD_WAL_DIR,
 ];
 
+/// The sysctl for the seconds that conntrack remembers a TCP connection whose SYN has no answer.
+pub(super) const SYN_SENT_TIMEOUT: &str = "net.netfilter.nf_conntrack_tcp_timeout_syn_sent";
+
 /// The sysctls to read.
 pub const SYSCTLS: &[&str] = &[
     "vm.overcommit_memory",
@@ -122,6 +125,7 @@ pub const SYSCTLS: &[&str] = &[
     "net.ipv4.conf.all.rp_filter",
     "net.ipv4.conf.default.rp_filter",
     "net.bridge.bridge-nf-call-iptables",
+    SYN_SENT_TIMEOUT,
     "fs.inotify.max_user_watches",
     "fs.inotify.max_user_instances",
 ];

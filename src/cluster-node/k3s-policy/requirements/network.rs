@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::advice::Lack;
 use super::checker::{Check, Checker};
+use super::facts::SYN_SENT_TIMEOUT;
 use super::kernel::differing;
 use crate::address_change::{ETCD_WAL_DIR, Relocation, relocation, remedy};
 use crate::{Facts, Finding, Fix, Need};
@@ -36,6 +37,11 @@ fn forwarding(checker: &Checker<'_>) -> Finding {
         }
     }
     wanted.push(("net.bridge.bridge-nf-call-iptables", "1"));
+    // Conntrack keeps the DNAT of a SYN to a dead pod, and applies it to each new connection from the same port.
+    // kube-proxy deletes such entries only for UDP. A timeout other than the kernel's default is the owner's.
+    if checker.facts.sysctl(SYN_SENT_TIMEOUT) == Ok("120") {
+        wanted.push((SYN_SENT_TIMEOUT, "5"));
+    }
     differing(checker, check, &wanted)
 }
 

@@ -410,6 +410,11 @@ mod tests {
         });
         let expected = ["set net.ipv4.conf.all.forwarding to 1", "set net.ipv4.conf.all.rp_filter to 2"];
         todo(&facts, "forwarding", &expected);
+        for (seconds, count) in [("120\n", 1), ("30\n", 0)] {
+            let key = "net.netfilter.nf_conntrack_tcp_timeout_syn_sent";
+            let facts = with(|facts| drop(facts.sysctls.insert(key.into(), Ok(seconds.into()))));
+            assert_eq!(fixes(&facts, "forwarding").1, vec![format!("set {key} to 5"); count]);
+        }
         drop_right(&mut facts, 12);
         assert_eq!(find(&facts, &Failures::new(), "forwarding").state, State::Cannot);
         let finding = find(&with(|facts| facts.routed = false), &Failures::new(), "default-route");
