@@ -8,6 +8,7 @@
 
 mod figures;
 mod scenes;
+mod uplinks;
 mod world;
 
 use std::path::Path;
@@ -76,6 +77,14 @@ fn only_a_large_cluster_at_rest_exchanges_its_state_less_often() {
     for (nodes, shares) in [(10, 0.8..1.2), (30, 0.2..0.3)] {
         let [busy, resting] = scenes::streams_after_a_join(1, nodes);
         assert!(shares.contains(&(resting / busy)), "{nodes} nodes: {busy} and {resting} bytes a second");
+    }
+}
+
+#[test]
+fn homes_on_slow_uplinks_calm_down_after_an_outage() {
+    for seed in 1..=5 {
+        let ratio = scenes::outage_on_slow_uplinks(seed, 31);
+        assert!(ratio <= 2.0, "seed {seed}: {ratio:.1} times the traffic at rest");
     }
 }
 

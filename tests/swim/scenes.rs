@@ -7,6 +7,7 @@ use clusteros_init::gossip::swim::State;
 use clusteros_init::rng::Rng;
 use clusteros_init::unit::Time;
 
+use super::uplinks::{Uplinks, home};
 use super::world::{Change, Traffic, World};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -271,4 +272,30 @@ pub fn split(seed: u64, nodes: usize, span: Duration) -> Duration {
     world.pass(MINUTE);
     assert!(world.is_consistent(), "and it stays so");
     took
+}
+
+/// The line of one of two homes is down for 45 s. Returns the traffic on the uplinks from 60 to 90 s after that, as a
+/// multiple of that at rest.
+pub fn outage_on_slow_uplinks(seed: u64, nodes: usize) -> f64 {
+    // The tags of a cluster node nearly fill the metadata.
+    let mut world = World::converged_with_meta(seed, nodes, &[0; 500]);
+    (world.uplinks, world.reconnect) = (Some(Uplinks::default()), true);
+    let rate = |world: &mut World, span: Duration| {
+        let sent = |world: &World| world.uplinks.as_ref().map_or(0, |uplinks| uplinks.sent_bytes);
+        let before = sent(world);
+        world.pass(span);
+        (sent(world) - before) as f64 / span.as_secs_f64()
+    };
+    world.pass(2 * MINUTE);
+    let at_rest = rate(&mut world, 4 * MINUTE);
+
+    (0..nodes).for_each(|node| world.side(node, usize::from(home(node) == Some(0))));
+    world.cut = true;
+    world.pass(Duration::from_secs(45));
+    world.cut = false;
+
+    world.pass(MINUTE);
+    let ratio = rate(&mut world, MINUTE / 2) / at_rest;
+    world.until(5 * MINUTE, World::is_settled).expect("all know all again");
+    ratio
 }

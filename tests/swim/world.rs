@@ -15,6 +15,8 @@ use clusteros_init::gossip::wire::push_pull::PushPull;
 use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::unit::Time;
 
+use super::uplinks::Uplinks;
+
 const PORT: u16 = 7946;
 
 /// A change of a member that a node was notified of.
@@ -143,6 +145,8 @@ pub struct World {
     /// The shortest and the longest delay of a datagram.
     pub delay: [Duration; 2],
     pub cut: bool,
+    /// Without them, packets wait in no queue.
+    pub uplinks: Option<Uplinks>,
     /// Whether nodes try to reach lost members, as in Serf (section 3.7).
     pub reconnect: bool,
     pub traffic: Traffic,
@@ -193,6 +197,7 @@ impl World {
             loss: 0.0,
             delay: [Duration::from_micros(200), Duration::from_millis(3)],
             cut: false,
+            uplinks: None,
             reconnect: false,
             traffic: Traffic::default(),
             log: Vec::new(),
@@ -207,14 +212,19 @@ impl World {
 
     /// A cluster whose members already know each other.
     pub fn converged(seed: u64, nodes: usize) -> World {
+        World::converged_with_meta(seed, nodes, b"tags")
+    }
+
+    /// The same, with this metadata for each member.
+    pub fn converged_with_meta(seed: u64, nodes: usize, meta: &[u8]) -> World {
         let mut world = World::new(seed);
         let record = |node| {
             let (name, addr) = (name(node), Addr(addr(node).to_vec()));
-            Arc::new(Record { name, addr, port: PORT, meta: b"tags".to_vec(), vsn: VSN })
+            Arc::new(Record { name, addr, port: PORT, meta: meta.to_vec(), vsn: VSN })
         };
         let records: Vec<_> = (0..nodes).map(record).collect();
         for node in 0..nodes {
-            world.start(node, b"tags");
+            world.start(node, meta);
             let now = world.now;
             if let Some(Node { swim, rng, sees, .. }) = world.nodes.get_mut(node) {
                 swim.recall(&records, now, rng);
@@ -412,7 +422,12 @@ impl World {
                 Action::StreamPing { probe, to, deadline, .. } => {
                     let Some(to) = node_at(to) else { continue };
                     self.traffic.streams += 1;
-                    let back = self.now + self.stream_trip() + self.stream_trip();
+                    // The handshake and the ping take a round trip each.
+                    let packets = [(node, to), (to, node)].repeat(2).into_iter();
+                    let Some(queued) = packets.map(|(from, to)| self.enqueue(from, to, 0)).sum::<Option<_>>() else {
+                        continue;
+                    };
+                    let back = self.now + self.stream_trip() + self.stream_trip() + queued;
                     let outcome = if self.reaches(node, to) { Outcome::Answered } else { Outcome::Refused };
                     if (outcome == Outcome::Answered || self.is_refused(node, to)) && back < deadline {
                         self.at(back, node, SimEvent::Inject(Event::StreamPinged { probe, outcome }));
@@ -467,6 +482,11 @@ impl World {
         !there.up && there.answers && !(self.cut && self.nodes[node].side != there.side)
     }
 
+    /// Passes a packet through the sender's uplink. Returns its time in the queue; `None` if it is dropped.
+    fn enqueue(&mut self, node: usize, other: usize, bytes: usize) -> Option<Duration> {
+        self.uplinks.as_mut().map_or(Some(Duration::ZERO), |uplinks| uplinks.send(self.now, node, other, bytes))
+    }
+
     /// Whether a datagram is lost, at random.
     fn lost(&mut self) -> bool {
         self.loss > 0.0 && self.rng.fraction() < self.loss
@@ -498,8 +518,9 @@ impl World {
         self.traffic.bytes += size as u64;
         let (lost, trip) = (self.lost(), self.trip());
         let Some(other) = node_at(to).filter(|_| !lost) else { return };
+        let Some(queued) = self.enqueue(node, other, size) else { return };
         if self.reaches(node, other) {
-            self.at(self.now + trip, other, SimEvent::Datagram { from: address_of(node), parts });
+            self.at(self.now + trip + queued, other, SimEvent::Datagram { from: address_of(node), parts });
         } else if self.is_refused(node, other) && !self.lost() {
             let back = self.trip();
             self.at(self.now + trip + back, node, SimEvent::Inject(Event::PortUnreachable { to }));
@@ -518,10 +539,13 @@ impl World {
 
     /// Sends the request or the reply of a push/pull.
     fn send_half(&mut self, node: usize, to: usize, remote: PushPull, answer: bool) {
-        self.traffic.stream_bytes += remote.encode().len() as u64;
+        let bytes = remote.encode().len();
+        self.traffic.stream_bytes += bytes as u64;
         let trip = self.stream_trip();
-        if self.reaches(node, to) {
-            self.at(self.now + trip, to, SimEvent::Half { from: node, remote, answer });
+        if self.reaches(node, to)
+            && let Some(queued) = self.enqueue(node, to, bytes)
+        {
+            self.at(self.now + trip + queued, to, SimEvent::Half { from: node, remote, answer });
         }
     }
 

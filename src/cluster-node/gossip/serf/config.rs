@@ -11,6 +11,10 @@ pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(5);
 pub const LEAVE_PROPAGATE_DELAY: Duration = Duration::from_secs(1);
 /// How often members are reaped that failed or left too long ago.
 pub const REAP_INTERVAL: Duration = Duration::from_secs(15);
+/// The tag of a member that is not expected back after its leave. Serf has no such tag.
+pub const EPHEMERAL_TAG: &str = "eph";
+/// The longest tombstone of such a member. Every push/pull carries all tombstones.
+pub const EPHEMERAL_TOMBSTONE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the intent of an unknown node is kept.
 pub const INTENT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// How often this node tries to reach a failed member again.

@@ -16,6 +16,14 @@ use base::Time;
 const MAX_MESSAGE_BYTES: usize = 64 * 1024;
 
 impl Delegate for Serf {
+    fn is_leaving(&self) -> bool {
+        !self.is_staying()
+    }
+
+    fn lists(&self, node: &Name) -> bool {
+        self.member(node).is_some()
+    }
+
     fn user_message(&mut self, now: Time, bytes: &[u8]) {
         let message = match bytes.len() {
             ..=MAX_MESSAGE_BYTES => SerfMessage::decode(bytes),

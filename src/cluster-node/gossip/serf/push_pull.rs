@@ -1,5 +1,6 @@
 //! Serf's part of the state that two nodes exchange in a push/pull of memberlist.
 
+use super::member::MemberEntry;
 use super::ring::SLOT_COUNT;
 use super::warning::WarningKind;
 use super::{Serf, Status};
@@ -20,9 +21,12 @@ impl Serf {
         // Older events are omitted: the other node would refuse them with a warning at each push/pull.
         let oldest = self.event_clock.time().saturating_sub(SLOT_COUNT as u64);
         let left = self.members.iter().filter(|(_, entry)| entry.member.status == Status::Left);
+        // The other node takes each time for that of a join, and would then ignore a leave intent that is on its way.
+        let join_time =
+            |entry: &MemberEntry| entry.status_ltime.saturating_sub(u64::from(entry.member.status == Status::Leaving));
         let state = UserState {
             ltime: self.clock.time(),
-            status_ltimes: self.members.iter().map(|(name, entry)| (name.clone(), entry.status_ltime)).collect(),
+            status_ltimes: self.members.iter().map(|(name, entry)| (name.clone(), join_time(entry))).collect(),
             left: left.map(|(name, _)| name.clone()).collect(),
             event_ltime: self.event_clock.time(),
             events: Ring(self.events.slots().flatten().filter(|(time, _)| *time >= oldest).map(slot).collect()),
@@ -157,6 +161,17 @@ mod tests {
         assert_eq!(status(&serf), [Some(Status::Alive); 2]);
         ["a", "b"].iter().for_each(|name| serf.notice(at(1), &Notice::Left(known(name, 3))));
         assert_eq!(status(&serf), [Some(Status::Failed); 2], "a crash is not a leave");
+    }
+
+    #[test]
+    fn a_state_that_overtakes_a_leave_intent_does_not_cancel_it() {
+        let intent = || SerfMessage::Leave(LeaveIntent { ltime: 6, node: "a".into(), prune: false });
+        let (mut early, mut late) = (serf(&["a"]), serf(&["a"]));
+        receive(&mut early, at(0), intent());
+        late.merge_state(at(0), &early.local_state(false), false);
+        receive(&mut late, at(0), intent());
+        late.notice(at(0), &Notice::Left(known("a", 2)));
+        assert_eq!(late.member(&"a".into()).map(|member| member.status), Some(Status::Left));
     }
 
     #[test]

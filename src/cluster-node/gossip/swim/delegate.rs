@@ -33,4 +33,14 @@ pub trait Delegate {
 
     /// Handles a change of a member.
     fn notice(&mut self, now: Time, notice: &Notice);
+
+    /// Whether the delegate has begun to leave, which it does before memberlist.
+    fn is_leaving(&self) -> bool {
+        false
+    }
+
+    /// Whether the delegate still lists `node`. If not, memberlist keeps no tombstone for it either.
+    fn lists(&self, _node: &Name) -> bool {
+        true
+    }
 }

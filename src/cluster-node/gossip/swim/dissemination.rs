@@ -14,6 +14,9 @@ use crate::wire::packet::{COMPOUND_OVERHEAD_BYTES, MAX_PACKET_BYTES, PART_OVERHE
 /// Above this queue length, messages that were sent at least once are dropped, as in Serf. With 4096 members, sending
 /// 4096 messages once takes 10 s and a suspicion lasts 14 s, so a longer queue would hold stale messages.
 const MAX_QUEUE_DEPTH: usize = 4096;
+/// Under congestion a broadcast is sent 5 times instead of 12. With more, a slow uplink stays full for over a minute. With
+/// fewer, so many nodes miss a refutation that their joins cost more than is saved.
+const CONGESTED_RETRANSMIT_PERCENT: u32 = 40;
 
 impl Swim {
     /// Sends the queued broadcasts to some random members.
@@ -59,12 +62,19 @@ impl Swim {
         }
     }
 
-    /// Fills a datagram: after `parts` come memberlist's queued broadcasts, then those of the delegate.
+    /// Fills a datagram: after `parts` come memberlist's queued broadcasts, then those of the delegate. Under
+    /// congestion they wait for their budget, and are sent less often. A leave does not wait: its process will exit.
     pub(super) fn fill(&mut self, cx: &mut Context, mut parts: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
         let overhead = COMPOUND_OVERHEAD_BYTES + if self.config.encrypted { ENCRYPTION_OVERHEAD_BYTES } else { 0 };
         let used =
             |parts: &[Vec<u8>]| overhead + parts.iter().map(|part| PART_OVERHEAD_BYTES + part.len()).sum::<usize>();
+        let is_congested = self.congestion.is_detected(cx.now) && !self.is_leaving() && !cx.delegate.is_leaving();
+        if is_congested && self.congestion.is_over_budget(cx.now) {
+            return parts;
+        }
         let limit = retransmit_limit(self.config.profile.retransmit_multiplier, self.table.len_without_left());
+        let limit = if is_congested { (limit * CONGESTED_RETRANSMIT_PERCENT).div_ceil(100) } else { limit };
+        let own_bytes = used(&parts);
         let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts));
         parts.extend(self.queue.take(PART_OVERHEAD_BYTES, max_bytes, limit));
         let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts));
@@ -73,6 +83,7 @@ impl Swim {
             let messages = queued.into_iter().filter(|message| !message.is_empty());
             parts.extend(messages.map(|message| [&[kind::USER], message.as_slice()].concat()));
         }
+        self.congestion.count_sent(cx.now, used(&parts) - own_bytes);
         parts
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::broadcast::Queue;
+use super::congestion::Congestion;
 use super::dead_notice::DeadNotices;
 use super::delegate::Delegate;
 use super::event::{Action, Event, Notice, Warning};
@@ -84,6 +85,7 @@ pub struct Swim {
     pub(super) config: Config,
     pub(super) table: MemberTable,
     pub(super) awareness: Awareness,
+    pub(super) congestion: Congestion,
     pub(super) queue: Queue,
     pub(super) suspicions: Suspicions,
     pub(super) probe: Option<Probe>,
@@ -116,6 +118,7 @@ impl Swim {
         let mut swim = Swim {
             table: MemberTable::new(me.clone(), config.members),
             awareness: Awareness::new(profile.awareness_limit),
+            congestion: Congestion::default(),
             queue: Queue::default(),
             suspicions: Suspicions::default(),
             probe: None,
@@ -242,7 +245,7 @@ impl Swim {
             Message::Ping(ping) => self.handle_ping(cx, from, ping),
             Message::IndirectPing(ping) => self.handle_indirect_ping(cx, from, ping),
             Message::Ack(ack) => self.handle_ack(cx, &ack),
-            Message::Nack(nack) => self.handle_nack(nack),
+            Message::Nack(nack) => self.handle_nack(cx.now, nack),
             Message::Suspect(suspect) => {
                 self.correct_accuser(cx, from, &suspect.from, &suspect.node, suspect.incarnation);
                 self.handle_suspect(cx, suspect);
@@ -274,7 +277,7 @@ impl Swim {
         }
         if self.push_pull_at <= cx.now {
             self.push_pull_at = cx.now + profile.push_pull_every(self.table.len_without_left());
-            if !self.skips_push_pull(cx.rng) {
+            if !self.skips_push_pull(cx.now, cx.rng) {
                 self.push_pull(cx);
             }
         }

@@ -19,10 +19,12 @@ pub(super) const ME: Slot = Slot(0);
 const MAX_SCANNED_MEMBERS: usize = 64;
 
 /// How long members are remembered that are dead or have left.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Retention {
+#[derive(Clone, Copy)]
+pub(super) struct Retention<'a> {
     pub dead: Duration,
     pub left: Duration,
+    /// A member that has left and is not listed is kept only as long as a dead one.
+    pub is_listed: &'a dyn Fn(&Name) -> bool,
 }
 
 /// All members.
@@ -143,14 +145,14 @@ impl MemberTable {
     }
 
     /// Forgets members that have been gone for longer than `keep`.
-    pub fn forget(&mut self, now: Time, keep: Retention) {
+    pub fn forget(&mut self, now: Time, keep: Retention<'_>) {
         let MemberTable { slots, free, names, ring, left, .. } = self;
         ring.retain(|slot| {
             let Some(entry) = slots.get_mut(slot.0 as usize) else { return false };
             let old = |member: &Member| match member.state {
                 State::Alive | State::Suspect => false,
-                State::Dead => now.since(member.since) > keep.dead,
-                State::Left => now.since(member.since) > keep.left,
+                State::Left if (keep.is_listed)(&member.name) => now.since(member.since) > keep.left,
+                State::Dead | State::Left => now.since(member.since) > keep.dead,
             };
             if *slot == ME || !entry.as_ref().is_some_and(old) {
                 return true;
@@ -166,7 +168,7 @@ impl MemberTable {
 
     /// Returns the next member to probe. Each round covers every other member that is alive or suspected. After a round
     /// the order is shuffled, and members that have been gone for longer than `keep` are forgotten.
-    pub fn next_to_probe(&mut self, now: Time, keep: Retention, rng: &mut dyn Rng) -> Option<Slot> {
+    pub fn next_to_probe(&mut self, now: Time, keep: Retention<'_>, rng: &mut dyn Rng) -> Option<Slot> {
         let mut seen = 0;
         while seen < self.ring.len() {
             let Some(slot) = self.ring.get(self.cursor).copied() else {
@@ -227,7 +229,8 @@ mod tests {
     use base::Time;
     use base::rng::SplitMix64;
 
-    const RETENTION: Retention = Retention { dead: Duration::from_secs(30), left: Duration::from_secs(3600) };
+    const RETENTION: Retention<'_> =
+        Retention { dead: Duration::from_secs(30), left: Duration::from_secs(3600), is_listed: &|_| true };
 
     fn member(name: usize, state: State) -> Member {
         let name = Name::from(name.to_string().as_str());

@@ -3,6 +3,7 @@
 //! [`Swim`] takes the time, random numbers and events, and returns [`Action`]s. The delegate implements [`Delegate`].
 
 pub(super) mod broadcast;
+mod congestion;
 mod dead_notice;
 mod delegate;
 mod dissemination;

@@ -91,6 +91,11 @@ impl Profile {
         self.push_pull_interval * (doublings + 1)
     }
 
+    /// The time after a request from which an answer counts as late. A nack takes a probe timeout and a round trip.
+    pub(super) fn latest_answer(&self) -> Duration {
+        self.probe_timeout * 2
+    }
+
     /// The duration of a suspicion that enough members have confirmed, in a cluster of `nodes`.
     pub fn suspicion_min(&self, nodes: usize) -> Duration {
         let scale = (nodes.max(1) as f64).log10().max(1.0);

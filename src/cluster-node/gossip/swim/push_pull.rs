@@ -76,10 +76,14 @@ impl Swim {
         }
     }
 
-    /// Counts a periodic push/pull that is due. Returns whether it is left out, because a large cluster is at rest.
-    pub(super) fn skips_push_pull(&mut self, rng: &mut dyn Rng) -> bool {
+    /// Counts a periodic push/pull that is due. Returns whether it is left out, because a large cluster is at rest or
+    /// congested.
+    pub(super) fn skips_push_pull(&mut self, now: Time, rng: &mut dyn Rng) -> bool {
         if self.table.len_without_left() <= MAX_SMALL_CLUSTER {
             return false;
+        }
+        if self.congestion.is_detected(now) {
+            self.quiet_rounds = self.quiet_rounds.max(ROUNDS_AFTER_CHANGE);
         }
         // All nodes come to rest together, so each chooses a phase of its own.
         self.quiet_rounds += 1 + if self.quiet_rounds == ROUNDS_AFTER_CHANGE { rng.below(REST_FACTOR) } else { 0 };

@@ -28,6 +28,8 @@ const MAX_INCARNATION_STEP: u32 = 1 << 16;
 /// The highest incarnation of an accusation that this node refutes. Other members may remember a high incarnation from
 /// before its restart; then they accept slightly higher ones.
 const MAX_REFUTED_INCARNATION: u32 = HIGH_INCARNATION + MAX_INCARNATION_STEP / 2;
+/// On slow paths a suspicion lasts this many round trips: it and its refutation each take several hops.
+const REFUTATION_ROUND_TRIPS: u32 = 10;
 
 /// The suspected members, and when each suspicion ends.
 #[derive(Clone, Debug, Default)]
@@ -112,7 +114,7 @@ impl Swim {
         }
         if !self.table.has_capacity() {
             let short = self.config.profile.gossip_to_the_dead;
-            self.table.forget(cx.now, Retention { dead: short, left: short });
+            self.table.forget(cx.now, Retention { dead: short, left: short, is_listed: &|_| true });
         }
         let Alive { incarnation, node: name, addr, port, meta, .. } = alive;
         let record = Arc::new(Record { name, addr, port, meta, vsn });
@@ -236,8 +238,14 @@ impl Swim {
         while let Some(slot) = self.suspicions.ended(cx.now) {
             let Some(member) = self.table.get(slot).filter(|member| member.state == State::Suspect) else { continue };
             let (incarnation, node) = (member.incarnation, member.name.clone());
-            let from = self.my_name();
-            self.dead(cx, Dead { incarnation, node, from });
+            let (from, max) = (self.my_name(), self.config.profile.suspicion_max(self.table.len_without_left()));
+            let slow_refutation = (self.congestion.round_trip(cx.now) * REFUTATION_ROUND_TRIPS).min(max);
+            let rest = slow_refutation.saturating_sub(cx.now.since(member.since));
+            if rest.is_zero() {
+                self.dead(cx, Dead { incarnation, node, from });
+            } else {
+                self.suspicions.start(slot, Suspicion::new(from, 0, rest, rest, cx.now));
+            }
         }
     }
 
@@ -687,7 +695,7 @@ mod tests {
         let mut fixture = Fixture::among(&["b"]);
         fixture.receive(Message::Alive(alive("b", 2)));
         fixture.now = fixture.now + secs(3600);
-        fixture.swim.table.forget(fixture.now, Retention { dead: secs(1), left: secs(1) });
+        fixture.swim.table.forget(fixture.now, Retention { dead: secs(1), left: secs(1), is_listed: &|_| true });
         assert_eq!(fixture.state("b"), Some((State::Alive, 2)));
         assert_eq!(fixture.swim.member(&"b".into()).and_then(|member| member.socket()), Some(address_of("b")));
     }

@@ -179,6 +179,14 @@ mod tests {
     }
 
     #[test]
+    fn a_join_that_ends_during_the_leave_does_not_cancel_it() {
+        let mut serf = serf(&["a"]);
+        serf.leave(at(0));
+        serf.join_intent(at(0));
+        assert_eq!(serf.member(&"me".into()).map(|member| member.status), Some(Status::Leaving));
+    }
+
+    #[test]
     fn a_leaving_node_does_not_refute_its_leave() {
         let mut serf = serf(&["a"]);
         serf.leave(at(0));

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use crate::serf::config::{MAX_QUEUE_DEPTH, QUEUE_CHECK_INTERVAL, QUEUE_DEPTH_WARNING, REAP_INTERVAL};
-use crate::serf::{Output, Serf, Status};
+use crate::serf::config::{
+    EPHEMERAL_TAG, EPHEMERAL_TOMBSTONE_TIMEOUT, MAX_QUEUE_DEPTH, QUEUE_CHECK_INTERVAL, QUEUE_DEPTH_WARNING,
+    REAP_INTERVAL,
+};
+use crate::serf::{Member, Output, Serf, Status};
 use crate::{Level, Name};
 use base::{Rng, Time};
 
@@ -67,13 +70,16 @@ impl Serf {
     fn reap(&mut self, now: Time) {
         self.intents.reap(now);
         self.received_queries.retain(|_, received| !received.over(now));
-        let timeout = |status| match status {
+        let timeout = |member: &Member| match member.status {
             Status::Failed => Some(self.config.reconnect_timeout),
+            Status::Left if member.tags().contains_key(&Name::from(EPHEMERAL_TAG)) => {
+                Some(self.config.tombstone_timeout.min(EPHEMERAL_TOMBSTONE_TIMEOUT))
+            }
             Status::Left => Some(self.config.tombstone_timeout),
             Status::None | Status::Alive | Status::Leaving => None,
         };
         let over = self.members.iter().filter(|(_, entry)| {
-            let span = entry.gone.zip(timeout(entry.member.status));
+            let span = entry.gone.zip(timeout(&entry.member));
             span.is_some_and(|(gone, timeout)| now.since(gone) > timeout)
         });
         let over: Vec<Name> = over.map(|(name, _)| name.clone()).collect();
@@ -147,12 +153,13 @@ impl Serf {
 mod tests {
     use std::collections::BTreeMap;
 
-    use crate::serf::config::Config;
+    use crate::serf::config::{Config, EPHEMERAL_TAG};
     use crate::serf::machine::tests::{at, config, drain, events, known, lines, queued, receive, serf, serf_with};
     use crate::serf::queues::push;
     use crate::serf::{Output, Serf, SnapshotState};
     use crate::swim::{Delegate, Notice};
     use crate::wire::serf::{JoinIntent, LeaveIntent, SerfMessage};
+    use crate::wire::tags;
     use base::rng::SplitMix64;
 
     const DAY: u64 = 24 * 3600 * 1000;
@@ -189,6 +196,24 @@ mod tests {
         serf.tick(at(DAY + 76_000));
         assert_eq!(events(&mut serf), ["member-reap b"]);
         assert_eq!((serf.stats().members, serf.deadline()), (1, None));
+    }
+
+    #[test]
+    fn an_ephemeral_member_that_has_left_is_forgotten_after_a_minute() {
+        let mut serf = serf(&["permanent"]);
+        let mut job = known("job", 3);
+        std::sync::Arc::make_mut(&mut job.record).meta = tags::encode(&[(EPHEMERAL_TAG.into(), "".into())].into());
+        serf.notice(at(0), &Notice::Joined(job.clone()));
+        for member in [job, known("permanent", 9)] {
+            let intent = LeaveIntent { ltime: 1, node: member.name.clone(), prune: false };
+            receive(&mut serf, at(0), SerfMessage::Leave(intent));
+            serf.notice(at(1000), &Notice::Left(member));
+        }
+
+        for (now, listed) in [(60_000, [true, true]), (76_000, [false, true])] {
+            serf.tick(at(now));
+            assert_eq!(["job", "permanent"].map(|name| serf.lists(&name.into())), listed, "{now}");
+        }
     }
 
     #[test]

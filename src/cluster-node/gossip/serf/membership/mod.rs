@@ -178,8 +178,12 @@ impl Serf {
         }
     }
 
-    /// Announces this node to all members: after each join, and to refute a leave intent in its name.
+    /// Announces this node to all members: after each join, and to refute a leave intent in its name. A join that ends
+    /// during the leave is not announced, because its intent would cancel that of the leave.
     pub fn join_intent(&mut self, now: Time) {
+        if !self.is_staying() {
+            return;
+        }
         self.broadcast_join(now);
         self.record_clock(now);
     }

@@ -68,18 +68,23 @@ impl Swim {
     pub(super) fn start_probe(&mut self, cx: &mut Context) {
         let profile = self.config.profile;
         let dead = profile.gossip_to_the_dead;
-        let keep = Retention { dead, left: self.config.tombstone.max(dead) };
+        let keep =
+            Retention { dead, left: self.config.tombstone.max(dead), is_listed: &|name| cx.delegate.lists(name) };
         let Some(slot) = self.table.next_to_probe(cx.now, keep, cx.rng) else { return };
         let Some(target) = self.table.get(slot).cloned() else { return };
         let Some((to, source)) = self.route(&target).zip(self.me().map(|me| source_of(me))) else { return };
         let seq = self.unused_seq(cx.rng);
+        self.congestion.request_sent(cx.now, seq);
+        // Indirect pings and the TCP ping would wait in the same queue as a slow ack, and make it longer.
+        let max = profile.probe_interval * profile.awareness_limit;
+        let slow_ack = (self.congestion.round_trip(cx.now) * 3 / 2).min(max * 2 / 3);
         self.probe = Some(Probe {
             seq,
             node: target.name.clone(),
             incarnation: target.incarnation,
             sent: cx.now,
-            stage: Stage::Direct { until: cx.now + profile.probe_timeout },
-            until: cx.now + self.awareness.scale_timeout(profile.probe_interval),
+            stage: Stage::Direct { until: cx.now + profile.probe_timeout.max(slow_ack) },
+            until: cx.now + self.awareness.scale_timeout(profile.probe_interval).max(slow_ack * 3 / 2),
         });
         let from = source.node.clone();
         let ping = Message::Ping(Ping { seq, node: target.name.clone(), source: Some(source) });
@@ -115,6 +120,7 @@ impl Swim {
         else {
             return;
         };
+        self.congestion.request_sent(cx.now, seq);
         self.ping_origin(&name, seq);
         let slot = self.table.find(&name);
         let target = slot.and_then(|slot| self.table.get(slot)).map(|member| member.record.clone());
@@ -168,6 +174,7 @@ impl Swim {
 
     /// Handles an ack: it finishes this node's probe, or is forwarded to the requester of an indirect ping.
     pub(super) fn handle_ack(&mut self, cx: &mut Context, ack: &Ack) {
+        self.congestion.answered(cx.now, ack.seq, self.config.profile.latest_answer());
         let Some(probe) = self.probe.take_if(|probe| probe.is(ack.seq)) else {
             if self.refusals.late_ack(ack.seq) {
                 return;
@@ -190,7 +197,8 @@ impl Swim {
     }
 
     /// Counts a nack: another member has pinged the probed one and got no ack.
-    pub(super) fn handle_nack(&mut self, nack: Nack) {
+    pub(super) fn handle_nack(&mut self, now: Time, nack: Nack) {
+        self.congestion.answered(now, nack.seq, self.config.profile.latest_answer());
         if let Some(Probe { seq, stage: Stage::Indirect { nacks, .. }, .. }) = &mut self.probe
             && *seq == nack.seq
         {
