@@ -46,8 +46,8 @@ try help ke
 start status
 --root
 rotate
---file
--h --root --json --file --serf-agent --help
+--file --force
+-h --root --json --file --serf-agent --force --help
 -h --root --json --help
 --json
 zsh

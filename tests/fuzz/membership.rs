@@ -32,7 +32,7 @@ static MEMBERS: LazyLock<[Member; 3]> = LazyLock::new(|| [1, 2, 3].map(member));
 /// The file of node 1, right after it has expelled node 3.
 static STORED: LazyLock<Stored> = LazyLock::new(|| {
     let mut node = Node::start(Stored::new(FIRST_KEY.clone()), &*MEMBERS, 100);
-    node.handle(Event::Command(0, Command::Expel { node: "node3".to_owned() }));
+    node.handle(Event::Command(0, Command::Expel { node: "node3".to_owned(), force: true }));
     assert_eq!(node.stored.member_names(), ["node1", "node2"].map(String::from).into());
     node.stored
 });

@@ -89,7 +89,7 @@ advice() { on "$1" node-agent status | sed -n 's/.*if this node replaces it, typ
 # Follows guide/k3s/lost-disk.md.
 leave_lost_disk() {
     note 1 f && bed_kill 3 || return
-    refuses 'its quorum is 2' on 4 node-agent remove node2 && refuses 'add --force' on 4 node-agent expel node2 || return
+    refuses 'its quorum is 2' on 4 node-agent remove node2 && refuses 'would stop' on 4 node-agent expel node2 || return
     rm -rf "$LAB_STATE"/node3/{lib,log,over,rancher}
     lab start 3 && eventually 120 advice 3 || because "the status of node3 names no command" || return
     refuses 'several nodes have that name' on 1 node-agent remove node3 && on 3 sh -c "$(advice 3)" || return
@@ -99,7 +99,7 @@ leave_lost_disk() {
 # Follows guide/k3s/one-server.md. The server that stays is not the one that began the cluster.
 leave_one_server() {
     on 2 node-agent etcd save - >"$snapshot" && on 2 node-agent remove node3 || return
-    refuses 'add --force' on 2 node-agent expel node1 && on 2 node-agent remove node1 || return
+    refuses 'would stop' on 2 node-agent expel node1 && on 2 node-agent remove node1 || return
     on 1 initctl restart k3s
     eventually 200 refuses_to_rejoin 1 || because "k3s on node1 has not stopped" || return
     bed_kill 1 && bed_kill 3 && note 2 g || return
@@ -117,7 +117,7 @@ leave_reinstalled_agent() {
     on 4 sh -c "$(advice 4)" && eventually 300 nodes_are 2 'node2 node4'
 }
 
-leave_by_force() { refuses 'add --force' on 4 node-agent expel node2 && on 4 node-agent expel node2 --force; }
+leave_by_force() { refuses 'would stop' on 4 node-agent expel node2 && on 4 node-agent expel node2 --force; }
 
 refuses_to_rejoin() { grep -q 'this server was removed from the cluster' "$LAB_STATE/node$1/log/k3s.log"; }
 

@@ -59,6 +59,11 @@ impl Cluster {
         self.nodes[usize::from(number) - 1].take().expect("a running node").end()
     }
 
+    /// The same after an orderly shutdown.
+    pub fn shut_down(&mut self, number: u8) -> Node {
+        self.nodes[usize::from(number) - 1].take().expect("a running node").shut_down()
+    }
+
     pub fn power_on(&mut self, number: u8, node: Node) {
         self.nodes[usize::from(number) - 1] = Some(RunningNode::start(node, &Router::address(number).to_string()));
     }

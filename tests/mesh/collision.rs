@@ -239,6 +239,30 @@ fn moves_under_traffic(smaller_first: bool) {
 }
 
 #[test]
+fn a_new_node_leaves_its_address_to_a_member_that_is_shut_down() {
+    need!("a_new_node_leaves_its_address_to_a_member_that_is_shut_down", no_wireguard());
+    let ([member, newcomer, _], shared) = colliding_identities(100);
+    let router = Router::new();
+    let start = |identity: &Identity, number| {
+        let node = Node::of(identity);
+        router.plug(&node.namespace, number);
+        start_node(node, number)
+    };
+    let (first, member) = (start(&Identity::from_seed(&[0x35; 32]), 1), start(&member, 2));
+    join(&member, 1);
+    wait_until("the member is settled", SETTLE_TIMEOUT, || member.is_settled());
+    let member = member.shut_down();
+
+    let newcomer = start(&newcomer, 3);
+    join(&newcomer, 1);
+    wait_until("the new node is settled", SETTLE_TIMEOUT, || newcomer.is_settled());
+
+    let member = start_node(member, 2);
+    wait_until("all agree on the addresses", SETTLE_TIMEOUT, || agreed(&[&first, &member, &newcomer]).is_some());
+    assert_eq!(own(&member), shared.to_string());
+}
+
+#[test]
 fn a_cloned_identity_is_named_on_every_node() {
     need!("a_cloned_identity_is_named_on_every_node", no_wireguard());
     let router = Router::new();

@@ -7,20 +7,15 @@ use crate::keys::OLD;
 use crate::kit::wait_until;
 use crate::namespaces::{Node, no_wireguard};
 use crate::need;
+use crate::router::{peer, report};
 use crate::running_node::Gossip;
-
-/// Shuts a node down in order.
-fn shut_down(cluster: &mut Cluster, number: u8) -> Node {
-    cluster.run(number, &["leave"]);
-    cluster.power_off(number)
-}
 
 #[test]
 fn one_command_expels_the_nodes_that_left_and_none_that_failed() {
     need!("one_command_expels_the_nodes_that_left_and_none_that_failed", no_wireguard());
     let mut cluster = Cluster::new(4);
     assert!(cluster.run(1, &["expel", "--left"]).contains("no member has left"));
-    let left = [3, 4].map(|number| shut_down(&mut cluster, number));
+    let left = [3, 4].map(|number| cluster.shut_down(number));
     let failed = cluster.power_off(2);
     let mut names = left.each_ref().map(|node| node.interface.clone());
     names.sort();
@@ -32,7 +27,7 @@ fn one_command_expels_the_nodes_that_left_and_none_that_failed() {
     cluster.power_on(1, first);
     assert_eq!(cluster.keyring(1), [OLD.1]);
 
-    let done: Value = serde_json::from_str(&cluster.run(1, &["expel", "--left", "--json"])).expect("JSON");
+    let done: Value = serde_json::from_str(&cluster.run(1, &["expel", "--left", "--force", "--json"])).expect("JSON");
     assert_eq!((&done["left"], &done["away"]), (&json!(names), &json!([failed.interface])));
     let [third, _] = left;
     cluster.power_on(2, failed);
@@ -52,7 +47,7 @@ fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
         std::fs::read_to_string(cluster.path(number, "membership.json")).is_ok_and(|file| file.contains(text))
     };
     wait_until("both know its setting", CONVERGENCE, || [1, 2].iter().all(|at| stores(&cluster, *at, "ephemeral")));
-    let worker = shut_down(&mut cluster, 3);
+    let worker = cluster.shut_down(3);
     for number in [1, 2] {
         wait_until("it is forgotten", CONVERGENCE, || {
             let (code, nodes, _) = cluster[number].cli(&["nodes"]);
@@ -67,7 +62,7 @@ fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
     // A node that has signed a statement is forgotten, too.
     cluster.run(3, &["keys", "rotate"]);
     cluster.converge(&[1, 2, 3], &[]);
-    let worker = shut_down(&mut cluster, 3);
+    let worker = cluster.shut_down(3);
     for number in [1, 2] {
         wait_until("the signer is forgotten", CONVERGENCE, || {
             let (code, nodes, _) = cluster[number].cli(&["nodes"]);
@@ -77,4 +72,31 @@ fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
     cluster.run(1, &["keys", "rotate"]);
     cluster.power_on(3, worker);
     cluster.converge(&[1, 2], &[3]);
+}
+
+#[test]
+fn a_killed_ephemeral_node_is_no_fault_and_only_its_expulsion_changes_the_key() {
+    need!("a_killed_ephemeral_node_is_no_fault", no_wireguard());
+    let nodes = ["", "true", "true"].map(|ephemeral| {
+        let mut node = Node::new();
+        node.ephemeral = ephemeral;
+        (node, Gossip::Ours)
+    });
+    let mut cluster = Cluster::of(nodes);
+    let stored = || std::fs::read_to_string(cluster.path(1, "membership.json")).expect("its members");
+    wait_until("it knows their setting", CONVERGENCE, || stored().matches("\"ephemeral\":true").count() == 2);
+
+    let names = [2, 3].map(|number| cluster.power_off(number).interface.clone());
+    wait_until("they have failed", CONVERGENCE, || names.iter().all(|it| peer(&cluster[1], it)["status"] == "failed"));
+    assert!(report(&cluster[1])["missing"].is_null() && !cluster.run(1, &["status"]).contains("node-agent remove"));
+    assert_eq!(cluster.run(1, &["nodes"]).lines().count(), 2);
+
+    assert!(cluster.run(1, &["remove", &names[0]]).contains("keeps its key"));
+    wait_until("its tunnel is closed", CONVERGENCE, || cluster[1].node.dump().peers.len() == 1);
+    let next = cluster.add(Node::new(), Gossip::Ours);
+    cluster.join(next, 1);
+    assert_eq!(cluster.converge(&[1, next], &[]), OLD.1);
+
+    assert!(!cluster.run(1, &["expel", &names[1]]).contains(&format!("away: {}", names[0])));
+    assert_ne!(cluster.converge(&[1, next], &[]), OLD.1);
 }

@@ -27,7 +27,7 @@ pub fn compact(cluster: &Cluster, number: u8) {
     let bytes = || fs::metadata(cluster.path(number, "membership.json")).expect("the record").len();
     let shrinks = |_| {
         let before = bytes();
-        cluster.run(number, &["keys", "rotate"]);
+        cluster.run(number, &["keys", "rotate", "--force"]);
         bytes() < before / 2
     };
     assert!((0..20).any(shrinks), "{}", cluster[number].log());
@@ -48,7 +48,7 @@ fn the_rotations_of_a_cluster_with_the_same_first_key_do_not_follow_its_nodes() 
     move_to(&mut cluster, second, 1);
     cluster.converge(&[1, first, second], &[]);
     // The command sends all statements of the former cluster to the nodes that have moved.
-    cluster[last].cli(&["keys", "rotate"]);
+    cluster[last].cli(&["keys", "rotate", "--force"]);
     move_to(&mut cluster, last, 1);
     assert_eq!(cluster.converge(&[1, first, second, last], &[]), key);
 }
@@ -87,7 +87,7 @@ fn a_compacted_record_serves_a_node_that_was_off_a_new_node_and_an_expelled_one(
     let file = cluster.path(4, "membership.json");
     let [away, lost, emptied] = [2, 3, 4].map(|number| cluster.power_off(number));
     fs::write(file, "").expect("the record");
-    cluster.run(1, &["expel", &name]);
+    cluster.run(1, &["expel", &name, "--force"]);
     compact(&cluster, 1);
     let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
     cluster.join(new, 1);
@@ -111,7 +111,7 @@ fn a_cluster_that_still_uses_the_common_first_key_survives_its_invited_nodes_and
     cluster.refused(1, &["join", &Router::address(inviter).to_string()]);
     cluster.shows(inviter, "'node-agent keys rotate' in the inviting cluster");
     // The command cannot end, because node 2 takes no key before its new invitation.
-    let _command = cluster.spawn(inviter, &["keys", "rotate"]);
+    let _command = cluster.spawn(inviter, &["keys", "rotate", "--force"]);
     let has_rotated = || cluster[inviter].cli(&["invite"]).1.contains("clusteros1.");
     wait_until("the inviter has a key of its own", CONVERGENCE, has_rotated);
     move_to(&mut cluster, 2, inviter);

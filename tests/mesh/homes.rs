@@ -3,6 +3,7 @@
 //! Tags: host, guest-nat
 
 mod addresses;
+mod congestion;
 mod long;
 
 use std::fs;
@@ -26,7 +27,7 @@ pub struct TwoHomes {
     pub internet: Internet,
     pub homes: [Home; 2],
     pub server: RunningNode,
-    /// The nodes of the first home, then those of the second.
+    /// The nodes of the homes.
     pub inner: Vec<RunningNode>,
 }
 
@@ -47,6 +48,17 @@ impl TwoHomes {
         };
         let inner = places.map(start).collect();
         TwoHomes { internet, homes, server, inner }
+    }
+
+    /// The same for many nodes. They join one by one, because the first handshakes of 31 nodes together overload two cores.
+    pub fn start_in_turn(nat: [Nat; 2], count: u8) -> TwoHomes {
+        let mut cluster = TwoHomes::start(nat, 0);
+        for (home, host) in (10..10 + count).flat_map(|host| [(0, host), (1, host)]) {
+            let new = cluster.homes[home].start(Node::new(), host, SERVER);
+            cluster.nodes().into_iter().for_each(|old| all_reach_each_other(&[old, &new]));
+            cluster.inner.push(new);
+        }
+        cluster
     }
 
     /// The server, then the nodes of the homes.

@@ -333,7 +333,7 @@ fn a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing() {
     let before = peer(one);
     let ((), sent, back) = with_traffic(&one.node, &two.node, || {
         two.gossip.signal(libc::SIGSTOP);
-        let mut command = one.node.command(&["keys", "rotate"]);
+        let mut command = one.node.command(&["keys", "rotate", "--force"]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut command = Process(one.node.namespace.enter(|| command.spawn().expect("a process")));
         wait_until("the first node has changed", SETTLE_TIMEOUT, || keyring(one) != keyring(two));

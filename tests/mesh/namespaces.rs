@@ -433,6 +433,11 @@ impl Drop for Node {
 }
 
 impl Agent {
+    /// Its process, which ends at once if the kernel has WireGuard.
+    pub fn pid(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
     /// The log of the process.
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()

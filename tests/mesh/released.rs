@@ -276,7 +276,7 @@ fn a_node_that_misses_a_compaction_and_returns_as_9a9763c_follows_rotates_and_ex
     cluster.expel(1, 3);
     cluster.run(1, &["keys", "rotate"]);
     let mut away = cluster.power_off(2);
-    (0..2).for_each(|_| drop(cluster.run(1, &["keys", "rotate"])));
+    (0..2).for_each(|_| drop(cluster.run(1, &["keys", "rotate", "--force"])));
     let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
     cluster.join(new, 1);
     cluster.converge(&[1, new], &[3]);

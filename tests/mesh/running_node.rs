@@ -10,9 +10,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::kit::{kill, wait_until};
-use crate::namespaces::{Agent, Node, no_wireguard, now};
+use crate::namespaces::{Agent, Node, no_wireguard};
 use crate::need;
-use crate::router::peer;
 
 /// Long enough for a join and a handshake to be retried.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -49,7 +48,7 @@ pub enum Gossip {
 /// A node with all its programs.
 pub struct RunningNode {
     pub node: Node,
-    _link: Agent,
+    link: Agent,
     kind: Gossip,
     pub gossip: Process,
     pub agent: Process,
@@ -73,7 +72,12 @@ impl RunningNode {
         let (gossip, agent) = (gossip(&node, kind), agent(&node));
         let peers = node.root.join("run/cluster-os/peers.json");
         wait_until("the agent's first report", SETTLE_TIMEOUT, || peers.exists());
-        RunningNode { node, _link: link, kind, gossip, agent }
+        RunningNode { node, link, kind, gossip, agent }
+    }
+
+    /// The processes of the node.
+    pub fn pids(&self) -> impl Iterator<Item = u32> {
+        self.link.pid().into_iter().chain([self.gossip.0.id(), self.agent.0.id()])
     }
 
     /// Kills and restarts the gossip program.
@@ -116,12 +120,26 @@ impl RunningNode {
 
     /// Kills all programs at once, like a power failure.
     pub fn end(self) -> Node {
-        let RunningNode { node, _link, gossip, agent, .. } = self;
+        let RunningNode { node, link, gossip, agent, .. } = self;
         // All are killed together, so that none can react to the end of another.
-        drop((agent, gossip, _link));
+        drop((agent, gossip, link));
         let _ = node.run(&["wg0", "--down"]);
         let _ = fs::remove_dir_all(node.root.join("run/cluster-os"));
         node
+    }
+
+    /// Shuts the node down as PID 1 does.
+    pub fn shut_down(self) -> Node {
+        let mut leave = self.node.command(&["leave"]);
+        let output = self.node.namespace.enter(|| leave.env("CLUSTEROS_STOP", "shutdown").output()).expect("a leave");
+        assert!(output.status.success(), "{output:?}");
+        self.end()
+    }
+
+    /// Whether the node keeps its address and its identity in a conflict.
+    pub fn is_settled(&self) -> bool {
+        fs::read_to_string(self.node.root.join("var/lib/cluster-os/address.json"))
+            .is_ok_and(|it| json(&it)["settled"] == true)
     }
 
     /// The node's `/etc/hosts`.
@@ -281,31 +299,4 @@ fn a_setting_that_is_taken_back_makes_no_old_record() {
         one.restart_agent();
         wait_until("what it says is newer", SETTLE_TIMEOUT, || generation() > announced);
     }
-}
-
-#[test]
-fn a_node_that_was_restored_from_a_backup_is_let_in() {
-    need!("a_node_that_was_restored_from_a_backup", no_wireguard());
-    let (one, two) = (Node::new(), Node::new());
-    one.namespace.wire(&two.namespace);
-    let (one, two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::start(two, "192.0.2.2"));
-    let joined = |two: &RunningNode| two.cli(&["join", "192.0.2.1"]).0 == Some(0) && one.node.dump().peers.len() == 1;
-    wait_until("a peer", SETTLE_TIMEOUT, || joined(&two));
-
-    let file = two.node.root.join("var/lib/cluster-os/address.json");
-    let kept = || json(&fs::read_to_string(&file).expect("its address"));
-    wait_until("it has nothing new to say", SETTLE_TIMEOUT, || kept()["settled"] == true);
-    let mut kept = kept();
-    assert_eq!(two.cli(&["leave"]).0, Some(0));
-    wait_until("the tunnel is closed", SETTLE_TIMEOUT, || one.node.dump().peers.is_empty());
-    let node = two.end();
-    let seen = kept["generation"].as_u64().expect("a number");
-    kept["generation"] = (seen - 1000).into();
-    fs::write(&file, kept.to_string()).expect("its address");
-    wait_until("the clock is past what the other has seen", SETTLE_TIMEOUT, || now() > seen);
-    let two = RunningNode::start(node, "192.0.2.2");
-    wait_until("it is let in", SETTLE_TIMEOUT, || {
-        let seen = peer(&one, &two.node.interface);
-        joined(&two) && seen["status"] == "alive" && seen["verified"] == true && one.node.reaches(&two.node)
-    });
 }

@@ -336,8 +336,10 @@ impl Cluster {
             let forgotten = node.serf().members().all(|member| member.status == Status::Alive);
             assert!(forgotten || hours < 24, "gossip forgets after a day");
             let changed = self.rotate(operator);
-            // A node that has met no member since its boot refuses, because it may not know all of them.
-            assert!(matches!(changed, Ok(()) | Err(Refused::Isolated)), "absent nodes are no obstacle: {changed:?}");
+            let is_apart = |at: &&usize| self.world.hosts[**at].side != self.world.hosts[operator].side;
+            let has_majority = 2 * homes.iter().filter(is_apart).count() < nodes;
+            assert!(changed.is_ok() || !has_majority, "a few absent nodes are no obstacle: {changed:?}");
+            assert!(matches!(changed, Ok(()) | Err(Refused::Isolated(_))), "{changed:?}");
             self.pass(MINUTE);
             let began = self.world.now;
             (0..self.agents.len()).for_each(|at| self.world.side(at, 0));
@@ -359,9 +361,17 @@ impl Cluster {
         longest
     }
 
-    /// Has the node `at` record a rotation of the key.
+    /// Has the node `at` record a rotation of the key. Like the command, it asks again for 15 s.
     pub(super) fn rotate(&mut self, at: usize) -> Result<(), Refused> {
-        self.command(at, Command::Rotate { serf_agents: Vec::new() }).expect("the agent runs").outcome.map(drop)
+        let end = self.world.now + Duration::from_secs(15);
+        loop {
+            let rotation = Command::Rotate { serf_agents: Vec::new(), force: false };
+            let outcome = self.command(at, rotation).expect("the agent runs").outcome.map(drop);
+            if outcome != Err(Refused::NotYet) || self.world.now >= end {
+                return outcome;
+            }
+            self.pass(TURN_INTERVAL);
+        }
     }
 
     /// Like [`Cluster::rotate`], while `fault` hits the machines `hit` at a random moment of the rotation.

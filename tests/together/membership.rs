@@ -48,6 +48,9 @@ impl Cluster {
             Action::Order(name, _) => return Some(Event::Ordered(name, Err(None))),
             Action::AnswerOrder(..) => panic!("node {at} has got no order"),
             Action::Join(address) => self.join(at, address.to_string()),
+            Action::MarkLeft(name) => {
+                self.call(at, Purpose::Other, "force-leave", &mut [("Node", &name.as_str()), ("Prune", &false)]);
+            }
             Action::Forget(name) => self.forget(at, &name),
         }
         None

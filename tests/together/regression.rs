@@ -60,7 +60,7 @@ impl Cluster {
             for node in content["statements"].as_array().into_iter().flatten().flat_map(expelled_by) {
                 let ledger = self.agents[at].reconciler.membership().ledger();
                 if ledger.is_rekeyed() {
-                    self.command(at, Command::Expel { node: node.to_owned() });
+                    self.command(at, Command::Expel { node: node.to_owned(), force: true });
                 }
             }
         }

@@ -157,6 +157,7 @@ async fn announce_tags(client: &mut Client, own: &Own, members: &[Member]) -> Re
             k3s_policy::TAG,
             k3s_policy::restore::TAG,
             membership::TAG,
+            membership::EPHEMERAL_TAG,
             expelled::TAG,
         ])
         .chain([mesh::other_addresses::TAG])

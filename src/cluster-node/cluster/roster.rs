@@ -108,7 +108,7 @@ impl Roster {
     /// - An address: the peer that had it before keeps it, otherwise the settled one, otherwise the smaller node id.
     ///
     /// A record that is older than one that was seen is accepted after [`GRACE_SECS`] seconds: the disk may have been
-    /// restored, or the node's clock may have been ahead.
+    /// restored, and a node of an earlier version cannot be told to renew its record.
     pub fn update(&mut self, members: &[Member], now: u64) -> Vec<Delta> {
         // The grace period begins with the first other member: before that, gossip has not found the cluster.
         let others = members.iter().any(|member| member.name != self.local.record.name);
@@ -243,6 +243,11 @@ impl Roster {
         }
         self.stale_since = stale_since;
         claimants
+    }
+
+    /// The newest known generation of each node whose record is refused as an old one.
+    pub(crate) fn seen_generations(&self) -> BTreeMap<NodeId, u64> {
+        self.stale_since.keys().filter_map(|id| Some((id.clone(), *self.newest.get(id)?))).collect()
     }
 
     /// The peers, by name.

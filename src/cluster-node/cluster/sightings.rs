@@ -55,6 +55,9 @@ pub struct Missing {
     pub last_seen: Option<u64>,
     /// Whether it announced its leave, as a node does that shuts down.
     pub left: bool,
+    /// Whether a change of the key has shut it out, because the node that made the change did not know it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_left_out: bool,
     /// The gossip addresses at which it is sought.
     pub addresses: Vec<SocketAddr>,
 }
@@ -76,13 +79,14 @@ impl Sightings {
         let living = roster.verified().filter(|peer| is_up(peer.status()));
         let living: BTreeMap<&NodeId, _> = living.map(|peer| (&peer.record().node_id, peer.record())).collect();
         let (ledger, count) = (membership.ledger(), self.members.len());
-        self.members.retain(|node, _| ledger.is_member(node));
+        let left_out = Vec::from_iter(membership.left_out().filter(|join| self.members.contains_key(&join.node)));
+        self.members.retain(|node, _| ledger.is_member(node) || left_out.iter().any(|join| join.node == *node));
         let mut has_changed = self.members.len() != count;
         let name = ledger.join_of(own).map(|join| &join.name);
         let namesakes = ledger.members().filter(|join| Some(&join.name) == name && join.node != *own);
         self.predecessors = namesakes.map(|join| join.node.clone()).filter(|id| !living.contains_key(id)).collect();
         self.missing.clear();
-        for join in ledger.members().filter(|join| join.node != *own) {
+        for join in ledger.members().filter(|join| join.node != *own).chain(left_out) {
             let unseen = || Sighting { addresses: membership.addresses_of(&join.node), ..Sighting::default() };
             let present = living.get(&join.node).and_then(|record| Some((record, listed.get(record.name.as_str())?)));
             let sighting = self.members.entry(join.node.clone());
@@ -105,11 +109,15 @@ impl Sightings {
             // A living member with this name is refused, or is the same machine after a new installation.
             if !status.is_some_and(is_up) && ledger.is_member(own) {
                 let Sighting { last_seen, left, addresses, .. } = sighting.clone();
+                // A node that is left out has another key, so a join would fail.
+                let is_left_out = !ledger.is_member(&join.node);
+                let (left, addresses) = if is_left_out { (false, Vec::new()) } else { (left, addresses) };
                 self.missing.push(Missing {
                     name: join.name.clone(),
                     node_id: join.node.clone(),
                     last_seen,
                     left,
+                    is_left_out,
                     addresses,
                 });
             }

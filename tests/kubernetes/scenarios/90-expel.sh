@@ -4,7 +4,7 @@
 nodes_are() { [ "$(kube get nodes -o 'jsonpath={.items[*].metadata.name}')" = "$1" ]; }
 
 the_only_server_stays() {
-    refuses 'add --force' on 3 node-agent expel node1 && refuses 'needs a server that stays' on 3 node-agent remove node1
+    refuses 'would stop' on 3 node-agent expel node1 && refuses 'needs a server that stays' on 3 node-agent remove node1
 }
 
 # The command runs on an agent, which may not delete a Node.

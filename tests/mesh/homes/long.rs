@@ -149,7 +149,7 @@ fn no_node_fails_when_the_server_closes_its_wireguard_port() {
 }
 
 /// How often gossip on these nodes has declared a member failed.
-fn failures(nodes: &[&RunningNode]) -> usize {
+pub(super) fn failures(nodes: &[&RunningNode]) -> usize {
     let log = |node: &&RunningNode| fs::read_to_string(node.node.root.join("gossip.log")).expect("its log");
     nodes.iter().map(|node| log(node).matches("EventMemberFailed").count()).sum()
 }
@@ -180,13 +180,7 @@ fn released_nodes_keep_their_direct_tunnels() {
 fn at_rest_no_node_fails_and_little_is_sent() {
     const MAX_BYTES_PER_SECOND: u64 = 1800;
     let number = |name: &str, default: u8| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let mut cluster = TwoHomes::start([Nat::KeepsPorts, Nat::RandomPorts], 0);
-    // The nodes join one by one, because the first handshakes of 31 nodes together overload two cores.
-    for (home, host) in (10..10 + number("REST_NODES", 2)).flat_map(|host| [(0, host), (1, host)]) {
-        let new = cluster.homes[home].start(Node::new(), host, crate::internet::SERVER);
-        cluster.nodes().into_iter().for_each(|old| all_reach_each_other(&[old, &new]));
-        cluster.inner.push(new);
-    }
+    let cluster = TwoHomes::start_in_turn([Nat::KeepsPorts, Nat::RandomPorts], number("REST_NODES", 2));
     let nodes = cluster.nodes();
     all_reach_each_other(&nodes);
     let sent = |node: &&RunningNode| -> u64 {

@@ -1,6 +1,7 @@
 //! The choice of paths among nodes behind routers with NAT.
 
 mod addresses;
+mod congestion;
 mod network;
 mod sites;
 mod stories;

@@ -1,4 +1,5 @@
-//! Models of routers with NAT, and of the WireGuard devices behind them. A packet arrives at once or never.
+//! Models of routers with NAT, and of the WireGuard devices behind them. A packet arrives at once or never, except that
+//! a message between agents waits in the queue of a slow uplink.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -40,6 +41,36 @@ pub struct Router {
     pub public: IpAddr,
     /// For each inner socket and destination: the public port, and when it was last used.
     pub mappings: BTreeMap<(SocketAddr, SocketAddr), (u16, u64)>,
+    pub uplink: Uplink,
+}
+
+/// The line from a router to the internet.
+#[derive(Clone, Copy, Default)]
+pub struct Uplink {
+    /// `None` for a line without a limit.
+    pub bytes_per_ms: Option<f64>,
+    /// A packet is dropped if it would wait longer.
+    pub queue_ms: f64,
+    /// Whether all packets are lost, in both directions.
+    pub is_down: bool,
+    /// The bytes that the home has tried to send.
+    pub offered_bytes: usize,
+    /// When the queue is empty.
+    idle_at_ms: f64,
+}
+
+impl Uplink {
+    /// Queues a packet, and returns its delay.
+    pub fn send(&mut self, now_ms: u64, bytes: usize) -> Option<u64> {
+        self.offered_bytes += bytes;
+        let Some(rate) = self.bytes_per_ms else { return (!self.is_down).then_some(0) };
+
+        let delay_ms = (self.idle_at_ms - now_ms as f64).max(0.0) + bytes as f64 / rate;
+        (!self.is_down && delay_ms <= self.queue_ms).then(|| {
+            self.idle_at_ms = now_ms as f64 + delay_ms;
+            delay_ms as u64
+        })
+    }
 }
 
 /// A machine and its WireGuard device.
@@ -78,6 +109,8 @@ pub struct Network {
     pub blocked: Vec<[usize; 2]>,
     /// The same in one direction, from the first host to the second.
     pub blocked_one_way: Vec<[usize; 2]>,
+    /// The time that the packets since the start of the last [`Network::send`] have spent in queues.
+    pub delay_ms: u64,
     /// The source of port and session numbers.
     counter: u64,
 }
@@ -113,6 +146,7 @@ impl Network {
     /// Sends an IP packet of this length to a mesh address. Returns the host that it reaches.
     pub fn send(&mut self, from: usize, to: Ipv4Addr, bytes: usize) -> Option<usize> {
         let source = self.hosts[from].mesh;
+        self.delay_ms = 0;
         let next = self.hop(from, source, to, bytes)?;
         let relay = &self.hosts[next];
         if relay.mesh == to {
@@ -217,8 +251,12 @@ impl Network {
             Some(neighbour) => (neighbour, inner),
             None => {
                 let source = home.map_or(inner, |router| self.translate(router, inner, to));
+                if let Some(router) = home {
+                    self.delay_ms += self.routers[router].uplink.send(self.now_ms, FRAME_BYTES + bytes)?;
+                }
                 // No router sends a packet from inside back inside.
                 match self.routers.iter().position(|router| router.public == to.ip()).filter(|at| Some(*at) != home) {
+                    Some(at) if self.routers[at].uplink.is_down => return None,
                     Some(at) if self.routers[at].nat == Nat::OneToOne => {
                         (self.hosts.iter().position(|host| host.router == Some(at))?, source)
                     }

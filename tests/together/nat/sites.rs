@@ -49,6 +49,8 @@ pub struct Sites {
     /// The notes that were passed on: the carrier, the receiver and the message.
     carried: Vec<(usize, usize, Message)>,
     queue: VecDeque<(usize, Event)>,
+    /// The messages in the queues of uplinks, with the times of their arrival.
+    delayed: Vec<(u64, usize, Event)>,
     rng: SplitMix64,
 }
 
@@ -80,6 +82,7 @@ impl Sites {
             messages: 0,
             carried: Vec::new(),
             queue: VecDeque::new(),
+            delayed: Vec::new(),
             rng,
         }
     }
@@ -97,7 +100,7 @@ impl Sites {
     /// Starts `N` nodes behind a new router. All homes use the same private addresses.
     pub fn home<const N: usize>(&mut self, number: u8, nat: Nat) -> [usize; N] {
         let (router, public) = (self.network.routers.len(), [203, 0, 113, number].into());
-        self.network.routers.push(Router { nat, public, mappings: Default::default() });
+        self.network.routers.push(Router { nat, public, mappings: Default::default(), uplink: Default::default() });
         std::array::from_fn(|at| self.start(Some(router), [192, 168, 1, 10 + at as u8].into(), None))
     }
 
@@ -295,6 +298,8 @@ impl Sites {
     fn step(&mut self) {
         self.network.now_ms += STEP_MS;
         let now_ms = self.network.now_ms;
+        let arrived = self.delayed.extract_if(.., |(due_ms, ..)| *due_ms <= now_ms);
+        self.queue.extend(arrived.map(|(_, at, event)| (at, event)));
         for (at, event) in std::mem::take(&mut self.queue) {
             self.handle(at, event);
         }
@@ -404,7 +409,11 @@ impl Sites {
                 self.carried
                     .extend(receiver.filter(|_| matches!(message, Message::Carried(_))).map(|to| (at, to, message)));
                 let event = Event::PathMessage(from, Message::decode(&bytes).expect("a message"));
-                self.queue.extend(receiver.filter(|_| self.rng.fraction() >= self.loss).map(|to| (to, event)));
+                match (receiver.filter(|_| self.rng.fraction() >= self.loss), self.network.delay_ms) {
+                    (Some(to), 0) => self.queue.push_back((to, event)),
+                    (Some(to), delay_ms) => self.delayed.push((self.network.now_ms + delay_ms, to, event)),
+                    (None, _) => {}
+                }
             }
             Action::Forward => host.forwards = true,
             Action::Detour(detours) => self.nodes[at].detours = detours.into_keys().collect(),

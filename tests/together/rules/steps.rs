@@ -26,7 +26,7 @@ impl Scenario {
 
     /// Has `at` rotate the key. Returns whether it has recorded that.
     pub fn rotate(&mut self, at: usize) -> Outcome<bool> {
-        let reply = self.command(at, "rotates", Command::Rotate { serf_agents: Vec::new() })?;
+        let reply = self.command(at, "rotates", Command::Rotate { serf_agents: Vec::new(), force: true })?;
         Ok(reply.is_some_and(|reply| reply.outcome.is_ok()))
     }
 
@@ -40,7 +40,7 @@ impl Scenario {
     /// Rule 6: a keeper knows each of the first nodes, and lists the keepers as receivers, but not the expelled node.
     pub fn expel(&mut self, at: usize, other: usize) -> Outcome<bool> {
         let node = if self.cluster.rng.below(2) == 0 { format!("n{other}") } else { self.id(other).to_string() };
-        let Some(reply) = self.command(at, &format!("expels n{other}"), Command::Expel { node })? else {
+        let Some(reply) = self.command(at, &format!("expels n{other}"), Command::Expel { node, force: true })? else {
             return Ok(false);
         };
         let is_listed = |at: usize| reply.progress.nodes.iter().any(|node| node.node_id == *self.id(at));

@@ -245,6 +245,7 @@ pub(super) enum Command {
     /// A server of k3s checks that etcd keeps its quorum, and drains the node if it answers. The server then deletes
     /// the node from Kubernetes and etcd, and expels it. The command names the local volumes that are lost, and waits
     /// up to ten minutes. The removal goes on if the command ends. In a cluster without k3s the node is only expelled.
+    /// An absent ephemeral node is forgotten instead, which needs no new key.
     Remove(RemoveArgs),
     /// Expel a node that was stolen, lost or sold.
     ///
@@ -256,8 +257,8 @@ pub(super) enum Command {
         /// The name or the node id of a member, running or off.
         #[arg(value_parser = lossy_text(), required_unless_present = "left")]
         name: Option<String>,
-        /// Expel a running server even if Kubernetes stops without it. Use this for a stolen server.
-        #[arg(long, conflicts_with = "left")]
+        /// Go on even if most members are absent, or Kubernetes stops without the node. Use this for a stolen node.
+        #[arg(long)]
         force: bool,
         /// Expel all nodes that were shut down in order and have not returned, with one change of the key.
         #[arg(long, conflicts_with = "name")]
@@ -437,6 +438,9 @@ pub(super) struct RemoveArgs {
     /// Cancel a removal that has not begun to delete the node, and uncordon the node.
     #[arg(long, conflicts_with = "dry_run")]
     pub cancel: bool,
+    /// Change the key even if most members are absent.
+    #[arg(long, conflicts_with = "cancel")]
+    pub force: bool,
     /// Do not ask at a terminal before local volumes are lost.
     #[arg(long)]
     pub yes: bool,
@@ -461,6 +465,9 @@ pub(super) struct KeysArgs {
     /// Also give the key to member NAME, a serf agent without node-agent; may be repeated.
     #[arg(long = "serf-agent", value_name = "NAME", value_parser = lossy_text(), allow_hyphen_values = true)]
     pub serf_agents: Vec<String>,
+    /// With rotate or remove: go on even if most members are absent.
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// The first operand of `node-agent keys`. It is not a subcommand, because options may precede it.
@@ -482,6 +489,8 @@ impl KeysArgs {
             Err(format!("keys {action} has no option --file"))
         } else if !self.serf_agents.is_empty() && matches!(self.action, KeysAction::List | KeysAction::Remove) {
             Err(format!("keys {action} has no option --serf-agent"))
+        } else if self.force && !matches!(self.action, KeysAction::Rotate | KeysAction::Remove) {
+            Err(format!("keys {action} has no option --force"))
         } else if self.key.is_some() && !takes_key {
             Err("one argument too many after keys".to_owned())
         } else if self.key.is_none() && self.file.is_none() && takes_key {

@@ -107,7 +107,7 @@ pub(super) fn expel(paths: &Paths, wanted: &str, force: bool, json: bool) -> Res
         check_unneeded(paths, &members, wanted).map_err(failed)?;
     }
     let (recorded, progress) =
-        key_change::record(paths, &Command::Expel { node: wanted.to_owned() }).map_err(failed)?;
+        key_change::record(paths, &Command::Expel { node: wanted.to_owned(), force }).map_err(failed)?;
     let name = recorded.expelled.first().map_or(wanted, |one| &one.name).to_owned();
     if recorded.expelled.is_empty() {
         warn!("{} shows no valid record: the nodes get another key, but cannot refuse its identity", printable(&name));
@@ -161,10 +161,10 @@ pub(super) fn expel(paths: &Paths, wanted: &str, force: bool, json: bool) -> Res
 }
 
 /// Expels all members that have left, waits for the cluster, and prints the result. `dry_run` only lists them.
-pub(super) fn expel_left(paths: &Paths, dry_run: bool, json: bool) -> Result<(), Failure> {
+pub(super) fn expel_left(paths: &Paths, dry_run: bool, force: bool, json: bool) -> Result<(), Failure> {
     let failed = |cause: String| Failure { code: 1, text: format!("unable to expel the nodes that left: {cause}") };
     let members = members(paths).unwrap_or_default();
-    let (recorded, progress) = key_change::record(paths, &Command::ExpelLeft { dry_run }).map_err(failed)?;
+    let (recorded, progress) = key_change::record(paths, &Command::ExpelLeft { dry_run, force }).map_err(failed)?;
     let (left, node_ids) = recorded.expelled.into_iter().map(|one| (one.name, one.node_id)).unzip();
     let mut done = LeftResult { version: 1, left, node_ids, ..LeftResult::default() };
     done.names = done.describe(&progress.nodes);

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use base::stop_env::{REASON_VARIABLE, Reason, TIMEOUT_VARIABLE};
 use node::rpc::{Client, Error};
 use node::state::serf_config::Gossip;
-use node::state::{boots, hosts, local_node};
+use node::state::{boots, config_file, hosts, local_node};
 use node::{Failure, Paths, print_json, print_text, runtime};
 
 /// Timeout for leaving. Serf takes 1.3 to 1.6 s, and longer only if packets are lost.
@@ -41,8 +41,9 @@ pub fn leave(paths: &Paths, json: bool) -> Result<(), Failure> {
         .block_on(async { timeout(leave_timeout(span.as_deref()), asked).await.unwrap_or(Err(Error::Timeout)) })
         .map_err(|error| failed(format!("gossip at {}: {error}", gossip.rpc_addr)))?;
     info!("left the cluster");
-    // An etcd is registered under the address for good.
-    if !k3s::has_etcd(paths)
+    // A member that only shuts down keeps its claims, and an etcd is registered under the address for good.
+    if (by_hand || config_file::load(paths).is_ok_and(|config| config.roles.is_ephemeral()))
+        && !k3s::has_etcd(paths)
         && let Err(error) = local_node::unsettle(paths)
     {
         warn!(

@@ -100,7 +100,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Guest(args) => guest::command(paths, &args),
         Command::Remove(args) => remove::remove(paths, &args),
         Command::Expel { name: Some(name), force, json, .. } => expel::expel(paths, &name, force, json),
-        Command::Expel { name: None, dry_run, json, .. } => expel::expel_left(paths, dry_run, json),
+        Command::Expel { name: None, dry_run, force, json, .. } => expel::expel_left(paths, dry_run, force, json),
         Command::Upgrade(UpgradeArgs { confirm: Some(timeout), .. }) => upgrade::confirm(paths, timeout),
         Command::Upgrade(args) if args.channel => upgrade::channel::follow(paths),
         Command::Upgrade(args) if args.all => {
@@ -118,11 +118,11 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
 fn run_keys(paths: &Paths, args: &KeysArgs) -> Result<(), Failure> {
     let step = match args.action {
         KeysAction::List => return keys::list(paths, args.json),
-        KeysAction::Rotate => return rotation::rotate(paths, &args.serf_agents, args.json),
+        KeysAction::Rotate => return rotation::rotate(paths, &args.serf_agents, args.force, args.json),
         KeysAction::Install => Step::Install,
         KeysAction::Use => Step::Use,
         KeysAction::Remove => Step::Remove,
     };
     let origin = args.file.as_deref().map_or(Origin::Typed(args.key.as_deref().unwrap_or("-")), Origin::File);
-    keys::change(paths, step, origin, &args.serf_agents, args.json)
+    keys::change(paths, step, origin, &args.serf_agents, args.force, args.json)
 }

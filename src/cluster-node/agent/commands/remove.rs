@@ -15,7 +15,7 @@ use crate::membership::control;
 use crate::removal::census;
 use crate::removal::client::Servers;
 use base::text::printable;
-use cluster::membership::{Command, Refused, Review, Standing};
+use cluster::membership::{Command, Progress, Reach, Refused, Review, Standing};
 use k3s_policy::removal::Refusal;
 use k3s_policy::removal::census::Presence;
 use k3s_policy::removal::messages::{Answer, Departure, LocalVolume, Request};
@@ -40,6 +40,11 @@ struct RemoveResult {
     state: State,
     lost_volumes: Vec<LocalVolume>,
     guests_to_review: Vec<Review>,
+    /// The members that have not heard of the removal yet.
+    away: Vec<String>,
+    /// Whether the node is ephemeral and absent, so that the cluster keeps its key.
+    #[serde(skip)]
+    is_forgotten: bool,
     /// Whether a remaining member has the same name.
     #[serde(skip)]
     has_successor: bool,
@@ -62,7 +67,8 @@ pub(super) fn remove(paths: &Paths, args: &RemoveArgs) -> Result<(), Failure> {
 }
 
 fn run(paths: &Paths, args: &RemoveArgs) -> Result<RemoveResult, String> {
-    let census = census::with(paths, &key_change::record(paths, &Command::Progress)?.1)?;
+    let before = key_change::record(paths, &Command::Progress)?.1;
+    let census = census::with(paths, &before)?;
     let hosts = census.resolve(&args.name).map_err(unchanged)?;
     let name = hosts.first().map_or(&args.name, |host| &host.name).clone();
     let ids: Vec<NodeId> = hosts.iter().map(|host| host.id.clone()).collect();
@@ -75,6 +81,13 @@ fn run(paths: &Paths, args: &RemoveArgs) -> Result<RemoveResult, String> {
     let (is_own, mut lost_volumes) = (ids.contains(&census.own), Vec::new());
     let servers = find_servers(paths)?;
     let report = current::read(paths).ok();
+    let removal = |id: &NodeId, dry_run| Command::Remove { node: id.clone(), force: args.force, dry_run };
+    if is_own && !args.cancel && !args.force && !before.absent_majority.is_empty() {
+        return Err(unchanged(Refused::Isolated(before.absent_majority)));
+    }
+    for id in ids.iter().filter(|_| !is_own && !args.cancel) {
+        key_change::record(paths, &removal(id, true))?;
+    }
     if !servers.all.is_empty() || k3s::is_in_cluster(paths, &config, report.as_ref()) && !k3s::is_missing(&config) {
         if state == State::Removed {
             confirm_loss(&submit(&servers, &Request::Check(ids.clone()), &ids)?, &name, args)?;
@@ -93,13 +106,34 @@ fn run(paths: &Paths, args: &RemoveArgs) -> Result<RemoveResult, String> {
         return Err(unchanged(Refused::Own));
     } else if state == State::Removed {
         for id in &ids {
-            key_change::follow(paths, key_change::record(paths, &Command::Expel { node: id.to_string() })?.1)?;
+            key_change::follow(paths, key_change::record(paths, &removal(id, false))?.1)?;
         }
     }
     let reply = control::ask(paths, &Command::Progress).ok().filter(|_| state == State::Removed);
+    let after = reply.as_ref().filter(|_| !is_own).map(|reply| &reply.progress);
+    let was_member = hosts.iter().any(|host| host.presence != Presence::Expelled);
+    let is_forgotten = was_member && after.is_some_and(|after| after.target == before.target);
+    let away = after.filter(|_| !is_forgotten).map(|after| away(after, &ids)).unwrap_or_default();
     let guests_to_review = reply.map(|reply| reply.progress.status.guests_to_review).unwrap_or_default();
     let has_successor = census.hosts.iter().any(|host| host.name == name && host.is_up() && !ids.contains(&host.id));
-    Ok(RemoveResult { version: 1, name, node_ids: ids, state, lost_volumes, guests_to_review, has_successor })
+    Ok(RemoveResult {
+        version: 1,
+        name,
+        node_ids: ids,
+        state,
+        lost_volumes,
+        guests_to_review,
+        away,
+        is_forgotten,
+        has_successor,
+    })
+}
+
+/// The names of the members that stay, and were not reached. A reinstalled machine is a member twice.
+fn away(progress: &Progress, leaving: &[NodeId]) -> Vec<String> {
+    let (away, up): (Vec<_>, Vec<_>) = progress.nodes.iter().partition(|node| node.reach == Reach::Away);
+    let away = away.iter().filter(|node| !leaving.contains(&node.node_id) && up.iter().all(|it| it.name != node.name));
+    away.map(|node| printable(&node.name)).collect()
 }
 
 /// Names the volumes before the removal is recorded. Fails if the owner is asked, and does not agree.
@@ -188,6 +222,12 @@ fn describe(volume: &LocalVolume) -> String {
 impl RemoveResult {
     fn text(&self) -> String {
         let (outcome, label, hint) = match self.state {
+            State::Removed if self.is_forgotten => {
+                ("is removed: it was ephemeral, so the cluster forgets it, and keeps its key", "lost", "")
+            }
+            State::Removed if !self.away.is_empty() => {
+                ("is removed: the nodes that are up refuse its identity, and use another key", "lost", INVITE_HINT)
+            }
             State::Removed => {
                 ("is removed: the other nodes refuse its identity, and use another key", "lost", INVITE_HINT)
             }
@@ -196,6 +236,9 @@ impl RemoveResult {
         };
         let (which, hint) = if self.has_successor { ("the earlier ", "") } else { ("", hint) };
         let mut text = format!("{which}{} {outcome}\n", printable(&self.name));
+        if !self.away.is_empty() {
+            text += &format!("away: {}; each learns of it when it is back\n", self.away.join(", "));
+        }
         text.extend(self.lost_volumes.iter().map(|volume| format!("{label} the local volume {}\n", describe(volume))));
         text.extend(self.guests_to_review.iter().map(|review| format!("{review}\n")));
         text + hint

@@ -58,6 +58,7 @@ impl Agent<'_> {
         document.since(&history.peer_since);
         document.paths(reconciler);
         document.missing = reconciler.sightings().missing().to_vec();
+        document.missing.retain(|member| !reconciler.membership().is_ephemeral(&member.node_id));
         document.news = Freshness { heard: history.last_reply, silent: history.silent_since };
         document.overlap.clone_from(&self.outputs.overlap);
         document.findings.extend(self.copied_disk());

@@ -151,6 +151,11 @@ impl Performer {
                     self.mailbox.events.clone(),
                 ));
             }
+            Action::MarkLeft(name) => self.spawn(move |own| async move {
+                // If this fails, the other nodes forget the member after its hour.
+                drop(Client::connect(&own.rpc, &own.password).await.ok()?.mark_left(&name).await);
+                None
+            }),
             Action::Forget(name) => self.spawn(move |own| async move {
                 // If this fails, gossip forgets the member after a day.
                 drop(Client::connect(&own.rpc, &own.password).await.ok()?.forget(&name).await);

@@ -4,6 +4,7 @@ use crate::membership::control;
 use cluster::Status;
 use cluster::membership::{Command, NodeProgress, Progress, Reach, Refused, Standing};
 use k3s_policy::removal::census::{Census, Host, Presence};
+use mesh::NodeId;
 use node::health::current;
 use node::{Node, Paths};
 
@@ -33,10 +34,11 @@ pub(crate) fn with(paths: &Paths, progress: &Progress) -> Result<Census, String>
     let expelled = node.expelled.iter().filter(|one| progress.nodes.iter().all(|it| it.node_id != one.node_id));
     let expelled =
         expelled.map(|one| Host { id: one.node_id.clone(), name: one.name.clone(), presence: Presence::Expelled });
+    let away = |(id, name): &(NodeId, String)| Host { id: id.clone(), name: name.clone(), presence: Presence::Away };
     Ok(Census {
         own: own.clone(),
         subnet: node.subnet,
-        hosts: progress.nodes.iter().map(member).chain(expelled).collect(),
+        hosts: progress.nodes.iter().map(member).chain(progress.left_out.iter().map(away)).chain(expelled).collect(),
         is_key_spread: progress.nodes.iter().all(|it| it.reach != Reach::Behind),
     })
 }

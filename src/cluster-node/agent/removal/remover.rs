@@ -106,8 +106,10 @@ fn hand_over(paths: &Paths, id: &NodeId) {
     }
 }
 
+/// The owner's command has checked that most members are present, and the Node is deleted by now.
 fn expel(paths: &Paths, id: &NodeId) -> Result<(), String> {
-    let reply = control::ask(paths, &Command::Expel { node: id.to_string() }).map_err(|error| error.to_string())?;
+    let command = Command::Remove { node: id.clone(), force: true, dry_run: false };
+    let reply = control::ask(paths, &command).map_err(|error| error.to_string())?;
     reply.outcome.map(drop).map_err(|refused| refused.to_string())
 }
 

@@ -21,16 +21,34 @@ pub enum Command {
     Expel {
         /// Its name, or its node id.
         node: String,
+        /// Whether to go on although most members are absent.
+        #[serde(default)]
+        force: bool,
+    },
+    /// Forget an absent ephemeral node, or expel any other.
+    Remove {
+        /// Its id.
+        node: NodeId,
+        /// Whether to go on although most members are absent.
+        force: bool,
+        /// Whether it is only checked.
+        dry_run: bool,
     },
     /// Expel all members that have left in order.
     ExpelLeft {
         /// Whether they are only listed.
         dry_run: bool,
+        /// Whether to go on although most members are absent.
+        #[serde(default)]
+        force: bool,
     },
     /// Change the key.
     Rotate {
         /// The members of gossip without a record that get the new key, too.
         serf_agents: Vec<String>,
+        /// Whether to go on although most members are absent.
+        #[serde(default)]
+        force: bool,
     },
     /// Sign the primary key for the offline nodes, after a manual `keys` step has changed the keyrings of all others.
     Stepped {
@@ -101,8 +119,8 @@ pub enum Refused {
     Strangers(Vec<String>),
     /// These legacy nodes are offline, and cannot fetch a new key by themselves.
     OlderAway(Vec<String>),
-    /// The ledger has other members, but this node has met none since it started.
-    Isolated,
+    /// These members are absent, and they are at least half of those that would stay.
+    Isolated(Vec<String>),
     /// Legacy nodes need a free slot in their keyrings; this is the number of installed keys.
     TooManyKeys(usize),
     /// The ledger is full.
@@ -120,6 +138,12 @@ pub struct Progress {
     pub target: Option<Fingerprint>,
     /// The members, this node included, by name. They get the key, and no other identity does.
     pub nodes: Vec<NodeProgress>,
+    /// The absent members, if they are at least half of all.
+    #[serde(default)]
+    pub absent_majority: Vec<String>,
+    /// The former members that a change of the key has left out, with their names.
+    #[serde(default)]
+    pub left_out: Vec<(NodeId, String)>,
     /// The members that use the target key, and have yet to report that they have stored it.
     #[serde(default)]
     pub unconfirmed: Vec<String>,
@@ -172,8 +196,9 @@ impl Display for Refused {
             Refused::Damaged => f.write_str(DAMAGED),
             Refused::Own => f.write_str("it is this node; run it on another one"),
             Refused::Unknown => f.write_str(
-                "no member has had that name or node id; 'node-agent peers' shows the present ones; a node that \
-                 was lost before an upgrade may not be recorded: 'node-agent keys rotate' shuts such a node out",
+                "no member has had that name or node id; 'node-agent peers' shows the present ones; a forgotten \
+                 ephemeral node is not recorded, and one that was lost before an upgrade may not be: 'node-agent keys \
+                 rotate' shuts such a node out",
             ),
             Refused::Renamed(name) => write!(f, "that node is called {name} now; expel it by that name"),
             Refused::Copy(name, node) => write!(
@@ -193,9 +218,11 @@ impl Display for Refused {
                  answers, upgrade it, or expel it",
                 names.join(", ")
             ),
-            Refused::Isolated => f.write_str(
-                "this node has met no member since its start, and would shut out those that joined in the meantime; \
-                 run it on a node that has, or expel the members that are gone",
+            Refused::Isolated(names) => write!(
+                f,
+                "this node does not reach {}, so a new key would shut out any node that has joined there meanwhile; start \
+                 them, or run it on a node that reaches most members; if they are gone for good, or a node was stolen, add --force",
+                names.join(", ")
             ),
             Refused::TooManyKeys(held) => {
                 write!(

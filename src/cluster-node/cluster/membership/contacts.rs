@@ -49,10 +49,14 @@ pub(super) struct Contacts {
     sync_due_ms: Option<u64>,
     sync_started_ms: Option<u64>,
     syncs: usize,
-    /// Whether any member has answered since the start.
+    /// Whether any member has answered since this node was last alone.
     pub synced: bool,
-    /// When gossip first listed another node as alive.
+    /// When gossip listed another node as alive after that.
     pub met_ms: Option<u64>,
+    /// Whether gossip has listed another node as alive since the start.
+    pub has_met_any: bool,
+    /// Whether the log says that a node of a former cluster is ignored.
+    pub has_met_former_cluster: bool,
     /// The seeds of this node.
     pub targets: Vec<String>,
     /// The mesh addresses of the nodes that are reachable only through their tunnels, by WireGuard key.
@@ -82,6 +86,8 @@ pub(super) struct Contact {
     pub reported_ms: u64,
     /// The outcome of the last exchange since the ledger's target last changed.
     pub outcome: Option<Result<(), NoResponse>>,
+    /// When the last exchange ended, and whether it has reached the node, or at least its gossip.
+    pub last_attempt: Option<(u64, bool)>,
     /// The dispute that the last merge of its statements detected, and when.
     pub dispute: Option<(Dispute, u64)>,
     /// Whether an exchange was scheduled to give it this node's mark.
@@ -113,8 +119,15 @@ impl Contacts {
     /// Schedules an exchange because a node has become alive in gossip: it may know statements that this node lacks.
     pub fn met(&mut self, now_ms: u64) {
         self.met_ms.get_or_insert(now_ms);
+        self.has_met_any = true;
         let due_ms = self.sync_started_ms.map_or(now_ms, |started_ms| started_ms + BUSY_SYNC_MS);
         self.sync_due_ms = Some(self.sync_due_ms.map_or(due_ms, |earlier| earlier.min(due_ms)));
+    }
+
+    /// Exchanges with one live member after the other, until one answers.
+    pub fn resync(&mut self, now_ms: u64) {
+        self.synced = false;
+        self.met(now_ms);
     }
 
     /// Until when a member is known to keep the old key for legacy nodes; `None` if no member reports that.
@@ -133,6 +146,7 @@ impl Contacts {
             targets,
             detours,
             met_ms: self.met_ms,
+            has_met_any: self.has_met_any,
             sync_due_ms: Some(0),
             ..Contacts::default()
         };

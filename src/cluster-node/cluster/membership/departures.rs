@@ -9,7 +9,7 @@ use crate::Status;
 use mesh::{Expulsion, NodeId};
 
 /// After gossip has started, it gets this long to find the members that have returned while this node was off.
-const REJOIN_MS: u64 = 10_000;
+pub(super) const REJOIN_MS: u64 = 10_000;
 
 /// An ephemeral member that has not left in order is forgotten after this time.
 const EPHEMERAL_TIMEOUT_MS: u64 = 3_600_000;
@@ -79,7 +79,7 @@ impl Membership {
     }
 
     /// The permanent members that have not left.
-    pub(super) fn expected_members(&self) -> impl Iterator<Item = &NodeId> {
+    fn expected_members(&self) -> impl Iterator<Item = &NodeId> {
         let members = self.ledger.members().map(|join| &join.node);
         members.filter(|node| !self.is_ephemeral(node) && !self.stored.left.contains(node))
     }
@@ -112,7 +112,7 @@ impl Membership {
     }
 
     /// Expels all members that have left, with one change of the key. With `dry_run` it only returns them.
-    pub(super) fn expel_left(&mut self, dry_run: bool) -> Result<Vec<Expulsion>, Refused> {
+    pub(super) fn expel_left(&mut self, dry_run: bool, force: bool) -> Result<Vec<Expulsion>, Refused> {
         self.check_authority()?;
         self.track_departures();
         let mut joins: Vec<Join> =
@@ -124,6 +124,7 @@ impl Membership {
         joins.sort_by(|a, b| a.name.cmp(&b.name));
         let expels: Vec<Expulsion> = joins.iter().map(|join| self.expulsion(join, &joins)).collect();
         let Some(name) = joins.first().map(|join| join.name.clone()).filter(|_| !dry_run) else { return Ok(expels) };
+        self.check_attendance(&expels, force)?;
         let signed = self.sign_barrier(Reason::Expulsion { name }, expels.clone(), None) && self.sign_new_key();
         if signed { Ok(expels) } else { Err(Refused::Full) }
     }

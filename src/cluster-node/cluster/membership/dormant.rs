@@ -11,20 +11,10 @@ use mesh::{Expulsion, NodeId};
 
 impl Membership {
     /// Whether a key change may expel dormant members besides `others`. An expulsion would cut off a `serf agent`, and
-    /// version 0.1.0 would rotate without it.
+    /// version 0.1.0 would rotate without it. And a dormant member may have returned to an absent majority, even as a
+    /// permanent one.
     pub(super) fn allows_dormant(&self, others: &[Expulsion]) -> bool {
-        !self.has_older_member() && self.strangers().next().is_none() && self.sees_majority(others)
-    }
-
-    /// Whether most permanent members, `others` aside, are alive. Otherwise a dormant member may have returned to the
-    /// rest of the cluster, even as a permanent one.
-    fn sees_majority(&self, others: &[Expulsion]) -> bool {
-        let listed = self.by_node();
-        let (alive, failed): (Vec<&NodeId>, Vec<&NodeId>) = self
-            .expected_members()
-            .filter(|node| !others.iter().any(|one| one.node_id == **node))
-            .partition(|node| listed.get(node).is_some_and(|seen| seen.is_alive()));
-        failed.is_empty() || failed.len() < alive.len()
+        !self.has_older_member() && self.strangers().next().is_none() && self.absent_majority(others).is_empty()
     }
 
     /// Ends the dormancy of the members that are back in gossip, no longer ephemeral, or expelled.

@@ -70,6 +70,8 @@ pub enum Action {
     AnswerOrder(Ticket, Result<Option<(OrderStep, Secret)>, String>),
     /// Have gossip join this address, which has the same key now.
     Join(SocketAddr),
+    /// Have gossip show the failed member with this name as left.
+    MarkLeft(String),
     /// Prune the failed member with this name from gossip.
     Forget(String),
 }

@@ -79,6 +79,8 @@ impl Membership {
                         .filter(|(from, message)| *from == to && message.nonce == nonce && !self.is_distrusted(to))
                         .ok_or(NoResponse::Unreachable)
                 });
+                let is_reached = !matches!(opened, Err(NoResponse::Unreachable));
+                self.contacts.peers.entry(to).or_default().last_attempt = Some((self.now.boot_ms, is_reached));
                 match opened {
                     Ok((_, message)) => self.answered(to, address, message, follow_up),
                     Err(silence) => {
@@ -146,12 +148,17 @@ impl Membership {
         let needs_anchors = !report.as_ref().is_some_and(|report| self.accepts_receipts(from, &report.receipts));
         let is_older = report.as_ref().is_none_or(|report| report.age_ms.is_none());
         let replaced = if is_older { self.replaced_barriers(&statements) } else { Vec::new() };
-        let refused = self.merge(statements, needs_anchors.then_some(&anchors));
+        let anchors = needs_anchors.then_some(&anchors);
+        if self.is_of_former_cluster(from, &statements, report.as_ref(), anchors) {
+            return joins;
+        }
+        let refused = self.merge(statements, anchors);
         self.sign_bridges(from, &replaced);
         self.follow_target();
         if let Some(report) = report.as_mut().filter(|_| self.ledger.member_with(from).is_some()) {
             self.merge_guest_report(from, report.guests.take());
             self.merge_marks(report);
+            self.merge_seen_generation(report);
             self.record_founders(std::mem::take(&mut report.founders));
             let legacy = std::mem::take(&mut report.legacy);
             self.storage.outdated |= self.stored.legacy.merge(legacy, |node| self.ledger.is_member(node));
@@ -223,6 +230,7 @@ impl Membership {
             legacy: self.stored.legacy.clone(),
             receipts: if shares_history { BTreeSet::new() } else { self.receipts_for(to) },
             founders: self.stored.founders.clone(),
+            seen_generation: self.seen_generation_of(to),
         })
     }
 

@@ -13,8 +13,8 @@ use super::status::Standing;
 use super::{Action, Membership};
 use mesh::{Expulsion, NodeId, WgKey, keyring};
 
-/// After first contact with its cluster, a node waits at most this long for a member's statements before it accepts
-/// commands. A barrier excludes every identity that its author does not know.
+/// A node that was alone waits at most this long for a member's statements before it accepts commands. A barrier
+/// excludes every identity that its author does not know.
 const FIRST_SYNC_TIMEOUT_MS: u64 = 8_000;
 
 impl Membership {
@@ -25,9 +25,10 @@ impl Membership {
         match command {
             Command::Progress => self.ask_for_storage(),
             Command::Invite => self.record_invitation(),
-            Command::Expel { node } => expelled = self.expel(&node)?,
-            Command::ExpelLeft { dry_run } => expelled = self.expel_left(dry_run)?,
-            Command::Rotate { serf_agents } => self.rotate(serf_agents)?,
+            Command::Expel { node, force } => expelled = self.expel(&node, force, false)?,
+            Command::Remove { node, force, dry_run } => expelled = self.remove(&node, force, dry_run)?,
+            Command::ExpelLeft { dry_run, force } => expelled = self.expel_left(dry_run, force)?,
+            Command::Rotate { serf_agents, force } => self.rotate(serf_agents, force)?,
             Command::Stepped { removed } => self.stepped(removed)?,
             Command::Probe { targets } => self.actions.extend(targets.into_iter().map(Action::Resolve)),
             Command::AddGuest { request } => guest = Some(self.add_guest(request)?),
@@ -61,9 +62,26 @@ impl Membership {
         if is_ready { Ok(()) } else { Err(Refused::NotYet) }
     }
 
-    fn expel(&mut self, wanted: &str) -> Result<Vec<Expulsion>, Refused> {
+    /// Returns no expulsion for a node that is only forgotten, which needs no new key.
+    fn remove(&mut self, node: &NodeId, force: bool, dry_run: bool) -> Result<Vec<Expulsion>, Refused> {
+        if self.is_forgotten(node) || self.may_forget(node) && (dry_run || self.forget(node)) {
+            return Ok(Vec::new());
+        }
+
+        let name = self.name_of(node);
+        let mut twins = self.observed.iter().filter(|(it, seen)| **it != name && seen.node.as_ref() == Some(node));
+        match twins.find(|(_, seen)| seen.is_alive() && !force && self.ledger.is_member(node)) {
+            Some((twin, _)) => Err(Refused::Copy(twin.clone(), node.clone())),
+            None => self.expel(node.as_str(), force, dry_run),
+        }
+    }
+
+    fn expel(&mut self, wanted: &str, force: bool, dry_run: bool) -> Result<Vec<Expulsion>, Refused> {
         self.check_authority()?;
-        let joins = self.resolve(wanted)?;
+        let mut joins = self.resolve(wanted)?;
+        if joins.is_empty() {
+            joins.extend(self.left_out().filter(|join| join.name == wanted || join.node.as_str() == wanted).cloned());
+        }
         let name = joins.first().map_or(wanted, |join| &join.name).to_owned();
         let is_stranger = self.observed.get(wanted).is_some_and(|seen| {
             seen.node.as_ref().is_none_or(|node| self.ledger.join_of(node).is_none()) && is_name(wanted)
@@ -80,8 +98,19 @@ impl Membership {
         }
         let mut expels: Vec<Expulsion> = new.iter().map(|join| self.expulsion(join, &joins)).collect();
         expels.extend(earlier.into_iter().filter(|_| !is_covered));
+        self.check_attendance(&expels, force)?;
+        if dry_run {
+            return Ok(expels);
+        }
         let signed = self.sign_barrier(Reason::Expulsion { name }, expels.clone(), None) && self.sign_new_key();
         if signed { Ok(expels) } else { Err(Refused::Full) }
+    }
+
+    /// One join of each permanent member that a barrier has omitted, and that no barrier has named.
+    pub(crate) fn left_out(&self) -> impl Iterator<Item = &Join> {
+        let (omitted, mut seen) = (self.ledger.omitted(), BTreeSet::new());
+        let unnamed = omitted.filter(|join| !self.ledger.is_expelled(&join.node) && !self.is_ephemeral(&join.node));
+        unnamed.filter(move |join| join.node != *self.own_id() && seen.insert(&join.node))
     }
 
     /// The expulsion of `join`, which is one of the `expelled`.
@@ -142,7 +171,7 @@ impl Membership {
         self.strangers().filter(move |name| !claimed(name).is_some_and(|node| self.ledger.is_expelled(node)))
     }
 
-    fn rotate(&mut self, serf_agents: Vec<String>) -> Result<(), Refused> {
+    fn rotate(&mut self, serf_agents: Vec<String>, force: bool) -> Result<(), Refused> {
         self.check_authority()?;
         let is_excluded =
             |name: &String| self.ledger.rekeying().any(|(_, barrier)| barrier.expelled_name() == Some(name));
@@ -170,9 +199,7 @@ impl Membership {
         if !present.is_empty() && self.ring().len() >= keyring::MAX_KEYS {
             return Err(Refused::TooManyKeys(self.ring().len()));
         }
-        if self.contacts.met_ms.is_none() && self.ledger.members().any(|join| join.name != self.name) {
-            return Err(Refused::Isolated);
-        }
+        self.check_attendance(&[], force)?;
         let signed = self.sign_barrier(Reason::Rotation { serf_agents }, Vec::new(), None) && self.sign_new_key();
         if signed { Ok(()) } else { Err(Refused::Full) }
     }
@@ -251,6 +278,8 @@ impl Membership {
         Progress {
             target: target.map(super::Secret::fingerprint),
             nodes,
+            absent_majority: self.absent_majority(&[]),
+            left_out: self.left_out().map(|join| (join.node.clone(), join.name.clone())).collect(),
             unconfirmed: unconfirmed
                 .iter()
                 .filter_map(|key| Some(self.ledger.member_with(*key)?.name.clone()))

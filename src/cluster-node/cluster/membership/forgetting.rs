@@ -14,8 +14,11 @@ use super::{Action, Membership};
 use crate::Status;
 use mesh::NodeId;
 
-/// A node remembers this many forgotten identities, and those that gossip still lists. An earlier one that a returning
-/// member brings back is forgotten a second time.
+/// A node remembers a forgotten identity for this long, which outlasts the hour that the other members count. If all of
+/// them have seen it leave, it does so only while gossip lists it.
+const FORGOTTEN_MS: u64 = 2 * 3_600_000;
+/// It remembers at most this many, and those that gossip still lists. An earlier one that a returning member brings back
+/// is forgotten a second time.
 const MAX_FORGOTTEN: usize = 256;
 /// A member of version 0.1.0 keeps every join until its ledger is full, and brings the joins back without their marks.
 /// While there is such a member, a node also remembers the first identities, as many as fit into a ledger.
@@ -32,23 +35,31 @@ impl Membership {
         self.stored.is_forgotten(node)
     }
 
-    /// Removes an ephemeral member that is not alive in gossip, and returns whether it did. A member that has signed a
-    /// statement becomes dormant instead.
+    /// Whether `node` is an ephemeral member that is not alive in gossip, and can be forgotten now.
+    pub(super) fn may_forget(&self, node: &NodeId) -> bool {
+        node != self.own_id()
+            && !self.observed.values().any(|seen| seen.is_alive() && seen.node.as_ref() == Some(node))
+            && !self.stored.damaged
+            && self.is_ephemeral(node)
+            && self.ledger.is_member(node)
+            && !self.stored.dormant.contains(node)
+            && (!self.has_signed(node) || self.allows_dormant(&[]))
+    }
+
+    /// Removes such a member, and returns whether it did. A member that has signed a statement becomes dormant instead.
     pub(super) fn forget(&mut self, node: &NodeId) -> bool {
-        let listed = || self.observed.iter().filter(|(_, seen)| seen.node.as_ref() == Some(node));
-        let is_gone = node != self.own_id() && !listed().any(|(_, seen)| seen.is_alive());
-        if !is_gone
-            || self.stored.damaged
-            || !self.is_ephemeral(node)
-            || !self.ledger.is_member(node)
-            || self.stored.dormant.contains(node)
-            || self.has_signed(node) && !self.allows_dormant(&[])
-        {
+        if !self.may_forget(node) {
             return false;
         }
+        let listed = || self.observed.iter().filter(|(_, seen)| seen.node.as_ref() == Some(node));
+        let is_witnessed = listed().any(|(_, seen)| seen.status == Status::Left) && self.are_all_present();
         // A name that has left may be restarting, and gossip can lose a pruned live member permanently.
         let failed = listed().filter(|(_, seen)| seen.status == Status::Failed);
-        self.actions.extend(failed.map(|(name, _)| Action::Forget(name.clone())));
+        // A leave makes all nodes forget it, and close their tunnels. But without its tag, gossip would list it for a day.
+        self.actions.extend(failed.map(|(name, seen)| match seen.has_ephemeral_tag() {
+            true => Action::MarkLeft(name.clone()),
+            false => Action::Forget(name.clone()),
+        }));
         self.log(Level::Info, format!("the ephemeral node {} is forgotten", self.name_of(node)));
         if self.has_signed(node) {
             self.stored.dormant.insert(node.clone());
@@ -57,6 +68,7 @@ impl Membership {
         }
         self.ledger.remove_joins(node);
         self.stored.forgotten.push(node.clone());
+        self.forgotten_until_ms.insert(node.clone(), self.now.boot_ms + if is_witnessed { 0 } else { FORGOTTEN_MS });
         let in_gossip: BTreeSet<&NodeId> = self.observed.values().filter_map(|seen| seen.node.as_ref()).collect();
         let excess = self.stored.forgotten.len().saturating_sub(MAX_FORGOTTEN);
         let held = if self.has_older_member() { excess.min(MAX_HELD_BY_OLDER) } else { 0 };
@@ -64,6 +76,30 @@ impl Membership {
         self.stored.forgotten.extract_if(held..excess, |node| !in_gossip.contains(node)).take(2).for_each(drop);
         self.ledger_changed();
         true
+    }
+
+    /// Drops the forgotten identities that no member is likely to bring back.
+    pub(super) fn expire_forgotten(&mut self) {
+        if self.stored.forgotten.is_empty() || self.has_older_member() {
+            return;
+        }
+
+        let (mut earlier, mut expired) = (std::mem::take(&mut self.forgotten_until_ms), BTreeSet::new());
+        let in_gossip = BTreeSet::from_iter(self.observed.values().filter_map(|seen| seen.node.clone()));
+        for node in self.stored.forgotten.clone() {
+            let until_ms = earlier.remove(&node).unwrap_or(self.now.boot_ms + FORGOTTEN_MS);
+            if self.reached(until_ms) && !in_gossip.contains(&node) {
+                expired.insert(node);
+            } else {
+                self.forgotten_until_ms.insert(node, until_ms);
+            }
+        }
+
+        if !expired.is_empty() {
+            self.stored.forgotten.retain(|node| !expired.contains(node));
+            self.drop_departed();
+            self.storage.outdated = true;
+        }
     }
 
     /// Keeps this node's mark equal to its setting, and sends it to each live member: the node may leave soon.
@@ -139,6 +175,7 @@ impl Membership {
         self.stored.addresses.retain(|node, _| nodes.contains(node));
         self.stored.takes_summaries.retain(|node, _| nodes.contains(node));
         self.stored.forgotten.retain(|node| !nodes.contains(node));
+        self.forgotten_until_ms.retain(|node, _| self.stored.forgotten.contains(node));
         nodes.extend(self.stored.forgotten.iter().chain([self.identity.node_id()]));
         self.stored.marks.retain(|node, _| nodes.contains(node));
     }

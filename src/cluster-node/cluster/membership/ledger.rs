@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::secret::KeyId;
 use super::statement::{Barrier, Body, Digest, Join, NewKey, Statement};
 use super::verdict::{self, Anchors, Bodies};
+use mesh::record::Tags;
 use mesh::{Expelled, Expulsion, NodeId, WgKey};
 
 /// Size limit of all statements in bytes. They fit into one message, together with their digests.
@@ -171,6 +172,28 @@ impl Ledger {
             None => summaries.iter().any(|one| one.omits(&join.node) && one.expels(&join.node)),
         });
         self.remove(&unneeded);
+    }
+
+    /// Keeps the record in the latest join of `node` at its present mesh address. Returns whether that has changed.
+    pub(super) fn follow_address(&mut self, node: &NodeId, tags: &Tags) -> bool {
+        let Some(entry) = self.joined.get(node).and_then(|digest| self.entries.get_mut(digest)) else { return false };
+        let Some(moved) = entry.statement.moved(tags) else { return false };
+
+        self.bytes = self.bytes + moved.size() - entry.statement.size();
+        entry.statement = moved;
+        true
+    }
+
+    /// Replaces a stored join by the same one with a newer record, and returns whether it did. A node gets its name back
+    /// in this way after a copy has run under another one.
+    pub(super) fn renew_join(&mut self, join: &Statement) -> bool {
+        let stored = self.entries.get_mut(&join.body.digest());
+        let Some(entry) = stored.filter(|it| it.statement.generation() < join.generation()) else { return false };
+
+        self.bytes = self.bytes + join.size() - entry.statement.size();
+        entry.statement = join.clone();
+        self.evaluate();
+        true
     }
 
     /// Removes an identity that has signed nothing.

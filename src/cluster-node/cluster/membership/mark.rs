@@ -10,6 +10,9 @@ use mesh::{Identity, NodeId};
 /// The prefix of the signed bytes, for domain separation.
 const LABEL: &[u8] = b"clusteros-init ephemeral mark 1\0";
 
+/// The tag of an ephemeral node. It is not signed, and only makes `gossipd` drop the node soon after its leave.
+pub const EPHEMERAL_TAG: &str = "eph";
+
 /// The marks, by the nodes that have signed them.
 pub(super) type Marks = BTreeMap<NodeId, Mark>;
 

@@ -71,6 +71,9 @@ pub(super) struct Report {
     /// The members at the time of its cluster's first invitation.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub founders: BTreeSet<NodeId>,
+    /// The newest generation that it has seen of the receiver, if it refuses the receiver's record as an old one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen_generation: Option<u64>,
 }
 
 impl Message {

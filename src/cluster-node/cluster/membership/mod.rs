@@ -15,7 +15,8 @@
 //!
 //! A node brings nothing into a cluster. Two clusters can have the same first key, so a barrier must also come after
 //! its author's admission (`verdict`). A node's list of expelled identities follows it to another key only if its
-//! cluster does (`arrival`).
+//! cluster does (`arrival`). A node that has lost its ledger does not take it back from a cluster that it has since left
+//! (`former_cluster`).
 //!
 //! The ledger stays small. Each author replaces its own old statements by a summary (`summary`), and each node drops
 //! the joins of ephemeral members that are gone (`forgetting`). Version 0.1.0 serializes a statement again to verify
@@ -41,6 +42,7 @@
 //! [`Membership::deadline`].
 
 mod arrival;
+mod attendance;
 mod authoring;
 mod command;
 mod contacts;
@@ -50,6 +52,8 @@ mod event;
 mod exchange;
 mod execution;
 mod forgetting;
+mod former_cluster;
+mod generations;
 mod guests;
 mod ledger;
 mod legacy_bridge;
@@ -82,6 +86,7 @@ pub use command::{Command, NodeProgress, Progress, Reach, Recorded, Refused, Rep
 use contacts::Contacts;
 use departures::Absences;
 pub use event::{Action, Event, KeySet, KeyUse, NoResponse, Ticket};
+use generations::Generations;
 use guests::Guests;
 pub use guests::{
     Concern, EntryNode, Guest, GuestDevice, GuestLine, GuestRefusal, GuestRequest, Overview, Profile, Renewal, Review,
@@ -90,6 +95,7 @@ pub use guests::{
 pub use ledger::Ledger;
 use legacy_nodes::LegacyState;
 pub use legacy_order::{Order, OrderStep};
+pub use mark::EPHEMERAL_TAG;
 use mesh::keyring::Fingerprint;
 use mesh::{Expelled, Identity, Keyring, NodeId, WgKey};
 use observation::Observation;
@@ -152,6 +158,9 @@ pub struct Membership {
     /// The identities that are excluded because they have only a superseded key.
     barred: BTreeMap<NodeId, WgKey>,
     contacts: Contacts,
+    generations: Generations,
+    /// When each entry of `stored.forgotten` may be dropped. An entry from the file has none yet.
+    forgotten_until_ms: BTreeMap<NodeId, u64>,
     guests: Guests,
     recovery: Recovery,
     rollout: Rollout,
@@ -199,6 +208,8 @@ impl Membership {
             observed: BTreeMap::new(),
             barred: BTreeMap::new(),
             contacts: Contacts::default(),
+            generations: Generations::default(),
+            forgotten_until_ms: BTreeMap::new(),
             guests: Guests::default(),
             recovery: Recovery::default(),
             rollout: Rollout::default(),
@@ -349,6 +360,11 @@ impl Membership {
         &self.barred
     }
 
+    /// Whether the other members may forget this node.
+    pub(crate) fn is_own_ephemeral(&self) -> bool {
+        self.ephemeral
+    }
+
     /// Whether this node announces [`TAG`].
     pub fn is_direct(&self) -> bool {
         self.direct
@@ -372,6 +388,7 @@ impl Membership {
         self.wake_dormant();
         self.track_departures();
         self.forget_absent();
+        self.expire_forgotten();
         self.store_age();
         self.record_versions();
         self.drop_receipts();

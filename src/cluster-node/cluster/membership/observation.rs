@@ -1,12 +1,12 @@
 //! This node's view of the members of gossip, and the joins that it derives from their records.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use super::secret::Secret;
 use super::statement::{Statement, is_name, takes_summaries};
-use super::{Action, Membership, TAG};
+use super::{Action, EPHEMERAL_TAG, Membership, TAG};
 use crate::member::claimed_id;
 use crate::{Member, Status};
 use mesh::keyring::Fingerprint;
@@ -64,6 +64,10 @@ impl Observation {
         self.status == Status::Alive
     }
 
+    pub fn has_ephemeral_tag(&self) -> bool {
+        self.tags.contains_key(EPHEMERAL_TAG)
+    }
+
     /// Whether its record names `key` as the primary key.
     pub fn uses(&self, key: &Secret) -> bool {
         self.keys.first() == Some(&key.fingerprint())
@@ -90,6 +94,9 @@ impl Observation {
 impl Membership {
     /// Replaces the observations. A member with unchanged tags keeps its cached results.
     pub(super) fn observe(&mut self, members: &[Member]) {
+        if self.is_alone() {
+            (self.contacts.synced, self.contacts.met_ms) = (false, None);
+        }
         let mut before = std::mem::take(&mut self.observed);
         for member in members {
             let old = before.remove(&member.name);
@@ -128,6 +135,9 @@ impl Membership {
                 };
                 let known =
                     self.ledger.is_member(node) && self.ledger.join_of(node).is_some_and(|join| join.name == *name);
+                if known && !seen.checked {
+                    self.storage.outdated |= self.ledger.follow_address(node, &seen.tags);
+                }
                 // A clone of a live member gets no join, which would replace the member's name and address.
                 if !known && present.contains(node) {
                     continue;
@@ -139,7 +149,8 @@ impl Membership {
                 }
                 seen.checked = true;
             }
-            if self.ledger.merge(joins, None, self.now.unix_ms).changed {
+            let is_renewed = joins.iter().filter(|join| self.ledger.renew_join(join)).count() > 0;
+            if self.ledger.merge(joins, None, self.now.unix_ms).changed || is_renewed {
                 self.ledger_changed();
             }
             holders.extend(self.ledger.omitted().map(|join| (join.node.clone(), join.wireguard)));
@@ -186,6 +197,18 @@ impl Membership {
         let alive = self.observed.iter().filter(|(_, seen)| seen.is_alive());
         let claimed = alive.filter_map(|(name, seen)| Some((name, seen.node.as_ref()?, seen)));
         claimed.filter(|(_, node, _)| *node != self.own_id() && self.ledger.is_member(node))
+    }
+
+    /// The mesh addresses of the absent members that this node has never met. They had them before this node came.
+    pub(crate) fn reserved_addresses(&self) -> BTreeSet<Ipv4Addr> {
+        let listed = self.by_node();
+        let is_unmet = |node: &&NodeId| {
+            *node != self.own_id()
+                && !self.stored.addresses.contains_key(node)
+                && !listed.get(node).is_some_and(|seen| seen.is_alive())
+        };
+        let unmet = self.ledger.members().map(|join| &join.node).filter(is_unmet);
+        unmet.filter_map(|node| self.ledger.statement_of(node)?.address()).collect()
     }
 
     /// The observation of each identity. A live member takes precedence over a failed one with the same identity.

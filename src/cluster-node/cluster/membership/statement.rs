@@ -297,6 +297,23 @@ impl Statement {
         self.record.get("gen").and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
+    /// The mesh address in the record of a [`Join`].
+    pub(super) fn address(&self) -> Option<std::net::Ipv4Addr> {
+        self.record.get("ip")?.parse().ok()
+    }
+
+    /// The same join with the record in `tags`, if that is a newer one of its node, and has another mesh address.
+    pub(super) fn moved(&self, tags: &Tags) -> Option<Statement> {
+        if tags.get("ip") == self.record.get("ip") {
+            return None;
+        }
+
+        let signed = tags.iter().filter(|(tag, _)| TAGS.contains(&tag.as_str()));
+        let record = signed.chain(self.record.get_key_value(TAG)).map(|(tag, value)| (tag.clone(), value.clone()));
+        let moved = Statement { record: record.collect(), ..self.clone() };
+        (moved.generation() > self.generation() && moved.record().is_some()).then_some(moved)
+    }
+
     /// Whether the node of a [`Join`] took summaries when it joined.
     pub(super) fn takes_summaries(&self) -> bool {
         takes_summaries(&self.record)

@@ -114,6 +114,11 @@ impl Stored {
         ledger.expelled().iter().map(|one| &one.node_id).chain(forgotten).map(ToString::to_string).collect()
     }
 
+    /// The ids of the ephemeral nodes.
+    pub fn ephemeral_ids(&self) -> BTreeSet<String> {
+        self.marks.keys().filter(|node| self.is_ephemeral(node)).map(ToString::to_string).collect()
+    }
+
     /// The id of the cluster's first key, which rotations and summaries preserve, and the ids of all its known keys.
     pub fn lineage(&self) -> (String, BTreeSet<String>) {
         let ledger = self.ledger();
@@ -122,9 +127,9 @@ impl Stored {
         (origin, all)
     }
 
-    /// The names of the members, also of those that gossip has forgotten.
+    /// The names of the permanent members, also of those that gossip has forgotten.
     pub fn member_names(&self) -> BTreeSet<String> {
-        self.ledger().members().map(|join| join.name.clone()).collect()
+        self.ledger().members().filter(|join| !self.is_ephemeral(&join.node)).map(|join| join.name.clone()).collect()
     }
 
     /// The state of a new node with this key.

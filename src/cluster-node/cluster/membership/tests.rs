@@ -89,11 +89,11 @@ impl Node {
     }
 
     fn expel(&mut self, name: &str) -> Result<usize, Refused> {
-        self.0.execute(Command::Expel { node: name.to_owned() }).map(|recorded| recorded.expelled.len())
+        self.0.execute(Command::Expel { node: name.to_owned(), force: true }).map(|recorded| recorded.expelled.len())
     }
 
     fn rotate(&mut self) {
-        self.0.execute(Command::Rotate { serf_agents: Vec::new() }).unwrap();
+        self.0.execute(Command::Rotate { serf_agents: Vec::new(), force: true }).unwrap();
     }
 
     fn statements(&self) -> Vec<Statement> {
@@ -306,6 +306,25 @@ fn a_clone_of_a_live_member_does_not_replace_it() {
 }
 
 #[test]
+fn the_removal_of_a_copy_that_has_taken_the_name_does_not_hit_the_original() {
+    let mut one = Node::new(1, &[2]);
+    let named = |name: &str, generation| member(&Record { generation, ..record(&identity(2), name) }, &identity(2));
+    let show = |one: &mut Node, others: &[Member]| {
+        one.0.set_members(one.0.now, Some(&[&[announced(1, &key(7))], others].concat()));
+        one.drain();
+    };
+    show(&mut one, &[named("copy", 11)]);
+    show(&mut one, &[named("copy", 11), named("node2", 12)]);
+
+    let node = identity(2).node_id().clone();
+    let removal = one.0.execute(Command::Remove { node: node.clone(), force: false, dry_run: false });
+    assert_eq!(removal, Err(Refused::Copy("node2".to_owned(), node)));
+
+    show(&mut one, &[named("node2", 12)]);
+    assert_eq!(one.members(), ["node1", "node2"]);
+}
+
+#[test]
 fn a_name_stands_for_every_identity_that_had_it_last() {
     let mut one = Node::new(1, &[2]);
     let named = |seed: u8, name: &str, generation: u64| {
@@ -334,14 +353,14 @@ fn a_failed_member_of_an_older_version_holds_up_a_rotation_but_no_expulsion() {
     let mut one = Node::new(1, &[2, 3]);
     let older = Member { status: Status::Failed, ..member(&record(&identity(2), "node2"), &identity(2)) };
     one.0.set_members(one.0.now, Some(&[announced(1, &key(7)), older]));
-    let refused = one.0.execute(Command::Rotate { serf_agents: Vec::new() });
+    let refused = one.0.execute(Command::Rotate { serf_agents: Vec::new(), force: true });
     assert_eq!((refused, one.expel("node3")), (Err(Refused::OlderAway(vec!["node2".to_owned()])), Ok(1)));
 }
 
 #[test]
 fn a_full_ledger_refuses_a_rotation_and_still_takes_an_expulsion() {
     let mut one = Node::new(1, &[2]);
-    let rotation = Command::Rotate { serf_agents: vec!["a".repeat(MAX_ROUTINE_BYTES)] };
+    let rotation = Command::Rotate { serf_agents: vec!["a".repeat(MAX_ROUTINE_BYTES)], force: true };
     one.0.execute(rotation.clone()).unwrap();
     assert_eq!((one.0.execute(rotation), one.0.status().full), (Err(Refused::Full), true));
     assert_eq!(one.expel("node2"), Ok(1));

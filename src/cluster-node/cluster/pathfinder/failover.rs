@@ -8,7 +8,6 @@ use std::net::Ipv4Addr;
 
 use super::Pathfinder;
 use super::link::Link;
-use super::message::Message;
 use super::notes::CARRIERS_PER_ATTEMPT;
 
 /// The interval between the reads of the device. A read costs more with more peers.
@@ -37,12 +36,12 @@ impl Pathfinder {
             self.ping(now_ms, relay);
         }
         let due_ms = pinged_ms + timeout_ms + u64::from(attempts) * ATTEMPT_INTERVAL_MS;
-        if attempts >= MAX_ATTEMPTS || !self.reached(now_ms, due_ms) {
+        if attempts >= MAX_ATTEMPTS || !self.reached(now_ms, due_ms) || !self.may_send(now_ms, relay) {
             return;
         }
         self.links.entry(relay).and_modify(|link| link.flow.attempts += 1);
         // If only the first ping was lost, this pong ends the stall before any note is answered.
-        self.send_heartbeat(relay, Message::Ping);
+        self.send_ping(now_ms, relay);
         let forwarded = self.links.iter().filter(|(_, link)| link.route.via == Some(relay) && link.is_alive());
         let carriers = standbys.chunks(CARRIERS_PER_ATTEMPT).cycle().nth(attempts as usize).unwrap_or_default();
         for peer in forwarded.map(|(peer, _)| *peer).collect::<Vec<_>>() {

@@ -41,6 +41,12 @@ pub(super) struct Link {
     pub pings: u32,
     /// The time that the last pong took.
     pub round_trip_ms: u64,
+    /// When a ping of any kind was last sent.
+    pub asked_ms: u64,
+    /// The time from that ping to the last pong. A lost ping does not add to it, but a queue does.
+    pub delay_ms: u64,
+    /// The same for the tunnel to its relay.
+    pub relay_delay_ms: u64,
     pub flow: Flow,
     /// The test of the direct tunnel that a note of the peer has caused; `None` after a pong.
     pub doubt: Option<Doubt>,
@@ -78,8 +84,17 @@ pub(super) struct Search {
     /// When the next common peers are asked, and how often some were.
     pub due_ms: u64,
     pub attempts: u32,
+    /// The attempts that set the pause. Unlike `attempts`, they count on when a late answer changes the route.
+    pub failures: u32,
     /// Whether it has lasted long enough to be reported.
     pub is_overdue: bool,
+}
+
+impl Search {
+    /// A search that begins now, and makes its first attempt at `due_ms`.
+    pub fn new(now_ms: u64, due_ms: u64) -> Search {
+        Search { since_ms: now_ms, due_ms, attempts: 0, failures: 0, is_overdue: false }
+    }
 }
 
 /// The probes of a peer with several addresses.
@@ -130,6 +145,9 @@ impl Link {
             pinged_ms: 0,
             pings: 0,
             round_trip_ms: 0,
+            asked_ms: 0,
+            delay_ms: 0,
+            relay_delay_ms: 0,
             flow: Flow::default(),
             doubt: None,
             routed_ms: now_ms,
@@ -229,6 +247,11 @@ impl Link {
     /// Whether the peer sees this node behind NAT, and so is outside of its home.
     pub fn is_outside(&self) -> bool {
         self.heartbeat.is_some_and(|heartbeat| heartbeat.seen_at.is_some())
+    }
+
+    /// Whether the last ping on the present route was answered.
+    pub fn has_answered(&self) -> bool {
+        self.pings == 0 && self.heard_ms.is_some()
     }
 
     /// Whether the last pings were not answered. The latest one may still be under way.

@@ -4,9 +4,10 @@
 //! with frequent ones (`watch.rs`). If a path is down, the node sends notes through its other peers, and the first that
 //! brings an answer becomes the relay (`notes.rs`), until it stops (`failover.rs`). Both nodes then try for a direct
 //! tunnel, which has no addresses until both have seen its handshake (`punch.rs`). A peer with several addresses is
-//! probed at all of them (`addresses.rs`).
+//! probed at all of them (`addresses.rs`). All paths share one budget for their messages (`budget.rs`).
 
 mod addresses;
+mod budget;
 mod failover;
 mod link;
 mod message;
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::now::Now;
 use crate::{Member, Roster, membership};
+use budget::Budget;
 use link::Link;
 pub use link::is_private;
 use mesh::endpoints::has_live_session;
@@ -104,6 +106,7 @@ pub struct Pathfinder {
     /// The last detours and paths that the caller was told of.
     detours: BTreeMap<String, (WgKey, Ipv4Addr)>,
     reported: BTreeMap<String, Path>,
+    budget: Budget,
     due_ms: Option<u64>,
     outputs: VecDeque<Output>,
 }
@@ -123,6 +126,7 @@ impl Pathfinder {
             held: Vec::new(),
             detours: BTreeMap::new(),
             reported: BTreeMap::new(),
+            budget: Budget::default(),
             due_ms: None,
             outputs: VecDeque::new(),
         }
@@ -219,6 +223,7 @@ impl Pathfinder {
         if !self.links.contains_key(&from) {
             return;
         }
+        self.budget.refill(now.boot_ms);
         match message {
             Message::Ping(heartbeat) => self.hear(now.boot_ms, from, heartbeat, true),
             Message::Pong(heartbeat) => self.hear(now.boot_ms, from, heartbeat, false),
@@ -234,7 +239,10 @@ impl Pathfinder {
         self.due_ms = None;
         self.mark_relays();
         let pace = self.pace();
-        for address in self.links.keys().copied().collect::<Vec<_>>() {
+        self.budget.refill(now_ms);
+        let first = self.budget.first_waiting.take().unwrap_or(Ipv4Addr::UNSPECIFIED);
+        let in_turn = self.links.range(first..).chain(self.links.range(..first));
+        for address in Vec::from_iter(in_turn.map(|(address, _)| *address)) {
             self.await_move(now_ms, address);
             self.watch(now_ms, address, pace);
             self.watch_relay(now_ms, address);
@@ -300,6 +308,12 @@ impl Pathfinder {
         let is_closed = !sees_nat && living().any(|link| !link.is_direct() && is_inside(link));
         let peers = living().filter(|link| !link.can_carry(now_ms)).map(Link::key);
         peers.chain(is_closed.then(|| self.identity.wireguard_key())).collect()
+    }
+
+    /// Whether there are living peers, and the search for a path is overdue for each.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let mut living = self.links.values().filter(|link| link.is_alive()).peekable();
+        living.peek().is_some() && living.all(|link| link.search.is_some_and(|search| search.is_overdue))
     }
 
     /// The addresses at which living peers are reached although gossip does not show them there.

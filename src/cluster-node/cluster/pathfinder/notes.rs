@@ -44,16 +44,15 @@ impl Pathfinder {
             return;
         }
         let first_ms = if link.is_broken() { now_ms } else { now_ms + NAT_GRACE_MS };
-        let search =
-            link.search.get_or_insert(Search { since_ms: now_ms, due_ms: first_ms, attempts: 0, is_overdue: false });
+        let search = link.search.get_or_insert(Search::new(now_ms, first_ms));
         search.is_overdue = now_ms >= search.since_ms + OUTAGE_MS;
-        let Search { since_ms, due_ms, attempts, .. } = *search;
+        let Search { since_ms, due_ms, attempts, failures, .. } = *search;
         let lacks_tunnel = link.is_direct() && link.session.is_none();
         self.reached(now_ms, since_ms + OUTAGE_MS);
         if lacks_tunnel && now_ms < since_ms + POLL_DURATION_MS && self.reached(now_ms, since_ms + NAT_GRACE_MS) {
             self.poll_device(now_ms, POLL_INTERVAL_MS);
         }
-        if !self.reached(now_ms, due_ms) {
+        if !self.reached(now_ms, due_ms) || !self.may_send(now_ms, address) {
             return;
         }
         if lacks_tunnel {
@@ -61,14 +60,17 @@ impl Pathfinder {
         }
         if pace.is_watching || now_ms >= since_ms + PLAIN_GRACE_MS {
             // If the present path works after all, the pong arrives before any note.
-            self.send_heartbeat(address, Message::Ping);
+            self.send_ping(now_ms, address);
             for carrier in self.carriers(now_ms, address, attempts) {
                 self.send_note(carrier, address, true);
             }
         }
-        let due_ms = now_ms + backoff_ms(MIN_SEARCH_INTERVAL_MS, attempts / 4, MAX_SEARCH_INTERVAL_MS);
+        // A note and its answer pass two tunnels each.
+        let pause_ms = backoff_ms(MIN_SEARCH_INTERVAL_MS, failures / 4, MAX_SEARCH_INTERVAL_MS).max(2 * pace.delay_ms);
+        let due_ms = now_ms + pause_ms;
         if let Some(search) = self.links.get_mut(&address).and_then(|link| link.search.as_mut()) {
             (search.due_ms, search.attempts) = (due_ms, attempts.saturating_add(1));
+            search.failures = failures.saturating_add(1);
         }
         self.reached(now_ms, due_ms);
     }
@@ -77,7 +79,7 @@ impl Pathfinder {
     pub(super) fn hasten_searches(&mut self, now_ms: u64) {
         for search in self.links.values_mut().filter(|link| link.is_direct()).filter_map(|link| link.search.as_mut()) {
             if search.due_ms > now_ms + MIN_SEARCH_INTERVAL_MS {
-                (search.due_ms, search.attempts) = (now_ms + MIN_SEARCH_INTERVAL_MS, 0);
+                (search.due_ms, search.attempts, search.failures) = (now_ms + MIN_SEARCH_INTERVAL_MS, 0, 0);
             }
         }
     }
@@ -121,6 +123,9 @@ impl Pathfinder {
         let (punches, has_session) = (link.punch.until_ms.is_some(), link.session.is_some());
         let mut note = Note { peer, route: link.route, asks, punches, has_session, tag: [0; 16], seen_at: None };
         note.tag = link.pair_key(&self.identity).tag(&note.authenticated(self.own));
+        if asks {
+            self.budget.count_message();
+        }
         self.outputs.push_back(Output::Send(carrier, Message::Carry(note)));
     }
 
@@ -176,7 +181,9 @@ impl Pathfinder {
         let is_last_resort =
             !link.is_relay_shunned() && link.search.is_some_and(|search| search.attempts > PATIENT_ATTEMPTS);
         let is_shunned = link.shunned.iter().any(|(relay, _)| *relay == carrier) && !is_last_resort;
-        let is_sought = !note.asks && (is_stalled || link.search.is_some() && link.is_down(now_ms));
+        // The end of the tunnel to a relay ends all routes through it, so a few lost pings do not suffice.
+        let is_overdue = link.search.is_some_and(|search| !link.is_relay || search.attempts > PATIENT_ATTEMPTS);
+        let is_sought = !note.asks && (is_stalled || is_overdue && link.is_down(now_ms));
         if !link.is_direct() && note.route == link.route && note.has_session && link.session.is_some() {
             self.propose(now_ms, peer, None);
         } else if is_sought && !is_shunned && link.route.via == Some(carrier) {
@@ -230,8 +237,7 @@ impl Pathfinder {
         for peer in lost.map(|(peer, _)| *peer).collect::<Vec<_>>() {
             self.propose(now_ms, peer, None);
             if let Some(link) = self.links.get_mut(&peer) {
-                let search = Search { since_ms: now_ms, due_ms: now_ms, attempts: 0, is_overdue: false };
-                link.search.get_or_insert(search);
+                link.search.get_or_insert(Search::new(now_ms, now_ms));
             }
         }
     }

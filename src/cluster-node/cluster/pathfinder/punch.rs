@@ -67,7 +67,7 @@ impl Pathfinder {
             None | Some(_) => {}
         }
         self.poll_device(now_ms, POLL_INTERVAL_MS);
-        if self.reached(now_ms, due_ms) {
+        if self.reached(now_ms, due_ms) && self.may_send(now_ms, address) {
             self.tell(address, true);
             let due_ms = now_ms + if has_session { POLL_INTERVAL_MS } else { NOTE_INTERVAL_MS };
             if let Some(link) = self.links.get_mut(&address) {

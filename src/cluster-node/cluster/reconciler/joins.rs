@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::discovery::{Discovery, socket};
 use super::{Action, Notice, Now};
+use crate::membership::{EPHEMERAL_TAG, Membership};
 use crate::search::{MAX_SEEDS, remembered};
 use crate::sightings::{Missing, Sightings};
 use crate::{Member, Refusal, Roster, Search, Status};
@@ -56,24 +57,36 @@ impl Joins {
 
     /// The seeds that the node `own` has to store; `None` if the stored ones are right. These are the verified members
     /// that are alive, then the stored addresses up to the limit, unless the member has left. If no member is alive,
-    /// the stored addresses stay. An expelled member is never a seed.
-    pub(super) fn new_seeds(&self, own: &str, roster: &Roster, members: &[Member]) -> Option<Vec<String>> {
+    /// the stored addresses stay. An expelled or ephemeral member is never a seed.
+    pub(super) fn new_seeds(
+        &self,
+        own: &str,
+        roster: &Roster,
+        membership: &Membership,
+        members: &[Member],
+    ) -> Option<Vec<String>> {
         let stored = self.seeds.as_deref().unwrap_or_default();
         let address = |member: &Member| SocketAddr::new(member.addr, member.port).to_string();
-        let answers = |member: &&Member| member.status == Status::Alive && roster.is_verified(&member.name);
-        let alive: Vec<String> = members.iter().filter(answers).map(address).collect();
         let expelled: BTreeSet<&str> = roster
             .refused()
             .filter(|(_, refusal)| matches!(refusal, Refusal::Expelled | Refusal::Superseded))
             .map(|(name, _)| name)
             .collect();
-        let is_expelled = |member: &&Member| expelled.contains(member.name.as_str());
+        let marked = roster.verified().map(|peer| peer.record()).filter(|it| membership.is_ephemeral(&it.node_id));
+        let marked: BTreeSet<&String> = marked.map(|record| &record.name).collect();
+        let is_unfit = |member: &&Member| {
+            expelled.contains(member.name.as_str())
+                || marked.contains(&member.name)
+                || member.tags.contains_key(EPHEMERAL_TAG)
+        };
+        let answers = |member: &&Member| member.status == Status::Alive && roster.is_verified(&member.name);
+        let alive: Vec<String> = members.iter().filter(|it| answers(it) && !is_unfit(it)).map(address).collect();
         let seeds = if alive.is_empty() {
-            let out: BTreeSet<String> = members.iter().filter(is_expelled).map(address).collect();
+            let out: BTreeSet<String> = members.iter().filter(is_unfit).map(address).collect();
             stored.iter().filter(|address| !out.contains(*address)).cloned().collect()
         } else {
             let has_left = |member: &Member| matches!(member.status, Status::Leaving | Status::Left);
-            let gone = members.iter().filter(|member| has_left(member) || is_expelled(member));
+            let gone = members.iter().filter(|member| has_left(member) || is_unfit(member));
             remembered(own, alive, stored, &gone.map(address).collect())
         };
         (seeds != stored).then_some(seeds)

@@ -132,12 +132,12 @@ impl Reconciler {
         membership.set_keyring(now, &own.keyring);
         membership.set_expelled_file(now, own.expelled.clone());
         let local = own.local();
-        Reconciler {
+        let mut reconciler = Reconciler {
             now,
             pathfinder: Pathfinder::new(own.identity.clone(), local.record.address, !discovery.is_bound),
             discovery,
             host: Host::default(),
-            tags: own.tags(&k3s_tag),
+            tags: Tags::new(),
             own,
             roster: Roster::new(local.clone()),
             local,
@@ -157,7 +157,9 @@ impl Reconciler {
             step: Step::Idle,
             turn: Turn::default(),
             actions: VecDeque::new(),
-        }
+        };
+        reconciler.tags = reconciler.signed_tags();
+        reconciler
     }
 
     /// Records an event.

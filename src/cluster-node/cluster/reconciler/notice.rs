@@ -22,6 +22,8 @@ pub enum Notice {
     },
     /// A copy of this node has announced a newer record than this node's.
     CopySuperseded,
+    /// A peer has seen a newer record of this node than the present one.
+    Restored,
     /// The clock of the host was set back.
     ClockSetBack,
     /// The host has another address.
@@ -55,6 +57,7 @@ impl Notice {
             Notice::Settled(_)
             | Notice::Keys { .. }
             | Notice::CopySuperseded
+            | Notice::Restored
             | Notice::ClockSetBack
             | Notice::HostMoved { .. }
             | Notice::Alone(_)
@@ -74,6 +77,9 @@ impl Display for Notice {
             }
             Notice::CopySuperseded => f.write_str(
                 "the copy of this node has gone: its record is renewed, or the others would take it for an old one",
+            ),
+            Notice::Restored => f.write_str(
+                "the other nodes have seen a later record of this node, as after a restore: the record is renewed",
             ),
             Notice::ClockSetBack => {
                 f.write_str("the clock was set back: the other nodes recreate their tunnels to this one")

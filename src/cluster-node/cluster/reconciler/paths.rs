@@ -84,7 +84,13 @@ impl Reconciler {
                 self.actions.extend((!targets.is_empty()).then_some(Action::ResolveJoinTargets(targets)));
             }
             Output::Changed(peer, via) => self.log(Notice::Path { peer, via }),
-            Output::Report => self.pending.turn = true,
+            Output::Report => {
+                if self.pathfinder.is_cut_off() {
+                    self.membership.ask_peers();
+                    self.pending.membership = true;
+                }
+                self.pending.turn = true;
+            }
         }
     }
 }

@@ -1,11 +1,13 @@
 //! The steps of a turn that update the roster and this node's own record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use super::joins::is_alone;
 use super::roaming::AddressChange;
 use super::{Action, Notice, Reconciler, Step, endpoints};
 use crate::{LocalNode, Member, membership};
+use mesh::record::{self, Tags};
 use mesh::{NodeId, WgKey};
 
 impl Reconciler {
@@ -21,6 +23,11 @@ impl Reconciler {
         }
         if self.tags.contains_key(membership::TAG) != self.membership.is_direct() {
             self.announce();
+        }
+        let seen = self.membership.take_seen_generation();
+        if let Some(seen) = seen.filter(|seen| *seen > self.own.generation && self.roster.original().is_none()) {
+            self.exceed(seen, Notice::Restored);
+            self.pending.turn |= needs_turn;
         }
         let keyring = Some(self.membership.keyring()).filter(|keyring| *keyring != self.own.keyring);
         let expelled = self.membership.expelled();
@@ -63,7 +70,7 @@ impl Reconciler {
         }
         if new_keys || new_members {
             self.update_roster(&members);
-            let seeds = self.joins.new_seeds(&self.own.name, &self.roster, &members);
+            let seeds = self.joins.new_seeds(&self.own.name, &self.roster, &self.membership, &members);
             self.actions.extend(seeds.map(Action::StoreSeeds));
         } else {
             let seeds = self.joins.seeds_without(&self.membership.abandoned_addresses());
@@ -75,10 +82,30 @@ impl Reconciler {
             self.history.note_members(&self.roster, is_alone(&self.own.name, &members), self.now);
         }
         self.members = Some(members);
-        let Some(taken) = self.roster.lost().filter(|_| new_members) else { return Step::Record };
-        let moved = self.own.moved(&taken, self.now.unix_secs());
-        self.actions.push_back(moved.map_or(Action::SubnetFull, |moved| Action::Move(Box::new(moved))));
+        let action = match self.roster.lost().filter(|_| new_members) {
+            Some(taken) => self.move_from(&taken).or(Some(Action::SubnetFull)),
+            None => self.yield_address(),
+        };
+        let Some(action) = action else { return Step::Record };
+        self.actions.push_back(action);
         Step::Finished
+    }
+
+    fn move_from(&self, taken: &BTreeSet<Ipv4Addr>) -> Option<Action> {
+        self.own.moved(taken, self.now.unix_secs()).map(|moved| Action::Move(Box::new(moved)))
+    }
+
+    /// Moves a new node away from the address of an absent member, which gossip does not show to it. In a full subnet the
+    /// node stays.
+    fn yield_address(&self) -> Option<Action> {
+        if self.own.settled || self.host.has_etcd {
+            return None;
+        }
+
+        let mut taken = self.membership.reserved_addresses();
+        taken.get(&self.local.record.address)?;
+        taken.extend(self.roster.verified().map(|peer| peer.record().address));
+        self.move_from(&taken)
     }
 
     /// Marks this node as settled when it has had its address for long enough. A settled node keeps its address in a
@@ -129,11 +156,20 @@ impl Reconciler {
         }
     }
 
-    /// Signs the record, and queues its announcement if the tags have changed.
-    pub(super) fn announce(&mut self) {
+    /// Signs the record, and adds the unsigned tags.
+    pub(super) fn signed_tags(&self) -> Tags {
         let mut tags = self.own.tags(&self.k3s_tag);
         tags.retain(|tag, _| tag != membership::TAG || self.membership.is_direct());
         mesh::other_addresses::add(&mut tags, &self.other_addresses());
+        if self.membership.is_own_ephemeral() && record::fits(&tags, membership::EPHEMERAL_TAG, "") {
+            tags.insert(membership::EPHEMERAL_TAG.to_owned(), String::new());
+        }
+        tags
+    }
+
+    /// Queues the announcement of the tags, if they have changed.
+    pub(super) fn announce(&mut self) {
+        let tags = self.signed_tags();
         if tags != self.tags {
             self.tags = tags.clone();
             self.actions.push_back(Action::Announce(tags));
@@ -153,14 +189,22 @@ impl Reconciler {
             self.device.schedule.shorten(self.device.is_open);
             self.log(Notice::Roster(delta));
         }
+        let outdated = self.roster.seen_generations();
+        self.pending.membership |= !outdated.is_empty();
+        self.membership.set_outdated(outdated);
         self.device.peering.update(&mut self.roster, self.now.unix_secs());
         self.pathfinder.set_peers(self.now, &self.roster, self.own.subnet, members, self.device.known.as_ref());
     }
 
     /// Makes the record newer than that of a copy of this node, which the other nodes would otherwise prefer.
     fn supersede_copy(&mut self, members: &[Member]) {
-        let Some(generation) = self.copies.follow(members, &self.roster, &self.local) else { return };
-        self.log(Notice::CopySuperseded);
+        if let Some(generation) = self.copies.follow(members, &self.roster, &self.local) {
+            self.exceed(generation, Notice::CopySuperseded);
+        }
+    }
+
+    fn exceed(&mut self, generation: u64, reason: Notice) {
+        self.log(reason);
         self.own.generation = self.own.generation.max(generation);
         self.own.renew(self.now.unix_secs());
         self.publish_record();

@@ -128,7 +128,8 @@ mod tests {
     fn a_superseded_node_advises_no_expulsion() {
         let (mut document, node_id) = (document(), mesh::Identity::from_seed(&[1; 32]).node_id().clone());
         let name = "node1".to_owned();
-        document.missing = vec![Missing { name, node_id, last_seen: None, left: false, addresses: Vec::new() }];
+        document.missing =
+            vec![Missing { name, node_id, last_seen: None, left: false, is_left_out: false, addresses: Vec::new() }];
         assert!(last(&document, &Kind::Missing).is_some());
         document.membership.standing = Standing::Superseded { says: "node1".to_owned() };
         assert!(last(&document, &Kind::Missing).is_none());

@@ -7,18 +7,21 @@ use mesh::NodeId;
 
 /// Further members are only counted, so that the console and the line of the health check stay readable.
 const MAX_NAMED: usize = 8;
+const LEFT_OUT: &str = "the key was changed on a node that did not know it, so if it is yours, configure it with the key \
+                        of 'node-agent invite'; ";
 
 /// A note for each member, since only the sender of alerts reports those that it misses. It has a date and no age,
 /// because a machine logs each change.
 pub fn findings(missing: &[Missing]) -> Vec<Finding> {
-    let warning = |Missing { name, last_seen, left, .. }: &Missing| {
+    let warning = |Missing { name, last_seen, left, is_left_out, .. }: &Missing| {
         let seen = match last_seen.map(clock::date) {
             Some(date) if *left => format!("last seen {date}, when it left"),
             Some(date) => format!("last seen {date}"),
             None => "last seen at an unknown time".to_owned(),
         };
+        let cause = if *is_left_out { LEFT_OUT } else { "" };
         let message =
-            format!("{name} is missing, {seen}; if it is gone for good: node-agent remove {}", shell_word(name));
+            format!("{name} is missing, {seen}; {cause}if it is gone for good: node-agent remove {}", shell_word(name));
         Finding::note(Kind::Missing, message).with_key(name)
     };
     let more = missing.len().checked_sub(MAX_NAMED).filter(|more| *more > 0);
@@ -58,7 +61,17 @@ mod tests {
     #[test]
     fn a_name_is_quoted_and_a_long_list_is_cut() {
         let (name, node_id) = ("Al's pc".to_owned(), mesh::Identity::from_seed(&[1; 32]).node_id().clone());
-        let all = findings(&vec![Missing { name, node_id, last_seen: None, left: false, addresses: Vec::new() }; 11]);
+        let all = findings(&vec![
+            Missing {
+                name,
+                node_id,
+                last_seen: None,
+                left: false,
+                is_left_out: false,
+                addresses: Vec::new()
+            };
+            11
+        ]);
         let all: Vec<String> = all.iter().map(ToString::to_string).collect();
         assert!(all[0].ends_with(r"node-agent remove 'Al'\''s pc'"), "{all:?}");
         assert_eq!(all[8..], ["further missing members: 3; 'node-agent nodes' lists all"]);

@@ -252,6 +252,11 @@ impl Client {
         self.ask("force-leave", &mut [("Node", &node), ("Prune", &true)]).await
     }
 
+    /// Makes all nodes list the failed member `node` as left.
+    pub async fn mark_left(&mut self, node: &str) -> Result<(), Error> {
+        self.ask("force-leave", &mut [("Node", &node), ("Prune", &false)]).await
+    }
+
     /// The network coordinate of the member `name`; `None` if gossip has none.
     pub async fn coordinate(&mut self, name: &str) -> Result<Option<Coordinate>, Error> {
         let body = self.body("get-coordinate", &mut [("Node", &name)], REQUEST_TIMEOUT).await?;

@@ -18,9 +18,10 @@ use zeroize::Zeroizing;
 
 use crate::membership::control;
 use crate::membership::key_answer::all_done;
+use base::text::printable;
 pub(super) use cluster::KeyStep as Step;
 use cluster::member::claimed_id;
-use cluster::membership::{Command, Progress, Secret, Stored};
+use cluster::membership::{Command, Progress, Refused, Secret, Stored};
 use cluster::{KeyCounts, KeyDistribution, Member, Obstacle, Status};
 use mesh::Keyring;
 use mesh::keyring::{Fingerprint, MAX_KEYS};
@@ -272,6 +273,7 @@ pub(super) fn change(
     step: Step,
     origin: Origin<'_>,
     serf_agents: &[String],
+    force: bool,
     json: bool,
 ) -> Result<(), Failure> {
     let named = origin.read()?;
@@ -292,6 +294,11 @@ pub(super) fn change(
     check_secrecy(paths, step, &key, progress.as_ref())
         .map_err(|cause| session.failed(&cause, "see 'node-agent status' (nothing was changed)"))?;
     check_step(step, name, &census, serf_agents).map_err(|(cause, next)| session.failed(&cause, &next))?;
+    // The removal of the last earlier key signs a barrier.
+    let absent_majority = progress.map(|progress| progress.absent_majority).unwrap_or_default();
+    if step == Step::Remove && !force && !absent_majority.is_empty() {
+        return Err(session.failed(&printable(&Refused::Isolated(absent_majority).to_string()), "nothing was changed"));
+    }
     if step == Step::Use {
         // A node with a full disk or an older gossip has the key only in memory, and its record does not name it.
         session

@@ -128,7 +128,12 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     };
     let mut nodes = vec![row(&document.own.name, Some(document.own.address), Summary::default())];
     let removed = stored.as_ref().map(Stored::removed_ids).unwrap_or_default();
-    for peer in document.peers.iter().filter(|peer| peer.node_id.as_ref().is_none_or(|id| !removed.contains(id))) {
+    let ephemeral = stored.as_ref().map(Stored::ephemeral_ids).unwrap_or_default();
+    let is_gone = |peer: &Peer| {
+        let is_absent = peer.status != Status::Alive.word();
+        peer.node_id.as_ref().is_some_and(|id| removed.contains(id) || is_absent && ephemeral.contains(id))
+    };
+    for peer in document.peers.iter().filter(|peer| !is_gone(peer)) {
         let is_filtered = peer.address.is_some_and(|address| filtered.contains(&address));
         let problem = if is_filtered { firewall_advice(peer, &document.own.interface) } else { silence(peer) };
         let (version, commit) = (peer.version.clone(), peer.commit.clone());
@@ -142,6 +147,12 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
             let problem = "it is off, or gossip has not heard of it; if it is gone for good, run 'node-agent remove NAME' \
                            or 'node-agent expel --left'";
             nodes.push(row(name, None, Summary { problem: Some(problem.to_owned()), ..Summary::default() }));
+        }
+    }
+    for member in document.missing.iter().filter(|member| member.is_left_out) {
+        if document.peers.iter().all(|peer| peer.name != member.name) {
+            let problem = "a change of the key has left it out; 'node-agent status' says what to do".to_owned();
+            nodes.push(row(&member.name, None, Summary { problem: Some(problem), ..Summary::default() }));
         }
     }
     nodes.sort_by(|one, other| one.name.cmp(&other.name));

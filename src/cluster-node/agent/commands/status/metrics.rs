@@ -125,7 +125,14 @@ mod tests {
         document.kubernetes = Condition::parse("True|");
         let (name, node_id) = ("node4".to_owned(), mesh::Identity::from_seed(&[4; 32]).node_id().clone());
         let (last_seen, addresses) = (Some(800), Vec::new());
-        document.missing.push(cluster::sightings::Missing { name, node_id, last_seen, left: true, addresses });
+        document.missing.push(cluster::sightings::Missing {
+            name,
+            node_id,
+            last_seen,
+            left: true,
+            is_left_out: false,
+            addresses,
+        });
         document.firewall = Some(firewall::Status {
             mesh: firewall::Mesh::Closed,
             allow: None,

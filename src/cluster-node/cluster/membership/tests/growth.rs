@@ -288,7 +288,7 @@ fn an_older_member_holds_up_summaries_and_its_upgrade_frees_a_full_ledger() {
     network.hosts[1].install("1");
     network.pass(1);
     network.hosts[1].side = 1;
-    let rotation = Command::Rotate { serf_agents: vec!["a".repeat(MAX_ROUTINE_BYTES)] };
+    let rotation = Command::Rotate { serf_agents: vec!["a".repeat(MAX_ROUTINE_BYTES)], force: true };
     network.node(0).0.execute(rotation.clone()).unwrap();
     network.pass(1);
     assert_eq!(network.node(0).0.execute(rotation), Err(Refused::Full));
@@ -297,6 +297,8 @@ fn an_older_member_holds_up_summaries_and_its_upgrade_frees_a_full_ledger() {
     let own = network.node(0);
     own.0.set_members(own.0.now, Some(&members));
     network.perform(0);
+    // The node has been alone, and waits for the statements of its peer.
+    network.now_ms += 8_000;
     network.rotate(0, 1);
     network.assert_members(&[0, 1]);
 }
@@ -493,7 +495,10 @@ fn a_node_whose_file_was_deleted_decides_nothing_until_a_member_returns() {
     network.hosts[0].side = 1;
     network.restart(0, |stored| *stored = Stored::lost(stored.key.clone(), stored.addresses.clone()));
     network.pass(60);
-    assert_eq!(network.node(0).0.execute(Command::Rotate { serf_agents: Vec::new() }), Err(Refused::Damaged));
+    assert_eq!(
+        network.node(0).0.execute(Command::Rotate { serf_agents: Vec::new(), force: true }),
+        Err(Refused::Damaged)
+    );
     assert_eq!(network.node(0).0.intact_key(), None);
     network.assert_members(&[0, 1]);
 }
@@ -593,7 +598,10 @@ fn a_new_node_does_not_end_the_recovery_of_the_member_through_which_it_joins() {
     network.restart(0, |stored| (stored.statements, stored.damaged) = (Vec::new(), true));
     network.add(false);
     network.pass(15);
-    assert_eq!(network.node(0).0.execute(Command::Rotate { serf_agents: Vec::new() }), Err(Refused::Damaged));
+    assert_eq!(
+        network.node(0).0.execute(Command::Rotate { serf_agents: Vec::new(), force: true }),
+        Err(Refused::Damaged)
+    );
     network.assert_members(&[0, 1, 2]);
 }
 
@@ -720,7 +728,7 @@ fn a_member_without_a_record_brings_back_a_forgotten_signer_only_at_a_rotation()
     own.0.set_members(own.0.now, Some(&members));
     own.drain();
     assert_eq!(own.members(), ["node0", "node1"]);
-    own.0.execute(Command::Rotate { serf_agents: vec!["node9".to_owned()] }).unwrap();
+    own.0.execute(Command::Rotate { serf_agents: vec!["node9".to_owned()], force: true }).unwrap();
     assert_eq!(own.members(), ["node0", "node1", "node2"]);
 }
 
@@ -784,4 +792,115 @@ fn an_expelled_node_in_gossip_blocks_no_rotation_after_a_summary() {
     assert_eq!((progress.strangers, progress.outsiders), (Vec::new(), vec!["node1".to_owned()]));
     network.rotate(0, 1);
     assert_ne!(*network.node(0).0.primary(), key);
+}
+
+#[test]
+fn a_key_changes_only_among_most_of_the_members_that_stay() {
+    let run = |network: &mut Network, command: Command| {
+        let first = network.node(0).0.execute(command.clone());
+        if first != Err(Refused::NotYet) {
+            return first.map(drop);
+        }
+        network.pass(1);
+        network.node(0).0.execute(command).map(drop)
+    };
+    let rotate = |network: &mut Network| run(network, Command::Rotate { serf_agents: Vec::new(), force: false });
+    let mut network = Network::new(4);
+    network.add(true);
+    network.pass(3);
+    network.hosts[2..].iter_mut().for_each(|host| host.side = 1);
+    network.pass(1);
+    assert_eq!(rotate(&mut network), Err(Refused::Isolated(vec!["node2".to_owned(), "node3".to_owned()])));
+
+    assert_eq!(run(&mut network, Command::Expel { node: "node3".to_owned(), force: false }), Ok(()));
+    network.pass(1);
+    assert_eq!(rotate(&mut network), Ok(()));
+}
+
+#[test]
+fn a_member_that_has_left_is_excused_only_by_a_node_with_peers() {
+    let mut node = Node::new(1, &[2, 3, 4]);
+    for (second, absent) in [(Status::Alive, 0), (Status::Failed, 3)] {
+        let states = [(1, Status::Alive), (2, second), (3, Status::Left), (4, Status::Left)];
+        node.0
+            .set_members(node.0.now, Some(&states.map(|(seed, status)| Member { status, ..announced(seed, &key(7)) })));
+        assert_eq!(node.0.progress().absent_majority.len(), absent);
+    }
+}
+
+#[test]
+fn a_forgotten_node_is_remembered_only_while_a_member_may_bring_it_back() {
+    let mut network = Network::new(2);
+    let bytes = network.file_bytes(0);
+    let killed = network.add(true);
+    network.pass(3);
+    network.hosts.truncate(2);
+    network.pass(1);
+
+    for is_remembered in [true, true, false] {
+        network.now_ms += 3_600_000;
+        network.pass(1);
+        assert_eq!((network.node(0).members().len(), network.node(0).0.is_forgotten(&killed)), (2, is_remembered));
+    }
+    assert_eq!(network.file_bytes(0), bytes);
+}
+
+#[test]
+fn a_new_node_learns_the_present_address_of_an_absent_member() {
+    let mut old = Node::new(1, &[2]);
+    let moved = Record { address: [10, 42, 9, 9].into(), generation: 99, ..record(&identity(2), "node2") };
+    old.0.set_members(old.0.now, Some(&[announced(1, &key(7)), member(&moved, &identity(2))]));
+    old.drain();
+
+    let mut new = Node::new(3, &[1]);
+    new.receive_from(&old);
+    assert_eq!(new.0.reserved_addresses(), [moved.address].into());
+    assert!(old.0.reserved_addresses().is_empty());
+}
+
+#[test]
+fn a_node_that_was_paused_or_off_does_not_trust_what_it_knew() {
+    for has_rebooted in [false, true] {
+        let mut network = Network::new(if has_rebooted { 2 } else { 3 });
+        network.hosts[0].side = 1;
+        if has_rebooted {
+            network.restart(0, |_| {});
+            network.pass(1);
+        }
+        network.now_ms += 60_000;
+
+        let expel = Command::Expel { node: "node1".to_owned(), force: false };
+        let own = &mut network.node(0).0;
+        own.handle(own.now, Event::Command(0, expel.clone()));
+        while network.perform(0) {}
+        assert!(matches!(network.node(0).0.execute(expel), Err(Refused::Isolated(_))), "{has_rebooted}");
+    }
+}
+
+#[test]
+fn a_member_that_was_off_follows_a_stranger_whose_summary_has_dropped_all_that_it_knew() {
+    let mut network = Network::new(2);
+    network.hosts[1].side = 1;
+    network.add(false);
+    network.pass(3);
+    network.hosts.remove(0);
+    assert_eq!(network.node(1).expel("node0"), Ok(1));
+    network.pass(1);
+    network.rotate(1, 17);
+    assert!(network.has_summary(1));
+    network.assert_members(&[0, 1]);
+}
+
+#[test]
+fn a_cluster_that_is_rebuilt_by_former_members_keeps_its_new_ones() {
+    let mut network = Network::new(3);
+    network.rotate(0, 1);
+    network.hosts[2].side = 1;
+    network.pass(10);
+    (0..2).for_each(|at| network.restart(at, |stored| *stored = Stored::new(key(7))));
+    network.pass(10);
+    network.add(false);
+    network.pass(10);
+    network.assert_members(&[0, 1, 3]);
+    assert_eq!(*network.node(0).0.primary(), key(7));
 }

@@ -1,0 +1,81 @@
+//! Decides whether this node can know the present members. A barrier shuts out every identity that its author does not
+//! know, and nodes may have joined through the members that this node does not reach.
+
+use std::collections::BTreeSet;
+
+use super::Membership;
+use super::command::Refused;
+use super::departures::REJOIN_MS;
+use super::statement::Join;
+use crate::Status;
+use mesh::{Expulsion, WgKey};
+
+/// The result of an exchange counts for this long. After a pause of this node, gossip's list may be weeks old.
+const FRESH_MS: u64 = 10_000;
+
+impl Membership {
+    /// Fails unless most of the permanent members that stay after `expels` have just answered, or the owner insists.
+    /// Asks those that have not.
+    pub(super) fn check_attendance(&mut self, expels: &[Expulsion], force: bool) -> Result<(), Refused> {
+        if force {
+            return Ok(());
+        }
+
+        let direct = self.live_peers().filter(|(.., seen)| seen.direct);
+        let direct = direct.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard));
+        let (mut unasked, mut silent) = (BTreeSet::new(), BTreeSet::new());
+        for peer in direct {
+            let last = self.contacts.peers.get(&peer).and_then(|contact| contact.last_attempt);
+            match last.filter(|(at_ms, _)| self.now.boot_ms < at_ms + FRESH_MS) {
+                Some((_, true)) => {}
+                Some((_, false)) => drop(silent.insert(peer)),
+                None => drop(unasked.insert(peer)),
+            }
+        }
+
+        let absent = self.majority_without(expels, &silent);
+        if !absent.is_empty() {
+            let is_early = self.connected_ms.is_none_or(|since_ms| self.now.boot_ms < since_ms + REJOIN_MS);
+            return Err(if is_early { Refused::NotYet } else { Refused::Isolated(absent) });
+        }
+        if self.majority_without(expels, &(&silent | &unasked)).is_empty() {
+            return Ok(());
+        }
+        unasked.into_iter().for_each(|peer| self.push_to(peer));
+        Err(Refused::NotYet)
+    }
+
+    /// Whether every permanent member is alive.
+    pub(super) fn are_all_present(&self) -> bool {
+        let listed = self.by_node();
+        let mut permanent = self.ledger.members().map(|join| &join.node).filter(|node| !self.is_ephemeral(node));
+        permanent.all(|node| listed.get(node).is_some_and(|seen| seen.is_alive()))
+    }
+
+    /// The names of the absent ones among the permanent members that stay after `expels`. Empty if most are alive.
+    pub(super) fn absent_majority(&self, expels: &[Expulsion]) -> Vec<String> {
+        self.majority_without(expels, &BTreeSet::new())
+    }
+
+    /// The same if the `silent` members are absent too.
+    fn majority_without(&self, expels: &[Expulsion], silent: &BTreeSet<WgKey>) -> Vec<String> {
+        let (listed, has_peers) = (self.by_node(), self.live_peers().next().is_some());
+        let status = |join: &Join| listed.get(&join.node).map(|seen| seen.status);
+        // A node that has met nobody since its start knows nothing of its time off, so the named members count too. And a
+        // member that has left may be back, which a node without peers would not notice.
+        let is_expected = |join: &&Join| {
+            !(self.is_ephemeral(&join.node)
+                || self.contacts.has_met_any && expels.iter().any(|one| one.node_id == join.node)
+                || has_peers && status(join) == Some(Status::Left))
+        };
+        let is_alive = |join: &&Join| {
+            join.node == *self.own_id() || status(join) == Some(Status::Alive) && !silent.contains(&join.wireguard)
+        };
+        let (alive, absent): (Vec<&Join>, Vec<&Join>) = self.ledger.members().filter(is_expected).partition(is_alive);
+
+        // A reinstalled machine is a member twice, under one name.
+        let alive = BTreeSet::from_iter(alive.iter().map(|join| &join.name));
+        let absent = BTreeSet::from_iter(absent.iter().map(|join| &join.name).filter(|name| !alive.contains(name)));
+        if absent.len() < alive.len() { Vec::new() } else { absent.into_iter().cloned().collect() }
+    }
+}

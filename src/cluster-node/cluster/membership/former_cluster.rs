@@ -1,0 +1,72 @@
+//! Keeps a node that has lost its ledger in the cluster that it has joined since.
+//!
+//! A cluster may be rebuilt with its first key, while nodes of the former one still run. Those know the identity of a
+//! node that has moved, and offer it their barriers, which would shut out the members of the rebuilt cluster. Such a node
+//! is told from a member that was only off in two ways: the barriers are older than its ledger, or they do not know the
+//! nodes that it has met first. The second needs no clock.
+
+use log::Level;
+
+use super::message::Report;
+use super::statement::{Body, Statement};
+use super::verdict::Anchors;
+use super::{CLOCK_SLACK_MS, Membership};
+use mesh::{NodeId, WgKey};
+
+impl Membership {
+    /// Whether a message of the node `from` must be ignored, because it may come from this node's former cluster.
+    pub(super) fn is_of_former_cluster(
+        &mut self,
+        from: WgKey,
+        statements: &[Statement],
+        report: Option<&Report>,
+        anchors: Option<&Anchors>,
+    ) -> bool {
+        let joins = || statements.iter().filter_map(|one| one.body.join());
+        let was_met = self.ledger.identities().any(|join| join.wireguard == from)
+            || joins().any(|join| join.wireguard == from && self.stored.addresses.contains_key(&join.node));
+        if was_met || self.ledger.is_rekeyed() {
+            return false;
+        }
+
+        // The join alone would make the sender a member. Its next request has all its statements.
+        if joins().count() == statements.len() {
+            return report.is_some_and(|report| self.ring().iter().all(|key| *key.id() != report.uses));
+        }
+
+        let listed_ms = statements.iter().filter_map(|one| match &one.body {
+            Body::Barrier(barrier) if barrier.knows.contains(self.own_id()) => Some(barrier.at_ms),
+            Body::Barrier(_) | Body::Join(_) | Body::Key(_) => None,
+        });
+        let Some(listed_ms) = listed_ms.min() else { return false };
+        let is_older = listed_ms.saturating_add(self.age_ms() + CLOCK_SLACK_MS) < self.now.unix_ms;
+        let protected = self.met_within(if is_older { u64::MAX } else { CLOCK_SLACK_MS });
+        if protected.is_empty() {
+            // Gossip may be about to show the members behind the configured seeds.
+            return !self.has_started();
+        }
+
+        let mut trial = self.ledger.clone();
+        trial.merge(statements.iter().filter(|one| one.is_authentic()).cloned().collect(), anchors, self.now.unix_ms);
+        let Some(omitted) = protected.iter().find(|it| trial.join_of(it).is_none() && !trial.is_expelled(it)) else {
+            return false;
+        };
+        if !std::mem::replace(&mut self.contacts.has_met_former_cluster, true) {
+            let name = self.name_of(omitted);
+            self.log(
+                Level::Info,
+                format!("ignoring a node of this node's former cluster, which would shut {name} out"),
+            );
+        }
+        true
+    }
+
+    /// The permanent members whose joins this node has accepted within `span_ms` of the first.
+    fn met_within(&self, span_ms: u64) -> Vec<NodeId> {
+        let joins = self.ledger.entries().filter_map(|(_, it)| Some((it.accepted_ms, &it.statement.body.join()?.node)));
+        let others = Vec::from_iter(joins.filter(|(_, node)| *node != self.own_id() && !self.is_ephemeral(node)));
+
+        let first_ms = others.iter().map(|(at_ms, _)| *at_ms).min().unwrap_or_default();
+        others.into_iter().filter(|(at_ms, _)| at_ms - first_ms <= span_ms).map(|(_, it)| it.clone()).collect()
+    }
+}

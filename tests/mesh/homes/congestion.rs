@@ -1,0 +1,89 @@
+//! Measures how a server and two homes on slow uplinks calm down after a disturbance. `CONGESTION_NODES` is the number of
+//! nodes in each home, and `STARVED_SECONDS` the time without enough CPU.
+
+use std::fs;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::Duration;
+
+use super::long::failures;
+use super::{TwoHomes, all_reach_each_other};
+use crate::internet::{Nat, nft};
+use crate::link::{Limits, Link};
+
+/// 512 kbit/s, with a queue of 2 s.
+const UPLINK: Limits = Limits { bytes_per_second: 64_000, queue_bytes: 128_000 };
+const OUTAGE: Duration = Duration::from_secs(45);
+/// The traffic is counted in such periods. The third one after a disturbance ends at its limit of 90 s.
+const PERIOD: Duration = Duration::from_secs(30);
+const RECOVERY_PERIODS: usize = 3;
+/// All nodes together get this many microseconds of CPU in 100 ms. At rest they need more.
+const STARVED_QUOTA: u32 = 3_000;
+
+fn number(name: &str, default: u16) -> u16 {
+    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
+}
+
+/// Waits for one period, and returns the bytes a second that both homes have sent.
+fn rate(uplinks: &[Link<'_>; 2]) -> u64 {
+    let sent = || uplinks.iter().map(|link| link.counters().sent_bytes).sum::<u64>();
+    let before = sent();
+    sleep(PERIOD);
+    (sent() - before) / PERIOD.as_secs()
+}
+
+fn cut_line(cluster: &TwoHomes) {
+    let (router, drops) = (cluster.homes[0].namespace(), "type filter hook forward priority 0; policy drop");
+    nft(router, &format!("table ip outage {{ chain forward {{ {drops}; iifname switch oifname switch accept; }}; }}"));
+    sleep(OUTAGE);
+    nft(router, "delete table ip outage");
+}
+
+fn starve(cluster: &TwoHomes) {
+    let is_unified = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+    let (root, file) =
+        if is_unified { ("/sys/fs/cgroup", "cpu.max") } else { ("/sys/fs/cgroup/cpu", "cpu.cfs_quota_us") };
+    let cgroup = Path::new(root).join(format!("clusteros-starved-{}", std::process::id()));
+    let enter = |cgroup: &Path| {
+        for pid in cluster.nodes().into_iter().flat_map(|node| node.pids()) {
+            fs::write(cgroup.join("cgroup.procs"), pid.to_string()).expect("a running process");
+        }
+    };
+
+    fs::create_dir(&cgroup).expect("a cgroup");
+    fs::write(cgroup.join(file), STARVED_QUOTA.to_string()).expect("a limit");
+    enter(&cgroup);
+    sleep(Duration::from_secs(number("STARVED_SECONDS", 300).into()));
+    enter(Path::new(root));
+    fs::remove_dir(&cgroup).expect("an empty cgroup");
+}
+
+/// Tags: benchmark
+#[test]
+#[ignore = "takes a quarter of an hour"]
+fn two_homes_on_slow_uplinks_calm_down_within_ninety_seconds() {
+    let count = u8::try_from(number("CONGESTION_NODES", 15)).expect("few nodes");
+    let cluster = TwoHomes::start_in_turn([Nat::RandomPorts; 2], count);
+    let nodes = cluster.nodes();
+    let uplinks = cluster.homes.each_ref().map(|it| Link::limit(it.namespace(), "wire", UPLINK));
+
+    // The first rounds of hole punching and of push/pull are not yet rest. Rest must leave most of the uplinks free, or a
+    // storm would pass for it.
+    let periods @ [.., first, second] = [(); 6].map(|()| rate(&uplinks));
+    let (at_rest, mut is_calm) = (u64::midpoint(first, second), true);
+    eprintln!("{} nodes; at rest the homes send {at_rest} bytes a second; rates: {periods:?}", nodes.len());
+    assert!(at_rest < 2 * u64::from(UPLINK.bytes_per_second) / 4);
+
+    for (name, disturb) in [("an outage", cut_line as fn(&TwoHomes)), ("too little CPU", starve)] {
+        disturb(&cluster);
+        let periods = [(); RECOVERY_PERIODS].map(|()| (rate(&uplinks), failures(&nodes)));
+        let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (&from.node, &to.node)));
+        let all_answer = pairs.filter(|(from, to)| from.key != to.key).all(|(from, to)| from.reaches(to));
+
+        let ratio = periods[RECOVERY_PERIODS - 1].0 as f64 / at_rest as f64;
+        eprintln!("after {name}: {ratio:.2} times that, all pairs answer: {all_answer}; (rate, failures): {periods:?}");
+        is_calm &= all_answer && ratio <= 2.0;
+        all_reach_each_other(&nodes);
+    }
+    assert!(is_calm);
+}
