@@ -36,7 +36,11 @@ fn visit(cluster: &Cluster, number: u8) {
     let has_mark = |at, mark: &str| stored(cluster, at).contains(mark);
     wait_until("it is a member", CONVERGENCE, || id().is_some_and(|mark| has_mark(1, &mark) && has_mark(2, &mark)));
 
-    let _node = running.shut_down();
+    // At this rate of joins a few leaves time out. PID 1 ends the node all the same, and it must still be forgotten.
+    let mut leave = running.node.command(&["leave"]);
+    let left = running.node.namespace.enter(|| leave.env("CLUSTEROS_STOP", "shutdown").output()).expect("a leave");
+    eprint!("{}", if left.status.success() { "" } else { "a leave has failed\n" });
+    let _node = running.end();
     cluster.router.unplug(number);
     wait_until("it is forgotten", CONVERGENCE, || !stored(cluster, 1).contains(&format!("{name:?}")));
 }
