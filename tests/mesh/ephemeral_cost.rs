@@ -1,5 +1,6 @@
 //! Measures what ephemeral nodes leave behind on a permanent one. `EPHEMERAL_NODES` is their number.
 
+use std::collections::HashSet;
 use std::sync::Mutex;
 use std::time::Duration;
 use std::{fs, thread};
@@ -49,6 +50,14 @@ fn stored(cluster: &Cluster, number: u8) -> String {
     fs::read_to_string(cluster.path(number, "membership.json")).expect("its members")
 }
 
+/// The number of members that gossip has logged, and has not reaped.
+fn listed(running: &RunningNode) -> usize {
+    let log = fs::read_to_string(running.node.root.join("gossip.log")).expect("its log");
+    let names = |event: &'static str| log.lines().filter_map(move |line| line.split_once(event)?.1.split(' ').next());
+    let reaped: HashSet<&str> = names("EventMemberReap: ").collect();
+    names("EventMemberJoin: ").filter(|name| !reaped.contains(name)).collect::<HashSet<_>>().len()
+}
+
 /// The sum of a field of `/proc/PID/FILE` over the agent and gossipd.
 fn sum(running: &RunningNode, file: &str, field: &str) -> f64 {
     let of = |pid: u32| -> f64 {
@@ -68,7 +77,7 @@ fn sent_bytes(running: &RunningNode) -> f64 {
 /// The bytes a second at rest, the memory in kB, and the kB that are written for one more node.
 fn costs(cluster: &Cluster) -> [f64; 3] {
     let node = &cluster[1];
-    wait_until("the past is gone", TOMBSTONE_TIMEOUT, || !stored(cluster, 1).contains("forgotten"));
+    wait_until("gossip lists only the permanent nodes", TOMBSTONE_TIMEOUT, || listed(node) == 2);
 
     let sent = sent_bytes(node);
     thread::sleep(REST);

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use crate::address_conflict::{self, Rival};
 use crate::delta::{Delta, GRACE_SECS, push_deltas};
+use crate::membership::EPHEMERAL_TAG;
 use crate::{LocalNode, Member, Original, Refusal, Status, Verified, duplicate_identity, verify};
 use mesh::endpoints::Announced;
 use mesh::peers::{Observed, PeerSpec, WgKey};
@@ -115,6 +116,7 @@ impl Roster {
         if others && now.saturating_sub(*self.began.get_or_insert(now)) >= GRACE_SECS {
             self.inherited.clear();
         }
+        self.forget_reaped_ephemerals(members);
         let (mut candidates, mut refused) = self.verify_each(members, now);
         let contests = |name: &str| matches!(refused.get(name), Some(Refusal::OwnAddress { .. }));
         let rivals = members.iter().filter(|member| contests(&member.name));
@@ -158,6 +160,16 @@ impl Roster {
         (self.verified, self.refused) = (verified, refused);
         self.update_undisputed(now);
         deltas
+    }
+
+    /// Drops the generations of the ephemeral nodes that gossip no longer lists.
+    fn forget_reaped_ephemerals(&mut self, members: &[Member]) {
+        let is_ephemeral = |member: &Member| member.tags.contains_key(EPHEMERAL_TAG);
+        let listed: HashSet<&String> = members.iter().filter(|it| is_ephemeral(it)).map(|it| &it.name).collect();
+        let reaped = self.cached.values().filter(|(member, _)| is_ephemeral(member) && !listed.contains(&member.name));
+        for (_, peer) in reaped {
+            self.newest.remove(&peer.record().node_id);
+        }
     }
 
     /// Updates the time since which no member disputes this node's address. It restarts after a dispute, and when no

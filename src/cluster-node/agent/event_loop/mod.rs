@@ -85,6 +85,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
     tokio::spawn(diagnostics::follow(agent.own(), agent.node.identity.node_id().clone(), agent.reasons.clone()));
     agent.handle(Event::Sightings(stored::LAST_SEEN.intact(paths).unwrap_or_default()));
     agent.listen();
+    let mut most_members = 0;
     loop {
         // A device that hangs must not delay the exit.
         tokio::select! {
@@ -93,6 +94,14 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
             flow = agent.drain() => if let ControlFlow::Break(end) = flow {
                 return Ok(end);
             },
+        }
+        // malloc keeps the heap of a burst of ephemeral nodes, unless it is told to return it.
+        if let Some(members) = agent.reconciler.members().map(<[_]>::len) {
+            most_members = most_members.max(members);
+            if members < most_members / 2 {
+                most_members = members;
+                sys::memory::trim();
+            }
         }
         let left = Duration::from_millis(agent.reconciler.deadline().saturating_sub(clock::clocks().boot_ms));
         let event = tokio::select! {
