@@ -11,6 +11,7 @@ use nix::libc;
 
 use crate::kit::{self, Node, Plan, SOON, wait_until};
 use crate::need;
+use crate::reexec::{USR2, reexec_counts};
 
 /// SIGCHLD as a bit of a mask.
 const SIGCHLD_BIT: u64 = 1 << (libc::SIGCHLD - 1);
@@ -52,6 +53,22 @@ fn the_kernel_reaps_unless_orphans_are_logged() {
     let loops = Plan::new("reaps-itself").table(table).started_as("env CLUSTEROS_REAP=loop {}").start();
     loops.wait_state("a", "up");
     assert!(!kernel_reaps(&loops));
+}
+
+#[test]
+fn the_loop_reaps_a_daemon_without_a_pidfd() {
+    need!("the_loop_reaps_a_daemon_without_a_pidfd", kit::no_namespaces());
+    let table = "[unit.a]\nexec = [\"sh\", \"-c\", \"echo a >> @/starts; sleep 1000 &\"]\n";
+    let node = Plan::new("reaps-daemon").table(table).started_as("env CLUSTEROS_REAP=loop {}").start();
+    node.wait_for("out", "a goes on as process");
+    node.signal(USR2);
+    wait_until("PID 1 went on", SOON, || reexec_counts(&node).0 == 1);
+    let open = node.open_files();
+    assert!(!open.iter().any(|file| file.contains("pidfd") || file.contains("eventpoll")), "{open:?}");
+
+    kit::kill(node.running("a"), libc::SIGKILL);
+    node.wait_for("out", "it was killed by SIGKILL");
+    node.wait_for("starts", "a\na\n");
 }
 
 /// This needs the exit status by pidfd of Linux 6.16, which the guest lacks.

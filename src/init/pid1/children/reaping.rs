@@ -258,9 +258,11 @@ impl Reaping {
     /// # Errors
     /// `ESRCH` if it does not exist, otherwise why it cannot be observed.
     pub fn adopt(&mut self, pid: i32) -> Result<(), Errno> {
+        // The loop reaps our own child, so it needs no pidfd.
+        if !self.kernel && process::is_child(pid) {
+            return Ok(());
+        }
         let descriptor = match Pidfd::of(pid) {
-            // The loop reaps our own child, so it needs no pidfd.
-            Err(errno) if errno != Errno::ESRCH && !self.kernel && process::is_child(pid) => return Ok(()),
             Err(Errno::ENOSYS | Errno::EPERM) if !self.kernel && sweep::children().is_some() => {
                 self.polled.add(pid, sweep::start_time(pid).ok_or(Errno::ESRCH)?);
                 return Ok(());
