@@ -61,6 +61,7 @@ fn real_fault(kind: &Kind) -> (&'static str, &str) {
         Kind::Disk => ("boot/faults.sh", "runs from memory"),
         Kind::Network => ("boot/lease.sh", "no DHCP server answers"),
         Kind::DataDisks => ("boot/data.sh", "unable to mount /srv/late"),
+        Kind::Backup => ("backup/run.sh", "no backup of its volumes"),
         Kind::K3sFiles => ("boot/data.sh", "on the partition config is not used"),
         Kind::K3sBinary => ("boot/data.sh", "its SHA-256 is"),
         Kind::Crash | Kind::StoredFile | Kind::Smart | Kind::WarmDisk | Kind::LeakedSecret => {

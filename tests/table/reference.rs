@@ -36,7 +36,10 @@ const NODE_AGENT: Program = Program {
     name: "node-agent",
     path: env!("CARGO_BIN_EXE_node-agent"),
     source: "src/cluster-node/agent",
-    hidden: &[("alerts", "send", "Post stdin, and print the outcome as JSON. This action is for internal use")],
+    hidden: &[
+        ("alerts", "send", "Post stdin, and print the outcome as JSON. This action is for internal use"),
+        ("backup", "scheduled", "Make a backup if one is due. This action is for internal use"),
+    ],
 };
 
 /// The groups of the unit keys: the first key of each in [`KEYS`], and the title.

@@ -4,7 +4,7 @@
 # Unpacks the packages of all programs into $system, with their libraries. Images with and without k3s share them.
 fetch_programs() {
     local libraries packages=(busybox wireguard-tools e2fsprogs fdisk util-linux coreutils chrony dropbear-bin
-        openssh-sftp-server openssh-client pciutils pci.ids ethtool smartmontools ca-certificates zstd
+        openssh-sftp-server openssh-client pciutils pci.ids ethtool smartmontools ca-certificates zstd restic
         findutils conntrack ipset iptables mount bash curl nfs-common netbase open-iscsi cifs-utils xfsprogs cryptsetup-bin dmsetup
         # The build runs depmod. The other two packages have licences.
         kmod base-files gcc-14-base)
@@ -58,7 +58,7 @@ add_k3s_files() {
 lay_programs() {
     local root=$1 command
     local programs=(wg mke2fs e2fsck resize2fs sfdisk blkid cp chronyd chronyc dropbear sftp-server scp
-        lspci ethtool smartctl fstrim zstd)
+        lspci ethtool smartctl fstrim zstd restic)
     # The df of busybox would also list each bind mount, and the guard below each further disk.
     programs+=(df)
     # k3s bundles most of these tools, but prefers the host's. kubelet measures disk usage with `nice`, `du` and `find`.

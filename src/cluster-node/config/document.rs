@@ -333,7 +333,7 @@ impl<'de> Visitor<'de> for RawVisitor {
 }
 
 /// The top-level keys.
-pub(crate) const SECTIONS: [&str; 15] = [
+pub(crate) const SECTIONS: [&str; 16] = [
     "identity",
     "discovery",
     "networking",
@@ -349,4 +349,5 @@ pub(crate) const SECTIONS: [&str; 15] = [
     "alerts",
     "kernel_arguments",
     "upgrade",
+    "backup",
 ];

@@ -7,6 +7,7 @@
 mod advertise;
 pub mod alerts;
 pub mod auth_key;
+pub mod backup;
 mod capabilities;
 pub mod comments;
 pub mod disks;
@@ -92,6 +93,7 @@ impl NodeYaml {
         let mut config = Config::read(reader, &sections);
         alerts::read(reader, &sections, &mut config);
         upgrade::read(reader, &sections, &mut config);
+        let backup_warnings = backup::read(reader, &sections, &mut config);
         let network = network::Settings::read(reader, &sections.get("network"));
         if let Some(conflict) = config.roles.virtual_ip().and_then(|ip| virtual_ip::network_conflict(ip, &network)) {
             reader.report(&virtual_ip::field(&sections), conflict);
@@ -101,7 +103,7 @@ impl NodeYaml {
             true => Firewall::unreadable(),
             false => Firewall::read(reader, &sections.get("firewall")),
         };
-        let warnings = warnings::find(&reader::Field::root(root), &config, &login);
+        let warnings = warnings::find(&reader::Field::root(root), &config, &login, backup_warnings);
         NodeYaml {
             config,
             network,

@@ -11,10 +11,10 @@ use crate::{Invalid, Mistake, NodeYaml, inherited, tree};
 pub const MAX_FILE_BYTES: usize = 64 << 10;
 
 /// The keys that all machines can share, each with all that is below it.
-const SHARED_KEYS: [&str; 7] =
-    ["login", "firewall", "k3s", "roles.capabilities.k3s_binary", "virtual_ip", "alerts", "upgrade"];
+const SHARED_KEYS: [&str; 8] =
+    ["login", "firewall", "k3s", "roles.capabilities.k3s_binary", "virtual_ip", "alerts", "upgrade", "backup"];
 /// Those of them that are not copied into node.yaml, as the [`inherited`] ones are.
-const UNCOPIED_KEYS: [&str; 3] = ["login", "alerts", "upgrade"];
+const UNCOPIED_KEYS: [&str; 4] = ["login", "alerts", "upgrade", "backup"];
 
 /// A cluster.yaml on a machine.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
@@ -69,8 +69,12 @@ impl Layer {
                 let Some(value) = shared.pointer(&pointer(key)).filter(|value| !value.is_null()) else { continue };
                 // A key that older images refuse is stored below `roles.capabilities`, and must still override.
                 let stored = format!("roles.capabilities.{key}");
-                let has = |key: &str| file.pointer(&pointer(key)).is_some_and(|value| !value.is_null());
-                let path = if has(&stored) && !has(key) { stored.as_str() } else { key };
+                let own = |key: &str| file.pointer(&pointer(key)).filter(|value| !value.is_null());
+                let path = if own(&stored).is_some_and(Value::is_object) && own(key).is_none() {
+                    stored.as_str()
+                } else {
+                    key
+                };
                 fill(&mut file, &path.rsplit('.').fold(value.clone(), |inner, name| json!({name: inner})));
             }
             *sections = file.as_object().cloned().unwrap_or_default();

@@ -15,7 +15,7 @@ use crate::{Invalid, capabilities, comments, tree};
 /// The name of the key, at the top level and below `roles.capabilities`.
 pub(crate) const KEY: &str = "virtual_ip";
 /// The top-level keys that are stored below `roles.capabilities`.
-pub const MOVED_KEYS: &[&str] = &[KEY, "alerts", "upgrade"];
+pub const MOVED_KEYS: &[&str] = &[KEY, "alerts", "upgrade", "backup"];
 
 pub(crate) fn parse(text: &str) -> Result<Ipv4Addr, Invalid> {
     let cause = match text.parse() {

@@ -21,21 +21,21 @@ pub const IGNORED_KEYS: [(&str, &str); 6] = [
 /// The topics that the manual and the messages of 0.2.0 had as examples.
 const PUBLIC_TOPICS: [&str; 2] = ["://ntfy.sh/a-long-random-topic", "://ntfy.sh/TOPIC"];
 
-/// The warnings of a file, in the order of the lines.
-pub(super) fn find(root: &Field, config: &Config, login: &Login) -> Vec<Mistake> {
+/// The warnings of a file, with those that are `known` already, in the order of the lines.
+pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mistake>) -> Vec<Mistake> {
     let at = |key: &str| key.split('.').fold(root.clone(), |field, name| field.child(name));
     let mut reader = Reader::new(Vec::new());
     reader.fields(
         &at("roles.capabilities"),
-        &["k3s_binary", "ephemeral", "virtual_ip", "alerts", "upgrade", "inherited"],
+        &["k3s_binary", "ephemeral", "virtual_ip", "alerts", "upgrade", "backup", "inherited"],
     );
     let mut unknown = reader.finish();
     for warning in &mut unknown {
         warning.invalid.cause =
-            "ignored, because only k3s_binary, ephemeral, alerts, upgrade and virtual_ip have an effect here"
+            "ignored, because only k3s_binary, ephemeral, alerts, upgrade, backup and virtual_ip have an effect here"
                 .to_owned();
     }
-    let mut reader = Reader::new(unknown);
+    let mut reader = Reader::new([known, unknown].concat());
     for (setting, form) in [
         (capabilities::ephemeral(&at("roles")), "true or false"),
         (virtual_ip::stored(&at("roles")), "an address of a LAN, such as 192.168.1.50"),

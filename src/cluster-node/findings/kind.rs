@@ -85,6 +85,8 @@ kinds! {
     Ssh = "ssh",
     /// The disks of `disks:` in node.yaml.
     DataDisks = "data_disks",
+    /// Volumes have no backup, or the backups fail.
+    Backup = "backup",
     /// Pods have written files to memory.
     PodFiles = "pod_files",
     /// The files for k3s on the partition `config`.

@@ -3,7 +3,7 @@
 use crate::{disks, machine};
 use config::Config;
 use findings::{Finding, Findings, Kind};
-use node::state::{alert_urls, boots, stored};
+use node::state::{alert_urls, backup, boots, stored};
 use node::{Paths, clock, supervisor};
 use units::control::status::UnitStatus;
 
@@ -21,6 +21,7 @@ const SOURCES: &[Source] = &[
     machine::image,
     machine::channel,
     machine::repair_keys,
+    backup::findings,
     units,
     alerts,
     former_urls,

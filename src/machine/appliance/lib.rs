@@ -9,6 +9,7 @@
 pub mod action;
 #[cfg(feature = "applianced")]
 pub mod aliases;
+pub mod backup;
 #[cfg(feature = "applianced")]
 pub mod boot;
 pub mod channel;

@@ -192,6 +192,30 @@ pub(super) enum Command {
         #[arg(required_if_eq_any = [("action", "mute"), ("action", "unmute")])]
         id: Option<String>,
     },
+    /// Make a backup of this node, list its backups, or show their state.
+    ///
+    /// `backup.to` and `backup.password` turn nightly backups on. `now` makes one at once, and exits with 1 if a source
+    /// was not saved, or if the check of the repository has failed. `list` asks the repository, and `status` does not.
+    Backup {
+        /// What to do.
+        #[arg(default_value = "status")]
+        action: super::backup::Action,
+        /// As JSON, for `list` and `status`.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Restore a local volume from this node's backups.
+    ///
+    /// Takes the last backup that has the volume's files, and says of which kind it is. The present files are set aside.
+    /// No pod may use the volume meanwhile.
+    Restore {
+        /// The PersistentVolumeClaim of the volume.
+        #[arg(long, value_name = "NAMESPACE/CLAIM", value_parser = super::backup::claim)]
+        volume: String,
+        /// Take no backup after this date or time in UTC, such as 2026-03-01 or 2026-03-01T14:30.
+        #[arg(long, value_name = "DATE", value_parser = super::backup::time)]
+        at: Option<u64>,
+    },
     /// Print the mesh as metrics for Prometheus.
     ///
     /// Prints this node's health, its members and the tunnel to each peer in the text format, for the textfile

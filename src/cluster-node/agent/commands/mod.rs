@@ -2,6 +2,7 @@
 
 mod alerts;
 mod arguments;
+mod backup;
 pub(crate) mod config;
 mod expel;
 mod guest;
@@ -84,6 +85,8 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Nodes { watch: true, json } => nodes::watch(paths, json),
         Command::Nodes { watch: false, json } => nodes::show(paths, json),
         Command::Alerts { action, id } => alerts::command(paths, action, id.as_deref()),
+        Command::Backup { action, json } => backup::command(paths, action, json),
+        Command::Restore { volume, at } => backup::restore_volume(paths, &volume, at),
         Command::Metrics => metrics::print(paths, &config()?),
         Command::Support { file } => support::write(paths, file.as_deref()),
         Command::Kubeconfig { mesh } => k3s::kubeconfig(paths, mesh),

@@ -13,7 +13,7 @@ pub(crate) use api::{peer_members, probe_members};
 pub use command::restore;
 pub(crate) use converge::converge;
 pub use follower::Follower;
-pub use save::save;
 pub(crate) use save::save_stopped;
+pub use save::{is_saved, save, save_with_token};
 pub use state::gossip_tag;
 pub(crate) use state::{is_replaced, last_restore};

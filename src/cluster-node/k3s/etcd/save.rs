@@ -52,6 +52,30 @@ pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
     if is_stdout { Ok(()) } else { print_text(&format!("{}\n", file.unwrap_or(&saved).display())) }
 }
 
+/// Whether a backup of this node has a snapshot of etcd.
+pub fn is_saved(paths: &Paths) -> bool {
+    crate::address_change::has_etcd(paths) && super::state::server(paths, "").is_ok()
+}
+
+/// Writes a snapshot into `directory`, with the token and the version of k3s, which its restore needs.
+pub fn save_with_token(paths: &Paths, directory: &Path) -> Result<(), String> {
+    let (config, binary) = super::state::server(paths, "save a snapshot of etcd").map_err(|failure| failure.text)?;
+    let token = required_token(paths, &config).map_err(|failure| failure.text)?;
+
+    let saved = run_k3s(paths, &config, &binary)?;
+    let copied = write_new(&directory.join("etcd.db"), |to| {
+        let verified = File::open(&saved).and_then(|mut from| copy_verified(&mut from, to, &token));
+        verified.map_err(|error| reason(&error))?.map_err(|defect| defect.to_string())
+    });
+    drop(fs::remove_file(&saved));
+    copied?;
+
+    let version = subprocess::stdout_of(&binary, &["--version"]);
+    [("etcd.token", token.as_str()), ("k3s-version", &version)].into_iter().try_for_each(|(name, text)| {
+        write_new(&directory.join(name), |to| to.write_all(text.as_bytes()).map_err(|error| reason(&error)))
+    })
+}
+
 /// Saves a snapshot while k3s does not run: etcd's format is its database, followed by the SHA-256 of that. Returns
 /// whether there is a database.
 pub(crate) fn save_stopped(paths: &Paths, file: &Path) -> Result<bool, String> {

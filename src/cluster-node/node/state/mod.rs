@@ -2,6 +2,7 @@
 
 pub mod advertised_name;
 pub mod alert_urls;
+pub mod backup;
 pub mod boots;
 pub mod config_file;
 pub mod config_summary;

@@ -1,6 +1,6 @@
 //! The files of JSON that a node can run without. The identity, the keyring and the membership have their own rules.
 
-use super::{advertised_name, alert_urls, boots, local_node};
+use super::{advertised_name, alert_urls, backup, boots, local_node};
 use crate::Paths;
 use crate::files::json::{JsonFile, set_aside};
 use crate::machine::{shared_config, soak_state, upgrade_state};
@@ -75,6 +75,7 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         DISK_TAKEOVERS.finding(paths),
         advertised_name::FILE.finding(paths),
         alert_urls::FILE.finding(paths),
+        backup::FILE.finding(paths),
         boots::FILE.finding(paths),
         local_node::ADDRESS_FILE.finding(paths),
         set_aside(&paths.membership(), "the other members supply what was lost"),

@@ -9,9 +9,12 @@ use base::url::redacted;
 use config::{NodeYaml, Part, inherited, k3s_binary};
 
 /// The keys whose values are never shown. The options of k3s include passwords and tokens.
-const SECRET_KEYS: [&str; 14] = [
+const SECRET_KEYS: [&str; 20] = [
     "alerts.heartbeat",
     "alerts.url",
+    "backup.env",
+    "backup.password",
+    "backup.to",
     "cluster.auth_key",
     "discovery.encrypt_key",
     "k3s.agent",
@@ -22,6 +25,9 @@ const SECRET_KEYS: [&str; 14] = [
     "networking.wifi",
     "roles.capabilities.alerts.heartbeat",
     "roles.capabilities.alerts.url",
+    "roles.capabilities.backup.env",
+    "roles.capabilities.backup.password",
+    "roles.capabilities.backup.to",
     "roles.capabilities.upgrade.channel",
     "upgrade.channel",
 ];
@@ -150,7 +156,8 @@ pub(super) fn tried_keys(old: &[u8], new: &[u8]) -> Vec<String> {
 
 /// The owner writes some sections at the top level, and the node stores them below `roles.capabilities`.
 pub(super) fn as_written(key: &str) -> &str {
-    let is_moved = |inner: &&str| matches!(inner.split('.').next(), Some("alerts" | "upgrade" | "virtual_ip"));
+    let is_moved =
+        |inner: &&str| matches!(inner.split('.').next(), Some("alerts" | "backup" | "upgrade" | "virtual_ip"));
     key.strip_prefix("roles.capabilities.").filter(is_moved).unwrap_or(key)
 }
 

@@ -122,6 +122,11 @@ impl Redactor {
                     for key in ["url", "heartbeat"].into_iter().filter(|_| name == "alerts") {
                         value.get_mut(key).into_iter().for_each(|url| self.take(url));
                     }
+                    // A message may name the server of the backups, so only the password in `to` is learnt.
+                    if let Some(to) = value.get_mut("to").filter(|_| name == "backup") {
+                        self.strip(to);
+                        *to = REDACTED.into();
+                    }
                     // The query of a channel's URL may be a token.
                     if let Some(url) = value.as_str().filter(|_| name == "channel").map(str::to_owned) {
                         self.strip(value);

@@ -1,0 +1,71 @@
+//! The lock that keeps runs and restores apart, and the progress that its holder publishes.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, IsTerminal};
+use std::os::unix::fs::OpenOptionsExt;
+use std::time::{Duration, Instant};
+
+use log::info;
+
+use base::logging::reason;
+use base::render::size;
+use node::Paths;
+use node::files::{self, Location};
+use node::state::backup::{PROGRESS, Progress, lock_path};
+
+/// How often a terminal gets a line of progress.
+const SHOWN_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The lock of this node's backups.
+pub(crate) struct Lock {
+    paths: Paths,
+    file: File,
+}
+
+impl Lock {
+    /// Waits for the lock.
+    pub(crate) fn take(paths: &Paths) -> Result<Lock, String> {
+        let path = lock_path(paths);
+        let open = || {
+            files::create_parent(&path, Location::Run)?;
+            let file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(&path)?;
+            if file.try_lock().is_err() {
+                info!("waiting for the backup that is under way; 'node-agent backup status' shows it");
+                file.lock()?;
+            }
+            io::Result::Ok(file)
+        };
+        let file = open().map_err(|error| format!("{}: {}; run as root", path.display(), reason(&error)))?;
+
+        drop(fs::remove_file(PROGRESS.path(paths)));
+        Ok(Lock { paths: paths.clone(), file })
+    }
+
+    /// A copy for the stdin of restic. If this process is killed, the lock then lasts until restic has ended too.
+    pub(super) fn shared(&self) -> io::Result<File> {
+        self.file.try_clone()
+    }
+
+    /// Publishes the start of a step, and returns the function that publishes how many bytes it has done.
+    pub(super) fn step(&self, step: String, total_bytes: u64) -> impl FnMut(u64) + '_ {
+        let (mut progress, mut shown) = (Progress { step, done_bytes: 0, total_bytes }, Instant::now());
+        drop(PROGRESS.write(&self.paths, &progress));
+
+        move |done_bytes| {
+            progress.done_bytes = done_bytes;
+            drop(PROGRESS.write(&self.paths, &progress));
+            if shown.elapsed() >= SHOWN_INTERVAL && io::stderr().is_terminal() {
+                info!("{}", described(&progress));
+                shown = Instant::now();
+            }
+        }
+    }
+}
+
+/// A step as one line.
+pub(crate) fn described(Progress { step, done_bytes, total_bytes }: &Progress) -> String {
+    match total_bytes {
+        0 => step.clone(),
+        _ => format!("{step}: {} of {}", size::format(*done_bytes), size::format(*total_bytes)),
+    }
+}

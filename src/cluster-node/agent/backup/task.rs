@@ -1,0 +1,60 @@
+//! The task of `node-agent start` that starts `node-agent backup scheduled` when a backup is due. That command is a
+//! process of its own, so that the agent stays small.
+
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use log::warn;
+use tokio::task::spawn_blocking;
+
+use node::files::watch::FileWatch;
+use node::machine::appliance_status;
+use node::state::backup::{self, Settings};
+use node::state::config_file;
+use node::{Paths, clock};
+
+const INTERVAL: Duration = Duration::from_secs(60);
+/// After a boot, k3s gets this time before it is asked for a snapshot of etcd.
+const K3S_START_SECS: u64 = 10 * 60;
+
+/// Runs for ever. Without the settings it has no timer.
+pub(crate) async fn run(paths: Paths) {
+    let mut node_yaml = FileWatch::new(&[paths.node_yaml()]);
+    let mut command: Option<Child> = None;
+    loop {
+        if command.is_none() && config_file::load(&paths).is_ok_and(|config| config.backup() == Ok(None)) {
+            node_yaml.changed().await;
+            continue;
+        }
+        tokio::time::sleep(INTERVAL).await;
+
+        command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
+        if command.is_none() {
+            let paths = paths.clone();
+            command = spawn_blocking(move || start_if_due(&paths)).await.ok().flatten();
+        }
+    }
+}
+
+/// Whether a run is due by the schedule, or after a failure.
+pub(crate) fn is_due(paths: &Paths, settings: &Settings) -> bool {
+    let now = clock::now();
+    settings.state(paths).due(&settings.backup.schedule, now).is_some_and(|due| due <= now)
+}
+
+fn start_if_due(paths: &Paths) -> Option<Child> {
+    let settings = Settings::of(paths, &config_file::load(paths).ok()?).ok()??;
+    if !is_due(paths, &settings) || backup::is_running(paths) {
+        return None;
+    }
+    let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());
+    if is_on_trial || clock::since_boot() < K3S_START_SECS && k3s::etcd::is_saved(paths) {
+        return None;
+    }
+
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("node-agent").args(["backup", "scheduled", "--root"]).arg(paths.resolve("/".as_ref()));
+    let spawned = command.stdin(Stdio::null()).env_remove("NOTIFY_SOCKET").spawn();
+    spawned.inspect_err(|error| warn!("unable to start the backup: {error}; trying again")).ok()
+}

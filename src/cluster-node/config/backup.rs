@@ -1,0 +1,329 @@
+//! `backup:`. Like [`crate::virtual_ip`], it is stored below `roles.capabilities`, where older versions accept it.
+//!
+//! Those versions accept any value there, so a mistake in the stored form is only a warning. No mistake keeps a node from
+//! starting, but each stops the backups: a default in place of a mistyped retention would delete some.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+
+use crate::reader::{Field, Fields, Reader};
+use crate::{Config, Invalid, Mistake, disks, value};
+use base::text::number;
+use units::jobs::Schedule;
+
+/// The name of the section, at the top level and below `roles.capabilities`.
+pub const KEY: &str = "backup";
+const KEYS: [&str; 8] = ["to", "password", "env", "schedule", "disks", "keep_daily", "keep_weekly", "keep_monthly"];
+const DEFAULT_SCHEDULE: &str = "0 2 * * *";
+const MAX_KEPT: usize = 1000;
+/// The starts of the variables that would redirect restic, or that the run sets itself.
+const RESERVED_VARIABLES: [&str; 6] = ["RESTIC_PASSWORD", "RESTIC_REPOSITORY", "LD_", "PATH", "HOME", "TMPDIR"];
+
+/// The settings of backups. Most are secrets, so there is no `Debug`.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Backup {
+    /// Where the repositories of all nodes are.
+    pub to: Destination,
+    /// The password of the repositories.
+    pub password: String,
+    /// Further variables for restic.
+    pub env: BTreeMap<String, String>,
+    /// When a backup begins, in UTC.
+    pub schedule: Schedule,
+    /// The mount points of the further disks that are saved.
+    pub disks: Vec<String>,
+    /// Which backups stay.
+    pub retention: Retention,
+}
+
+/// For how many days, weeks and months the last backup stays. A period without a backup does not count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention {
+    /// `keep_daily`
+    pub days: usize,
+    /// `keep_weekly`
+    pub weeks: usize,
+    /// `keep_monthly`
+    pub months: usize,
+}
+
+/// `backup.to`, without a slash at its end.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Destination {
+    /// `s3:...` or `rest:...`, which may have a password.
+    Http(String),
+    /// A server of SFTP.
+    Sftp {
+        /// The whole setting.
+        location: String,
+        /// `USER@HOST`
+        login: String,
+        /// The port of SSH.
+        port: u16,
+    },
+    /// An absolute path.
+    Directory(String),
+}
+
+impl Destination {
+    /// The repository of a node, in restic's syntax. Each node has its own, so that nodes never compete for a lock.
+    pub fn repository(&self, node: &str) -> String {
+        let (Destination::Http(start) | Destination::Sftp { location: start, .. } | Destination::Directory(start)) =
+            self;
+        format!("{start}/{node}")
+    }
+
+    fn parse(text: &str) -> Result<Destination, Invalid> {
+        let text = text.trim().trim_end_matches('/');
+        let is_http = |url: &str| url.starts_with("http://") || url.starts_with("https://");
+        let invalid = |cause: &str, example: &str| Invalid::new(cause, format!("write one such as {example}"));
+
+        match text.split_once(':') {
+            _ if text.contains(char::is_control) => Err("it has a control character".into()),
+            _ if text.starts_with('/') && !text.split('/').any(|part| part == "..") => {
+                Ok(Destination::Directory(text.to_owned()))
+            }
+            Some(("rest", url)) if is_http(url) && !url.contains(['?', '#', ' ']) => {
+                base::url::Url::parse(url)?;
+                Ok(Destination::Http(text.to_owned()))
+            }
+            Some(("rest", _)) => Err(invalid("not the URL of a REST server", "rest:https://HOST:8000")),
+            Some(("s3", url)) if url.rsplit("//").next().is_some_and(|rest| rest.contains('/')) => {
+                Ok(Destination::Http(text.to_owned()))
+            }
+            Some(("s3", _)) => Err(invalid("it lacks the server or the bucket", "s3:https://HOST/BUCKET")),
+            Some(("sftp", rest)) => Destination::sftp(text, rest).ok_or_else(|| {
+                invalid("not an address for SFTP", "sftp:USER@HOST:/PATH or sftp://USER@HOST:PORT//PATH")
+            }),
+            _ => {
+                Err(Invalid::new("not a place for backups", "begin it with s3:, rest: or sftp:, or write a whole path"))
+            }
+        }
+    }
+
+    /// The login becomes a word of a command, so it may have only the characters of names.
+    fn sftp(location: &str, rest: &str) -> Option<Destination> {
+        let (login, port) = match rest.strip_prefix("//") {
+            Some(url) => {
+                let (server, _) = url.split_once('/')?;
+                server.split_once(':').unwrap_or((server, "22"))
+            }
+            None => (rest.split_once(':').filter(|(_, path)| !path.is_empty())?.0, "22"),
+        };
+        let is_name = |name: &str| {
+            name.starts_with(|first: char| first != '-')
+                && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter))
+        };
+
+        login.split_once('@').filter(|(user, host)| is_name(user) && is_name(host))?;
+        let port = number(port).filter(|port| *port > 0)?;
+        Some(Destination::Sftp { location: location.to_owned(), login: login.to_owned(), port })
+    }
+}
+
+impl Config {
+    /// The settings of backups; `None` without `backup.to`.
+    ///
+    /// # Errors
+    /// The mistakes of the section. They have no line.
+    pub fn backup(&self) -> Result<Option<Backup>, Vec<Mistake>> {
+        let stored = self.roles.capabilities.as_ref().and_then(|all| all.get(KEY)?.as_object());
+        let Some(section) = stored.filter(|section| is_set(section, "to")) else { return Ok(None) };
+
+        let (backup, mut mistakes) = parse(section);
+        if !is_set(section, "password") {
+            mistakes.push(("password", Invalid::new("missing", "make one with 'head -c 24 /dev/urandom | base64'")));
+        }
+        let mistakes = mistakes.into_iter().map(|(key, invalid)| Mistake::new(None, &format!("{KEY}.{key}"), invalid));
+        Some(Vec::from_iter(mistakes)).filter(|all| !all.is_empty()).map_or(Ok(backup), Err)
+    }
+}
+
+fn is_set(section: &Map<String, Value>, key: &str) -> bool {
+    section.get(key).is_some_and(|value| !value.is_null() && value != "")
+}
+
+/// A section, with the mistakes of the keys that it has.
+struct Parser<'a> {
+    section: &'a Map<String, Value>,
+    mistakes: Vec<(&'static str, Invalid)>,
+}
+
+impl Parser<'_> {
+    fn value<T>(&mut self, key: &'static str, parse: impl FnOnce(&Value) -> Result<T, Invalid>) -> Option<T> {
+        let value = self.section.get(key).filter(|_| is_set(self.section, key))?;
+        parse(value).map_err(|invalid| self.mistakes.push((key, invalid))).ok()
+    }
+
+    fn count(&mut self, key: &'static str, default: usize) -> usize {
+        let parse = |value: &Value| {
+            let count = number(text(value)?).filter(|count| *count <= MAX_KEPT);
+            count.ok_or_else(|| format!("not a whole number from 0 to {MAX_KEPT}").into())
+        };
+        self.value(key, parse).unwrap_or(default)
+    }
+}
+
+fn parse(section: &Map<String, Value>) -> (Option<Backup>, Vec<(&'static str, Invalid)>) {
+    let mut parser = Parser { section, mistakes: Vec::new() };
+    let to = parser.value("to", |value| Destination::parse(text(value)?));
+    let password = parser.value("password", |value| text(value).map(str::to_owned));
+    let env = parser.value("env", variables).unwrap_or_default();
+    let schedule = parser.value("schedule", |value| schedule(text(value)?)).or_else(|| schedule(DEFAULT_SCHEDULE).ok());
+    let disks = parser.value("disks", mount_points).unwrap_or_default();
+    let retention = Retention {
+        days: parser.count("keep_daily", 7),
+        weeks: parser.count("keep_weekly", 4),
+        months: parser.count("keep_monthly", 6),
+    };
+
+    let required = to.zip(password).zip(schedule);
+    let backup = required.map(|((to, password), schedule)| Backup { to, password, env, schedule, disks, retention });
+    (backup, parser.mistakes)
+}
+
+fn text(value: &Value) -> Result<&str, Invalid> {
+    let text = value.as_str().filter(|text| !text.contains('\0'));
+    text.ok_or_else(|| Invalid::new("not a text", "write one value, without brackets"))
+}
+
+fn schedule(text: &str) -> Result<Schedule, Invalid> {
+    Schedule::parse(text).map_err(|(cause, _)| {
+        Invalid::new(cause, format!("write \"MINUTE HOUR DAY MONTH WEEKDAY\" in UTC, such as \"{DEFAULT_SCHEDULE}\""))
+    })
+}
+
+fn variables(value: &Value) -> Result<BTreeMap<String, String>, Invalid> {
+    let malformed = || Invalid::new("not variables with values", "write a line 'NAME: VALUE' for each");
+    let variable = |(name, value): (&String, &Value)| {
+        if name.is_empty() || !name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
+            return Err(malformed());
+        }
+        match RESERVED_VARIABLES.iter().find(|start| name.starts_with(**start)) {
+            Some(start) => Err(Invalid::new(format!("the backup sets {start}* itself"), "remove that variable")),
+            None => Ok((name.clone(), text(value).map_err(|_| malformed())?.to_owned())),
+        }
+    };
+    value.as_object().ok_or_else(malformed)?.iter().map(variable).collect()
+}
+
+fn mount_points(value: &Value) -> Result<Vec<String>, Invalid> {
+    match value {
+        Value::Array(items) => items.iter().map(|item| disks::mount_point(text(item)?)).collect(),
+        one => value::parts(text(one)?).iter().map(|part| disks::mount_point(part)).collect(),
+    }
+}
+
+/// A value in which each scalar is its text, so that a password such as `007` stays as it is written.
+fn as_text(field: &Field) -> Value {
+    match (field.scalar(), field.to_value()) {
+        (Some(text), _) => text.into(),
+        (None, Some(Value::Array(_))) => field.items().iter().map(as_text).collect(),
+        (None, Some(_)) => field.entries().iter().map(|it| (it.key.clone(), as_text(&field.child(&it.key)))).collect(),
+        (None, None) => Value::Null,
+    }
+}
+
+/// Checks one form of the section, and returns its values.
+fn read_form(reader: &mut Reader, form: &Field) -> Map<String, Value> {
+    let keys = reader.fields(form, &KEYS);
+    let written = KEYS.into_iter().map(|key| (key.to_owned(), as_text(&keys.get(key))));
+    let values: Map<String, Value> = written.filter(|(_, value)| !value.is_null()).collect();
+
+    for (key, invalid) in parse(&values).1 {
+        reader.report(&keys.get(key), invalid);
+    }
+    values
+}
+
+/// Reads the section, and returns the warnings about its stored form. Each key at the top level takes precedence.
+pub(crate) fn read(reader: &mut Reader, sections: &Fields, config: &mut Config) -> Vec<Mistake> {
+    let mut lenient = Reader::new(Vec::new());
+    let mut values = read_form(&mut lenient, &sections.get("roles").child("capabilities").child(KEY));
+    values.extend(read_form(reader, &sections.get(KEY)));
+
+    if !values.is_empty() {
+        config.roles.set_capability(KEY, values.into());
+    }
+    lenient.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Backup, Destination};
+    use crate::shared_config::Layer;
+    use crate::virtual_ip::stored_form;
+    use crate::{NodeYaml, joined, tree};
+
+    const KEY: &str = "cluster: {auth_key: a2tra2tra2tra2tra2tra2tra2tra2tra2tra2tra2s=}\n";
+
+    fn settings(content: &[u8]) -> Backup {
+        NodeYaml::parse(content).config.backup().map_err(|all| joined(&all)).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_secret_stays_as_it_is_written_in_each_form() {
+        for secret in ["007", "1.10", "0x1F", "no", "True", "1e3", "12", "'a: #b'", "' ä '"] {
+            let written = format!("backup: {{to: /mnt/a, password: {secret}, env: {{A: {secret}}}, keep_daily: 3}}\n");
+            let rewritten = NodeYaml::parse(written.as_bytes()).config.text().unwrap();
+
+            for stored in [&stored_form(written.as_bytes()).unwrap()[..], rewritten.as_bytes()] {
+                let Backup { password, env, retention, .. } = settings(stored);
+                assert_eq!([password.as_str(), env["A"].as_str()], [secret.trim_matches('\''); 2]);
+                assert!(retention.days == 3 && tree::parse(stored).unwrap().get("backup").is_none());
+            }
+        }
+    }
+
+    #[test]
+    fn a_mistake_shows_no_secret_and_stops_only_the_backups() {
+        for line in [
+            "to: secret",
+            "to: rest:secret",
+            "to: s3:https://secret",
+            "to: 'sftp:-oSecret@host:/a'",
+            "to: 'sftp:secret a@host:/a'",
+            "password: [secret]",
+            "env: A=secret",
+            "env: {A=secret}",
+            "env: {RESTIC_PASSWORD: secret}",
+            "schedule: nightly",
+            "disks: [/etc]",
+            "keep_monthly: 2y",
+        ] {
+            let stored = "roles: {capabilities: {backup: {to: /mnt/a, password: a}}}";
+            let file = NodeYaml::parse(format!("{KEY}backup:\n  {line}\n{stored}").as_bytes());
+            let text = joined(&file.mistakes);
+
+            assert!(text.starts_with("line 3: backup.") && !text.contains("ecret"), "{line}: {text}");
+            assert!(file.is_bootable() && file.config.backup().is_err(), "{line}");
+        }
+        assert!(NodeYaml::parse(b"backup: {to: /mnt/a}").config.backup().is_err());
+    }
+
+    #[test]
+    fn a_former_free_value_is_only_a_warning_and_yields_to_cluster_yaml() {
+        for former in ["true", "nas", "[a]", "{enabled: true}", "{schedule: nightly}"] {
+            let own = format!("{KEY}roles: {{capabilities: {{backup: {former}}}}}\n");
+            let file = NodeYaml::parse(own.as_bytes());
+            assert!(file.mistakes.is_empty() && file.warnings.len() == 1, "{former}");
+            assert!(file.config.backup() == Ok(None));
+
+            let merged = Layer::new("backup: {to: /mnt/a, password: b}").below(own.as_bytes()).unwrap();
+            assert!(NodeYaml::parse(&merged).config.backup() != Ok(None), "{former}");
+        }
+    }
+
+    #[test]
+    fn each_node_has_its_own_repository() {
+        for (to, repository) in [
+            ("s3:https://a/bucket/", "s3:https://a/bucket/n1"),
+            ("rest:http://u:p@a:8000", "rest:http://u:p@a:8000/n1"),
+            ("sftp:u@a:backups", "sftp:u@a:backups/n1"),
+            ("sftp://u@a:23//b", "sftp://u@a:23//b/n1"),
+        ] {
+            assert_eq!(Destination::parse(to).unwrap().repository("n1"), repository);
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The settings, the state and the lock of this node's backups, and the directories of its volumes.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::{config_file, local_node};
+use crate::files::{self, json::JsonFile};
+use crate::machine::shared_config;
+use crate::{Paths, clock};
+use appliance::backup::state::{self, State};
+use appliance::backup::volume;
+use base::url::redacted;
+use config::backup::Backup;
+use config::disks::LOCAL_PATH_DIRECTORY;
+use config::{Config, NodeYaml, joined};
+use findings::{Finding, Kind};
+
+/// The results of the runs.
+pub const FILE: JsonFile<State> =
+    JsonFile::new(|paths| paths.state("backup.json"), "the age of the last backup is unknown").secret();
+/// What the present run does. It counts only while [`is_running`].
+pub const PROGRESS: JsonFile<Progress> = JsonFile::volatile(|paths| paths.runtime("backup-progress.json"));
+
+/// A step of a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Progress {
+    /// What it does.
+    pub step: String,
+    /// The bytes that it has read.
+    pub done_bytes: u64,
+    /// The bytes that it has to read; 0 if that is unknown.
+    pub total_bytes: u64,
+}
+
+/// The settings, with the repository of this node. It has no `Debug`, because of their secrets.
+pub struct Settings {
+    /// `backup:`
+    pub backup: Backup,
+    /// The name of this node.
+    pub node: String,
+}
+
+impl Settings {
+    /// The settings; `None` if backups are off. The error is the cause for which they cannot be used.
+    pub fn of(paths: &Paths, config: &Config) -> Result<Option<Settings>, String> {
+        let Some(backup) = config.backup().map_err(|mistakes| joined(&mistakes))? else { return Ok(None) };
+        if is_of_former_cluster(paths, &backup) {
+            let remedy = "set this cluster's with 'node-agent config edit --all'";
+            return Err(format!("backup.to is that of this machine's former cluster; {remedy}"));
+        }
+        Ok(Some(Settings { backup, node: local_node::name(config).map_err(|failure| failure.text)? }))
+    }
+
+    /// The repository as it may be shown.
+    pub fn shown_repository(&self) -> String {
+        let repository = self.backup.to.repository(&self.node);
+        if repository.contains("://") && !repository.starts_with("sftp:") { redacted(&repository) } else { repository }
+    }
+
+    /// The stored state of this repository.
+    pub fn state(&self, paths: &Paths) -> State {
+        FILE.intact(paths).unwrap_or_default().of(&self.shown_repository())
+    }
+}
+
+/// A machine that has moved keeps its cluster.yaml, and must not send the new owner's files to the former one.
+fn is_of_former_cluster(paths: &Paths, backup: &Backup) -> bool {
+    let history = shared_config::history(paths);
+    let shared = history.layer().and_then(|layer| NodeYaml::parse(layer.file.as_bytes()).config.backup().ok()?);
+    shared.is_some_and(|shared| shared.to == backup.to)
+        && shared_config::cluster(paths).is_ok_and(|cluster| history.has_moved(&cluster))
+}
+
+/// The home of restic, with its key for SSH and its temporary files. `/tmp` is in memory, so it is on the disk.
+pub fn directory(paths: &Paths) -> PathBuf {
+    paths.state("backup")
+}
+
+/// The file that a run or a restore locks with flock(2).
+pub fn lock_path(paths: &Paths) -> PathBuf {
+    paths.runtime("backup.lock")
+}
+
+/// Whether a run or a restore is under way.
+pub fn is_running(paths: &Paths) -> bool {
+    File::open(lock_path(paths)).is_ok_and(|lock| lock.try_lock_shared().is_err())
+}
+
+/// The directory in which k3s creates local volumes.
+pub fn volume_directory(config: &Config) -> &str {
+    let configured = config.k3s.server.get("default-local-storage-path").and_then(|value| value.as_str());
+    configured.filter(|path| path.starts_with('/')).unwrap_or(LOCAL_PATH_DIRECTORY)
+}
+
+/// The directories of the volumes, in order. Hidden ones are those of restores.
+pub fn volumes(paths: &Paths, config: &Config) -> Vec<PathBuf> {
+    let directories = [volume_directory(config), LOCAL_PATH_DIRECTORY].map(|it| paths.resolve(Path::new(it)));
+    let is_volume = |entry: &std::fs::DirEntry| {
+        let name = entry.file_name();
+        !name.as_encoded_bytes().starts_with(b".") && name != "lost+found" && entry.path().is_dir()
+    };
+
+    let mut all = Vec::from_iter(directories.iter().flat_map(files::entries).filter(is_volume).map(|it| it.path()));
+    all.sort();
+    all.dedup();
+    all
+}
+
+/// The findings about backups.
+pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    let Some(config) = config else { return Vec::new() };
+    match Settings::of(paths, config) {
+        Ok(Some(settings)) => {
+            // A run may begin or end between the two looks at its lock.
+            let (was_running, state) = (is_running(paths), settings.state(paths));
+            state.findings(&settings.backup.schedule, clock::now(), was_running || is_running(paths))
+        }
+        Ok(None) => {
+            let names = Vec::from_iter(volumes(paths, config).iter().map(|it| volume::name(&it.to_string_lossy())));
+            Vec::from_iter(state::unsaved(&names, volume_directory(config), config_file::platform(paths)))
+        }
+        Err(cause) => vec![Finding::warning(Kind::Backup, format!("no backup is made: {cause}")).with_key("settings")],
+    }
+}

@@ -1,0 +1,239 @@
+//! What a node remembers of its backups, when the next one is due, and the findings.
+
+use serde::{Deserialize, Serialize};
+
+use super::date::{self, DAY_SECS};
+use base::duration::format_secs;
+use config::Platform;
+use findings::{Finding, Kind};
+use units::jobs::Schedule;
+
+/// The delay after the first failure. It doubles with each further one, up to eight hours.
+const RETRY_SECS: u64 = 15 * 60;
+const MAX_DOUBLINGS: u32 = 5;
+/// A backup is old after two days, or a day after the next one was due if that is later.
+const MAX_AGE_SECS: u64 = 2 * DAY_SECS;
+/// Half a day short of a week, so that the length of a run does not move the check to the next night.
+const CHECK_INTERVAL_SECS: u64 = 13 * DAY_SECS / 2;
+/// Each check reads back one of this many parts of the data.
+pub const CHECKED_PARTS: u32 = 12;
+/// The number of sources that a finding names.
+const MAX_NAMES: usize = 5;
+
+/// The content of `backup.json`. Times are in seconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct State {
+    /// The repository to which the rest applies, without its password.
+    pub repository: String,
+    /// When the last run began.
+    pub began: Option<u64>,
+    /// Whether that run has not ended yet, or was killed.
+    pub is_unfinished: bool,
+    /// The number of runs since the last success.
+    pub attempts: u32,
+    /// Why the last run that has ended has failed.
+    pub failure: Option<String>,
+    /// When the last run ended that saved every source.
+    pub succeeded: Option<u64>,
+    /// The sources that changed while that run read them.
+    pub live: Vec<String>,
+    /// When a repository that had backups was found missing, and was created again.
+    pub lost: Option<u64>,
+    /// When the last check passed.
+    pub checked: Option<u64>,
+    /// The number of checks that have passed.
+    pub checks: u32,
+    /// Why the last check or prune has failed.
+    pub check_failure: Option<String>,
+    /// Whether snapshots were forgotten since the last prune.
+    pub has_garbage: bool,
+}
+
+impl State {
+    /// This state if it is that of `repository`, otherwise an empty one.
+    #[must_use]
+    pub fn of(self, repository: &str) -> State {
+        if self.repository == repository {
+            self
+        } else {
+            State { repository: repository.to_owned(), ..State::default() }
+        }
+    }
+
+    /// When the next run is due; `None` if the schedule has no further time.
+    pub fn due(&self, schedule: &Schedule, now: u64) -> Option<u64> {
+        // A run that lies in the future was made under a wrong clock, and must not hold up the next ones.
+        let Some(began) = self.began.filter(|began| *began <= now) else { return Some(now) };
+        let retry = self.attempts.checked_sub(1).map(|doublings| began + (RETRY_SECS << doublings.min(MAX_DOUBLINGS)));
+        next(schedule, began).into_iter().chain(retry).min()
+    }
+
+    /// Records the start of a run.
+    pub fn begin(&mut self, now: u64) {
+        if self.is_unfinished {
+            self.failure = Some(INTERRUPTION.to_owned());
+        }
+        (self.began, self.is_unfinished, self.attempts) = (Some(now), true, self.attempts.saturating_add(1));
+    }
+
+    /// Records the end of a run, with its live sources or the cause of its failure.
+    pub fn end(&mut self, now: u64, result: Result<Vec<String>, String>) {
+        self.is_unfinished = false;
+        match result {
+            Ok(live) => (self.succeeded, self.live, self.attempts, self.failure) = (Some(now), live, 0, None),
+            Err(cause) => self.failure = Some(cause),
+        }
+    }
+
+    /// The part of the data to read back, from 1; `None` if no check is due. A check that has failed is repeated.
+    pub fn part_to_check(&self, now: u64) -> Option<u32> {
+        let is_recent = self.checked.is_some_and(|checked| (checked..checked + CHECK_INTERVAL_SECS).contains(&now));
+        (!is_recent || self.check_failure.is_some()).then_some(self.checks % CHECKED_PARTS + 1)
+    }
+
+    /// Records the result of a check.
+    pub fn end_check(&mut self, now: u64, result: Result<(), String>) {
+        if result.is_ok() {
+            (self.checked, self.checks) = (Some(now), self.checks.wrapping_add(1));
+        }
+        self.check_failure = result.err();
+    }
+
+    /// The findings of a node that has the settings. None is an error: the node does its job without backups.
+    pub fn findings(&self, schedule: &Schedule, now: u64, is_running: bool) -> Vec<Finding> {
+        let warning = |key: &str, text: String, remedy: &str| {
+            Finding::warning(Kind::Backup, text).with_key(key).with_remedy(remedy)
+        };
+        let mut all = Vec::new();
+
+        let interruption = (self.is_unfinished && !is_running).then_some(INTERRUPTION);
+        if let Some(cause) = interruption.or(self.failure.as_deref()) {
+            let remedy = "it is repeated by itself, or at once by 'node-agent backup now'";
+            all.push(warning("run", format!("the last backup has failed: {cause}"), remedy));
+        }
+
+        let deadline = |last: u64| next(schedule, last).map_or(0, |due| due + DAY_SECS).max(last + MAX_AGE_SECS);
+        if let Some(last) = self.succeeded.filter(|last| now > deadline(*last)) {
+            let text = format!("the last successful backup is {} old", format_secs(now - last));
+            all.push(warning("age", text, "see 'node-agent backup status'"));
+        }
+
+        if let Some(cause) = &self.check_failure {
+            let remedy = "run 'restic check' on the repository, which says how to repair it";
+            all.push(warning("check", format!("the check of the backups has failed: {cause}"), remedy));
+        }
+
+        if let Some(lost) = self.lost.filter(|lost| now < lost + 7 * DAY_SECS) {
+            let message = format!(
+                "the repository with the earlier backups was gone at {} UTC, and a new one was made; check its server",
+                date::format(lost)
+            );
+            all.push(Finding::event(Kind::Backup, format!("lost-{lost}"), message));
+        }
+
+        if !self.live.is_empty() {
+            let message = format!(
+                "files in {} changed during the backup, so a database there may be saved corrupt; \
+                 have each database write a dump into a volume",
+                listed(&self.live)
+            );
+            all.push(Finding::event(Kind::Backup, "live", message));
+        }
+        all
+    }
+}
+
+const INTERRUPTION: &str = "it was interrupted";
+
+fn next(schedule: &Schedule, after: u64) -> Option<u64> {
+    schedule.next(i64::try_from(after).ok()?, &|_| 0)?.try_into().ok()
+}
+
+fn listed(names: &[String]) -> String {
+    match names.split_at_checked(MAX_NAMES) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
+/// The finding of a node without the settings, given the names of its volumes in `directory`. It is posted only once,
+/// because the owner may save them in another way.
+pub fn unsaved(volumes: &[String], directory: &str, platform: Platform) -> Option<Finding> {
+    let text = format!("this node makes no backup of its volumes ({})", listed(volumes));
+    let remedy = match platform {
+        Platform::Machine => "set backup.to and backup.password in cluster.yaml or node.yaml".to_owned(),
+        Platform::Container => format!("have the host save {directory}, /etc/cluster-os and /var/lib/cluster-os"),
+    };
+    (!volumes.is_empty()).then(|| Finding::event(Kind::Backup, "none", text).with_remedy(remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DAY_SECS, Schedule, State};
+
+    const NIGHT: u64 = 100 * DAY_SECS + 2 * 3600;
+
+    fn nightly() -> Schedule {
+        Schedule::parse("0 2 * * *").unwrap()
+    }
+
+    fn succeeded() -> State {
+        let mut state = State::default();
+        state.begin(NIGHT);
+        state.end(NIGHT + 60, Ok(Vec::new()));
+        state
+    }
+
+    fn keys(state: &State, schedule: &Schedule, now: u64, is_running: bool) -> Vec<String> {
+        state.findings(schedule, now, is_running).into_iter().map(|finding| finding.key).collect()
+    }
+
+    #[test]
+    fn a_run_is_due_at_once_then_by_the_schedule_and_sooner_after_a_failure() {
+        assert_eq!(State::default().due(&nightly(), 5), Some(5));
+        assert_eq!(succeeded().due(&nightly(), NIGHT + 9 * DAY_SECS), Some(NIGHT + DAY_SECS));
+        assert_eq!(succeeded().due(&nightly(), 5), Some(5));
+
+        let mut state = succeeded();
+        let delays = [(); 7].map(|()| {
+            state.begin(NIGHT);
+            (state.due(&nightly(), NIGHT).unwrap() - NIGHT) / 60
+        });
+        assert_eq!(delays, [15, 30, 60, 120, 240, 480, 480]);
+    }
+
+    #[test]
+    fn a_killed_run_is_a_finding_until_one_succeeds() {
+        let mut state = succeeded();
+        state.begin(NIGHT);
+        assert!(keys(&state, &nightly(), NIGHT, true).is_empty());
+        assert_eq!(keys(&state, &nightly(), NIGHT, false), ["run"]);
+
+        state.begin(NIGHT);
+        assert_eq!(keys(&state, &nightly(), NIGHT, true), ["run"]);
+        state.end(NIGHT, Ok(Vec::new()));
+        assert!(keys(&state, &nightly(), NIGHT, false).is_empty());
+    }
+
+    #[test]
+    fn a_backup_is_old_after_two_days_unless_the_schedule_is_slower() {
+        assert!(keys(&succeeded(), &nightly(), NIGHT + 2 * DAY_SECS, false).is_empty());
+        assert_eq!(keys(&succeeded(), &nightly(), NIGHT + 3 * DAY_SECS, false), ["age"]);
+
+        let monthly = Schedule::parse("0 2 1 * *").unwrap();
+        assert!(keys(&succeeded(), &monthly, NIGHT + 15 * DAY_SECS, false).is_empty());
+        assert_eq!(keys(&succeeded(), &monthly, NIGHT + 25 * DAY_SECS, false), ["age"]);
+    }
+
+    #[test]
+    fn each_week_checks_the_next_part_and_a_failure_the_same() {
+        let mut state = succeeded();
+        state.end_check(NIGHT, Ok(()));
+        assert_eq!([6, 7].map(|days| state.part_to_check(NIGHT + days * DAY_SECS)), [None, Some(2)]);
+
+        state.end_check(NIGHT, Err("damaged".to_owned()));
+        assert_eq!(state.part_to_check(NIGHT), Some(2));
+        assert_eq!(keys(&state, &nightly(), NIGHT, false), ["check"]);
+    }
+}
