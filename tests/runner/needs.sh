@@ -32,6 +32,7 @@ declare -A packages=(
     [iperf3]=iperf3:iperf3
     [serf]=serf:serf
     [shellcheck]=shellcheck:shellcheck
+    [sqlite]=sqlite3:sqlite3
     [supervisord]=supervisord:supervisor
     [valgrind]=valgrind:valgrind
     [history]=''

@@ -43,6 +43,7 @@ const BEFORE_PID_1: &[&str] = &[
     "src/machine/applianced/drivers.rs",
     "src/machine/applianced/storage/",
     "src/cluster-node/node/machine/appliance_status.rs",
+    "src/cluster-node/node/machine/data_mapping.rs",
     "src/cluster-node/node/files/mod.rs",
     "src/cluster-node/node/supervisor.rs",
     "src/cluster-node/k3s/binary/",

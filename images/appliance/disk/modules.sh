@@ -40,9 +40,11 @@ add_modules() {
     # A Raspberry Pi 4 needs the regulators for its SD card, and the reset driver for USB. Its other drivers are above.
     wanted+='|drivers/(regulator/(fixed|gpio-regulator)|reset/reset-raspberrypi|cpufreq/(cpufreq-dt|raspberrypi-cpufreq))\.'
     wanted+='|drivers/(thermal/broadcom/|usb/dwc2/|usb/phy/phy-generic)'
+    # A backup reads a snapshot of the data partition.
+    wanted+='|drivers/md/dm-(mod|snapshot)\.'
     if [ -n "$k3s" ]; then
         # Volumes need these, and the ciphers of SMB and LUKS, which no module names as dependencies.
-        wanted+='|fs/(nfs/nfs(v3|v4)?\.|xfs/|cifs/|smb/client/|btrfs/|ceph/)|drivers/md/dm-(mod|crypt)\.'
+        wanted+='|fs/(nfs/nfs(v3|v4)?\.|xfs/|cifs/|smb/client/|btrfs/|ceph/)|drivers/md/dm-crypt\.'
         wanted+='|crypto/(aesni-intel|algif_skcipher|ccm|cmac|ctr|drbg|ecb|gcm|ghash-generic|jitterentropy_rng|seqiv|sha512_generic|xts)\.'
         # kube-proxy with IPVS and the node-local DNS cache need a dummy interface; other network plugins the other two.
         wanted+='|drivers/net/(dummy|geneve|ipvlan/ipvlan)\.'

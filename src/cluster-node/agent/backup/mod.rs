@@ -1,5 +1,6 @@
 //! Performs backups and restores with restic. [`appliance::backup`] makes the decisions.
 
+pub(crate) mod frozen;
 mod lock;
 pub(crate) mod restic;
 pub(crate) mod restore;

@@ -1,21 +1,23 @@
 //! One run: saves each source, forgets old snapshots, and once a week checks and prunes.
 
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use log::{info, warn};
 
+use super::frozen::{self, Obstacle};
 use super::lock::Lock;
 use super::restic::Restic;
 use super::sources::{self, Source};
-use appliance::backup::copy::{Kind, Snapshot};
-use appliance::backup::state::State;
+use appliance::backup::copy::{Contents, Kind, Snapshot};
+use appliance::backup::state::{Live, LiveCause, State};
 use appliance::backup::{retention, volume};
 use base::logging::reason;
 use base::render::size;
-use config::Config;
+use config::{Config, Platform};
 use node::state::backup::{self, FILE, Settings};
-use node::state::local_node;
+use node::state::{config_file, local_node};
 use node::{Paths, clock};
 
 const KEEP_ADVICE: &str = "keep backup.to, backup.password and backup.env outside of this house, such as in a password \
@@ -93,8 +95,8 @@ impl<'a> Run<'a> {
         Ok(Run { paths, config, settings, lock, restic, node_id })
     }
 
-    /// Returns the names of the live sources, and the causes of failures. One source's failure does not stop the others.
-    fn save_all(&self) -> Result<(Vec<String>, Vec<String>), String> {
+    /// Returns the live sources, and the causes of failures. One source's failure does not stop the others.
+    fn save_all(&self) -> Result<(Vec<Live>, Vec<String>), String> {
         let earlier = self.restic.snapshots()?;
         let volumes = self.paths.resolve(Path::new(backup::volume_directory(self.config)));
         let mut live = Vec::new();
@@ -106,7 +108,7 @@ impl<'a> Run<'a> {
             source.clear();
 
             match saved {
-                Ok(kind) => live.extend((kind == Kind::Live).then_some(name)),
+                Ok(cause) => live.extend(cause.map(|cause| Live { name, cause })),
                 Err(cause) => {
                     failures.push(format!("{name} is not saved: {cause}"));
                     // Each further source would wait a quarter of an hour for a server that has gone.
@@ -120,34 +122,64 @@ impl<'a> Run<'a> {
         Ok((live, failures))
     }
 
-    fn save(&self, source: &Source, name: &str, earlier: &[Snapshot]) -> Result<Kind, String> {
+    /// Saves one source. Returns the cause if the copy is live.
+    ///
+    /// A first upload may take days, and no snapshot lasts that long. So a source without a complete copy is first read
+    /// directly. If it has changed meanwhile, it is read again from a snapshot, with little left to upload.
+    fn save(&self, source: &Source, name: &str, earlier: &[Snapshot]) -> Result<Option<LiveCause>, String> {
         let path = source.path.to_str().ok_or("its path is not UTF-8")?;
-        let parents =
-            || earlier.iter().filter(|it| it.path == path && it.node_id == self.node_id && !source.is_staged());
+        let is_parent = |it: &&Snapshot| it.path == path && it.node_id == self.node_id && !source.is_staged();
+        let last = earlier.iter().rfind(is_parent);
+        let complete = earlier.iter().filter(is_parent).rfind(|it| it.kind == Kind::Complete);
 
         let before = source.contents();
-        // A write through mmap changes a timestamp only if its page is clean.
-        let synced = File::open(path).and_then(|directory| Ok(nix::unistd::syncfs(&directory)?));
-        let copy = |parent| {
+        let copy = |parent, before: &Contents| {
             let mut progress = self.lock.step(format!("saving {name}"), before.bytes);
             let (id, lack) = self.restic.backup(path, &self.node_id, parent, &mut progress)?;
-            match Kind::of(lack.is_none(), &before, &source.contents()) {
-                Kind::Partial => Err(lack.unwrap_or_default()),
-                Kind::Complete if synced.is_err() => Ok((id, Kind::Live)),
-                kind => Ok((id, kind)),
+            let kind = Kind::of(lack.is_none(), before, &source.contents());
+            lack.map_or(Ok((id, kind)), Err)
+        };
+        let from_snapshot = || frozen::with(self.lock, &source.path, || copy(complete, &source.contents()));
+        let directly = || {
+            // A write through mmap changes a timestamp only if its page is clean.
+            let synced = File::open(path).and_then(|directory| Ok(nix::unistd::syncfs(&directory)?));
+            match copy(last, &before)? {
+                (id, Kind::Complete) if synced.is_err() => Ok((id, Kind::Live)),
+                // For the same reason a live parent may have old bytes of a file that looks unchanged.
+                (_, Kind::Complete) if last.is_some_and(|it| matches!(it.kind, Kind::Live | Kind::Partial)) => {
+                    copy(complete, &before)
+                }
+                copied => Ok(copied),
             }
         };
 
-        let last = parents().next_back();
-        let (mut id, mut kind) = copy(last)?;
-        // For the same reason a live parent may have old bytes of a file that looks unchanged.
-        if kind == Kind::Complete && last.is_some_and(|last| matches!(last.kind, Kind::Live | Kind::Partial)) {
-            (id, kind) = copy(parents().rfind(|it| it.kind == Kind::Complete))?;
-        }
+        let early = (complete.is_some() && before.is_busy(clock::now())).then(from_snapshot);
+        let ((id, kind), obstacle) = match early {
+            Some(Ok(copied)) => (copied, None),
+            early => match directly()? {
+                live @ (_, Kind::Live) => match early.unwrap_or_else(from_snapshot) {
+                    Ok(copied) => (copied, None),
+                    Err(obstacle) => (live, Some(obstacle)),
+                },
+                copied => (copied, None),
+            },
+        };
 
         self.restic.tag(&id, kind)?;
         info!("saved {name}: {}, {}", size::format(before.bytes), kind.word());
-        Ok(kind)
+        Ok((kind == Kind::Live).then(|| self.live_cause(source, obstacle)))
+    }
+
+    fn live_cause(&self, source: &Source, obstacle: Option<Obstacle>) -> LiveCause {
+        let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
+        let is_on_data_partition = config_file::platform(self.paths) == Platform::Machine
+            && device(&source.path) == device(&self.paths.resolve(Path::new("/var")));
+
+        match obstacle {
+            Some(Obstacle::Failed(cause)) => LiveCause::Failed(cause),
+            _ if is_on_data_partition => LiveCause::NoMapping,
+            _ => LiveCause::Unsupported,
+        }
     }
 
     fn maintain(&self, state: &mut State) {

@@ -172,6 +172,7 @@ fn add(contents: &mut Contents, entry: &Metadata) {
     (entry.ino(), entry.ctime(), entry.ctime_nsec(), entry.size()).hash(&mut hasher);
     contents.digest = contents.digest.wrapping_add(hasher.finish());
 
+    contents.changed = contents.changed.max(entry.ctime().try_into().unwrap_or(0));
     if !entry.is_dir() {
         (contents.files, contents.bytes) = (contents.files + 1, contents.bytes.saturating_add(entry.size()));
     }

@@ -45,7 +45,7 @@ pub(crate) fn is_due(paths: &Paths, settings: &Settings) -> bool {
 
 fn start_if_due(paths: &Paths) -> Option<Child> {
     let settings = Settings::of(paths, &config_file::load(paths).ok()?).ok()??;
-    if !is_due(paths, &settings) || backup::is_running(paths) {
+    if !(is_due(paths, &settings) || super::frozen::exists()) || backup::is_running(paths) {
         return None;
     }
     let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());

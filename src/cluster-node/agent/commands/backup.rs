@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use serde_json::json;
 
 use crate::backup::restic::Restic;
-use crate::backup::{Lock, described, restore, run, sources, task};
+use crate::backup::{Lock, described, frozen, restore, run, sources, task};
 use appliance::backup::copy::Snapshot;
 use appliance::backup::{date, volume};
 use base::render::columns::table;
@@ -43,6 +43,7 @@ pub(super) fn command(paths: &Paths, action: Action, json: bool) -> Result<(), F
         Action::Now | Action::Scheduled => {
             let settings = settings(paths, &config).map_err(failed)?;
             let lock = Lock::take(paths).map_err(failed)?;
+            frozen::release(&lock);
             if action == Action::Scheduled && !task::is_due(paths, &settings) {
                 return Ok(());
             }

@@ -6,7 +6,7 @@ use std::path::Path;
 use nix::sys::statvfs::statvfs;
 
 use super::appliance_status;
-use crate::Paths;
+use crate::{Paths, files};
 use appliance::disk_health::DataPartition;
 use base::mounts;
 
@@ -28,10 +28,16 @@ fn read(paths: &Paths) -> Option<DataPartition> {
     let mut data = mounts::lines(&mountinfo).filter(|line| line.point == "/var" && line.fstype() == Some("ext4"));
     let device = data.find_map(|line| line.source()?.strip_prefix("/dev/"));
     let errors = device.and_then(|name| text(&format!("/sys/fs/ext4/{name}/errors_count")).trim().parse().ok());
+    // The mapping of a machine that makes backups outlasts the disk below it.
+    let partition = device.map(|name| match files::entries(path(&format!("/sys/class/block/{name}/slaves"))).next() {
+        Some(below) => below.file_name().to_string_lossy().into_owned(),
+        None if name.starts_with("dm-") => String::new(),
+        None => name.to_owned(),
+    });
     let stats = statvfs(&path("/var")).ok();
     Some(DataPartition {
         in_memory,
-        is_device_gone: device.is_some_and(|name| text(&format!("/sys/class/block/{name}/size")).is_empty()),
+        is_device_gone: partition.is_some_and(|name| text(&format!("/sys/class/block/{name}/size")).is_empty()),
         errors: errors.unwrap_or(0),
         free_bytes: stats.map(|stats| stats.blocks_available().saturating_mul(stats.fragment_size())),
         has_lost_files: fs::read_dir(path("/var/lost+found")).is_ok_and(|mut files| files.next().is_some()),
@@ -70,6 +76,13 @@ mod tests {
         write("sys/class/block/sda3/size", "4096\n");
         assert!(!fails());
         write("sys/fs/ext4/sda3/errors_count", "3\n");
+        assert!(fails());
+
+        write("proc/self/mountinfo", "3 1 253:0 / /var rw - ext4 /dev/dm-0 rw\n");
+        write("sys/class/block/dm-0/size", "4096\n");
+        write("sys/class/block/dm-0/slaves/sda3", "");
+        assert!(!fails());
+        fs::remove_dir_all(root.join("sys/class/block/sda3")).unwrap();
         assert!(fails());
         fs::remove_dir_all(root).unwrap();
     }

@@ -3,6 +3,7 @@
 pub mod appliance_status;
 pub mod config_editor;
 pub mod config_state;
+pub mod data_mapping;
 pub mod disk_facts;
 pub mod image;
 pub mod pstore;

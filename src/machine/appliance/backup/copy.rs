@@ -9,6 +9,9 @@ use super::date;
 /// The start of the tag with the id of the node that has made a snapshot.
 pub const NODE_TAG: &str = "node=";
 
+/// A tree counts as busy for this long after a change.
+const BUSY_SECS: u64 = 10 * 60;
+
 /// What a snapshot is worth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -59,6 +62,15 @@ pub struct Contents {
     pub bytes: u64,
     /// The sum of a hash of each entry's inode and times.
     pub digest: u64,
+    /// The time of the last change, in seconds since 1970.
+    pub changed: u64,
+}
+
+impl Contents {
+    /// Whether the tree will probably change while it is read, so that a direct copy would be in vain.
+    pub const fn is_busy(&self, now: u64) -> bool {
+        self.changed.saturating_add(BUSY_SECS) > now
+    }
 }
 
 /// A snapshot of ours.
@@ -126,7 +138,7 @@ mod tests {
 
     #[test]
     fn only_an_unchanged_source_with_files_is_complete() {
-        let some = Contents { files: 1, bytes: 1, digest: 1 };
+        let some = Contents { files: 1, bytes: 1, digest: 1, changed: 1 };
         assert_eq!(Kind::of(true, &some, &some), Kind::Complete);
         assert_eq!(Kind::of(true, &some, &Contents { digest: 2, ..some }), Kind::Live);
         assert_eq!(Kind::of(true, &some, &Contents::default()), Kind::Empty);

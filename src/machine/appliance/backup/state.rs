@@ -1,5 +1,7 @@
 //! What a node remembers of its backups, when the next one is due, and the findings.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::date::{self, DAY_SECS};
@@ -37,7 +39,7 @@ pub struct State {
     /// When the last run ended that saved every source.
     pub succeeded: Option<u64>,
     /// The sources that changed while that run read them.
-    pub live: Vec<String>,
+    pub live: Vec<Live>,
     /// When a repository that had backups was found missing, and was created again.
     pub lost: Option<u64>,
     /// When the last check passed.
@@ -48,6 +50,41 @@ pub struct State {
     pub check_failure: Option<String>,
     /// Whether snapshots were forgotten since the last prune.
     pub has_garbage: bool,
+}
+
+/// A source that was saved as a live copy.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Live {
+    /// Its name.
+    pub name: String,
+    /// Why no snapshot was read instead.
+    pub cause: LiveCause,
+}
+
+/// Why a source that changes was read directly.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LiveCause {
+    /// The machine has booted without the mapping of its data partition.
+    NoMapping,
+    /// The snapshot has failed, for this cause.
+    Failed(String),
+    /// The source is on a further disk, or the node is no machine.
+    Unsupported,
+}
+
+impl LiveCause {
+    fn finding(&self, names: &[String]) -> Finding {
+        let dump = "have each database write a dump into a volume";
+        let (key, cause, remedy) = match self {
+            LiveCause::NoMapping => ("live-boot", String::new(), "reboot once, so that backups read a snapshot"),
+            LiveCause::Failed(cause) => ("live-failed", format!(", and its snapshot has failed ({cause})"), dump),
+            LiveCause::Unsupported => ("live", String::new(), dump),
+        };
+        let text =
+            format!("files in {} changed during the backup{cause}, so a database may be saved corrupt", listed(names));
+        Finding::event(Kind::Backup, key, text).with_remedy(remedy)
+    }
 }
 
 impl State {
@@ -78,7 +115,7 @@ impl State {
     }
 
     /// Records the end of a run, with its live sources or the cause of its failure.
-    pub fn end(&mut self, now: u64, result: Result<Vec<String>, String>) {
+    pub fn end(&mut self, now: u64, result: Result<Vec<Live>, String>) {
         self.is_unfinished = false;
         match result {
             Ok(live) => (self.succeeded, self.live, self.attempts, self.failure) = (Some(now), live, 0, None),
@@ -132,14 +169,9 @@ impl State {
             all.push(Finding::event(Kind::Backup, format!("lost-{lost}"), message));
         }
 
-        if !self.live.is_empty() {
-            let message = format!(
-                "files in {} changed during the backup, so a database there may be saved corrupt; \
-                 have each database write a dump into a volume",
-                listed(&self.live)
-            );
-            all.push(Finding::event(Kind::Backup, "live", message));
-        }
+        let mut live = BTreeMap::<&LiveCause, Vec<String>>::new();
+        self.live.iter().for_each(|it| live.entry(&it.cause).or_default().push(it.name.clone()));
+        all.extend(live.into_iter().map(|(cause, names)| cause.finding(&names)));
         all
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod block;
 mod data;
+mod mapping;
 mod progress;
 pub(crate) mod tools;
 
@@ -21,7 +22,7 @@ use base::logging::reason;
 pub use data::{INSTALLED, used_bytes};
 use node::files;
 pub use progress::Display;
-use tools::{check, mount_ext4, succeed, tool};
+use tools::{check, mount_data, mount_ext4, succeed, tool};
 
 /// The length of [`Action::AwaitDevices`].
 const DEVICE_WAIT: Duration = Duration::from_millis(100);
@@ -93,11 +94,12 @@ impl Storage {
                 succeed(tool("mke2fs", &["-q", "-F", "-t", "ext4", "-m", "1", "-L", "data"], device)?)?
             }
             Action::Check(device) => check(device)?,
-            Action::Mount(device) => mount_ext4(device, &self.data, MsFlags::MS_NOATIME, "errors=remount-ro")?,
+            Action::Mount(device) => mount_data(device, &self.data)?,
             Action::MountReadOnly(device) => mount_ext4(device, &self.data, MsFlags::MS_RDONLY, "noload")?,
             Action::Resize(device) => succeed(tool("resize2fs", &[], device)?)?,
             Action::Unmount => umount(&self.data)?,
             Action::MoveToVar => {
+                mapping::interpose(&self.data, self.display)?;
                 data::add_skeleton(Path::new("/var"), &self.data);
                 mount(Some(&self.data), "/var", None::<&str>, MsFlags::MS_MOVE, None::<&str>)?;
             }

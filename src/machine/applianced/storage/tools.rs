@@ -13,6 +13,11 @@ pub(crate) fn mount_ext4(device: &Path, directory: &Path, flags: MsFlags, option
     Ok(mount(Some(device), directory, Some("ext4"), flags, Some(options))?)
 }
 
+/// Mounts the data partition for writing.
+pub(super) fn mount_data(device: &Path, directory: &Path) -> io::Result<()> {
+    mount_ext4(device, directory, MsFlags::MS_NOATIME, "errors=remount-ro")
+}
+
 /// Runs a program of the image on `path`.
 pub fn tool(name: &str, arguments: &[&str], path: &Path) -> io::Result<Output> {
     let output = Command::new(Path::new("/usr/bin").join(name)).args(arguments).arg(path).stdin(Stdio::null()).output();

@@ -1,0 +1,130 @@
+//! Shows a directory of the data partition as it was at one instant, by a snapshot of the device-mapper.
+//!
+//! The blocks that change meanwhile are kept in memory. When that store is full the snapshot becomes invalid, and the
+//! writers go on unharmed.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use log::warn;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+
+use super::lock::Lock;
+use base::logging::reason;
+use base::mounts;
+use node::machine::data_mapping::{self, Mapped, dmsetup, tool};
+
+const SNAPSHOT: &str = "clusteros-snapshot";
+const MOUNT_POINT: &str = "/run/cluster-os/backup-snapshot";
+/// The store may take one of this many parts of the memory.
+const MEMORY_PARTS: u64 = 16;
+
+/// Why a directory is not saved from a snapshot.
+pub(super) enum Obstacle {
+    /// The directory is not on the mapped data partition.
+    Unmapped,
+    /// The snapshot or the work on it has failed, for this cause.
+    Failed(String),
+}
+
+/// Runs `work` in a thread for which `directory` stands still. The programs that it starts see the same.
+pub(super) fn with<T: Send>(
+    lock: &Lock,
+    directory: &Path,
+    work: impl FnOnce() -> Result<T, String> + Send,
+) -> Result<T, Obstacle> {
+    let data = Mapped::find(data_mapping::NAME).ok_or(Obstacle::Unmapped)?;
+    let inner = path_within(&data, directory).ok_or(Obstacle::Unmapped)?;
+
+    let result = take(&data, directory).map_err(|error| reason(&error)).and_then(|snapshot| {
+        let in_view = || in_view(&snapshot, &inner, directory, work).map_err(|error| reason(&error))?;
+        let result =
+            thread::scope(|scope| scope.spawn(in_view).join()).unwrap_or_else(|_| Err("it has crashed".into()));
+
+        // A valid snapshot reports its use as USED/TOTAL.
+        match dmsetup(&["status", SNAPSHOT]).map_err(|error| reason(&error))?.contains('/') {
+            true => result,
+            false => Err("more was written meanwhile than a sixteenth of the memory holds".to_owned()),
+        }
+    });
+    release(lock);
+    result.map_err(Obstacle::Failed)
+}
+
+/// Whether there is a snapshot. Without a run, a killed one has left it.
+pub(super) fn exists() -> bool {
+    Mapped::find(SNAPSHOT).is_some()
+}
+
+/// Ends the snapshot, which frees its store. Only the holder of the lock knows that no run reads it.
+pub(crate) fn release(_: &Lock) {
+    let Some(data) = Mapped::find(data_mapping::NAME).filter(|_| exists()) else { return };
+    let released = data
+        .partition()
+        .and_then(|partition| dmsetup(&["load", data_mapping::NAME, &partition.linear()]))
+        .and_then(|_| dmsetup(&["resume", "--nolockfs", data_mapping::NAME]))
+        .and_then(|_| dmsetup(&["remove", "--retry", SNAPSHOT]));
+
+    if let Err(error) = released {
+        warn!("unable to end the snapshot of /var: {}; a reboot ends it", reason(&error));
+    }
+}
+
+/// The path of `directory` from the top of the file system on `data`; `None` if it is on another one.
+fn path_within(data: &Mapped, directory: &Path) -> Option<PathBuf> {
+    let directory = fs::canonicalize(directory).ok()?;
+    let table = mounts::read(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo").ok()?));
+    let number = data.number().ok()?;
+
+    let mount = mounts::covering(&table, directory.to_str()?).filter(|mount| mount.device == number)?;
+    Some(Path::new(mount.root.trim_start_matches('/')).join(directory.strip_prefix(&mount.point).ok()?))
+}
+
+fn take(data: &Mapped, directory: &Path) -> io::Result<Mapped> {
+    tool("modprobe", &["-a", "loop", "dm-snapshot"])?;
+    let partition = data.partition()?;
+    let store = File::from(memfd_create("backup-snapshot", MFdFlags::MFD_CLOEXEC)?);
+    store.set_len(memory_bytes()? / MEMORY_PARTS)?;
+
+    let device = tool("losetup", &["-f"])?;
+    tool("losetup", &[&device, &format!("/proc/{}/fd/{}", std::process::id(), store.as_raw_fd())])?;
+    let created = dmsetup(&["create", SNAPSHOT, &partition.table("snapshot", &format!("{device} N 8"))]);
+    // A loop device that is in use detaches itself when its last user has gone.
+    tool("losetup", &["-d", &device])?;
+    created?;
+
+    // The pause grows with the unwritten data. The kernel freezes, switches and thaws within the one call of `resume`,
+    // so a kill never leaves /var frozen, as one after `suspend` would.
+    nix::unistd::syncfs(File::open(directory)?)?;
+    dmsetup(&["load", data_mapping::NAME, &partition.table("snapshot-origin", "")])?;
+    dmsetup(&["resume", data_mapping::NAME])?;
+    Mapped::find(SNAPSHOT).ok_or_else(|| io::ErrorKind::NotFound.into())
+}
+
+fn memory_bytes() -> io::Result<u64> {
+    let text = fs::read_to_string("/proc/meminfo")?;
+    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next());
+    total.and_then(base::text::number::<u64>).map(|kib| kib << 10).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
+/// Gives this thread its own mounts, in which the snapshot covers `directory`. So restic records the usual path.
+fn in_view<T>(snapshot: &Mapped, inner: &Path, directory: &Path, work: impl FnOnce() -> T) -> io::Result<T> {
+    let none = None::<&str>;
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
+    fs::create_dir_all(MOUNT_POINT)?;
+    mount(Some(&snapshot.path()), MOUNT_POINT, Some("ext4"), MsFlags::MS_RDONLY, Some("errors=continue"))?;
+
+    let bound = mount(Some(&Path::new(MOUNT_POINT).join(inner)), directory, none, MsFlags::MS_BIND, none);
+    umount2(MOUNT_POINT, MntFlags::MNT_DETACH)?;
+    bound?;
+
+    let result = work();
+    umount2(directory, MntFlags::MNT_DETACH)?;
+    Ok(result)
+}

@@ -1,0 +1,87 @@
+//! The device-mapper's device between `/var` and the data partition.
+//!
+//! It maps each sector to itself, and so changes nothing on the disk. A backup replaces its table in order to take a
+//! snapshot. A mounted partition cannot be mapped, so the boot of a machine that makes backups does it.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::{fs, io};
+
+use crate::files;
+
+/// The name of the mapping.
+pub const NAME: &str = "clusteros-data";
+
+/// A device of the device-mapper, by its directory in sysfs.
+pub struct Mapped(PathBuf);
+
+impl Mapped {
+    /// The device of this name; `None` if there is none.
+    pub fn find(name: &str) -> Option<Mapped> {
+        let has_name = |path: &PathBuf| attribute(path, "dm/name").is_ok_and(|own| own == name);
+        files::entries("/sys/block").map(|entry| entry.path()).find(has_name).map(Mapped)
+    }
+
+    /// Its node in `/dev`.
+    pub fn path(&self) -> PathBuf {
+        Path::new("/dev").join(self.0.file_name().unwrap_or_default())
+    }
+
+    /// Its `MAJOR:MINOR`.
+    pub fn number(&self) -> io::Result<String> {
+        attribute(&self.0, "dev")
+    }
+
+    /// The partition below it.
+    pub fn partition(&self) -> io::Result<Partition> {
+        let first = files::entries(self.0.join("slaves")).next().ok_or(io::ErrorKind::NotFound)?;
+        Partition::read(&first.path())
+    }
+}
+
+/// A partition, as a table of the device-mapper names it.
+pub struct Partition {
+    /// Its `MAJOR:MINOR`.
+    pub number: String,
+    sectors: String,
+}
+
+impl Partition {
+    /// The partition with this node in `/dev`.
+    pub fn of(device: &Path) -> io::Result<Partition> {
+        Partition::read(&Path::new("/sys/class/block").join(device.file_name().unwrap_or_default()))
+    }
+
+    fn read(directory: &Path) -> io::Result<Partition> {
+        Ok(Partition { number: attribute(directory, "dev")?, sectors: attribute(directory, "size")? })
+    }
+
+    /// The option `--table` for a target over the whole partition.
+    pub fn table(&self, target: &str, arguments: &str) -> String {
+        format!("--table=0 {} {target} {} {arguments}", self.sectors, self.number).trim_end().to_owned()
+    }
+
+    /// The table that maps each sector to itself.
+    pub fn linear(&self) -> String {
+        self.table("linear", "0")
+    }
+}
+
+fn attribute(directory: &Path, name: &str) -> io::Result<String> {
+    Ok(fs::read_to_string(directory.join(name))?.trim().to_owned())
+}
+
+/// Runs `dmsetup`, and returns its output. A machine has no udev.
+pub fn dmsetup(arguments: &[&str]) -> io::Result<String> {
+    tool("dmsetup", &[&["--noudevsync"], arguments].concat())
+}
+
+/// Runs a program of the image, and returns its output. The error is the first line of its errors.
+pub fn tool(name: &str, arguments: &[&str]) -> io::Result<String> {
+    let output = Command::new(Path::new("/usr/bin").join(name)).args(arguments).stdin(Stdio::null()).output()?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+        false => Err(io::Error::other(format!("{name}: {}", errors.lines().next().unwrap_or("it has failed")))),
+    }
+}
