@@ -166,7 +166,7 @@ append_only() {
 full_server() {
     local before
     before=$(kinds 1_default_photos) && head -c 20M /dev/urandom >"$photos/large" && serve --max-size 10000000 || return
-    fails_with 'default/photos is not saved' && has_kinds 1_default_photos "$before" && rm "$photos/large" && serve
+    fails_with 'default/photos is not saved: the server of backup.to is full' && has_kinds 1_default_photos "$before" && rm "$photos/large" && serve
 }
 
 damaged_repository() {

@@ -38,6 +38,8 @@ const CACHE: &str = "/var/cache/cluster-os/restic";
 /// restic tries an absent server for a quarter of an hour. The first request gets this time, and this many errors.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_OPEN_ERRORS: usize = 4;
+/// The answer of a full REST server, which restic would try for as long.
+const FULL_STATUS: &str = "507 Insufficient Storage";
 /// The number of restic's last error lines that are kept.
 const KEPT_ERRORS: usize = 3;
 const MAX_CAUSE_CHARS: usize = 400;
@@ -249,6 +251,10 @@ impl<'a> Restic<'a> {
             };
             match line {
                 Some(Line::Output(line)) => output(line),
+                Some(Line::Error(line)) if line.contains(FULL_STATUS) => {
+                    drop(child.kill().and_then(|()| child.wait()));
+                    return Err("the server of backup.to is full".to_owned());
+                }
                 Some(Line::Error(line)) => {
                     let text = self.error_text(line);
                     // dbclient's lines are no failed requests.
