@@ -103,7 +103,7 @@ impl<'a> Restic<'a> {
 
     /// Whether the repository exists. Fails soon if its server is absent, or if the password is wrong.
     pub(crate) fn exists(&self) -> Result<bool, String> {
-        let ending = self.execute(&["cat", "config", "--no-lock"], Some(OPEN_TIMEOUT), &mut drop)?;
+        let ending = self.execute(&["cat", "config", "--no-lock"], Some(OPEN_TIMEOUT), &mut |_| ())?;
         if ending.code == Some(EXIT_NO_REPOSITORY) { Ok(false) } else { self.judge(&ending).map(|()| true) }
     }
 

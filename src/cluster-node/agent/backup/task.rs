@@ -15,6 +15,8 @@ use node::state::config_file;
 use node::{Paths, clock};
 
 const INTERVAL: Duration = Duration::from_secs(60);
+/// A run that cannot store its failure, as on a read-only disk, would be due again at once.
+const FAILURE_PAUSE: Duration = Duration::from_secs(10 * 60);
 /// After a boot, k3s gets this time before it is asked for a snapshot of etcd.
 const K3S_START_SECS: u64 = 10 * 60;
 
@@ -29,7 +31,10 @@ pub(crate) async fn run(paths: Paths) {
         }
         tokio::time::sleep(INTERVAL).await;
 
-        command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
+        let ended = command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
+        if ended.is_some_and(|mut child| child.wait().is_ok_and(|status| status.code() == Some(1))) {
+            tokio::time::sleep(FAILURE_PAUSE).await;
+        }
         if command.is_none() {
             let paths = paths.clone();
             command = spawn_blocking(move || start_if_due(&paths)).await.ok().flatten();

@@ -71,7 +71,7 @@ pub fn save_with_token(paths: &Paths, directory: &Path) -> Result<(), String> {
     copied?;
 
     let version = subprocess::stdout_of(&binary, &["--version"]);
-    [("etcd.token", token.as_str()), ("k3s-version", &version)].into_iter().try_for_each(|(name, text)| {
+    [("etcd.token", token.as_str()), ("k3s-version", version.as_str())].into_iter().try_for_each(|(name, text)| {
         write_new(&directory.join(name), |to| to.write_all(text.as_bytes()).map_err(|error| reason(&error)))
     })
 }

@@ -12,7 +12,7 @@ pub fn format(time: u64) -> String {
     format!("{year}-{month:02}-{day:02}T{:02}:{:02}:{:02}", time / 3600 % 24, time / 60 % 60, time % 60)
 }
 
-/// The last second of a day, a minute or a second that is written as [`format`] begins it.
+/// The last second of a day, a minute or a second that is written as [`format()`] begins it.
 pub fn parse_end(text: &str) -> Option<u64> {
     let rest = "0000-00-00T23:59:59".get(text.len()..).filter(|_| [10, 16, 19].contains(&text.len()))?;
     parse(&format!("{}{rest}", text.replace(' ', "T")))

@@ -18,7 +18,7 @@ pub fn expired<'a>(all: &'a [Snapshot], node_id: &str, retention: Retention, now
     let own = || all.iter().filter(|snapshot| snapshot.node_id == node_id);
     let mut series = BTreeMap::<(&str, Kind), Vec<&Snapshot>>::new();
     for snapshot in own().rev() {
-        series.entry((&snapshot.path, snapshot.kind)).or_default().push(snapshot);
+        series.entry((snapshot.path.as_str(), snapshot.kind)).or_default().push(snapshot);
     }
 
     let mut kept = BTreeSet::new();
