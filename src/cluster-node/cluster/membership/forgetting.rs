@@ -86,6 +86,11 @@ impl Membership {
 
         let (mut earlier, mut expired) = (std::mem::take(&mut self.forgotten_until_ms), BTreeSet::new());
         let in_gossip = BTreeSet::from_iter(self.observed.values().filter_map(|seen| seen.node.clone()));
+        // A member's report may arrive before the leave does.
+        if self.are_all_present() {
+            let left = self.observed.values().filter(|seen| seen.status == Status::Left);
+            earlier.extend(left.filter_map(|seen| Some((seen.node.clone()?, 0))));
+        }
         for node in self.stored.forgotten.clone() {
             let until_ms = earlier.remove(&node).unwrap_or(self.now.boot_ms + FORGOTTEN_MS);
             if self.reached(until_ms) && !in_gossip.contains(&node) {
