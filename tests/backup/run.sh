@@ -1,67 +1,10 @@
 #!/usr/bin/env bash
 # Makes backups of a node's directory with Debian's restic and its REST server, breaks both, and restores. It needs root.
 #
-#   LAB_BIN=DIR tests/backup/run.sh      CHECKS selects checks; each needs only the check `first`
+#   LAB_BIN=DIR tests/backup/run.sh      CHECKS selects checks, which may need earlier ones
 set -uo pipefail
-here=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
-if [ "${1:-}" != inside ]; then
-    programs=$("$here/programs.sh") || exit
-    PATH=$(readlink -f "$LAB_BIN"):$programs:$PATH exec unshare --net --pid --fork --kill-child --mount-proc "$0" inside
-fi
-# shellcheck source=tests/kit/check.sh
-. "$here/../kit/check.sh"
-
-ip link set lo up
-work=$(mktemp -d) && mount -t tmpfs none "$work" || exit 70
-trap 'cd / && umount -l "$work" && rmdir "$work"' EXIT
-cd "$work" || exit 70
-
-root=$work/root storage=$work/root/var/lib/rancher/k3s/storage
-photos=$storage/pvc-1_default_photos
-password='a password: #1' to=rest:http://owner:server-secret@127.0.0.1:8000
-key=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
-
-agent() { node-agent --root "$root" "$@"; }
-plain() { RESTIC_PASSWORD=$password RESTIC_REPOSITORY=$to/n1 restic --no-cache "$@"; }
-
-# `configure [LINE...]` writes node.yaml. The lines follow those of `backup:`.
-configure() {
-    mkdir -p "$root/etc/cluster-os"
-    printf '%s\n' "cluster: {auth_key: $key}" 'discovery: {node_name: n1, advertise: 10.0.0.1}' 'backup:' "  to: $to" \
-        "  password: '$password'" "$@" >"$root/etc/cluster-os/node.yaml"
-    agent init
-}
-
-# `serve [OPTION...]` replaces the server.
-serve() {
-    stop_server
-    restic-rest-server --no-auth --path server --listen 127.0.0.1:8000 "$@" >server.log 2>&1 &
-    server=$!
-    within 30 bash -c ': </dev/tcp/127.0.0.1/8000' 2>/dev/null
-}
-stop_server() { [ -z "${server:-}" ] || { kill "$server" && wait "$server"; server=; }; }
-
-# `says TEXT COMMAND...` passes if COMMAND prints TEXT, whatever its status.
-says() {
-    local said
-    said=$("${@:2}" 2>&1)
-    [[ $said == *"$1"* ]] || because "${*:2} does not say '$1': $said"
-}
-
-# `fails_with TEXT` passes if a backup fails, and if both the command and the finding have TEXT.
-fails_with() {
-    local said
-    ! said=$(agent backup now 2>&1) && [[ $said == *"$1"* ]] || because "the backup says: $said" || return
-    says "$1" findings
-}
-findings() { agent backup status --json | jq -r '.findings[].text'; }
-has_no_finding() { [ -z "$(findings)" ] || because "a finding stays: $(findings)"; }
-succeeds() { agent backup now && has_no_finding; }
-
-# `kinds NAME` prints the kinds of the backups of a volume, the oldest first.
-kinds() { agent backup list --json | jq -r --arg name "$1" '[.backups[] | select(.path | endswith($name)).kind] | join(" ")'; }
-has_kinds() { [ "$(kinds "$1")" = "$2" ] || because "$1 has the backups: $(kinds "$1")"; }
-described() { (cd "$1" && find . -printf '%p %y %m %U:%G %T@ %l\n' -type f -exec md5sum {} + | sort); }
+# shellcheck source=tests/backup/node.sh
+. "$(dirname "${BASH_SOURCE[0]}")/node.sh"
 
 first() {
     mkdir -p "$photos/album" && head -c 1M /dev/urandom >"$photos/album/a b.jpg" && ln -s album "$photos/link" &&
@@ -144,7 +87,7 @@ missing_disk() {
 # The volume has three old backups and one of an earlier identity, and is then emptied.
 retention() {
     local id day old=$storage/pvc-4_default_old
-    id=$(agent info --json | jq -r .node_id) && mkdir "$old" && echo old >"$old/file" || return
+    id=$(agent backup list --json | jq -r '.backups[-1].node_id') && mkdir "$old" && echo old >"$old/file" || return
     for day in 27 28 29; do plain backup --time "2020-12-$day 02:00:00" --tag "node=$id,complete" "$old" || return; done
     plain backup --time '2020-12-01 02:00:00' --tag node=former,complete "$old" && rm "$old/file" || return
 
@@ -155,7 +98,46 @@ retention() {
 new_disk() {
     rm -r "${root:?}"/{var,etc,run} && configure && mkdir -p "$storage/pvc-9_default_photos" && succeeds || return
     agent restore --volume default/photos && described "$storage/pvc-9_default_photos" | diff photos.txt - &&
-        mv "$storage/pvc-9_default_photos" "$photos"
+        mv "$storage/pvc-9_default_photos" "$photos" && succeeds
+}
+
+has_photos() { described "$photos" | diff photos.txt -; }
+
+restores_a_lost_node() {
+    mkdir -p "$root/var/kept/data" && echo saved | tee "$root"/var/kept/data/{lost,both} && configure '  keep_daily: 9' && succeeds || return
+    replace_node && mkdir -p "$root/var/kept/data" && echo present >"$root/var/kept/data/both" || return
+    says 'there is no repository' agent restore n2 && says 'default/photos: 1M, from the complete backup' agent restore n1 || return
+
+    starts && has_photos && has_no_finding && [ "$(cat "$root"/var/kept/data/{lost,both} | xargs)" = 'saved present' ] || return
+    grep "$key" "$root/etc/cluster-os/node.yaml" && says 'keep_daily' agent config show && says n1 agent info && succeeds
+}
+
+# The checks before have left the backups of several nodes with this name.
+restores_the_last() { says 'several nodes had this name' agent restore n1 && agent restore n1 --at 2999-01-01; }
+
+keeps_a_surviving_volume() {
+    replace_node && mkdir -p "$photos" && echo newer >"$photos/newer" && restores_the_last && starts || return
+    [ "$(ls "$photos")" = newer ] && says 'default/photos: not restored' agent backup status || return
+    agent restore --volume default/photos && has_photos
+}
+
+is_restoring() { agent backup status | grep -q "running .*restoring $1: [1-9]"; }
+interrupted_restore() {
+    local large=$storage/pvc-5_default_large sum
+    mkdir "$large" && head -c 300M /dev/urandom >"$large/file" && sum=$(md5sum <"$large/file") && succeeds || return
+    replace_node && restores_the_last && agent init && stop_server || return
+    ! agent backup scheduled && says 'the restore of n1 waits' findings && says 'is being restored' agent backup now && serve || return
+
+    # The limit of the rate keeps the download going until it is killed.
+    tc qdisc add dev lo root tbf rate 200mbit burst 1m latency 1s || return
+    setsid node-agent --root "$root" backup scheduled &
+    within 120 is_restoring default/large && kill -KILL -- -$! && tc qdisc delete dev lo root && [ ! -e "$large" ] || return
+    agent backup scheduled && [ "$(md5sum <"$large/file")" = "$sum" ] && has_photos && has_no_finding && rm -r "$large"
+}
+
+cancelled_restore() {
+    replace_node && restores_the_last && agent init && agent restore --cancel && agent backup scheduled && [ ! -e "$photos" ] || return
+    says 'none is under way' agent restore --cancel && agent restore --volume default/photos && has_photos
 }
 
 append_only() {
@@ -180,8 +162,9 @@ damaged_repository() {
 
 lost_repository() { agent backup now; rm -r server/n1 && agent backup now && says 'was gone at' findings; }
 
-for name in first restores_a_deletion wrong_password shows_no_secret plain_restic_restores absent_server killed_run \
-    busy_volume volume_in_use missing_disk retention new_disk append_only full_server damaged_repository lost_repository; do
+for name in first restores_a_deletion restores_a_lost_node wrong_password shows_no_secret plain_restic_restores absent_server killed_run \
+    busy_volume volume_in_use missing_disk retention new_disk keeps_a_surviving_volume interrupted_restore \
+    cancelled_restore append_only full_server damaged_repository lost_repository; do
     check "${name//_/-}" "$name"
 done
 summary

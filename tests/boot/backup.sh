@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Makes backups of a machine in QEMU while SQLite writes, and checks each restored database on the host.
+# Makes backups of a machine in QEMU while SQLite and PostgreSQL write, and checks each restored database on the host.
+# Then it restores the machine on a new disk, with a power cut.
 #
 #   tests/boot/backup.sh            LAB_BIN names prebuilt programs; ROUNDS is the number of backups, by default 10
 #
@@ -13,26 +14,60 @@ export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_MEMORY=${APPLIAN
 PATH=$("$repo/tests/backup/programs.sh"):$PATH || exit
 
 volume=/var/lib/rancher/k3s/storage/pvc-1_default_db
-settings=$'  bootstrap: true\nbackup: {to: "rest:http://10.99.0.254:8000", password: a-password}'
+postgres_volume=/var/lib/rancher/k3s/storage/pvc-2_default_postgres
+postgresql=$run/parts/var/lib/postgresql
+settings=$'  bootstrap: true\nbackup: {to: "rest:http://10.99.0.254:8000", password: a-password, keep_daily: 9}'
 
 plain() { RESTIC_PASSWORD=a-password restic --no-cache --no-lock --repo "$run/server/node1" "$@"; }
 state() { inside cat /var/lib/cluster-os/backup.json | jq -er "$1"; }
-last_kind() { plain snapshots --json --path $volume | jq -r 'map(select(.tags[1])) | last | .tags[1]'; }
+last_kind() { plain snapshots --json --path "${1:-$volume}" | jq -r 'map(select(.tags[1])) | last | .tags[1]'; }
 has_no_snapshot() { ! inside sh -c 'dmsetup table; losetup -a' | grep -e snapshot -e loop; }
 
 # `boots` powers the machine on. Its router serves the backups, and the host's sqlite3.
 boots() {
-    APPLIANCE_CONFIG=$settings power_on || return
+    APPLIANCE_CONFIG=$settings power_on && within 600 has_started 1 || return
     as_router restic-rest-server --no-auth --path "$run/server" >>"$run/server.log" 2>&1 &
     servers=($!)
     as_router python3 -m http.server --directory "$run/files" 8001 >>"$run/server.log" 2>&1 &
     servers+=($!)
-    within 600 has_started 1 && within 300 inside node-agent status --check
+    within 120 inside wget -qO /dev/null http://10.99.0.254:8001/ && within 300 inside node-agent status --check
 }
 cuts() { kill "${servers[@]}" && power_off; }
 
+as_nobody() { setpriv --reuid=65534 --regid=65534 --clear-groups "$@"; }
+# `on_postgres DIR COMMAND...` runs COMMAND while the host's PostgreSQL serves the data in DIR.
+on_postgres() (
+    export PATH=$postgresql/bin:$PATH PGHOST=$1 PGUSER=postgres
+    cd "$1" && rm -f postmaster.pid && as_nobody pg_ctl start -s -D "$1" -o "-k $1" -l "$1/log" || exit
+    trap 'as_nobody pg_ctl stop -s -D "$PGHOST"' EXIT
+    "${@:2}"
+)
+
+prepare_postgres() {
+    local data=$run/parts$postgres_volume
+    micromamba create --yes --quiet --always-copy --root-prefix "$run/mamba" --prefix "$postgresql" --override-channels \
+        --channel conda-forge postgresql=17 && rm -r "${postgresql:?}/include" "$run/mamba" || return
+    chmod go+x "$run" && install -d -o 65534 -g 65534 -m 700 "$data" || return
+    (cd "$data" && as_nobody "$postgresql/bin/initdb" -D "$data" -U postgres --no-locale --auth=trust --wal-segsize=1 -c listen_addresses= \
+        -c checkpoint_timeout=30s -c shared_buffers=16MB -c dynamic_shared_memory_type=sysv) && on_postgres "$data" pgbench -i -q || return
+
+    # The programs have their prefix compiled in. The image has only those parts of the C library that it needs itself.
+    mkdir "$postgresql/host" && ldd "$postgresql"/bin/{postgres,pgbench} | grep -oE '[[:space:]]/(usr/)?lib[^ ]*' | sort -u |
+        xargs cp -L -t "$postgresql/host" || return
+    cat >"$postgresql/write" <<END
+export PGHOST=/tmp PGUSER=postgres
+mkdir -p ${postgresql%/*} && ln -sfn /var/lib/postgresql $postgresql && cd /var/lib/postgresql
+load="\$(echo host/ld-linux-*) --library-path \$PWD/host"
+rm -f $postgres_volume/postmaster.pid
+chmod go+x /var/lib/rancher /var/lib/rancher/k3s /var/lib/rancher/k3s/storage
+nsenter -S 65534 -G 65534 \$load bin/postgres -D $postgres_volume -k /tmp &
+until \$load bin/pg_isready -q; do sleep 1; done
+exec \$load bin/pgbench --no-vacuum --rate=2 --time=99999 --progress=10
+END
+}
+
 prepare() {
-    mkdir -p "$run"/{files,server,parts/sqlite,"parts$volume"} || return
+    mkdir -p "$run"/{files,server,parts/sqlite,"parts$volume"} && prepare_postgres || return
     # shellcheck disable=SC2046 # the list is split into paths
     cp -L "$(command -v sqlite3)" $(ldd "$(command -v sqlite3)" | grep -o '/[^ ]*') "$run/parts/sqlite" || return
     sqlite3 "$run/parts$volume/db" "PRAGMA journal_mode = WAL; CREATE TABLE log(time); CREATE TABLE account(balance, filler);
@@ -47,16 +82,21 @@ change() { echo "UPDATE account SET balance = balance $1, filler = randomblob(50
     while sleep 0.5; do echo "BEGIN; $(change +1) $(change -1) INSERT INTO log VALUES (julianday()); COMMIT;"; done
 } | ./ld-linux-* --library-path . ./sqlite3 "$1"
 END
-    tar -C "$run/parts" -cf "$run/files/parts.tar" --transform 's,^sqlite,data/sqlite,' sqlite "${volume#/}"
+    tar -C "$run/parts" -cf "$run/files/parts.tar" --transform 's,^sqlite,data/sqlite,' sqlite "${volume#/}" "${postgres_volume#/}" \
+        var/lib/postgresql
 }
-writes() { inside sh -c "setsid sh /data/sqlite/write $volume/db >/run/writer 2>&1 &"; }
+writes() {
+    inside sh -c "setsid sh /data/sqlite/write $volume/db >/run/writer 2>&1 &
+        setsid sh /var/lib/postgresql/write >/run/postgres 2>&1 &" || return
+    within 200 inside grep -q progress: /run/postgres || because "$(inside tail /run/postgres)"
+}
 
 begins_by_itself() {
     boots && inside grep -q ' /var .* /dev/vda3 ' /proc/self/mountinfo || return
     inside sh -c 'wget -qO- http://10.99.0.254:8001/parts.tar | tar -xC /' && writes || return
     within 900 state .checked || because "$(inside node-agent backup status)" || return
     [ "$(last_kind)" != null ] || inside node-agent backup now || return
-    [ "$(last_kind)" = live ] && has "$(inside node-agent status)" 'default/db changed during the backup' 'reboot once' &&
+    [ "$(last_kind)" = live ] && has "$(inside node-agent status)" 'default/db, default/postgres changed during the backup' 'reboot once' &&
         inside node-agent status --check
 }
 
@@ -74,7 +114,31 @@ is_sound() {
     [ "$found" = $'ok\n0' ] || because "the database is damaged: $found" || return
     rows=$(sqlite3 "$run/restored/db" 'SELECT count(*) FROM log') && ((rows > ${last_rows:-0})) && last_rows=$rows
 }
-saves_a_running_database() { inside node-agent backup now 2>&1 && is_sound && has_no_snapshot; }
+
+# pgbench adds the same amount to an account, a teller and a branch, and logs it.
+postgres_transactions() {
+    pg_amcheck --install-missing --heapallindexed postgres && psql -XqAt -c 'SELECT count(*) FROM pgbench_history HAVING sum(delta) = ALL (
+        (SELECT sum(abalance) FROM pgbench_accounts) UNION (SELECT sum(tbalance) FROM pgbench_tellers)
+        UNION (SELECT sum(bbalance) FROM pgbench_branches))'
+}
+is_postgres_sound() {
+    local count
+    [ "$(last_kind $postgres_volume)" = complete ] || because "the copy of PostgreSQL is not complete" || return
+    rm -rf "$run/postgres" && plain restore "latest:${postgres_volume%/*}" --path $postgres_volume --tag complete --target "$run/postgres" &&
+        chmod go+x "$run/postgres" && count=$(on_postgres "$run/postgres/${postgres_volume##*/}" postgres_transactions) || return
+    ((count > ${last_count:-0})) || because "its balances differ, or it has no new transaction: '$count'" || return
+    last_count=$count
+}
+saves_a_running_database() { inside node-agent backup now 2>&1 && is_sound && is_postgres_sound && has_no_snapshot; }
+
+# The writer of SQLite commits twice a second. Only the rows after the first $1 count, because a reboot lies before.
+pauses_briefly() {
+    local pause
+    pause=$(sqlite3 "$run/restored/db" "SELECT round(max(next.time - log.time) * 86400 - 0.5, 2) FROM log
+        JOIN log AS next ON next.rowid = log.rowid + 1 WHERE log.rowid > $1")
+    echo "$pause" >"$run/pause"
+    awk "BEGIN { exit !($pause <= 2) }" || because "the writer has paused for $pause s"
+}
 
 # The store has a sixteenth of the memory.
 overflows() {
@@ -92,9 +156,23 @@ survives_a_power_cut() {
 }
 
 restores() {
-    inside sh -c "kill \$(pidof ld-linux-x86-64.so.2); rm $volume/db*"
+    inside sh -c "killall ld-linux-x86-64.so.2; while pidof ld-linux-x86-64.so.2; do sleep 1; done; rm $volume/db*"
     has "$(inside node-agent restore --volume default/db)" 'from the complete backup' &&
         [ "$(inside md5sum $volume/db | cut -c -32)" = "$(plain dump latest --path $volume --tag complete $volume/db | md5sum | cut -c -32)" ]
+}
+
+is_restored() { [ "$(inside node-agent backup status --json | jq -r .restore.stage)" = 'done' ]; }
+restores_the_machine() {
+    local files="$volume/db $postgres_volume/global/pg_control /data/sqlite/write" sums
+    printf 'apiVersion: v1\n' >"$run/files/app.yaml" && inside sh -c 'mkdir /tmp/c && mount /dev/config /tmp/c && mkdir -p /tmp/c/manifests &&
+        wget -qO /tmp/c/manifests/app.yaml http://10.99.0.254:8001/app.yaml && umount /tmp/c' || return
+    inside node-agent backup now && sums=$(inside sh -c "md5sum $files") && cuts && rm -r "$run/disks" || return
+
+    settings=${settings/, keep_daily: 9/} && boots && has "$(inside node-agent restore node1 --yes)" 'default/db: ' 'this machine reboots' || return
+    within 600 has_started 2 && within 300 inside sh -c 'node-agent backup status | grep "running .*restoring"' && cuts || return
+    boots && within 900 is_restored || because "$(inside node-agent backup status)" || return
+    [ "$(inside sh -c "md5sum $files")" = "$sums" ] && has "$(inside node-agent config show)" keep_daily &&
+        inside applianced config read manifests/app.yaml && inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo
 }
 
 check disk first
@@ -103,8 +181,11 @@ check parts prepare
 [ "$failed" != 0 ] || check maps-after-a-reboot maps_after_a_reboot
 for round in $(seq "${ROUNDS:-10}"); do
     [ "$failed" != 0 ] || check "saves-a-running-database-$round" saves_a_running_database
+    : "${first_rows:=${last_rows:-}}"
 done
+[ "$failed" != 0 ] || { check pauses-briefly pauses_briefly "$first_rows" && echo "# the longest pause was $(<"$run/pause") s"; }
 [ "$failed" != 0 ] || check survives-a-power-cut survives_a_power_cut
 [ "$failed" != 0 ] || check overflows overflows
 [ "$failed" != 0 ] || check restores restores
+[ "$failed" != 0 ] || check restores-the-machine restores_the_machine
 summary

@@ -6,10 +6,8 @@ posts=$LAB_STATE/node1/posts
 
 # `alerts_up [AFTER]` starts the receiver in a namespace on the bed's LAN, and gives all nodes its URL. `bed_down` ends it.
 alerts_up() {
-    local node space=${LAB_BRIDGE}r address=${LAB_NET%.*}.99
-    ip netns add "$space" && ip link add "$space" up master "$LAB_BRIDGE" type veth peer name eth0 netns "$space" &&
-        ip -n "$space" address add "$address/24" dev eth0 && ip -n "$space" link set eth0 up || return
-    (ip netns exec "$space" "$bed_sources/receiver.pl" >>"$posts" 2>&1 </dev/null &)
+    local node address=${LAB_NET%.*}.99
+    bed_serve "$bed_sources/receiver.pl" >>"$posts" || return
 
     for node in "$LAB_STATE"/node?; do
         echo "alerts: {url: 'http://$address:8080/'${1:+, after: $1}}" >>"$node/etc/node.yaml"

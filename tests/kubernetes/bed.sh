@@ -81,13 +81,20 @@ bed_kill() {
     LAB_WAIT=0 lab stop "$1" >/dev/null 2>&1
 }
 
+# `bed_serve COMMAND...` starts COMMAND on a further host of the bed's LAN, whose address ends in 99. `bed_down` ends it.
+bed_serve() {
+    local space=${LAB_BRIDGE}r
+    ip netns add "$space" && ip link add "$space" up master "$LAB_BRIDGE" type veth peer name eth0 netns "$space" &&
+        ip -n "$space" address add "${LAB_NET%.*}.99/24" dev eth0 && ip -n "$space" link set eth0 up || return
+    (ip netns exec "$space" "$@" 2>&1 </dev/null &)
+}
+
 # Removes the bed. It kills the nodes, because a shutdown would first try to drain each of them.
 bed_down() {
     local k
     for k in $(seq 20); do
         [ ! -e "$LAB_STATE/node$k/pid" ] || bed_kill "$k"
     done
-    # This is the receiver of alerts.sh.
     if [ -e "/run/netns/${LAB_BRIDGE}r" ]; then
         ip netns pids "${LAB_BRIDGE}r" | xargs -r kill
         ip link delete "${LAB_BRIDGE}r"

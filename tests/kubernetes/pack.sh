@@ -62,9 +62,9 @@ fetch_debian() {
     local options=(-o "Dir::Etc::SourceList=$apt/sources.list" -o Dir::Etc::SourceParts=- -o "Dir::State::Lists=$apt/lists"
         -o "Dir::Cache=$apt/cache" -o Dir::State::status=/dev/null -o Acquire::Retries=3)
     quietly "read the packages of $debian_suite" apt-get "${options[@]}" --error-on=any update
-    (cd "$apt/debs" && quietly "fetch containerd" apt-get "${options[@]}" download containerd etcd-server containernetworking-plugins)
+    (cd "$apt/debs" && quietly "fetch containerd" apt-get "${options[@]}" download containerd etcd-{server,client} containernetworking-plugins)
     for package in "$apt"/debs/*.deb; do dpkg-deb --extract "$package" "$apt/root"; done
-    cp -l "$apt"/root/usr/bin/{containerd,containerd-shim-runc-v2,ctr,etcd} "$new/bin"
+    cp -l "$apt"/root/usr/bin/{containerd,containerd-shim-runc-v2,ctr,etcd{,ctl,utl}} "$new/bin"
     cp -l "$apt"/root/usr/lib/cni/{bridge,host-local,loopback,portmap,bandwidth} "$new/cni"
     quietly "run the containerd of $debian_suite with this host's libc" "$new/bin/containerd" --version
 }

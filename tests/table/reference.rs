@@ -38,7 +38,11 @@ const NODE_AGENT: Program = Program {
     source: "src/cluster-node/agent",
     hidden: &[
         ("alerts", "send", "Post stdin, and print the outcome as JSON. This action is for internal use"),
-        ("backup", "scheduled", "Make a backup if one is due. This action is for internal use"),
+        (
+            "backup",
+            "scheduled",
+            "Make a backup if one is due, or go on with a restore. This action is for internal use",
+        ),
     ],
 };
 

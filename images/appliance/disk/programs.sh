@@ -58,11 +58,11 @@ add_k3s_files() {
 lay_programs() {
     local root=$1 command
     local programs=(wg mke2fs e2fsck resize2fs sfdisk blkid cp chronyd chronyc dropbear sftp-server scp
-        lspci ethtool smartctl fstrim zstd restic dmsetup)
+        lspci ethtool smartctl fstrim zstd restic nice dmsetup)
     # The df of busybox would also list each bind mount, and the guard below each further disk.
     programs+=(df)
     # k3s bundles most of these tools, but prefers the host's. kubelet measures disk usage with `nice`, `du` and `find`.
-    [ -z "$k3s" ] || programs+=(nice du find conntrack ipset ip{,6}tables{,-save,-restore})
+    [ -z "$k3s" ] || programs+=(du find conntrack ipset ip{,6}tables{,-save,-restore})
     # kubelet mounts NFS by util-linux's mount, which calls mount.nfs. Longhorn asks for the programs of the second list.
     [ -z "$k3s" ] || programs+=(mount umount mount.nfs mount.cifs mkfs.xfs xfs_growfs xfs_repair)
     [ -z "$k3s" ] || programs+=(iscsid iscsiadm cryptsetup bash findmnt lsblk)

@@ -4,6 +4,8 @@
 //! also apply before the machine has cluster.yaml, and in an older image. `roles.capabilities.inherited`, which 7fafa6c
 //! and later accept, has a mark with the source and a digest of each. A value that the owner edits no longer matches its
 //! mark, and so overrides cluster.yaml.
+//!
+//! A restored machine also has *stand-ins* for the other values of its saved cluster.yaml. Any cluster.yaml ends them.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +28,11 @@ const VIRTUAL_IP: &str = "roles.capabilities.virtual_ip";
 /// The mark that keeps a `firewall.allow` of the owner from counting as that of the image.
 const CHOSEN: &str = "own";
 
+/// What a cluster.yaml has besides the SSH keys and [`settings`], at its stored place in node.yaml.
+const STAND_IN_SECTIONS: [&str; 3] =
+    ["roles.capabilities.alerts", "roles.capabilities.upgrade", "roles.capabilities.backup"];
+const PASSWORD: &str = "login.password_hash";
+
 type Sections = Map<String, Value>;
 
 /// Where an inherited value comes from.
@@ -37,6 +44,8 @@ enum Source {
     Invitation,
     /// cluster.yaml. The value goes when cluster.yaml loses it.
     Shared,
+    /// A saved cluster.yaml. The value goes when the machine has any cluster.yaml.
+    Backup,
 }
 
 impl Source {
@@ -48,7 +57,11 @@ impl Source {
     }
 
     fn mark(self, value: &Value) -> Value {
-        let word = if self == Source::Shared { "shared" } else { "invited" };
+        let word = match self {
+            Source::Shared => "shared",
+            Source::Backup => "restored",
+            Source::Image | Source::Invitation => "invited",
+        };
         format!("{word} {:.8}", text::to_hex(&Sha256::digest(value.to_string()))).into()
     }
 }
@@ -97,6 +110,41 @@ pub fn chosen(content: &[u8]) -> Map<String, Value> {
     }
     remove(&mut file, KEY);
     file
+}
+
+/// Adds stand-ins for the values of the saved cluster.yaml `shared` that a node.yaml lacks. Both are in the stored form.
+pub fn stand_in(file: &mut Sections, shared: &Sections) {
+    let keys_of = |section| {
+        let names = get(shared, section).and_then(Value::as_object).into_iter().flat_map(Map::keys);
+        names.map(move |name| format!("{section}.{name}"))
+    };
+    for key in STAND_IN_SECTIONS.into_iter().flat_map(keys_of).chain([PASSWORD.to_owned()]) {
+        if let (Some(value), None) = (get(shared, &key), get(file, &key)) {
+            set_stand_in(file, &key, value);
+        }
+    }
+}
+
+/// Sets one stand-in.
+pub fn set_stand_in(file: &mut Sections, key: &str, value: &Value) {
+    let mut marks = get(file, KEY).and_then(Value::as_object).cloned().unwrap_or_default();
+    marks.insert(key.to_owned(), Source::Backup.mark(value));
+    set(file, key, value.clone());
+    set_marks(file, marks);
+}
+
+/// Removes the stand-ins that the owner has not changed.
+pub(crate) fn end_stand_ins(file: &mut Sections) {
+    for (key, mark) in get(file, KEY).and_then(Value::as_object).cloned().unwrap_or_default() {
+        if get(file, &key).is_some_and(|value| Source::Backup.mark(value) == mark) {
+            remove(file, &key);
+        }
+    }
+}
+
+/// Removes the entries that name versions of cluster.yaml, which a successor does not have.
+pub fn forget_versions(file: &mut Sections) {
+    [VERSION, KEYS_ORIGIN].iter().for_each(|entry| remove(file, &format!("{KEY}.{entry}")));
 }
 
 /// Gives a node.yaml the firewall, the settings of k3s and the virtual IP of `shared`, unless the owner has chosen others.
@@ -170,14 +218,16 @@ fn set_marks(file: &mut Sections, marks: Map<String, Value>) {
     if marks.is_empty() { remove(file, KEY) } else { set(file, KEY, marks.into()) }
 }
 
-fn get<'a>(map: &'a Sections, key: &str) -> Option<&'a Value> {
+/// The value at a key with dots; `None` if it is null.
+pub fn get<'a>(map: &'a Sections, key: &str) -> Option<&'a Value> {
     match key.split_once('.') {
         Some((name, rest)) => get(map.get(name)?.as_object()?, rest),
         None => map.get(key).filter(|value| !value.is_null()),
     }
 }
 
-fn set(map: &mut Sections, key: &str, value: Value) {
+/// Sets the value at a key with dots.
+pub fn set(map: &mut Sections, key: &str, value: Value) {
     let Some((name, rest)) = key.split_once('.') else { return drop(map.insert(key.to_owned(), value)) };
     let mut inner = map.get(name).and_then(Value::as_object).cloned().unwrap_or_default();
     set(&mut inner, rest, value);
@@ -185,7 +235,7 @@ fn set(map: &mut Sections, key: &str, value: Value) {
 }
 
 /// Removes a key, and the maps that this leaves empty.
-pub(crate) fn remove(map: &mut Sections, key: &str) {
+pub fn remove(map: &mut Sections, key: &str) {
     let Some((name, rest)) = key.split_once('.') else { return drop(map.remove(key)) };
     if let Some(inner) = map.get_mut(name).and_then(Value::as_object_mut) {
         remove(inner, rest);

@@ -64,6 +64,7 @@ impl Layer {
     pub fn below(&self, own: &[u8]) -> Result<Vec<u8>, Vec<Mistake>> {
         let shared = tree::parse(self.file.as_bytes())?;
         let merged = tree::edit(own, |sections| {
+            inherited::end_stand_ins(sections);
             let mut file = Value::Object(std::mem::take(sections));
             for key in UNCOPIED_KEYS {
                 let Some(value) = shared.pointer(&pointer(key)).filter(|value| !value.is_null()) else { continue };
@@ -95,7 +96,11 @@ impl Layer {
     /// file would have a mistake, it gets only the keys.
     pub fn mirrored(&self, own: &[u8]) -> Option<Vec<u8>> {
         let shared = tree::parse(self.file.as_bytes()).ok()?;
-        let copied = tree::edit(own, |sections| self.copy_into(sections, own, &shared)).ok().filter(|it| it != own)?;
+        let copied = tree::edit(own, |sections| {
+            inherited::end_stand_ins(sections);
+            self.copy_into(sections, own, &shared);
+        });
+        let copied = copied.ok().filter(|it| it != own)?;
         let [before, after] = [own, &copied].map(|content| NodeYaml::parse(content).mistakes);
         let is_good = after.len() <= before.len() && !before.iter().chain(&after).any(Mistake::invalidates);
         if is_good { Some(copied) } else { self.with_only_keys(own) }

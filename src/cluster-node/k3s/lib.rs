@@ -48,7 +48,7 @@ pub use installation::{enabled_role, gossip_tag, is_in_cluster, is_missing, over
 pub use kubeconfig::kubeconfig;
 pub use leaks::leaked_token_findings;
 pub use legacy_starts::seal_record;
-pub use registration::refused_name;
+pub use registration::{REGISTRATION_FILES, refused_name};
 pub use restart::{RunChecks, restart_findings};
 pub use split::split_findings;
 pub use start::command::command;
@@ -58,7 +58,7 @@ pub use stop::killed_pods::killed_pod_findings;
 pub use stop::port_holders::{free_gossip_ports, free_port};
 pub use stop::running::grace_period_findings;
 pub use token::{server_token, token};
-pub use transition::setup_findings;
+pub use transition::{has_joined, setup_findings};
 pub use watch::addons::replicate_addons;
 pub use watch::inspector::inspector;
 pub use watch::readiness::{self, condition, kubernetes_node};

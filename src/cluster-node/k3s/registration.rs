@@ -11,9 +11,14 @@ use config::Config;
 use k3s_policy::certificates;
 use k3s_policy::rename::{self, KUBELET_CERTIFICATE};
 use mesh::hosts::is_hostname;
+use node::state::succession;
 use node::{Paths, files};
 
 const PASSWORD_PATH: &str = "/etc/rancher/node/password";
+const SAVED_PASSWORD: &str = "k3s-node-password";
+const SAVED_ID: &str = "k3s-node-id";
+/// The files by which the servers know this node, each with its name in a backup.
+pub const REGISTRATION_FILES: [(&str, &str); 2] = [(PASSWORD_PATH, SAVED_PASSWORD), (rename::NODE_ID_FILE, SAVED_ID)];
 
 /// The name under which this node has joined Kubernetes.
 pub(crate) fn registered_name(paths: &Paths) -> Option<String> {
@@ -35,11 +40,20 @@ pub(crate) fn is_password_empty(paths: &Paths) -> bool {
 }
 
 /// Writes a new password as k3s would, but durably. The file is written in place, because it may be a mount point.
+///
+/// A successor takes the password and the id of its predecessor, which a restored etcd still knows.
 pub(crate) fn write_password(paths: &Paths) -> io::Result<()> {
     let (path, mut bytes) = (paths.resolve(Path::new(PASSWORD_PATH)), [0; 32]);
     node::random(&mut bytes).map_err(|failure| io::Error::other(failure.text))?;
+    let is_successor = succession::FILE.intact(paths).is_some();
+    let saved = |name| fs::read(succession::saved(paths, name)).ok().filter(|it| is_successor && !it.is_empty());
+    let id = paths.resolve(Path::new(rename::NODE_ID_FILE));
+    if let Some(content) = saved(SAVED_ID).filter(|_| !id.exists()) {
+        fs::write(id, content)?;
+    }
+
     let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-    file.write_all((base::text::to_hex(&bytes[..16]) + "\n").as_bytes())?;
+    file.write_all(&saved(SAVED_PASSWORD).unwrap_or_else(|| (base::text::to_hex(&bytes[..16]) + "\n").into()))?;
     file.sync_all()?;
     File::open(path.parent().unwrap_or(&path))?.sync_all()
 }

@@ -36,7 +36,7 @@ const OLDEST_SERVER: JsonFile<Version> =
     JsonFile::volatile(|paths| paths.resolve(Path::new("/run/cluster-os/k3s-oldest-server.json")));
 
 /// Whether this node has been part of a Kubernetes cluster.
-pub(crate) fn has_joined(paths: &Paths) -> bool {
+pub fn has_joined(paths: &Paths) -> bool {
     has_data(paths) || paths.resolve(Path::new(KUBELET_KUBECONFIG)).exists()
 }
 

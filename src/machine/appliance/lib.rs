@@ -40,6 +40,7 @@ pub mod network;
 pub mod nocloud;
 #[cfg(feature = "applianced")]
 pub mod power;
+mod rejoin;
 #[cfg(feature = "applianced")]
 pub mod reset;
 pub mod status;

@@ -5,64 +5,20 @@
 
 # shellcheck source=tests/kubernetes/machines.sh
 . "$bed_sources/machines.sh"
+# shellcheck source=tests/kubernetes/postgresql.sh
+. "$bed_sources/postgresql.sh"
 
-postgresql=$LAB_STATE/node2/rancher/lib/postgresql
 volume=$LAB_STATE/node2/rancher/lib/database
 committed=$checks/committed
-
-# The programs have their prefix compiled in, so the pod mounts them at the same path. They need the host's C library.
-fetch_postgresql() {
-    micromamba create --yes --quiet --root-prefix "$LAB_STATE/node2/mamba" --prefix "$postgresql" --override-channels \
-        --channel conda-forge postgresql=17 || return
-    mkdir -p "$postgresql/host" && install -d -o 999 "$volume" || return
-    ldd "$postgresql"/bin/{postgres,initdb,pg_controldata} | grep -oE '[[:space:]]/(usr/)?lib[^ ]*' | sort -u |
-        xargs cp -L -t "$postgresql/host" || return
-    echo 'postgres:x:999:999::/data:/bin/sh' >"$postgresql/passwd"
-}
 
 # Clients use the socket in the volume.
 sql() { "$postgresql/bin/psql" -XqAt -v ON_ERROR_STOP=1 -h "$volume" -U postgres "$@"; }
 
 database_runs() {
-    local loader
-    loader=$(ldd "$BASH" | awk '$1 ~ /ld-linux/ { print $1 }')
-    openssl genpkey -algorithm ed25519 -out "$signing_key" && become_machine 2 && fetch_postgresql || return
-    rm -f "$LAB_STATE/node2/etc/units.d/bed.toml" && on 2 initctl reload && kube apply -f - <<END || return
-apiVersion: apps/v1
-kind: StatefulSet
-metadata: {name: postgresql}
-spec:
-  selector: {matchLabels: {app: postgresql}}
-  template:
-    metadata: {labels: {app: postgresql}}
-    spec:
-      nodeSelector: {kubernetes.io/hostname: node2}
-      terminationGracePeriodSeconds: 120
-      securityContext: {runAsUser: 999}
-      volumes:
-      - {name: programs, hostPath: {path: /var/lib/rancher/postgresql}}
-      - {name: data, hostPath: {path: /var/lib/rancher/database}}
-      containers:
-      - name: postgresql
-        image: bed.invalid/busybox:1
-        env:
-        - {name: PATH, value: '$postgresql/bin:/bin'}
-        - {name: LD_LIBRARY_PATH, value: '$postgresql/host'}
-        - {name: PGDATA, value: /data/pg}
-        command:
-        - sh
-        - -ec
-        - |
-          exec >>/data/log 2>&1
-          [ -e /data/pg/PG_VERSION ] || initdb --no-locale --auth=trust
-          pg_controldata | grep 'cluster state'
-          exec postgres -k /data -h ''
-        volumeMounts:
-        - {name: programs, mountPath: '$postgresql', readOnly: true}
-        - {name: programs, mountPath: '$loader', subPath: 'host/${loader##*/}', readOnly: true}
-        - {name: programs, mountPath: /etc/passwd, subPath: passwd, readOnly: true}
-        - {name: data, mountPath: /data}
-END
+    openssl genpkey -algorithm ed25519 -out "$signing_key" && become_machine 2 || return
+    fetch_postgresql && lay_postgresql 2 && install -d -o 999 "$volume" || return
+    rm -f "$LAB_STATE/node2/etc/units.d/bed.toml" && on 2 initctl reload || return
+    postgresql_up 'hostPath: {path: /var/lib/rancher/database}' || return
     eventually 240 sql -c 'create table rows (id serial primary key)' || because "$(cat "$volume/log"; kube describe pod postgresql-0)"
 }
 

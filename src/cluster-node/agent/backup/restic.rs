@@ -236,7 +236,7 @@ impl<'a> Restic<'a> {
         timeout: Option<Duration>,
         output: &mut dyn FnMut(String),
     ) -> Result<Ending, String> {
-        let failed = |error: std::io::Error| format!("restic does not start: {}", reason(&error));
+        let failed = |error: std::io::Error| format!("nice, which runs restic, does not start: {}", reason(&error));
         let stdin = self.lock.map(Lock::shared).transpose().map_err(failed)?.map_or_else(Stdio::null, Stdio::from);
         let mut command = self.command();
         command.args(arguments).stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 
 use super::lock::Lock;
+use super::placement::STAGE;
 use super::restic::Restic;
 use super::sources;
 use appliance::backup::copy::{Kind, Snapshot};
@@ -17,10 +18,10 @@ use base::logging::reason;
 use base::mounts;
 use config::Config;
 use node::state::backup::{self, Settings};
+use node::state::succession;
 use node::{Paths, clock, files};
 
-/// The directories beside the volumes, for the files that are being fetched, and for those that were replaced.
-const STAGE: &str = ".restoring";
+/// The directory beside the volumes for the files that were replaced.
 const ASIDE: &str = ".set-aside";
 
 /// Restores `claim` as it was at `until`, and returns the report for the owner.
@@ -33,6 +34,9 @@ pub(crate) fn volume(
 ) -> Result<String, String> {
     let lock = Lock::take(paths)?;
     sources::require_data_partition(paths)?;
+    if succession::holds_k3s(paths) {
+        return Err("this whole node is being restored; see 'node-agent backup status'".to_owned());
+    }
     let restic = Restic::new(paths, settings, Some(&lock))?;
     if !restic.exists()? {
         return Err(format!(
@@ -94,7 +98,7 @@ fn require_unused(directory: &Path) -> Result<(), String> {
     }
 }
 
-fn create_private(directory: &Path) -> io::Result<()> {
+pub(super) fn create_private(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 

@@ -12,12 +12,13 @@ use super::restic::Restic;
 use super::sources::{self, Source};
 use appliance::backup::copy::{Contents, Kind, Snapshot};
 use appliance::backup::state::{Live, LiveCause, State};
+use appliance::backup::succession::Stage;
 use appliance::backup::{retention, volume};
 use base::logging::reason;
 use base::render::size;
 use config::{Config, Platform};
 use node::state::backup::{self, FILE, Settings};
-use node::state::{config_file, local_node};
+use node::state::{config_file, local_node, succession};
 use node::{Paths, clock};
 
 const KEEP_ADVICE: &str = "keep backup.to, backup.password and backup.env outside of this house, such as in a password \
@@ -80,7 +81,9 @@ impl<'a> Run<'a> {
         sources::require_data_partition(paths)?;
         sources::require_destination(paths, config, &settings.backup)?;
         let identity = local_node::identity(&paths.resolve(&config.identity.path)).map_err(|failure| failure.text)?;
-        let node_id = identity.ok_or("this node has no identity yet")?.node_id().to_string();
+        let own_id = identity.ok_or("this node has no identity yet")?.node_id().to_string();
+        let restored = succession::FILE.intact(paths).filter(|it| it.stage == Stage::Done && it.name == settings.node);
+        let node_id = restored.map_or(own_id, |intent| intent.series);
 
         drop(lock.step("opening the repository".to_owned(), 0));
         let restic = Restic::new(paths, settings, Some(lock))?;
@@ -104,7 +107,9 @@ impl<'a> Run<'a> {
 
         for source in sources::all(self.paths, self.config, &self.settings.backup) {
             let name = volume::name(&source.path.to_string_lossy());
-            let saved = source.prepare(self.paths, self.config).and_then(|()| self.save(&source, &name, &earlier));
+            let saved = source
+                .prepare(self.paths, self.config, &self.settings.backup)
+                .and_then(|()| self.save(&source, &name, &earlier));
             source.clear();
 
             match saved {

@@ -6,21 +6,18 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use super::manifest;
 use appliance::backup::copy::Contents;
 use base::logging::reason;
 use base::mounts;
 use config::backup::{Backup, Destination};
 use config::{Config, Platform};
-use node::files::{self, Location};
-use node::machine::{appliance_status, config_state};
+use node::machine::appliance_status;
 use node::state::{backup, config_file};
 use node::{Paths, clock};
 
 /// Where a machine's data partition has `/mnt`, `/opt`, `/srv`, `/data` and `/root`.
-const KEPT: &str = "/var/kept";
-/// The files that are saved with node.yaml and cluster.yaml, if they exist.
-const FURTHER_SETTINGS: [(&str, &str); 2] =
-    [("/etc/rancher/k3s/registries.yaml", "registries.yaml"), ("/etc/rancher/node/password", "k3s-node-password")];
+pub(super) const KEPT: &str = "/var/kept";
 
 /// One directory that becomes a snapshot.
 pub(crate) struct Source {
@@ -114,7 +111,12 @@ impl Source {
     }
 
     /// Writes the files of a staged source, and checks that another one is there.
-    pub(super) fn prepare(&self, paths: &Paths, config: &Config) -> Result<(), String> {
+    pub(super) fn prepare(&self, paths: &Paths, config: &Config, settings: &Backup) -> Result<(), String> {
+        let owned = || {
+            require_disk(paths, config, &paths.resolve(Path::new(backup::volume_directory(config)))).ok()?;
+            let files = all(paths, config, settings).into_iter().filter(|source| !source.is_staged());
+            Some(files.map(|source| source.path.to_string_lossy().into_owned()).collect())
+        };
         let failed = |error: io::Error| reason(&error);
         self.clear();
         if self.is_staged() {
@@ -122,7 +124,7 @@ impl Source {
         }
 
         match self.origin {
-            Origin::Settings => stage_settings(paths, &self.path).map_err(failed),
+            Origin::Settings => manifest::stage_settings(paths, config, &self.path, owned()).map_err(failed),
             Origin::Etcd => k3s::etcd::save_with_token(paths, &self.path),
             Origin::Files => {
                 require_disk(paths, config, &self.path)?;
@@ -176,22 +178,4 @@ fn add(contents: &mut Contents, entry: &Metadata) {
     if !entry.is_dir() {
         (contents.files, contents.bytes) = (contents.files + 1, contents.bytes.saturating_add(entry.size()));
     }
-}
-
-fn stage_settings(paths: &Paths, directory: &Path) -> io::Result<()> {
-    let write =
-        |name: &str, content: &[u8]| files::replace_bytes(&directory.join(name), content, true, Location::State);
-    let copy = |from: &Path, name: &str| match fs::read(from) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        content => write(name, &content?),
-    };
-
-    if config_file::platform(paths) == Platform::Machine {
-        let state = config_state::peek(paths)?;
-        write("node.yaml", state.wanted())?;
-        state.wanted_shared().map_or(Ok(()), |layer| write("cluster.yaml", layer.file.as_bytes()))?;
-    } else {
-        copy(&paths.node_yaml(), "node.yaml")?;
-    }
-    FURTHER_SETTINGS.into_iter().try_for_each(|(from, name)| copy(&paths.resolve(Path::new(from)), name))
 }

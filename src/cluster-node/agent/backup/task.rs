@@ -1,5 +1,5 @@
-//! The task of `node-agent start` that starts `node-agent backup scheduled` when a backup is due. That command is a
-//! process of its own, so that the agent stays small.
+//! The task of `node-agent start` that starts `node-agent backup scheduled` when a backup is due, or while
+//! this node is being restored. That command is a process of its own, so that the agent stays small.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -11,10 +11,12 @@ use tokio::task::spawn_blocking;
 use node::files::watch::FileWatch;
 use node::machine::appliance_status;
 use node::state::backup::{self, Settings};
-use node::state::config_file;
+use node::state::{config_file, succession};
 use node::{Paths, clock};
 
 const INTERVAL: Duration = Duration::from_secs(60);
+/// A restore looks at its cluster this often, and repeats a stage that has failed after [`INTERVAL`].
+const RESTORE_INTERVAL: Duration = Duration::from_secs(3);
 /// A run that cannot store its failure, as on a read-only disk, would be due again at once.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10 * 60);
 /// After a boot, k3s gets this time before it is asked for a snapshot of etcd.
@@ -25,15 +27,19 @@ pub(crate) async fn run(paths: Paths) {
     let mut node_yaml = FileWatch::new(&[paths.node_yaml()]);
     let mut command: Option<Child> = None;
     loop {
-        if command.is_none() && config_file::load(&paths).is_ok_and(|config| config.backup() == Ok(None)) {
+        let is_restoring = succession::unfinished(&paths).is_some();
+        if !is_restoring
+            && command.is_none()
+            && config_file::load(&paths).is_ok_and(|config| config.backup() == Ok(None))
+        {
             node_yaml.changed().await;
             continue;
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(if is_restoring { RESTORE_INTERVAL } else { INTERVAL }).await;
 
         let ended = command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
         if ended.is_some_and(|mut child| child.wait().is_ok_and(|status| status.code() == Some(1))) {
-            tokio::time::sleep(FAILURE_PAUSE).await;
+            tokio::time::sleep(if is_restoring { INTERVAL } else { FAILURE_PAUSE }).await;
         }
         if command.is_none() {
             let paths = paths.clone();
@@ -48,13 +54,15 @@ pub(crate) fn is_due(paths: &Paths, settings: &Settings) -> bool {
     settings.state(paths).due(&settings.backup.schedule, now).is_some_and(|due| due <= now)
 }
 
-fn start_if_due(paths: &Paths) -> Option<Child> {
-    let settings = Settings::of(paths, &config_file::load(paths).ok()?).ok()??;
-    if !(is_due(paths, &settings) || super::frozen::exists()) || backup::is_running(paths) {
-        return None;
-    }
+fn should_begin(paths: &Paths) -> bool {
+    let settings = config_file::load(paths).ok().and_then(|config| Settings::of(paths, &config).ok()?);
     let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());
-    if is_on_trial || clock::since_boot() < K3S_START_SECS && k3s::etcd::is_saved(paths) {
+    let is_early = clock::since_boot() < K3S_START_SECS && k3s::etcd::is_saved(paths);
+    settings.is_some_and(|settings| is_due(paths, &settings) || super::frozen::exists()) && !is_on_trial && !is_early
+}
+
+fn start_if_due(paths: &Paths) -> Option<Child> {
+    if backup::is_running(paths) || succession::unfinished(paths).is_none() && !should_begin(paths) {
         return None;
     }
 

@@ -199,23 +199,17 @@ pub(super) enum Command {
     Backup {
         /// What to do.
         #[arg(default_value = "status")]
-        action: super::backup::Action,
+        action: BackupAction,
         /// As JSON, for `list` and `status`.
         #[arg(long)]
         json: bool,
     },
-    /// Restore a local volume from this node's backups.
+    /// Restore a lost node on this one, or one local volume, from the backups.
     ///
-    /// Takes the last backup that has the volume's files, and says of which kind it is. The present files are set aside.
-    /// No pod may use the volume meanwhile.
-    Restore {
-        /// The PersistentVolumeClaim of the volume.
-        #[arg(long, value_name = "NAMESPACE/CLAIM", value_parser = super::backup::claim)]
-        volume: String,
-        /// Take no backup after this date or time in UTC, such as 2026-03-01 or 2026-03-01T14:30.
-        #[arg(long, value_name = "DATE", value_parser = super::backup::time)]
-        at: Option<u64>,
-    },
+    /// With NAME, this new node gets the name, the settings and the files of that node before k3s starts, and removes
+    /// the lost node from the cluster. A machine reboots. No existing file is replaced. With --volume, the present files
+    /// of the volume are set aside, and no pod may use it meanwhile. Both say which backups they take.
+    Restore(RestoreArgs),
     /// Print the mesh as metrics for Prometheus.
     ///
     /// Prints this node's health, its members and the tunnel to each peer in the text format, for the textfile
@@ -449,6 +443,55 @@ impl EtcdArgs {
             EtcdAction::Save | EtcdAction::Restore => Ok(()),
         }
     }
+}
+
+/// The operand of `node-agent backup`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum BackupAction {
+    Now,
+    List,
+    Status,
+    // The agent's child: it makes a backup if one is due, or goes on with a restore.
+    #[value(hide = true)]
+    Scheduled,
+}
+
+/// Parses the value of `--volume`.
+fn claim(text: &str) -> Result<String, &'static str> {
+    let is_name = |name: &str| !name.is_empty() && !name.contains(['/', '_']);
+    let is_claim = text.split_once('/').is_some_and(|(namespace, claim)| is_name(namespace) && is_name(claim));
+    is_claim.then(|| text.to_owned()).ok_or("NAMESPACE/CLAIM, such as default/photos")
+}
+
+/// Parses the value of `--at`.
+fn date(text: &str) -> Result<u64, &'static str> {
+    appliance::backup::date::parse_end(text).ok_or("a date or a time in UTC, such as 2026-03-01 or 2026-03-01T14:30")
+}
+
+fn node_name(text: &str) -> Result<String, String> {
+    config::value::name(text).map_err(|invalid| invalid.to_string())
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RestoreArgs {
+    /// The name of the lost node.
+    #[arg(required_unless_present_any = ["volume", "cancel"], value_parser = node_name)]
+    pub name: Option<String>,
+    /// All servers are lost: restore etcd too. Use it for one server only.
+    #[arg(long, requires = "name", conflicts_with_all = ["volume", "cancel"])]
+    pub new_cluster: bool,
+    /// Restore only the volume of this PersistentVolumeClaim, from this node's backups.
+    #[arg(long, value_name = "NAMESPACE/CLAIM", conflicts_with = "name", value_parser = claim)]
+    pub volume: Option<String>,
+    /// Take no backup after this date or time in UTC, such as 2026-03-01 or 2026-03-01T14:30.
+    #[arg(long, value_name = "DATE", value_parser = date)]
+    pub at: Option<u64>,
+    /// End an unfinished restore of a node. What it has restored stays, and k3s starts.
+    #[arg(long, conflicts_with_all = ["name", "volume", "at"])]
+    pub cancel: bool,
+    /// Do not ask at a terminal.
+    #[arg(long)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -1,30 +1,23 @@
-//! `node-agent backup` and `node-agent restore`.
+//! `node-agent backup`.
 
-use clap::ValueEnum;
 use serde_json::json;
 
+use super::arguments::BackupAction as Action;
+use super::remove;
 use crate::backup::restic::Restic;
-use crate::backup::{Lock, described, frozen, restore, run, sources, task};
+use crate::backup::{Lock, described, frozen, run, sources, succession, task};
 use appliance::backup::copy::Snapshot;
+use appliance::backup::succession::ItemState;
 use appliance::backup::{date, volume};
 use base::render::columns::table;
 use base::render::size;
 use base::text::printable;
 use config::Config;
+use mesh::NodeId;
 use node::state::backup::{self, PROGRESS, Settings};
 use node::state::config_file;
+use node::state::succession::{FILE as RESTORE, unfinished};
 use node::{EXIT_USAGE, Failure, Paths, clock, print_json, print_text};
-
-/// The operand of `node-agent backup`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Action {
-    Now,
-    List,
-    Status,
-    // The agent's child: it makes a backup if one is due.
-    #[value(hide = true)]
-    Scheduled,
-}
 
 pub(super) fn command(paths: &Paths, action: Action, json: bool) -> Result<(), Failure> {
     let config = config_file::load(paths)?;
@@ -40,10 +33,18 @@ pub(super) fn command(paths: &Paths, action: Action, json: bool) -> Result<(), F
             let text = "unable to use --json: only 'list' and 'status' print a document; leave it out".to_owned();
             Err(Failure { code: EXIT_USAGE, text })
         }
+        Action::Scheduled if unfinished(paths).is_some() => {
+            let remove = |id: &NodeId| remove::predecessor(paths, id);
+            let advanced = Lock::take(paths).and_then(|lock| succession::advance(paths, &config, &lock, remove));
+            advanced.map_err(|cause| failure("restore this node", &cause))
+        }
         Action::Now | Action::Scheduled => {
             let settings = settings(paths, &config).map_err(failed)?;
             let lock = Lock::take(paths).map_err(failed)?;
             frozen::release(&lock);
+            if unfinished(paths).is_some() {
+                return Err(failed("this node is being restored; see 'node-agent backup status'".to_owned()));
+            }
             if action == Action::Scheduled && !task::is_due(paths, &settings) {
                 return Ok(());
             }
@@ -52,32 +53,11 @@ pub(super) fn command(paths: &Paths, action: Action, json: bool) -> Result<(), F
     }
 }
 
-/// Performs `node-agent restore --volume`.
-pub(super) fn restore_volume(paths: &Paths, claim: &str, until: Option<u64>) -> Result<(), Failure> {
-    let config = config_file::load(paths)?;
-    let restore = |settings| restore::volume(paths, &config, &settings, claim, until.unwrap_or(u64::MAX));
-    let report =
-        settings(paths, &config).and_then(restore).map_err(|cause| failure(&format!("restore {claim}"), &cause))?;
-    print_text(&report)
-}
-
-/// Parses the value of `--volume`.
-pub(super) fn claim(text: &str) -> Result<String, &'static str> {
-    let is_name = |name: &str| !name.is_empty() && !name.contains(['/', '_']);
-    let is_claim = text.split_once('/').is_some_and(|(namespace, claim)| is_name(namespace) && is_name(claim));
-    is_claim.then(|| text.to_owned()).ok_or("NAMESPACE/CLAIM, such as default/photos")
-}
-
-/// Parses the value of `--at`.
-pub(super) fn time(text: &str) -> Result<u64, &'static str> {
-    date::parse_end(text).ok_or("a date or a time in UTC, such as 2026-03-01 or 2026-03-01T14:30")
-}
-
-fn failure(verb: &str, cause: &str) -> Failure {
+pub(super) fn failure(verb: &str, cause: &str) -> Failure {
     Failure { code: 1, text: printable(&format!("unable to {verb}: {cause}")) }
 }
 
-fn settings(paths: &Paths, config: &Config) -> Result<Settings, String> {
+pub(super) fn settings(paths: &Paths, config: &Config) -> Result<Settings, String> {
     Settings::of(paths, config)?.ok_or_else(|| "backups are off; set backup.to and backup.password".to_owned())
 }
 
@@ -116,11 +96,13 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     let saved = Vec::from_iter(saved.iter().map(|source| volume::name(&source.path.to_string_lossy())));
     let left_out = sources::left_out(config, &settings.backup);
     let ssh_key = Restic::new(paths, &settings, None).ok().and_then(|restic| restic.public_key());
+    let restore = RESTORE.intact(paths);
     if json {
+        let restore = restore.map(|it| json!({"name": it.name, "stage": it.stage, "sources": it.items}));
         return print_json(&json!({
             "version": 1, "repository": state.repository, "succeeded": state.succeeded, "checked": state.checked,
             "due": due, "progress": progress, "sources": saved, "left_out": left_out, "ssh_key": ssh_key,
-            "findings": findings,
+            "restore": restore, "findings": findings,
         }));
     }
 
@@ -131,6 +113,10 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
         ("last check", when(state.checked)),
         progress.map_or_else(|| ("next backup", when(due)), |progress| ("running", described(&progress))),
     ];
+    for item in restore.iter().flat_map(|intent| &intent.items) {
+        let is_done = matches!(item.state, ItemState::Restored | ItemState::Skipped);
+        rows.push((if is_done { "restore" } else { "to restore" }, item.described()));
+    }
     rows.extend(saved.into_iter().map(|name| ("saves", name)));
     rows.extend(left_out.into_iter().map(|point| ("leaves out", format!("{point}; add it to backup.disks"))));
     rows.extend(ssh_key.map(|key| ("SSH key", key)));

@@ -11,14 +11,14 @@ use zeroize::Zeroizing;
 
 use crate::own_record::{store_record, write_serf_json};
 use cluster::membership::Configured;
-use config::Config;
 use config::environment::{Change, misspelt};
+use config::{Config, Platform};
 use mesh::Identity;
 use node::failure::unwritable;
 use node::files::{self, Location, restrict_secret_file};
 use node::machine::{appliance_status, disk_facts};
 use node::state::host_address::reachable;
-use node::state::{advertised_name, config_file, keyring, local_node, serf_config};
+use node::state::{advertised_name, config_file, keyring, local_node, serf_config, succession};
 use node::{Failure, Node, Paths, random};
 
 /// Timeout for the host's first IP address. DHCP takes a few seconds, and so does an interface that has just come up.
@@ -29,6 +29,11 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
     // Without its disk a machine also lacks node.yaml, and advice about that file would mislead.
     if let Some(cause) = appliance_status::read(paths).filter(|it| it.disks.is_none()).and_then(|it| it.in_memory) {
         return Err(Failure::configuration(format!("unable to start the node: {cause}")));
+    }
+    if config_file::platform(paths) == Platform::Container {
+        let path = paths.node_yaml();
+        succession::adopt(paths, |content| files::replace_bytes(&path, content, true, Location::Configuration))
+            .unwrap_or_else(|error| warn!("unable to write the restored settings to {}: {error}", path.display()));
     }
     let (file, changes) = config_file::effective(paths, config_file::read(paths)?.unwrap_or_default())?;
     file.ignored_keys().iter().for_each(|text| warn!("{text}"));

@@ -18,6 +18,7 @@ pub(crate) mod new_identity;
 mod nodes;
 mod remove;
 mod reset;
+mod restore;
 pub(crate) mod status;
 mod support;
 pub(crate) mod upgrade;
@@ -86,7 +87,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Nodes { watch: false, json } => nodes::show(paths, json),
         Command::Alerts { action, id } => alerts::command(paths, action, id.as_deref()),
         Command::Backup { action, json } => backup::command(paths, action, json),
-        Command::Restore { volume, at } => backup::restore_volume(paths, &volume, at),
+        Command::Restore(args) => restore::command(paths, &args),
         Command::Metrics => metrics::print(paths, &config()?),
         Command::Support { file } => support::write(paths, file.as_deref()),
         Command::Kubeconfig { mesh } => k3s::kubeconfig(paths, mesh),

@@ -62,11 +62,17 @@ enum State {
 pub(super) fn remove(paths: &Paths, args: &RemoveArgs) -> Result<(), Failure> {
     let verb = if args.cancel { "cancel the removal of" } else { "remove" };
     let failed = |cause| Failure { code: 1, text: printable(&format!("unable to {verb} {}: {cause}", args.name)) };
-    let done = run(paths, args).map_err(failed)?;
+    let done = run(paths, args, true).map_err(failed)?;
     if args.json { print_json(&done) } else { print_text(&done.text()) }
 }
 
-fn run(paths: &Paths, args: &RemoveArgs) -> Result<RemoveResult, String> {
+/// Removes the node whose successor this one is. Its volumes are not lost, because they are restored here.
+pub(super) fn predecessor(paths: &Paths, id: &NodeId) -> Result<(), String> {
+    let args = RemoveArgs { name: id.to_string(), dry_run: false, cancel: false, force: false, yes: true, json: false };
+    run(paths, &args, false).map(drop)
+}
+
+fn run(paths: &Paths, args: &RemoveArgs, loses_volumes: bool) -> Result<RemoveResult, String> {
     let before = key_change::record(paths, &Command::Progress)?.1;
     let census = census::with(paths, &before)?;
     let hosts = census.resolve(&args.name).map_err(unchanged)?;
@@ -89,7 +95,7 @@ fn run(paths: &Paths, args: &RemoveArgs) -> Result<RemoveResult, String> {
         key_change::record(paths, &removal(id, true))?;
     }
     if !servers.all.is_empty() || k3s::is_in_cluster(paths, &config, report.as_ref()) && !k3s::is_missing(&config) {
-        if state == State::Removed {
+        if state == State::Removed && loses_volumes {
             confirm_loss(&submit(&servers, &Request::Check(ids.clone()), &ids)?, &name, args)?;
         }
         lost_volumes = submit(&servers, &request, if args.cancel { &[] } else { &ids })?;

@@ -9,12 +9,16 @@ use std::time::{Duration, Instant};
 
 use super::api;
 use super::data::{Data, staged_snapshot};
-use super::save::{copy_verified, write_new};
+use super::save::{SAVED_SNAPSHOT, SAVED_VERSION, copy_verified, write_new};
 use super::state::{is_converging, open_lock, present_view, store};
 use crate::token::required_token;
+use crate::{subprocess, transition};
 use base::logging::reason;
+use k3s_policy::Role;
 use k3s_policy::restore::{Epoch, Intent, Mark, Server, Source, View};
 use k3s_policy::token::Token;
+use k3s_policy::transition::{Setup, Transition, judge};
+use k3s_policy::version::Version;
 use node::files::{self, Location};
 use node::supervisor::ActiveState;
 use node::{Failure, Node, Paths, clock, print_text, supervisor};
@@ -52,18 +56,7 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
             "the checks have passed, but it would replace etcd here{others}, and lose {lost}; add --yes to do that"
         )));
     }
-    let mut random = [0; 2];
-    // Without random bits only two restores within one second would be confused.
-    let _: Result<(), _> = getrandom::fill(&mut random);
-    let epoch = Epoch::new(clock::now(), u16::from_le_bytes(random), view.epochs());
-    let intent = Intent {
-        mark: Mark { epoch, before: view.cluster, after: None },
-        source: if file.is_some() { Source::Snapshot } else { Source::OwnData },
-        servers: view.servers.iter().map(|server| server.address).collect(),
-        is_set_aside: false,
-        failures: Vec::new(),
-    };
-    store(&paths.k3s_restore(), &intent)?;
+    let epoch = order(paths, &view, if file.is_some() { Source::Snapshot } else { Source::OwnData })?;
     drop(lock);
     if !is_converging(paths) {
         supervisor::restart("k3s")
@@ -73,6 +66,48 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
     await_reset(paths, epoch)?;
     print_text(&format!("restored; the old data is in {}\n", Data::new(paths, epoch).old_etcd().display()))?;
     await_servers(paths, &binary, own, &token, &view.servers)
+}
+
+/// Orders the restore of what [`super::save_with_token`] has written into `directory`, unless that is under way.
+/// Returns whether etcd is restored. After a failure it orders another attempt, and returns the cause.
+pub fn restore_saved(paths: &Paths, directory: &Path) -> Result<bool, String> {
+    let attempt = || {
+        let view = present_view(paths)?;
+        if view.history.current.is_some() || view.intent.is_some() {
+            return Ok(view.history.current.is_some());
+        }
+
+        let (config, binary) = super::state::server(paths, "restore etcd")?;
+        let saved = Version::parse(&std::fs::read_to_string(directory.join(SAVED_VERSION)).unwrap_or_default());
+        let change = transition::to(paths, &config, Role::Server, subprocess::version(&binary));
+        let change = Transition { last: Some(Setup { version: saved, ..change.new }), ..change };
+        if let Some(saved) = saved.filter(|_| judge(&change).is_err()) {
+            return Err(refused(format!("its snapshot is of k3s {saved}; give this node that version")));
+        }
+
+        stage(paths, &directory.join(SAVED_SNAPSHOT), &required_token(paths, &config)?, true)?;
+        order(paths, &view, Source::Snapshot)?;
+        let Some((_, cause)) = view.history.failed else { return Ok(false) };
+        drop(supervisor::restart("k3s"));
+        Err(refused(cause))
+    };
+    attempt().map_err(|failure| failure.text)
+}
+
+/// Stores the intent, and returns its epoch.
+fn order(paths: &Paths, view: &View, source: Source) -> Result<Epoch, Failure> {
+    let mut random = [0; 2];
+    // Without random bits only two restores within one second would be confused.
+    let _: Result<(), _> = getrandom::fill(&mut random);
+    let epoch = Epoch::new(clock::now(), u16::from_le_bytes(random), view.epochs());
+    let intent = Intent {
+        mark: Mark { epoch, before: view.cluster, after: None },
+        source,
+        servers: view.servers.iter().map(|server| server.address).collect(),
+        is_set_aside: false,
+        failures: Vec::new(),
+    };
+    store(&paths.k3s_restore(), &intent).map(|()| epoch)
 }
 
 /// Verifies the snapshot. With `keep`, also copies it to the data directory, so that it survives a reboot.

@@ -20,6 +20,9 @@ use node::{Failure, Paths, clock, files, print_text};
 
 const SNAPSHOT_DIR: &str = "/var/lib/rancher/k3s/server/db/snapshots";
 const DATABASE: &str = "/var/lib/rancher/k3s/server/db/etcd/member/snap/db";
+/// The names of the snapshot, and of the version of its k3s, in a backup.
+pub(super) const SAVED_SNAPSHOT: &str = "etcd.db";
+pub(super) const SAVED_VERSION: &str = "k3s-version";
 const SAVE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Saves a snapshot as `file`, or to stdout for `-`. Without a file it stays among k3s's own snapshots.
@@ -63,7 +66,7 @@ pub fn save_with_token(paths: &Paths, directory: &Path) -> Result<(), String> {
     let token = required_token(paths, &config).map_err(|failure| failure.text)?;
 
     let saved = run_k3s(paths, &config, &binary)?;
-    let copied = write_new(&directory.join("etcd.db"), |to| {
+    let copied = write_new(&directory.join(SAVED_SNAPSHOT), |to| {
         let verified = File::open(&saved).and_then(|mut from| copy_verified(&mut from, to, &token));
         verified.map_err(|error| reason(&error))?.map_err(|defect| defect.to_string())
     });
@@ -71,7 +74,7 @@ pub fn save_with_token(paths: &Paths, directory: &Path) -> Result<(), String> {
     copied?;
 
     let version = subprocess::stdout_of(&binary, &["--version"]);
-    [("etcd.token", token.as_str()), ("k3s-version", version.as_str())].into_iter().try_for_each(|(name, text)| {
+    [("etcd.token", token.as_str()), (SAVED_VERSION, version.as_str())].into_iter().try_for_each(|(name, text)| {
         write_new(&directory.join(name), |to| to.write_all(text.as_bytes()).map_err(|error| reason(&error)))
     })
 }

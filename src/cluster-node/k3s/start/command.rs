@@ -1,5 +1,8 @@
 //! The order of the steps of `node-agent k3s`, and the output of `--check`.
 
+use std::thread::sleep;
+use std::time::Duration;
+
 use log::info;
 
 use super::{exec, log_link};
@@ -10,8 +13,10 @@ use config::Config;
 use k3s_policy::cgroups::unit_cgroup;
 use k3s_policy::checker::Failures;
 use k3s_policy::{Facts, plan, table};
-use node::state::config_file;
+use node::state::{config_file, succession};
 use node::{Failure, Paths, notify, print_json, print_text};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts k3s. With `check`, only prints the findings.
 pub fn command(paths: &Paths, config: Config, check: bool, json: bool) -> Result<(), Failure> {
@@ -28,10 +33,23 @@ pub fn command(paths: &Paths, config: Config, check: bool, json: bool) -> Result
         return transition::check(paths, &plan).map(drop);
     }
     let Some(binary) = binary else { return skipped(check, "there is no k3s in PATH") };
+    await_restore(paths);
     log_link::link_log(paths, role);
     let plan = Plan::new(paths, config, role, Some(&binary), false)?;
     let facts = plan.prepare(paths)?;
     exec::start(paths, &plan, &binary, &facts)
+}
+
+/// Waits until a restore of this node has put the volumes in place, and has made room in the cluster.
+fn await_restore(paths: &Paths) {
+    if succession::holds_k3s(paths) {
+        let status = "waiting for the restore of this node; see 'node-agent backup status'";
+        info!("{status}");
+        notify::status(status);
+    }
+    while succession::holds_k3s(paths) {
+        sleep(POLL_INTERVAL);
+    }
 }
 
 /// Handles a node on which k3s does not run, which is not an error. A supervisor would treat the exit of this process

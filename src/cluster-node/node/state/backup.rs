@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{config_file, local_node};
+use super::{config_file, local_node, succession};
 use crate::files::{self, json::JsonFile};
 use crate::machine::shared_config;
 use crate::{Paths, clock};
@@ -110,7 +110,9 @@ pub fn volumes(paths: &Paths, config: &Config) -> Vec<PathBuf> {
 
 /// The findings about backups.
 pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    let Some(config) = config else { return Vec::new() };
+    let (Some(config), None) = (config, succession::unfinished(paths)) else {
+        return Vec::from_iter(succession::finding(paths));
+    };
     match Settings::of(paths, config) {
         Ok(Some(settings)) => {
             // A run may begin or end between the two looks at its lock.

@@ -16,3 +16,4 @@ pub mod membership_file;
 pub mod seeds;
 pub mod serf_config;
 pub mod stored;
+pub mod succession;

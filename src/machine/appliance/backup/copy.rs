@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::date;
 
-/// The start of the tag with the id of the node that has made a snapshot.
+/// The start of the tag with the id of the node that has made a snapshot. A successor uses that of its predecessor.
 pub const NODE_TAG: &str = "node=";
 
 /// A tree counts as busy for this long after a change.
@@ -74,7 +74,7 @@ impl Contents {
 }
 
 /// A snapshot of ours.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Snapshot {
     /// Its id in the repository.
     pub id: String,

@@ -9,4 +9,6 @@ pub mod date;
 pub mod lock;
 pub mod retention;
 pub mod state;
+pub mod succession;
+pub mod successor_settings;
 pub mod volume;

@@ -13,6 +13,9 @@ use units::logs::line::date;
 /// All snapshots with data stay for this long, so that a backup right after a deletion does not replace the one before.
 const RECENT_SECS: u64 = 2 * DAY_SECS;
 
+/// Maps a day to the number of its day, week or month.
+type Period = fn(u64) -> u64;
+
 /// The snapshots that the node `node_id` forgets. `all` has the oldest first.
 pub fn expired<'a>(all: &'a [Snapshot], node_id: &str, retention: Retention, now: u64) -> Vec<&'a Snapshot> {
     let own = || all.iter().filter(|snapshot| snapshot.node_id == node_id);
@@ -36,7 +39,7 @@ pub fn expired<'a>(all: &'a [Snapshot], node_id: &str, retention: Retention, now
 
 fn retained<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: u64) -> Vec<&'a String> {
     // 1970 began on a Thursday, and a week begins on Monday.
-    let periods: [(usize, fn(u64) -> u64); 3] = [
+    let periods: [(usize, Period); 3] = [
         (retention.days, |day| day),
         (retention.weeks, |day| (day + 3) / 7),
         (retention.months, |day| date(day).0 * 12 + date(day).1),

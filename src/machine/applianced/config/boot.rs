@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::partition::{Partition, Stored, explain};
 use super::state::{self, Lock, TRIAL_MARKER};
-use super::{activation, edits, nocloud, repair, units};
+use super::{activation, edits, nocloud, repair, succession, units};
 use appliance::config::change::State;
 use appliance::config::source::{self, Choice};
 use appliance::config::store::{self, JOURNAL};
@@ -78,6 +78,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
     drop(std::os::unix::fs::symlink(device, link));
 
     let (mut file_problems, mut unit_problems) = (Vec::new(), Vec::new());
+    file_problems.extend(succession::adopt(paths, lock, device));
     repair::repair(paths, lock, device, others, &mut file_problems);
     let has_key_variable = std::env::var_os("CLUSTER_AUTH_KEY").is_some_and(|key| !key.is_empty());
     file_problems.extend(nocloud::apply(paths, lock, device, has_key_variable));

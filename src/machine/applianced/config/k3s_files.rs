@@ -73,7 +73,7 @@ fn mirror(partition: &Partition, problems: &mut Vec<Finding>) -> io::Result<()> 
 }
 
 /// Adds the files below a directory of the partition. It fails at any error, or a file would count as removed.
-fn list(partition: &Partition, directory: &str, names: &mut Vec<String>) -> io::Result<()> {
+pub(super) fn list(partition: &Partition, directory: &str, names: &mut Vec<String>) -> io::Result<()> {
     for entry in fs::read_dir(partition.path(directory))? {
         let entry = entry?;
         let name = format!("{directory}{}", entry.file_name().to_string_lossy());

@@ -16,6 +16,7 @@ pub mod reset;
 mod service;
 mod shared_config_copies;
 mod state;
+mod succession;
 mod units;
 mod upgrade_keys;
 mod way_back;
@@ -52,6 +53,7 @@ pub fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         }
         ["keys"] => edits::store_keys_now(paths),
         ["read", name] => commands::read(paths, name),
+        ["save", directory] => succession::save(paths, directory.as_ref()),
         ["serve"] => service::run(paths),
         _ => Err(usage()),
     }

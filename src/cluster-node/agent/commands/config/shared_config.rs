@@ -9,13 +9,13 @@ use appliance::config::shared_config::authoring::{self, Draft};
 use appliance::config::shared_config::history::History;
 use appliance::config::shared_config::link::NAMESPACE;
 use appliance::config::way_in::Lockout;
-use config::shared_config::{Layer, effective, mistakes};
+use config::shared_config::{Layer, effective, mistakes, with_keys};
 use config::{NodeYaml, Platform};
 use node::files::{self, Location};
 use node::machine::config_editor::{self, refusal};
 use node::machine::config_state::{self, Lock};
 use node::machine::{appliance_status, shared_config};
-use node::state::{config_file, config_summary};
+use node::state::{config_file, config_summary, succession};
 use node::{Failure, Paths, clock, print_text};
 use upgrade::ssh_format::is_ed25519;
 use upgrade::ssh_signature::{self, SshSignature};
@@ -38,7 +38,7 @@ pub(super) fn command(paths: &Paths, request: SharedConfigRequest, is_forced: bo
     }
 
     match request {
-        SharedConfigRequest::Export => print_text(&String::from_utf8_lossy(&authoring::current_file(&history, &state))),
+        SharedConfigRequest::Export => print_text(&String::from_utf8_lossy(&current_file(paths, &history, &state))),
         SharedConfigRequest::Statement(file) => {
             let content = source::read(file)?;
             let (_, history, state) = load(paths)?;
@@ -49,7 +49,7 @@ pub(super) fn command(paths: &Paths, request: SharedConfigRequest, is_forced: bo
         }
         SharedConfigRequest::Edit(timeout) => {
             let on_trial = state.shared_trial().map(|trial| trial.layer.file.clone().into_bytes());
-            let content = on_trial.unwrap_or_else(|| authoring::current_file(&history, &state));
+            let content = on_trial.unwrap_or_else(|| current_file(paths, &history, &state));
             // An owner without an agent should learn that before the work, not after it.
             if std::env::var_os("SSH_AUTH_SOCK").is_none() {
                 return Err(unsigned("there is no SSH agent"));
@@ -74,6 +74,16 @@ fn load(paths: &Paths) -> Result<(Lock, History, State), Failure> {
     let state = lock.load().map_err(config_state::failure)?;
     let history = shared_config::try_history(paths).map_err(|error| shared_config::failure(paths, &error))?;
     Ok((lock, history, state))
+}
+
+/// The newest version. The first one of a restored cluster starts with the saved file, and this machine's SSH keys.
+fn current_file(paths: &Paths, history: &History, state: &State) -> Vec<u8> {
+    let restored = || {
+        succession::FILE.intact(paths).filter(|_| history.head().is_none())?;
+        let saved = files::read_bytes(&succession::saved(paths, "cluster.yaml")).ok()??;
+        with_keys(&saved, &NodeYaml::parse(state.confirmed()).login.keys)
+    };
+    restored().unwrap_or_else(|| authoring::current_file(history, state))
 }
 
 /// Whether a new version would begin with an empty file, although the cluster has one.

@@ -1,0 +1,77 @@
+//! Writes the settings that a backup saves, and the [`Manifest`] that a successor needs besides.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::{fs, io};
+
+use zeroize::Zeroizing;
+
+use appliance::backup::succession::{MANIFEST, Manifest};
+use config::auth_key::AuthKey;
+use config::{Config, Platform};
+use node::Paths;
+use node::files::{self, Location};
+use node::machine::config_state;
+use node::report::Document;
+use node::state::{config_file, host_address, keyring, seeds};
+
+const REGISTRIES: (&str, &str) = ("/etc/rancher/k3s/registries.yaml", "registries.yaml");
+
+/// The key that gossip uses.
+pub(super) fn gossip_key(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
+    keyring::read(&paths.keyring()).ok()??.keys().next().map(|key| Zeroizing::new(key.to_vec()))
+}
+
+/// Writes them into `directory`. `sources` becomes [`Manifest::sources`].
+pub(super) fn stage_settings(
+    paths: &Paths,
+    config: &Config,
+    directory: &Path,
+    sources: Option<Vec<String>>,
+) -> io::Result<()> {
+    let write =
+        |name: &str, content: &[u8]| files::replace_bytes(&directory.join(name), content, true, Location::State);
+    let copy = |from: &Path, name: &str| match fs::read(from) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        content => write(name, &content?),
+    };
+
+    if config_file::platform(paths) == Platform::Machine {
+        let state = config_state::peek(paths)?;
+        write("node.yaml", state.confirmed())?;
+        state.shared().map_or(Ok(()), |layer| write("cluster.yaml", layer.file.as_bytes()))?;
+        save_partition(&directory.join("config"))?;
+    } else {
+        copy(&paths.node_yaml(), "node.yaml")?;
+    }
+    let mut further = k3s::REGISTRATION_FILES.into_iter().chain([REGISTRIES]);
+    further.try_for_each(|(from, name)| copy(&paths.resolve(Path::new(from)), name))?;
+    write(MANIFEST, &Zeroizing::new(serde_json::to_vec(&manifest(paths, config, sources))?))
+}
+
+fn save_partition(directory: &Path) -> io::Result<()> {
+    let output =
+        Command::new("/usr/bin/applianced").args(["config", "save"]).arg(directory).stdin(Stdio::null()).output()?;
+    match output.status.success() {
+        true => Ok(()),
+        false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+    }
+}
+
+fn manifest(paths: &Paths, config: &Config, sources: Option<Vec<String>>) -> Manifest {
+    let token = k3s::token(paths, config).ok().flatten().or_else(|| k3s::server_token(paths));
+    let key = gossip_key(paths).map(|key| AuthKey::for_invitation(config.cluster.auth_key.clone(), key, token));
+    let address = host_address::reachable(config, config.networking.subnet);
+
+    let report = Document::read(paths).ok().flatten();
+    let peers = report.iter().flat_map(|report| &report.peers).filter(|peer| peer.verified);
+    let missing = report.iter().flat_map(|report| &report.missing).map(|member| member.node_id.to_string());
+    Manifest {
+        auth_key: key.map(|key| key.text().to_string()),
+        address: address.map(|address| SocketAddr::new(address, config.discovery.bind_port).to_string()),
+        seeds: seeds::read(paths),
+        members: peers.filter_map(|peer| peer.node_id.clone()).chain(missing).collect(),
+        sources,
+    }
+}

@@ -1,0 +1,65 @@
+//! Asks the gossip of a cluster which nodes are alive, without joining it. A push/pull that names no node changes
+//! nothing on the other side, and its reply lists all members.
+
+use std::io::{Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::thread;
+use std::time::Duration;
+
+use appliance::backup::succession::Living;
+use base::rng::SplitMix64;
+use gossip::Name;
+use gossip::wire::push_pull::{NodeState, PushPull, State};
+use gossip::wire::stream::{Incoming, Reply, Request};
+use gossip::wire::{Key, Keyring, Layers, tags};
+use k3s_policy::Role;
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The living nodes except `own_id`, according to any of the nodes at `addresses` that has this key.
+pub(super) fn living(addresses: &[String], key: &[u8], own_id: Option<&str>) -> Vec<Living> {
+    let Ok(keyring) = Key::new(key).and_then(Keyring::new) else { return Vec::new() };
+    let all: Vec<NodeState> = thread::scope(|scope| {
+        let threads = Vec::from_iter(addresses.iter().map(|address| scope.spawn(|| members(address, &keyring))));
+        threads.into_iter().filter_map(|thread| thread.join().ok()?).flatten().collect()
+    });
+
+    let living = |node: NodeState| {
+        let tags = tags::decode(&node.meta);
+        let tag = |name: &str| tags.get(&Name::from(name)).map(Name::to_string);
+        let is_other = own_id.is_none() || tag("id").as_deref() != own_id;
+        let is_server = tag(k3s_policy::TAG).as_deref() == Some(Role::Server.word());
+        (is_other && matches!(node.state, State::Alive | State::Suspect))
+            .then(|| Living { name: node.name.to_string(), is_server })
+    };
+    all.into_iter().filter_map(living).collect()
+}
+
+/// Whether another host listens at `address`, and does not have this key.
+pub(super) fn has_stranger(address: &str, key: &[u8]) -> bool {
+    let is_remote =
+        |stream: TcpStream| stream.local_addr().ok().map(|it| it.ip()) != stream.peer_addr().ok().map(|it| it.ip());
+    connect(address).is_some_and(is_remote) && living(&[address.to_owned()], key, None).is_empty()
+}
+
+fn connect(address: &str) -> Option<TcpStream> {
+    TcpStream::connect_timeout(&address.to_socket_addrs().ok()?.next()?, TIMEOUT).ok()
+}
+
+fn members(address: &str, keyring: &Keyring) -> Option<Vec<NodeState>> {
+    let mut stream = connect(address)?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
+    let layers = Layers { keyring: Some(keyring), compress: false };
+    let mut nonce = SplitMix64(getrandom::u64().ok()?);
+    stream.write_all(&Request::PushPull(PushPull::default()).encode(&layers, &mut nonce)).ok()?;
+
+    let (mut incoming, mut buffer) = (Incoming::<Reply>::new(), [0; 4096]);
+    loop {
+        let length = stream.read(&mut buffer).ok().filter(|length| *length > 0)?;
+        match incoming.feed(buffer.get(..length)?, &layers).ok()? {
+            Some(Reply::PushPull(state)) => return Some(state.nodes),
+            Some(_) => return None,
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! The node.yaml with which a node enters its cluster under a new identity, after a reset or a restore.
+
+use serde_json::{Map, Value, json};
+
+use config::{NodeYaml, inherited, joined, tree};
+use k3s_policy::Role;
+
+/// The node.yaml of a machine that joins its cluster anew. The key in `current` may be outdated, and the addresses of
+/// the other nodes are lost with the data, so both come from an invitation.
+pub fn rejoining(current: &[u8], invitation: &[u8]) -> Result<String, String> {
+    let (own, invited) = (NodeYaml::parse(current).config, NodeYaml::parse(invitation).config);
+    let key = invited.cluster.auth_key.as_ref().ok_or("the invitation has no key")?;
+    let mut targets = own.discovery.bootstrap_peers.clone();
+    targets.extend(
+        invited.discovery.bootstrap_peers.into_iter().filter(|new| !own.discovery.bootstrap_peers.contains(new)),
+    );
+    let changed = tree::edit(current, |file| {
+        set(file, "cluster", "auth_key", json!(key.text().as_str()));
+        set(file, "discovery", "bootstrap_peers", json!(targets));
+        // The first two would begin a second cluster. The invitation's key replaces the others.
+        for (section, key) in
+            [("discovery", "bootstrap"), ("discovery", "expect"), ("discovery", "encrypt_key"), ("k3s", "token_file")]
+        {
+            file.get_mut(section).and_then(Value::as_object_mut).and_then(|keys| keys.remove(key));
+        }
+        if own.k3s_role() == Ok(Some(Role::Server)) {
+            set(file, "roles", "enabled", json!([Role::Server]));
+        }
+        if !invited.k3s.server.is_empty() {
+            set(file, "k3s", "server", invited.k3s.server.into_iter().chain(own.k3s.server.clone()).collect());
+        }
+    })?;
+    let changed = inherited::invited(&changed, current, inherited::version(invitation).as_deref())?;
+    let mistakes = NodeYaml::parse(&changed).mistakes_alone();
+    if mistakes.is_empty() { text(&changed) } else { Err(joined(&mistakes)) }
+}
+
+fn set(file: &mut Map<String, Value>, section: &str, key: &str, value: Value) {
+    let mut keys = file.get(section).and_then(Value::as_object).cloned().unwrap_or_default();
+    keys.insert(key.to_owned(), value);
+    file.insert(section.to_owned(), keys.into());
+}
+
+pub(crate) fn text(bytes: &[u8]) -> Result<String, String> {
+    String::from_utf8(bytes.to_vec()).map_err(|_| "it is not in UTF-8".to_owned())
+}
