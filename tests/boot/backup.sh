@@ -16,7 +16,7 @@ PATH=$("$repo/tests/backup/programs.sh"):$PATH || exit
 volume=/var/lib/rancher/k3s/storage/pvc-1_default_db
 postgres_volume=/var/lib/rancher/k3s/storage/pvc-2_default_postgres
 postgresql=$run/parts/var/lib/postgresql
-settings=$'  bootstrap: true\nbackup: {to: "rest:http://10.99.0.254:8000", password: a-password, keep_daily: 9}'
+settings=$'  bootstrap: true\nbackup: {to: "rest:http://10.99.0.254:8000", password: a-password}'
 
 plain() { RESTIC_PASSWORD=a-password restic --no-cache --no-lock --repo "$run/server/node1" "$@"; }
 state() { inside cat /var/lib/cluster-os/backup.json | jq -er "$1"; }
@@ -156,22 +156,28 @@ survives_a_power_cut() {
 }
 
 restores() {
+    local time
     inside sh -c "killall ld-linux-x86-64.so.2; while pidof ld-linux-x86-64.so.2; do sleep 1; done; rm $volume/db*"
-    has "$(inside node-agent restore --volume default/db)" 'from the complete backup' &&
+    # The copy after the overflow is live, and its warning names the complete one before.
+    time=$(inside node-agent restore --volume default/db | sed -n 's/.*--at \([^ ]*\) takes.*/\1/p')
+    has "$(inside node-agent restore --volume default/db --at "$time")" 'from the complete backup' &&
         [ "$(inside md5sum $volume/db | cut -c -32)" = "$(plain dump latest --path $volume --tag complete $volume/db | md5sum | cut -c -32)" ]
 }
 
 is_restored() { [ "$(inside node-agent backup status --json | jq -r .restore.stage)" = 'done' ]; }
 restores_the_machine() {
-    local files="$volume/db $postgres_volume/global/pg_control /data/sqlite/write" sums
+    local files="$volume/db $postgres_volume/global/pg_control /data/sqlite/write" sums key
     printf 'apiVersion: v1\n' >"$run/files/app.yaml" && inside sh -c 'mkdir /tmp/c && mount /dev/config /tmp/c && mkdir -p /tmp/c/manifests &&
         wget -qO /tmp/c/manifests/app.yaml http://10.99.0.254:8001/app.yaml && umount /tmp/c' || return
-    inside node-agent backup now && sums=$(inside sh -c "md5sum $files") && cuts && rm -r "$run/disks" || return
+    inside node-agent backup now && sums=$(inside sh -c "md5sum $files") && key=$(<"$run/disks/cluster.key") || return
+    cuts && rm -r "$run/disks" || return
 
-    settings=${settings/, keep_daily: 9/} && boots && has "$(inside node-agent restore node1 --yes)" 'default/db: ' 'this machine reboots' || return
-    within 600 has_started 2 && within 300 inside sh -c 'node-agent backup status | grep "running .*restoring"' && cuts || return
+    boots && has "$(inside node-agent restore node1 --yes)" 'default/db: ' 'this machine reboots' || return
+    # Each power-on writes node.yaml anew, so the restored one is checked before the cut.
+    within 600 has_started 2 && within 60 inside true && has "$(inside applianced config read node.yaml)" "$key" || return
+    within 300 inside sh -c 'node-agent backup status | grep "running .*restoring"' && cuts || return
     boots && within 900 is_restored || because "$(inside node-agent backup status)" || return
-    [ "$(inside sh -c "md5sum $files")" = "$sums" ] && has "$(inside node-agent config show)" keep_daily &&
+    [ "$(inside sh -c "md5sum $files")" = "$sums" ] &&
         inside applianced config read manifests/app.yaml && inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo
 }
 
