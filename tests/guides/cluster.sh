@@ -14,19 +14,20 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 enter_namespaces "${1:-}" prepare_root
 
 laptop() {
-    read_guide rented-server
+    read_guide debian 'A home and a rented server'
     boot server internet 203.0.113.7 && boot pc1 home 192.168.1.10 && boot pc2 home 192.168.1.11 &&
         boot laptop home 192.168.1.50 || return
     not_run 'apt install ./clusteros-node_*_amd64.deb' 'tests/image/packages.sh builds and installs the package' &&
         form_cluster on server && admit_laptop &&
-        next_guide guests/renew && follow 'wg-quick down' on_laptop && reaches server && reaches pc2 &&
+        next_guide guests "Renew a guest's file" && follow 'wg-quick down' on_laptop && reaches server && reaches pc2 &&
         await hostname on_laptop &&
-        next_guide guests/phone && not_run 'ssh -t' 'it only names the option' &&
+        next_guide guests 'Add a phone' && not_run 'ssh -t' 'it only names the option' &&
         follow 'guest add phone' on_terminal || return
     [[ $printed == *█* ]] || because "the phone gets no QR code" || return
     follow 'guest list' on_laptop || return
     grep -q '^phone ' <<<"$printed" || because "the phone is not listed" || return
-    next_guide guests/remove && follow 'guest remove phone' on_laptop && follow 'guest list' on_laptop || return
+    next_guide guests 'Remove a guest' && follow 'guest remove phone' on_laptop &&
+        follow 'guest list' on_laptop || return
     ! grep -q '^phone ' <<<"$printed" || because "the removed phone is still listed" || return
     nothing_remains
 }
@@ -42,7 +43,7 @@ shows_the_build() {
 
 keys() {
     local k key first=NODE_BOOTSTRAP=true
-    read_guide keys/invite
+    read_guide nodes 'Add a node'
     key=$(head -c 32 /dev/urandom | base64)
     for k in 1 2 3 4; do boot "node$k" home "192.168.1.1$k" || return; done
     for k in 1 2 3; do
@@ -54,11 +55,11 @@ keys() {
         follow 'systemctl start' on node4 && follow 'invite --env' on node1 &&
         not_run 'docker run --env-file' 'it only names the option' &&
         await 'node-agent nodes' on node1 && within 60 shows_the_build &&
-        next_guide keys/expel && follow 'node-agent expel' on node1 && await 'status --check' on node1 &&
+        next_guide theft 'A node was stolen' && follow 'node-agent expel' on node1 && await 'status --check' on node1 &&
         not_run 'the expelled node3 may know the key in use: waiting for ...' 'it is a message' &&
         not_run 'node-agent guest add' 'it only names the command' &&
-        next_guide keys/rotate && follow 'keys rotate' on node1 && await 'keys list' on node1 &&
-        next_guide keys/stolen && await 'status --check' on node1 && await 'node-agent nodes' on node1 &&
+        next_guide keys 'Rotate the key' && follow 'keys rotate' on node1 && await 'keys list' on node1 &&
+        next_guide theft 'The key was stolen' && await 'status --check' on node1 && await 'node-agent nodes' on node1 &&
         follow 'guest list' on node1 && follow 'node-agent invite' on node1 && nothing_remains
 }
 

@@ -67,8 +67,8 @@ reaches() { within 120 on_laptop ssh -o ConnectTimeout=5 "root@$1.mesh" true || 
 # `has_nodes NAME COUNT` succeeds if that host sees COUNT healthy nodes.
 has_nodes() { [ "$(on "$1" node-agent nodes | grep -c '^[a-z0-9]* *healthy ')" = "$2" ]; }
 
-# `next_guide NAME` goes on to that page, unless the current page has commands left.
-next_guide() { nothing_remains && read_guide "$1"; }
+# `next_guide NAME HEADING` goes on to that section, unless the current one has commands left.
+next_guide() { nothing_remains && read_guide "$@"; }
 
 # `form_cluster RUNNER...` follows the numbered steps of the guide for a rented server. RUNNER enters the server.
 form_cluster() {
@@ -78,7 +78,7 @@ form_cluster() {
 
 # Follows the laptop's guide.
 admit_laptop() {
-    next_guide laptop && not_run 'guest add' 'it only names the command' &&
+    next_guide guests 'Add a laptop' && not_run 'guest add' 'it only names the command' &&
         follow 'wg genkey' on_laptop && follow 'wg-quick up' on_laptop && follow 'systemctl enable' on_laptop &&
         follow 'guest hosts' on_laptop && reaches pc1 && await 'guest list' on_laptop
 }

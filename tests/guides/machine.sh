@@ -67,8 +67,8 @@ rent_server() {
 }
 
 follow_guides() {
-    read_guide rented-server && follow 'apt install' on_server &&
-        (read_guide ../reference/ports && follow 'ufw allow clusteros-node' on_server) &&
+    read_guide debian 'A home and a rented server' && follow 'apt install' on_server &&
+        (read_guide firewall && follow 'ufw allow clusteros-node' on_server) &&
         form_cluster on_server && admit_laptop && nothing_remains && identity=$(on_server node-agent info) &&
         on_server grep -x DEVTYPE=wireguard /sys/class/net/wg0/uevent
 }

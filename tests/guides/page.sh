@@ -4,13 +4,17 @@
 # its output. A test must run each command, or give the reason why it does not.
 # shellcheck shell=bash disable=SC2154
 
-# `read_guide NAME` sets `commands` and `outputs`. Their index is the place on the page: 100 times the line, plus a count.
+# `read_guide NAME [HEADING]` sets `commands` and `outputs`, from the whole page or from its section `## HEADING`. Their
+# index is the place on the page: 100 times the line, plus a count.
 read_guide() {
+    local heading=${2:-} line number=0 fence='' block='' section='' at
     # shellcheck disable=SC2016 # the backquotes are Markdown
-    local line number=0 fence='' block='' at code='`([^`]*)`(.*)' command='^([a-z./][^ :]*|[A-Z_]+=[^ ]+) [^=]'
+    local code='`([^`]*)`(.*)' command='^([a-z./][^ :]*|[A-Z_]+=[^ ]+) [^=]'
     guide=$1.md commands=() outputs=()
     while IFS= read -r line; do
         at=$((++number * 100))
+        if [[ $line == '## '* ]]; then section=${line#'## '}; fi
+        [ "$section" = "${heading:-$section}" ] || continue
         case $fence:$line in
         :*'```sh' | :*'```bash' | :*'```console' | :*'```') fence='sh' block=$at ;;
         :*'```'*) fence=${line##*\`} ;;
@@ -71,5 +75,5 @@ await() { take "$1" && within 120 attempt "${@:2}"; }
 # `not_run CODE REASON` accounts for code on the page that this test does not run.
 not_run() { take "$1" && { [ "${typed%$'\n'}" = "$1" ] || because "$place is no longer '$1', which is not run because $2"; }; }
 
-# Fails if the page has a command that was neither run nor accounted for.
+# Fails if the page or section has a command that was neither run nor accounted for.
 nothing_remains() { [ "${#commands[@]}" = 0 ] || because "$guide has commands that the test lacks: ${commands[*]}"; }

@@ -86,7 +86,7 @@ nodes_are() {
 # Prints the command with which the status of node K says to remove its earlier installation.
 advice() { on "$1" node-agent status | sed -n 's/.*if this node replaces it, type: //p' | grep .; }
 
-# Follows guide/k3s/lost-disk.md.
+# Follows "Without backups" in guide/recovery.md.
 leave_lost_disk() {
     note 1 f && bed_kill 3 || return
     refuses 'its quorum is 2' on 4 node-agent remove node2 && refuses 'would stop' on 4 node-agent expel node2 || return
@@ -96,7 +96,7 @@ leave_lost_disk() {
     eventually 400 nodes_are 3 'node1 node2 node3 node4' || because "node3 is not a Ready server"
 }
 
-# Follows guide/k3s/one-server.md. The server that stays is not the one that began the cluster.
+# Follows "Shrink to one server" in guide/nodes.md. The server that stays is not the one that began the cluster.
 leave_one_server() {
     on 2 node-agent etcd save - >"$snapshot" && on 2 node-agent remove node3 || return
     refuses 'would stop' on 2 node-agent expel node1 && on 2 node-agent remove node1 || return
@@ -109,7 +109,7 @@ leave_one_server() {
         eventually 200 on 2 node-agent status --check && eventually 200 on 4 node-agent status --check
 }
 
-# Follows guide/k3s/lost-disk.md for the agent, whose new password k3s refuses.
+# Follows "Without backups" in guide/recovery.md for the agent, whose new password k3s refuses.
 leave_reinstalled_agent() {
     bed_kill 4 && rm -rf "$LAB_STATE"/node4/{lib,log,over,rancher} || return
     on 2 node-agent invite --env | grep -E '^(CLUSTER_AUTH_KEY|NODE_JOIN)=' >>"$LAB_STATE/node4/knobs"

@@ -11,7 +11,7 @@
 //!
 //! After each event, at most one machine may have run a change that fails within its trial, no change may have cost etcd
 //! its quorum, and exactly the keys of the newest version that has reached a machine must log in there.
-//! `audit/changes.rs` has the exceptions of `src/docs/reference/rollouts.md`.
+//! `audit/changes.rs` has the exceptions of `src/docs/development/automation.md`.
 //!
 //! Each lasting fault must be reported within ten minutes, once a day while it is open and not muted, and when it has
 //! ended. Each line of an alert must be true. At the end each machine must have the last good release and the last

@@ -165,7 +165,7 @@ mod tests {
     fn the_template_of_the_disk_and_the_example_of_the_docs_allow_ssh() {
         let template = include_str!("../../../images/appliance/disk/config/node.yaml");
         assert_eq!(read(template), (Some("22".to_owned()), Vec::new()));
-        let (_, example) = include_str!("../../docs/reference/mesh.md").split_once("```yaml\n").unwrap();
+        let (_, example) = include_str!("../../docs/guide/firewall.md").split_once("```yaml\n").unwrap();
         let ports = "22 80 443 53/udp 30000-32767".to_owned();
         assert_eq!(read(example.split_once("```").unwrap().0), (Some(ports), Vec::new()));
     }

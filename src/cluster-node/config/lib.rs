@@ -212,14 +212,15 @@ mod tests {
 
     #[test]
     fn the_examples_of_the_docs_are_good() {
+        let settings = include_str!("../../docs/guide/settings.md");
         for (page, blank) in [
-            (include_str!("../../docs/reference/cluster.md"), 1),
-            (include_str!("../../docs/reference/k3s.md"), 0),
-            (include_str!("../../docs/guide/kubernetes.md"), 0),
+            (&settings[settings.find("## Containers and Debian hosts").unwrap()..], 1),
+            (include_str!("../../docs/guide/k3s.md"), 0),
+            (include_str!("../../docs/guide/lab.md"), 0),
         ] {
             let (_, rest) = page.split_once("```yaml\n").unwrap();
             let found = mistakes(rest.split_once("```").unwrap().0);
-            // The example in cluster.md has a placeholder instead of a key: one mistake.
+            // The example in settings.md has a placeholder instead of a key: one mistake.
             assert_eq!(found.len(), blank, "{found:?}");
         }
     }

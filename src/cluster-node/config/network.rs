@@ -311,7 +311,7 @@ mod tests {
 
     #[test]
     fn the_examples_of_the_docs_are_good() {
-        let page = include_str!("../../docs/reference/machine-settings.md");
+        let page = include_str!("../../docs/guide/network-and-disks.md");
         let examples = page.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());
         let links: Vec<_> = examples.map(|text| parse(text).expect("settings").links.len()).collect();
         assert!(links.starts_with(&[1, 2]), "{links:?}");

@@ -46,7 +46,7 @@ impl Leaks {
                 format!("the expelled node {name} knows the token of k3s, which still works"),
             )
             .with_key(format!("k3s-token/{name}"))
-            .with_remedy("follow \"Change the token\" in k3s-operations.md")
+            .with_remedy("follow \"Change the token\" in theft.md")
             .cluster_wide()
         };
         let digest = digest(token);

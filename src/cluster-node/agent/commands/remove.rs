@@ -172,7 +172,7 @@ fn submit(servers: &Servers<'_>, request: &Request, leaving: &[NodeId]) -> Resul
         Ok(_) => Err("the server's answer does not fit the request; upgrade all nodes to one version".to_owned()),
         Err(cause) => Err(format!(
             "no server of k3s can do it ({cause}); start the servers, and run this again; if they are gone for good, \
-             follow \"Most servers are gone\" or \"The only server is gone\" in k3s-operations.md"
+             follow \"Most servers are gone\" or \"The only server is gone\" in recovery.md"
         )),
     }
 }

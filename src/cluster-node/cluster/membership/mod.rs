@@ -23,7 +23,7 @@
 //! it, so a statement can get no new field, and there can be no new kind.
 //!
 //! The exchange is encrypted for the identities of the two nodes, and `gossipd` only relays it through its TCP port. So
-//! it works between nodes with different cluster keys. `docs/reference/keys.md` has the rules for users.
+//! it works between nodes with different cluster keys. `docs/guide/keys.md` has the rules for users.
 //!
 //! | term | meaning |
 //! |---|---|

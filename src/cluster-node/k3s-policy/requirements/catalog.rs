@@ -38,7 +38,7 @@ pub const TOPICS: &[(&str, &[Entry])] = &[
         ("forwarding", Should, "The kernel forwards IPv4, passes bridged packets to iptables, has no strict reverse-path filter, and soon forgets a connection to a dead pod.", "Sets the sysctls. A strict filter becomes a loose one. `nf_conntrack_tcp_timeout_syn_sent` becomes 5, if it is the default of 120."),
         ("default-route", Should, "There is a route to the range of Services, normally the default route. Without it, the host's processes reach no Service.", "None."),
         ("dns", Should, "`/etc/resolv.conf` names only servers that pods can reach: no loopback or link-local address.", "Gives k3s a file with the reachable servers. If there are none, pods ask 8.8.8.8."),
-        ("ranges", Should, "The [ranges of pods and Services](k3s.md#networks) overlap no network of the host.", "None."),
+        ("ranges", Should, "The [ranges of pods and Services](../guide/k3s.md#networks) overlap no network of the host.", "None."),
     ]),
     ("Limits", &[
         ("oom-score", Must, "Outside of a user namespace, the node has `CAP_SYS_RESOURCE`. Otherwise runc cannot lower a pod's OOM score, and no pod starts.", "Sets containerd's `restrict_oom_score_adj`."),
@@ -47,7 +47,7 @@ pub const TOPICS: &[(&str, &[Entry])] = &[
         ("pids", Should, "The node may have at least 4,096 processes.", "None."),
     ]),
     ("The host", &[
-        ("node-name", Must, "The node's name, in lower case, is valid in Kubernetes. A node that has joined Kubernetes [still has the same name](k3s.md#the-nodes-name).", "None."),
+        ("node-name", Must, "The node's name, in lower case, is valid in Kubernetes. A node that has joined Kubernetes [still has the same name](../guide/k3s.md#the-nodes-name).", "None."),
         ("node-password", Must, "A node that has been in a cluster still has `/etc/rancher/node/password`. Without it, the servers refuse the node.", "If `/etc/rancher/node` is missing, links it into the data directory, so that the password is kept. Replaces an empty password. A lost password cannot be repaired."),
         ("clock", Must, "The clock shows 1980 or later.", "None. The unit tries again."),
         ("environment", Must, "k3s inherits no variable that would override its configuration, such as `K3S_URL`. It does not inherit the cluster key either.", "They are always withheld, so this finding is always `fine`. It lists them."),
