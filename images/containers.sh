@@ -9,7 +9,7 @@
 #   images/lab.sh --docker logs NODE [-f]
 #   images/lab.sh --docker stop NODE     stop the container of NODE; `start NODE` starts it again
 #   images/lab.sh --docker down [--purge]   stop and remove the containers; --purge removes the nodes' volumes and key too
-#   images/lab.sh --docker --k3s PATH up [N]   run privileged containers of the image `k3s`, with the k3s binary PATH
+#   images/lab.sh --docker --k3s K3S up [N]   run privileged containers of the image `k3s`; K3S is a file, a version or `stable`
 #
 # Environment variables and their defaults:
 #   LAB_STATE       /var/lib/clusteros-lab/docker   where the cluster's key is kept
@@ -137,7 +137,8 @@ down() {
 
 k3s=
 if [ "${1:-}" = --k3s ]; then
-    k3s=$(readlink -f "${2:-}") || usage
+    k3s=${2:-}
+    [ -n "$k3s" ] || usage
     export CLUSTEROS_PRIVILEGED=${CLUSTEROS_PRIVILEGED:-true}
     # The first start of k3s is slow: it unpacks its binaries and generates the cluster's certificates.
     export CLUSTEROS_START_PERIOD=${CLUSTEROS_START_PERIOD:-300s}

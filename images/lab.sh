@@ -4,8 +4,8 @@
 #
 #   images/lab.sh up [N]             build, start nodes 1..N (default: as last time, else 5), wait for the mesh; exit 0
 #                                    only if every node reaches every other over wg0
-#   images/lab.sh up [N] --k3s PATH  also run the k3s binary PATH: node1 is its server, the others are agents; exit 0
-#                                    only if Kubernetes also reports all nodes as Ready
+#   images/lab.sh up [N] --k3s K3S   also run k3s, which is a file, a version or `stable`: node1 is its server, the others
+#                                    are agents; exit 0 only if Kubernetes also reports all nodes as Ready
 #       ... --internet               and give the nodes a route through this host, and its name servers, to pull images
 #   images/lab.sh kubeconfig         print a kubeconfig for kubectl on this host
 #   images/lab.sh status             print each node's address, peers, pings, units and state in Kubernetes
@@ -457,7 +457,7 @@ tail_of() { tail -n 15 "$state/node$1/console.log" | sed "s/^/    node$1: /" >&2
 
 # --- commands ------------------------------------------------------------------------------------------------------
 
-# `up [N] [--k3s PATH] [--internet]` builds the programs, starts those of the nodes 1 to N that are not running, and
+# `up [N] [--k3s K3S] [--internet]` builds the programs, starts those of the nodes 1 to N that are not running, and
 # waits for the mesh.
 up() {
     local n='' k3s='' internet='' k bin started_at=$SECONDS new=() kept=()
@@ -481,11 +481,11 @@ up() {
     install_packages wg:wireguard-tools ip:iproute2 ping:iputils-ping busybox:busybox-static unshare:util-linux jq:jq
     check_net
     if [ -n "$internet" ] && ! has_internet; then
-        [ -n "$k3s" ] || has_k3s || fail "unable to use --internet: it is for nodes with k3s; add --k3s PATH"
+        [ -n "$k3s" ] || has_k3s || fail "unable to use --internet: it is for nodes with k3s; add --k3s stable"
         [ -z "$(running)" ] || fail "unable to use --internet: the nodes run without it; images/lab.sh down first"
     fi
     if [ -n "$k3s" ]; then
-        [ -f "$k3s" ] || fail "unable to give the nodes the k3s $k3s: there is no such file; name the program of k3s"
+        k3s=$("$repo/images/k3s-releases" binary "$k3s" 9>&-)
         for k in $(running); do
             grep -qx NODE_K3S_ENABLED=true "$state/node$k/environment" ||
                 fail "unable to give node$k a k3s: it runs without one; images/lab.sh down first"
@@ -539,7 +539,7 @@ status() {
 # Prints the kubeconfig of the first server that runs. The host reaches it by an address on the bridge.
 kubeconfig() {
     local k
-    has_k3s || fail "unable to print a kubeconfig: the lab has no k3s; images/lab.sh up --k3s PATH"
+    has_k3s || fail "unable to print a kubeconfig: the lab has no k3s; images/lab.sh up --k3s stable"
     for k in $(running); do
         if inside "$k" test -e /etc/rancher/k3s/k3s.yaml; then
             add_host_address

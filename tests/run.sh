@@ -38,6 +38,8 @@ fail() {
 
 # The tests read the messages of programs.
 export LC_ALL=C NEED=${NEED:-} CARGO_TERM_COLOR=never RUST_BACKTRACE=${RUST_BACKTRACE:-0}
+# No build of a test asks k3s's servers for its releases.
+export BUILD_K3S_LIST=none
 command -v cargo >/dev/null || fail "unable to find cargo: Rust is not installed; see https://rustup.rs"
 case $PWD in
 /run/* | /var/lib/* | /var/log/*)

@@ -4,6 +4,8 @@
 
 # The tests parse the messages of programs, and some locales write EPOCHREALTIME with a comma.
 export LC_ALL=C
+# No build of a test asks k3s's servers for its releases.
+export BUILD_K3S_LIST=${BUILD_K3S_LIST:-none}
 passed=0 failed=0 skipped=0 why=
 checks=$(mktemp -d)
 # If CHECKS is set, only the checks whose name matches that pattern run.

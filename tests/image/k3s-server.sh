@@ -1,0 +1,29 @@
+# A web server on the loopback interface with release files in k3s's formats, for the tests that source this file. A
+# script stands for each binary. The caller has sourced check.sh, and ends its jobs on exit.
+# shellcheck shell=bash
+
+# `serve_k3s DIR` serves DIR, and points the builds at it. DIR/log has the requests.
+serve_k3s() {
+    k3s_web=$1
+    mkdir -p "$k3s_web"
+    python3 -u -m http.server --bind 127.0.0.1 --directory "$k3s_web" 0 >>"$k3s_web/log" 2>&1 &
+    within 60 grep -qs ' port [0-9]* ' "$k3s_web/log" || return
+    k3s_url=http://127.0.0.1:$(sed -n '1s/.* port \([0-9]*\) .*/\1/p' "$k3s_web/log")
+    export BUILD_K3S_LIST='' BUILD_K3S_CHANNELS=$k3s_url/channels BUILD_K3S_DOWNLOADS=$k3s_url/download no_proxy=127.0.0.1${no_proxy:+,$no_proxy}
+}
+
+# `release_k3s VERSION` writes the files of that release.
+release_k3s() (
+    mkdir -p "$k3s_web/download/$1" && cd "$k3s_web/download/$1" || exit
+    for name in k3s k3s-arm64 k3s-airgap-images-{amd64,arm64}.tar; do printf '#!/bin/sh\n# %s\necho k3s version %s\n' "$name" "$1" >"$name"; done
+    sha256sum k3s-airgap-images-amd64.tar k3s >sha256sum-amd64.txt && sha256sum k3s-airgap-images-arm64.tar k3s-arm64 >sha256sum-arm64.txt
+)
+
+# `k3s_channels NAME=VERSION...` writes the answer of the channel server, and the releases that it names. VERSION
+# is empty for a channel without a release.
+k3s_channels() {
+    local pair
+    for pair; do [[ $pair == *= || -e $k3s_web/download/${pair#*=} ]] || release_k3s "${pair#*=}" || return; done
+    jq --null-input '{type: "collection", resourceType: "channels", data: [$ARGS.positional[] | split("=") |
+        {id: .[0], type: "channel", name: .[0], latest: .[1]} | del(.latest | select(. == ""))]}' --args "$@" >"$k3s_web/channels"
+}
