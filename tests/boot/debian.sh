@@ -41,7 +41,7 @@ files() (
     mkdir -p "$run/files-$1"/{esp,config,root} && cd "$run/files-$1" || exit
     mcopy -s -i "$run/$1@@1M" '::*' esp && mcopy -s -i "$run/$1@@513M" '::*' config || exit
     # Each release of zstd compresses differently.
-    zstd -dc esp/EFI/clusteros/*.initrd | cpio --quiet -id -D root && rm esp/EFI/clusteros/*.initrd || exit
+    unpack_initramfs esp/EFI/clusteros/*.initrd root && rm esp/EFI/clusteros/*.initrd || exit
     find . -printf '%p %m %l\n' -type f -fprint0 ../names | sort && sort -z ../names | xargs -0 sha256sum
 )
 # `same_files RELEASE FIRST` compares the files of two images.

@@ -63,6 +63,12 @@ build_released() {
     mkdir -p "$repo/target/appliance" && ln -s "$repo/target/appliance" "$run/released/target/" || return
     LAB_BIN=$programs repo=$run/released first "${@:2}"
 }
+# `unpack_initramfs FILE DIR` unpacks an image's initramfs, with the archive of microcode in front of it if it has one.
+unpack_initramfs() {
+    local blocks=0
+    [ "$(head -c 6 "$1" | tr -d '\0')" != 070701 ] || blocks=$(cpio -id -D "$2" <"$1" 2>&1) || return
+    tail -c "+$((${blocks%% *} * 512 + 1))" "$1" | zstd -dc | cpio --quiet -id -D "$2"
+}
 # `offer FILE` serves the upgrade file of that build at $url.
 offer() { ln -f "$run/$1.upgrade" "$run/image.upgrade"; }
 

@@ -56,6 +56,18 @@ add_crates() {
     cp -R "$cache/texts" "$1"
 }
 
+# `licence_names DIR` prints a line with a package and a licence for each licence that a DIR/PACKAGE/copyright names.
+# The terms of a file in free form have no name, so its line refers to the file.
+licence_names() (
+    cd "$1" || exit
+    awk '{ package = FILENAME; gsub(/^\.\/|\/copyright$/, "", package) }
+        FNR == 1 && !/^Format/ { print package "\tLicenseRef-" package "-copyright"; nextfile }
+        sub(/^License: */, "") {
+            for (count = split($0, names, /,? +(and|or|AND|OR) +/); count; count--) print package "\t" names[count]
+        }
+    ' ./*/copyright | sort -u
+)
+
 # `add_inventory ROOT` writes the licences to ROOT/usr/share, and the lists to ROOT/usr/share/doc/clusteros.
 add_inventory() {
     local root=$1 ours=$1/usr/share/doc/clusteros package
@@ -78,6 +90,7 @@ add_inventory() {
     warn_of_unknown_libraries "$ours/packages"
     jq --null-input --arg version "$version" --rawfile packages "$ours/packages" --rawfile crates "$ours/crates/CRATES" \
         --arg k3s "$([ -z "$k3s_binary" ] || sha256sum <"$k3s_binary" | cut -d ' ' -f 1)" \
+        --arg licences "$(licence_names "$root/usr/share/doc")" \
         --arg rust "$(rust_versions "${programs[@]}")" --from-file "$repo/images/sbom.jq" >"$ours/sbom.cdx.json"
     {
         echo "ClusterOS $version has the programs of $programs_version."

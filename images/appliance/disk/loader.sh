@@ -105,6 +105,15 @@ add_uefi_loader
 add_raspberry_pi "$work/esp"
 cp "$config" "$work/config/node.yaml"
 if [ -n "$k3s_binary" ] && [ "$config" = "$here/config/node.yaml" ]; then cat "$here/config/k3s.yaml" >>"$work/config/node.yaml"; fi
+if [ -n "${APPLIANCE_CHANNEL:-}" ] && [ "$config" = "$here/config/node.yaml" ]; then
+    cat >>"$work/config/node.yaml" <<END
+
+# New releases appear in this channel, and the machines tell you. With a window, they also install them by themselves.
+upgrade:
+  channel: "$APPLIANCE_CHANNEL"
+  #window: "0 3 * * 0"
+END
+fi
 fat esp 512 ESP -F
 fat config 32 CONFIG
 

@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
-# The kernel of the disk image, its modules, and their firmware. The caller has sourced debian.sh, inventory.sh and
-# programs.sh, and defines $k3s.
+# The kernel of the disk image, its modules, and their firmware. The caller has sourced debian.sh, inventory.sh,
+# programs.sh and microcode.sh, and defines $k3s.
 
 # `index_modules TREE` decompresses the modules of an unpacked kernel, and writes their modules.dep. The image is smaller
 # if it compresses all modules together, and they load faster.
@@ -63,9 +63,29 @@ add_modules() {
     cp "$from"/modules.{builtin,builtin.modinfo,order} "$to/"
     grep -E "^[^:]*/($wanted)" "$from/modules.dep" | grep -vE "^[^:]*/($unwanted)" | tr -d : | tr ' ' '\n' | sort -u |
         (cd "$from" && cpio --quiet --pass-through --make-directories "$to")
+    if is_for_pcs; then add_gpu_modules "$from" "$root"; fi
     # Each release of depmod writes other files.
     run_debian "$system/usr/sbin/depmod" -C /dev/null -b "$root" "$release"
     add_firmware "$root"
+    if is_for_pcs; then (cd "$root" && find lib/firmware/i915 -type f -printf '/%p\n' | sort) >>"$root/$gpu_files"; fi
+}
+
+# This file lists the modules and the firmware that only `gpu: true` needs. Without that setting the boot deletes them.
+gpu_files=usr/share/cluster-os/gpu-files
+
+# `add_gpu_modules FROM ROOT` adds Intel's graphics driver, and keeps it from loading by itself: it hangs some small PCs.
+add_gpu_modules() {
+    local root=$2 modules=lib/modules/$release file
+    mkdir -p "$root"/{etc/modprobe.d,usr/share/cluster-os}
+    # Arc cards and protected video need the drivers of the Management Engine.
+    grep -E '^[^:]*/(i915|mei[-_](me|gsc|pxp))\.ko' "$1/modules.dep" | tr -d : | tr ' ' '\n' | sort -u | while read -r file; do
+        [ ! -e "$root/$modules/$file" ] || continue
+        install -D -m 644 "$1/$file" "$root/$modules/$file"
+        echo "/$modules/$file"
+    done >"$root/$gpu_files"
+    grep -q '/i915\.ko' "$root/$gpu_files" || fail "unable to find the module i915 in $release; name another APPLIANCE_KERNEL"
+    # The Management Engine would also bring its watchdog, which cannot reset the machine.
+    { sed 's|.*/||; s/\.ko.*//; s/-/_/g' "$root/$gpu_files" && echo mei_wdt; } | sed 's/^/blacklist /' >"$root/etc/modprobe.d/gpu.conf"
 }
 
 # `add_firmware ROOT` adds the files that the modules in ROOT name. /usr/share/doc/firmware lists the package of each.
@@ -74,6 +94,7 @@ add_firmware() {
     local root=$1 packages=(firmware-{realtek,bnx2,bnx2x,intel-misc,misc-nonfree}) files file package found
     mapfile -t files < <(find "$root/lib/modules/$release" -name '*.ko*' -exec modinfo -F firmware {} + | sort -u)
     [ "${#files[@]}" != 0 ] || return 0
+    if is_for_pcs; then packages+=(firmware-intel-graphics); fi
     for package in "${packages[@]}"; do fetch_current "$out/debian/$package" true "$package"; done
     mkdir -p "$root/usr/share/doc"
     for file in "${files[@]}"; do
@@ -86,6 +107,6 @@ add_firmware() {
         done
         echo "$file $package"
     done >"$root/usr/share/doc/firmware"
-    ! grep -E '^(bnx2x?|rtl_nic)/.* missing$' "$root/usr/share/doc/firmware" >&2 ||
-        say "warning: Debian's packages lack the firmware above, so these cards may have no link"
+    ! grep -E '^(bnx2x?|i915|rtl_nic)/.* missing$' "$root/usr/share/doc/firmware" >&2 ||
+        say "warning: Debian's packages lack the firmware above, so these cards may not work"
 }

@@ -15,6 +15,7 @@ fetch_programs() {
     fetch_current "$system" link_system "${packages[@]}" $libraries
     # This package has the same paths as busybox.
     fetch_current "$out/debian/busybox-static" true busybox-static
+    fetch_current "$out/debian/tzdata" true tzdata
 }
 
 # `run_debian PATH ARGUMENT...` runs an unpacked program with the libraries of $system.
@@ -35,6 +36,15 @@ add_busybox() {
     install -m 755 "$out/debian/busybox-static/usr/bin/busybox" "$applets/busybox-static"
     for link in telnetd ipneigh; do ln -sf busybox "$applets/$link"; done
     record_packages "$out/debian/busybox-static" busybox-static
+}
+
+# `add_time_zones ROOT` adds the zones, and selects UTC. Charts mount /etc/localtime, so it must always exist.
+add_time_zones() {
+    cp -R "$out/debian/tzdata/usr/share/zoneinfo" "$1/usr/share/"
+    # As a time zone, the link `localtime` would make a loop.
+    rm -rf "$1"/usr/share/zoneinfo/{localtime,posix,right}
+    ln -s /usr/share/zoneinfo/Etc/UTC "$1/etc/localtime"
+    record_packages "$out/debian/tzdata" tzdata
 }
 
 # `add_k3s_files ROOT` adds what the tools for k3s need besides their libraries.
@@ -93,6 +103,7 @@ lay_programs() {
     # mount.nfs looks up the portmapper for NFSv3, and the owner's programs may look up other names.
     cp "$system"/etc/{protocols,services} "$root/etc/"
     record_packages "$system" netbase
+    add_time_zones "$root"
     [ -z "$k3s" ] || add_k3s_files "$root"
     # An upgrade by https needs the CA certificates, and so does k3s to pull container images.
     mkdir -p "$root/etc/ssl/certs"

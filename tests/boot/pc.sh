@@ -1,0 +1,59 @@
+#!/usr/bin/env bash
+# Builds the image for PCs as a release has it, and boots it in QEMU. It checks the microcode, the time zones, the SBOM,
+# and that Intel's graphics driver loads only by request. QEMU has neither that GPU nor microcode to replace.
+#
+#   tests/boot/pc.sh                LAB_BIN names prebuilt programs; without it, cargo builds release ones
+#
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+APPLIANCE_KERNEL=linux-image-amd64
+# shellcheck source=tests/boot/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+root=$run/root firmware=$repo/target/appliance/debian/microcode/usr/lib/firmware
+
+builds() {
+    first --k3s-tools && mcopy -i "$run/image@@1M" '::EFI/clusteros/*.initrd' "$run/initrd" && unpack_initramfs "$run/initrd" "$root" || return
+    [ "$(stat -c %s "$run/image.upgrade")" -le 100000000 ] || because "the upgrade file has $(stat -c %s "$run/image.upgrade") bytes"
+}
+# The updates are those for Core processors of the 4th and the 12th generation, and for Zen 2.
+has_microcode() {
+    python3 - "$run/initrd" "$root"/kernel/x86/microcode/{GenuineIntel,AuthenticAMD}.bin \
+        "$firmware"/{intel-ucode/06-3c-03*,intel-ucode/06-97-02,amd-ucode/microcode_amd_fam17h.bin} <<'END'
+import sys
+initrd, intel, amd, haswell, alder_lake, zen = (open(path, "rb").read() for path in sys.argv[1:])
+assert initrd.index(intel) % 16 == 0, "Intel's updates are not aligned"
+assert intel.count(haswell) == 1 and intel.count(alder_lake) == 1 and zen in amd, "an update is missing or repeated"
+END
+}
+names_sources() {
+    jq -e '[.. | objects | select(.type == "operating-system").name] == ["debian"] and (
+        [.components[] | select(.purl // "" | startswith("pkg:deb/"))] | all(.licenses != []) and
+        (map({key: (.name | sub("^linux-image.*"; "kernel")), value: .properties[0].value}) | from_entries |
+            .libc6 == "glibc" and .kernel == "linux" and ."intel-microcode" == "intel-microcode"))' "$run/image.cdx.json"
+}
+boots() {
+    appliance 1 && within 60 inside initctl status || return
+    ! inside dmesg | grep -i 'initramfs unpacking failed' || return
+    inside test ! -e /kernel || because "the microcode stays in memory"
+}
+has_time_zones() { [ "$(inside sh -c 'date +%Z; TZ=Asia/Tokyo date +%Z')" = $'UTC\nJST' ]; }
+# The boot may have deleted the driver's files, so this runs in the unpacked image.
+keeps_the_gpu_off() {
+    local file version modprobe=(chroot "$root" /usr/bin/modprobe)
+    while read -r file; do [ -s "$root$file" ] || because "$file is missing" || return; done <"$root/usr/share/cluster-os/gpu-files"
+    grep -q '/i915/.*guc' "$root/usr/share/cluster-os/gpu-files" || because "the list lacks the firmware" || return
+    version=$(ls "$root/lib/modules") && ln -s "$version" "$root/lib/modules/$(uname -r)" || return
+    # -D prints what would be loaded. The alias is that of an N100's GPU.
+    has "$("${modprobe[@]}" -D -a i915 mei_me mei_gsc mei_pxp)" /{i915,mei-me,mei-gsc,mei_pxp}.ko || return
+    ! "${modprobe[@]}" -D -a -b -q i915 mei_me pci:v00008086d000046D1sv00000000sd00000000bc03sc00i00 | grep .
+}
+
+step() { [ "$failed" != 0 ] || check "$@"; }
+step disk builds
+check the-microcode-comes-first has_microcode
+check the-sbom-names-the-sources names_sources
+check the-gpu-stays-off keeps_the_gpu_off
+step boot boots
+step time-zones has_time_zones
+summary
