@@ -26,6 +26,7 @@ declare -A packages=(
     [mesh-tools]="serf:serf iptables-restore:iptables nft:nftables wireguard-go:wireguard-go strace:strace
         ssh-agent:openssh-client dropbear:dropbear-bin $static_busybox"
     [media-tools]='fsck.vfat:dosfstools genisoimage:genisoimage qemu-img:qemu-utils'
+    [web-tools]='curl:curl jq:jq python3:python3'
     [debhelper]='dh:debhelper lintian:lintian'
     [binutils]=readelf:binutils
     [g++]=c++:g++
