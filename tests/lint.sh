@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 . tests/kit/check.sh
 
 { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy
-mapfile -t scripts < <(grep -rlE '^(#!.*[/ ](ba)?sh$|# shellcheck shell=)' .ci images tests --exclude='*.rs' --exclude-dir=golden)
+mapfile -t scripts < <(grep -rlE '^(#!.*[/ ](ba)?sh$|# shellcheck shell=)' .ci .github images tests --exclude='*.rs' --exclude-dir=golden)
 
 check format cargo fmt --check
 check shellcheck shellcheck -x "${scripts[@]}"

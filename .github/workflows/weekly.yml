@@ -1,0 +1,65 @@
+name: Weekly
+on:
+  schedule:
+    - cron: "17 2 * * 3"
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+
+  # `tests/run.sh all` takes a day, and GitHub ends a job after six hours. So its jobs are dealt out, the longest first.
+  all:
+    runs-on: ubuntu-24.04
+    container: { image: "rust:1.95-bookworm", options: --privileged --init }
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15]
+    steps:
+      - uses: actions/checkout@v5
+        with: { fetch-depth: 0, persist-credentials: false }
+      - uses: ./.github/actions/prepare
+      - run: tests/run.sh --list all | sort -k 3,3nr | awk 'NR % ${{ strategy.job-total }} == ${{ matrix.part }} { print $1 }' | xargs tests/run.sh
+        shell: bash
+
+  k3s:
+    runs-on: ubuntu-24.04
+    container: { image: "rust:1.95-bookworm", options: --privileged --init }
+    steps:
+      - uses: actions/checkout@v5
+        with: { persist-credentials: false }
+      - uses: ./.github/actions/prepare
+      - run: |
+          k3s=$(images/k3s-releases binary stable)
+          K3S=$k3s NEED=all tests/run.sh k3s-real k3s-lab
+
+  advisories:
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with: { persist-credentials: false }
+      - run: cargo install --locked cargo-audit && cargo audit
+
+  # The secret APPLIANCE_KEY holds the private key. Without it nothing is published.
+  publish:
+    needs: [ci, k3s]
+    if: github.ref == 'refs/heads/main'
+    runs-on: ubuntu-24.04
+    container: { image: "rust:1.95-trixie", options: --privileged --init }
+    concurrency: publish
+    permissions:
+      contents: write
+      packages: write
+    steps:
+      - uses: actions/checkout@v5
+        with: { persist-credentials: false }
+      - run: |
+          git config --global --add safe.directory '*'
+          rustup target add aarch64-unknown-linux-gnu
+      - run: .github/publish
+        env:
+          SIGNING_KEY: ${{ secrets.APPLIANCE_KEY }}
+          GH_TOKEN: ${{ github.token }}
