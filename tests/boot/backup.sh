@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes backups of a machine in QEMU while SQLite and PostgreSQL write, and checks each restored database on the host.
-# Then it restores the machine on a new disk, with a power cut.
+# PostgreSQL's volume is a further disk. Then it restores the machine on new disks, with a power cut.
 #
 #   tests/boot/backup.sh            LAB_BIN names prebuilt programs; ROUNDS is the number of backups, by default 10
 #
@@ -16,7 +16,7 @@ PATH=$("$repo/tests/backup/programs.sh"):$PATH || exit
 volume=/var/lib/rancher/k3s/storage/pvc-1_default_db
 postgres_volume=/var/lib/rancher/k3s/storage/pvc-2_default_postgres
 postgresql=$run/parts/var/lib/postgresql
-settings=$'  bootstrap: true\nbackup: {to: "rest:http://10.99.0.254:8000", password: a-password}'
+settings=$'  bootstrap: true\nbackup: {to: "rest:http://10.99.0.254:8000", password: a-password}\n'"disks: {$postgres_volume: {label: postgres}}"
 
 plain() { RESTIC_PASSWORD=a-password restic --no-cache --no-lock --repo "$run/server/node1" "$@"; }
 state() { inside cat /var/lib/cluster-os/backup.json | jq -er "$1"; }
@@ -25,6 +25,7 @@ has_no_snapshot() { ! inside sh -c 'dmsetup table; losetup -a' | grep -e snapsho
 
 # `boots` powers the machine on. Its router serves the backups, and the host's sqlite3.
 boots() {
+    [ -e "$run/disks/node1.second" ] || { mkdir -p "$run/disks" && mke2fs -q -t ext4 -L postgres "$run/disks/node1.second" 400M; } || return
     APPLIANCE_CONFIG=$settings power_on && within 600 has_started 1 || return
     as_router restic-rest-server --no-auth --path "$run/server" >>"$run/server.log" 2>&1 &
     servers=($!)
@@ -102,7 +103,15 @@ begins_by_itself() {
 
 maps_after_a_reboot() {
     inside node-agent info >"$run/before" && inside reboot && within 600 has_started 2 || return
-    within 300 inside node-agent status --check && same_node && inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo && writes
+    within 300 inside node-agent status --check && same_node && inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo &&
+        inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo && writes
+}
+
+# The mapping must not outlast the mount, or the owner could not check or unplug the disk.
+releases_the_further_disk() {
+    inside sh -c "initctl stop data-disks --wait && umount $postgres_volume" && within 60 inside e2fsck -fn /dev/vdb &&
+        inside test ! -e /sys/block/dm-1 && inside initctl start data-disks &&
+        within 120 inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo
 }
 
 # `is_sound` restores the last backup with plain restic. It must have more transactions than the one before.
@@ -194,4 +203,5 @@ done
 [ "$failed" != 0 ] || check overflows overflows
 [ "$failed" != 0 ] || check restores restores
 [ "$failed" != 0 ] || check restores-the-machine restores_the_machine
+[ "$failed" != 0 ] || check releases-the-further-disk releases_the_further_disk
 summary

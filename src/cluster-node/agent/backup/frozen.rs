@@ -1,4 +1,4 @@
-//! Shows a directory of the data partition as it was at one instant, by a snapshot of the device-mapper.
+//! Shows a directory of a machine as it was at one instant, by a snapshot of the device-mapper.
 //!
 //! The blocks that change meanwhile are kept in memory. When that store is full the snapshot becomes invalid, and the
 //! writers go on unharmed.
@@ -17,7 +17,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use super::lock::Lock;
 use base::logging::reason;
 use base::mounts;
-use node::machine::data_mapping::{self, Mapped, dmsetup, tool};
+use node::machine::data_mapping::{Mapped, dmsetup, tool};
 
 const SNAPSHOT: &str = "clusteros-snapshot";
 const MOUNT_POINT: &str = "/run/cluster-os/backup-snapshot";
@@ -26,10 +26,19 @@ const MEMORY_PARTS: u64 = 16;
 
 /// Why a directory is not saved from a snapshot.
 pub(super) enum Obstacle {
-    /// The directory is not on the mapped data partition.
+    /// The file system of the directory is not mapped.
     Unmapped,
     /// The snapshot or the work on it has failed, for this cause.
     Failed(String),
+}
+
+/// Where a directory is on a mapped file system.
+struct Place {
+    data: Mapped,
+    /// The type of that file system.
+    kind: String,
+    /// The path from its top.
+    inner: PathBuf,
 }
 
 /// Runs `work` in a thread for which `directory` stands still. The programs that it starts see the same.
@@ -38,11 +47,10 @@ pub(super) fn with<T: Send>(
     directory: &Path,
     work: impl FnOnce() -> Result<T, String> + Send,
 ) -> Result<T, Obstacle> {
-    let data = Mapped::find(data_mapping::NAME).ok_or(Obstacle::Unmapped)?;
-    let inner = path_within(&data, directory).ok_or(Obstacle::Unmapped)?;
+    let place = locate(directory).ok_or(Obstacle::Unmapped)?;
 
-    let result = take(&data, directory).map_err(|error| reason(&error)).and_then(|snapshot| {
-        let in_view = || in_view(&snapshot, &inner, directory, work).map_err(|error| reason(&error))?;
+    let result = take(&place.data, directory).map_err(|error| reason(&error)).and_then(|snapshot| {
+        let in_view = || in_view(&snapshot, &place, directory, work).map_err(|error| reason(&error))?;
         let result =
             thread::scope(|scope| scope.spawn(in_view).join()).unwrap_or_else(|_| Err("it has crashed".into()));
 
@@ -63,26 +71,29 @@ pub(super) fn exists() -> bool {
 
 /// Ends the snapshot, which frees its store. Only the holder of the lock knows that no run reads it.
 pub(crate) fn release(_: &Lock) {
-    let Some(data) = Mapped::find(data_mapping::NAME).filter(|_| exists()) else { return };
-    let released = data
-        .partition()
-        .and_then(|partition| dmsetup(&["load", data_mapping::NAME, &partition.linear()]))
-        .and_then(|_| dmsetup(&["resume", "--nolockfs", data_mapping::NAME]))
-        .and_then(|_| dmsetup(&["remove", "--retry", SNAPSHOT]));
+    if !exists() {
+        return;
+    }
+    let restore = |data: Mapped| {
+        // A disk that has vanished has no table to go back to.
+        let Ok(partition) = data.partition() else { return Ok(()) };
+        dmsetup(&["load", &data.name(), &partition.linear()])?;
+        dmsetup(&["resume", "--nolockfs", &data.name()]).map(drop)
+    };
 
-    if let Err(error) = released {
-        warn!("unable to end the snapshot of /var: {}; a reboot ends it", reason(&error));
+    if let Err(error) = Mapped::of_data().try_for_each(restore).and_then(|()| dmsetup(&["remove", "--retry", SNAPSHOT]))
+    {
+        warn!("unable to end the snapshot of the backup: {}; a reboot ends it", reason(&error));
     }
 }
 
-/// The path of `directory` from the top of the file system on `data`; `None` if it is on another one.
-fn path_within(data: &Mapped, directory: &Path) -> Option<PathBuf> {
+fn locate(directory: &Path) -> Option<Place> {
     let directory = fs::canonicalize(directory).ok()?;
     let table = mounts::read(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo").ok()?));
-    let number = data.number().ok()?;
 
-    let mount = mounts::covering(&table, directory.to_str()?).filter(|mount| mount.device == number)?;
-    Some(Path::new(mount.root.trim_start_matches('/')).join(directory.strip_prefix(&mount.point).ok()?))
+    let mount = mounts::covering(&table, directory.to_str()?)?;
+    let inner = Path::new(mount.root.trim_start_matches('/')).join(directory.strip_prefix(&mount.point).ok()?);
+    Some(Place { data: Mapped::with_number(&mount.device)?, kind: mount.fstype.clone(), inner })
 }
 
 fn take(data: &Mapped, directory: &Path) -> io::Result<Mapped> {
@@ -99,10 +110,10 @@ fn take(data: &Mapped, directory: &Path) -> io::Result<Mapped> {
     created?;
 
     // The pause grows with the unwritten data. The kernel freezes, switches and thaws within the one call of `resume`,
-    // so a kill never leaves /var frozen, as one after `suspend` would.
+    // so a kill never leaves the file system frozen, as one after `suspend` would.
     nix::unistd::syncfs(File::open(directory)?)?;
-    dmsetup(&["load", data_mapping::NAME, &partition.table("snapshot-origin", "")])?;
-    dmsetup(&["resume", data_mapping::NAME])?;
+    dmsetup(&["load", &data.name(), &partition.table("snapshot-origin", "")])?;
+    dmsetup(&["resume", &data.name()])?;
     Mapped::find(SNAPSHOT).ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
@@ -113,14 +124,17 @@ fn memory_bytes() -> io::Result<u64> {
 }
 
 /// Gives this thread its own mounts, in which the snapshot covers `directory`. So restic records the usual path.
-fn in_view<T>(snapshot: &Mapped, inner: &Path, directory: &Path, work: impl FnOnce() -> T) -> io::Result<T> {
+fn in_view<T>(snapshot: &Mapped, place: &Place, directory: &Path, work: impl FnOnce() -> T) -> io::Result<T> {
     let none = None::<&str>;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
     fs::create_dir_all(MOUNT_POINT)?;
-    mount(Some(&snapshot.path()), MOUNT_POINT, Some("ext4"), MsFlags::MS_RDONLY, Some("errors=continue"))?;
 
-    let bound = mount(Some(&Path::new(MOUNT_POINT).join(inner)), directory, none, MsFlags::MS_BIND, none);
+    // XFS refuses a second file system with the same UUID.
+    let options = if place.kind == "xfs" { "nouuid" } else { "errors=continue" };
+    mount(Some(&snapshot.path()), MOUNT_POINT, Some(place.kind.as_str()), MsFlags::MS_RDONLY, Some(options))?;
+
+    let bound = mount(Some(&Path::new(MOUNT_POINT).join(&place.inner)), directory, none, MsFlags::MS_BIND, none);
     umount2(MOUNT_POINT, MntFlags::MNT_DETACH)?;
     bound?;
 

@@ -1,7 +1,7 @@
-//! The device-mapper's device between `/var` and the data partition.
+//! The device-mapper's devices below `/var` and below the further disks.
 //!
-//! It maps each sector to itself, and so changes nothing on the disk. A backup replaces its table in order to take a
-//! snapshot. A mounted partition cannot be mapped, so the boot of a machine that makes backups does it.
+//! Each maps every sector to itself, and so changes nothing on the disk. A backup replaces its table in order to take a
+//! snapshot. A mounted partition cannot be mapped, so a machine that makes backups does it when it mounts one.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -9,7 +9,7 @@ use std::{fs, io};
 
 use crate::files;
 
-/// The name of the mapping.
+/// The name of the mapping of `/var`. Those of further disks begin with it.
 pub const NAME: &str = "clusteros-data";
 
 /// A device of the device-mapper, by its directory in sysfs.
@@ -18,18 +18,31 @@ pub struct Mapped(PathBuf);
 impl Mapped {
     /// The device of this name; `None` if there is none.
     pub fn find(name: &str) -> Option<Mapped> {
-        let has_name = |path: &PathBuf| attribute(path, "dm/name").is_ok_and(|own| own == name);
-        files::entries("/sys/block").map(|entry| entry.path()).find(has_name).map(Mapped)
+        Mapped::all().find(|mapped| mapped.name() == name)
+    }
+
+    /// The mappings of `/var` and of the further disks.
+    pub fn of_data() -> impl Iterator<Item = Mapped> {
+        Mapped::all().filter(|mapped| mapped.name().starts_with(NAME))
+    }
+
+    /// The one of those that has this `MAJOR:MINOR`.
+    pub fn with_number(number: &str) -> Option<Mapped> {
+        Mapped::of_data().find(|mapped| attribute(&mapped.0, "dev").is_ok_and(|own| own == number))
+    }
+
+    fn all() -> impl Iterator<Item = Mapped> {
+        files::entries("/sys/block").map(|entry| Mapped(entry.path()))
+    }
+
+    /// Its name; empty if it is gone.
+    pub fn name(&self) -> String {
+        attribute(&self.0, "dm/name").unwrap_or_default()
     }
 
     /// Its node in `/dev`.
     pub fn path(&self) -> PathBuf {
         Path::new("/dev").join(self.0.file_name().unwrap_or_default())
-    }
-
-    /// Its `MAJOR:MINOR`.
-    pub fn number(&self) -> io::Result<String> {
-        attribute(&self.0, "dev")
     }
 
     /// The partition below it.

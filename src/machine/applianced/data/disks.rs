@@ -172,11 +172,9 @@ impl Mounter {
             if mounted.as_ref().is_some_and(|mount| !matches!(mount.fstype.as_str(), "ext4" | "xfs")) {
                 return Err("that is another mount; unmount it".to_owned());
             }
-            let facts = Facts {
-                drives: &self.drives,
-                mounted: mounted.as_ref().map(|mount| mount.device.as_str()),
-                is_formatting: is_formatting(wanted),
-            };
+            let number = mounted.as_ref().map(|mount| storage::mapping::disk_number(&mount.device));
+            let facts =
+                Facts { drives: &self.drives, mounted: number.as_deref(), is_formatting: is_formatting(wanted) };
             let unmount = |flags| umount2(point, flags).map_err(|errno| format!("{}; stop what uses it", errno.desc()));
             let performed = match disks::next(wanted, facts) {
                 Step::Keep if mounted.as_ref().is_some_and(|mount| mount.read_only()) => {
@@ -228,7 +226,8 @@ impl Mounter {
         }
         let (driver, options) = if kind == "xfs" { (kind, "") } else { ("ext4", "errors=remount-ro") };
         let flags = MsFlags::MS_NOATIME | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        let mount_on = |directory: &str| mount(Some(device.as_str()), directory, Some(driver), flags, Some(options));
+        let mount_on =
+            |device: &Path, directory: &str| mount(Some(device), directory, Some(driver), flags, Some(options));
 
         let stage = takeover::stage(&self.paths, point, wanted);
         if stage == Stage::Copied || stage.may_be_new() && mount_points::hiding_marker(point).exists() {
@@ -236,14 +235,15 @@ impl Mounter {
             publish(&self.paths, &Kind::DataDisks, vec![note]);
 
             let mut is_new = self.is_new(point, wanted);
-            let moved = takeover::move_files(&self.paths, point, wanted, &mut is_new, |at| Ok(mount_on(at)?));
+            let moved =
+                takeover::move_files(&self.paths, point, wanted, &mut is_new, |at| Ok(mount_on(device.as_ref(), at)?));
             self.new_disks.extend(is_new.then(|| point.to_owned()));
             moved.map_err(|error| {
                 let cause = printable(&reason(&error));
                 format!("moving the files to {device} has failed: {cause}; correct that, or name another disk")
             })?;
         }
-        match mount_on(point) {
+        match storage::mapping::mount_disk(device.as_ref(), |device| mount_on(device, point)) {
             Ok(()) => info!("mounted {device} on {point}"),
             Err(Errno::ENODEV) => return Err(format!("this image has no driver for {kind}; build it with --k3s")),
             Err(errno) => {

@@ -1,8 +1,10 @@
-//! Mounts the data partition again through its [mapping](node::machine::data_mapping), if the machine makes backups.
+//! Mounts the data partition and further disks through a [mapping](node::machine::data_mapping), if the machine makes
+//! backups.
 
 use std::path::Path;
 use std::{fs, io};
 
+use log::warn;
 use nix::mount::umount;
 
 use super::progress::Display;
@@ -23,10 +25,7 @@ pub(super) fn interpose(data: &Path, display: Display) -> io::Result<()> {
     }
 
     let device = Path::new(&mount.source);
-    crate::drivers::modprobe(&["dm-mod"]);
-    let mapped = Partition::of(device)
-        .and_then(|partition| dmsetup(&["create", NAME, &partition.linear()]))
-        .and_then(|_| mount_data(&Mapped::find(NAME).ok_or(io::ErrorKind::NotFound)?.path(), data));
+    let mapped = create(NAME, device).and_then(|mapped| mount_data(&mapped.path(), data));
 
     mapped.or_else(|error| {
         display
@@ -34,4 +33,36 @@ pub(super) fn interpose(data: &Path, display: Display) -> io::Result<()> {
         drop(dmsetup(&["remove", NAME]));
         mount_data(device, data)
     })
+}
+
+/// Calls `mount` with the mapping of a further disk, or else with `device` itself. The kernel removes the mapping after
+/// its last unmount.
+pub(crate) fn mount_disk(device: &Path, mount: impl Fn(&Path) -> nix::Result<()>) -> nix::Result<()> {
+    if !Path::new("/var").join(BACKUP_STATE).exists() {
+        return mount(device);
+    }
+    let Ok(partition) = Partition::of(device) else { return mount(device) };
+    let name = format!("{NAME}-{}", partition.number.replace(':', "-"));
+
+    // A pod may still use the mapping of an earlier mount, which then keeps the disk busy.
+    let earlier = Mapped::find(&name).filter(|_| dmsetup(&["remove", &name]).is_err());
+    let mounted = earlier.map_or_else(|| create(&name, device), Ok).and_then(|mapped| Ok(mount(&mapped.path())?));
+    drop(dmsetup(&["remove", "--deferred", &name]));
+
+    mounted.or_else(|error| {
+        warn!("unable to map {}: {}; backups get no snapshot", device.display(), reason(&error));
+        mount(device)
+    })
+}
+
+/// The `MAJOR:MINOR` of the disk below the mounted device `number`.
+pub(crate) fn disk_number(number: &str) -> String {
+    let partition = Mapped::with_number(number).and_then(|mapped| mapped.partition().ok());
+    partition.map_or_else(|| number.to_owned(), |partition| partition.number)
+}
+
+fn create(name: &str, device: &Path) -> io::Result<Mapped> {
+    crate::drivers::modprobe(&["dm-mod"]);
+    dmsetup(&["create", name, &Partition::of(device)?.linear()])?;
+    Ok(Mapped::find(name).ok_or(io::ErrorKind::NotFound)?)
 }

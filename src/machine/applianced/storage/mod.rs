@@ -2,7 +2,7 @@
 
 pub mod block;
 mod data;
-mod mapping;
+pub(crate) mod mapping;
 mod progress;
 pub(crate) mod tools;
 
