@@ -16,14 +16,11 @@ use cluster::membership::Command;
 use config::Config;
 use k3s_policy::Role;
 use mesh::NodeId;
+use node::Paths;
 use node::report::Document;
 use node::state::backup::Settings;
 use node::state::local_node;
 use node::state::succession::{self, FILE};
-use node::{Paths, clock};
-
-/// After a tunnel is up, the list of the members arrives within this time.
-const SETTLE_SECS: u64 = 10;
 
 /// Why a stage has not ended.
 enum Obstacle {
@@ -177,6 +174,11 @@ impl Successor<'_> {
         }
         let reply = control::ask(self.paths, &Command::Progress);
         let members = reply.map_err(|error| Obstacle::Wait(format!("node-agent does not answer: {error}")))?;
+        // A node of a version before the ledger never sends one.
+        if !members.progress.is_synced && !members.progress.nodes.iter().any(|member| member.older) {
+            return Err(Obstacle::Wait("no member has sent the list of the members yet".to_owned()));
+        }
+
         for member in members.progress.nodes.iter().filter(|member| member.name == self.intent.name) {
             if Some(member.node_id.as_str()) != own_id.as_deref() {
                 self.require_intent()?;
@@ -187,12 +189,11 @@ impl Successor<'_> {
         Ok(Stage::Done)
     }
 
-    /// The members whose tunnel has been up for long enough.
+    /// The members whose tunnel is up.
     fn connected(&self) -> Vec<Living> {
         let peers = Document::read(self.paths).ok().flatten().map(|report| report.peers).unwrap_or_default();
-        let is_settled = |since: u64| since.abs_diff(clock::now()) >= SETTLE_SECS;
         let peers = peers.into_iter().filter(|it| it.connected && it.status == cluster::Status::Alive.word());
-        let peers = peers.filter(|it| it.verified && it.since.is_none_or(is_settled));
+        let peers = peers.filter(|it| it.verified);
         peers.map(|it| Living { is_server: it.k3s.as_deref() == Some(Role::Server.word()), name: it.name }).collect()
     }
 

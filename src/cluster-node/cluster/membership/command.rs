@@ -154,6 +154,9 @@ pub struct Progress {
     /// The guests.
     #[serde(default)]
     pub guests: Overview,
+    /// Whether a member has sent its statements since this node was last alone. Until then `nodes` may lack some.
+    #[serde(default)]
+    pub is_synced: bool,
 }
 
 /// The progress of the key change on one member.

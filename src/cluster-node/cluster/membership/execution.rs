@@ -287,6 +287,7 @@ impl Membership {
             strangers: self.unexpelled_strangers().cloned().collect(),
             outsiders: outsiders.map(|(name, _)| name.clone()).collect(),
             guests: self.guest_overview(),
+            is_synced: self.contacts.synced,
             status,
         }
     }
