@@ -12,6 +12,8 @@ fn any_file_is_checked_and_needs_a_key() {
         (result.code, result.out + &result.err)
     };
     assert_eq!(check(&format!("cluster:\n  auth_key: {KEY}\n")), (Some(0), "/other.yaml: no mistakes\n".to_owned()));
+    let (code, text) = check(&format!("cluster:\n  auth_key: {KEY}\nroles: {{k3s: true, enabled: [server, agent]}}"));
+    assert!(code == Some(0) && text.starts_with("/other.yaml: the node starts with it, but k3s does not\n"), "{text}");
     let tab = "node-agent: error: unable to use /other.yaml: line 2: cluster: the line is indented with a tab; write \
                spaces in its place\n";
     assert_eq!(check(&format!("cluster:\n\tauth_key: {KEY}\n")), (Some(78), tab.to_owned()));
@@ -32,10 +34,10 @@ fn what_has_no_effect_causes_a_warning() {
                 k3s_binray: {source: k3s}\nk3s:\n  ignore: [dns, kmgs]\n";
     node.write(YAML, &format!("{text}cluster: {{auth_key: {KEY}}}\n"));
     let expected = "\
-/etc/cluster-os/node.yaml: no mistakes
+/etc/cluster-os/node.yaml: the node starts with it, but k3s does not
 warning: line 2: networking.wifi: ignored, because a node cannot connect to Wi-Fi by itself; remove it
 warning: line 5: roles.enabled: sever is ignored, because it is no role of k3s; write server or agent
-warning: line 7: roles.capabilities.k3s_binray: ignored, because only k3s_binary, ephemeral, alerts, upgrade, backup and virtual_ip have an effect here; write k3s_binary if that is meant
+warning: line 7: roles.capabilities.k3s_binray: ignored, because only k3s_binary, k3s_version, ephemeral, alerts, upgrade, backup, time_zone and virtual_ip have an effect here; write k3s_binary if that is meant
 warning: line 9: k3s.ignore: k3s will not start, because kmgs is not a finding; did you mean kmsg?
 ";
     for result in [node.run(&["config"], &[]), node.run(&["config", &node.path(YAML).to_string_lossy()], &[])] {

@@ -25,6 +25,10 @@ wrong_password() {
     password=another configure && fails_with 'backup.password is not that of the repository' && configure
 }
 
+misspelt_retention() {
+    configure '  keep_dayly: 90' && says 'no old backup is removed until this is corrected: backup.keep_dayly' findings && agent backup now && configure
+}
+
 shows_no_secret() {
     configure '  env: {AWS_SECRET_ACCESS_KEY: cloud-secret}' || return
     { agent config show && agent backup status && agent backup status --json && agent support - | tar -xO; } >shown || return
@@ -162,7 +166,7 @@ damaged_repository() {
 
 lost_repository() { agent backup now; rm -r server/n1 && agent backup now && says 'was gone at' findings; }
 
-for name in first restores_a_deletion restores_a_lost_node wrong_password shows_no_secret plain_restic_restores absent_server killed_run \
+for name in first restores_a_deletion restores_a_lost_node wrong_password misspelt_retention shows_no_secret plain_restic_restores absent_server killed_run \
     busy_volume volume_in_use missing_disk retention new_disk keeps_a_surviving_volume interrupted_restore \
     cancelled_restore append_only full_server damaged_repository lost_repository; do
     check "${name//_/-}" "$name"

@@ -13,7 +13,7 @@ set -uo pipefail
 # shellcheck source=tests/boot/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 scope=${1:-mesh} kernel=linux-image-cloud-arm64
-old=0.2.0-20270101.000000 bad=0.2.0-20270102.000000 good=0.2.0-20270103.000000 good_pc=0.2.0-20270104.000000
+old=0.3.0-20270101.000000 bad=0.3.0-20270102.000000 good=0.3.0-20270103.000000 good_pc=0.3.0-20270104.000000
 export APPLIANCE_IMAGE_2=$run/pc APPLIANCE_WAIT=900
 
 # shellcheck disable=SC2317,SC2329 # cross_cargo calls `say` and `fail`

@@ -11,7 +11,7 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/boot/time.sh
 . "$repo/tests/boot/time.sh"
-old=0.2.0-20270101.000000 new=0.2.0-20270102.000000 barred=0.2.0-20270103.000000
+old=0.2.0-20270101.000000 new=0.3.0-20270102.000000 barred=0.3.0-20270103.000000
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_WAIT=${APPLIANCE_WAIT:-900}
 
 # `by_ssh KEY K COMMAND...` runs COMMAND on machine K. A changed host key fails the login.

@@ -12,8 +12,11 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/boot/shell.sh
 . "$repo/tests/boot/shell.sh"
-commit=${1:-} old=0.2.0-20270101.000000 new=0.2.0-20270102.000000 working='console=ttyS0,115200 nomodeset'
-case $commit in 7fafa6c | 9a9763c) old=0.1.0-20270101.000000 ;; esac
+commit=${1:-} old=0.3.0-20270101.000000 new=0.3.0-20270102.000000 working='console=ttyS0,115200 nomodeset'
+case $commit in
+7fafa6c | 9a9763c) old=0.1.0-20270101.000000 ;;
+4d8a198) old=0.2.0-20270101.000000 ;;
+esac
 
 identity() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
 # `runs VERSION` checks that the same node runs this image, and has marked it good.

@@ -48,6 +48,7 @@ save() { note 1 a && on 2 node-agent etcd save - >"$snapshot" && note 1 b; }
 mistakes() {
     refuses checksum on 1 node-agent etcd restore - --yes < <(head -c 100000 "$snapshot") &&
         refuses 'not a snapshot' on 1 node-agent etcd restore /etc/hosts --yes &&
+        refuses 'not a snapshot' on 1 node-agent etcd verify /etc/hosts && on 1 node-agent etcd verify - <"$snapshot" &&
         refuses 'add --yes' on 1 node-agent etcd restore - <"$snapshot" &&
         refuses 'has its quorum' on 1 node-agent etcd restore --own-data --yes &&
         refuses 'run this on node1 or node2 or node3' on 4 node-agent etcd save &&

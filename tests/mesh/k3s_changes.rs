@@ -8,6 +8,7 @@ use std::time::Duration;
 use clusteros_init::cluster::k3s::catalog;
 use clusteros_init::config::auth_key::AuthKey;
 use clusteros_init::upgrade::checks::Check;
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::machine::site::Site;
@@ -144,6 +145,96 @@ fn a_broken_k3s_stops_at_the_first_server_and_only_a_patch_release_goes_back() {
     stuck.run("initctl start k3s");
     eventually("its start is refused", || stuck.log("k3s").contains("cannot use data that 1.35.13 has run with"));
     assert_eq!(["1.34.13", "1.35.13"].map(|version| starters(&site, version).len()), [1, 1]);
+}
+
+/// Writes the list of k3s that each later boot finds in its image. The first version is the default.
+fn list(site: &Site, versions: &[&str]) {
+    let release = |version: &&str| {
+        naming(site, version);
+        let sum = Sha256::digest(fs::read(site.shared.join(version)).expect("a k3s"));
+        let sum = Vec::from_iter(sum.iter().map(|byte| format!("{byte:02x}"))).concat();
+        let binary = json!({"source": format!("http://me:secret@203.0.113.100:8080/c/{version}"), "sha256": sum});
+        json!({"version": format!("v{version}+k3s1"), "binaries": {"amd64": binary, "arm64": binary}})
+    };
+    let list =
+        json!({"default": format!("v{}+k3s1", versions[0]), "releases": Vec::from_iter(versions.iter().map(release))});
+    fs::write(site.shared.join("list"), list.to_string()).expect("a list");
+}
+
+/// Starts a machine whose image has that list, and no k3s.
+fn with_list(site: &Site, number: u8, role: &str) -> Machine {
+    let image = "[ -e $store/selected ] || rm usr/bin/k3s; rm -f usr/bin/k3s.image; mkdir -p usr/share/cluster-os
+        cp shared/list usr/share/cluster-os/k3s-releases.json";
+    plan(site, number, role).at_boot(image).start()
+}
+
+fn boots_into(machine: &Machine, version: &str) {
+    machine.power_off();
+    machine.power_on();
+    awaits(machine, version);
+}
+
+#[test]
+fn the_list_of_the_image_brings_k3s_and_each_patch_release_to_the_servers_first() {
+    need!("k3s_changes::the_list_of_the_image_brings_k3s", no_machines());
+    let site = Site::new();
+    list(&site, &[FIRST]);
+    let server = with_list(&site, 1, "server");
+    awaits(&server, FIRST);
+
+    list(&site, &["1.35.1", FIRST]);
+    let agent = with_list(&site, 2, "agent");
+    awaits(&agent, FIRST);
+
+    list(&site, &["1.35.1", "1.34.5"]);
+    boots_into(&agent, FIRST);
+    says(&agent, "the servers take k3s 1.34.5 first");
+    agent.run("node-agent status --check");
+    boots_into(&server, "1.34.5");
+    awaits(&agent, "1.34.5");
+    assert_eq!(starters(&site, "1.34.5"), ["n1", "n2"]);
+
+    let edit = |minor: &str| {
+        site.share("a", &[&agent.address], &format!("{}k3s_version: {minor}\n", site.laptop.login(&["a"])))
+    };
+    let (code, _, err) = edit("1.36");
+    assert!(code == Some(78) && err.contains("lists no k3s 1.36"), "{err}");
+    succeeded("the next minor version", edit("1.35"));
+    awaits(&server, "1.35.1");
+    awaits(&agent, "1.35.1");
+    assert_eq!(starters(&site, "1.35.1"), ["n1", "n2"]);
+}
+
+#[test]
+fn a_broken_patch_release_of_the_list_stops_at_the_first_server() {
+    need!("k3s_changes::a_broken_patch_release_of_the_list", no_machines());
+    let site = Site::new();
+    list(&site, &[FIRST]);
+    let machines = [1, 2].map(|number| with_list(&site, number, "server"));
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+
+    list(&site, &["1.34.13"]);
+    machines.iter().for_each(Machine::power_off);
+    machines.iter().for_each(Machine::power_on);
+    let first = first_to_try(&site, &machines, "1.34.13");
+    says(first, "The previous k3s is back");
+    for machine in machines.iter().filter(|machine| machine.name != first.name) {
+        says(machine, &format!("k3s 1.34.13 has failed on {}", first.name));
+    }
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    assert_eq!(starters(&site, "1.34.13").len(), 1);
+
+    list(&site, &["1.35.1"]);
+    boots_into(first, FIRST);
+    says(first, "k3s 1.34 gets no more security fixes");
+    // The other server still has the list with the broken release.
+    assert!(
+        first
+            .shell("node-agent nodes --json")
+            .1
+            .replace([' ', '\n'], "")
+            .contains(r#""failed":{"minor":34,"patch":13"#)
+    );
 }
 
 #[test]

@@ -22,6 +22,7 @@ mod figures;
 mod findings;
 mod findings_sources;
 mod firewall;
+mod first_evening;
 mod guests;
 mod history;
 mod homes;

@@ -278,8 +278,10 @@ fn check_prints_a_unit_file_of_systemd_as_a_table() {
         stderr.ends_with("standard output has it as a unit table: write that into a file that ends in .toml\n"),
         "{stderr}"
     );
+    assert_eq!(run(&["convert", &path]), (0, table.clone(), String::new()));
     fs::write(&path, table).expect("written");
     assert_eq!(run(&["check", &path]), (0, "1 unit: web\n".to_owned(), String::new()));
+    assert_eq!(run(&["convert", &path]).0, 78);
 
     fs::write(dir.path("job.service"), "[Service]\nExecStart=/job\n").expect("written");
     fs::write(dir.path("job.timer"), "[Unit]\nDescription=A job\n[Timer]\nOnCalendar=daily\n").expect("written");

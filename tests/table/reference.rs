@@ -86,9 +86,12 @@ impl Help {
         let mut help = Help::default();
         for block in String::from_utf8(output.stdout).expect("UTF-8").split_terminator("\n\n") {
             match block.split_once(":\n  ") {
-                Some(("Commands", lines)) => help.commands = rows(lines),
                 Some(("Arguments" | "Options", lines)) => help.options.extend(rows(lines)),
                 Some(("Exit codes", lines)) => help.exit_codes = rows(lines),
+                // A program may have its commands under several headings. The page of a command has its actions.
+                Some((_, lines)) if command.is_none() && help.options.is_empty() => {
+                    help.commands.extend(rows(lines).into_iter().filter(|(name, _)| !name.contains(' ')));
+                }
                 Some((title, _)) => panic!("the reference has no place for the section {title:?} of the help"),
                 None => match block.strip_prefix("Usage: ") {
                     Some(usage) => help.usage = one_line(usage),

@@ -62,7 +62,7 @@ impl Active {
                 after_ms: alerts.after.as_millis() as u64,
                 urls_digest: 0,
             },
-            channel: channel::settings(&config),
+            channel: channel::settings(&config, Default::default),
             soak: Duration::from_secs(config.upgrade().soak_secs),
         }
     }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use base::text::printable;
 use findings::{Finding, Findings, Kind};
 use k3s_policy::condition::Condition;
+use k3s_policy::standing::Standing;
 use mesh::Keyring;
 use mesh::keyring::MAC_BYTES;
 
@@ -55,6 +56,9 @@ pub struct Summary {
     pub disk: Option<Usage>,
     /// Its state in Kubernetes; `None` if k3s does not run there.
     pub kubernetes: Option<Kubernetes>,
+    /// The version of its k3s; `None` if k3s is not enabled there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub k3s: Option<Standing>,
     /// Its cluster.yaml; `None` if its version has no such file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config: Option<SharedConfig>,
@@ -84,10 +88,13 @@ pub struct SharedConfig {
     /// Whether it verifies the signatures of every kind of SSH key, and not only those of Ed25519.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub verifies_all_keys: bool,
+    /// While it has no cluster.yaml: a digest of each value of its node.yaml that machines can share.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub own_values: Vec<String>,
 }
 
 impl SharedConfig {
-    /// The length of an entry of `logins`, and the limit of their number.
+    /// The length of an entry of `logins` or `own_values`, and the limit of their number.
     pub const LOGIN_CHARS: usize = 8;
     const MAX_LOGINS: usize = 40;
     const MAX_NAME_CHARS: usize = 28;
@@ -95,10 +102,13 @@ impl SharedConfig {
     fn sanitized(self) -> SharedConfig {
         let short =
             |text: &str, limit| text.chars().filter(|it| it.is_ascii_hexdigit() || *it == '-').take(limit).collect();
+        let digests =
+            |all: &[String]| all.iter().take(Self::MAX_LOGINS).map(|it| short(it, Self::LOGIN_CHARS)).collect();
         SharedConfig {
             version: self.version.map(|name| short(&name, Self::MAX_NAME_CHARS)),
             pending: self.pending.map(|name| short(&name, Self::MAX_NAME_CHARS)),
-            logins: self.logins.iter().take(Self::MAX_LOGINS).map(|it| short(it, Self::LOGIN_CHARS)).collect(),
+            logins: digests(&self.logins),
+            own_values: digests(&self.own_values),
             ..self
         }
     }

@@ -29,7 +29,7 @@ pub struct Backup {
     pub password: String,
     /// Further variables for restic.
     pub env: BTreeMap<String, String>,
-    /// When a backup begins, in UTC.
+    /// When a backup begins, in local time.
     pub schedule: Schedule,
     /// The mount points of the further disks that are saved.
     pub disks: Vec<String>,
@@ -190,7 +190,7 @@ fn text(value: &Value) -> Result<&str, Invalid> {
 
 fn schedule(text: &str) -> Result<Schedule, Invalid> {
     Schedule::parse(text).map_err(|(cause, _)| {
-        Invalid::new(cause, format!("write \"MINUTE HOUR DAY MONTH WEEKDAY\" in UTC, such as \"{DEFAULT_SCHEDULE}\""))
+        Invalid::new(cause, format!("write \"MINUTE HOUR DAY MONTH WEEKDAY\", such as \"{DEFAULT_SCHEDULE}\""))
     })
 }
 

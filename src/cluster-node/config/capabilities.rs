@@ -1,12 +1,17 @@
 //! The settings below `roles.capabilities`. 9a9763c and earlier versions accept any key and value there, so a value
 //! that has another form than the setting of its name is the owner's own. It is ignored, with a warning.
 
-use crate::reader::{Field, Reader};
+use crate::reader::{Field, Fields, Reader};
 
 /// The setting `name` of the section `roles`. It has no value unless it has the form for which `is_ours` looks.
 pub(crate) fn setting<'a>(roles: &Field<'a>, name: &str, is_ours: impl Fn(&Field) -> bool) -> Field<'a> {
     let field = roles.child("capabilities").child(name);
     if is_ours(&field) { field } else { Field { node: None, ..field } }
+}
+
+/// The field that sets the single value `name`. The top level takes precedence over the `stored` form.
+pub(crate) fn written<'a>(sections: &Fields<'a>, name: &str, stored: fn(&Field<'a>) -> Field<'a>) -> Field<'a> {
+    Some(sections.get(name)).filter(|field| field.node.is_some()).unwrap_or_else(|| stored(&sections.get("roles")))
 }
 
 /// A setting that is a section with at least one of these keys.

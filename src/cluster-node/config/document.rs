@@ -333,7 +333,7 @@ impl<'de> Visitor<'de> for RawVisitor {
 }
 
 /// The top-level keys.
-pub(crate) const SECTIONS: [&str; 16] = [
+pub(crate) const SECTIONS: [&str; 19] = [
     "identity",
     "discovery",
     "networking",
@@ -350,4 +350,7 @@ pub(crate) const SECTIONS: [&str; 16] = [
     "kernel_arguments",
     "upgrade",
     "backup",
+    "time_zone",
+    "k3s_version",
+    "gpu",
 ];

@@ -24,6 +24,9 @@ const KEYS_ORIGIN: &str = "keys";
 
 const FIREWALL: &str = "firewall";
 const ALLOW: &str = "firewall.allow";
+const NTP: &str = "network.ntp";
+/// The time server in the image's node.yaml.
+const IMAGE_NTP: &str = "pool.ntp.org";
 const VIRTUAL_IP: &str = "roles.capabilities.virtual_ip";
 /// The mark that keeps a `firewall.allow` of the owner from counting as that of the image.
 const CHOSEN: &str = "own";
@@ -31,14 +34,15 @@ const CHOSEN: &str = "own";
 /// What a cluster.yaml has besides the SSH keys and [`settings`], at its stored place in node.yaml.
 const STAND_IN_SECTIONS: [&str; 3] =
     ["roles.capabilities.alerts", "roles.capabilities.upgrade", "roles.capabilities.backup"];
-const PASSWORD: &str = "login.password_hash";
+const STAND_IN_VALUES: [&str; 3] =
+    ["login.password_hash", "roles.capabilities.time_zone", "roles.capabilities.k3s_version"];
 
 type Sections = Map<String, Value>;
 
 /// Where an inherited value comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
-    /// The image's `firewall.allow`. It has no mark, because released images have written it without one.
+    /// The image's `firewall.allow` and time server. They have no mark, because released images have written none.
     Image,
     /// An invitation. The value stays until cluster.yaml has another.
     Invitation,
@@ -51,7 +55,9 @@ enum Source {
 impl Source {
     fn of(file: &Sections, key: &str, value: &Value) -> Option<Source> {
         match mark_of(file, key) {
-            None => (key == ALLOW && *value == only_ssh()).then_some(Source::Image),
+            None => {
+                (key == ALLOW && *value == only_ssh() || key == NTP && *value == IMAGE_NTP).then_some(Source::Image)
+            }
             Some(mark) => [Source::Invitation, Source::Shared].into_iter().find(|it| it.mark(value) == *mark),
         }
     }
@@ -118,7 +124,7 @@ pub fn stand_in(file: &mut Sections, shared: &Sections) {
         let names = get(shared, section).and_then(Value::as_object).into_iter().flat_map(Map::keys);
         names.map(move |name| format!("{section}.{name}"))
     };
-    for key in STAND_IN_SECTIONS.into_iter().flat_map(keys_of).chain([PASSWORD.to_owned()]) {
+    for key in STAND_IN_SECTIONS.into_iter().flat_map(keys_of).chain(STAND_IN_VALUES.map(str::to_owned)) {
         if let (Some(value), None) = (get(shared, &key), get(file, &key)) {
             set_stand_in(file, &key, value);
         }
@@ -147,7 +153,8 @@ pub fn forget_versions(file: &mut Sections) {
     [VERSION, KEYS_ORIGIN].iter().for_each(|entry| remove(file, &format!("{KEY}.{entry}")));
 }
 
-/// Gives a node.yaml the firewall, the settings of k3s and the virtual IP of `shared`, unless the owner has chosen others.
+/// Gives a node.yaml the firewall, the settings of k3s, the virtual IP and the time server of `shared`, unless the owner
+/// has chosen others.
 pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
     let mut offered = settings(shared);
     offered.extend(get(shared, crate::virtual_ip::KEY).map(|address| (VIRTUAL_IP.to_owned(), address.clone())));
@@ -189,7 +196,7 @@ fn lacks_list_of_ports(file: &Sections) -> bool {
 /// The values that can be inherited, by their keys. The binary of k3s is one value: its checksum fits only its source.
 fn settings(file: &Sections) -> BTreeMap<String, Value> {
     let mut found = BTreeMap::new();
-    let mut keys = [FIREWALL, "k3s", k3s_binary::KEY, VIRTUAL_IP].map(str::to_owned).to_vec();
+    let mut keys = [FIREWALL, "k3s", k3s_binary::KEY, VIRTUAL_IP, NTP].map(str::to_owned).to_vec();
     while let Some(key) = keys.pop() {
         match get(file, &key) {
             Some(Value::Object(inner)) if [FIREWALL, "k3s", "k3s.server", "k3s.agent"].contains(&key.as_str()) => {

@@ -5,13 +5,15 @@ use crate::reader::{Field, Reader};
 
 /// The key.
 pub const KEY: &str = "kernel_arguments";
+/// The argument for which `gpu: true` stands.
+pub const GPU_ARGUMENT: &str = "clusteros.gpu";
 /// The room in a boot entry, which is one sector.
 const MAX_BYTES: usize = 220;
 /// The image sets these. With another value a trial boot might never end.
 const RESERVED: [&str; 5] = ["init", "rdinit", "initrd", "panic", "--"];
 
 /// Reads a text or a list. Only white space separates arguments, because many of them have a comma.
-pub(super) fn read(reader: &mut Reader, field: &Field) -> Vec<String> {
+pub(super) fn read(reader: &mut Reader, field: &Field, has_gpu: bool) -> Vec<String> {
     let mut arguments = Vec::new();
     let items = field.items();
     let mut neighbours = items.iter().zip(items.iter().skip(1));
@@ -25,8 +27,9 @@ pub(super) fn read(reader: &mut Reader, field: &Field) -> Vec<String> {
         let words = reader.text(&item).unwrap_or_default().split_whitespace();
         arguments.extend(words.map_while(|word| reader.check(&item, argument(word))));
     }
-    if arguments.join(" ").len() > MAX_BYTES {
-        reader.report(field, Invalid::new(format!("more than {MAX_BYTES} characters"), "remove some arguments"));
+    let room = if has_gpu { MAX_BYTES - GPU_ARGUMENT.len() - 1 } else { MAX_BYTES };
+    if arguments.join(" ").len() > room {
+        reader.report(field, Invalid::new(format!("more than {room} characters"), "remove some arguments"));
     }
     arguments
 }

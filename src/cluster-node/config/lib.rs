@@ -10,13 +10,15 @@ pub mod auth_key;
 pub mod backup;
 mod capabilities;
 pub mod comments;
+pub mod common_values;
 pub mod disks;
 mod document;
 pub mod environment;
 pub mod firewall;
 pub mod inherited;
 pub mod k3s_binary;
-mod kernel_arguments;
+pub mod k3s_version;
+pub mod kernel_arguments;
 mod login;
 mod mistake;
 pub mod network;
@@ -26,6 +28,7 @@ pub mod proxy;
 mod reader;
 pub mod shared_config;
 mod ssh_keys;
+pub mod time_zone;
 pub mod tree;
 pub mod upgrade;
 pub mod value;
@@ -93,6 +96,8 @@ impl NodeYaml {
         let mut config = Config::read(reader, &sections);
         alerts::read(reader, &sections, &mut config);
         upgrade::read(reader, &sections, &mut config);
+        time_zone::read(reader, &sections, &mut config);
+        k3s_version::read(reader, &sections, &mut config);
         let backup_warnings = backup::read(reader, &sections, &mut config);
         let network = network::Settings::read(reader, &sections.get("network"));
         if let Some(conflict) = config.roles.virtual_ip().and_then(|ip| virtual_ip::network_conflict(ip, &network)) {
@@ -401,9 +406,8 @@ mod tests {
     #[test]
     fn the_template_works_as_notepad_saves_it() {
         let template = include_str!("../../../images/appliance/disk/config/node.yaml");
-        let (start, roles) = template.split_once("#roles:").unwrap();
-        let roles = roles.replace("\n#", "\n").replace("...", &"AB".repeat(32));
-        let text = format!("{start}roles:{roles}")
+        let text = template
+            .replace("#roles:\n#", "roles:\n")
             .replace("#expect", "expect")
             .replace("  auth_key: ", &format!("  auth_key: {KEY}"))
             .replace("ssh_authorized_keys: ", &format!("ssh_authorized_keys: {SSH_KEY} PC\\j\u{f6}rg@PC"));
@@ -412,7 +416,7 @@ mod tests {
         for bytes in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
             let file = NodeYaml::parse(&bytes);
             assert_eq!((file.mistakes_alone(), file.login.keys.len()), (Vec::new(), 1));
-            assert!(file.config.roles.k3s == Some(true) && file.k3s_binary.of("amd64").is_some());
+            assert!(file.config.k3s_role() == Ok(Some(k3s_policy::Role::Server)) && file.config.is_k3s_enabled());
         }
         let quoted = parse(&text.replace(KEY, &format!("\u{201c}{KEY}\u{201d}")));
         assert!(joined(&quoted.mistakes).contains("cluster.auth_key: not base64; it has typographic quotes"));
@@ -483,10 +487,15 @@ mod tests {
     #[test]
     fn each_example_of_the_template_works_without_its_hashes() {
         let template = include_str!("../../../images/appliance/disk/config/node.yaml");
-        for section in ["network", "disks", "roles"] {
+        let fixed = ["address", "gateway", "dns"]
+            .iter()
+            .fold(template.to_owned(), |text, key| text.replace(&format!("#{key}:"), &format!("{key}:")));
+        assert!(good(&fixed) != good(template) && parse(&fixed).network.ntp == ["pool.ntp.org"]);
+
+        for section in ["roles", "alerts", "backup", "time_zone", "disks", "gpu"] {
             let (start, rest) = template.split_once(&format!("\n#{section}:")).unwrap();
             let (example, end) = rest.split_once("\n\n").unwrap_or((rest, ""));
-            let example = example.replace("\n#", "\n").replace("...", &"AB".repeat(32));
+            let example = example.replace("\n#", "\n");
             assert!(good(&format!("{start}\n{section}:{example}\n\n{end}")) != good(template), "{section}");
         }
     }

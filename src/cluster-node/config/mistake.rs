@@ -52,7 +52,7 @@ pub enum Part {
     Disks,
     /// `roles.capabilities.k3s_binary`
     K3sBinary,
-    /// A key that a later version may know, or `backup:`. A check refuses it, but a node starts without it.
+    /// A key that a later version may know, or one such as `backup:`. A check refuses it, but a node starts without it.
     Ignored,
     /// Everything else, including misspelt sections.
     Node,
@@ -81,7 +81,7 @@ impl Mistake {
             Some("login") => Part::Login,
             Some("firewall") => Part::Firewall,
             Some("disks") => Part::Disks,
-            Some("backup") => Part::Ignored,
+            Some("backup" | "time_zone" | "k3s_version" | "gpu") => Part::Ignored,
             _ if key.starts_with(K3S_BINARY_KEY) => Part::K3sBinary,
             _ => Part::Node,
         };

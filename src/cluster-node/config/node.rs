@@ -68,6 +68,9 @@ pub struct Config {
     /// What a machine adds to the command line of its kernel. Extension.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kernel_arguments: Vec<String>,
+    /// Whether a machine loads the driver of Intel's GPUs. Extension.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gpu: Option<bool>,
 }
 
 /// `k3s:`
@@ -234,6 +237,12 @@ impl Config {
         self.roles.k3s == Some(true)
     }
 
+    /// All that a machine adds to the command line of its kernel.
+    pub fn added_arguments(&self) -> Vec<String> {
+        let gpu = (self.gpu == Some(true)).then(|| kernel_arguments::GPU_ARGUMENT.to_owned());
+        self.kernel_arguments.iter().cloned().chain(gpu).collect()
+    }
+
     /// The role that this node has if k3s is started on it; `None` if k3s is explicitly disabled. Without `roles.k3s`
     /// the node has a role, because `node-agent k3s` may be run by hand. The error names contradictory settings.
     pub fn k3s_role(&self) -> Result<Option<Role>, String> {
@@ -242,6 +251,7 @@ impl Config {
     }
 
     pub(super) fn read(reader: &mut Reader, sections: &Fields) -> Config {
+        let gpu = reader.boolean(&sections.get("gpu"));
         let mut config = Config {
             identity: IdentityKeys::read(reader, &sections.get("identity")),
             discovery: Discovery::read(reader, &sections.get("discovery")),
@@ -254,7 +264,8 @@ impl Config {
             cluster: Cluster::read(reader, &sections.get("cluster")),
             k3s: K3s::read(reader, &sections.get("k3s")),
             disks: disks::read(reader, &sections.get("disks")),
-            kernel_arguments: kernel_arguments::read(reader, &sections.get(kernel_arguments::KEY)),
+            kernel_arguments: kernel_arguments::read(reader, &sections.get(kernel_arguments::KEY), gpu == Some(true)),
+            gpu,
         };
         let field = virtual_ip::field(sections);
         if let Some(address) = reader.parsed(&field, virtual_ip::parse) {

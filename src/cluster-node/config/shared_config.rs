@@ -11,10 +11,21 @@ use crate::{Invalid, Mistake, NodeYaml, inherited, tree};
 pub const MAX_FILE_BYTES: usize = 64 << 10;
 
 /// The keys that all machines can share, each with all that is below it.
-const SHARED_KEYS: [&str; 8] =
-    ["login", "firewall", "k3s", "roles.capabilities.k3s_binary", "virtual_ip", "alerts", "upgrade", "backup"];
+const SHARED_KEYS: [&str; 11] = [
+    "login",
+    "firewall",
+    "k3s",
+    "k3s_version",
+    "roles.capabilities.k3s_binary",
+    "virtual_ip",
+    "alerts",
+    "upgrade",
+    "backup",
+    "network.ntp",
+    "time_zone",
+];
 /// Those of them that are not copied into node.yaml, as the [`inherited`] ones are.
-const UNCOPIED_KEYS: [&str; 4] = ["login", "alerts", "upgrade", "backup"];
+const UNCOPIED_KEYS: [&str; 6] = ["login", "k3s_version", "alerts", "upgrade", "backup", "time_zone"];
 
 /// A cluster.yaml on a machine.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
@@ -34,13 +45,13 @@ impl Layer {
     /// This layer with the values of `other` for all that restarts k3s.
     #[must_use]
     pub fn with_k3s_of(&self, other: Option<&Layer>) -> Layer {
-        self.with_sections_of(other, &["k3s", "roles", "virtual_ip"])
+        self.with_sections_of(other, &["k3s", "k3s_version", "roles", "virtual_ip"])
     }
 
-    /// This layer with the k3s binary of `other`, which is the only shared key below `roles`.
+    /// This layer with the choice of k3s in `other`. The binary is the only shared key below `roles`.
     #[must_use]
     pub fn with_binary_of(&self, other: Option<&Layer>) -> Layer {
-        self.with_sections_of(other, &["roles"])
+        self.with_sections_of(other, &["k3s_version", "roles"])
     }
 
     fn with_sections_of(&self, other: Option<&Layer>, keys: &[&str]) -> Layer {
@@ -71,7 +82,8 @@ impl Layer {
                 // A key that older images refuse is stored below `roles.capabilities`, and must still override.
                 let stored = format!("roles.capabilities.{key}");
                 let own = |key: &str| file.pointer(&pointer(key)).filter(|value| !value.is_null());
-                let path = if own(&stored).is_some_and(Value::is_object) && own(key).is_none() {
+                let path = if own(&stored).is_some_and(|own| own.is_object() == value.is_object()) && own(key).is_none()
+                {
                     stored.as_str()
                 } else {
                     key

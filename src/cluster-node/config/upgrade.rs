@@ -77,7 +77,7 @@ fn check(key: &str, text: &str) -> Result<(), Invalid> {
             Invalid::new("not an http or https URL", remedy)
         }),
         "window" => Schedule::parse(text).map(drop).map_err(|(cause, _)| {
-            Invalid::new(cause, "write \"MINUTE HOUR DAY MONTH WEEKDAY\" in UTC, such as \"0 3 * * 0\"")
+            Invalid::new(cause, "write \"MINUTE HOUR DAY MONTH WEEKDAY\", such as \"0 3 * * 0\"")
         }),
         "window_length" if seconds(text)? < MIN_LENGTH_SECS => {
             Err(Invalid::new("shorter than an hour", "write 1h or more"))

@@ -15,7 +15,7 @@ use crate::{Invalid, capabilities, comments, tree};
 /// The name of the key, at the top level and below `roles.capabilities`.
 pub(crate) const KEY: &str = "virtual_ip";
 /// The top-level keys that are stored below `roles.capabilities`.
-pub const MOVED_KEYS: &[&str] = &[KEY, "alerts", "upgrade", "backup"];
+pub const MOVED_KEYS: &[&str] = &[KEY, "alerts", "upgrade", "backup", "time_zone", "k3s_version"];
 
 pub(crate) fn parse(text: &str) -> Result<Ipv4Addr, Invalid> {
     let cause = match text.parse() {
@@ -33,9 +33,9 @@ pub(crate) fn stored<'a>(roles: &Field<'a>) -> Field<'a> {
     capabilities::setting(roles, KEY, |field| field.scalar().is_some_and(|text| parse(text).is_ok()))
 }
 
-/// The field that sets the address. The top level takes precedence over the stored form.
+/// The field that sets the address.
 pub(crate) fn field<'a>(sections: &Fields<'a>) -> Field<'a> {
-    Some(sections.get(KEY)).filter(|field| field.node.is_some()).unwrap_or_else(|| stored(&sections.get("roles")))
+    capabilities::written(sections, KEY, stored)
 }
 
 /// The mistake of an address that the section `network` shows to be taken.

@@ -4,7 +4,7 @@
 
 use crate::login::Login;
 use crate::reader::{Field, Reader};
-use crate::{Config, Invalid, Mistake, alerts, capabilities, upgrade, virtual_ip};
+use crate::{Config, Invalid, Mistake, alerts, capabilities, k3s_version, time_zone, upgrade, virtual_ip};
 use k3s_policy::transition::{FLANNEL_EXTERNAL_IP, FLANNEL_HARM, Setup};
 use k3s_policy::{catalog, config_values, role};
 
@@ -18,6 +18,14 @@ pub const IGNORED_KEYS: [(&str, &str); 6] = [
     ("cluster.election_mode", "discovery.bootstrap or discovery.expect chooses the first server"),
 ];
 
+/// The start of the cause of each warning that keeps k3s from starting.
+const STOPS_K3S: &str = "k3s will not start";
+
+/// Whether k3s cannot start with a file that has this warning.
+pub fn stops_k3s(warning: &Mistake) -> bool {
+    warning.invalid.cause.starts_with(STOPS_K3S)
+}
+
 /// The topics that the manual and the messages of 0.2.0 had as examples.
 const PUBLIC_TOPICS: [&str; 2] = ["://ntfy.sh/a-long-random-topic", "://ntfy.sh/TOPIC"];
 
@@ -27,18 +35,31 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
     let mut reader = Reader::new(Vec::new());
     reader.fields(
         &at("roles.capabilities"),
-        &["k3s_binary", "ephemeral", "virtual_ip", "alerts", "upgrade", "backup", "inherited"],
+        &[
+            "k3s_binary",
+            "ephemeral",
+            "virtual_ip",
+            "alerts",
+            "upgrade",
+            "backup",
+            "time_zone",
+            "k3s_version",
+            "inherited",
+        ],
     );
     let mut unknown = reader.finish();
     for warning in &mut unknown {
         warning.invalid.cause =
-            "ignored, because only k3s_binary, ephemeral, alerts, upgrade, backup and virtual_ip have an effect here"
+            "ignored, because only k3s_binary, k3s_version, ephemeral, alerts, upgrade, backup, time_zone and virtual_ip \
+             have an effect here"
                 .to_owned();
     }
     let mut reader = Reader::new([known, unknown].concat());
     for (setting, form) in [
         (capabilities::ephemeral(&at("roles")), "true or false"),
         (virtual_ip::stored(&at("roles")), "an address of a LAN, such as 192.168.1.50"),
+        (time_zone::stored(&at("roles")), "the name of a time zone"),
+        (k3s_version::stored(&at("roles")), "a minor version such as 1.36"),
         (alerts::stored(&at("roles")), "a section with a key such as url"),
         (upgrade::stored(&at("roles")), "a section with a key such as channel"),
     ] {
@@ -63,25 +84,29 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
         let invalid = Invalid::new("ignored without upgrade.channel", "add that, unless cluster.yaml has it");
         reader.report(&written("upgrade.window"), invalid);
     }
+    if config.k3s_minor().is_some() && at(crate::k3s_binary::KEY).node.is_some() {
+        reader
+            .report(&written(k3s_version::KEY), Invalid::new("ignored, because k3s_binary names a file", "remove one"));
+    }
 
     reader.list(&at("roles.enabled"), |word| match role::is_known(word) {
         true => Ok(()),
         false => Err(Invalid::new(format!("{word} is ignored, because it is no role of k3s"), "write server or agent")),
     });
     reader.list(&at("k3s.ignore"), |name| {
-        catalog::validate(name).map_err(|cause| format!("k3s will not start, because {cause}").into())
+        catalog::validate(name).map_err(|cause| format!("{STOPS_K3S}, because {cause}").into())
     });
     if config.k3s_role().is_err() {
         let (rival, remedy) = match role::role(None, false, false, &config.roles.enabled) {
             Ok(_) => ("discovery.bootstrap makes it the first server", "write server, or remove bootstrap"),
             Err(_) => ("also a server", "remove one role"),
         };
-        let cause = format!("k3s will not start, because this node is an agent, and {rival}");
+        let cause = format!("{STOPS_K3S}, because this node is an agent, and {rival}");
         reader.report(&at("roles.enabled"), Invalid::new(cause, remedy));
     }
     for (section, extra) in [("k3s.server", &config.k3s.server), ("k3s.agent", &config.k3s.agent)] {
         for (key, cause) in config_values::mistakes(extra, config.networking.listen_port, config.discovery.bind_port) {
-            reader.report(&at(section).child(key), format!("k3s will not start, because {cause}"));
+            reader.report(&at(section).child(key), format!("{STOPS_K3S}, because {cause}"));
         }
     }
     let is_accepted = config.k3s.ignore.iter().any(|name| name == FLANNEL_EXTERNAL_IP);

@@ -42,7 +42,9 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 }
 
 pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    let settings = config.and_then(appliance::channel::settings).filter(|_| paths.appliance_json().exists());
+    let settings = config
+        .and_then(|config| appliance::channel::settings(config, || node::state::time_zone::local(paths)))
+        .filter(|_| paths.appliance_json().exists());
     let Some(settings) = settings else { return Vec::new() };
 
     upgrade_state::scheduler(paths).findings(clock::now(), &settings, &upgrade_state::ledger(paths).ledger)

@@ -3,7 +3,7 @@
 use crate::{disks, machine};
 use config::Config;
 use findings::{Finding, Findings, Kind};
-use node::state::{alert_urls, backup, boots, stored};
+use node::state::{alert_urls, backup, boots, stored, time_zone};
 use node::{Paths, clock, supervisor};
 use units::control::status::UnitStatus;
 
@@ -21,12 +21,14 @@ const SOURCES: &[Source] = &[
     machine::image,
     machine::channel,
     machine::repair_keys,
+    time_zone::findings,
     backup::findings,
     units,
     alerts,
     former_urls,
     k3s::certificate_findings,
     k3s::setup_findings,
+    k3s::binary::version_findings,
     k3s::restart_findings,
     k3s::split_findings,
     k3s::leaked_token_findings,

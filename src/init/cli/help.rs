@@ -16,6 +16,9 @@ pub const PAGE_COLUMNS: usize = 80;
 /// Exit codes and their meanings.
 pub type ExitCodes = &'static [(u8, &'static str)];
 
+/// The headings of a program's commands. A row is the name of a command, or an action of one with its description.
+pub type Groups = &'static [(&'static str, &'static [(&'static str, Option<&'static str>)])];
+
 /// A shell that has a completion script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[expect(missing_docs, reason = "clap would add the comments to the help")]
@@ -53,6 +56,20 @@ pub fn page(program: Command, name: &str, sections: &str) -> String {
         None => program.render_help(),
     };
     format!("{help}{sections}").lines().map(wrapped).collect()
+}
+
+/// The help of `program` with its commands under several headings, which clap does not offer, followed by `sections`.
+pub fn grouped_page(program: Command, groups: Groups, sections: &str) -> String {
+    let widest = groups.iter().flat_map(|(_, rows)| *rows).map(|(name, _)| name.len()).max().unwrap_or(0);
+    let row = |(name, action): &(&str, Option<&str>)| {
+        let about = || program.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string);
+        (format!("{name:widest$}"), action.map(str::to_owned).or_else(about).unwrap_or_default())
+    };
+    let commands: String =
+        groups.iter().map(|(title, rows)| section(title, &Vec::from_iter(rows.iter().map(row)))).collect();
+
+    let template = format!("{{about}}\n\n{{usage-heading}} {{usage}}\n{commands}\nOptions:\n{{options}}{{after-help}}");
+    page(program.help_template(template), "", sections)
 }
 
 /// A section of a help page with two columns; empty without rows.

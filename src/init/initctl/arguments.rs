@@ -167,6 +167,15 @@ pub(crate) enum Command {
         #[arg(long, hide = true, conflicts_with = "files")]
         json: bool,
     },
+    /// Print the files of another supervisor as a unit table.
+    ///
+    /// Converts services and timers of systemd, or a supervisord.conf, a Procfile or a crontab. Comments name what does
+    /// not keep its meaning.
+    Convert {
+        /// The files to convert.
+        #[arg(required = true, value_name = "FILE", value_parser = path(), value_hint = ValueHint::FilePath)]
+        files: Vec<PathBuf>,
+    },
     /// Print the built-in unit table of a cluster node.
     ///
     /// Prints the unit table that clusteros-init has built in for the nodes of a cluster. A node without a table of its
@@ -358,6 +367,7 @@ pub(crate) fn exit_codes(name: &str) -> ExitCodes {
         "graph" => &[(OK, "success"), UNREADABLE, (CONFIGURATION, "the table is wrong"), NO_STATUS],
         "boot-chart" => &[(OK, "success"), UNREADABLE, NO_STATUS],
         "metrics" => &[(OK, "success"), UNREADABLE, (UNAVAILABLE, "there is no status, or PID 1 does not answer")],
+        "convert" => &[(OK, "the table is printed"), (CONFIGURATION, "a file cannot be read or converted")],
         "check" => &[(OK, "there is no mistake"), (CONFIGURATION, "there is a mistake in the table or in an env-file")],
         "run" => &[(FAILURE, "clusteros-init cannot be started"), (CONFIGURATION, "there is a mistake in a file")],
         "list" => &[(OK, "success"), UNREADABLE, NO_STATUS],

@@ -64,6 +64,7 @@ pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
         Command::Metrics(target) => status::metrics(&target),
         Command::Check { root, json: true, .. } => check::print_json(root.as_deref().unwrap_or(Path::new("/"))),
         Command::Check { files, root, .. } => check::run(root.as_deref().unwrap_or(Path::new("/")), &files),
+        Command::Convert { files } => check::convert(&files),
         Command::Run { files, budget, only } => start::run(&files, budget, only),
         Command::Table => print_ok(SHIPPED_TABLE),
         Command::List(target) => status::names(&target),

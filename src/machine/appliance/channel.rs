@@ -5,10 +5,11 @@ use config::Config;
 use config::upgrade::Upgrade;
 use upgrade::scheduler::Settings;
 use upgrade::window::Window;
+use upgrade::zone::Zone;
 
-/// The section `upgrade:`; `None` without a channel.
-pub fn settings(config: &Config) -> Option<Settings> {
+/// The section `upgrade:`; `None` without a channel. `zone` reads the time zone of the machine.
+pub fn settings(config: &Config, zone: impl FnOnce() -> Zone) -> Option<Settings> {
     let Upgrade { channel, window, wait_secs, .. } = config.upgrade();
-    let window = window.map(|(schedule, length_secs)| Window { schedule, length_secs });
+    let window = window.map(|(schedule, length_secs)| Window { schedule, zone: zone(), length_secs });
     Some(Settings { channel: redacted(channel?), window, wait_secs })
 }

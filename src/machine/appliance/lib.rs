@@ -18,6 +18,8 @@ pub mod config;
 pub mod console;
 #[cfg(feature = "applianced")]
 pub mod data;
+#[cfg(feature = "applianced")]
+pub mod device_links;
 pub mod disk_health;
 #[cfg(feature = "applianced")]
 pub mod facts;

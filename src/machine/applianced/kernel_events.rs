@@ -1,5 +1,5 @@
-//! The unit `kernel-events`: logs the kernel's messages, loads the drivers of new devices, and watches the power
-//! button. One process does all three, to save memory and boot time. Each has a thread, because the first two may block.
+//! The unit `kernel-events`: logs the kernel's messages, gives new devices their drivers and links, and watches the
+//! power button. One process does all three, to save memory and boot time. Each has a thread, because the first two may block.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -11,8 +11,8 @@ use std::thread;
 use log::warn;
 use nix::sys::socket::{self, AddressFamily, NetlinkAddr, SockFlag, SockProtocol, SockType, sockopt};
 
-use crate::drivers;
 use crate::power::Buttons;
+use crate::{device_nodes, drivers};
 use appliance::kernel_log::{Filter, Record};
 use base::logging::reason;
 use node::{Failure, supervisor};
@@ -36,6 +36,8 @@ enum Load {
     Alias(String),
     /// The drivers of all devices, because uevents were missed.
     All,
+    /// The links, because a device has come or gone.
+    Links,
 }
 
 /// Runs until it is stopped.
@@ -88,6 +90,9 @@ fn receive(uevents: &OwnedFd, loader: &Sender<Load>) -> Result<bool, Errno> {
                 let text = String::from_utf8_lossy(buffer.get(..length).unwrap_or_default());
                 let value = |key: &str| text.split('\0').find_map(|pair| pair.strip_prefix(key)?.strip_prefix('='));
                 has_input |= value("SUBSYSTEM") == Some("input");
+                if value("SUBSYSTEM").is_some_and(|name| device_nodes::SUBSYSTEMS.contains(&name)) {
+                    drop(loader.send(Load::Links));
+                }
                 if let (Some("add"), Some(alias)) = (value("ACTION"), value("MODALIAS")) {
                     drop(loader.send(Load::Alias(alias.trim_end().to_owned())));
                 }
@@ -106,12 +111,17 @@ fn receive(uevents: &OwnedFd, loader: &Sender<Load>) -> Result<bool, Errno> {
 /// Runs modprobe once for all requests that are waiting, because each run parses the whole list of aliases.
 fn load_drivers(requests: &Receiver<Load>) {
     while let Ok(first) = requests.recv() {
-        let mut aliases = Vec::new();
+        let (mut aliases, mut needs_links) = (Vec::new(), false);
         for request in [first].into_iter().chain(requests.try_iter()) {
+            needs_links |= !matches!(request, Load::Alias(_));
             match request {
                 Load::Alias(alias) => aliases.push(alias),
                 Load::All => drivers::load_for_present_devices(),
+                Load::Links => {}
             }
+        }
+        if needs_links {
+            device_nodes::update();
         }
         if !aliases.is_empty() {
             drivers::modprobe(&aliases);

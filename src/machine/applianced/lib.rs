@@ -30,6 +30,7 @@
 
 mod boot;
 mod data;
+mod device_nodes;
 mod drivers;
 mod install;
 mod kernel_events;

@@ -12,6 +12,7 @@ pub mod channel;
 pub mod checks;
 pub mod coordinator;
 pub mod esp;
+pub mod initramfs;
 pub mod kernel_arguments;
 pub mod lease;
 pub mod ledger;
@@ -35,6 +36,7 @@ pub mod turn;
 pub mod uki;
 mod version;
 pub mod window;
+pub mod zone;
 
 #[cfg(test)]
 #[path = "../../../tests/kit/samples/upgrade_file.rs"]

@@ -139,6 +139,13 @@ impl Claim {
     }
 }
 
+/// Whether the manifest at the `start` of an upgrade file says that no key has signed it.
+pub fn lacks_signature(mut start: &[u8]) -> bool {
+    let has_fields =
+        ["clusteros", "product", "version", "size", "sha256"].iter().all(|it| take_field(&mut start, it).is_some());
+    has_fields && take_field(&mut start, "signature") == Some(NO_SIGNATURE)
+}
+
 /// Splits a product into the id of the OS and the architecture.
 fn split_product(product: &str) -> (&str, Architecture) {
     let (system, architecture) = product.rsplit_once(' ').unwrap_or((product, ""));

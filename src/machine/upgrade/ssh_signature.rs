@@ -15,7 +15,7 @@ use crate::ssh_format::{KeyId, id_of, is_ed25519};
 pub const MAX_SIGNATURE_BYTES: u64 = 8192;
 
 /// The namespace makes a signature for another purpose, such as that of a commit, invalid here.
-const NAMESPACE: &str = "clusteros-upgrade";
+pub const NAMESPACE: &str = "clusteros-upgrade";
 const HASH: HashAlg = HashAlg::Sha512;
 /// The flag by which a hardware key says that it was touched. A login needs it, too.
 const USER_PRESENT: u8 = 1;
@@ -92,6 +92,14 @@ impl SshSignature {
 /// The bytes that the key signs for the content that has this SHA-512.
 pub fn signed_data(namespace: &str, sha512: &[u8]) -> Vec<u8> {
     SshSig::signed_data_for_prehash(namespace, HASH, sha512).unwrap_or_default()
+}
+
+/// What `ssh-keygen -Y sign` writes for an upgrade file, given the key and the signature in SSH's wire format.
+pub fn armor(key: &[u8], signature: &[u8]) -> String {
+    let fields: [&[u8]; 5] = [key, NAMESPACE.as_bytes(), b"", HASH.as_str().as_bytes(), signature];
+    let mut blob = b"SSHSIG\0\0\0\x01".to_vec();
+    blob.extend(fields.iter().flat_map(|field| field.encode_vec().unwrap_or_default()));
+    format!("{BEGIN}\n{}\n{END}\n", STANDARD.encode(blob))
 }
 
 /// The key that the signature in the `tail` of an upgrade file names.

@@ -27,22 +27,36 @@ login:
 firewall:
   allow: [22]
 
-# The addresses of this machine, if not by DHCP:
-#network:
-#  address: 192.168.1.10/24
-#  gateway: 192.168.1.1
-#  dns: 192.168.1.1
+network:
+  ntp: pool.ntp.org      # the time server; without this line, the one that DHCP names
+  # The addresses of this machine, if not by DHCP. Each machine then needs a file of its own:
+  #address: 192.168.1.10/24
+  #gateway: 192.168.1.1
+  #dns: 192.168.1.1
+
+# To use a setting below, remove the # before each of its lines.
+
+# Kubernetes. It also needs `expect` or `bootstrap` above:
+#roles:
+#  k3s: true
+
+# Where the machines report a fault, such as to a topic of ntfy that nobody can guess:
+#alerts:
+#  url: https://ntfy.example/YOUR-TOPIC
+
+# Nightly backups. Keep a copy of these lines outside of the house:
+#backup:
+#  to: s3:https://s3.example/YOUR-BUCKET
+#  password: YOUR PASSWORD
+#  env: {AWS_ACCESS_KEY_ID: your-id, AWS_SECRET_ACCESS_KEY: your-key}
+
+# The zone of the times of backups, upgrades and jobs, if not UTC:
+#time_zone: America/New_York
 
 # Further disks, by mount point. `format: true` makes ext4 on a disk that is empty:
 #disks:
 #  /mnt/media: {label: media}
 #  /data: {serial: S4EVNX0R, format: true}
 
-# For Kubernetes, remove the # of the lines below.
-# Take the link of the file k3s and its SHA-256 from https://github.com/k3s-io/k3s/releases:
-#roles:
-#  k3s: true
-#  capabilities:
-#    k3s_binary:
-#      source: https://github.com/k3s-io/k3s/releases/download/VERSION/k3s
-#      sha256: ...
+# The driver of an Intel GPU, for pods that convert video:
+#gpu: true

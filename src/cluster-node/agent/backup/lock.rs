@@ -30,7 +30,7 @@ impl Lock {
             files::create_parent(&path, Location::Run)?;
             let file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(&path)?;
             if file.try_lock().is_err() {
-                info!("waiting for the backup that is under way; 'node-agent backup status' shows it");
+                info!("waiting for the backup or restore that is under way; 'node-agent backup status' shows it");
                 file.lock()?;
             }
             io::Result::Ok(file)

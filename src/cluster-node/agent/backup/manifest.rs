@@ -14,6 +14,7 @@ use node::Paths;
 use node::files::{self, Location};
 use node::machine::config_state;
 use node::report::Document;
+use node::state::stored::K3S_SETUP;
 use node::state::{config_file, host_address, keyring, seeds};
 
 const REGISTRIES: (&str, &str) = ("/etc/rancher/k3s/registries.yaml", "registries.yaml");
@@ -73,5 +74,6 @@ fn manifest(paths: &Paths, config: &Config, sources: Option<Vec<String>>) -> Man
         seeds: seeds::read(paths),
         members: peers.filter_map(|peer| peer.node_id.clone()).chain(missing).collect(),
         sources,
+        k3s: K3S_SETUP.intact(paths).and_then(|setup| setup.version),
     }
 }

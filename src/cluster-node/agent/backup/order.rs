@@ -10,10 +10,11 @@ use zeroize::Zeroizing;
 use super::lock::Lock;
 use super::placement::STAGE;
 use super::restic::Restic;
-use super::{manifest, roll_call, sources};
+use super::{manifest, placement, roll_call, sources};
 use appliance::backup::copy::Snapshot;
 use appliance::backup::succession::{Backups, Intent, Item, Living, MANIFEST, Manifest, Stage, origin};
 use appliance::backup::successor_settings::{self, Files, Successor};
+use appliance::backup::volume;
 use base::logging::reason;
 use base::text::printable;
 use config::auth_key::AuthKey;
@@ -56,6 +57,12 @@ pub(crate) fn place(paths: &Paths, config: &Config, settings: Settings, order: &
     }
     require_new_node(paths)?;
     let lock = Lock::take(paths)?;
+    // Another command may have had the lock, and a failure below would delete its settings.
+    if let Some(intent) = succession::unfinished(paths) {
+        drop(lock);
+        return amend(paths, config, intent, order);
+    }
+
     // The fetched settings have the secrets of another node.
     prepare(paths, config, settings, order, &lock)
         .inspect_err(|_| drop(fs::remove_dir_all(succession::directory(paths))))?;
@@ -99,6 +106,7 @@ fn prepare(paths: &Paths, config: &Config, settings: Settings, order: &Order, lo
         was_alone: members.is_empty(),
         addresses: address.iter().chain(seeds).chain(&known).cloned().collect(),
         etcd: backups.etcd().cloned(),
+        k3s: saved.manifest.k3s,
         items,
         stage: Stage::Files,
         obstacle: None,
@@ -159,7 +167,8 @@ fn amend(paths: &Paths, config: &Config, intent: Intent, order: &Order) -> Resul
         FILE.write(paths, &intent).map_err(|error| reason(&error))?;
 
         let etcd = intent.etcd.iter().map(|etcd| format!("restores etcd {}\n", origin(etcd)));
-        let lines = etcd.chain(shared_advice(paths, &intent).map(|advice| format!("{advice}\n")));
+        let lines = ["waits for no server, and begins a new cluster\n".to_owned()].into_iter().chain(etcd);
+        let lines = lines.chain(shared_advice(paths, &intent).map(|advice| format!("{advice}\n")));
         print_text(&lines.filter(|_| intent.is_new_cluster).collect::<String>()).map_err(cause)?;
     }
 
@@ -213,7 +222,7 @@ fn fetch_settings(paths: &Paths, restic: &Restic, backups: &Backups) -> Result<S
         let key =
             new.map(|new| AuthKey::for_invitation(Some(new.clone()), new.gossip_key(), old.and_then(|it| it.token())));
         let auth_key = key.map(|key| key.text().to_string());
-        saved.manifest = Manifest { auth_key, sources: saved.manifest.sources, ..latest };
+        saved.manifest = Manifest { auth_key, sources: saved.manifest.sources, k3s: saved.manifest.k3s, ..latest };
     }
     Ok(saved)
 }
@@ -247,7 +256,7 @@ fn plan(paths: &Paths, intent: &Intent, backups: &Backups, new: &Successor, note
     let mut lines = vec![format!("restores the settings {}", origin(backups.settings))];
     let etcd = intent.etcd.iter().filter(|_| intent.is_new_cluster);
     lines.extend(etcd.map(|etcd| format!("restores etcd {}", origin(etcd))));
-    lines.extend(intent.items.iter().map(Item::described).map(|item| format!("restores {item}")));
+    lines.extend(intent.items.iter().map(|item| outlook(paths, item)));
     lines.extend(notes.iter().map(|note| format!("not restored: {note}")));
 
     let place = |name: &str| succession::saved(paths, name);
@@ -263,6 +272,18 @@ fn plan(paths: &Paths, intent: &Intent, backups: &Backups, new: &Successor, note
     lines.extend(login.password_hash.map(|_| "admits a password at the console".to_owned()));
     lines.extend(shared_advice(paths, intent).map(str::to_owned));
     lines.iter().map(|line| printable(line) + "\n").collect()
+}
+
+/// What the restore will do with an item, as far as that shows before its disk is mounted.
+fn outlook(paths: &Paths, item: &Item) -> String {
+    let has_files = placement::has_files(&paths.resolve(Path::new(&item.target))).unwrap_or(false);
+    match has_files && item.target != sources::KEPT {
+        true => format!(
+            "not restored: {} has files here; 'restore --volume' replaces those of a volume",
+            volume::name(&item.target)
+        ),
+        false => format!("restores {}", item.described()),
+    }
 }
 
 fn shared_advice(paths: &Paths, intent: &Intent) -> Option<&'static str> {

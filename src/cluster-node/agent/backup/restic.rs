@@ -103,8 +103,17 @@ impl<'a> Restic<'a> {
 
     /// Whether the repository exists. Fails soon if its server is absent, or if the password is wrong.
     pub(crate) fn exists(&self) -> Result<bool, String> {
-        let ending = self.execute(&["cat", "config", "--no-lock"], Some(OPEN_TIMEOUT), &mut |_| ())?;
-        if ending.code == Some(EXIT_NO_REPOSITORY) { Ok(false) } else { self.judge(&ending).map(|()| true) }
+        Ok(self.locks()?.is_some())
+    }
+
+    /// The ids of its locks; `None` if it does not exist. Each start of restic takes half a second to derive the key, so
+    /// one command answers both questions.
+    pub(super) fn locks(&self) -> Result<Option<Vec<String>>, String> {
+        let mut ids = Vec::new();
+        let mut add = |line: String| ids.push(line.trim_matches('"').to_owned());
+        let ending = self.execute(&["list", "locks", "--no-lock"], Some(OPEN_TIMEOUT), &mut add)?;
+
+        if ending.code == Some(EXIT_NO_REPOSITORY) { Ok(None) } else { self.judge(&ending).map(|()| Some(ids)) }
     }
 
     /// Creates the repository.
@@ -113,18 +122,17 @@ impl<'a> Restic<'a> {
     }
 
     /// Removes the locks of killed runs. restic cannot remove single ones, so all stay while one has a holder.
-    pub(super) fn unlock(&self) -> Result<(), String> {
+    pub(super) fn unlock(&self, ids: &[String]) -> Result<(), String> {
         let host = nix::unistd::gethostname().unwrap_or_default();
-        let is_stale = |id: &str| {
-            let text = self.output(&["cat", "lock", id.trim_matches('"'), "--no-lock"]).unwrap_or_default();
+        let is_stale = |id: &String| {
+            let text = self.output(&["cat", "lock", id, "--no-lock"]).unwrap_or_default();
             serde_json::from_str::<lock::Lock>(&text).is_ok_and(|lock| {
                 let runs_restic = fs::read(format!("/proc/{}/comm", lock.pid)).is_ok_and(|name| name == b"restic\n");
                 lock.is_stale(clock::now(), &host.to_string_lossy(), runs_restic)
             })
         };
 
-        let ids = self.output(&["list", "locks", "--no-lock"])?;
-        if !ids.trim().is_empty() && ids.lines().all(is_stale) {
+        if !ids.is_empty() && ids.iter().all(is_stale) {
             info!("removing the lock of a run that was killed");
             self.output(&["unlock", "--remove-all"])?;
         }
@@ -293,7 +301,9 @@ impl<'a> Restic<'a> {
     fn judge(&self, Ending { code, errors }: &Ending) -> Result<(), String> {
         let cause = match *code {
             Some(0) => return Ok(()),
-            Some(EXIT_WRONG_PASSWORD) => "backup.password is not that of the repository",
+            Some(EXIT_WRONG_PASSWORD) => {
+                "backup.password is not that of the repository; write the one with which it was made"
+            }
             Some(EXIT_LOCKED) => "another restic has locked the repository",
             Some(EXIT_NOT_FOUND) => "restic is not installed, and version 0.17 or later is needed",
             None => "restic was killed, perhaps for lack of memory",

@@ -46,8 +46,10 @@ pub(crate) fn volume(
     }
 
     let all = restic.snapshots()?;
-    let snapshot = volume::choose(&all, claim, until)
-        .ok_or("this node has no backup with its files until that time; 'node-agent backup list' shows the backups")?;
+    let snapshot = volume::choose(&all, claim, until).ok_or_else(|| {
+        let when = if volume::choose(&all, claim, u64::MAX).is_some() { " until that time" } else { "" };
+        format!("this node has no backup with files of that claim{when}; 'node-agent backup list' shows the backups")
+    })?;
     let saved_name = Path::new(&snapshot.path).file_name().unwrap_or_default();
     let present = present_directory(paths, config, claim)?;
     let directory = paths.resolve(Path::new(backup::volume_directory(config)));

@@ -81,14 +81,14 @@ impl<'a> Run<'a> {
         sources::require_data_partition(paths)?;
         sources::require_destination(paths, config, &settings.backup)?;
         let identity = local_node::identity(&paths.resolve(&config.identity.path)).map_err(|failure| failure.text)?;
-        let own_id = identity.ok_or("this node has no identity yet")?.node_id().to_string();
+        let own_id = identity.ok_or("this node has no identity yet; start it once")?.node_id().to_string();
         let restored = succession::FILE.intact(paths).filter(|it| it.stage == Stage::Done && it.name == settings.node);
         let node_id = restored.map_or(own_id, |intent| intent.series);
 
         drop(lock.step("opening the repository".to_owned(), 0));
         let restic = Restic::new(paths, settings, Some(lock))?;
-        if restic.exists()? {
-            restic.unlock()?;
+        if let Some(locks) = restic.locks()? {
+            restic.unlock(&locks)?;
         } else {
             restic.init()?;
             info!("made the repository {}; {KEEP_ADVICE}", settings.shown_repository());
@@ -117,10 +117,8 @@ impl<'a> Run<'a> {
                 Err(cause) => {
                     failures.push(format!("{name} is not saved: {cause}"));
                     // Each further source would wait a quarter of an hour for a server that has gone.
-                    if self.restic.exists() != Ok(true) {
-                        break;
-                    }
-                    self.restic.unlock()?;
+                    let Ok(Some(locks)) = self.restic.locks() else { break };
+                    self.restic.unlock(&locks)?;
                 }
             }
         }
@@ -177,12 +175,13 @@ impl<'a> Run<'a> {
 
     fn live_cause(&self, source: &Source, obstacle: Option<Obstacle>) -> LiveCause {
         let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
-        let is_on_data_partition = config_file::platform(self.paths) == Platform::Machine
-            && device(&source.path) == device(&self.paths.resolve(Path::new("/var")));
+        let mut points = self.config.disks.keys().map(String::as_str).chain(["/var"]);
+        let is_on_own_disk = config_file::platform(self.paths) == Platform::Machine
+            && points.any(|point| device(&source.path) == device(&self.paths.resolve(Path::new(point))));
 
         match obstacle {
             Some(Obstacle::Failed(cause)) => LiveCause::Failed(cause),
-            _ if is_on_data_partition => LiveCause::NoMapping,
+            _ if is_on_own_disk => LiveCause::NoMapping,
             _ => LiveCause::Unsupported,
         }
     }
@@ -194,7 +193,7 @@ impl<'a> Run<'a> {
             state.end_check(clock::now(), self.restic.check(part));
         }
         // The repair of a damaged repository may need its older snapshots.
-        if state.check_failure.is_some() {
+        if state.check_failure.is_some() || !backup::ignored_settings(self.paths).is_empty() {
             return;
         }
 

@@ -92,7 +92,9 @@ pub(super) fn require_destination(paths: &Paths, config: &Config, settings: &Bac
         }
         Platform::Machine => require_disk(paths, config, &paths.resolve(to)),
         Platform::Container if to.is_dir() => Ok(()),
-        Platform::Container => Err("the directory of backup.to does not exist".to_owned()),
+        Platform::Container => {
+            Err(format!("the directory {} of backup.to does not exist; mount or create it", to.display()))
+        }
     }
 }
 

@@ -51,7 +51,7 @@ pub(crate) async fn run(paths: Paths) {
 /// Whether a run is due by the schedule, or after a failure.
 pub(crate) fn is_due(paths: &Paths, settings: &Settings) -> bool {
     let now = clock::now();
-    settings.state(paths).due(&settings.backup.schedule, now).is_some_and(|due| due <= now)
+    settings.state(paths).due(&settings.timetable(paths), now).is_some_and(|due| due <= now)
 }
 
 fn should_begin(paths: &Paths) -> bool {

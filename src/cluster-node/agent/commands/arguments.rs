@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueEnum, ValueHint};
 
+use super::groups::GROUPS;
 use super::guest::GuestArgs;
 use appliance::config::change::CONFIRM_TIMEOUT_SECONDS;
 use cli::help::{self, ExitCodes, Shell};
@@ -133,7 +134,8 @@ pub(super) enum Command {
     },
     /// Save or restore the datastore of Kubernetes.
     ///
-    /// For a server of k3s. `save` writes a verified snapshot to FILE, or else among the snapshots of k3s.
+    /// For a server of k3s. `save` writes a verified snapshot to FILE, or else among the snapshots of k3s. `verify`
+    /// checks that FILE is whole, and that this cluster's token opens it.
     ///
     /// `restore` verifies FILE, and makes it the etcd of the cluster. The other servers stop k3s meanwhile, and then
     /// join again. Each server keeps its old data in /var/lib/rancher/k3s/server/db/etcd.before-ID. The restore goes on
@@ -305,7 +307,8 @@ pub(super) enum Command {
     ///
     /// A machine trusts the key that is built into its image, and the keys in upgrade.pub on the partition config. If
     /// upgrade.pub has the line `only`, the built-in key is not trusted. A machine with neither a built-in key nor
-    /// upgrade.pub trusts the keys that may log in as root. To sign a file with an SSH key:
+    /// upgrade.pub trusts the keys that may log in as root. After `ssh -A`, your SSH agent signs a local FILE that has no
+    /// signature. Without an agent:
     /// `ssh-keygen -Y sign -n clusteros-upgrade -f KEY FILE; cat FILE.sig >>FILE`
     ///
     /// With `--all` every machine of the cluster installs it and reboots, one after another. A machine begins when the
@@ -429,6 +432,7 @@ pub(super) struct EtcdArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum EtcdAction {
     Save,
+    Verify,
     Restore,
 }
 
@@ -437,10 +441,14 @@ impl EtcdArgs {
     fn validate(&self) -> Result<(), String> {
         match self.action {
             EtcdAction::Save if self.own_data || self.yes => Err("etcd save has no options".to_owned()),
+            EtcdAction::Verify if self.file.is_none() || self.yes => {
+                Err("etcd verify needs a snapshot, or '-' to read it from standard input, and has no options"
+                    .to_owned())
+            }
             EtcdAction::Restore if self.file.is_none() && !self.own_data => {
                 Err("etcd restore needs a snapshot, '-' to read it from standard input, or --own-data".to_owned())
             }
-            EtcdAction::Save | EtcdAction::Restore => Ok(()),
+            EtcdAction::Save | EtcdAction::Verify | EtcdAction::Restore => Ok(()),
         }
     }
 }
@@ -617,8 +625,10 @@ pub(super) fn parse(arguments: Vec<OsString>) -> Result<Invocation<CommandLine>,
 
 /// The help of the command `name`, or else of the program.
 pub(super) fn help_page(name: &str) -> String {
-    let codes = if Command::has_subcommand(name) { &[] } else { EXIT_CODES };
-    help::page(CommandLine::command(), name, &help::section("Exit codes", codes))
+    match Command::has_subcommand(name) {
+        true => help::page(CommandLine::command(), name, ""),
+        false => help::grouped_page(CommandLine::command(), GROUPS, &help::section("Exit codes", EXIT_CODES)),
+    }
 }
 
 /// Validates an operand of `join`.
@@ -723,6 +733,17 @@ mod tests {
         crate::command_line::check(&CommandLine::command());
         assert_golden("node-agent-help.txt", &help_page(""));
         assert_golden("node-agent-help-keys.txt", &help_page("keys"));
+    }
+
+    #[test]
+    fn the_help_has_each_command_in_one_group() {
+        let mut grouped =
+            Vec::from_iter(GROUPS.iter().flat_map(|group| group.1).filter(|it| it.1.is_none()).map(|it| it.0));
+        let program = CommandLine::command();
+        let mut all = Vec::from_iter(program.get_subcommands().map(clap::Command::get_name));
+        grouped.sort_unstable();
+        all.sort_unstable();
+        assert_eq!(grouped, all);
     }
 
     #[test]

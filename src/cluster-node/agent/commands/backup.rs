@@ -91,7 +91,7 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
 
     let state = settings.state(paths);
     let progress = PROGRESS.intact(paths).filter(|_| backup::is_running(paths));
-    let due = state.due(&settings.backup.schedule, clock::now());
+    let due = state.due(&settings.timetable(paths), clock::now());
     let saved = sources::all(paths, config, &settings.backup);
     let saved = Vec::from_iter(saved.iter().map(|source| volume::name(&source.path.to_string_lossy())));
     let left_out = sources::left_out(config, &settings.backup);

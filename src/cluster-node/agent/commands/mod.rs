@@ -5,6 +5,7 @@ mod arguments;
 mod backup;
 pub(crate) mod config;
 mod expel;
+mod groups;
 mod guest;
 mod info;
 mod init;
@@ -67,7 +68,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
             k3s::free_gossip_ports(paths);
             Ok(())
         }
-        Command::K3s(args) if args.fetch => k3s::binary::fetch(paths, health::checks::run),
+        Command::K3s(args) if args.fetch => k3s::binary::fetch(paths, health::checks::run, nodes::k3s_standings),
         Command::K3s(args) if args.drain => k3s::drain(paths, &config()?),
         Command::K3s(args) if args.uncordon => k3s::uncordon(paths, &config()?),
         Command::K3s(args) if args.check => k3s::command(paths, config()?, true, args.json),
@@ -93,6 +94,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Kubeconfig { mesh } => k3s::kubeconfig(paths, mesh),
         Command::Etcd(args) => match args.action {
             arguments::EtcdAction::Save => k3s::etcd::save(paths, args.file.as_deref()),
+            arguments::EtcdAction::Verify => k3s::etcd::verify(paths, &args.file.unwrap_or_default()),
             arguments::EtcdAction::Restore => k3s::etcd::restore(paths, args.file.as_deref(), args.yes),
         },
         Command::Invite { env: true, ephemeral } => {

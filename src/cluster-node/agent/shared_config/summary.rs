@@ -5,8 +5,8 @@ use std::path::Path;
 
 use appliance::config::shared_config::link::{Link, digest_of};
 use cluster::summary::SharedConfig;
-use config::Platform;
-use node::machine::shared_config;
+use config::{Platform, common_values};
+use node::machine::{config_state, shared_config};
 use node::state::config_file;
 use node::{Paths, files};
 
@@ -20,9 +20,11 @@ pub(crate) fn own(paths: &Paths) -> SharedConfig {
     }
     let history = shared_config::history(paths);
     let keys = files::read_bytes(&paths.resolve(Path::new(AUTHORIZED_KEYS))).ok().flatten().unwrap_or_default();
+    let state = history.head().is_none().then(|| config_state::peek(paths).ok()).flatten();
     SharedConfig {
         is_machine: true,
         verifies_all_keys: true,
+        own_values: state.map(|state| common_values::digests(state.confirmed())).unwrap_or_default(),
         version: history.in_force().map(Link::name),
         pending: history.pending().map(Link::name),
         logins: login_digests(&String::from_utf8_lossy(&keys)).into_iter().collect(),

@@ -11,7 +11,7 @@ use upgrade::scheduler::Settings;
 use upgrade::soak::Standing;
 
 fn settings(paths: &Paths, config: Option<&Config>) -> Option<Settings> {
-    channel::settings(config?).filter(|_| paths.appliance_json().exists())
+    channel::settings(config?, || node::state::time_zone::local(paths)).filter(|_| paths.appliance_json().exists())
 }
 
 /// The lines `upgrade` of the status.

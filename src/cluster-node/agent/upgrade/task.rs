@@ -65,7 +65,7 @@ impl Task {
         self.command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
         let Ok(config) = config_file::load(paths) else { return self };
         undo_drain(paths, &config);
-        let Some(settings) = appliance::channel::settings(&config) else {
+        let Some(settings) = appliance::channel::settings(&config, || node::state::time_zone::local(paths)) else {
             drop(std::fs::remove_dir_all(paths.channel_files()));
             return self;
         };

@@ -1,10 +1,11 @@
 //! Asks the judge before a start of k3s would: for a new node.yaml, and for a stored binary.
 
+use super::listed;
 use super::store::Store;
 use crate::installation::{enabled_role, extra, program};
 use crate::{subprocess, transition};
 use appliance::k3s_binary::{ARCHITECTURE, Fault};
-use config::k3s_binary::{Binary, Source};
+use config::k3s_binary::{Binary, K3sBinary, KEY, Source};
 use config::{Config, NodeYaml, Platform};
 use k3s_policy::Role;
 use k3s_policy::transition::{Objection, Setup, Transition, judge};
@@ -61,6 +62,19 @@ fn expected_version(store: &Store, binary: &Binary) -> Option<Version> {
     })
 }
 
+/// The listed version for a `k3s_version` that is new. Fails if this image cannot follow that key.
+fn pinned_version(paths: &Paths, active: &NodeYaml, new: &NodeYaml) -> Result<Option<Version>, String> {
+    let is_new = active.config.k3s_minor() != new.config.k3s_minor() || active.k3s_binary != new.k3s_binary;
+    let running = transition::record(paths).and_then(|setup| setup.version).map(|version| version.minor);
+    let minor = new.config.k3s_minor().filter(|minor| is_new && Some(*minor) != running);
+    let Some(minor) = minor.filter(|_| new.k3s_binary == K3sBinary::Unnamed) else { return Ok(None) };
+
+    let releases = listed::in_force(paths, new).ok_or_else(|| {
+        format!("k3s_version needs an image with a list of k3s, and without a k3s of its own; use {KEY} instead")
+    })?;
+    releases.of_minor(minor).map(|release| Some(release.version))
+}
+
 fn parse(paths: &Paths, content: &[u8]) -> Option<NodeYaml> {
     Some(config_file::effective(paths, NodeYaml::parse(content)).ok()?.0)
 }
@@ -75,7 +89,10 @@ pub fn judge_settings(paths: &Paths, merged_node_yaml: &[u8]) -> Result<(), Stri
     // A refused binary that is named already must not block the change of another setting.
     let named = new.k3s_binary.of(ARCHITECTURE).filter(|binary| active.k3s_binary.of(ARCHITECTURE) != Some(binary));
     let version = match config_file::platform(paths) {
-        Platform::Machine => named.and_then(|binary| expected_version(&Store::new(paths), binary)),
+        Platform::Machine => match named {
+            Some(binary) => expected_version(&Store::new(paths), binary),
+            None => pinned_version(paths, &active, &new)?,
+        },
         Platform::Container => program().and_then(|program| subprocess::version(&program)),
     };
 

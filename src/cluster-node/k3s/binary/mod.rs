@@ -1,7 +1,8 @@
-//! `node-agent k3s --fetch`, the unit `k3s-binary` of a machine: fetches the k3s that node.yaml names, tries it,
-//! and serves it to peers. [`appliance::k3s_binary`] decides.
+//! `node-agent k3s --fetch`, the unit `k3s-binary` of a machine: fetches the k3s that node.yaml names or the
+//! image lists, tries it, and serves it to peers. [`appliance::k3s_binary`] decides.
 
 pub(crate) mod judgement;
+mod listed;
 mod sharing;
 mod store;
 
@@ -14,6 +15,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use log::{info, warn};
+use serde::{Deserialize, Serialize};
 
 use crate::drain::own::{drain_for_upgrade, uncordon};
 use crate::maintenance;
@@ -21,10 +23,12 @@ use appliance::config::change::Proof;
 use appliance::k3s_binary::supply::{Demand, Supply};
 use appliance::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service, Switch};
 use base::logging::reason;
-use config::k3s_binary::{Binary, Checksum, KEY, Source};
+use config::k3s_binary::{Binary, Checksum, K3sBinary, KEY, Source};
 use config::{Config, NodeYaml, Platform};
 use findings::Kind;
 use judgement::judge_binary;
+use listed::Chooser;
+pub use listed::{AskMembers, standing, version_findings};
 use node::files::json::JsonFile;
 use node::files::{self, Location};
 use node::http::{self, Route, Stream};
@@ -47,12 +51,29 @@ const MUST_UNCORDON: &str = "/run/appliance/k3s-must-uncordon";
 const MESH_POLL_SECS: u64 = 5;
 /// A program that only an image with the tools for k3s has.
 const TOOL: &str = "/usr/bin/conntrack";
-/// The binary that the unit wants, and how far it is.
-const REPORT: JsonFile<(Option<Checksum>, Switch)> =
+/// The interval between two choices from the list, on a machine without a k3s and on any other.
+const CHOICE_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(55));
+/// What the unit works on, and how far it is.
+const REPORT: JsonFile<(Request, Switch)> =
     JsonFile::volatile(|paths| paths.resolve(Path::new("/run/appliance/k3s-switch.json")));
 
 /// Runs all checks of a trial, or only the given ones.
 pub type RunChecks = fn(&Paths, Option<&BTreeSet<Check>>) -> Results;
+
+/// What a node.yaml asks for.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+struct Request {
+    binary: Option<Checksum>,
+    /// `k3s_version`, unless a binary overrides it.
+    minor: Option<u32>,
+}
+
+impl Request {
+    fn of(file: &NodeYaml) -> Request {
+        let binary = file.k3s_binary.of(ARCHITECTURE).map(|binary| binary.sha256);
+        Request { binary, minor: file.config.k3s_minor().filter(|_| binary.is_none()) }
+    }
+}
 
 /// Before PID 1 looks for the program `k3s`: links the stored binary that is to run. The unit reports what is missing.
 pub fn select_at_boot(paths: &Paths, file: &NodeYaml) {
@@ -88,16 +109,14 @@ pub fn supply(paths: &Paths) -> Supply {
     }
 }
 
-/// Whether the owner has confirmed the binary, here or on another machine.
-fn is_confirmed(paths: &Paths, wanted: Option<&Binary>) -> bool {
-    let checksum = |binary: Option<&Binary>| binary.map(|binary| binary.sha256);
+/// Whether the owner has confirmed the request, here or on another machine.
+fn is_confirmed(paths: &Paths, request: Request) -> bool {
     let layer = config_state::peek(paths).ok().and_then(|state| match state.shared_trial() {
         Some(trial) if trial.proof != Proof::Owner => Some(trial.layer.clone()),
         _ => state.shared().cloned(),
     });
     files::read_bytes(&paths.last_good_node_yaml()).ok().flatten().is_none_or(|content| {
-        let file = NodeYaml::parse(&config::shared_config::effective(&content, layer.as_ref()));
-        checksum(file.k3s_binary.of(ARCHITECTURE)) == checksum(wanted)
+        Request::of(&NodeYaml::parse(&config::shared_config::effective(&content, layer.as_ref()))) == request
     })
 }
 
@@ -108,9 +127,8 @@ pub fn switch(paths: &Paths) -> Switch {
         return Switch::Done;
     }
 
-    let named = config_file::read(paths).ok().flatten().unwrap_or_default().k3s_binary;
-    let wanted = named.of(ARCHITECTURE).map(|binary| binary.sha256);
-    let reported = REPORT.intact(paths).filter(|(binary, _)| *binary == wanted).map(|(_, switch)| switch);
+    let wanted = Request::of(&config_file::read(paths).ok().flatten().unwrap_or_default());
+    let reported = REPORT.intact(paths).filter(|(request, _)| *request == wanted).map(|(_, switch)| switch);
     let is_off = || {
         matches!(
             supervisor::state("k3s-binary"),
@@ -120,7 +138,11 @@ pub fn switch(paths: &Paths) -> Switch {
     match reported {
         Some(switch) if switch != Switch::Running => switch,
         _ if !is_off() => Switch::Running,
-        None if wanted.is_none() || wanted == Store::new(paths).selected() => Switch::Done,
+        None if wanted == Request::default()
+            || wanted.binary.is_some() && wanted.binary == Store::new(paths).selected() =>
+        {
+            Switch::Done
+        }
         _ => Switch::Postponed("the unit k3s-binary does not run; type: initctl start k3s-binary".to_owned()),
     }
 }
@@ -137,26 +159,44 @@ pub fn has_minor_of_data(paths: &Paths) -> bool {
 }
 
 /// Runs the unit. A change of the key restarts it.
-pub fn fetch(paths: &Paths, run_checks: RunChecks) -> Result<(), Failure> {
+pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<(), Failure> {
     if config_file::platform(paths) != Platform::Machine {
         let text = "unable to fetch k3s: this node did not boot from clusteros.img; put k3s into its PATH";
         return Err(Failure::configuration(text));
     }
-    let mut keeper =
-        Keeper::resume(config_file::read(paths)?.unwrap_or_default().k3s_binary, K3S_TRIAL.intact(paths).flatten());
-    let wanted = keeper.wanted().cloned();
-    let mut host = Host { paths, store: Store::new(paths), wanted, began: Instant::now(), listening: None, run_checks };
-    host.store.remove_damaged(host.wanted.as_ref().map(|binary| binary.sha256));
+    let file = config_file::read(paths)?.unwrap_or_default();
+    let mut keeper = Keeper::resume(file.k3s_binary.clone(), K3S_TRIAL.intact(paths).flatten());
+    let mut host = Host {
+        paths,
+        store: Store::new(paths),
+        request: Request::of(&file),
+        wanted: keeper.wanted().cloned(),
+        chooser: Chooser::new(paths, file, ask),
+        chosen_at: None,
+        began: Instant::now(),
+        listening: None,
+        run_checks,
+    };
+    host.store.remove_damaged(if host.chooser.is_some() { host.store.selected() } else { host.request.binary });
+
     loop {
         let document = Document::read(paths).ok().flatten();
         let facts = host.facts(document.as_ref());
+        host.follow_list(&mut keeper, &facts);
+
         let is_served = facts.stored.is_empty() || host.serve(document.as_ref())?;
         let action = match keeper.next(&facts) {
             Action::Wait(seconds) if !is_served => Action::Wait(seconds.min(MESH_POLL_SECS)),
+            Action::Exit if host.chooser.is_some() => Action::Wait(MESH_POLL_SECS),
             action => action,
         };
-        appliance_status::publish(paths, &Kind::K3sBinary, Vec::from_iter(keeper.problem(&facts)));
-        host.report(keeper.switch(&facts));
+        let (problem, switch) = match host.chooser.as_ref().map(|chooser| &chooser.choice) {
+            Some(choice) => (keeper.listed_problem(&facts, choice), keeper.listed_switch(&facts, choice)),
+            None => (keeper.problem(&facts), keeper.switch(&facts)),
+        };
+        appliance_status::publish(paths, &Kind::K3sBinary, Vec::from_iter(problem));
+        host.report(switch);
+
         if action == Action::Exit {
             return Ok(());
         }
@@ -169,7 +209,11 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks) -> Result<(), Failure> {
 struct Host<'a> {
     paths: &'a Paths,
     store: Store,
+    request: Request,
     wanted: Option<Binary>,
+    /// `None` unless the list of the image chooses the binary.
+    chooser: Option<Chooser<'a>>,
+    chosen_at: Option<Instant>,
     began: Instant,
     run_checks: RunChecks,
     /// The address and the index of the interface to which the server is bound.
@@ -179,6 +223,27 @@ struct Host<'a> {
 impl Host<'_> {
     fn path(&self, path: &str) -> PathBuf {
         self.paths.resolve(Path::new(path))
+    }
+
+    /// Chooses from the list if that is due, and gives another binary a new state machine.
+    fn follow_list(&mut self, keeper: &mut Keeper, facts: &Facts) {
+        let interval = if facts.has_program { CHOICE_INTERVALS.1 } else { CHOICE_INTERVALS.0 };
+        let is_due = self.chosen_at.is_none_or(|at| at.elapsed() >= interval && keeper.is_at_rest(facts));
+        let Some(chooser) = self.chooser.as_mut().filter(|_| is_due) else { return };
+        chooser.update(&self.store, keeper.trial());
+        self.chosen_at = Some(Instant::now());
+
+        let wanted = chooser.choice.release().map(|release| release.binary.clone());
+        if wanted != self.wanted {
+            *keeper =
+                Keeper::resume(wanted.clone().map_or(K3sBinary::Unnamed, K3sBinary::Any), keeper.trial().cloned());
+            self.wanted = wanted;
+        }
+    }
+
+    /// Fails if a patch release has to wait for another machine, or has failed there.
+    fn require_turn(&self) -> Result<(), Fault> {
+        self.chooser.as_ref().and_then(Chooser::hold).map_or(Ok(()), |cause| Err(Fault::Unavailable(cause)))
     }
 
     /// Loads the configuration for one action.
@@ -201,7 +266,7 @@ impl Host<'_> {
                 _ => Service::Starting,
             },
             starts: units.iter().find(|unit| unit.name == "k3s").map_or(0, |unit| unit.restarts),
-            is_confirmed: is_confirmed(self.paths, self.wanted.as_ref()),
+            is_confirmed: is_confirmed(self.paths, self.request),
             must_restart: self.path(MUST_RESTART).exists(),
             must_uncordon: self.path(MUST_UNCORDON).exists(),
             peers: document.into_iter().flat_map(peer_clocks::reachable).map(|(_, address)| address).collect(),
@@ -222,7 +287,7 @@ impl Host<'_> {
     }
 
     fn report(&self, switch: Switch) {
-        let report = (self.wanted.as_ref().map(|binary| binary.sha256), switch);
+        let report = (self.request, switch);
         if REPORT.intact(self.paths).as_ref() != Some(&report) {
             // After a failure, the next step writes it again.
             drop(REPORT.write(self.paths, &report));
@@ -240,10 +305,13 @@ impl Host<'_> {
         match action {
             Action::Remove(binary) => fs::remove_file(self.store.path(binary)).map_err(unwritable),
             Action::Fetch(origin) => self.wanted.iter().try_for_each(|wanted| self.receive(wanted, origin)),
-            Action::Judge(binary) => self.judge(Some(binary)),
+            Action::Judge(binary) => self.require_turn().and_then(|()| self.judge(Some(binary))),
             Action::TakeLease => {
                 let grant = maintenance::take(self.paths, &self.config()?, Reason::K3sBinary, Urgency::Owner);
-                if grant.map_err(|obstacle| Fault::Unavailable(obstacle.to_string()))?.stops_api {
+                let grant = grant.map_err(|obstacle| Fault::Unavailable(obstacle.to_string()))?;
+                // The release may have failed on the machine that has had the lease until now.
+                self.require_turn().inspect_err(|_| maintenance::release(self.paths, Reason::K3sBinary))?;
+                if grant.stops_api {
                     warn!("the cluster has no spare server, so the API of Kubernetes stops while k3s restarts");
                 }
                 Ok(())
@@ -261,7 +329,10 @@ impl Host<'_> {
                 keeper.checked(&results, self.began.elapsed().as_secs());
                 Ok(())
             }
-            Action::StoreTrial => K3S_TRIAL.write(self.paths, &keeper.trial().cloned()).map_err(unwritable),
+            Action::StoreTrial => {
+                K3S_TRIAL.write(self.paths, &keeper.trial().cloned()).map_err(unwritable)?;
+                listed::record_failure(self.paths).map_err(unwritable)
+            }
             Action::GoBack(previous) => {
                 self.judge(previous)?;
                 // A full disk must not keep the failed k3s running. After a reboot the stored trial leads here again.

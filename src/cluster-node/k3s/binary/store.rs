@@ -67,6 +67,11 @@ impl Store {
         linked(&self.program).filter(|_| self.has_program())
     }
 
+    /// Whether the image has a k3s of its own.
+    pub fn has_built_in(&self) -> bool {
+        self.has_program() && self.selected().is_none() || self.file(None).exists()
+    }
+
     /// The checksum of the program `k3s`, if that is the image's own.
     pub fn built_in(&self) -> Option<Checksum> {
         let mut file = File::open(&self.program).ok().filter(|_| self.selected().is_none())?;

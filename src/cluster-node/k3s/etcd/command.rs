@@ -32,6 +32,14 @@ fn refused(cause: impl AsRef<str>) -> Failure {
     Failure { code: 1, text: format!("unable to restore etcd: {}", cause.as_ref()) }
 }
 
+/// Checks that the snapshot `file`, which is stdin for `-`, could be restored here.
+pub fn verify(paths: &Paths, file: &Path) -> Result<(), Failure> {
+    let (config, _) = super::state::server(paths, "verify a snapshot")?;
+    stage(paths, file, &required_token(paths, &config)?, false)
+        .map_err(|cause| Failure { code: 1, text: format!("unable to use the snapshot {cause}") })?;
+    print_text("the snapshot is whole, and this cluster's token opens it\n")
+}
+
 /// Restores the snapshot `file`, which is stdin for `-`. Without a file, continues with this server's own data. Unless
 /// `is_confirmed`, only checks.
 pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result<(), Failure> {
@@ -45,7 +53,7 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
         ));
     }
     match file {
-        Some(file) => stage(paths, file, &token, is_confirmed)?,
+        Some(file) => stage(paths, file, &token, is_confirmed).map_err(refused)?,
         None => check_own_data(paths, &binary, own, &present_view(paths)?)?,
     }
     let view = present_view(paths)?;
@@ -85,7 +93,7 @@ pub fn restore_saved(paths: &Paths, directory: &Path) -> Result<bool, String> {
             return Err(refused(format!("its snapshot is of k3s {saved}; give this node that version")));
         }
 
-        stage(paths, &directory.join(SAVED_SNAPSHOT), &required_token(paths, &config)?, true)?;
+        stage(paths, &directory.join(SAVED_SNAPSHOT), &required_token(paths, &config)?, true).map_err(refused)?;
         order(paths, &view, Source::Snapshot)?;
         let Some((_, cause)) = view.history.failed else { return Ok(false) };
         drop(supervisor::restart("k3s"));
@@ -111,10 +119,10 @@ fn order(paths: &Paths, view: &View, source: Source) -> Result<Epoch, Failure> {
 }
 
 /// Verifies the snapshot. With `keep`, also copies it to the data directory, so that it survives a reboot.
-fn stage(paths: &Paths, file: &Path, token: &Token, keep: bool) -> Result<(), Failure> {
+fn stage(paths: &Paths, file: &Path, token: &Token, keep: bool) -> Result<(), String> {
     let is_stdin = file == Path::new("-");
     let name = if is_stdin { "stdin".to_owned() } else { file.display().to_string() };
-    let failed = |cause: String| refused(format!("{name}: {cause}; nothing was changed"));
+    let failed = |cause: String| format!("{name}: {cause}; nothing was changed");
     let mut from: Box<dyn Read> = if is_stdin {
         Box::new(io::stdin())
     } else {

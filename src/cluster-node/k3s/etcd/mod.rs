@@ -10,7 +10,7 @@ mod save;
 mod state;
 
 pub(crate) use api::{peer_members, probe_members};
-pub use command::{restore, restore_saved};
+pub use command::{restore, restore_saved, verify};
 pub(crate) use converge::converge;
 pub use follower::Follower;
 pub(crate) use save::save_stopped;

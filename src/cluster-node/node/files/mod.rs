@@ -287,6 +287,16 @@ pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
+/// Creates a file on the file system of `path`, which the kernel deletes when it is closed, also after a crash.
+pub fn create_unnamed(path: &Path) -> io::Result<File> {
+    create_parent(path, Location::State)?;
+    // An earlier version may have left its download there.
+    drop(fs::remove_file(path));
+    let path = path.with_extension(format!("{}.part", std::process::id()));
+    let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path)?;
+    fs::remove_file(path).map(|()| file)
+}
+
 #[cfg(test)]
 mod tests {
     use super::{

@@ -1,8 +1,7 @@
 //! Downloads an upgrade file or k3s by http or https. No error contains a URL, since even that of a redirect may have a token.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use super::resume::{Broken, DOWNLOAD_TIMEOUT, Download, MAX_FILE_BYTES};
 use super::{Route, Stream};
 use crate::Paths;
 use crate::clock::date;
-use crate::files::{self, Location};
+use crate::files;
 use crate::state::config_file;
 use base::logging::reason;
 use base::url::Url;
@@ -42,7 +41,7 @@ pub fn download(paths: &Paths, url: &str, route: Route, progress: &mut dyn FnMut
     let path = paths.resolve(Path::new(DOWNLOAD));
     let unwritable =
         |error: io::Error| format!("unable to write {}: {}; nothing was changed", path.display(), reason(&error));
-    let mut file = create_unnamed(&path).map_err(unwritable)?;
+    let mut file = files::create_unnamed(&path).map_err(unwritable)?;
     let (mut buffer, mut done) = (vec![0; 1 << 16], 0);
     loop {
         progress(Transfer { stage: Stage::Download, done, total });
@@ -102,16 +101,6 @@ pub fn is_proxied(paths: &Paths, url: &str) -> bool {
 fn proxies(paths: &Paths) -> Proxies {
     let file = config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default();
     file.proxies.with_environment(|name| std::env::var(name).ok())
-}
-
-/// Creates a file on the file system of `path`, which the kernel deletes when it is closed, also after a crash.
-fn create_unnamed(path: &Path) -> io::Result<File> {
-    files::create_parent(path, Location::State)?;
-    // An earlier version may have left its download there.
-    drop(fs::remove_file(path));
-    let path = path.with_extension(format!("{}.part", std::process::id()));
-    let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-    fs::remove_file(path).map(|()| file)
 }
 
 /// The CA certificates of the image, of the owner, and of `SSL_CERT_FILE`.

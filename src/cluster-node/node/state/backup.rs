@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{config_file, local_node, succession};
+use super::{config_file, local_node, succession, time_zone};
 use crate::files::{self, json::JsonFile};
 use crate::machine::shared_config;
 use crate::{Paths, clock};
-use appliance::backup::state::{self, State};
+use appliance::backup::state::{self, State, Timetable};
 use appliance::backup::volume;
 use base::url::redacted;
 use config::backup::Backup;
 use config::disks::LOCAL_PATH_DIRECTORY;
-use config::{Config, NodeYaml, joined};
+use config::{Config, Mistake, NodeYaml, joined};
 use findings::{Finding, Kind};
 
 /// The results of the runs.
@@ -57,6 +57,11 @@ impl Settings {
     pub fn shown_repository(&self) -> String {
         let repository = self.backup.to.repository(&self.node);
         if repository.contains("://") && !repository.starts_with("sftp:") { redacted(&repository) } else { repository }
+    }
+
+    /// When backups are made.
+    pub fn timetable(&self, paths: &Paths) -> Timetable {
+        Timetable { schedule: self.backup.schedule.clone(), zone: time_zone::local(paths) }
     }
 
     /// The stored state of this repository.
@@ -108,6 +113,13 @@ pub fn volumes(paths: &Paths, config: &Config) -> Vec<PathBuf> {
     all
 }
 
+/// What is ignored in the section `backup`. A misspelt `keep_daily` must not cost any backup.
+pub fn ignored_settings(paths: &Paths) -> Vec<Mistake> {
+    let file = config_file::read(paths).ok().flatten().unwrap_or_default();
+    let is_ours = |it: &Mistake| it.key.trim_start_matches("roles.capabilities.").starts_with("backup.");
+    file.warnings.into_iter().chain(file.mistakes).filter(is_ours).map(|it| Mistake { line: None, ..it }).collect()
+}
+
 /// The findings about backups.
 pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let (Some(config), None) = (config, succession::unfinished(paths)) else {
@@ -117,7 +129,13 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
         Ok(Some(settings)) => {
             // A run may begin or end between the two looks at its lock.
             let (was_running, state) = (is_running(paths), settings.state(paths));
-            state.findings(&settings.backup.schedule, clock::now(), was_running || is_running(paths))
+            let mut all = state.findings(&settings.timetable(paths), clock::now(), was_running || is_running(paths));
+
+            let ignored = Some(ignored_settings(paths)).filter(|ignored| !ignored.is_empty());
+            let text = ignored
+                .map(|ignored| format!("no old backup is removed until this is corrected: {}", joined(&ignored)));
+            all.extend(text.map(|text| Finding::warning(Kind::Backup, text).with_key("settings")));
+            all
         }
         Ok(None) => {
             let names = Vec::from_iter(volumes(paths, config).iter().map(|it| volume::name(&it.to_string_lossy())));

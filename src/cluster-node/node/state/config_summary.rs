@@ -28,7 +28,11 @@ pub fn summary(name: &str, file: &NodeYaml) -> String {
         Some(Policy { allow: None, .. }) => String::new(),
     };
     let warnings: String = warnings(file).map(|line| line + "\n").collect();
-    format!("{name}: no mistakes\n{}{firewall}{warnings}", file.login.described())
+    let verdict = match file.warnings.iter().any(config::warnings::stops_k3s) {
+        true => "the node starts with it, but k3s does not",
+        false => "no mistakes",
+    };
+    format!("{name}: {verdict}\n{}{firewall}{warnings}", file.login.described())
 }
 
 /// A line for each setting that is valid, but probably not what the owner intends.

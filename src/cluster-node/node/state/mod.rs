@@ -17,3 +17,4 @@ pub mod seeds;
 pub mod serf_config;
 pub mod stored;
 pub mod succession;
+pub mod time_zone;

@@ -49,6 +49,9 @@ pub const K3S_SETUP: JsonFile<transition::Setup> = JsonFile::new(
 /// The trial of a new k3s on a machine.
 pub const K3S_TRIAL: JsonFile<Option<k3s_binary::trial::Trial>> =
     JsonFile::new(|paths| paths.state("k3s-trial.json"), "a k3s that fails may stay, or be tried again");
+/// The last release from the list of an image that has failed its trial on this machine.
+pub const K3S_FAILED: JsonFile<Option<k3s_policy::version::Version>> =
+    JsonFile::new(|paths| paths.state("k3s-failed.json"), "another machine may try a k3s that has failed here");
 /// The pods that the last stops have killed.
 pub const KILLED_PODS: JsonFile<KilledPods> =
     JsonFile::new(|paths| paths.state("killed-pods.json"), "a pod that a stop has killed is not reported");
@@ -71,6 +74,7 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         K3S_ETCD.finding(paths),
         K3S_SETUP.finding(paths),
         K3S_TRIAL.finding(paths),
+        K3S_FAILED.finding(paths),
         KILLED_PODS.finding(paths),
         DISK_TAKEOVERS.finding(paths),
         advertised_name::FILE.finding(paths),

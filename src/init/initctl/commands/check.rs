@@ -52,6 +52,25 @@ pub(crate) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Error> {
     }
 }
 
+/// `initctl convert`: prints the `files` of another supervisor as a unit table.
+pub(crate) fn convert(files: &[PathBuf]) -> Result<u8, Error> {
+    let unable = |text| Error::new(CONFIGURATION, text);
+    let texts = read_files(files).map_err(|cause| unable(format!("unable to read {cause}; nothing was converted")))?;
+    let is_systemd = |(_, text): &&(String, String)| foreign_formats::is_service_or_timer(text);
+
+    if texts.iter().all(|file| is_systemd(&file)) {
+        return print_ok(&unit_file_import::translate(&unit_files(texts)));
+    }
+    match texts.iter().find(|file| is_systemd(file) || Format::of(&file.0, &file.1) == Format::Table) {
+        Some((path, _)) => Err(unable(format!(
+            "unable to convert {}: name either services and timers of systemd, or a supervisord.conf, a Procfile and a \
+             crontab; 'initctl check' reads a unit table",
+            printable(path)
+        ))),
+        None => print_table(&texts),
+    }
+}
+
 /// Checks the table of the node under `root`, and prints a [`CheckReport`].
 pub(crate) fn print_json(root: &Path) -> Result<u8, Error> {
     let (mut mistakes, mut warnings) = (Vec::new(), Vec::new());

@@ -14,6 +14,7 @@ pub fn format(time: u64) -> String {
 
 /// The last second of a day, a minute or a second that is written as [`format()`] begins it.
 pub fn parse_end(text: &str) -> Option<u64> {
+    let text = text.strip_suffix('Z').unwrap_or(text);
     let rest = "0000-00-00T23:59:59".get(text.len()..).filter(|_| [10, 16, 19].contains(&text.len()))?;
     parse(&format!("{}{rest}", text.replace(' ', "T")))
 }

@@ -9,6 +9,7 @@ use base::duration::format_secs;
 use config::Platform;
 use findings::{Finding, Kind};
 use units::jobs::Schedule;
+use upgrade::zone::Zone;
 
 /// The delay after the first failure. It doubles with each further one, up to eight hours.
 const RETRY_SECS: u64 = 15 * 60;
@@ -21,6 +22,20 @@ const CHECK_INTERVAL_SECS: u64 = 13 * DAY_SECS / 2;
 pub const CHECKED_PARTS: u32 = 12;
 /// The number of sources that a finding names.
 const MAX_NAMES: usize = 5;
+
+/// When backups are made.
+pub struct Timetable {
+    /// `backup.schedule`
+    pub schedule: Schedule,
+    /// The zone in which it counts.
+    pub zone: Zone,
+}
+
+impl Timetable {
+    fn next(&self, after: u64) -> Option<u64> {
+        self.zone.next(&self.schedule, after)
+    }
+}
 
 /// The content of `backup.json`. Times are in seconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -65,11 +80,11 @@ pub struct Live {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LiveCause {
-    /// The machine has booted without the mapping of its data partition.
+    /// The machine has booted without the mapping of that file system.
     NoMapping,
     /// The snapshot has failed, for this cause.
     Failed(String),
-    /// The source is on a further disk, or the node is no machine.
+    /// The node is no machine, or the owner has mounted the file system.
     Unsupported,
 }
 
@@ -99,11 +114,11 @@ impl State {
     }
 
     /// When the next run is due; `None` if the schedule has no further time.
-    pub fn due(&self, schedule: &Schedule, now: u64) -> Option<u64> {
+    pub fn due(&self, timetable: &Timetable, now: u64) -> Option<u64> {
         // A run that lies in the future was made under a wrong clock, and must not hold up the next ones.
         let Some(began) = self.began.filter(|began| *began <= now) else { return Some(now) };
         let retry = self.attempts.checked_sub(1).map(|doublings| began + (RETRY_SECS << doublings.min(MAX_DOUBLINGS)));
-        next(schedule, began).into_iter().chain(retry).min()
+        timetable.next(began).into_iter().chain(retry).min()
     }
 
     /// Records the start of a run.
@@ -138,7 +153,7 @@ impl State {
     }
 
     /// The findings of a node that has the settings. None is an error: the node does its job without backups.
-    pub fn findings(&self, schedule: &Schedule, now: u64, is_running: bool) -> Vec<Finding> {
+    pub fn findings(&self, timetable: &Timetable, now: u64, is_running: bool) -> Vec<Finding> {
         let warning = |key: &str, text: String, remedy: &str| {
             Finding::warning(Kind::Backup, text).with_key(key).with_remedy(remedy)
         };
@@ -150,7 +165,7 @@ impl State {
             all.push(warning("run", format!("the last backup has failed: {cause}"), remedy));
         }
 
-        let deadline = |last: u64| next(schedule, last).map_or(0, |due| due + DAY_SECS).max(last + MAX_AGE_SECS);
+        let deadline = |last: u64| timetable.next(last).map_or(0, |due| due + DAY_SECS).max(last + MAX_AGE_SECS);
         if let Some(last) = self.succeeded.filter(|last| now > deadline(*last)) {
             let text = format!("the last successful backup is {} old", format_secs(now - last));
             all.push(warning("age", text, "see 'node-agent backup status'"));
@@ -178,10 +193,6 @@ impl State {
 
 const INTERRUPTION: &str = "it was interrupted";
 
-fn next(schedule: &Schedule, after: u64) -> Option<u64> {
-    schedule.next(i64::try_from(after).ok()?, &|_| 0)?.try_into().ok()
-}
-
 fn listed(names: &[String]) -> String {
     match names.split_at_checked(MAX_NAMES) {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
@@ -202,12 +213,16 @@ pub fn unsaved(volumes: &[String], directory: &str, platform: Platform) -> Optio
 
 #[cfg(test)]
 mod tests {
-    use super::{DAY_SECS, Schedule, State};
+    use super::{DAY_SECS, Schedule, State, Timetable, Zone};
 
     const NIGHT: u64 = 100 * DAY_SECS + 2 * 3600;
 
-    fn nightly() -> Schedule {
-        Schedule::parse("0 2 * * *").unwrap()
+    fn at(schedule: &str) -> Timetable {
+        Timetable { schedule: Schedule::parse(schedule).unwrap(), zone: Zone::default() }
+    }
+
+    fn nightly() -> Timetable {
+        at("0 2 * * *")
     }
 
     fn succeeded() -> State {
@@ -217,7 +232,7 @@ mod tests {
         state
     }
 
-    fn keys(state: &State, schedule: &Schedule, now: u64, is_running: bool) -> Vec<String> {
+    fn keys(state: &State, schedule: &Timetable, now: u64, is_running: bool) -> Vec<String> {
         state.findings(schedule, now, is_running).into_iter().map(|finding| finding.key).collect()
     }
 
@@ -253,7 +268,7 @@ mod tests {
         assert!(keys(&succeeded(), &nightly(), NIGHT + 2 * DAY_SECS, false).is_empty());
         assert_eq!(keys(&succeeded(), &nightly(), NIGHT + 3 * DAY_SECS, false), ["age"]);
 
-        let monthly = Schedule::parse("0 2 1 * *").unwrap();
+        let monthly = at("0 2 1 * *");
         assert!(keys(&succeeded(), &monthly, NIGHT + 15 * DAY_SECS, false).is_empty());
         assert_eq!(keys(&succeeded(), &monthly, NIGHT + 25 * DAY_SECS, false), ["age"]);
     }

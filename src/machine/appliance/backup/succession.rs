@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::copy::{Kind, Snapshot};
 use super::{date, volume};
 use base::render::size;
+use k3s_policy::version::Version;
 
 /// The directory of the saved settings.
 pub const SETTINGS: &str = "/var/lib/cluster-os/backup/settings";
@@ -32,6 +33,8 @@ pub struct Manifest {
     pub members: Vec<String>,
     /// The directories with the owner's files; `None` if a missing disk may have hidden some.
     pub sources: Option<Vec<String>>,
+    /// The k3s that its data last ran with.
+    pub k3s: Option<Version>,
 }
 
 /// The snapshots of one node that a restore takes.
@@ -60,8 +63,10 @@ impl<'a> Backups<'a> {
         let settings =
             || whole().filter(|it| it.path.ends_with(SETTINGS) && (owners.is_empty() || owners.contains(&it.node_id)));
 
-        let chosen =
-            settings().rfind(is_early).ok_or("its repository has no settings of another node until that time")?;
+        let chosen = settings().rfind(is_early).ok_or_else(|| match settings().next() {
+            Some(first) => format!("its first backup is of {} UTC; name a later time", date::format(first.time)),
+            None => "its repository has no settings of another node".to_owned(),
+        })?;
         let of_node = |node: &'a str| all.iter().filter(move |it| it.node_id == node);
         let nodes = BTreeSet::from_iter(settings().map(|it| it.node_id.as_str()));
         if until.is_none() && nodes.len() > 1 {
@@ -192,6 +197,9 @@ pub struct Intent {
     pub addresses: Vec<String>,
     /// The last snapshot of etcd, if the predecessor was a server.
     pub etcd: Option<Snapshot>,
+    /// The k3s that the predecessor last ran.
+    #[serde(default)]
+    pub k3s: Option<Version>,
     /// The owner's files.
     pub items: Vec<Item>,
     /// How far it has come.
@@ -317,6 +325,7 @@ mod tests {
             was_alone: false,
             addresses: Vec::new(),
             etcd: None,
+            k3s: None,
             items: Vec::new(),
             stage: Stage::Cluster,
             obstacle: None,

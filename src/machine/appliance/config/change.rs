@@ -16,7 +16,7 @@ use super::shared_config::keys::{Origin, SharedKeys};
 use super::shared_config::link::{Digest, Link};
 use crate::status::ApplianceStatus;
 use config::shared_config::{self, Layer};
-use config::{Mistake, NodeYaml};
+use config::{Mistake, NodeYaml, common_values};
 use findings::{Finding, Kind};
 use upgrade::checks::Check;
 
@@ -62,6 +62,9 @@ pub struct State {
     /// Whether the trial of cluster.yaml leaves out all but the SSH keys, because the rest is stopped.
     #[serde(default)]
     tries_only_keys: bool,
+    /// Whether the first cluster.yaml has come in this boot, and the owner has not changed node.yaml since.
+    #[serde(default)]
+    pub is_newly_shared: bool,
     /// What is wrong with the stored file, or has happened to it.
     pub file_problems: Vec<Finding>,
     /// What is wrong with `units.d` of the partition.
@@ -244,6 +247,7 @@ impl State {
     /// Records that this cluster.yaml is stored as the one in force. That ends a trial of cluster.yaml.
     pub fn stored_shared(&mut self, layer: Option<Layer>) {
         self.trial.take_if(|trial| trial.shared.is_some());
+        self.is_newly_shared |= self.shared.is_none() && layer.is_some();
         self.shared = layer;
         self.merge();
     }
@@ -258,6 +262,14 @@ impl State {
         let Some(keys) = &self.keys else { return self.shared.as_ref()?.mirrored(own) };
         let settings = self.shared.clone().and_then(|layer| Layer { replaces_keys: false, ..layer }.mirrored(own));
         keys.mirrored(settings.as_deref().unwrap_or(own)).or(settings)
+    }
+
+    /// Like [`State::with_copies`]. A file that is older than cluster.yaml also loses the values that the two have in
+    /// common, so that those follow later versions.
+    pub fn following(&self, own: &[u8]) -> Option<Vec<u8>> {
+        let first = self.shared.as_ref().filter(|_| self.is_newly_shared);
+        let reduced = first.and_then(|layer| common_values::without(own, layer.file.as_bytes()));
+        self.with_copies(reduced.as_deref().unwrap_or(own)).or(reduced)
     }
 
     /// Records that the confirmed file has got copies of shared values. A trial goes on.
@@ -446,7 +458,7 @@ impl State {
     pub fn stored(&mut self, content: &[u8]) {
         (self.confirmed, self.trial, self.is_rolled_back) = (content.to_vec(), None, false);
         self.file_problems.clear();
-        self.must_restore = false;
+        (self.must_restore, self.is_newly_shared) = (false, false);
         if let Some(Probation { subject: Subject::Own(former), .. }) = &mut self.probation {
             former.take_if(|former| !is_reversible(former, content));
         }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use base::url::redacted;
+use config::virtual_ip::MOVED_KEYS;
 use config::{NodeYaml, Part, inherited, k3s_binary};
 
 /// The keys whose values are never shown. The options of k3s include passwords and tokens.
@@ -149,15 +150,15 @@ pub(super) fn changed_keys(old: &[u8], new: &[u8]) -> BTreeSet<String> {
 /// Those of the [`changed_keys`] of two versions of cluster.yaml that need a trial.
 pub(super) fn tried_keys(old: &[u8], new: &[u8]) -> Vec<String> {
     let is_tried = |key: &String| {
-        !consequences(key).0.is_empty() || ["firewall", "login", k3s_binary::KEY].iter().any(|it| key.starts_with(it))
+        !consequences(key).0.is_empty()
+            || ["firewall", "login", "network", k3s_binary::KEY].iter().any(|it| key.starts_with(it))
     };
     changed_keys(old, new).into_iter().filter(is_tried).collect()
 }
 
 /// The owner writes some sections at the top level, and the node stores them below `roles.capabilities`.
 pub(super) fn as_written(key: &str) -> &str {
-    let is_moved =
-        |inner: &&str| matches!(inner.split('.').next(), Some("alerts" | "backup" | "upgrade" | "virtual_ip"));
+    let is_moved = |inner: &&str| inner.split('.').next().is_some_and(|name| MOVED_KEYS.contains(&name));
     key.strip_prefix("roles.capabilities.").filter(is_moved).unwrap_or(key)
 }
 
@@ -176,6 +177,7 @@ fn consequences(key: &str) -> (&'static [Effect], bool) {
         ("k3s", _) => (&[Effect::Agent, Effect::K3s], false),
         // k3s puts the address into the API's certificate.
         ("roles", "capabilities.virtual_ip") => (&[Effect::Agent, Effect::K3s], false),
+        ("roles", "capabilities.k3s_version") => (&[Effect::K3sBinary], false),
         ("disks", _) => (&[Effect::Disks], false),
         _ => (&[], false),
     }

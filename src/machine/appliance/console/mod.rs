@@ -27,6 +27,8 @@ pub struct Facts {
     pub uptime_secs: u64,
     /// The global addresses of the interfaces that have carrier.
     pub addresses: Vec<Address>,
+    /// The buses and ids of the network cards that have no driver.
+    pub cards_without_driver: Vec<String>,
     /// The fingerprint of the SSH host key, while SSH is up.
     pub ssh_fingerprint: Option<String>,
     /// Whether Enter gives a login.
@@ -242,7 +244,11 @@ impl Facts {
         let mut section = Section::new(size, "node-agent status");
         section.weight = 2;
         if self.addresses.iter().all(|own| own.is_mesh) {
-            section.add("network", Colour::Yellow, "no address yet: is there a cable, and a DHCP server?");
+            let text = match self.cards_without_driver.join(", ") {
+                cards if cards.is_empty() => "no address yet: is there a cable, and a DHCP server?".to_owned(),
+                cards => format!("no address: this image has no driver for {cards}; use another network card"),
+            };
+            section.add("network", Colour::Yellow, &text);
         }
         for error in &self.errors {
             section.add("wrong", Colour::Red, error);

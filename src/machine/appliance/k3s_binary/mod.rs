@@ -5,7 +5,9 @@
 //! notes the checks that pass, drains, stores the [`Trial`], selects, restarts and uncordons. It then expects the same
 //! checks, or goes back. From the stored trial on, each step outlives the process, so a successor completes the switch.
 
+pub mod choice;
 pub mod program;
+pub mod releases;
 pub mod supply;
 #[cfg(test)]
 mod tests;
@@ -16,6 +18,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use choice::Choice;
 use config::k3s_binary::{Binary, Checksum, K3sBinary, KEY, Source};
 use findings::{Finding, Kind};
 use trial::{Observation, Phase, Trial};
@@ -182,7 +185,7 @@ pub fn select_at_boot(
     last.into_iter().chain(wanted).find(|binary| stored.contains(binary))
 }
 
-/// The state machine for one node.yaml.
+/// The state machine for one node.yaml, or for one [`Choice`].
 pub struct Keeper {
     named: K3sBinary,
     /// The origins that have failed in this round.
@@ -250,6 +253,11 @@ impl Keeper {
             is_unusable: false,
             failure: None,
         }
+    }
+
+    /// Whether no switch is under way, so that another state machine can take over.
+    pub fn is_at_rest(&self, facts: &Facts) -> bool {
+        self.stage == Stage::Idle && self.trial == self.stored_trial && !self.is_trying(facts) && !facts.must_restart
     }
 
     /// The binary for this machine.
@@ -506,7 +514,7 @@ impl Keeper {
             (_, Fault::WrongContent(found)) => {
                 self.source_after = now + WRONG_CONTENT_RETRY_SECS;
                 format!(
-                    "unable to use k3s from {source}: its SHA-256 is {found}, not that in node.yaml; correct {KEY}, or \
+                    "unable to use k3s from {source}: its SHA-256 is {found}, not the expected one; correct {KEY}, or \
                      replace the file and run 'initctl restart k3s-binary'"
                 )
             }
@@ -552,6 +560,36 @@ impl Keeper {
             _ if self.pending(facts).is_none() => Switch::Done,
             (_, Some((_, verdict))) => verdict.clone(),
             _ => Switch::Running,
+        }
+    }
+
+    /// Like [`Keeper::switch`], for a binary from the list. A patch release is no part of a change of the settings.
+    pub fn listed_switch(&self, facts: &Facts, choice: &Choice) -> Switch {
+        match choice {
+            Choice::Stay | Choice::Patch(_) | Choice::Held(_) => Switch::Done,
+            Choice::Lacking(text) => Switch::Postponed(text.clone()),
+            Choice::Needed(_) => self.switch(facts),
+        }
+    }
+
+    /// Like [`Keeper::problem`], for a binary from the list. A machine that lacks only a patch release is healthy.
+    pub fn listed_problem(&self, facts: &Facts, choice: &Choice) -> Option<Finding> {
+        let note = |text: String| Some(Finding::note(Kind::K3sBinary, text));
+        match (choice, &self.failure) {
+            (Choice::Lacking(text), _) if facts.has_run && !facts.has_program => {
+                Some(Finding::error(Kind::K3sBinary, text))
+            }
+            (Choice::Lacking(text), _) => Some(Finding::warning(Kind::K3sBinary, text)),
+            _ if self.trial.is_some() => self.problem(facts),
+            (Choice::Held(cause), _) => note(format!("the new k3s waits: {cause}")),
+            (Choice::Stay, None) => None,
+            (Choice::Patch(_), Some((Action::Judge(_) | Action::TakeLease, Switch::Postponed(text)))) => {
+                note(text.clone())
+            }
+            (Choice::Patch(_), Some((_, Switch::Postponed(text) | Switch::Failed(text)))) => {
+                Some(Finding::warning(Kind::K3sBinary, text))
+            }
+            _ => self.problem(facts),
         }
     }
 

@@ -93,7 +93,10 @@ fn proxmox_gives_name_logins_and_addresses_and_vendor_data_the_key() {
         assert_eq!(file.login.password_hash.as_deref().unwrap(), HASH);
         let links =
             "'bc:24:11:00:00:01': {address: [192.168.1.10/24, 'fd00::10/64'], gateway: [192.168.1.1, 'fd00::1']}";
-        assert_eq!(file.network, network(&format!("{{dns: 9.9.9.9, links: {{{links}, 'bc:24:11:00:00:02': }}}}")));
+        // A whole node.yaml replaces the template, which names a time server.
+        let ntp = if has_key { "" } else { "pool.ntp.org" };
+        let expected = format!("{{dns: 9.9.9.9, ntp: [{ntp}], links: {{{links}, 'bc:24:11:00:00:02': }}}}");
+        assert_eq!(file.network, network(&expected));
         assert_eq!(machine.text.starts_with(TEMPLATE.lines().next().unwrap()), !has_key);
     }
 }

@@ -1,6 +1,7 @@
 //! `/init`: the first process of a machine. The kernel panics if it exits, so it does little itself. A child prepares
 //! the machine (`prepare`), and this process watches it (`guard`), and then becomes `clusteros-init`.
 
+mod gpu;
 mod guard;
 mod prepare;
 mod watchdog;

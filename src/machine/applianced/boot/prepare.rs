@@ -8,7 +8,7 @@ use std::time::Duration;
 use nix::mount::{MsFlags, mount, umount};
 use nix::sys::reboot::{RebootMode, reboot};
 
-use super::watchdog;
+use super::{gpu, watchdog};
 use crate::config;
 use crate::drivers::{Drivers, modprobe};
 use crate::storage::{self, Display, Storage};
@@ -84,6 +84,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     }
     if !is_after_crash {
         open_pstore(paths);
+        status.problems.extend(gpu::prepare());
     }
     crate::guest_agent::link_port();
     let generated = generated_name();

@@ -16,8 +16,9 @@ use config::NodeYaml;
 use node::Paths;
 use node::files::{self, FileStamp, Location, stamp};
 use node::machine::appliance_status;
+use node::state::time_zone;
 use node::supervisor::{self, Request};
-use units::unit::Reason;
+use units::unit::{JOBD, Reason};
 
 /// The SSH keys of root. They are in memory, so that no state of the disk prevents a login. `/root/.ssh` is a link to
 /// their directory.
@@ -27,7 +28,8 @@ pub const AUTHORIZED_KEYS: &str = "/etc/dropbear/authorized_keys";
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Writes the copy of node.yaml, the SSH keys and the password. Without a login its file is removed, which disables it.
+/// Writes the copy of node.yaml, the SSH keys, the password and the time zone. Without a login its file is removed, which
+/// disables it.
 pub fn write_files(paths: &Paths, content: &[u8], file: &NodeYaml) -> io::Result<()> {
     way_back::follow(paths, content);
     let keys: String = file.login.keys.iter().map(|key| format!("{key}\n")).collect();
@@ -37,6 +39,7 @@ pub fn write_files(paths: &Paths, content: &[u8], file: &NodeYaml) -> io::Result
         put_keys(paths, &keys),
         put(&paths.resolve(Path::new("/etc/shadow")), shadow.as_bytes(), Location::Configuration),
         put(&paths.node_yaml(), content, Location::Configuration),
+        time_zone::link(paths, &file.config),
     ];
     written.into_iter().collect()
 }
@@ -98,7 +101,12 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
     // The stop commands of these units need the old file: it has the password of gossip and the name of the interface.
     let mesh = units(&[Effect::WireGuard, Effect::Gossip, Effect::Agent]);
     request(Request::StopAndWait(30), &mesh);
+    let zone = time_zone::local(paths);
     let written = write_files(paths, content, &file);
+    // jobd reads each zone once.
+    if zone != time_zone::local(paths) {
+        drop(supervisor::try_restart(JOBD));
+    }
     if effects.contains(&Effect::Gossip)
         && let Some(name) = file.config.discovery.node_name.clone().or_else(|| generated_name(paths))
     {

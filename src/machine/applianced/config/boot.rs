@@ -25,7 +25,7 @@ pub struct Loaded {
     pub node_name: Option<String>,
     /// `roles.k3s`.
     pub runs_k3s: bool,
-    /// `kernel_arguments`; `None` if the machine has no good file.
+    /// `kernel_arguments`, and that of `gpu`; `None` if the machine has no good file.
     pub kernel_arguments: Option<Vec<String>>,
 }
 
@@ -59,7 +59,7 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
     let written = [remembered, activation::write_files(paths, state.effective(), &file), lock.save(&state)];
     Loaded {
         runs_k3s: file.config.is_k3s_enabled(),
-        kernel_arguments: file.is_bootable().then(|| file.config.kernel_arguments.clone()),
+        kernel_arguments: file.is_bootable().then(|| file.config.added_arguments()),
         problems: state
             .problems()
             .into_iter()

@@ -117,7 +117,8 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
     };
     let procedure = propose(&state)?;
     let refused_k3s = || k3s::judge_settings(paths, &state.effective_with(content)).err();
-    if let Some(cause) = refused_rename(paths, &state, content).or_else(refused_k3s) {
+    let refused_zone = || node::state::time_zone::judge(paths, &state.effective_with(content)).err();
+    if let Some(cause) = refused_rename(paths, &state, content).or_else(refused_k3s).or_else(refused_zone) {
         let cause = Platform::Machine.advice(&cause);
         return Err(Failure::configuration(format!("unable to use {name}: {cause}; nothing was changed")));
     }
@@ -225,6 +226,9 @@ fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeo
     }
     if file.config.kernel_arguments != NodeYaml::parse(state.wanted()).config.kernel_arguments {
         lines.push("kernel_arguments takes effect only after a reboot, which tries the arguments".to_owned());
+    }
+    if (file.config.gpu == Some(true)) != (NodeYaml::parse(state.wanted()).config.gpu == Some(true)) {
+        lines.push("gpu takes effect only after a reboot, which is a trial".to_owned());
     }
     lines.extend(k3s::ignored_taints(paths, content));
     let shared = state.shared().map_or("", |layer| &layer.file);

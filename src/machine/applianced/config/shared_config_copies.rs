@@ -21,7 +21,7 @@ pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
     let is_on_trial = state.deadline().is_some() || state::may_roll_back(paths);
     let copy = |own: &[u8]| match is_on_trial {
         true => state.keys().filter(|keys| keys.replacing(own).is_some())?.mirrored(own).map(Zeroizing::new),
-        false => state.with_copies(own).map(Zeroizing::new),
+        false => state.following(own).map(Zeroizing::new),
     };
     let Some(content) = copy(state.confirmed()) else { return };
 

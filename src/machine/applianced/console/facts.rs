@@ -8,7 +8,7 @@ use std::path::Path;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 
-use super::has_login;
+use super::{cards, has_login};
 use appliance::console::{Address, Facts, Peer, Unit};
 use config::Platform;
 use findings::{Finding, Findings, Kind};
@@ -67,6 +67,7 @@ impl Inputs {
             ssh_fingerprint: appliance_status::read(paths)
                 .and_then(|status| status.ssh_fingerprint)
                 .filter(|_| has_ssh),
+            cards_without_driver: cards::without_driver(),
             has_login: self.has_login,
             details: system.map(|system| ("system", system)).into_iter().collect(),
             units: self.units.clone(),

@@ -1,5 +1,6 @@
 //! The units `screen` and `serial`, which show the page of [`appliance::console`] and offer a login.
 
+mod cards;
 mod facts;
 pub mod screen;
 pub mod serial;

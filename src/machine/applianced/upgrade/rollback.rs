@@ -17,7 +17,7 @@ use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths, print_text, supervisor};
 use upgrade::boot_loader::{BootLoader, Part};
 use upgrade::esp::{EspFacts, Rollback};
-use upgrade::{UpgradeStatus, Version, uki};
+use upgrade::{UpgradeStatus, Version, initramfs, uki};
 
 /// Where the previous image's programs are unpacked. The root is in memory, so a full disk does not prevent a rollback.
 const PREVIOUS_ROOT: &str = "/previous-image";
@@ -87,7 +87,7 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
         check_configuration(paths, &esp, facts.loader(), &previous, content).map_err(refusal)?;
     }
     // An image that does not know kernel_arguments marks itself good without them, so its trial must lack them too.
-    let is_plain = content.is_some_and(|content| NodeYaml::parse(&content).config.kernel_arguments.is_empty());
+    let is_plain = content.is_some_and(|content| NodeYaml::parse(&content).config.added_arguments().is_empty());
     let plan = facts.try_again(&running, &previous, if is_plain { &[] } else { &facts.arguments });
     health::store_baseline(paths, &health::present(paths, &previous));
     if caller == Caller::Owner {
@@ -180,6 +180,7 @@ fn unpack_programs(esp: &Esp, loader: BootLoader, version: &Version, root: &Path
     let (name, part) = files.find(|(_, part)| matches!(part, Part::Uki | Part::Initrd)).ok_or_else(damaged)?;
     let file = fs::read(esp.image_path(&name))?;
     let initrd = if part == Part::Uki { uki::initrd(&file).ok_or_else(damaged)? } else { &file };
+    let initrd = initramfs::compressed_part(initrd).ok_or_else(damaged)?;
     DirBuilder::new().recursive(true).mode(0o700).create(root)?;
     let wanted = format!("{PROGRAM} {INITCTL} {INITCTL_LINKS} 'etc/cluster-os/units*'");
     // cpio may exit before the padding of the archive, so cat reads the rest.

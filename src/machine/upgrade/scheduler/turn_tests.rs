@@ -34,7 +34,11 @@ fn runs(version: &str) -> MemberState {
 impl Keeper {
     /// The machine whose turn comes within `hours`, while the channel offers `version`.
     fn next(&mut self, hours: u64, version: &str, states: [MemberState; 3]) -> Option<String> {
-        let window = Some(Window { schedule: Schedule::parse("0 3 * * *").unwrap(), length_secs: HOUR });
+        let window = Some(Window {
+            schedule: Schedule::parse("0 3 * * *").unwrap(),
+            zone: crate::zone::Zone::default(),
+            length_secs: HOUR,
+        });
         let settings = Settings { channel: "channel".to_owned(), window, wait_secs: 0 };
         let members = Vec::from_iter(["a", "b", "c"].map(str::to_owned).into_iter().zip(states));
         let survey = Survey { own: "a", members: &members, can_drain: false };

@@ -3,7 +3,7 @@
 
 mod shared_config;
 mod source;
-mod ssh_agent;
+pub(super) mod ssh_agent;
 
 use std::ffi::OsStr;
 use std::os::unix::process::CommandExt;

@@ -10,12 +10,12 @@ use appliance::config::shared_config::history::History;
 use appliance::config::shared_config::link::NAMESPACE;
 use appliance::config::way_in::Lockout;
 use config::shared_config::{Layer, effective, mistakes, with_keys};
-use config::{NodeYaml, Platform};
+use config::{NodeYaml, Platform, common_values};
 use node::files::{self, Location};
 use node::machine::config_editor::{self, refusal};
 use node::machine::config_state::{self, Lock};
 use node::machine::{appliance_status, shared_config};
-use node::state::{config_file, config_summary, succession};
+use node::state::{config_file, config_summary, succession, time_zone};
 use node::{Failure, Paths, clock, print_text};
 use upgrade::ssh_format::is_ed25519;
 use upgrade::ssh_signature::{self, SshSignature};
@@ -51,7 +51,7 @@ pub(super) fn command(paths: &Paths, request: SharedConfigRequest, is_forced: bo
             let on_trial = state.shared_trial().map(|trial| trial.layer.file.clone().into_bytes());
             let content = on_trial.unwrap_or_else(|| current_file(paths, &history, &state));
             // An owner without an agent should learn that before the work, not after it.
-            if std::env::var_os("SSH_AUTH_SOCK").is_none() {
+            if !ssh_agent::is_forwarded() {
                 return Err(unsigned("there is no SSH agent"));
             }
             let edited = config_editor::edit(paths, &content, mistakes)?;
@@ -76,14 +76,20 @@ fn load(paths: &Paths) -> Result<(Lock, History, State), Failure> {
     Ok((lock, history, state))
 }
 
-/// The newest version. The first one of a restored cluster starts with the saved file, and this machine's SSH keys.
+/// The newest version. The first one starts with this machine's SSH keys, and with the saved file of a restored cluster,
+/// or else with what the machines' files have in common.
 fn current_file(paths: &Paths, history: &History, state: &State) -> Vec<u8> {
     let restored = || {
         succession::FILE.intact(paths).filter(|_| history.head().is_none())?;
         let saved = files::read_bytes(&succession::saved(paths, "cluster.yaml")).ok()??;
         with_keys(&saved, &NodeYaml::parse(state.confirmed()).login.keys)
     };
-    restored().unwrap_or_else(|| authoring::current_file(history, state))
+    let file = authoring::current_file(history, state);
+    let common = || {
+        let others = history.head().is_none().then(|| nodes::own_values(paths).ok())??;
+        Some(common_values::added(&file, state.confirmed(), &others))
+    };
+    restored().or_else(common).unwrap_or(file)
 }
 
 /// Whether a new version would begin with an empty file, although the cluster has one.
@@ -137,7 +143,9 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
     let check = |state: &State| obstacle(paths, &draft, state).map_or(Ok(()), |cause| Err(unusable(name, &cause)));
     check(&state)?;
     let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
-    k3s::judge_settings(paths, &merged).map_err(|cause| unusable(name, &cause))?;
+    k3s::judge_settings(paths, &merged)
+        .and_then(|()| time_zone::judge(paths, &merged))
+        .map_err(|cause| unusable(name, &cause))?;
     print_text(&preview(&draft, &state))?;
     k3s::ignored_taints(paths, &merged).map_or(Ok(()), |text| print_text(&format!("{text}\n")))?;
     print_text(&consequences(paths, &draft, &history))?;

@@ -1,6 +1,7 @@
 //! Has the owner's SSH agent sign. The protocol is that of draft-ietf-sshm-ssh-agent.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -19,12 +20,28 @@ const SIGN_RESPONSE: u8 = 14;
 const RSA_SHA2_512: u32 = 4;
 /// The size limit of a message, as in OpenSSH.
 const MAX_MESSAGE_BYTES: usize = 256 << 10;
+const REFUSED: &str = "the SSH agent has refused to sign";
 /// An agent may ask its owner before it signs.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 
+fn socket() -> Option<OsString> {
+    std::env::var_os("SSH_AUTH_SOCK").filter(|path| !path.is_empty())
+}
+
+/// Whether this session has an agent.
+pub(crate) fn is_forwarded() -> bool {
+    socket().is_some()
+}
+
 /// Signs `data` with one of `keys`, if possible with one that older machines can verify. The error is the cause.
 pub(super) fn sign(keys: &BTreeSet<Key>, data: &[u8]) -> Result<SshSignature, String> {
-    let path = std::env::var_os("SSH_AUTH_SOCK").filter(|path| !path.is_empty()).ok_or("there is no SSH agent")?;
+    let (key, signature) = sign_to_blobs(keys, data)?;
+    SshSignature::of_blobs(&key, &signature).ok_or_else(|| REFUSED.to_owned())
+}
+
+/// Like [`sign`]. Returns the key and the signature in SSH's wire format.
+pub(crate) fn sign_to_blobs(keys: &BTreeSet<Key>, data: &[u8]) -> Result<(Vec<u8>, Vec<u8>), String> {
+    let path = socket().ok_or("there is no SSH agent")?;
     let failed = |error: io::Error| format!("the SSH agent does not answer: {}", reason(&error));
     let mut agent = UnixStream::connect(path).map_err(failed)?;
     agent.set_read_timeout(Some(ANSWER_TIMEOUT)).map_err(failed)?;
@@ -38,10 +55,10 @@ pub(super) fn sign(keys: &BTreeSet<Key>, data: &[u8]) -> Result<SshSignature, St
     for (_, blob) in usable {
         let response =
             ask(&mut agent, &sign_request(blob, data).ok_or("the statement is too long")?).map_err(failed)?;
-        if let Some(signature) = signature(&response).and_then(|signature| SshSignature::of_blobs(blob, &signature)) {
-            return Ok(signature);
+        if let Some(signature) = signature(&response).filter(|it| SshSignature::of_blobs(blob, it).is_some()) {
+            return Ok((blob.clone(), signature));
         }
-        cause = "the SSH agent has refused to sign";
+        cause = REFUSED;
     }
     Err(cause.to_owned())
 }

@@ -3,7 +3,7 @@
 mod logins;
 mod table;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -18,6 +18,7 @@ use base::text::{self, printable};
 use cluster::Status;
 use cluster::membership::Stored;
 use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT, Summary};
+use k3s_policy::standing::Standing;
 use mesh::Keyring;
 use node::health::current;
 use node::probe::passage::{self, Passage};
@@ -112,6 +113,20 @@ pub(super) fn verifiers(paths: &Paths) -> Result<Verifiers, Failure> {
         }
     }
     Ok(found)
+}
+
+/// The digests of the shareable values of each other machine that answers.
+pub(super) fn own_values(paths: &Paths) -> Result<Vec<BTreeSet<String>>, Failure> {
+    let others = survey(paths)?.nodes.into_iter().filter(|row| !row.is_own).filter_map(|row| row.summary.config);
+    Ok(others.filter(|config| config.is_machine).map(|config| config.own_values.into_iter().collect()).collect())
+}
+
+/// What each other node that answers says about its k3s.
+pub(super) fn k3s_standings(paths: &Paths) -> BTreeMap<String, Standing> {
+    // The first stage of an answer has neither its settings nor its k3s.
+    let has_told = |row: &Row| !row.is_own && (row.summary.config.is_some() || row.summary.healthy.is_some());
+    let rows = survey(paths).map(|all| all.nodes).unwrap_or_default().into_iter().filter(has_told);
+    rows.map(|row| (row.name, row.summary.k3s.unwrap_or_default())).collect()
 }
 
 /// Asks all nodes once.

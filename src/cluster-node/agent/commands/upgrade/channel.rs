@@ -52,7 +52,7 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
     loop {
         // The owner may end a rollout by changing node.yaml.
         let config = config_file::load(paths)?;
-        let (settings, url) = appliance::channel::settings(&config)
+        let (settings, url) = appliance::channel::settings(&config, || node::state::time_zone::local(paths))
             .zip(config.upgrade().channel)
             .ok_or_else(|| failed("upgrade.channel is not set; add it with 'node-agent config edit'"))?;
         let ledger = upgrade_state::ledger(paths).ledger;

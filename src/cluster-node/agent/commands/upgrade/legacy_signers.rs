@@ -49,7 +49,8 @@ fn advice(names: &[String]) -> String {
     format!("the image of {} verifies only keys of the type ed25519; sign the file with such a key", names.join(", "))
 }
 
-fn signer(file: &File) -> Option<KeyId> {
+/// The key that the SSH signature at the end of a file names.
+pub(super) fn signer(file: &File) -> Option<KeyId> {
     let length = file.metadata().ok()?.len();
     let start = length.saturating_sub(MAX_SIGNATURE_BYTES);
     let mut tail = vec![0; usize::try_from(length - start).ok()?];

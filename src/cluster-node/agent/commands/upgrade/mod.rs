@@ -4,6 +4,7 @@ pub(crate) mod channel;
 mod channel_files;
 mod legacy_signers;
 pub(crate) mod rollout;
+mod signing;
 
 use std::ffi::OsStr;
 use std::os::unix::process::CommandExt;
@@ -27,6 +28,7 @@ pub fn upgrade(paths: &Paths, operand: &OsStr) -> Result<(), Failure> {
         Source::from_command_line(&[operand.to_owned()]).pop().unwrap_or_else(|| Source::new(operand.to_owned()));
     let mut meter = Meter::new();
     let file = fetch(paths, source, Route::Environment, &mut |transfer| meter.show(transfer))?;
+    let file = signing::by_agent(paths, file)?;
     install_image(paths, &file, false, &mut |transfer| meter.show(transfer))?;
     drop(meter);
     let (new, old) = (file.claim()?.version, RunningImage::read(paths).map(|image| image.version.to_string()));

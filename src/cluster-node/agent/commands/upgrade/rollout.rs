@@ -89,7 +89,7 @@ fn open(paths: &Paths, source: Source) -> Result<UpgradeFile, Failure> {
     if appliance_status::read(paths).is_none() {
         return source.open(paths, Route::Environment, &mut progress);
     }
-    let upgrade = fetch(paths, source, Route::Environment, &mut progress)?;
+    let upgrade = super::signing::by_agent(paths, fetch(paths, source, Route::Environment, &mut progress)?)?;
     call(paths, Step::Verify, &upgrade, &mut progress).map(|()| upgrade)
 }
 

@@ -1,0 +1,46 @@
+//! The commands in `node-agent --help`, by the owner's tasks.
+
+use cli::help::Groups;
+
+/// Those that only units run come last.
+pub(super) const GROUPS: Groups = &[
+    (
+        "See how the cluster is",
+        &[
+            ("status", None),
+            ("nodes", None),
+            ("peers", None),
+            ("info", None),
+            ("alerts", None),
+            ("mesh", None),
+            ("metrics", None),
+            ("support", None),
+        ],
+    ),
+    (
+        "Change settings",
+        &[
+            ("config", None),
+            ("config edit", Some("Edit node.yaml; with --all, the shared cluster.yaml")),
+            ("config apply", Some("Put a file in force as one of those")),
+            ("config confirm", Some("Keep a change that is on trial")),
+            ("config show", Some("Show each setting, and where it comes from")),
+            ("config export", Some("Print cluster.yaml")),
+            ("config statement", Some("Print what ssh-keygen signs for a cluster.yaml")),
+        ],
+    ),
+    (
+        "Add and remove nodes",
+        &[("invite", None), ("join", None), ("remove", None), ("expel", None), ("keys", None), ("guest", None)],
+    ),
+    (
+        "Look after a machine",
+        &[("install", None), ("upgrade", None), ("rollback", None), ("reset", None), ("new-identity", None)],
+    ),
+    ("Use Kubernetes, and keep its data", &[("kubeconfig", None), ("backup", None), ("restore", None), ("etcd", None)]),
+    ("Get help", &[("help", None), ("man", None), ("completions", None), ("version", None)]),
+    (
+        "Run by the units of a node",
+        &[("init", None), ("network", None), ("wg0", None), ("start", None), ("k3s", None), ("leave", None)],
+    ),
+];

@@ -1,0 +1,58 @@
+//! Has the owner's SSH agent sign an upgrade file that has no signature, so that the owner need not run ssh-keygen.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use log::info;
+use sha2::{Digest, Sha512};
+
+use super::legacy_signers::signer;
+use crate::commands::config::ssh_agent;
+use crate::upgrade::source::{UpgradeFile, refused};
+use appliance::config::shared_config::link::signers_of;
+use base::logging::reason;
+use node::machine::image::read_manifest;
+use node::{Failure, Paths, files};
+use upgrade::manifest;
+use upgrade::ssh_signature::{NAMESPACE, armor, signed_data};
+
+/// The copy has no name, and is on the file system of this path.
+const COPY: &str = "/var/lib/cluster-os/upgrade.part";
+
+/// Returns a signed copy, if `upgrade` is an unsigned local file and the owner has forwarded an agent. A download is
+/// never signed: anybody on its way could have replaced it.
+pub(super) fn by_agent(paths: &Paths, upgrade: UpgradeFile) -> Result<UpgradeFile, Failure> {
+    let is_unsigned = read_manifest(&upgrade.file).is_ok_and(|start| manifest::lacks_signature(&start))
+        && signer(&upgrade.file).is_none();
+    if !is_unsigned || upgrade.source.url().is_some() || !ssh_agent::is_forwarded() {
+        return Ok(upgrade);
+    }
+
+    let name = &upgrade.source.name;
+    let unwritable = |error: io::Error| refused(name, format!("unable to sign a copy in /var: {}", reason(&error)));
+    let (copy, length, sha512) = copy(paths, &upgrade.file).map_err(unwritable)?;
+
+    let logins = signers_of(&files::read_bytes(&paths.node_yaml()).ok().flatten().unwrap_or_default());
+    let (key, signature) = ssh_agent::sign_to_blobs(&logins, &signed_data(NAMESPACE, &sha512))
+        .map_err(|cause| refused(name, format!("it is not signed, and {cause}; run 'ssh-add' on your computer")))?;
+    copy.write_all_at(armor(&key, &signature).as_bytes(), length).map_err(unwritable)?;
+
+    info!("your SSH agent has signed {name}");
+    Ok(UpgradeFile { file: copy, ..upgrade })
+}
+
+/// Returns the copy, its length and its SHA-512.
+fn copy(paths: &Paths, mut from: &File) -> io::Result<(File, u64, Vec<u8>)> {
+    let mut copy = files::create_unnamed(&paths.resolve(Path::new(COPY)))?;
+    let (mut digest, mut buffer, mut length) = (Sha512::new(), vec![0; 1 << 16], 0);
+    loop {
+        let count = from.read(&mut buffer)?;
+        let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else { break };
+        digest.update(chunk);
+        copy.write_all(chunk)?;
+        length += count as u64;
+    }
+    Ok((copy, length, digest.finalize().to_vec()))
+}

@@ -1,0 +1,127 @@
+//! Moves what the machines' files have in common into the first cluster.yaml. In node.yaml these values would override
+//! every later change there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value, json};
+use sha2::{Digest, Sha256};
+
+use crate::inherited::{self, get, remove, set};
+use crate::virtual_ip::{MOVED_KEYS, stored_form};
+use crate::{k3s_binary, tree};
+use base::text;
+
+/// The keys that can move, as cluster.yaml has them. The password stays, because it must also work in an older image.
+pub const KEYS: [&str; 10] = [
+    "firewall",
+    "k3s",
+    k3s_binary::KEY,
+    crate::k3s_version::KEY,
+    "virtual_ip",
+    "alerts",
+    "upgrade",
+    "backup",
+    "network.ntp",
+    crate::time_zone::KEY,
+];
+/// Those of them whose change needs no trial. The owner may change these in the first edit already.
+const UNTRIED_KEYS: [&str; 4] = ["alerts", "upgrade", "backup", crate::time_zone::KEY];
+/// The start of the comment in cluster.yaml that has their digests. An older version would refuse a key.
+const TAKEN: &str = "# This file replaces the values of node.yaml that have these digests:";
+const DIGEST_CHARS: usize = 8;
+
+/// Where node.yaml stores a key.
+fn stored_key(key: &str) -> String {
+    if MOVED_KEYS.contains(&key) { format!("roles.capabilities.{key}") } else { key.to_owned() }
+}
+
+/// The values of [`KEYS`] that the owner has chosen in a node.yaml.
+fn chosen(own: &[u8]) -> BTreeMap<&'static str, Value> {
+    let file = inherited::chosen(stored_form(own).as_deref().map_or(own, Vec::as_slice));
+    KEYS.into_iter().filter_map(|key| Some((key, get(&file, &stored_key(key))?.clone()))).collect()
+}
+
+fn digest(key: &str, value: &Value) -> String {
+    let mut setting = json!({key: value});
+    setting.sort_all_objects();
+    text::to_hex(&Sha256::digest(setting.to_string())).chars().take(DIGEST_CHARS).collect()
+}
+
+/// What a machine with this node.yaml tells the others.
+pub fn digests(own: &[u8]) -> Vec<String> {
+    chosen(own).iter().map(|(key, value)| digest(key, value)).collect()
+}
+
+/// The cluster.yaml `shared` with each value of `own` that all machines have. `others` are their [`digests`].
+pub fn added(shared: &[u8], own: &[u8], others: &[BTreeSet<String>]) -> Vec<u8> {
+    let mut common = chosen(own);
+    common.retain(|key, value| others.iter().all(|other| other.contains(&digest(key, value))));
+
+    let untried = common.iter().filter(|(key, _)| UNTRIED_KEYS.contains(key));
+    let taken: String = untried.map(|(key, value)| format!(" {}", digest(key, value))).collect();
+    let comment = if taken.is_empty() { taken } else { format!("{TAKEN}{taken}\n") };
+
+    let edited = tree::edit(shared, |file| common.into_iter().for_each(|(key, value)| set(file, key, value)));
+    edited.map_or_else(|_| shared.to_vec(), |edited| [comment.into_bytes(), edited].concat())
+}
+
+/// The node.yaml `own` without the chosen values that the cluster.yaml `shared` has too, or has taken over and changed;
+/// `None` if there are none.
+pub fn without(own: &[u8], shared: &[u8]) -> Option<Vec<u8>> {
+    let text = String::from_utf8_lossy(shared);
+    let taken = text.lines().find_map(|line| line.strip_prefix(TAKEN)).unwrap_or_default();
+    let shared = tree::parse(shared).ok()?.as_object()?.clone();
+    let mut repeated = Vec::new();
+    for (key, value) in chosen(own) {
+        match (&value, get(&shared, key)) {
+            (_, Some(_)) if UNTRIED_KEYS.contains(&key) && taken.contains(&digest(key, &value)) => {
+                repeated.push(stored_key(key))
+            }
+            // The checksum of a binary fits only its source.
+            (Value::Object(own), Some(Value::Object(shared))) if key != k3s_binary::KEY => {
+                let names = own.iter().filter(|(name, value)| shared.get(*name) == Some(value));
+                repeated.extend(names.map(|(name, _)| format!("{}.{name}", stored_key(key))));
+            }
+            (own, shared) => repeated.extend((shared == Some(own)).then(|| stored_key(key))),
+        }
+    }
+
+    let drop_all = |file: &mut Map<String, Value>| repeated.iter().for_each(|key| remove(file, key));
+    tree::edit(stored_form(own).as_deref().map_or(own, Vec::as_slice), drop_all).ok().filter(|_| !repeated.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{added, digests, without};
+    use crate::NodeYaml;
+    use crate::shared_config::Layer;
+    use crate::shared_config::effective;
+
+    const COMMON: &str = "alerts: {url: 'http://a/b', after: 1m}\ntime_zone: Asia/Tokyo\n";
+
+    #[test]
+    fn only_what_all_machines_have_moves_and_then_follows_cluster_yaml() {
+        let own = format!("{COMMON}network: {{address: 10.0.0.2/24, ntp: first}}\nfirewall: {{allow: [22, 80]}}\n");
+        let other = "time_zone: Asia/Tokyo\nalerts: {after: 1m, url: 'http://a/b'}\nnetwork: {ntp: first}\n";
+        let first = added(b"", own.as_bytes(), &[digests(other.as_bytes()).into_iter().collect()]);
+        let first = String::from_utf8(first).unwrap();
+        assert!(!first.contains("firewall") && !first.contains("address"), "{first}");
+
+        let left = without(own.as_bytes(), first.as_bytes()).unwrap();
+        let merged = |own: &[u8], shared: &str| NodeYaml::parse(&effective(own, Some(&Layer::new(shared))));
+        assert!(merged(&left, &first).config == NodeYaml::parse(own.as_bytes()).config);
+        assert_eq!(without(&left, first.as_bytes()), None);
+        assert_eq!(without(own.as_bytes(), first.replace("Tokyo", "Seoul").as_bytes()).as_ref(), Some(&left));
+
+        let later = merged(&left, &first.replace("Tokyo", "Seoul").replace("first", "second").replace("/b", "/c"));
+        assert_eq!(later.config.time_zone().as_deref(), Some("Asia/Seoul"));
+        assert!(later.network.ntp == ["second"] && later.config.alerts().url.is_some_and(|url| url.ends_with("/c")));
+    }
+
+    #[test]
+    fn a_value_that_differs_keeps_overriding() {
+        let left = without(COMMON.as_bytes(), b"alerts: {url: 'http://a/c', after: 1m}\ntime_zone: UTC\n").unwrap();
+        let left = String::from_utf8(left).unwrap();
+        assert!(left.contains("http://a/b") && left.contains("Tokyo") && !left.contains("after"), "{left}");
+    }
+}

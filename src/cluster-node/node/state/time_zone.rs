@@ -1,0 +1,60 @@
+//! Reads `/etc/localtime`, and links it on a machine to the zone that node.yaml names.
+
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use super::config_file;
+use crate::Paths;
+use config::time_zone::KEY;
+use config::{Config, NodeYaml, Platform};
+use findings::{Finding, Kind};
+use upgrade::zone::Zone;
+
+const LOCAL_TIME: &str = "/etc/localtime";
+const DIRECTORY: &str = "/usr/share/zoneinfo";
+const DEFAULT: &str = "Etc/UTC";
+
+/// The zone of this node.
+pub fn local(paths: &Paths) -> Zone {
+    read(paths, Path::new(LOCAL_TIME)).unwrap_or_default()
+}
+
+fn read(paths: &Paths, file: &Path) -> Option<Zone> {
+    Zone::parse(&fs::read(paths.resolve(file)).ok()?)
+}
+
+/// The file of a zone; `None` if the image has none of that name.
+fn file_of(paths: &Paths, name: &str) -> Option<PathBuf> {
+    Some(Path::new(DIRECTORY).join(name)).filter(|file| read(paths, file).is_some())
+}
+
+/// Links the zone of `config`, or else UTC.
+pub fn link(paths: &Paths, config: &Config) -> io::Result<()> {
+    let link = paths.resolve(Path::new(LOCAL_TIME));
+    let file = config.time_zone().and_then(|name| file_of(paths, &name)).or_else(|| file_of(paths, DEFAULT));
+    let Some(file) = file.filter(|file| fs::read_link(&link).ok().as_ref() != Some(file)) else { return Ok(()) };
+
+    let new = link.with_extension("new");
+    drop(fs::remove_file(&new));
+    symlink(file, &new).and_then(|()| fs::rename(new, link))
+}
+
+fn unknown(paths: &Paths, config: &Config) -> Option<String> {
+    let name = config.time_zone().filter(|name| file_of(paths, name).is_none())?;
+    Some(format!("{KEY}: this image has no zone {name}; write the name of a file in {DIRECTORY}, such as Asia/Tokyo"))
+}
+
+/// Fails with the cause and the remedy if this node.yaml changes the zone to one that the image lacks.
+pub fn judge(paths: &Paths, merged_node_yaml: &[u8]) -> Result<(), String> {
+    let new = NodeYaml::parse(merged_node_yaml).config;
+    let is_new = config_file::load(paths).ok().and_then(|active| active.time_zone()) != new.time_zone();
+    unknown(paths, &new).filter(|_| is_new).map_or(Ok(()), Err)
+}
+
+/// The warning of a machine that runs by UTC against its settings.
+pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    let config = config.filter(|_| config_file::platform(paths) == Platform::Machine);
+    let text = config.and_then(|config| unknown(paths, config));
+    Vec::from_iter(text.map(|text| Finding::warning(Kind::Config, text).with_key(KEY)))
+}

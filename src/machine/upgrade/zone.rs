@@ -1,0 +1,44 @@
+//! The time zone in which the schedules of upgrades and backups count.
+
+use tz::TimeZone;
+
+use units::jobs::Schedule;
+
+/// A time zone. The default is UTC.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Zone(Option<TimeZone>);
+
+impl Zone {
+    /// Parses a file of tzfile(5); `None` for any other content.
+    pub fn parse(content: &[u8]) -> Option<Zone> {
+        TimeZone::from_tz_data(content).ok().map(|zone| Zone(Some(zone)))
+    }
+
+    /// The first time of `schedule` after `after`. Both are seconds since 1970.
+    pub fn next(&self, schedule: &Schedule, after: u64) -> Option<u64> {
+        let offset = |at: i64| {
+            let local = self.0.as_ref().and_then(|zone| zone.find_local_time_type(at).ok());
+            local.map_or(0, |local| local.ut_offset().into())
+        };
+        schedule.next(i64::try_from(after).ok()?, &offset)?.try_into().ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Schedule, Zone};
+
+    #[test]
+    fn a_schedule_follows_daylight_saving_time() {
+        // This file of version 2 has no transition, so its rule applies to all times.
+        let counts = [0, 0, 0, 0, 1, 4].map(u32::to_be_bytes).concat();
+        let part = [b"TZif2", &[0; 15][..], &counts, &(-18_000_i32).to_be_bytes(), &[0, 0], b"EST\0"].concat();
+        let zone = Zone::parse(&[&part, &part, &b"\nEST5EDT,M3.2.0,M11.1.0\n"[..]].concat()).unwrap();
+
+        let schedule = Schedule::parse("0 3 * * *").unwrap();
+        let hour = |zone: &Zone, after| zone.next(&schedule, after).unwrap() % 86_400 / 3600;
+        let (january, july) = (1_800_000_000, 1_815_000_000);
+        assert_eq!([hour(&zone, january), hour(&zone, july), hour(&Zone::default(), july)], [8, 7, 3]);
+        assert_eq!(Zone::parse(b"# zone.tab"), None);
+    }
+}

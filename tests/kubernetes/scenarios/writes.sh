@@ -1,0 +1,19 @@
+# Measures how fast a node with Kubernetes writes to its disk, and so fills the store of a backup's snapshot. The store takes
+# each block only once, and the kernel counts each write of it, so the result is an upper limit.
+# shellcheck shell=bash
+
+span=120
+
+# The counters of a process include those of the children that it has reaped.
+written() { on "$1" sh -c 'cat /proc/[0-9]*/io 2>/dev/null; true' | awk '$1 == "write_bytes:" { sum += $2 } END { printf "%.0f", sum }'; }
+
+measures() {
+    local server agent
+    server=$(written 1) && agent=$(written 2) && sleep $span || return
+    server=$((($(written 1) - server) / span / 1000)) agent=$((($(written 2) - agent) / span / 1000))
+    echo "# at rest a server writes $server kB/s, and an agent $agent kB/s" >"$checks/rates"
+    ((server > 0)) || because "this kernel counts no writes"
+}
+
+# shellcheck disable=SC2154
+check writes measures && cat "$checks/rates"
