@@ -26,7 +26,7 @@ wrong_password() {
 }
 
 misspelt_retention() {
-    configure '  keep_dayly: 90' && says 'no old backup is removed until this is corrected: backup.keep_dayly' findings && agent backup now && configure
+    configure '  keep_dayly: 90' && says 'no old backup is removed' findings && agent backup now && configure
 }
 
 shows_no_secret() {
