@@ -115,7 +115,12 @@ impl Server {
         command.args(["--target", &server.id().to_string(), "--mount", "--net", "--", "sh", "-c"]);
         command.args(["read -r line; exec \"$@\"", "sh"]).arg(self.program()).arg("kubectl").args(arguments);
         command.env_clear().envs(self.sandbox.variables.iter().map(|(name, value)| (name, value)));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("nsenter runs")
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let child = command.spawn().expect("nsenter runs");
+
+        // nsenter finds the namespaces only while the server lives.
+        kit::wait_until("nsenter has entered", kit::SOON, || kit::fact(child.id().cast_signed(), "Name") == "sh");
+        child
     }
 
     /// The exit code after SIGTERM or the failure of a component.
