@@ -46,6 +46,10 @@ absent_server() {
     fails_with 'connection refused' && ! findings | grep server-secret && serve && succeeds
 }
 
+refused_login() {
+    : >no-users && serve --no-auth=false --htpasswd-file no-users && fails_with 'refuses its user and password' && serve && succeeds
+}
+
 is_saving() { agent backup status | grep -q "running .*saving $1: [1-9]"; }
 killed_run() {
     local large=$storage/pvc-2_default_large
@@ -166,8 +170,8 @@ damaged_repository() {
 
 lost_repository() { agent backup now; rm -r server/n1 && agent backup now && says 'was gone at' findings; }
 
-for name in first restores_a_deletion restores_a_lost_node wrong_password misspelt_retention shows_no_secret plain_restic_restores absent_server killed_run \
-    busy_volume volume_in_use missing_disk retention new_disk keeps_a_surviving_volume interrupted_restore \
+for name in first restores_a_deletion restores_a_lost_node wrong_password misspelt_retention shows_no_secret plain_restic_restores absent_server refused_login \
+    killed_run busy_volume volume_in_use missing_disk retention new_disk keeps_a_surviving_volume interrupted_restore \
     cancelled_restore append_only full_server damaged_repository lost_repository; do
     check "${name//_/-}" "$name"
 done

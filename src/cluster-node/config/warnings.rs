@@ -84,6 +84,10 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
         let invalid = Invalid::new("ignored without upgrade.channel", "add that, unless cluster.yaml has it");
         reader.report(&written("upgrade.window"), invalid);
     }
+    if written("backup.password").node.is_some() && written("backup.to").node.is_none() {
+        let invalid = Invalid::new("no backup is made without backup.to", "add that, unless cluster.yaml has it");
+        reader.report(&written("backup.password"), invalid);
+    }
     if config.k3s_minor().is_some() && at(crate::k3s_binary::KEY).node.is_some() {
         reader
             .report(&written(k3s_version::KEY), Invalid::new("ignored, because k3s_binary names a file", "remove one"));
@@ -122,10 +126,11 @@ mod tests {
     use crate::NodeYaml;
 
     #[test]
-    fn a_public_topic_and_a_window_without_a_channel_are_only_warnings() {
+    fn a_public_topic_and_half_a_setting_are_only_warnings() {
         for (text, keys) in [
             ("alerts: {url: 'https://ntfy.sh/a-long-random-topic'}", "alerts.url"),
             ("upgrade: {window: '0 3 * * 0'}", "upgrade.window"),
+            ("backup: {password: a}", "backup.password"),
             ("roles: {capabilities: {upgrade: {window: '0 3 * * 0'}}}", "roles.capabilities.upgrade.window"),
             ("upgrade: {window: '0 3 * * 0', channel: 'http://a/b'}\nalerts: {url: 'http://a/b'}", ""),
         ] {

@@ -4,12 +4,15 @@
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 use std::{fmt, fs, io};
 
+use crate::clock;
 use crate::files::{FileStamp, stamp};
 use units::control::signal::QUIET_STATUS;
 use units::control::status::RUNTIME_DIR;
 use units::control::{CheckReport, Status};
+use units::unit::ExitReason;
 
 const INITCTL: &str = "initctl";
 /// The path on a machine, for the callers that `/init` starts: they cannot rely on `PATH`.
@@ -125,10 +128,23 @@ pub fn restart(unit: &str) -> Result<(), Error> {
     run(&mut systemctl(INITCTL, &["restart", "--no-block"], unit))
 }
 
+fn start(unit: &str) -> Result<(), Error> {
+    run(&mut systemctl(INITCTL, &["start", "--no-block"], unit))
+}
+
+/// Makes PID 1 run a job, unless it is disabled, runs, or has failed within the last `pause`. Does not wait
+/// for the job. Returns `None` if the table has no such unit.
+pub fn run_job(name: &str, pause: Duration) -> Option<Result<(), Error>> {
+    let job = status()?.units.into_iter().find(|unit| unit.name == name)?;
+    let has_failed = job.last_exit.is_some_and(|exit| exit != ExitReason::Code(0));
+    let is_pausing = has_failed && Duration::from_millis(clock::clocks().unix_ms.abs_diff(job.since)) < pause;
+    Some(if job.schedule.is_none() || job.pid.is_some() || is_pausing { Ok(()) } else { start(name) })
+}
+
 /// Makes PID 1 start a unit that is not up or done, which ends its delay after a failure. Does not wait for the unit.
 pub fn start_unless_up(unit: &str) {
     if let Err(Error::Refused(_)) = run(&mut initctl(INITCTL, &["status", unit])) {
-        drop(run(&mut systemctl(INITCTL, &["start", "--no-block"], unit)));
+        drop(start(unit));
     }
 }
 

@@ -81,8 +81,9 @@ pub(crate) fn release(_: &Lock) {
         dmsetup(&["resume", "--nolockfs", &data.name()]).map(drop)
     };
 
-    if let Err(error) = Mapped::of_data().try_for_each(restore).and_then(|()| dmsetup(&["remove", "--retry", SNAPSHOT]))
-    {
+    // A failure on another disk must not keep the snapshot's own from going back.
+    let restored = Mapped::of_data().map(restore).fold(Ok(()), io::Result::and);
+    if let Err(error) = restored.and(dmsetup(&["remove", "--retry", SNAPSHOT])) {
         warn!("unable to end the snapshot of the backup: {}; a reboot ends it", reason(&error));
     }
 }

@@ -40,6 +40,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_OPEN_ERRORS: usize = 4;
 /// The answer of a full REST server, which restic would try for as long.
 const FULL_STATUS: &str = "507 Insufficient Storage";
+const REFUSED_STATUS: &str = "401 Unauthorized";
 /// The number of restic's last error lines that are kept.
 const KEPT_ERRORS: usize = 3;
 const MAX_CAUSE_CHARS: usize = 400;
@@ -262,6 +263,10 @@ impl<'a> Restic<'a> {
                 Some(Line::Error(line)) if line.contains(FULL_STATUS) => {
                     drop(child.kill().and_then(|()| child.wait()));
                     return Err("the server of backup.to is full".to_owned());
+                }
+                Some(Line::Error(line)) if line.contains(REFUSED_STATUS) => {
+                    drop(child.kill().and_then(|()| child.wait()));
+                    return Err("the server of backup.to refuses its user and password; correct them".to_owned());
                 }
                 Some(Line::Error(line)) => {
                     let text = self.error_text(line);

@@ -175,7 +175,8 @@ impl Successor<'_> {
         let reply = control::ask(self.paths, &Command::Progress);
         let members = reply.map_err(|error| Obstacle::Wait(format!("node-agent does not answer: {error}")))?;
         // A node of a version before the ledger never sends one.
-        if !members.progress.is_synced && !members.progress.nodes.iter().any(|member| member.older) {
+        let is_older = |peer: &Living| members.progress.nodes.iter().any(|it| it.older && it.name == peer.name);
+        if !members.progress.is_synced && !connected.iter().all(is_older) {
             return Err(Obstacle::Wait("no member has sent the list of the members yet".to_owned()));
         }
 

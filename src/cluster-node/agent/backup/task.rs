@@ -1,5 +1,6 @@
-//! The task of `node-agent start` that starts `node-agent backup scheduled` when a backup is due, or while
-//! this node is being restored. That command is a process of its own, so that the agent stays small.
+//! The task of `node-agent start` that starts `node-agent backup scheduled` when a backup is due, or while this node is
+//! being restored. A machine has a job for the backup, so that a long upload outlasts a restart of the agent. A restore,
+//! and a node without that job, get a child process.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -8,12 +9,15 @@ use std::time::Duration;
 use log::warn;
 use tokio::task::spawn_blocking;
 
+use config::Platform;
 use node::files::watch::FileWatch;
 use node::machine::appliance_status;
 use node::state::backup::{self, Settings};
 use node::state::{config_file, succession};
-use node::{Paths, clock};
+use node::{Paths, clock, supervisor};
 
+/// The job of a machine.
+const JOB: &str = "node-backup";
 const INTERVAL: Duration = Duration::from_secs(60);
 /// A restore looks at its cluster this often, and repeats a stage that has failed after [`INTERVAL`].
 const RESTORE_INTERVAL: Duration = Duration::from_secs(3);
@@ -48,21 +52,33 @@ pub(crate) async fn run(paths: Paths) {
     }
 }
 
-/// Whether a run is due by the schedule, or after a failure.
+/// Whether a run is due by the schedule, or after a failure, and the node is ready for it.
 pub(crate) fn is_due(paths: &Paths, settings: &Settings) -> bool {
     let now = clock::now();
+    let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());
+    let is_early = clock::since_boot() < K3S_START_SECS && k3s::etcd::is_saved(paths);
     settings.state(paths).due(&settings.timetable(paths), now).is_some_and(|due| due <= now)
+        && !is_on_trial
+        && !is_early
 }
 
 fn should_begin(paths: &Paths) -> bool {
     let settings = config_file::load(paths).ok().and_then(|config| Settings::of(paths, &config).ok()?);
-    let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());
-    let is_early = clock::since_boot() < K3S_START_SECS && k3s::etcd::is_saved(paths);
-    settings.is_some_and(|settings| is_due(paths, &settings) || super::frozen::exists()) && !is_on_trial && !is_early
+    settings.is_some_and(|settings| is_due(paths, &settings) || super::frozen::exists())
 }
 
 fn start_if_due(paths: &Paths) -> Option<Child> {
-    if backup::is_running(paths) || succession::unfinished(paths).is_none() && !should_begin(paths) {
+    let is_restoring = succession::unfinished(paths).is_some();
+    if backup::is_running(paths) || !is_restoring && !should_begin(paths) {
+        return None;
+    }
+
+    let is_machine = config_file::platform(paths) == Platform::Machine;
+    if is_machine
+        && !is_restoring
+        && let Some(started) = supervisor::run_job(JOB, FAILURE_PAUSE)
+    {
+        started.unwrap_or_else(|cause| warn!("unable to start the job {JOB}: {cause}; trying again"));
         return None;
     }
 

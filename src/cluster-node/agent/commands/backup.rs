@@ -33,6 +33,7 @@ pub(super) fn command(paths: &Paths, action: Action, json: bool) -> Result<(), F
             let text = "unable to use --json: only 'list' and 'status' print a document; leave it out".to_owned();
             Err(Failure { code: EXIT_USAGE, text })
         }
+        Action::Scheduled if unfinished(paths).is_none() && config.backup() == Ok(None) => Ok(()),
         Action::Scheduled if unfinished(paths).is_some() => {
             let remove = |id: &NodeId| remove::predecessor(paths, id);
             let advanced = Lock::take(paths).and_then(|lock| succession::advance(paths, &config, &lock, remove));
