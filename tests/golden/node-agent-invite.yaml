@@ -1,6 +1,5 @@
 # /etc/cluster-os/node.yaml for a new node of the cluster, written by 'node-agent invite'.
 # It holds the cluster's secret: keep it readable by root alone.
-# In a container, k3s also needs the variable NODE_K3S_ENABLED=true.
 cluster:
   auth_key: AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
 discovery:

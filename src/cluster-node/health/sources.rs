@@ -26,6 +26,7 @@ const SOURCES: &[Source] = &[
     units,
     alerts,
     former_urls,
+    k3s::container_findings,
     k3s::certificate_findings,
     k3s::setup_findings,
     k3s::binary::version_findings,

@@ -4,11 +4,13 @@
 //! `node-agent k3s` validates the settings (`plan`), repairs the host (`requirements`), follows a restore (`etcd`),
 //! chooses a server (`start`), and executes k3s in the same process, so that PID 1 supervises k3s itself. Pods outlive
 //! k3s: other units evict them (`drain`) and stop them (`stop`). `node-agent start` looks after the running k3s
-//! (`watch`), and on a machine `binary` fetches the program.
+//! (`watch`), and `binary` fetches the program.
 #![forbid(unsafe_code)]
 
 mod address_change;
 pub mod binary;
+pub mod container;
+mod container_problem;
 pub mod drain;
 pub mod etcd;
 mod exposure;
@@ -41,6 +43,7 @@ mod skip;
 
 pub use address_change::{follow_address, has_etcd, must_keep_address};
 pub use binary::judgement::{built_in_refusal, ignored_taints, judge_settings};
+pub use container_problem::container_findings;
 pub use drain::legacy_nodes::{drain_remote, is_server, uncordon_drained};
 pub use drain::own::{EXIT_PODS_TERMINATING, drain, drain_for_upgrade, uncordon};
 pub use exposure::exposure;

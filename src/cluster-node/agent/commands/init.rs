@@ -66,6 +66,7 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
     if k3s::is_missing(&node.config) {
         info!("K3S: skipped: there is no k3s in PATH");
     }
+    k3s::container::enable(paths, &node.config);
     Ok(())
 }
 

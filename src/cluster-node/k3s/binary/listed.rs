@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Instant;
 
 use super::store::Store;
-use crate::installation::enabled_role;
+use crate::installation::{enabled_role, program};
 use crate::{maintenance, transition};
 use appliance::k3s_binary::ARCHITECTURE;
 use appliance::k3s_binary::choice::{self, Choice, Member, Situation};
@@ -36,10 +37,23 @@ fn read(paths: &Paths) -> Option<Releases> {
     Releases::parse(&std::fs::read(paths.resolve(Path::new(releases::PATH))).ok()?, ARCHITECTURE)
 }
 
-/// The list, if it chooses the k3s of a machine with this node.yaml.
+/// Whether the image has a list.
+pub(crate) fn has_list(paths: &Paths) -> bool {
+    read(paths).is_some()
+}
+
+/// Whether a container has a k3s that was not fetched.
+pub(super) fn has_own_k3s(paths: &Paths) -> bool {
+    program().is_some() && Store::new(paths).selected().is_none()
+}
+
+/// The list, if it chooses the k3s of a node with this node.yaml.
 pub(super) fn in_force(paths: &Paths, file: &NodeYaml) -> Option<Releases> {
-    let is_free = file.k3s_binary == K3sBinary::Unnamed && config_file::platform(paths) == Platform::Machine;
-    read(paths).filter(|_| is_free && !Store::new(paths).has_built_in())
+    let has_own = || match config_file::platform(paths) {
+        Platform::Machine => Store::new(paths).has_built_in(),
+        Platform::Container => has_own_k3s(paths),
+    };
+    read(paths).filter(|_| file.k3s_binary == K3sBinary::Unnamed && !has_own())
 }
 
 /// What this node tells the others; `None` without k3s.
@@ -81,9 +95,10 @@ fn is_k3s_up() -> bool {
 pub(super) struct Chooser<'a> {
     paths: &'a Paths,
     releases: Releases,
-    /// A change of these settings restarts the unit.
+    /// A change of `k3s_version` restarts the unit. A change of the role does not.
     config: Config,
     ask: AskMembers,
+    began: Instant,
     /// The versions of stored binaries. Reading one starts that binary.
     versions: BTreeMap<Checksum, Version>,
     /// The last choice.
@@ -94,11 +109,24 @@ impl<'a> Chooser<'a> {
     /// `None` unless the list is [`in_force`].
     pub fn new(paths: &'a Paths, file: NodeYaml, ask: AskMembers) -> Option<Chooser<'a>> {
         let releases = in_force(paths, &file)?;
-        Some(Chooser { paths, releases, config: file.config, ask, versions: BTreeMap::new(), choice: Choice::Stay })
+        Some(Chooser {
+            paths,
+            releases,
+            config: file.config,
+            ask,
+            began: Instant::now(),
+            versions: BTreeMap::new(),
+            choice: Choice::Stay,
+        })
     }
 
     /// Chooses again.
     pub fn update(&mut self, store: &Store, trial: Option<&Trial>) {
+        if let Ok(Config { discovery, roles, .. }) = config_file::load(self.paths) {
+            (self.config.discovery, self.config.roles.k3s) = (discovery, roles.k3s);
+            self.config.roles.enabled = roles.enabled;
+        }
+
         let selected = store.selected();
         let before = trial.filter(|trial| selected == Some(trial.binary)).and_then(|trial| trial.previous);
         let own = before.or(selected).and_then(|binary| self.version(store, binary));
@@ -108,7 +136,10 @@ impl<'a> Chooser<'a> {
         }
 
         let discovery = &self.config.discovery;
-        let has_searched = clock::since_boot() >= SEARCH_SECS || self.peers().iter().any(|peer| peer.connected);
+        // In a container, the time since the boot is the host's.
+        let is_machine = config_file::platform(self.paths) == Platform::Machine;
+        let searched_secs = if is_machine { clock::since_boot() } else { self.began.elapsed().as_secs() };
+        let has_searched = searched_secs >= SEARCH_SECS || self.peers().iter().any(|peer| peer.connected);
         let recorded = transition::record(self.paths).and_then(|setup| setup.version);
         let situation = Situation {
             pinned: self.config.k3s_minor(),
@@ -150,7 +181,7 @@ impl<'a> Chooser<'a> {
 
         !is_unproven
             && is_k3s_up()
-            && appliance_status::read(self.paths).is_some_and(|status| !status.may_roll_back())
+            && appliance_status::read(self.paths).is_none_or(|status| !status.may_roll_back())
             && config_state::peek(self.paths).is_ok_and(|state| state.tries_nothing())
             && maintenance::reasons(self.paths).iter().all(|reason| *reason == Reason::K3sBinary)
     }

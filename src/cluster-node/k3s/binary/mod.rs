@@ -1,5 +1,5 @@
-//! `node-agent k3s --fetch`, the unit `k3s-binary` of a machine: fetches the k3s that node.yaml names or the
-//! image lists, tries it, and serves it to peers. [`appliance::k3s_binary`] decides.
+//! `node-agent k3s --fetch`, the unit `k3s-binary`: fetches the k3s that node.yaml names or the image lists,
+//! tries it, and serves it to peers. [`appliance::k3s_binary`] decides.
 
 pub(crate) mod judgement;
 mod listed;
@@ -18,7 +18,8 @@ use log::{info, warn};
 use serde::{Deserialize, Serialize};
 
 use crate::drain::own::{drain_for_upgrade, uncordon};
-use crate::maintenance;
+use crate::installation::program;
+use crate::{container_problem, maintenance};
 use appliance::config::change::Proof;
 use appliance::k3s_binary::supply::{Demand, Supply};
 use appliance::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service, Switch};
@@ -28,6 +29,7 @@ use config::{Config, NodeYaml, Platform};
 use findings::Kind;
 use judgement::judge_binary;
 use listed::Chooser;
+pub(crate) use listed::has_list;
 pub use listed::{AskMembers, standing, version_findings};
 use node::files::json::JsonFile;
 use node::files::{self, Location};
@@ -160,11 +162,12 @@ pub fn has_minor_of_data(paths: &Paths) -> bool {
 
 /// Runs the unit. A change of the key restarts it.
 pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<(), Failure> {
-    if config_file::platform(paths) != Platform::Machine {
-        let text = "unable to fetch k3s: this node did not boot from clusteros.img; put k3s into its PATH";
-        return Err(Failure::configuration(text));
-    }
+    let is_machine = config_file::platform(paths) == Platform::Machine;
     let file = config_file::read(paths)?.unwrap_or_default();
+    if !is_machine && !prepare_container(paths, &file)? {
+        return Ok(());
+    }
+
     let mut keeper = Keeper::resume(file.k3s_binary.clone(), K3S_TRIAL.intact(paths).flatten());
     let mut host = Host {
         paths,
@@ -194,7 +197,10 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<()
             Some(choice) => (keeper.listed_problem(&facts, choice), keeper.listed_switch(&facts, choice)),
             None => (keeper.problem(&facts), keeper.switch(&facts)),
         };
-        appliance_status::publish(paths, &Kind::K3sBinary, Vec::from_iter(problem));
+        match is_machine {
+            true => appliance_status::publish(paths, &Kind::K3sBinary, Vec::from_iter(problem)),
+            false => container_problem::publish(paths, problem),
+        }
         host.report(switch);
 
         if action == Action::Exit {
@@ -203,6 +209,22 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<()
         let result = host.perform(action, &mut keeper);
         keeper.record(action, result, host.began.elapsed().as_secs());
     }
+}
+
+/// Does for a container what the boot does for a machine. Returns false if the owner has given it a k3s.
+fn prepare_container(paths: &Paths, file: &NodeYaml) -> Result<bool, Failure> {
+    if !has_list(paths) {
+        let text = "unable to fetch k3s: this node did not boot from clusteros.img, and has no list of k3s's releases; \
+                    put k3s into its PATH";
+        return Err(Failure::configuration(text));
+    }
+    if program().is_none() {
+        select_at_boot(paths, file);
+        if program().is_some() {
+            restart().map_err(|cause| Failure::internal(format!("unable to start the stored k3s: {cause}")))?;
+        }
+    }
+    Ok(!listed::has_own_k3s(paths))
 }
 
 /// The machine, as the state machine sees and changes it.
@@ -258,7 +280,7 @@ impl Host<'_> {
             stored: self.store.list(),
             selected: self.store.selected(),
             has_program: self.store.has_program(),
-            has_tools: self.path(TOOL).exists(),
+            has_tools: self.path(TOOL).exists() || config_file::platform(self.paths) == Platform::Container,
             has_run: self.paths.k3s_address().exists(),
             service: match supervisor::state("k3s") {
                 Some(ActiveState::Active) => Service::Up,

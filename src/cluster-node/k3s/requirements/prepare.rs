@@ -6,7 +6,7 @@ use log::{error, info, warn};
 
 use super::{changes, facts, overlayfs_probe};
 use crate::plan::{IGNORE_VARIABLE, Plan};
-use k3s_policy::cgroups::accept_v1;
+use k3s_policy::cgroups::{accept_v1, unit_cgroup};
 use k3s_policy::checker::Failures;
 use k3s_policy::{Facts, Finding, Fix, Need, State, plan, table};
 use node::{EXIT_CONFIG, Failure, Paths, notify};
@@ -83,6 +83,20 @@ impl Plan {
             change_line.iter().for_each(|change| info!("{change}"));
         }
         Ok(facts)
+    }
+
+    /// The state of the host as the unit `k3s` would find it. Nothing is tried or changed.
+    pub(crate) fn preview(&self, paths: &Paths) -> Facts {
+        let mut facts = self.inspect(paths, None, Vec::new());
+        facts.cgroup.own = unit_cgroup(&facts.cgroup).to_owned();
+        facts
+    }
+
+    /// The cause and the remedy of the first obstacle that neither a repair nor time removes.
+    pub(crate) fn lasting_obstacle(&self, paths: &Paths) -> Option<String> {
+        let findings = plan(&self.preview(paths), &Failures::new());
+        let found = findings.iter().find(|it| self.stops(it) && !TRANSIENT_FINDINGS.contains(&it.name))?;
+        Some(format!("{}: {}; {}", found.name, found.seen, found.remedy.as_deref().unwrap_or_default()))
     }
 
     /// Whether the finding prevents k3s from starting.

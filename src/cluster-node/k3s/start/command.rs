@@ -10,7 +10,6 @@ use crate::installation::program;
 use crate::plan::Plan;
 use crate::transition;
 use config::Config;
-use k3s_policy::cgroups::unit_cgroup;
 use k3s_policy::checker::Failures;
 use k3s_policy::{Facts, plan, table};
 use node::state::{config_file, succession};
@@ -27,9 +26,7 @@ pub fn command(paths: &Paths, config: Config, check: bool, json: bool) -> Result
     let Some(role) = role else { return skipped(check, "NODE_K3S_ENABLED is false") };
     if check {
         let plan = Plan::new(paths, config, role, binary.as_deref(), true)?;
-        let mut facts = plan.inspect(paths, None, Vec::new());
-        facts.cgroup.own = unit_cgroup(&facts.cgroup).to_owned();
-        show(paths, &plan, &facts, json)?;
+        show(paths, &plan, &plan.preview(paths), json)?;
         return transition::check(paths, &plan).map(drop);
     }
     let Some(binary) = binary else { return skipped(check, "there is no k3s in PATH") };

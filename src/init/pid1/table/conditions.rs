@@ -6,22 +6,29 @@ use std::path::Path;
 
 use crate::children::spawn::{self, SpawnContext};
 use crate::startup::detect_container::Platform;
-use units::unit::{Table, When};
+use units::unit::{Table, Unit, When};
 
-/// The units to skip, each with the reason why its `when` does not hold. May block on a disk.
-pub fn skips(table: &Table, context: &SpawnContext, platform: Platform) -> BTreeMap<String, String> {
-    table.units.iter().filter_map(|unit| Some((unit.name.clone(), skip(&unit.when, context, platform)?))).collect()
+/// The units to skip, each with the reason why its `when` does not hold. May block on a disk. A file in `switches`
+/// stands for the unset variable of its name.
+pub fn skips(
+    table: &Table,
+    context: &SpawnContext,
+    platform: Platform,
+    switches: Option<&Path>,
+) -> BTreeMap<String, String> {
+    let skipped = |unit: &Unit| Some((unit.name.clone(), skip(&unit.when, context, platform, switches)?));
+    table.units.iter().filter_map(skipped).collect()
 }
 
 /// Why `when` does not hold; `None` if it does.
-fn skip(when: &When, context: &SpawnContext, platform: Platform) -> Option<String> {
+fn skip(when: &When, context: &SpawnContext, platform: Platform, switches: Option<&Path>) -> Option<String> {
     if let Some((name, wanted)) = when.env.as_ref().and_then(|condition| condition.split_once('=')) {
         if context.variable(name).unwrap_or_default() != wanted {
             return Some(format!("the variable {name} does not have the value that `when` asks for"));
         }
     } else if let Some(name) = &when.env {
         let value = context.variable(name).unwrap_or_default();
-        if is_off(value) {
+        if is_off(value) && !(value.is_empty() && switches.is_some_and(|directory| directory.join(name).is_file())) {
             return Some(format!("the variable {name} is not set, or says no"));
         }
     }

@@ -107,6 +107,8 @@ impl Host {
                 &table,
                 &SpawnContext::new(self.signal_state, Vec::new(), Vec::new(), None, self.platform),
                 self.platform,
+                // The runtime directory is not cleared yet, so its switches are those of an earlier run.
+                None,
             )
         };
         Loaded { table, texts, skips }

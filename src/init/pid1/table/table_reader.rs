@@ -19,6 +19,7 @@ use crate::startup::detect_container::Platform;
 use sys::program::snapshot_memfd::SpawnRecord;
 use sys::spawn::failure::Failure;
 use sys::{Errno, descriptor, memory, process, spawn};
+use units::control::status::SWITCH_DIR;
 use units::unit::messages::{describe_exit, errno_text};
 use units::unit::parser::MAX_TABLE_BYTES;
 use units::unit::snapshot::codec::{self, Codec, Record, record};
@@ -134,7 +135,7 @@ fn read_and_evaluate(context: &SpawnContext, platform: Platform, chosen: Option<
     let mut skips = BTreeMap::new();
     // PID 1 parses the files again, and logs the errors.
     if let Ok(table) = table_files::table(&texts) {
-        skips = conditions::skips(&table, context, platform);
+        skips = conditions::skips(&table, context, platform, Some(Path::new(SWITCH_DIR)));
         if platform == Platform::Appliance
             && !texts.is_empty()
             && let Err(error) = table_files::save_last_good(&texts)

@@ -17,6 +17,9 @@ pub const VERSION: u32 = 1;
 /// The runtime directory of PID 1, which contains the document. If several PID 1s share `/run`, each further one uses a
 /// subdirectory of it whose name is a number.
 pub const RUNTIME_DIR: &str = "/run/cluster-os";
+/// At a reload, a file in this directory stands for the unset variable of its name in a `when`. So a unit can turn others
+/// on by its own configuration.
+pub const SWITCH_DIR: &str = "/run/cluster-os/switches";
 /// The runtime directory if [`RUNTIME_DIR`] belongs to another user: this prefix, then the uid of PID 1.
 pub const USER_RUNTIME_DIR_PREFIX: &str = "/run/cluster-os-";
 /// The prefixes that replace [`USER_RUNTIME_DIR_PREFIX`] if PID 1 may not write to `/run`. Docker, Podman and Kubernetes

@@ -16,9 +16,6 @@ const HEADER: &str = "\
 # It holds the cluster's secret: keep it readable by root alone.
 ";
 
-/// The unit table enables k3s by this variable. Only the appliance's `/init` sets it from node.yaml.
-const K3S_NOTE: &str = "# In a container, k3s also needs the variable NODE_K3S_ENABLED=true.\n";
-
 /// Another LAN may have the same network, and the node would serve the API there.
 const VIRTUAL_IP_NOTE: &str = "# Remove the line virtual_ip if the new node is on another LAN.\n";
 
@@ -133,9 +130,8 @@ impl Invitation {
         let body = Zeroizing::new(body.map_err(|error| error.to_string())?);
         let body = Zeroizing::new(inherited::invited(body.as_bytes(), b"", version)?);
         let body = String::from_utf8_lossy(&body);
-        let has_k3s = self.roles.as_ref().is_some_and(|roles| roles.k3s);
         let virtual_ip_note = self.virtual_ip().map_or("", |_| VIRTUAL_IP_NOTE);
-        Ok(Zeroizing::new([HEADER, if has_k3s { K3S_NOTE } else { "" }, virtual_ip_note, &body].concat()))
+        Ok(Zeroizing::new([HEADER, virtual_ip_note, &body].concat()))
     }
 
     /// The variables, as lines of `NAME=VALUE`. The text has no quote, blank or comment: `docker run --env-file` would

@@ -1,0 +1,52 @@
+//! Lets `roles.k3s: true` start k3s in a container. The units of k3s depend on a variable there, and PID 1 reads no
+//! node.yaml. Released versions did nothing for the key alone, so it only warns where k3s cannot run.
+
+use std::path::Path;
+
+use crate::binary;
+use crate::container_problem::publish;
+use crate::installation::{enabled_role, program};
+use crate::plan::Plan;
+use base::logging::reason;
+use config::{Config, Platform};
+use findings::{Finding, Kind};
+use k3s_policy::Role;
+use node::files::{self, Location};
+use node::state::config_file;
+use node::{Paths, supervisor};
+use units::control::status::SWITCH_DIR;
+
+/// The variable in the `when` of the units.
+const VARIABLE: &str = "NODE_K3S_ENABLED";
+
+/// Has PID 1 start the units of k3s, if node.yaml enables it and the variable is not set.
+pub fn enable(paths: &Paths, config: &Config) {
+    let has_variable = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty());
+    let Some(role) = enabled_role(config) else { return publish(paths, None) };
+    if has_variable || config_file::platform(paths) == Platform::Machine || !supervisor::is_inactive("k3s") {
+        return;
+    }
+
+    let cause = check(paths, config, role).and_then(|()| switch_on(paths)).err();
+    publish(paths, cause.map(|cause| Finding::warning(Kind::K3s, format!("roles.k3s has no effect: {cause}"))));
+}
+
+/// Fails with the cause and the remedy if k3s cannot run here.
+fn check(paths: &Paths, config: &Config, role: Role) -> Result<(), String> {
+    let binary = program();
+    if binary.is_none() && !(binary::has_list(paths) && supervisor::is_inactive("k3s-binary")) {
+        return Err("there is no k3s in PATH; use the image cluster-os-node:k3s, or remove the key".to_owned());
+    }
+
+    let plan = Plan::new(paths, config.clone(), role, binary.as_deref(), true).map_err(|failure| failure.text)?;
+    plan.lasting_obstacle(paths).map_or(Ok(()), Err)
+}
+
+fn switch_on(paths: &Paths) -> Result<(), String> {
+    let switch = paths.resolve(Path::new(SWITCH_DIR)).join(VARIABLE);
+    let written = files::replace(&switch, "", false, Location::Run);
+    written
+        .map_err(|error| format!("{}: {}", switch.display(), reason(&error)))
+        .and_then(|()| supervisor::reload_table().map_err(|cause| format!("the unit table is not reloaded: {cause}")))
+        .map_err(|cause| format!("{cause}; set {VARIABLE}=true"))
+}
