@@ -24,25 +24,10 @@ builds() {
     # The bad image panics: its init does not exist, and it names no root device.
     build bad 1 'rdinit=/none panic=1' && build good 2
 }
-# Replaces this shell with a web server that appends each post to $run/alerts.
-receive_alerts() {
-    as_router python3 -c '
-import http.server, sys
-class Receiver(http.server.BaseHTTPRequestHandler):
-    def do_POST(self):
-        with open(sys.argv[1], "ab") as alerts:
-            alerts.write(self.rfile.read(int(self.headers["Content-Length"])) + b"\n")
-        self.send_response(200)
-        self.end_headers()
-http.server.HTTPServer(("10.99.0.254", 8080), Receiver).serve_forever()' "$run/alerts"
-}
-# `publish BUILD` makes that build the release of the channel. A machine would find it within an hour; node1 reads now.
-# Its agent runs the same command for each survey, and that one does not read the channel.
+# `publish BUILD` makes that build the release of the channel.
 publish() {
-    cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" && "$repo/images/channel" "$run/node0/web" release.upgrade &&
-        inside sh -c 'setsid sh -c "while node-agent upgrade --channel 2>&1 | tee -a /run/channel.log | grep runs.already; do sleep 2; done" </dev/null >/dev/null 2>&1 &'
+    cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" && "$repo/images/channel" "$run/node0/web" release.upgrade && read_channel
 }
-was_told() { grep -qsF "$1" "$run/alerts"; }
 # `is_told TEXT` waits for an alert.
 is_told() {
     within 1800 was_told "$1" ||

@@ -140,3 +140,21 @@ as_router() {
     local pid
     read -r pid _ <"$run/node0/pid" && exec nsenter -t "$pid" -n "$@"
 }
+# Replaces this shell with a web server on the router that appends each post to $run/alerts.
+receive_alerts() {
+    as_router python3 -c '
+import http.server, sys
+class Receiver(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        with open(sys.argv[1], "ab") as alerts:
+            alerts.write(self.rfile.read(int(self.headers["Content-Length"])) + b"\n")
+        self.send_response(200)
+        self.end_headers()
+http.server.HTTPServer(("10.99.0.254", 8080), Receiver).serve_forever()' "$run/alerts"
+}
+was_told() { grep -qsF "$1" "$run/alerts"; }
+# A machine reads its channel once an hour. This makes node1 read it now. Its agent runs the same command for each survey,
+# and that one does not read the channel.
+read_channel() {
+    inside sh -c 'setsid sh -c "while node-agent upgrade --channel 2>&1 | tee -a /run/channel.log | grep runs.already; do sleep 2; done" </dev/null >/dev/null 2>&1 &'
+}

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs images/publish in a copy of the checkout, with a local server for k3s's releases. It must publish after each kind
 # of change, do nothing otherwise, and leave the channel alone when it fails. A Dockerfile takes the init from the channel.
+# Three machines take the first two releases, and the k3s of each, which a script stands for.
 #
 #   LAB_BIN=DIR tests/boot/publish.sh      DIR has the programs
 #
@@ -12,11 +13,13 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/image/k3s-server.sh
 . "$repo/tests/image/k3s-server.sh"
+# shellcheck source=tests/boot/time.sh
+. "$repo/tests/boot/time.sh"
 # shellcheck source=tests/kit/engine.sh
 . "$repo/tests/kit/engine.sh"
 trap 'engine_stop; clean' EXIT
 sources=$run/sources channel=$run/channel
-export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_WAIT=900 APPLIANCE_CHANNEL=http://10.99.0.254/
+export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_WAIT=900 APPLIANCE_CHANNEL=http://10.99.0.254:8001/channel/
 
 commit() { git -C "$sources" add --all && git -C "$sources" -c user.name=Test -c user.email=test@example.org commit --quiet --message "$@"; }
 stable_is() { k3s_channels "stable=$1" v1.34=v1.34.9+k3s1 v1.35=v1.35.6+k3s1; }
@@ -38,10 +41,44 @@ prepare() {
     mkdir -p "$sources/target" "$repo"/target/{appliance,tools} && ln -s "$repo"/target/{appliance,tools} "$sources/target/" || return
     tar -C "$repo" --exclude=./target --exclude=./.git -c . | tar -C "$sources" -x && git init --quiet "$sources" || return
     GIT_COMMITTER_DATE=$(date -R -d '2 hours ago') commit First && openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" &&
-        serve_k3s "$run/k3s-web" && stable_is v1.36.2+k3s1
+        serve_k3s "$run/k3s-web" && list_k3s_at 10.99.0.254:8001
 }
+
+# The server comes last by its name, so that no order of names would put it first.
+machines_begin() {
+    stable_is v1.36.1+k3s1 && ln -s "$channel" "$k3s_web/channel" || return
+    APPLIANCE_CHANNEL='' build image "$(((EPOCHSECONDS - 1798761600) / 86400 - 2))" '' --k3s-tools &&
+        k3s_probe | mcopy -i "$run/image@@513M" - ::units.d/k3s.toml || return
+    APPLIANCE_QEMU='' APPLIANCE_CONFIG="roles: {k3s: true}
+upgrade: {channel: '$APPLIANCE_CHANNEL', window: '* * * * *', wait: 0s, soak: 1m}
+alerts: {url: 'http://10.99.0.254:8080/alerts'}
+network: {ntp: [10.99.0.254]}" appliance 3 && set_server_ahead 0 || return
+    serve_time >"$run/time.log" 2>&1 &
+    receive_alerts >"$run/receiver.log" 2>&1 &
+    as_router python3 -m http.server --directory "$k3s_web" 8001 >"$run/web.log" 2>&1 &
+    appliance exec 3 sh -c 'sed "/^ *lan:/{p;s/lan:.*/bootstrap: true/}" /etc/cluster-os/node.yaml | node-agent config apply -' &&
+        all_run_k3s v1.36.1+k3s1
+}
+# `started_at K VERSION` prints when machine K has first started that k3s.
+started_at() { appliance exec "$1" cat /var/lib/rancher/k3s/starts | awk -v version="$2" '$1 == version { print $2; exit }' | grep .; }
+# `runs_k3s K VERSION` waits between its attempts, since each command is expensive on an emulated machine.
+runs_k3s() { [[ $(appliance exec "$1" wget -q -O - http://127.0.0.1:6443/version) == *"$2"* ]] || { sleep 10 && false; }; }
+all_run_k3s() {
+    local k
+    for k in 3 1 2; do within 1200 runs_k3s "$k" "$1" || because "node$k: $(appliance exec "$k" node-agent status)" || return; done
+}
+# `machines_take K3S` waits until all machines run the last release, and its k3s.
+machines_take() {
+    local k
+    read_channel && within 1800 was_told "the upgrade to $version is done: 3 of 3" ||
+        because "$(cat "$run/alerts"; inside sh -c 'node-agent status; cat /run/channel.log')" || return
+    all_run_k3s "$1" || return
+    for k in 1 2 3; do within 300 appliance exec "$k" grep -qx "VERSION_ID=$version" /etc/os-release || return; done
+    for k in 1 2; do (($(started_at 3 "$1") < $(started_at "$k" "$1"))) || because "node$k has taken k3s before the server" || return; done
+}
+
 first_release() {
-    publishes 1 'this is the first release' || return
+    stable_is v1.36.2+k3s1 && publishes 1 'this is the first release' || return
     # Debian may publish a fix during this test.
     export APPLIANCE_OFFLINE=yes
     head -n 5 "$channel/$file" >"$run/manifest" && sed -n '6{s/^signature //p;q}' "$channel/$file" | base64 -d >"$run/signature" &&
@@ -96,8 +133,12 @@ keeps_four() {
 
 step() { [ "$failed" != 0 ] || check "$@"; }
 step sources prepare
+step machines-begin machines_begin
 step the-first-release first_release
+step machines-take-the-first machines_take v1.36.2+k3s1
 step a-newer-k3s-is-a-release newer_k3s
+step machines-take-the-second machines_take v1.36.3+k3s1
+appliance stop >/dev/null
 step no-change-is-no-release no_change
 step a-dockerfile-copies-the-init copies_the_init
 step another-key-is-refused another_key

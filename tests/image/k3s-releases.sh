@@ -51,7 +51,7 @@ binaries() {
 image_has() {
     mkdir programs && for program in clusteros-init logd initctl gossipd node-agent; do cp /bin/true "programs/$program"; done
     LAB_BIN=$scratch/programs images/build --context --k3s "$1" && cmp first.json target/images/context/*/k3s/usr/share/cluster-os/k3s-releases.json &&
-        [ "$(sh target/images/context/*/k3s/usr/local/bin/k3s)" = 'k3s version v1.36.2+k3s1' ]
+        [ "$(sh target/images/context/*/k3s/usr/local/bin/k3s --version)" = 'k3s version v1.36.2+k3s1' ]
 }
 never_backwards() {
     k3s_channels stable=v1.26.3+k3s1 "${older[@]}" v1.36=v1.36.1+k3s1 && refuses 'stable names 1.26' list || return

@@ -1,6 +1,6 @@
 # A web server on the loopback interface with release files in k3s's formats, for the tests that source this file. A
-# script stands for each binary. The caller has sourced check.sh, and ends its jobs on exit.
-# shellcheck shell=bash
+# script stands for each binary. The caller has set $repo, has sourced check.sh, and ends its jobs on exit.
+# shellcheck shell=bash disable=SC2154
 
 # `serve_k3s DIR` serves DIR, and points the builds at it. DIR/log has the requests.
 serve_k3s() {
@@ -12,10 +12,20 @@ serve_k3s() {
     export BUILD_K3S_LIST='' BUILD_K3S_CHANNELS=$k3s_url/channels BUILD_K3S_DOWNLOADS=$k3s_url/download no_proxy=127.0.0.1${no_proxy:+,$no_proxy}
 }
 
+# `list_k3s_at HOST:PORT` makes the lists name that server, at which the nodes must find the same directory. The builds
+# still reach the one on the loopback interface.
+list_k3s_at() {
+    echo "connect-to = $1:${k3s_url#http://}" >"$k3s_web/.curlrc"
+    export CURL_HOME=$k3s_web BUILD_K3S_DOWNLOADS=http://$1/download no_proxy=${1%:*},$no_proxy
+}
+
+# Prints the file for units.d with which PID 1 sees that the script is ready.
+k3s_probe() { printf '[unit.k3s]\nready = { probe = ["sh", "-c", "netstat -ltn | grep -q :6443"], every = "3s", timeout = "60s" }\n'; }
+
 # `release_k3s VERSION` writes the files of that release.
 release_k3s() (
     mkdir -p "$k3s_web/download/$1" && cd "$k3s_web/download/$1" || exit
-    for name in k3s k3s-arm64 k3s-airgap-images-{amd64,arm64}.tar; do printf '#!/bin/sh\n# %s\necho k3s version %s\n' "$name" "$1" >"$name"; done
+    for name in k3s k3s-arm64 k3s-airgap-images-{amd64,arm64}.tar; do sed "1a version=$1 # $name" "$repo/tests/kit/k3s.sh" >"$name"; done
     sha256sum k3s-airgap-images-amd64.tar k3s >sha256sum-amd64.txt && sha256sum k3s-airgap-images-arm64.tar k3s-arm64 >sha256sum-arm64.txt
 )
 

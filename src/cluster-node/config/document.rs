@@ -333,7 +333,7 @@ impl<'de> Visitor<'de> for RawVisitor {
 }
 
 /// The top-level keys.
-pub(crate) const SECTIONS: [&str; 19] = [
+pub(crate) const SECTIONS: [&str; 20] = [
     "identity",
     "discovery",
     "networking",
@@ -353,4 +353,5 @@ pub(crate) const SECTIONS: [&str; 19] = [
     "time_zone",
     "k3s_version",
     "gpu",
+    "install",
 ];

@@ -16,6 +16,7 @@ mod document;
 pub mod environment;
 pub mod firewall;
 pub mod inherited;
+pub mod install;
 pub mod k3s_binary;
 pub mod k3s_version;
 pub mod kernel_arguments;
@@ -492,7 +493,7 @@ mod tests {
             .fold(template.to_owned(), |text, key| text.replace(&format!("#{key}:"), &format!("{key}:")));
         assert!(good(&fixed) != good(template) && parse(&fixed).network.ntp == ["pool.ntp.org"]);
 
-        for section in ["roles", "alerts", "backup", "time_zone", "disks", "gpu"] {
+        for section in ["roles", "install", "alerts", "backup", "time_zone", "disks", "gpu"] {
             let (start, rest) = template.split_once(&format!("\n#{section}:")).unwrap();
             let (example, end) = rest.split_once("\n\n").unwrap_or((rest, ""));
             let example = example.replace("\n#", "\n");

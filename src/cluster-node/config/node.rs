@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::auth_key::AuthKey;
 use crate::disks::{self, WantedDisks};
+use crate::install::Permission;
 use crate::reader::{Field, Fields, Reader};
 use crate::{Advertise, Invalid, capabilities, kernel_arguments, value, virtual_ip};
 use k3s_policy::configuration::ExtraConfig;
@@ -71,6 +72,9 @@ pub struct Config {
     /// Whether a machine loads the driver of Intel's GPUs. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gpu: Option<bool>,
+    /// Whether a machine moves from its stick to its disk by itself. Extension.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub install: Option<Permission>,
 }
 
 /// `k3s:`
@@ -266,6 +270,7 @@ impl Config {
             disks: disks::read(reader, &sections.get("disks")),
             kernel_arguments: kernel_arguments::read(reader, &sections.get(kernel_arguments::KEY), gpu == Some(true)),
             gpu,
+            install: reader.parsed(&sections.get("install"), Permission::parse),
         };
         let field = virtual_ip::field(sections);
         if let Some(address) = reader.parsed(&field, virtual_ip::parse) {

@@ -32,6 +32,7 @@ pub mod guest_agent;
 pub mod image_findings;
 #[cfg(feature = "applianced")]
 pub mod install;
+pub mod install_target;
 pub mod k3s_binary;
 #[cfg(feature = "applianced")]
 pub mod kernel_log;

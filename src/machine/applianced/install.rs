@@ -23,7 +23,12 @@ const PARTITIONS: &str = "partitions";
 /// Performs the command. `arguments` are the disk and `--erase`, both optional.
 pub fn install(paths: &Paths, arguments: &[&str]) -> Result<(), Failure> {
     let disk = arguments.iter().find(|argument| **argument != "--erase");
-    run(paths, disk.copied(), arguments.contains(&"--erase")).map_err(|cause| {
+    report(paths, run(paths, disk.copied(), arguments.contains(&"--erase")))
+}
+
+/// Turns the result into that of the command. A unit also publishes a refusal.
+pub(crate) fn report(paths: &Paths, result: Result<(), String>) -> Result<(), Failure> {
+    result.map_err(|cause| {
         let text = format!("unable to install: {cause}");
         // The messages of a unit would reach only its log.
         if std::os::unix::process::parent_id() == 1 && !std::io::stderr().is_terminal() {
@@ -38,7 +43,8 @@ pub fn install(paths: &Paths, arguments: &[&str]) -> Result<(), Failure> {
     })
 }
 
-fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(), String> {
+/// Prepares the disk `typed`, and reboots. Without a disk it lists them.
+pub(crate) fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(), String> {
     let status = appliance_status::read(paths).unwrap_or_default();
     let disks = status.disks.ok_or("this machine does not know the disk that it has booted from")?;
     let Some(typed) = typed else { return print_text(&list(&disks)).map_err(|failure| failure.text) };
@@ -86,7 +92,8 @@ fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(), String> {
     })
 }
 
-fn device(name: &str) -> PathBuf {
+/// The device of the disk with this name.
+pub(crate) fn device(name: &str) -> PathBuf {
     Path::new("/dev").join(name)
 }
 
@@ -111,6 +118,11 @@ fn contents(name: &str) -> Option<String> {
     let found = signature(&device(name))?;
     let own = block::probe(name).filter(|_| found == PARTITIONS).and_then(|disk| disk.table()?.own_contents());
     Some(own.map_or(found, str::to_owned))
+}
+
+/// Whether the disk with this name has partitions that are not ours.
+pub(crate) fn has_other_system(name: &str) -> bool {
+    contents(name).as_deref() == Some(PARTITIONS)
 }
 
 /// What blkid finds on a disk, such as `ext4` or `partitions`; `None` if it finds no signature.

@@ -34,6 +34,7 @@ mod device_nodes;
 mod drivers;
 mod install;
 mod kernel_events;
+mod self_install;
 mod storage;
 
 mod config;
@@ -95,6 +96,7 @@ fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         ["boot"] => boot::prepare(paths, false),
         ["boot", "--after-crash"] => boot::prepare(paths, true),
         ["install", arguments @ ..] => install::install(paths, arguments),
+        ["self-install"] => self_install::run(paths),
 
         ["screen"] => console::screen::run(paths),
         ["screen", "--stop"] => console::screen::stop(),

@@ -8,8 +8,8 @@ use config::inherited::{self, get, remove, set};
 use config::{NodeYaml, joined, tree};
 
 /// These belong to the computer and its place. The predecessor's could leave the successor without a network.
-const OF_THE_COMPUTER: [&str; 6] =
-    ["network", "kernel_arguments", "gpu", "identity", "discovery.advertise", "discovery.bind_addr"];
+const OF_THE_COMPUTER: [&str; 7] =
+    ["network", "kernel_arguments", "gpu", "install", "identity", "discovery.advertise", "discovery.bind_addr"];
 /// The present values of these win. The saved ones apply where the present file has none.
 const PRESENT_FIRST: [&str; 5] = [
     "discovery.lan",

@@ -10,7 +10,7 @@ use config::tree;
 /// The file without the keys that 9a9763c does not know.
 pub fn reduced(content: &[u8]) -> Vec<u8> {
     let edited = tree::edit(content, |sections| {
-        sections.retain(|key, _| key != "kernel_arguments" && key != "gpu");
+        sections.retain(|key, _| !["kernel_arguments", "gpu", "install"].contains(&key.as_str()));
         if let Some(network) = sections.get_mut("network").and_then(Value::as_object_mut) {
             network.retain(|key, _| key != "proxy" && key != "no_proxy");
         }

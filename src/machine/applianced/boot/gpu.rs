@@ -26,6 +26,8 @@ pub(super) fn prepare() -> Option<Finding> {
     }
 
     // The image blacklists these modules, so only a modprobe without -b loads them.
-    drop(Command::new("/usr/bin/modprobe").args(["-a", "-q"]).args(MODULES).stdin(Stdio::null()).status());
-    None
+    let loaded = Command::new("/usr/bin/modprobe").args(["-a", "-q"]).args(MODULES).stdin(Stdio::null()).status();
+    let text = "gpu of node.yaml has no effect: the driver does not load; 'dmesg' may say why";
+    (!loaded.is_ok_and(|status| status.success()))
+        .then(|| Finding::warning(Kind::KernelArguments, text).with_key("gpu"))
 }

@@ -9,9 +9,9 @@ use nix::mount::{MsFlags, mount, umount};
 use nix::sys::reboot::{RebootMode, reboot};
 
 use super::{gpu, watchdog};
-use crate::config;
 use crate::drivers::{Drivers, modprobe};
 use crate::storage::{self, Display, Storage};
+use crate::{config, self_install};
 use appliance::boot::{Boot, Loader, Outcome};
 use appliance::layout::{CONFIG, Guid};
 use appliance::status::ApplianceStatus;
@@ -79,7 +79,12 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     let others = others.filter(|disk| disk.partition(CONFIG).is_some_and(|partition| partition.name == "config"));
     let others: Vec<PathBuf> = others.map(|disk| disk.partition_path(CONFIG)).collect();
     let loaded = config::load_at_boot(paths, status.disks.as_ref(), &others);
-    if let Some(wanted) = loaded.kernel_arguments.as_ref().filter(|_| !is_after_crash) {
+    let installs = self_install::prepare(paths, &status, &loaded.problems).unwrap_or_else(|finding| {
+        status.problems.push(*finding);
+        false
+    });
+    // No install begins in a trial boot, so the arguments wait for the next boot.
+    if let Some(wanted) = loaded.kernel_arguments.as_ref().filter(|_| !is_after_crash && !installs) {
         status.problems.extend(try_kernel_arguments(paths, &status, wanted));
     }
     if !is_after_crash {

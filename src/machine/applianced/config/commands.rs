@@ -230,6 +230,9 @@ fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeo
     if (file.config.gpu == Some(true)) != (NodeYaml::parse(state.wanted()).config.gpu == Some(true)) {
         lines.push("gpu takes effect only after a reboot, which is a trial".to_owned());
     }
+    if file.config.install.is_some_and(|new| Some(new) != NodeYaml::parse(state.wanted()).config.install) {
+        lines.push("install takes effect at the next boot, if that is from a USB stick".to_owned());
+    }
     lines.extend(k3s::ignored_taints(paths, content));
     let shared = state.shared().map_or("", |layer| &layer.file);
     lines.extend(file.warnings.drain(..).map(|warning| origins::located(&warning, own, shared)));

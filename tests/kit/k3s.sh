@@ -1,0 +1,36 @@
+#!/bin/sh
+# Stands for k3s where only busybox is at hand. tests/image/k3s-server.sh writes its version below the first line.
+# It answers on port 6443 instead of sending READY=1, and lists its starts in the file `starts`.
+# shellcheck disable=SC2154
+data=/var/lib/rancher/k3s
+
+# This has what node-agent verifies: the magic number of bbolt, the key of the token, and the checksum.
+save_snapshot() {
+    file=$data/server/db/snapshots/$1-node-0
+    key=$(tr -d '\n' </run/cluster-os/k3s-token | sha256sum | cut -c -12)
+    mkdir -p "${file%/*}" && printf '%016d\355\332\014\355/bootstrap/%s' 0 "$key" >"$file" || exit
+    sum=$(sha256sum <"$file" | cut -c -64)
+    echo "$sum" | xxd -r -p >>"$file"
+}
+
+start() {
+    mkdir -p "$data/agent" /tmp/k3s && cd "$data" || exit
+    echo "$version $(date +%s)" >>starts
+    cat /proc/sys/kernel/random/uuid >agent/client-kubelet.crt
+    joined=$(sed -n 's,^server: "https\(.*\)",http\1,p' /etc/rancher/k3s/config.yaml)
+    { cat server/tls/server-ca.crt || timeout 20 wget -q -O - "$joined/cacerts" || cat /tmp/k3s/cacerts || hostname; } >ca 2>/dev/null
+    cp ca /tmp/k3s/cacerts && cp ca agent/server-ca.crt && touch agent/kubelet.kubeconfig
+    [ "$1" = agent ] || { mkdir -p server/tls server/cred server/db/etcd/member/wal && cp ca server/tls/server-ca.crt; }
+    echo "{\"gitVersion\": \"$version\"}" >/tmp/k3s/version
+    exec httpd -f -p 6443 -h /tmp/k3s
+}
+
+case $* in
+--version) echo "k3s version $version" ;;
+'kubectl get node '*) netstat -ltn | grep -q :6443 && printf 'True|: \t Ready' ;;
+'kubectl get --raw=/version '*) wget -q -O - "http://${4#*//}/version" ;;
+'kubectl get --raw=/cacerts '*) wget -q -O - "http://${6#*//}/cacerts" ;;
+kubectl*) echo '{"items": []}' ;;
+'etcd-snapshot save --name '*) save_snapshot "$4" ;;
+server | agent) start "$1" ;;
+esac

@@ -1,0 +1,33 @@
+# The commands of the first guide list the nodes, and run an app that each server then answers for. The nodes pull no image,
+# so the bed's busybox takes the place of nginx.
+#
+# Bed: BED_SERVERS=3 BED_ADDONS=1
+# shellcheck shell=bash disable=SC2154
+
+# shellcheck source=tests/guides/page.sh
+. "$repo/tests/guides/page.sh"
+
+# `on_node1 PART` runs the next command of the guide that has PART, without SSH.
+on_node1() {
+    take "$1" || return
+    typed=${typed//ssh root@192.168.1.32/$repo/images/lab.sh exec 1}
+    typed=${typed/--image=nginx/--image=bed.invalid/busybox:1 -- sh -c \'echo Welcome >/tmp/index.html; exec httpd -f -h /tmp\'}
+    attempt env
+}
+
+lists_the_nodes() { read_guide three-pcs 'Check the cluster' && on_node1 'kubectl get nodes' && [ "$(grep -c ' Ready ' <<<"$printed")" = 4 ]; }
+starts_the_app() { read_guide three-pcs 'Run an app' && on_node1 'create deployment'; }
+
+each_server_answers() {
+    local k command
+    take curl && command=${typed/curl/curl --silent --noproxy \'*\'} || return
+    for k in 1 2 3; do
+        typed=${command/192.168.1.32/${LAB_NET%.*}.1$k}
+        eventually 120 attempt env && [ "$printed" = Welcome ] || return
+    done
+    nothing_remains && kube delete ingress/web && web_down web
+}
+
+check first-app-lists-the-nodes lists_the_nodes
+check first-app-starts starts_the_app
+check first-app-answers-on-each-server each_server_answers
