@@ -22,7 +22,6 @@ sources=$run/sources channel=$run/channel
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_WAIT=900 APPLIANCE_CHANNEL=http://10.99.0.254:8001/channel/
 
 commit() { git -C "$sources" add --all && git -C "$sources" -c user.name=Test -c user.email=test@example.org commit --quiet --message "$@"; }
-stable_is() { k3s_channels "stable=$1" v1.34=v1.34.9+k3s1 v1.35=v1.35.6+k3s1; }
 publish() { "$sources/images/publish" "$channel" >"$run/said" 2>&1; }
 said() { has "$(<"$run/said")" "$@"; }
 state() { find "$channel" -mindepth 1 -printf '%P %s %T@\n' | sort; }
@@ -61,11 +60,10 @@ network: {ntp: [10.99.0.254]}" appliance 3 && set_server_ahead 0 || return
 }
 # `started_at K VERSION` prints when machine K has first started that k3s.
 started_at() { appliance exec "$1" cat /var/lib/rancher/k3s/starts | awk -v version="$2" '$1 == version { print $2; exit }' | grep .; }
-# `runs_k3s K VERSION` waits between its attempts, since each command is expensive on an emulated machine.
-runs_k3s() { [[ $(appliance exec "$1" wget -q -O - http://127.0.0.1:6443/version) == *"$2"* ]] || { sleep 10 && false; }; }
+runs_k3s() { [[ $(appliance exec "$1" wget -q -O - http://127.0.0.1:6443/version) == *"$2"* ]]; }
 all_run_k3s() {
     local k
-    for k in 3 1 2; do within 1200 runs_k3s "$k" "$1" || because "node$k: $(appliance exec "$k" node-agent status)" || return; done
+    for k in 3 1 2; do within 1200 slowly runs_k3s "$k" "$1" || because "node$k: $(appliance exec "$k" node-agent status)" || return; done
 }
 # `machines_take K3S` waits until all machines run the last release, and its k3s.
 machines_take() {

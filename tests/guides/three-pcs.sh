@@ -39,7 +39,7 @@ typed_at() { take "$2" && typed=${typed//192.168.1.32/10.99.0.$1} && attempt in_
 on() { in_lan ssh "root@10.99.0.$1" "${@:2}"; }
 
 gets_the_image() {
-    mkdir -p "$home/.ssh" "$run/bin" && serve_k3s "$run/k3s-web" && list_k3s_at 10.99.0.254:8001 && k3s_channels stable=v1.36.2+k3s1 &&
+    mkdir -p "$home/.ssh" "$run/bin" && serve_k3s "$run/k3s-web" && list_k3s_at 10.99.0.254:8001 && stable_is v1.36.2+k3s1 &&
         "$repo/images/release-disks" "$home/target/disks"
 }
 
@@ -136,8 +136,6 @@ boots_from_the_disks() {
     for k in 1 2 3; do gets_to_show "$k" 'is healthy' || return; done
 }
 
-# Each command is expensive on an emulated PC, so an attempt that fails is followed by a pause.
-slowly() { "$@" || { sleep 10 && false; }; }
 has_three_nodes() { attempt in_lan && [ "$(grep -c ' healthy ' <<<"$printed")" = 3 ]; }
 are_healthy() {
     read_guide three-pcs 'Check the cluster' && take 'node-agent nodes' && typed=${typed//192.168.1.32/10.99.0.1} &&
@@ -150,7 +148,8 @@ run_one_k3s() {
         within 900 slowly on "$k" systemctl is-active k3s || because "$(on "$k" 'node-agent status; initctl status')" || return
         has "$(on "$k" k3s --version)" v1.36.2+k3s1 && on "$k" cat /var/lib/rancher/k3s/server/tls/server-ca.crt >>"$run/authorities" || return
     done
-    [ "$(sort -u "$run/authorities" | wc -l)" = 1 ] && not_run 'node-agent status' 'all is well' && take 'kubectl get nodes'
+    [ "$(sort -u "$run/authorities" | wc -l)" = 1 ] || because "the founders are: $(<"$run/authorities")" || return
+    not_run 'node-agent status' 'all is well' && take 'kubectl get nodes'
 }
 alerts() { typed_at 2 'alerts test' && grep -i test "$run/alerts"; }
 # Plain restic must find what the three settings have saved.

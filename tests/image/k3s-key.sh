@@ -24,7 +24,7 @@ export CLUSTEROS_BASE=debootstrap
 key=$(head -c 32 /dev/urandom | base64)
 
 # `build VERSION` builds the image with that k3s as the stable one.
-build() { k3s_channels "stable=$1" && "$repo/images/build" k3s; }
+build() { stable_is "$1" && "$repo/images/build" k3s; }
 
 prepare() {
     local applet
@@ -49,12 +49,13 @@ says() { [[ $(on node-agent status 2>&1) == *"$1"* ]]; }
 is_skipped() { [[ $(on initctl status k3s) == *skipped* ]]; }
 answers() { [[ $(on wget -q -O - http://127.0.0.1:6443/version) == *"$1"* ]]; }
 runs() {
-    within 300 answers "$1" && within 120 is_healthy && return
+    within 300 slowly answers "$1" && within 120 is_healthy && return
     because "$(on sh -c 'initctl status; node-agent status'; docker logs --tail 20 node 2>&1)"
 }
 
 only_warns() {
-    start 'roles: {k3s: true}' && within 120 is_healthy && says 'roles.k3s has no effect: ' && is_skipped && on test ! -e /usr/bin/k3s || return
+    start 'roles: {k3s: true}' && within 120 is_healthy && says 'roles.k3s has no effect: ' && ! says 'no k3s in PATH' &&
+        is_skipped && on test ! -e /usr/bin/k3s || return
     enabled="roles: {k3s: true}"$'\n'"k3s: {ignore: $({ on node-agent k3s --check --json || true; } | jq -c '[.findings[].name]')}"
 }
 warns_without_a_k3s() {
@@ -68,6 +69,12 @@ follows_the_file() {
         docker start node && within 120 is_healthy && is_skipped
 }
 needs_no_second_download() { start "$enabled" --tmpfs /web/download && runs v1.36.2; }
+needs_no_table() {
+    start "$enabled" && docker stop node && mkdir "$scratch/etc" && cp "$scratch/node.yaml" "$scratch/etc/" || return
+    docker run --detach --name bare --cap-add NET_ADMIN --device /dev/net/tun --volume "$scratch/etc:/etc/cluster-os" \
+        --volume "$repo/tests/image/k3s:/usr/local/bin/k3s:ro" cluster-os-node:k3s &&
+        within 300 slowly docker exec bare systemctl is-active k3s && docker rm --force bare
+}
 takes_a_patch() { build v1.36.3+k3s1 && start "$enabled" && runs v1.36.3; }
 
 step() { [ "$failed" != 0 ] || check "$@"; }
@@ -78,5 +85,6 @@ step the-variable-wins the_variable_wins
 step k3s-is-fetched-and-started fetches_and_starts
 step a-restart-follows-the-file follows_the_file
 step a-new-container-needs-no-download needs_no_second_download
+step the-built-in-table-starts-it-too needs_no_table
 step a-new-image-brings-a-patch takes_a_patch
 summary

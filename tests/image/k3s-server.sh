@@ -37,3 +37,6 @@ k3s_channels() {
     jq --null-input '{type: "collection", resourceType: "channels", data: [$ARGS.positional[] | split("=") |
         {id: .[0], type: "channel", name: .[0], latest: .[1]} | del(.latest | select(. == ""))]}' --args "$@" >"$k3s_web/channels"
 }
+
+# `stable_is VERSION` does that for a release of 1.36, and for the two minor versions before it.
+stable_is() { k3s_channels "stable=$1" v1.34=v1.34.9+k3s1 v1.35=v1.35.6+k3s1; }

@@ -59,6 +59,9 @@ within() {
     done
 }
 
+# `slowly COMMAND...` pauses if COMMAND fails. It is for `within`, where each attempt is expensive.
+slowly() { "$@" || { sleep 5 && false; }; }
+
 # Prints the totals, which must be the last line of the output, and fails if a check has failed.
 summary() {
     rm -rf "$checks"

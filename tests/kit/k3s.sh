@@ -15,10 +15,18 @@ save_snapshot() {
 
 start() {
     mkdir -p "$data/agent" /tmp/k3s && cd "$data" || exit
+    joined=$(sed -n 's,^server: "https\(.*\)",http\1,p' /etc/rancher/k3s/config.yaml)
+    # Like k3s, a node without data exits if the server that it is to join does not answer.
+    if [ -s agent/server-ca.crt ]; then
+        cp agent/server-ca.crt ca
+    elif [ -n "$joined" ]; then
+        timeout 20 wget -q -O ca "$joined/cacerts" || exit
+    else
+        hostname >ca
+    fi
+
     echo "$version $(date +%s)" >>starts
     cat /proc/sys/kernel/random/uuid >agent/client-kubelet.crt
-    joined=$(sed -n 's,^server: "https\(.*\)",http\1,p' /etc/rancher/k3s/config.yaml)
-    { cat server/tls/server-ca.crt || timeout 20 wget -q -O - "$joined/cacerts" || cat /tmp/k3s/cacerts || hostname; } >ca 2>/dev/null
     cp ca /tmp/k3s/cacerts && cp ca agent/server-ca.crt && touch agent/kubelet.kubeconfig
     [ "$1" = agent ] || { mkdir -p server/tls server/cred server/db/etcd/member/wal && cp ca server/tls/server-ca.crt; }
     echo "{\"gitVersion\": \"$version\"}" >/tmp/k3s/version
@@ -30,6 +38,9 @@ case $* in
 'kubectl get node '*) netstat -ltn | grep -q :6443 && printf 'True|: \t Ready' ;;
 'kubectl get --raw=/version '*) wget -q -O - "http://${4#*//}/version" ;;
 'kubectl get --raw=/cacerts '*) wget -q -O - "http://${6#*//}/cacerts" ;;
+'kubectl get --raw=/api/v1/nodes?fieldSelector='*)
+    echo "{\"items\": [{\"metadata\": {\"name\": \"${3##*%3D}\"}, \"status\": {\"conditions\": [{\"type\": \"Ready\", \"status\": \"True\"}]}}]}"
+    ;;
 kubectl*) echo '{"items": []}' ;;
 'etcd-snapshot save --name '*) save_snapshot "$4" ;;
 server | agent) start "$1" ;;

@@ -26,7 +26,7 @@ pub const KEYS: [&str; 10] = [
 ];
 /// Those of them whose change needs no trial. The owner may change these in the first edit already.
 const UNTRIED_KEYS: [&str; 4] = ["alerts", "upgrade", "backup", crate::time_zone::KEY];
-/// The start of the comment in cluster.yaml that has their digests. An older version would refuse a key.
+/// The start of the comment in cluster.yaml that has the digests of all moved values. An older version would refuse a key.
 const TAKEN: &str = "# This file replaces the values of node.yaml that have these digests:";
 const DIGEST_CHARS: usize = 8;
 
@@ -57,19 +57,37 @@ pub fn added(shared: &[u8], own: &[u8], others: &[BTreeSet<String>]) -> Vec<u8> 
     let mut common = chosen(own);
     common.retain(|key, value| others.iter().all(|other| other.contains(&digest(key, value))));
 
-    let untried = common.iter().filter(|(key, _)| UNTRIED_KEYS.contains(key));
-    let taken: String = untried.map(|(key, value)| format!(" {}", digest(key, value))).collect();
+    let taken: String = common.iter().map(|(key, value)| format!(" {}", digest(key, value))).collect();
     let comment = if taken.is_empty() { taken } else { format!("{TAKEN}{taken}\n") };
 
     let edited = tree::edit(shared, |file| common.into_iter().for_each(|(key, value)| set(file, key, value)));
     edited.map_or_else(|_| shared.to_vec(), |edited| [comment.into_bytes(), edited].concat())
 }
 
+/// The digests in the comment of a cluster.yaml.
+fn taken(shared: &[u8]) -> String {
+    String::from_utf8_lossy(shared).lines().find_map(|line| line.strip_prefix(TAKEN)).unwrap_or_default().to_owned()
+}
+
+/// A key whose value the first cluster.yaml has taken over from `own`, and changes already. Its trial would try nothing,
+/// and node.yaml would override it for good.
+pub fn changed_too_early(own: &[u8], shared: &[u8]) -> Option<&'static str> {
+    let (taken, shared) = (taken(shared), tree::parse(shared).ok()?.as_object()?.clone());
+    let differs = |own: &Value, shared: &Value| match own.as_object().zip(shared.as_object()) {
+        Some((own, shared)) => own.iter().any(|(name, value)| shared.get(name).is_some_and(|new| new != value)),
+        None => own != shared,
+    };
+
+    let mut moved = chosen(own).into_iter().filter(|(key, value)| taken.contains(&digest(key, value)));
+    let found = moved
+        .find(|(key, value)| !UNTRIED_KEYS.contains(key) && get(&shared, key).is_some_and(|it| differs(value, it)));
+    found.map(|(key, _)| key)
+}
+
 /// The node.yaml `own` without the chosen values that the cluster.yaml `shared` has too, or has taken over and changed;
 /// `None` if there are none.
 pub fn without(own: &[u8], shared: &[u8]) -> Option<Vec<u8>> {
-    let text = String::from_utf8_lossy(shared);
-    let taken = text.lines().find_map(|line| line.strip_prefix(TAKEN)).unwrap_or_default();
+    let taken = taken(shared);
     let shared = tree::parse(shared).ok()?.as_object()?.clone();
     let mut repeated = Vec::new();
     for (key, value) in chosen(own) {
@@ -92,7 +110,7 @@ pub fn without(own: &[u8], shared: &[u8]) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{added, digests, without};
+    use super::{added, changed_too_early, digests, without};
     use crate::NodeYaml;
     use crate::shared_config::Layer;
     use crate::shared_config::effective;
@@ -116,6 +134,17 @@ mod tests {
         let later = merged(&left, &first.replace("Tokyo", "Seoul").replace("first", "second").replace("/b", "/c"));
         assert_eq!(later.config.time_zone().as_deref(), Some("Asia/Seoul"));
         assert!(later.network.ntp == ["second"] && later.config.alerts().url.is_some_and(|url| url.ends_with("/c")));
+    }
+
+    #[test]
+    fn the_first_version_may_change_only_the_moved_values_that_need_no_trial() {
+        let own = format!("{COMMON}firewall: {{allow: [22, 8080]}}\nnetwork: {{ntp: first}}\n");
+        let first = String::from_utf8(added(b"", own.as_bytes(), &[])).unwrap();
+        let early = |old, new| changed_too_early(own.as_bytes(), first.replace(old, new).as_bytes());
+
+        assert_eq!([early("8080", "443"), early("first", "second")], [Some("firewall"), Some("network.ntp")]);
+        assert_eq!(early("Tokyo", "Seoul"), None);
+        assert_eq!(changed_too_early(own.as_bytes(), b"firewall: {allow: [22]}"), None);
     }
 
     #[test]

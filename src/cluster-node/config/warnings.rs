@@ -29,6 +29,10 @@ pub fn stops_k3s(warning: &Mistake) -> bool {
 /// The topics that the manual and the messages of 0.2.0 had as examples.
 const PUBLIC_TOPICS: [&str; 2] = ["://ntfy.sh/a-long-random-topic", "://ntfy.sh/TOPIC"];
 
+/// The words of the template that an owner has to replace.
+const PLACEHOLDERS: [(&str, &str); 3] =
+    [("alerts.url", "YOUR-TOPIC"), ("backup.to", "YOUR-BUCKET"), ("backup.password", "YOUR PASSWORD")];
+
 /// The warnings of a file, with those that are `known` already, in the order of the lines.
 pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mistake>) -> Vec<Mistake> {
     let at = |key: &str| key.split('.').fold(root.clone(), |field, name| field.child(name));
@@ -84,9 +88,16 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
         let invalid = Invalid::new("ignored without upgrade.channel", "add that, unless cluster.yaml has it");
         reader.report(&written("upgrade.window"), invalid);
     }
-    if written("backup.password").node.is_some() && written("backup.to").node.is_none() {
-        let invalid = Invalid::new("no backup is made without backup.to", "add that, unless cluster.yaml has it");
-        reader.report(&written("backup.password"), invalid);
+    for (key, partner) in [("backup.password", "backup.to"), ("backup.to", "backup.password")] {
+        if written(key).node.is_some() && written(partner).node.is_none() {
+            let cause = format!("no backup is made without {partner}");
+            reader.report(&written(key), Invalid::new(cause, "add that, unless cluster.yaml has it"));
+        }
+    }
+    for (key, example) in PLACEHOLDERS {
+        if written(key).scalar().is_some_and(|text| text.contains(example)) {
+            reader.report(&written(key), Invalid::new("it has the placeholder of the example", "write your own value"));
+        }
     }
     if config.k3s_minor().is_some() && at(crate::k3s_binary::KEY).node.is_some() {
         reader
@@ -131,6 +142,9 @@ mod tests {
             ("alerts: {url: 'https://ntfy.sh/a-long-random-topic'}", "alerts.url"),
             ("upgrade: {window: '0 3 * * 0'}", "upgrade.window"),
             ("backup: {password: a}", "backup.password"),
+            ("backup: {to: /mnt/a}", "backup.to"),
+            ("backup: {to: /mnt/a, password: YOUR PASSWORD}", "backup.password"),
+            ("alerts: {url: 'https://ntfy.sh/YOUR-TOPIC'}", "alerts.url"),
             ("roles: {capabilities: {upgrade: {window: '0 3 * * 0'}}}", "roles.capabilities.upgrade.window"),
             ("upgrade: {window: '0 3 * * 0', channel: 'http://a/b'}\nalerts: {url: 'http://a/b'}", ""),
         ] {

@@ -1,5 +1,5 @@
 # The configuration of this machine. All machines with the same key form one cluster. Lines that begin with # are notes.
-# Save it as plain text with the name node.yaml. Indent with spaces. No value below needs quotes.
+# Save it as plain text with the name node.yaml. Indent with spaces. Keep the quotes where a line has them.
 # Paste the key after "auth_key:" and a space, the same on each machine:
 cluster:
   auth_key: 
@@ -51,7 +51,7 @@ network:
 # Nightly backups. Keep a copy of these lines outside of the house:
 #backup:
 #  to: s3:https://s3.example/YOUR-BUCKET
-#  password: YOUR PASSWORD
+#  password: 'YOUR PASSWORD'
 #  env: {AWS_ACCESS_KEY_ID: your-id, AWS_SECRET_ACCESS_KEY: your-key}
 
 # The zone of the times of backups, upgrades and jobs, if not UTC:

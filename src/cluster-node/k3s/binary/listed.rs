@@ -175,15 +175,20 @@ impl<'a> Chooser<'a> {
     }
 
     fn is_calm(&self) -> bool {
+        (config_file::platform(self.paths) == Platform::Container || self.has_no_trial())
+            && is_k3s_up()
+            && maintenance::reasons(self.paths).iter().all(|reason| *reason == Reason::K3sBinary)
+    }
+
+    /// Whether the image and the settings of this machine have proven themselves.
+    fn has_no_trial(&self) -> bool {
         let running = RunningImage::read(self.paths).map(|image| image.version);
         let soak = soak_state::FILE.intact(self.paths).map(|record| record.soak);
         let is_unproven = soak.is_some_and(|soak| soak.stage != Stage::Passed && Some(soak.version) == running);
 
         !is_unproven
-            && is_k3s_up()
-            && appliance_status::read(self.paths).is_none_or(|status| !status.may_roll_back())
+            && appliance_status::read(self.paths).is_some_and(|status| !status.may_roll_back())
             && config_state::peek(self.paths).is_ok_and(|state| state.tries_nothing())
-            && maintenance::reasons(self.paths).iter().all(|reason| *reason == Reason::K3sBinary)
     }
 
     fn peers(&self) -> Vec<node::report::Peer> {

@@ -64,9 +64,12 @@ impl Node {
 
     /// Replaces the running table by the one in `found`. Returns the differences.
     fn reload(&mut self, found: ReadResult) -> Result<Vec<Difference>, Refusal> {
-        let ReadResult { texts, mut skips, .. } = found;
+        let ReadResult { mut texts, mut skips, .. } = found;
         if texts.is_empty() {
-            return Err(Refusal::Files(format!("there is no {}", table_files::TABLE_FILE)));
+            texts = table_files::built_in();
+            if self.source.texts != texts {
+                return Err(Refusal::Files(format!("there is no {}", table_files::TABLE_FILE)));
+            }
         }
         let table = table_files::table(&texts).map_err(Refusal::Mistakes)?;
         // A table without units stops every unit: the file may have been read while an editor wrote it.

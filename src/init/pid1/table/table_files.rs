@@ -12,6 +12,7 @@ use sys::file::file_error::dangling;
 use sys::file::safe_directory;
 use units::unit::Table;
 use units::unit::parser::{self, MAX_TABLE_BYTES, TOO_LARGE_MESSAGE};
+use units::unit::table::SHIPPED_TABLE;
 
 /// The directory of the table.
 pub const TABLE_DIRECTORY: &str = "/etc/cluster-os";
@@ -27,6 +28,11 @@ pub const PUBLISHED_DIRECTORY: &str = "table";
 
 /// The files of a table as they were read: the name and the text of each.
 pub type FileTexts = Vec<(String, String)>;
+
+/// The built-in table of a node of a cluster.
+pub fn built_in() -> FileTexts {
+    vec![("the built-in table".to_owned(), SHIPPED_TABLE.to_owned())]
+}
 
 /// The files of the running table.
 #[derive(Clone, Debug, Default)]

@@ -21,7 +21,6 @@ use sys::file::mount;
 use sys::signal::{MAX_SIGNAL, SignalSet, SignalState};
 use sys::spawn::worker_process::{self, Aborted};
 use units::control::{Mode, SignalAction, meaning};
-use units::unit::table::SHIPPED_TABLE;
 use units::unit::{Table, When};
 
 /// The timeout for reading the files of the table, at startup and at a reload.
@@ -163,8 +162,7 @@ impl Host {
             let path = std::env::var_os("PATH");
             let programs = spawn::candidates(REQUIRED_PROGRAM.as_ref(), path.as_deref()).unwrap_or_default();
             let is_here = programs.iter().any(|program| access(program.as_c_str(), AccessFlags::X_OK).is_ok());
-            let texts = vec![("the built-in table".to_owned(), SHIPPED_TABLE.to_owned())];
-            if is_here { self.load(texts).ok() } else { None }
+            if is_here { self.load(table_files::built_in()).ok() } else { None }
         };
         self.in_worker(load).map_err(Failure::from)
     }

@@ -133,8 +133,10 @@ fn read_and_evaluate(context: &SpawnContext, platform: Platform, chosen: Option<
         Err(failure) => return ReadResult { failure: Some(failure), complete: true, ..ReadResult::default() },
     };
     let mut skips = BTreeMap::new();
-    // PID 1 parses the files again, and logs the errors.
-    if let Ok(table) = table_files::table(&texts) {
+    // PID 1 parses the files again, and logs the errors. Without files, it may be running the built-in table.
+    let table =
+        if texts.is_empty() { table_files::table(&table_files::built_in()) } else { table_files::table(&texts) };
+    if let Ok(table) = table {
         skips = conditions::skips(&table, context, platform, Some(Path::new(SWITCH_DIR)));
         if platform == Platform::Appliance
             && !texts.is_empty()

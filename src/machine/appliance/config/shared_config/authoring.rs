@@ -8,7 +8,7 @@ use super::view::{View, listed};
 use crate::config::change::{Procedure, Proof, SharedTrial, State};
 use crate::config::difference::{Difference, as_written, changed_keys, tried_keys, values};
 use config::shared_config::{self, Layer};
-use config::{NodeYaml, inherited, joined};
+use config::{NodeYaml, common_values, inherited, joined};
 use upgrade::ssh_format;
 use upgrade::ssh_signature::SshSignature;
 
@@ -73,6 +73,13 @@ impl Draft {
         let mistakes = shared_config::mistakes(content);
         if !mistakes.is_empty() {
             return Err(joined(&mistakes));
+        }
+        let early = history.head().is_none().then(|| common_values::changed_too_early(state.confirmed(), content));
+        if let Some(key) = early.flatten() {
+            return Err(format!(
+                "the first version takes {key} over from the machines' node.yaml, and cannot change it yet; save it as it \
+                 was, and change it in a second version"
+            ));
         }
         let file = String::from_utf8_lossy(content).into_owned();
         let merged = Layer::new(&file).below(state.confirmed());
