@@ -97,7 +97,8 @@ begins_by_itself() {
     inside sh -c 'wget -qO- http://10.99.0.254:8001/parts.tar | tar -xC /' && writes || return
     within 900 state .checked || because "$(inside node-agent backup status)" || return
     has "$(inside initctl logs node-backup)" 'made the repository' || return
-    [ "$(last_kind)" != null ] || inside node-agent backup now || return
+    # On a busy host, the first run precedes the writers.
+    [ "$(last_kind)" = live ] || inside node-agent backup now || return
     [ "$(last_kind)" = live ] && has "$(inside node-agent status)" 'default/db, default/postgres changed during the backup' 'reboot once' &&
         inside node-agent status --check
 }
