@@ -21,6 +21,13 @@ restores_a_deletion() {
     described "$photos" | diff photos.txt - && grep -x new "$storage"/.set-aside/*/new
 }
 
+# These names are those of earlier restores in the same second.
+restores_twice() {
+    local ahead
+    for ahead in {0..120}; do mkdir -p "$storage/.set-aside/${photos##*/}.$(date -u -d "$ahead seconds" +%FT%T)" || return; done
+    says '+; remove them when all is well' agent restore --volume default/photos && described "$photos" | diff photos.txt -
+}
+
 wrong_password() {
     password=another configure && fails_with 'backup.password is not that of the repository' && configure
 }
@@ -170,8 +177,8 @@ damaged_repository() {
 
 lost_repository() { agent backup now; rm -r server/n1 && agent backup now && says 'was gone at' findings; }
 
-for name in first restores_a_deletion restores_a_lost_node wrong_password misspelt_retention shows_no_secret plain_restic_restores absent_server refused_login \
-    killed_run busy_volume volume_in_use missing_disk retention new_disk keeps_a_surviving_volume interrupted_restore \
+for name in first restores_a_deletion restores_twice restores_a_lost_node wrong_password misspelt_retention shows_no_secret plain_restic_restores \
+    absent_server refused_login killed_run busy_volume volume_in_use missing_disk retention new_disk keeps_a_surviving_volume interrupted_restore \
     cancelled_restore append_only full_server damaged_repository lost_repository; do
     check "${name//_/-}" "$name"
 done

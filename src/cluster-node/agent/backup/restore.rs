@@ -118,7 +118,11 @@ fn exchange(restored: &Path, target: &Path) -> io::Result<Option<PathBuf>> {
 
     // The former files must never be in the stage, which the next restore overwrites.
     let name = format!("{}.{}", target.file_name().unwrap_or_default().display(), date::format(clock::now()));
-    let aside = target.with_file_name(ASIDE).join(name);
+    let mut aside = target.with_file_name(ASIDE).join(name);
+    // Another restore may have ended in the same second.
+    while aside.symlink_metadata().is_ok() {
+        aside.as_mut_os_string().push("+");
+    }
     create_private(&target.with_file_name(ASIDE))?;
     rename(restored, &aside, RenameFlags::RENAME_NOREPLACE)?;
     rename(&aside, target, RenameFlags::RENAME_EXCHANGE)?;
