@@ -19,7 +19,7 @@ use mesh::Keyring;
 
 /// Advice for a damaged keyring.
 const DAMAGE_ADVICE: &str = "move it away, and it is made anew from the last key of the cluster (nothing was changed)";
-/// `serf agent` truncates the file, and then writes it. A file that has been empty for this long is damaged.
+/// `serf agent` truncates the file, and then writes it. A file that has been incomplete for this long is damaged.
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const REWRITE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -49,8 +49,9 @@ fn read_whole(path: &Path) -> std::io::Result<Option<Zeroizing<String>>> {
     let is_recent = |time: SystemTime| !time.elapsed().is_ok_and(|age| age > REWRITE_TIMEOUT);
     loop {
         let text = files::read(path)?;
-        let is_empty = text.as_ref().is_some_and(|text| text.is_empty());
-        if !is_empty || began.elapsed() > REWRITE_TIMEOUT || !path.metadata()?.modified().is_ok_and(is_recent) {
+        // A truncation between two reads leaves the start of the file.
+        let is_cut = text.as_ref().is_some_and(|text| !text.trim_end().ends_with(']'));
+        if !is_cut || began.elapsed() > REWRITE_TIMEOUT || !path.metadata()?.modified().is_ok_and(is_recent) {
             return Ok(text);
         }
         std::thread::sleep(REWRITE_POLL_INTERVAL);
