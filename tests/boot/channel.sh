@@ -26,12 +26,12 @@ builds() {
 }
 # `publish BUILD` makes that build the release of the channel.
 publish() {
-    cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" && "$repo/images/channel" "$run/node0/web" release.upgrade && read_channel
+    cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" && "$repo/images/channel" "$run/node0/web" release.upgrade && pass_an_hour
 }
 # `is_told TEXT` waits for an alert.
 is_told() {
     within 1800 was_told "$1" ||
-        because "no alert says \"$1\": $(cat "$run/alerts"; inside sh -c 'node-agent status; cat /run/channel.log')"
+        because "no alert says \"$1\": $(cat "$run/alerts"; inside sh -c 'node-agent status; initctl logs -n 30 node-agent')"
 }
 all_run() {
     local k

@@ -153,8 +153,3 @@ class Receiver(http.server.BaseHTTPRequestHandler):
 http.server.HTTPServer(("10.99.0.254", 8080), Receiver).serve_forever()' "$run/alerts"
 }
 was_told() { grep -qsF "$1" "$run/alerts"; }
-# A machine reads its channel once an hour. This makes node1 read it now. Its agent runs the same command for each survey,
-# and that one does not read the channel.
-read_channel() {
-    inside sh -c 'setsid sh -c "while node-agent upgrade --channel 2>&1 | tee -a /run/channel.log | grep runs.already; do sleep 2; done" </dev/null >/dev/null 2>&1 &'
-}

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs images/publish in a copy of the checkout, with a local server for k3s's releases. It must publish after each kind
 # of change, do nothing otherwise, and leave the channel alone when it fails. A Dockerfile takes the init from the channel.
-# Three machines take the first two releases, and the k3s of each, which a script stands for.
+# Three machines take the first two releases, and the k3s of each, which a script stands for. Nothing is typed for that.
 #
 #   LAB_BIN=DIR tests/boot/publish.sh      DIR has the programs
 #
@@ -68,8 +68,8 @@ all_run_k3s() {
 # `machines_take K3S` waits until all machines run the last release, and its k3s.
 machines_take() {
     local k
-    read_channel && within 1800 was_told "the upgrade to $version is done: 3 of 3" ||
-        because "$(cat "$run/alerts"; inside sh -c 'node-agent status; cat /run/channel.log')" || return
+    pass_an_hour && within 3000 was_told "the upgrade to $version is done: 3 of 3" ||
+        because "$(cat "$run/alerts"; inside sh -c 'node-agent status; initctl logs -n 30 node-agent')" || return
     all_run_k3s "$1" || return
     for k in 1 2 3; do within 300 appliance exec "$k" grep -qx "VERSION_ID=$version" /etc/os-release || return; done
     for k in 1 2; do (($(started_at 3 "$1") < $(started_at "$k" "$1"))) || because "node$k has taken k3s before the server" || return; done

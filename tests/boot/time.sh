@@ -3,6 +3,8 @@
 
 # `set_server_ahead SECONDS` sets how far the time server is ahead of the host.
 set_server_ahead() { ln -sfn "$1" "$run/ahead"; }
+# A machine reads its channel once an hour by the wall clock, which follows the time server.
+pass_an_hour() { set_server_ahead $(($(readlink "$run/ahead") + 3600)); }
 # Replaces this shell with an NTP server on the machines' router.
 serve_time() {
     as_router python3 -c '
