@@ -9,6 +9,7 @@ pub mod alerts;
 pub mod auth_key;
 pub mod backup;
 mod capabilities;
+mod commented_section;
 pub mod comments;
 pub mod common_values;
 pub mod disks;
@@ -46,7 +47,7 @@ use environment::Change;
 use firewall::Firewall;
 use k3s_binary::K3sBinary;
 use login::Login;
-use reader::Reader;
+use reader::{Reader, UNKNOWN_KEY};
 
 /// A parsed node.yaml. The default is that of an empty file.
 #[derive(Clone, Default)]
@@ -82,13 +83,17 @@ impl NodeYaml {
         let Document { root, unreadable, mistakes } = Document::parse(bytes);
         let mut reader = Reader::new(mistakes.clone());
         let file = NodeYaml::read(&mut reader, &root, &unreadable);
-        match reader.ignoring_later_keys(mistakes) {
+        let mut file = match reader.ignoring_later_keys(mistakes.clone()) {
             None => NodeYaml { mistakes: reader.finish(), ..file },
             Some(mut reader) => {
                 let file = NodeYaml::read(&mut reader, &root, &unreadable);
                 NodeYaml { mistakes: reader.finish(), is_partial: true, ..file }
             }
-        }
+        };
+
+        let is_misplaced = |it: &&mut Mistake| it.invalid.cause.starts_with(UNKNOWN_KEY) || mistakes.contains(it);
+        commented_section::advise(bytes, file.mistakes.iter_mut().filter(is_misplaced));
+        file
     }
 
     /// Reads the values. The mistakes stay in `reader`.

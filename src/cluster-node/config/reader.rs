@@ -15,6 +15,8 @@ use base::text;
 
 /// The keys of `network:` that people write below `networking:`.
 const LINK_KEYS: [&str; 7] = ["address", "gateway", "dns", "vlan", "ntp", "links", "routes"];
+/// The start of the cause of a key that its map cannot have.
+pub(super) const UNKNOWN_KEY: &str = "unknown key";
 /// An unknown key that is longer than this is not quoted: it may be a secret that has lost its key.
 const MAX_QUOTED_KEY_BYTES: usize = 21;
 
@@ -151,8 +153,8 @@ impl Reader {
         self.know(known);
         for Entry { key, line, .. } in self.map(field).iter().filter(|entry| !known.contains(&entry.key.as_str())) {
             let expected = match known {
-                [first, second] => format!("unknown key, expected {first} or {second}"),
-                _ => format!("unknown key, expected one of {}", known.join(", ")),
+                [first, second] => format!("{UNKNOWN_KEY}, expected {first} or {second}"),
+                _ => format!("{UNKNOWN_KEY}, expected one of {}", known.join(", ")),
             };
             let correction = match (field.key.as_str(), key.as_str()) {
                 ("networking", key) if LINK_KEYS.contains(&key) => {

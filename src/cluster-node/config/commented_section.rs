@@ -1,0 +1,68 @@
+//! Recognises a key whose `#` the owner has removed, while the first line of its section is still a comment.
+
+use std::collections::BTreeMap;
+
+use crate::document::{decode, has_content};
+use crate::{Mistake, SECTIONS};
+
+/// Replaces the remedy of each of `mistakes` that stands below such a comment in the file `bytes`.
+pub(super) fn advise<'a>(bytes: &[u8], mistakes: impl Iterator<Item = &'a mut Mistake>) {
+    let mut mistakes = mistakes.peekable();
+    if mistakes.peek().is_none() {
+        return;
+    }
+
+    // For each line at which a section begins: its name, if that line is a comment.
+    let (text, _) = decode(bytes);
+    let mut starts = BTreeMap::new();
+    for (line, number) in text.lines().zip(1..) {
+        let name = line.strip_prefix('#').and_then(|rest| rest.trim_end().strip_suffix(':'));
+        if let Some(name) = name.filter(|name| SECTIONS.contains(name)) {
+            starts.insert(number, Some(name));
+        } else if line.trim().is_empty() || has_content(line) && !line.starts_with([' ', '\t']) {
+            starts.insert(number, None);
+        }
+    }
+
+    for mistake in mistakes {
+        if let Some((number, Some(name))) = mistake.line.and_then(|line| starts.range(..=line).next_back()) {
+            mistake.invalid.remedy = Some(format!("if it belongs to '{name}:', remove the # in line {number} too"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{NodeYaml, joined};
+
+    const TEMPLATE: &str = include_str!("../../../images/appliance/disk/config/node.yaml");
+
+    fn mistakes(text: &str) -> String {
+        joined(&NodeYaml::parse(text.as_bytes()).mistakes)
+    }
+
+    #[test]
+    fn a_key_of_the_template_without_its_section_names_the_line() {
+        let installing = TEMPLATE.replace("#install:", "install:");
+        for template in [TEMPLATE, &installing, &installing.replace('\n', "\r\n")] {
+            for (section, key) in [("roles", "k3s"), ("alerts", "url"), ("backup", "to"), ("backup", "env")] {
+                let line = template.lines().position(|line| line == format!("#{section}:")).unwrap() + 1;
+                let found = mistakes(&template.replace(&format!("#  {key}:"), &format!("  {key}:")));
+                assert!(found.contains(&format!("'{section}:', remove the # in line {line} too")), "{key}: {found}");
+            }
+        }
+    }
+
+    #[test]
+    fn other_mistakes_keep_their_remedy() {
+        for text in [
+            "#roles:\nnetwork:\n  gatway: 10.0.0.1\n",
+            "network:\n#roles:\n\n  gatway: 10.0.0.1\n",
+            "network:\n#notes:\n  gatway: 10.0.0.1\n",
+            "network:\n#roles:\n  mtu: many\n",
+        ] {
+            let found = mistakes(text);
+            assert!(!found.is_empty() && !found.contains('#'), "{text}: {found}");
+        }
+    }
+}
