@@ -96,14 +96,14 @@ start_router() {
     as_router restic-rest-server --no-auth --path "$run/backups" &
 } >"$run/router.log" 2>&1
 
-# `switch_on K [stick]` powers PC K on.
+# `switch_on K [stick [ARGUMENT...]]` powers PC K on. The arguments go to QEMU.
 switch_on() {
     local stick=()
     [ $# = 1 ] || stick=(-drive "if=none,id=stick,format=raw,file=$run/stick$1" -device qemu-xhci -device 'usb-storage,drive=stick,removable=on,bootindex=1')
     as_router qemu-system-x86_64 -accel tcg -machine q35 -m 2048 -nodefaults -display none -serial "file:$run/screen$1" -monitor "pipe:$run/buttons$1" \
         -drive "if=none,id=disk,format=raw,file=$run/disk$1" -device "${controllers[$1]},drive=disk,bootindex=2" "${stick[@]}" -device virtio-rng-pci \
         -netdev "tap,id=wire,ifname=pc$1,script=no,downscript=no" -device "virtio-net-pci,netdev=wire,romfile=,mac=52:54:00:99:00:0$1" \
-        >>"$run/qemu.log" 2>&1 &
+        "${@:3}" >>"$run/qemu.log" 2>&1 &
     pcs[$1]=$!
 }
 is_off() { ! kill -0 "${pcs[$1]}" 2>/dev/null; }
@@ -114,17 +114,31 @@ has_used_disks() {
     local k
     for k in 1 2 3; do truncate -s 8G "$run/disk$k" && echo ,,7 | sfdisk --quiet "$run/disk$k" && mkfifo "$run/buttons$k".{in,out} || return; done
 }
+pull_the_plug() { kill -KILL "${pcs[$1]}" && within 60 is_off "$1" && rm "$run/screen$1"; }
+has_its_old_table() { [ "$(sfdisk --dump "$run/disk1" 2>&1)" = "$old_table" ]; }
+save_the_stick() { cp --sparse=always "$run/stick1" "$run/good-stick"; }
+restore_the_stick() { mv "$run/good-stick" "$run/stick1"; }
+
 # The misspelt key leaves `disks` empty, so nothing would protect a data disk.
 a_mistake_erases_nothing() {
-    local before
-    has_used_disks && before=$(sfdisk --dump "$run/disk1") && cp --sparse=always "$run/stick1" "$run/good-stick" || return
+    has_used_disks && old_table=$(sfdisk --dump "$run/disk1") && save_the_stick || return
     echo 'disks: {/mnt/media: {lable: media}}' | cat "$run/node.yaml" - | mcopy -D o -i "$run/stick1@@513M" - ::node.yaml &&
         switch_on 1 stick && gets_to_show 1 'install has no effect' && gets_to_show 1 'screen is up' || return
-    kill "${pcs[1]}" && within 60 is_off 1 && mv "$run/good-stick" "$run/stick1" && rm "$run/screen1" &&
-        [ "$(sfdisk --dump "$run/disk1")" = "$before" ]
+    pull_the_plug 1 && restore_the_stick && has_its_old_table
 }
+# The PC stays on its stick because it has two disks. The one that is left after the other has died is not to be erased.
+the_surviving_disk_is_kept() {
+    save_the_stick && truncate -s 8G "$run/dying-disk" || return
+    switch_on 1 stick -drive "if=virtio,format=raw,file=$run/dying-disk" && gets_to_show 1 'has 2 internal disks' && pull_the_plug 1 || return
+    switch_on 1 stick && gets_to_show 1 'refused at an earlier boot' && within 600 slowly on 1 systemctl is-active node-agent || return
+    pull_the_plug 1 && restore_the_stick && rm "$home/.ssh/known_hosts" && has_its_old_table
+}
+has_lost_its_table() { ! has_its_old_table; }
+# The power of the first PC fails while its disk is being overwritten.
 installs() {
     local k
+    switch_on 1 stick -set drive.disk.throttling.iops-write=20 && within 1500 has_lost_its_table || return
+    ! grep -qaF 'the machine reboots now' "$run/screen1" && pull_the_plug 1 || because "the power has not failed in time" || return
     for k in 1 2 3; do switch_on "$k" stick; done
     for k in 1 2 3; do gets_to_show "$k" 'take the stick out' || return; done
 }
@@ -177,6 +191,7 @@ step the-keys makes_the_keys
 step one-file edits_the_file
 step the-router start_router
 step a-mistake-erases-nothing a_mistake_erases_nothing
+step the-surviving-disk-is-kept the_surviving_disk_is_kept
 step the-pcs-install-themselves installs
 step the-pcs-boot-from-their-disks boots_from_the_disks
 step three-healthy-nodes are_healthy

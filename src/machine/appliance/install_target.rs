@@ -1,5 +1,5 @@
-//! Chooses the disk for `install:` in node.yaml. One file serves several PCs, so it names no disk, and a doubt ends in
-//! a refusal.
+//! Decides whether a boot performs `install:` of node.yaml, and chooses the disk. One file serves several PCs, so it
+//! names no disk, and a doubt ends in a refusal.
 
 use config::install::Permission;
 
@@ -23,6 +23,40 @@ impl Attachment {
             // An iSCSI disk is below its session.
             () if is_removable || kind == Some("SD") || passes("session") || passes("virtual") => Attachment::Other,
             () => Attachment::Internal,
+        }
+    }
+}
+
+/// The boot of a machine whose node.yaml has `install`.
+#[derive(Clone, Copy, Debug)]
+pub struct Boot<'a> {
+    /// How the disk of the node is attached; `None` if the node runs from memory.
+    pub own_disk: Option<Attachment>,
+    /// Whether node.yaml or units.d has a mistake.
+    pub has_config_fault: bool,
+    /// The value of the key with which an earlier boot has refused the install.
+    pub refused: Option<&'a str>,
+    /// Whether this boot tries a new image.
+    pub is_trial: bool,
+}
+
+impl Boot<'_> {
+    /// Whether this boot installs.
+    ///
+    /// # Errors
+    /// The cause and the remedy, if the owner would expect an install.
+    pub fn installs(self, permission: Permission) -> Result<bool, &'static str> {
+        match () {
+            // The same file must not make a machine on an internal disk take its second one.
+            () if self.own_disk != Some(Attachment::Usb) => Ok(false),
+            // The mistake may be in `disks` or in the login, and the owner may have replaced the file in force.
+            () if self.has_config_fault => Err("the configuration has a fault; correct it, and reboot"),
+            // A PC with two disks would otherwise erase the second one at the boot after the first has died.
+            () if self.refused == Some(permission.word()) => {
+                Err("it was refused at an earlier boot; use 'node-agent install', or remove the key")
+            }
+            () if self.is_trial => Err("this is the trial boot of a new image; reboot when the trial has passed"),
+            () => Ok(true),
         }
     }
 }
@@ -56,7 +90,26 @@ pub fn choose(disks: &[Candidate], permission: Permission, has_data_disks: bool)
 
 #[cfg(test)]
 mod tests {
-    use super::{Attachment, Candidate, Permission, choose};
+    use super::{Attachment, Boot, Candidate, Permission, choose};
+
+    #[test]
+    fn only_an_ordinary_boot_from_a_stick_installs() {
+        let usual = Boot { own_disk: Some(Attachment::Usb), has_config_fault: false, refused: None, is_trial: false };
+        let installs = |boot: Boot| boot.installs(Permission::Erase);
+
+        assert_eq!(installs(usual), Ok(true));
+        assert_eq!(installs(Boot { refused: Some("if-empty"), ..usual }), Ok(true));
+        for own_disk in [None, Some(Attachment::Internal), Some(Attachment::Other)] {
+            assert_eq!(installs(Boot { own_disk, has_config_fault: true, ..usual }), Ok(false));
+        }
+        for (boot, cause) in [
+            (Boot { has_config_fault: true, ..usual }, "fault"),
+            (Boot { refused: Some("erase"), is_trial: true, ..usual }, "refused"),
+            (Boot { is_trial: true, ..usual }, "trial"),
+        ] {
+            assert!(installs(boot).unwrap_err().contains(cause), "{boot:?}");
+        }
+    }
 
     #[test]
     fn only_a_built_in_disk_is_internal() {

@@ -20,6 +20,20 @@ use node::{Failure, Paths, print_text, supervisor};
 /// The signature of a disk with a partition table.
 const PARTITIONS: &str = "partitions";
 
+/// Why a disk was not prepared, with the remedy.
+pub(crate) enum Refusal {
+    /// Another command has a lock. That says nothing about the disk.
+    Busy(String),
+    /// Any other cause.
+    Lasting(String),
+}
+
+impl<Text: Into<String>> From<Text> for Refusal {
+    fn from(cause: Text) -> Refusal {
+        Refusal::Lasting(cause.into())
+    }
+}
+
 /// Performs the command. `arguments` are the disk and `--erase`, both optional.
 pub fn install(paths: &Paths, arguments: &[&str]) -> Result<(), Failure> {
     let disk = arguments.iter().find(|argument| **argument != "--erase");
@@ -27,8 +41,8 @@ pub fn install(paths: &Paths, arguments: &[&str]) -> Result<(), Failure> {
 }
 
 /// Turns the result into that of the command. A unit also publishes a refusal.
-pub(crate) fn report(paths: &Paths, result: Result<(), String>) -> Result<(), Failure> {
-    result.map_err(|cause| {
+pub(crate) fn report(paths: &Paths, result: Result<(), Refusal>) -> Result<(), Failure> {
+    result.map_err(|(Refusal::Busy(cause) | Refusal::Lasting(cause))| {
         let text = format!("unable to install: {cause}");
         // The messages of a unit would reach only its log.
         if std::os::unix::process::parent_id() == 1 && !std::io::stderr().is_terminal() {
@@ -44,10 +58,10 @@ pub(crate) fn report(paths: &Paths, result: Result<(), String>) -> Result<(), Fa
 }
 
 /// Prepares the disk `typed`, and reboots. Without a disk it lists them.
-pub(crate) fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(), String> {
+pub(crate) fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(), Refusal> {
     let status = appliance_status::read(paths).unwrap_or_default();
     let disks = status.disks.ok_or("this machine does not know the disk that it has booted from")?;
-    let Some(typed) = typed else { return print_text(&list(&disks)).map_err(|failure| failure.text) };
+    let Some(typed) = typed else { return print_text(&list(&disks)).map_err(|failure| failure.text.into()) };
     // The names of disks change when the stick is removed, and a unit that installs must not take another disk then.
     let installed = Path::new("/var").join(storage::INSTALLED);
     if installed.exists() {
@@ -60,16 +74,17 @@ pub(crate) fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(),
     let Some(name) = block::names().into_iter().find(|name| target == device(name) || target == Path::new(name)) else {
         Display::Command.announce("this machine has these disks:");
         drop(print_text(&list(&disks)));
-        return Err(format!("{typed} is not a disk; name a whole disk, such as /dev/sda"));
+        return Err(format!("{typed} is not a disk; name a whole disk, such as /dev/sda").into());
     };
     let target = device(&name);
     if [&disks.boot, &disks.node].contains(&&target) {
-        return Err(format!("this system runs from {}; name another disk", target.display()));
+        return Err(format!("this system runs from {}; name another disk", target.display()).into());
     }
     if status.in_memory.is_some() {
-        return Err("this node has no data to move, because its own disk is damaged or missing".to_owned());
+        return Err("this node has no data to move, because its own disk is damaged or missing".into());
     }
-    let _locks = (lock(paths, "install.lock", "another install")?, lock(paths, "esp.lock", "an upgrade")?);
+    let lock = |name, holder| lock(paths, name, holder).map_err(Refusal::Busy);
+    let _locks = (lock("install.lock", "another install")?, lock("esp.lock", "an upgrade")?);
     nix::unistd::sync();
     let request = Request {
         source: disks.node.clone(),
@@ -88,7 +103,7 @@ pub(crate) fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(),
         .map_err(|refusal| refusal.to_string())?;
     Display::Command.announce(&format!("the machine reboots now, and moves this node to {}", target.display()));
     supervisor::reboot().map_err(|cause| {
-        format!("{} is prepared, but PID 1 does not reboot: {cause}; power-cycle the machine", target.display())
+        format!("{} is prepared, but PID 1 does not reboot: {cause}; power-cycle the machine", target.display()).into()
     })
 }
 

@@ -1,11 +1,11 @@
-//! The unit `self-install`, which performs `install:` of node.yaml. [`appliance::install_target`] chooses the disk.
+//! The unit `self-install`, which performs `install:` of node.yaml. [`appliance::install_target`] decides.
 
 use std::fs;
 use std::path::Path;
 
-use crate::install;
+use crate::install::{self, Refusal};
 use crate::storage::block;
-use appliance::install_target::{self, Attachment, Candidate};
+use appliance::install_target::{self, Attachment, Boot, Candidate};
 use appliance::status::ApplianceStatus;
 use findings::{Finding, Kind};
 use node::files::{self, Location};
@@ -14,27 +14,23 @@ use node::{Failure, Paths};
 
 /// The unit runs only if the boot has created this file.
 const WANTED: &str = "/run/appliance/install";
-/// The value of the key with which the install was refused. Without it, a PC with two disks would erase the second one
-/// at the boot after the first has died.
+/// The value of the key with which the install was refused.
 const REFUSED: &str = "/var/install-refused";
 
-/// Lets the unit run if node.yaml asks for it, and the node is on a USB stick. The same file must not make a machine on
-/// an internal disk take its second one. Returns whether the unit will run, or the finding about an ignored key.
+/// Lets the unit run if it is due. Returns whether it will, or the finding about an ignored key.
 pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Finding]) -> Result<bool, Box<Finding>> {
-    let name = status.disks.as_ref().and_then(|disks| disks.node.file_name()?.to_str());
-    let is_on_stick = name.is_some_and(|name| attachment(name) == Attachment::Usb) && status.in_memory.is_none();
-    let wanted = is_on_stick.then(|| config_file::load(paths).ok()?.install).flatten();
-    let Some(permission) = wanted.filter(|_| !status.is_trial_boot) else { return Ok(false) };
+    let Some(permission) = config_file::load(paths).ok().and_then(|config| config.install) else { return Ok(false) };
+    let disks = status.disks.as_ref().filter(|_| status.in_memory.is_none());
+    let refused = fs::read_to_string(REFUSED).ok();
+    let boot = Boot {
+        own_disk: disks.and_then(|disks| disks.node.file_name()?.to_str()).map(attachment),
+        has_config_fault: config_problems.iter().any(|problem| problem.kind == Kind::Config),
+        refused: refused.as_deref(),
+        is_trial: status.is_trial_boot,
+    };
 
-    let ignored = |cause: &str| Box::new(Finding::warning(Kind::Install, format!("install has no effect: {cause}")));
-    // The mistake may be in `disks` or in the login, and the file in force may be one that the owner has replaced.
-    if config_problems.iter().any(|problem| problem.kind == Kind::Config) {
-        return Err(ignored("the configuration has a fault; correct it, and reboot"));
-    }
-    if fs::read_to_string(REFUSED).is_ok_and(|word| word == permission.word()) {
-        return Err(ignored("it was refused at an earlier boot; use 'node-agent install', or remove the key"));
-    }
-    Ok(fs::write(WANTED, "").is_ok())
+    let ignored = |cause| Box::new(Finding::warning(Kind::Install, format!("install has no effect: {cause}")));
+    Ok(boot.installs(permission).map_err(ignored)? && fs::write(WANTED, "").is_ok())
 }
 
 /// Runs the unit.
@@ -49,8 +45,8 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
 
     let disks = Vec::from_iter(block::names().into_iter().map(candidate));
     let chosen = install_target::choose(&disks, permission, !config.disks.is_empty());
-    let result = chosen.and_then(|(disk, erase)| install::run(paths, Some(disk), erase));
-    if result.is_err() {
+    let result = chosen.map_err(Refusal::Lasting).and_then(|(disk, erase)| install::run(paths, Some(disk), erase));
+    if matches!(result, Err(Refusal::Lasting(_))) {
         drop(files::replace(Path::new(REFUSED), permission.word(), false, Location::State));
     }
     install::report(paths, result)
