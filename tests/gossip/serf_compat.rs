@@ -340,6 +340,9 @@ fn events_from_before_a_join_are_no_cause_for_a_warning() {
     }
 }
 
+/// `serf agent` reports only the update, if the tags change before it has reported the join.
+///
+/// Tags: only-gossipd
 #[test]
 fn a_member_that_is_back_joins() {
     need!("a_member_that_is_back_joins", no_serf());

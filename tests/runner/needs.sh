@@ -66,6 +66,9 @@ lack() {
         /usr/bin/python3 -c 'import superlance' 2>/dev/null ||
             echo 'it needs superlance; run "pip install --no-deps --target DIR superlance", and set PYTHONPATH=DIR'
         ;;
-    runsc) command -v "${RUNSC:-runsc}" >/dev/null || echo "it needs gVisor's runsc, in PATH or in RUNSC" ;;
+    runsc)
+        "${RUNSC:-runsc}" --version 2>/dev/null | grep -qE '[~-]20(2[4-9]|[3-9][0-9])' ||
+            echo "it needs gVisor's runsc of 2024 or later, in PATH or in RUNSC"
+        ;;
     esac
 }
