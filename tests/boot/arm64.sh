@@ -3,7 +3,8 @@
 #
 #   tests/boot/arm64.sh             the mesh alone, with programs that are quick to build
 #   tests/boot/arm64.sh all         also: each machine refuses the other's upgrade, the arm64 one rolls back from an
-#                                   image that panics, and one command upgrades both
+#                                   image that panics, one command upgrades both, and the container image of the
+#                                   init has both architectures
 #   tests/boot/arm64.sh u-boot      the same with Debian's full kernel, and U-Boot in place of the UEFI firmware
 #
 # LAB_BIN and LAB_BIN_ARM64 name prebuilt programs; without them, cargo builds them.
@@ -28,9 +29,8 @@ programs() (
     # The test needs neither downloads nor WireGuard in user space.
     cross_cargo arm64 build --locked --profile lab --bins --no-default-features --features ctl,appliance
 )
-for_arm64() {
-    APPLIANCE_ARCH=arm64 APPLIANCE_KERNEL=$kernel LAB_BIN=${LAB_BIN_ARM64:-$repo/target/cross/aarch64-unknown-linux-gnu/lab} "$@"
-}
+arm64_programs=${LAB_BIN_ARM64:-$repo/target/cross/aarch64-unknown-linux-gnu/lab}
+for_arm64() { APPLIANCE_ARCH=arm64 APPLIANCE_KERNEL=$kernel LAB_BIN=$arm64_programs "$@"; }
 disks() { for_arm64 first && build pc 0; }
 mesh() {
     appliance 2 || because "the nodes do not find each other" || return
@@ -75,6 +75,19 @@ both() {
     same_node
 }
 
+own_podman() { podman --root "$run/podman" --runroot "$run/podman-run" --storage-driver vfs "$@"; }
+# Podman chooses from the index of the image, as it does for `COPY --from`.
+init_image() {
+    local arch image root made=$repo/target/release-draft
+    LAB_BIN_ARM64=$arm64_programs "$repo/images/release" --draft --arch arm64 || return
+    for arch in amd64 arm64; do
+        image=$(echo "$made"/clusteros-init-*.oci.tar) && image=$image:$(basename "${image##*/clusteros-init-}" .oci.tar) &&
+            image=$(own_podman pull --quiet --arch "$arch" "oci-archive:$image") && root=$(own_podman image mount "$image") &&
+            cmp "$root/clusteros-init" "$made/clusteros-init-$arch" || return
+    done
+    has "$(qemu-aarch64 "$root/clusteros-init" --version)" clusteros-init
+}
+
 [ "$scope" != u-boot ] || export APPLIANCE_FIRMWARE='u-boot uefi' kernel=linux-image-arm64
 check programs programs
 [ "$failed" != 0 ] || check disks disks
@@ -84,4 +97,5 @@ if [ "$failed" = 0 ] && [ "$scope" != mesh ]; then
     check arm64-rolls-back rolls_back
     check one-command-upgrades-both both
 fi
+[ "$scope" != all ] || check the-image-of-the-init-has-both init_image
 summary
