@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::document::{decode, has_content};
-use crate::{Mistake, SECTIONS};
+use crate::Mistake;
+use crate::document::{SECTIONS, decode, has_content};
 
 /// Replaces the remedy of each of `mistakes` that stands below such a comment in the file `bytes`.
 pub(super) fn advise<'a>(bytes: &[u8], mistakes: impl Iterator<Item = &'a mut Mistake>) {
