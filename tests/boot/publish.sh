@@ -68,7 +68,7 @@ all_run_k3s() {
 # `machines_take K3S` waits until all machines run the last release, and its k3s.
 machines_take() {
     local k
-    pass_an_hour && within 3000 was_told "the upgrade to $version is done: 3 of 3" ||
+    pass_an_hour && within 1800 was_told "the upgrade to $version is done: 3 of 3" ||
         because "$(cat "$run/alerts"; inside sh -c 'node-agent status; initctl logs -n 30 node-agent')" || return
     all_run_k3s "$1" || return
     for k in 1 2 3; do within 300 appliance exec "$k" grep -qx "VERSION_ID=$version" /etc/os-release || return; done
