@@ -175,8 +175,9 @@ fn lines_are_shown_and_kept() {
 fn startup_memory_is_returned_to_the_kernel() {
     let directory = LogDirectory::new("rest");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let logd = Logd::start(&directory.0, Stdio::null(), &[(&reader, "a")]);
+    // logd trims only once, at its first pause. A line that came after that would map the pages again.
     writer.write_all(b"first\n").expect("written");
+    let logd = Logd::start(&directory.0, Stdio::null(), &[(&reader, "a")]);
     let size = |what: &str| -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", logd.0.id())).expect("it runs");
         let line = status.lines().find_map(|line| line.strip_prefix(what)).expect("the kernel counts it");
