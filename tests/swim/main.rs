@@ -89,6 +89,16 @@ fn homes_on_slow_uplinks_calm_down_after_an_outage() {
 }
 
 #[test]
+fn a_hang_does_not_delay_the_report_of_a_later_failure() {
+    for (nodes, hang_seconds) in [(3, 4), (3, 10), (4, 7), (5, 12), (10, 8)] {
+        for seed in 1..=20 {
+            let took = scenes::fail_after_a_hang(seed, nodes, Duration::from_secs(hang_seconds));
+            assert!(took < Duration::from_secs(10), "seed {seed}, {nodes} nodes, a hang of {hang_seconds} s: {took:?}");
+        }
+    }
+}
+
+#[test]
 fn the_documented_table_is_that_of_the_stored_figures() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let figures = Figures::read(&root.join("tests/swim/figures.tsv"));

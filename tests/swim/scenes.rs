@@ -107,6 +107,19 @@ pub fn kill(seed: u64, nodes: usize, host: bool) -> [Duration; 2] {
     [first.since(killed), world.now.since(killed)]
 }
 
+/// A node hangs for the time `span`, and its host fails a second after it has resumed. Returns the time until all know
+/// that.
+pub fn fail_after_a_hang(seed: u64, nodes: usize, span: Duration) -> Duration {
+    let mut world = World::converged(seed, nodes);
+    world.pass(Duration::from_secs(3));
+    let victim = world.rng.below(nodes);
+    world.hang(victim, span);
+    world.pass(span + Duration::from_secs(1));
+    assert!(world.is_consistent(), "all have it back");
+    world.cut_off(victim);
+    world.until(5 * MINUTE, World::is_settled).expect("every node knows it")
+}
+
 /// A node leaves. Returns the times until all know it, and until it may exit.
 pub fn leave(seed: u64, nodes: usize) -> [Duration; 2] {
     let mut world = World::converged(seed, nodes);

@@ -84,6 +84,8 @@ struct Node {
     /// Whether its host is up, and refuses connections when the node is not running.
     answers: bool,
     departed: bool,
+    /// Until then its process is stopped, and what it receives waits in its sockets.
+    resumes_at: Time,
     tick_at: Option<Time>,
     /// While the network is partitioned (`cut`), nodes on different sides cannot reach each other.
     side: usize,
@@ -253,6 +255,7 @@ impl World {
             up: true,
             answers: true,
             departed: false,
+            resumes_at: self.now,
             tick_at: None,
             side,
             sees: 0,
@@ -280,6 +283,11 @@ impl World {
         (state.up, state.tick_at) = (false, None);
         self.pairs -= state.sees;
         self.up -= 1;
+    }
+
+    /// Stops the node's process for the time `span`, as SIGSTOP and SIGCONT do.
+    pub fn hang(&mut self, node: usize, span: Duration) {
+        self.nodes[node].resumes_at = self.now + span;
     }
 
     /// Starts a leave of the node.
@@ -350,6 +358,12 @@ impl World {
         self.now = at;
         if !self.nodes[node].up {
             return;
+        }
+        let Node { resumes_at, tick_at, .. } = &mut self.nodes[node];
+        if at < *resumes_at {
+            let resumes_at = *resumes_at;
+            *tick_at = tick_at.map(|at| at.max(resumes_at));
+            return self.at(resumes_at, node, what);
         }
         match what {
             SimEvent::Tick => {
@@ -422,6 +436,9 @@ impl World {
                 Action::StreamPing { probe, to, deadline, .. } => {
                     let Some(to) = node_at(to) else { continue };
                     self.traffic.streams += 1;
+                    if self.nodes.get(to).is_some_and(|there| there.resumes_at >= deadline) {
+                        continue;
+                    }
                     // The handshake and the ping take a round trip each.
                     let packets = [(node, to), (to, node)].repeat(2).into_iter();
                     let Some(queued) = packets.map(|(from, to)| self.enqueue(from, to, 0)).sum::<Option<_>>() else {

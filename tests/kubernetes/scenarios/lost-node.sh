@@ -51,8 +51,7 @@ has_withdrawn() { grep 'sending no more requests' <<<"$(on 1 initctl logs node-a
 suspect_falsely() {
     local gossip
     gossip=$(unit 2 gossip pid) && on 2 kill -STOP "$gossip" && eventually 60 has_withdrawn || return
-    # After CONT it would answer the old pings. The others would take that for a full queue, and notice the power cut late.
-    kube wait pods --all --for=condition=Ready --timeout=30s && on 2 kill -KILL "$gossip" && eventually 60 says 1 peers 'node2.*alive'
+    kube wait pods --all --for=condition=Ready --timeout=30s && on 2 kill -CONT "$gossip" && eventually 60 says 1 peers 'node2.*alive'
 }
 
 suspicion_loses_nothing() {

@@ -22,10 +22,18 @@ const BURST: Duration = Duration::from_secs(8);
 pub(super) struct Congestion {
     /// The sequence numbers and times of the last requests, the newest first.
     requests: VecDeque<(u32, Time)>,
-    /// When the last late answer arrived, and how long it had taken.
-    late_answer: Option<(Time, Duration)>,
+    late_answers: Option<LateAnswers>,
     /// When the bucket is full again.
     refilled_at: Time,
+}
+
+/// A series of late answers, in which each has followed the one before within [`ROUND_TRIP_LIFETIME`].
+#[derive(Clone, Copy, Debug)]
+struct LateAnswers {
+    first_at: Time,
+    last_at: Time,
+    /// How long the last one had taken, or zero while all have arrived at once.
+    round_trip: Duration,
 }
 
 impl Congestion {
@@ -38,19 +46,25 @@ impl Congestion {
     /// Notes an ack or a nack. On a path without a queue it arrives at most `expected` after its probe's last request.
     pub fn answered(&mut self, now: Time, seq: u32, expected: Duration) {
         let took = self.requests.iter().find(|(own, _)| *own == seq).map(|(_, sent)| now.since(*sent));
-        if let Some(took) = took.filter(|took| *took > expected) {
-            self.late_answer = Some((now, took));
-        }
+        let Some(took) = took.filter(|took| *took > expected) else { return };
+        let first_at = self.recent(now).map_or(now, |late| late.first_at);
+        // A member that resumes from a hang answers all its old pings at once, while a queue goes on delaying answers.
+        let round_trip = if now.since(first_at) > expected { took } else { Duration::ZERO };
+        self.late_answers = Some(LateAnswers { first_at, last_at: now, round_trip });
     }
 
-    /// The time that a recent late answer took, or zero.
+    /// The round trip through a queue that has recently delayed answers, or zero.
     pub fn round_trip(&self, now: Time) -> Duration {
-        self.late_answer.filter(|(at, _)| now.since(*at) < ROUND_TRIP_LIFETIME).map_or(Duration::ZERO, |(_, took)| took)
+        self.recent(now).map_or(Duration::ZERO, |late| late.round_trip)
+    }
+
+    fn recent(&self, now: Time) -> Option<LateAnswers> {
+        self.late_answers.filter(|late| now.since(late.last_at) < ROUND_TRIP_LIFETIME)
     }
 
     /// Whether the budget applies.
     pub fn is_detected(&self, now: Time) -> bool {
-        self.late_answer.is_some_and(|(at, _)| now.since(at) < BUDGET_PERIOD)
+        self.late_answers.is_some_and(|late| now.since(late.last_at) < BUDGET_PERIOD)
     }
 
     /// Whether the bucket is empty.
