@@ -8,7 +8,9 @@ use nix::unistd::Pid;
 
 use crate::cpus::Cpus;
 use crate::peers::{Paths, Peer};
-use crate::rig::{Event, Run, context_switches, cpu_time, memory, now, threads, wait_until, zombies};
+use crate::rig::{
+    Event, Run, context_switches, cpu_time, faults_of_reaped_children, memory, now, threads, wait_until, zombies,
+};
 use crate::tracer::Tracer;
 
 /// The titles of the tables.
@@ -227,22 +229,13 @@ fn calls_per_orphan(paths: &Paths, peer: Peer) -> Vec<Sample> {
         if threads(run.init) != 1 {
             continue;
         }
-        let before = (context_switches(run.init), cpu_time(run.init));
-        let done = run.wait(Event::Done, 1).is_some();
-        let left = zombies(run.init);
-        let done = done && wait_until(|| zombies(run.init) == 0);
-        // PID 1 counts as asleep if it had few context switches and left no zombie. CPU time is no good indicator for
-        // single orphans, since it may include the startup of the init.
-        let slept = if task.starts_with("lone") {
-            left == 0
-                && context_switches(run.init).checked_sub(before.0).is_some_and(|woken| woken < u64::from(count) / 2)
-        } else {
-            cpu_time(run.init).checked_sub(before.1).is_some_and(|spent| spent < u64::from(count) * 100)
-        };
+        let done = run.wait(Event::Done, 1).is_some() && wait_until(|| zombies(run.init) == 0);
+        // Each orphan has a page fault. PID 1 itself may reap the first ones, which exit before it has initialised.
+        let kernel_reaps = done && faults_of_reaped_children(run.init).is_some_and(|faults| faults < count);
         drop(run);
         paths.clear();
         let calls =
-            if done && slept { Some(0) } else { start().and_then(|run| count_calls(&run, task.starts_with("burst"))) };
+            if kernel_reaps { Some(0) } else { start().and_then(|run| count_calls(&run, task.starts_with("burst"))) };
         samples.push(Sample::new(GENERAL, row, calls.map(|calls| calls as f64 / f64::from(count))));
     }
     samples

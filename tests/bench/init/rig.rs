@@ -179,6 +179,13 @@ pub fn zombies(pid: i32) -> usize {
     children(pid).iter().filter(|pid| dead(pid)).count()
 }
 
+/// The minor page faults of the children that `pid` has waited for. Those that the kernel has reaped do not count.
+pub fn faults_of_reaped_children(pid: i32) -> Option<u32> {
+    const CMINFLT_AFTER_NAME: usize = 8;
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit_once(") ")?.1.split(' ').nth(CMINFLT_AFTER_NAME)?.parse().ok()
+}
+
 /// The contents of this file for each thread of `pid`.
 fn thread_files(pid: i32, file: &str) -> Vec<String> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
