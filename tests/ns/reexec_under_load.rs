@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clusteros_init::control::request::{SIGNAL, number};
+use clusteros_init::control::status::Status;
 use clusteros_init::sys::signal::queue;
 use clusteros_init::unit::{Operation, Request, UnitId};
 
@@ -38,6 +39,14 @@ fn unit_field(node: &Node, unit: &str, key: &str) -> u64 {
     value.chars().take_while(char::is_ascii_digit).collect::<String>().parse().unwrap_or(0)
 }
 
+/// The milliseconds from the start of PID 1 to the end of the backoff of `absent`. Both times are from one status
+/// document, because each document converts them to the wall clock anew.
+fn backoff_deadline(node: &Node) -> u64 {
+    let status: Status = serde_json::from_str(&node.read("run/cluster-os/status.json")).expect("a status document");
+    let unit = status.units.iter().find(|unit| unit.name == "absent");
+    unit.and_then(|unit| unit.until).expect("a deadline") - status.started
+}
+
 /// The number of lines in the log of `unit`. They must be numbered without a gap. An incomplete
 /// last line does not count.
 fn lines(node: &Node, unit: &str) -> u64 {
@@ -70,7 +79,7 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
         had = (0..100).map(|_| node.open_files()).chain([had.clone()]).min_by_key(Vec::len).expect("a sample");
         starts().into_iter().zip(first).all(|(now, first)| now > first + 1)
     });
-    let (before, until) = (pids(&node), unit_field(&node, "absent", "until"));
+    let (before, until) = (pids(&node), backoff_deadline(&node));
     let (mut asked, mut restarts, mut slowest) = (0, 0, Duration::ZERO);
     let began = Instant::now();
     for time in 1..=REEXEC_COUNT {
@@ -104,7 +113,9 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
         })
     });
     assert!(held, "it had open {had:?}\nit has open {has:?}");
-    assert!(unit_field(&node, "absent", "until").abs_diff(until) <= 20, "the deadline of a backoff moved");
+    // Each of the two times is rounded to a millisecond.
+    let moved = backoff_deadline(&node).abs_diff(until);
+    assert!(moved <= 2, "the deadline of a backoff moved by {moved} ms");
     assert!(restarts > 100, "{restarts}");
     wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
     node.signal(15);
