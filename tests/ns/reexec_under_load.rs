@@ -75,7 +75,10 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     // While `crasher` or `dier` starts, PID 1 has an exec pipe open. The smallest sample of several starts has none.
     let starts = || ["crasher", "dier"].map(|unit| unit_field(&node, unit, "restarts"));
     let (first, mut had) = (starts(), node.open_files());
+    // A preemption between PID 1's readings of its two clocks makes the times of that document too early.
+    let mut wall_until = unit_field(&node, "absent", "until");
     wait_until("both have started twice more", SOON, || {
+        wall_until = wall_until.max(unit_field(&node, "absent", "until"));
         had = (0..100).map(|_| node.open_files()).chain([had.clone()]).min_by_key(Vec::len).expect("a sample");
         starts().into_iter().zip(first).all(|(now, first)| now > first + 1)
     });
@@ -116,6 +119,9 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     // Each of the two times is rounded to a millisecond.
     let moved = backoff_deadline(&node).abs_diff(until);
     assert!(moved <= 2, "the deadline of a backoff moved by {moved} ms");
+    wait_until("the deadline is at the same time of day", SOON, || {
+        unit_field(&node, "absent", "until").abs_diff(wall_until) <= 20
+    });
     assert!(restarts > 100, "{restarts}");
     wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
     node.signal(15);
