@@ -5,7 +5,7 @@
 //! `RULES_RUNS=2000` runs that many random scenarios of expulsions and key changes instead of a sample. With
 //! `--nocapture`, the first test prints the table of costs for `src/docs/figures.md`.
 //! `LOSS_RUNS` is the number of scenarios with damaged files. `WEEK_NODES` and `WEEK_DAYS` enlarge the cluster that has
-//! long network failures, and must be connected within a minute after each.
+//! long network failures, and must be connected within a minute after each. A day of nine nodes takes about a minute.
 
 mod agent;
 mod client;
@@ -14,6 +14,7 @@ mod device;
 mod direct;
 mod figures;
 mod journal;
+mod leaves;
 mod member_cache;
 mod membership;
 mod nat;

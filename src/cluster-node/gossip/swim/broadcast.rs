@@ -26,18 +26,20 @@ pub fn retransmit_limit(multiplier: u32, members: usize) -> u32 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(u64);
 
-/// The order of sending: the least often sent first, then the largest, then the newest.
+/// The order of sending: an urgent message first, then the least often sent, then the largest, then the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    is_urgent: Reverse<bool>,
     sent: u32,
     size: Reverse<u32>,
     ticket: Reverse<Ticket>,
 }
 
 impl Rank {
-    fn new(sent: u32, size: usize, ticket: Ticket) -> Rank {
+    fn new(size: usize, ticket: Ticket) -> Rank {
         // No message has 4 GiB.
-        Rank { sent, size: Reverse(u32::try_from(size).unwrap_or(u32::MAX)), ticket: Reverse(ticket) }
+        let size = Reverse(u32::try_from(size).unwrap_or(u32::MAX));
+        Rank { is_urgent: Reverse(false), sent: 0, size, ticket: Reverse(ticket) }
     }
 }
 
@@ -60,7 +62,7 @@ impl Queue {
     pub fn push(&mut self, about: Option<Name>, bytes: Vec<u8>) -> Ticket {
         self.next += 1;
         let ticket = Ticket(self.next);
-        let rank = Rank::new(0, bytes.len(), ticket);
+        let rank = Rank::new(bytes.len(), ticket);
         if let Some(name) = &about
             && let Some(older) = self.about.insert(name.clone(), rank)
         {
@@ -68,6 +70,14 @@ impl Queue {
         }
         self.waiting.insert(rank, Broadcast { bytes: bytes.into(), about });
         ticket
+    }
+
+    /// Puts a message before all others. Among them it would be sent again only after each new one had caught up.
+    pub fn make_urgent(&mut self, ticket: Ticket) {
+        let Some((rank, broadcast)) = self.waiting.extract_if(.., |rank, _| rank.ticket.0 == ticket).next() else {
+            return;
+        };
+        self.requeue(Rank { is_urgent: Reverse(true), ..rank }, broadcast);
     }
 
     /// Returns the messages for one packet: as many as fit into `max_bytes` bytes, each with `overhead` more bytes. A
@@ -80,7 +90,8 @@ impl Queue {
             if broadcast.bytes.len() > free {
                 // Continue with the largest message that fits among those sent equally often. If none fits, continue
                 // with those sent once more.
-                ranks = self.waiting.range(Rank::new(rank.sent, free, Ticket(u64::MAX))..);
+                let Rank { size, ticket, .. } = Rank::new(free, Ticket(u64::MAX));
+                ranks = self.waiting.range(Rank { size, ticket, ..*rank }..);
                 continue;
             }
             used += overhead + broadcast.bytes.len();
@@ -98,11 +109,15 @@ impl Queue {
             return Some(broadcast.bytes.into_vec());
         }
         let bytes = broadcast.bytes.to_vec();
-        if let Some(indexed) = broadcast.about.as_ref().and_then(|name| self.about.get_mut(name)) {
-            *indexed = again;
-        }
-        self.waiting.insert(again, broadcast);
+        self.requeue(again, broadcast);
         Some(bytes)
+    }
+
+    fn requeue(&mut self, rank: Rank, broadcast: Broadcast) {
+        if let Some(indexed) = broadcast.about.as_ref().and_then(|name| self.about.get_mut(name)) {
+            *indexed = rank;
+        }
+        self.waiting.insert(rank, broadcast);
     }
 
     /// Whether the message was sent `times` times, or is no longer queued.
@@ -172,6 +187,20 @@ mod tests {
             assert_eq!(f64::from(retransmit_limit(4, members)), 4.0 * formula.max(3.0), "{members}");
         }
         assert_eq!((digits(0), retransmit_limit(0, 5)), (1, 1));
+    }
+
+    #[test]
+    fn an_urgent_message_goes_before_newer_ones_until_it_is_replaced() {
+        let mut queue = Queue::default();
+        let ticket = queue.push(Some("me".into()), b"leave".to_vec());
+        queue.make_urgent(ticket);
+        for _ in 0..3 {
+            queue.push(None, b"other".to_vec());
+            assert_eq!(text(queue.take(0, 5, 9)), ["leave"]);
+        }
+
+        queue.push(Some("me".into()), b"alive".to_vec());
+        assert!(!queue.holds(ticket));
     }
 
     #[test]

@@ -17,6 +17,8 @@ const MAX_QUEUE_DEPTH: usize = 4096;
 /// Under congestion a broadcast is sent 5 times instead of 12. With more, a slow uplink stays full for over a minute. With
 /// fewer, so many nodes miss a refutation that their joins cost more than is saved.
 const CONGESTED_RETRANSMIT_PERCENT: u32 = 40;
+/// A leaving node keeps this much of each datagram free for Serf's intent, which memberlist's messages would crowd out.
+const LEAVE_INTENT_BYTES: usize = 300;
 
 impl Swim {
     /// Sends the queued broadcasts to some random members.
@@ -75,7 +77,8 @@ impl Swim {
         let limit = retransmit_limit(self.config.profile.retransmit_multiplier, self.table.len_without_left());
         let limit = if is_congested { (limit * CONGESTED_RETRANSMIT_PERCENT).div_ceil(100) } else { limit };
         let own_bytes = used(&parts);
-        let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts));
+        let reserved = if cx.delegate.is_leaving() { LEAVE_INTENT_BYTES } else { 0 };
+        let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts) + reserved);
         parts.extend(self.queue.take(PART_OVERHEAD_BYTES, max_bytes, limit));
         let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts));
         if max_bytes > PART_OVERHEAD_BYTES + 1 {

@@ -47,6 +47,7 @@ impl Swim {
         let ticket = self.dead(cx, Dead { incarnation, node: name.clone(), from: name });
         match ticket {
             Some(ticket) if self.present_others() > 0 => {
+                self.queue.make_urgent(ticket);
                 self.leave_state = LeaveState::Broadcasting { ticket, until: cx.now + within };
             }
             Some(_) | None => self.act(Action::Departed { disseminated: true }),

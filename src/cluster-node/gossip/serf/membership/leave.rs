@@ -52,6 +52,9 @@ impl Serf {
         self.leave = Leave::Intent { ticket: None, until };
         self.handle_leave_intent(now, &intent);
         let ticket = if self.others_alive() { push(&mut self.queues.intents, message) } else { None };
+        if let Some(ticket) = ticket {
+            self.queues.intents.make_urgent(ticket);
+        }
         self.leave = Leave::Intent { ticket, until };
         self.continue_leave_if_intent_sent();
         self.record_clock(now);
