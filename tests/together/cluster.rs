@@ -273,11 +273,10 @@ impl Cluster {
         self.settle(began);
     }
 
-    /// Slows gossip down to one probe in ten seconds. This makes long simulations ten times as fast, and does not delay
-    /// the return of failed nodes.
+    /// Slows gossip down to one probe in ten seconds, which makes long simulations faster. Push/pull keeps its interval:
+    /// the first node with a new key broadcasts its record while no other can read it, and only push/pull repairs that.
     pub fn with_slow_gossip(mut self) -> Cluster {
-        let (probe_interval, push_pull_interval) = (Duration::from_secs(10), Duration::from_secs(300));
-        self.profile = Profile { probe_interval, push_pull_interval, ..LAN };
+        self.profile = Profile { probe_interval: Duration::from_secs(10), ..LAN };
         self
     }
 
