@@ -45,6 +45,21 @@ alone() {
     }
 }
 
+# Moves all processes out of a container's root cgroup. On cgroup v2, only the host's own root can have processes and
+# also enable controllers for its children. Only that root has no file cgroup.type.
+vacate_root_cgroup() {
+    local root=/sys/fs/cgroup pid pids try
+    [[ -e $root/cgroup.type && -w $root/cgroup.procs ]] || return 0
+
+    # A process may fork while the others are moved.
+    for ((try = 0; try < 10; try++)); do
+        mapfile -t pids <"$root/cgroup.procs"
+        [ "${#pids[@]}" != 0 ] || return 0
+        mkdir -p "$root/init"
+        for pid in "${pids[@]}"; do { echo "$pid" >"$root/init/cgroup.procs"; } 2>/dev/null || true; done
+    done
+}
+
 # cargo needs these Debian packages: rustup installs no linker, and static linking needs libc.a.
 # shellcheck disable=SC2034 # read by the scripts that source this file
 linker_packages=(cc:build-essential)

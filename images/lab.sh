@@ -28,7 +28,8 @@
 # keep k3s and --internet until `down --purge`.
 #
 # STATE/nodeK/ holds etc/ (/etc/cluster-os), hosts, lib/ (/var/lib/cluster-os), log/ (/var/log/cluster-os), rancher/
-# (/etc/rancher and /var/lib/rancher) and console.log. With k3s, over/ holds the writable layer of the node's root.
+# (/etc/rancher and /var/lib/rancher) and console.log. With k3s, over/ holds the writable layer of the node's root. If
+# STATE is on overlayfs, that layer is in memory, and ends with the node.
 # The optional file STATE/nodeK/knobs customises one node, with one setting per line: NAME=VALUE sets an environment
 # variable, -NAME unsets one, no-tun removes /dev/net/tun, no-net-admin drops CAP_NET_ADMIN, and private-sysctls keeps
 # k3s from changing the sysctls that the host shares.
@@ -138,6 +139,8 @@ start_node() {
     local k=$1 dir=$state/node$1 image pid
     image=$(readlink -f "$state/image") || fail "unable to start node$k: nothing was built yet; run images/lab.sh up"
     if has_k3s && ! has_knob "$k" private-sysctls; then keep_values; fi
+    # The node's pid namespace would not see the processes to move.
+    if has_k3s; then vacate_root_cgroup; fi
     mkdir -p "$dir"/{etc,lib,log,root,rancher/etc,rancher/lib}
     chmod 700 "$dir"
     lay_tables "$image" "$k"
@@ -275,6 +278,9 @@ become_node() {
     echo "node$k" >/proc/sys/kernel/hostname
     if has_k3s; then
         # kubelet and the CNI plugins write to many directories, so the node's root is a writable overlay.
+        mkdir -p "$dir/over"
+        # overlayfs, on which a container has its files, cannot be an upper layer.
+        [ "$(stat -f -c %T "$dir/over")" != overlayfs ] || mount -t tmpfs -o mode=755 tmpfs "$dir/over"
         mkdir -p "$dir"/over/{upper,work}
         mount -t overlay -o "lowerdir=$(readlink -f "$dir/image"),upperdir=$dir/over/upper,workdir=$dir/over/work" overlay "$root"
         if has_internet; then cp "$state/resolv.conf" "$root/etc/resolv.conf"; fi
@@ -498,7 +504,7 @@ up() {
         [ -n "${LAB_WAIT:-}" ] || wait_limit=300
     fi
     if [ -n "$internet" ] || has_internet; then store_name_servers; fi
-    bin=$(build lab)
+    bin=$(build dev)
     lay_image "$bin"
     echo "$n" >"$state/size"
     [ -s "$state/cluster.key" ] || (umask 077 && head -c 32 /dev/urandom | base64 >"$state/cluster.key")

@@ -229,12 +229,9 @@ build() {
     install_packages "${linker_packages[@]}" >&2
     command -v cargo >/dev/null || fail "unable to build: no cargo here; install Rust 1.95 or later, or name built programs in LAB_BIN"
     say "building the programs with the profile $1" >&2
-    # The lab has no machines and downloads no upgrade, and its first build must be quick.
-    local features=()
-    [ "$1" != lab ] || features=(--package clusteros-init --no-default-features --features 'ctl,agent,gossip,userspace')
     (
         trap 'give_back "$repo"' EXIT
-        cd "$repo" && cargo build --profile "$1" "${features[@]}" --bins 9>&- >&2
+        cd "$repo" && cargo build --profile "$1" --bins 9>&- >&2
     ) || fail "unable to build: cargo failed; its messages are above"
-    printf '%s/%s/%s\n' "$(cd "$repo" && realpath "${CARGO_TARGET_DIR:-target}")" "$(rustc -vV | sed -n 's/^host: //p')" "$1"
+    printf '%s/%s/%s\n' "$(cd "$repo" && realpath "${CARGO_TARGET_DIR:-target}")" "$(rustc -vV | sed -n 's/^host: //p')" "${1/#dev/debug}"
 }

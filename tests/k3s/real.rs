@@ -31,6 +31,8 @@ const ISOLATE: &str = r#"
     echo "$trees" | while read -r type at options; do
         mkdir -p "$at" && mount -t "$type" -o "$options" "$type" "$at" || exit 98
     done
+    # kubelet enables controllers in the root of cgroup v2, which must then have no process.
+    [ ! -e /sys/fs/cgroup/cgroup.type ] || { mkdir -p /sys/fs/cgroup/k3s && echo $$ >/sys/fs/cgroup/k3s/cgroup.procs; } || exit 98
     ip link set lo up && ip link add eth0 type veth peer name other && ip address add 10.9.0.1/24 dev eth0 || exit 98
     ip link set other up && ip link set eth0 up && ip route add default dev eth0 || exit 98
     mount --make-rshared / && shift && exec "$@"
