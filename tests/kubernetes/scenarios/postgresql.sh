@@ -78,7 +78,8 @@ round() {
 }
 
 no_pod_was_killed() {
-    on 2 node-agent status --json | jq -e 'all(.findings[]; .kind != "pod_stop")' && kube delete statefulset postgresql --cascade=foreground
+    on 2 node-agent status --json | jq -e '.self and all(.findings[]?; .kind != "pod_stop")' &&
+        kube delete statefulset postgresql --cascade=foreground
 }
 
 check postgresql-runs database_runs
