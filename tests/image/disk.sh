@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds a disk with images/Dockerfile.disk under Podman, from the last commit. Debian with prebuilt programs stands for
-# Rust's image, which only a registry has.
+# Builds a disk by the first guide's command, under Podman and under Docker, from the last commit. Debian with prebuilt
+# programs stands for Rust's image, which only a registry has.
 #
 #   LAB_BIN=DIR tests/image/disk.sh      DIR has the programs
 #
@@ -13,31 +13,43 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 . "$repo/tests/kit/check.sh"
 # shellcheck source=tests/kit/debian.sh
 . "$repo/tests/kit/debian.sh"
-# Podman's mounts and processes end with this script. The network is the host's, for Debian's archive.
+# shellcheck source=tests/kit/engine.sh
+. "$repo/tests/kit/engine.sh"
+# The engines' mounts and processes end with this script. The network is the host's, for Debian's archive.
 if [ "${1:-}" != inside ]; then
     rmdir "$checks"
     exec unshare --fork --kill-child --pid --mount --mount-proc -- "$0" inside
 fi
 scratch=$(mktemp -d)
-trap 'umount --quiet "$scratch/data/overlay"; rm -rf --one-file-system "$scratch"' EXIT
+trap 'engine_stop; umount --quiet "$scratch/data/overlay"; rm -rf --one-file-system "$scratch"' EXIT
 printf '[storage]\ndriver = "overlay"\ngraphroot = "%s/data"\nrunroot = "%s/run"\n' "$scratch" "$scratch" >"$scratch/storage.conf"
 export CONTAINERS_STORAGE_CONF=$scratch/storage.conf
 
 base() {
     debian_root "$scratch/base" git && mkdir "$scratch/base/programs" || return
     cp "$LAB_BIN"/{clusteros-init,logd,initctl,gossipd,node-agent,applianced} "$scratch/base/programs/" &&
-        tar -C "$scratch/base" -c . | podman import --change 'ENV LAB_BIN=/programs' --change 'ENV PATH=/usr/sbin:/usr/bin' - localhost/base
-}
-# The checkout is one of Windows, and the limits are as in podman.sh.
-builds() {
-    git clone --quiet --config core.autocrlf=true --config core.symlinks=false "$repo" "$scratch/clone" && cd "$scratch/clone" &&
-        openssl genpkey -algorithm ed25519 -out ../key.pem || return
-    podman build --no-cache --file images/Dockerfile.disk --output target/disk --secret id=key,src=../key.pem \
-        --network host --ulimit nofile=1024:1024 --ulimit nproc=1000:1000 \
-        --build-arg={BASE=localhost/base,BUILD_K3S_LIST=none,APPLIANCE_KERNEL=linux-image-cloud-amd64} . || return
-    xz --test target/disk/*.img.xz && [[ $(sed -n '6{p;q}' target/disk/*.upgrade) == 'signature '*== ]]
+        openssl genpkey -algorithm ed25519 -out "$scratch/key.pem"
 }
 
+# `builds ENGINE OPTION...` adds the options to the guide's command. The checkout is one of Windows.
+builds() {
+    local command
+    tar -C "$scratch/base" -c . | "$1" import --change 'ENV LAB_BIN=/programs' --change 'ENV PATH=/usr/sbin:/usr/bin' - localhost/base &&
+        git clone --quiet --config core.autocrlf=true --config core.symlinks=false "$repo" "$scratch/$1" && cd "$scratch/$1" || return
+
+    read -r -a command < <(grep -m 1 'Dockerfile.disk' "$repo/src/docs/guide/three-pcs.md")
+    env "${command[@]/#docker/$1}" --secret id=key,src=../key.pem --network host "${@:2}" \
+        --build-arg={BASE=localhost/base,BUILD_K3S_LIST=none,APPLIANCE_KERNEL=linux-image-cloud-amd64} || return
+    xz --test target/disks/*.img.xz && [[ $(sed -n '6{p;q}' target/disks/*.upgrade) == 'signature '*== ]]
+}
+by_docker() { ENGINE_NETWORK=host engine_start "$scratch/engine" && builds docker; }
+
 check base base
-check a-container-builds-a-signed-disk builds
+# The limits are as in podman.sh.
+check podman-builds-a-signed-disk builds podman --ulimit nofile=1024:1024 --ulimit nproc=1000:1000
+if [ -e /sys/class/net/docker0 ]; then
+    skip docker-builds-a-signed-disk "a second engine in the host's network would delete docker0"
+else
+    check docker-builds-a-signed-disk by_docker
+fi
 summary

@@ -1,6 +1,5 @@
 # Runs a private Docker engine for the tests that source this file. The engine has its own namespaces and directories,
-# so it touches neither the host's engine nor its network, and leaves nothing behind. It needs root, and `within` from
-# check.sh.
+# so it does not touch the host's engine, and leaves nothing behind. It needs root, and `within` from check.sh.
 # shellcheck shell=bash
 
 # The engine's directory.
@@ -11,9 +10,12 @@ holder=
 engine_cgroup=clusteros-engine-$$
 
 # `engine_start DIR` starts an engine in DIR and points DOCKER_HOST at it; fails, with the end of its log, if none
-# starts.
+# starts. With ENGINE_NETWORK=host the engine is in the host's network. It would delete docker0 there, so it does not
+# start on a host that has one.
 engine_start() {
-    local words
+    local words network=(--net) options=''
+    [ "${ENGINE_NETWORK:-}" != host ] || network=() options='--bridge=none --iptables=false --ip-forward=false '
+    [[ ${#network[@]} != 0 || ! -e /sys/class/net/docker0 ]] || return
     engine=$1
     mkdir -p "$engine"
     export DOCKER_HOST=unix://$engine/docker.sock
@@ -21,11 +23,11 @@ engine_start() {
     # use its default storage driver if the host's root is an overlay.
     for words in '' '--iptables=false' '--iptables=false --storage-driver=vfs'; do
         # shellcheck disable=SC2016 # the variables are the inner shell's
-        setsid unshare --fork --kill-child --pid --mount --net --uts --ipc --mount-proc -- sh -c '
+        setsid unshare --fork --kill-child --pid --mount "${network[@]}" --uts --ipc --mount-proc -- sh -c '
             ip link set lo up
             mount -t tmpfs tmpfs /run
             exec dockerd --host "unix://$0/docker.sock" --data-root "$0/data" --exec-root /run/docker --pidfile "$0/dockerd.pid" \
-                --cgroup-parent "/$1" $2' "$engine" "$engine_cgroup" "$words" >"$engine/log" 2>&1 </dev/null &
+                --cgroup-parent "/$1" $2' "$engine" "$engine_cgroup" "$options$words" >"$engine/log" 2>&1 </dev/null &
         holder=$!
         if within 30 engine_answers; then return 0; fi
         engine_stop
