@@ -79,6 +79,6 @@ check size at_most "$size" 1677721 bytes
 check gossip-size at_most "$gossip_size" 2500000 bytes
 check gossip-memory gossip_small_in_a_cluster
 check memory small_at_rest
-echo "size gossipd $gossip_size bytes, $(largest) kB of memory in a cluster of five"
+[ "${#gossips[@]}" = 0 ] || echo "size gossipd $gossip_size bytes, $(largest) kB of memory in a cluster of five"
 echo "size clusteros-init $size bytes, $(memory) kB of memory with ten units"
 summary

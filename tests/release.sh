@@ -35,7 +35,6 @@ has_own_entry_point() {
 for program in clusteros-init logd initctl gossipd node-agent; do
     check "static-$program" is_static "$program"
     check "stripped-$program" is_stripped "$program"
-    stat --format "size $program %s bytes" "$dir/$program"
 done
 check unwind-tables-node-agent has_unwind_tables node-agent
 [ "$(uname -m)" != x86_64 ] || check own-entry-point has_own_entry_point

@@ -3,12 +3,14 @@
 #
 #   tests/run.sh             the tier quick: one debug build, the unit tests, a real PID 1 and a small cluster
 #   tests/run.sh ci          the tier ci: the lints, and all else that .ci/run adds to the tier quick
-#   tests/run.sh all         the tiers quick, ci and all. It takes a day, and continues where it was interrupted
+#   tests/run.sh release     what guards data, logins and the way back. Its halves are release-upgrades and release-data
+#   tests/run.sh weekly      the other platforms, packages and guides, and new seeds
+#   tests/run.sh all         all of these tiers. Like release and weekly, it continues where it was interrupted
 #   tests/run.sh JOB...      only these jobs, after the builds that they need
 #   tests/run.sh --list ...  names these jobs, and what this host lacks for them besides packages
 #
 #   NEED=all                 the run fails if a test cannot run here
-#   LAB_BIN=DIR              built programs, in place of the release build
+#   LAB_BIN=DIR              built programs, in place of those that the jobs would build
 #   JOB_LIMIT=SECONDS        the timeout of each job; the default is ten minutes plus four times its seconds
 #   JOB_TABLE=FILE           another table
 #
@@ -17,7 +19,7 @@
 set -uo pipefail
 
 self=$(readlink -f "${BASH_SOURCE[0]}")
-case ${1:-} in -h | --help) exec sed -n '2,16s/^# \{0,1\}//p' "$self" ;; esac
+case ${1:-} in -h | --help) exec sed -n '2,18s/^# \{0,1\}//p' "$self" ;; esac
 for name in CARGO_TARGET_DIR JOB_TABLE K3S LAB_BIN; do [[ ${!name:-/} == /* ]] || export "$name=$PWD/${!name}"; done
 cd "${self%/*/*}" || exit 70
 say() { printf 'run: %s\n' "$*"; }
@@ -27,6 +29,8 @@ fail() {
 }
 # shellcheck source=images/host.sh
 . images/host.sh
+# shellcheck source=tests/kit/seeds.sh
+. tests/kit/seeds.sh
 # shellcheck source=tests/runner/needs.sh
 . tests/runner/needs.sh
 # shellcheck source=tests/runner/table.sh
@@ -51,13 +55,8 @@ esac
 target=${CARGO_TARGET_DIR:-$PWD/target}
 logs=$target/test-logs
 
-# The same sources have the same seeds. Without git the seed is 1.
-seed=$(git ls-tree -r HEAD Cargo.lock src tests/sim tests/swim tests/together tests/year 2>/dev/null | grep -v '\.md$\|src/docs/') &&
-    seed=$(git hash-object --stdin <<<"$seed" | head -c 11)
-seed=$((16#${seed}1))
-for name in SIM_FIRST SWIM_SEED YEAR_SEED FAULTS_SEED CHAOS_SEED CHURN_SEED PROPTEST_RNG_SEED; do export "$name=${!name:-$seed}"; done
-# libFuzzer's seed is a positive int.
-export FUZZ_SEED=${FUZZ_SEED:-$((seed % 2 ** 31))}
+# Only tests/soak.sh tries new seeds, so an unrelated edit neither causes nor hides a failure.
+for name in "${seed_variables[@]}"; do export "$name=${!name:-1}"; done
 
 # `obstacle JOB` prints why this host cannot run the job, if it cannot. A need that ends in `?` is no obstacle.
 declare -A lacking
@@ -105,7 +104,7 @@ fingerprint() {
 # Removes from $selected the jobs that have ended in an interrupted run of the same sources.
 resume() {
     local index digest
-    journal=$logs/journal digest=$(fingerprint)
+    journal=$logs/journal-$words digest=$(fingerprint)
     if [ "$(head -n 1 "$journal" 2>/dev/null)" != "$digest" ]; then
         [ ! -e "$journal" ] || say "starting anew: the sources or the variables have changed since the interrupted run"
         echo "$digest" >"$journal"
@@ -121,7 +120,7 @@ resume() {
 interrupted() {
     trap '' INT TERM HUP
     end_groups "${running[@]}"
-    [ -z "$journal" ] || say "interrupted; 'tests/run.sh all' continues here"
+    [ -z "$journal" ] || say "interrupted; 'tests/run.sh $words' continues here"
     give_back "$PWD"
     exit 130
 }
@@ -141,6 +140,7 @@ case ${1:-} in
 --list) is_listing=yes && shift ;;
 esac
 
+words=$*
 for word in "${@:-quick}"; do
     found=$(jobs_of "$word") || fail "there is no job or tier $word; 'tests/run.sh --list all' names the jobs" 64
     for job in $found; do has "$job" "${selected[@]}" || selected+=("$job"); done
@@ -149,7 +149,7 @@ for need in $(needs_of "${selected[@]}"); do lacking[$need]=$(lack "$need"); don
 if [ -n "$is_listing" ]; then
     for job in "${selected[@]}"; do
         reason=$(obstacle "$job")
-        printf '%-22s %-5s %5s s%s\n' "$job" "${tier[$job]}" "${seconds[$job]}" "${reason:+  not here: $reason}"
+        printf '%-22s %-16s %5s s%s\n' "$job" "${tier[$job]}" "${seconds[$job]}" "${reason:+  not here: $reason}"
     done
     exit
 fi
@@ -160,11 +160,11 @@ flock --nonblock 7 || fail "another run uses $logs; wait until it has ended" 75
 trap interrupted INT TERM HUP PIPE
 idle_before=$(idle_seconds)
 
-[ "$*" != all ] || resume
+! has "$words" all release release-upgrades release-data weekly || resume
 skip_impossible
 install_needs
 skip_impossible
-say "the seed is $seed"
+[ "$(id -u)" != 0 ] || vacate_root_cgroup
 run_jobs "${selected[@]}"
 
 read -r passed failed skipped < <(awk '{ ok += $3; bad += $4; skipped += $5 } END { print ok, bad, skipped }' "$logs/results")

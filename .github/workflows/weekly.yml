@@ -9,24 +9,37 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
-  # `tests/run.sh all` takes a day, and GitHub ends a job after six hours. So its jobs are dealt out, the longest first.
-  all:
+  release:
     runs-on: ubuntu-24.04
-    container: { image: "rust:1.95-bookworm", options: --privileged --init }
+    container: { image: "rust:1.95-bookworm", options: --privileged --init, volumes: [/tmp, /var/tmp, /var/lib] }
     strategy:
       fail-fast: false
       matrix:
-        part: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15]
+        half: [release-data, release-upgrades]
     steps:
       - uses: actions/checkout@v5
         with: { fetch-depth: 0, persist-credentials: false }
       - uses: ./.github/actions/prepare
-      - run: tests/run.sh --list all | sort -k 3,3nr | awk 'NR % ${{ strategy.job-total }} == ${{ matrix.part }} { print $1 }' | xargs tests/run.sh
+      - run: NEED=all tests/run.sh ${{ matrix.half }}
+
+  # GitHub ends a job after six hours, so the jobs of this tier are dealt out, the longest first.
+  weekly:
+    runs-on: ubuntu-24.04
+    container: { image: "rust:1.95-bookworm", options: --privileged --init, volumes: [/tmp, /var/tmp, /var/lib] }
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [0, 1, 2, 3, 4, 5, 6, 7]
+    steps:
+      - uses: actions/checkout@v5
+        with: { fetch-depth: 0, persist-credentials: false }
+      - uses: ./.github/actions/prepare
+      - run: tests/run.sh --list weekly | sort -k 3,3nr | awk 'NR % ${{ strategy.job-total }} == ${{ matrix.part }} { print $1 }' | xargs tests/run.sh
         shell: bash
 
   k3s:
     runs-on: ubuntu-24.04
-    container: { image: "rust:1.95-bookworm", options: --privileged --init }
+    container: { image: "rust:1.95-bookworm", options: --privileged --init, volumes: [/tmp, /var/tmp, /var/lib] }
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
@@ -45,7 +58,7 @@ jobs:
 
   # The secret APPLIANCE_KEY holds the private key. Without it nothing is published.
   publish:
-    needs: [ci, k3s]
+    needs: [ci, release, k3s]
     if: github.ref == 'refs/heads/main'
     runs-on: ubuntu-24.04
     container: { image: "rust:1.95-trixie", options: --privileged --init }

@@ -1,7 +1,8 @@
-//! Generates the tables of k3s's findings, and fails if their page is out of date.
+//! Generates the tables of k3s's findings, and fails if a page of findings is out of date.
 
 use clusteros_init::cluster::k3s::catalog::{self, TOPICS};
 use clusteros_init::config::{NodeYaml, joined};
+use clusteros_init::findings::Kind;
 
 use crate::generated::assert_generated;
 use crate::page::examples;
@@ -27,5 +28,18 @@ fn the_examples_ignore_findings_that_exist() {
     for example in examples(PAGE) {
         let file = NodeYaml::parse(example.as_bytes());
         assert_eq!(joined(&[file.mistakes, file.warnings].concat()), "", "{example}");
+    }
+}
+
+/// `tests/run.sh` fails a job whose tests have not seen the kinds of its line `finds`.
+#[test]
+fn every_kind_has_a_row_in_the_manual_and_a_job_that_must_see_it() {
+    let page = include_str!("../../src/docs/reference/findings.md");
+    let lists = include_str!("../jobs.txt").lines().filter_map(|line| line.trim().strip_prefix("finds "));
+    let found = Vec::from_iter(lists.flat_map(str::split_whitespace));
+
+    for kind in Kind::ALL.iter().map(Kind::word) {
+        assert!(page.contains(&format!("\n| `{kind}` |")), "findings.md lacks {kind}");
+        assert!(found.contains(&kind), "no job of tests/jobs.txt finds {kind}; cause that fault in a test");
     }
 }

@@ -10,7 +10,8 @@ first() {
     mkdir -p "$photos/album" && head -c 1M /dev/urandom >"$photos/album/a b.jpg" && ln -s album "$photos/link" &&
         chown -R 1000:1001 "$photos" && chmod 2777 "$photos" && described "$photos" >photos.txt || return
     CLUSTER_AUTH_KEY=$key NODE_NAME=n1 NODE_ADVERTISE=10.0.0.1 agent init || return
-    says 'no backup of its volumes (default/photos); have the host save' findings || return
+    says 'no backup of its volumes (default/photos); have the host save' findings &&
+        has_finding 'no backup of its volumes' agent backup status --json || return
 
     serve && configure && says 'outside of this house' agent backup now && has_no_finding
 }

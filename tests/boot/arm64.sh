@@ -14,7 +14,7 @@ set -uo pipefail
 # shellcheck source=tests/boot/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 scope=${1:-mesh} kernel=linux-image-cloud-arm64
-old=0.3.0-20270101.000000 bad=0.3.0-20270102.000000 good=0.3.0-20270103.000000 good_pc=0.3.0-20270104.000000
+old=$(version_of 0) bad=$(version_of 1) good=$(version_of 2) good_pc=$(version_of 3)
 export APPLIANCE_IMAGE_2=$run/pc APPLIANCE_WAIT=900
 
 # shellcheck disable=SC2317,SC2329 # cross_cargo calls `say` and `fail`
@@ -27,9 +27,9 @@ programs() (
     # shellcheck source=images/cross.sh
     . "$repo/images/cross.sh"
     # The test needs neither downloads nor WireGuard in user space.
-    cross_cargo arm64 build --locked --profile lab --bins --no-default-features --features ctl,appliance
+    CARGO_PROFILE_DEV_STRIP=true cross_cargo arm64 build --locked --bins --no-default-features --features ctl,appliance
 )
-arm64_programs=${LAB_BIN_ARM64:-$repo/target/cross/aarch64-unknown-linux-gnu/lab}
+arm64_programs=${LAB_BIN_ARM64:-$repo/target/cross/aarch64-unknown-linux-gnu/debug}
 for_arm64() { APPLIANCE_ARCH=arm64 APPLIANCE_KERNEL=$kernel LAB_BIN=$arm64_programs "$@"; }
 disks() { for_arm64 first && build pc 0; }
 mesh() {

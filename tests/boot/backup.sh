@@ -186,7 +186,7 @@ restores_the_machine() {
     boots && has "$(inside node-agent restore node1 --yes)" 'default/db: ' 'this machine reboots' || return
     # Each power-on writes node.yaml anew, so the restored one is checked before the cut.
     within 600 has_started 2 && within 60 inside true && has "$(inside applianced config read node.yaml)" "$key" || return
-    within 300 inside sh -c 'node-agent backup status | grep "running .*restoring"' && cuts || return
+    inside timeout 300 sh -c 'until node-agent backup status | grep "running .*restoring"; do sleep 0.1; done' && cuts || return
     boots && within 900 is_restored || because "$(inside node-agent backup status)" || return
     [ "$(inside sh -c "md5sum $files")" = "$sums" ] &&
         inside applianced config read manifests/app.yaml && inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo

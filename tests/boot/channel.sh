@@ -11,7 +11,7 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/boot/time.sh
 . "$repo/tests/boot/time.sh"
-old=0.3.0-20270101.000000 bad=0.3.0-20270102.000000 good=0.3.0-20270103.000000
+old=$(version_of 0) bad=$(version_of 1) good=$(version_of 2)
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_WAIT=${APPLIANCE_WAIT:-900}
 export APPLIANCE_CONFIG="upgrade: {channel: 'http://10.99.0.254/', window: '* * * * *', wait: 0s, soak: 3m}
 alerts: {url: 'http://10.99.0.254:8080/alerts'}

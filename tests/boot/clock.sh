@@ -55,7 +55,7 @@ local_time() {
         initctl restart wg0 node-agent' && soon on 2 ping -c 1 node1.mesh && on 2 initctl start time || return
     soon grep -qa 'the clock of this node is 3 h ahead of that of node1' "$run/node2/console.log" && has_followed
 }
-no_route() { network '{ntp: 192.0.2.1}' && soon says 1 'no time server answers yet: 192.0.2.1'; }
+no_route() { network '{ntp: 192.0.2.1}' && soon says 1 'no time server answers yet: 192.0.2.1' && finds 'no time server'; }
 vlan() {
     network '{vlan: 20, address: 10.99.20.7/24, mtu: 1400}' && soon has_address 'eth0.20    inet 10.99.20.7/24' &&
         soon no has_address 10.99.0.1/ && soon on 1 grep -x 1400 /sys/class/net/eth0.20/mtu || return

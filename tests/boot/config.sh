@@ -116,7 +116,8 @@ units() {
     on_partition "printf '[unit.web]\\nexec = [\"sleep\", \"1d\"]\\n' >/mnt/units.d/web.toml" && inside initctl reload &&
         within 120 inside initctl status web || because "the unit does not run" || return
     on_partition 'echo [unit.bad >/mnt/units.d/bad.toml' &&
-        has "$(inside sh -c 'initctl reload 2>&1; echo "exit $?"')" bad.toml:1 'exit 78' && status_has 'is left out' || return
+        has "$(inside sh -c 'initctl reload 2>&1; echo "exit $?"')" bad.toml:1 'exit 78' && status_has 'is left out' &&
+        finds 'is left out' || return
     on_partition 'rm /mnt/units.d/bad.toml /mnt/units.d/web.toml && initctl reload' || return
     ! inside initctl status web || because "the unit stays" || return
     ! status_has 'is left out' || because "the problem stays"

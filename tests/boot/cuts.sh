@@ -61,14 +61,14 @@ keeping() {
     appliance stop && APPLIANCE_QEMU='-set drive.disk.throttling.iops-write=8' power_on || return
     within 600 shows 'shell is up' || because "the new image does not boot: $(tail "$run/node1/console.log")" || return
     inside sh -c 'until grep -q "vfat rw" /proc/mounts || grep -q "upgrade.: .good" /run/appliance/status.json; do sleep 0.05; done'
-    cut_within 2 && comes_back && keeps 0.3.0-20270102.000000
+    cut_within 2 && comes_back && keeps "$(version_of 1)"
 }
 # Cuts the power during an upgrade. Afterwards the node must run the new image, or accept the upgrade again.
 upgrade() {
     offer third && inside sh -c "node-agent upgrade $url >/dev/null &" && cut_within "$upgrading" && comes_back || return
-    status_has 'system     0.3.0-20270103.000000' || inside node-agent upgrade "$url"
+    status_has "system     $(version_of 2)" || inside node-agent upgrade "$url"
 }
-ending() { inside sh -c 'initctl poweroff >/dev/null &' && cut_within 2 && comes_back && keeps 0.3.0-20270103.000000; }
+ending() { inside sh -c 'initctl poweroff >/dev/null &' && cut_within 2 && comes_back && keeps "$(version_of 2)"; }
 
 systems() { { command -v fsck.fat || because "it needs dosfstools"; } && first && build second 1 && build third 2; }
 check disk systems

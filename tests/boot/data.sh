@@ -65,14 +65,15 @@ before_k3s() {
 refusals() {
     local point
     says '(serial USED) is not empty' && says '(serial HALF) is not empty' && says '/dev/sda has no file system' &&
-        says 'unable to mount /srv/late (label data): it is missing' || return
+        says 'unable to mount /srv/late (label data): it is missing' && finds 'unable to mount /srv/late' || return
     for point in /mnt/used /mnt/half /var/lib/longhorn /srv/late; do takes_no_writes "$point" || return; done
 }
 
 xfs() { inside mkfs.xfs -q /dev/sda && inside initctl restart data-disks && mounts /var/lib/longhorn xfs; }
 
 files_for_k3s() {
-    says 'manifests/a.yaml.txt on the partition config is not used' && inside test -s "$manifest" -a -s "$archive" || return
+    says 'manifests/a.yaml.txt on the partition config is not used' && finds 'a.yaml.txt' || return
+    inside test -s "$manifest" -a -s "$archive" || return
     [ "$(inside stat -L -c %a /etc/rancher/k3s/registries.yaml)" = 600 ] || because "others can read registries.yaml" || return
     inside touch "$k3s/agent/images/own.tar" && on_partition 'rm manifests/old.yaml images/APP.TAR' || return
     [ "$(inside find "$k3s/agent/images" "$k3s/server/manifests" -type f)" = "$k3s/agent/images/own.tar"$'\n'"$manifest" ] ||
@@ -106,7 +107,7 @@ has_new_k3s() { [[ $(inside k3s --version) == *v1.37.0* ]] || because "k3s is $(
 another_k3s() {
     local sum
     sum=$(sha256sum <"$run/k3s-new" | cut -d ' ' -f 1)
-    names_k3s "$(printf 'a%063d' 0)" && says "its SHA-256 is $sum" && ! has_new_k3s || return
+    names_k3s "$(printf 'a%063d' 0)" && says "its SHA-256 is $sum" && finds 'its SHA-256 is' && ! has_new_k3s || return
     inside rm /run/k3s-saw && names_k3s "$sum" || return
     within 300 inside test -e /run/k3s-saw || because "k3s does not restart: $(inside initctl logs k3s-binary)" || return
     has_new_k3s

@@ -13,7 +13,7 @@ set -uo pipefail
 
 # shellcheck source=tests/boot/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
-old=0.3.0-20270101.000000 bad=0.3.0-20270102.000000 good=0.3.0-20270103.000000
+old=$(version_of 0) bad=$(version_of 1) good=$(version_of 2)
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios secure uefi}
 
 later() {

@@ -88,7 +88,8 @@ frozen() {
 read_only() {
     appliance stop || return
     APPLIANCE_CONFIG='roles: {k3s: true}' APPLIANCE_QEMU='-set drive.disk.readonly=on' start && same_node &&
-        complains 'this machine runs from memory, without k3s, and stores nothing: /dev/vda is read-only' || return
+        complains 'this machine runs from memory, without k3s, and stores nothing: /dev/vda is read-only' &&
+        finds 'this node runs from memory' || return
     [[ $(inside node-agent upgrade "$url") == *'/dev/vda is read-only'* ]] || because "it tries an upgrade" || return
     [[ $(inside initctl status k3s) == 'k3s: '*skipped*' for '* ]] || because "k3s starts without its data: $(inside initctl status k3s)"
 }

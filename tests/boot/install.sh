@@ -90,6 +90,7 @@ install() {
     [[ $said == /dev/vdb3* ]] || because "/var is $said" || return
     said=$(inside node-agent status)
     [[ $said == *"take the stick out"* ]] || because "it does not say that the stick is to go: $said" || return
+    finds 'take the stick out' || return
     # An upgrade is refused, since the next boot would be from the stick again.
     said=$(inside node-agent upgrade /none 2>&1)
     [[ $said == *"; take /dev/vda out, "* ]] || because "it takes an upgrade: $said" || return

@@ -109,7 +109,7 @@ router_off() {
     stop_router
     replug
     soon reports 'warning: no DHCP server answers on eth0' && soon grep -q 'no DHCP server answers on eth0' /run/said &&
-        soon has 10.99.1.20/24
+        has_finding 'no DHCP server answers' cat $root/run/appliance/status.json && soon has 10.99.1.20/24
 }
 another_router() {
     router 10.99.2 --dhcp-option=option:router,172.31.1.1

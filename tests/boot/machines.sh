@@ -29,6 +29,13 @@ export APPLIANCE_KEY=$run/key.pem
 # shellcheck disable=SC2034 # read by the scripts that source this file
 url=http://10.99.0.254/clusteros.upgrade
 
+# `version_of DAY [COMMIT]` prints the version of an image that `build` makes of this checkout, or of COMMIT.
+version_of() {
+    local manifest
+    if [ -n "${2:-}" ]; then manifest=$(git -C "$repo" show "$2:Cargo.toml"); else manifest=$(<"$repo/Cargo.toml"); fi
+    printf '%s-202701%02d.000000\n' "$(sed -n 's/^version = "\(.*\)"/\1/p' <<<"$manifest" | head -n 1)" $(($1 + 1))
+}
+
 appliance() { "$repo/images/appliance/run" "$@"; }
 inside() { appliance exec 1 "$@"; }
 # shellcheck disable=SC2329 # called by the trap
@@ -107,6 +114,8 @@ types() { printf '%s\r' "$1" >"$APPLIANCE_RUN/node1/keys"; }
 monitor() { printf '%s\n' "$@" 1<>"$run/monitor.in"; }
 # `status_has TEXT` succeeds if the output of `node-agent status` on node1 contains TEXT.
 status_has() { [[ $(inside node-agent status) == *"$1"* ]]; }
+# `finds TEXT` succeeds if node1 has a finding with TEXT.
+finds() { has_finding "$1" inside node-agent status --json || because "no finding has \"$1\": $(inside node-agent status --json)"; }
 # `has_started NUMBER` succeeds if node1 has booted exactly NUMBER times since it was powered on.
 has_started() { [ "$(grep -ac 'screen is up' "$APPLIANCE_RUN/node1/console.log")" = "$1" ]; }
 # Checks that node1 still has the identity that was saved in $run/before.

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Two machines of 4d8a198 have a cluster.yaml and a barred version, and take this version from their channel. The older
+# Two machines of a release have a cluster.yaml and a barred version, and take this version from their channel. The older
 # keeper waits for the soak of the first machine. One machine then rolls back. No login, setting or bar may be lost.
 #
-#   tests/boot/released-channel.sh      LAB_BIN and RELEASED_BIN are as for released.sh
+#   tests/boot/released-channel.sh COMMIT      4d8a198 or later; LAB_BIN and RELEASED_BIN are as for released.sh
 #
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
@@ -11,7 +11,8 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/boot/time.sh
 . "$repo/tests/boot/time.sh"
-old=0.2.0-20270101.000000 new=0.3.0-20270102.000000 barred=0.3.0-20270103.000000
+commit=${1:?name a released commit}
+old=$(version_of 0 "$commit") new=$(version_of 1) barred=$(version_of 2)
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_WAIT=${APPLIANCE_WAIT:-900}
 
 # `by_ssh KEY K COMMAND...` runs COMMAND on machine K. A changed host key fails the login.
@@ -97,7 +98,7 @@ is_refused() {
 }
 
 step() { [ "$failed" != 0 ] || check "$@"; }
-step released-disk build_released 4d8a198
+step released-disk build_released "$commit"
 step releases builds
 step cluster cluster
 step a-version-is-barred bars

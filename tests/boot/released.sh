@@ -15,8 +15,8 @@ set -uo pipefail
 commit=${1:-7fafa6c}
 # The disk has systemd-boot.
 export APPLIANCE_FIRMWARE=uefi
-old=0.1.0-20270101.000000 panicking=0.3.0-20270102.000000 unhealthy=0.3.0-20270103.000000
-good=0.3.0-20270104.000000 broken=0.3.0-20270105.000000
+old=$(version_of 0 "$commit") panicking=$(version_of 1) unhealthy=$(version_of 2)
+good=$(version_of 3) broken=$(version_of 4)
 panic='rdinit=/none panic=1'
 
 images() {

@@ -12,11 +12,8 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/boot/shell.sh
 . "$repo/tests/boot/shell.sh"
-commit=${1:-} old=0.3.0-20270101.000000 new=0.3.0-20270102.000000 working='console=ttyS0,115200 nomodeset'
-case $commit in
-7fafa6c | 9a9763c) old=0.1.0-20270101.000000 ;;
-4d8a198) old=0.2.0-20270101.000000 ;;
-esac
+commit=${1:-} working='console=ttyS0,115200 nomodeset'
+old=$(version_of 0 "$commit") new=$(version_of 1)
 
 identity() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
 # `runs VERSION` checks that the same node runs this image, and has marked it good.
@@ -46,7 +43,8 @@ tries() {
     configure "kernel_arguments: $1" && reboots_by reboot && runs "$new" && has "$(inside cat /proc/cmdline)" "$working"
 }
 panics() {
-    tries initcall_blacklist=populate_rootfs && has "$(inside node-agent status)" 'is not in force: its trial boot has failed' || return
+    tries initcall_blacklist=populate_rootfs && has "$(inside node-agent status)" 'is not in force: its trial boot has failed' &&
+        finds 'is not in force' || return
     [ "$(grep -c 'Kernel panic' "$run/node1/console.log")" = 3 ] || because "they were not tried three times"
 }
 home_is_kept() { has "$(with_key second cat notes </dev/null)" kept; }

@@ -134,7 +134,7 @@ has_written() {
     done
 }
 names_memory() {
-    within 120 status_has 'the pod writer-node1 writes to /storage, which is in memory'
+    within 120 status_has 'the pod writer-node1 writes to /storage, which is in memory' && finds 'which is in memory' || return
     [ "$(inside node-agent status | grep -o 'writes to [^,]*')" = 'writes to /storage' ] || because "$(inside node-agent status)"
 }
 limits_bandwidth() {

@@ -22,9 +22,9 @@ for commit in "${@:2}"; do
     git archive "$commit" | tar -x --touch -C "$sources"
 
     # The common build directory has most dependencies already. A wrapper gives the old crates other hashes there, so
-    # they replace none of this checkout.
+    # they replace none of this checkout. With debug information they would not share the dependencies.
     (cd "$sources" && CARGO_BUILD_BUILD_DIR=$target RUSTC_WORKSPACE_WRAPPER=/usr/bin/env CARGO_INCREMENTAL=0 \
-        cargo build --locked --profile "$profile" --bins --target-dir "$sources/target" >&2 8>&-)
+        CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --profile "$profile" --bins --target-dir "$sources/target" >&2 8>&-)
     find "$sources"/target/*-linux-*/"${profile/dev/debug}" -maxdepth 1 -type f -executable -exec cp -t "$out/$commit.new" {} +
     mv "$out/$commit.new" "$out/$commit"
 done

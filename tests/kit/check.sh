@@ -49,18 +49,30 @@ because() {
     return 1
 }
 
-# `within SECONDS COMMAND...` repeats COMMAND until it succeeds, and fails after SECONDS.
+# `within SECONDS COMMAND...` repeats COMMAND until it succeeds, and fails after SECONDS. It pauses for twice the time of
+# an attempt, between 0.1 and 3 s, because a question to an emulated machine takes the processor from its real work.
 within() {
-    local end=$((SECONDS + $1))
+    local end=$((SECONDS + $1)) asked_us pause_ms
     shift
-    until "$@"; do
+    until asked_us=${EPOCHREALTIME/./} && "$@"; do
         [ "$SECONDS" -lt "$end" ] || return 1
-        sleep 0.1
+        pause_ms=$(((${EPOCHREALTIME/./} - asked_us) / 500))
+        pause_ms=$((pause_ms < 100 ? 100 : pause_ms > 3000 ? 3000 : pause_ms))
+        sleep "$((pause_ms / 1000)).$((pause_ms % 1000 / 100))"
     done
 }
 
 # `slowly COMMAND...` pauses if COMMAND fails. It is for `within`, where each attempt is expensive.
 slowly() { "$@" || { sleep 5 && false; }; }
+
+# `has_finding TEXT COMMAND...` succeeds if the JSON of COMMAND has a finding with TEXT. It records the kind for
+# tests/run.sh.
+has_finding() {
+    # shellcheck disable=SC2016 # a variable of jq
+    local filter='[input | (.findings // .problems)[]? | select(.text | contains($text))][0].kind // empty'
+    "${@:2}" | sed -n '/^{/,$p' | jq -nr --arg text "$1" "$filter" | grep . >>"${SEEN_FINDINGS:-/dev/null}"
+    [ "${PIPESTATUS[3]}" = 0 ]
+}
 
 # Prints the totals, which must be the last line of the output, and fails if a check has failed.
 summary() {

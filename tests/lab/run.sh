@@ -394,6 +394,9 @@ TOML
 
 no_tun() {
     odd_node 10 no-tun || return
+    # The kernel's WireGuard would need no TUN device.
+    mkdir -p "$LAB_STATE/node10/etc/units.d"
+    printf '[unit.wg0]\nexec = ["node-agent", "wg0", "--userspace"]\n' >"$LAB_STATE/node10/etc/units.d/50-userspace.toml"
     lab start 10 && without_wg0 10 /dev/net/tun
 }
 
@@ -652,18 +655,9 @@ check damaged-identity damaged_identity
 check four-mistakes four_mistakes
 check missing-key missing_key
 check taken-port taken_port
-if ip link add clostest-wg type wireguard 2>/dev/null; then
-    ip link delete clostest-wg
-    skip no-tun "this kernel has WireGuard of its own, which needs no /dev/net/tun"
-else
-    check no-tun no_tun
-fi
+check no-tun no_tun
 check no-net-admin no_net_admin
-if [ -e /proc/sys/net/bridge/bridge-nf-call-iptables ] && command -v iptables >/dev/null; then
-    check firewall firewall
-else
-    skip firewall "no firewall of this machine sees bridged packets, or there is no iptables"
-fi
+check firewall firewall
 check purge purge
 check other-state other_state
 check down-leaves-nothing down_leaves_nothing

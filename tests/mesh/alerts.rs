@@ -5,7 +5,7 @@
 use std::fs;
 
 use crate::cluster::Cluster;
-use crate::kit::within;
+use crate::kit::{wait_until, within};
 use crate::machine::web::{ALERT_TIMEOUT, Receiver};
 use crate::namespaces::{Node, no_network, no_wireguard};
 use crate::need;
@@ -46,6 +46,7 @@ fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
     let off = cluster.power_off(1);
     let post = receiver.awaits(&format!("{}: missing; ", names[0]));
     assert!(post.contains(&format!("node-agent remove {}\n", names[0])), "{post}");
+    wait_until("the finding", ALERT_TIMEOUT, || cluster[3].has_finding(&format!("{} is missing", names[0])));
     // The second node is unable to post.
     assert!(post.ends_with(&format!("(sent by {})", names[2])), "{post}");
     cluster.power_on(1, off);
@@ -77,6 +78,7 @@ fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
     receiver.configure(&mut cluster[1], 1, false, "10s");
     let fails = || cluster[1].cli(&["status"]).1.contains("\nwarning    posts of alerts from this node fail: ");
     assert!(within(ALERT_TIMEOUT, fails), "{}", cluster[1].log());
+    assert!(cluster[1].has_finding("posts of alerts from this node fail"));
     cluster.run(1, &["status", "--check"]);
     assert!(!cluster[1].log().contains(TOPIC));
 

@@ -143,7 +143,9 @@ impl Fleet {
             Fault::Stop | Fault::Kill | Fault::Move => {
                 let running = slot.running.take().expect("it runs");
                 if fault == Fault::Stop {
-                    running.cli(&["leave"]);
+                    // Gossip that has just started does not listen yet.
+                    let (code, _, error) = running.cli(&["leave"]);
+                    assert!(code == Some(0) || error.contains("connection refused"), "{error}");
                 }
                 let node = running.end();
                 if fault == Fault::Move {

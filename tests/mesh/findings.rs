@@ -1,8 +1,5 @@
 //! Breaks real nodes, and reads what their owner would: `status`, `nodes`, the metrics and the posts.
 
-use std::fs;
-use std::path::Path;
-
 use clusteros_init::agent::machine::appliance_status;
 use clusteros_init::agent::paths::Paths;
 use clusteros_init::findings::{Finding, Kind};
@@ -11,6 +8,7 @@ use crate::internet::nft;
 use crate::machine::site::Site;
 use crate::machine::{Machine, connected, eventually, image, no_machines};
 use crate::need;
+use crate::released::{LAST, no_releases, programs};
 
 /// A service that crashes and a job that fails, until a file exists.
 const BROKEN_APPS: &str = r#"
@@ -28,6 +26,7 @@ const FILL_DISK: &str = "head -c 9000000 /dev/zero >/var/large && mount -o remou
 /// Waits until `text` is in the status of `faulty`, in the `nodes` of `other`, and in a post about `faulty`.
 fn is_shown(site: &Site, faulty: &Machine, other: &Machine, text: &str) {
     eventually(&format!("status: {text}"), || faulty.status().contains(text));
+    faulty.finds(text);
     eventually(&format!("nodes: {text}"), || other.shell("node-agent nodes").1.contains(text));
 
     let post = site.receiver.awaits(text);
@@ -40,52 +39,6 @@ fn has_sender(machine: &Machine, sender: &str) -> bool {
 
 fn passes_check(machine: &Machine) -> bool {
     machine.shell("node-agent status --check").0 == Some(0)
-}
-
-/// The test in which real processes have a fault of this kind, and a text by which it recognises the fault.
-fn real_fault(kind: &Kind) -> (&'static str, &str) {
-    match kind {
-        Kind::Missing => ("mesh/alerts.rs", ": missing; "),
-        Kind::Alerts => ("mesh/alerts.rs", "posts of alerts from this node fail"),
-        Kind::Membership => ("mesh/membership.rs", "may know the key in use"),
-        Kind::Firewall => ("mesh/firewall.rs", "unable to apply firewall.allow"),
-        Kind::Clock => ("boot/clock.sh", "the clock of this node is"),
-        Kind::VirtualIp => ("mesh/virtual_ip.rs", "uses the virtual IP"),
-        Kind::Upgrade => ("mesh/unattended.rs", "the upgrade to 2 is done"),
-        Kind::Rollback => ("mesh/unattended.rs", "rolled back from 3 to 2"),
-        Kind::Config => ("boot/config.sh", "is left out"),
-        Kind::Install => ("boot/install.sh", "take the stick out"),
-        Kind::KernelArguments => ("boot/rollback.sh", "is not in force"),
-        Kind::PodFiles => ("boot/volumes.sh", "which is in memory"),
-        Kind::PodStop => ("kubernetes/scenarios/grace-periods.sh", kind.word()),
-        Kind::Disk => ("boot/faults.sh", "runs from memory"),
-        Kind::Network => ("boot/lease.sh", "no DHCP server answers"),
-        Kind::DataDisks => ("boot/data.sh", "unable to mount /srv/late"),
-        Kind::Backup => ("backup/run.sh", "no backup of its volumes"),
-        Kind::K3sFiles => ("boot/data.sh", "on the partition config is not used"),
-        Kind::K3sBinary => ("boot/data.sh", "its SHA-256 is"),
-        Kind::Crash | Kind::StoredFile | Kind::Smart | Kind::WarmDisk | Kind::LeakedSecret => {
-            ("mesh/findings_sources.rs", kind.word())
-        }
-        Kind::Workload | Kind::Etcd | Kind::Kubernetes | Kind::K3s | Kind::Certificates | Kind::Removal => {
-            ("kubernetes/scenarios/findings.sh", kind.word())
-        }
-        _ => ("mesh/findings.rs", kind.word()),
-    }
-}
-
-/// A test either has the text, or names the kind after `Kinds:` in its description.
-#[test]
-fn every_kind_has_a_test_with_a_real_fault_and_a_row_in_the_manual() {
-    let read = |file: &str| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).expect(file);
-    for kind in Kind::ALL {
-        let (file, text) = real_fault(kind);
-        let test = read(&format!("tests/{file}"));
-        let mut named = test.lines().filter_map(|line| line.split_once(" Kinds: ")).flat_map(|it| it.1.split(' '));
-
-        assert!(if text == kind.word() { named.any(|word| word == text) } else { test.contains(text) }, "{kind:?}");
-        assert!(read("src/docs/reference/findings.md").contains(&format!("\n| `{}` |", kind.word())), "{kind:?}");
-    }
 }
 
 /// Many kinds need disks or Kubernetes, so this test publishes its findings as a machine's own units do.
@@ -126,7 +79,6 @@ fn every_kind_reaches_status_nodes_metrics_and_a_post() {
     }
 }
 
-/// Kinds: unit job storage disk_full
 #[test]
 fn broken_apps_leave_the_node_healthy_and_hide_no_later_fault_of_its_disk() {
     need!("broken_apps_leave_the_node_healthy", no_machines());
@@ -155,8 +107,6 @@ fn broken_apps_leave_the_node_healthy_and_hide_no_later_fault_of_its_disk() {
     assert_eq!(site.receiver.posts("recovered from: the last run").len(), 0, "a muted fault has no recovery");
 }
 
-/// Kinds: invalid_config mesh agent
-///
 /// Tags: long
 #[test]
 fn a_single_node_reports_its_own_faults_also_with_a_read_only_disk() {
@@ -176,11 +126,10 @@ fn a_single_node_reports_its_own_faults_also_with_a_read_only_disk() {
 
     node.run("cd /run/cluster-os; : >/run/empty; mount --bind /run/empty peers.json");
     site.receiver.awaits("n1: unhealthy: unable to read /run/cluster-os/peers.json");
+    node.has_open_fault("unable to read /run/cluster-os/peers.json");
     assert!(node.shell("node-agent status").2.contains("unable to read /run/cluster-os/peers.json"));
 }
 
-/// Kinds: tunnel unhealthy
-///
 /// Tags: long
 #[test]
 fn a_blocked_port_makes_one_post_that_blames_only_its_node() {
@@ -198,6 +147,8 @@ fn a_blocked_port_makes_one_post_that_blames_only_its_node() {
     );
     site.receiver.awaits(&format!("{}: alive, but ", blocked.name));
     eventually("the others lack a path", || other.status().contains(&format!("no path to {}", blocked.name)));
+    other.has_open_fault("alive, but ");
+    other.finds(&format!("no path to {}", blocked.name));
 
     // This fault begins later, so the findings about the tunnels have lasted when it is posted.
     other.run(FILL_DISK);
@@ -207,8 +158,6 @@ fn a_blocked_port_makes_one_post_that_blames_only_its_node() {
     assert_eq!(lines.lines().filter(|line| !is_expected(line)).count(), 1, "{lines}");
 }
 
-/// Kinds: old_image ssh edits shared_config new_member new_guest
-///
 /// Tags: long
 #[test]
 fn the_warnings_of_a_machine_are_posted() {
@@ -222,6 +171,8 @@ fn the_warnings_of_a_machine_are_posted() {
     site.receiver.awaits("n2: a new member");
     sender.run("node-agent guest add phone");
     site.receiver.awaits("phone: a new guest");
+    sender.has_posted(&Kind::NewMember);
+    sender.has_posted(&Kind::NewGuest);
 
     faulty.run("echo '# mine' >/etc/cluster-os/units.d/mine.toml");
     for text in [" days old", "SSH has a temporary host key", "the edit of /etc/cluster-os/units.d/mine.toml"] {
@@ -234,10 +185,8 @@ fn the_warnings_of_a_machine_are_posted() {
 /// Tags: last-release
 #[test]
 fn this_version_and_the_last_release_post_each_others_faults() {
-    let releases = std::env::var_os("RELEASES");
-    let no_release = || releases.is_none().then(|| "RELEASES names no directory of releases".to_owned());
-    need!("this_version_and_the_last_release_post_each_others_faults", no_machines().or_else(no_release));
-    let last = image::with_programs(&Path::new(&releases.expect("the releases")).join("4d8a198"));
+    need!("this_version_and_the_last_release_post_each_others_faults", no_machines().or_else(no_releases));
+    let last = image::with_programs(&LAST.and_then(programs).expect("the releases"));
 
     for old in [1, 2] {
         let site = Site::new();

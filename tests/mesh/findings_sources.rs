@@ -1,6 +1,4 @@
 //! Tests the findings that come from a node's stored state and its disks, on [machines](crate::machine).
-//!
-//! Kinds: crash stored_file smart warm_disk leaked_secret
 
 use std::fs;
 
@@ -80,6 +78,7 @@ fn each_kind_is_in_the_status_in_nodes_and_in_a_post() {
         "accepts a repair stick with a key that the expelled n2 knew",
     ] {
         shows(machine, text);
+        machine.finds(text);
         eventually(&format!("nodes has {text:?}"), || machine.shell("node-agent nodes").1.contains(text));
         site.receiver.awaits(text);
     }

@@ -572,6 +572,7 @@ fn status_says_that_the_mesh_is_open_if_the_kernel_refuses() {
         SETTLE_TIMEOUT,
         || matches!(running.cli(&["status", "--check"]), (Some(1), _, stderr) if stderr.contains(&error)),
     );
+    assert!(running.has_finding("and so is every port"));
 }
 
 /// Tags: host, guest-slow

@@ -1,6 +1,6 @@
 //! Tests guests with the stock `wg-quick`, in a cluster whose nodes all have public addresses.
 //!
-//! Tags: host, guest-lan
+//! Tags: host, guest-slow
 
 use std::net::Ipv4Addr;
 

@@ -1,6 +1,6 @@
 //! Tests nodes behind NAT. `tests/together/nat` checks the times, which a busy host would not keep.
 //!
-//! Tags: host, guest-nat
+//! Tags: host, guest-slow
 
 mod addresses;
 mod congestion;

@@ -1,18 +1,22 @@
 //! Tests by SSH that exactly the owner's present keys log in to [machines](crate::machine), whatever else goes wrong.
 
-use std::path::Path;
 use std::process::Stdio;
 use std::{fs, thread};
 
 use crate::machine::site::Site;
 use crate::machine::{Machine, Outcome, connected, eventually, image, no_machines, release, succeeded};
 use crate::need;
+use crate::released::{FOURTH, no_releases, programs};
 use crate::unattended::{is_refused, logs_in};
 
 const VERSIONS: &str = "/var/lib/cluster-os/cluster-config.json";
-/// The stand-in for `/init` writes the state and the units of this version. This makes them those of 4d8a198.
-pub const AS_RELEASED: &str = r#"sed -i 's/^{/{"has_new_k3s":false,/' run/appliance/config/state.json
+
+/// The stand-in for `/init` writes the state and the units of this version, so the image rewrites them.
+pub fn image_of_4d8a198() -> String {
+    let rewrite = r#"sed -i 's/^{/{"has_new_k3s":false,/' run/appliance/config/state.json
 sed -i '/^.unit.upgrade-soak/,$d' etc/cluster-os/units.d/40-upgrade.toml"#;
+    image::with_programs(&FOURTH.and_then(programs).expect("the releases")) + rewrite
+}
 
 fn ready(site: &Site, machines: &[Machine]) {
     connected(machines);
@@ -217,14 +221,12 @@ fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
 
 /// Tags: released
 #[test]
-fn the_last_release_is_named_before_another_kind_of_key_signs_and_keeps_new_keys_after_a_rollback() {
-    let releases = std::env::var_os("RELEASES");
-    let no_release = || releases.is_none().then(|| "RELEASES names no directory of releases".to_owned());
-    need!("the_last_release_is_named_before_another_kind_of_key_signs", no_machines().or_else(no_release));
+fn a_machine_of_4d8a198_is_named_before_another_kind_of_key_signs_and_keeps_new_keys_after_a_rollback() {
+    need!("a_machine_of_4d8a198_is_named_before_another_kind_of_key_signs", no_machines().or_else(no_releases));
     let site = Site::new();
     site.laptop.run("ssh-keygen -q -t ecdsa -N '' -C c -f c");
     let mut plan = site.plan(2).settings("network: {address: 203.0.113.2/24}");
-    plan.image = image::with_programs(&Path::new(&releases.expect("the releases")).join("4d8a198")) + AS_RELEASED;
+    plan.image = image_of_4d8a198();
     let machines = [site.plan(1).start(), plan.start()];
     let [new, old] = &machines;
     ready(&site, &machines);

@@ -46,10 +46,12 @@ use std::time::Duration;
 
 use clusteros_init::agent::machine::appliance_status;
 use clusteros_init::agent::paths::Paths;
+use clusteros_init::findings::Kind;
 
 use crate::kit;
 use crate::namespaces::{Namespace, no_wireguard};
 use crate::running_node::Process;
+use crate::seen;
 pub use plan::Plan;
 use power::Power;
 
@@ -131,6 +133,24 @@ impl Machine {
     /// The output of `node-agent status`.
     pub fn status(&self) -> String {
         self.shell("node-agent status").1
+    }
+
+    /// Waits until the status has a finding with `text`.
+    pub fn finds(&self, text: &str) {
+        eventually(&format!("a finding: {text}"), || {
+            seen::has_finding(&self.shell("node-agent status --json").1, text)
+        });
+    }
+
+    /// Waits until `node-agent alerts` lists a fault with `text`.
+    pub fn has_open_fault(&self, text: &str) {
+        eventually(&format!("a fault: {text}"), || seen::has_open_fault(&self.shell("node-agent alerts").1, text));
+    }
+
+    /// Waits until this node knows that an event of this kind was posted.
+    pub fn has_posted(&self, kind: &Kind) {
+        let journal = || self.shell("cat /var/lib/cluster-os/alerts.json").1;
+        eventually(&format!("an event: {}", kind.word()), || seen::has_posted_event(&journal(), kind));
     }
 
     /// The log of a unit.

@@ -52,6 +52,7 @@ mod rest;
 mod roaming;
 mod router;
 mod running_node;
+mod seen;
 mod shared_config;
 mod slow_links;
 mod stream;

@@ -262,6 +262,7 @@ fn a_serf_agent_holds_up_the_new_key_and_the_status_names_it() {
         output.contains(&format!("the expelled {} may know the key in use: waiting for {blocked}", cluster.name(3))),
         "{output}"
     );
+    assert!(cluster[1].has_finding("may know the key in use"));
     // Serf's key commands would send the key to the expelled node, which is still a gossip member.
     assert!(cluster.refused(1, &["keys", "install", NEW.1]).contains("could read it on its way"));
     cluster.refused(1, &["keys", "rotate"]);

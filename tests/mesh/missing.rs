@@ -42,7 +42,7 @@ fn a_home_finds_its_server_after_a_reboot_and_after_a_move_that_has_missed_a_key
         let [one, other] = &pcs;
         let shut_down = |server: RunningNode| {
             all_reach_each_other(&[&server, one, other]);
-            server.cli(&["leave"]);
+            server.leave();
             let node = server.end();
             let misses = |pc| report(pc)["missing"][0]["name"] == node.interface.as_str();
             eventually("the server is missing", &[one, other], || pcs.iter().all(misses));
@@ -68,7 +68,7 @@ fn a_missing_member_is_a_warning_with_its_time_until_it_is_removed() {
     let mut cluster = Cluster::new(3);
     assert!(cluster.run(1, &["metrics"]).contains("\nclusteros_mesh_missing_members 0\n"));
     let (name, began) = (cluster.name(3).to_owned(), now());
-    cluster[3].cli(&["leave"]);
+    cluster[3].leave();
     let _off = cluster.power_off(3);
     let warning = format!("{name} is missing, last seen 2");
     cluster.shows(1, &format!("\nwarning    {warning}"));

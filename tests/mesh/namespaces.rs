@@ -291,6 +291,15 @@ impl Node {
 
     /// The same, with these environment variables.
     pub fn up_with(&self, variables: &[(&str, &str)]) -> (Agent, String) {
+        self.start_wg0(&["wg0"], variables)
+    }
+
+    /// Like [`Node::up`], but in user space also if the kernel has WireGuard.
+    pub fn up_in_user_space(&self) -> (Agent, String) {
+        self.start_wg0(&["wg0", "--userspace"], &[])
+    }
+
+    fn start_wg0(&self, arguments: &[&str], variables: &[(&str, &str)]) -> (Agent, String) {
         let path = self.root.join("notify");
         let _ = fs::remove_file(&path);
         let notices = UnixDatagram::bind(&path).expect("a socket");
@@ -298,7 +307,7 @@ impl Node {
         let log = self.root.join("log");
         let err = File::create(&log).expect("the log");
         let child = self.namespace.enter(|| {
-            let mut command = self.command(&["wg0"]);
+            let mut command = self.command(arguments);
             command
                 .env("NOTIFY_SOCKET", &path)
                 .envs(variables.iter().copied())

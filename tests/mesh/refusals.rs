@@ -45,19 +45,22 @@ fn without_the_capability() {
 #[test]
 fn without_a_tun_device() {
     need!("without_a_tun_device", no_wireguard());
-    if no_kernel_wireguard().is_none() {
-        crate::kit::skip::skip("without_a_tun_device", "the kernel has WireGuard");
-        return;
-    }
     let node = Node::new();
     for (options, cause) in [("ro", "No such file or directory"), ("nodev", "Permission denied")] {
-        let hide = format!("mount -t tmpfs -o {options} none /dev/net && exec \"$@\"");
-        let output = through(&node, &["unshare", "--mount", "sh", "-c", &hide, "sh"]);
-        let text = format!(
-            "this kernel has no WireGuard and /dev/net/tun cannot be used ({cause}); \
-             load the wireguard module on the host, or give the container --device /dev/net/tun"
-        );
-        refused(&node, &output, 1, &text);
+        let hide = |flag: &str| {
+            let script = format!("mount -t tmpfs -o {options} none /dev/net && exec \"$@\" {flag}");
+            through(&node, &["unshare", "--mount", "sh", "-c", &script, "sh"])
+        };
+        let text = format!("/dev/net/tun cannot be used ({cause}); give the container --device /dev/net/tun");
+        refused(&node, &hide("--userspace"), 1, &text);
+
+        if no_kernel_wireguard().is_some() {
+            let text = format!(
+                "this kernel has no WireGuard and /dev/net/tun cannot be used ({cause}); \
+                 load the wireguard module on the host, or give the container --device /dev/net/tun"
+            );
+            refused(&node, &hide(""), 1, &text);
+        }
     }
 }
 

@@ -20,15 +20,16 @@ use crate::running_node::{Gossip, SETTLE_TIMEOUT};
 const FIRST: Option<&str> = Some("4729dd7");
 const SECOND: Option<&str> = Some("7fafa6c");
 const THIRD: Option<&str> = Some("9a9763c");
-const LAST: Option<&str> = Some("4d8a198");
+pub const FOURTH: Option<&str> = Some("4d8a198");
+pub const LAST: Option<&str> = Some("f24160e8");
 const THIS: Option<&str> = None;
 
 /// The directory with the programs of a released version.
-fn programs(version: &str) -> Option<PathBuf> {
+pub fn programs(version: &str) -> Option<PathBuf> {
     Some(PathBuf::from(std::env::var_os("RELEASES")?).join(version))
 }
 
-fn no_releases() -> Option<String> {
+pub fn no_releases() -> Option<String> {
     no_wireguard().or_else(|| programs("").is_none().then(|| "RELEASES names no directory of releases".to_owned()))
 }
 
@@ -132,12 +133,12 @@ fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
 #[test]
 fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
     need!("nodes_of_every_version_take_part_in_a_rotation_by_any_of_them", no_releases());
-    let mut cluster = cluster(&[THIS, FIRST, SECOND, THIRD, LAST, THIS]);
+    let mut cluster = cluster(&[THIS, FIRST, SECOND, THIRD, FOURTH, LAST, THIS]);
     let traffic = Traffic::begin(&cluster[1], &cluster[2]);
     let mut keys = vec![OLD.1.to_owned()];
-    for by in 1..=6 {
+    for by in 1..=7 {
         cluster.run(by, &["keys", "rotate"]);
-        let key = cluster.converge(&[1, 2, 3, 4, 5, 6], &[]);
+        let key = cluster.converge(&[1, 2, 3, 4, 5, 6, 7], &[]);
         assert!(!keys.contains(&key));
         keys.push(key);
     }
@@ -354,7 +355,7 @@ fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
     need!("every_disk_version_accepts_the_configuration_of_an_ephemeral_node", no_releases());
     let mut node = Node::new();
     node.ephemeral = "true";
-    for version in [THIS, SECOND, THIRD, LAST] {
+    for version in [THIS, SECOND, THIRD, FOURTH, LAST] {
         node.programs = version.and_then(programs);
         assert!(node.run(&["init"]).status.success(), "{version:?}");
         let text = fs::read_to_string(node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");

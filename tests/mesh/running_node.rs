@@ -107,8 +107,14 @@ impl RunningNode {
 
     /// Changes the address of the node: gossip leaves the cluster and restarts with the new one. The tunnels stay.
     pub fn roam(&mut self, advertise: &str, networking: &str) {
-        self.cli(&["leave"]);
+        self.leave();
         self.reconfigure(advertise, networking);
+    }
+
+    /// Leaves the cluster, as the owner's command does.
+    pub fn leave(&self) {
+        let (code, _, error) = self.cli(&["leave"]);
+        assert_eq!(code, Some(0), "{error}");
     }
 
     /// Restarts gossip and the agent with another configuration, without a leave.
@@ -140,6 +146,10 @@ impl RunningNode {
     pub fn is_settled(&self) -> bool {
         fs::read_to_string(self.node.root.join("var/lib/cluster-os/address.json"))
             .is_ok_and(|it| json(&it)["settled"] == true)
+    }
+
+    pub fn has_finding(&self, text: &str) -> bool {
+        crate::seen::has_finding(&self.cli(&["status", "--json"]).1, text)
     }
 
     /// The node's `/etc/hosts`.

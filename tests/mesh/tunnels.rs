@@ -302,17 +302,13 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
     need!("the_process_in_user_space_ends_when_told_and_when_it_lost_its_link", no_wireguard());
     let node = Node::new();
     for signal in [15, 2] {
-        let (mut agent, _) = node.up();
-        if node.with_device(async |device| device.mode()) == Mode::Kernel {
-            crate::kit::skip::skip("the process in user space", "the kernel has WireGuard");
-            return;
-        }
+        let (mut agent, _) = node.up_in_user_space();
         agent.signal(signal);
         assert_eq!(agent.ended().code(), Some(0), "{}", agent.log());
         assert_eq!(node.index(), None);
         assert!(!node.socket().exists());
     }
-    let (mut agent, _) = node.up();
+    let (mut agent, _) = node.up_in_user_space();
     node.namespace.enter(|| {
         crate::namespaces::block_on(async {
             let links = clusteros_init::agent::wg::Links::open().expect("rtnetlink");
@@ -328,13 +324,13 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
     );
     assert!(agent.log().ends_with(&line), "{}", agent.log());
 
-    let (agent, _) = node.up();
+    let (agent, _) = node.up_in_user_space();
     agent.signal(9);
     drop(agent);
     wait_until("the end of the link", SOON, || node.index().is_none());
     assert!(node.socket().exists(), "a leftover to be taken over");
-    let (mut agent, _) = node.up();
-    let again = node.run(&["wg0"]);
+    let (mut agent, _) = node.up_in_user_space();
+    let again = node.run(&["wg0", "--userspace"]);
     assert_eq!(again.status.code(), Some(1));
     let text = String::from_utf8_lossy(&again.stderr);
     assert!(text.contains("another process serves it already"), "{text}");

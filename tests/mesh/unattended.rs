@@ -2,6 +2,8 @@
 
 use std::os::unix::fs::symlink;
 
+use clusteros_init::findings::Kind;
+
 use crate::kit;
 use crate::machine::site::Site;
 use crate::machine::{Machine, connected, eventually, image, no_machines, succeeded};
@@ -73,6 +75,8 @@ fn a_good_release_is_kept_and_a_broken_one_is_rolled_back_and_reported() {
     install("3", BROKEN);
     site.receiver.awaits("the upgrade to 3 has stopped: n1 has rolled back");
     site.receiver.awaits("n1: rolled back from 3 to 2");
+    machine.has_posted(&Kind::Upgrade);
+    machine.has_posted(&Kind::Rollback);
     assert_eq!(machine.boots(), ["1", "2", "3", "3", "3", "2"]);
     assert_eq!(ssh("cat /etc/release"), "two\n");
     let status = ssh("node-agent status");

@@ -1,7 +1,7 @@
 //! Tests the virtual IP with real agents on a switch, whose router is the client. Threads stand for kubelet, the API and
 //! a Service. `tests/kubernetes/failover.sh` has the real ones.
 //!
-//! Tags: host, guest-lan
+//! Tags: host, guest-slow
 
 use std::fs;
 use std::io::{Read, Write};
@@ -214,6 +214,7 @@ fn a_foreign_host_keeps_the_address_and_no_node_announces_it() {
     site.expect_holder(0, "the start");
     ip(&site.switch.0, "address add 192.0.2.50/24 dev switch");
     site.expect_output(0, &["status"], "the host with the MAC address 02:00:00:00:00:fe uses the virtual IP");
+    assert!(site.nodes[0].has_finding("uses the virtual IP"));
     wait_until("the node yields", SETTLE_TIMEOUT, || site.holders().is_empty());
     ip(&site.switch.0, "address delete 192.0.2.50/24 dev switch");
     site.expect_holder(0, "the foreign host is gone");

@@ -24,8 +24,7 @@ if [ "$arch" = amd64 ]; then
 else
     out=$built/arm64 released=${LAB_BIN_ARM64:-} qemu='qemu-system-aarch64' console=ttyAMA0 options=(-machine virt -cpu cortex-a72)
     install_packages "$qemu:qemu-system-arm" qemu-aarch64:qemu-user
-    # Only a build with debug assertions has the option --drill.
-    CARGO_PROFILE_LAB_DEBUG_ASSERTIONS=true cross_cargo arm64 test --locked --profile lab --no-default-features --features ctl \
+    cross_cargo arm64 test --locked --no-default-features --features ctl \
         --test ns --no-run --message-format json-render-diagnostics >"$work/cargo"
     program=$(sed -n 's/.*"executable":"\([^"]*\/deps\/ns-[^"]*\)".*/\1/p' "$work/cargo")
     bin=${program%/deps/*} emulator=(qemu-aarch64)

@@ -7,6 +7,7 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use clusteros_init::sys::pidfd::supports_kernel_reaping;
 use nix::libc;
 
 use crate::kit::{self, Node, Plan, SOON, wait_until};
@@ -19,12 +20,6 @@ const SIGCHLD_BIT: u64 = 1 << (libc::SIGCHLD - 1);
 /// Whether this run tests the loop.
 fn is_loop_mode() -> bool {
     std::env::var("CLUSTEROS_REAP").as_deref() == Ok("loop")
-}
-
-/// Why the kernel cannot reap for PID 1; `None` if it can.
-fn no_kernel_reaping() -> Option<&'static str> {
-    (!clusteros_init::sys::pidfd::supports_kernel_reaping())
-        .then_some("this kernel does not report exit statuses by pidfd")
 }
 
 /// Whether the kernel reaps for this PID 1. PID 1 then does not block SIGCHLD.
@@ -40,7 +35,7 @@ fn the_kernel_reaps_unless_orphans_are_logged() {
     let table = "[unit.a]\nexec = [\"sleep\", \"1000\"]\n";
     let node = Plan::new("reaps").table(table).start();
     node.wait_state("a", "up");
-    let could = no_kernel_reaping().is_none() && !is_loop_mode();
+    let could = supports_kernel_reaping() && !is_loop_mode();
     assert_eq!(kernel_reaps(&node), could);
     let command = ["--", "sleep", "1000"];
     // With `-w` or `-vvv` PID 1 logs each orphan, so it has to reap them itself.
@@ -71,16 +66,12 @@ fn the_loop_reaps_a_daemon_without_a_pidfd() {
     node.wait_for("starts", "a\na\n");
 }
 
-/// This needs the exit status by pidfd of Linux 6.16, which the guest lacks.
+/// Before Linux 6.16, PID 1 has to wake up to reap.
 ///
 /// Tags: kernel-reaping
 #[test]
 fn an_orphan_costs_nothing() {
-    need!("an_orphan_costs_nothing", kit::no_namespaces().or_else(no_kernel_reaping));
-    // This test is about the kernel's reaping.
-    if is_loop_mode() {
-        return;
-    }
+    need!("an_orphan_costs_nothing", kit::no_namespaces());
     let storm = "while [ ! -e @/go ]; do sleep 0.01; done; i=0; while [ $i -lt 2000 ]; do (true &); i=$((i+1)); done; echo done > @/done; exec sleep 1000";
     let node = Plan::new("free").table(&format!("[unit.storm]\nexec = [\"sh\", \"-c\", \"{storm}\"]\n")).start();
     node.wait_state("storm", "up");
@@ -93,7 +84,7 @@ fn an_orphan_costs_nothing() {
     wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
     // PID 1 may still have been doing its startup writes.
     let woken = switches() - before;
-    assert!(woken < 10, "PID 1 was woken {woken} times");
+    assert_eq!(woken < 10, supports_kernel_reaping() && !is_loop_mode(), "PID 1 was woken {woken} times");
 }
 
 #[test]
@@ -124,14 +115,12 @@ fn odd() {
     }
 }
 
-/// This needs the exit status by pidfd of Linux 6.16, which the guest lacks.
-///
 /// Tags: kernel-reaping
 #[test]
 fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
-    need!("a_pid_that_is_reused_early", kit::no_namespaces().or_else(no_kernel_reaping));
-    // This test is about the kernel's reaping.
-    if is_loop_mode() {
+    need!("a_pid_that_is_reused_early", kit::no_namespaces());
+    // Where PID 1 reaps, a zombie keeps its pid until PID 1 has handled the exit.
+    if is_loop_mode() || !supports_kernel_reaping() {
         return;
     }
     let last = "/proc/sys/kernel/ns_last_pid";

@@ -346,15 +346,12 @@ fn the_exit_status_of_an_unreaped_main_process_is_known() {
     assert!(!node.read("out").contains("taken for lost"), "{}", node.read("out"));
 }
 
-/// This needs the exit status by pidfd of Linux 6.16, which the guest lacks.
+/// Before Linux 6.16 a pidfd has no exit status, so the exit counts as an ordinary failure.
 ///
 /// Tags: host
 #[test]
 fn the_exit_status_of_a_main_process_is_known_without_ptrace_access() {
     need!("the_exit_status_of_a_main_process_is_known_without_ptrace_access", kit::no_namespaces());
-    if !pidfd::reports_exit_status() {
-        return crate::kit::skip::skip("the_end_of_a_main_process", "needs the exit status by pidfd of Linux 6.16");
-    }
     let script = "os.setgid(65534); os.setuid(65534); say('READY=1'); new = os.fork()\nif new == 0:\n  while not os.path.exists('@/end'): time.sleep(0.01)\n  os._exit(78)\nsay('MAINPID=%d' % new)\n";
     let unit = python(&format!(
         "{script}os.waitid(os.P_PID, new, os.WEXITED | os.WNOWAIT); time.sleep(0.2); os.waitpid(new, 0); time.sleep(1000)"
@@ -363,6 +360,10 @@ fn the_exit_status_of_a_main_process_is_known_without_ptrace_access() {
     let node = plan.started_as("setpriv --bounding-set=-sys_ptrace {}").start();
     node.wait_for("out", "web goes on as process ");
     std::fs::write(node.dir.join("end"), "").expect("a file");
+    if !pidfd::reports_exit_status() {
+        node.wait_for("out", "taken for lost");
+        return;
+    }
     node.wait_state("web", "failed");
     assert!(!node.read("out").contains("taken for lost"), "{}", node.read("out"));
 }

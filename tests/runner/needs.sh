@@ -39,6 +39,7 @@ declare -A packages=(
     [supervisord]=supervisord:supervisor
     [valgrind]=valgrind:valgrind
     [history]=''
+    [micromamba]=''
     [real-k3s]=''
     [runsc]=''
     [superlance]=''
@@ -58,7 +59,7 @@ lack() {
         ;;&
     network | lab | bed | disk | debian-root) [ -c /dev/net/tun ] || echo 'there is no /dev/net/tun' ;;&
     qemu | disk) [ "$(uname -m)" = x86_64 ] && grep -qsx ID=debian /etc/os-release || echo 'it needs Debian on amd64' ;;
-    bed) command -v micromamba >/dev/null || echo 'micromamba, which fetches Kubernetes, is not installed' ;;
+    bed | micromamba) command -v micromamba >/dev/null || echo 'micromamba, which fetches servers from conda-forge, is not installed' ;;
     debian-root) [[ $PWD != /run/* ]] || echo 'its containers mount over /run; clone into another directory' ;;
     history) git cat-file -e '4729dd7^{commit}' 2>/dev/null || echo 'it needs a clone with the whole history' ;;
     real-k3s) [ -x "${K3S:-}" ] || echo 'it needs a real k3s; set K3S to its path' ;;

@@ -79,7 +79,7 @@ has_processes() { kill -0 -- "-$1" 2>/dev/null && grep -qsE "\) [^Z] [0-9]+ $1 "
 
 # `finish JOB STATUS` reports and records a job that has ended.
 finish() {
-    local out=$logs/$1.out took=$((SECONDS - ${began[$1]})) verdict=ok passed failed skipped cpu
+    local out=$logs/$1.out took=$((SECONDS - ${began[$1]})) verdict=ok passed failed skipped cpu kind
     [ "$2" = 124 ] || kill -- "-${running[$1]}" 2>/dev/null
     end_groups "${running[$1]}"
     unset "running[$1]"
@@ -98,6 +98,15 @@ finish() {
     if [ "${NEED:-}" = all ] && [ "$skipped" != 0 ]; then
         echo "not ok: $skipped skipped although NEED=all" >>"$out"
         failed=$((failed + skipped)) skipped=0
+    fi
+
+    # A job that ran only in part cannot have seen all its kinds.
+    if [[ $((failed + skipped)) = 0 && -z ${CHECKS:-} ]]; then
+        for kind in ${kinds[$1]:-}; do
+            grep -qsx "$kind" "$logs/$1.findings" && continue
+            echo "not ok: no test has seen a finding of the kind $kind" >>"$out"
+            failed=$((failed + 1))
+        done
     fi
 
     [ "$failed" = 0 ] || verdict=FAILED

@@ -3,18 +3,22 @@
 
 # The names in the order of the table, and the columns by name. The column `needs` is split into two.
 names=()
-declare -A tier seconds load builds host_needs command
+declare -A tier seconds load builds host_needs command kinds
 
 # `has WORD LIST...` succeeds if the list has the word.
 has() { [[ " ${*:2} " == *" $1 "* ]]; }
 
 # `read_table FILE` reads the rows, and ends the run at a mistake.
 read_table() {
-    local line number=0 job needs need
-    local row='^([a-z0-9-]+) +(quick|ci|all|bench|-) +([1-9][0-9]*) +([1-9][0-9]*|build|idle|alone) +([^ ]+) +([^ ].*)$'
+    local line number=0 job='' needs need
+    local row='^([a-z0-9-]+) +(quick|ci|release-upgrades|release-data|weekly|bench|-) +([1-9][0-9]*) +([1-9][0-9]*|build|idle|alone) +([^ ]+) +([^ ].*)$'
     while read -r line || [ -n "$line" ]; do
         number=$((number + 1)) line=${line%$'\r'} line=${line//$'\t'/ }
         [[ $line == [^#]* ]] || continue
+        if [[ $line == 'finds '* && -n $job ]]; then
+            kinds[$job]+=" ${line#finds }"
+            continue
+        fi
         [[ $line =~ $row ]] || fail "$1:$number: this is no row; write NAME TIER SECONDS LOAD NEEDS COMMAND, as the head of tests/jobs.txt explains" 65
 
         job=${BASH_REMATCH[1]}
@@ -39,9 +43,10 @@ read_table() {
 # `jobs_of WORD` prints the jobs of a tier, or the job of that name. It fails if there is none.
 jobs_of() {
     local job tiers=$1
-    # `release` and `slow` are earlier names of these tiers.
     case $1 in
-    all | release) tiers='quick ci all' ;;
+    all) tiers='quick ci release-upgrades release-data weekly' ;;
+    release) tiers='release-upgrades release-data' ;;
+    # An earlier name of that tier.
     slow) tiers=ci ;;
     esac
     for job in "${names[@]}"; do

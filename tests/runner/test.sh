@@ -8,7 +8,7 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/tags.sh
 . "$repo/tests/kit/tags.sh"
 
-unset NEED K3S LAB_BIN JOB_LIMIT RUSTC_WRAPPER
+unset NEED K3S LAB_BIN JOB_LIMIT RUSTC_WRAPPER CHECKS
 # nproc prints OMP_NUM_THREADS.
 export JOB_TABLE=$checks/jobs.txt CARGO_TARGET_DIR=$checks/target OMP_NUM_THREADS=2
 events=$checks/events
@@ -44,8 +44,27 @@ leftovers() {
 hang() { table 'hang quick 1 1 - one sleep 600' && JOB_LIMIT=1 ends 1 '0 passed, 1 failed'; }
 
 impossible() {
-    table 'real all 1 1 real-k3s false' 'other quick 1 1 real-k3s? one true'
+    table 'real weekly 1 1 real-k3s false' 'other quick 1 1 real-k3s? one true'
     ends 0 '1 passed, 0 failed, 1 skipped' all && grep 'real: skipped: .*K3S' "$checks/said" && NEED=all ends 69 K3S all
+}
+
+tiers() {
+    table 'a quick 1 1 - one true' 'b ci 1 1 - one true' 'c release-upgrades 1 1 - one true' 'd release-data 1 1 - one true' \
+        'e weekly 1 1 - one true' 'f bench 1 1 - false'
+    ends 0 '1 passed' release-data && ends 0 '2 passed' release && ends 0 '5 passed' all
+}
+
+# shellcheck disable=SC2016 # the job expands it
+findings() {
+    local job='a quick 1 1 - echo disk >>"$SEEN_FINDINGS"; one true'
+    table "$job" '    finds disk' && ends 0 '1 passed, 0 failed' &&
+        table "$job" '    finds disk clock' && ends 1 '1 passed, 1 failed' && grep 'the kind clock' "$checks/said" &&
+        table 'a quick 1 1 - one true' '    finds disk' && ends 1 '1 passed, 1 failed'
+}
+
+seeds() {
+    table "a quick 1 1 - echo \$SWIM_SEED \$YEAR_SEED >>$events; one true"
+    (unset SWIM_SEED && YEAR_SEED=7 ends 0 '1 passed') && happened '1 7'
 }
 
 mistakes() {
@@ -82,8 +101,8 @@ interrupt() {
     has_ended "$(<"$checks/pid")" || because "its job has not ended"
 }
 resumes() {
-    table "first all 2 200 - echo first >>$events; one true" "bad all 3 200 - echo bad >>$events; false" \
-        "second all 1 200 - echo second >>$events; one test -e $checks/pid || { echo \$BASHPID >$checks/pid; exec sleep 600; }"
+    table "first weekly 2 200 - echo first >>$events; one true" "bad ci 3 200 - echo bad >>$events; false" \
+        "second release-data 1 200 - echo second >>$events; one test -e $checks/pid || { echo \$BASHPID >$checks/pid; exec sleep 600; }"
     interrupt && ends 1 '2 passed, 1 failed' all && happened 'bad first second second' || return
 
     : >"$events"
@@ -108,6 +127,9 @@ check each-kind-of-failure-counts-and-none-is-retried failures
 check no-process-outlives-its-job leftovers
 check a-job-that-hangs-fails hang
 check a-job-that-cannot-run-is-named impossible
+check each-half-of-release-runs-alone tiers
+check a-job-must-see-its-kinds-of-finding findings
+check the-seeds-are-fixed seeds
 check a-mistake-in-the-table-has-its-line mistakes
 check builds-come-first-and-loads-limit-the-others order
 check light-jobs-run-together overlap

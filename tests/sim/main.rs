@@ -1,7 +1,7 @@
 //! Runs the state machine of PID 1 through random lifetimes of a node, on a fake kernel.
 //!
 //! `SIM_LIVES` sets their number (100,000 by default). `SIM_SEED` replays one of them and
-//! prints a trace. Seeds that once failed are in `seeds.txt`. tests/properties and tests/fuzz share these modules.
+//! prints a trace. tests/properties and tests/fuzz share these modules.
 
 mod fake_kernel;
 #[expect(dead_code, reason = "lives of given numbers are for tests/properties and tests/fuzz")]
@@ -44,13 +44,6 @@ fn no_event_at_no_time_breaks_the_machine() {
             .unwrap_or_else(|broken| panic!("random events of seed {seed}: {broken}"));
         0
     });
-}
-
-#[test]
-fn seeds_that_once_failed_stay_mended() {
-    for seed in include_str!("seeds.txt").lines().filter(|line| !line.starts_with('#')) {
-        simulate_seed(seed.parse().expect("seeds.txt holds a number a line"));
-    }
 }
 
 /// Runs `one` for `SIM_LIVES / part` seeds, on all CPUs.

@@ -77,7 +77,9 @@ fn jobs(table: &str) -> Vec<Job<'_>> {
         let words: Vec<_> = line.split_whitespace().collect();
         if let Some(comment) = line.strip_prefix('#') {
             subject = comment.trim();
-        } else if let [name, tier, _seconds, _load, needs, command @ ..] = &words[..] {
+        } else if let [name, tier, _seconds, _load, needs, command @ ..] = &words[..]
+            && *name != "finds"
+        {
             jobs.push(Job { subject, name, tier, needs: needs.split(',').collect(), command: command.to_vec() });
         }
     }
@@ -258,8 +260,19 @@ fn the_readme_has_every_job_and_tag() {
 }
 
 #[test]
+fn nothing_is_published_before_each_half_of_release_has_passed() {
+    let workflow = files(".github/workflows/weekly.yml").remove(0).text;
+    let table = table();
+    let halves = BTreeSet::from_iter(jobs(&table).iter().map(|job| job.tier).filter(|it| it.starts_with("release")));
+
+    assert!(workflow.contains(&format!("half: [{}]", Vec::from_iter(halves).join(", "))));
+    assert!(workflow.contains("run: NEED=all tests/run.sh ${{ matrix.half }}\n"));
+    assert!(workflow.contains("  publish:\n    needs: [ci, release, k3s]\n"));
+}
+
+#[test]
 fn planted_scripts_without_a_job_are_found() {
-    let jobs = jobs("a ci 1 1 - tests/a/run.sh\nb all 1 1 - X=1 tests/a/run.sh slow\n");
+    let jobs = jobs("a ci 1 1 - tests/a/run.sh\nb weekly 1 1 - X=1 tests/a/run.sh slow\n");
     let runner = "# tests/a/told.sh\n. \"$here/part.sh\"\n\"$repo/tests/b/called.sh\"\n";
     for (path, count) in [
         ("tests/a/part.sh", 0),

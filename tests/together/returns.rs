@@ -130,7 +130,7 @@ fn play(cluster: &mut Cluster, absence: &Absence) {
 
 #[test]
 fn a_home_and_its_server_find_each_other_after_any_absence() {
-    for seed in 0..number("RETURN_RUNS", 3) as u64 {
+    for seed in (crate::seed()..).take(number("RETURN_RUNS", 3)) {
         assert_eq!(story(seed, None), Ok(()));
     }
 }

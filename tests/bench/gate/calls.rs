@@ -9,8 +9,6 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use clusteros_init::sys::pidfd;
-
 use crate::Figures;
 use crate::kit::{Node, Plan, SOON, children, kill, no_namespaces, wait_until, within, zombies};
 use crate::syscall_names::name;
@@ -37,11 +35,6 @@ type Calls = BTreeMap<i64, u64>;
 /// Why system calls cannot be counted here; `None` if they can.
 pub fn skip_reason() -> Option<&'static str> {
     if cfg!(target_arch = "x86_64") { no_namespaces() } else { Some("the tracer knows x86-64") }
-}
-
-/// Why system calls cannot be counted here with the kernel reaping; `None` if they can.
-pub fn kernel_reaping_skip_reason() -> Option<&'static str> {
-    skip_reason().or_else(|| (!pidfd::supports_kernel_reaping()).then_some("the kernel reaps from Linux 6.16 on"))
 }
 
 /// Measures PID 1 with ten and with a hundred units at the same time, since most of the time is waiting. `reaper` is

@@ -35,17 +35,32 @@ pub struct Paths {
     modules: PathBuf,
 }
 
-const PROGRAMS: [&str; 5] = ["clusteros-init", "logd", "initctl", "gossipd", "node-agent"];
+/// The size of a release program in bytes.
+fn size(paths: &Paths, name: &str) -> Result<Figures, String> {
+    let path = paths.programs.join(name);
+    let metadata = std::fs::metadata(&path).map_err(|error| format!("unable to stat {}: {error}", path.display()))?;
+    Ok(Figures::from([(format!("size/{name}"), metadata.len() as f64)]))
+}
 
-/// The sizes of the release programs in bytes.
-fn sizes(paths: &Paths) -> Result<Figures, String> {
-    let size = |name: &str| {
-        let path = paths.programs.join(name);
-        let metadata =
-            std::fs::metadata(&path).map_err(|error| format!("unable to stat {}: {error}", path.display()))?;
-        Ok((format!("size/{name}"), metadata.len() as f64))
-    };
-    PROGRAMS.into_iter().map(size).collect()
+/// The groups to measure. CI has a release build only of the init.
+fn groups() -> Vec<Group> {
+    let mut groups: Vec<Group> = vec![
+        ("size/clusteros-init", None, |paths| size(paths, "clusteros-init")),
+        ("size/logd", None, |paths| size(paths, "logd")),
+        ("size/initctl", None, |paths| size(paths, "initctl")),
+        ("calls/loop/", calls::skip_reason(), |paths| calls::count(&paths.programs, "loop")),
+    ];
+
+    // On an older kernel PID 1 always reaps in its loop.
+    if clusteros_init::sys::pidfd::supports_kernel_reaping() {
+        groups.push(("calls/kernel/", calls::skip_reason(), |paths| calls::count(&paths.programs, "kernel")));
+    }
+    if std::env::var_os("GATE_ONLY_INIT").is_none() {
+        groups.push(("size/gossipd", None, |paths| size(paths, "gossipd")));
+        groups.push(("size/node-agent", None, |paths| size(paths, "node-agent")));
+        groups.push(("instructions/", instructions::skip_reason(), |paths| instructions::count(&paths.modules)));
+    }
+    groups
 }
 
 fn main() -> ExitCode {
@@ -85,18 +100,12 @@ fn gate(paths: &Paths) -> Result<Tally, String> {
     let text = std::fs::read_to_string(FILE).map_err(|error| format!("unable to read {FILE}: {error}"))?;
     limits::self_test(&text)?;
     let mut limits = Limits::parse(&text)?;
-    let groups: [Group; 4] = [
-        ("size/", None, sizes),
-        ("instructions/", instructions::skip_reason(), |paths| instructions::count(&paths.modules)),
-        ("calls/kernel/", calls::kernel_reaping_skip_reason(), |paths| calls::count(&paths.programs, "kernel")),
-        ("calls/loop/", calls::skip_reason(), |paths| calls::count(&paths.programs, "loop")),
-    ];
     let (mut tally, mut measured) = (Tally::default(), Figures::new());
     let results = std::thread::scope(|scope| {
-        let started = groups.map(|(group, skip_reason, measure)| {
+        let started = Vec::from_iter(groups().into_iter().map(|(group, skip_reason, measure)| {
             (group, skip_reason, skip_reason.is_none().then(|| scope.spawn(move || measure(paths))))
-        });
-        started.map(|(group, skip_reason, thread)| (group, skip_reason, thread.map(|thread| thread.join())))
+        }));
+        Vec::from_iter(started.into_iter().map(|(group, reason, thread)| (group, reason, thread.map(|it| it.join()))))
     });
     for (group, skip_reason, result) in results {
         let Some(figures) = result else {

@@ -1,6 +1,4 @@
-# Kinds: workload etcd kubernetes k3s certificates removal leaked_secret
-#
-# A fault of each of these kinds shows in `status`, in `nodes` and in a post, and most of them recover. An annotation
+# A fault of each of Kubernetes' kinds shows in `status`, in `nodes` and in a post, and most of them recover. An annotation
 # excludes a workload or a namespace. A dead node with 30 workloads makes one post, and no agent is blamed for a dead
 # server. Run this scenario last, since node2 and node3 do not come back.
 # shellcheck shell=bash disable=SC2154
@@ -18,6 +16,7 @@ finding() {
 shows() {
     is_posted 240 ".*$3" || return
     eventually 60 finding "$@" && eventually 60 says "$1" status "$3" || because "$(on "$1" node-agent status)" || return
+    echo "$2" >>"${SEEN_FINDINGS:-/dev/null}"
     eventually 60 says "$1" nodes "$3" || because "$(on "$1" node-agent nodes)"
 }
 recovers() { is_posted 300 "[^ ]* recovered from: .*$1"; }

@@ -1,5 +1,5 @@
 # A shutdown gives each pod its grace period, on an agent and on the only server. A pod that was killed is a finding after
-# the next boot, and the status names one for which the container's budget is too short. Kinds: pod_stop
+# the next boot, and the status names one for which the container's budget is too short.
 # shellcheck shell=bash disable=SC2154
 
 storage=/var/lib/rancher/k3s/storage
@@ -67,9 +67,10 @@ workloads() {
 # `reports K KEY PODS` succeeds if the findings of node K whose key ends with KEY name exactly these pods, one list each.
 reports() {
     local said
-    said=$(on "$1" node-agent status --json | jq -r --arg key "$2" '[.findings[] |
+    said=$(on "$1" node-agent status --json | jq -r --arg key "$2" '[.findings[]? |
         select(.kind == "pod_stop" and (.key | endswith($key))) | [.text | scan("default/([a-z0-9-]+)")[]] | join(",")] | join(" ")')
-    [ "$said" = "$3" ] || because "node$1 names '$said' for $2, not '$3'"
+    [ "$said" = "$3" ] || because "node$1 names '$said' for $2, not '$3'" || return
+    [ -z "$said" ] || echo pod_stop >>"${SEEN_FINDINGS:-/dev/null}"
 }
 
 # `boots K NAME` starts node K, and waits until that app runs there.

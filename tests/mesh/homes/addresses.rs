@@ -1,6 +1,6 @@
 //! Tests nodes with several addresses, and a node that moves to another network.
 //!
-//! Tags: host, guest-nat
+//! Tags: host, guest-slow
 
 use std::fs;
 use std::net::UdpSocket;

@@ -1,12 +1,12 @@
 //! Tests which release a machine takes from its channel, and what it says about an unusable one.
 
 use std::fs;
-use std::path::PathBuf;
 
-use crate::logins::AS_RELEASED;
+use crate::logins::image_of_4d8a198;
 use crate::machine::site::Site;
-use crate::machine::{Machine, Outcome, connected, eventually, image, no_machines, succeeded};
+use crate::machine::{Machine, Outcome, connected, eventually, no_machines, succeeded};
 use crate::need;
+use crate::released::no_releases;
 
 /// Has the machine read its channel. The agent may be running the same command.
 fn read(machine: &Machine) -> Outcome {
@@ -123,25 +123,15 @@ fn the_owners_command_reads_the_channel_while_a_survey_is_due_and_on_any_machine
     machines.iter().for_each(|machine| assert_refuses(machine, "channel.txt"));
 }
 
-fn no_older_machines() -> Option<String> {
-    let lacks_releases = std::env::var_os("RELEASES").is_none();
-    no_machines().or_else(|| lacks_releases.then(|| "RELEASES names no directory of releases".to_owned()))
-}
-
-/// An image with the programs of the last release.
-fn older_image() -> String {
-    image::with_programs(&PathBuf::from(std::env::var_os("RELEASES").expect("RELEASES")).join("4d8a198")) + AS_RELEASED
-}
-
 /// Tags: released
 #[test]
 fn an_older_machine_that_cannot_verify_a_release_is_named_before_its_wait() {
-    need!("an_older_machine_that_cannot_verify_a_release_is_named", no_older_machines());
+    need!("an_older_machine_that_cannot_verify_a_release_is_named", no_machines().or_else(no_releases));
     let site = Site::new();
     site.laptop.run("ssh-keygen -q -t ecdsa -N '' -f nist");
     let (mut keeper, mut older) = (site.plan(1).settings(&site.channel("3d")), site.plan(2));
     keeper.login = site.laptop.login(&["a", "nist"]);
-    older.image = older_image();
+    older.image = image_of_4d8a198();
     let machines = [keeper.start(), older.start()];
     connected(&machines);
 
@@ -157,10 +147,10 @@ fn an_older_machine_that_cannot_verify_a_release_is_named_before_its_wait() {
 /// Tags: released
 #[test]
 fn the_first_soak_after_an_older_image_waits_for_peers_that_are_off() {
-    need!("the_first_soak_after_an_older_image_waits_for_peers", no_older_machines());
+    need!("the_first_soak_after_an_older_image_waits_for_peers", no_machines().or_else(no_releases));
     let site = Site::new();
     let mut plan = site.plan(1).settings(&site.channel("0s").replace(", soak: 0s", ""));
-    plan.image = older_image();
+    plan.image = image_of_4d8a198();
     let machines = [plan.start(), site.plan(2).container().start()];
     let [machine, peer] = &machines;
     connected(&machines);

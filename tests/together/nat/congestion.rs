@@ -71,6 +71,7 @@ fn story(seed: u64) -> Result<(), String> {
 
 #[test]
 fn after_a_disturbance_the_traffic_returns_to_that_of_rest() {
-    let failures = Vec::from_iter((0..number("CONGESTION_RUNS", 2) as u64).filter_map(|seed| story(seed).err()));
+    let seeds = (crate::seed()..).take(number("CONGESTION_RUNS", 2));
+    let failures = Vec::from_iter(seeds.filter_map(|seed| story(seed).err()));
     assert!(failures.is_empty(), "{failures:#?}");
 }

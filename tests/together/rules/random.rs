@@ -48,7 +48,7 @@ fn story_with_losses(seed: u64, regression: Option<Regression>) -> Outcome {
 
 #[test]
 fn the_rules_hold_in_stories_with_damaged_files_and_ephemeral_nodes() {
-    let seeds = 0..number("LOSS_RUNS", 6) as u64;
+    let seeds = (seed()..).take(number("LOSS_RUNS", 6));
     let violations = seeds.filter_map(|seed| story_with_losses(seed, None).err());
     assert_eq!(violations.inspect(|violation| eprintln!("{violation:?}")).count(), 0);
 }

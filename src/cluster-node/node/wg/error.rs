@@ -12,6 +12,8 @@ pub enum Error {
     Denied,
     /// The kernel has no WireGuard, and the one in user space cannot open a TUN device.
     Unsupported(io::Error),
+    /// WireGuard in user space was requested, and cannot open a TUN device.
+    NoTun(io::Error),
     /// The kernel has no WireGuard, and this program was built without the one in user space.
     NoUserspace,
     /// Another program uses the UDP port.
@@ -32,6 +34,7 @@ impl Error {
         match self {
             Error::Denied | Error::Foreign(..) => 78,
             Error::Unsupported(_)
+            | Error::NoTun(_)
             | Error::NoUserspace
             | Error::PortTaken(_)
             | Error::Running(_)
@@ -61,6 +64,9 @@ impl Display for Error {
                  load the wireguard module on the host, or give the container --device /dev/net/tun",
                 plain(cause)
             ),
+            Error::NoTun(cause) => {
+                write!(f, "/dev/net/tun cannot be used ({}); give the container --device /dev/net/tun", plain(cause))
+            }
             Error::NoUserspace => f.write_str(
                 "this kernel has no WireGuard and this node-agent was built without the one in user space; \
                  load the wireguard module on the host",
@@ -89,7 +95,7 @@ impl Display for Error {
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            Error::Unsupported(cause) | Error::Refused(_, cause) => Some(cause),
+            Error::Unsupported(cause) | Error::NoTun(cause) | Error::Refused(_, cause) => Some(cause),
             Error::Denied
             | Error::NoUserspace
             | Error::PortTaken(_)

@@ -117,7 +117,7 @@ async fn kernel(settings: &Settings) -> Result<Kernel, Error> {
 
 #[cfg(feature = "userspace")]
 async fn in_user_space(settings: &Settings, asked: bool, links: &Links) -> Result<(), Error> {
-    super::userspace::possible().map_err(Error::Unsupported)?;
+    super::userspace::possible().map_err(if asked { Error::NoTun } else { Error::Unsupported })?;
     super::userspace::serve(settings, asked, links).await
 }
 

@@ -1,0 +1,42 @@
+//! Records the kinds of finding that a test has seen. `tests/run.sh` compares them with those that its job must find.
+
+use std::fs::File;
+use std::io::Write;
+
+use clusteros_init::findings::Kind;
+use serde_json::Value;
+
+/// Whether the output of `node-agent status --json` has a finding with `text`.
+pub fn has_finding(status: &str, text: &str) -> bool {
+    let has_text = |finding: &Value| finding["text"].as_str().is_some_and(|it| it.contains(text));
+    let finding = list(status, "findings").into_iter().find(has_text);
+    record(finding.as_ref().and_then(|it| it["kind"].as_str()))
+}
+
+/// Whether the output of `node-agent alerts` has an open fault of a node with `text`.
+pub fn has_open_fault(alerts: &str, text: &str) -> bool {
+    let mut faults = alerts.lines().filter_map(|line| line.strip_prefix("open: ")?.split_once(": "));
+    let fault = faults.find(|(_, message)| message.contains(text));
+    // An id is NODE/KIND/KEY.
+    record(fault.and_then(|(id, _)| id.split('/').nth(1)))
+}
+
+/// Whether the journal of alerts has a posted event of this kind. The journal drops the text of such an event.
+pub fn has_posted_event(journal: &str, kind: &Kind) -> bool {
+    let is_it = |it: &Value| it[0]["kind"] == kind.word() && it[0]["key"] != "" && it[1]["posts"].as_u64() > Some(0);
+    record(list(journal, "entries").iter().any(is_it).then(|| kind.word()))
+}
+
+fn list(document: &str, field: &str) -> Vec<Value> {
+    let document: Value = serde_json::from_str(document).unwrap_or_default();
+    document[field].as_array().cloned().unwrap_or_default()
+}
+
+/// Appends the kind to the job's list. Returns whether there is a kind.
+fn record(kind: Option<&str>) -> bool {
+    if let Some((kind, path)) = kind.zip(std::env::var_os("SEEN_FINDINGS")) {
+        let mut file = File::options().append(true).create(true).open(path).expect("the list of kinds");
+        file.write_all(format!("{kind}\n").as_bytes()).expect("a line");
+    }
+    kind.is_some()
+}

@@ -1,0 +1,45 @@
+#!/usr/bin/env bash
+# Runs the tests that make random choices, and the fuzzer, in rounds with new seeds. It needs root.
+#
+#   tests/run.sh soak               no step begins after SOAK_MINUTES (60), or after a failure
+#   SOAK_SEED=N CHECKS='year-*' tests/run.sh soak      begins with that seed, and has only these steps
+#
+# Add the seed of a simulation that has failed to tests/seeds.txt.
+set -uo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
+# shellcheck source=tests/kit/check.sh
+. tests/kit/check.sh
+# shellcheck source=tests/kit/seeds.sh
+. tests/kit/seeds.sh
+
+end=$((60 * ${SOAK_MINUTES:-60}))
+# libFuzzer's seed is a positive int.
+seed=${SOAK_SEED:-$((SRANDOM % 2 ** 30 + 1))}
+
+is_over() { ((failed != 0 || SECONDS >= end)); }
+# `step NAME [VARIABLE=VALUE...] COMMAND...`
+step() { is_over || check "$1-$seed" env "${@:2}"; }
+tests=(cargo test --locked --test)
+simulate=(cargo simulate --test)
+
+until is_over; do
+    for name in "${seed_variables[@]}"; do export "$name=$seed"; done
+    before=$passed
+
+    step lifetimes "${simulate[@]}" sim
+    step properties "${tests[@]}" properties
+    step fuzz FUZZ_SECONDS=20 tests/fuzz/run.sh
+    step swim "${simulate[@]}" swim
+    step together NAT_FIRST="$seed" "${simulate[@]}" together
+    step year STORMS=10 "${simulate[@]}" year
+    step faults "${tests[@]}" faults
+    step chaos CHAOS=120 "${tests[@]}" chaos
+    step churn CHURN_NODES=20 CHURN_MINUTES=2 "${tests[@]}" mesh churn::
+    step twenty LAB_NIGHTLY=1 CHECKS='@(up|twenty)' tests/lab/run.sh
+    step month WEEK_NODES=9 WEEK_DAYS=30 "${simulate[@]}" together all_are_together
+
+    [ "$passed" != "$before" ] || break
+    # A step uses up to 100,000 seeds in a row.
+    seed=$((seed + 100000))
+done
+summary
