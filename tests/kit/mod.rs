@@ -403,8 +403,13 @@ impl Drop for Node {
         drop(self.outer.kill());
         drop(self.outer.wait());
         if !std::thread::panicking() {
-            drop(fs::remove_dir_all(&self.dir));
+            return drop(fs::remove_dir_all(&self.dir));
         }
+
+        // The directory stays, but not that of a guest or of another host.
+        let out = self.read("out");
+        let own: Vec<&str> = out.lines().filter(|line| line.contains("clusteros-init: ")).collect();
+        eprintln!("{}:\n{}", self.dir.display(), own[own.len().saturating_sub(20)..].join("\n"));
     }
 }
 

@@ -35,7 +35,7 @@ execute() {
     has real-k3s "${host_needs[$1]}" || unset K3S
     has "${load[$1]}" build alone || export RUSTC_WRAPPER=$PWD/tests/runner/no-compiler
 
-    # Where the kernel shares the processors between sessions (autogroup), the niceness of the session counts.
+    # With autogroups, the niceness of the session counts.
     [ "${load[$1]}" != idle ] || { echo 19 >/proc/self/autogroup; } 2>/dev/null
 
     echo "--- ${command[$1]}"

@@ -44,7 +44,8 @@ may_start() {
     esac
 }
 
-# `start JOB` starts it in a process group of its own, so that a timeout ends all that it has started.
+# `start JOB` starts it in a session of its own, so that a timeout ends all that it has started. With autogroups the
+# kernel also shares the processors between sessions: a job with a hundred busy processes cannot starve a guest.
 start() {
     local other prefix=() limit=$((600 + 4 * ${seconds[$1]}))
     for other in ${builds[$1]}; do
@@ -56,10 +57,10 @@ start() {
 
     # These jobs share the processors, so each may take as long as the whole run.
     ! has "${load[$1]}" build idle || limit=$((limit + total_seconds))
-    [ "${load[$1]}" != idle ] || prefix=(setsid nice -n 19)
+    [ "${load[$1]}" != idle ] || prefix=(nice -n 19)
     say "$1: started"
     # The output goes to a file, because a pipe would stay open if a process outlives the tests.
-    "${prefix[@]}" timeout "${JOB_LIMIT:-$limit}" "$self" --job "$1" >"$logs/$1.out" 2>&1 </dev/null 7>&- &
+    setsid "${prefix[@]}" timeout "${JOB_LIMIT:-$limit}" "$self" --job "$1" >"$logs/$1.out" 2>&1 </dev/null 7>&- &
     running[$1]=$! began[$1]=$SECONDS
 }
 
