@@ -5,7 +5,7 @@
 #   tests/run.sh ci          the tier ci: the lints, and all else that .ci/run adds to the tier quick
 #   tests/run.sh release     what guards data, logins and the way back. Its halves are release-upgrades and release-data
 #   tests/run.sh weekly      the other platforms, packages and guides, and new seeds
-#   tests/run.sh all         all of these tiers. Like release and weekly, it continues where it was interrupted
+#   tests/run.sh all         all of these tiers. Like release, its halves and weekly, it continues after an interruption
 #   tests/run.sh JOB...      only these jobs, after the builds that they need
 #   tests/run.sh --list ...  names these jobs, and what this host lacks for them besides packages
 #
@@ -44,6 +44,7 @@ fail() {
 export LC_ALL=C NEED=${NEED:-} CARGO_TERM_COLOR=never RUST_BACKTRACE=${RUST_BACKTRACE:-0}
 # No build of a test asks k3s's servers for its releases.
 export BUILD_K3S_LIST=none
+[[ $NEED =~ ^(all)?$ ]] || fail "NEED=$NEED has no meaning; write NEED=all, or leave it out" 64
 command -v cargo >/dev/null || fail "unable to find cargo: Rust is not installed; see https://rustup.rs"
 case $PWD in
 /run/* | /var/lib/* | /var/log/*)
@@ -129,7 +130,8 @@ interrupted() {
 idle_seconds() { awk '{ print int($2) }' /proc/uptime; }
 
 table=${JOB_TABLE:-tests/jobs.txt} is_listing='' journal='' selected=()
-read_table "$table" || exit 66
+[ -r "$table" ] || fail "unable to read the table $table; correct JOB_TABLE" 66
+read_table "$table"
 case ${1:-} in
 --job)
     # shellcheck source=tests/runner/job.sh

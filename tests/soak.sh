@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests that make random choices, and the fuzzer, in rounds with new seeds. It needs root.
 #
-#   tests/run.sh soak               no step begins after SOAK_MINUTES (60), or after a failure
+#   tests/run.sh soak               it ends at a failure, or after SOAK_MINUTES (60) if each step has run once
 #   SOAK_SEED=N CHECKS='year-*' tests/run.sh soak      begins with that seed, and has only these steps
 #
 # Add the seed of a simulation that has failed to tests/seeds.txt.
@@ -11,12 +11,16 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 . tests/kit/check.sh
 # shellcheck source=tests/kit/seeds.sh
 . tests/kit/seeds.sh
+[ $# = 0 ] || exec sed -n '2,7s/^# \{0,1\}//p' tests/soak.sh
 
+# A test that skips itself would count as passed.
+export NEED=all
 end=$((60 * ${SOAK_MINUTES:-60}))
 # libFuzzer's seed is a positive int.
 seed=${SOAK_SEED:-$((SRANDOM % 2 ** 30 + 1))}
+first_seed=$seed
 
-is_over() { ((failed != 0 || SECONDS >= end)); }
+is_over() { ((failed != 0 || (SECONDS >= end && seed != first_seed))); }
 # `step NAME [VARIABLE=VALUE...] COMMAND...`
 step() { is_over || check "$1-$seed" env "${@:2}"; }
 tests=(cargo test --locked --test)

@@ -34,7 +34,10 @@ jobs:
       - uses: actions/checkout@v5
         with: { fetch-depth: 0, persist-credentials: false }
       - uses: ./.github/actions/prepare
-      - run: tests/run.sh --list weekly | sort -k 3,3nr | awk 'NR % ${{ strategy.job-total }} == ${{ matrix.part }} { print $1 }' | xargs tests/run.sh
+      - run: |
+          K3S=$(images/k3s-releases binary stable)
+          export K3S
+          tests/run.sh --list weekly | sort -k 3,3nr | awk 'NR % ${{ strategy.job-total }} == ${{ matrix.part }} { print $1 }' | xargs tests/run.sh
         shell: bash
 
   k3s:

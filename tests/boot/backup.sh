@@ -3,6 +3,7 @@
 # PostgreSQL's volume is a further disk. Then it restores the machine on new disks, with a power cut.
 #
 #   tests/boot/backup.sh            LAB_BIN names prebuilt programs; ROUNDS is the number of backups, by default 10
+#   tests/boot/backup.sh pause      only checks how long a backup pauses a writer, which needs an idle host
 #
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
@@ -145,9 +146,8 @@ saves_a_running_database() { inside node-agent backup now 2>&1 && is_sound && is
 # The writer of SQLite commits twice a second. Only the rows after the first $1 count, because a reboot lies before.
 pauses_briefly() {
     local pause
-    pause=$(sqlite3 "$run/last-round/db" "SELECT round(max(next.time - log.time) * 86400 - 0.5, 2) FROM log
+    pause=$(sqlite3 "$run/restored/db" "SELECT round(max(next.time - log.time) * 86400 - 0.5, 2) FROM log
         JOIN log AS next ON next.rowid = log.rowid + 1 WHERE log.rowid > $1")
-    echo "$pause" >"$run/pause"
     awk "BEGIN { exit !($pause <= 2) }" || because "the writer has paused for $pause s"
 }
 
@@ -200,12 +200,14 @@ for round in $(seq "${ROUNDS:-10}"); do
     [ "$failed" != 0 ] || check "saves-a-running-database-$round" saves_a_running_database
     : "${first_rows:=${last_rows:-}}"
 done
-[ "$failed" != 0 ] || mv "$run/restored" "$run/last-round"
+if [ "${1:-}" = pause ]; then
+    [ "$failed" != 0 ] || check pauses-briefly pauses_briefly "$first_rows"
+    summary
+    exit
+fi
 [ "$failed" != 0 ] || check survives-a-power-cut survives_a_power_cut
 [ "$failed" != 0 ] || check overflows overflows
 [ "$failed" != 0 ] || check restores restores
 [ "$failed" != 0 ] || check restores-the-machine restores_the_machine
 [ "$failed" != 0 ] || check releases-the-further-disk releases_the_further_disk
-# A busy host fails this check, so it comes last and hides no other.
-[ ! -e "$run/last-round" ] || { check pauses-briefly pauses_briefly "$first_rows" && echo "# the longest pause was $(<"$run/pause") s"; }
 summary

@@ -178,7 +178,7 @@ if [ "$failed" = 0 ]; then
     check the-host-sets-the-time time_of_the_host
     check a-time-server-after-2030 time_of_a_server
     check the-clock-is-stepped-again server_jumps
-    [ -z "${PAUSE_SECONDS:-}" ] || check a-pause-with-a-time-server pause $((years + 7200))
+    check a-pause-with-a-time-server pause $((years + 7200))
     check the-power-button button
 fi
 summary

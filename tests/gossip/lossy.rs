@@ -143,7 +143,7 @@ fn minutes() -> u64 {
     std::env::var("MINUTES").map_or(1, |text| text.parse().expect("MINUTES is a number"))
 }
 
-/// Whether `MINUTES` asks for a longer run than in CI.
+/// Whether `MINUTES` asks for a run that is long enough for statistics.
 fn is_long_run() -> bool {
     minutes() >= 3
 }

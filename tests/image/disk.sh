@@ -49,6 +49,8 @@ check base base
 check podman-builds-a-signed-disk builds podman --ulimit nofile=1024:1024 --ulimit nproc=1000:1000
 if [ -e /sys/class/net/docker0 ]; then
     skip docker-builds-a-signed-disk "a second engine in the host's network would delete docker0"
+elif ! DOCKER_BUILDKIT=1 docker build --help >/dev/null 2>&1; then
+    skip docker-builds-a-signed-disk "this version of docker needs the plugin buildx"
 else
     check docker-builds-a-signed-disk by_docker
 fi

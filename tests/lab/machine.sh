@@ -32,6 +32,8 @@ install -D --strip -t "$image$bin" "$bin"/{clusteros-init,logd,initctl}
 
 volumes=$(sed -n 's/.*volumes: \[\(.*\)\].*/--volume \1/p' "$repo/.github/workflows/ci.yml" | sed 's/, / --volume /g')
 cat >"$root/checks" <<END
+# Docker loads it on a host, and only with it does iptables see the lab's packets.
+modprobe br_netfilter
 podman --cgroup-manager=cgroupfs --events-backend=none run --rm --privileged --init --network=none --log-driver=none $volumes \\
     --env LAB_BIN=/test/bin --env NEED=all --env 'CHECKS=${CHECKS:-}' --rootfs /image:O '$repo/tests/lab/container.sh'
 echo "ended: \$?"

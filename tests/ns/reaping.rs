@@ -29,6 +29,14 @@ fn kernel_reaps(node: &Node) -> bool {
     u64::from_str_radix(mask, 16).expect("a number") & SIGCHLD_BIT == 0
 }
 
+/// The other tests, and the gate, take the probe's word for what the kernel can do.
+#[test]
+fn the_probe_finds_kernel_reaping_since_linux_6_16() {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("the kernel's release");
+    let version: Vec<u32> = release.split(['.', '-']).take(2).map(|part| part.parse().expect("a number")).collect();
+    assert!(supports_kernel_reaping() || version < vec![6, 16], "{release}");
+}
+
 #[test]
 fn the_kernel_reaps_unless_orphans_are_logged() {
     need!("the_kernel_reaps", kit::no_namespaces());

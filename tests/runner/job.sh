@@ -13,9 +13,14 @@ simulate() {
 # `one COMMAND...` counts a command that prints no totals as one test.
 one() { "$@" && printf '\ntest result: ok. 1 passed; 0 failed\n'; }
 
+# Builds the init as the README does. The results get their own directory, since the build `programs` has the same names.
+build_init() {
+    CARGO_BUILD_BUILD_DIR=$target cargo build --locked --release --no-default-features --features ctl --bins --target-dir "$target/init"
+}
+
 # Gives CI the init as it is shipped, and debug builds of the other programs. Optimising those would take ten minutes.
 collect_ci_programs() {
-    install -D --strip -t "$target/ci-programs" "$built"/release/{clusteros-init,logd,initctl} \
+    install -D --strip -t "$target/ci-programs" "$target/init/${built##*/}"/release/{clusteros-init,logd,initctl} \
         "$built"/debug/{node-agent,gossipd,applianced}
 }
 

@@ -91,7 +91,7 @@ finish() {
     if [ "$failed" = 0 ] && [[ $2 != 0 || ($((passed + skipped)) = 0 && ${tier[$1]} != -) ]]; then
         failed=1
         case $2 in
-        0) echo "not ok: it has counted no test; end a script with 'summary', or put 'one' before another command" ;;
+        0) echo "not ok: it has counted no test; ${CHECKS:+correct CHECKS, }end a script with 'summary', or put 'one' before another command" ;;
         124) echo "not ok: timed out after $took s; JOB_LIMIT sets another limit" ;;
         *) echo "not ok: exit status $2 after $passed tests" ;;
         esac >>"$out"

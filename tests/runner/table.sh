@@ -19,7 +19,7 @@ read_table() {
             kinds[$job]+=" ${line#finds }"
             continue
         fi
-        [[ $line =~ $row ]] || fail "$1:$number: this is no row; write NAME TIER SECONDS LOAD NEEDS COMMAND, as the head of tests/jobs.txt explains" 65
+        [[ $line =~ $row ]] || fail "$1:$number: this is no row, or its tier or load is unknown; write NAME TIER SECONDS LOAD NEEDS COMMAND, as the head of tests/jobs.txt explains" 65
 
         job=${BASH_REMATCH[1]}
         [ -z "${tier[$job]:-}" ] || fail "$1:$number: there is a job $job already; choose another name" 65

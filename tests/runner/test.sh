@@ -36,6 +36,11 @@ failures() {
     ends 1 '1 passed, 5 failed' && happened once
 }
 
+sessions() {
+    local job="1 1 - cut -d ' ' -f 6 /proc/self/stat >>$events; one true"
+    table "a quick $job" "b quick $job" && ends 0 '2 passed' && [ "$(sort -u "$events" | wc -l)" = 2 ]
+}
+
 leftovers() {
     table "parent quick 1 1 - sleep 600 & echo \$! >$checks/child; one true"
     ends 0 '1 passed' && has_ended "$(<"$checks/child")"
@@ -70,7 +75,8 @@ seeds() {
 mistakes() {
     table '# A comment' 'a quick 1 1 rot true' && ends 65 "jobs.txt:2: there is no need 'rot'" &&
         table 'a quick 1 - true' && ends 65 'jobs.txt:1: this is no row' &&
-        table 'a quick 1 1 - true' && ends 64 'there is no job or tier b' b
+        table 'a quick 1 1 - true' && ends 64 'there is no job or tier b' b && NEED=1 ends 64 'write NEED=all' &&
+        JOB_TABLE=$checks/none ends 66 'unable to read the table'
 }
 
 # `lasting NAME` prints a command that takes a second, in which an overlap would show.
@@ -124,6 +130,7 @@ tags() {
 
 check both-kinds-of-output-are-counted counts
 check each-kind-of-failure-counts-and-none-is-retried failures
+check each-job-has-its-own-session sessions
 check no-process-outlives-its-job leftovers
 check a-job-that-hangs-fails hang
 check a-job-that-cannot-run-is-named impossible

@@ -1,7 +1,7 @@
 //! Runs the state machine of PID 1 through random lifetimes of a node, on a fake kernel.
 //!
-//! `SIM_LIVES` sets their number (100,000 by default). `SIM_SEED` replays one of them and
-//! prints a trace. tests/properties and tests/fuzz share these modules.
+//! `SIM_LIVES` sets their number (100,000 by default), and `SIM_FIRST` the first seed. `SIM_SEED` replays one of them
+//! and prints a trace. tests/properties and tests/fuzz share these modules.
 
 mod fake_kernel;
 #[expect(dead_code, reason = "lives of given numbers are for tests/properties and tests/fuzz")]
