@@ -44,7 +44,7 @@ fail() {
 export LC_ALL=C NEED=${NEED:-} CARGO_TERM_COLOR=never RUST_BACKTRACE=${RUST_BACKTRACE:-0}
 # No build of a test asks k3s's servers for its releases.
 export BUILD_K3S_LIST=none
-[[ $NEED =~ ^(all)?$ ]] || fail "NEED=$NEED has no meaning; write NEED=all, or leave it out" 64
+[[ $NEED =~ ^(all)?$ ]] || say "warning: NEED=$NEED is ignored; write NEED=all" >&2
 command -v cargo >/dev/null || fail "unable to find cargo: Rust is not installed; see https://rustup.rs"
 case $PWD in
 /run/* | /var/lib/* | /var/log/*)

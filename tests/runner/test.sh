@@ -75,7 +75,8 @@ seeds() {
 mistakes() {
     table '# A comment' 'a quick 1 1 rot true' && ends 65 "jobs.txt:2: there is no need 'rot'" &&
         table 'a quick 1 - true' && ends 65 'jobs.txt:1: this is no row' &&
-        table 'a quick 1 1 - true' && ends 64 'there is no job or tier b' b && NEED=1 ends 64 'write NEED=all' &&
+        table 'a quick 1 1 - true' && ends 64 'there is no job or tier b' b &&
+        NEED=1 ends 1 '1 failed' && grep 'write NEED=all' "$checks/said" &&
         JOB_TABLE=$checks/none ends 66 'unable to read the table'
 }
 
