@@ -148,6 +148,7 @@ pauses_briefly() {
     local pause
     pause=$(sqlite3 "$run/restored/db" "SELECT round(max(next.time - log.time) * 86400 - 0.5, 2) FROM log
         JOIN log AS next ON next.rowid = log.rowid + 1 WHERE log.rowid > $1")
+    echo "$pause" >"$run/pause"
     awk "BEGIN { exit !($pause <= 2) }" || because "the writer has paused for $pause s"
 }
 
@@ -202,6 +203,7 @@ for round in $(seq "${ROUNDS:-10}"); do
 done
 if [ "${1:-}" = pause ]; then
     [ "$failed" != 0 ] || check pauses-briefly pauses_briefly "$first_rows"
+    [ ! -e "$run/pause" ] || echo "# the longest pause was $(<"$run/pause") s"
     summary
     exit
 fi

@@ -33,7 +33,8 @@ fn kernel_reaps(node: &Node) -> bool {
 #[test]
 fn the_probe_finds_kernel_reaping_since_linux_6_16() {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("the kernel's release");
-    let version: Vec<u32> = release.split(['.', '-']).take(2).map(|part| part.parse().expect("a number")).collect();
+    let parts = release.split(|character: char| !character.is_ascii_digit());
+    let version: Vec<u32> = parts.take(2).map(|part| part.parse().expect("a number")).collect();
     assert!(supports_kernel_reaping() || version < vec![6, 16], "{release}");
 }
 
