@@ -25,9 +25,9 @@ done
 echo "unchanged: $(median ours 1) s and $(median ours 2) kB; plain restic: $(median theirs 1) s and $(median theirs 2) kB"
 echo "ratio of the times: $(awk "BEGIN { printf \"%.2f\", $(median ours 1) / $(median theirs 1) }"); the first run with its check: $(<first)"
 
-# `nice` finds this wrapper first. The run clears the environment, so the paths are written into it.
+# node-agent finds this wrapper first. The run clears the environment, so the paths are written into it.
 mkdir timed && cat >timed/restic <<END && chmod +x timed/restic || exit
 #!/bin/sh
-exec /usr/bin/time --append --output $work/starts --format "%e s: restic \$4" $(command -v restic) "\$@"
+exec /usr/bin/time --append --output $work/starts --format "%e s: restic \$3" $(command -v restic) "\$@"
 END
 PATH=$work/timed:$PATH measure whole node-agent --root "$root" backup now && cat starts && echo "$(cut -d ' ' -f 1 whole) s in all"

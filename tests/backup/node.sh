@@ -20,13 +20,13 @@ photos=$storage/pvc-1_default_photos
 password='a password: #1' to=rest:http://owner:server-secret@127.0.0.1:8000
 key=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
 
-agent() { node-agent --root "$root" "$@"; }
-plain() { RESTIC_PASSWORD=$password RESTIC_REPOSITORY=$to/n1 restic --no-cache "$@"; }
+agent() { node-agent --root "$root" "$@" </dev/null; }
+plain() { RESTIC_PASSWORD=$password RESTIC_REPOSITORY=$to/${node:-n1} restic --no-cache "$@"; }
 
 # `configure [LINE...]` writes node.yaml. The lines follow those of `backup:`.
 configure() {
     mkdir -p "$root/etc/cluster-os"
-    printf '%s\n' "cluster: {auth_key: $key}" 'discovery: {node_name: n1, advertise: 10.0.0.1}' 'backup:' "  to: $to" \
+    printf '%s\n' "cluster: {auth_key: $key}" "discovery: {node_name: ${node:-n1}, advertise: 10.0.0.1}" 'backup:' "  to: $to" \
         "  password: '$password'" "$@" >"$root/etc/cluster-os/node.yaml"
     agent init
 }
@@ -64,8 +64,60 @@ described() { (cd "$1" && find . -printf '%p %y %m %U:%G %T@ %l\n' -type f -exec
 
 # `replace_node` leaves a new node that has only the settings of the backups.
 replace_node() {
-    rm -r "${root:?}"/{var,etc,run} && mkdir -p "$root/etc/cluster-os" &&
+    rm -rf "${root:?}"/{var,etc,run} && mkdir -p "$root/etc/cluster-os" &&
         printf '%s\n' "backup: {to: '$to', password: '$password'}" 'discovery: {advertise: 10.0.0.1}' >"$root/etc/cluster-os/node.yaml"
 }
 # These two commands are what the units of a node run after `restore`.
 starts() { agent init && agent backup scheduled; }
+
+# `refuses TEXT COMMAND...` passes if COMMAND fails, and prints TEXT.
+refuses() {
+    local said
+    ! said=$("${@:2}" 2>&1) && [[ $said == *"$1"* ]] || because "${*:2} does not fail with '$1': $said"
+}
+
+# `put DIRECTORY TEXT` writes the file of that directory, and `has DIRECTORY TEXT` checks it.
+put() { mkdir -p "$1" && echo "$2" >"$1/file"; }
+has() { [ "$(cat "$1/file")" = "$2" ] || because "$1 has '$(cat "$1/file")', and not '$2'"; }
+node_id() { agent info | awk '$1 $2 == "nodeid" { print $3 }'; }
+
+# `computer NAME [SIZE]` gives the next commands the disk of that computer. A new one is empty.
+computer() {
+    mkdir -p "$root" && { ! mountpoint -q "$root" || umount -R "$root"; } || return
+    [ -d "computers/$1" ] || { mkdir -p "computers/$1" && mount -t tmpfs -o "size=${2:-1g},mode=755" none "computers/$1"; } || return
+    mount --bind "computers/$1" "$root"
+}
+# `restored NAME [OPTION...]` makes a new computer the successor of n1.
+restored() { computer "$1" && replace_node && agent restore n1 "${@:2}" && starts; }
+new_disk() { mkdir -p "$1" && mount -t tmpfs -o "size=${2:-1g}" none "$1"; }
+
+# Each start of restic goes through this script. It counts them in `starts`, and dates a backup by the file `clock`.
+# node-agent clears the environment, so the paths are written into it.
+watch_restic() {
+    mkdir watched && cat >watched/restic <<END && chmod +x watched/restic && PATH=$work/watched:$PATH
+#!/bin/sh
+echo "\$3" >>$work/starts
+[ "\$3" != backup ] || [ ! -e $work/kill ] || [ "\$(grep -cx backup $work/starts)" != "\$(cat $work/kill)" ] || exec kill -KILL \$PPID
+[ "\$3" != backup ] || [ ! -e $work/clock ] || { shift 3 && set -- --json backup --time "\$(cat $work/clock)" "\$@"; }
+exec $(command -v restic) "\$@"
+END
+}
+# `clock WHEN` sets the time of the next backups, in the words of date(1).
+clock() { date -u -d "$1" '+%F %T' >clock; }
+
+# `scene FUNCTION` runs FUNCTION with a new computer, and a server that has empty repositories of n1 and n2. Their key has
+# the cheapest parameters of scrypt, which spares half a second at each start of restic.
+scene() (
+    local disk
+    ! mountpoint -q "$root" || umount -R "$root" || exit
+    for disk in computers/*; do [ ! -d "$disk" ] || umount -R "$disk" || exit; done
+    rm -rf computers server clock kill starts && mkdir server && cp -r "$here/empty" server/n1 && cp -r "$here/empty" server/n2 || exit
+    mkdir server/n{1,2}/{data,index,locks,snapshots} || exit
+
+    trap 'jobs -p | xargs -r kill; wait' EXIT
+    serve && computer first && "$1"
+)
+scenes() { for name; do check "${name//_/-}" scene "$name"; done; }
+
+# Prints the manual's command that thins a repository.
+manual_forget() { sed -n '/^restic forget --group-by/,/[^\\]$/p' "$here/../../src/docs/guide/backup.md" | grep .; }

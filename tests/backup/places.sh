@@ -39,7 +39,7 @@ sftp() {
 
 directory() {
     local to=$work/disk
-    new_node && configure && fails_with 'does not exist' && mkdir disk && restores_a_deletion
+    new_node && configure && fails_with 'does not exist' && new_disk disk && restores_a_deletion
 }
 
 for name in s3 sftp directory; do check "$name" "$name"; done

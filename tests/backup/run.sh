@@ -84,7 +84,8 @@ busy_volume() {
     advice=$(agent restore --volume default/db | grep -o -e '--at [^ ]*') && grep -q row "$busy/rows" || return
     # shellcheck disable=SC2086 # an option and its value
     says 'from the complete backup' agent restore --volume default/db $advice && [ "$(cat "$busy/rows")" = 1 ] || return
-    succeeds && has_kinds _db 'complete live complete' && rm -r "$busy"
+    succeeds && has_kinds _db 'complete live complete' || return
+    [ "$(plain snapshots --json --path "$busy" | jq -r 'map(.tags[] | select(test("=") | not)) | join(" ")')" = 'complete live complete' ]
 }
 
 volume_in_use() {
@@ -97,21 +98,21 @@ missing_disk() {
     mkdir -p "$media" && mount -t tmpfs none "$media" && echo film >"$media/film" || return
     configure 'disks: {/mnt/media: {label: media}}' && says 'leaves out   /mnt/media' agent backup status || return
     configure '  disks: [/mnt/media]' 'disks: {/mnt/media: {label: media}}' && succeeds && umount "$media" || return
-    fails_with 'the disk of /mnt/media is missing' && has_kinds /mnt/media complete && configure
+    fails_with 'the disk of /mnt/media is missing' && has_kinds /mnt/media complete && put "$media" film && configure
 }
 
-# The volume has three old backups and one of an earlier identity, and is then emptied.
+# The volume has three old backups of 0.3.0 and one of an earlier identity, and is then emptied.
 retention() {
-    local id day old=$storage/pvc-4_default_old
-    id=$(agent backup list --json | jq -r '.backups[-1].node_id') && mkdir "$old" && echo old >"$old/file" || return
-    for day in 27 28 29; do plain backup --time "2020-12-$day 02:00:00" --tag "node=$id,complete" "$old" || return; done
+    local day old=$storage/pvc-4_default_old
+    put "$old" old || return
+    for day in 27 28 29; do plain backup --time "2020-12-$day 02:00:00" --tag "node=$(node_id),complete" "$old" || return; done
     plain backup --time '2020-12-01 02:00:00' --tag node=former,complete "$old" && rm "$old/file" || return
 
-    configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' && succeeds && succeeds || return
+    configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' && agent backup now && agent backup now || return
     has_kinds _old 'complete complete empty' && says 2020-12-29 agent restore --volume default/old && rm -r "$old" && configure
 }
 
-new_disk() {
+reinstall() {
     rm -r "${root:?}"/{var,etc,run} && configure && mkdir -p "$storage/pvc-9_default_photos" && succeeds || return
     agent restore --volume default/photos && described "$storage/pvc-9_default_photos" | diff photos.txt - &&
         mv "$storage/pvc-9_default_photos" "$photos" && succeeds
@@ -129,7 +130,7 @@ restores_a_lost_node() {
 }
 
 # The checks before have left the backups of several nodes with this name.
-restores_the_last() { says 'several nodes had this name' agent restore n1 && agent restore n1 --at 2999-01-01; }
+restores_the_last() { refuses 'several nodes had this name' agent restore n1 && agent restore n1 --at 2999-01-01; }
 
 keeps_a_surviving_volume() {
     replace_node && mkdir -p "$photos" && echo newer >"$photos/newer" && restores_the_last && starts || return
@@ -148,12 +149,13 @@ interrupted_restore() {
     tc qdisc add dev lo root tbf rate 200mbit burst 1m latency 1s || return
     setsid node-agent --root "$root" backup scheduled &
     within 120 is_restoring default/large && kill -KILL -- -$! && tc qdisc delete dev lo root && [ ! -e "$large" ] || return
-    agent backup scheduled && [ "$(md5sum <"$large/file")" = "$sum" ] && has_photos && has_no_finding && rm -r "$large"
+    agent backup scheduled && [ "$(md5sum <"$large/file")" = "$sum" ] && has_photos && has_no_finding && truncate -s 1 "$large/file"
 }
 
 cancelled_restore() {
     replace_node && restores_the_last && agent init && agent restore --cancel && agent backup scheduled && [ ! -e "$photos" ] || return
-    says 'none is under way' agent restore --cancel && agent restore --volume default/photos && has_photos
+    says 'none is under way' agent restore --cancel && agent restore --volume default/photos && has_photos &&
+        agent restore --volume default/large
 }
 
 append_only() {
@@ -179,7 +181,7 @@ damaged_repository() {
 lost_repository() { agent backup now; rm -r server/n1 && agent backup now && says 'was gone at' findings; }
 
 for name in first restores_a_deletion restores_twice restores_a_lost_node wrong_password misspelt_retention shows_no_secret plain_restic_restores \
-    absent_server refused_login killed_run busy_volume volume_in_use missing_disk retention new_disk keeps_a_surviving_volume interrupted_restore \
+    absent_server refused_login killed_run busy_volume volume_in_use missing_disk retention reinstall keeps_a_surviving_volume interrupted_restore \
     cancelled_restore append_only full_server damaged_repository lost_repository; do
     check "${name//_/-}" "$name"
 done

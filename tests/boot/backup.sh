@@ -21,7 +21,7 @@ settings=$'  bootstrap: true\nbackup: {to: "rest:http://10.99.0.254:8000", passw
 
 plain() { RESTIC_PASSWORD=a-password restic --no-cache --no-lock --repo "$run/server/node1" "$@"; }
 state() { inside cat /var/lib/cluster-os/backup.json | jq -er "$1"; }
-last_kind() { plain snapshots --json --path "${1:-$volume}" | jq -r 'map(select(.tags[1])) | last | .tags[1]'; }
+last_kind() { plain snapshots --json --path "${1:-$volume}" | jq -r 'last | .tags[] | select(test("=") | not)'; }
 has_no_snapshot() { ! inside sh -c 'dmsetup table; losetup -a' | grep -e snapshot -e loop; }
 
 # `boots` powers the machine on. Its router serves the backups, and the host's sqlite3.
@@ -93,22 +93,14 @@ writes() {
     within 200 inside grep -q progress: /run/postgres || because "$(inside tail /run/postgres)"
 }
 
+# The machine has the settings from its first boot, and needs no other.
 begins_by_itself() {
-    boots && inside grep -q ' /var .* /dev/vda3 ' /proc/self/mountinfo || return
+    boots && is_mapped && inside node-agent info >"$run/before" || return
     inside sh -c 'wget -qO- http://10.99.0.254:8001/parts.tar | tar -xC /' && writes || return
     within 900 state .checked || because "$(inside node-agent backup status)" || return
-    has "$(inside initctl logs node-backup)" 'made the repository' || return
-    # On a busy host, the first run precedes the writers.
-    [ "$(last_kind)" = live ] || inside node-agent backup now || return
-    [ "$(last_kind)" = live ] && has "$(inside node-agent status)" 'default/db, default/postgres changed during the backup' 'reboot once' &&
-        inside node-agent status --check
+    has "$(inside initctl logs node-backup)" 'made the repository' && inside node-agent status --check
 }
-
-maps_after_a_reboot() {
-    inside node-agent info >"$run/before" && inside reboot && within 600 has_started 2 || return
-    within 300 inside node-agent status --check && same_node && inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo &&
-        inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo && writes
-}
+is_mapped() { inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo && inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo; }
 
 # The mapping must not outlast the mount, or the owner could not check or unplug the disk.
 releases_the_further_disk() {
@@ -143,7 +135,7 @@ is_postgres_sound() {
 }
 saves_a_running_database() { inside node-agent backup now 2>&1 && is_sound && is_postgres_sound && has_no_snapshot; }
 
-# The writer of SQLite commits twice a second. Only the rows after the first $1 count, because a reboot lies before.
+# The writer of SQLite commits twice a second. Only the rows after the first $1 count, because the first upload lies before.
 pauses_briefly() {
     local pause
     pause=$(sqlite3 "$run/restored/db" "SELECT round(max(next.time - log.time) * 86400 - 0.5, 2) FROM log
@@ -152,17 +144,19 @@ pauses_briefly() {
     awk "BEGIN { exit !($pause <= 2) }" || because "the writer has paused for $pause s"
 }
 
-# The store has a sixteenth of the memory.
+# The store has a sixteenth of the memory. A run tries a second snapshot, so each gets too many writes.
 overflows() {
     inside sh -c "node-agent backup now >/run/said 2>&1 &
-        until dmsetup table clusteros-data | grep -q origin; do sleep 0.2; done
-        dd if=/dev/zero of=/var/large bs=1M count=$((APPLIANCE_MEMORY / 16 + 20)) conv=fsync && rm /var/large && wait" || return
+        while kill -0 \$!; do
+            dmsetup table clusteros-data | grep -q origin || { sleep 0.2; continue; }
+            dd if=/dev/zero of=/var/large bs=1M count=$((APPLIANCE_MEMORY / 16 + 20)) conv=fsync && rm /var/large
+        done" || return
     has "$(inside node-agent status)" 'more was written meanwhile' && has_no_snapshot && inside node-agent status --check
 }
 
 survives_a_power_cut() {
     inside sh -c 'node-agent backup now >/run/said 2>&1 & until dmsetup table clusteros-data | grep -q origin; do sleep 0.2; done' &&
-        cuts && has_whole_data "$run/disks/node1.img" && boots && same_node || return
+        cuts && has_whole_data "$run/disks/node1.img" && boots && same_node && is_mapped || return
     status_has 'it was interrupted' || because "the status does not say so" || return
     writes && saves_a_running_database && ! status_has 'backup'
 }
@@ -174,6 +168,13 @@ restores() {
     time=$(inside node-agent restore --volume default/db | sed -n 's/.*--at \([^ ]*\) takes.*/\1/p')
     has "$(inside node-agent restore --volume default/db --at "$time")" 'from the complete backup' &&
         [ "$(inside md5sum $volume/db | cut -c -32)" = "$(plain dump latest --path $volume --tag complete $volume/db | md5sum | cut -c -32)" ]
+}
+
+# Neither of these can be renamed.
+restores_mounted_directories() {
+    inside sh -c "rm $postgres_volume/PG_VERSION /data/sqlite/write" &&
+        inside sh -c 'node-agent restore --volume default/postgres && node-agent restore --volume /var/kept' &&
+        inside ls $postgres_volume/PG_VERSION /data/sqlite/write /root/.ssh/authorized_keys
 }
 
 is_restored() { [ "$(inside node-agent backup status --json | jq -r .restore.stage)" = 'done' ]; }
@@ -196,7 +197,6 @@ restores_the_machine() {
 check disk first
 check parts prepare
 [ "$failed" != 0 ] || check begins-by-itself begins_by_itself
-[ "$failed" != 0 ] || check maps-after-a-reboot maps_after_a_reboot
 for round in $(seq "${ROUNDS:-10}"); do
     [ "$failed" != 0 ] || check "saves-a-running-database-$round" saves_a_running_database
     : "${first_rows:=${last_rows:-}}"
@@ -210,6 +210,7 @@ fi
 [ "$failed" != 0 ] || check survives-a-power-cut survives_a_power_cut
 [ "$failed" != 0 ] || check overflows overflows
 [ "$failed" != 0 ] || check restores restores
+[ "$failed" != 0 ] || check restores-mounted-directories restores_mounted_directories
 [ "$failed" != 0 ] || check restores-the-machine restores_the_machine
 [ "$failed" != 0 ] || check releases-the-further-disk releases_the_further_disk
 summary

@@ -2,6 +2,7 @@
 #
 #   BED=NAME         at most 10 characters; beds with different names can run at once. The default is closbed
 #   BED_SERVERS=3    the first three nodes are servers, with etcd members and leader elections. The default is 1
+#   BED_EXPECT=1     there is no agent, and the servers find each other by one node.yaml, as in the first guide
 #   BED_ADDONS=1     the servers deploy CoreDNS and Traefik
 #   BED_PARTS        the directory of the parts, see pack.sh
 #   LAB_BIN          our programs; without it, the lab builds them
@@ -48,7 +49,7 @@ bed_lay() {
 }
 
 # `bed_knob K KNOB` gives node K that knob of the lab.
-bed_knob() { grep -qsx "$2" "$LAB_STATE/node$1/knobs" || echo "$2" >>"$LAB_STATE/node$1/knobs"; }
+bed_knob() { grep -qsx -- "$2" "$LAB_STATE/node$1/knobs" || echo "$2" >>"$LAB_STATE/node$1/knobs"; }
 
 # `bed_up [N]` starts N nodes, and waits until they and the add-ons are ready. By default one server has two agents, and
 # several have one. It keeps what the caller has put into $LAB_STATE/nodeK before, such as knobs and etc/node.yaml.
@@ -59,7 +60,7 @@ bed_up() {
         echo "unable to start the bed: BED_SERVERS is '$servers'; set it to a number from 1 to 7" >&2
         return 64
     fi
-    nodes=${1:-$((servers == 1 ? 3 : servers + 1))}
+    nodes=${1:-$((servers == 1 ? 3 : servers + 1 - ${BED_EXPECT:-0}))}
 
     for k in $(seq "$nodes"); do
         bed_lay "$LAB_STATE/node$k/rancher/lib/k3s/data/parts" || return
@@ -68,7 +69,12 @@ bed_up() {
         printf '[unit.k3s-node]\nenv = { CLUSTEROS_DRAIN_TIMEOUT = "150s" }\n' >"$LAB_STATE/node$k/etc/units.d/bed.toml"
         bed_knob "$k" private-sysctls
         [ -e /sys/fs/cgroup/cgroup.controllers ] || bed_knob "$k" NODE_K3S_IGNORE=cgroup-v2
-        if [ "$servers" != 1 ] && [ "$k" -le "$servers" ]; then bed_knob "$k" NODE_ROLES=server; fi
+        if [ "${BED_EXPECT:-0}" != 0 ]; then
+            bed_knob "$k" -NODE_BOOTSTRAP && bed_knob "$k" -NODE_JOIN
+            printf '%s\n' "discovery: {lan: true, expect: $servers}" 'roles: {k3s: true}' >"$LAB_STATE/node$k/etc/node.yaml"
+        elif [ "$servers" != 1 ] && [ "$k" -le "$servers" ]; then
+            bed_knob "$k" NODE_ROLES=server
+        fi
     done
 
     lab up "$nodes" --k3s "$bed_sources/node/k3s" "${@:2}" || return
@@ -122,6 +128,12 @@ refuses() {
 
 # `is_ready K` succeeds if Kubernetes reports node K as Ready.
 is_ready() { [ "$(kube get node "node$1" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}')" = True ]; }
+
+# `sees_three_voters K` asks the etcd of node K. Only a member that is part of a quorum answers a linearizable request.
+sees_three_voters() {
+    on "$1" timeout 10 wget -q -O - --post-data '{"linearizable": true}' http://127.0.0.1:2379/v3/cluster/member/list |
+        jq -en 'input.members | length == 3 and all(.name and (.isLearner | not))'
+}
 
 # Prints the number of the server whose controller manager holds the lease.
 leading_server() {

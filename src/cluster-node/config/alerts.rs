@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use crate::reader::{Field, Fields, Reader};
-use crate::{Config, Invalid, capabilities};
+use crate::{Config, Invalid, capabilities, placeholders};
 use base::duration;
 use base::url::Url;
 
@@ -38,12 +38,21 @@ impl Alerts {
 impl Config {
     /// The settings of alerts.
     pub fn alerts(&self) -> Alerts {
-        let text = |key| self.roles.capabilities.as_ref()?.get(KEY)?.get(key)?.as_str().filter(|text| !text.is_empty());
+        let text = |key| self.alerts_value(key);
         Alerts {
-            url: text("url").map(str::to_owned),
+            url: text("url").filter(|_| !self.has_placeholder_for_alerts()).map(str::to_owned),
             heartbeat: text("heartbeat").map(str::to_owned),
             after: text("after").and_then(duration::parse).unwrap_or(DEFAULT_AFTER),
         }
+    }
+
+    /// Whether `alerts.url` is missing because it has the placeholder of the template.
+    pub fn has_placeholder_for_alerts(&self) -> bool {
+        self.alerts_value("url").is_some_and(|url| placeholders::is_in("alerts.url", url))
+    }
+
+    fn alerts_value(&self, key: &str) -> Option<&str> {
+        self.roles.capabilities.as_ref()?.get(KEY)?.get(key)?.as_str().filter(|text| !text.is_empty())
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use crate::reader::{Field, Fields, Reader};
-use crate::{Config, Invalid, Mistake, disks, value};
+use crate::{Config, Invalid, Mistake, disks, placeholders, value};
 use base::text::number;
 use units::jobs::Schedule;
 
@@ -74,6 +74,12 @@ impl Destination {
         format!("{start}/{node}")
     }
 
+    /// The password in its URL, as it is written.
+    pub fn password(&self) -> Option<&str> {
+        let Destination::Http(location) = self else { return None };
+        Some(credentials(location)?.split_once(':')?.1)
+    }
+
     fn parse(text: &str) -> Result<Destination, Invalid> {
         let text = text.trim().trim_end_matches('/');
         let is_http = |url: &str| url.starts_with("http://") || url.starts_with("https://");
@@ -83,6 +89,12 @@ impl Destination {
             _ if text.contains(char::is_control) => Err("it has a control character".into()),
             _ if text.starts_with('/') && !text.split('/').any(|part| part == "..") => {
                 Ok(Destination::Directory(text.to_owned()))
+            }
+            Some(("rest", url)) if is_http(url) && credentials(url).is_some_and(|it| !is_escaped(it)) => {
+                Err(Invalid::new(
+                    "its user or password has a character that a URL cannot have",
+                    "write each as %XX, such as % as %25, and a space as %20",
+                ))
             }
             Some(("rest", url)) if is_http(url) && !url.contains(['?', '#', ' ']) => {
                 base::url::Url::parse(url)?;
@@ -122,6 +134,19 @@ impl Destination {
     }
 }
 
+/// `USER:PASSWORD` of a URL.
+fn credentials(url: &str) -> Option<&str> {
+    let authority = url.split_once("://")?.1.split('/').next()?;
+    Some(authority.rsplit_once('@')?.0)
+}
+
+/// Whether Go's parser of URLs accepts these credentials. Its error would show them.
+fn is_escaped(credentials: &str) -> bool {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(letter);
+    let is_escape = |rest: &str| rest.get(..2).is_some_and(|digits| digits.chars().all(|it| it.is_ascii_hexdigit()));
+    credentials.chars().all(is_allowed) && credentials.split('%').skip(1).all(is_escape)
+}
+
 impl Config {
     /// The settings of backups; `None` without `backup.to`.
     ///
@@ -134,6 +159,10 @@ impl Config {
         let (backup, mut mistakes) = parse(section);
         if !is_set(section, "password") {
             mistakes.push(("password", Invalid::new("missing", "make one with 'head -c 24 /dev/urandom | base64'")));
+        }
+        // A repository that has the placeholder as its password must stay readable, so that one is no mistake here.
+        if section.get("to").and_then(Value::as_str).is_some_and(|to| placeholders::is_in("backup.to", to)) {
+            mistakes.push(("to", placeholders::invalid()));
         }
         let mistakes = mistakes.into_iter().map(|(key, invalid)| Mistake::new(None, &format!("{KEY}.{key}"), invalid));
         Some(Vec::from_iter(mistakes)).filter(|all| !all.is_empty()).map_or(Ok(backup), Err)
@@ -282,6 +311,9 @@ mod tests {
             "to: secret",
             "to: rest:secret",
             "to: s3:https://secret",
+            "to: rest:http://u:1%secret@a",
+            "to: rest:http://u:secret^@a",
+            "to: rest:http://u:secret/1@a",
             "to: 'sftp:-oSecret@host:/a'",
             "to: 'sftp:secret a@host:/a'",
             "password: [secret]",
@@ -316,10 +348,27 @@ mod tests {
     }
 
     #[test]
+    fn a_placeholder_counts_as_missing_and_yields_to_cluster_yaml() {
+        let own =
+            "backup: {to: 's3:https://a/YOUR-BUCKET', password: YOUR PASSWORD}\nalerts: {url: 'http://a/YOUR-TOPIC'}\n";
+        let own = format!("{KEY}{own}");
+        let config = NodeYaml::parse(own.as_bytes()).config;
+        assert!(config.backup().is_err() && config.alerts().url.is_none());
+
+        let shared = Layer::new("backup: {to: /mnt/a, password: b}\nalerts: {url: 'http://a/b'}");
+        for own in [own.as_bytes(), &stored_form(own.as_bytes()).unwrap()] {
+            let merged = shared.below(own).unwrap();
+            assert!(settings(&merged).password == "b" && NodeYaml::parse(&merged).config.alerts().url.is_some());
+        }
+    }
+
+    #[test]
     fn each_node_has_its_own_repository() {
         for (to, repository) in [
             ("s3:https://a/bucket/", "s3:https://a/bucket/n1"),
             ("rest:http://u:p@a:8000", "rest:http://u:p@a:8000/n1"),
+            ("rest:http://u:p%25@a/me@b", "rest:http://u:p%25@a/me@b/n1"),
+            ("rest:http://a:8000/me@b", "rest:http://a:8000/me@b/n1"),
             ("sftp:u@a:backups", "sftp:u@a:backups/n1"),
             ("sftp://u@a:23//b", "sftp://u@a:23//b/n1"),
         ] {

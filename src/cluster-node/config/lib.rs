@@ -25,6 +25,7 @@ mod login;
 mod mistake;
 pub mod network;
 mod node;
+pub mod placeholders;
 mod platform;
 pub mod proxy;
 mod reader;

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use crate::document::{Document, Entry};
 use crate::ssh_keys::KEYS;
-use crate::{Invalid, Mistake, NodeYaml, inherited, tree};
+use crate::{Invalid, Mistake, NodeYaml, inherited, placeholders, tree};
 
 /// The size limit of the file.
 pub const MAX_FILE_BYTES: usize = 64 << 10;
@@ -76,6 +76,8 @@ impl Layer {
         let shared = tree::parse(self.file.as_bytes())?;
         let merged = tree::edit(own, |sections| {
             inherited::end_stand_ins(sections);
+            shared.as_object().iter().for_each(|shared| placeholders::yield_to(sections, shared));
+
             let mut file = Value::Object(std::mem::take(sections));
             for key in UNCOPIED_KEYS {
                 let Some(value) = shared.pointer(&pointer(key)).filter(|value| !value.is_null()) else { continue };

@@ -4,7 +4,9 @@
 
 use crate::login::Login;
 use crate::reader::{Field, Reader};
-use crate::{Config, Invalid, Mistake, alerts, capabilities, k3s_version, time_zone, upgrade, virtual_ip};
+use crate::{
+    Config, Invalid, Mistake, alerts, capabilities, k3s_version, placeholders, time_zone, upgrade, virtual_ip,
+};
 use k3s_policy::transition::{FLANNEL_EXTERNAL_IP, FLANNEL_HARM, Setup};
 use k3s_policy::{catalog, config_values, role};
 
@@ -28,10 +30,6 @@ pub fn stops_k3s(warning: &Mistake) -> bool {
 
 /// The topics that the manual and the messages of 0.2.0 had as examples.
 const PUBLIC_TOPICS: [&str; 2] = ["://ntfy.sh/a-long-random-topic", "://ntfy.sh/TOPIC"];
-
-/// The words of the template that an owner has to replace.
-const PLACEHOLDERS: [(&str, &str); 3] =
-    [("alerts.url", "YOUR-TOPIC"), ("backup.to", "YOUR-BUCKET"), ("backup.password", "YOUR PASSWORD")];
 
 /// The warnings of a file, with those that are `known` already, in the order of the lines.
 pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mistake>) -> Vec<Mistake> {
@@ -94,9 +92,9 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
             reader.report(&written(key), Invalid::new(cause, "add that, unless cluster.yaml has it"));
         }
     }
-    for (key, example) in PLACEHOLDERS {
-        if written(key).scalar().is_some_and(|text| text.contains(example)) {
-            reader.report(&written(key), Invalid::new("it has the placeholder of the example", "write your own value"));
+    for (key, _) in placeholders::ALL {
+        if written(key).scalar().is_some_and(|text| placeholders::is_in(key, text)) {
+            reader.report(&written(key), placeholders::invalid());
         }
     }
     if config.k3s_minor().is_some() && at(crate::k3s_binary::KEY).node.is_some() {

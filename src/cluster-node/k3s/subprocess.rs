@@ -56,8 +56,8 @@ pub(super) fn version(binary: &Path) -> Option<Version> {
     Version::parse(&stdout_of(binary, &["--version"]))
 }
 
-/// What this k3s prints for these arguments; empty if it fails.
-pub(super) fn stdout_of(binary: &Path, arguments: &[&str]) -> String {
+/// What this program prints for these arguments; empty if it fails.
+pub fn stdout_of(binary: &Path, arguments: &[&str]) -> String {
     let mut command = Command::new(binary);
     command.args(arguments);
     prepare_environment(&mut command);

@@ -12,6 +12,12 @@ use base::signal::Signal;
 use units::boot::proc_stat::ProcStat;
 use units::unit::ExitReason;
 
+/// Raises the nice value of the calling thread, and so of the processes that it starts.
+pub fn lower_priority(increment: i32) {
+    // SAFETY: touches no memory.
+    unsafe { libc::nice(increment) };
+}
+
 /// Makes the kernel send this process SIGALRM, which terminates it, after `seconds`.
 pub fn set_alarm(seconds: u32) {
     // SAFETY: sets a timer.

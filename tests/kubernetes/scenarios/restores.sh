@@ -4,37 +4,17 @@
 
 # shellcheck source=tests/kubernetes/postgresql.sh
 . "$bed_sources/postgresql.sh"
-
-volume=/var/lib/rancher/k3s/storage/pvc-1_default_db
-settings="backup: {to: 'rest:http://${LAB_NET%.*}.99:8000', password: a-password}"
+# shellcheck source=tests/kubernetes/backups.sh
+. "$bed_sources/backups.sh"
 
 sql() { kube exec postgresql-0 -- psql -XqAt -h /data -U postgres -c "$1"; }
 has_rows() { [ "$(sql 'select count(*) from rows')" = "$1" ]; }
 rows_are_back() { eventually 400 has_rows "$1" || because "$(on "$2" node-agent backup status; kube get nodes,pods -o wide)"; }
-install_restic() { cp "$restic/restic" "/proc/$(pid1 "$1")/root/usr/bin/"; }
 
 database_runs() {
-    local k
-    restic=$("$repo/tests/backup/programs.sh") && fetch_postgresql && lay_postgresql 2 || return
-    bed_serve "$restic/restic-rest-server" --no-auth --path "$checks/backups" >"$checks/server.log" || return
-    on 2 sh -c "mkdir -p $volume && chown 999 $volume" && kube apply -f - <<END || return
-apiVersion: v1
-kind: PersistentVolume
-metadata: {name: pvc-1}
-spec:
-  capacity: {storage: 1Gi}
-  accessModes: [ReadWriteOnce]
-  local: {path: $volume}
-  claimRef: {namespace: default, name: db}
-  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node2]}]}]}}
----
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: db}
-spec: {accessModes: [ReadWriteOnce], volumeName: pvc-1, resources: {requests: {storage: 1Gi}}}
-END
-    postgresql_up 'persistentVolumeClaim: {claimName: db}' && eventually 240 sql 'create table rows as select generate_series(1, 1000)' || return
-    for k in 1 2 3; do install_restic $k && echo "$settings" >>"$LAB_STATE/node$k/etc/node.yaml" || return; done
+    fetch_postgresql && lay_postgresql 2 && local_volume 2 || return
+    postgresql_up 'persistentVolumeClaim: {claimName: db}' && eventually 240 sql 'create table rows as select generate_series(1, 1000)' &&
+        turn_backups_on
 }
 
 # `backs_up K` saves all nodes. K has the volume. The bed has no device-mapper, so the database stops meanwhile.
@@ -43,24 +23,12 @@ backs_up() {
     on "$1" node-agent backup now && kube scale statefulset postgresql --replicas=1 && on 1 node-agent backup now && on 3 node-agent backup now
 }
 
-# `new_node K` starts a computer with an empty disk, which knows neither a name, a key nor another node.
-new_node() {
-    local knob
-    rm -rf "${LAB_STATE:?}/node$1" && bed_lay "$LAB_STATE/node$1/rancher/lib/k3s/data/parts" && lay_postgresql "$1" || return
-    for knob in private-sysctls -NODE_NAME -CLUSTER_AUTH_KEY -NODE_BOOTSTRAP -NODE_JOIN; do echo "$knob"; done >"$LAB_STATE/node$1/knobs"
-    [ -e /sys/fs/cgroup/cgroup.controllers ] || bed_knob "$1" NODE_K3S_IGNORE=cgroup-v2
-    mkdir "$LAB_STATE/node$1/etc" && echo "$settings" >"$LAB_STATE/node$1/etc/node.yaml" && lab start "$1" && install_restic "$1"
-}
-
 spares_the_living() {
-    new_node 4 && refuses 'node2 is alive' on 4 node-agent restore node2 &&
+    new_node 4 && lay_postgresql 4 && refuses 'node2 is alive' on 4 node-agent restore node2 &&
         refuses 'is alive' on 4 node-agent restore node1 --new-cluster &&
         refuses 'no snapshot of etcd' on 4 node-agent restore node2 --new-cluster &&
         refuses 'part of a Kubernetes cluster already' on 3 node-agent restore node2
 }
-
-is_accepted() { [[ $(on "$1" node-agent restore "${@:2}" 2>&1) == *'the restore goes on'* ]]; }
-is_one_of_three() { jq -e '[.nodes[].name] | sort == ["node1", "node2", "node3"]' <<<"$(on "$1" node-agent nodes --json)"; }
 
 one_disk() {
     bed_kill 2 && rm -rf "$LAB_STATE/node2" && eventually 60 is_accepted 4 node2 && rows_are_back 1000 4 || return
@@ -70,7 +38,7 @@ one_disk() {
 # The server is first restored without the option, and must not guess it.
 all_disks() {
     bed_kill 1 && bed_kill 3 && bed_kill 4 && rm -rf "$LAB_STATE/node4" || return
-    new_node 2 && on 2 node-agent restore node2 && new_node 1 && on 1 node-agent restore node1 || return
+    new_node 2 && lay_postgresql 2 && on 2 node-agent restore node2 && new_node 1 && on 1 node-agent restore node1 || return
     eventually 120 says 1 status 'no server of k3s is alive.*restore node1 --new-cluster' && ! kube get nodes || return
 
     on 1 node-agent restore node1 --new-cluster && eventually 300 is_ready 1 && new_node 3 && on 3 node-agent restore node3 || return

@@ -9,12 +9,6 @@
 # The server whose power is cut.
 cut_server=''
 
-# `sees_three_voters K` asks the etcd of node K. Only a member that is part of a quorum answers a linearizable request.
-sees_three_voters() {
-    on "$1" timeout 10 wget -q -O - --post-data '{"linearizable": true}' http://127.0.0.1:2379/v3/cluster/member/list |
-        jq -en 'input.members | length == 3 and all(.name and (.isLearner | not))'
-}
-
 servers_have_labels() { [ "$(kube get nodes -l node-role.kubernetes.io/etcd=true -o 'jsonpath={.items[*].metadata.name}')" = 'node1 node2 node3' ]; }
 
 three_voters() {

@@ -15,8 +15,8 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::lock::Lock;
+use super::mount_table;
 use base::logging::reason;
-use base::mounts;
 use node::machine::data_mapping::{Mapped, dmsetup, tool};
 
 const SNAPSHOT: &str = "clusteros-snapshot";
@@ -89,11 +89,10 @@ pub(crate) fn release(_: &Lock) {
 }
 
 fn locate(directory: &Path) -> Option<Place> {
-    let directory = fs::canonicalize(directory).ok()?;
-    let table = mounts::read(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo").ok()?));
+    let table = mount_table::own();
+    let mount_table::Place { mount, inner } = mount_table::Place::of(&table, directory)?;
 
-    let mount = mounts::covering(&table, directory.to_str()?)?;
-    let inner = Path::new(mount.root.trim_start_matches('/')).join(directory.strip_prefix(&mount.point).ok()?);
+    let inner = inner.strip_prefix("/").ok()?.to_owned();
     Some(Place { data: Mapped::with_number(&mount.device)?, kind: mount.fstype.clone(), inner })
 }
 

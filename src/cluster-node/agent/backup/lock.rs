@@ -3,15 +3,17 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IsTerminal};
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use log::info;
 
 use base::logging::reason;
 use base::render::size;
-use node::Paths;
 use node::files::{self, Location};
 use node::state::backup::{PROGRESS, Progress, lock_path};
+use node::{Paths, supervisor};
 
 /// How often a terminal gets a line of progress.
 const SHOWN_INTERVAL: Duration = Duration::from_secs(10);
@@ -41,6 +43,17 @@ impl Lock {
         Ok(Lock { paths: paths.clone(), file })
     }
 
+    /// Interrupts the restore of this node, whose download may take days, and takes the lock. That restore is a child of
+    /// the agent, which starts it again a few seconds after its own restart.
+    pub(super) fn take_from_restore(paths: &Paths) -> Result<Lock, String> {
+        thread::scope(|scope| {
+            if is_this_node(paths) {
+                scope.spawn(|| supervisor::try_restart("node-agent"));
+            }
+            Lock::take(paths)
+        })
+    }
+
     /// A copy for the stdin of restic. If this process is killed, the lock then lasts until restic has ended too.
     pub(super) fn shared(&self) -> io::Result<File> {
         self.file.try_clone()
@@ -60,6 +73,11 @@ impl Lock {
             }
         }
     }
+}
+
+/// With `--root`, the user does not mean the node that runs the command.
+pub(super) fn is_this_node(paths: &Paths) -> bool {
+    paths.resolve(Path::new("/")) == Path::new("/")
 }
 
 /// A step as one line.

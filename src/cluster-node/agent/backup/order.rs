@@ -2,21 +2,22 @@
 //! the node adopts the settings, and [`super::succession`] does the rest.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use log::warn;
 use zeroize::Zeroizing;
 
-use super::lock::Lock;
-use super::placement::STAGE;
+use super::lock::{Lock, is_this_node};
+use super::plan::{Plan, shared_advice};
+use super::repository::{Repository, own_id};
 use super::restic::Restic;
 use super::{manifest, placement, roll_call, sources};
 use appliance::backup::copy::Snapshot;
-use appliance::backup::succession::{Backups, Intent, Item, Living, MANIFEST, Manifest, Stage, origin};
-use appliance::backup::successor_settings::{self, Files, Successor};
-use appliance::backup::volume;
+use appliance::backup::line::{self, Line, Moment};
+use appliance::backup::state::State;
+use appliance::backup::succession::{Backups, Intent, Living, MANIFEST, Manifest, Stage, origin};
+use appliance::backup::successor_settings::{self, Files};
 use base::logging::reason;
-use base::text::printable;
 use config::auth_key::AuthKey;
 use config::{Config, NodeYaml, Platform};
 use k3s_policy::Role;
@@ -25,16 +26,21 @@ use node::machine::{appliance_status, config_state};
 use node::report::Document;
 use node::state::backup::{self, Settings};
 use node::state::succession::{self, FILE};
-use node::state::{config_file, local_node, seeds};
-use node::supervisor::{self, Request};
+use node::state::{config_file, seeds};
+use node::supervisor::{self, ActiveState, Request};
 use node::{Failure, Paths, confirm, print_text};
+
+/// The units that read the settings of a node, or wait for its restore.
+const UNITS: [&str; 5] = ["identity", "wg0", "gossip", "node-agent", "k3s"];
 
 /// What the owner has asked for.
 pub(crate) struct Order<'a> {
     pub name: &'a str,
+    /// The id of the node whose line is taken.
+    pub from: Option<&'a str>,
     pub is_new_cluster: bool,
     /// No later backup is taken.
-    pub until: Option<u64>,
+    pub moment: Moment,
     /// Whether a terminal gets no question.
     pub is_confirmed: bool,
 }
@@ -50,37 +56,66 @@ fn cause(failure: Failure) -> String {
     failure.text
 }
 
-/// Stores the intent, and starts the node again.
+/// Stores the intent, and starts the node again. It replaces an intent that has not reached etcd.
 pub(crate) fn place(paths: &Paths, config: &Config, settings: Settings, order: &Order) -> Result<(), String> {
-    if let Some(intent) = succession::unfinished(paths) {
-        return amend(paths, config, intent, order);
+    let is_restoring = succession::unfinished(paths).is_some_and(|intent| intent.stage < Stage::Etcd);
+    let lock = if is_restoring { Lock::take_from_restore(paths)? } else { Lock::take(paths)? };
+
+    let earlier = succession::unfinished(paths);
+    if let Some(intent) = &earlier {
+        if intent.name == order.name && order.moment.until.is_none() && order.from.is_none() {
+            return amend(paths, config, intent.clone(), order, lock);
+        }
+        if intent.stage == Stage::Etcd {
+            return Err(format!("the etcd of {} is being restored; 'initctl status k3s' shows its step", intent.name));
+        }
     }
     require_new_node(paths)?;
-    let lock = Lock::take(paths)?;
-    // Another command may have had the lock, and a failure below would delete its settings.
-    if let Some(intent) = succession::unfinished(paths) {
-        drop(lock);
-        return amend(paths, config, intent, order);
-    }
 
     // The fetched settings have the secrets of another node.
-    prepare(paths, config, settings, order, &lock)
-        .inspect_err(|_| drop(fs::remove_dir_all(succession::directory(paths))))?;
+    let prepared = prepare(paths, config, settings, order, earlier.as_ref(), &lock);
+    drop(fs::remove_dir_all(draft(paths)));
+    prepared?;
+
     drop(lock);
     restart(paths)
 }
 
-fn prepare(paths: &Paths, config: &Config, settings: Settings, order: &Order, lock: &Lock) -> Result<(), String> {
-    let own_id = own_id(paths, config);
+/// Where the settings are until the owner has confirmed the restore.
+fn draft(paths: &Paths) -> PathBuf {
+    succession::directory(paths).join("draft")
+}
 
-    let settings = Settings { node: order.name.to_owned(), ..settings };
+fn open(paths: &Paths, config: &Config, settings: Settings, order: &Order, lock: &Lock) -> Result<Repository, String> {
     sources::require_destination(paths, config, &settings.backup)?;
-    let restic = Restic::new(paths, &settings, Some(lock))?;
-    if !restic.exists()? {
-        return Err(format!("there is no repository {}; check the name, and backup.to", settings.shown_repository()));
+    let repository = Repository::open(paths, Settings { node: order.name.to_owned(), ..settings }, None, Some(lock))?;
+
+    let id = order.from.filter(|from| *from != order.name);
+    match id.map(|id| id.strip_prefix(&format!("{}/", order.name)).unwrap_or(id)) {
+        Some(id) => repository.choose(id),
+        None => Ok(repository),
     }
-    let all = restic.snapshots()?;
-    let backups = Backups::of(&all, own_id.as_deref(), order.until)?;
+}
+
+fn prepare(
+    paths: &Paths,
+    config: &Config,
+    settings: Settings,
+    order: &Order,
+    earlier: Option<&Intent>,
+    lock: &Lock,
+) -> Result<(), String> {
+    let own_id = own_id(paths, config);
+    let repository = open(paths, config, settings, order, lock)?;
+    let restic = Restic::new(paths, &repository.settings, Some(lock))?;
+
+    // A new node with the old name saves its own files in the same repository.
+    let mut all = repository.require("check the name, and backup.to")?.to_vec();
+    all.retain(|it| Some(&it.node_id) != own_id.as_ref());
+    let backups = match &repository.chosen {
+        Some(node_id) => Backups::of(&Line::of(&all, node_id, None), order.moment)?,
+        None => Backups::choose(&all, order.moment)?,
+    };
     let saved = fetch_settings(paths, &restic, &backups)?;
 
     let report = Document::read(paths).ok().flatten();
@@ -96,12 +131,17 @@ fn prepare(paths: &Paths, config: &Config, settings: Settings, order: &Order, lo
         .map_err(|cause| format!("its saved settings cannot be used: {cause}"))?;
     let new = NodeYaml::parse(&successor.content);
 
-    let (items, notes) = backups.files(&saved.manifest);
+    let earlier = earlier.map(|intent| intent.items.as_slice()).unwrap_or_default();
+    let (mut items, notes) = backups.files(&saved.manifest);
+    items.iter_mut().for_each(|item| item.follow(earlier));
+
+    let (series, position) = backups.end();
     let Manifest { address, seeds, members, .. } = &saved.manifest;
     let known = if is_invited { seeds::read(paths) } else { Vec::new() };
     let intent = Intent {
         name: order.name.to_owned(),
-        series: backups.settings.node_id.clone(),
+        series,
+        position,
         is_new_cluster: order.is_new_cluster,
         was_alone: members.is_empty(),
         addresses: address.iter().chain(seeds).chain(&known).cloned().collect(),
@@ -112,6 +152,7 @@ fn prepare(paths: &Paths, config: &Config, settings: Settings, order: &Order, lo
         obstacle: None,
     };
     require_etcd(&intent, &new.config)?;
+
     let key = if is_invited { manifest::gossip_key(paths) } else { new.config.gossip_key() };
     let key = key.unwrap_or_default();
     let mut living = roll_call::living(&intent.addresses, &key, own_id.as_deref());
@@ -119,59 +160,49 @@ fn prepare(paths: &Paths, config: &Config, settings: Settings, order: &Order, lo
     living.extend(rival.map(|report| Living { name: report.own.name, is_server: false }));
     intent.objection(&living).map_or(Ok(()), Err)?;
 
-    print_text(&plan(paths, &intent, &backups, &successor, &notes)).map_err(cause)?;
+    let plan = Plan {
+        paths,
+        restic: &restic,
+        intent: &intent,
+        settings: backups.settings,
+        fetched: &draft(paths).join("settings"),
+        successor: &successor,
+        notes: &notes,
+        earlier,
+    };
+    print_text(&plan.text()).map_err(cause)?;
     if let Some(address) = address.as_ref().filter(|address| roll_call::has_stranger(address, &key)) {
         warn!("a node with another key is at {address}, where {0} was; make sure that {0} is off", order.name);
     }
     if !order.is_confirmed && confirm(&format!("Make this node the successor of {}?", order.name)) == Some(false) {
         return Err("it is not confirmed".to_owned());
     }
-    store(paths, &intent, &saved, &successor.content)
+
+    // The first run then notices a predecessor that has gone on.
+    let state =
+        State { others: Some(line::ends(&all)), ..State::default().of(&repository.settings.shown_repository()) };
+    earlier.iter().for_each(|item| placement::clear_stage(&paths.resolve(Path::new(&item.target))));
+    store(paths, &intent, &saved, &successor.content, &state)
         .map_err(|error| format!("{}: {}", succession::directory(paths).display(), reason(&error)))
 }
 
-/// Ends a restore where it is. The settings and the files that it has put in place stay.
-pub(crate) fn cancel(paths: &Paths) -> Result<(), String> {
-    let items = match FILE.read(paths) {
-        Ok(None | Some(Intent { stage: Stage::Done, .. })) => return Err("none is under way".to_owned()),
-        read => read.ok().flatten().map(|intent| intent.items).unwrap_or_default(),
-    };
-    fs::remove_file(FILE.path(paths)).map_err(|error| reason(&error))?;
-    // A download may take days. It is a child of the agent, and ends with that.
-    if backup::is_running(paths) && is_this_node(paths) {
-        drop(supervisor::try_restart("node-agent"));
-    }
-
-    let _lock = Lock::take(paths)?;
-    for target in items.iter().map(|item| paths.resolve(Path::new(&item.target))) {
-        drop(fs::remove_dir_all(target.join(STAGE)));
-        drop(fs::remove_dir_all(target.with_file_name(STAGE)));
-    }
-    Ok(())
-}
-
-/// With `--root`, the user does not mean the node that runs the command.
-fn is_this_node(paths: &Paths) -> bool {
-    paths.resolve(Path::new("/")) == Path::new("/")
-}
-
-/// A second command may only say whether a server is left.
-fn amend(paths: &Paths, config: &Config, intent: Intent, order: &Order) -> Result<(), String> {
-    if intent.name != order.name || order.until.is_some() {
-        return Err(format!("the restore of {} is under way; end it with 'node-agent restore --cancel'", intent.name));
-    }
-    let _lock = Lock::take(paths)?;
-    if let Some(intent) = succession::unfinished(paths).filter(|intent| intent.stage < Stage::Etcd) {
-        let intent = Intent { is_new_cluster: order.is_new_cluster, obstacle: None, ..intent };
+/// The same command once more says whether a server is left, and tries the files again that have failed.
+fn amend(paths: &Paths, config: &Config, mut intent: Intent, order: &Order, lock: Lock) -> Result<(), String> {
+    if intent.stage < Stage::Etcd {
+        intent.is_new_cluster = order.is_new_cluster;
+        intent.obstacle = None;
+        intent.items.iter_mut().filter(|item| item.is_missing()).for_each(|item| item.failure = None);
         require_etcd(&intent, config)?;
         FILE.write(paths, &intent).map_err(|error| reason(&error))?;
-
-        let etcd = intent.etcd.iter().map(|etcd| format!("restores etcd {}\n", origin(etcd)));
-        let lines = ["waits for no server, and begins a new cluster\n".to_owned()].into_iter().chain(etcd);
-        let lines = lines.chain(shared_advice(paths, &intent).map(|advice| format!("{advice}\n")));
-        print_text(&lines.filter(|_| intent.is_new_cluster).collect::<String>()).map_err(cause)?;
+    }
+    if intent.stage < Stage::Etcd && intent.is_new_cluster {
+        let mut lines = vec!["waits for no server, and begins a new cluster".to_owned()];
+        lines.extend(intent.etcd.iter().map(|etcd| format!("restores etcd {}", origin(etcd))));
+        lines.extend(shared_advice(&succession::saved(paths, ""), &intent).map(str::to_owned));
+        print_text(&(lines.join("\n") + "\n")).map_err(cause)?;
     }
 
+    drop(lock);
     match succession::pending_path(paths).exists() {
         true => restart(paths),
         false => print_text("the restore goes on; 'node-agent backup status' shows it\n").map_err(cause),
@@ -196,10 +227,6 @@ fn require_etcd(intent: &Intent, config: &Config) -> Result<(), String> {
         true => Err("its backups have no snapshot of etcd; use --new-cluster for a node that was a server".to_owned()),
         false => Ok(()),
     }
-}
-
-pub(super) fn own_id(paths: &Paths, config: &Config) -> Option<String> {
-    Some(local_node::identity(&paths.resolve(&config.identity.path)).ok()??.node_id().to_string())
 }
 
 /// Whether an invitation has brought this node into the predecessor's cluster. New nodes that have the same fresh key
@@ -228,13 +255,13 @@ fn fetch_settings(paths: &Paths, restic: &Restic, backups: &Backups) -> Result<S
 }
 
 fn fetch(paths: &Paths, restic: &Restic, settings: &Snapshot) -> Result<Saved, String> {
-    let directory = succession::directory(paths);
-    super::restore::create_private(&directory)
-        .map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;
+    let directory = draft(paths);
+    placement::create_private(&directory).map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;
     restic.restore(settings, &directory, &mut |_| ())?;
 
     let read = |name: &str| {
-        files::read_bytes(&succession::saved(paths, name)).map_err(|error| format!("its {name}: {}", reason(&error)))
+        files::read_bytes(&directory.join("settings").join(name))
+            .map_err(|error| format!("its {name}: {}", reason(&error)))
     };
     let manifest = read(MANIFEST)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
     Ok(Saved {
@@ -252,49 +279,8 @@ fn present_node_yaml(paths: &Paths) -> Result<Zeroizing<Vec<u8>>, String> {
     content.map_err(|error| format!("this node's node.yaml: {}", reason(&error)))
 }
 
-fn plan(paths: &Paths, intent: &Intent, backups: &Backups, new: &Successor, notes: &[String]) -> String {
-    let mut lines = vec![format!("restores the settings {}", origin(backups.settings))];
-    let etcd = intent.etcd.iter().filter(|_| intent.is_new_cluster);
-    lines.extend(etcd.map(|etcd| format!("restores etcd {}", origin(etcd))));
-    lines.extend(intent.items.iter().map(|item| outlook(paths, item)));
-    lines.extend(notes.iter().map(|note| format!("not restored: {note}")));
-
-    let place = |name: &str| succession::saved(paths, name);
-    if !new.left_out.is_empty() {
-        lines.push(format!("not restored: {} of {}", new.left_out.join(", "), place("node.yaml").display()));
-    }
-    let others = ["config/units.d", "config/upgrade.pub"].map(place).into_iter();
-    let others = others.filter(|path| path.is_file() || files::entries(path).next().is_some());
-    lines.extend(others.map(|path| format!("not restored: {}", path.display())));
-
-    let login = NodeYaml::parse(&new.content).login;
-    lines.extend(login.keys.iter().map(|key| format!("admits {key}")));
-    lines.extend(login.password_hash.map(|_| "admits a password at the console".to_owned()));
-    lines.extend(shared_advice(paths, intent).map(str::to_owned));
-    lines.iter().map(|line| printable(line) + "\n").collect()
-}
-
-/// What the restore will do with an item, as far as that shows before its disk is mounted.
-fn outlook(paths: &Paths, item: &Item) -> String {
-    let has_files = placement::has_files(&paths.resolve(Path::new(&item.target))).unwrap_or(false);
-    match has_files && item.target != sources::KEPT {
-        true => format!(
-            "not restored: {} has files here; 'restore --volume' replaces those of a volume",
-            volume::name(&item.target)
-        ),
-        false => format!("restores {}", item.described()),
-    }
-}
-
-fn shared_advice(paths: &Paths, intent: &Intent) -> Option<&'static str> {
-    succession::saved(paths, "cluster.yaml").exists().then_some(match intent.is_new_cluster {
-        true => "afterwards, sign the saved cluster.yaml for the new cluster: node-agent config edit --all",
-        false => "the living cluster's cluster.yaml will replace these keys, and the saved shared settings",
-    })
-}
-
 /// The intent comes last, because nothing counts without it.
-fn store(paths: &Paths, intent: &Intent, saved: &Saved, node_yaml: &[u8]) -> std::io::Result<()> {
+fn store(paths: &Paths, intent: &Intent, saved: &Saved, node_yaml: &[u8], state: &State) -> std::io::Result<()> {
     // The successor's key has the token, but cluster.yaml may name the file again.
     let token = saved.manifest.auth_key.as_deref().and_then(|key| AuthKey::parse(key).ok()?.token());
     let file = NodeYaml::parse(&saved.node_yaml).config.k3s.token_file.filter(|file| file.starts_with("/var"));
@@ -302,8 +288,11 @@ fn store(paths: &Paths, intent: &Intent, saved: &Saved, node_yaml: &[u8]) -> std
         files::replace(&file, token.as_str(), true, Location::State)?;
     }
 
-    // With this file the next boot maps the data partition, so that backups read a snapshot from the start.
-    backup::FILE.write(paths, &Default::default())?;
+    let settings = succession::directory(paths).join("settings");
+    files::ignore_missing(fs::remove_dir_all(&settings))?;
+    fs::rename(draft(paths).join("settings"), settings)?;
+
+    backup::FILE.write(paths, state)?;
     files::replace_bytes(&succession::pending_path(paths), node_yaml, true, Location::State)?;
     nix::unistd::syncfs(fs::File::open(succession::directory(paths))?)?;
     FILE.write(paths, intent)
@@ -321,7 +310,12 @@ fn restart(paths: &Paths) -> Result<(), String> {
         supervisor::reboot()
     } else {
         drop(print_text(&format!("{goes_on}\n")));
-        supervisor::request(Request::Restart, &["identity", "wg0", "gossip", "node-agent", "k3s"])
+        let is_wanted =
+            |unit: &&str| !matches!(supervisor::state(unit), Some(ActiveState::NotFound | ActiveState::Inactive));
+        supervisor::request(
+            Request::Restart,
+            &Vec::from_iter(UNITS.into_iter().filter(|unit| *unit != "k3s" || is_wanted(unit))),
+        )
     };
     requested.map_err(|error| format!("{error}; the restore begins at the next start of this node"))
 }

@@ -1,31 +1,86 @@
-//! Moves fetched files into their place, and never replaces a file. Each function may be interrupted and called again.
+//! Moves fetched files into their place, and never deletes a file there. Each function may be interrupted and called
+//! again.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt, lchown};
-use std::path::Path;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::path::{Path, PathBuf};
 
-use appliance::backup::volume;
-use node::files;
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+
+use super::mount_table;
+use appliance::backup::{date, volume};
+use config::disks::LOCAL_PATH_DIRECTORY;
+use node::state::backup::KEPT;
+use node::{clock, files};
 
 /// The name of the directory into which files are fetched. It is on the file system of their place.
-pub(super) const STAGE: &str = ".restoring";
+const STAGE: &str = ".restoring";
+/// The name of the directory beside it, for the files that were replaced.
+const ASIDE: &str = ".set-aside";
+/// No backup has these.
+pub(super) const OF_RESTORES: [&str; 2] = [STAGE, ASIDE];
+
+/// Whether `directory` cannot be renamed: it is a mount point, or the directories in it are mounted elsewhere.
+fn is_fixed(directory: &Path) -> bool {
+    directory.ends_with(KEPT.trim_start_matches('/')) || mount_table::at(&mount_table::own(), directory).is_some()
+}
+
+/// The directory `name` for the work on `target`.
+fn beside(target: &Path, name: &str) -> PathBuf {
+    if is_fixed(target) { target.join(name) } else { target.with_file_name(name) }
+}
+
+/// Where the directory that was saved as `saved` is fetched to, on its way to `target`.
+pub(super) fn fetched(target: &Path, saved: &str) -> PathBuf {
+    beside(target, STAGE).join(Path::new(saved).file_name().unwrap_or_default())
+}
+
+/// Removes what a restore of `target` has fetched.
+pub(super) fn clear_stage(target: &Path) {
+    drop(fs::remove_dir_all(beside(target, STAGE)));
+}
+
+/// Creates a stage, and the directories above it with the modes that k3s gives them.
+pub(super) fn create_stage(stage: &Path) -> io::Result<()> {
+    let is_private = |path: &Path| path == stage || path.ends_with(LOCAL_PATH_DIRECTORY.trim_start_matches('/'));
+    let public = stage.ancestors().find(|path| !is_private(path));
+    public.map_or(Ok(()), fs::create_dir_all)?;
+    create_private(stage)
+}
+
+pub(super) fn create_private(directory: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)
+}
 
 /// A volume is restored as a whole or not at all: files of two different times would corrupt a database.
 fn is_volume(path: &Path) -> bool {
     volume::claim(&path.to_string_lossy()).is_some()
 }
 
-/// Whether there is a file below `directory`, apart from the stage and from the volumes below it.
+fn is_of_restores(path: &Path) -> bool {
+    OF_RESTORES.iter().any(|name| path.ends_with(name))
+}
+
+/// Whether there is a file below `directory`, apart from the volumes below it.
 pub(super) fn has_files(directory: &Path) -> io::Result<bool> {
+    has_file_outside(directory, &|path| is_of_restores(path) || is_volume(path))
+}
+
+/// Whether there is a file below `directory`.
+pub(super) fn has_any_file(directory: &Path) -> io::Result<bool> {
+    has_file_outside(directory, &is_of_restores)
+}
+
+fn has_file_outside(directory: &Path, is_apart: &dyn Fn(&Path) -> bool) -> io::Result<bool> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         entries => entries?,
     };
     for entry in entries {
         let entry = entry?;
-        let is_apart = entry.file_name() == STAGE || is_volume(&entry.path());
-        if !entry.file_type()?.is_dir() || !is_apart && has_files(&entry.path())? {
+        let path = entry.path();
+        if !entry.file_type()?.is_dir() || !is_apart(&path) && has_file_outside(&path, is_apart)? {
             return Ok(true);
         }
     }
@@ -46,7 +101,8 @@ fn merge(from: &Path, to: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return fs::rename(from, to),
         present => (from.symlink_metadata()?, present?),
     };
-    if !source.is_dir() || !present.is_dir() {
+    // Another file system that is mounted here is not the one that was saved.
+    if !source.is_dir() || !present.is_dir() || source.dev() != present.dev() {
         return Ok(());
     }
 
@@ -59,6 +115,73 @@ fn merge(from: &Path, to: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Puts `fetched` in the place of `target`, and returns where the former files are. Unless `target` is a mount point,
+/// one rename exchanges the two, so a power cut leaves either whole.
+pub(super) fn replace(fetched: &Path, target: &Path) -> io::Result<Option<PathBuf>> {
+    if is_fixed(target) || target.symlink_metadata().is_err() {
+        let aside = set_aside(target)?;
+        return move_in(fetched, target).map(|()| aside);
+    }
+
+    // The former files must never be in the stage, which the next restore overwrites.
+    let aside = new_aside(target)?;
+    renameat2(AT_FDCWD, fetched, AT_FDCWD, &aside, RenameFlags::RENAME_NOREPLACE)?;
+    sync(target)?;
+    renameat2(AT_FDCWD, &aside, AT_FDCWD, target, RenameFlags::RENAME_EXCHANGE)?;
+    sync(target)?;
+
+    clear_stage(target);
+    Ok(Some(aside))
+}
+
+/// Moves the files of `target` away, and returns where they are; `None` if it had none.
+pub(super) fn set_aside(target: &Path) -> io::Result<Option<PathBuf>> {
+    if !has_any_file(target)? {
+        return Ok(None);
+    }
+
+    // The kept directories have their mounts at the paths that they have on the machine.
+    let root = target.to_str().and_then(|path| path.strip_suffix(KEPT));
+    let points = mount_table::own().into_iter().map(|mount| match root.and_then(|it| mount.point.strip_prefix(it)) {
+        Some(point) => target.join(point.trim_start_matches('/')),
+        None => PathBuf::from(mount.point),
+    });
+    let mut fixed = Vec::from_iter(points);
+    fixed.extend(root.map(|_| target.to_owned()));
+
+    let aside = new_aside(target)?;
+    move_away(target, &aside, &fixed, target.metadata()?.dev())?;
+    sync(&aside).map(|()| Some(aside))
+}
+
+/// Renames `from`, or what is in it if it has one of the `fixed` directories.
+fn move_away(from: &Path, to: &Path, fixed: &[PathBuf], device: u64) -> io::Result<()> {
+    if is_of_restores(from) || from.ends_with("lost+found") || from.symlink_metadata()?.dev() != device {
+        return Ok(());
+    }
+    if !fixed.iter().any(|path| path.starts_with(from)) {
+        return fs::rename(from, to);
+    }
+
+    create_private(to)?;
+    let entries = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
+    entries.iter().try_for_each(|entry| move_away(&entry.path(), &to.join(entry.file_name()), fixed, device))
+}
+
+/// An unused path for the files of `target`.
+fn new_aside(target: &Path) -> io::Result<PathBuf> {
+    let directory = beside(target, ASIDE);
+    create_private(&directory)?;
+
+    let name = format!("{}.{}", target.file_name().unwrap_or_default().display(), date::format(clock::now()));
+    let mut aside = directory.join(name);
+    // Another restore may have ended in the same second.
+    while aside.symlink_metadata().is_ok() {
+        aside.as_mut_os_string().push("+");
+    }
+    Ok(aside)
 }
 
 /// Makes the file system of `path` durable.

@@ -1,152 +1,192 @@
-//! Restores one volume. Its files are fetched beside the present ones, and one rename exchanges the two, so a power cut
-//! leaves either whole.
+//! `node-agent restore --volume`: restores one source. Its files are fetched beside the present ones, which are set
+//! aside.
 
-use std::fs::{self, DirBuilder, File};
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-
 use super::lock::Lock;
-use super::placement::STAGE;
+use super::mount_table::{self, Place};
+use super::repository::{self, ID_CHARS, Repository};
 use super::restic::Restic;
-use super::sources;
-use appliance::backup::copy::{Kind, Snapshot};
+use super::{download, placement, sources};
+use appliance::backup::copy::{ETCD, Kind, Snapshot};
+use appliance::backup::line::{Line, Moment};
+use appliance::backup::volume::Wanted;
 use appliance::backup::{date, volume};
 use base::logging::reason;
-use base::mounts;
 use config::Config;
+use node::Paths;
 use node::state::backup::{self, Settings};
 use node::state::succession;
-use node::{Paths, clock, files};
 
-/// The directory beside the volumes for the files that were replaced.
-const ASIDE: &str = ".set-aside";
+/// What the owner has asked for.
+pub(crate) struct Request<'a> {
+    /// A claim, or a path.
+    pub source: &'a str,
+    pub from: Option<&'a str>,
+    pub moment: Moment,
+}
 
-/// Restores `claim` as it was at `until`, and returns the report for the owner.
-pub(crate) fn volume(
-    paths: &Paths,
-    config: &Config,
-    settings: &Settings,
-    claim: &str,
-    until: u64,
-) -> Result<String, String> {
+/// Restores the source, and returns the report for the owner.
+pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request: &Request) -> Result<String, String> {
     let lock = Lock::take(paths)?;
     sources::require_data_partition(paths)?;
-    if succession::holds_k3s(paths) {
+    if succession::unfinished(paths).is_some() && succession::pending_path(paths).exists() {
         return Err("this whole node is being restored; see 'node-agent backup status'".to_owned());
     }
-    let restic = Restic::new(paths, settings, Some(&lock))?;
-    if !restic.exists()? {
-        return Err(format!(
-            "there is no repository {}; run this on the node that had the volume",
-            settings.shown_repository()
-        ));
-    }
 
-    let all = restic.snapshots()?;
-    let snapshot = volume::choose(&all, claim, until).ok_or_else(|| {
-        let when = if volume::choose(&all, claim, u64::MAX).is_some() { " until that time" } else { "" };
-        format!("this node has no backup with files of that claim{when}; 'node-agent backup list' shows the backups")
-    })?;
-    let saved_name = Path::new(&snapshot.path).file_name().unwrap_or_default();
-    let present = present_directory(paths, config, claim)?;
-    let directory = paths.resolve(Path::new(backup::volume_directory(config)));
-    let target = present.clone().unwrap_or_else(|| directory.join(saved_name));
+    let present = present_directory(paths, config, request.source)?;
+    let present_name = present.as_ref().and_then(|path| path.file_name()?.to_str());
+    let wanted = Wanted { name: request.source, present: present_name, moment: request.moment };
+
+    let repository = Repository::open(paths, settings, request.from, Some(&lock))?;
+    let own_id = repository::own_id(paths, config).unwrap_or_default();
+    let (line, snapshot) = choose(paths, config, &repository, &own_id, &wanted)?;
+
+    let target = present.clone().unwrap_or_else(|| new_directory(paths, config, snapshot));
     sources::require_disk(paths, config, &target)?;
     require_unused(&target)?;
 
-    let stage = target.with_file_name(STAGE);
-    create_private(&stage).map_err(|error| format!("{}: {}", stage.display(), reason(&error)))?;
-    let fetched = restic.restore(snapshot, &stage, &mut lock.step(format!("restoring {claim}"), snapshot.bytes));
-    fetched.map_err(|cause| {
-        format!("{cause}; the volume is unchanged, and the same command goes on in {}", stage.display())
-    })?;
+    let restic = Restic::new(paths, &repository.settings, Some(&lock))?;
+    let aside =
+        fetch_and_replace(&restic, &lock, snapshot, &target).inspect_err(|_| placement::clear_stage(&target))?;
 
-    require_unused(&target)?;
-    let aside = exchange(&stage.join(saved_name), &target)
-        .map_err(|error| format!("{}: {}", target.display(), reason(&error)))?;
-    drop(fs::remove_dir(&stage));
-    Ok(report(claim, snapshot, &all, &target, aside.as_deref()))
+    let mut lines = vec![headline(request.source, snapshot, &own_id, &target)];
+    lines.extend(aside.map(|it| format!("the former files are in {}; remove them when all is well", it.display())));
+    lines.extend(advice(snapshot, &target, present.is_some()));
+    lines.extend(warning(snapshot, &line));
+    Ok(lines.join("\n") + "\n")
 }
 
-/// The directory that the claim has now. A claim that was created again has another than in its backup.
-fn present_directory(paths: &Paths, config: &Config, claim: &str) -> Result<Option<PathBuf>, String> {
+fn choose<'a>(
+    paths: &Paths,
+    config: &Config,
+    repository: &'a Repository,
+    own_id: &'a str,
+    wanted: &Wanted,
+) -> Result<(Line<'a>, &'a Snapshot), String> {
+    let all = repository.require("name the node that had the files with --from")?;
+    let line = match repository.chosen_line() {
+        Some(line) => Some(line),
+        None => {
+            let predecessor = repository::predecessor(paths, &repository.settings, all, own_id);
+            let chosen = wanted.choose(all, Line::of(all, own_id, predecessor));
+            chosen.map_err(|doubt| doubt.question(&repository.option_start(config)))?
+        }
+    };
+
+    let Some((snapshot, line)) = line.and_then(|line| Some((wanted.in_line(&line)?, line))) else {
+        let is_later = wanted.moment.until.is_some() && all.iter().any(|it| wanted.matches(it) && it.kind.has_data());
+        return Err(format!(
+            "{} has no backup with files of it{}; 'node-agent backup list' shows the backups, and --from names another node",
+            repository.settings.node,
+            if is_later { " until that time" } else { "" }
+        ));
+    };
+    if let Some(rival) = wanted.rival(&line, snapshot) {
+        return Err(format!(
+            "it had two directories; choose one: --volume {} or --volume {}",
+            rival.path, snapshot.path
+        ));
+    }
+    Ok((line, snapshot))
+}
+
+/// The directory that a claim has now. A claim that was created again has another than in its backup.
+fn present_directory(paths: &Paths, config: &Config, source: &str) -> Result<Option<PathBuf>, String> {
+    let claim = volume::name(source);
     let mut found = backup::volumes(paths, config);
-    found.retain(|path| volume::claim(&path.to_string_lossy()).as_deref() == Some(claim));
+    found.retain(|path| volume::claim(&path.to_string_lossy()).is_some_and(|its| its == claim));
 
     match found.as_slice() {
-        [one, other, ..] => Err(format!(
-            "both {} and {} belong to it; move away the one whose volume 'kubectl get pvc' does not name",
-            one.display(),
-            other.display()
-        )),
+        [one, other, ..] => {
+            let named = found.iter().find(|path| path.file_name() == Path::new(source).file_name());
+            named.cloned().map(Some).ok_or_else(|| {
+                format!(
+                    "both {} and {} belong to it; give --volume the one whose volume 'kubectl get pvc' names",
+                    one.display(),
+                    other.display()
+                )
+            })
+        }
         _ => Ok(found.pop()),
     }
 }
 
+fn new_directory(paths: &Paths, config: &Config, snapshot: &Snapshot) -> PathBuf {
+    let saved = Path::new(&snapshot.source);
+    match volume::claim(&snapshot.source).and(saved.file_name()) {
+        Some(name) => paths.resolve(Path::new(backup::volume_directory(config))).join(name),
+        None => paths.resolve(saved),
+    }
+}
+
+fn fetch_and_replace(
+    restic: &Restic,
+    lock: &Lock,
+    snapshot: &Snapshot,
+    target: &Path,
+) -> Result<Option<PathBuf>, String> {
+    let fetched = placement::fetched(target, &snapshot.path);
+    download::fetch(restic, lock, snapshot, &fetched).map_err(|failure| {
+        let remedy = match failure {
+            download::Failure::Repository(_) => "",
+            download::Failure::Disk(_) => "; make room, or fetch single files with plain restic",
+            download::Failure::Backup(_) => "; --at takes an earlier backup",
+        };
+        format!("{}; nothing is changed{remedy}", String::from(failure))
+    })?;
+
+    require_unused(target)?;
+    placement::replace(&fetched, target).map_err(|error| format!("{}: {}", target.display(), reason(&error)))
+}
+
 /// Fails if a container has mounted the directory, or a part of it. It would go on with the files that are set aside.
 fn require_unused(directory: &Path) -> Result<(), String> {
-    let name = directory.file_name().unwrap_or_default().to_string_lossy();
-    let has_mount = |process: fs::DirEntry| {
-        let table = fs::read(process.path().join("mountinfo")).unwrap_or_default();
-        mounts::lines(&String::from_utf8_lossy(&table)).any(|line| line.root.split('/').any(|part| part == name))
-    };
+    let table = mount_table::own();
+    let Some(place) = Place::of(&table, directory) else { return Ok(()) };
 
-    match files::entries("/proc").any(has_mount) {
-        true => Err("a pod uses it; scale its workload to 0, wait until the pod is gone, and try again".to_owned()),
-        false => Ok(()),
+    // kubelet mounts a volume before the container starts. Another directory may have mounts that are no pod's.
+    let is_volume = volume::claim(&directory.to_string_lossy()).is_some();
+    let is_bound = is_volume && table.iter().any(|mount| mount.point != place.mount.point && place.has(mount));
+
+    if is_bound || mount_table::of_containers().any(|mount| place.has(&mount)) {
+        return Err("a pod uses it; scale its workload to 0, wait until the pod is gone, and try again".to_owned());
     }
+    Ok(())
 }
 
-pub(super) fn create_private(directory: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)
-}
-
-/// Puts `restored` in the place of `target`, and returns where the former files are.
-fn exchange(restored: &Path, target: &Path) -> io::Result<Option<PathBuf>> {
-    let file_system = File::open(restored)?;
-    let rename = |from: &Path, to: &Path, flags| {
-        nix::unistd::syncfs(&file_system)?;
-        renameat2(AT_FDCWD, from, AT_FDCWD, to, flags)?;
-        io::Result::Ok(nix::unistd::syncfs(&file_system)?)
-    };
-    if target.symlink_metadata().is_err() {
-        return rename(restored, target, RenameFlags::RENAME_NOREPLACE).map(|()| None);
-    }
-
-    // The former files must never be in the stage, which the next restore overwrites.
-    let name = format!("{}.{}", target.file_name().unwrap_or_default().display(), date::format(clock::now()));
-    let mut aside = target.with_file_name(ASIDE).join(name);
-    // Another restore may have ended in the same second.
-    while aside.symlink_metadata().is_ok() {
-        aside.as_mut_os_string().push("+");
-    }
-    create_private(&target.with_file_name(ASIDE))?;
-    rename(restored, &aside, RenameFlags::RENAME_NOREPLACE)?;
-    rename(&aside, target, RenameFlags::RENAME_EXCHANGE)?;
-    Ok(Some(aside))
-}
-
-fn report(claim: &str, snapshot: &Snapshot, all: &[Snapshot], target: &Path, aside: Option<&Path>) -> String {
+fn headline(source: &str, snapshot: &Snapshot, own_id: &str, target: &Path) -> String {
     let (kind, time) = (snapshot.kind.word(), date::format(snapshot.time));
-    let mut lines = vec![format!("restored {claim} from the {kind} backup of {time} UTC into {}", target.display())];
-
-    lines.push(match aside {
-        Some(aside) => format!("the former files are in {}; remove them when all is well", aside.display()),
-        None => {
-            "the claim had no directory here; if you have deleted the claim, remove this directory, create the claim \
-                 again, let its pod run once on this node, and restore again"
-                .to_owned()
-        }
-    });
-    if snapshot.kind != Kind::Complete {
-        let flaw = if snapshot.kind == Kind::Live { "files changed while it was made" } else { "it may lack files" };
-        let complete =
-            all.iter().rfind(|it| it.path == snapshot.path && it.kind == Kind::Complete && it.time <= snapshot.time);
-        let other = complete.map(|it| format!("; --at {} takes the last complete one", date::format(it.time)));
-        lines.push(format!("warning: {flaw}, so check a database in it{}", other.unwrap_or_default()));
+    let mut line = format!("restored {source} from the {kind} backup of {time} UTC into {}", target.display());
+    if snapshot.node_id != own_id {
+        line += &format!("\nthe node with the id {:.ID_CHARS$} has made that backup", snapshot.node_id);
     }
-    lines.join("\n") + "\n"
+    line
+}
+
+fn advice(snapshot: &Snapshot, target: &Path, has_directory: bool) -> Option<String> {
+    if snapshot.source == ETCD {
+        Some(format!("the next backup removes these files; see 'node-agent etcd restore {}/etcd.db'", target.display()))
+    } else if !snapshot.is_of_files() {
+        Some("these settings are not in force, and the next backup removes them; copy what you need".to_owned())
+    } else if volume::claim(&snapshot.source).is_some() && !has_directory {
+        let remedy =
+            "remove this directory, create the claim again, let its pod run once on this node, and restore again";
+        Some(format!("the claim had no directory here; if you have deleted the claim, {remedy}"))
+    } else {
+        None
+    }
+}
+
+fn warning(snapshot: &Snapshot, line: &Line) -> Option<String> {
+    let flaw = match snapshot.kind {
+        Kind::Complete | Kind::Empty => return None,
+        Kind::Live => "files changed while it was made",
+        Kind::Partial => "it may lack files",
+    };
+
+    let earlier = line.snapshots.iter().take_while(|it| it.id != snapshot.id);
+    let complete = earlier.filter(|it| it.source == snapshot.source && it.kind == Kind::Complete).last();
+    let other = complete.map(|it| format!("; --at {} takes the last complete one", date::format(it.time)));
+    Some(format!("warning: {flaw}, so check a database in it{}", other.unwrap_or_default()))
 }

@@ -1,28 +1,35 @@
-//! One run: saves each source, forgets old snapshots, and once a week checks and prunes.
+//! One run: saves each source, and then the settings with the record.
 
-use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use log::{info, warn};
 
-use super::frozen::{self, Obstacle};
+use super::coverage::Coverage;
+use super::frozen::Obstacle;
 use super::lock::Lock;
-use super::restic::Restic;
+use super::maintenance::Maintenance;
+use super::restic::{Error, Request, Restic};
+use super::saver::Saver;
 use super::sources::{self, Source};
-use appliance::backup::copy::{Contents, Kind, Snapshot};
+use super::tree::Tree;
+use super::{mount_table, placement, repository};
+use appliance::backup::copy::{Kind, Snapshot};
+use appliance::backup::line::{self, Line};
+use appliance::backup::record::{self, Predecessor, Saved};
 use appliance::backup::state::{Live, LiveCause, State};
-use appliance::backup::succession::Stage;
-use appliance::backup::{retention, volume};
+use appliance::backup::volume;
 use base::logging::reason;
 use base::render::size;
 use config::{Config, Platform};
 use node::state::backup::{self, FILE, Settings};
-use node::state::{config_file, local_node, succession};
+use node::state::{config_file, local_node};
 use node::{Paths, clock};
 
-const KEEP_ADVICE: &str = "keep backup.to, backup.password and backup.env outside of this house, such as in a password \
-                           manager: without them no backup can be restored";
+const KEEP_ADVICE: &str = "keep backup.to, backup.password, backup.env and the names of the nodes outside of this house, \
+                           such as in a password manager: without them no backup can be restored";
+/// The first upload of a source of this size may take days.
+const LARGE_BYTES: u64 = 1 << 30;
 
 struct Run<'a> {
     paths: &'a Paths,
@@ -30,8 +37,22 @@ struct Run<'a> {
     settings: &'a Settings,
     lock: &'a Lock,
     restic: Restic<'a>,
+    state: &'a mut State,
     node_id: String,
+    predecessor: Option<Predecessor>,
+    /// The snapshots of the repository, and those that this run has made since.
+    all: Vec<Snapshot>,
+    /// What the next record names.
+    saved: Vec<Saved>,
+    live: Vec<Live>,
+    /// Where restic has left out other file systems.
+    borders: Vec<PathBuf>,
+    failures: Vec<String>,
+    is_full: bool,
 }
+
+/// The repository has stopped answering. Each further command would wait a quarter of an hour for it.
+struct Unusable;
 
 /// Makes a backup, and records its result. The error is the cause for which a source is not saved, or the check fails.
 pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lock) -> Result<(), String> {
@@ -39,26 +60,18 @@ pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lo
     drop(fs::write("/proc/self/oom_score_adj", "1000"));
 
     let mut state = settings.state(paths);
+    let follows_a_kill = state.is_unfinished;
     state.begin(clock::now());
     store(paths, &state);
 
-    let saved = Run::open(paths, config, settings, lock, &mut state).and_then(|run| {
-        let (live, failures) = run.save_all()?;
-        Ok((run, live, failures))
-    });
-    let (run, result) = match saved {
-        Ok((run, live, failures)) if failures.is_empty() => (Some(run), Ok(live)),
-        Ok((run, _, failures)) => (Some(run), Err(failures.join(", and "))),
-        Err(cause) => (None, Err(cause)),
-    };
-    state.end(clock::now(), result.clone());
-    store(paths, &state);
-
-    if let Some(run) = run {
-        run.maintain(&mut state);
-        store(paths, &state);
+    match Run::open(paths, config, settings, lock, &mut state, follows_a_kill) {
+        Ok(run) => run.finish()?,
+        Err(cause) => {
+            state.end(clock::now(), Err(cause.clone()));
+            store(paths, &state);
+            return Err(cause);
+        }
     }
-    result?;
     state.check_failure.map_or(Ok(()), |cause| Err(format!("the files are saved, but the check has failed: {cause}")))
 }
 
@@ -76,149 +89,202 @@ impl<'a> Run<'a> {
         config: &'a Config,
         settings: &'a Settings,
         lock: &'a Lock,
-        state: &mut State,
+        state: &'a mut State,
+        follows_a_kill: bool,
     ) -> Result<Run<'a>, String> {
         sources::require_data_partition(paths)?;
         sources::require_destination(paths, config, &settings.backup)?;
         let identity = local_node::identity(&paths.resolve(&config.identity.path)).map_err(|failure| failure.text)?;
-        let own_id = identity.ok_or("this node has no identity yet; start it once")?.node_id().to_string();
-        let restored = succession::FILE.intact(paths).filter(|it| it.stage == Stage::Done && it.name == settings.node);
-        let node_id = restored.map_or(own_id, |intent| intent.series);
+        let node_id = identity.ok_or("this node has no identity yet; start it once")?.node_id().to_string();
 
         drop(lock.step("opening the repository".to_owned(), 0));
         let restic = Restic::new(paths, settings, Some(lock))?;
-        if let Some(locks) = restic.locks()? {
-            restic.unlock(&locks)?;
-        } else {
-            restic.init()?;
-            info!("made the repository {}; {KEEP_ADVICE}", settings.shown_repository());
-            state.lost = state.succeeded.take().map(|_| clock::now()).or(state.lost);
-            store(paths, state);
+        let all = match restic.snapshots() {
+            Err(Error::NoRepository) => {
+                restic.init()?;
+                info!("made the repository {}; {KEEP_ADVICE}", settings.shown_repository());
+                state.lost = state.succeeded.take().map(|_| clock::now()).or(state.lost);
+                Vec::new()
+            }
+            all => all?,
+        };
+        if follows_a_kill {
+            restic.unlock()?;
         }
-        Ok(Run { paths, config, settings, lock, restic, node_id })
+
+        state.observe(&node_id, line::ends(&all), clock::now());
+        store(paths, state);
+        Ok(Run {
+            predecessor: repository::predecessor(paths, settings, &all, &node_id),
+            paths,
+            config,
+            settings,
+            lock,
+            restic,
+            state,
+            node_id,
+            all,
+            saved: Vec::new(),
+            live: Vec::new(),
+            borders: Vec::new(),
+            failures: Vec::new(),
+            is_full: false,
+        })
     }
 
-    /// Returns the live sources, and the causes of failures. One source's failure does not stop the others.
-    fn save_all(&self) -> Result<(Vec<Live>, Vec<String>), String> {
-        let earlier = self.restic.snapshots()?;
+    fn line(&self) -> Line<'_> {
+        Line::of(&self.all, &self.node_id, self.predecessor.clone())
+    }
+
+    fn finish(mut self) -> Result<(), String> {
+        let saved = self.save_all();
+        let result = if self.failures.is_empty() { Ok(self.live.clone()) } else { Err(self.failures.join(", and ")) };
+        self.state.end(clock::now(), result.clone());
+        store(self.paths, self.state);
+
+        if saved.is_ok() {
+            let may_forget = backup::ignored_settings(self.paths).is_empty();
+            let retention = may_forget.then_some(self.settings.backup.retention);
+            let maintenance = Maintenance { restic: &self.restic, lock: self.lock, retention, is_full: self.is_full };
+
+            maintenance.perform(&Line::of(&self.all, &self.node_id, self.predecessor.clone()), self.state);
+            store(self.paths, self.state);
+        }
+        result.map(drop)
+    }
+
+    /// One source's failure does not stop the others.
+    fn save_all(&mut self) -> Result<(), Unusable> {
         let volumes = self.paths.resolve(Path::new(backup::volume_directory(self.config)));
-        let mut live = Vec::new();
-        let mut failures = Vec::from_iter(sources::require_disk(self.paths, self.config, &volumes).err());
+        self.failures.extend(sources::require_disk(self.paths, self.config, &volumes).err());
 
-        for source in sources::all(self.paths, self.config, &self.settings.backup) {
-            let name = volume::name(&source.path.to_string_lossy());
-            let saved = source
-                .prepare(self.paths, self.config, &self.settings.backup)
-                .and_then(|()| self.save(&source, &name, &earlier));
+        for source in
+            sources::etcd(self.paths).into_iter().chain(sources::files(self.paths, self.config, &self.settings.backup))
+        {
+            let saved = self.save(&source);
             source.clear();
-
-            match saved {
-                Ok(cause) => live.extend(cause.map(|cause| Live { name, cause })),
-                Err(cause) => {
-                    failures.push(format!("{name} is not saved: {cause}"));
-                    // Each further source would wait a quarter of an hour for a server that has gone.
-                    let Ok(Some(locks)) = self.restic.locks() else { break };
-                    self.restic.unlock(&locks)?;
-                }
-            }
+            saved?;
         }
-        Ok((live, failures))
+
+        let coverage = Coverage::new(self.paths, self.config, &self.settings.backup);
+        self.state.omissions = coverage.omissions(&self.line(), &self.borders);
+        self.save_record()
     }
 
-    /// Saves one source. Returns the cause if the copy is live.
-    ///
-    /// A first upload may take days, and no snapshot lasts that long. So a source without a complete copy is first read
-    /// directly. If it has changed meanwhile, it is read again from a snapshot, with little left to upload.
-    fn save(&self, source: &Source, name: &str, earlier: &[Snapshot]) -> Result<Option<LiveCause>, String> {
-        let path = source.path.to_str().ok_or("its path is not UTF-8")?;
-        let is_parent = |it: &&Snapshot| it.path == path && it.node_id == self.node_id && !source.is_staged();
-        let last = earlier.iter().rfind(is_parent);
-        let complete = earlier.iter().filter(is_parent).rfind(|it| it.kind == Kind::Complete);
+    fn fail(&mut self, name: &str, error: &Error) -> Result<(), Unusable> {
+        self.failures.push(format!("{name} is not saved: {error}"));
+        self.is_full |= error.is_full();
 
-        let before = source.contents();
-        let copy = |parent, before: &Contents| {
-            let mut progress = self.lock.step(format!("saving {name}"), before.bytes);
-            let (id, lack) = self.restic.backup(path, &self.node_id, parent, &mut progress)?;
-            let kind = Kind::of(lack.is_none(), before, &source.contents());
-            lack.map_or(Ok((id, kind)), Err)
-        };
-        let from_snapshot = || frozen::with(self.lock, &source.path, || copy(complete, &source.contents()));
-        let directly = || {
-            // A write through mmap changes a timestamp only if its page is clean.
-            let synced = File::open(path).and_then(|directory| Ok(nix::unistd::syncfs(&directory)?));
-            match copy(last, &before)? {
-                (id, Kind::Complete) if synced.is_err() => Ok((id, Kind::Live)),
-                // For the same reason a live parent may have old bytes of a file that looks unchanged.
-                (_, Kind::Complete) if last.is_some_and(|it| matches!(it.kind, Kind::Live | Kind::Partial)) => {
-                    copy(complete, &before)
-                }
-                copied => Ok(copied),
+        let is_usable = *error != Error::Locked && self.restic.probe().is_ok();
+        is_usable.then_some(()).ok_or(Unusable)
+    }
+
+    fn save(&mut self, source: &Source) -> Result<(), Unusable> {
+        let path = source.path.to_string_lossy();
+        let name = volume::name(&path);
+        if let Err(cause) = source.prepare(self.paths, self.config, &self.settings.backup) {
+            // A claim may have been deleted since the run has listed the volumes.
+            if volume::claim(&path).is_none() || source.path.symlink_metadata().is_ok() {
+                self.failures.push(format!("{name} is not saved: {cause}"));
             }
-        };
+            return Ok(());
+        }
+        placement::clear_stage(&source.path);
 
-        let early = (complete.is_some() && before.is_busy(clock::now())).then(from_snapshot);
-        let ((id, kind), obstacle) = match early {
-            Some(Ok(copied)) => (copied, None),
-            early => match directly()? {
-                live @ (_, Kind::Live) => match early.unwrap_or_else(from_snapshot) {
-                    Ok(copied) => (copied, None),
-                    Err(obstacle) => (live, Some(obstacle)),
-                },
-                copied => (copied, None),
-            },
-        };
+        let tree = Tree::of(&source.path);
+        self.borders.extend(tree.borders);
+        // Without a record, a node that is lost during its first upload could not be restored at all.
+        if tree.contents.bytes > LARGE_BYTES && self.line().snapshots.is_empty() {
+            self.save_record()?;
+        }
 
-        self.restic.tag(&id, kind)?;
-        info!("saved {name}: {}, {}", size::format(before.bytes), kind.word());
-        Ok((kind == Kind::Live).then(|| self.live_cause(source, obstacle)))
+        let earlier = self.line().of_sources(|it| it.path == path && !source.is_staged());
+        let mut saver = Saver::new(&self.restic, self.lock, &earlier, &path, &name);
+        let result = saver.save(&tree.contents);
+        let Saver { copies, obstacle, .. } = saver;
+        for copy in &copies {
+            self.add(
+                source,
+                Snapshot { id: copy.id.clone(), bytes: copy.bytes, tagged: copy.tagged, ..Snapshot::default() },
+            );
+        }
+
+        let copy = match result.map(|index| copies.into_iter().nth(index)) {
+            Ok(Some(copy)) => copy,
+            Ok(None) => return Ok(()),
+            Err(error) => return self.fail(&name, &error),
+        };
+        self.saved.push(Saved { id: copy.id, kind: copy.kind, disk_bytes: tree.disk_bytes });
+        if let Some(error) = &copy.failure {
+            return self.fail(&name, error);
+        }
+
+        info!("saved {name}: {}, {}", size::format(copy.bytes), copy.kind.word());
+        if copy.kind == Kind::Live {
+            self.live.push(Live { name, cause: self.live_cause(source, obstacle) });
+        }
+        Ok(())
+    }
+
+    /// The record is saved even without the settings, because no other snapshot counts without it.
+    fn save_record(&mut self) -> Result<(), Unusable> {
+        let source = sources::settings(self.paths);
+        let path = source.path.to_string_lossy();
+        let prepared = source.prepare(self.paths, self.config, &self.settings.backup);
+        let kind = if prepared.is_ok() { Kind::Complete } else { Kind::Partial };
+        self.failures.extend(prepared.err().map(|cause| format!("{path} is not saved: {cause}")));
+
+        // After a kill, the next run cannot tell whose this record is.
+        self.state.serial = None;
+        store(self.paths, self.state);
+
+        let record = self.line().next_record(self.saved.clone());
+        let request = Request {
+            path: &path,
+            excluded: &[],
+            node_id: &self.node_id,
+            expected: kind,
+            further_tags: record.tags(),
+            parent: None,
+        };
+        let made = self.restic.backup(&request, &mut self.lock.step(format!("saving {path}"), 0));
+        source.clear();
+
+        let made = match made {
+            Ok(made) => made,
+            Err(error) => return self.fail("the record of the run", &error),
+        };
+        info!("saved {path}: {}, {}", size::format(made.bytes), kind.word());
+        self.state.serial = Some(record.serial);
+        self.saved.clear();
+        self.add(&source, Snapshot { id: made.id, tagged: kind, record: Some(record), ..Snapshot::default() });
+        record::apply(&mut self.all);
+        Ok(())
+    }
+
+    /// Adds a new snapshot of `source` to the list, which spares a start of restic.
+    fn add(&mut self, source: &Source, snapshot: Snapshot) {
+        let path = source.path.to_string_lossy().into_owned();
+        self.all.push(Snapshot {
+            time: clock::now(),
+            source: path.strip_prefix(&backup::root(self.paths)).unwrap_or(&path).to_owned(),
+            path,
+            node_id: self.node_id.clone(),
+            first_id: snapshot.id.clone(),
+            ..snapshot
+        });
     }
 
     fn live_cause(&self, source: &Source, obstacle: Option<Obstacle>) -> LiveCause {
-        let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
+        let device = mount_table::device(&source.path);
         let mut points = self.config.disks.keys().map(String::as_str).chain(["/var"]);
         let is_on_own_disk = config_file::platform(self.paths) == Platform::Machine
-            && points.any(|point| device(&source.path) == device(&self.paths.resolve(Path::new(point))));
+            && points.any(|point| device == mount_table::device(&self.paths.resolve(Path::new(point))));
 
         match obstacle {
             Some(Obstacle::Failed(cause)) => LiveCause::Failed(cause),
             _ if is_on_own_disk => LiveCause::NoMapping,
             _ => LiveCause::Unsupported,
         }
-    }
-
-    fn maintain(&self, state: &mut State) {
-        let part = state.part_to_check(clock::now());
-        if let Some(part) = part {
-            drop(self.lock.step("checking the repository".to_owned(), 0));
-            state.end_check(clock::now(), self.restic.check(part));
-        }
-        // The repair of a damaged repository may need its older snapshots.
-        if state.check_failure.is_some() || !backup::ignored_settings(self.paths).is_empty() {
-            return;
-        }
-
-        match self.forget() {
-            Ok(has_forgotten) => state.has_garbage |= has_forgotten,
-            Err(cause) => warn!("unable to forget old backups: {cause}; trying again after the next one"),
-        }
-        if part.is_some() && state.has_garbage {
-            drop(self.lock.step("pruning the repository".to_owned(), 0));
-            match self.restic.prune() {
-                Ok(()) => state.has_garbage = false,
-                Err(cause) => warn!("unable to free the space of old backups: {cause}; trying again in a week"),
-            }
-        }
-    }
-
-    /// Returns whether any snapshot is gone.
-    fn forget(&self) -> Result<bool, String> {
-        let all = self.restic.snapshots()?;
-        let expired = retention::expired(&all, &self.node_id, self.settings.backup.retention, clock::now());
-        if expired.is_empty() {
-            return Ok(false);
-        }
-
-        self.restic.forget(&expired)?;
-        Ok(self.restic.snapshots()?.len() < all.len())
     }
 }

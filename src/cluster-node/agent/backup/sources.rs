@@ -1,23 +1,23 @@
 //! What a node saves, and whether it is there.
 
-use std::fs::{self, DirBuilder, Metadata};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use super::manifest;
-use appliance::backup::copy::Contents;
+use super::{manifest, mount_table};
+use appliance::backup::copy::{ETCD, SETTINGS};
 use base::logging::reason;
-use base::mounts;
 use config::backup::{Backup, Destination};
+use config::disks::KEPT_DIRECTORIES;
 use config::{Config, Platform};
+use node::Paths;
 use node::machine::appliance_status;
-use node::state::{backup, config_file};
-use node::{Paths, clock};
+use node::state::backup::{self, KEPT};
+use node::state::config_file;
 
-/// Where a machine's data partition has `/mnt`, `/opt`, `/srv`, `/data` and `/root`.
-pub(super) const KEPT: &str = "/var/kept";
+/// The disks below this kept directory are saved only if `backup.disks` names them.
+const FURTHER_DISKS: &str = "/mnt";
 
 /// One directory that becomes a snapshot.
 pub(crate) struct Source {
@@ -34,33 +34,67 @@ enum Origin {
     Etcd,
 }
 
-/// The sources, the small ones first: a first upload of the volumes may take days.
-pub(crate) fn all(paths: &Paths, config: &Config, settings: &Backup) -> Vec<Source> {
-    let staged = |name: &str, origin| Source { path: backup::directory(paths).join(name), origin };
-    let etcd = k3s::etcd::is_saved(paths).then(|| staged("etcd", Origin::Etcd));
-
-    let kept = Some(paths.resolve(Path::new(KEPT))).filter(|path| path.is_dir());
-    let disks = settings.disks.iter().map(|point| paths.resolve(Path::new(point)));
-    let files = backup::volumes(paths, config).into_iter().chain(kept).chain(disks);
-
-    let files = files.map(|path| Source { path, origin: Origin::Files });
-    [staged("settings", Origin::Settings)].into_iter().chain(etcd).chain(files).collect()
+/// All sources.
+pub(crate) fn all(paths: &Paths, config: &Config, backup: &Backup) -> Vec<Source> {
+    [settings(paths)].into_iter().chain(etcd(paths)).chain(files(paths, config, backup)).collect()
 }
 
-/// The mount points of `disks:` that are neither saved nor the destination.
-pub(crate) fn left_out<'a>(config: &'a Config, settings: &Backup) -> Vec<&'a str> {
-    let volumes = Path::new(backup::volume_directory(config));
-    let is_destination =
-        |point: &Path| matches!(&settings.to, Destination::Directory(to) if Path::new(to).starts_with(point));
-    let is_saved = |point: &Path| {
-        point == volumes || point.parent() == Some(volumes) || settings.disks.iter().any(|it| point == Path::new(it))
+pub(super) fn settings(paths: &Paths) -> Source {
+    Source { path: paths.resolve(Path::new(SETTINGS)), origin: Origin::Settings }
+}
+
+/// `None` unless this node is a server.
+pub(super) fn etcd(paths: &Paths) -> Option<Source> {
+    k3s::etcd::is_saved(paths).then(|| Source { path: paths.resolve(Path::new(ETCD)), origin: Origin::Etcd })
+}
+
+/// The sources with the owner's files.
+pub(super) fn files(paths: &Paths, config: &Config, settings: &Backup) -> Vec<Source> {
+    let kept = Some(paths.resolve(Path::new(KEPT))).filter(|path| path.is_dir());
+    let named = settings.disks.iter().map(|point| paths.resolve(Path::new(point)));
+    let all =
+        backup::volumes(paths, config).into_iter().chain(kept).chain(named).chain(kept_disks(paths, config, settings));
+
+    let mut sources: Vec<Source> = Vec::new();
+    for path in all {
+        if sources.iter().all(|known| known.path != path) {
+            sources.push(Source { path, origin: Origin::Files });
+        }
+    }
+    sources
+}
+
+/// `/data` and the like; none unless this is a machine.
+pub(super) fn kept_directories(paths: &Paths) -> Vec<PathBuf> {
+    let is_machine = paths.resolve(Path::new(KEPT)).is_dir();
+    let all = KEPT_DIRECTORIES.into_iter().chain(["/root"]).filter(|_| is_machine);
+    all.map(|directory| paths.resolve(Path::new(directory))).collect()
+}
+
+/// The disks that take the place of a kept directory, or of a part of it.
+fn kept_disks(paths: &Paths, config: &Config, settings: &Backup) -> Vec<PathBuf> {
+    let resolved = |path: &str| paths.resolve(Path::new(path));
+    let kept = kept_directories(paths);
+
+    let is_kept = |point: &PathBuf| {
+        kept.iter().any(|directory| {
+            point == directory || point.starts_with(directory) && *directory != resolved(FURTHER_DISKS)
+        })
     };
-    config
-        .disks
-        .keys()
-        .map(String::as_str)
-        .filter(|it| !is_saved(Path::new(it)) && !is_destination(Path::new(it)))
-        .collect()
+    let named = config.disks.keys().map(|point| resolved(point)).filter(is_kept);
+
+    let table = mount_table::own();
+    let is_on_other_disk = |directory: &&PathBuf| {
+        mount_table::at(&table, directory).is_some()
+            && mount_table::device(directory) != mount_table::device(&resolved(KEPT))
+    };
+    let mounted = kept.iter().filter(is_on_other_disk).cloned();
+
+    // Each volume is a source of its own.
+    let volumes = resolved(backup::volume_directory(config));
+    let has_destination =
+        |point: &Path| matches!(&settings.to, Destination::Directory(to) if resolved(to).starts_with(point));
+    named.chain(mounted).filter(|point| *point != volumes && !has_destination(point)).collect()
 }
 
 /// Fails if `path` belongs on a disk of `disks:` that is not mounted. Its mount point then looks like an empty disk.
@@ -69,10 +103,8 @@ pub(super) fn require_disk(paths: &Paths, config: &Config, path: &Path) -> Resul
         return Ok(());
     };
 
-    let table = mounts::read(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo").unwrap_or_default()));
-    let top = table.iter().rfind(|mount| Path::new(&mount.point) == paths.resolve(Path::new(point)));
-    match top {
-        Some(mount) if mount.fstype != "tmpfs" || !mount.read_only() => Ok(()),
+    match mount_table::at(&mount_table::own(), &paths.resolve(Path::new(point))) {
+        Some(mount) if !mount_table::is_guard(mount) => Ok(()),
         _ => Err(format!("the disk of {point} is missing")),
     }
 }
@@ -116,8 +148,12 @@ impl Source {
     pub(super) fn prepare(&self, paths: &Paths, config: &Config, settings: &Backup) -> Result<(), String> {
         let owned = || {
             require_disk(paths, config, &paths.resolve(Path::new(backup::volume_directory(config)))).ok()?;
-            let files = all(paths, config, settings).into_iter().filter(|source| !source.is_staged());
-            Some(files.map(|source| source.path.to_string_lossy().into_owned()).collect())
+            Some(
+                files(paths, config, settings)
+                    .iter()
+                    .map(|source| source.path.to_string_lossy().into_owned())
+                    .collect(),
+            )
         };
         let failed = |error: io::Error| reason(&error);
         self.clear();
@@ -129,6 +165,7 @@ impl Source {
             Origin::Settings => manifest::stage_settings(paths, config, &self.path, owned()).map_err(failed),
             Origin::Etcd => k3s::etcd::save_with_token(paths, &self.path),
             Origin::Files => {
+                self.path.to_str().ok_or("its path is not UTF-8")?;
                 require_disk(paths, config, &self.path)?;
                 let is_directory = self.path.symlink_metadata().map_err(failed)?.is_dir();
                 is_directory.then_some(()).ok_or_else(|| "it is a link or a file, and no directory".to_owned())
@@ -141,43 +178,5 @@ impl Source {
         if self.is_staged() {
             drop(fs::remove_dir_all(&self.path));
         }
-    }
-
-    /// Walks the tree without leaving its file system, as restic does.
-    pub(super) fn contents(&self) -> Contents {
-        let mut contents = Contents::default();
-        let Ok(root) = self.path.symlink_metadata() else { return contents };
-        add(&mut contents, &root);
-
-        let mut pending = vec![self.path.clone()];
-        while let Some(directory) = pending.pop() {
-            let mut walk = || {
-                for entry in fs::read_dir(&directory)? {
-                    let entry = entry?;
-                    let Some(found) = Some(entry.metadata()?).filter(|found| found.dev() == root.dev()) else {
-                        continue;
-                    };
-                    add(&mut contents, &found);
-                    pending.extend(found.is_dir().then(|| entry.path()));
-                }
-                io::Result::Ok(())
-            };
-            // A part that cannot be walked counts as a file that has changed.
-            if walk().is_err() {
-                (contents.files, contents.digest) = (contents.files + 1, contents.digest ^ clock::clocks().boot_ms);
-            }
-        }
-        contents
-    }
-}
-
-fn add(contents: &mut Contents, entry: &Metadata) {
-    let mut hasher = DefaultHasher::new();
-    (entry.ino(), entry.ctime(), entry.ctime_nsec(), entry.size()).hash(&mut hasher);
-    contents.digest = contents.digest.wrapping_add(hasher.finish());
-
-    contents.changed = contents.changed.max(entry.ctime().try_into().unwrap_or(0));
-    if !entry.is_dir() {
-        (contents.files, contents.bytes) = (contents.files + 1, contents.bytes.saturating_add(entry.size()));
     }
 }

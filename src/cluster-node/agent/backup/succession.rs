@@ -5,11 +5,12 @@ use std::path::Path;
 
 use log::info;
 
+use super::download::{self, Failure};
 use super::lock::Lock;
 use super::restic::Restic;
-use super::{manifest, order, placement, restore, roll_call, sources};
+use super::{manifest, placement, repository, roll_call, sources};
 use crate::membership::control;
-use appliance::backup::succession::{Intent, ItemState, Living, Stage};
+use appliance::backup::succession::{Intent, Item, ItemState, Living, Stage};
 use appliance::backup::volume;
 use base::logging::reason;
 use cluster::membership::Command;
@@ -18,7 +19,7 @@ use k3s_policy::Role;
 use mesh::NodeId;
 use node::Paths;
 use node::report::Document;
-use node::state::backup::Settings;
+use node::state::backup::{KEPT, Settings};
 use node::state::local_node;
 use node::state::succession::{self, FILE};
 
@@ -28,6 +29,8 @@ enum Obstacle {
     Wait(String),
     /// It has failed, and is repeated after a pause.
     Failure(String),
+    /// Some files are missing, and k3s must not start without them unless the owner says so.
+    Missing(Vec<String>),
 }
 
 impl From<String> for Obstacle {
@@ -57,6 +60,12 @@ pub(crate) fn advance(
         Ok(()) => return Ok(()),
         Err(Obstacle::Wait(cause)) => (cause, Ok(())),
         Err(Obstacle::Failure(cause)) => (format!("{cause}; trying again"), Err(cause)),
+        Err(Obstacle::Missing(causes)) => {
+            let remedy = "'node-agent restore --cancel' goes on without the missing files, and 'node-agent restore \
+                          --volume' with --at takes an earlier backup";
+            let cause = format!("{}; {remedy}", causes.join(", and "));
+            (cause.clone(), Err(cause))
+        }
     };
     if successor.intent.obstacle.as_ref() != Some(&obstacle) {
         info!("the restore waits: {obstacle}");
@@ -105,62 +114,68 @@ impl Successor<'_> {
         settings.ok_or_else(|| "backups are off; set backup.to and backup.password".to_owned())
     }
 
-    fn restore_files(&mut self) -> Result<(), String> {
+    /// One item's failure does not stop the others.
+    fn restore_files(&mut self) -> Result<(), Obstacle> {
         let settings = self.settings()?;
         let restic = Restic::new(self.paths, &settings, Some(self.lock))?;
-        // A saved disk may have volumes on it. Their own copies are the better ones, so they come first.
-        self.intent.items.sort_by_key(|item| volume::claim(&item.target).is_none());
 
+        let mut causes = Vec::new();
         for index in 0..self.intent.items.len() {
-            while let Some(state) = self.step(&restic, index)? {
-                self.intent.items.get_mut(index).into_iter().for_each(|item| item.state = state);
-                self.store()?;
+            while let Some(mut item) = self.intent.items.get(index).filter(|item| item.is_missing()).cloned() {
+                let result = self.step(&restic, &mut item);
+                let name = volume::name(&item.target);
+                if let Some(stored) = self.intent.items.get_mut(index).filter(|stored| **stored != item) {
+                    *stored = item;
+                    self.store()?;
+                }
+
+                match result {
+                    Ok(()) => {}
+                    Err(Failure::Repository(cause)) => return Err(Obstacle::Failure(cause)),
+                    Err(Failure::Disk(cause) | Failure::Backup(cause)) => {
+                        causes.push(format!("{name} is not restored: {cause}"));
+                        break;
+                    }
+                }
             }
         }
-        Ok(())
+        if causes.is_empty() { Ok(()) } else { Err(Obstacle::Missing(causes)) }
     }
 
-    /// Performs the next step of an item, and returns its new state; `None` if it needs none.
-    fn step(&mut self, restic: &Restic, index: usize) -> Result<Option<ItemState>, String> {
-        let Some(item) = self.intent.items.get(index).cloned() else { return Ok(None) };
+    /// Performs the next step of an item that is missing.
+    fn step(&self, restic: &Restic, item: &mut Item) -> Result<(), Failure> {
         let target = self.paths.resolve(Path::new(&item.target));
-        let is_kept = item.target == sources::KEPT;
-        // A rename does not cross a mount point, and the kept directories are mounted elsewhere.
-        let is_mounted = is_kept || self.config.disks.contains_key(&item.target);
-        let stage = if is_mounted { target.join(placement::STAGE) } else { target.with_file_name(placement::STAGE) };
-        let fetched = stage.join(target.file_name().unwrap_or_default());
+        let unwritable = |error| Failure::Disk(failed(&target, &error));
+        sources::require_disk(self.paths, self.config, &target).map_err(Failure::Disk)?;
+        let fetched = placement::fetched(&target, &item.snapshot.path);
 
-        if matches!(item.state, ItemState::Restored | ItemState::Skipped) {
-            return Ok(None);
+        if item.is_fetched() {
+            // The next item would empty the stage, so a failure here holds up all.
+            return put_in_place(item, &fetched, &target).map_err(|error| Failure::Repository(failed(&target, &error)));
         }
-        sources::require_disk(self.paths, self.config, &target)?;
-        if item.state == ItemState::Fetched {
-            placement::move_in(&fetched, &target).map_err(|error| failed(&target, &error))?;
-            info!("restored {}", item.described());
-            return Ok(Some(ItemState::Restored));
+        if !item.replaces && item.target != KEPT && placement::has_files(&target).map_err(unwritable)? {
+            (item.state, item.failure) = (ItemState::Skipped, None);
+            return Ok(());
         }
-        if !is_kept && placement::has_files(&target).map_err(|error| failed(&target, &error))? {
-            return Ok(Some(ItemState::Skipped));
+        // Each attempt would download all of it again.
+        if let Some(cause) = &item.failure {
+            return Err(Failure::Backup(cause.clone()));
         }
 
-        if !restic.exists()? {
-            return Err("the repository is gone".to_owned());
+        restic.probe().map_err(|error| Failure::Repository(error.into()))?;
+        let result = download::fetch(restic, self.lock, &item.snapshot, &fetched);
+        match &result {
+            Ok(()) => item.state = ItemState::Fetched,
+            Err(Failure::Backup(cause)) => item.failure = Some(cause.clone()),
+            Err(_) => {}
         }
-        if self.intent.obstacle.take().is_some() {
-            self.store()?;
-        }
-        let created = stage.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| restore::create_private(&stage));
-        created.map_err(|error| failed(&stage, &error))?;
-        let mut progress = self.lock.step(format!("restoring {}", volume::name(&item.target)), item.snapshot.bytes);
-        restic.restore(&item.snapshot, &stage, &mut progress)?;
-        placement::sync(&stage).map_err(|error| failed(&stage, &error))?;
-        Ok(Some(ItemState::Fetched))
+        result
     }
 
     /// Returns the next stage.
     fn take_place(&self, remove: impl Fn(&NodeId) -> Result<(), String>) -> Result<Stage, Obstacle> {
         drop(self.lock.step("looking for the cluster".to_owned(), 0));
-        let (own_id, runs_k3s) = (order::own_id(self.paths, self.config), self.config.is_k3s_enabled());
+        let (own_id, runs_k3s) = (repository::own_id(self.paths, self.config), self.config.is_k3s_enabled());
         let key = manifest::gossip_key(self.paths).unwrap_or_default();
         let connected = self.connected();
         let mut living = roll_call::living(&self.intent.addresses, &key, own_id.as_deref());
@@ -199,7 +214,7 @@ impl Successor<'_> {
     }
 
     fn etcd_stage(&self) -> std::path::PathBuf {
-        succession::directory(self.paths).join(placement::STAGE)
+        succession::directory(self.paths).join(".restoring")
     }
 
     /// Fetches the snapshot, and orders its restore before k3s may start.
@@ -207,8 +222,14 @@ impl Successor<'_> {
         let snapshot = self.intent.etcd.as_ref().ok_or("its backups have no snapshot of etcd")?;
         let (settings, stage) = (self.settings()?, self.etcd_stage());
         let restic = Restic::new(self.paths, &settings, Some(self.lock))?;
-        restic.restore(snapshot, &stage, &mut self.lock.step("fetching etcd".to_owned(), snapshot.bytes))?;
-        placement::sync(&stage).map_err(|error| failed(&stage, &error))?;
+        restic.probe()?;
+        download::fetch(&restic, self.lock, snapshot, &stage.join("etcd")).map_err(|failure| match failure {
+            Failure::Backup(cause) => {
+                let name = &self.intent.name;
+                format!("etcd: {cause}; 'node-agent restore {name} --new-cluster --at DATE' takes an earlier one")
+            }
+            failure => format!("etcd: {}", String::from(failure)),
+        })?;
         k3s::etcd::restore_saved(self.paths, &stage.join("etcd")).map(drop)
     }
 
@@ -218,6 +239,22 @@ impl Successor<'_> {
             false => Err(Obstacle::Wait("the unit k3s restores etcd; 'initctl status k3s' shows its step".to_owned())),
         }
     }
+}
+
+/// Performs the next step of an item that is fetched.
+fn put_in_place(item: &mut Item, fetched: &Path, target: &Path) -> std::io::Result<()> {
+    if item.replaces {
+        if let Some(aside) = placement::set_aside(target)? {
+            info!("the files of the earlier restore are in {}; remove them when all is well", aside.display());
+        }
+        item.replaces = false;
+        return Ok(());
+    }
+
+    placement::move_in(fetched, target)?;
+    info!("restored {}", item.described());
+    item.state = ItemState::Restored;
+    Ok(())
 }
 
 fn failed(path: &Path, error: &std::io::Error) -> String {

@@ -63,7 +63,7 @@ pub(crate) fn is_due(paths: &Paths, settings: &Settings) -> bool {
 }
 
 fn should_begin(paths: &Paths) -> bool {
-    let settings = config_file::load(paths).ok().and_then(|config| Settings::of(paths, &config).ok()?);
+    let settings = config_file::load(paths).ok().and_then(|config| Settings::for_writing(paths, &config).ok()?);
     settings.is_some_and(|settings| is_due(paths, &settings) || super::frozen::exists())
 }
 

@@ -202,15 +202,19 @@ pub(super) enum Command {
         /// What to do.
         #[arg(default_value = "status")]
         action: BackupAction,
+        /// List the backups of this node: a name, an id, or NAME/ID.
+        #[arg(long, value_name = "NODE")]
+        from: Option<String>,
         /// As JSON, for `list` and `status`.
         #[arg(long)]
         json: bool,
     },
-    /// Restore a lost node on this one, or one local volume, from the backups.
+    /// Restore a lost node on this one, or one volume or disk, from the backups.
     ///
     /// With NAME, this new node gets the name, the settings and the files of that node before k3s starts, and removes
-    /// the lost node from the cluster. A machine reboots. No existing file is replaced. With --volume, the present files
-    /// of the volume are set aside, and no pod may use it meanwhile. Both say which backups they take.
+    /// the lost node from the cluster. A machine reboots. No existing file is replaced. Until k3s starts, a second
+    /// command replaces the first. With --volume, the present files are set aside, and no pod may use them meanwhile.
+    /// Both say which backups they take. If several nodes had the name, they list these, and --from chooses one.
     Restore(RestoreArgs),
     /// Print the mesh as metrics for Prometheus.
     ///
@@ -465,10 +469,13 @@ pub(super) enum BackupAction {
 }
 
 /// Parses the value of `--volume`.
-fn claim(text: &str) -> Result<String, &'static str> {
+fn source(text: &str) -> Result<String, &'static str> {
     let is_name = |name: &str| !name.is_empty() && !name.contains(['/', '_']);
     let is_claim = text.split_once('/').is_some_and(|(namespace, claim)| is_name(namespace) && is_name(claim));
-    is_claim.then(|| text.to_owned()).ok_or("NAMESPACE/CLAIM, such as default/photos")
+
+    let path = text.trim_end_matches('/');
+    let is_path = path.starts_with('/') && !path.split('/').any(|part| part == "..");
+    (is_claim || is_path).then(|| path.to_owned()).ok_or("NAMESPACE/CLAIM, such as default/photos, or a whole path")
 }
 
 /// Parses the value of `--at`.
@@ -488,14 +495,17 @@ pub(super) struct RestoreArgs {
     /// All servers are lost: restore etcd too. Use it for one server only.
     #[arg(long, requires = "name", conflicts_with_all = ["volume", "cancel"])]
     pub new_cluster: bool,
-    /// Restore only the volume of this PersistentVolumeClaim, from this node's backups.
-    #[arg(long, value_name = "NAMESPACE/CLAIM", conflicts_with = "name", value_parser = claim)]
+    /// Restore only this source of `backup list`: a claim as NAMESPACE/CLAIM, or a path such as /mnt/media.
+    #[arg(long, value_name = "SOURCE", conflicts_with = "name", value_parser = source)]
     pub volume: Option<String>,
+    /// Take the backups of this node: a name, an id, or NAME/ID. Beside the operand NAME, it is an id.
+    #[arg(long, value_name = "NODE")]
+    pub from: Option<String>,
     /// Take no backup after this date or time in UTC, such as 2026-03-01 or 2026-03-01T14:30.
     #[arg(long, value_name = "DATE", value_parser = date)]
     pub at: Option<u64>,
-    /// End an unfinished restore of a node. What it has restored stays, and k3s starts.
-    #[arg(long, conflicts_with_all = ["name", "volume", "at"])]
+    /// Give up the files that the restore of a node has not brought yet. The rest of that restore goes on.
+    #[arg(long, conflicts_with_all = ["name", "volume", "from", "at"])]
     pub cancel: bool,
     /// Do not ask at a terminal.
     #[arg(long)]

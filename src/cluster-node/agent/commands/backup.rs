@@ -4,10 +4,11 @@ use serde_json::json;
 
 use super::arguments::BackupAction as Action;
 use super::remove;
+use crate::backup::coverage::Coverage;
+use crate::backup::repository::{ID_CHARS, Repository};
 use crate::backup::restic::Restic;
 use crate::backup::{Lock, described, frozen, run, sources, succession, task};
 use appliance::backup::copy::Snapshot;
-use appliance::backup::succession::ItemState;
 use appliance::backup::{date, volume};
 use base::render::columns::table;
 use base::render::size;
@@ -19,16 +20,20 @@ use node::state::config_file;
 use node::state::succession::{FILE as RESTORE, unfinished};
 use node::{EXIT_USAGE, Failure, Paths, clock, print_json, print_text};
 
-pub(super) fn command(paths: &Paths, action: Action, json: bool) -> Result<(), Failure> {
+pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: bool) -> Result<(), Failure> {
     let config = config_file::load(paths)?;
     let failed = |cause: String| failure(if action == Action::List { "list the backups" } else { "back up" }, &cause);
 
     match action {
-        Action::Status => status(paths, &config, json),
         Action::List => {
-            let all = settings(paths, &config).and_then(|settings| snapshots(paths, &settings)).map_err(failed)?;
+            let all = snapshots(paths, &config, from).map_err(failed)?;
             if json { print_json(&json!({"version": 1, "backups": all})) } else { print_text(&listed(&all)) }
         }
+        _ if from.is_some() => {
+            let text = "unable to use --from: only 'list' reads another node's backups; leave it out".to_owned();
+            Err(Failure { code: EXIT_USAGE, text })
+        }
+        Action::Status => status(paths, &config, json),
         _ if json => {
             let text = "unable to use --json: only 'list' and 'status' print a document; leave it out".to_owned();
             Err(Failure { code: EXIT_USAGE, text })
@@ -40,7 +45,7 @@ pub(super) fn command(paths: &Paths, action: Action, json: bool) -> Result<(), F
             advanced.map_err(|cause| failure("restore this node", &cause))
         }
         Action::Now | Action::Scheduled => {
-            let settings = settings(paths, &config).map_err(failed)?;
+            let settings = required(Settings::for_writing(paths, &config)).map_err(failed)?;
             let lock = Lock::take(paths).map_err(failed)?;
             frozen::release(&lock);
             if unfinished(paths).is_some() {
@@ -58,21 +63,27 @@ pub(super) fn failure(verb: &str, cause: &str) -> Failure {
     Failure { code: 1, text: printable(&format!("unable to {verb}: {cause}")) }
 }
 
-pub(super) fn settings(paths: &Paths, config: &Config) -> Result<Settings, String> {
-    Settings::of(paths, config)?.ok_or_else(|| "backups are off; set backup.to and backup.password".to_owned())
+pub(super) fn required(settings: Result<Option<Settings>, String>) -> Result<Settings, String> {
+    let off = "backups are off; set backup.to and backup.password, or wait until a new cluster.yaml is in force here";
+    settings?.ok_or_else(|| off.to_owned())
 }
 
-fn snapshots(paths: &Paths, settings: &Settings) -> Result<Vec<Snapshot>, String> {
-    let restic = Restic::new(paths, settings, None)?;
-    if restic.exists()? { restic.snapshots() } else { Ok(Vec::new()) }
+fn snapshots(paths: &Paths, config: &Config, from: Option<&str>) -> Result<Vec<Snapshot>, String> {
+    let repository = Repository::open(paths, required(Settings::of(paths, config))?, from, None)?;
+    Ok(match repository.chosen_line() {
+        Some(line) => line.snapshots.into_iter().chain(line.unrecorded).cloned().collect(),
+        None => repository.snapshots.unwrap_or_default(),
+    })
 }
 
 fn listed(all: &[Snapshot]) -> String {
     let row = |it: &Snapshot| {
-        let (id, name) = (it.id.chars().take(8).collect(), printable(&volume::name(&it.path)));
-        [date::format(it.time), id, it.kind.word().to_owned(), size::format(it.bytes), name]
+        let id = it.id.chars().take(8).collect();
+        let name = printable(&volume::name(&it.path));
+        let node = printable(&it.node_id).chars().take(ID_CHARS).collect();
+        [date::format(it.time), id, it.kind.word().to_owned(), size::format(it.bytes), name, node]
     };
-    let heading = ["TIME (UTC)", "ID", "KIND", "SIZE", "SOURCE"].map(str::to_owned);
+    let heading = ["TIME (UTC)", "ID", "KIND", "SIZE", "SOURCE", "NODE"].map(str::to_owned);
     table(&Vec::from_iter([heading].into_iter().chain(all.iter().map(row))))
 }
 
@@ -95,7 +106,7 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     let due = state.due(&settings.timetable(paths), clock::now());
     let saved = sources::all(paths, config, &settings.backup);
     let saved = Vec::from_iter(saved.iter().map(|source| volume::name(&source.path.to_string_lossy())));
-    let left_out = sources::left_out(config, &settings.backup);
+    let left_out = Coverage::new(paths, config, &settings.backup).disks();
     let ssh_key = Restic::new(paths, &settings, None).ok().and_then(|restic| restic.public_key());
     let restore = RESTORE.intact(paths);
     if json {
@@ -115,13 +126,13 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
         progress.map_or_else(|| ("next backup", when(due)), |progress| ("running", described(&progress))),
     ];
     for item in restore.iter().flat_map(|intent| &intent.items) {
-        let is_done = matches!(item.state, ItemState::Restored | ItemState::Skipped);
-        rows.push((if is_done { "restore" } else { "to restore" }, item.described()));
+        rows.push((if item.is_missing() { "to restore" } else { "restore" }, item.described()));
     }
     rows.extend(saved.into_iter().map(|name| ("saves", name)));
     rows.extend(left_out.into_iter().map(|point| ("leaves out", format!("{point}; add it to backup.disks"))));
     rows.extend(ssh_key.map(|key| ("SSH key", key)));
-    rows.push(("keep", "backup.to, backup.password and backup.env, outside of this house".to_owned()));
+    let kept = format!("backup.to, backup.password, backup.env and the name {}, outside of this house", settings.node);
+    rows.push(("keep", kept));
     rows.extend(warnings);
     print(rows)
 }

@@ -87,7 +87,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Nodes { watch: true, json } => nodes::watch(paths, json),
         Command::Nodes { watch: false, json } => nodes::show(paths, json),
         Command::Alerts { action, id } => alerts::command(paths, action, id.as_deref()),
-        Command::Backup { action, json } => backup::command(paths, action, json),
+        Command::Backup { action, from, json } => backup::command(paths, action, from.as_deref(), json),
         Command::Restore(args) => restore::command(paths, &args),
         Command::Metrics => metrics::print(paths, &config()?),
         Command::Support { file } => support::write(paths, file.as_deref()),

@@ -1,25 +1,27 @@
 //! `node-agent restore`.
 
 use super::arguments::RestoreArgs;
-use super::backup::{failure, settings};
+use super::backup::{failure, required};
 use crate::backup::order::{self, Order};
-use crate::backup::restore;
+use crate::backup::{cancel, restore};
+use appliance::backup::line::Moment;
+use node::state::backup::Settings;
 use node::state::config_file;
-use node::{Failure, Paths, print_text};
+use node::{Failure, Paths, clock, print_text};
 
 pub(super) fn command(paths: &Paths, args: &RestoreArgs) -> Result<(), Failure> {
     let Some(name) = args.name.as_ref().or(args.volume.as_ref()) else {
-        order::cancel(paths).map_err(|cause| failure("cancel a restore", &cause))?;
-        return print_text("the restore is cancelled; what it has restored stays\n");
+        return print_text(&cancel::cancel(paths).map_err(|cause| failure("cancel a restore", &cause))?);
     };
     let failed = |cause: String| failure(&format!("restore {name}"), &cause);
     let config = config_file::load(paths)?;
-    let settings = settings(paths, &config).map_err(failed)?;
+    let settings = required(Settings::of(paths, &config)).map_err(failed)?;
+    let (from, moment) = (args.from.as_deref(), Moment { until: args.at, now: clock::now() });
 
     if args.volume.is_some() {
-        let until = args.at.unwrap_or(u64::MAX);
-        return print_text(&restore::volume(paths, &config, &settings, name, until).map_err(failed)?);
+        let request = restore::Request { source: name, from, moment };
+        return print_text(&restore::volume(paths, &config, settings, &request).map_err(failed)?);
     }
-    let order = Order { name, is_new_cluster: args.new_cluster, until: args.at, is_confirmed: args.yes };
+    let order = Order { name, from, is_new_cluster: args.new_cluster, moment, is_confirmed: args.yes };
     order::place(paths, &config, settings, &order).map_err(failed)
 }

@@ -118,6 +118,10 @@ fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> Result<PathBuf, Str
     if config.k3s.server.contains_key("etcd-snapshot-compress") {
         command.arg("--etcd-snapshot-compress=false");
     }
+    // k3s prunes its bucket by name, and this name is unique.
+    if config.k3s.server.contains_key("etcd-s3") {
+        command.arg("--etcd-s3=false");
+    }
     prepare_environment(&mut command);
     let advice = "k3s must be running: see 'initctl status k3s'";
     let output = subprocess::output(&mut command, "", Instant::now() + SAVE_TIMEOUT)

@@ -31,7 +31,13 @@ fn owner(stored: &Stored) -> Owner {
 
 /// The settings without the URLs of a former cluster, and the finding if there is such a URL.
 pub fn usable(paths: &Paths, config: &Config) -> (Alerts, Option<Finding>) {
-    let mut alerts = config.alerts();
+    let (alerts, finding) = of_this_cluster(paths, config.alerts());
+    let text = "no alert is sent, because alerts.url has the placeholder of the example; write your own URL";
+    let placeholder = config.has_placeholder_for_alerts().then(|| Finding::warning(Kind::Alerts, text));
+    (alerts, finding.or(placeholder))
+}
+
+fn of_this_cluster(paths: &Paths, mut alerts: Alerts) -> (Alerts, Option<Finding>) {
     let Some(present) = membership(paths, &alerts).as_ref().map(owner) else { return (alerts, None) };
     let owners = FILE.intact(paths).unwrap_or_default();
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{config_file, local_node, succession, time_zone};
+use super::{config_file, expelled, local_node, succession, time_zone};
 use crate::files::{self, json::JsonFile};
 use crate::machine::shared_config;
 use crate::{Paths, clock};
@@ -14,8 +14,13 @@ use appliance::backup::volume;
 use base::url::redacted;
 use config::backup::Backup;
 use config::disks::LOCAL_PATH_DIRECTORY;
-use config::{Config, Mistake, NodeYaml, joined};
+use config::{Config, Mistake, NodeYaml, joined, placeholders};
 use findings::{Finding, Kind};
+
+/// Where a machine's data partition has `/mnt`, `/opt`, `/srv`, `/data` and `/root`.
+pub const KEPT: &str = "/var/kept";
+/// The remedy for a repository that has the password of the template.
+pub const CHANGE_OF_PASSWORD: &str = "change that with 'restic --repo REPOSITORY key passwd', which asks for the old one (YOUR PASSWORD) and the new one";
 
 /// The results of the runs.
 pub const FILE: JsonFile<State> =
@@ -53,6 +58,19 @@ impl Settings {
         Ok(Some(Settings { backup, node: local_node::name(config).map_err(|failure| failure.text)? }))
     }
 
+    /// The same for making a backup, which has more conditions than reading one.
+    pub fn for_writing(paths: &Paths, config: &Config) -> Result<Option<Settings>, String> {
+        let Some(settings) = Settings::of(paths, config)? else { return Ok(None) };
+        if placeholders::is_in("backup.password", &settings.backup.password) {
+            let remedy = format!("write your own, and if a repository was made with it, {CHANGE_OF_PASSWORD}");
+            return Err(format!("backup.password has the placeholder of the example; {remedy}"));
+        }
+        if is_expelled(paths, config) {
+            return Err("this node was expelled, and its successor may use its backups".to_owned());
+        }
+        Ok(Some(settings))
+    }
+
     /// The repository as it may be shown.
     pub fn shown_repository(&self) -> String {
         let repository = self.backup.to.repository(&self.node);
@@ -78,9 +96,24 @@ fn is_of_former_cluster(paths: &Paths, backup: &Backup) -> bool {
         && shared_config::cluster(paths).is_ok_and(|cluster| history.has_moved(&cluster))
 }
 
-/// The home of restic, with its key for SSH and its temporary files. `/tmp` is in memory, so it is on the disk.
+fn is_expelled(paths: &Paths, config: &Config) -> bool {
+    let Ok(Some(identity)) = local_node::identity(&paths.resolve(&config.identity.path)) else { return false };
+    expelled::Reader::new(paths).read().is_some_and(|all| all.of(identity.node_id()).is_some())
+}
+
+/// The home of restic, with its key for SSH.
 pub fn directory(paths: &Paths) -> PathBuf {
     paths.state("backup")
+}
+
+/// Where restic's packs wait for their upload. On the disk, they would fill the store of its snapshot.
+pub fn temporary_directory(paths: &Paths) -> PathBuf {
+    paths.runtime("backup-tmp")
+}
+
+/// What `--root` puts before each path.
+pub fn root(paths: &Paths) -> String {
+    paths.resolve(Path::new("/")).to_string_lossy().trim_end_matches('/').to_owned()
 }
 
 /// The file that a run or a restore locks with flock(2).
@@ -125,7 +158,7 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let (Some(config), None) = (config, succession::unfinished(paths)) else {
         return Vec::from_iter(succession::finding(paths));
     };
-    match Settings::of(paths, config) {
+    match Settings::for_writing(paths, config) {
         Ok(Some(settings)) => {
             // A run may begin or end between the two looks at its lock.
             let (was_running, state) = (is_running(paths), settings.state(paths));

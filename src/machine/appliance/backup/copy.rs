@@ -1,19 +1,19 @@
 //! One snapshot of one source, and how far it can be trusted.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
-use super::date;
+use super::record::{Position, Record};
 
-/// The start of the tag with the id of the node that has made a snapshot. A successor uses that of its predecessor.
-pub const NODE_TAG: &str = "node=";
+/// The directory of the saved settings.
+pub const SETTINGS: &str = "/var/lib/cluster-os/backup/settings";
+/// The directory of the saved etcd.
+pub const ETCD: &str = "/var/lib/cluster-os/backup/etcd";
 
 /// A tree counts as busy for this long after a change.
 const BUSY_SECS: u64 = 10 * 60;
 
 /// What a snapshot is worth.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// It has all files as they were at one instant.
@@ -21,20 +21,30 @@ pub enum Kind {
     /// It has all files, but some changed while they were read. A database in it may be corrupt.
     Live,
     /// Files are missing, or the run ended before it could tell.
+    #[default]
     Partial,
     /// The source had no file, as after the loss of a disk.
     Empty,
 }
 
 impl Kind {
-    /// Judges a copy by whether restic has read all files, and by the source before and after that.
-    pub fn of(is_whole: bool, before: &Contents, after: &Contents) -> Kind {
-        match is_whole {
-            false => Kind::Partial,
-            true if before.files == 0 || after.files == 0 => Kind::Empty,
-            true if before == after => Kind::Complete,
-            true => Kind::Live,
+    /// All kinds.
+    pub const ALL: [Kind; 4] = [Kind::Complete, Kind::Live, Kind::Partial, Kind::Empty];
+
+    /// Judges a copy for which restic has read all files, by the source before and after that.
+    pub fn of(before: &Contents, after: &Contents) -> Kind {
+        if before.files == 0 || after.files == 0 {
+            Kind::Empty
+        } else if before == after {
+            Kind::Complete
+        } else {
+            Kind::Live
         }
+    }
+
+    /// The kind with this name.
+    pub fn parse(word: &str) -> Option<Kind> {
+        Kind::ALL.into_iter().find(|kind| kind.word() == word)
     }
 
     /// Its name, which is also its tag.
@@ -73,8 +83,8 @@ impl Contents {
     }
 }
 
-/// A snapshot of ours.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+/// A snapshot of ours. The fields that are skipped are neither stored nor printed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Snapshot {
     /// Its id in the repository.
     pub id: String,
@@ -88,73 +98,45 @@ pub struct Snapshot {
     pub kind: Kind,
     /// The size of its files.
     pub bytes: u64,
+    /// The space that they took, without the holes of sparse files; `None` if no record has that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_bytes: Option<u64>,
+    /// The path, without the prefix of a node that runs with `--root`.
+    #[serde(skip)]
+    pub source: String,
+    /// Its id before any change of its tags. A record names it by that.
+    #[serde(skip)]
+    pub first_id: String,
+    /// The kind that its tag shows to plain restic.
+    #[serde(skip)]
+    pub tagged: Kind,
+    /// Whether 0.3.0 has made it, which wrote no records.
+    #[serde(skip)]
+    pub is_legacy: bool,
+    /// The record of the run, which the snapshot of the settings has.
+    #[serde(skip)]
+    pub record: Option<Record>,
+    /// Its place among the snapshots of its node; `None` if no record names it.
+    #[serde(skip)]
+    pub position: Option<Position>,
 }
 
-/// An item of `restic snapshots --json`.
-#[derive(Deserialize)]
-struct Listed {
-    id: String,
-    time: String,
-    paths: Option<Vec<String>>,
-    tags: Option<Vec<String>>,
-    /// The id before the first change of its tags.
-    original: Option<String>,
-    summary: Option<Summary>,
-}
-
-#[derive(Deserialize)]
-struct Summary {
-    total_bytes_processed: u64,
-}
-
-/// Parses `restic snapshots --json`, the oldest first. The owner's own snapshots are left out, and so never forgotten.
-///
-/// # Errors
-/// The text is no such list.
-pub fn parse_list(json: &str) -> Result<Vec<Snapshot>, serde_json::Error> {
-    let mut listed: Vec<Listed> = serde_json::from_str(json)?;
-    listed.sort_by(|one, other| one.time.trim_end_matches('Z').cmp(other.time.trim_end_matches('Z')));
-
-    // A server that only appends keeps the untagged snapshot beside the tagged one.
-    let replaced = BTreeSet::from_iter(listed.iter().filter_map(|it| it.original.clone()));
-    let ours = |listed: Listed| {
-        let (tags, [path]) = (listed.tags?, <[String; 1]>::try_from(listed.paths?).ok()?);
-        let is_tagged = |kind: &Kind| tags.iter().any(|tag| tag == kind.word());
-        Some(Snapshot {
-            time: date::parse_stamp(&listed.time)?,
-            node_id: tags.iter().find_map(|tag| tag.strip_prefix(NODE_TAG))?.to_owned(),
-            kind: [Kind::Complete, Kind::Live, Kind::Empty].into_iter().find(is_tagged).unwrap_or(Kind::Partial),
-            bytes: listed.summary.map_or(0, |summary| summary.total_bytes_processed),
-            id: listed.id,
-            path,
-        })
-    };
-    Ok(listed.into_iter().filter(|it| !replaced.contains(&it.id)).filter_map(ours).collect())
+impl Snapshot {
+    /// Whether it has files of the owner, and not the settings or etcd.
+    pub fn is_of_files(&self) -> bool {
+        self.source != SETTINGS && self.source != ETCD
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Contents, Kind, parse_list};
+    use super::{Contents, Kind};
 
     #[test]
     fn only_an_unchanged_source_with_files_is_complete() {
         let some = Contents { files: 1, bytes: 1, digest: 1, changed: 1 };
-        assert_eq!(Kind::of(true, &some, &some), Kind::Complete);
-        assert_eq!(Kind::of(true, &some, &Contents { digest: 2, ..some }), Kind::Live);
-        assert_eq!(Kind::of(true, &some, &Contents::default()), Kind::Empty);
-        assert_eq!(Kind::of(false, &some, &some), Kind::Partial);
-    }
-
-    #[test]
-    fn an_untagged_snapshot_is_partial_and_a_foreign_one_is_left_out() {
-        let list = r#"[
-            {"id": "d", "time": "2026-01-02T00:00:00.5Z", "paths": ["/a"], "tags": ["node=n"]},
-            {"id": "a", "time": "2026-01-02T00:00:00Z", "paths": ["/a"], "tags": ["node=n"]},
-            {"id": "b", "time": "2026-01-02T00:00:00Z", "paths": ["/a"], "tags": ["node=n", "live"], "original": "a"},
-            {"id": "c", "time": "2026-01-03T00:00:00Z", "paths": ["/a"], "tags": ["complete"]},
-            {"id": "e", "time": "2026-01-03T00:00:00Z", "paths": null}
-        ]"#;
-        let found = Vec::from_iter(parse_list(list).unwrap().into_iter().map(|it| (it.id, it.kind)));
-        assert_eq!(found, [("b".to_owned(), Kind::Live), ("d".to_owned(), Kind::Partial)]);
+        assert_eq!(Kind::of(&some, &some), Kind::Complete);
+        assert_eq!(Kind::of(&some, &Contents { digest: 2, ..some }), Kind::Live);
+        assert_eq!(Kind::of(&some, &Contents::default()), Kind::Empty);
     }
 }

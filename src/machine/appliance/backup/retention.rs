@@ -1,12 +1,13 @@
 //! Which snapshots are forgotten.
 //!
-//! A snapshot competes only with those of the same source, kind and node id. So no live, partial or empty copy displaces
-//! a complete one, and a reinstalled machine never touches what its predecessor has saved.
+//! A node forgets only its own snapshots, so a rehearsed restore never touches those of the real node. A snapshot
+//! competes only with those of the same source and kind, so no live, partial or empty copy displaces a complete one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::copy::{Kind, Snapshot};
 use super::date::DAY_SECS;
+use super::line::Line;
 use config::backup::Retention;
 use units::logs::line::date;
 
@@ -16,28 +17,46 @@ const RECENT_SECS: u64 = 2 * DAY_SECS;
 /// Maps a day to the number of its day, week or month.
 type Period = fn(u64) -> u64;
 
-/// The snapshots that the node `node_id` forgets. `all` has the oldest first.
-pub fn expired<'a>(all: &'a [Snapshot], node_id: &str, retention: Retention, now: u64) -> Vec<&'a Snapshot> {
-    let own = || all.iter().filter(|snapshot| snapshot.node_id == node_id);
-    let mut series = BTreeMap::<(&str, Kind), Vec<&Snapshot>>::new();
+/// The snapshots that the node of `line` forgets.
+pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: u64) -> Vec<&'a Snapshot> {
+    let own = || line.snapshots.iter().copied().filter(|it| it.node_id == line.node_id);
+    let mut sources = BTreeMap::<&str, Vec<&Snapshot>>::new();
     for snapshot in own().rev() {
-        series.entry((snapshot.path.as_str(), snapshot.kind)).or_default().push(snapshot);
+        sources.entry(&snapshot.source).or_default().push(snapshot);
     }
 
-    let mut kept = BTreeSet::new();
-    for ((path, kind), newest_first) in series {
-        let newest = newest_first.first().map(|snapshot| &snapshot.id);
-        if kind.has_data() {
-            kept.extend(newest.into_iter().chain(retained(&newest_first, retention, now)));
-        } else {
-            let last = own().rfind(|it| it.path == path && (it.kind == kind || it.kind.has_data()));
-            kept.extend(newest.filter(|id| last.is_some_and(|last| last.id == **id)));
-        }
-    }
-    own().filter(|snapshot| !kept.contains(&snapshot.id)).collect()
+    let kept = Vec::from_iter(sources.values().flat_map(|newest_first| kept(newest_first, retention, now)));
+    let kept_ids = BTreeSet::from_iter(kept.iter().map(|it| &it.id));
+    let kept_runs = BTreeSet::from_iter(kept.iter().map(|it| it.position));
+    let is_kept = |it: &Snapshot| kept_ids.contains(&it.id) || it.record.is_some() && kept_runs.contains(&it.position);
+
+    // A snapshot without a record may be the only copy of its source.
+    let last_run = own().next_back().and_then(|it| it.position);
+    let saved =
+        BTreeSet::from_iter(own().filter(|it| it.position == last_run && it.kind.has_data()).map(|it| &it.source));
+    let superseded = line.unrecorded.iter().filter(|it| it.node_id == line.node_id && saved.contains(&it.source));
+
+    own().filter(|it| !is_kept(it)).chain(superseded.copied()).collect()
 }
 
-fn retained<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: u64) -> Vec<&'a String> {
+/// The snapshots of one source that stay.
+fn kept<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: u64) -> Vec<&'a Snapshot> {
+    let mut kept = Vec::new();
+    for kind in Kind::ALL {
+        if kind.has_data() {
+            let series = Vec::from_iter(newest_first.iter().copied().filter(|it| it.kind == kind));
+            kept.extend(series.first());
+            kept.extend(retained(&series, retention, now));
+        } else {
+            let after_the_data = newest_first.iter().take_while(|it| !it.kind.has_data());
+            kept.extend(after_the_data.copied().find(|it| it.kind == kind));
+        }
+    }
+    kept
+}
+
+/// The order decides which snapshot is the last of a period, so one under a wrong clock takes at most one place.
+fn retained<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: u64) -> Vec<&'a Snapshot> {
     // 1970 began on a Thursday, and a week begins on Monday.
     let periods: [(usize, Period); 3] = [
         (retention.days, |day| day),
@@ -45,60 +64,82 @@ fn retained<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: u64) -
         (retention.months, |day| date(day).0 * 12 + date(day).1),
     ];
 
-    let mut kept = Vec::from_iter(newest_first.iter().filter(|it| it.time + RECENT_SECS > now).map(|it| &it.id));
+    let mut kept = Vec::from_iter(newest_first.iter().copied().filter(|it| it.time.abs_diff(now) < RECENT_SECS));
     for (count, period) in periods {
-        let groups = newest_first.chunk_by(|one, next| period(one.time / DAY_SECS) == period(next.time / DAY_SECS));
-        kept.extend(groups.take(count).filter_map(|group| group.first()).map(|last| &last.id));
+        let mut seen = BTreeSet::new();
+        kept.extend(newest_first.iter().filter(|it| seen.insert(period(it.time / DAY_SECS))).take(count));
     }
     kept
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{DAY_SECS, Kind, Retention, Snapshot, expired};
+    use super::{DAY_SECS, Kind, Retention, expired};
+    use crate::backup::story::{DB, Story};
 
     const DEFAULT: Retention = Retention { days: 7, weeks: 4, months: 6 };
 
-    /// Adds a snapshot on each of `days`, and forgets as a run does.
-    fn nights(all: &mut Vec<Snapshot>, days: std::ops::Range<u64>, node: &str, kind: Kind, retention: Retention) {
+    /// Makes a run on each of `days`, and forgets as a run does.
+    fn nights(story: &mut Story, days: impl IntoIterator<Item = u64>, node: &str, kind: Kind, retention: Retention) {
         for day in days {
-            let (id, time) = (day.to_string(), day * DAY_SECS);
-            all.push(Snapshot { id, time, path: "/a".to_owned(), node_id: node.to_owned(), kind, bytes: 0 });
-
-            let gone = Vec::from_iter(expired(all, node, retention, time).into_iter().cloned());
-            all.retain(|snapshot| !gone.contains(snapshot));
+            story.run(node, day, &[(DB, kind)]);
+            let gone = Vec::from_iter(expired(&story.line(node), retention, day * DAY_SECS).into_iter().cloned());
+            story.forget(&gone);
         }
+    }
+
+    fn days(story: &Story, kind: Kind) -> Vec<u64> {
+        story.all.iter().filter(|it| it.source == DB && it.kind == kind).map(|it| it.time / DAY_SECS).collect()
     }
 
     #[test]
     fn a_year_leaves_the_last_of_each_day_week_and_month() {
-        let mut all = Vec::new();
-        nights(&mut all, 0..365, "n", Kind::Complete, DEFAULT);
+        let mut story = Story::default();
+        nights(&mut story, 0..365, "n", Kind::Complete, DEFAULT);
 
-        let days = Vec::from_iter(all.iter().map(|snapshot| snapshot.time / DAY_SECS));
-        assert_eq!(days, [211, 242, 272, 303, 333, 346, 353, 358, 359, 360, 361, 362, 363, 364]);
+        assert_eq!(
+            days(&story, Kind::Complete),
+            [211, 242, 272, 303, 333, 346, 353, 358, 359, 360, 361, 362, 363, 364]
+        );
+        assert_eq!(story.all.len(), 28);
     }
 
     #[test]
-    fn no_other_kind_and_no_later_identity_displaces_a_complete_snapshot() {
+    fn no_other_kind_and_no_successor_displaces_a_complete_snapshot() {
         for retention in [DEFAULT, Retention { days: 0, weeks: 0, months: 0 }] {
             for (node, kind, most) in
-                [("n", Kind::Live, 17), ("n", Kind::Partial, 1), ("n", Kind::Empty, 1), ("new", Kind::Complete, 17)]
+                [("n", Kind::Live, 17), ("n", Kind::Partial, 1), ("n", Kind::Empty, 1), ("new", Kind::Complete, 18)]
             {
-                let mut all = Vec::new();
-                nights(&mut all, 0..1, "n", Kind::Complete, retention);
-                nights(&mut all, 1..400, node, kind, retention);
+                let mut story = Story::default();
+                nights(&mut story, 0..1, "n", Kind::Complete, retention);
+                story.succeed("new", "n");
+                nights(&mut story, 1..400, node, kind, retention);
 
-                assert!(all[0].id == "0" && (2..=most + 1).contains(&all.len()), "{kind:?}: {all:?}");
+                assert_eq!(days(&story, Kind::Complete)[0], 0, "{kind:?}");
+                assert!((1..=most).contains(&days(&story, kind).len()), "{kind:?}");
             }
         }
     }
 
     #[test]
-    fn a_partial_snapshot_goes_when_a_later_one_has_the_data() {
-        let mut all = Vec::new();
-        nights(&mut all, 0..2, "n", Kind::Partial, DEFAULT);
-        nights(&mut all, 2..3, "n", Kind::Live, DEFAULT);
-        assert_eq!(Vec::from_iter(all.iter().map(|snapshot| snapshot.kind)), [Kind::Live]);
+    fn a_snapshot_under_a_wrong_clock_expires_like_any_other() {
+        for wrong in [1, 5000] {
+            let mut story = Story::default();
+            nights(&mut story, [wrong].into_iter().chain(1000..1200), "n", Kind::Complete, DEFAULT);
+
+            let days = days(&story, Kind::Complete);
+            assert!(!days.contains(&wrong) && days.contains(&1199), "{days:?}");
+        }
+    }
+
+    #[test]
+    fn a_partial_or_unrecorded_snapshot_goes_when_a_later_one_has_the_data() {
+        let mut story = Story::default();
+        story.killed_run("n", 0, DB);
+        nights(&mut story, 1..3, "n", Kind::Partial, DEFAULT);
+        assert_eq!(days(&story, Kind::Partial), [0, 2]);
+
+        nights(&mut story, 3..4, "n", Kind::Live, DEFAULT);
+        assert_eq!((days(&story, Kind::Partial), days(&story, Kind::Live)), (vec![], vec![3]));
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::date::{self, DAY_SECS};
+use super::record::Position;
 use base::duration::format_secs;
 use config::Platform;
 use findings::{Finding, Kind};
@@ -65,6 +66,65 @@ pub struct State {
     pub check_failure: Option<String>,
     /// Whether snapshots were forgotten since the last prune.
     pub has_garbage: bool,
+    /// The serial number of this node's last record; `None` if that is not certain.
+    pub serial: Option<u64>,
+    /// Where the snapshots of each other node ended at the last run; `None` before the first run that wrote a record.
+    pub others: Option<BTreeMap<String, Position>>,
+    /// Another computer that has written to the repository between two runs.
+    pub rival: Option<Rival>,
+    /// What the last run has not saved, although it has not failed.
+    pub omissions: Omissions,
+}
+
+/// A second writer.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Rival {
+    /// Its id. A copy of this node's disk has this node's.
+    pub node_id: String,
+    /// When a run last found a new backup of it.
+    pub seen: u64,
+}
+
+/// The data that the backups do not protect.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Omissions {
+    /// The mount points and the volumes that no source covers.
+    pub left_out: Vec<String>,
+    /// The sources that had files, and have none.
+    pub vanished: Vec<String>,
+    /// The sources on the file system of the destination.
+    pub beside_the_backups: Vec<String>,
+}
+
+impl Omissions {
+    /// The owner may intend the first two, so they are posted only once.
+    fn findings(&self) -> Vec<Finding> {
+        let event = |key: &str, names: &[String], text: String| {
+            Finding::event(Kind::Backup, format!("{key} {}", names.join(" ")), text)
+        };
+        let mut all = Vec::new();
+
+        if !self.left_out.is_empty() {
+            let text = format!("no backup has {}", listed(&self.left_out));
+            let remedy = "add a disk to backup.disks; for volumes in another directory, give this node the servers' \
+                          k3s.server.default-local-storage-path; save a network volume in another way";
+            all.push(event("left-out", &self.left_out, text).with_remedy(remedy));
+        }
+
+        if !self.vanished.is_empty() {
+            let text = format!("{} had files, and had none at the last backup", listed(&self.vanished));
+            let remedy = "unless you have deleted them, mount their disk, or run 'node-agent restore --volume'";
+            all.push(event("vanished", &self.vanished, text).with_remedy(remedy));
+        }
+
+        if !self.beside_the_backups.is_empty() {
+            let text = format!("backup.to is on the file system of {}", listed(&self.beside_the_backups));
+            let remedy = "one failure would take both: mount the disk or the share of backup.to";
+            all.push(Finding::warning(Kind::Backup, text).with_key("destination").with_remedy(remedy));
+        }
+        all
+    }
 }
 
 /// A source that was saved as a live copy.
@@ -113,6 +173,11 @@ impl State {
         }
     }
 
+    /// Whether only 0.3.0 has saved to the repository from this node.
+    pub const fn is_of_0_3_0(&self) -> bool {
+        self.succeeded.is_some() && self.others.is_none()
+    }
+
     /// When the next run is due; `None` if the schedule has no further time.
     pub fn due(&self, timetable: &Timetable, now: u64) -> Option<u64> {
         // A run that lies in the future was made under a wrong clock, and must not hold up the next ones.
@@ -136,6 +201,20 @@ impl State {
             Ok(live) => (self.succeeded, self.live, self.attempts, self.failure) = (Some(now), live, 0, None),
             Err(cause) => self.failure = Some(cause),
         }
+    }
+
+    /// Looks for a second writer. `ends` has the end of each node's snapshots in the repository.
+    pub fn observe(&mut self, own_id: &str, mut ends: BTreeMap<String, Position>, now: u64) {
+        let own = ends.remove(own_id).zip(self.serial);
+        let clone = own.filter(|(end, serial)| end.serial > *serial).map(|_| own_id);
+        let has_written = |(id, end): &(&String, &Position)| {
+            self.others.as_ref().is_some_and(|known| known.get(*id).is_none_or(|known| known < end))
+        };
+
+        if let Some(node_id) = ends.iter().find(has_written).map(|(id, _)| id.as_str()).or(clone) {
+            self.rival = Some(Rival { node_id: node_id.to_owned(), seen: now });
+        }
+        self.others = Some(ends);
     }
 
     /// The part of the data to read back, from 1; `None` if no check is due. A check that has failed is repeated.
@@ -184,6 +263,14 @@ impl State {
             all.push(Finding::event(Kind::Backup, format!("lost-{lost}"), message));
         }
 
+        if let Some(rival) = self.rival.as_ref().filter(|rival| rival.seen.abs_diff(now) < MAX_AGE_SECS) {
+            let text = format!("another computer with this name writes to the same backups (id {})", rival.node_id);
+            let remedy =
+                "switch it off, or give it another name or another backup.to; this warning ends after two days";
+            all.push(warning("rival", text, remedy));
+        }
+        all.extend(self.omissions.findings());
+
         let mut live = BTreeMap::<&LiveCause, Vec<String>>::new();
         self.live.iter().for_each(|it| live.entry(&it.cause).or_default().push(it.name.clone()));
         all.extend(live.into_iter().map(|(cause, names)| cause.finding(&names)));
@@ -213,7 +300,7 @@ pub fn unsaved(volumes: &[String], directory: &str, platform: Platform) -> Optio
 
 #[cfg(test)]
 mod tests {
-    use super::{DAY_SECS, Schedule, State, Timetable, Zone};
+    use super::{DAY_SECS, Position, Schedule, State, Timetable, Zone};
 
     const NIGHT: u64 = 100 * DAY_SECS + 2 * 3600;
 
@@ -271,6 +358,22 @@ mod tests {
         let monthly = at("0 2 1 * *");
         assert!(keys(&succeeded(), &monthly, NIGHT + 15 * DAY_SECS, false).is_empty());
         assert_eq!(keys(&succeeded(), &monthly, NIGHT + 25 * DAY_SECS, false), ["age"]);
+    }
+
+    #[test]
+    fn a_second_writer_is_a_finding_while_it_writes() {
+        let has_finding = |state: &mut State, ends: &[(&str, u64)], day: u64| {
+            let ends = ends.iter().map(|(id, serial)| ((*id).to_owned(), Position { serial: *serial, time: 0 }));
+            state.observe("own", ends.collect(), day * DAY_SECS);
+            keys(state, &nightly(), day * DAY_SECS, false) == ["rival"]
+        };
+        let mut state = State { serial: Some(5), ..State::default() };
+
+        assert!(!has_finding(&mut state, &[("former", 4), ("own", 5)], 1));
+        assert!(has_finding(&mut state, &[("former", 5), ("own", 5)], 2));
+        assert!(!has_finding(&mut state, &[("former", 5), ("own", 5)], 4));
+        assert!(has_finding(&mut state, &[("former", 5), ("new", 1)], 5));
+        assert!(has_finding(&mut state, &[("own", 6)], 9));
     }
 
     #[test]

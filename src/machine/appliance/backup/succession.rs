@@ -7,15 +7,13 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::copy::{Kind, Snapshot};
+use super::copy::{ETCD, Kind, SETTINGS, Snapshot};
+use super::line::{self, Line, Moment};
+use super::record::{Position, Predecessor};
 use super::{date, volume};
 use base::render::size;
 use k3s_policy::version::Version;
 
-/// The directory of the saved settings.
-pub const SETTINGS: &str = "/var/lib/cluster-os/backup/settings";
-/// The directory of the saved etcd.
-pub const ETCD: &str = "/var/lib/cluster-os/backup/etcd";
 /// The name of the [`Manifest`] among the saved settings.
 pub const MANIFEST: &str = "node.json";
 
@@ -37,86 +35,97 @@ pub struct Manifest {
     pub k3s: Option<Version>,
 }
 
-/// The snapshots of one node that a restore takes.
+/// The snapshots that a restore takes.
 pub struct Backups<'a> {
-    /// Its last settings until the wanted time.
+    /// The last settings until the wanted time.
     pub settings: &'a Snapshot,
-    /// Its last settings of all, which have the latest key of the cluster.
+    /// The last settings of the whole line, which have the latest key of the cluster.
     pub latest: &'a Snapshot,
-    all: Vec<&'a Snapshot>,
+    /// The line until the wanted time.
+    line: Line<'a>,
+}
+
+fn last_settings<'a>(line: &Line<'a>) -> Option<&'a Snapshot> {
+    line.snapshots.iter().copied().rfind(|it| it.source == SETTINGS && it.kind.has_data())
 }
 
 impl<'a> Backups<'a> {
-    /// Those until the time `until`. `all` has the oldest first.
-    ///
-    /// A new machine with the old name saves its own files in the same repository. So the snapshots of `own_id` do not
-    /// count, nor those of a node without volumes and etcd if another has some. Among the rest, only the owner knows
-    /// which one has the data.
+    /// Those of `line` until `moment`.
     ///
     /// # Errors
-    /// There are none, or those of several nodes and no `until`.
-    pub fn of(all: &'a [Snapshot], own_id: Option<&str>, until: Option<u64>) -> Result<Backups<'a>, String> {
-        let whole = || all.iter().filter(|it| it.kind.has_data() && Some(it.node_id.as_str()) != own_id);
-        let is_early = |it: &&Snapshot| until.is_none_or(|until| it.time <= until);
-        let owned = whole().filter(is_early).filter(|it| it.path.ends_with(ETCD) || volume::claim(&it.path).is_some());
-        let owners = BTreeSet::from_iter(owned.map(|it| &it.node_id));
-        let settings =
-            || whole().filter(|it| it.path.ends_with(SETTINGS) && (owners.is_empty() || owners.contains(&it.node_id)));
+    /// It has no settings until then.
+    pub fn of(line: &Line<'a>, moment: Moment) -> Result<Backups<'a>, String> {
+        let latest = last_settings(line).ok_or("its repository has no settings of another node")?;
+        let early = line.until(moment);
 
-        let chosen = settings().rfind(is_early).ok_or_else(|| match settings().next() {
-            Some(first) => format!("its first backup is of {} UTC; name a later time", date::format(first.time)),
-            None => "its repository has no settings of another node".to_owned(),
+        let settings = last_settings(&early).ok_or_else(|| {
+            let first = line.snapshots.iter().filter(|it| it.source == SETTINGS).map(|it| it.time).min();
+            format!("its first backup is of {} UTC; name a later time", date::format(first.unwrap_or_default()))
         })?;
-        let of_node = |node: &'a str| all.iter().filter(move |it| it.node_id == node);
-        let nodes = BTreeSet::from_iter(settings().map(|it| it.node_id.as_str()));
-        if until.is_none() && nodes.len() > 1 {
-            let mut ends = Vec::from_iter(nodes.iter().filter_map(|node| Some(of_node(node).next_back()?.time)));
-            ends.sort_unstable();
-            let options = Vec::from_iter(ends.into_iter().map(|end| format!("--at {}", date::format(end))));
-            return Err(format!(
-                "several nodes had this name; choose the last backup of one: {}",
-                options.join(" or ")
-            ));
-        }
-
-        let latest = settings().rfind(|it| it.node_id == chosen.node_id).unwrap_or(chosen);
-        Ok(Backups { settings: chosen, latest, all: of_node(&chosen.node_id).filter(is_early).collect() })
+        Ok(Backups { settings, latest, line: early })
     }
 
-    /// The last snapshot of etcd; `None` if the node was no server.
+    /// Those of the only line that the owner can mean.
+    ///
+    /// A line that has nothing but settings does not count beside another. If a node was reinstalled, a time chooses the
+    /// installation of that time.
+    ///
+    /// # Errors
+    /// There is no such line, or there are several.
+    pub fn choose(all: &'a [Snapshot], moment: Moment) -> Result<Backups<'a>, String> {
+        let has_files = |line: &Line| line.of_sources(|it| it.source != SETTINGS).best_copy().is_some();
+        let mut lines = line::all(all);
+        lines.retain(|line| last_settings(line).is_some());
+        if lines.iter().any(has_files) {
+            lines.retain(has_files);
+        }
+
+        let has_begun = |line: &Line<'a>| Some((last_settings(&line.until(moment))?, line.clone()));
+        let begun = Vec::from_iter(lines.iter().filter_map(has_begun));
+        let is_replaced = |line: &Line| moment.until.is_some() && begun.iter().any(|(_, next)| line.precedes(next));
+        let candidates = begun.iter().filter(|(_, line)| !is_replaced(line)).cloned();
+
+        let line = line::only(candidates.collect(), "", Line::clone).map_err(|doubt| doubt.question("--from "))?;
+        Backups::of(&line.or_else(|| lines.into_iter().next()).unwrap_or_default(), moment)
+    }
+
+    /// The end of these backups, from which the successor goes on.
+    pub fn end(&self) -> (String, Option<Position>) {
+        let last = self.line.snapshots.last().unwrap_or(&self.settings);
+        (last.node_id.clone(), last.position)
+    }
+
+    /// The last snapshot of etcd; `None` if the node was no server. Its file has a checksum, so a partial one may serve.
     pub fn etcd(&self) -> Option<&'a Snapshot> {
-        self.all.iter().copied().rfind(|it| it.path.ends_with(ETCD) && it.kind.has_data())
+        self.line.of_sources(|it| it.source == ETCD).best_copy()
     }
 
     /// The directories to restore, and the notes about those that are not.
     pub fn files(&self, manifest: &Manifest) -> (Vec<Item>, Vec<String>) {
-        let saved = self.all.iter().map(|it| it.path.as_str());
-        let mut saved = Vec::from_iter(saved.filter(|path| !path.ends_with(SETTINGS) && !path.ends_with(ETCD)));
-        saved.sort_unstable();
-        saved.dedup();
-        let wanted =
-            manifest.sources.as_ref().map_or_else(|| saved.clone(), |all| all.iter().map(String::as_str).collect());
+        let line = self.line.of_sources(Snapshot::is_of_files);
+        let saved = BTreeSet::from_iter(line.snapshots.iter().chain(&line.unrecorded).map(|it| it.source.as_str()));
 
-        // A node with `--root` has saved its paths with that prefix.
         let root = self.settings.path.strip_suffix(SETTINGS).unwrap_or_default();
+        let mut wanted = match &manifest.sources {
+            Some(paths) => paths.iter().filter_map(|path| path.strip_prefix(root)).collect(),
+            None => saved.clone(),
+        };
+        let later = self.line.snapshots.iter().rev().take_while(|it| it.id != self.settings.id);
+        wanted.extend(later.filter(|it| it.is_of_files()).map(|it| it.source.as_str()));
+
         let (mut items, mut notes) = (Vec::new(), Vec::new());
-        for path in &wanted {
-            let of_path = || self.all.iter().copied().filter(|it| it.path == *path);
-            let best = of_path().rfind(|it| it.kind.has_data()).or_else(|| of_path().rev().min_by_key(|it| it.kind));
-            let target = path.strip_prefix(root).filter(|it| it.starts_with('/') && !it.contains("/.."));
-            match best.zip(target) {
-                Some((snapshot, target)) => {
-                    items.push(Item {
-                        snapshot: snapshot.clone(),
-                        target: target.to_owned(),
-                        state: ItemState::Wanted,
-                    });
-                }
-                None => notes.push(format!("{} has no backup", volume::name(path))),
+        for &source in &wanted {
+            let copies = line.of_sources(|it| it.source == source);
+            let best = copies.best_copy().or_else(|| copies.snapshots.last().copied());
+            match best.filter(|_| source.starts_with('/') && !source.contains("/..")) {
+                Some(snapshot) => items.push(Item::new(snapshot)),
+                None => notes.push(format!("{} has no backup", volume::name(source))),
             }
         }
+        // A saved disk may have volumes on it. Their own copies are the better ones, so they come first.
+        items.sort_by_key(|item| volume::claim(&item.target).is_none());
 
-        let gone = saved.iter().filter(|path| !wanted.contains(path)).map(|path| volume::name(path));
+        let gone = saved.difference(&wanted).map(|source| volume::name(source));
         notes.extend(gone.map(|name| format!("{name} was gone before the last backup; an earlier --at has it")));
         (items, notes)
     }
@@ -131,6 +140,12 @@ pub struct Item {
     pub target: String,
     /// How far it has come.
     pub state: ItemState,
+    /// Why it is not fetched, and not tried again. 0.3.0 would refuse a further [`ItemState`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// Whether its place has the files of a restore that this one has replaced. They are set aside.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaces: bool,
 }
 
 /// How far an [`Item`] has come.
@@ -143,17 +158,43 @@ pub enum ItemState {
     Fetched,
     /// It is in its place.
     Restored,
-    /// Its place had files, as on a data disk that has survived. They stay.
+    /// Its place had files, as on a data disk that has survived, or the owner has given it up.
     Skipped,
 }
 
 impl Item {
+    fn new(snapshot: &Snapshot) -> Item {
+        let target = snapshot.source.clone();
+        Item { snapshot: snapshot.clone(), target, state: ItemState::Wanted, failure: None, replaces: false }
+    }
+
+    /// Whether the restore has yet to put it in its place.
+    pub fn is_missing(&self) -> bool {
+        matches!(self.state, ItemState::Wanted | ItemState::Fetched)
+    }
+
+    /// Whether it waits in its stage.
+    pub fn is_fetched(&self) -> bool {
+        self.state == ItemState::Fetched
+    }
+
+    /// Takes over what a replaced restore has done in the same place.
+    pub fn follow(&mut self, earlier: &[Item]) {
+        let Some(earlier) = earlier.iter().find(|it| it.target == self.target) else { return };
+        if earlier.state == ItemState::Restored && earlier.snapshot.id == self.snapshot.id {
+            self.state = ItemState::Restored;
+        } else {
+            self.replaces = earlier.replaces || matches!(earlier.state, ItemState::Fetched | ItemState::Restored);
+        }
+    }
+
     /// A line for the owner.
     pub fn described(&self) -> String {
         let name = volume::name(&self.target);
-        match self.state {
-            ItemState::Skipped => format!("{name}: not restored, because it had files here"),
-            _ => format!("{name}: {}, {}", size::format(self.snapshot.bytes), origin(&self.snapshot)),
+        match (&self.failure, self.state) {
+            (Some(cause), _) => format!("{name}: not restored: {cause}"),
+            (None, ItemState::Skipped) => format!("{name}: not restored, because it had files here"),
+            (None, _) => format!("{name}: {}, {}", size::format(self.snapshot.bytes), origin(&self.snapshot)),
         }
     }
 }
@@ -187,8 +228,11 @@ pub enum Stage {
 pub struct Intent {
     /// The name of the predecessor.
     pub name: String,
-    /// The id with which it has tagged its snapshots. The successor goes on with that.
+    /// The id with which it has tagged its snapshots.
     pub series: String,
+    /// The last of those that the restore has taken; `None` if 0.3.0 has made the restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<Position>,
     /// Whether the owner has said that no server is left.
     pub is_new_cluster: bool,
     /// Whether the predecessor was the only member.
@@ -218,6 +262,27 @@ pub struct Living {
 }
 
 impl Intent {
+    /// Where the line of the successor `own_id` begins, in a repository with these snapshots.
+    pub fn predecessor(&self, all: &[Snapshot], own_id: &str) -> Option<Predecessor> {
+        // A successor of 0.3.0 has written under the id of its predecessor, until its first record.
+        let recorded = || line::recorded_predecessor(all, own_id).filter(|it| it.node_id == self.series);
+        let position = self.position.or_else(|| Some(recorded()?.position));
+        let position = position.or_else(|| line::ends(all).remove(&self.series))?;
+        Some(Predecessor { node_id: self.series.clone(), position })
+    }
+
+    /// Gives up the files that are missing, and returns their names.
+    pub fn give_up_files(&mut self) -> Vec<String> {
+        let mut names = Vec::new();
+        for item in self.items.iter_mut().filter(|item| item.is_missing()) {
+            item.state = ItemState::Skipped;
+            item.failure.get_or_insert_with(|| "it was cancelled".to_owned());
+            names.push(volume::name(&item.target));
+        }
+        self.obstacle = None;
+        names
+    }
+
     /// Why the restore must not go on beside these nodes.
     pub fn objection(&self, living: &[Living]) -> Option<String> {
         if living.iter().any(|node| node.name.eq_ignore_ascii_case(&self.name)) {
@@ -253,67 +318,80 @@ impl Intent {
 
 #[cfg(test)]
 mod tests {
-    use super::{Backups, ETCD, Intent, Kind, Living, Manifest, SETTINGS, Snapshot, Stage};
+    use super::{Backups, ETCD, Intent, Item, ItemState, Kind, Living, Manifest, Moment, Stage};
+    use crate::backup::date::DAY_SECS;
+    use crate::backup::story::{DB, Story, at};
 
-    const DB: &str = "/storage/pvc-1_a_db";
     const OLD: &str = "/storage/pvc-2_a_old";
 
-    fn snapshots(rows: &[(&str, &str, Kind)]) -> Vec<Snapshot> {
-        let snapshot = |(time, (node, path, kind)): (u64, &(&str, &str, Kind))| Snapshot {
-            id: String::new(),
-            time,
-            path: (*path).to_owned(),
-            node_id: (*node).to_owned(),
-            kind: *kind,
-            bytes: 0,
-        };
-        (0..).zip(rows).map(snapshot).collect()
+    fn day_of(story: &Story, moment: Moment) -> Result<u64, String> {
+        Ok(Backups::choose(&story.all, moment)?.settings.time / DAY_SECS)
     }
 
     #[test]
-    fn a_new_machine_with_the_old_name_displaces_nothing() {
-        let all = snapshots(&[
-            ("old", SETTINGS, Kind::Complete),
-            ("old", ETCD, Kind::Complete),
-            ("old", "/var/kept", Kind::Complete),
-            ("blank", SETTINGS, Kind::Complete),
-            ("blank", "/var/kept", Kind::Complete),
-            ("fresh", SETTINGS, Kind::Complete),
-            ("fresh", ETCD, Kind::Complete),
-        ]);
-        let taken = |own_id, until| {
-            let backups = Backups::of(&all, own_id, until)?;
-            let files = backups.files(&Manifest::default()).0.into_iter().map(|item| item.snapshot.time);
-            Ok::<_, String>(Vec::from_iter(
-                [backups.settings.time, backups.etcd().unwrap().time].into_iter().chain(files),
-            ))
-        };
+    fn a_time_chooses_among_installations_that_have_followed_each_other() {
+        let mut story = Story::default();
+        story.run("old", 1, &[(ETCD, Kind::Complete)]);
+        story.run("blank", 2, &[]);
+        assert_eq!(day_of(&story, Moment::LATEST), Ok(1));
 
-        assert_eq!(taken(Some("fresh"), None).unwrap(), [0, 1, 2]);
-        assert!(taken(None, None).unwrap_err().ends_with("--at 1970-01-01T00:00:02 or --at 1970-01-01T00:00:06"));
-        assert_eq!([2, 4, 6].map(|until| taken(None, Some(until)).unwrap()[0]), [0, 0, 5]);
+        story.run("fresh", 4, &[("/mnt/media", Kind::Complete)]);
+        let question = day_of(&story, Moment::LATEST).unwrap_err();
+        assert!(question.contains("--from old (") && question.contains("--from fresh ("), "{question}");
+        assert_eq!([1, 3, 9].map(|day| day_of(&story, at(day)).unwrap()), [1, 1, 4]);
+        assert!(day_of(&story, at(0)).unwrap_err().contains("name a later time"));
+
+        story.run("old", 5, &[(ETCD, Kind::Complete)]);
+        assert!(day_of(&story, at(9)).is_err());
+    }
+
+    #[test]
+    fn no_time_chooses_between_the_sides_of_a_fork() {
+        let mut story = Story::default();
+        story.run("real", 1, &[(DB, Kind::Complete)]);
+        story.succeed("spare", "real");
+        story.run("spare", 2, &[(DB, Kind::Complete)]);
+        assert_eq!(day_of(&story, Moment::LATEST), Ok(2));
+
+        story.run("real", 3, &[(DB, Kind::Complete)]);
+        assert!(day_of(&story, Moment::LATEST).is_err() && day_of(&story, at(9)).is_err());
+        assert_eq!(day_of(&story, at(1)), Ok(1));
     }
 
     #[test]
     fn a_deleted_volume_is_named_and_an_empty_copy_comes_last() {
-        let all = snapshots(&[
-            ("n", OLD, Kind::Complete),
-            ("n", DB, Kind::Partial),
-            ("n", SETTINGS, Kind::Complete),
-            ("n", DB, Kind::Complete),
-            ("n", DB, Kind::Empty),
-        ]);
-        let taken = |sources: Option<&[&str]>, until| {
+        let mut story = Story::default();
+        story.run("n", 1, &[(OLD, Kind::Complete), (DB, Kind::Partial)]);
+        story.run("n", 2, &[(DB, Kind::Complete)]);
+        story.run("n", 3, &[(DB, Kind::Empty)]);
+        let taken = |sources: Option<&[&str]>, day| {
             let sources = sources.map(|all| all.iter().map(|it| (*it).to_owned()).collect());
-            let (items, notes) =
-                Backups::of(&all, None, Some(until)).unwrap().files(&Manifest { sources, ..Manifest::default() });
-            (Vec::from_iter(items.iter().map(|it| it.snapshot.time)), notes.join("|"))
+            let backups = Backups::choose(&story.all, at(day)).unwrap();
+            let (items, notes) = backups.files(&Manifest { sources, ..Manifest::default() });
+            (Vec::from_iter(items.iter().map(|it| it.snapshot.time / DAY_SECS)), notes.join("|"))
         };
 
-        let (times, notes) = taken(Some(&[DB, "/new"]), 9);
-        assert!(times == [3] && notes.starts_with("/new has no backup|a/old was gone"), "{times:?} {notes}");
-        assert_eq!(taken(Some(&[DB]), 2).0, [1]);
-        assert_eq!(taken(None, 9), (vec![3, 0], String::new()));
+        let (days, notes) = taken(Some(&[DB, "/new"]), 9);
+        assert!(days == [2] && notes.starts_with("/new has no backup|a/old was gone"), "{days:?} {notes}");
+        assert_eq!(taken(Some(&[DB]), 1).0, [1]);
+        assert_eq!(taken(None, 9), (vec![2, 1], String::new()));
+    }
+
+    #[test]
+    fn a_second_restore_replaces_only_what_the_first_has_brought() {
+        let mut story = Story::default();
+        story.run("n", 1, &[(DB, Kind::Complete)]);
+        story.run("n", 2, &[(DB, Kind::Complete)]);
+        let item = |day| Backups::choose(&story.all, at(day)).unwrap().files(&Manifest::default()).0.remove(0);
+        let after = |state, day| {
+            let mut second = item(day);
+            second.follow(&[Item { state, ..item(2) }]);
+            (second.state, second.replaces)
+        };
+
+        assert_eq!(after(ItemState::Restored, 2), (ItemState::Restored, false));
+        assert_eq!(after(ItemState::Restored, 1), (ItemState::Wanted, true));
+        assert_eq!(after(ItemState::Skipped, 1), (ItemState::Wanted, false));
     }
 
     #[test]
@@ -321,6 +399,7 @@ mod tests {
         let joining = Intent {
             name: "n1".to_owned(),
             series: String::new(),
+            position: None,
             is_new_cluster: false,
             was_alone: false,
             addresses: Vec::new(),

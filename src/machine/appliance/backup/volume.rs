@@ -1,6 +1,7 @@
 //! The volumes of k3s's local-path provisioner, whose directories are named `pvc-UID_NAMESPACE_CLAIM`.
 
-use super::copy::{Kind, Snapshot};
+use super::copy::Snapshot;
+use super::line::{self, Doubt, Line, Moment};
 
 /// `NAMESPACE/CLAIM` for the directory of a volume. Kubernetes allows no underscore in either name.
 pub fn claim(path: &str) -> Option<String> {
@@ -14,33 +15,130 @@ pub fn name(path: &str) -> String {
     claim(path).unwrap_or_else(|| path.to_owned())
 }
 
-/// The snapshot from which a claim is restored: the last one until `until` that has its data, or else a partial one.
-pub fn choose<'a>(all: &'a [Snapshot], wanted: &str, until: u64) -> Option<&'a Snapshot> {
-    let candidates = || all.iter().filter(|it| it.time <= until && claim(&it.path).as_deref() == Some(wanted));
-    candidates().rfind(|it| it.kind.has_data()).or_else(|| candidates().rfind(|it| it.kind == Kind::Partial))
+/// The source that `restore --volume` is to bring back.
+pub struct Wanted<'a> {
+    /// A claim, or a path.
+    pub name: &'a str,
+    /// The name of the directory that the claim has now.
+    pub present: Option<&'a str>,
+    /// No later backup is taken.
+    pub moment: Moment,
+}
+
+impl Wanted<'_> {
+    /// Whether a snapshot is of this source.
+    pub fn matches(&self, snapshot: &Snapshot) -> bool {
+        snapshot.source == self.name || snapshot.path == self.name || name(&snapshot.path) == self.name
+    }
+
+    /// The snapshot of a line that is restored. A claim may have had several directories, and its present one goes first.
+    pub fn in_line<'a>(&self, line: &Line<'a>) -> Option<&'a Snapshot> {
+        let line = line.of_sources(|it| self.matches(it)).until(self.moment);
+        let is_present = |it: &Snapshot| it.path.rsplit('/').next() == self.present;
+
+        let present = line.of_sources(is_present).best_copy();
+        present.filter(|it| it.kind.has_data()).or_else(|| line.best_copy())
+    }
+
+    /// The line from which the node of `own` restores without being told; `None` if no line has the source.
+    ///
+    /// A node that was reinstalled has a line of its own, and its fresh files are seldom the wanted ones. A successor
+    /// has had its line chosen.
+    ///
+    /// # Errors
+    /// Several lines have the source.
+    pub fn choose<'a>(&self, all: &'a [Snapshot], own: Line<'a>) -> Result<Option<Line<'a>>, Doubt> {
+        let own_id = own.node_id;
+        let mut lines = line::all(all);
+        if self.in_line(&own).is_some() {
+            lines.retain(|other| own.predecessor.is_none() && other.snapshots.iter().all(|it| it.node_id != own_id));
+            lines.push(own);
+        }
+
+        let candidates = lines.into_iter().filter_map(|line| Some((self.in_line(&line)?, line)));
+        line::only(candidates.collect(), own_id, |line| line.of_sources(|it| self.matches(it)))
+    }
+
+    /// Another directory of the claim that the run of `chosen` has saved too, unless `chosen` is the present one.
+    pub fn rival<'a>(&self, line: &Line<'a>, chosen: &Snapshot) -> Option<&'a Snapshot> {
+        let is_of_that_run = |it: &Snapshot| it.node_id == chosen.node_id && it.position == chosen.position;
+        let is_rival = |it: &&Snapshot| self.matches(it) && it.path != chosen.path && it.kind.has_data();
+
+        let rival = line.snapshots.iter().copied().filter(is_rival).find(|it| is_of_that_run(it));
+        rival.filter(|_| chosen.path.rsplit('/').next() != self.present)
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Kind, Snapshot, choose};
+    use super::{Moment, Wanted};
+    use crate::backup::copy::Kind;
+    use crate::backup::date::DAY_SECS;
+    use crate::backup::story::{DB, Story, at};
+
+    const FORMER_DB: &str = "/storage/pvc-9_a_db";
+    const LATEST: Wanted = Wanted { name: "a/db", present: Some("pvc-1_a_db"), moment: Moment::LATEST };
+
+    fn day_for(story: &Story, node: &str, wanted: &Wanted) -> Result<Option<u64>, String> {
+        let line = wanted.choose(&story.all, story.line(node)).map_err(|doubt| doubt.question("--from "))?;
+        Ok(line.and_then(|line| wanted.in_line(&line)).map(|it| it.time / DAY_SECS))
+    }
 
     #[test]
     fn a_restore_takes_no_empty_snapshot_and_a_partial_one_last() {
-        let all = [
-            (1, "a_db", Kind::Empty),
-            (2, "a_db", Kind::Partial),
-            (3, "a_db", Kind::Complete),
-            (4, "a_db", Kind::Live),
-            (5, "a_db", Kind::Partial),
-            (6, "a_db", Kind::Empty),
-            (7, "ba_db", Kind::Complete),
-        ]
-        .map(|(time, name, kind)| {
-            let path = format!("/storage/pvc-{time}_{name}");
-            Snapshot { id: String::new(), time, path, node_id: String::new(), kind, bytes: 0 }
-        });
+        let mut story = Story::default();
+        for (day, kind) in
+            (1..).zip([Kind::Empty, Kind::Partial, Kind::Complete, Kind::Live, Kind::Partial, Kind::Empty])
+        {
+            story.run("n", day, &[(DB, kind), ("/storage/pvc-2_ba_db", Kind::Complete)]);
+        }
 
-        let chosen = [1, 2, 3, 9].map(|until| choose(&all, "a/db", until).map(|snapshot| snapshot.time));
+        let chosen = [1, 2, 3, 9].map(|day| day_for(&story, "n", &Wanted { moment: at(day), ..LATEST }).unwrap());
         assert_eq!(chosen, [None, Some(2), Some(3), Some(4)]);
+    }
+
+    #[test]
+    fn the_present_directory_goes_first_and_two_others_are_a_doubt() {
+        let mut story = Story::default();
+        story.run("n", 1, &[(DB, Kind::Complete), (FORMER_DB, Kind::Complete)]);
+        let line = story.line("n");
+
+        let chosen = LATEST.in_line(&line).unwrap();
+        assert!(chosen.path == DB && LATEST.rival(&line, chosen).is_none());
+
+        let anew = Wanted { present: Some("pvc-3_a_db"), ..LATEST };
+        assert!(anew.rival(&line, anew.in_line(&line).unwrap()).is_some());
+    }
+
+    #[test]
+    fn a_reinstalled_node_is_asked_once_it_has_saved_files_of_its_own() {
+        let mut story = Story::default();
+        story.run("old", 1, &[(DB, Kind::Complete)]);
+        story.run("new", 2, &[(DB, Kind::Empty)]);
+        assert_eq!(day_for(&story, "new", &LATEST), Ok(Some(1)));
+
+        story.run("new", 3, &[(DB, Kind::Complete)]);
+        let question = day_for(&story, "new", &LATEST).unwrap_err();
+        assert!(
+            question.contains("--from old (1970-01-02") && question.contains("--from new (this node"),
+            "{question}"
+        );
+        assert_eq!(day_for(&story, "new", &Wanted { moment: at(1), ..LATEST }), Ok(Some(1)));
+
+        story.succeed("new", "old");
+        assert_eq!(day_for(&story, "new", &LATEST), Ok(Some(1)));
+    }
+
+    #[test]
+    fn each_side_of_a_fork_restores_its_own_files() {
+        let mut story = Story::default();
+        story.run("real", 1, &[(DB, Kind::Complete)]);
+        story.succeed("spare", "real");
+        story.run("spare", 2, &[(DB, Kind::Complete)]);
+        assert_eq!(day_for(&story, "real", &LATEST), Ok(Some(1)));
+
+        story.run("real", 3, &[(DB, Kind::Complete)]);
+        assert_eq!(day_for(&story, "spare", &LATEST), Ok(Some(2)));
+        assert!(day_for(&story, "survivor", &LATEST).is_err());
     }
 }

@@ -87,6 +87,14 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     if let Some(wanted) = loaded.kernel_arguments.as_ref().filter(|_| !is_after_crash && !installs) {
         status.problems.extend(try_kernel_arguments(paths, &status, wanted));
     }
+    // A machine that installs itself boots again. Without /var, the units would make a new identity.
+    if status.in_memory.is_none()
+        && !is_after_crash
+        && !installs
+        && let Err(error) = storage::mapping::interpose_for_new_settings(paths)
+    {
+        return Err(reboot_after(&format!("unable to mount /var again: {}; the machine reboots", reason(&error))));
+    }
     if !is_after_crash {
         open_pstore(paths);
         status.problems.extend(gpu::prepare());
@@ -162,7 +170,11 @@ fn read_loader() -> Loader {
 
 /// Reboots a trial boot. Returns only if the kernel refuses.
 fn give_up(cause: &str) -> Failure {
-    Display::Boot.show("error", &format!("this trial boot has failed, and the machine reboots: {cause}"));
+    reboot_after(&format!("this trial boot has failed, and the machine reboots: {cause}"))
+}
+
+fn reboot_after(error: &str) -> Failure {
+    Display::Boot.show("error", error);
     nix::unistd::sync();
     std::thread::sleep(MESSAGE_TIME);
     let Err(errno) = reboot(RebootMode::RB_AUTOBOOT);

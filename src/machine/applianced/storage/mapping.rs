@@ -11,9 +11,11 @@ use super::progress::Display;
 use super::tools::mount_data;
 use base::logging::reason;
 use base::mounts;
+use node::Paths;
 use node::machine::data_mapping::{Mapped, NAME, Partition, dmsetup};
+use node::state::{backup, config_file};
 
-/// The first backup writes this file, below the top of the partition.
+/// A machine that has had the settings of backups has this file, below the top of the partition.
 const BACKUP_STATE: &str = "lib/cluster-os/backup.json";
 
 /// Replaces the mount at `data`. If the mapping fails, the partition is mounted as before, and backups are live copies.
@@ -33,6 +35,16 @@ pub(super) fn interpose(data: &Path, display: Display) -> io::Result<()> {
         drop(dmsetup(&["remove", NAME]));
         mount_data(device, data)
     })
+}
+
+/// Maps `/var` at the first boot with the settings of backups, which are read only after its mount. No process may use
+/// it yet. After an error it is not mounted.
+pub(crate) fn interpose_for_new_settings(paths: &Paths) -> io::Result<()> {
+    let has_settings = config_file::read(paths).is_ok_and(|file| file.is_some_and(|it| it.config.backup() != Ok(None)));
+    if !has_settings || backup::FILE.path(paths).exists() || backup::FILE.write(paths, &Default::default()).is_err() {
+        return Ok(());
+    }
+    interpose(Path::new("/var"), Display::Boot)
 }
 
 /// Calls `mount` with the mapping of a further disk, or else with `device` itself. The kernel removes the mapping after

@@ -1,0 +1,70 @@
+//! `node-agent restore --cancel`: gives up the files that a restore has not brought yet.
+//!
+//! The rest of the restore goes on. A server that left it would find no cluster, and found an empty one.
+
+use std::fs;
+use std::path::Path;
+
+use super::lock::Lock;
+use super::placement;
+use appliance::backup::succession::{Intent, Item, Stage};
+use base::logging::reason;
+use node::Paths;
+use node::state::config_file;
+use node::state::succession::{self, FILE};
+
+/// Returns the report for the owner.
+pub(crate) fn cancel(paths: &Paths) -> Result<String, String> {
+    let runs_k3s = config_file::load(paths).map_or(true, |config| config.is_k3s_enabled());
+    let has_begun = !succession::pending_path(paths).exists();
+    let has_missing_files = |intent: &Intent| intent.items.iter().any(Item::is_missing);
+
+    match FILE.read(paths) {
+        Ok(None | Some(Intent { stage: Stage::Done, .. })) => Err("none is under way".to_owned()),
+        Ok(Some(intent)) if has_missing_files(&intent) && (has_begun || runs_k3s) => give_up_files(paths),
+        Ok(Some(intent)) if runs_k3s => {
+            Ok(format!("no file is missing, so the restore goes on: {}\n", way_out(paths, &intent.name)))
+        }
+        Err(error) if runs_k3s && !k3s::has_joined(paths) => {
+            Err(format!("{}: {}; {}", FILE.path(paths).display(), reason(&error), way_out(paths, "NAME")))
+        }
+        _ => end(paths),
+    }
+}
+
+fn way_out(paths: &Paths, name: &str) -> String {
+    format!(
+        "without it k3s could found an empty cluster; another 'node-agent restore {name}' replaces it, and to start k3s \
+         all the same, remove {}",
+        FILE.path(paths).display()
+    )
+}
+
+fn give_up_files(paths: &Paths) -> Result<String, String> {
+    let _lock = Lock::take_from_restore(paths)?;
+    let mut intent = succession::unfinished(paths).ok_or("it has just ended")?;
+
+    // The disk may be too full for the intent. An item that was fetched must not count as in its place afterwards.
+    let clear = |item: &Item| placement::clear_stage(&paths.resolve(Path::new(&item.target)));
+    if intent.items.iter().all(|item| !item.is_fetched()) {
+        intent.items.iter().for_each(clear);
+    }
+    let names = intent.give_up_files();
+    FILE.write(paths, &intent).map_err(|error| format!("{}: {}", FILE.path(paths).display(), reason(&error)))?;
+    intent.items.iter().for_each(clear);
+
+    let lines = names.iter().map(|name| format!("gives up {name}; 'node-agent restore --volume' can bring it later\n"));
+    Ok(lines.collect::<String>() + "what is restored stays, and the rest of the restore goes on\n")
+}
+
+fn end(paths: &Paths) -> Result<String, String> {
+    let _lock = Lock::take_from_restore(paths)?;
+
+    // A node that has its predecessor's settings goes on with its line of backups.
+    let ended = match succession::unfinished(paths).filter(|_| !succession::pending_path(paths).exists()) {
+        Some(intent) => FILE.write(paths, &Intent { stage: Stage::Done, obstacle: None, ..intent }),
+        None => fs::remove_file(FILE.path(paths)),
+    };
+    ended.map_err(|error| format!("{}: {}", FILE.path(paths).display(), reason(&error)))?;
+    Ok("the restore is cancelled; what it has restored stays\n".to_owned())
+}

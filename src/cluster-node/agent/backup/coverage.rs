@@ -1,0 +1,154 @@
+//! Finds the data that the backups do not protect.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use super::mount_table::{self, Place};
+use super::placement;
+use super::sources::{self, Source};
+use appliance::backup::line::Line;
+use appliance::backup::state::Omissions;
+use appliance::backup::volume;
+use base::mounts::Mount;
+use config::Config;
+use config::backup::{Backup, Destination};
+use node::{Paths, files};
+
+/// kubelet mounts each volume of a pod below this, followed by the name of the plugin.
+const POD_VOLUMES: &str = "/volumes/kubernetes.io~";
+/// Mounts of these types show nothing of their own.
+const VIEWS: [&str; 7] = ["overlay", "nsfs", "squashfs", "iso9660", "proc", "sysfs", "devtmpfs"];
+
+/// The sources of a node, as the tables of mounts show them.
+pub(crate) struct Coverage<'a> {
+    paths: &'a Paths,
+    config: &'a Config,
+    settings: &'a Backup,
+    sources: Vec<Source>,
+    table: Vec<Mount>,
+}
+
+impl<'a> Coverage<'a> {
+    pub(crate) fn new(paths: &'a Paths, config: &'a Config, settings: &'a Backup) -> Coverage<'a> {
+        Coverage {
+            paths,
+            config,
+            settings,
+            sources: sources::files(paths, config, settings),
+            table: mount_table::own(),
+        }
+    }
+
+    /// What a run has missed. `line` has the earlier runs, and `borders` are where restic has left out other file systems.
+    pub(super) fn omissions(&self, line: &Line, borders: &[PathBuf]) -> Omissions {
+        let borders = borders.iter().filter(|path| match mount_table::at(&self.table, path) {
+            Some(mount) => self.is_unsaved(mount),
+            None => true,
+        });
+        let left_out = borders.cloned().chain(self.disks_left_out()).chain(self.volumes_left_out());
+        let left_out = BTreeSet::from_iter(left_out.map(|path| self.shown(&path)));
+
+        Omissions {
+            left_out: left_out.into_iter().collect(),
+            vanished: self.vanished(line),
+            beside_the_backups: self.beside_the_backups(),
+        }
+    }
+
+    /// The mount points of the disks that are not saved.
+    pub(crate) fn disks(&self) -> BTreeSet<String> {
+        self.disks_left_out().map(|path| self.shown(&path)).collect()
+    }
+
+    fn shown(&self, path: &Path) -> String {
+        let root = self.paths.resolve(Path::new("/"));
+        Path::new("/").join(path.strip_prefix(root).unwrap_or(path)).to_string_lossy().into_owned()
+    }
+
+    /// Those of `disks:`, and on a machine all that are mounted in the kept directories.
+    fn disks_left_out(&self) -> impl Iterator<Item = PathBuf> {
+        let named = self.config.disks.keys().map(|point| self.paths.resolve(Path::new(point)));
+
+        let kept = sources::kept_directories(self.paths);
+        let mounted =
+            self.table.iter().filter(move |mount| kept.iter().any(|it| Path::new(&mount.point).starts_with(it)));
+        let mounted = mounted.filter(|mount| self.is_unsaved(mount)).map(|mount| PathBuf::from(&mount.point));
+
+        named.chain(mounted).filter(|point| self.has_other_files(point))
+    }
+
+    /// Whether the disk at `point` may have more than sources and the destination.
+    fn has_other_files(&self, point: &Path) -> bool {
+        let destination = self.destination();
+        let known = || self.sources.iter().map(|source| source.path.as_path()).chain(destination.as_deref());
+        let volumes = self.paths.resolve(Path::new(node::state::backup::volume_directory(self.config)));
+        if point == volumes || known().any(|path| path == point) {
+            return false;
+        }
+
+        let is_known = |entry: &Path| known().chain([volumes.as_path()]).any(|path| path.starts_with(entry));
+        let mut entries = files::entries(point).map(|entry| entry.path());
+        !is_known(point) || entries.any(|entry| !is_known(&entry) && !entry.ends_with("lost+found"))
+    }
+
+    /// Whether it has files of its own, and belongs to no source.
+    fn is_unsaved(&self, mount: &Mount) -> bool {
+        let mut places = self.sources.iter().filter_map(|source| Place::of(&self.table, &source.path));
+        !VIEWS.contains(&mount.fstype.as_str())
+            && !mount_table::is_guard(mount)
+            && !places.any(|place| place.has(mount))
+    }
+
+    /// The volumes that pods use. kubelet mounts none of the type `hostPath`, which local-path may create.
+    fn volumes_left_out(&self) -> Vec<PathBuf> {
+        let is_volume = |mount: &&Mount| {
+            let plugin = mount.point.split_once(POD_VOLUMES).and_then(|(_, rest)| rest.split('/').next());
+            plugin.is_some_and(|name| name == "local-volume" || name != "empty-dir" && mount.fstype != "tmpfs")
+        };
+        let mut volumes = Vec::from_iter(self.table.iter().filter(is_volume).cloned());
+        volumes.extend(mount_table::of_containers().filter(|mount| volume::claim(&mount.root).is_some()));
+
+        volumes.retain(|mount| self.is_unsaved(mount));
+        volumes.iter().map(|mount| self.origin(mount)).collect()
+    }
+
+    /// The path on this node of what `mount` shows. A network volume has only its mount point.
+    fn origin(&self, mount: &Mount) -> PathBuf {
+        let path_through = |other: &Mount| {
+            let inner = Path::new(&mount.root).strip_prefix(&other.root).ok()?;
+            let is_origin = other.device == mount.device && !other.point.contains(POD_VOLUMES);
+            is_origin.then(|| Path::new(&other.point).join(inner).components().collect::<PathBuf>())
+        };
+        let root = self.paths.resolve(Path::new("/"));
+        let mut paths = self.table.iter().filter_map(path_through);
+        paths.find(|path| path.starts_with(&root)).unwrap_or_else(|| PathBuf::from(&mount.point))
+    }
+
+    fn vanished(&self, line: &Line) -> Vec<String> {
+        let has_files = |path: &Path| placement::has_any_file(path).unwrap_or(true);
+        let has_none = |source: &&str| {
+            // A claim that was restored may have another directory.
+            let name = volume::name(source);
+            let mut namesakes = self.sources.iter().filter(|it| volume::name(&it.path.to_string_lossy()) == name);
+            !has_files(&self.paths.resolve(Path::new(source))) && !namesakes.any(|it| has_files(&it.path))
+        };
+
+        let names = BTreeSet::from_iter(line.recent_sources().into_iter().filter(has_none).map(volume::name));
+        names.into_iter().collect()
+    }
+
+    fn destination(&self) -> Option<PathBuf> {
+        match &self.settings.to {
+            Destination::Directory(to) => Some(self.paths.resolve(Path::new(to))),
+            _ => None,
+        }
+    }
+
+    fn beside_the_backups(&self) -> Vec<String> {
+        let Destination::Directory(to) = &self.settings.to else { return Vec::new() };
+        let device = mount_table::device(Path::new(to));
+
+        let beside = self.sources.iter().filter(|source| mount_table::device(&source.path) == device);
+        beside.map(|source| volume::name(&self.shown(&source.path))).collect()
+    }
+}

@@ -1,0 +1,71 @@
+//! What the tables of mounts say about a directory.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use base::mounts::{self, Mount};
+use node::files;
+
+const SELF: &str = "/proc/self";
+
+/// The mounts of this process.
+pub(super) fn own() -> Vec<Mount> {
+    of(Path::new(SELF))
+}
+
+fn of(process: &Path) -> Vec<Mount> {
+    mounts::read(&String::from_utf8_lossy(&fs::read(process.join("mountinfo")).unwrap_or_default()))
+}
+
+/// The mounts of the processes that have another mount namespace, and another root directory in it.
+pub(super) fn of_containers() -> impl Iterator<Item = Mount> {
+    let inode = |process: &Path, name| fs::metadata(process.join(name)).ok().map(|it| (it.dev(), it.ino()));
+    let differs = move |process: &Path, name| inode(process, name).is_some_and(|it| Some(it) != inode(Path::new(SELF), name));
+
+    let processes = files::entries("/proc").map(|entry| entry.path());
+    processes.filter(move |it| differs(it, "ns/mnt") && differs(it, "root")).flat_map(|process| of(&process))
+}
+
+/// The mount that is on top at `path`.
+pub(super) fn at<'a>(table: &'a [Mount], path: &Path) -> Option<&'a Mount> {
+    let path = fs::canonicalize(path).ok()?;
+    table.iter().rfind(|mount| Path::new(&mount.point) == path)
+}
+
+/// Whether it is the guard that a machine mounts in place of a missing disk.
+pub(super) fn is_guard(mount: &Mount) -> bool {
+    mount.fstype == "tmpfs" && mount.read_only()
+}
+
+/// Where a directory is, by whatever path it is reached.
+pub(super) struct Place<'a> {
+    /// The mount through which it was found.
+    pub mount: &'a Mount,
+    /// The path from the top of the file system.
+    pub inner: PathBuf,
+}
+
+impl<'a> Place<'a> {
+    /// `None` if the directory does not exist.
+    pub(super) fn of(table: &'a [Mount], directory: &Path) -> Option<Place<'a>> {
+        let directory = fs::canonicalize(directory).ok()?;
+        let mount = mounts::covering(table, directory.to_str()?)?;
+        Some(Place { mount, inner: Path::new(&mount.root).join(directory.strip_prefix(&mount.point).ok()?) })
+    }
+
+    /// Whether `mount` shows this directory, or a part of it.
+    pub(super) fn has(&self, mount: &Mount) -> bool {
+        mount.device == self.mount.device && Path::new(&mount.root).starts_with(&self.inner)
+    }
+}
+
+/// `path`, or the nearest directory above it that exists.
+pub(super) fn nearest(path: &Path) -> &Path {
+    path.ancestors().find(|it| it.exists()).unwrap_or(path)
+}
+
+/// The file system on which `path` is, or would be created.
+pub(super) fn device(path: &Path) -> Option<u64> {
+    fs::metadata(nearest(path)).ok().map(|found| found.dev())
+}

@@ -1,0 +1,97 @@
+//! What `node-agent restore NAME` shows before it asks.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::restic::Restic;
+use super::{download, mount_table, placement, sources};
+use appliance::backup::copy::Snapshot;
+use appliance::backup::succession::{Intent, Item, ItemState, origin};
+use appliance::backup::successor_settings::Successor;
+use appliance::backup::volume;
+use base::text::printable;
+use config::{Config, NodeYaml};
+use node::state::backup::KEPT;
+use node::state::succession;
+use node::{Paths, files};
+
+pub(super) struct Plan<'a> {
+    pub paths: &'a Paths,
+    pub restic: &'a Restic<'a>,
+    pub intent: &'a Intent,
+    /// The snapshot of the settings, and the directory into which it was fetched.
+    pub settings: &'a Snapshot,
+    pub fetched: &'a Path,
+    pub successor: &'a Successor,
+    /// What is not restored, and why.
+    pub notes: &'a [String],
+    /// The items of the restore that this one replaces.
+    pub earlier: &'a [Item],
+}
+
+impl Plan<'_> {
+    pub(super) fn text(&self) -> String {
+        let new = NodeYaml::parse(&self.successor.content);
+        let mut lines = vec![format!("restores the settings {}", origin(self.settings))];
+        let etcd = self.intent.etcd.iter().filter(|_| self.intent.is_new_cluster);
+        lines.extend(etcd.map(|etcd| format!("restores etcd {}", origin(etcd))));
+
+        let mut promised = BTreeMap::new();
+        lines.extend(self.intent.items.iter().map(|item| self.outlook(&new.config, item, &mut promised)));
+        lines
+            .extend(self.notes.iter().cloned().chain(self.settings_left_out()).map(|it| format!("not restored: {it}")));
+
+        let is_replaced = |item: &&Item| self.intent.items.iter().any(|it| it.target == item.target);
+        let stays = self.earlier.iter().filter(|item| item.state == ItemState::Restored && !is_replaced(item));
+        lines.extend(stays.map(|item| format!("stays from the earlier restore: {}", volume::name(&item.target))));
+
+        lines.extend(new.login.keys.iter().map(|key| format!("admits {key}")));
+        lines.extend(new.login.password_hash.map(|_| "admits a password at the console".to_owned()));
+        lines.extend(shared_advice(self.fetched, self.intent).map(str::to_owned));
+        lines.iter().map(|line| printable(line) + "\n").collect()
+    }
+
+    /// What the restore will do with an item, as far as that shows before its disk is mounted. `promised` has the bytes
+    /// that the items before it take on each file system.
+    fn outlook(&self, config: &Config, item: &Item, promised: &mut BTreeMap<Option<u64>, u64>) -> String {
+        let (name, target) = (volume::name(&item.target), self.paths.resolve(Path::new(&item.target)));
+        if !item.is_missing() || sources::require_disk(self.paths, config, &target).is_err() {
+            return format!("restores {}", item.described());
+        }
+        if !item.replaces && item.target != KEPT && placement::has_files(&target).unwrap_or(false) {
+            return format!("not restored: {name} has files here; 'restore --volume' replaces them");
+        }
+
+        let fetched = placement::fetched(&target, &item.snapshot.path);
+        let promised = promised.entry(mount_table::device(&fetched)).or_default();
+        match download::require_space(self.restic, &item.snapshot, &fetched, *promised) {
+            Ok(needed) => {
+                *promised += needed;
+                format!("restores {}", item.described())
+            }
+            Err(cause) => format!("not restored until there is room: {name}: {cause}"),
+        }
+    }
+
+    fn settings_left_out(&self) -> Vec<String> {
+        let shown = |name: &str| succession::saved(self.paths, name).display().to_string();
+        let keys = &self.successor.left_out;
+        let keys = (!keys.is_empty()).then(|| format!("{} of {}", keys.join(", "), shown("node.yaml")));
+
+        let is_saved = |name: &&str| {
+            let path = self.fetched.join(name);
+            path.is_file() || files::entries(path).next().is_some()
+        };
+        keys.into_iter()
+            .chain(["config/units.d", "config/upgrade.pub"].into_iter().filter(is_saved).map(shown))
+            .collect()
+    }
+}
+
+/// What becomes of the cluster.yaml among the saved `settings`.
+pub(super) fn shared_advice(settings: &Path, intent: &Intent) -> Option<&'static str> {
+    settings.join("cluster.yaml").exists().then_some(match intent.is_new_cluster || intent.was_alone {
+        true => "afterwards, sign the saved cluster.yaml for the new cluster: node-agent config edit --all",
+        false => "the living cluster's cluster.yaml will replace these keys, and the saved shared settings",
+    })
+}

@@ -1,0 +1,131 @@
+//! Opens the repository that `--from` means, to read it.
+
+use log::warn;
+
+use super::lock::Lock;
+use super::restic::{Error, Restic};
+use appliance::backup::copy::Snapshot;
+use appliance::backup::line::Line;
+use appliance::backup::record::Predecessor;
+use config::Config;
+use node::Paths;
+use node::report::Document;
+use node::state::backup::Settings;
+use node::state::{expelled, local_node, succession};
+
+/// The number of characters of a node's id that `backup list` shows, and that `--from` needs.
+pub(crate) const ID_CHARS: usize = 8;
+
+/// A repository and its snapshots.
+pub(crate) struct Repository {
+    pub settings: Settings,
+    /// `None` if the repository does not exist.
+    pub snapshots: Option<Vec<Snapshot>>,
+    /// The node whose line `--from` has chosen.
+    pub chosen: Option<String>,
+}
+
+impl Repository {
+    /// `from` is a name, an id, or `NAME/ID`. An id is looked up in the repository of `settings`, and among the members.
+    pub(crate) fn open(
+        paths: &Paths,
+        settings: Settings,
+        from: Option<&str>,
+        lock: Option<&Lock>,
+    ) -> Result<Self, String> {
+        let Some(from) = from else { return Repository::read(paths, settings, lock) };
+        let named = |name: &str| {
+            let node = config::value::name(name).map_err(|invalid| format!("--from {from}: {invalid}"))?;
+            Repository::read(paths, Settings { backup: settings.backup.clone(), node }, lock)
+        };
+
+        if let Some((name, id)) = from.split_once('/') {
+            return named(name)?.choose(id);
+        }
+        if let Some(name) = member_name(paths, from) {
+            return named(&name)?.choose(from);
+        }
+        if from.len() >= ID_CHARS
+            && let Ok(Ok(own)) = named(&settings.node).map(|own| own.choose(from))
+        {
+            return Ok(own);
+        }
+
+        let other = named(from)?;
+        other.require("if that is an id, write --from NAME/ID")?;
+        Ok(other)
+    }
+
+    fn read(paths: &Paths, mut settings: Settings, lock: Option<&Lock>) -> Result<Repository, String> {
+        let mut listed = Restic::new(paths, &settings, lock)?.snapshots();
+
+        // Whoever can write to the server can make such a repository, so it counts only if this node has used it.
+        if listed == Err(Error::Placeholder) && settings.state(paths).is_of_0_3_0() {
+            warn!("{}", Error::Placeholder);
+            config::placeholders::PASSWORD.clone_into(&mut settings.backup.password);
+            listed = Restic::new(paths, &settings, lock)?.snapshots();
+        }
+
+        let snapshots = match listed {
+            Err(Error::NoRepository) => None,
+            listed => Some(listed?),
+        };
+        Ok(Repository { settings, snapshots, chosen: None })
+    }
+
+    /// Chooses the line of the node whose id begins with `id`.
+    pub(super) fn choose(self, id: &str) -> Result<Repository, String> {
+        let all = self.require("check the name")?;
+        let chosen = all.iter().map(|it| &it.node_id).find(|node_id| is_start(id, node_id)).cloned().ok_or_else(|| {
+            let name = &self.settings.node;
+            format!("{name} has no backup by a node with the id {id}; 'node-agent backup list --from {name}' shows the ids")
+        })?;
+        Ok(Repository { chosen: Some(chosen), ..self })
+    }
+
+    /// The snapshots. Fails with `remedy` if the repository does not exist.
+    pub(super) fn require(&self, remedy: &str) -> Result<&[Snapshot], String> {
+        let missing = || format!("there is no repository {}; {remedy}", self.settings.shown_repository());
+        self.snapshots.as_deref().ok_or_else(missing)
+    }
+
+    /// What precedes an id in the option that chooses a line of this repository.
+    pub(super) fn option_start(&self, config: &Config) -> String {
+        match local_node::name(config) {
+            Ok(own) if own == self.settings.node => "--from ".to_owned(),
+            _ => format!("--from {}/", self.settings.node),
+        }
+    }
+
+    /// The line that `--from` has chosen.
+    pub(crate) fn chosen_line(&self) -> Option<Line<'_>> {
+        Some(Line::of(self.snapshots.as_deref()?, self.chosen.as_deref()?, None))
+    }
+}
+
+fn is_start(text: &str, node_id: &str) -> bool {
+    text == node_id || text.len() >= ID_CHARS && node_id.starts_with(text)
+}
+
+/// The name of the present or former member with this id.
+fn member_name(paths: &Paths, id: &str) -> Option<String> {
+    let mut members = Vec::new();
+    if let Ok(Some(report)) = Document::read(paths) {
+        members.extend(report.peers.into_iter().filter_map(|peer| Some((peer.node_id?, peer.name))));
+        members.extend(report.missing.into_iter().map(|member| (member.node_id.to_string(), member.name)));
+    }
+    let expelled = expelled::Reader::new(paths).read().unwrap_or_default();
+    members.extend(expelled.iter().map(|one| (one.node_id.to_string(), one.name.clone())));
+
+    members.into_iter().find(|(node_id, _)| is_start(id, node_id)).map(|(_, name)| name)
+}
+
+/// The id of this node; `None` before its first start.
+pub(super) fn own_id(paths: &Paths, config: &Config) -> Option<String> {
+    Some(local_node::identity(&paths.resolve(&config.identity.path)).ok()??.node_id().to_string())
+}
+
+/// The predecessor of this node in the repository of `settings`, by its last restore.
+pub(super) fn predecessor(paths: &Paths, settings: &Settings, all: &[Snapshot], own_id: &str) -> Option<Predecessor> {
+    succession::FILE.intact(paths).filter(|intent| intent.name == settings.node)?.predecessor(all, own_id)
+}

@@ -1,0 +1,298 @@
+//! The commands of restic that backups and restores use.
+
+mod process;
+
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use log::{info, warn};
+use serde::Deserialize;
+
+use super::lock::Lock;
+use appliance::backup::copy::{Kind, Snapshot};
+use appliance::backup::record::{FORMAT_TAG, NODE_TAG};
+use appliance::backup::state::CHECKED_PARTS;
+use appliance::backup::{listing, lock};
+use base::logging::reason;
+use base::text::number;
+use config::backup::Destination;
+use config::placeholders;
+use k3s::subprocess;
+use node::state::backup::{self, Settings};
+use node::{Paths, clock, files};
+pub(crate) use process::Error;
+use process::{Ending, OPEN_TIMEOUT, Timeout};
+
+/// The cache is encrypted, and may be large. A boot without a writable disk copies the node's state into memory.
+const CACHE: &str = "/var/cache/cluster-os/restic";
+/// The minor version of restic that has brought its exit codes.
+const MIN_VERSION: u32 = 17;
+/// The number of snapshots that one command names. A server that only appends may have any number of expired ones.
+const MAX_IDS: usize = 1000;
+
+/// One repository.
+#[derive(Clone)]
+pub(crate) struct Restic<'a> {
+    paths: &'a Paths,
+    settings: &'a Settings,
+    password: &'a str,
+    lock: Option<&'a Lock>,
+}
+
+/// A line of restic's output, as far as it is used.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Report {
+    #[serde(alias = "bytes_restored")]
+    bytes_done: u64,
+    snapshot_id: Option<String>,
+    total_bytes_processed: u64,
+    total_uncompressed_size: u64,
+}
+
+/// What [`Restic::backup`] saves.
+pub(super) struct Request<'a> {
+    pub path: &'a str,
+    /// The names in that directory that are left out.
+    pub excluded: &'a [&'a str],
+    pub node_id: &'a str,
+    /// The kind that the copy will probably have. A later change of its tag needs the repository's exclusive lock.
+    pub expected: Kind,
+    pub further_tags: Vec<String>,
+    /// Files that have not changed since this snapshot are not read.
+    pub parent: Option<&'a Snapshot>,
+}
+
+/// A new snapshot.
+pub(super) struct Made {
+    pub id: String,
+    pub bytes: u64,
+    pub gap: Option<Gap>,
+}
+
+/// Why a snapshot lacks files.
+pub(super) enum Gap {
+    /// They were deleted before restic came to them.
+    Vanished,
+    /// They could not be read.
+    Unreadable(Error),
+}
+
+impl<'a> Restic<'a> {
+    /// Prepares the directories of restic. Without the lock, the caller may only read.
+    pub(crate) fn new(paths: &'a Paths, settings: &'a Settings, lock: Option<&'a Lock>) -> Result<Restic<'a>, String> {
+        let restic = Restic { paths, settings, password: &settings.backup.password, lock };
+        let temporary = backup::temporary_directory(paths);
+        if lock.is_some() {
+            drop(fs::remove_dir_all(&temporary));
+        }
+        for directory in [restic.home(), temporary] {
+            let created = files::create_parent(&directory, files::Location::Run);
+            let created = created.and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(&directory));
+            created.map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;
+        }
+
+        let key = restic.home().join("ssh-key");
+        if matches!(settings.backup.to, Destination::Sftp { .. }) && !key.exists() {
+            dropbearkey(&["-t", "ed25519"], &key).ok_or("dropbearkey makes no key for SFTP; install dropbear-bin")?;
+        }
+        Ok(restic)
+    }
+
+    fn home(&self) -> PathBuf {
+        backup::directory(self.paths)
+    }
+
+    /// The public key with which this node logs in to a server of SFTP.
+    pub(crate) fn public_key(&self) -> Option<String> {
+        matches!(self.settings.backup.to, Destination::Sftp { .. }).then_some(())?;
+        let output = dropbearkey(&["-y"], &self.home().join("ssh-key"))?;
+        output.lines().find(|line| line.starts_with("ssh-")).map(str::to_owned)
+    }
+
+    /// The same repository, opened with the password of the template.
+    pub(super) fn with_placeholder(&self) -> Restic<'a> {
+        Restic { password: placeholders::PASSWORD, ..self.clone() }
+    }
+
+    /// Our snapshots, by their times. Fails soon if the server is absent. Each start of restic takes half a second to
+    /// derive the key, so this also tells whether the repository exists.
+    pub(crate) fn snapshots(&self) -> Result<Vec<Snapshot>, Error> {
+        let arguments = ["snapshots", "--no-lock"];
+        let list = match self.output(&arguments, Timeout::Short) {
+            // Without a cache, a long list may take more time.
+            Err(Error::Silent) => self.probe().and_then(|()| self.output(&arguments, Timeout::None))?,
+            Err(Error::WrongPassword) if self.with_placeholder().probe().is_ok() => return Err(Error::Placeholder),
+            Err(Error::Failed(_)) if self.is_too_old() => return Err(Error::TooOld),
+            list => list?,
+        };
+
+        listing::parse(&list, &backup::root(self.paths))
+            .map_err(|error| Error::Failed(format!("restic's list of snapshots is unreadable: {error}")))
+    }
+
+    /// Fails soon if the repository cannot be used.
+    pub(super) fn probe(&self) -> Result<(), Error> {
+        self.locks().map(drop)
+    }
+
+    fn is_too_old(&self) -> bool {
+        let version = subprocess::stdout_of(Path::new("restic"), &["version"]);
+        let minor = version.strip_prefix("restic 0.").and_then(|rest| number::<u32>(rest.split('.').next()?));
+        minor.is_some_and(|minor| minor < MIN_VERSION)
+    }
+
+    fn locks(&self) -> Result<Vec<String>, Error> {
+        let list = self.output(&["list", "locks", "--no-lock"], Timeout::Short)?;
+        Ok(list.lines().map(|line| line.trim_matches('"').to_owned()).collect())
+    }
+
+    /// Creates the repository.
+    pub(super) fn init(&self) -> Result<(), Error> {
+        self.output(&["init"], Timeout::None).map(drop)
+    }
+
+    /// Removes the locks of killed runs, and returns whether it has. restic cannot remove single ones, so all stay while
+    /// one has a holder.
+    pub(super) fn unlock(&self) -> Result<bool, Error> {
+        let host = nix::unistd::gethostname().unwrap_or_default();
+        let is_stale = |id: &String| {
+            let text = self.output(&["cat", "lock", id, "--no-lock"], Timeout::None).unwrap_or_default();
+            serde_json::from_str::<lock::Lock>(&text).is_ok_and(|lock| {
+                let runs_restic = fs::read(format!("/proc/{}/comm", lock.pid)).is_ok_and(|name| name == b"restic\n");
+                lock.is_stale(clock::now(), &host.to_string_lossy(), runs_restic)
+            })
+        };
+
+        let locks = self.locks()?;
+        if locks.is_empty() || !locks.iter().all(is_stale) {
+            return Ok(false);
+        }
+        info!("removing the lock of a run that was killed");
+        self.output(&["unlock", "--remove-all"], Timeout::None).map(|_| true)
+    }
+
+    /// Runs a command that takes a lock, once more if a stale one was in its way.
+    fn locking(&self, arguments: &[&str], output: &mut dyn FnMut(String)) -> Result<Ending, Error> {
+        let ending = self.execute(arguments, Timeout::None, output)?;
+        if ending.result == Err(Error::Locked) && self.unlock()? {
+            return self.execute(arguments, Timeout::None, output);
+        }
+        Ok(ending)
+    }
+
+    /// Saves a directory. It needs only a shared lock.
+    pub(super) fn backup(&self, request: &Request, progress: &mut dyn FnMut(u64)) -> Result<Made, Error> {
+        let node = format!("{NODE_TAG}{}", request.node_id);
+        let tags = [node.as_str(), FORMAT_TAG, request.expected.word()];
+        let tags = tags.into_iter().chain(request.further_tags.iter().map(String::as_str));
+
+        let mut options = Vec::from_iter(tags.map(|tag| format!("--tag={tag}")));
+        options.push(format!("--host={}", self.settings.node));
+        options.push(request.parent.map_or_else(|| "--force".to_owned(), |parent| format!("--parent={}", parent.id)));
+        options.extend(request.excluded.iter().map(|name| format!("--exclude={}/{name}", request.path)));
+
+        let mut arguments = vec!["backup", "--retry-lock=1m", "--one-file-system", "--no-scan"];
+        arguments.extend(options.iter().map(String::as_str));
+        arguments.extend(["--", request.path]);
+
+        let mut summary = Report::default();
+        let ending = self.locking(&arguments, &mut |line| match serde_json::from_str::<Report>(&line) {
+            Ok(report) if report.snapshot_id.is_some() => summary = report,
+            Ok(report) => progress(report.bytes_done),
+            Err(_) => {}
+        })?;
+
+        let gap = match ending.result {
+            Ok(()) => None,
+            Err(Error::Incomplete(_)) if ending.has_only_missed_files() => Some(Gap::Vanished),
+            Err(error @ Error::Incomplete(_)) => Some(Gap::Unreadable(error)),
+            Err(error) => return Err(error),
+        };
+        let id = summary.snapshot_id.ok_or_else(|| Error::Failed("restic has named no snapshot".to_owned()))?;
+        Ok(Made { id, bytes: summary.total_bytes_processed, gap })
+    }
+
+    /// Replaces the kind in the tags of snapshots, which gives them new ids.
+    pub(super) fn retag(&self, snapshots: &[&Snapshot], kind: Kind) -> Result<(), Error> {
+        let others = Vec::from_iter(Kind::ALL.into_iter().filter(|other| *other != kind).map(Kind::word)).join(",");
+        let mut arguments = vec!["tag", "--add", kind.word(), "--remove", &others];
+        arguments.extend(ids(snapshots));
+        self.locking(&arguments, &mut drop)?.result
+    }
+
+    /// Removes snapshots, and returns whether they are gone. A server that only appends refuses that, which restic
+    /// 0.18.0 reports only on stderr.
+    pub(super) fn forget(&self, snapshots: &[&Snapshot]) -> Result<bool, Error> {
+        let arguments = Vec::from_iter(["forget"].into_iter().chain(ids(snapshots)));
+        let ending = self.locking(&arguments, &mut drop)?;
+        match ending.result {
+            Ok(()) => Ok(!ending.has_complained()),
+            Err(Error::Incomplete(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Checks the structure of the repository, and reads back one part of its data. Its lock would be exclusive.
+    pub(super) fn check(&self, part: u32) -> Result<(), Error> {
+        let subset = format!("--read-data-subset={part}/{CHECKED_PARTS}");
+        self.output(&["check", "--no-lock", &subset], Timeout::None).map(drop)
+    }
+
+    /// Frees the space of forgotten snapshots. A full repository has no room for packs that are written anew.
+    pub(super) fn prune(&self, is_full: bool) -> Result<(), Error> {
+        let arguments: &[&str] = if is_full { &["prune", "--max-repack-size=0"] } else { &["prune"] };
+        self.locking(arguments, &mut drop)?.result
+    }
+
+    /// The size of the distinct contents of a snapshot.
+    pub(super) fn distinct_bytes(&self, snapshot: &Snapshot) -> Result<u64, Error> {
+        let stats = self.output(&["stats", "--no-lock", "--mode=raw-data", &snapshot.id], Timeout::None)?;
+        Ok(serde_json::from_str::<Report>(&stats).unwrap_or_default().total_uncompressed_size)
+    }
+
+    /// Makes the snapshot's directory the only entry of `target`, and reads its files back. Files that an earlier
+    /// attempt has left there are not fetched again.
+    pub(super) fn restore(
+        &self,
+        snapshot: &Snapshot,
+        target: &Path,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<(), Error> {
+        let parent = snapshot.path.rsplit_once('/').map_or("", |(parent, _)| parent);
+        let source = format!("{}:{parent}", snapshot.id);
+        let target = format!("--target={}", target.display());
+
+        let arguments = ["restore", "--no-lock", "--delete", "--sparse", "--verify", &target, &source];
+        let mut report = |line: String| {
+            if let Ok(report) = serde_json::from_str::<Report>(&line) {
+                progress(report.bytes_done);
+            }
+        };
+        self.execute(&arguments, Timeout::None, &mut report)?.result
+    }
+
+    fn output(&self, arguments: &[&str], timeout: Timeout) -> Result<String, Error> {
+        let mut text = String::new();
+        let ending = self.execute(arguments, timeout, &mut |line| text.extend([line.as_str(), "\n"]))?;
+        ending.result.map(|()| text)
+    }
+}
+
+fn ids<'a>(snapshots: &[&'a Snapshot]) -> impl Iterator<Item = &'a str> {
+    snapshots.iter().take(MAX_IDS).map(|snapshot| snapshot.id.as_str())
+}
+
+/// What `dropbearkey` prints; `None` if it fails.
+fn dropbearkey(arguments: &[&str], key: &Path) -> Option<String> {
+    let mut command = Command::new("dropbearkey");
+    command.args(arguments).args([OsStr::new("-f"), key.as_os_str()]);
+
+    let output = subprocess::output(&mut command, "", Instant::now() + OPEN_TIMEOUT);
+    let output = output.inspect_err(|error| warn!("unable to run dropbearkey: {}", reason(error))).ok()??;
+    output.status.success().then_some(output.out)
+}

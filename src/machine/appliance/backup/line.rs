@@ -1,0 +1,292 @@
+//! A *line* is the history of one node's data: the backups of its predecessor until the restore, and then its own.
+//!
+//! A repository has several lines if a node was reinstalled, if two nodes have one name, or if a predecessor has gone on
+//! after the restore, as in a rehearsal. The records give the order within a line. Only the owner knows which line has
+//! the right files.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::copy::{Kind, SETTINGS, Snapshot};
+use super::date::{self, DAY_SECS};
+use super::record::{Position, Predecessor, Record, Saved};
+use base::render::size;
+
+/// For how long a source without files is reported.
+const VANISHED_SECS: u64 = 6 * DAY_SECS;
+
+/// The time that a restore returns to.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment {
+    /// `--at`
+    pub until: Option<u64>,
+    /// The present time.
+    pub now: u64,
+}
+
+impl Moment {
+    /// The last backup, whatever its time.
+    pub const LATEST: Moment = Moment { until: None, now: 0 };
+}
+
+/// The line that ends with the snapshots of one node.
+#[derive(Clone, Debug, Default)]
+pub struct Line<'a> {
+    /// That node.
+    pub node_id: &'a str,
+    /// Its predecessor.
+    pub predecessor: Option<Predecessor>,
+    /// The snapshots, in the order in which they were made.
+    pub snapshots: Vec<&'a Snapshot>,
+    /// Those that no record names, as a killed run leaves them.
+    pub unrecorded: Vec<&'a Snapshot>,
+}
+
+/// All lines of a repository. That of a predecessor counts only if it has gone on after the restore.
+pub fn all(snapshots: &[Snapshot]) -> Vec<Line<'_>> {
+    let nodes = BTreeSet::from_iter(snapshots.iter().map(|it| it.node_id.as_str()));
+    let lines = Vec::from_iter(nodes.into_iter().map(|node_id| Line::of(snapshots, node_id, None)));
+
+    let is_continued = |line: &Line| {
+        let others = lines.iter().filter(|other| other.node_id != line.node_id);
+        line.snapshots.last().is_some_and(|last| others.flat_map(|other| &other.snapshots).any(|it| it.id == last.id))
+    };
+    let mut open = Vec::from_iter(lines.iter().filter(|line| !is_continued(line)).cloned());
+    open.sort_by_key(Line::span);
+    open
+}
+
+/// The last position of each node.
+pub fn ends(all: &[Snapshot]) -> BTreeMap<String, Position> {
+    let mut ends = BTreeMap::new();
+    for (node_id, position) in all.iter().filter_map(|it| Some((&it.node_id, it.position?))) {
+        let end = ends.entry(node_id.clone()).or_insert(position);
+        *end = position.max(*end);
+    }
+    ends
+}
+
+fn records<'a>(all: &'a [Snapshot], node_id: &str) -> impl Iterator<Item = &'a Record> {
+    all.iter().filter(move |it| it.node_id == node_id).filter_map(|it| it.record.as_ref())
+}
+
+/// The predecessor that the last record of a node names.
+pub fn recorded_predecessor(all: &[Snapshot], node_id: &str) -> Option<Predecessor> {
+    records(all, node_id).max_by_key(|record| record.serial)?.predecessor.clone()
+}
+
+/// The one line among `candidates`, each of which comes with the snapshot that a restore would take from it.
+///
+/// # Errors
+/// These snapshots differ. `shown` keeps the part of each line that the question is about.
+pub fn only<'a>(
+    mut candidates: Vec<(&'a Snapshot, Line<'a>)>,
+    own_id: &str,
+    shown: impl Fn(&Line<'a>) -> Line<'a>,
+) -> Result<Option<Line<'a>>, Doubt> {
+    if BTreeSet::from_iter(candidates.iter().map(|(snapshot, _)| &snapshot.id)).len() <= 1 {
+        return Ok(candidates.pop().map(|(_, line)| line));
+    }
+
+    Err(Doubt(candidates.iter().map(|(_, line)| shown(line).described(own_id)).collect()))
+}
+
+/// The lines that a restore could mean, each as the id of its node with its dates and its size.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Doubt(Vec<String>);
+
+impl Doubt {
+    /// The message for the owner. `option` is what precedes an id on the command line.
+    pub fn question(&self, option: &str) -> String {
+        let options = Vec::from_iter(self.0.iter().map(|line| format!("{option}{line}")));
+        format!("several nodes had this name; choose the backups of one: {}", options.join(" or "))
+    }
+}
+
+impl<'a> Line<'a> {
+    /// The line of a node. `predecessor` is for a restore that no record knows of yet.
+    pub fn of(all: &'a [Snapshot], node_id: &'a str, predecessor: Option<Predecessor>) -> Line<'a> {
+        let predecessor = predecessor.or_else(|| recorded_predecessor(all, node_id));
+        let mut line = Line { node_id, predecessor: predecessor.clone(), ..Line::default() };
+
+        let mut chain = vec![(node_id.to_owned(), None, predecessor)];
+        while let Some((_, _, Some(next))) = chain.last().cloned()
+            && chain.iter().all(|(known, ..)| *known != next.node_id)
+        {
+            let its_own = recorded_predecessor(all, &next.node_id);
+            chain.push((next.node_id, Some(next.position), its_own));
+        }
+
+        for (node_id, end, predecessor) in chain.iter().rev() {
+            line.append(all, node_id, *end, predecessor.as_ref());
+        }
+        line
+    }
+
+    /// Adds the snapshots of a node until `end`.
+    fn append(&mut self, all: &'a [Snapshot], node_id: &str, end: Option<Position>, predecessor: Option<&Predecessor>) {
+        let of_node = all.iter().filter(|it| it.node_id == node_id);
+        let (mut recorded, unrecorded): (Vec<_>, Vec<_>) = of_node.partition(|it| it.position.is_some());
+        recorded.sort_by_key(|it| (it.position, it.record.is_some()));
+
+        let taken = recorded.partition_point(|it| end.is_none() || it.position <= end);
+        if taken == recorded.len() {
+            self.unrecorded.extend(unrecorded);
+        }
+        recorded.truncate(taken);
+
+        // What a node has saved before its restore must not win over the restored files.
+        let earlier = records(all, node_id).filter(|record| record.predecessor.as_ref() != predecessor);
+        let last_before = earlier.map(|record| record.serial).max().unwrap_or(0);
+        let (before, after): (Vec<_>, Vec<_>) =
+            recorded.into_iter().partition(|it| it.position.is_some_and(|position| position.serial <= last_before));
+        self.snapshots.splice(0..0, before);
+        self.snapshots.extend(after);
+    }
+
+    /// The record of this line's next run.
+    pub fn next_record(&self, saved: Vec<Saved>) -> Record {
+        let last = self.snapshots.iter().filter_map(|it| it.position).map(|position| position.serial).max();
+        let legacy = self.snapshots.iter().filter(|it| it.is_legacy && it.node_id == self.node_id);
+        Record {
+            serial: last.unwrap_or(0).saturating_add(1),
+            predecessor: self.predecessor.clone(),
+            legacy_until: legacy.map(|it| it.time).max().unwrap_or(0),
+            saved,
+        }
+    }
+
+    /// This line with only some of its snapshots.
+    #[must_use]
+    pub fn of_sources(&self, is_wanted: impl Fn(&Snapshot) -> bool) -> Line<'a> {
+        let wanted = |all: &[&'a Snapshot]| all.iter().copied().filter(|it| is_wanted(it)).collect();
+        Line {
+            node_id: self.node_id,
+            predecessor: self.predecessor.clone(),
+            snapshots: wanted(&self.snapshots),
+            unrecorded: wanted(&self.unrecorded),
+        }
+    }
+
+    /// This line as it was at `moment`: up to the snapshot whose time is nearest before it. A later one that a wrong clock
+    /// has given an earlier time is cut off with the rest.
+    #[must_use]
+    pub fn until(&self, Moment { until, now }: Moment) -> Line<'a> {
+        let is_a_limit = |until: &u64| *until < now || self.snapshots.iter().any(|it| it.time > *until);
+        let Some(until) = until.filter(is_a_limit) else { return self.clone() };
+
+        let early = self.snapshots.iter().zip(1..).filter(|(it, _)| it.time <= until);
+        let length = early.max_by_key(|(it, _)| it.time).map_or(0, |(_, length)| length);
+
+        let mut line = self.clone();
+        line.snapshots.truncate(length);
+        line.of_sources(|it| it.time <= until)
+    }
+
+    /// The last snapshot that has all files, or else the last partial one.
+    pub fn best_copy(&self) -> Option<&'a Snapshot> {
+        let partial = || self.unrecorded.iter().chain(&self.snapshots).rfind(|it| it.kind == Kind::Partial);
+        self.snapshots.iter().rfind(|it| it.kind.has_data()).or_else(partial).copied()
+    }
+
+    /// The last snapshot with data of each source.
+    fn last_copies(&self) -> BTreeMap<&'a str, &'a Snapshot> {
+        self.snapshots.iter().filter(|it| it.kind.has_data()).map(|it| (it.source.as_str(), *it)).collect()
+    }
+
+    /// The owner's directories that had files in the last days of this line.
+    pub fn recent_sources(&self) -> Vec<&'a str> {
+        let last_run = self.snapshots.iter().rfind(|it| it.source == SETTINGS).map_or(0, |it| it.time);
+        let is_recent = |it: &&Snapshot| it.is_of_files() && it.time.abs_diff(last_run) < VANISHED_SECS;
+        self.last_copies().into_values().filter(is_recent).map(|it| it.source.as_str()).collect()
+    }
+
+    /// The times of its first and of its last snapshot.
+    fn span(&self) -> (u64, u64) {
+        let all = if self.snapshots.is_empty() { &self.unrecorded } else { &self.snapshots };
+        (all.first().map_or(0, |it| it.time), all.last().map_or(0, |it| it.time))
+    }
+
+    /// Whether all of its snapshots are older than all of `other`.
+    pub fn precedes(&self, other: &Line) -> bool {
+        let last = self.snapshots.iter().map(|it| it.time).max();
+        last.zip(other.snapshots.iter().map(|it| it.time).min()).is_some_and(|(last, first)| last < first)
+    }
+
+    fn described(&self, own_id: &str) -> String {
+        let (first, last) = self.span();
+        let bytes = self.last_copies().values().fold(0, |sum: u64, it| sum.saturating_add(it.bytes));
+        let own = if self.node_id == own_id { "this node, " } else { "" };
+
+        let (first, last, size) = (date::format(first), date::format(last), size::format(bytes));
+        format!("{} ({own}{first} to {last} UTC, {size})", self.node_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DAY_SECS, Kind, Line, Moment, all};
+    use crate::backup::story::{DB, Story, at};
+
+    fn days(line: &Line) -> Vec<u64> {
+        line.snapshots.iter().filter(|it| it.source == DB).map(|it| it.time / DAY_SECS).collect()
+    }
+
+    fn nights(story: &mut Story, node: &str, days: &[u64]) {
+        days.iter().for_each(|day| story.run(node, *day, &[(DB, Kind::Complete)]));
+    }
+
+    #[test]
+    fn successors_make_one_line_until_a_predecessor_goes_on() {
+        let mut story = Story::default();
+        nights(&mut story, "first", &[1]);
+        story.succeed("second", "first");
+        nights(&mut story, "second", &[2]);
+        story.succeed("third", "second");
+        nights(&mut story, "third", &[3]);
+        assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [vec![1, 2, 3]]);
+
+        nights(&mut story, "first", &[4]);
+        assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [vec![1, 2, 3], vec![1, 4]]);
+    }
+
+    #[test]
+    fn the_files_from_before_a_restore_come_first() {
+        let mut story = Story::default();
+        nights(&mut story, "old", &[1]);
+        nights(&mut story, "new", &[2, 3]);
+        story.succeed("new", "old");
+        nights(&mut story, "new", &[4]);
+        assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [[2, 3, 1, 4]]);
+    }
+
+    #[test]
+    fn two_nodes_that_have_succeeded_each_other_make_one_line() {
+        let mut story = Story::default();
+        nights(&mut story, "a", &[1]);
+        story.succeed("b", "a");
+        nights(&mut story, "b", &[2]);
+        story.succeed("a", "b");
+        nights(&mut story, "a", &[3]);
+        assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [[1, 2, 3]]);
+    }
+
+    #[test]
+    fn snapshots_of_0_3_0_stand_where_they_were_made() {
+        let mut story = Story::default();
+        story.legacy_run("n", 1, DB);
+        nights(&mut story, "n", &[2]);
+        story.legacy_run("n", 900, DB);
+        nights(&mut story, "n", &[4]);
+        assert_eq!(days(&story.line("n")), [1, 2, 900, 4]);
+    }
+
+    #[test]
+    fn a_wrong_clock_brings_no_later_backup_than_the_wanted_one() {
+        let mut story = Story::default();
+        nights(&mut story, "n", &[10, 900, 12, 13, 1, 15]);
+        let last = |moment| days(&story.line("n").until(moment)).pop();
+
+        assert_eq!(last(Moment::LATEST), Some(15));
+        assert_eq!([0, 1, 13, 200, 999].map(|day| last(at(day))), [None, Some(1), Some(13), Some(15), Some(15)]);
+    }
+}

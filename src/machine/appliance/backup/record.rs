@@ -1,0 +1,158 @@
+//! The record of a run. It stands in the tags of the run's last snapshot, which has the settings. So one
+//! `restic snapshots` reads all records.
+//!
+//! | tag | meaning |
+//! |---|---|
+//! | `node=ID`, `format=2`, a kind | every snapshot has these |
+//! | `run=SERIAL` | one more than the last serial number of the line |
+//! | `after=ID:SERIAL:TIME` | the [`Predecessor`] |
+//! | `legacy=TIME` | the latest time among the node's snapshots of 0.3.0 |
+//! | `SNAPSHOT=KIND:BYTES` | one for each source: a [`Saved`] |
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::copy::{Kind, Snapshot};
+use base::text::number;
+
+/// The start of the tag with the id of the node that has made a snapshot.
+pub const NODE_TAG: &str = "node=";
+/// The tag of a snapshot that counts only if a record names it.
+pub const FORMAT_TAG: &str = "format=2";
+/// The number of digits by which a record names a snapshot.
+const ID_DIGITS: usize = 16;
+
+/// A place among the snapshots of one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub struct Position {
+    /// The serial number of the run. For a snapshot of 0.3.0, that of the last record before it, or 0.
+    pub serial: u64,
+    /// The time of a snapshot of 0.3.0, which has no other order; otherwise 0.
+    pub time: u64,
+}
+
+/// The node from whose backups another was restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Predecessor {
+    /// Its id.
+    pub node_id: String,
+    /// Its last snapshot that the restore has taken.
+    pub position: Position,
+}
+
+/// What a run has saved.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Record {
+    /// Its serial number.
+    pub serial: u64,
+    /// The predecessor of its node.
+    pub predecessor: Option<Predecessor>,
+    /// The node's snapshots of 0.3.0 until this time are older. Later ones were made after a rollback.
+    pub legacy_until: u64,
+    /// Its snapshots.
+    pub saved: Vec<Saved>,
+}
+
+/// The snapshot of one source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Saved {
+    /// Its id, or the start of that.
+    pub id: String,
+    /// What it is worth.
+    pub kind: Kind,
+    /// The space that its files took.
+    pub disk_bytes: u64,
+}
+
+fn short(id: &str) -> &str {
+    id.get(..ID_DIGITS).unwrap_or(id)
+}
+
+impl Record {
+    /// Its tags.
+    pub fn tags(&self) -> Vec<String> {
+        let mut tags = vec![format!("run={}", self.serial)];
+        if let Some(Predecessor { node_id, position }) = &self.predecessor {
+            tags.push(format!("after={node_id}:{}:{}", position.serial, position.time));
+        }
+        if self.legacy_until > 0 {
+            tags.push(format!("legacy={}", self.legacy_until));
+        }
+
+        tags.extend(self.saved.iter().map(|it| format!("{}={}:{}", short(&it.id), it.kind.word(), it.disk_bytes)));
+        tags
+    }
+
+    /// The record among the tags of a snapshot. The owner may have added others.
+    pub fn parse(tags: &[String]) -> Option<Record> {
+        let pairs = || tags.iter().filter_map(|tag| tag.split_once('='));
+        let value = |wanted: &str| pairs().find(|(name, _)| *name == wanted).map(|(_, value)| value);
+
+        let predecessor = |text: &str| {
+            let mut parts = text.split(':');
+            let node_id = parts.next()?.to_owned();
+            let position = Position { serial: number(parts.next()?)?, time: number(parts.next()?)? };
+            Some(Predecessor { node_id, position })
+        };
+        let saved = |(id, value): (&str, &str)| {
+            let (kind, disk_bytes) = value.split_once(':')?;
+            Some(Saved { id: id.to_owned(), kind: Kind::parse(kind)?, disk_bytes: number(disk_bytes)? })
+        };
+
+        Some(Record {
+            serial: number(value("run")?)?,
+            predecessor: value("after").and_then(predecessor),
+            legacy_until: value("legacy").and_then(number).unwrap_or(0),
+            saved: pairs().filter_map(saved).collect(),
+        })
+    }
+}
+
+/// Gives each snapshot the kind and the position that follow from the records of its node.
+pub fn apply(all: &mut [Snapshot]) {
+    let records = Vec::from_iter(all.iter().filter_map(|it| Some((it.node_id.clone(), it.record.clone()?))));
+    let mut named = BTreeMap::new();
+    for (node_id, record) in &records {
+        named.extend(record.saved.iter().map(|saved| ((node_id.as_str(), short(&saved.id)), (record.serial, saved))));
+    }
+
+    for snapshot in all {
+        let key = (snapshot.node_id.as_str(), short(&snapshot.first_id));
+        let of_run = |serial| Some(Position { serial, time: 0 });
+
+        (snapshot.kind, snapshot.position, snapshot.disk_bytes) = match (&snapshot.record, named.get(&key)) {
+            (Some(record), _) => (snapshot.tagged, of_run(record.serial), None),
+            (None, Some((serial, saved))) => (saved.kind, of_run(*serial), Some(saved.disk_bytes)),
+            (None, None) if snapshot.is_legacy => {
+                let earlier =
+                    records.iter().filter(|(id, it)| *id == snapshot.node_id && it.legacy_until < snapshot.time);
+                let serial = earlier.map(|(_, record)| record.serial).max().unwrap_or(0);
+                (snapshot.tagged, Some(Position { serial, time: snapshot.time }), None)
+            }
+            (None, None) if snapshot.tagged == Kind::Empty => (Kind::Empty, None, None),
+            (None, None) => (Kind::Partial, None, None),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Kind, Position, Predecessor, Record, Saved};
+
+    #[test]
+    fn a_record_survives_its_tags_and_those_of_the_owner() {
+        let record = Record {
+            serial: 12,
+            predecessor: Some(Predecessor { node_id: "old".to_owned(), position: Position { serial: 7, time: 3 } }),
+            legacy_until: 99,
+            saved: vec![Saved { id: "0123456789abcdef".to_owned(), kind: Kind::Live, disk_bytes: 4096 }],
+        };
+        let mut tags = record.tags();
+        assert_eq!(tags, ["run=12", "after=old:7:3", "legacy=99", "0123456789abcdef=live:4096"]);
+
+        tags.extend(["keep", "why=before:upgrade", "node=n"].map(str::to_owned));
+        assert_eq!(Record::parse(&tags), Some(record));
+        assert_eq!(Record::parse(&tags[1..]), None);
+    }
+}

@@ -1,0 +1,76 @@
+//! A repository for unit tests, which their runs fill.
+
+use std::collections::BTreeMap;
+
+use super::copy::{Kind, SETTINGS, Snapshot};
+use super::date::DAY_SECS;
+use super::line::{self, Line, Moment};
+use super::record::{self, Predecessor, Record, Saved};
+
+pub const DB: &str = "/storage/pvc-1_a_db";
+
+/// The end of a day, as seen on day 100.
+pub const fn at(day: u64) -> Moment {
+    Moment { until: Some((day + 1) * DAY_SECS - 1), now: 100 * DAY_SECS }
+}
+
+#[derive(Default)]
+pub struct Story {
+    pub all: Vec<Snapshot>,
+    predecessors: BTreeMap<String, Predecessor>,
+    count: u64,
+}
+
+impl Story {
+    pub fn line<'a>(&'a self, node: &'a str) -> Line<'a> {
+        Line::of(&self.all, node, self.predecessors.get(node).cloned())
+    }
+
+    /// Restores the last backup of `predecessor` on `node`.
+    pub fn succeed(&mut self, node: &str, predecessor: &str) {
+        let position = line::ends(&self.all)[predecessor];
+        self.predecessors.insert(node.to_owned(), Predecessor { node_id: predecessor.to_owned(), position });
+    }
+
+    pub fn run(&mut self, node: &str, day: u64, sources: &[(&str, Kind)]) {
+        let mut saved = Vec::new();
+        for &(path, kind) in sources {
+            saved.push(Saved { id: self.add(node, day, path).id.clone(), kind, disk_bytes: 0 });
+        }
+
+        let record = Record::parse(&self.line(node).next_record(saved).tags());
+        self.add(node, day, SETTINGS).record = record;
+        record::apply(&mut self.all);
+    }
+
+    pub fn killed_run(&mut self, node: &str, day: u64, path: &str) {
+        self.add(node, day, path);
+        record::apply(&mut self.all);
+    }
+
+    pub fn legacy_run(&mut self, node: &str, day: u64, path: &str) {
+        self.add(node, day, SETTINGS).is_legacy = true;
+        self.add(node, day, path).is_legacy = true;
+        record::apply(&mut self.all);
+    }
+
+    pub fn forget(&mut self, gone: &[Snapshot]) {
+        self.all.retain(|snapshot| !gone.contains(snapshot));
+        record::apply(&mut self.all);
+    }
+
+    fn add(&mut self, node: &str, day: u64, path: &str) -> &mut Snapshot {
+        self.count += 1;
+        self.all.push(Snapshot {
+            id: self.count.to_string(),
+            first_id: self.count.to_string(),
+            time: day * DAY_SECS,
+            path: path.to_owned(),
+            source: path.to_owned(),
+            node_id: node.to_owned(),
+            tagged: Kind::Complete,
+            ..Snapshot::default()
+        });
+        self.all.last_mut().unwrap()
+    }
+}

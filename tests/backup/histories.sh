@@ -1,0 +1,16 @@
+#!/usr/bin/env bash
+# Plays random histories of backups and restores with histories.py. It needs root.
+# BACKUP_SEED is the first seed, HISTORIES their number, and EVENTS the number of events of each.
+#
+#   LAB_BIN=DIR tests/backup/histories.sh
+set -uo pipefail
+# shellcheck source=tests/backup/node.sh
+. "$(dirname "${BASH_SOURCE[0]}")/node.sh"
+watch_restic
+
+plays() { FORGET=$(manual_forget) PASSWORD=$password KEY=$key python3 "$here/histories.py" "$seed" "${EVENTS:-30}"; }
+
+for seed in $(seq "${BACKUP_SEED:-1}" $((${BACKUP_SEED:-1} + ${HISTORIES:-2} - 1))); do
+    check "history-$seed" scene plays
+done
+summary

@@ -1,0 +1,138 @@
+#!/usr/bin/env bash
+# Whose files a restore brings, when several computers have had one name, or a clock was wrong. It needs root.
+#
+#   LAB_BIN=DIR tests/backup/lines.sh
+set -uo pipefail
+# shellcheck source=tests/backup/node.sh
+. "$(dirname "${BASH_SOURCE[0]}")/node.sh"
+watch_restic
+
+night() { put "$photos" "$1" && agent backup now; }
+volume_has() { rm "$photos/file" && agent restore --volume default/photos "${@:2}" && has "$photos" "$1"; }
+
+rehearsal() {
+    local real spare day
+    configure && real=$(node_id) && clock '9 days ago' && night before || return
+    restored spare && has "$photos" before && spare=$(node_id) || return
+
+    for day in 8 7 6; do
+        clock "$day days ago" && computer first && night "real $day" || return
+        clock "$day days ago 1 hour" && computer spare && night spare || return
+        says "writes to the same backups (id $real)" findings || return
+    done
+    volume_has spare && computer first && says "(id $spare)" findings && volume_has 'real 6' || return
+    volume_has 'real 8' --at "$(date -u -d '8 days ago 30 minutes' +%FT%T)" || return
+
+    computer third && replace_node && refuses "--from $real (" agent restore n1 || return
+    refuses "--from $spare (" agent restore n1 --at 2999-01-01 && restored third --from "$real" && has "$photos" 'real 6'
+}
+
+reinstall() {
+    local former
+    configure && former=$(node_id) && night rows && computer second && configure && night fresh || return
+    refuses "--from $former (" agent restore --volume default/photos && has "$photos" fresh || return
+
+    [ "$(agent backup list --from "$former" | awk 'NR > 1 { print $NF }' | uniq)" = "${former::8}" ] || return
+    volume_has rows --from "${former::8}" && volume_has fresh --from "$(node_id)"
+}
+
+cloned_disk() {
+    configure && night one && computer clone && cp -a computers/first/. "$root" && night clone || return
+    computer first && night two && says 'another computer with this name' findings
+}
+
+expelled_node() {
+    local wireguard_key
+    configure && night one && wireguard_key=$(agent info | awk '$1 == "wireguard" { print $3 }') || return
+    echo "$(node_id) $wireguard_key 1798000000 n2 n1" >"$root/var/lib/cluster-os/expelled" || return
+    fails_with 'this node was expelled' && has_kinds _photos complete
+}
+
+wrong_clocks() {
+    configure && clock '3 days ago' && night first && clock 'next year' && night future && clock '2 days ago' && night second || return
+    clock 2012-01-01 && night past && volume_has past && volume_has second --at "$(date -u -d '2 days ago' +%F)" || return
+    restored new && has "$photos" past
+}
+
+retained_directory() {
+    local former=$storage/pvc-2_default_photos
+    configure && put "$former" former && night present || return
+    refuses 'both' agent restore --volume default/photos && agent restore --volume "$photos" && has "$photos" present || return
+
+    mv "$former" "$root" && volume_has present && mv "$photos" "$storage/pvc-3_default_photos" || return
+    refuses 'two directories' agent restore --volume default/photos && agent restore --volume "$former" &&
+        has "$storage/pvc-3_default_photos" former
+}
+
+volume_of_a_dead_node() {
+    local dead moved=$storage/pvc-7_default_photos
+    configure && dead=$(node_id) && night photo && computer survivor && node=n2 configure && mkdir -p "$moved" || return
+    refuses '--from names another node' agent restore --volume default/photos && says default/photos agent backup list --from n1 || return
+
+    agent restore --volume default/photos --from n1 && has "$moved" photo && rm "$moved/file" || return
+    agent restore --volume default/photos --from "n1/$dead" && has "$moved" photo && refuses 'no repository' agent backup list --from n3
+}
+
+killed_run() {
+    configure && put "$storage/pvc-2_default_db" one && night one && rm starts && echo 3 >kill || return
+    put "$storage/pvc-2_default_db" two && ! night two && rm kill && has_kinds _photos 'complete partial' && volume_has one || return
+    night three && has_kinds _photos 'complete complete'
+}
+
+# The second source stands for an upload of days.
+lost_during_the_first_upload() {
+    configure && mkdir -p "$storage/pvc-2_default_films" && truncate -s 2G "$storage/pvc-2_default_films/film" || return
+    echo 3 >kill && ! night photo && rm kill && restored new && has "$photos" photo
+}
+
+reader() {
+    configure && clock '400 days ago' && night one && rm clock "$root/var/lib/cluster-os/backup.json" || return
+    sleep 600 | plain backup --stdin &
+    within 60 compgen -G 'server/n1/locks/*' && configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
+
+    put "$photos" two && succeeds && has_kinds _photos 'complete complete' && volume_has two || return
+    [ "$(plain dump --no-lock latest --path "$photos" --tag complete "$photos/file")" = two ] && pkill -x sleep
+}
+
+# The volume is `complete` once, and then in use at each backup.
+forget_of_the_manual() {
+    local day writer forget db=$storage/pvc-2_default_db
+    serve --append-only && configure && put "$db" quiet && clock '300 days ago' && night first || return
+    while sleep 0.02; do echo row; done >>"$db/file" &
+    writer=$!
+    for day in {12..3}; do clock "$day days ago" && night "night $day" || return; done
+    kill $writer && forget=$(manual_forget) || return
+
+    RESTIC_PASSWORD=$password RESTIC_REPOSITORY=server/n1 RESTIC_CACHE_DIR=cache bash -ec "$forget" || return
+    [[ $(kinds _photos | wc -w) -lt 11 && $(kinds _db) == 'complete live'* && "$(kinds _photos) $(kinds _db)" != *partial* ]] ||
+        because "the backups are: $(agent backup list)" || return
+    agent restore --volume default/db --at "$(date -u -d '100 days ago' +%F)" && has "$db" quiet || return
+    restored new && has "$photos" 'night 3'
+}
+
+# `starts_at_most COUNT` makes a backup.
+starts_at_most() { rm -f starts && succeeds && { [ "$(wc -l <starts)" -le "$1" ] || because "restic was started for: $(xargs <starts)"; }; }
+
+# With the settings there are four sources. The first run creates the repository, and the last checks and prunes it.
+few_starts() {
+    local volume
+    for volume in a b c; do put "$storage/pvc-1_default_$volume" data || return; done
+    rm -r server/n1 && configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' && clock '9 days ago' && starts_at_most 8 || return
+    rm clock "$root/var/lib/cluster-os/backup.json" && starts_at_most 8 && grep -x prune starts
+}
+
+# 0.3.0 has saved a node, restored it, and saved the successor under the same id.
+repository_of_0_3_0() {
+    local stored=$here/../stored/f24160e8 vm=$storage/pvc-2_default_vm
+    cp -r "$stored/repository/." server/n1 && computer small 50m && replace_node && agent restore n1 && starts || return
+    has "$photos" second && [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
+
+    computer upgraded && cp -r "$stored/var" "$root" && configure && put "$vm" vm || return
+    agent restore --volume default/photos && has "$photos" second || return
+    night third && has_no_finding && has_kinds _photos 'complete complete complete' && volume_has first --at 2027-01-01T16:44:40 || return
+    restored new && has "$photos" third
+}
+
+scenes rehearsal reinstall cloned_disk expelled_node wrong_clocks retained_directory volume_of_a_dead_node killed_run \
+    lost_during_the_first_upload reader forget_of_the_manual few_starts repository_of_0_3_0
+summary

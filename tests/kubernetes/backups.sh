@@ -1,0 +1,48 @@
+# Functions for the scenarios that back nodes up and restore them. They need those of run.sh.
+# shellcheck shell=bash disable=SC2154
+
+volume=/var/lib/rancher/k3s/storage/pvc-1_default_db
+settings="backup: {to: 'rest:http://${LAB_NET%.*}.99:8000', password: a-password}"
+
+install_restic() { cp "$restic/restic" "/proc/$(pid1 "$1")/root/usr/bin/"; }
+
+# Starts the server of the backups, and gives the first three nodes its settings.
+turn_backups_on() {
+    local k
+    restic=$("$repo/tests/backup/programs.sh") || return
+    bed_serve "$restic/restic-rest-server" --no-auth --path "$checks/backups" >"$checks/server.log" || return
+    for k in 1 2 3; do install_restic $k && echo "$settings" >>"$LAB_STATE/node$k/etc/node.yaml" || return; done
+}
+
+# `local_volume K` creates the claim `db`, with its volume on node K, as local-path would.
+local_volume() {
+    on "$1" sh -c "mkdir -p $volume && chown 999 $volume" && kube apply -f - <<END
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: pvc-1}
+spec:
+  capacity: {storage: 1Gi}
+  accessModes: [ReadWriteOnce]
+  local: {path: $volume}
+  claimRef: {namespace: default, name: db}
+  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node$1]}]}]}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: db}
+spec: {accessModes: [ReadWriteOnce], volumeName: pvc-1, resources: {requests: {storage: 1Gi}}}
+END
+}
+
+# `new_node K [LINE...]` starts a computer with an empty disk, which knows neither a name, a key nor another node. The
+# lines are added to its node.yaml.
+new_node() {
+    rm -rf "${LAB_STATE:?}/node$1" && bed_lay "$LAB_STATE/node$1/rancher/lib/k3s/data/parts" || return
+    printf '%s\n' private-sysctls -NODE_NAME -CLUSTER_AUTH_KEY -NODE_BOOTSTRAP -NODE_JOIN >"$LAB_STATE/node$1/knobs"
+    [ -e /sys/fs/cgroup/cgroup.controllers ] || bed_knob "$1" NODE_K3S_IGNORE=cgroup-v2
+    mkdir "$LAB_STATE/node$1/etc" && printf '%s\n' "$settings" "${@:2}" >"$LAB_STATE/node$1/etc/node.yaml" || return
+    lab start "$1" && install_restic "$1"
+}
+
+is_accepted() { [[ $(on "$1" node-agent restore "${@:2}" 2>&1) == *'the restore goes on'* ]]; }
+is_one_of_three() { jq -e '[.nodes[].name] | sort == ["node1", "node2", "node3"]' <<<"$(on "$1" node-agent nodes --json)"; }

@@ -1,0 +1,61 @@
+# The three servers of the first guide come back from their backups: after the loss of one disk, and after that of all.
+# Each time etcd has three voters, and a pod has its file. In the second restore, the owner first chooses the wrong
+# option, and the backup of another volume is damaged.
+#
+# Bed: BED_SERVERS=3 BED_EXPECT=1
+# shellcheck shell=bash disable=SC2154
+
+# shellcheck source=tests/kubernetes/backups.sh
+. "$bed_sources/backups.sh"
+
+cache=/var/lib/rancher/k3s/storage/pvc-0_default_cache
+
+has_file() { [ "$(kube exec deployment/db -- cat /data/file)" = "$1" ]; }
+writes() { kube exec deployment/db -- sh -c "echo $1 >/data/file"; }
+
+# `is_whole TEXT K...` waits until the cluster of these computers works, and the pod's file has TEXT.
+is_whole() {
+    local k
+    eventually 500 has_file "$1" || because "$(for k in "${@:2}"; do on "$k" node-agent status; done; kube get nodes,pods -o wide)" || return
+    for k in "${@:2}"; do
+        eventually 400 sees_three_voters "$k" && eventually 240 on "$k" node-agent status --check && is_one_of_three "$k" ||
+            because "$(on "$k" node-agent status)" || return
+    done
+}
+
+backs_up() { for k; do on "$k" node-agent backup now || return; done; }
+
+pod_has_a_file() {
+    local_volume 1 && kube create deployment db --image=bed.invalid/busybox:1 --replicas=0 -- sleep 99999 || return
+    kube patch deployment db -p 'spec: {replicas: 1, template: {spec: {volumes: [{name: db, persistentVolumeClaim: {claimName: db}}],
+        containers: [{name: busybox, volumeMounts: [{name: db, mountPath: /data}]}]}}}' || return
+    eventually 240 writes first && is_whole first 1 2 3 && turn_backups_on && backs_up 1 2 3 || return
+    ! says 1 status 'no backup has'
+}
+
+one_disk() {
+    bed_kill 1 && rm -rf "$LAB_STATE/node1" && new_node 4 && eventually 90 is_accepted 4 node1 && is_whole first 2 3 4 && writes second
+}
+
+damages_a_backup() {
+    on 4 sh -c "mkdir $cache && head -c 3000000 /dev/urandom >$cache/file" && backs_up 2 3 4 &&
+        find "$checks/backups/node1/data" -type f -size +2900k -size -2960k -print -delete | grep .
+}
+
+# Each node gets another computer's address, and the server with etcd comes last.
+all_disks() {
+    local lan='discovery: {lan: true}'
+    bed_kill 2 && bed_kill 3 && bed_kill 4 && rm -rf "$LAB_STATE/node4" || return
+    new_node 3 "$lan" && is_accepted 3 node2 && new_node 2 "$lan" && is_accepted 2 node3 && new_node 1 "$lan" && is_accepted 1 node1 || return
+
+    eventually 180 says 1 status 'default/cache is not restored' && on 1 node-agent restore --cancel || return
+    eventually 180 says 1 status 'no server of k3s is alive' && on 1 node-agent restore --cancel && ! kube get nodes || return
+
+    is_accepted 1 node1 --new-cluster --at 2999-01-01 && eventually 180 says 1 status 'default/cache is not restored' || return
+    on 1 node-agent restore --cancel && is_whole second 1 2 3
+}
+
+check restored-servers-pod-has-a-file pod_has_a_file
+[ "$failed" != 0 ] || check restored-servers-one-disk one_disk
+[ "$failed" != 0 ] || check restored-servers-damages-a-backup damages_a_backup
+[ "$failed" != 0 ] || check restored-servers-all-disks all_disks
