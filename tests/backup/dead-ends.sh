@@ -65,6 +65,12 @@ kept_directories() {
     agent restore --volume /var/lib/cluster-os/backup/settings && grep "$key" "$root/var/lib/cluster-os/backup/settings/node.yaml"
 }
 
+mount_in_a_volume() {
+    put "$photos" saved && new_disk "$photos/archive" && put "$photos/archive" unsaved && configure && agent backup now || return
+    put "$photos" changed && agent restore --volume default/photos && rm -r "$storage/.set-aside" || return
+    has "$photos" saved && has "$photos/archive" unsaved && mountpoint "$photos/archive"
+}
+
 disk_in_use() {
     new_disk "$media" && put "$media/films" film && configure '  disks: [/mnt/media]' && succeeds && mkdir -p pod/mnt || return
     unshare --mount sh -ec "mount --bind $media/films pod/mnt; exec python3 -c 'import os, signal; os.chroot(\"pod\"); signal.pause()'" &
@@ -81,5 +87,5 @@ waiting_server() {
     agent restore n1 --at "$(date -u -d '2 days ago' +%F)" && starts && has "$photos" early && has "$cache" same && is_k3s_held
 }
 
-scenes damaged_volume small_disk disk_that_fills sparse_file data_disk kept_directories disk_in_use waiting_server
+scenes damaged_volume small_disk disk_that_fills sparse_file data_disk kept_directories mount_in_a_volume disk_in_use waiting_server
 summary

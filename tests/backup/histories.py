@@ -72,7 +72,7 @@ class History:
     def use(self, computer):
         disk = WORK / "computers/first" / computer.disk
         disk.mkdir(parents=True, exist_ok=True)
-        subprocess.run(["umount", ROOT], check=True)
+        subprocess.run(["umount", "--lazy", ROOT], check=True)
         subprocess.run(["mount", "--bind", disk, ROOT], check=True)
 
     def new_computer(self, settings):

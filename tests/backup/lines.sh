@@ -64,6 +64,11 @@ retained_directory() {
         has "$storage/pvc-3_default_photos" former
 }
 
+claim_that_is_created_again() {
+    local anew=$storage/pvc-2_default_photos
+    configure && night precious && put "$anew" fresh && agent restore --volume "$anew" && has "$anew" precious
+}
+
 volume_of_a_dead_node() {
     local dead moved=$storage/pvc-7_default_photos
     configure && dead=$(node_id) && night photo && computer survivor && node=n2 configure && mkdir -p "$moved" || return
@@ -133,6 +138,6 @@ repository_of_0_3_0() {
     restored new && has "$photos" third
 }
 
-scenes rehearsal reinstall cloned_disk expelled_node wrong_clocks retained_directory volume_of_a_dead_node killed_run \
-    lost_during_the_first_upload reader forget_of_the_manual few_starts repository_of_0_3_0
+scenes rehearsal reinstall cloned_disk expelled_node wrong_clocks retained_directory claim_that_is_created_again \
+    volume_of_a_dead_node killed_run lost_during_the_first_upload reader forget_of_the_manual few_starts repository_of_0_3_0
 summary

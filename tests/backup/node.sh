@@ -83,7 +83,7 @@ node_id() { agent info | awk '$1 $2 == "nodeid" { print $3 }'; }
 
 # `computer NAME [SIZE]` gives the next commands the disk of that computer. A new one is empty.
 computer() {
-    mkdir -p "$root" && { ! mountpoint -q "$root" || umount -R "$root"; } || return
+    mkdir -p "$root" && { ! mountpoint -q "$root" || umount --lazy "$root"; } || return
     [ -d "computers/$1" ] || { mkdir -p "computers/$1" && mount -t tmpfs -o "size=${2:-1g},mode=755" none "computers/$1"; } || return
     mount --bind "computers/$1" "$root"
 }
@@ -109,8 +109,8 @@ clock() { date -u -d "$1" '+%F %T' >clock; }
 # the cheapest parameters of scrypt, which spares half a second at each start of restic.
 scene() (
     local disk
-    ! mountpoint -q "$root" || umount -R "$root" || exit
-    for disk in computers/*; do [ ! -d "$disk" ] || umount -R "$disk" || exit; done
+    ! mountpoint -q "$root" || umount --lazy "$root" || exit
+    for disk in computers/*; do [ ! -d "$disk" ] || umount --lazy "$disk" || exit; done
     rm -rf computers server clock kill starts && mkdir server && cp -r "$here/empty" server/n1 && cp -r "$here/empty" server/n2 || exit
     mkdir server/n{1,2}/{data,index,locks,snapshots} || exit
 

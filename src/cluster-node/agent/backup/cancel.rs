@@ -44,14 +44,10 @@ fn give_up_files(paths: &Paths) -> Result<String, String> {
     let _lock = Lock::take_from_restore(paths)?;
     let mut intent = succession::unfinished(paths).ok_or("it has just ended")?;
 
-    // The disk may be too full for the intent. An item that was fetched must not count as in its place afterwards.
-    let clear = |item: &Item| placement::clear_stage(&paths.resolve(Path::new(&item.target)));
-    if intent.items.iter().all(|item| !item.is_fetched()) {
-        intent.items.iter().for_each(clear);
-    }
+    // The disk may be too full for the intent.
+    intent.items.iter().for_each(|item| placement::clear_stage(&paths.resolve(Path::new(&item.target))));
     let names = intent.give_up_files();
     FILE.write(paths, &intent).map_err(|error| format!("{}: {}", FILE.path(paths).display(), reason(&error)))?;
-    intent.items.iter().for_each(clear);
 
     let lines = names.iter().map(|name| format!("gives up {name}; 'node-agent restore --volume' can bring it later\n"));
     Ok(lines.collect::<String>() + "what is restored stays, and the rest of the restore goes on\n")

@@ -12,6 +12,7 @@ use appliance::backup::volume;
 use base::mounts::Mount;
 use config::Config;
 use config::backup::{Backup, Destination};
+use node::state::backup;
 use node::{Paths, files};
 
 /// kubelet mounts each volume of a pod below this, followed by the name of the plugin.
@@ -81,7 +82,7 @@ impl<'a> Coverage<'a> {
     fn has_other_files(&self, point: &Path) -> bool {
         let destination = self.destination();
         let known = || self.sources.iter().map(|source| source.path.as_path()).chain(destination.as_deref());
-        let volumes = self.paths.resolve(Path::new(node::state::backup::volume_directory(self.config)));
+        let volumes = self.volume_directory();
         if point == volumes || known().any(|path| path == point) {
             return false;
         }
@@ -125,16 +126,27 @@ impl<'a> Coverage<'a> {
     }
 
     fn vanished(&self, line: &Line) -> Vec<String> {
+        let volumes = self.volume_directory();
         let has_files = |path: &Path| placement::has_any_file(path).unwrap_or(true);
         let has_none = |source: &&str| {
             // A claim that was restored may have another directory.
             let name = volume::name(source);
             let mut namesakes = self.sources.iter().filter(|it| volume::name(&it.path.to_string_lossy()) == name);
-            !has_files(&self.paths.resolve(Path::new(source))) && !namesakes.any(|it| has_files(&it.path))
+            let path = self.paths.resolve(Path::new(source));
+
+            // The owner may have taken a disk out of the settings.
+            let is_wanted = path.parent() == Some(&volumes)
+                || volume::claim(source).is_some()
+                || self.sources.iter().any(|it| it.path == path);
+            is_wanted && !has_files(&path) && !namesakes.any(|it| has_files(&it.path))
         };
 
         let names = BTreeSet::from_iter(line.recent_sources().into_iter().filter(has_none).map(volume::name));
         names.into_iter().collect()
+    }
+
+    fn volume_directory(&self) -> PathBuf {
+        self.paths.resolve(Path::new(backup::volume_directory(self.config)))
     }
 
     fn destination(&self) -> Option<PathBuf> {

@@ -21,7 +21,8 @@ fn of(process: &Path) -> Vec<Mount> {
 /// The mounts of the processes that have another mount namespace, and another root directory in it.
 pub(super) fn of_containers() -> impl Iterator<Item = Mount> {
     let inode = |process: &Path, name| fs::metadata(process.join(name)).ok().map(|it| (it.dev(), it.ino()));
-    let differs = move |process: &Path, name| inode(process, name).is_some_and(|it| Some(it) != inode(Path::new(SELF), name));
+    let differs =
+        move |process: &Path, name| inode(process, name).is_some_and(|it| Some(it) != inode(Path::new(SELF), name));
 
     let processes = files::entries("/proc").map(|entry| entry.path());
     processes.filter(move |it| differs(it, "ns/mnt") && differs(it, "root")).flat_map(|process| of(&process))

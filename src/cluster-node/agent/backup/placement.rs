@@ -117,10 +117,10 @@ fn merge(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Puts `fetched` in the place of `target`, and returns where the former files are. Unless `target` is a mount point,
-/// one rename exchanges the two, so a power cut leaves either whole.
+/// Puts `fetched` in the place of `target`, and returns where the former files are. Unless a mount is in the way, one
+/// rename exchanges the two, so a power cut leaves either whole.
 pub(super) fn replace(fetched: &Path, target: &Path) -> io::Result<Option<PathBuf>> {
-    if is_fixed(target) || target.symlink_metadata().is_err() {
+    if !target.exists() || Obstacles::of(target)?.are_in(&fs::canonicalize(target)?) {
         let aside = set_aside(target)?;
         return move_in(fetched, target).map(|()| aside);
     }
@@ -142,32 +142,49 @@ pub(super) fn set_aside(target: &Path) -> io::Result<Option<PathBuf>> {
         return Ok(None);
     }
 
-    // The kept directories have their mounts at the paths that they have on the machine.
-    let root = target.to_str().and_then(|path| path.strip_suffix(KEPT));
-    let points = mount_table::own().into_iter().map(|mount| match root.and_then(|it| mount.point.strip_prefix(it)) {
-        Some(point) => target.join(point.trim_start_matches('/')),
-        None => PathBuf::from(mount.point),
-    });
-    let mut fixed = Vec::from_iter(points);
-    fixed.extend(root.map(|_| target.to_owned()));
-
     let aside = new_aside(target)?;
-    move_away(target, &aside, &fixed, target.metadata()?.dev())?;
+    Obstacles::of(target)?.move_away(&fs::canonicalize(target)?, &aside)?;
     sync(&aside).map(|()| Some(aside))
 }
 
-/// Renames `from`, or what is in it if it has one of the `fixed` directories.
-fn move_away(from: &Path, to: &Path, fixed: &[PathBuf], device: u64) -> io::Result<()> {
-    if is_of_restores(from) || from.ends_with("lost+found") || from.symlink_metadata()?.dev() != device {
-        return Ok(());
-    }
-    if !fixed.iter().any(|path| path.starts_with(from)) {
-        return fs::rename(from, to);
+/// The directories at and below a target that a rename must not take along.
+struct Obstacles {
+    /// Other file systems, whose files are in no backup of the target.
+    mounts: Vec<PathBuf>,
+    /// The directories that stay, while the files in them move.
+    fixed: Vec<PathBuf>,
+}
+
+impl Obstacles {
+    fn of(target: &Path) -> io::Result<Obstacles> {
+        let target = fs::canonicalize(target)?;
+        let points = Vec::from_iter(mount_table::own().into_iter().map(|mount| PathBuf::from(mount.point)));
+        let mounts = Vec::from_iter(points.iter().filter(|it| it.starts_with(&target) && **it != target).cloned());
+
+        // The kept directories are mounted at their own paths, and so are the disks in them.
+        let root = target.to_str().and_then(|path| path.strip_suffix(KEPT)).map(|root| format!("{root}/"));
+        let kept = points.iter().filter_map(|point| Some(target.join(point.strip_prefix(root.as_ref()?).ok()?)));
+        let fixed = kept.chain(is_fixed(&target).then(|| target.clone())).collect();
+        Ok(Obstacles { mounts, fixed })
     }
 
-    create_private(to)?;
-    let entries = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
-    entries.iter().try_for_each(|entry| move_away(&entry.path(), &to.join(entry.file_name()), fixed, device))
+    fn are_in(&self, directory: &Path) -> bool {
+        self.mounts.iter().chain(&self.fixed).any(|path| path.starts_with(directory))
+    }
+
+    /// Renames `from`, or else what is in it.
+    fn move_away(&self, from: &Path, to: &Path) -> io::Result<()> {
+        if is_of_restores(from) || from.ends_with("lost+found") || self.mounts.iter().any(|point| point == from) {
+            return Ok(());
+        }
+        if !self.are_in(from) || !from.symlink_metadata()?.is_dir() {
+            return fs::rename(from, to);
+        }
+
+        create_private(to)?;
+        let entries = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
+        entries.iter().try_for_each(|entry| self.move_away(&entry.path(), &to.join(entry.file_name())))
+    }
 }
 
 /// An unused path for the files of `target`.

@@ -15,7 +15,7 @@ use appliance::backup::{date, volume};
 use base::logging::reason;
 use config::Config;
 use node::Paths;
-use node::state::backup::{self, Settings};
+use node::state::backup::{self, KEPT, Settings};
 use node::state::succession;
 
 /// What the owner has asked for.
@@ -36,7 +36,10 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
 
     let present = present_directory(paths, config, request.source)?;
     let present_name = present.as_ref().and_then(|path| path.file_name()?.to_str());
-    let wanted = Wanted { name: request.source, present: present_name, moment: request.moment };
+    // The path of a claim's present directory says where the files go. Any other says which ones are meant.
+    let is_target = present_name.is_some() && present_name == request.source.rsplit('/').next();
+    let name = if is_target { volume::name(request.source) } else { request.source.to_owned() };
+    let wanted = Wanted { name: &name, present: present_name, moment: request.moment };
 
     let repository = Repository::open(paths, settings, request.from, Some(&lock))?;
     let own_id = repository::own_id(paths, config).unwrap_or_default();
@@ -52,7 +55,7 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
 
     let mut lines = vec![headline(request.source, snapshot, &own_id, &target)];
     lines.extend(aside.map(|it| format!("the former files are in {}; remove them when all is well", it.display())));
-    lines.extend(advice(snapshot, &target, present.is_some()));
+    lines.extend(advice(snapshot, &target, present.is_some() || succession::unfinished(paths).is_some()));
     lines.extend(warning(snapshot, &line));
     Ok(lines.join("\n") + "\n")
 }
@@ -75,6 +78,11 @@ fn choose<'a>(
     };
 
     let Some((snapshot, line)) = line.and_then(|line| Some((wanted.in_line(&line)?, line))) else {
+        let path = paths.resolve(Path::new(wanted.name));
+        let is_kept = wanted.name.starts_with('/') && sources::kept_directories(paths).contains(&path);
+        if is_kept && !all.iter().any(|it| wanted.matches(it)) {
+            return Err(format!("it is no source of its own; --volume {KEPT} restores /data and the like together"));
+        }
         let is_later = wanted.moment.until.is_some() && all.iter().any(|it| wanted.matches(it) && it.kind.has_data());
         return Err(format!(
             "{} has no backup with files of it{}; 'node-agent backup list' shows the backups, and --from names another node",
@@ -164,12 +172,12 @@ fn headline(source: &str, snapshot: &Snapshot, own_id: &str, target: &Path) -> S
     line
 }
 
-fn advice(snapshot: &Snapshot, target: &Path, has_directory: bool) -> Option<String> {
+fn advice(snapshot: &Snapshot, target: &Path, is_in_its_place: bool) -> Option<String> {
     if snapshot.source == ETCD {
         Some(format!("the next backup removes these files; see 'node-agent etcd restore {}/etcd.db'", target.display()))
     } else if !snapshot.is_of_files() {
         Some("these settings are not in force, and the next backup removes them; copy what you need".to_owned())
-    } else if volume::claim(&snapshot.source).is_some() && !has_directory {
+    } else if volume::claim(&snapshot.source).is_some() && !is_in_its_place {
         let remedy =
             "remove this directory, create the claim again, let its pod run once on this node, and restore again";
         Some(format!("the claim had no directory here; if you have deleted the claim, {remedy}"))

@@ -201,19 +201,16 @@ impl<'a> Run<'a> {
         let earlier = self.line().of_sources(|it| it.path == path && !source.is_staged());
         let mut saver = Saver::new(&self.restic, self.lock, &earlier, &path, &name);
         let result = saver.save(&tree.contents);
-        let Saver { copies, obstacle, .. } = saver;
-        for copy in &copies {
-            self.add(
-                source,
-                Snapshot { id: copy.id.clone(), bytes: copy.bytes, tagged: copy.tagged, ..Snapshot::default() },
-            );
+        let Saver { rejected, obstacle, .. } = saver;
+        for id in rejected {
+            self.add(source, Snapshot { id, ..Snapshot::default() });
         }
 
-        let copy = match result.map(|index| copies.into_iter().nth(index)) {
-            Ok(Some(copy)) => copy,
-            Ok(None) => return Ok(()),
+        let copy = match result {
+            Ok(copy) => copy,
             Err(error) => return self.fail(&name, &error),
         };
+        self.add(source, Snapshot { id: copy.id.clone(), tagged: copy.tagged, ..Snapshot::default() });
         self.saved.push(Saved { id: copy.id, kind: copy.kind, disk_bytes: tree.disk_bytes });
         if let Some(error) = &copy.failure {
             return self.fail(&name, error);

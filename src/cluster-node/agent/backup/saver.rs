@@ -12,8 +12,8 @@ use appliance::backup::copy::{Contents, Kind, Snapshot};
 use appliance::backup::line::Line;
 use node::clock;
 
-/// A snapshot that restic has made.
-pub(super) struct Copy {
+/// The snapshot that one start of restic has made.
+pub(super) struct Attempt {
     pub id: String,
     pub bytes: u64,
     /// The kind in its tag.
@@ -33,8 +33,8 @@ pub(super) struct Saver<'a> {
     /// The last snapshot of the source, and its last complete one.
     last: Option<&'a Snapshot>,
     complete: Option<&'a Snapshot>,
-    /// All snapshots that were made. Each has to be forgotten unless it is the result.
-    pub copies: Vec<Copy>,
+    /// The ids of the snapshots that were made besides the result.
+    pub rejected: Vec<String>,
     /// Why the result is not from a snapshot of the disk, although the source has changed.
     pub obstacle: Option<Obstacle>,
 }
@@ -50,67 +50,83 @@ impl<'a> Saver<'a> {
     ) -> Saver<'a> {
         let last = earlier.snapshots.last().copied();
         let complete = earlier.snapshots.iter().copied().rfind(|it| it.kind == Kind::Complete);
-        Saver { restic, lock, node_id: earlier.node_id, path, name, last, complete, copies: Vec::new(), obstacle: None }
+        Saver {
+            restic,
+            lock,
+            node_id: earlier.node_id,
+            path,
+            name,
+            last,
+            complete,
+            rejected: Vec::new(),
+            obstacle: None,
+        }
     }
 
-    /// Returns the index of the result among the copies.
-    ///
     /// A large upload may take days, and no snapshot of the disk lasts that long. So a source is also read directly. If it
     /// has changed meanwhile, it is read again from a snapshot, with little left to upload.
-    pub(super) fn save(&mut self, before: &Contents) -> Result<usize, Error> {
+    pub(super) fn save(&mut self, before: &Contents) -> Result<Attempt, Error> {
         let is_busy = before.is_busy(clock::now());
         if is_busy
             && self.complete.is_some()
-            && let Some(index) = self.read_frozen()
+            && let Some(frozen) = self.read_frozen()
         {
-            return Ok(index);
+            return Ok(frozen);
         }
 
-        let index = self.read_directly(before, is_busy)?;
-        Ok(if self.kind(index) == Kind::Live { self.read_frozen().unwrap_or(index) } else { index })
+        let direct = self.read_directly(before, is_busy)?;
+        if direct.kind == Kind::Live
+            && let Some(frozen) = self.read_frozen()
+        {
+            self.rejected.push(direct.id);
+            return Ok(frozen);
+        }
+        Ok(direct)
     }
 
-    fn kind(&self, index: usize) -> Kind {
-        self.copies.get(index).map_or(Kind::Partial, |copy| copy.kind)
+    fn was_live(&self) -> bool {
+        self.last.is_some_and(|last| last.kind == Kind::Live)
     }
 
-    fn read_directly(&mut self, before: &Contents, is_busy: bool) -> Result<usize, Error> {
+    fn read_directly(&mut self, before: &Contents, is_busy: bool) -> Result<Attempt, Error> {
         // A write through mmap changes a timestamp only if its page is clean.
         let synced = File::open(self.path).and_then(|directory| Ok(nix::unistd::syncfs(&directory)?));
         let best = if synced.is_ok() { Kind::Complete } else { Kind::Live };
 
         // For the same reason a live parent may have old bytes of a file that looks unchanged.
-        if is_busy && self.last.is_some_and(|last| last.kind == Kind::Live) {
-            let index = self.copy(self.last, before, Kind::Live, best)?;
-            if self.kind(index) != Kind::Complete {
-                return Ok(index);
+        if is_busy && self.was_live() {
+            let copy = self.copy(self.last, before, Kind::Live, best)?;
+            if copy.kind != Kind::Complete {
+                return Ok(copy);
             }
+            self.rejected.push(copy.id);
         }
         self.copy(self.complete, before, best, best)
     }
 
-    fn read_frozen(&mut self) -> Option<usize> {
-        // A server that only appends keeps each tag, so one that has failed before must not claim `complete`.
-        let has_failed = self.obstacle.is_some() || self.last.is_some_and(|last| last.kind == Kind::Live);
-        let expected = if has_failed { Kind::Live } else { Kind::Complete };
+    fn read_frozen(&mut self) -> Option<Attempt> {
+        // A server that only appends keeps a wrong tag, so an attempt that is likely to fail must not claim `complete`.
+        let expected = if self.obstacle.is_some() || self.was_live() { Kind::Live } else { Kind::Complete };
 
-        let (lock, path) = (self.lock, Path::new(self.path));
-        let copied = frozen::with(lock, path, || {
-            let index = self.copy(self.complete, &Tree::of(path).contents, expected, Kind::Complete)?;
-            let failure = self.copies.get(index).and_then(|copy| copy.failure.clone());
-            failure.map_or(Ok(index), |error| Err(error.into()))
+        let (path, mut made) = (Path::new(self.path), None);
+        let result = frozen::with(self.lock, path, || {
+            let copy = self.copy(self.complete, &Tree::of(path).contents, expected, Kind::Complete)?;
+            made = Some(copy.id.clone());
+            copy.failure.clone().map_or(Ok(copy), |error| Err(error.into()))
         });
-        copied.map_err(|obstacle| self.obstacle = Some(obstacle)).ok()
+
+        match result {
+            Ok(copy) => Some(copy),
+            Err(obstacle) => {
+                self.rejected.extend(made);
+                self.obstacle = Some(obstacle);
+                None
+            }
+        }
     }
 
     /// Runs restic once. `best` is the kind of the copy if the source does not change.
-    fn copy(
-        &mut self,
-        parent: Option<&Snapshot>,
-        before: &Contents,
-        expected: Kind,
-        best: Kind,
-    ) -> Result<usize, Error> {
+    fn copy(&self, parent: Option<&Snapshot>, before: &Contents, expected: Kind, best: Kind) -> Result<Attempt, Error> {
         let directory = Path::new(self.path);
         let excluded = Vec::from_iter(OF_RESTORES.into_iter().filter(|name| directory.join(name).exists()));
         let tagged = if before.files == 0 { Kind::Empty } else { expected };
@@ -131,7 +147,6 @@ impl<'a> Saver<'a> {
             _ if observed == Kind::Complete => (best, None),
             _ => (observed, None),
         };
-        self.copies.push(Copy { id: made.id, bytes: made.bytes, tagged, kind, failure });
-        Ok(self.copies.len() - 1)
+        Ok(Attempt { id: made.id, bytes: made.bytes, tagged, kind, failure })
     }
 }

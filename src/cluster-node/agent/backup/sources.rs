@@ -167,7 +167,8 @@ impl Source {
             Origin::Files => {
                 self.path.to_str().ok_or("its path is not UTF-8")?;
                 require_disk(paths, config, &self.path)?;
-                let is_directory = self.path.symlink_metadata().map_err(failed)?.is_dir();
+                let absent = |error| format!("{}; check backup.disks", reason(&error));
+                let is_directory = self.path.symlink_metadata().map_err(absent)?.is_dir();
                 is_directory.then_some(()).ok_or_else(|| "it is a link or a file, and no directory".to_owned())
             }
         }

@@ -61,9 +61,7 @@ pub(crate) fn advance(
         Err(Obstacle::Wait(cause)) => (cause, Ok(())),
         Err(Obstacle::Failure(cause)) => (format!("{cause}; trying again"), Err(cause)),
         Err(Obstacle::Missing(causes)) => {
-            let remedy = "'node-agent restore --cancel' goes on without the missing files, and 'node-agent restore \
-                          --volume' with --at takes an earlier backup";
-            let cause = format!("{}; {remedy}", causes.join(", and "));
+            let cause = format!("{}; 'node-agent restore --cancel' gives up the missing files", causes.join(", and "));
             (cause.clone(), Err(cause))
         }
     };
@@ -129,14 +127,16 @@ impl Successor<'_> {
                     self.store()?;
                 }
 
-                match result {
-                    Ok(()) => {}
+                let (cause, remedy) = match result {
+                    Ok(()) => continue,
                     Err(Failure::Repository(cause)) => return Err(Obstacle::Failure(cause)),
-                    Err(Failure::Disk(cause) | Failure::Backup(cause)) => {
-                        causes.push(format!("{name} is not restored: {cause}"));
-                        break;
+                    Err(Failure::Disk(cause)) => (cause, "attach a disk that has room".to_owned()),
+                    Err(Failure::Backup(cause)) => {
+                        (cause, format!("try 'node-agent restore --volume {name}' with --at"))
                     }
-                }
+                };
+                causes.push(format!("{name} is not restored: {cause}; {remedy}"));
+                break;
             }
         }
         if causes.is_empty() { Ok(()) } else { Err(Obstacle::Missing(causes)) }
@@ -150,6 +150,11 @@ impl Successor<'_> {
         let fetched = placement::fetched(&target, &item.snapshot.path);
 
         if item.is_fetched() {
+            // `restore --volume` uses the same stage.
+            if !fetched.exists() && (item.replaces || !placement::has_any_file(&target).map_err(unwritable)?) {
+                item.state = ItemState::Wanted;
+                return Ok(());
+            }
             // The next item would empty the stage, so a failure here holds up all.
             return put_in_place(item, &fetched, &target).map_err(|error| Failure::Repository(failed(&target, &error)));
         }

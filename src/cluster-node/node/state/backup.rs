@@ -20,7 +20,8 @@ use findings::{Finding, Kind};
 /// Where a machine's data partition has `/mnt`, `/opt`, `/srv`, `/data` and `/root`.
 pub const KEPT: &str = "/var/kept";
 /// The remedy for a repository that has the password of the template.
-pub const CHANGE_OF_PASSWORD: &str = "change that with 'restic --repo REPOSITORY key passwd', which asks for the old one (YOUR PASSWORD) and the new one";
+pub const CHANGE_OF_PASSWORD: &str = "change that from YOUR PASSWORD with 'restic --repo PLACE/NAME key passwd', where \
+                                      PLACE is backup.to, or the directory on a server that only appends";
 
 /// The results of the runs.
 pub const FILE: JsonFile<State> =
@@ -156,7 +157,8 @@ pub fn ignored_settings(paths: &Paths) -> Vec<Mistake> {
 /// The findings about backups.
 pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let (Some(config), None) = (config, succession::unfinished(paths)) else {
-        return Vec::from_iter(succession::finding(paths));
+        let is_downloading = is_running(paths) && PROGRESS.intact(paths).is_some_and(|it| it.total_bytes > 0);
+        return Vec::from_iter(succession::finding(paths, is_downloading));
     };
     match Settings::for_writing(paths, config) {
         Ok(Some(settings)) => {

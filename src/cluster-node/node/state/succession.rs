@@ -53,11 +53,11 @@ pub fn adopt(paths: &Paths, store: impl FnOnce(&[u8]) -> io::Result<()>) -> io::
     fs::File::open(directory(paths))?.sync_all()
 }
 
-/// The finding while a restore is under way.
-pub fn finding(paths: &Paths) -> Option<Finding> {
+/// The finding while a restore is under way. During a download, the obstacle is that of an earlier attempt.
+pub fn finding(paths: &Paths, is_downloading: bool) -> Option<Finding> {
     let Intent { name, obstacle, .. } = unfinished(paths)?;
     let finding = |text| Finding::warning(Kind::Backup, text).with_key("restore");
-    Some(match obstacle {
+    Some(match obstacle.filter(|_| !is_downloading) {
         Some(obstacle) => finding(format!("the restore of {name} waits: {obstacle}")),
         None => finding(format!("{name} is being restored")).with_remedy("see 'node-agent backup status'"),
     })

@@ -30,11 +30,16 @@ pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: u64) -> Vec<&'a S
     let kept_runs = BTreeSet::from_iter(kept.iter().map(|it| it.position));
     let is_kept = |it: &Snapshot| kept_ids.contains(&it.id) || it.record.is_some() && kept_runs.contains(&it.position);
 
-    // A snapshot without a record may be the only copy of its source.
+    // A snapshot without a record may be the only copy of its source, or its last complete one: a killed run has left it,
+    // or another `restic forget` has removed its record.
     let last_run = own().next_back().and_then(|it| it.position);
-    let saved =
-        BTreeSet::from_iter(own().filter(|it| it.position == last_run && it.kind.has_data()).map(|it| &it.source));
-    let superseded = line.unrecorded.iter().filter(|it| it.node_id == line.node_id && saved.contains(&it.source));
+    let saved = BTreeMap::from_iter(own().filter(|it| it.position == last_run).map(|it| (&it.source, it.kind)));
+    let is_superseded = |it: &&&Snapshot| match saved.get(&it.source) {
+        Some(Kind::Complete) => true,
+        Some(Kind::Live) => it.tagged != Kind::Complete,
+        _ => false,
+    };
+    let superseded = line.unrecorded.iter().filter(|it| it.node_id == line.node_id).filter(is_superseded);
 
     own().filter(|it| !is_kept(it)).chain(superseded.copied()).collect()
 }
@@ -140,6 +145,9 @@ mod tests {
         assert_eq!(days(&story, Kind::Partial), [0, 2]);
 
         nights(&mut story, 3..4, "n", Kind::Live, DEFAULT);
-        assert_eq!((days(&story, Kind::Partial), days(&story, Kind::Live)), (vec![], vec![3]));
+        assert_eq!((days(&story, Kind::Partial), days(&story, Kind::Live)), (vec![0], vec![3]));
+
+        nights(&mut story, 4..5, "n", Kind::Complete, DEFAULT);
+        assert_eq!(days(&story, Kind::Partial), []);
     }
 }

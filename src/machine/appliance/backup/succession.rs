@@ -55,7 +55,8 @@ impl<'a> Backups<'a> {
     /// # Errors
     /// It has no settings until then.
     pub fn of(line: &Line<'a>, moment: Moment) -> Result<Backups<'a>, String> {
-        let latest = last_settings(line).ok_or("its repository has no settings of another node")?;
+        let latest = last_settings(line)
+            .ok_or("its repository has no settings of another node; for this node's own files, use --volume")?;
         let early = line.until(moment);
 
         let settings = last_settings(&early).ok_or_else(|| {

@@ -122,7 +122,8 @@ impl<'a> Restic<'a> {
     /// Our snapshots, by their times. Fails soon if the server is absent. Each start of restic takes half a second to
     /// derive the key, so this also tells whether the repository exists.
     pub(crate) fn snapshots(&self) -> Result<Vec<Snapshot>, Error> {
-        let arguments = ["snapshots", "--no-lock"];
+        // An old restic refuses the second option, and so fails here rather than in the middle of a run.
+        let arguments = ["snapshots", "--no-lock", "--retry-lock=1m"];
         let list = match self.output(&arguments, Timeout::Short) {
             // Without a cache, a long list may take more time.
             Err(Error::Silent) => self.probe().and_then(|()| self.output(&arguments, Timeout::None))?,
