@@ -25,6 +25,11 @@ damaged_volume() {
     agent backup scheduled && has "$cache" early && has_no_finding
 }
 
+repaired_repository() {
+    configure && large "$cache" 3M && succeeds && find server/n1/data -type f -size +2M -delete || return
+    plain repair index && plain repair snapshots --forget && says 'it may lack files' agent restore --volume default/cache
+}
+
 small_disk() {
     computer small 50m && configure && large "$cache" 30M && put "$photos" photo && succeeds || return
     refuses 'it needs 30M, and its disk has' agent restore --volume default/cache && leaves_nothing || return
@@ -84,8 +89,16 @@ waiting_server() {
     says 'the restore goes on' agent restore --cancel && agent backup scheduled && is_k3s_held || return
 
     refuses 'there is no repository' agent restore n3 && [ -e "$root/var/lib/cluster-os/restore/settings/node.yaml" ] || return
-    agent restore n1 --at "$(date -u -d '2 days ago' +%F)" && starts && has "$photos" early && has "$cache" same && is_k3s_held
+    agent restore n1 --at "$(date -u -d '2 days ago' +%F)" && starts && has "$photos" early && has "$cache" same && is_k3s_held || return
+    agent restore n1 && starts && has "$photos" late
 }
 
-scenes damaged_volume small_disk disk_that_fills sparse_file data_disk kept_directories mount_in_a_volume disk_in_use waiting_server
+restore_after_a_cancel() {
+    configure 'roles: {k3s: true}' && put "$photos" photo && succeeds && computer new && replace_node || return
+    agent restore n1 && agent init && agent restore --cancel && agent backup scheduled && [ ! -e "$photos" ] || return
+    agent restore n1 && starts && has "$photos" photo
+}
+
+scenes damaged_volume repaired_repository small_disk disk_that_fills sparse_file data_disk kept_directories mount_in_a_volume disk_in_use \
+    waiting_server restore_after_a_cancel
 summary

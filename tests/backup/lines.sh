@@ -33,12 +33,21 @@ reinstall() {
     refuses "--from $former (" agent restore --volume default/photos && has "$photos" fresh || return
 
     [ "$(agent backup list --from "$former" | awk 'NR > 1 { print $NF }' | uniq)" = "${former::8}" ] || return
-    volume_has rows --from "${former::8}" && volume_has fresh --from "$(node_id)"
+    volume_has rows --from "${former::8}" && volume_has fresh --from "$(node_id)" || return
+    computer third && replace_node && refuses "--from $former (" agent restore n1 --at "$(date -u +%F)"
 }
 
 cloned_disk() {
-    configure && night one && computer clone && cp -a computers/first/. "$root" && night clone || return
-    computer first && night two && says 'another computer with this name' findings
+    local day
+    configure && clock '9 days ago' && night shared && computer clone && cp -a computers/first/. "$root" || return
+    for day in 8 7; do
+        clock "$day days ago" && computer first && night "real $day" || return
+        clock "$day days ago 1 minute" && computer clone && night stale && says 'another computer with this name' findings || return
+    done
+
+    volume_has stale && computer first && says 'another computer with this name' findings && volume_has 'real 7' || return
+    volume_has 'real 8' --at "$(date -u -d '8 days ago 30 minutes' +%FT%T)" || return
+    computer new && replace_node && refuses 'several nodes had this name' agent restore n1
 }
 
 expelled_node() {
@@ -79,8 +88,9 @@ volume_of_a_dead_node() {
 }
 
 killed_run() {
-    configure && put "$storage/pvc-2_default_db" one && night one && rm starts && echo 3 >kill || return
+    configure && put "$storage/pvc-2_default_db" one && clock yesterday && night one && rm starts clock && echo 3 >kill || return
     put "$storage/pvc-2_default_db" two && ! night two && rm kill && has_kinds _photos 'complete partial' && volume_has one || return
+    says 'has no record of its run' agent restore --volume default/photos || return
     night three && has_kinds _photos 'complete complete'
 }
 
@@ -138,6 +148,22 @@ repository_of_0_3_0() {
     restored new && has "$photos" third
 }
 
+# A successor goes back to 0.3.0 for a night.
+rollback() {
+    local old=$RELEASES/f24160e8/node-agent
+    configure && night first && restored new && night second || return
+    put "$photos" third && "$old" --root "$root" backup now && rm "$photos/file" || return
+    "$old" --root "$root" restore --volume default/photos && has "$photos" third || return
+    volume_has third && night fourth && has_no_finding && restored last && has "$photos" fourth
+}
+
+read_only_disk() {
+    configure && night first && put "$photos" last && new_disk "$root/run" && mount -o remount,ro,bind "$root" || return
+    agent backup now
+    restored new && has "$photos" last
+}
+
 scenes rehearsal reinstall cloned_disk expelled_node wrong_clocks retained_directory claim_that_is_created_again \
-    volume_of_a_dead_node killed_run lost_during_the_first_upload reader forget_of_the_manual few_starts repository_of_0_3_0
+    volume_of_a_dead_node killed_run lost_during_the_first_upload reader forget_of_the_manual few_starts repository_of_0_3_0 read_only_disk
+if [ -n "${RELEASES:-}" ]; then scenes rollback; else skip rollback 'RELEASES does not name the programs of the releases'; fi
 summary

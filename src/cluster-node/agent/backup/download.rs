@@ -9,7 +9,7 @@ use super::lock::Lock;
 use super::restic::{Error, Restic};
 use super::tree::Tree;
 use super::{mount_table, placement};
-use appliance::backup::copy::Snapshot;
+use appliance::backup::copy::{Kind, Snapshot};
 use appliance::backup::volume;
 use base::logging::reason;
 use base::render::size;
@@ -51,6 +51,17 @@ pub(super) fn require_space(restic: &Restic, snapshot: &Snapshot, place: &Path, 
         return Err(format!("it needs {}, and its disk has {} free", size::format(needed), size::format(free)));
     }
     Ok(needed)
+}
+
+/// `snapshot` with the kind that its `fetched` files show. `restic repair` cuts damaged files short, and keeps the tags.
+pub(super) fn judged(snapshot: &Snapshot, fetched: &Path) -> Snapshot {
+    let is_cut = Tree::of(fetched.parent().unwrap_or(fetched)).contents.bytes < snapshot.bytes;
+    Snapshot { kind: if is_cut { Kind::Partial } else { snapshot.kind }, ..snapshot.clone() }
+}
+
+/// Whether less than a tenth of the disk at `place` is free. kubelet evicts pods below a twentieth.
+pub(super) fn is_nearly_full(place: &Path) -> bool {
+    statvfs(place).is_ok_and(|stats| stats.blocks_available() < stats.blocks() / 10)
 }
 
 /// Makes `fetched` a durable copy of `snapshot`, and the only entry of the directory above it.

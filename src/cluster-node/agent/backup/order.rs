@@ -15,7 +15,7 @@ use super::{manifest, placement, roll_call, sources};
 use appliance::backup::copy::Snapshot;
 use appliance::backup::line::{self, Line, Moment};
 use appliance::backup::state::State;
-use appliance::backup::succession::{Backups, Intent, Living, MANIFEST, Manifest, Stage, origin};
+use appliance::backup::succession::{Backups, Intent, Item, Living, MANIFEST, Manifest, Stage, origin};
 use appliance::backup::successor_settings::{self, Files};
 use base::logging::reason;
 use config::auth_key::AuthKey;
@@ -63,7 +63,8 @@ pub(crate) fn place(paths: &Paths, config: &Config, settings: Settings, order: &
 
     let earlier = succession::unfinished(paths);
     if let Some(intent) = &earlier {
-        if intent.name == order.name && order.moment.until.is_none() && order.from.is_none() {
+        let is_same = intent.name == order.name && order.moment.until.is_none() && order.from.is_none();
+        if is_same && (intent.is_new_cluster != order.is_new_cluster || intent.stage == Stage::Etcd) {
             return amend(paths, config, intent.clone(), order, lock);
         }
         if intent.stage == Stage::Etcd {
@@ -181,17 +182,21 @@ fn prepare(
     // The first run then notices a predecessor that has gone on.
     let state =
         State { others: Some(line::ends(&all)), ..State::default().of(&repository.settings.shown_repository()) };
-    earlier.iter().for_each(|item| placement::clear_stage(&paths.resolve(Path::new(&item.target))));
+    // A download of the same snapshot goes on.
+    let is_dropped =
+        |old: &&Item| old.is_missing() && intent.items.iter().all(|new| new.snapshot.id != old.snapshot.id);
+    for item in earlier.iter().filter(is_dropped) {
+        placement::clear_stage(&paths.resolve(Path::new(&item.target)));
+    }
     store(paths, &intent, &saved, &successor.content, &state)
         .map_err(|error| format!("{}: {}", succession::directory(paths).display(), reason(&error)))
 }
 
-/// The same command once more says whether a server is left, and tries the files again that have failed.
+/// Changes only whether a server is left.
 fn amend(paths: &Paths, config: &Config, mut intent: Intent, order: &Order, lock: Lock) -> Result<(), String> {
     if intent.stage < Stage::Etcd {
         intent.is_new_cluster = order.is_new_cluster;
         intent.obstacle = None;
-        intent.items.iter_mut().filter(|item| item.is_missing()).for_each(|item| item.failure = None);
         require_etcd(&intent, config)?;
         FILE.write(paths, &intent).map_err(|error| reason(&error))?;
     }

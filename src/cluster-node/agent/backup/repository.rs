@@ -7,6 +7,7 @@ use super::restic::{Error, Restic};
 use appliance::backup::copy::Snapshot;
 use appliance::backup::line::Line;
 use appliance::backup::record::Predecessor;
+use appliance::backup::state::{Fork, State};
 use config::Config;
 use node::Paths;
 use node::report::Document;
@@ -125,7 +126,24 @@ pub(super) fn own_id(paths: &Paths, config: &Config) -> Option<String> {
     Some(local_node::identity(&paths.resolve(&config.identity.path)).ok()??.node_id().to_string())
 }
 
-/// The predecessor of this node in the repository of `settings`, by its last restore.
-pub(super) fn predecessor(paths: &Paths, settings: &Settings, all: &[Snapshot], own_id: &str) -> Option<Predecessor> {
-    succession::FILE.intact(paths).filter(|intent| intent.name == settings.node)?.predecessor(all, own_id)
+/// How a node signs its snapshots, and whose line they continue.
+pub(super) struct Writer {
+    pub node_id: String,
+    /// `None` if there is none, or if the records name it.
+    pub predecessor: Option<Predecessor>,
+}
+
+impl Writer {
+    /// This node in the repository of `settings`, which has the snapshots `all`.
+    pub(super) fn of(paths: &Paths, settings: &Settings, state: &State, all: &[Snapshot], own_id: String) -> Writer {
+        if let Some(Fork { node_id, predecessor }) = state.fork.clone() {
+            return Writer { node_id, predecessor: Some(predecessor) };
+        }
+        let restore = succession::FILE.intact(paths).filter(|intent| intent.name == settings.node);
+        Writer { predecessor: restore.and_then(|intent| intent.predecessor(all, &own_id)), node_id: own_id }
+    }
+
+    pub(super) fn line<'a>(&'a self, all: &'a [Snapshot]) -> Line<'a> {
+        Line::of(all, &self.node_id, self.predecessor.clone())
+    }
 }

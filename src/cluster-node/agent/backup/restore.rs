@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::lock::Lock;
 use super::mount_table::{self, Place};
-use super::repository::{self, ID_CHARS, Repository};
+use super::repository::{self, ID_CHARS, Repository, Writer};
 use super::restic::Restic;
 use super::{download, placement, sources};
 use appliance::backup::copy::{ETCD, Kind, Snapshot};
@@ -42,21 +42,34 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
     let wanted = Wanted { name: &name, present: present_name, moment: request.moment };
 
     let repository = Repository::open(paths, settings, request.from, Some(&lock))?;
+    let all = repository.require("name the node that had the files with --from")?;
     let own_id = repository::own_id(paths, config).unwrap_or_default();
-    let (line, snapshot) = choose(paths, config, &repository, &own_id, &wanted)?;
+    let writer = Writer::of(paths, &repository.settings, &repository.settings.state(paths), all, own_id);
+    let (line, snapshot) = choose(paths, config, &repository, &writer, &wanted)?;
 
     let target = present.clone().unwrap_or_else(|| new_directory(paths, config, snapshot));
     sources::require_disk(paths, config, &target)?;
     require_unused(&target)?;
 
     let restic = Restic::new(paths, &repository.settings, Some(&lock))?;
-    let aside =
-        fetch_and_replace(&restic, &lock, snapshot, &target).inspect_err(|_| placement::clear_stage(&target))?;
+    let replaced = fetch_and_replace(&restic, &lock, snapshot, &target);
+    let (snapshot, aside) = replaced.inspect_err(|_| placement::clear_stage(&target))?;
 
-    let mut lines = vec![headline(request.source, snapshot, &own_id, &target)];
+    let whole_restore = succession::unfinished(paths);
+    let is_in_its_place = present.is_some() || whole_restore.is_some();
+    if let Some(mut intent) = whole_restore {
+        intent.settle(&snapshot);
+        succession::FILE.write(paths, &intent).map_err(|error| reason(&error))?;
+    }
+
+    let mut lines = vec![headline(request.source, &snapshot, &writer.node_id, &target)];
     lines.extend(aside.map(|it| format!("the former files are in {}; remove them when all is well", it.display())));
-    lines.extend(advice(snapshot, &target, present.is_some() || succession::unfinished(paths).is_some()));
-    lines.extend(warning(snapshot, &line));
+    lines.extend(advice(&snapshot, &target, is_in_its_place));
+    lines.extend(warning(&snapshot, &line));
+    lines.extend(line.until(request.moment).later_copy(&snapshot).map(|note| format!("warning: {note}")));
+    if download::is_nearly_full(&target) {
+        lines.push("warning: its disk is nearly full now, and Kubernetes may evict pods; make room".to_owned());
+    }
     Ok(lines.join("\n") + "\n")
 }
 
@@ -64,15 +77,14 @@ fn choose<'a>(
     paths: &Paths,
     config: &Config,
     repository: &'a Repository,
-    own_id: &'a str,
+    writer: &'a Writer,
     wanted: &Wanted,
 ) -> Result<(Line<'a>, &'a Snapshot), String> {
-    let all = repository.require("name the node that had the files with --from")?;
+    let all = repository.snapshots.as_deref().unwrap_or_default();
     let line = match repository.chosen_line() {
         Some(line) => Some(line),
         None => {
-            let predecessor = repository::predecessor(paths, &repository.settings, all, own_id);
-            let chosen = wanted.choose(all, Line::of(all, own_id, predecessor));
+            let chosen = wanted.choose(all, writer.line(all));
             chosen.map_err(|doubt| doubt.question(&repository.option_start(config)))?
         }
     };
@@ -128,12 +140,13 @@ fn new_directory(paths: &Paths, config: &Config, snapshot: &Snapshot) -> PathBuf
     }
 }
 
+/// Returns what the snapshot has turned out to be, and where the former files are.
 fn fetch_and_replace(
     restic: &Restic,
     lock: &Lock,
     snapshot: &Snapshot,
     target: &Path,
-) -> Result<Option<PathBuf>, String> {
+) -> Result<(Snapshot, Option<PathBuf>), String> {
     let fetched = placement::fetched(target, &snapshot.path);
     download::fetch(restic, lock, snapshot, &fetched).map_err(|failure| {
         let remedy = match failure {
@@ -144,8 +157,11 @@ fn fetch_and_replace(
         format!("{}; nothing is changed{remedy}", String::from(failure))
     })?;
 
+    let snapshot = download::judged(snapshot, &fetched);
     require_unused(target)?;
-    placement::replace(&fetched, target).map_err(|error| format!("{}: {}", target.display(), reason(&error)))
+    let aside =
+        placement::replace(&fetched, target).map_err(|error| format!("{}: {}", target.display(), reason(&error)))?;
+    Ok((snapshot, aside))
 }
 
 /// Fails if a container has mounted the directory, or a part of it. It would go on with the files that are set aside.

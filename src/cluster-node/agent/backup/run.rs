@@ -9,21 +9,24 @@ use super::coverage::Coverage;
 use super::frozen::Obstacle;
 use super::lock::Lock;
 use super::maintenance::Maintenance;
+use super::repository::Writer;
 use super::restic::{Error, Request, Restic};
 use super::saver::Saver;
 use super::sources::{self, Source};
 use super::tree::Tree;
-use super::{mount_table, placement, repository};
+use super::{mount_table, placement};
 use appliance::backup::copy::{Kind, Snapshot};
 use appliance::backup::line::{self, Line};
-use appliance::backup::record::{self, Predecessor, Saved};
-use appliance::backup::state::{Live, LiveCause, State};
+use appliance::backup::record::{self, Position, Predecessor, Saved};
+use appliance::backup::state::{Fork, Live, LiveCause, State};
+use appliance::backup::succession::Intent;
 use appliance::backup::volume;
 use base::logging::reason;
 use base::render::size;
 use config::{Config, Platform};
+use mesh::NodeId;
 use node::state::backup::{self, FILE, Settings};
-use node::state::{config_file, local_node};
+use node::state::{config_file, local_node, succession};
 use node::{Paths, clock};
 
 const KEEP_ADVICE: &str = "keep backup.to, backup.password, backup.env and the names of the nodes outside of this house, \
@@ -38,8 +41,7 @@ struct Run<'a> {
     lock: &'a Lock,
     restic: Restic<'a>,
     state: &'a mut State,
-    node_id: String,
-    predecessor: Option<Predecessor>,
+    writer: Writer,
     /// The snapshots of the repository, and those that this run has made since.
     all: Vec<Snapshot>,
     /// What the next record names.
@@ -82,6 +84,18 @@ fn store(paths: &Paths, state: &State) {
     }
 }
 
+/// Begins a line after the run `serial`. Under one id, two computers would forget each other's backups.
+fn fork(state: &mut State, former_id: String, serial: u64) -> Result<Writer, String> {
+    let mut random = [0; 32];
+    getrandom::fill(&mut random).map_err(|error| error.to_string())?;
+    let node_id = NodeId::of(&random).to_string();
+    info!("a copy of this node's disk has made backups too; those of this one now have the id {node_id}");
+
+    let predecessor = Predecessor { node_id: former_id, position: Position { serial, time: 0 } };
+    state.fork = Some(Fork { node_id: node_id.clone(), predecessor: predecessor.clone() });
+    Ok(Writer { node_id, predecessor: Some(predecessor) })
+}
+
 impl<'a> Run<'a> {
     /// Opens the repository, or creates it.
     fn open(
@@ -112,17 +126,21 @@ impl<'a> Run<'a> {
             restic.unlock()?;
         }
 
-        state.observe(&node_id, line::ends(&all), clock::now());
+        let mut writer = Writer::of(paths, settings, state, &all, node_id);
+        if let Some(serial) = state.serial.filter(|serial| line::is_overtaken(&all, &writer.node_id, *serial)) {
+            writer = fork(state, writer.node_id, serial)?;
+        }
+        state.observe(&writer.node_id, line::ends(&all), clock::now());
         store(paths, state);
+
         Ok(Run {
-            predecessor: repository::predecessor(paths, settings, &all, &node_id),
             paths,
             config,
             settings,
             lock,
             restic,
             state,
-            node_id,
+            writer,
             all,
             saved: Vec::new(),
             live: Vec::new(),
@@ -133,7 +151,7 @@ impl<'a> Run<'a> {
     }
 
     fn line(&self) -> Line<'_> {
-        Line::of(&self.all, &self.node_id, self.predecessor.clone())
+        self.writer.line(&self.all)
     }
 
     fn finish(mut self) -> Result<(), String> {
@@ -147,7 +165,12 @@ impl<'a> Run<'a> {
             let retention = may_forget.then_some(self.settings.backup.retention);
             let maintenance = Maintenance { restic: &self.restic, lock: self.lock, retention, is_full: self.is_full };
 
-            maintenance.perform(&Line::of(&self.all, &self.node_id, self.predecessor.clone()), self.state);
+            // Without its record, the snapshots of this run would pass for the remains of an earlier one.
+            let mut line = self.writer.line(&self.all);
+            if !self.saved.is_empty() {
+                line.unrecorded.clear();
+            }
+            maintenance.perform(&line, self.state);
             store(self.paths, self.state);
         }
         result.map(drop)
@@ -239,7 +262,7 @@ impl<'a> Run<'a> {
         let request = Request {
             path: &path,
             excluded: &[],
-            node_id: &self.node_id,
+            node_id: &self.writer.node_id,
             expected: kind,
             further_tags: record.tags(),
             parent: None,
@@ -256,7 +279,16 @@ impl<'a> Run<'a> {
         self.saved.clear();
         self.add(&source, Snapshot { id: made.id, tagged: kind, record: Some(record), ..Snapshot::default() });
         record::apply(&mut self.all);
+        self.keep_id_for_a_rollback();
         Ok(())
+    }
+
+    /// After a rollback, 0.3.0 would go on in the predecessor's line.
+    fn keep_id_for_a_rollback(&self) {
+        let restore = succession::FILE.intact(self.paths).filter(|intent| intent.name == self.settings.node);
+        if let Some(intent) = restore.filter(|intent| intent.series != self.writer.node_id) {
+            drop(succession::FILE.write(self.paths, &Intent { series: self.writer.node_id.clone(), ..intent }));
+        }
     }
 
     /// Adds a new snapshot of `source` to the list, which spares a start of restic.
@@ -266,7 +298,7 @@ impl<'a> Run<'a> {
             time: clock::now(),
             source: path.strip_prefix(&backup::root(self.paths)).unwrap_or(&path).to_owned(),
             path,
-            node_id: self.node_id.clone(),
+            node_id: self.writer.node_id.clone(),
             first_id: snapshot.id.clone(),
             ..snapshot
         });

@@ -1,11 +1,10 @@
 //! What a node saves, and whether it is there.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use super::{manifest, mount_table};
+use super::{manifest, mount_table, placement};
 use appliance::backup::copy::{ETCD, SETTINGS};
 use base::logging::reason;
 use config::backup::{Backup, Destination};
@@ -158,7 +157,7 @@ impl Source {
         let failed = |error: io::Error| reason(&error);
         self.clear();
         if self.is_staged() {
-            DirBuilder::new().mode(0o700).create(&self.path).map_err(failed)?;
+            placement::create_private(&self.path).map_err(failed)?;
         }
 
         match self.origin {
@@ -174,10 +173,11 @@ impl Source {
         }
     }
 
-    /// Removes the files of a staged source.
+    /// Removes the files of a staged source. Its directory stays, so that a disk that takes no writes gets its record.
     pub(super) fn clear(&self) {
         if self.is_staged() {
             drop(fs::remove_dir_all(&self.path));
+            drop(placement::create_private(&self.path));
         }
     }
 }

@@ -121,7 +121,7 @@ impl Successor<'_> {
         for index in 0..self.intent.items.len() {
             while let Some(mut item) = self.intent.items.get(index).filter(|item| item.is_missing()).cloned() {
                 let result = self.step(&restic, &mut item);
-                let name = volume::name(&item.target);
+                let (name, replaces) = (volume::name(&item.target), item.replaces);
                 if let Some(stored) = self.intent.items.get_mut(index).filter(|stored| **stored != item) {
                     *stored = item;
                     self.store()?;
@@ -130,6 +130,9 @@ impl Successor<'_> {
                 let (cause, remedy) = match result {
                     Ok(()) => continue,
                     Err(Failure::Repository(cause)) => return Err(Obstacle::Failure(cause)),
+                    Err(Failure::Disk(cause)) if replaces => {
+                        (cause, "remove the earlier restore's files of it".to_owned())
+                    }
                     Err(Failure::Disk(cause)) => (cause, "attach a disk that has room".to_owned()),
                     Err(Failure::Backup(cause)) => {
                         (cause, format!("try 'node-agent restore --volume {name}' with --at"))
@@ -170,7 +173,10 @@ impl Successor<'_> {
         restic.probe().map_err(|error| Failure::Repository(error.into()))?;
         let result = download::fetch(restic, self.lock, &item.snapshot, &fetched);
         match &result {
-            Ok(()) => item.state = ItemState::Fetched,
+            Ok(()) => {
+                item.snapshot = download::judged(&item.snapshot, &fetched);
+                item.state = ItemState::Fetched;
+            }
             Err(Failure::Backup(cause)) => item.failure = Some(cause.clone()),
             Err(_) => {}
         }

@@ -11,8 +11,8 @@ use super::date::{self, DAY_SECS};
 use super::record::{Position, Predecessor, Record, Saved};
 use base::render::size;
 
-/// For how long a source without files is reported.
-const VANISHED_SECS: u64 = 6 * DAY_SECS;
+/// For this long, a source without files is reported, and a node that was reinstalled may want its former backups.
+const WEEK_SECS: u64 = 7 * DAY_SECS;
 
 /// The time that a restore returns to.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +41,14 @@ pub struct Line<'a> {
     pub unrecorded: Vec<&'a Snapshot>,
 }
 
+/// The part of a line that one node has written.
+struct Segment {
+    node_id: String,
+    /// Where a successor has left it.
+    end: Option<Position>,
+    predecessor: Option<Predecessor>,
+}
+
 /// All lines of a repository. That of a predecessor counts only if it has gone on after the restore.
 pub fn all(snapshots: &[Snapshot]) -> Vec<Line<'_>> {
     let nodes = BTreeSet::from_iter(snapshots.iter().map(|it| it.node_id.as_str()));
@@ -67,6 +75,13 @@ pub fn ends(all: &[Snapshot]) -> BTreeMap<String, Position> {
 
 fn records<'a>(all: &'a [Snapshot], node_id: &str) -> impl Iterator<Item = &'a Record> {
     all.iter().filter(move |it| it.node_id == node_id).filter_map(|it| it.record.as_ref())
+}
+
+/// Whether a copy of this node's disk has written a record after the run `serial`. A node whose disk is full cannot
+/// store its serial number, and saves no settings either.
+pub fn is_overtaken(all: &[Snapshot], node_id: &str, serial: u64) -> bool {
+    let sound = all.iter().filter(|it| it.node_id == node_id && it.kind == Kind::Complete);
+    sound.filter_map(|it| it.record.as_ref()).any(|record| record.serial > serial)
 }
 
 /// The predecessor that the last record of a node names.
@@ -108,39 +123,36 @@ impl<'a> Line<'a> {
         let predecessor = predecessor.or_else(|| recorded_predecessor(all, node_id));
         let mut line = Line { node_id, predecessor: predecessor.clone(), ..Line::default() };
 
-        let mut chain = vec![(node_id.to_owned(), None, predecessor)];
-        while let Some((_, _, Some(next))) = chain.last().cloned()
-            && chain.iter().all(|(known, ..)| *known != next.node_id)
+        // Two nodes may have succeeded each other.
+        let mut segments = vec![Segment { node_id: node_id.to_owned(), end: None, predecessor }];
+        while let Some(Predecessor { node_id, position }) = segments.last().and_then(|last| last.predecessor.clone())
+            && segments.iter().all(|known| known.node_id != node_id)
         {
-            let its_own = recorded_predecessor(all, &next.node_id);
-            chain.push((next.node_id, Some(next.position), its_own));
+            let predecessor = recorded_predecessor(all, &node_id);
+            segments.push(Segment { node_id, end: Some(position), predecessor });
         }
 
-        for (node_id, end, predecessor) in chain.iter().rev() {
-            line.append(all, node_id, *end, predecessor.as_ref());
-        }
+        segments.iter().rev().for_each(|segment| line.append(all, segment));
         line
     }
 
-    /// Adds the snapshots of a node until `end`.
-    fn append(&mut self, all: &'a [Snapshot], node_id: &str, end: Option<Position>, predecessor: Option<&Predecessor>) {
-        let of_node = all.iter().filter(|it| it.node_id == node_id);
+    fn append(&mut self, all: &'a [Snapshot], Segment { node_id, end, predecessor }: &Segment) {
+        let of_node = all.iter().filter(|it| it.node_id == *node_id);
         let (mut recorded, unrecorded): (Vec<_>, Vec<_>) = of_node.partition(|it| it.position.is_some());
         recorded.sort_by_key(|it| (it.position, it.record.is_some()));
 
-        let taken = recorded.partition_point(|it| end.is_none() || it.position <= end);
+        let taken = recorded.partition_point(|it| end.is_none() || it.position <= *end);
         if taken == recorded.len() {
             self.unrecorded.extend(unrecorded);
         }
         recorded.truncate(taken);
 
-        // What a node has saved before its restore must not win over the restored files.
-        let earlier = records(all, node_id).filter(|record| record.predecessor.as_ref() != predecessor);
-        let last_before = earlier.map(|record| record.serial).max().unwrap_or(0);
-        let (before, after): (Vec<_>, Vec<_>) =
-            recorded.into_iter().partition(|it| it.position.is_some_and(|position| position.serial <= last_before));
-        self.snapshots.splice(0..0, before);
-        self.snapshots.extend(after);
+        // What a node has saved before its restore goes first, so that it does not win over the restored files.
+        let earlier = records(all, node_id).filter(|record| record.predecessor != *predecessor);
+        let last_serial = earlier.map(|record| record.serial).max().unwrap_or(0);
+        let restored_at = recorded.partition_point(|it| it.position.is_some_and(|at| at.serial <= last_serial));
+        let (before, after) = recorded.split_at(restored_at);
+        self.snapshots = [before, &self.snapshots, after].concat();
     }
 
     /// The record of this line's next run.
@@ -196,7 +208,7 @@ impl<'a> Line<'a> {
     /// The owner's directories that had files in the last days of this line.
     pub fn recent_sources(&self) -> Vec<&'a str> {
         let last_run = self.snapshots.iter().rfind(|it| it.source == SETTINGS).map_or(0, |it| it.time);
-        let is_recent = |it: &&Snapshot| it.is_of_files() && it.time.abs_diff(last_run) < VANISHED_SECS;
+        let is_recent = |it: &&Snapshot| it.is_of_files() && it.time.abs_diff(last_run) < WEEK_SECS;
         self.last_copies().into_values().filter(is_recent).map(|it| it.source.as_str()).collect()
     }
 
@@ -206,10 +218,20 @@ impl<'a> Line<'a> {
         (all.first().map_or(0, |it| it.time), all.last().map_or(0, |it| it.time))
     }
 
-    /// Whether all of its snapshots are older than all of `other`.
-    pub fn precedes(&self, other: &Line) -> bool {
+    /// Whether it had ended before `other` began, and well before the time `until`.
+    pub fn is_superseded(&self, other: &Line, until: u64) -> bool {
         let last = self.snapshots.iter().map(|it| it.time).max();
-        last.zip(other.snapshots.iter().map(|it| it.time).min()).is_some_and(|(last, first)| last < first)
+        let first = other.snapshots.iter().map(|it| it.time).min();
+        last.zip(first).is_some_and(|(last, first)| last < first && last.saturating_add(WEEK_SECS) < until)
+    }
+
+    /// A note for the owner if a snapshot without a record is later than `chosen`.
+    pub fn later_copy(&self, chosen: &Snapshot) -> Option<String> {
+        let is_later = |it: &&&Snapshot| it.source == chosen.source && it.time > chosen.time && it.kind != Kind::Empty;
+        let later = self.unrecorded.iter().rfind(is_later)?;
+
+        let (time, id) = (date::format(later.time), &later.id);
+        Some(format!("the backup of {time} UTC has no record of its run; plain restic restores it as {id:.8}"))
     }
 
     fn described(&self, own_id: &str) -> String {

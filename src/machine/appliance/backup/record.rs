@@ -33,7 +33,7 @@ pub struct Position {
 }
 
 /// The node from whose backups another was restored.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Predecessor {
     /// Its id.
     pub node_id: String,
@@ -119,20 +119,21 @@ pub fn apply(all: &mut [Snapshot]) {
 
     for snapshot in all {
         let key = (snapshot.node_id.as_str(), short(&snapshot.first_id));
-        let of_run = |serial| Some(Position { serial, time: 0 });
+        snapshot.kind = snapshot.tagged;
 
-        (snapshot.kind, snapshot.position, snapshot.disk_bytes) = match (&snapshot.record, named.get(&key)) {
-            (Some(record), _) => (snapshot.tagged, of_run(record.serial), None),
-            (None, Some((serial, saved))) => (saved.kind, of_run(*serial), Some(saved.disk_bytes)),
-            (None, None) if snapshot.is_legacy => {
-                let earlier =
-                    records.iter().filter(|(id, it)| *id == snapshot.node_id && it.legacy_until < snapshot.time);
-                let serial = earlier.map(|(_, record)| record.serial).max().unwrap_or(0);
-                (snapshot.tagged, Some(Position { serial, time: snapshot.time }), None)
-            }
-            (None, None) if snapshot.tagged == Kind::Empty => (Kind::Empty, None, None),
-            (None, None) => (Kind::Partial, None, None),
-        };
+        if let Some(record) = &snapshot.record {
+            snapshot.position = Some(Position { serial: record.serial, time: 0 });
+        } else if let Some(&(serial, saved)) = named.get(&key) {
+            snapshot.position = Some(Position { serial, time: 0 });
+            snapshot.kind = saved.kind;
+            snapshot.disk_bytes = Some(saved.disk_bytes);
+        } else if snapshot.is_legacy {
+            let earlier = records.iter().filter(|(id, it)| *id == snapshot.node_id && it.legacy_until < snapshot.time);
+            let serial = earlier.map(|(_, record)| record.serial).max().unwrap_or(0);
+            snapshot.position = Some(Position { serial, time: snapshot.time });
+        } else if snapshot.tagged != Kind::Empty {
+            snapshot.kind = Kind::Partial;
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::date::{self, DAY_SECS};
-use super::record::Position;
+use super::record::{Position, Predecessor};
 use base::duration::format_secs;
 use config::Platform;
 use findings::{Finding, Kind};
@@ -68,6 +68,8 @@ pub struct State {
     pub has_garbage: bool,
     /// The serial number of this node's last record; `None` if that is not certain.
     pub serial: Option<u64>,
+    /// The line that this node has begun because a copy of its disk has continued its own.
+    pub fork: Option<Fork>,
     /// Where the snapshots of each other node ended at the last run; `None` before the first run that wrote a record.
     pub others: Option<BTreeMap<String, Position>>,
     /// Another computer that has written to the repository between two runs.
@@ -76,10 +78,19 @@ pub struct State {
     pub omissions: Omissions,
 }
 
+/// A line whose snapshots have another id than their node.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Fork {
+    /// That id.
+    pub node_id: String,
+    /// The last backup that both disks share.
+    pub predecessor: Predecessor,
+}
+
 /// A second writer.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Rival {
-    /// Its id. A copy of this node's disk has this node's.
+    /// Its id.
     pub node_id: String,
     /// When a run last found a new backup of it.
     pub seen: u64,
@@ -205,14 +216,13 @@ impl State {
 
     /// Looks for a second writer. `ends` has the end of each node's snapshots in the repository.
     pub fn observe(&mut self, own_id: &str, mut ends: BTreeMap<String, Position>, now: u64) {
-        let own = ends.remove(own_id).zip(self.serial);
-        let clone = own.filter(|(end, serial)| end.serial > *serial).map(|_| own_id);
+        ends.remove(own_id);
         let has_written = |(id, end): &(&String, &Position)| {
             self.others.as_ref().is_some_and(|known| known.get(*id).is_none_or(|known| known < end))
         };
 
-        if let Some(node_id) = ends.iter().find(has_written).map(|(id, _)| id.as_str()).or(clone) {
-            self.rival = Some(Rival { node_id: node_id.to_owned(), seen: now });
+        if let Some((node_id, _)) = ends.iter().find(has_written) {
+            self.rival = Some(Rival { node_id: node_id.clone(), seen: now });
         }
         self.others = Some(ends);
     }
@@ -367,13 +377,12 @@ mod tests {
             state.observe("own", ends.collect(), day * DAY_SECS);
             keys(state, &nightly(), day * DAY_SECS, false) == ["rival"]
         };
-        let mut state = State { serial: Some(5), ..State::default() };
+        let mut state = State::default();
 
         assert!(!has_finding(&mut state, &[("former", 4), ("own", 5)], 1));
         assert!(has_finding(&mut state, &[("former", 5), ("own", 5)], 2));
         assert!(!has_finding(&mut state, &[("former", 5), ("own", 5)], 4));
         assert!(has_finding(&mut state, &[("former", 5), ("new", 1)], 5));
-        assert!(has_finding(&mut state, &[("own", 6)], 9));
     }
 
     #[test]

@@ -69,7 +69,7 @@ impl<'a> Backups<'a> {
     /// Those of the only line that the owner can mean.
     ///
     /// A line that has nothing but settings does not count beside another. If a node was reinstalled, a time chooses the
-    /// installation of that time.
+    /// installation of that time, unless the former one was in use until shortly before.
     ///
     /// # Errors
     /// There is no such line, or there are several.
@@ -83,7 +83,9 @@ impl<'a> Backups<'a> {
 
         let has_begun = |line: &Line<'a>| Some((last_settings(&line.until(moment))?, line.clone()));
         let begun = Vec::from_iter(lines.iter().filter_map(has_begun));
-        let is_replaced = |line: &Line| moment.until.is_some() && begun.iter().any(|(_, next)| line.precedes(next));
+        let is_replaced = |line: &Line| {
+            moment.until.is_some_and(|until| begun.iter().any(|(_, next)| line.is_superseded(next, until)))
+        };
         let candidates = begun.iter().filter(|(_, line)| !is_replaced(line)).cloned();
 
         let line = line::only(candidates.collect(), "", Line::clone).map_err(|doubt| doubt.question("--from "))?;
@@ -119,7 +121,10 @@ impl<'a> Backups<'a> {
             let copies = line.of_sources(|it| it.source == source);
             let best = copies.best_copy().or_else(|| copies.snapshots.last().copied());
             match best.filter(|_| source.starts_with('/') && !source.contains("/..")) {
-                Some(snapshot) => items.push(Item::new(snapshot)),
+                Some(snapshot) => {
+                    items.push(Item::new(snapshot));
+                    notes.extend(copies.later_copy(snapshot).map(|note| format!("{}: {note}", volume::name(source))));
+                }
                 None => notes.push(format!("{} has no backup", volume::name(source))),
             }
         }
@@ -229,7 +234,8 @@ pub enum Stage {
 pub struct Intent {
     /// The name of the predecessor.
     pub name: String,
-    /// The id with which it has tagged its snapshots.
+    /// The id with which it has tagged its snapshots. 0.3.0 writes under that id, so the successor puts its own here once
+    /// a record names the predecessor.
     pub series: String,
     /// The last of those that the restore has taken; `None` if 0.3.0 has made the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -263,13 +269,18 @@ pub struct Living {
 }
 
 impl Intent {
-    /// Where the line of the successor `own_id` begins, in a repository with these snapshots.
+    /// Where the line of the successor `own_id` begins among these snapshots; `None` if its records say that.
     pub fn predecessor(&self, all: &[Snapshot], own_id: &str) -> Option<Predecessor> {
         // A successor of 0.3.0 has written under the id of its predecessor, until its first record.
-        let recorded = || line::recorded_predecessor(all, own_id).filter(|it| it.node_id == self.series);
-        let position = self.position.or_else(|| Some(recorded()?.position));
-        let position = position.or_else(|| line::ends(all).remove(&self.series))?;
-        Some(Predecessor { node_id: self.series.clone(), position })
+        let position = self.position.or_else(|| line::ends(all).remove(&self.series))?;
+        (self.series != own_id).then(|| Predecessor { node_id: self.series.clone(), position })
+    }
+
+    /// Notes that `restore --volume` has brought a source that was missing.
+    pub fn settle(&mut self, snapshot: &Snapshot) {
+        for item in self.items.iter_mut().filter(|item| item.is_missing() && item.target == snapshot.source) {
+            *item = Item { state: ItemState::Restored, ..Item::new(snapshot) };
+        }
     }
 
     /// Gives up the files that are missing, and returns their names.
@@ -339,11 +350,12 @@ mod tests {
         story.run("fresh", 4, &[("/mnt/media", Kind::Complete)]);
         let question = day_of(&story, Moment::LATEST).unwrap_err();
         assert!(question.contains("--from old (") && question.contains("--from fresh ("), "{question}");
-        assert_eq!([1, 3, 9].map(|day| day_of(&story, at(day)).unwrap()), [1, 1, 4]);
+        assert_eq!([1, 3, 20].map(|day| day_of(&story, at(day)).unwrap()), [1, 1, 4]);
+        assert!(day_of(&story, at(4)).is_err());
         assert!(day_of(&story, at(0)).unwrap_err().contains("name a later time"));
 
         story.run("old", 5, &[(ETCD, Kind::Complete)]);
-        assert!(day_of(&story, at(9)).is_err());
+        assert!(day_of(&story, at(20)).is_err());
     }
 
     #[test]

@@ -50,9 +50,17 @@ impl Wanted<'_> {
     pub fn choose<'a>(&self, all: &'a [Snapshot], own: Line<'a>) -> Result<Option<Line<'a>>, Doubt> {
         let own_id = own.node_id;
         let mut lines = line::all(all);
-        if self.in_line(&own).is_some() {
-            lines.retain(|other| own.predecessor.is_none() && other.snapshots.iter().all(|it| it.node_id != own_id));
-            lines.push(own);
+        match self.in_line(&own) {
+            None => {}
+            // At that time this node was its predecessor, whose backups may go on beyond the restored one.
+            Some(inherited) if inherited.node_id != own_id && self.moment.until.is_some() => {
+                return Ok(Some(Line::of(all, &inherited.node_id, None)));
+            }
+            Some(_) if own.predecessor.is_some() => return Ok(Some(own)),
+            Some(_) => {
+                lines.retain(|other| other.snapshots.iter().all(|it| it.node_id != own_id));
+                lines.push(own);
+            }
         }
 
         let candidates = lines.into_iter().filter_map(|line| Some((self.in_line(&line)?, line)));
@@ -127,6 +135,16 @@ mod tests {
 
         story.succeed("new", "old");
         assert_eq!(day_for(&story, "new", &LATEST), Ok(Some(1)));
+    }
+
+    #[test]
+    fn a_successor_reaches_the_later_backups_of_its_predecessor_by_their_time() {
+        let mut story = Story::default();
+        story.run("old", 1, &[(DB, Kind::Complete)]);
+        story.succeed("new", "old");
+        story.run("old", 5, &[(DB, Kind::Complete)]);
+        story.run("new", 9, &[(DB, Kind::Complete)]);
+        assert_eq!(day_for(&story, "new", &Wanted { moment: at(5), ..LATEST }), Ok(Some(5)));
     }
 
     #[test]
