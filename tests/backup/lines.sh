@@ -106,7 +106,7 @@ reader() {
     within 60 compgen -G 'server/n1/locks/*' && configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
 
     put "$photos" two && succeeds && has_kinds _photos 'complete complete' && volume_has two || return
-    [ "$(plain dump --no-lock latest --path "$photos" --tag complete "$photos/file")" = two ] && pkill -x sleep
+    [ "$(plain dump --no-lock latest --path "$photos" --tag complete "$photos/file")" = two ]
 }
 
 # The volume is `complete` once, and then in use at each backup.

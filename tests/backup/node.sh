@@ -114,7 +114,7 @@ scene() (
     rm -rf computers server clock kill starts && mkdir server && cp -r "$here/empty" server/n1 && cp -r "$here/empty" server/n2 || exit
     mkdir server/n{1,2}/{data,index,locks,snapshots} || exit
 
-    trap 'jobs -p | xargs -r kill; wait' EXIT
+    trap 'pkill -x restic; jobs -p | xargs -r kill; wait' EXIT
     serve && computer first && "$1"
 )
 scenes() { for name; do check "${name//_/-}" scene "$name"; done; }
