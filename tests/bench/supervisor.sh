@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Runs ten programs and the socket from one file, alternating between `initctl run` and supervisord as PID 1. It measures
-# the time until the first program has printed the clock, and the memory of all other processes once the ten run. It
-# prints the samples as JSON (see tests/bench/report.rs); `tests/bench/run supervisor` makes a table of them. It needs
-# root and an idle host.
+# the time until the first program has printed the clock, the memory of all other processes once the ten run, and
+# then the time of 100 calls by Supervisor's client. It prints the samples as JSON (see tests/bench/report.rs);
+# `tests/bench/run supervisor` makes a table of them. It needs root and an idle host.
 #
 #   tests/bench/supervisor.sh DIR    DIR has clusteros-init, logd and initctl
 #
@@ -14,9 +14,22 @@ trap 'rm -rf "$checks"' EXIT
 
 has_all() { [ "$(wc -l </run/starts)" = 10 ]; }
 
+# Prints the microseconds of 100 calls.
+time_calls() {
+    /usr/bin/python3 - <<'END'
+import time, xmlrpc.client
+from supervisor.xmlrpc import SupervisorTransport
+server = xmlrpc.client.ServerProxy("http://localhost", SupervisorTransport(None, None, "unix:///run/supervisor.sock"))
+began = time.monotonic()
+for _ in range(100):
+    assert server.supervisor.getProcessInfo("service:3")["statename"] == "RUNNING"
+print(round((time.monotonic() - began) * 1e6))
+END
+}
+
 # `measure PROGRAM ROLE COMMAND...` runs COMMAND as PID 1, and prints its samples.
 measure() {
-    local program=$1 role=$2 pid init pids memory=()
+    local program=$1 role=$2 pid init pids calls memory=()
     sample() { printf '{"table":"supervisord.conf","row":"%s","program":"%s","role":"%s","samples":[%d]}\n' "$1" "$program" "$role" "$2"; }
     mount -t tmpfs none /run
     mount -t tmpfs none /var/log
@@ -46,6 +59,8 @@ END
     for pid in $init $pids; do grep -qxE 'sleep|bash' "/proc/$pid/comm" || memory+=("/proc/$pid/smaps_rollup"); done
     sample 'memory with code (PSS), kB' "$(awk '$1 == "Pss:" { sum += $2 } END { print sum }' "${memory[@]}")"
     sample 'private dirty memory, kB' "$(awk '$1 == "Private_Dirty:" { sum += $2 } END { print sum }' "${memory[@]}")"
+    calls=$(time_calls)
+    sample '100 calls of getProcessInfo, µs' "$calls"
 }
 
 case ${1:-} in

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write, pipe};
 use std::process::{Command, Stdio};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use super::{LogDirectory, Logd, TIMEOUT, reading, wait_until};
 
@@ -67,14 +68,67 @@ fn a_pause_ends_no_line_without_a_prefix() {
     assert_eq!(shown.recv_timeout(TIMEOUT).expect("read"), "clock | tick\n{\"a\":1}\n");
 }
 
+/// Writes 1,500 lines of 1000 bytes, which overflow the queue. They are read at 500 bytes a second, a rate at which no
+/// write to the pipe returns, until the writer has finished or `limit` has passed. Returns the number of lines that were
+/// shown, and the longest pause of the reader.
+fn burst_to_a_slow_reader(test: &str, options: &[&str], limit: Duration) -> (usize, Duration) {
+    let directory = LogDirectory::new(test);
+    let (reader, mut writer) = pipe().expect("a pipe");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_logd"));
+    command.args(options);
+    let mut logd = Logd::start_by(command, &directory.0, Stdio::piped(), &[(&reader, "a")], None);
+    let mut output = logd.0.stdout.take().expect("piped");
+
+    let began = Instant::now();
+    let line = format!("{}\n", "x".repeat(999));
+    let writing = thread::spawn(move || (0..1500).for_each(|_| writer.write_all(line.as_bytes()).expect("written")));
+
+    let mut shown = Vec::new();
+    let mut last_read = began;
+    let mut longest_pause = Duration::ZERO;
+    loop {
+        let is_slow = !writing.is_finished() && began.elapsed() < limit;
+        if is_slow {
+            thread::park_timeout(Duration::from_millis(10));
+        }
+        if output.by_ref().take(if is_slow { 5 } else { 4096 }).read_to_end(&mut shown).expect("read") == 0 {
+            break;
+        }
+        longest_pause = longest_pause.max(last_read.elapsed());
+        last_read = Instant::now();
+    }
+
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+    (String::from_utf8_lossy(&shown).lines().filter(|line| line.starts_with("a    | x")).count(), longest_pause)
+}
+
+#[test]
+fn a_slow_reader_gets_every_line() {
+    let (lines, pause) = burst_to_a_slow_reader("slow", &[], Duration::from_secs(3));
+    // A busy host may keep the reader from running for so long that it counts as stuck.
+    assert!(lines == 1500 || pause.as_millis() >= 900, "{lines} lines");
+}
+
+#[test]
+fn a_slow_console_holds_up_no_unit() {
+    assert!(burst_to_a_slow_reader("console", &["--console"], TIMEOUT).0 < 1500);
+}
+
 /// Writes `count` lines of 1000 bytes through a logd without files. Its output is read once `may_read` has returned,
 /// which is given the writing thread.
-fn burst_without_files(test: &str, count: usize, may_read: impl Fn(&Logd, &thread::JoinHandle<()>)) -> String {
+fn burst_without_files(
+    test: &str,
+    options: &[&str],
+    count: usize,
+    may_read: impl Fn(&Logd, &thread::JoinHandle<()>),
+) -> String {
     let directory = LogDirectory::new(test);
     let dir = directory.0.join("logs");
     File::create(&dir).expect("in the way");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&dir, Stdio::piped(), &[(&reader, "a")]);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_logd"));
+    command.args(options);
+    let mut logd = Logd::start_by(command, &dir, Stdio::piped(), &[(&reader, "a")], None);
     // Each line is one write, because a pause within a line would end it.
     let line = format!("{}\n", "x".repeat(999));
     let writing = thread::spawn(move || (0..count).for_each(|_| writer.write_all(line.as_bytes()).expect("written")));
@@ -86,11 +140,11 @@ fn burst_without_files(test: &str, count: usize, may_read: impl Fn(&Logd, &threa
 }
 
 #[test]
-fn without_files_a_burst_waits_for_a_late_reader() {
-    let shown = burst_without_files("late", 4000, |logd, writing| {
+fn without_files_a_burst_waits_for_a_late_console() {
+    let shown = burst_without_files("late", &["--console"], 4000, |logd, writing| {
         // The event loop waits for the queue in futex(2). A logd that drops lines instead lets the writer finish.
         let waits = || fs::read_to_string(format!("/proc/{}/wchan", logd.pid())).is_ok_and(|at| at.contains("futex"));
-        let started = std::time::Instant::now();
+        let started = Instant::now();
         wait_until("logd waits", || waits() || writing.is_finished() || started.elapsed().as_secs() >= 1);
     });
     assert_eq!(shown.lines().filter(|line| line.starts_with("a    | x")).count(), 4000);
@@ -98,7 +152,8 @@ fn without_files_a_burst_waits_for_a_late_reader() {
 
 #[test]
 fn without_files_a_stuck_reader_stops_no_unit_and_lost_lines_are_called_lost() {
-    let shown = burst_without_files("lost", 4000, |_, writing| wait_until("all is written", || writing.is_finished()));
+    let shown =
+        burst_without_files("lost", &[], 4000, |_, writing| wait_until("all is written", || writing.is_finished()));
     let missing = 4000 - shown.lines().filter(|line| line.starts_with("a    | x")).count();
     let reports = shown.lines().filter_map(|line| line.strip_prefix("logd | warning: unable to show "));
     let end = " of a: standard output was too slow; they are lost, as no log file could be written";

@@ -446,7 +446,7 @@ fn a_wrong_command_line_is_64_and_a_wrong_descriptor_is_no_reason_to_stop() {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(
         text,
-        "logd: error: unable to start: there is no pipe to read; usage: logd --dir DIR [--stdout] [--stage=FD] FD=NAME[:SIZE:KEEP[:bare]] ...\n"
+        "logd: error: unable to start: there is no pipe to read; usage: logd --dir DIR [--stdout] [--console] [--stage=FD] FD=NAME[:SIZE:KEEP[:bare]] ...\n"
     );
     let directory = LogDirectory::new("descriptor");
     let output = Command::new(env!("CARGO_BIN_EXE_logd"))

@@ -2,8 +2,18 @@
 //!
 //! Tags: host, guest-slow
 
+use std::io::Read;
+use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
+
+use nix::libc;
+
+use crate::initctl_status::initctl;
 use crate::kit::{self, Plan, SOON, wait_until};
 use crate::need;
+
+/// Makes the shell stay PID 1, with the program as its child.
+const BELOW_AN_INIT: &str = "\"$@\"; exit;";
 
 #[test]
 fn lines_go_where_the_table_says() {
@@ -24,7 +34,6 @@ fn lines_go_where_the_table_says() {
     wait_until("the line without a name", SOON, || node.read("out").lines().any(|line| line == "{\"a\":1}"));
     node.wait_for("log/cluster-os/json.log", "Z {\"a\":1}\n");
     wait_until("the silent one spoke", SOON, || node.dir.join("spoken").exists());
-    // This flood may fill the queue of standard output, from which other lines are then dropped.
     std::fs::write(node.dir.join("go"), "").expect("a file");
     node.wait_for("log/cluster-os/much.log", " 50000\n");
     let much = |end: &str| node.dir.join(format!("log/cluster-os/much.log{end}"));
@@ -61,6 +70,78 @@ fn messages_of_syslog_are_lines() {
     assert_eq!(node.read("log/cluster-os/syslog.log").matches("Z flood: ").count(), 3000);
     node.signal(15);
     assert_eq!(node.end(), 0);
+}
+
+#[test]
+fn a_syslog_daemon_takes_over_the_clients() {
+    need!("a_syslog_daemon_takes_over", kit::no_namespaces());
+    // logger keeps its connection. The init runs below another one.
+    let client = "while :; do echo tick; sleep 0.1; done | logger -t mail";
+    let table = format!("[unit.mail]\nexec = [\"sh\", \"-c\", {client:?}]\n");
+    let node = Plan::new("daemon").table(&table).started_as(&with_own_dev(BELOW_AN_INIT)).launch();
+    node.wait_for("out", "syslog | mail: tick\n");
+
+    let path = format!("/proc/{}/root/dev/log", node.first().expect("PID 1"));
+    std::fs::remove_file(&path).expect("removed");
+    let daemon = UnixDatagram::bind(&path).expect("bound");
+    daemon.set_read_timeout(Some(SOON)).expect("a timeout");
+    for _ in 0..5 {
+        let mut message = [0; 200];
+        let length = daemon.recv(&mut message).expect("a message");
+        assert!(message[..length].ends_with(b"mail: tick"));
+    }
+}
+
+#[test]
+fn a_stalled_logd_fails_the_status() {
+    need!("a_stalled_logd_fails", kit::no_namespaces());
+    let table = "[unit.talks]\nexec = [\"sh\", \"-c\", \"while :; do echo line; sleep 0.2; done\"]\n";
+    let node = Plan::new("stalled").table(table).start();
+    node.wait_for("out", "talks | line");
+    let status = || initctl(&["status", "--wide", "--pid", &node.pid.to_string()]);
+
+    kit::kill(node.running("logd"), libc::SIGSTOP);
+    wait_until("the status fails", SOON, || status().0 == Some(1));
+    assert!(status().1.contains("it makes no progress"), "{:?}", status());
+    kit::kill(node.running("logd"), libc::SIGCONT);
+    wait_until("the status passes", SOON, || status().0 == Some(0));
+}
+
+#[test]
+fn a_slow_reader_fails_no_status_and_gets_the_last_lines() {
+    need!("a_slow_reader_fails_no_status", kit::no_namespaces());
+    let (mut reader, writer) = std::io::pipe().expect("a pipe");
+    let table = "[unit.burst]\ntype = \"oneshot\"\nexec = [\"dd\", \"if=@/lines\", \"bs=4000\", \"status=none\"]\nenabled = false\n";
+    let mut node = Plan::new("slow-reader").table(table).arguments(&["--budget=1m"]).output(writer.into()).start();
+    let pid = node.pid.to_string();
+    std::fs::write(node.dir.join("lines"), format!("{}\n", "x".repeat(99)).repeat(4000)).expect("the lines");
+    node.wait_state("logd", "up");
+    assert_eq!(initctl(&["start", "burst", "--pid", &pid]).0, Some(0));
+
+    let mut shown = Vec::new();
+    let mut read = |bytes| {
+        std::thread::park_timeout(Duration::from_millis(20));
+        reader.by_ref().take(bytes).read_to_end(&mut shown).expect("read")
+    };
+    // One turn of logd lasts longer than the five seconds after which it could count as stalled.
+    (0..300).for_each(|_| _ = read(10));
+    std::thread::scope(|scope| {
+        let status = scope.spawn(|| initctl(&["status", "logd", "--pid", &pid]));
+        while !status.is_finished() {
+            read(10);
+        }
+        assert_eq!(status.join().expect("joined").0, Some(0));
+    });
+
+    while !node.unit("burst").contains("\"state\":\"done\",\"why\"") {
+        read(4000);
+    }
+    node.signal(15);
+    // That is more than the two seconds which a machine gives logd.
+    (0..130).for_each(|_| _ = read(10));
+    while read(1 << 20) > 0 {}
+    assert_eq!(node.end(), 0);
+    assert_eq!(String::from_utf8_lossy(&shown).matches("burst | x").count(), 4000);
 }
 
 #[test]

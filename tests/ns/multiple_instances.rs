@@ -199,7 +199,38 @@ fn only_pid_1_reads_the_table_by_itself() {
     let out = node.read("out");
     assert!(out.contains("wrapped 0\n") && out.contains("bare 78\n"), "{out}");
     assert!(out.contains("only PID 1 reads /etc/cluster-os/units.toml by itself"), "{out}");
+    assert!(!out.contains("are not started"), "{out}");
     assert_eq!(node.read("started").lines().count(), 1);
+}
+
+#[test]
+fn below_another_init_any_user_runs_the_default_table_or_is_warned() {
+    need!("below_another_init_any_user", kit::no_namespaces());
+    let [init, initctl] = [kit::init().display().to_string(), env!("CARGO_BIN_EXE_initctl").to_owned()];
+    let script = format!(
+        "mount -t tmpfs none /dev/shm; mkdir -p /etc/cluster-os/units.d; cd /etc/cluster-os
+         echo 'unit.web.exec = [\"sleep\", \"1000\"]' >units.toml; sed s/web/more/ units.toml >units.d/more.toml
+         as='setpriv --reuid=12345 --regid=12345 --clear-groups'
+         $as {init} true
+         $as {init} --units /etc/cluster-os/units.toml true
+         $as {init} --units /etc/cluster-os &
+         until $as {initctl} status web more; do sleep 0.05; done
+         $as {initctl} restart --wait more && $as {init} true && $as {initctl} shutdown && wait $! &&
+         echo left: $(ls /dev/shm)."
+    );
+    let etc = "sh -c 'mkdir @/etc && cp /etc/passwd /etc/group @/etc && mount --bind @/etc /etc && exec \"$@\"' sh {}";
+    let mut node = Plan::new("below").started_as(etc).arguments(&["sh", "-c", &script]).start();
+    assert_eq!(node.end(), 0, "{}", node.read("out"));
+
+    let out = node.read("out");
+    let warnings: Vec<_> =
+        out.lines().filter_map(|line| line.split_once("warning: the units of /etc/cluster-os/")).collect();
+    let [(_, table), (_, drop_ins)] = warnings[..] else { panic!("{out}") };
+    assert!(
+        table.starts_with("units.toml are not started") && drop_ins.starts_with("units.d are not started"),
+        "{out}"
+    );
+    assert!(table.ends_with("write --units /etc/cluster-os") && out.contains("left: .\n"), "{out}");
 }
 
 #[test]

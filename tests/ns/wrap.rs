@@ -160,6 +160,26 @@ fn kill_after_kills_a_command_that_ignores_term() {
 }
 
 #[test]
+fn kill_after_is_also_the_time_of_the_children_of_a_shell() {
+    need!("kill_after_is_also_the_time", kit::no_namespaces());
+    // Without the option, the first server would be killed, and the second would finish.
+    let nodes = [("60s", 6, "bye\n"), ("300ms", 4, "")].map(|(limit, seconds, expected)| {
+        let server = format!(
+            "trap 'sleep {seconds}; echo bye > @/bye; exit' TERM; echo up > @/got; while :; do sleep 0.1; done"
+        );
+        let arguments = ["--kill-after", limit, "sh", "-c", "sh -c \"$0\"; echo ended", &server];
+        let node = Plan::new("children").arguments(&arguments).start();
+        node.wait_for("got", "up");
+        node.signal(15);
+        (node, expected)
+    });
+    for (mut node, expected) in nodes {
+        node.end();
+        assert_eq!(node.read("bye"), expected, "{}", node.read("out"));
+    }
+}
+
+#[test]
 fn the_exit_of_the_parent_sends_the_chosen_signal() {
     need!("the_exit_of_the_parent_sends_the_chosen_signal", kit::no_namespaces());
     let script = "trap 'echo bye >> @/got; exit 0' USR1; echo up >> @/got; while :; do sleep 0.02; done";

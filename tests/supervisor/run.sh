@@ -30,8 +30,9 @@ prints() {
     grep -q "$1" <<<"$output" || because "${*:2}: $output" >&2
 }
 is() { within 30 prints " $2 " supervisorctl status "$1"; }
-has() { within 30 grep -qs "$2" "$1"; }
-server_pid() { initctl status | awk '$1 == "supervisor-server" { print $3 }'; }
+has() { within 30 grep -qs "$2" "$1" || because "$1 lacks $2" >&2; }
+unit_pid() { initctl status | awk -v unit="$1" '$1 == unit { print $3 }'; }
+children() { xargs -rn 1 <"/proc/$1/task/$1/children"; }
 
 session() {
     cp "$here/supervisord.conf" .
@@ -78,6 +79,7 @@ any_uid() {
     printf '[unit.on]\nexec = ["sleep", "1000"]\nwhen.env = "A=b"\n[unit.not]\nexec = ["false"]\nwhen.env = "A=c"\n' >own.toml
     mount -o remount,bind,ro /run
     mount -o remount,bind,ro /var/log
+    mount -o remount,bind,ro /tmp
     A=b "${as[@]}" initctl run s.conf Procfile crontab own.toml >/dev/shm/out 2>&1 &
     for text in kept '| served' '| booted' 'user is ignored'; do has /dev/shm/out "$text"; done
     "${as[@]}" supervisorctl status
@@ -259,11 +261,15 @@ END
     seq -f %060g 20000 | cmp - copy
 }
 
-# A copy to syslog takes the lines through `log-files`.
-copied_fifo() {
+empty_dev() {
     cp -a /dev/null .
     mount -t tmpfs -o mode=755 none /dev
     cp -a null /dev/
+}
+
+# A copy to syslog takes the lines through `log-files`.
+copied_fifo() {
+    empty_dev
     mkfifo fifo
     cat fifo >got &
     has /proc/$!/stat '(cat) S'
@@ -277,9 +283,7 @@ copied_fifo() {
 
 # logd is the daemon behind /dev/log.
 copies() {
-    cp -a /dev/null .
-    mount -t tmpfs -o mode=755 none /dev
-    cp -a null /dev/
+    empty_dev
     cat >s.conf <<'END'
 [supervisord]
 logfile=syslog
@@ -306,8 +310,6 @@ pid_proxy() {
     printf '[program:a]\ncommand=/missing/pidproxy pid sh -c "sh daemon; echo wrapper >>got"\nstartsecs=0\n' >s.conf
     supervisord -c s.conf
     has pid .
-    # The proxy blocks its signals only after it has started the wrapper.
-    has "/proc/$(supervisorctl pid a)/stat" '(initctl) S'
     supervisorctl signal hup a
     has got HUP
     supervisorctl stop a
@@ -317,6 +319,11 @@ pid_proxy() {
     has /proc/$!/stat '(initctl) S'
     kill $!
     within 30 test ! -e /proc/$!
+
+    # The wrapper signals the proxy as its first act, and has no signal blocked.
+    initctl pidproxy -- none sh -c 'trap "echo USR1 >early; exit" USR1; kill -USR1 $PPID; while :; do sleep 0.1; done'
+    has early USR1
+    prints ':.0*$' initctl pidproxy -- none grep SigBlk /proc/self/status
 }
 
 debug_log() {
@@ -349,10 +356,7 @@ END
 instances() {
     printf '[program:a]\ncommand=cat\nstartsecs=0\n' >a.conf
     printf '[supervisord]\nuser=nobody\n[program:b]\ncommand=cat\nstartsecs=0\n' >b.conf
-    # Two users that start at the same moment may both choose /run/cluster-os.
-    supervisord -n -c a.conf >a.out 2>&1 &
-    is a RUNNING
-    supervisord -n -c b.conf >b.out 2>&1 &
+    for name in a b; do supervisord -n -c $name.conf >$name.out 2>&1 & done
     for name in a b; do within 30 prints "^$name .*RUNNING" supervisorctl -c $name.conf status; done
     prints '^b: stopped' supervisorctl -c b.conf <<<'stop b'
     supervisorctl -c b.conf shutdown
@@ -511,7 +515,7 @@ END
     prints '040000$' call supervisor.readProcessStdoutLog a -50000 0
     call supervisor.tailProcessStdoutLog a 0 7 >out
     [ "$(grep -c -e '>040000$' -e '<int>40000000<' out)" = 2 ]
-    [ "$(awk '$1 == "VmHWM:" { print $2 }' "/proc/$(server_pid)/status")" -lt 25000 ]
+    [ "$(awk '$1 == "VmHWM:" { print $2 }' "/proc/$(unit_pid supervisor-server)/status")" -lt 25000 ]
 }
 
 crash_during_reload() {
@@ -520,7 +524,7 @@ crash_during_reload() {
     has up .
     call supervisor.restart
     is a STOPPING
-    kill -KILL "$(server_pid)"
+    kill -KILL "$(unit_pid supervisor-server)"
     within 30 prints STOPPING call supervisor.getProcessInfo a
     kill -KILL "$(<up)"
     is a RUNNING
@@ -561,14 +565,8 @@ other_names() {
 }
 
 reload_by_a_program() {
-    cat >s.conf <<'END'
-[program:a]
-command=sh -c "until [ -e go ]; do sleep 0.1; done; mkdir once && supervisorctl reload || echo again >a; cat"
-stopasgroup=true
-END
+    printf '[program:a]\ncommand=sh -c "mkdir once && supervisorctl reload || echo again >a; cat"\nstopasgroup=true\n' >s.conf
     supervisord -c s.conf
-    # supervisorctl finds the init only after supervisord has written its pid.
-    touch go
     has a again
     is a RUNNING
     prints '"restarts": *1' initctl status --json a
@@ -587,6 +585,147 @@ crontab_and_procfile() {
     has job finished
     is web FATAL
     [ ! -e backup ]
+}
+
+# `lacks FILE PATTERN`
+lacks() { ! grep "$2" "$1" >&2 || because "$1 has $2" >&2; }
+
+own_lines() {
+    empty_dev
+    cat >s.conf <<'END'
+[program:web]
+command=cat
+depends_on=worker
+[program:worker]
+command=sh -c 'echo >>runs; exit $(($(wc -l <runs) %% 2 * 2))'
+startsecs=0
+autorestart=true
+exitcodes=0,2
+END
+    unshare -pf --kill-child --mount-proc supervisord -c s.conf >out 2>errors &
+    has out '^[-0-9]* [0-9:,]* INFO success: web entered RUNNING state'
+    for code in 0 2; do has out "INFO exited: worker (exit status $code; expected)"; done
+    has errors 'depends_on is ignored: .* needs'
+    [ ! -e /dev/log ]
+
+    kill "$(children $!)"
+    wait $!
+    for text in 'started with pid 1$' 'WARN received SIGTERM indicating exit request' 'stopped: web'; do has out "$text"; done
+    lacks out 'warn.*worker\|cgroup'
+
+    CLUSTEROS_LOG=json supervisord -n -c s.conf >out 2>errors &
+    has out '"level":"info","message":"success: web entered RUNNING'
+    lacks out '^[^{]'
+}
+
+nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups)
+
+# Starts s.conf with a secret, as a user who can write only to /dev/shm and the working directory.
+start_in_shm() {
+    chmod 755 /run /var/log /tmp
+    chmod 777 .
+    cat >s.conf <<'END'
+[program:a]
+command=sh -c 'echo $$ | tee -a starts; exec cat'
+stdout_logfile=a.log
+autorestart=true
+startsecs=0
+startretries=0
+[eventlistener:l]
+command=bash -c 'while echo READY && read -r line && read -rN "${line##*len:}" line; do echo >>events; printf "RESULT 2\nOK"; done'
+events=PROCESS_STATE_EXITED
+autorestart=true
+startsecs=0
+END
+    PASSWORD=secret-value "${nobody[@]}" supervisord -n -c s.conf >out 2>&1 &
+    has a.log .
+    is l RUNNING
+}
+
+# `restart_after_a_crash COUNT` kills the program, and waits for that number of starts, and for the event.
+restart_after_a_crash() {
+    kill "$(tail -n 1 starts)"
+    within 30 prints "^$1 " wc -l a.log
+    within 30 prints "^$(($1 - 1)) " wc -l events
+    is a RUNNING
+    "${nobody[@]}" initctl status
+}
+
+emptied_directory() {
+    start_in_shm
+    for count in 2 3; do
+        # This fails if a file is restored before its directory is removed.
+        within 30 sh -c 'rm -rf /dev/shm/*'
+        restart_after_a_crash $count
+    done
+    within 30 sh -c 'rm -rf /dev/shm/*'
+    within 30 supervisorctl restart l
+
+    # A further log file restarts log-files, while the program still has the removed FIFO.
+    printf '[program:b]\ncommand=sh -c "echo %%(ENV_PASSWORD)s; exec cat"\nstdout_logfile=b\n' >>s.conf
+    supervisorctl update
+    has b secret-value
+    echo later >"/proc/$(supervisorctl pid a)/fd/0"
+    has a.log later
+    [ "$(stat -c %a /dev/shm/initctl-run-*)" = 700 ]
+}
+
+full_directory() {
+    mount -o remount,size=1m /dev/shm
+    start_in_shm
+    for count in 2 3 4; do
+        cat /dev/zero >>/dev/shm/browser || true
+        restart_after_a_crash $count
+    done
+}
+
+leftovers() {
+    start_in_shm
+    [ -z "$(grep -rls -D skip secret-value /dev/shm || true)" ]
+    local first pid pids
+    first=$(echo /dev/shm/initctl-run-*)
+    mapfile -t pids < <(echo $! && children $!)
+    kill -KILL "${pids[@]}" || true
+    for pid in "${pids[@]}"; do within 30 test ! -e "/proc/$pid"; done
+
+    rm a.log
+    start_in_shm
+    [ ! -e "$first" ]
+    kill $!
+    wait $!
+    [ -z "$(ls -A /dev/shm)" ]
+
+    supervisord -n -c s.conf >out 2>&1 &
+    is a RUNNING
+    [ -z "$(ls -A /dev/shm)" ]
+    kill $!
+    wait $!
+    [ "$(find /run/cluster-os /run -maxdepth 1 -name 'initctl*' -o -name 'status*' -o -name table)" = /run/cluster-os/status.json ]
+}
+
+few_capabilities() {
+    local root=(setpriv '--bounding-set=-all,+setuid,+setgid')
+    chmod 755 /run
+    printf '[supervisord]\nuser=nobody\n[program:a]\ncommand=cat\nstartsecs=0\n' >s.conf
+    "${root[@]}" supervisord -n -c s.conf >out 2>&1 &
+    within 30 prints RUNNING "${root[@]}" supervisorctl status
+    "${root[@]}" supervisorctl shutdown
+    wait $!
+    [ -z "$(find /tmp /dev/shm -mindepth 1)" ]
+}
+
+# PID 1 is stopped, so a call that waited for it would fail. A stalled logd fails the health check.
+prompt_calls() {
+    with_port <<<$'[program:a]\ncommand=sh -c "until [ -e go ]; do sleep 0.1; done; echo line; exec cat"'
+    supervisord -n -c s.conf >out 2>&1 &
+    within 30 prints '<string>RUNNING<' call supervisor.getProcessInfo a
+    kill -STOP $!
+    within 30 prints 'uptime 0:00:0[3-9]\|uptime 0:00:[1-5]' call supervisor.getProcessInfo a
+    kill -CONT $!
+
+    kill -STOP "$(unit_pid logd)"
+    touch go
+    within 60 prints 'logd: it makes no progress' supervisorctl status
 }
 
 # memmon gets a tick, asks for the processes, and restarts one by XML-RPC.
@@ -636,6 +775,7 @@ case ${1:-} in
         cp "$LAB_BIN"/{clusteros-init,logd,initctl} /run/bin/
         for name in supervisord supervisorctl; do ln -s initctl "/run/bin/$name"; done
     fi
+    mount -t tmpfs none /tmp
     cd /run/app
     PATH=/run/bin:$PATH TMPDIR=/dev/shm "$2"
     ;;
@@ -645,7 +785,8 @@ case ${1:-} in
         check session same_session session
         for name in any_uid fatal restarts rotation reload output debug_log surroundings instances stops listener socket \
             copies pid_proxy exit_status hangup unread_stderr copied_fifo large_logs rotated_tail \
-            long_call costly_calls crash_during_reload full_output other_names reload_by_a_program crontab_and_procfile; do
+            long_call costly_calls crash_during_reload full_output other_names reload_by_a_program crontab_and_procfile \
+            own_lines emptied_directory full_directory leftovers few_capabilities prompt_calls; do
             check "$name" "$0" --isolated "$name"
         done
     else

@@ -110,9 +110,7 @@ fn document(state: &'static str, age: Duration) -> Status {
         requests: RequestCounts::default(),
         table: Reload { generation: 1, ..Reload::default() },
         renewals: ReexecCounts::default(),
-        locks: false,
-        time_zone: None,
-        time_zone_directory: None,
+        ..Node::default()
     };
     Status::new(&[view], None, Time::from_nanos(5_000_000_000), wall, &node)
 }

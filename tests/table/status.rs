@@ -146,9 +146,7 @@ fn node() -> Node {
         },
         table: Reload { generation: 1, ..Reload::default() },
         renewals: ReexecCounts { done: 1, refused: 1, refusal: Some("unable".to_owned()), broken: 0 },
-        locks: false,
-        time_zone: None,
-        time_zone_directory: None,
+        ..Node::default()
     }
 }
 

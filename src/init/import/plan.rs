@@ -14,7 +14,7 @@ use units::unit::{JOBD, is_valid_name, literal};
 
 /// The unit that writes the log files of the programs, and the command of `initctl` that it runs.
 const LOG_FILES: &str = "log-files";
-/// The unit behind the socket and the listeners, and the command of `initctl` that it runs.
+/// The unit behind the socket, the listeners and the private directory, and the command of `initctl` that it runs.
 pub const SERVER: &str = "supervisor-server";
 /// The server knows for which program a listener has ended the container.
 const SERVER_RULES: &str = "supervisor = { start-time = \"0s\", start-retries = 1000, sets-status = true }\n";
@@ -169,6 +169,12 @@ impl Plan {
         self.programs.iter().any(|program| program.group == group)
     }
 
+    /// Whether the files send a log to syslog.
+    pub fn uses_syslog(&self) -> bool {
+        let files = self.programs.iter().flat_map(|program| &program.log_files).chain([&self.server.log]);
+        files.flatten().any(|file| file.syslog.is_some())
+    }
+
     /// Records that a setting at `place` does not keep its meaning.
     pub(crate) fn note(&mut self, place: &str, text: &str) {
         match self.notes.iter_mut().find(|(known, _)| known == text) {
@@ -210,6 +216,7 @@ impl Plan {
         }
 
         let mut helpers = Vec::new();
+        let mut server = None;
         if let Some(Helper { initctl, directory }) = helper {
             if !files.is_empty() {
                 let mut exec = vec![initctl.clone(), LOG_FILES.to_owned(), directory.clone()];
@@ -219,15 +226,13 @@ impl Plan {
                 helpers.push(LOG_FILES);
             }
             let has_listeners = self.programs.iter().any(|program| program.pool.is_some());
-            if self.server.has_work() || has_listeners {
-                let exec = list([initctl, SERVER, directory]);
-                let rules = if has_listeners { SERVER_RULES } else { "" };
-                // A reload has its own process group. If it ended with the server, the programs would stay stopped.
-                units.push(format!(
-                    "[unit.{SERVER}]\nexec = {exec}\nlog = \"inherit\"\nready = \"fd:{READY_FD}\"\nkill = \"group\"\n{rules}"
-                ));
-                helpers.push(SERVER);
-            }
+            let exec = list([initctl, SERVER, directory]);
+            let rules = if has_listeners { SERVER_RULES } else { "" };
+            // A reload has its own process group. If it ended with the server, the programs would stay stopped.
+            server = Some(format!(
+                "[unit.{SERVER}]\nexec = {exec}\nlog = \"inherit\"\nready = \"fd:{READY_FD}\"\nkill = \"group\"\n{rules}"
+            ));
+            helpers.push(SERVER);
         }
 
         // All programs wait for the same units, so they start in the order of the table.
@@ -243,6 +248,7 @@ impl Plan {
             }
             units.push(text);
         }
+        units.extend(server);
         units.join("\n")
     }
 }

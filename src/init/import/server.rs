@@ -20,6 +20,9 @@ pub struct Server {
     pub level: Level,
     /// Whether the log stays out of the container's output.
     pub is_silent: bool,
+    /// Whether the server prints the log: there is a `supervisord.conf`, and it is neither silent nor in the background.
+    #[serde(default)]
+    pub is_shown: bool,
 }
 
 /// `loglevel`.
@@ -77,11 +80,6 @@ pub struct Pool {
 }
 
 impl Server {
-    /// Whether the unit is needed even without a listener.
-    pub(crate) fn has_work(&self) -> bool {
-        !self.sockets.is_empty() || self.log.is_some()
-    }
-
     /// The options with which `initctl log-files` also copies the programs' output to the log of supervisord.
     pub(crate) fn copy_options(&self) -> Vec<String> {
         let file = self.log.iter().map(|log| format!("--copy={}", log.argument()));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::host::{Context, Helper, Host, file_name, parent};
-use crate::plan::{COMMAND_VARIABLE, Plan};
+use crate::plan::{COMMAND_VARIABLE, Plan, SERVER};
 use crate::server::Login;
 use crate::supervisor::control::{Change, Process, State, changes, status_lines, with_groups};
 use crate::supervisor::events::Observer;
@@ -29,7 +29,7 @@ const FILES: &[(&str, &str)] = &[
     ("/usr/lib/locale/de_DE.utf8", ""),
 ];
 
-/// Translates one file as the user `user`.
+/// Translates one file as the user `user`. The units are without the server, which every table has.
 fn translated(path: &str, text: &str, user: u32) -> Result<(Plan, Vec<Unit>), String> {
     translated_in(path, text, &|context| context.user = user)
 }
@@ -56,7 +56,8 @@ fn translated_in(path: &str, text: &str, adjust: &dyn Fn(&mut Context)) -> Resul
         resolve: &|path| Some(path.replace("/linked/", "/etc/")),
     };
     let plan = translate(&[(path.to_owned(), text.to_owned())], &host)?;
-    let table = parse_table(&[(String::new(), plan.table(context.helper.as_ref()))]).unwrap();
+    let mut table = parse_table(&[(String::new(), plan.table(context.helper.as_ref()))]).unwrap();
+    table.units.retain(|unit| unit.name != SERVER);
     Ok((plan, table.units))
 }
 
@@ -118,16 +119,11 @@ fn starts_and_stops_keep_their_settings() {
 }
 
 #[test]
-fn the_server_runs_only_if_the_file_asks_for_it() {
-    for (lines, runs) in [
-        ("[supervisord]\nlogfile=/dev/null", false),
-        ("[supervisord]\nlogfile=/log", true),
-        ("[unix_http_server]\nfile=/s", true),
-        ("[eventlistener:l]\ncommand=x\nevents=TICK_5", true),
-        ("[eventlistener:l]\ncommand=x\nevents=PROCESS_LOG", false),
-    ] {
-        assert_eq!(program(lines).1[0].name == "supervisor-server", runs, "{lines}");
+fn the_log_is_shown_unless_it_is_silent() {
+    for (lines, is_shown) in [("", true), ("silent=true", false), ("silent=true\nlogfile=/dev/stdout", true)] {
+        assert_eq!(program(&format!("[supervisord]\n{lines}")).0.server.is_shown, is_shown, "{lines}");
     }
+    assert!(!translated("/Procfile", "web: x", 0).unwrap().0.server.is_shown);
 }
 
 #[test]
@@ -259,6 +255,8 @@ fn a_setting_that_changes_its_meaning_is_named() {
         program("command=x\nstartsecs=0\nstopsignal=3\nstopwaitsecs=0\numask=2\n[supervisord]\nnodaemon=true");
     assert!(plan.notes().next().is_none());
     for (lines, word) in [
+        ("depends_on=db", "depends_on is ignored: give the other program a lower priority"),
+        ("envFiles=.env", "envFiles is ignored: pass the file with docker run --env-file"),
         ("[eventlistener:l]\ncommand=x\nevents=TICK\nresult_handler=a:b", "result_handler"),
         ("[eventlistener:l]\ncommand=x\nevents=TICK,PROCESS_LOG", "gets no PROCESS_LOG"),
         ("command=x ${PUID}", "no shell"),

@@ -220,6 +220,7 @@ pub(crate) enum Command {
 #[derive(Parser)]
 #[command(name = "initctl")]
 pub(crate) enum Internal {
+    Detached { name: OsString, program: OsString, arguments: Vec<OsString> },
     Launch(LaunchArgs),
     LogFiles(LogFilesArgs),
     Pidproxy { pid_file: PathBuf, program: String, arguments: Vec<String> },

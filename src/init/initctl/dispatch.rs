@@ -25,6 +25,9 @@ const DEFAULT_LOG_LINES: u64 = 100;
 pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
     if arguments.first().and_then(|name| name.to_str()).is_some_and(Internal::has_subcommand) {
         return match cli::parse(arguments)? {
+            Invocation::Run(Internal::Detached { name, program, arguments }) => {
+                start::run_detached(name, program, arguments)
+            }
             Invocation::Run(Internal::Launch(arguments)) => launch::run(&arguments),
             Invocation::Run(Internal::LogFiles(arguments)) => log_files::run(arguments),
             Invocation::Run(Internal::Pidproxy { pid_file, program, arguments }) => {

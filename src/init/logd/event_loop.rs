@@ -39,6 +39,8 @@ const BATCH_DELAY: (u16, usize) = (1, 256);
 const PARTIAL_LINE_TIMEOUT: Duration = Duration::from_millis(200);
 /// The maximum number of reads from the socket of `syslog(3)` when logd exits, so that a flood cannot delay the exit.
 const MAX_FINAL_SYSLOG_READS: usize = 16;
+/// The buffers of a turn do not have to grow for lines of at least this length.
+const USUAL_LINE_BYTES: usize = 64;
 /// After this many milliseconds without a line, logd frees the memory that it needed only at startup.
 const TRIM_DELAY_MILLIS: u16 = 300;
 
@@ -106,6 +108,13 @@ impl FormattedLines {
         FormattedLines { millis, stamp, file_text: Vec::new(), lines: Vec::new(), starts: Vec::new(), notices }
     }
 
+    /// Makes space for `bytes` of ordinary lines.
+    fn reserve(&mut self, bytes: usize) {
+        let lines = bytes / USUAL_LINE_BYTES + 1;
+        self.lines.reserve(lines);
+        self.file_text.reserve(bytes + lines * line::TIMESTAMP_PREFIX_BYTES);
+    }
+
     /// Adds a line or a start.
     fn take(&mut self, item: Item<'_>) {
         let Item::Line(line) = item else { return self.starts.push(self.file_text.len()) };
@@ -126,7 +135,7 @@ impl FormattedLines {
             Some(Line { text: self.file_text.get(range.clone())?, goes_on: *goes_on })
         };
         let in_file = if file.has_failed() { InFile::No } else { InFile::Yes };
-        writer.show(source, self.millis, self.lines.iter().filter_map(line), in_file);
+        writer.show(source, &self.stamp, self.lines.iter().filter_map(line), in_file);
     }
 
     /// The positions in `file` at which the output of new processes begins. To be called after these lines were
@@ -441,6 +450,7 @@ impl Logd {
             Some(outcome) => outcome,
         };
         let mut formatted = FormattedLines::new(&source.name, millis);
+        formatted.reserve(outcome.unwrap_or(0));
         let mut each = |item: Item<'_>| formatted.take(item);
         let mut problem = None;
         match outcome {

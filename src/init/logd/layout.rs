@@ -65,12 +65,12 @@ impl Layout {
         }
     }
 
-    /// The text for a line of `source`, which was read `millis` after the Unix epoch.
-    pub fn format(&self, source: usize, millis: u64, line: Line<'_>) -> Vec<u8> {
+    /// Appends the text for a line of `source`, which was read at the time `stamp`.
+    pub fn format(&self, source: usize, stamp: &str, line: Line<'_>, out: &mut Vec<u8>) {
         match self.output {
-            _ if self.is_bare(source) => line::format_bare(line),
-            Output::Json => output::format_json(millis, self.name(source), self.is_own(source), line),
-            Output::Stdout | Output::Stderr => line::format_for_terminal(self.name(source), self.width, line),
+            _ if self.is_bare(source) => line::format_bare(line, out),
+            Output::Json => output::format_json(stamp, self.name(source), self.is_own(source), line, out),
+            Output::Stdout | Output::Stderr => line::format_for_terminal(self.name(source), self.width, line, out),
         }
     }
 }

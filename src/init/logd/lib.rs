@@ -35,7 +35,7 @@ use file::Retention;
 use layout::Layout;
 use own_messages::{log_to_stderr, output};
 use stage::Stage;
-use stdout_writer::StdoutWriter;
+use stdout_writer::{Reader, StdoutWriter};
 use sys::file::safe_directory;
 use sys::program::inherited;
 use sys::seccomp;
@@ -52,6 +52,7 @@ const SPARE_RETENTION: Retention = Retention { size: 128 << 10, keep: 1 };
 struct Options {
     dir: PathBuf,
     stdout: bool,
+    reader: Reader,
     stage: Option<RawFd>,
     pipes: Vec<Pipe>,
 }
@@ -133,22 +134,21 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             output::VARIABLE
         ));
     }
-    let writer =
-        match options.stdout.then(|| StdoutWriter::open(Layout::new(sources, has_syslog_unit, output()))).transpose() {
-            Ok(writer) => writer,
-            // Without the thread nothing would be shown before logd exits. The pipes keep their lines for the next logd.
-            Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::ENOMEM)) => {
-                log_to_stderr(
-                    "error: unable to show lines: no pid or no memory is left for a thread; the next logd tries again",
-                );
-                return ExitCode::from(75);
-            }
-            Err(error) => {
-                messages
-                    .push(format!("error: unable to use standard output: {}; lines go to files alone", reason(&error)));
-                None
-            }
-        };
+    let open_writer = || StdoutWriter::open(Layout::new(sources, has_syslog_unit, output()), options.reader);
+    let mut writer = match options.stdout.then(open_writer).transpose() {
+        Ok(writer) => writer,
+        // Without the thread nothing would be shown before logd exits. The pipes keep their lines for the next logd.
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::ENOMEM)) => {
+            log_to_stderr(
+                "error: unable to show lines: no pid or no memory is left for a thread; the next logd tries again",
+            );
+            return ExitCode::from(75);
+        }
+        Err(error) => {
+            messages.push(format!("error: unable to use standard output: {}; lines go to files alone", reason(&error)));
+            None
+        }
+    };
     let given = options.stage.map(|number| inherited::take(number).and_then(Stage::open));
     if let Some(Err(error)) = &given {
         messages.push(format!(
@@ -157,6 +157,9 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         ));
     }
     let stage = given.and_then(Result::ok).or_else(|| Stage::own().ok());
+    if let Some(writer) = &mut writer {
+        writer.set_heartbeat(stage.as_ref().and_then(Stage::heartbeat));
+    }
     let spare = std::env::var_os(SPARE_DIRECTORY);
     if spare.is_some() {
         pipes.iter_mut().for_each(|(.., retention)| *retention = SPARE_RETENTION);
@@ -202,12 +205,14 @@ fn help_or_version(arguments: &[OsString]) -> Option<String> {
 
 /// Parses the command line.
 fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Options, String> {
-    let mut options = Options { dir: PathBuf::new(), stdout: false, stage: None, pipes: Vec::new() };
+    let mut options =
+        Options { dir: PathBuf::new(), stdout: false, reader: Reader::Collector, stage: None, pipes: Vec::new() };
     let mut arguments = arguments;
     while let Some(argument) = arguments.next() {
         let text = argument.to_string_lossy();
         match text.as_ref() {
             "--stdout" => options.stdout = true,
+            "--console" => options.reader = Reader::Console,
             "--dir" => options.dir = arguments.next().ok_or("--dir needs a directory")?.into(),
             stage if stage.starts_with("--stage=") => {
                 let number = stage.strip_prefix("--stage=").and_then(descriptor);

@@ -1,5 +1,7 @@
 //! Splits the bytes of a pipe into lines, and cuts a line that is too long into pieces.
 
+use std::io::BufRead;
+
 use units::logs::line::{Line, PROCESS_MARKER};
 
 /// The maximum length of a line, in bytes; a longer one is split. This is the capacity of a pipe, so one read makes at
@@ -30,9 +32,16 @@ pub struct LineSplitter {
 impl LineSplitter {
     /// Calls `each` for every line that `bytes` completes and for every start of a process, in order. Keeps the rest.
     pub fn take(&mut self, mut bytes: &[u8], mut each: impl FnMut(Item<'_>)) {
-        while let Some(end) = bytes.iter().position(|&byte| byte == b'\n') {
+        while let Some(end) = find_newline(bytes) {
             let (line, after) = bytes.split_at(end);
+            bytes = after.get(1..).unwrap_or_default();
             let whole = line.strip_suffix(SEPARATOR_TEXT);
+            // Most lines need no copy.
+            if self.rest.is_empty() && whole.is_none() && line.len() <= MAX_LINE_BYTES {
+                each(Item::Line(Line { text: line, goes_on: false }));
+                continue;
+            }
+
             self.add(whole.unwrap_or(line), &mut each);
             // A separator may be split between two reads.
             let is_split = line.len() < SEPARATOR_TEXT.len() && self.rest.ends_with(SEPARATOR_TEXT);
@@ -47,7 +56,6 @@ impl LineSplitter {
                 each(Item::Start);
             }
             self.rest.clear();
-            bytes = after.get(1..).unwrap_or_default();
         }
         self.add(bytes, &mut each);
     }
@@ -85,6 +93,12 @@ impl LineSplitter {
         }
         self.rest.extend_from_slice(bytes);
     }
+}
+
+/// The index of the first newline. `skip_until` is std's only way to memchr(3).
+pub(crate) fn find_newline(bytes: &[u8]) -> Option<usize> {
+    let last = { bytes }.skip_until(b'\n').ok()?.checked_sub(1)?;
+    (bytes.get(last) == Some(&b'\n')).then_some(last)
 }
 
 #[cfg(test)]

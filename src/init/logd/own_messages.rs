@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::layout::OWN_NAME;
-use units::logs::line::Line;
+use units::logs::line::{Line, stamp};
 use units::logs::output::{self, Output};
 
 /// The present time in milliseconds since the Unix epoch.
@@ -20,10 +20,11 @@ pub(crate) fn output() -> Option<Output> {
 
 /// Writes a message of logd itself, for which there is no [`StdoutWriter`].
 pub(crate) fn log_to_stderr(text: &str) {
-    let line = if output() == Some(Output::Json) {
-        output::format_json(now(), OWN_NAME, true, Line { text: text.as_bytes(), goes_on: false })
+    let mut line = Vec::new();
+    if output() == Some(Output::Json) {
+        output::format_json(&stamp(now()), OWN_NAME, true, Line { text: text.as_bytes(), goes_on: false }, &mut line);
     } else {
-        format!("{OWN_NAME}: {text}\n").into_bytes()
-    };
+        line = format!("{OWN_NAME}: {text}\n").into_bytes();
+    }
     drop(io::stderr().write_all(&line));
 }

@@ -11,6 +11,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
+use std::time::SystemTime;
 
 use crate::file::FileState;
 use crate::line::MAX_LINE_BYTES;
@@ -36,6 +37,17 @@ const BUFFERS_OFFSET: u64 = 4096;
 #[derive(Debug)]
 pub struct Stage {
     file: File,
+}
+
+/// PID 1 takes the modification time of the stage for the last progress of logd. Each turn sets it by its writes.
+#[derive(Debug)]
+pub struct Heartbeat(File);
+
+impl Heartbeat {
+    /// Reports progress during a long turn.
+    pub fn beat(&self) {
+        drop(self.0.set_modified(SystemTime::now()));
+    }
 }
 
 /// The slot of one pipe.
@@ -136,6 +148,10 @@ impl Stage {
     /// Creates a stage that only this logd holds open. Its content is lost if logd is killed.
     pub fn own() -> io::Result<Stage> {
         Stage::open(memory::file(c"logd")?)
+    }
+
+    pub fn heartbeat(&self) -> Option<Heartbeat> {
+        self.file.try_clone().ok().map(Heartbeat)
     }
 
     /// Reads which pipes have slots.

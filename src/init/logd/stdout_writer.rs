@@ -1,40 +1,61 @@
-//! Writes lines to standard output, which may be stuck. Lines go into a queue of limited size, and a thread writes
-//! them. Each write has as many lines as fit into an atomic write to a pipe, so that they do not interleave with those
-//! of other writers. A line that no log file has is not dropped while the reader keeps up: its caller waits.
+//! Writes lines to standard output, which may be slow or stuck. The lines of a turn go into a queue as one chunk, and a
+//! thread writes them. Each write has as many lines as fit into an atomic write to a pipe, so that they do not
+//! interleave with those of other writers.
+//!
+//! A caller waits for a reader that makes progress. Lines for a stuck reader are dropped and counted.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::layout::{Layout, Stream};
+use crate::line::find_newline;
 use crate::own_messages::now;
-use units::logs::line::Line;
+use crate::stage::Heartbeat;
+use sys::descriptor;
+use units::logs::line::{Line, stamp};
 
-/// The capacity of the queue in bytes, with `LINE_OVERHEAD_BYTES` for each line. Further lines are dropped.
+/// The capacity of the queue in bytes. Further lines are dropped.
 const QUEUE_BYTES: usize = 1 << 20;
-/// From this size of the queue on, lines that no log file has wait until it has shrunk by half. The rest of the queue
-/// stays free for the other lines.
-const BACKPRESSURE_BYTES: usize = QUEUE_BYTES / 2;
-/// A reader that takes longer for that does not keep up. It must not stop the units, so their lines are dropped.
-const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(5);
+/// From this size of the queue on, a caller waits until it has shrunk by half. It is small, because the reader has to
+/// take the rest at a shutdown.
+const BACKPRESSURE_BYTES: usize = 128 << 10;
+/// A reader that takes nothing for this long is stuck.
+const STUCK_TIMEOUT: Duration = Duration::from_millis(900);
+/// How often a caller that waits checks the progress of the reader.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+/// From this size of the queue on, lines that no log file has wait for a console, until it has shrunk by half.
+const CONSOLE_BACKPRESSURE_BYTES: usize = QUEUE_BYTES / 2;
+/// A console that takes longer for that does not keep up.
+const CONSOLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pieces of a long line without a prefix are joined up to this length.
 const MAX_BARE_LINE_BYTES: usize = QUEUE_BYTES;
-/// The memory that a queued line takes besides its text: about two allocations.
-const LINE_OVERHEAD_BYTES: usize = 64;
-/// The maximum size of an atomic write to a pipe (`PIPE_BUF`).
-const MAX_BATCH_BYTES: usize = 4096;
+/// A chunk ends with the line that brings it to this size.
+const CHUNK_BYTES: usize = 32 << 10;
+/// The memory that a queued chunk takes besides its text.
+const CHUNK_OVERHEAD_BYTES: usize = 64;
 /// How long logd waits at its exit if the reader makes no progress. A stuck terminal must not delay a shutdown for
 /// longer.
 pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The flush timeout if another logd takes over. It must be short, because until then the pipes of the units are not
 /// read.
 pub const HAND_OVER_FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// What reads standard output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reader {
+    /// A container's runtime, whose log outlives the log files. It gets every line, unless it is stuck.
+    Collector,
+    /// A machine's console. It may be a serial line, which must not slow the units down.
+    Console,
+}
 
 /// Whether the log file has a line, too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +68,10 @@ pub enum InFile {
 #[derive(Debug)]
 pub struct StdoutWriter {
     shared: Arc<Shared>,
+    reader: Reader,
+    heartbeat: Option<Heartbeat>,
+    /// The progress of the reader when it was found stuck.
+    stuck_at: Option<Progress>,
     /// By source, the pieces so far of a long line without a prefix.
     long_lines: BTreeMap<usize, (Vec<u8>, InFile)>,
 }
@@ -56,30 +81,44 @@ pub struct StdoutWriter {
 struct Shared {
     layout: Layout,
     queue: Mutex<Queue>,
-    /// Notified when something was queued or written.
+    /// Notified when a chunk was queued or written.
     changed: Condvar,
+    /// The number of writes that have returned.
+    writes: AtomicU64,
+}
+
+/// Changes whenever the reader takes bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Progress {
+    writes: u64,
+    /// A write returns only when the reader has freed a page of a pipe, or most of a socket's buffer.
+    unread_bytes: [Option<usize>; 2],
 }
 
 /// Where a line comes from, by the index of its source, and whether the log file has it.
 type Origin = (usize, InFile);
 
+/// Whole lines of one origin.
+#[derive(Debug)]
+struct Chunk {
+    origin: Origin,
+    text: Vec<u8>,
+}
+
 /// The lines to write, and what is known of dropped lines.
 #[derive(Debug, Default)]
 struct Queue {
-    lines: VecDeque<(Origin, Vec<u8>)>,
+    chunks: VecDeque<Chunk>,
+    /// The memory of these chunks, and of the one that the thread is writing.
     bytes: usize,
     /// The number of dropped lines, since they were last reported.
     dropped: BTreeMap<Origin, u64>,
-    /// Whether the reader has not kept up, and the queue was not empty since. No caller waits for such a reader.
+    /// Whether a console has not kept up, and the queue was not empty since. No caller waits for it then.
     is_behind: bool,
     /// Lines are dropped until the queue is half empty: a few long gaps are easier to read than many short ones.
     full: bool,
     /// Why lines were dropped.
     cause: String,
-    /// Whether the thread is writing.
-    writing: bool,
-    /// The number of successful writes.
-    written: u64,
 }
 
 impl StdoutWriter {
@@ -87,11 +126,17 @@ impl StdoutWriter {
     ///
     /// # Errors
     /// The kernel refuses to create a thread.
-    pub fn open(layout: Layout) -> io::Result<StdoutWriter> {
-        let shared = Arc::new(Shared { layout, queue: Mutex::default(), changed: Condvar::new() });
+    pub fn open(layout: Layout, reader: Reader) -> io::Result<StdoutWriter> {
+        let shared = Shared { layout, queue: Mutex::default(), changed: Condvar::new(), writes: AtomicU64::new(0) };
+        let shared = Arc::new(shared);
         let writer = Arc::clone(&shared);
         thread::Builder::new().name("stdout".into()).spawn(move || writer.run())?;
-        Ok(StdoutWriter { shared, long_lines: BTreeMap::new() })
+        Ok(StdoutWriter { shared, reader, heartbeat: None, stuck_at: None, long_lines: BTreeMap::new() })
+    }
+
+    /// Keeps `heartbeat` going while a caller waits for the reader.
+    pub fn set_heartbeat(&mut self, heartbeat: Option<Heartbeat>) {
+        self.heartbeat = heartbeat;
     }
 
     /// Whether the lines of `source` are shown without a prefix.
@@ -99,50 +144,114 @@ impl StdoutWriter {
         self.shared.layout.is_bare(source)
     }
 
-    /// Queues lines of `source`, which were read `millis` after the Unix epoch. Drops and counts those that do not fit.
-    /// If they are in no file, first waits for a reader that keeps up.
-    pub fn show<'a>(&mut self, source: usize, millis: u64, lines: impl Iterator<Item = Line<'a>>, in_file: InFile) {
-        let layout = &self.shared.layout;
+    /// Queues lines of `source`, which were read at the time `stamp`. It may wait for the reader.
+    pub fn show<'a>(&mut self, source: usize, stamp: &str, lines: impl Iterator<Item = Line<'a>>, in_file: InFile) {
+        let is_bare = self.is_bare(source);
+        let mut long_line = self.long_lines.remove(&source);
+        let mut text = Vec::new();
         for line in lines {
-            let begun = self.long_lines.remove(&source);
-            if begun.is_none() && !(line.goes_on && layout.is_bare(source)) {
-                self.shared.add((source, in_file), layout.format(source, millis, line));
+            if long_line.is_none() && !(line.goes_on && is_bare) {
+                self.shared.layout.format(source, stamp, line, &mut text);
+                if text.len() >= CHUNK_BYTES {
+                    self.add((source, in_file), &mut text);
+                }
                 continue;
             }
-            let (mut text, earlier) = begun.unwrap_or((Vec::new(), in_file));
-            text.extend_from_slice(line.text);
+
+            self.add((source, in_file), &mut text);
+            let (mut joined, earlier) = long_line.take().unwrap_or((Vec::new(), in_file));
+            joined.extend_from_slice(line.text);
             let in_file = in_file.max(earlier);
-            if line.goes_on && text.len() < MAX_BARE_LINE_BYTES {
-                self.long_lines.insert(source, (text, in_file));
+            if line.goes_on && joined.len() < MAX_BARE_LINE_BYTES {
+                long_line = Some((joined, in_file));
             } else {
-                self.shared.add((source, in_file), layout.format(source, millis, Line { text: &text, ..line }));
+                self.shared.layout.format(source, stamp, Line { text: &joined, ..line }, &mut text);
+                self.add((source, in_file), &mut text);
             }
         }
+
+        self.add((source, in_file), &mut text);
+        self.long_lines.extend(long_line.map(|begun| (source, begun)));
+    }
+
+    /// Waits until everything is written, or until the reader has taken nothing for as long as `timeout`. Returns whether
+    /// everything is written.
+    pub fn finish(&mut self, timeout: Duration) -> bool {
+        for (source, (joined, in_file)) in take(&mut self.long_lines) {
+            let mut text = Vec::new();
+            self.shared.layout.format(source, &stamp(now()), Line { text: &joined, goes_on: true }, &mut text);
+            self.add((source, in_file), &mut text);
+        }
+        self.wait_with_progress(timeout, Queue::is_flushed)
+    }
+
+    /// Moves the lines in `text` to the queue, or drops them.
+    fn add(&mut self, origin: Origin, text: &mut Vec<u8>) {
+        if text.is_empty() {
+            return;
+        }
+        let chunk = Chunk { origin, text: text.clone() };
+        text.clear();
+
+        match (self.reader, origin.1) {
+            (Reader::Collector, _) => self.wait_for_collector(),
+            (Reader::Console, InFile::No) => self.wait_for_console(),
+            (Reader::Console, InFile::Yes) => {}
+        }
+
+        let mut queue = self.shared.lock();
+        if queue.full && queue.bytes <= QUEUE_BYTES / 2 {
+            self.shared.report(&mut queue);
+        }
+        if queue.full || queue.bytes >= QUEUE_BYTES {
+            return queue.drop_chunk(&chunk);
+        }
+        queue.push(chunk);
+        drop(queue);
         self.shared.changed.notify_all();
     }
 
-    /// Waits until everything is written, or until nothing was written for as long as `timeout`. Returns whether
-    /// everything is written.
-    pub fn finish(&mut self, timeout: Duration) -> bool {
-        for (source, (text, in_file)) in take(&mut self.long_lines) {
-            let piece = Line { text: &text, goes_on: true };
-            self.shared.add((source, in_file), self.shared.layout.format(source, now(), piece));
+    /// Waits for space in the queue. A stuck reader is waited for only once.
+    fn wait_for_collector(&mut self) {
+        if self.shared.lock().bytes <= BACKPRESSURE_BYTES
+            || self.stuck_at.is_some_and(|before| before == self.shared.progress())
+        {
+            return;
         }
-        self.shared.changed.notify_all();
-        let mut queue = self.shared.lock();
-        while !queue.is_flushed() {
-            let before = queue.written;
-            let (after, waited) = self
-                .shared
-                .changed
-                .wait_timeout_while(queue, timeout, |queue| !queue.is_flushed() && queue.written == before)
-                .unwrap_or_else(PoisonError::into_inner);
-            queue = after;
-            if waited.timed_out() {
+        let has_space = self.wait_with_progress(STUCK_TIMEOUT, |queue| queue.bytes <= BACKPRESSURE_BYTES / 2);
+        self.stuck_at = (!has_space).then(|| self.shared.progress());
+    }
+
+    fn wait_for_console(&self) {
+        let queue = self.shared.lock();
+        if queue.bytes > CONSOLE_BACKPRESSURE_BYTES && !queue.is_behind {
+            let is_long = |queue: &mut Queue| queue.bytes > CONSOLE_BACKPRESSURE_BYTES / 2;
+            let result = self.shared.changed.wait_timeout_while(queue, CONSOLE_TIMEOUT, is_long);
+            let (mut queue, waited) = result.unwrap_or_else(PoisonError::into_inner);
+            queue.is_behind = waited.timed_out();
+        }
+    }
+
+    /// Waits until `is_done`. Returns false if the reader has taken nothing for `timeout`.
+    fn wait_with_progress(&self, timeout: Duration, is_done: fn(&Queue) -> bool) -> bool {
+        let mut last_progress = None;
+        let mut since = Instant::now();
+        loop {
+            let queue = self.shared.lock();
+            let result = self.shared.changed.wait_timeout_while(queue, PROGRESS_INTERVAL, |queue| !is_done(queue));
+            if !result.unwrap_or_else(PoisonError::into_inner).1.timed_out() {
+                return true;
+            }
+
+            self.heartbeat.iter().for_each(Heartbeat::beat);
+            let progress = Some(self.shared.progress());
+            if progress != last_progress {
+                last_progress = progress;
+                since = Instant::now();
+            } else if since.elapsed() >= timeout {
                 return false;
             }
         }
-        true
     }
 }
 
@@ -151,63 +260,57 @@ impl Shared {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues a line, or drops it. The caller wakes the thread after its last line.
-    fn add(&self, origin: Origin, text: Vec<u8>) {
-        let mut queue = self.lock();
-        if origin.1 == InFile::No && queue.bytes > BACKPRESSURE_BYTES && !queue.is_behind {
-            self.changed.notify_all();
-            let (after, waited) = self
-                .changed
-                .wait_timeout_while(queue, BACKPRESSURE_TIMEOUT, |queue| queue.bytes > BACKPRESSURE_BYTES / 2)
-                .unwrap_or_else(PoisonError::into_inner);
-            queue = after;
-            queue.is_behind = waited.timed_out();
-        }
-        if queue.full && queue.bytes <= QUEUE_BYTES / 2 {
-            self.report(&mut queue);
-        }
-        if queue.full || queue.bytes >= QUEUE_BYTES {
-            return queue.drop_line(origin);
-        }
-        // The thread starts on a large turn before its last line is queued.
-        let fills_batch = queue.bytes < MAX_BATCH_BYTES && queue.bytes + cost(&text) >= MAX_BATCH_BYTES;
-        queue.push(origin, text);
-        drop(queue);
-        if fills_batch {
-            self.changed.notify_all();
-        }
+    fn progress(&self) -> Progress {
+        let stderr = self.layout.stream(self.layout.own()) == Stream::Stderr;
+        let unread_bytes = [
+            descriptor::unread_bytes(&io::stdout()),
+            stderr.then(|| descriptor::unread_bytes(&io::stderr())).flatten(),
+        ];
+        Progress { writes: self.writes.load(Ordering::Relaxed), unread_bytes }
     }
 
     /// The loop of the thread: writes the queued lines.
     fn run(&self) {
-        let mut batch = Batch::default();
         loop {
+            let waited = self.changed.wait_while(self.lock(), |queue| queue.chunks.is_empty());
+            let Some(chunk) = waited.unwrap_or_else(PoisonError::into_inner).chunks.pop_front() else { continue };
+            let is_written = self.write_chunk(&chunk);
+
             let mut queue = self.lock();
-            queue.writing = false;
-            queue.is_behind &= !queue.lines.is_empty();
-            self.changed.notify_all();
-            if queue.lines.is_empty() && queue.full {
-                self.report(&mut queue);
-            }
-            let mut queue =
-                self.changed.wait_while(queue, |queue| queue.lines.is_empty()).unwrap_or_else(PoisonError::into_inner);
-            queue.fill(&mut batch, &self.layout);
-            queue.writing = true;
-            drop(queue);
-            let outcome = match batch.stream {
-                Stream::Stdout => write(io::stdout().as_fd(), &batch.text),
-                Stream::Stderr => write(io::stderr().as_fd(), &batch.text),
-            };
-            let mut queue = self.lock();
-            match outcome {
-                Ok(()) => queue.written += 1,
-                Err(errno) => queue.refuse(&batch, errno),
-            }
+            queue.bytes -= chunk.cost();
+            queue.is_behind &= !queue.chunks.is_empty();
             // After a failed write, the next successful one reports how many lines are missing.
-            if outcome.is_ok() && !queue.full && !queue.dropped.is_empty() {
+            let has_recovered = is_written && !queue.full && !queue.dropped.is_empty();
+            if has_recovered || queue.full && queue.chunks.is_empty() {
                 self.report(&mut queue);
+            }
+            drop(queue);
+            self.changed.notify_all();
+        }
+    }
+
+    /// Writes `chunk`, and counts the lines that are refused. Returns whether its last write has succeeded.
+    fn write_chunk(&self, chunk: &Chunk) -> bool {
+        let stream = self.layout.stream(chunk.origin.0);
+        let mut outcome = Ok(());
+        let mut rest = chunk.text.as_slice();
+        while !rest.is_empty() {
+            let piece;
+            (piece, rest) = rest.split_at(atomic_length(rest));
+            outcome = match stream {
+                Stream::Stdout => write(io::stdout().as_fd(), piece),
+                Stream::Stderr => write(io::stderr().as_fd(), piece),
+            };
+            self.writes.fetch_add(1, Ordering::Relaxed);
+
+            // A report of standard error would go there, too, and fail again after each write to standard output.
+            if let (Err(errno), Stream::Stdout) = (outcome, stream) {
+                let mut queue = self.lock();
+                queue.cause = format!("standard output refused them: {}", errno.desc());
+                queue.count_dropped(chunk.origin, piece);
             }
         }
+        outcome.is_ok()
     }
 
     /// Queues a warning for each source that has dropped lines.
@@ -220,69 +323,49 @@ impl Shared {
                 InFile::Yes => "the log file has them",
                 InFile::No => "they are lost, as no log file could be written",
             };
-            let text = format!("warning: unable to show {count} {lines} of {name}: {cause}; {next}");
-            let line = Line { text: text.as_bytes(), goes_on: false };
-            queue.push((own, InFile::No), self.layout.format(own, now(), line));
+            let warning = format!("warning: unable to show {count} {lines} of {name}: {cause}; {next}");
+
+            let mut text = Vec::new();
+            self.layout.format(own, &stamp(now()), Line { text: warning.as_bytes(), goes_on: false }, &mut text);
+            queue.push(Chunk { origin: (own, InFile::No), text });
         }
     }
 }
 
-/// Lines that are written at once, and the origin of each.
-#[derive(Debug, Default)]
-struct Batch {
-    stream: Stream,
-    text: Vec<u8>,
-    origins: Vec<Origin>,
-}
-
-/// The memory that a queued line takes.
-const fn cost(text: &[u8]) -> usize {
-    text.len() + LINE_OVERHEAD_BYTES
+impl Chunk {
+    /// The memory that it takes in the queue.
+    fn cost(&self) -> usize {
+        self.text.len() + CHUNK_OVERHEAD_BYTES
+    }
 }
 
 impl Queue {
-    /// Moves the first line into `batch`, and the lines after it that still fit and go to the same stream.
-    fn fill(&mut self, batch: &mut Batch, layout: &Layout) {
-        batch.text.clear();
-        batch.origins.clear();
-        while let Some(((source, _), next)) = self.lines.front()
-            && let stream = layout.stream(*source)
-            && (batch.text.is_empty() || stream == batch.stream && batch.text.len() + next.len() <= MAX_BATCH_BYTES)
-            && let Some((origin, text)) = self.lines.pop_front()
-        {
-            self.bytes -= cost(&text);
-            batch.stream = stream;
-            batch.text.extend_from_slice(&text);
-            batch.origins.push(origin);
-        }
+    fn push(&mut self, chunk: Chunk) {
+        self.bytes += chunk.cost();
+        self.chunks.push_back(chunk);
     }
 
-    fn push(&mut self, origin: Origin, text: Vec<u8>) {
-        self.bytes += cost(&text);
-        self.lines.push_back((origin, text));
-    }
-
-    /// Counts a line for which the queue has no space. Further lines are dropped until the queue is half empty.
-    fn drop_line(&mut self, origin: Origin) {
+    /// Counts lines for which the queue has no space. Further lines are dropped until the queue is half empty.
+    fn drop_chunk(&mut self, chunk: &Chunk) {
         self.full = true;
         "standard output was too slow".clone_into(&mut self.cause);
-        *self.dropped.entry(origin).or_default() += 1;
+        self.count_dropped(chunk.origin, &chunk.text);
     }
 
-    /// Counts the lines of a batch that could not be written.
-    fn refuse(&mut self, batch: &Batch, errno: Errno) {
-        // A report would go to standard error, too, and fail again after each write to standard output.
-        if batch.stream == Stream::Stderr {
-            return;
-        }
-        self.cause = format!("standard output refused them: {}", errno.desc());
-        batch.origins.iter().for_each(|origin| *self.dropped.entry(*origin).or_default() += 1);
+    fn count_dropped(&mut self, origin: Origin, text: &[u8]) {
+        *self.dropped.entry(origin).or_default() += text.iter().filter(|byte| **byte == b'\n').count() as u64;
     }
 
     /// Whether every line is written, and every dropped line is reported.
     fn is_flushed(&self) -> bool {
-        self.lines.is_empty() && !self.writing && !self.full
+        self.bytes == 0 && !self.full
     }
+}
+
+/// The length of the first lines of `text` that fit into an atomic write to a pipe, or else of its first line.
+fn atomic_length(text: &[u8]) -> usize {
+    let Some(first) = text.get(..libc::PIPE_BUF) else { return text.len() };
+    first.iter().rposition(|byte| *byte == b'\n').or_else(|| find_newline(text)).map_or(text.len(), |at| at + 1)
 }
 
 /// Writes all of `text`. One write is enough, unless the reader is slow and the descriptor is non-blocking, as another
@@ -307,19 +390,17 @@ fn write(target: BorrowedFd<'_>, mut text: &[u8]) -> Result<(), Errno> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::atomic_length;
 
     #[test]
     fn as_many_lines_as_fit_into_a_piece_are_written_at_once() {
-        let mut queue = Queue::default();
-        let lengths = [10, 2000, 2086, 1, 5000, 4096, 4096];
-        lengths.iter().enumerate().for_each(|(source, length)| queue.push((source, InFile::Yes), vec![b'x'; *length]));
-        let (mut batch, mut pieces) = (Batch::default(), Vec::new());
-        while !queue.lines.is_empty() {
-            queue.fill(&mut batch, &Layout::new(Vec::new(), false, None));
-            pieces.push((batch.origins.iter().map(|(source, _)| *source).collect::<Vec<_>>(), batch.text.len()));
+        let lines = [10, 2000, 2086, 1, 5000, 4096, 4096, 7].map(|length| "x".repeat(length - 1) + "\n").concat();
+        let mut rest = lines.as_bytes();
+        let mut pieces = Vec::new();
+        while !rest.is_empty() {
+            pieces.push(atomic_length(rest));
+            rest = &rest[atomic_length(rest)..];
         }
-        assert_eq!(pieces, [(vec![0, 1, 2], 4096), (vec![3], 1), (vec![4], 5000), (vec![5], 4096), (vec![6], 4096)]);
-        assert_eq!(queue.bytes, 0);
+        assert_eq!(pieces, [4096, 1, 5000, 4096, 4096, 7]);
     }
 }

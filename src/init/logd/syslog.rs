@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
-use nix::sys::socket::{MsgFlags, recv};
+use nix::sys::socket::{MsgFlags, Shutdown, recv, shutdown};
 
 use sys::process;
 use sys::socket::dev_log;
@@ -21,6 +21,8 @@ pub const BURST_MESSAGES: usize = 4;
 const MAX_READ_TIME: Duration = Duration::from_millis(4);
 /// How long a turn waits for the next message of a burst. The kernel rounds this up to a tick of its timer.
 const RECEIVE_TIMEOUT: Duration = Duration::from_millis(1);
+/// How long a message waits for the daemon that has taken `/dev/log`.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Binds `/dev/log` if no process has it: PID 1 could not bind it, or it was deleted since.
 pub fn open() -> Option<OwnedFd> {
@@ -35,13 +37,30 @@ pub fn with_timeout(socket: OwnedFd) -> OwnedFd {
     socket.into()
 }
 
+/// Makes the clients of `socket` connect to `/dev/log` again, and passes on what they have sent.
+fn hand_over(socket: &OwnedFd, buffer: &mut [u8]) {
+    // PID 1 has the socket open too, so to close it would not disconnect them.
+    let _ = shutdown(socket.as_raw_fd(), Shutdown::Read);
+
+    let Ok(sender) = UnixDatagram::unbound() else { return };
+    let _ = sender.set_write_timeout(Some(HAND_OVER_TIMEOUT));
+    while let Ok(length @ 1..) = recv(socket.as_raw_fd(), buffer, MsgFlags::MSG_DONTWAIT)
+        && sender.send_to(buffer.get(..length).unwrap_or_default(), dev_log::PATH).is_ok()
+    {}
+}
+
 /// Reads the messages that have arrived into `buffer`, a line for each. In a burst, also waits for the next ones, so
-/// that a message costs one system call. Returns the number of bytes.
+/// that a message costs one system call. Returns the number of bytes, which is 0 once another daemon has `/dev/log`.
 ///
 /// # Errors
 /// `EAGAIN` if there are none.
 pub fn read(socket: &OwnedFd, buffer: &mut [u8]) -> Result<usize, Errno> {
     let (mut message, mut lines) = ([0; MAX_MESSAGE_BYTES], Vec::new());
+    if dev_log::is_replaced(socket) {
+        hand_over(socket, &mut message);
+        return Ok(0);
+    }
+
     let started = Instant::now();
     for count in 0.. {
         let is_burst = count >= BURST_MESSAGES;

@@ -132,8 +132,10 @@ impl Node {
         let early = sys::program::early_start::take();
         let pids = early.iter().map(|early| early.pid);
         let reaping = Reaping::begin(wants_kernel_reaping(&context, &wrap), Vec::new(), pids);
+        let mut machine = Machine::new(table, skips, options, now);
+        machine.set_orphan_grace(wrap.grace());
         Ok(Node {
-            machine: Machine::new(table, skips, options, now),
+            machine,
             source,
             platform,
             mode,
@@ -209,7 +211,7 @@ impl Node {
             _ if self.state.more && sharing >= MAX_SPAWNS_PER_TURN => Some(SPAWN_BACKOFF),
             _ if self.state.more => Some(Duration::ZERO),
             Some(deadline) => Some(deadline.since(time())),
-            None => trims.then_some(TRIM_DELAY),
+            None => trims.then(|| self.trim_delay()),
         };
         let began = time();
         let mut woke = self.wait(limit);
@@ -222,6 +224,13 @@ impl Node {
         }
         // Timed out: children that still share our descriptors no longer count against [`MAX_SPAWNS_PER_TURN`].
         self.state.spawns = if woke { sharing } else { 0 };
+    }
+
+    /// The server of a `supervisord.conf` asks for the status at the end of `startsecs`, which belongs to the startup.
+    fn trim_delay(&self) -> Duration {
+        let start_times =
+            self.machine.table().units.iter().flat_map(|unit| &unit.supervisor).map(|rules| rules.start_time);
+        TRIM_DELAY.saturating_add(start_times.max().unwrap_or_default())
     }
 
     /// Waits for a descriptor. Returns whether one was ready within `limit`.

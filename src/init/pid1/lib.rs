@@ -84,6 +84,7 @@ use sys::machine::power;
 use sys::{SignalState, descriptor, process, signal};
 use table::table_loader::{Failure, Host, Loaded};
 use table::{table_files, table_reader};
+use units::control::status::is_private_directory;
 use units::control::{CompatInit, WrapOptions, usage};
 use units::unit::Event;
 
@@ -223,6 +224,9 @@ fn run_init(mut options: Options, platform: Platform, call: Invocation, given: I
     let node = Box::leak(node);
     let mut verdict = node.run(drill);
     node.runtime.end();
+    if let Some(private) = node.source.chosen.as_deref().and_then(Path::parent).filter(|at| is_private_directory(at)) {
+        let _ = fs::remove_dir_all(private);
+    }
     if wrap.is_some() {
         verdict.status = node.wrap.status(verdict.status);
     }
@@ -254,7 +258,8 @@ fn start_node(mut options: Options, platform: Platform, call: Invocation, given:
     // An absolute path, because PID 1 may change its working directory before a reload.
     let chosen = options.units.as_ref().map(|file| std::path::absolute(file).unwrap_or_else(|_| file.clone()));
     if process::own_pid() != 1
-        && let Some(file) = &chosen
+        && let Some(file) =
+            chosen.as_deref().or(options.reads_default_table.then_some(table_files::TABLE_FILE.as_ref()))
         && let Some(runner) = nested_instance::ancestor_running(file)
     {
         log::error!(
@@ -279,11 +284,15 @@ fn start_node(mut options: Options, platform: Platform, call: Invocation, given:
     {
         log::warn!("unable to become a subreaper: {}; orphans are left to another init", errno.desc());
     }
-    // Only PID 1 reads the default table. Otherwise this program, started by a unit, a script or `docker exec`, would
-    // start every unit again. A table that is there only since the command was started is not read either.
-    let reads_table = process::own_pid() == 1 && !sys::program::early_start::has_started() || options.units.is_some();
+    // Only PID 1 reads the default table unasked. Otherwise this program, started by a unit, a script or `docker exec`,
+    // would start every unit again. A table that is there only since the command was started is not read either.
+    let is_named = chosen.is_some() || options.reads_default_table;
+    let reads_table = is_named || process::own_pid() == 1 && !sys::program::early_start::has_started();
     let host = Host { signal_state, platform };
     let has_command = !command.is_empty() || options.wrap.pause;
+    if chosen.is_some() || !is_named && has_command && options.wrap.peer.is_none() && process::own_pid() != 1 {
+        nested_instance::warn_of_unread_table(chosen.as_deref());
+    }
     let read = match reads_table.then(|| host.table(options.units.as_deref(), has_command)) {
         None => Ok(None),
         // An image may have the programs of a node, but neither a table nor a command.
@@ -332,7 +341,8 @@ fn start_node(mut options: Options, platform: Platform, call: Invocation, given:
     let loaded = match (read, platform) {
         (Ok(None), _) if !reads_table && !has_command => {
             log::error!(
-                "unable to find anything to do: only PID 1 reads {table} by itself, and this is process {pid}; type a command, or --units {table}",
+                "unable to find anything to do: only PID 1 reads {table} by itself, and this is process {pid}; type a command, or --units {directory}",
+                directory = table_files::TABLE_DIRECTORY,
                 table = table_files::TABLE_FILE,
                 pid = process::own_pid(),
             );

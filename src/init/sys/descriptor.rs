@@ -288,6 +288,17 @@ pub fn is_at_eof(pipe: &impl AsRawFd) -> bool {
     ready == 1 && slot.revents & libc::POLLHUP != 0 && slot.revents & libc::POLLIN == 0
 }
 
+/// The number of bytes that were written to a pipe, a socket or a terminal, and that its reader has not taken yet.
+pub fn unread_bytes(output: &impl AsRawFd) -> Option<usize> {
+    // A socket answers both requests, and the first is that for its output.
+    [libc::TIOCOUTQ, libc::FIONREAD].into_iter().find_map(|request| {
+        let mut count: libc::c_int = 0;
+        // SAFETY: both requests write one int.
+        check(unsafe { libc::ioctl(output.as_raw_fd(), request, &raw mut count) }.into()).ok()?;
+        usize::try_from(count).ok()
+    })
+}
+
 /// Makes one read call. Returns the number of bytes, which is 0 at the end of the file.
 pub fn read_once(fd: &impl AsRawFd, into: &mut [u8]) -> Result<usize, Errno> {
     // SAFETY: `into` is writable for its length.

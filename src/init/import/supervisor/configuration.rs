@@ -48,6 +48,7 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
         plan.note(&main.header(), &format!("ignores settings of its log: {mistake}"));
         main.take_all();
     }
+    plan.server.is_shown = !plan.server.is_silent && !plan.process.detaches;
     for section in of_kind(&ini, "unix_http_server").chain(of_kind(&ini, "inet_http_server")) {
         let settings = main.of(section);
         match sockets::socket(&settings, host) {
@@ -235,7 +236,9 @@ fn note_the_rest(section: &Section, host: &Host<'_>, plan: &mut Plan) {
             for (key, entry) in &section.entries {
                 let is_setting =
                     |line: &str| line.split_once('=').is_some_and(|(key, _)| USUAL_KEYS.contains(&key.trim()));
-                if !entry.is_used.get() {
+                if let Some((_, advice)) = GO_PORT_KEYS.iter().find(|(known, _)| known == key) {
+                    note(advice);
+                } else if !entry.is_used.get() {
                     let meant = nearest(key, USUAL_KEYS).filter(|meant| meant != key);
                     unused.push(meant.map_or_else(|| key.clone(), |meant| format!("{key} (did you mean {meant}?)")));
                 } else if let Some(advice) = lookalike(&entry.value) {
@@ -254,6 +257,16 @@ fn note_the_rest(section: &Section, host: &Host<'_>, plan: &mut Plan) {
         _ => note("is ignored"),
     }
 }
+
+/// The keys of ochinchina's supervisord without which a program would not work, in lower case, and the note for each.
+const GO_PORT_KEYS: [(&str, &str); 2] = [
+    (
+        "depends_on",
+        "depends_on is ignored: give the other program a lower priority, or use a unit table with needs, which also waits \
+         until it is ready",
+    ),
+    ("envfiles", "envFiles is ignored: pass the file with docker run --env-file, or use a unit table with env-file"),
+];
 
 /// The usual keys. A line that continues a value and sets one of them is probably indented by mistake.
 const USUAL_KEYS: [&str; 14] = [

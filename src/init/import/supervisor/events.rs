@@ -77,7 +77,13 @@ impl Observer {
         let is_stopping = status.goal.is_some();
         if self.is_stopping != Some(is_stopping) {
             let name = if is_stopping { "SUPERVISOR_STATE_CHANGE_STOPPING" } else { "SUPERVISOR_STATE_CHANGE_RUNNING" };
-            let line = (!is_stopping).then(|| (Level::Info, format!("supervisord started with pid {}", status.pid)));
+            let line = match status.shutdown_signal.as_deref() {
+                _ if !is_stopping => Some((Level::Info, format!("supervisord started with pid {}", status.pid))),
+                Some(signal @ ("TERM" | "INT" | "QUIT")) => {
+                    Some((Level::Warn, format!("received SIG{signal} indicating exit request")))
+                }
+                _ => None,
+            };
             events.push(Event { line, ..Event::new(name, String::new()) });
             self.is_stopping = Some(is_stopping);
         }

@@ -15,7 +15,9 @@ pub fn translate(settings: &Settings<'_>, program: &mut Program) -> Result<(), S
 
     let listed = format!("{:?}", program.exit_codes);
     match always {
-        Some(true) => {}
+        Some(true) if program.exit_codes.iter().all(|code| *code == 0) => {}
+        // Such an exit is restarted too, but is no warning.
+        Some(true) => program.set("success-exit", listed),
         // PID 1 always takes exit 0 for a success.
         None if !program.exit_codes.contains(&0) => program.set("permanent-exit", listed),
         None | Some(false) => {

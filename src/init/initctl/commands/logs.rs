@@ -315,7 +315,7 @@ impl Printer {
             (self.pidfd, self.watch) = (None, None);
             return Ok(true);
         }
-        watch.has_changed("").map_err(|errno| self.unable(&errno.into()))?;
+        watch.read_events().map_err(|errno| self.unable(&errno.into()))?;
         if watch.is_removed() || self.directory_missing {
             let watch = self.watch();
             self.directory_missing = watch.as_ref().is_err_and(|errno| *errno == Errno::ENOENT);

@@ -90,7 +90,7 @@ fn line_range(
 ) -> io::Result<Option<(Start, Option<Start>)>> {
     let end = Instant::now() + INDEX_TIMEOUT;
     loop {
-        watch.has_changed("")?;
+        watch.read_events()?;
         let text = match read_text(index, libc::O_NOFOLLOW) {
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text?,

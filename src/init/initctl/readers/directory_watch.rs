@@ -12,7 +12,7 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDe
 use sys::Errno;
 
 /// The interval at which a caller polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reports changes in a directory.
 pub(crate) struct Watch {
@@ -70,28 +70,24 @@ impl Watch {
     }
 
     /// Whether the events read so far include the removal of the directory. A directory that replaced it is not
-    /// watched.
+    /// watched. Without [`Watch::with_removal`], the removal of any file counts, if the flags ask for it.
     pub fn is_removed(&self) -> bool {
         self.removed.get()
     }
 
-    /// Reads the new events. Returns whether the file `name` changed since the last call; `None` if the caller has to
-    /// poll.
-    pub fn has_changed(&self, name: &str) -> Result<Option<bool>, Errno> {
-        let Some(inotify) = &self.inotify else { return Ok(None) };
-        let mut changed = false;
+    /// Reads the new events, so that the descriptor is ready again only at the next one.
+    pub fn read_events(&self) -> Result<(), Errno> {
+        let Some(inotify) = &self.inotify else { return Ok(()) };
         loop {
             match inotify.read_events() {
                 Ok(events) => {
-                    changed |= events.iter().any(|event| event.name.as_deref() == Some(name.as_ref()));
-                    let itself = |event: &InotifyEvent| {
-                        self.parent
-                            .as_ref()
-                            .is_some_and(|(parent, name)| event.wd == *parent && event.name.as_ref() == Some(name))
+                    let itself = |event: &InotifyEvent| match &self.parent {
+                        Some((parent, name)) => event.wd == *parent && event.name.as_ref() == Some(name),
+                        None => event.mask.contains(AddWatchFlags::IN_DELETE),
                     };
                     self.removed.set(self.removed.get() || events.iter().any(itself));
                 }
-                Err(Errno::EAGAIN) => return Ok(Some(changed)),
+                Err(Errno::EAGAIN) => return Ok(()),
                 Err(Errno::EINTR) => {}
                 Err(errno) => return Err(errno),
             }

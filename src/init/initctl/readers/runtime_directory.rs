@@ -52,17 +52,30 @@ pub(crate) fn find(target: &Target) -> (PathBuf, Owner) {
         }
     }
     let ancestors = if all.len() > 1 || !user_directories.is_empty() { process::ancestors() } else { Vec::new() };
-    // Any user can create such a directory and lock it. So only those of PID 1, of our ancestors and of `--pid` count.
-    let is_trusted = |owner: &Owner| match (*owner, target.pid) {
+    // Any user can create such a directory and lock it. So only those of PID 1, of our ancestors, of this container's
+    // user and of `--pid` count.
+    let is_trusted = |directory: &Path, owner: &Owner| match (*owner, target.pid) {
         (Owner::Process(pid) | Owner::Container(pid), Some(wanted)) => pid == wanted,
-        (Owner::Process(pid), None) => pid == 1 || ancestors.contains(&pid),
+        (Owner::Process(pid), None) => pid == 1 || ancestors.contains(&pid) || is_of_this_container(directory, pid),
         _ => false,
     };
     for first in user_directories {
         let is_genuine = |directory: &Path| belongs_to_lock_owner(&first, directory);
-        all.extend(directories(first.clone()).into_iter().filter(|(at, owner)| is_trusted(owner) && is_genuine(at)));
+        all.extend(
+            directories(first.clone()).into_iter().filter(|(at, owner)| is_trusted(at, owner) && is_genuine(at)),
+        );
     }
     choose(all, target.pid, &ancestors)
+}
+
+/// Whether the owner `pid` of `directory` runs below another init in this container: as our user or as that of PID 1, and
+/// not with other mounts. The containers of a pod may share their pids and `/dev/shm`.
+fn is_of_this_container(directory: &Path, pid: i32) -> bool {
+    let user = |path: &Path| path.symlink_metadata().ok().map(|file| file.uid());
+    let is_known = |uid| uid == process::own_user() || user(Path::new("/proc/1")) == Some(uid);
+    let mounts = |process: &str| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
+    user(directory).is_some_and(is_known)
+        && mounts(&pid.to_string()).is_none_or(|theirs| mounts("self") == Some(theirs))
 }
 
 /// Whether `directory` and `first`, which is the same or its parent, belong to the user of the lock file. In a directory

@@ -1,17 +1,15 @@
 //! Reads the status document, and requests a new one from the PID 1 that writes it.
 
-use std::cell::{Cell, OnceCell};
-use std::io;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::os::fd::{AsFd, AsRawFd, RawFd};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
+use std::{io, thread};
 
 use log::warn;
-use nix::sys::inotify::AddWatchFlags;
 use nix::unistd::{AccessFlags, access};
 
-use super::directory_watch::Watch;
+use super::file_watch::FileWatch;
 use super::proc_status::{handles_signal, has_init_name, is_clusteros_init, read_proc};
 use super::runtime_directory::{self, Owner};
 use super::untrusted_files::read_text;
@@ -33,10 +31,8 @@ pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The status document of a node: its directory, and the process that writes it.
 pub(crate) struct Document {
     directory: PathBuf,
-    /// The inotify watch. It is created only at the first wait for a change, because closing it takes milliseconds.
-    watch: OnceCell<Watch>,
-    /// The identity of the file at the last check. It detects changes when inotify is unavailable.
-    last_stamp: Cell<Option<FileStamp>>,
+    /// Created at the first wait for a change.
+    watch: RefCell<Option<FileWatch>>,
     /// A pidfd of the process that writes the document, opened together with `watch`. It reports the exit of that
     /// process, which inotify does not.
     pidfd: OnceCell<Pidfd>,
@@ -45,9 +41,6 @@ pub(crate) struct Document {
     /// The pid in the document when it was last read.
     last_pid: Cell<Option<i32>>,
 }
-
-/// The inode and the ctime of the file. PID 1 writes each document as a new file.
-type FileStamp = (u64, i64, i64);
 
 /// The process that writes the document and takes requests.
 enum Writer {
@@ -111,14 +104,7 @@ impl Document {
                 format!("unable to read {}: {cause}; {next}", directory.display()),
             )
         })?;
-        Ok(Document {
-            directory,
-            watch: OnceCell::new(),
-            last_stamp: Cell::new(None),
-            pidfd: OnceCell::new(),
-            writer,
-            last_pid: Cell::new(None),
-        })
+        Ok(Document { directory, watch: RefCell::new(None), pidfd: OnceCell::new(), writer, last_pid: Cell::new(None) })
     }
 
     /// Makes PID 1 rewrite the document of the node `target`, and reads it. If PID 1 does not, warns with the reason
@@ -141,6 +127,9 @@ impl Document {
             parsed.stale = no_answer.code == UNAVAILABLE;
         } else if !matches!(document.writer, Writer::Offline) {
             parsed = document.after_start_of_logd(parsed)?;
+            if document.is_logd_stalled(&parsed.status) {
+                mark_logd_as_stalled(&mut parsed);
+            }
         }
         Ok((document, parsed))
     }
@@ -149,13 +138,30 @@ impl Document {
     /// before the exec of `logd` is complete.
     fn after_start_of_logd(&self, mut parsed: ParsedStatus) -> Result<ParsedStatus, Error> {
         let end = Instant::now() + RESPONSE_TIMEOUT;
-        while parsed.status.units.iter().any(|unit| unit.name == "logd" && unit.state == UnitState::Starting)
+        while parsed.status.units.iter().any(|unit| unit.name == LOGD && unit.state == UnitState::Starting)
             && let Some(left) = end.checked_duration_since(Instant::now())
             && self.wait_for_change(Some(left)).is_ok()
         {
             parsed = self.read()?;
         }
         Ok(parsed)
+    }
+
+    /// Whether `logd` leaves lines unread. If the new `status` suggests that, it gets [`RESPONSE_TIMEOUT`] to read them.
+    pub fn is_logd_stalled(&self, status: &Status) -> bool {
+        let is_up = status.units.iter().any(|unit| unit.name == LOGD && unit.state == UnitState::Up);
+        let Some(since) = status.logd_idle_since.filter(|_| is_up) else { return false };
+
+        let began = Instant::now();
+        while began.elapsed() < RESPONSE_TIMEOUT {
+            // `logd` reports to no process, so there is nothing to wait for.
+            thread::sleep(began.elapsed().max(Duration::from_millis(1)).min(RESPONSE_TIMEOUT / 8));
+            let again = self.refresh().and_then(|()| self.read());
+            if again.is_ok_and(|again| again.status.logd_idle_since != Some(since)) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns the current status, for a command that acts on it. Makes PID 1 rewrite the document, unless it is older
@@ -183,9 +189,11 @@ impl Document {
     pub fn read(&self) -> Result<ParsedStatus, Error> {
         let path = self.path();
         let unable = |code, cause: String| Error::new(code, format!("unable to read {}: {cause}", path.display()));
-        let text = read_text(&path, libc::O_NOFOLLOW).map_err(|error| {
+        let mut text = read_text(&path, libc::O_NOFOLLOW).map_err(|error| {
             unable(exit_code(error.raw_os_error()), format!("{}; is clusteros-init running there?", reason(&error)))
         })?;
+        // On a full file system, PID 1 pads the document.
+        text.truncate(text.trim_end_matches(' ').len());
         let status: Status = serde_json::from_str(&text).map_err(|cause| {
             unable(FAILURE, format!("it is not a status document ({cause}); is initctl as old as PID 1?"))
         })?;
@@ -258,7 +266,8 @@ impl Document {
         let pid = self.request_pid(libc::SIGUSR1, what)?;
         let unable = |code, cause: String| Error::new(code, format!("unable to ask process {pid} {what}: {cause}"));
         let refused = |error: io::Error| unable(exit_code(error.raw_os_error()), reason(&error));
-        self.watch().map_err(refused)?;
+        // An earlier change is no answer.
+        self.wait_for_change(Some(Duration::ZERO)).map_err(refused)?;
         signal::queue(pid, libc::SIGUSR1, QUIET_STATUS).map_err(|errno| refused(errno.into()))?;
         let end = Instant::now() + RESPONSE_TIMEOUT;
         while let Some(left) = end.checked_duration_since(Instant::now()) {
@@ -280,19 +289,12 @@ impl Document {
         })
     }
 
-    /// Starts to watch the document, so that no later change is missed. Returns the watch, and whether it is new.
-    fn watch(&self) -> io::Result<(&Watch, bool)> {
-        if let Some(watch) = self.watch.get() {
-            return Ok((watch, false));
-        }
-        let watch = Watch::new(&self.directory, AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_CLOSE_WRITE)?;
-        if watch.descriptor().is_none() {
-            self.was_replaced();
-        }
+    /// Starts to watch the document, so that no later change is missed.
+    fn start_watch(&self) {
+        self.watch.replace(Some(FileWatch::new(self.path())));
         if let Some(pidfd) = self.pid().and_then(|pid| Pidfd::of(pid).ok()) {
             self.pidfd.get_or_init(|| pidfd);
         }
-        Ok((self.watch.get_or_init(|| watch), true))
     }
 
     /// Waits until the document is replaced or `limit` has passed. Returns whether it was replaced; the first call
@@ -304,37 +306,43 @@ impl Document {
 
     /// Like [`Document::wait_for_change`]. Also fails with `BrokenPipe` once the pipe `reader` has no reader.
     pub fn wait_for_change_or_hangup(&self, limit: Option<Duration>, reader: Option<RawFd>) -> io::Result<bool> {
-        let (watch, new) = self.watch()?;
-        if new {
+        if self.watch.borrow().is_none() {
+            self.start_watch();
             return Ok(true);
         }
+        let Some(watch) = &mut *self.watch.borrow_mut() else { return Ok(true) };
+        let pidfd = self.pidfd.get().map(|pidfd| pidfd.as_fd().as_raw_fd());
+
         let began = Instant::now();
         loop {
             let mut wait = Wait::default();
-            let pidfd = self.pidfd.get().map(|pidfd| pidfd.as_fd().as_raw_fd());
             watch.descriptor().into_iter().chain(pidfd).chain(reader).for_each(|other| wait.add(other));
             let left = limit.map(|limit| limit.saturating_sub(began.elapsed()));
             wait.sleep(watch.poll_interval().into_iter().chain(left).min())?;
+
             if reader.is_some_and(|reader| wait.ready(reader)) {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
-            let notified = watch.has_changed(FILE_NAME)?;
-            let replaced = notified.unwrap_or_else(|| self.was_replaced());
-            if !replaced && pidfd.is_some_and(|pidfd| wait.ready(pidfd)) {
+            if watch.was_replaced()? {
+                return Ok(true);
+            }
+            if pidfd.is_some_and(|pidfd| wait.ready(pidfd)) {
                 return Err(io::Error::other("the node has ended"));
             }
-            if replaced || notified.is_some() || left.is_some_and(|left| left.is_zero()) {
-                return Ok(replaced);
+            if limit.is_some_and(|limit| began.elapsed() >= limit) {
+                return Ok(false);
             }
         }
     }
+}
 
-    /// Whether the file of the document was replaced since the last call.
-    fn was_replaced(&self) -> bool {
-        let metadata = self.path().symlink_metadata().ok();
-        let stamp = metadata.map(|metadata| (metadata.ino(), metadata.ctime(), metadata.ctime_nsec()));
-        self.last_stamp.replace(stamp) != stamp
+/// Shows `logd` like a unit whose health probe has failed.
+fn mark_logd_as_stalled(parsed: &mut ParsedStatus) {
+    for unit in parsed.status.units.iter_mut().filter(|unit| unit.name == LOGD) {
+        unit.failed_probes = Some(1);
+        unit.why = Some(LOGD_STALL.to_owned());
     }
+    parsed.text = parsed.status.to_json();
 }
 
 /// Whether the PID 1 that wrote the document in `directory` held its lock. Earlier versions hold none, and a re-exec
@@ -354,6 +362,9 @@ pub(crate) fn age(status: &Status) -> Duration {
 const MAX_WRITE_DELAY: Duration = Duration::from_millis(500);
 
 const FILE_NAME: &str = "status.json";
+const LOGD: &str = "logd";
+/// What is wrong with a stalled `logd`.
+pub(crate) const LOGD_STALL: &str = "it makes no progress, and blocks the units that print";
 
 /// The text of `errno` for a message.
 pub(crate) fn errno_text(errno: Errno) -> String {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
+use nix::unistd::{Gid, Uid, geteuid, seteuid, setgid, setgroups, setuid};
 
 use crate::exit_code::{Error, FAILURE};
 use crate::readers::status_document::errno_text;
@@ -10,6 +10,18 @@ use units::unit::account;
 
 /// The gid for a uid that `/etc/passwd` does not have.
 const NO_GROUP: u32 = 65_534;
+
+/// Does `work` as the user `uid`, if this process may. So root needs no capability for that user's files and processes.
+pub(super) fn as_user<T>(uid: u32, work: impl FnOnce() -> T) -> T {
+    let own = geteuid();
+    let has_changed = own.is_root() && seteuid(Uid::from_raw(uid)).is_ok();
+    let result = work();
+    if has_changed {
+        // The real uid is still root's, so this cannot fail.
+        let _ = seteuid(own);
+    }
+    result
+}
 
 /// Changes to the user `uid` and its groups, unless this process has that uid. The environment stays as it is.
 pub(super) fn become_user(uid: u32) -> Result<(), Error> {

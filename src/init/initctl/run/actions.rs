@@ -102,7 +102,7 @@ impl Action<'_> {
     }
 
     fn status(&self, names: &[&str]) -> Result<(), Fault> {
-        let status = self.session.current()?;
+        let status = self.session.checked_status()?;
         let selected = Selector::parse(names).into_iter().map(|selector| self.select(selector, STATUS_UNKNOWN));
         let processes: Vec<_> = selected.flat_map(|programs| by_name(programs, &status)).collect();
         let mut offset = 0;

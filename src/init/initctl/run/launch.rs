@@ -17,8 +17,7 @@ use nix::unistd::{AccessFlags, access, dup2_stderr, dup2_stdout};
 use super::account::become_user;
 use super::listeners;
 use super::log_files::create_fifo;
-use super::record::is_ours;
-use super::spare_logs;
+use super::{private_directory, spare_logs};
 use crate::arguments::LaunchArgs;
 use crate::exit_code::{Error, FAILURE};
 use base::logging::reason;
@@ -27,6 +26,8 @@ use import::plan::{COMMAND_VARIABLE, READY_FD};
 use import::supervisor::control::{NOT_EXECUTABLE, NOT_FOUND};
 use import::supervisor::split_command;
 use sys::descriptor;
+use units::control::status::is_private_directory;
+use units::logs::syslog;
 
 /// Executes the program. Returns only after a failure.
 pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &LaunchArgs) -> Result<u8, Error> {
@@ -60,7 +61,10 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &Lau
     check(program).map_err(|(code, errno)| unable(code, "execute", program, io::Error::from_raw_os_error(errno)))?;
     let own_errors = io::stderr().as_fd().try_clone_to_owned();
     report_ready();
-    let cause = command.args(arguments).env_remove(COMMAND_VARIABLE).env_remove(spare_logs::VARIABLE).exec();
+    for name in [COMMAND_VARIABLE, spare_logs::VARIABLE, syslog::DISABLING_VARIABLE] {
+        command.env_remove(name);
+    }
+    let cause = command.args(arguments).exec();
     // The message belongs into the container's output.
     let _ = own_errors.map(dup2_stderr);
     Err(unable(NOT_FOUND, "execute", program, cause))
@@ -93,7 +97,8 @@ fn open_sink(path: &str) -> io::Result<File> {
         }
     }
 
-    if Path::new(path).parent().is_some_and(is_ours) {
+    if let Some(directory) = Path::new(path).parent().filter(|directory| is_private_directory(directory)) {
+        private_directory::restore(directory)?;
         create_fifo(Path::new(path))?;
     }
     // This waits for the reader of a FIFO. Without one, the output of a short program would be lost at its exit.

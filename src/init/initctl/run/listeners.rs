@@ -12,19 +12,22 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
 
 use super::exit_status::Causes;
 use super::log_files::create_fifo;
-use super::stderr_copy::warn_without_waiting;
+use super::private_directory;
+use super::stream_copy::warn_without_waiting;
 use import::plan::Plan;
 use import::server::Pool;
 use import::supervisor::events::{Event, is_kind_of};
 use sys::descriptor;
 
-/// The name of the socket in the private directory.
-pub(super) const SOCKET: &str = "events";
 /// The longest line or result that is read from a listener.
 const MAX_ANSWER_BYTES: u64 = 64 << 10;
+/// A shutdown that begins this soon after a listener's `READY` is still its doing.
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(100);
 
 /// The FIFOs for the stdin and the stdout of the listener `pid`.
 fn fifos(directory: &Path, pid: u32) -> [PathBuf; 2] {
@@ -40,7 +43,7 @@ fn open_end(path: &Path, writes: bool) -> io::Result<File> {
 
 /// Makes this process a listener of `pool`. Returns its stdin and its stdout.
 pub(super) fn join(directory: &Path, pool: &str) -> io::Result<(File, File)> {
-    let mut server = UnixStream::connect(directory.join(SOCKET))?;
+    let mut server = private_directory::connect(directory)?;
     let pid = std::process::id();
     let paths = fifos(directory, pid);
     paths.iter().try_for_each(|path| create_fifo(path))?;
@@ -142,16 +145,23 @@ impl Pools {
 
     /// Checks whether the listener `pid` has left the container running after the exit of a program.
     fn settle(&self, pid: u32, goes_on: &dyn Fn() -> bool) {
-        let is_open = self.lock().causes.is_open(pid);
-        // The first answer may be a document that PID 1 was already writing when the listener signalled it.
-        if is_open && (0..2).all(|_| goes_on()) {
+        if !self.lock().causes.is_open(pid) || !goes_on() {
+            return;
+        }
+        thread::sleep(SHUTDOWN_GRACE);
+        if goes_on() {
             self.lock().causes.close(pid);
         }
     }
 
     /// Answers [`join`], and feeds that listener until it exits. `goes_on` asks PID 1 whether no shutdown has begun.
-    pub fn feed(&self, directory: &Path, mut launcher: UnixStream, goes_on: &dyn Fn() -> bool) -> io::Result<()> {
-        let greeting = line(&mut BufReader::new(&launcher))?;
+    pub fn feed(
+        &self,
+        directory: &Path,
+        mut launcher: UnixStream,
+        greeting: &str,
+        goes_on: &dyn Fn() -> bool,
+    ) -> io::Result<()> {
         let (pid, pool) = greeting.split_once(' ').ok_or(io::ErrorKind::InvalidInput)?;
         let pid = pid.parse().map_err(io::Error::other)?;
         let paths = fifos(directory, pid);
@@ -185,7 +195,7 @@ impl Pools {
             if ready != "READY" {
                 return Err(unexpected(&ready, "READY"));
             }
-            // PID 1 answers only ten times a second, which must not delay the events that wait.
+            // The grace must not delay the events that wait.
             let is_idle = || self.lock().queues.get(pool).is_none_or(|queue| queue.messages.is_empty());
             self.settle(pid, &|| is_idle() && goes_on());
 
@@ -212,7 +222,7 @@ impl Queue {
     }
 }
 
-fn line(reader: &mut impl BufRead) -> io::Result<String> {
+pub(super) fn line(reader: &mut impl BufRead) -> io::Result<String> {
     let mut text = String::new();
     match reader.take(MAX_ANSWER_BYTES).read_line(&mut text)? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),

@@ -2,13 +2,15 @@
 //! time to each line, and has one directory.
 //!
 //! Each file has a FIFO. `initctl launch` connects a program to it, and the unit `initctl log-files` copies from it.
-//! Both open the FIFO for reading and writing, so a restart of either causes no SIGPIPE and no end of file.
+//! Both have the FIFO open for reading and writing, so a restart of either causes no SIGPIPE and no end of file. If a FIFO
+//! is removed, a new one takes its name, and the old one is read until its programs have exited.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::Path;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::{SigSet, Signal};
@@ -16,7 +18,8 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
-use super::stderr_copy::{StderrCopy, warn_without_waiting};
+use super::private_directory::RemovalWatch;
+use super::stream_copy::{StreamCopy, warn_without_waiting};
 use super::syslog;
 use crate::arguments::LogFilesArgs;
 use crate::exit_code::{Error, FAILURE, OK};
@@ -51,15 +54,20 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
     let signals = SigSet::from(Signal::SIGTERM);
     signals.thread_block()?;
     let stop = SignalFd::new(&signals)?;
+    let mut removals = RemovalWatch::new(Path::new(&directory))?;
+    let removed_outputs = removed_outputs();
     let mut streams = Vec::new();
     for log in files {
-        let path = log.fifo(&directory);
-        create_fifo(Path::new(&path))?;
+        let path = PathBuf::from(log.fifo(&directory));
+        let readers = removed_outputs.iter().filter(|(former, _)| *former == path);
+        let readers = readers.filter_map(|(_, link)| open_reader(link).ok()).collect();
+        let mut fifo = Fifo { path, readers, writer: None };
         let writer = Writer::new(log);
-        streams.push((File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(path)?, writer));
+        fifo.open()?;
+        streams.push((fifo, writer));
     }
     let mut copy = copy.map(Writer::new);
-    let mut stderr = StderrCopy::new();
+    let mut stderr = StreamCopy::new(libc::STDERR_FILENO, "supervisorctl tail");
     let is_automatic = |writer: &Writer| parent(&writer.log.path) == directory;
 
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -69,13 +77,16 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
         stderr.watch(&mut wait);
         let pause = stderr.pause();
         for (fifo, _) in streams.iter().filter(|(_, writer)| pause.is_none() || !is_automatic(writer)) {
-            wait.add(fifo.as_raw_fd());
+            fifo.readers.iter().for_each(|reader| wait.add(reader.as_raw_fd()));
         }
-        wait.sleep(pause)?;
+        let repair = removals.add_to(&mut wait);
+        wait.sleep(pause.into_iter().chain(repair).min())?;
 
         let is_stopping = wait.ready(stop.as_raw_fd());
-        for (fifo, writer) in streams.iter_mut().filter(|(fifo, _)| is_stopping || wait.ready(fifo.as_raw_fd())) {
-            if let Ok(length) = fifo.read(&mut buffer) {
+        for (fifo, writer) in &mut streams {
+            fifo.readers.retain_mut(|reader| {
+                let is_ready = is_stopping || wait.ready(reader.as_raw_fd());
+                let Some(Ok(length)) = is_ready.then(|| reader.read(&mut buffer)) else { return true };
                 let bytes = &buffer[..length];
                 let is_written = writer.write(bytes);
                 if let Some(copy) = &mut copy {
@@ -87,13 +98,56 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
                 } else if is_automatic(writer) && !writer.has_reached_syslog {
                     stderr.push(bytes);
                 }
-            }
+                length > 0
+            });
         }
 
+        removals.repair(&wait, || streams.iter_mut().try_for_each(|(fifo, _)| fifo.open()));
         stderr.flush();
         if is_stopping {
             return Ok(stderr.finish()?);
         }
+    }
+}
+
+fn open_reader(path: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)
+}
+
+/// The removed FIFOs that processes have as stdout or stderr: the former path of each, and a link that leads to it. An
+/// earlier `log-files` has read them, and their programs would block without a reader.
+fn removed_outputs() -> Vec<(PathBuf, PathBuf)> {
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let links = processes.flat_map(|process| ["fd/1", "fd/2"].map(|name| process.path().join(name)));
+    let identify = |link: PathBuf| {
+        let former = PathBuf::from(link.read_link().ok()?.to_str()?.strip_suffix(" (deleted)")?);
+        let fifo = link.metadata().ok().filter(|known| known.file_type().is_fifo())?;
+        Some(((former, fifo.ino()), link))
+    };
+    let by_inode: BTreeMap<_, _> = links.filter_map(identify).collect();
+    by_inode.into_iter().map(|((former, _), link)| (former, link)).collect()
+}
+
+/// The FIFO of a log file.
+struct Fifo {
+    path: PathBuf,
+    /// The read ends of the removed FIFOs that programs still have, and last that of the present one.
+    readers: Vec<File>,
+    /// Keeps the present FIFO from reaching its end.
+    writer: Option<File>,
+}
+
+impl Fifo {
+    /// Creates and opens the FIFO, unless the one at the path is open.
+    fn open(&mut self) -> io::Result<()> {
+        if self.writer.as_ref().is_some_and(|writer| writer.metadata().is_ok_and(|known| known.nlink() > 0)) {
+            return Ok(());
+        }
+        create_fifo(&self.path)?;
+        let reader = open_reader(&self.path)?;
+        self.writer = Some(File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&self.path)?);
+        self.readers.push(reader);
+        Ok(())
     }
 }
 

@@ -12,6 +12,7 @@ use super::tail::Log;
 use import::plan::Program;
 use import::supervisor::control::{Change, Process, Selector, State, changes};
 use import::supervisor::xml_rpc::{Code, Fault};
+use units::control::Status;
 
 /// The method by which our `supervisorctl` has the server perform a line.
 pub(super) const ACTION: &str = "clusteros.action";
@@ -79,9 +80,9 @@ pub(super) fn call(session: &Session, method: &str, mut parameters: Parameters<'
         "getIdentification" => plan.server.identifier.as_str().into(),
         "getState" => json!({ "statecode": 1, "statename": "RUNNING" }),
         "getPID" => status.pid.into(),
-        "getAllProcessInfo" => infos(session, select(session, Selector::All)?)?.into(),
+        "getAllProcessInfo" => infos(select(session, Selector::All)?, &status).into(),
         "getProcessInfo" => {
-            infos(session, vec![one(session, parameters.text()?)?])?.pop().ok_or(Code::BAD_NAME.of(""))?
+            infos(vec![one(session, parameters.text()?)?], &status).pop().ok_or(Code::BAD_NAME.of(""))?
         }
         "getAllConfigInfo" => configurations(session)?,
         "reloadConfig" => {
@@ -129,10 +130,9 @@ pub(super) fn one<'a>(session: &'a Session, name: &str) -> Result<&'a Program, F
     select(session, Selector::One(name))?.pop().ok_or(Code::BAD_NAME.of(name))
 }
 
-fn infos(session: &Session, programs: Vec<&Program>) -> Result<Vec<Value>, Fault> {
-    let status = session.current()?;
-    let offset = time_offset(&status);
-    Ok(by_name(programs, &status).iter().map(|process| process.info(offset)).collect())
+fn infos(programs: Vec<&Program>, status: &Status) -> Vec<Value> {
+    let offset = time_offset(status);
+    by_name(programs, status).iter().map(|process| process.info(offset)).collect()
 }
 
 fn configurations(session: &Session) -> Result<Value, Fault> {

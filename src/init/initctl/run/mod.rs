@@ -1,26 +1,29 @@
 //! `initctl run`, also under the name `supervisord`, and `supervisorctl`. The crate [`import`] translates the files.
 //!
 //! `start` writes the table into a private directory, and executes PID 1 with `--units`. The status document names that
-//! table, which is how `supervisorctl` finds the `record` beside it. PID 1 knows nothing of the translation.
+//! table, which is how `supervisorctl` finds the `record` beside it. PID 1 only removes that directory at its exit.
 //!
 //! A `session` performs Supervisor's operations. `actions` presents them as `supervisorctl`, and `methods` as XML-RPC.
-//! The unit `server` has the sockets, the `listeners` and the log of supervisord.
+//! The unit `server` has the sockets, the `listeners` and the `journal`. It also keeps the `private_directory` whole,
+//! and knows the container's environment, which no file has.
 
 mod account;
 mod actions;
 mod exit_status;
 mod http;
+mod journal;
 pub(crate) mod launch;
 mod listeners;
 pub(crate) mod log_files;
 mod methods;
 pub(crate) mod pidproxy;
+mod private_directory;
 pub(crate) mod record;
 pub(crate) mod server;
 pub(crate) mod session;
 pub(crate) mod spare_logs;
 pub(crate) mod start;
-mod stderr_copy;
+mod stream_copy;
 pub(crate) mod supervisorctl;
 pub(crate) mod supervisord;
 mod syslog;

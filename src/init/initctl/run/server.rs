@@ -1,14 +1,15 @@
 //! `initctl supervisor-server`: the unit that serves supervisord's sockets, feeds its listeners and writes its log.
+//! For any kind of file, it also keeps the private directory whole.
 //!
 //! The main thread follows PID 1's status. Each client and each listener has a thread, so none holds up another.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::net::UnixListener;
-use std::path::PathBuf;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -19,23 +20,23 @@ use nix::sys::time::TimeVal;
 use serde_json::Value;
 
 use super::http::{self, Accept, BAD_REQUEST, NOT_FOUND};
+use super::journal::Journal;
 use super::launch::report_ready;
 use super::listeners::{self, Pools};
-use super::log_files::Writer;
 use super::methods::{self, Parameters};
-use super::record::Record;
-use super::session::{Session, time_offset};
-use crate::exit_code::{Error, FAILURE, OK};
+use super::private_directory::{self, PID, RemovalWatch, SOCKET};
+use super::record::{ENVIRONMENT_REQUEST, Record};
+use super::session::Session;
+use super::translation::own_context;
+use crate::exit_code::{Error, FAILURE, OK, UNAVAILABLE};
 use crate::readers::status_document::{Document, age};
 use crate::target::Target;
 use base::logging::reason;
-use import::plan::Plan;
-use import::server::{Address, Level, Login};
-use import::supervisor::events::{Event, Observer, TICK_SECONDS, is_kind_of, next_running, ticks};
+use import::server::{Address, Login};
+use import::supervisor::events::{Event, TICK_SECONDS, is_kind_of, next_running, ticks};
 use import::supervisor::xml_rpc::{self, Code, Fault};
 use sys::{Wait, process};
 use units::control::Status;
-use units::logs::line::stamp;
 
 /// The connections of one socket. A further one replaces the oldest that is not being answered.
 const MAX_CONNECTIONS: usize = 64;
@@ -63,15 +64,10 @@ struct Server {
     calls: RwLock<()>,
 }
 
-/// Turns status documents into events and lines of the log.
-struct Journal {
-    plan: Plan,
-    /// The generation of the table for which `plan` was read.
-    generation: Option<u64>,
-    observer: Observer,
-    log: Option<Writer>,
-    /// Whether an earlier server has reported what the next document has.
-    is_repeated: bool,
+/// The server's own files in the private directory.
+struct PrivateFiles {
+    socket: UnixListener,
+    _lock: File,
 }
 
 struct Connection {
@@ -84,12 +80,13 @@ pub(crate) fn run(directory: PathBuf) -> Result<u8, Error> {
     let unable = |cause: io::Error| Error::new(FAILURE, format!("unable to serve: {}", reason(&cause)));
     let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGHUP]);
     signals.thread_block().map_err(|errno| unable(errno.into()))?;
-    let plan = Record::read(&directory)?.plan;
-    let is_repeated = fs::remove_file(directory.join(listeners::SOCKET)).is_ok();
-    let launchers = UnixListener::bind(directory.join(listeners::SOCKET)).map_err(unable)?;
+    let record = Record::read(&directory)?;
+    let removals = RemovalWatch::new(&directory).map_err(unable)?;
+    let is_repeated = fs::remove_file(directory.join(SOCKET)).is_ok();
+    let files = PrivateFiles::create(&directory).map_err(unable)?;
 
     let mut sockets = Vec::new();
-    for socket in &plan.server.sockets {
+    for socket in &record.plan.server.sockets {
         match http::listen(socket) {
             Ok(accept) => sockets.push((socket.clone(), accept)),
             Err(cause) => warn!(
@@ -106,14 +103,14 @@ pub(crate) fn run(directory: PathBuf) -> Result<u8, Error> {
         directory,
         addresses: sockets.iter().map(|(socket, _)| socket.address.clone()).collect(),
         pools: Pools::default(),
-        journal: Mutex::new(Journal { plan, generation: None, observer: Observer::default(), log: None, is_repeated }),
+        journal: Mutex::new(Journal::new(record, is_repeated)),
         calls: RwLock::new(()),
     }));
     let document = server.first_document()?;
     for (socket, accept) in sockets {
         spawn(move || server.accept(&accept, socket.login)).map_err(unable)?;
     }
-    spawn(move || server.accept_listeners(&launchers)).map_err(unable)?;
+    spawn(move || server.keep(files, removals)).map_err(unable)?;
     spawn(move || server.handle_signals(signals)).map_err(unable)?;
     server.follow(&document)
 }
@@ -139,7 +136,44 @@ fn unix_time() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
+/// Reads the document. If it was removed, waits until PID 1 has written it again.
+fn read_when_present(document: &Document) -> Result<Status, Error> {
+    loop {
+        match document.read() {
+            Err(error) if error.code == UNAVAILABLE => document.wait_for_change(None).map_err(unable_to_follow)?,
+            result => return result.map(|parsed| parsed.status),
+        };
+    }
+}
+
+fn unable_to_follow(cause: io::Error) -> Error {
+    Error::new(FAILURE, format!("unable to follow PID 1: {}", reason(&cause)))
+}
+
+impl PrivateFiles {
+    fn create(directory: &Path) -> io::Result<PrivateFiles> {
+        let lock = private_directory::hold(directory)?;
+        Ok(PrivateFiles { socket: UnixListener::bind(directory.join(SOCKET))?, _lock: lock })
+    }
+
+    /// Creates these files again if they were removed, and that with the pid of the init.
+    fn restore(&mut self, directory: &Path) -> io::Result<()> {
+        if !directory.join(SOCKET).exists() {
+            self.socket = UnixListener::bind(directory.join(SOCKET))?;
+        }
+        self._lock = private_directory::hold(directory)?;
+        if private_directory::pid(directory).is_none() {
+            fs::write(directory.join(PID), format!("{}\n", process::parent()))?;
+        }
+        Ok(())
+    }
+}
+
 impl Server {
+    fn journal(&self) -> MutexGuard<'_, Journal> {
+        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn session(&self) -> Result<Session, Error> {
         Session::open(self.target.clone(), &self.directory, false)
     }
@@ -160,17 +194,18 @@ impl Server {
     fn follow(&'static self, document: &Document) -> Result<u8, Error> {
         let mut last_tick = unix_time().as_secs();
         loop {
-            let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
-            let status = document.read()?.status;
-            if journal.generation != Some(status.generation) {
-                let plan = Record::read(&self.directory)?.plan;
-                if plan.server.sockets != journal.plan.server.sockets {
+            let status = read_when_present(document)?;
+            let mut journal = self.journal();
+            // If the record was removed, the next turn reads the restored one.
+            if journal.generation != Some(status.generation)
+                && let Ok(record) = Record::read(&self.directory)
+            {
+                if record.plan.server.sockets != journal.record.plan.server.sockets {
                     // PID 1 starts a new server, which opens the new sockets.
                     self.exit(OK);
                 }
-                self.pools.configure(&plan);
-                journal.log = plan.server.log.clone().map(Writer::new);
-                (journal.plan, journal.generation) = (plan, Some(status.generation));
+                self.pools.configure(&record.plan);
+                journal.configure(record, status.generation);
             }
             if status.goal.is_some() {
                 // The programs may take long to stop, so the status is decided now.
@@ -183,20 +218,17 @@ impl Server {
             last_tick = now.as_secs();
             self.pools.publish(&events);
 
-            let mut kinds =
-                journal.plan.programs.iter().flat_map(|program| &program.pool).flat_map(|pool| &pool.events);
+            let plan = &journal.record.plan;
+            let mut kinds = plan.programs.iter().flat_map(|program| &program.pool).flat_map(|pool| &pool.events);
             let has_ticks = kinds.any(|kind| kind == "EVENT" || is_kind_of(kind, "TICK"));
             let tick = has_ticks.then(|| Duration::from_secs((last_tick + 1).next_multiple_of(TICK_SECONDS[0])) - now);
-            let has_readers =
-                journal.log.is_some() || journal.plan.programs.iter().any(|program| program.pool.is_some());
-            let running = next_running(&journal.plan, &status).filter(|_| has_readers);
-            let running = running.map(|time| time.saturating_sub(age(&status)));
+            let running = next_running(plan, &status).map(|time| time.saturating_sub(age(&status)));
+            let pause = journal.pause();
             drop(journal);
             if running.is_some_and(|time| time.is_zero()) && document.refresh().is_ok() {
                 continue;
             }
-            let waited = wait_for_change(document, tick.into_iter().chain(running).min());
-            waited.map_err(|cause| Error::new(FAILURE, format!("unable to follow PID 1: {}", reason(&cause))))?;
+            wait_for_change(document, [tick, running, pause].into_iter().flatten().min()).map_err(unable_to_follow)?;
         }
     }
 
@@ -205,12 +237,11 @@ impl Server {
             self.reload();
         }
         // The log still lacks the last stops.
-        let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
-        if journal.log.is_some()
-            && let Ok(status) = self.session().and_then(|session| session.current())
-        {
+        let mut journal = self.journal();
+        if let Ok(status) = self.session().and_then(|session| session.current()) {
             journal.observe(&status);
         }
+        journal.finish();
         self.exit(self.pools.exit_status());
     }
 
@@ -241,15 +272,34 @@ impl Server {
         }
     }
 
-    fn accept_listeners(&'static self, launchers: &UnixListener) {
-        let goes_on = || self.session().and_then(|session| session.current()).is_ok_and(|status| status.goal.is_none());
-        for launcher in launchers.incoming() {
-            // An error of `feed` is the exit of the listener, which PID 1 reports.
-            let feed = |launcher| spawn(move || drop(self.pools.feed(&self.directory, launcher, &goes_on)));
-            if launcher.and_then(feed).is_err() {
+    /// Serves the private socket, and repairs the private directory.
+    fn keep(&'static self, mut files: PrivateFiles, mut removals: RemovalWatch) {
+        loop {
+            let mut wait = Wait::default();
+            wait.add(files.socket.as_raw_fd());
+            let limit = removals.add_to(&mut wait);
+            let _ = wait.sleep(limit);
+
+            // An error of `answer` is the exit of the client.
+            let answer = |(client, _)| spawn(move || drop(self.answer(client)));
+            if wait.ready(files.socket.as_raw_fd()) && files.socket.accept().and_then(answer).is_err() {
                 thread::sleep(ACCEPT_PAUSE);
             }
+            removals.repair(&wait, || {
+                files.restore(&self.directory)?;
+                self.journal().record.restore(&self.directory).map_err(|error| io::Error::other(error.to_string()))
+            });
         }
+    }
+
+    /// Answers a client of the private socket: the launcher of a listener, or a translation.
+    fn answer(&self, client: UnixStream) -> io::Result<()> {
+        let greeting = listeners::line(&mut BufReader::new(&client))?;
+        if greeting == ENVIRONMENT_REQUEST {
+            return { &client }.write_all(&serde_json::to_vec(&own_context().variables)?);
+        }
+        let goes_on = || self.session().and_then(|session| session.current()).is_ok_and(|status| status.goal.is_none());
+        self.pools.feed(&self.directory, client, &greeting, &goes_on)
     }
 
     fn accept(&'static self, accept: &Accept, login: Option<Login>) {
@@ -367,28 +417,5 @@ impl Server {
                 && (text.is_empty() || send(&[format!("{:x}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat()))
         }));
         Some(())
-    }
-}
-
-impl Journal {
-    /// Logs what has happened until `status`, and returns the events.
-    fn observe(&mut self, status: &Status) -> Vec<Event> {
-        let events = self.observer.observe(&self.plan, status);
-        if self.is_repeated {
-            self.is_repeated = false;
-            return Vec::new();
-        }
-
-        if let Some(log) = self.log.as_mut().filter(|_| !events.is_empty()) {
-            let time = stamp(status.written.saturating_add_signed(time_offset(status) * 1000));
-            let time = time.trim_end_matches('Z').replace('T', " ").replace('.', ",");
-            let lines = events.iter().flat_map(|event| &event.line);
-            for (level, text) in lines.filter(|(level, _)| *level <= self.plan.server.level) {
-                log.write(
-                    format!("{time} {} {text}\n", if *level == Level::Warn { "WARN" } else { "INFO" }).as_bytes(),
-                );
-            }
-        }
-        events
     }
 }

@@ -6,9 +6,9 @@ use std::process::Command;
 
 use nix::unistd::{AccessFlags, access};
 
-use super::record::is_ours;
 use crate::readers::status_document::Document;
 use crate::target::Target;
+use units::control::status::is_private_directory;
 
 /// The variable in which `logd` gets the directory.
 pub(super) const VARIABLE: &str = "LOGD_SPARE_DIRECTORY";
@@ -30,5 +30,6 @@ pub(crate) fn find(target: &Target) -> Option<PathBuf> {
     let table = Document::open(target).ok()?.read().ok()?.status.table.file?;
     let private = Path::new(&table).parent()?.strip_prefix("/").ok()?;
     let is_inside = private.components().all(|part| matches!(part, Component::Normal(_)));
-    Some(target.root().join(private).join(NAME)).filter(|path| is_inside && is_ours(private) && path.is_dir())
+    Some(target.root().join(private).join(NAME))
+        .filter(|path| is_inside && is_private_directory(private) && path.is_dir())
 }

@@ -1,6 +1,6 @@
 //! `initctl run`: translates the files, and executes PID 1 in place of this process.
 
-use std::os::unix::fs::chown;
+use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{self, Command, Stdio};
@@ -10,11 +10,12 @@ use std::{env, fs, io, thread};
 use log::{LevelFilter, warn};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use super::account::become_user;
-use super::record::{self, PID, Record, TABLE};
+use super::account::{as_user, become_user};
+use super::private_directory::{self, PID};
+use super::record::{Record, TABLE};
 use super::translation::{host, own_context, read_all, translate};
 use super::{http, spare_logs};
-use crate::exit_code::{Error, FAILURE, OK};
+use crate::exit_code::{CONFIGURATION, Error, FAILURE, OK};
 use crate::readers::status_document::Document;
 use crate::readers::table_files::read_files;
 use crate::target::Target;
@@ -23,6 +24,7 @@ use import::host::{Context, Helper, join};
 use import::plan::{MAX_SECONDS, SERVER};
 use import::server::Level;
 use units::control::{Status, UnitStatus};
+use units::logs::syslog;
 
 const INIT: &str = "clusteros-init";
 /// How often, and how many times, to look whether an init in the background has published its status.
@@ -41,15 +43,15 @@ pub(super) fn start(
     budget: Option<String>,
     name: Option<&Path>,
 ) -> Result<u8, Error> {
-    let directory = record::create_directory()?;
-    start_in(&directory, files, context, budget, name).map_err(|error| {
+    let mut directory = private_directory::create()?;
+    start_in(&mut directory, files, context, budget, name).map_err(|error| {
         drop(fs::remove_dir_all(&directory));
         error.with_hint("nothing was started")
     })
 }
 
 fn start_in(
-    directory: &Path,
+    directory: &mut PathBuf,
     files: &[PathBuf],
     mut context: Context,
     budget: Option<String>,
@@ -57,18 +59,26 @@ fn start_in(
 ) -> Result<u8, Error> {
     let files: Vec<_> = files.iter().map(|path| join(&context.directory, &path.to_string_lossy())).collect();
     let texts = read_all(&files, &context, read_files)?;
-    context.helper =
-        Some(Helper { initctl: program("initctl", &context)?, directory: directory.display().to_string() });
+    let initctl = program("initctl", &context)?;
+    let helper =
+        |directory: &Path| Some(Helper { initctl: initctl.clone(), directory: directory.display().to_string() });
     let mut init = Command::new(program(INIT, &context)?);
-    let plan = translate(&texts, &context)?;
+
+    context.helper = helper(directory);
+    let mut plan = translate(&texts, &context)?;
+    if let Some(uid) = plan.process.user {
+        // That user needs a directory in a place where it can remove and restore it. The table has its path.
+        drop(fs::remove_dir(&directory));
+        *directory = as_user(uid, private_directory::create)?;
+        context.helper = helper(directory);
+        plan = import::translate(&texts, &host(&context)).map_err(|text| Error::new(CONFIGURATION, text))?;
+    }
+    let directory = directory.as_path();
     if let Some(socket) = plan.server.sockets.iter().find(|socket| http::is_in_use(&socket.address)) {
         let cause = format!("another supervisord or another program listens on {}", socket.address.url());
         return Err(Error::new(FAILURE, format!("unable to start: {cause}; stop it, or choose another address")));
     }
 
-    if let Some(name) = name {
-        init.arg0(name);
-    }
     if plan.server.is_silent || plan.server.level < Level::Info {
         let level = match plan.server.level {
             _ if plan.server.is_silent => LevelFilter::Off,
@@ -90,11 +100,13 @@ fn start_in(
     let own = plan.process.clone();
     raise_limit("minfds", Resource::RLIMIT_NOFILE, own.min_files.into());
     raise_limit("minprocs", Resource::RLIMIT_NPROC, own.min_processes.into());
-    if let Some(uid) = own.user {
-        chown(directory, Some(uid), None).map_err(|cause| unable("give the unit table to its user", &cause))?;
-        become_user(uid)?;
-    }
+    own.user.map_or(Ok(()), become_user)?;
     spare_logs::provide(&mut init, directory);
+    if is_supervisord && !plan.uses_syslog() {
+        init.env(syslog::DISABLING_VARIABLE, "1");
+    }
+
+    context.variables.clear();
     Record { files, context, plan }.write(directory)?;
     let publish = |pid: u32| {
         if is_supervisord && own.pid_file.is_none() {
@@ -107,22 +119,42 @@ fn start_in(
             }
         }
     };
+    let name = name.map_or_else(|| init.get_program().to_owned(), |name| name.into());
     if own.detaches {
-        detach(init, &publish).map_err(|cause| unable("start clusteros-init in the background", &cause))?;
+        detach(&initctl, name, &init, &publish)
+            .map_err(|cause| unable("start clusteros-init in the background", &cause))?;
         return Ok(OK);
     }
     publish(process::id());
-    Err(unable("execute clusteros-init", &init.exec()))
+    Err(unable("execute clusteros-init", &init.arg0(name).exec()))
 }
 
 fn unable(what: &str, cause: &io::Error) -> Error {
     Error::new(FAILURE, format!("unable to {what}: {}", reason(cause)))
 }
 
-/// Starts `init` in the background, passes its pid to `publish`, and returns once `supervisorctl` can reach it.
-fn detach(mut init: Command, publish: &dyn Fn(u32)) -> io::Result<()> {
-    let mut child = init.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()?;
+/// `initctl detached`: waits for the end of its input, and then executes `program` under `name`.
+pub(crate) fn run_detached(name: OsString, program: OsString, arguments: Vec<OsString>) -> Result<u8, Error> {
+    drop(io::read_to_string(io::stdin()));
+    Err(unable("execute clusteros-init", &Command::new(program).arg0(name).args(arguments).stdin(Stdio::null()).exec()))
+}
+
+/// Starts `init` in the background under `name`, and returns once `supervisorctl` can reach it. `publish` gets its pid
+/// before any program can look for that.
+fn detach(initctl: &str, name: OsString, init: &Command, publish: &dyn Fn(u32)) -> io::Result<()> {
+    let mut command = Command::new(initctl);
+    command.args(["detached", "--"]).arg(name).arg(init.get_program()).args(init.get_args());
+    for (variable, value) in init.get_envs() {
+        match value {
+            Some(value) => command.env(variable, value),
+            None => command.env_remove(variable),
+        };
+    }
+    let mut child =
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()?;
     publish(child.id());
+    drop(child.stdin.take());
+
     let pid = child.id().cast_signed();
     let target = Target { pid: Some(pid), root: None };
     let is_opening = |unit: &UnitStatus| unit.name == SERVER && unit.first_ready_us.is_none();

@@ -8,10 +8,10 @@ use std::path::Path;
 use std::time::Duration;
 use std::{iter, thread};
 
-use super::record::is_ours;
 use crate::readers::log_reader::{LogReader, files};
 use crate::readers::untrusted_files::open_regular;
 use crate::target::Target;
+use units::control::status::is_private_directory;
 use units::logs::line::text_after_time;
 
 /// The number of bytes that `tail` prints by default.
@@ -35,7 +35,9 @@ impl Log<'_> {
     /// Its last `bytes`.
     pub fn end(&self, bytes: u64) -> io::Result<Vec<u8>> {
         match *self {
-            Log::File(path) if Path::new(path).parent().is_some_and(is_ours) => of_private_file(path, bytes),
+            Log::File(path) if Path::new(path).parent().is_some_and(is_private_directory) => {
+                of_private_file(path, bytes)
+            }
             Log::File(path) => of_file(path, bytes),
             Log::Unit(target, unit) => of_unit(target, unit, bytes),
         }

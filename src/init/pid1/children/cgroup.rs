@@ -116,7 +116,8 @@ impl Cgroups {
         if is_unmarked {
             log::warn!("unable to follow or stop programs that go into the background: {WITHOUT_MARKS}");
         }
-        if self.warn(table) || is_unmarked {
+        // A supervisord.conf cannot ask for anything that needs cgroups.
+        if self.warn(table) || is_unmarked || table.units.iter().any(|unit| unit.supervisor.is_some()) {
             return;
         }
         match &self.delegation {

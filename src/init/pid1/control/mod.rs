@@ -5,3 +5,4 @@ pub(crate) mod request;
 pub(crate) mod runtime_directory;
 pub(crate) mod signals;
 pub(crate) mod status;
+mod status_file;

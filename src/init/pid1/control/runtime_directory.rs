@@ -4,7 +4,8 @@
 //! Several PID 1s may share `/run`, on a volume or without a mount namespace of their own. Each holds the lock of its
 //! directory as long as it runs. The first uses `/run/cluster-os` itself, each further one a subdirectory whose name is
 //! a number. If `/run/cluster-os` belongs to another user, the PID 1s of one user share `/run/cluster-os-UID` in the
-//! same way. If `/run` is read-only or forbidden, that directory is in `/dev/shm` or `/tmp`. Files that are removed there are created again.
+//! same way. If `/run` is read-only or forbidden, that directory is in `/dev/shm` or `/tmp`. Files that are removed
+//! there are created again.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use nix::libc;
 
-use super::status;
+use super::status_file;
 use crate::clock::time;
 use crate::event_loop::Node;
 use crate::logs::logger;
@@ -39,7 +40,10 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The files and directories that PID 1 itself creates in its directory.
-const OWN_FILES: [&str; 4] = [status::NAME, "status.new", NOTIFY_DIR, PUBLISHED_DIRECTORY];
+const OWN_FILES: [&str; 6] = {
+    let [spare, other_spare] = status_file::SPARES;
+    [status_file::NAME, status_file::DRAFT, spare, other_spare, NOTIFY_DIR, PUBLISHED_DIRECTORY]
+};
 
 /// The runtime directory, if there is one.
 #[derive(Default)]
@@ -68,7 +72,7 @@ impl RuntimeDirectory {
     /// warning is logged, and the status is only printed to the log.
     pub fn begin(now: Time) -> RuntimeDirectory {
         let mut runtime = RuntimeDirectory::default();
-        match claim(1) {
+        match claim(1, None) {
             Ok(held) => {
                 if let Err(error) = clear(&held.directory) {
                     log::warn!("unable to clear {}: {}; going on", held.name(), logger::cause(&error));
@@ -115,11 +119,26 @@ impl RuntimeDirectory {
         RuntimeDirectory { held: held.ok().flatten(), due: Some(now), pause: Duration::ZERO }
     }
 
-    /// Removes the directory at shutdown. The first one stays, because people look for the last status there.
+    /// Removes the directory at shutdown. In the first one below `/run` the last status stays, because people look for it
+    /// there.
     pub fn end(&mut self) {
-        if let Some(held) = self.held.take_if(|held| held.number > 1) {
-            // The next PID 1 that takes the directory removes what is left.
-            let _ = fs::remove_dir_all(&held.directory);
+        let Some(held) = &self.held else { return };
+        let directory = held.directory.as_path();
+        let is_fallback = !held.name().starts_with(RUNTIME_DIR);
+
+        // The next PID 1 that takes the directory removes what is left.
+        if held.number > 1 {
+            let _ = fs::remove_dir_all(directory);
+        } else {
+            // The copy of the table may have secrets.
+            let _ = remove_all(directory, |name| {
+                let is_own = OWN_FILES.iter().any(|own| name == Path::new(own));
+                is_own && (is_fallback || name != Path::new(status_file::NAME) && name != Path::new(NOTIFY_DIR))
+            });
+        }
+        if is_fallback {
+            // This fails while another PID 1 has its directory in there.
+            let _ = fs::remove_dir(if held.number > 1 { directory.parent().unwrap_or(directory) } else { directory });
         }
     }
 
@@ -199,7 +218,7 @@ impl Node {
         self.runtime.due = None;
         let mut former = None;
         if !self.runtime.held.as_ref().is_some_and(LockedDirectory::is_ours) {
-            match claim(self.runtime.number()) {
+            match claim(self.runtime.number(), self.runtime.directory()) {
                 Ok(held) => {
                     self.status_writer.write_to(&held.directory);
                     former = self.runtime.held.replace(held);
@@ -217,7 +236,7 @@ impl Node {
         if !directory.join(PUBLISHED_DIRECTORY).join(self.status_writer.node.table.generation.to_string()).exists() {
             self.publish();
         }
-        if !directory.join(status::NAME).exists() {
+        if !directory.join(status_file::NAME).exists() {
             self.status_writer.write_again(now);
         }
         self.restore_sockets();
@@ -244,6 +263,12 @@ fn fallback_bases() -> [PathBuf; 2] {
     FALLBACK_RUNTIME_DIR_PREFIXES.map(|prefix| PathBuf::from(format!("{prefix}{}", process::own_user())))
 }
 
+/// The first instances with a unit table that run as root or as our user.
+pub fn instances() -> impl Iterator<Item = Holder> {
+    let directories = [RUNTIME_DIR.into(), own_base()].into_iter().chain(fallback_bases());
+    directories.filter_map(|directory| holder(&directory))
+}
+
 /// Whether `error` is a shortage that may end.
 fn is_shortage(error: &io::Error) -> bool {
     let scarce = [Errno::ENOSPC, Errno::EDQUOT, Errno::ENOMEM, Errno::EMFILE, Errno::ENFILE, Errno::EAGAIN];
@@ -251,13 +276,26 @@ fn is_shortage(error: &io::Error) -> bool {
 }
 
 /// Takes a directory that no other PID 1 holds: the one with the number `wanted`, if that is free. Removes nothing. The
-/// error is that of `/run`.
-fn claim(wanted: u32) -> io::Result<LockedDirectory> {
-    claim_below(&base(), wanted).or_else(|error| {
+/// error is that of `/run`. `former` is a directory of ours that was removed, in which clients still look.
+fn claim(wanted: u32, former: Option<&Path>) -> io::Result<LockedDirectory> {
+    let first = base();
+    let claimed = claim_below(&first, wanted).or_else(|error| match base() {
+        // The PID 1 of another user has created the directory at the same moment.
+        own if own != first => claim_below(&own, wanted),
+        _ => Err(error),
+    });
+
+    claimed.or_else(|error| {
         let is_forbidden = matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem);
         // A missing `/dev/shm` or `/tmp` is not created: it would have the wrong mode.
         let usable = |base: &PathBuf| is_forbidden && base.parent().is_some_and(Path::is_dir);
-        fallback_bases().into_iter().filter(usable).find_map(|base| claim_below(&base, wanted).ok()).ok_or(error)
+        let [shm, tmp] = fallback_bases();
+        let prefers_tmp = match former {
+            Some(former) => former.starts_with(&tmp),
+            None => shm.parent().is_some_and(safe_directory::is_full),
+        };
+        let bases = if prefers_tmp { [tmp, shm] } else { [shm, tmp] };
+        bases.into_iter().filter(usable).find_map(|base| claim_below(&base, wanted).ok()).ok_or(error)
     })
 }
 
@@ -369,7 +407,7 @@ fn clear(directory: &Path) -> io::Result<()> {
     let mut entries = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let other = entry.file_name().to_str().and_then(number_of).is_some() && is_locked(&entry.path());
+        let other = entry.file_name().to_str().and_then(number_of).is_some() && holder(&entry.path()).is_some();
         entries.push((entry, other));
     }
     let shared = entries.iter().any(|(_, other)| *other);
@@ -386,11 +424,11 @@ fn clear(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a running PID 1 holds the lock of `directory`.
-fn is_locked(directory: &Path) -> bool {
+/// The running PID 1 that holds the lock of `directory`, if there is one.
+fn holder(directory: &Path) -> Option<Holder> {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-    let lock = File::options().read(true).custom_flags(flags).open(directory.join(LOCK_FILE));
-    lock.is_ok_and(|lock| lock::holder(&lock).is_ok_and(|holder| holder != Holder::Free))
+    let lock = File::options().read(true).custom_flags(flags).open(directory.join(LOCK_FILE)).ok()?;
+    lock::holder(&lock).ok().filter(|holder| *holder != Holder::Free)
 }
 
 /// Removes the entries of `directory` for whose names `selects` returns true.

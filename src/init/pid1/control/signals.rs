@@ -58,9 +58,15 @@ impl Node {
                 if !self.log_throttle.is_throttled(time(), received.signal) {
                     log::info!("pid {} user {} asks to shut down ({})", received.pid, received.user, name());
                 }
+                if self.machine.goal().is_none() {
+                    self.status_writer.node.shutdown_signal = Some(name());
+                }
                 self.dispatch(Event::Shutdown(goal));
             }
-            SignalAction::Status => self.status_writer.ask(received.value == Some(QUIET_STATUS)),
+            SignalAction::Status => {
+                self.status_writer.node.logd_idle_since = self.logs.idle_since();
+                self.status_writer.ask(received.value == Some(QUIET_STATUS));
+            }
             SignalAction::Reload => self.handle_hangup(received),
             SignalAction::Renew => {
                 if !self.log_throttle.is_throttled(time(), received.signal) {

@@ -1,12 +1,10 @@
 //! Writes the status document `/run/cluster-os/status.json` after each change, and prints the status table on SIGUSR1.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::Write;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
-use std::{fs, io};
 
+use super::status_file::StatusFile;
 use crate::children::cgroup::Cgroups;
 use crate::clock;
 use crate::logs::logger;
@@ -17,10 +15,11 @@ use sys::process;
 use units::control::{Change, Node, Status, Usage};
 use units::unit::Machine;
 
-/// The file name of the status document.
-pub const NAME: &str = "status.json";
 /// The minimum time between two writes. Changes within that time are written together.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_millis(100);
+/// That time, for each unit, if a client waits. It is about the time of a write, so a flood of requests gets at most half
+/// of PID 1's time.
+const PROMPT_INTERVAL_PER_UNIT: Duration = Duration::from_micros(20);
 /// The delay before a change that no request caused is written: a unit that is restarted passes several states within a
 /// few milliseconds. There is no delay after an exit that starts no process.
 const DEBOUNCE: Duration = Duration::from_millis(10);
@@ -32,8 +31,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The status document, and when to write it.
 #[derive(Default)]
 pub struct StatusWriter {
-    /// Its path; `None` without a runtime directory.
-    file: Option<PathBuf>,
+    /// `None` without a runtime directory.
+    file: Option<StatusFile>,
     /// Set after a failed write, which was logged: when to try again at the latest.
     retry: Option<Time>,
     /// The pause between two attempts.
@@ -46,6 +45,10 @@ pub struct StatusWriter {
     stamp: u64,
     /// The number of requests at the last check.
     requests: u64,
+    /// Until this time, a client probably waits for the outcome of its request.
+    awaited_until: Time,
+    /// The minimum time between two writes for which a client waits.
+    prompt_interval: Duration,
     /// When the first change came that is not written yet.
     first_change: Option<Time>,
     /// No other change is expected soon.
@@ -66,12 +69,7 @@ impl StatusWriter {
         let [time_zone, time_zone_directory] = ["TZ", "TZDIR"].map(|name| std::env::var(name).ok());
         let node =
             Node { program: PROGRAM.to_owned(), pid: process::own_pid(), time_zone, time_zone_directory, ..node };
-        StatusWriter {
-            file: directory.map(|directory| directory.join(NAME)),
-            pause: MIN_RETRY_DELAY,
-            node,
-            ..StatusWriter::default()
-        }
+        StatusWriter { file: directory.map(StatusFile::new), pause: MIN_RETRY_DELAY, node, ..StatusWriter::default() }
     }
 
     /// Records a successful reload of the unit table. Returns the new generation.
@@ -93,11 +91,12 @@ impl StatusWriter {
 
     /// Changes the directory of the document.
     pub fn write_to(&mut self, directory: &Path) {
-        self.file = Some(directory.join(NAME));
+        self.file = Some(StatusFile::new(directory));
     }
 
     /// Plans a write of the document, because its file is missing.
     pub fn write_again(&mut self, now: Time) {
+        self.file.iter_mut().for_each(StatusFile::forget_reserve);
         (self.retry, self.pause) = (Some(now), MIN_RETRY_DELAY);
     }
 
@@ -112,9 +111,15 @@ impl StatusWriter {
         answer.into_iter().chain(self.due).min()
     }
 
-    /// Answers a request for the status, and writes the document if something has changed. If either was done within
-    /// the last 100 ms, it is delayed.
+    /// Answers a request for the status, and writes the document if something has changed. Unless a client waits for
+    /// it, either is delayed if it was done within the last 100 ms.
     pub fn refresh(&mut self, now: Time, machine: &Machine, cgroups: &Cgroups) {
+        let units = u32::try_from(machine.table().units.len()).unwrap_or(u32::MAX);
+        self.prompt_interval = PROMPT_INTERVAL_PER_UNIT.saturating_mul(units);
+        if machine.request_counts().count() != self.requests || self.node.table.reading {
+            self.awaited_until = now + MIN_WRITE_INTERVAL;
+        }
+
         if let Some(print) = self.asked
             && self.answer_due() <= now
         {
@@ -141,7 +146,9 @@ impl StatusWriter {
                     None if requests == self.requests && !self.skips_debounce => first_change + DEBOUNCE,
                     None => first_change,
                 };
-                self.last.map_or(due, |last| due.max(last + MIN_WRITE_INTERVAL))
+                let interval =
+                    if first_change < self.awaited_until { self.prompt_interval } else { MIN_WRITE_INTERVAL };
+                self.last.map_or(due, |last| due.max(last + interval))
             }
             Some(due) => due,
             None => {
@@ -175,7 +182,8 @@ impl StatusWriter {
 
     /// When the next request may be answered.
     fn answer_due(&self) -> Time {
-        self.answered.map_or(Time::ZERO, |answered| answered + MIN_WRITE_INTERVAL)
+        let interval = if self.asked == Some(false) { self.prompt_interval } else { MIN_WRITE_INTERVAL };
+        self.answered.map_or(Time::ZERO, |answered| answered + interval)
     }
 
     /// A hash of everything that counts as a change. Texts that only change with time are not included.
@@ -195,14 +203,14 @@ impl StatusWriter {
         self.due = None;
         self.last = Some(now);
         self.written = seen;
-        let Some(file) = &self.file else { return };
-        let written = replace(file, &Status::text(&views, goal, now, wall_clock_millis, &node, usage));
+        let Some(file) = &mut self.file else { return };
+        let written = file.replace(&Status::text(&views, goal, now, wall_clock_millis, &node, usage));
         if let Err(error) = &written
             && self.retry.is_none()
         {
             log::warn!(
                 "unable to write {}: {}; trying again",
-                safe_directory::display_path(file).display(),
+                safe_directory::display_path(file.path()).display(),
                 logger::cause(error)
             );
         }
@@ -217,24 +225,6 @@ fn wall_clock_millis(now: Time) -> u64 {
     let today = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let then = today.saturating_sub(clock::time().since(now));
     u64::try_from(then.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Replaces `file` by a new one with `text`, by a rename.
-fn replace(file: &Path, text: &str) -> io::Result<()> {
-    let new = file.with_extension("new");
-    let create = || fs::File::options().write(true).create_new(true).mode(0o644).open(&new);
-    let mut temporary = create().or_else(|error| match error.kind() {
-        // The temporary file is left from a write that failed for lack of space, or belongs to another process.
-        io::ErrorKind::AlreadyExists => fs::remove_file(&new).and_then(|()| create()),
-        _ => Err(error),
-    })?;
-    if process::umask() & 0o444 != 0 {
-        // A file system without modes refuses this.
-        let _ = temporary.set_permissions(fs::Permissions::from_mode(0o644));
-    }
-    temporary.write_all(text.as_bytes())?;
-    drop(temporary);
-    fs::rename(&new, file)
 }
 
 #[cfg(test)]

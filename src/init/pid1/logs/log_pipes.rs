@@ -3,6 +3,9 @@
 
 use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use nix::sys::stat::fstat;
 
 use super::logger;
 use crate::children::fd_limit;
@@ -10,12 +13,15 @@ use crate::reexec::saved_state;
 use sys::program::own_limits;
 use sys::socket::dev_log;
 use sys::spawn::log_pipe::LogPipe;
-use sys::{Errno, descriptor, memory, process};
+use sys::{Errno, Wait, descriptor, memory, process};
 use units::logs::line::PROCESS_MARKER;
 use units::logs::output::INIT as OWN_LOG_NAME;
 use units::logs::process_notice::ProcessNotice;
 use units::logs::syslog;
 use units::unit::{IdMap, Log, Role, Table, Unit, UnitId};
+
+/// How long `logd` may leave lines unread, as on a busy disk, before the status says so.
+const LOGD_STALL_TIME: Duration = Duration::from_secs(5);
 
 /// The log pipe of a unit or of PID 1.
 struct Pipe {
@@ -70,8 +76,8 @@ impl LogPipes {
         if let Err(errno) = logs.create_missing(table) {
             warn(errno, table);
         }
-        // If this process is not PID 1, it may run beside the log service of a host.
-        if process::own_pid() == 1
+        // Further down than directly below another init, this process may run beside the log service of a host.
+        if process::parent() <= 1
             && !has_syslog_unit(table)
             && let Some(read) = dev_log::bind()
         {
@@ -261,6 +267,20 @@ impl LogPipes {
             // If the pipe is full, `logd` ends a partial line of this process too early or too late.
             let _ = descriptor::write_once(pipe, ProcessNotice { unit: &unit.name, is_running }.line().as_bytes());
         }
+    }
+
+    /// The Unix time in milliseconds of the last progress of `logd`, if that was long ago and lines wait for it.
+    pub fn idle_since(&self) -> Option<u64> {
+        let known = fstat(self.stage.as_ref()?).ok()?;
+        let last = Duration::new(known.st_mtime.try_into().ok()?, known.st_mtime_nsec.try_into().ok()?);
+        if SystemTime::now().duration_since(UNIX_EPOCH).ok()?.abs_diff(last) < LOGD_STALL_TIME {
+            return None;
+        }
+
+        // Unlike FIONREAD, poll does not take the lock of a pipe, which a writer may hold for ever in splice(2).
+        let mut wait = Wait::default();
+        self.pipes.iter().filter(|pipe| pipe.write.is_some()).for_each(|pipe| wait.add(pipe.read.as_raw_fd()));
+        u64::try_from(last.as_millis()).ok().filter(|_| wait.sleep(Some(Duration::ZERO)) == Ok(true))
     }
 
     /// The write end of PID 1's own pipe.

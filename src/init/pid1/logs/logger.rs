@@ -11,7 +11,7 @@ use env_logger::Target;
 use log::LevelFilter;
 
 use sys::descriptor::{self, SharedFileKind};
-use units::logs::line::Line;
+use units::logs::line::{Line, stamp};
 use units::logs::output::{self, Output};
 
 /// The text of an error, as a clause.
@@ -124,7 +124,10 @@ fn as_json(line: &[u8]) -> Option<Vec<u8>> {
     Output::named(&std::env::var_os(output::VARIABLE)?).filter(|output| *output == Output::Json)?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let line = Line { text: line.strip_suffix(b"\n").unwrap_or(line), goes_on: false };
-    Some(output::format_json(u64::try_from(now.as_millis()).unwrap_or(0), output::INIT, true, line))
+
+    let mut json = Vec::new();
+    output::format_json(&stamp(u64::try_from(now.as_millis()).unwrap_or(0)), output::INIT, true, line, &mut json);
+    Some(json)
 }
 
 /// Writes a line. Returns whether it was written whole.

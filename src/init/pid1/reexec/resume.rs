@@ -130,7 +130,8 @@ fn read(store: &SnapshotFile, options: &mut Options) -> Result<(ParsedSnapshot, 
     })?;
     let take = &mut |name: &str, codec: &mut Codec<'_>| saved_state.processes.extend(SavedProcess::read(name, codec));
     snapshot.sections(saved_state::PROCESS_SECTION, &table, take)?;
-    let machine = snapshot.machine(table)?;
+    let mut machine = snapshot.machine(table)?;
+    machine.set_orphan_grace(wrap.as_ref().and_then(WrapOptions::grace));
     Ok((ParsedSnapshot { machine, saved_state, source, wrap }, stored.number))
 }
 

@@ -1,16 +1,17 @@
 //! Detects a unit table that would start itself. If a unit or an entrypoint runs this program with the table of an
-//! instance above it, all services would be started again, endlessly.
+//! instance above it, all services would be started again, endlessly. Also detects the opposite: a table that
+//! no instance starts.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 use super::options;
+use crate::control::runtime_directory;
 use crate::table::table_files::{self, identity};
-use sys::file::lock::{Holder, holder};
+use sys::file::lock::Holder;
 use sys::process;
-use units::control::status::{LOCK_FILE, RUNTIME_DIR};
 
 /// The ancestor of this process that already runs the unit table `file`, if there is one.
 pub fn ancestor_running(file: &Path) -> Option<i32> {
@@ -20,6 +21,24 @@ pub fn ancestor_running(file: &Path) -> Option<i32> {
     let is_ours = |pid: &i32| length(format!("/proc/{pid}/exe")) == Some(own);
     let runs_it = |pid: &i32| table_of(*pid).as_deref() == Some(file) && is_same(*pid, file);
     process::ancestors().into_iter().filter(is_ours).find(runs_it)
+}
+
+/// Warns if files of the default table exist, but neither this instance nor another one runs them. `chosen` is the file
+/// of `--units`.
+pub fn warn_of_unread_table(chosen: Option<&Path>) {
+    let main = Path::new(table_files::TABLE_FILE);
+    let drop_ins = Path::new(table_files::DROP_IN_DIRECTORY);
+    let (unread, cause) = match chosen {
+        None if main.exists() => (main, "only PID 1 reads it by itself"),
+        None if table_files::has_drop_ins() => (drop_ins, "only PID 1 reads it by itself"),
+        Some(file) if file == main && table_files::has_drop_ins() => (drop_ins, "--units names a single file"),
+        None | Some(_) => return,
+    };
+
+    if runtime_directory::instances().next().is_none() && ancestor_running(main).is_none() {
+        let directory = table_files::TABLE_DIRECTORY;
+        log::warn!("the units of {} are not started: {cause}; write --units {directory}", unread.display());
+    }
 }
 
 /// Whether the path `file` leads to the same file for `pid` as for us. `pid` may have another root directory.
@@ -35,7 +54,8 @@ fn table_of(pid: i32) -> Option<PathBuf> {
     let options = options::parse(cmdline.map(|argument| OsString::from_vec(argument.to_vec()))).ok()?;
     match options.units {
         Some(file) => Some(fs::read_link(format!("/proc/{pid}/cwd")).ok()?.join(file)),
-        // Only PID 1 reads the default table. If it has a command, it may have found no table at startup: the command
+        None if options.reads_default_table => Some(table_files::TABLE_FILE.into()),
+        // Only PID 1 reads the default table unasked. If it has a command, it may have found no table at startup: the command
         // may be an entrypoint that wrote the table later.
         None => {
             let wraps = || options.wrap.pause || !options.command.is_empty() && !holds_lock(pid);
@@ -44,8 +64,7 @@ fn table_of(pid: i32) -> Option<PathBuf> {
     }
 }
 
-/// Whether `pid` holds the lock of the first runtime directory, as an instance with a unit table does.
+/// Whether `pid` holds the lock of a runtime directory, as an instance with a unit table does.
 fn holds_lock(pid: i32) -> bool {
-    let lock = File::open(Path::new(RUNTIME_DIR).join(LOCK_FILE));
-    lock.is_ok_and(|lock| holder(&lock) == Ok(Holder::Process(pid)))
+    runtime_directory::instances().any(|holder| holder == Holder::Process(pid))
 }

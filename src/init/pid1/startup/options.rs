@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::fd::RawFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::vec::IntoIter;
 
@@ -11,6 +11,7 @@ use log::LevelFilter;
 
 use super::detect_container::Platform;
 use crate::children::sweep::ForeignChild;
+use crate::table::table_files::TABLE_DIRECTORY;
 use base::{Signal, duration};
 use units::control::{CompatInit, Recipient, WrapOptions, wrap_options};
 
@@ -19,6 +20,8 @@ use units::control::{CompatInit, Recipient, WrapOptions, wrap_options};
 pub struct Options {
     /// `--units FILE`: read this unit table instead of the default one.
     pub units: Option<PathBuf>,
+    /// `--units /etc/cluster-os`: read the default table, also below another init.
+    pub reads_default_table: bool,
     /// `--mode`: overrides what [`super::detect_container::detect`] finds.
     pub platform: Option<Platform>,
     /// `--budget`: the maximum duration of a shutdown; `None` for the default.
@@ -145,6 +148,7 @@ fn parse_as(peer: Option<CompatInit>, arguments: impl IntoIterator<Item = OsStri
         options.units = Some(file.into());
         options.command.clear();
     }
+    options.reads_default_table = options.units.take_if(|path| path == Path::new(TABLE_DIRECTORY)).is_some();
     if options.wrap.pause && peer == Some(CompatInit::Catatonit) {
         options.command.clear();
     }
@@ -172,7 +176,7 @@ impl Options {
 
     /// Whether this process adopts orphans if it is not PID 1.
     pub fn adopts(&self, variable: impl Fn(&str) -> Option<OsString>) -> bool {
-        let alone = self.wrap.peer.filter(|peer| !peer.adopts() && self.units.is_none());
+        let alone = self.wrap.peer.filter(|peer| !peer.adopts() && self.units.is_none() && !self.reads_default_table);
         alone.is_none() || self.adopt || variable("TINI_SUBREAPER").is_some()
     }
 

@@ -108,6 +108,11 @@ fn read_at_most(path: &Path, count: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Whether [`DROP_IN_DIRECTORY`] has a file of the table.
+pub fn has_drop_ins() -> bool {
+    entries(Path::new(DROP_IN_DIRECTORY)).is_ok_and(|paths| paths.iter().any(|path| is_drop_in(path)))
+}
+
 /// Whether this file in [`DROP_IN_DIRECTORY`] belongs to the table. Warns if its name is probably a mistake.
 fn is_drop_in(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
+use nix::sys::statvfs::statvfs;
+
 use crate::process;
 
 /// The directory in which the kernel shows the open descriptors of a process.
@@ -35,11 +37,14 @@ pub fn set_sticky_if_world_writable(directory: &Path) -> io::Result<()> {
 /// # Errors
 /// The directory cannot be created or opened, or belongs to another user.
 pub fn pin(path: &Path) -> io::Result<PathBuf> {
+    // The bit comes first: without it, another user could replace the new directory at once. A missing parent is
+    // created with a mode that needs no bit.
+    let sticky = path.parent().map_or(Ok(()), set_sticky_if_world_writable);
     fs::DirBuilder::new().recursive(true).mode(0o755).create(path)?;
-    if path.parent().map_or(Ok(()), set_sticky_if_world_writable).is_ok() {
-        Ok(path.to_owned())
-    } else {
-        pin_by_descriptor(path)
+
+    match sticky {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => pin_by_descriptor(path),
+        Ok(()) | Err(_) => Ok(path.to_owned()),
     }
 }
 
@@ -83,6 +88,15 @@ pub fn display_path(path: &Path) -> PathBuf {
     directory.map_or_else(|| path.to_owned(), |directory| directory.components().chain(rest).collect())
 }
 
+/// Whether the file system of `directory` has too little space left for our files.
+pub fn is_full(directory: &Path) -> bool {
+    const MIN_FREE_BYTES: u64 = 256 << 10;
+    // A tmpfs without a limit reports no blocks at all.
+    statvfs(directory).is_ok_and(|known| {
+        known.blocks() > 0 && known.blocks_available().saturating_mul(known.fragment_size()) < MIN_FREE_BYTES
+    })
+}
+
 /// Whether other users may write to `directory`, because its file system does not keep the mode that we have set.
 pub fn is_writable_by_others(directory: &Path) -> bool {
     fs::metadata(directory).is_ok_and(|metadata| metadata.permissions().mode() & 0o022 != 0)
@@ -105,6 +119,16 @@ mod tests {
         assert!(there.join("file").exists() && pin_by_descriptor(&here).is_err());
         assert_eq!(pin_by_descriptor(&there).unwrap(), pinned);
         fs::remove_dir_all(base).unwrap();
+    }
+
+    #[test]
+    fn the_parent_is_protected_before_the_directory_is_created() {
+        let parent = std::env::temp_dir().join(format!("sticky-{}", std::process::id()));
+        fs::create_dir(&parent).unwrap();
+        fs::set_permissions(&parent, fs::Permissions::from_mode(0o777)).unwrap();
+        assert!(pin(&parent.join("too long ".repeat(40))).is_err());
+        assert_eq!(fs::metadata(&parent).unwrap().mode() & 0o7777, 0o1777);
+        fs::remove_dir(parent).unwrap();
     }
 
     #[test]

@@ -1,25 +1,29 @@
 //! Binds `/dev/log`, the socket to which `syslog(3)` sends.
 
+use std::env;
 use std::fs::{self, Permissions};
 use std::io::ErrorKind;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixDatagram;
 
+use nix::sys::socket::{UnixAddr, getpeername, getsockname};
 use nix::sys::stat::{SFlag, fstat};
 
 use crate::file::kernel_files;
 use crate::process;
 use base::mounts;
+use units::logs::syslog::DISABLING_VARIABLE;
 
-const PATH: &str = "/dev/log";
+/// Where clients look for it.
+pub const PATH: &str = "/dev/log";
 /// The name of the socket until it has its mode.
 const NEW_PATH: &str = "/dev/log.new";
 
 /// Creates the socket, to which every user can send. `None` if another program has it or may want it, or if `/dev`
 /// cannot be written.
 pub fn bind() -> Option<OwnedFd> {
-    if has_host_dev() || !is_free() {
+    if env::var_os(DISABLING_VARIABLE).is_some() || has_host_dev() || !is_free() {
         return None;
     }
     let _ = fs::remove_file(NEW_PATH);
@@ -35,6 +39,20 @@ pub fn bind() -> Option<OwnedFd> {
 /// Whether `source` is the socket, and not the pipe of a unit with its name.
 pub fn is_socket(source: &OwnedFd) -> bool {
     fstat(source).is_ok_and(|known| known.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFSOCK.bits())
+}
+
+/// Whether another daemon has put its own socket, or a link, in the place of `socket`.
+pub fn is_replaced(socket: &OwnedFd) -> bool {
+    let Ok(probe) = UnixDatagram::unbound() else { return false };
+    match probe.connect(PATH) {
+        // A socket keeps the name to which it was bound, and ours was bound to `NEW_PATH`.
+        Ok(()) => match (getpeername::<UnixAddr>(probe.as_raw_fd()), getsockname::<UnixAddr>(socket.as_raw_fd())) {
+            (Ok(present), Ok(own)) => present.path() != own.path(),
+            _ => false,
+        },
+        Err(error) if error.kind() == ErrorKind::NotFound => fs::symlink_metadata(PATH).is_ok(),
+        Err(error) => matches!(error.raw_os_error(), Some(libc::ECONNREFUSED | libc::EPROTOTYPE)),
+    }
 }
 
 /// Whether no program has the socket open. One that a killed program has left is free.

@@ -14,6 +14,8 @@ record! {
         locks: skip,
         time_zone: skip,
         time_zone_directory: skip,
+        shutdown_signal: skip,
+        logd_idle_since: skip,
     }
     ReexecCounts { done: defaulted "renewals", refused: defaulted "renewals-refused", refusal: defaulted "refusal", broken: defaulted "broken", }
     Reload {

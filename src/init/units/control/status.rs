@@ -3,6 +3,8 @@
 //! Its times are milliseconds of Unix time, computed back from the time of writing. They stay consistent if the clock
 //! was set in the meantime.
 
+use std::path::Path;
+
 use serde::{Deserialize, Deserializer};
 
 use super::json::{Json, list, name, objects};
@@ -30,6 +32,14 @@ pub const NOTIFY_DIR: &str = "notify";
 /// The file on which PID 1 holds a lock as long as it runs, relative to the runtime directory.
 pub const LOCK_FILE: &str = "notify/lock";
 
+/// The start of the name of the private directory of `initctl run`, in which PID 1 then finds its table.
+pub const PRIVATE_DIR_PREFIX: &str = "initctl-run-";
+
+/// Whether `directory` has the name of a private directory. PID 1 removes such a directory at its exit.
+pub fn is_private_directory(directory: &Path) -> bool {
+    directory.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PRIVATE_DIR_PREFIX.as_bytes()))
+}
+
 /// Parses the name of the subdirectory of a further PID 1: a number from 2 on.
 pub fn number_of(name: &str) -> Option<u32> {
     name.parse().ok().filter(|number: &u32| *number > 1 && number.to_string() == name)
@@ -56,6 +66,10 @@ pub struct Node {
     pub time_zone: Option<String>,
     /// `TZDIR` in PID 1's environment.
     pub time_zone_directory: Option<String>,
+    /// [`Status::shutdown_signal`].
+    pub shutdown_signal: Option<String>,
+    /// [`Status::logd_idle_since`].
+    pub logd_idle_since: Option<u64>,
 }
 
 /// The document.
@@ -94,6 +108,11 @@ pub struct Status {
     pub time_zone: Option<String>,
     /// `TZDIR` in PID 1's environment.
     pub time_zone_directory: Option<String>,
+    /// The name of the signal that has begun the shutdown, such as `TERM`.
+    pub shutdown_signal: Option<String>,
+    /// When `logd` last made progress, if that was long ago and lines waited at the last request for the status. They
+    /// may only just have come, so `logd` is stalled only if this stays.
+    pub logd_idle_since: Option<u64>,
     /// The units in the order of the table. Requests refer to a unit by its index.
     pub units: Vec<UnitStatus>,
 }
@@ -213,6 +232,8 @@ impl Status {
             lock: node.locks.then(|| LOCK_FILE.to_owned()),
             time_zone: node.time_zone.clone(),
             time_zone_directory: node.time_zone_directory.clone(),
+            shutdown_signal: node.shutdown_signal.clone(),
+            logd_idle_since: node.logd_idle_since,
             units: views.iter().map(|view| UnitStatus::new(view, node.started, now, wall)).collect(),
         }
     }
@@ -258,10 +279,17 @@ impl Status {
         member("requests", &self.requests);
         member("table", &self.table);
         member("renewals", &self.renewals);
-        let optional =
-            [("lock", &self.lock), ("time_zone", &self.time_zone), ("time_zone_directory", &self.time_zone_directory)];
+        let optional = [
+            ("lock", &self.lock),
+            ("time_zone", &self.time_zone),
+            ("time_zone_directory", &self.time_zone_directory),
+            ("shutdown_signal", &self.shutdown_signal),
+        ];
         for (known, value) in optional.into_iter().filter(|(_, value)| value.is_some()) {
             member(known, value);
+        }
+        if let Some(time) = &self.logd_idle_since {
+            member("logd_idle_since", time);
         }
         name("units", &mut text);
         list(units, "\n", &mut text);

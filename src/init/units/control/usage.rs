@@ -14,7 +14,7 @@ runs its built-in table for a cluster node.";
 
 /// Every option and its description.
 pub const OPTIONS: &[(&str, &str)] = &[
-    ("--units FILE", "use this unit table"),
+    ("--units FILE", "use this unit table; /etc/cluster-os: the default one"),
     ("--check", "print every mistake in the unit table, and start nothing"),
     ("--mode MODE", "either container or appliance (PC, VM); detected by default"),
     ("--budget TIME", "shutdown timeout; container 9s, disk image 1h, else 60s"),
@@ -35,7 +35,7 @@ pub const WRAP_OPTIONS: &[(&str, &str)] = &[
     ("-c, --single-child", "forward signals to the command only"),
     ("-r, --rewrite FROM:TO", "forward signal FROM as TO; if TO is 0, drop it"),
     ("-e STATUS", "exit with 0 when the command exits with STATUS"),
-    ("--kill-after TIME", "after a TERM, wait TIME, then kill the command"),
+    ("--kill-after TIME", "kill the command and its children TIME after a TERM"),
     ("-p SIGNAL", "send the command SIGNAL if the init's parent dies"),
     ("-w", "warn of every orphan that is reaped"),
     ("-P", "run no command; reap zombies until TERM or INT arrives"),

@@ -74,6 +74,11 @@ impl WrapOptions {
         Ok(())
     }
 
+    /// The time that the command and its children get to exit, if `--kill-after` has set one.
+    pub fn grace(&self) -> Option<Duration> {
+        self.kill_after
+    }
+
     /// Whether `signal` begins a shutdown instead of only being forwarded.
     pub fn shuts_down(&self, signal: i32) -> bool {
         signal == libc::SIGTERM && self.kill_after.is_some() && self.passes(signal).is_some()

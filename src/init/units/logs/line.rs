@@ -16,25 +16,31 @@ pub struct Line<'a> {
     pub goes_on: bool,
 }
 
-/// Formats a line without a name in front: its bytes as they are.
-pub fn format_bare(line: Line<'_>) -> Vec<u8> {
-    [line.text, if line.goes_on { b"\\\n" } else { b"\n" }].concat()
+/// Appends a line without a name in front: its bytes as they are.
+pub fn format_bare(line: Line<'_>, out: &mut Vec<u8>) {
+    out.extend_from_slice(line.text);
+    end_line(line, out);
 }
 
-/// Formats a line for a terminal: `NAME | text` and a newline, with the name padded to `width` and the text escaped by
+/// Appends a line for a terminal: `NAME | text` and a newline, with the name padded to `width` and the text escaped by
 /// [`escape_keeping_colours`]. Drops a carriage return at the end.
-pub fn format_for_terminal(name: &str, width: usize, line: Line<'_>) -> Vec<u8> {
-    let mut out = Vec::with_capacity(width + 4 + line.text.len());
+pub fn format_for_terminal(name: &str, width: usize, line: Line<'_>, out: &mut Vec<u8>) {
     // The names of units are ASCII, so a byte is a column.
+    let column = out.len() + width.max(name.len());
     out.extend_from_slice(name.as_bytes());
-    out.resize(width.max(name.len()), b' ');
+    out.resize(column, b' ');
     out.extend_from_slice(b" | ");
-    escape_keeping_colours(
-        if line.goes_on { line.text } else { line.text.strip_suffix(b"\r").unwrap_or(line.text) },
-        &mut out,
-    );
-    out.extend_from_slice(if line.goes_on { b"\\\n" } else { b"\n" });
-    out
+
+    let text = if line.goes_on { line.text } else { line.text.strip_suffix(b"\r").unwrap_or(line.text) };
+    escape_keeping_colours(text, out);
+    end_line(line, out);
+}
+
+fn end_line(line: Line<'_>, out: &mut Vec<u8>) {
+    if line.goes_on {
+        out.push(b'\\');
+    }
+    out.push(b'\n');
 }
 
 /// Appends `text` escaped as by [`escape`], but keeps its colours (`ESC [ ... m`). Resets a colour that is still on at
@@ -90,24 +96,34 @@ pub fn escape(text: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Whether `text` has only printable ASCII and tabs, as most lines do. Such a text needs no escapes, and this test is
-/// several times faster than to check each character for one.
+/// Whether `text` has only printable ASCII and tabs, as most lines do. Such a text needs no escapes.
 fn is_plain(text: &[u8]) -> bool {
-    text.iter().all(|byte| matches!(byte, b' '..=b'~' | b'\t'))
+    const ONES: u64 = u64::MAX / 0xff;
+    let are_plain = |bytes: &[u8]| bytes.iter().all(|byte| matches!(byte, b' '..=b'~' | b'\t'));
+    // Tests eight bytes at once: only a byte below 0x20 or above 0x7e sets a high bit.
+    let is_printable =
+        |word: u64| (word | word.wrapping_sub(0x20 * ONES) | word.wrapping_add(ONES)) & (0x80 * ONES) == 0;
+
+    let (words, rest) = text.as_chunks();
+    words.iter().all(|word| is_printable(u64::from_ne_bytes(*word)) || are_plain(word)) && are_plain(rest)
 }
 
 fn escape_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     for byte in bytes {
-        out.extend_from_slice(format!("\\x{byte:02x}").as_bytes());
+        out.extend_from_slice(b"\\x");
+        out.extend(hex_digits(*byte));
     }
+}
+
+pub(super) fn hex_digits(byte: u8) -> [u8; 2] {
+    [byte >> 4, byte & 0xf].map(|digit| if digit < 10 { b'0' + digit } else { b'a' + digit - 10 })
 }
 
 /// Appends a line as it stands in a log file: the time, a space, the bytes unchanged, a newline.
 pub fn format_for_file(stamp: &str, line: Line<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(stamp.as_bytes());
     out.push(b' ');
-    out.extend_from_slice(line.text);
-    out.extend_from_slice(if line.goes_on { b"\\\n" } else { b"\n" });
+    format_bare(line, out);
 }
 
 /// Formats milliseconds since 1970 (UTC) as RFC 3339: `2026-01-31T23:59:59.999Z`.
@@ -152,13 +168,28 @@ mod tests {
     }
 
     fn face(text: &[u8]) -> String {
-        String::from_utf8(format_for_terminal("wg0", 6, line(text))).expect("escaped")
+        shown("wg0", 6, line(text))
+    }
+
+    fn shown(name: &str, width: usize, line: Line<'_>) -> String {
+        let mut out = b"earlier\n".to_vec();
+        format_for_terminal(name, width, line, &mut out);
+        String::from_utf8(out).expect("escaped").replacen("earlier\n", "", 1)
+    }
+
+    #[test]
+    fn a_byte_is_escaped_at_any_position() {
+        for (byte, at) in (0..=u8::MAX).flat_map(|byte| (0..17).map(move |at| (byte, at))) {
+            let mut text = *b" ~ ~ ~ ~~ ~ ~ ~ ~ ";
+            text[at] = byte;
+            assert_eq!(face(&text).contains("\\x"), !matches!(byte, b' '..=b'~' | b'\t'), "{byte} at {at}");
+        }
     }
 
     #[test]
     fn names_are_padded() {
         assert_eq!(face(b"hello"), "wg0    | hello\n");
-        assert_eq!(format_for_terminal("gossip", 6, line(b"")), b"gossip | \n");
+        assert_eq!(shown("gossip", 6, line(b"")), "gossip | \n");
     }
 
     #[test]
@@ -195,7 +226,7 @@ mod tests {
     #[test]
     fn a_piece_says_that_it_goes_on() {
         let piece = Line { text: b"xx", goes_on: true };
-        assert_eq!(format_for_terminal("a", 1, piece), b"a | xx\\\n");
+        assert_eq!(shown("a", 1, piece), "a | xx\\\n");
         let mut out = Vec::new();
         format_for_file("T", piece, &mut out);
         format_for_file("T", line(b"\x1braw\r"), &mut out);

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 
 use log::Level;
 
-use super::line::{Line, stamp};
+use super::line::{Line, hex_digits};
 use base::logging;
 
 /// The variable of PID 1's environment, which `logd` inherits.
@@ -36,23 +36,21 @@ impl Output {
     }
 }
 
-/// Formats a line of `unit` as a JSON object and a newline. `millis` is the time since the Unix epoch. If one of our
+/// Appends a line of `unit` as a JSON object and a newline. `time` is a [`stamp`](super::line::stamp). If one of our
 /// programs wrote the line (`is_own`), its level becomes a member. Invalid UTF-8 becomes U+FFFD.
-pub fn format_json(millis: u64, unit: &str, is_own: bool, line: Line<'_>) -> Vec<u8> {
+pub fn format_json(time: &str, unit: &str, is_own: bool, line: Line<'_>, out: &mut Vec<u8>) {
     let text = String::from_utf8_lossy(line.text);
     let (level, message) = split_level(&text).filter(|_| is_own).map_or((None, &*text), |(a, b)| (Some(a), b));
-    let time = stamp(millis);
-    let mut out = String::with_capacity(text.len() + 96);
-    let mut separator = '{';
-    for (name, value) in [("time", Some(&*time)), ("unit", Some(unit)), ("level", level), ("message", Some(message))] {
+
+    let mut separator = b'{';
+    for (name, value) in [("time", Some(time)), ("unit", Some(unit)), ("level", level), ("message", Some(message))] {
         let Some(value) = value else { continue };
-        out.push(std::mem::replace(&mut separator, ','));
-        push_string(name, &mut out);
-        out.push(':');
-        push_string(value, &mut out);
+        out.push(std::mem::replace(&mut separator, b','));
+        push_string(name, out);
+        out.push(b':');
+        push_string(value, out);
     }
-    out.push_str(if line.goes_on { ",\"partial\":true}\n" } else { "}\n" });
-    out.into_bytes()
+    out.extend_from_slice(if line.goes_on { b",\"partial\":true}\n" } else { b"}\n" });
 }
 
 /// Splits `[PROGRAM: ]LEVEL: MESSAGE`, the format of [`logging`], into the level and the message.
@@ -68,16 +66,20 @@ fn split_word(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Appends `text` as a JSON string. All control characters are escaped, so that it cannot control a terminal either.
-fn push_string(text: &str, out: &mut String) {
-    out.push('"');
+fn push_string(text: &str, out: &mut Vec<u8>) {
+    out.push(b'"');
     for letter in text.chars() {
-        match letter {
-            '"' | '\\' => out.extend(['\\', letter]),
-            _ if letter.is_control() => out.push_str(&format!("\\u{:04x}", u32::from(letter))),
-            _ => out.push(letter),
+        match u8::try_from(letter) {
+            Ok(byte @ (b'"' | b'\\')) => out.extend([b'\\', byte]),
+            Ok(byte @ b' '..=b'~') => out.push(byte),
+            Ok(byte) if letter.is_control() => {
+                out.extend_from_slice(b"\\u00");
+                out.extend(hex_digits(byte));
+            }
+            _ => out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
-    out.push('"');
+    out.push(b'"');
 }
 
 #[cfg(test)]
@@ -85,8 +87,10 @@ mod tests {
     use super::{Line, format_json};
 
     fn members(is_own: bool, text: &[u8], goes_on: bool) -> String {
-        let json = String::from_utf8(format_json(1, "a", is_own, Line { text, goes_on })).unwrap();
-        let rest = json.strip_prefix(r#"{"time":"1970-01-01T00:00:00.001Z","unit":"a","#).unwrap();
+        let mut json = Vec::new();
+        format_json("T", "a", is_own, Line { text, goes_on }, &mut json);
+        let json = String::from_utf8(json).unwrap();
+        let rest = json.strip_prefix(r#"{"time":"T","unit":"a","#).unwrap();
         rest.strip_suffix("}\n").unwrap().to_owned()
     }
 

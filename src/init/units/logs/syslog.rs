@@ -2,6 +2,8 @@
 
 /// The name of the log that has the messages of `/dev/log`.
 pub const NAME: &str = "syslog";
+/// With this variable, `initctl run` keeps PID 1 and `logd` from binding `/dev/log`.
+pub const DISABLING_VARIABLE: &str = "LOGD_NO_SYSLOG";
 
 /// Appends the line for `message` to `out`: its tag and its text, without priority, time and host, which the log has
 /// already. A message without text adds nothing.

@@ -261,10 +261,12 @@ impl Machine {
                         }
                         Some(_) | None => {}
                     }
+                    // supervisord's `exitcodes` without 0 become `permanent-exit`.
+                    let level = if permanent && unit.supervisor.is_some() { Level::Info } else { Level::Error };
                     let text = messages::failed(unit, &why);
                     let because = messages::cause(unit, &why);
                     runtime.enter_because(State::Failed(why), now, &because);
-                    self.log(Level::Error, text);
+                    self.log(level, text);
                 }
             }
         }

@@ -10,10 +10,12 @@ use base::{Signal, Time};
 
 /// The limit of every timeout after a second shutdown request.
 const HURRIED_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest time between SIGTERM and SIGKILL for orphans. If none are left, the shutdown continues at once.
+/// The usual time between SIGTERM and SIGKILL for orphans. If none are left, the shutdown continues at once.
 const ORPHAN_GRACE: Duration = Duration::from_secs(5);
 /// How long to wait after SIGKILL to everything. A process that is still left by then is in uninterruptible sleep.
 const FINAL_KILL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest time for `logd` to show its last lines, within the budget.
+const MAX_LOG_DRAIN: Duration = Duration::from_secs(10);
 
 /// The phase of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -134,8 +136,10 @@ impl Machine {
             progress.forced |= progress.hurried;
             progress.hurried = true;
             let hurry = now + HURRIED_TIMEOUT;
-            if let NodePhase::Sweeping { until, .. } = &mut self.phase {
-                *until = (*until).min(hurry);
+            match &mut self.phase {
+                NodePhase::Sweeping { until, .. } => *until = (*until).min(hurry),
+                NodePhase::Logs { until, .. } => *until = (*until).min(now + FINAL_KILL_TIMEOUT),
+                NodePhase::Running | NodePhase::Stopping(_) | NodePhase::Halted(_) => {}
             }
             for runtime in self.runtimes.touch_all() {
                 if let State::Stopping(Stop { step, deadline, .. }) = &mut runtime.state
@@ -288,7 +292,7 @@ impl Machine {
                     let until = match (progress.forced, progress.hurried) {
                         (true, _) => now + FINAL_KILL_TIMEOUT,
                         (false, true) => now + HURRIED_TIMEOUT,
-                        (false, false) => (now + ORPHAN_GRACE).min(progress.until.max(now)),
+                        (false, false) => self.orphan_deadline(now, progress),
                     };
                     self.phase = NodePhase::Sweeping { progress, signal, due: true, until };
                 }
@@ -338,6 +342,13 @@ impl Machine {
         }
     }
 
+    /// When the orphans that get SIGTERM now are killed. If the command has used up the time that the command line
+    /// sets, they still get the usual grace.
+    fn orphan_deadline(&self, now: Time, progress: ShutdownProgress) -> Time {
+        let chosen = self.orphan_grace.map(|grace| progress.started + grace).filter(|deadline| *deadline > now);
+        chosen.unwrap_or(now + ORPHAN_GRACE).min(progress.until.max(now))
+    }
+
     /// Handles the result of a sweep: if no child is left, the logs are closed.
     pub(crate) fn swept(&mut self, now: Time, left: usize) {
         if left == 0 && matches!(self.phase, NodePhase::Sweeping { .. }) {
@@ -358,7 +369,11 @@ impl Machine {
     fn close_logs(&mut self, now: Time) {
         let NodePhase::Sweeping { progress, .. } = self.phase else { return };
         self.log(Level::Info, messages::down(progress.goal, now.since(progress.started)));
-        self.phase = NodePhase::Logs { progress, killed: false, until: now + FINAL_KILL_TIMEOUT };
+
+        // A container's last lines may wait for a slow reader. `logd` itself gives up on one that is stuck.
+        let may_drain = progress.goal == Goal::Exit && !progress.hurried;
+        let drained = if may_drain { progress.until.min(now + MAX_LOG_DRAIN) } else { now };
+        self.phase = NodePhase::Logs { progress, killed: false, until: drained.max(now + FINAL_KILL_TIMEOUT) };
         self.queue.push_back(Action::CloseLogs);
     }
 

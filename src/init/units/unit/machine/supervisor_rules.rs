@@ -35,10 +35,15 @@ impl Machine {
             }
         };
 
-        let text = messages::retrying(unit, &why, until.since(now));
+        let (level, text) = match why {
+            DownReason::Ended(how) if unit.succeeded(how) => {
+                (Level::Info, messages::again(unit, how, now.since(runtime.last_start), until.since(now)))
+            }
+            _ => (Level::Warning, messages::retrying(unit, &why, until.since(now))),
+        };
         let because = messages::cause(unit, &why);
         runtime.enter_because(State::Backoff { until, why }, now, &because);
-        self.log(Level::Warning, text);
+        self.log(level, text);
     }
 
     /// Whether a shutdown must first stop a later unit with `supervisor`. Dependents are later in the same order, so no

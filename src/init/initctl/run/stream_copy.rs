@@ -1,5 +1,7 @@
-//! Writes to the container's stderr, which may have no reader. supervisord writes nothing there, so an image may rely on that.
+//! Writes to a stream of the container without blocking. Its stderr may have no reader: supervisord writes nothing there,
+//! so an image may rely on that.
 
+use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
@@ -22,8 +24,11 @@ fn warning(text: &str) -> String {
     format!("initctl: warning: {}\n", printable(text))
 }
 
-/// The copy of the automatic logs. A slow reader gets all of it.
-pub(super) struct StderrCopy {
+/// The copy of a log on stdout or stderr. A slow reader gets all of it.
+pub(super) struct StreamCopy {
+    fd: RawFd,
+    /// The command that shows what was left out.
+    remedy: &'static str,
     kind: SharedFileKind,
     pending: Vec<u8>,
     /// When the reader has last taken bytes, or had none to take.
@@ -32,10 +37,10 @@ pub(super) struct StderrCopy {
     omitted: usize,
 }
 
-impl StderrCopy {
-    pub fn new() -> StderrCopy {
-        let kind = SharedFileKind::of(libc::STDERR_FILENO);
-        StderrCopy { kind, pending: Vec::new(), last_progress: Instant::now(), omitted: 0 }
+impl StreamCopy {
+    pub fn new(fd: RawFd, remedy: &'static str) -> StreamCopy {
+        let kind = SharedFileKind::of(fd);
+        StreamCopy { fd, remedy, kind, pending: Vec::new(), last_progress: Instant::now(), omitted: 0 }
     }
 
     /// How much longer the caller should hold back further bytes, if at all.
@@ -56,20 +61,24 @@ impl StderrCopy {
         }
     }
 
-    /// Makes `wait` end when [`StderrCopy::flush`] can go on.
+    pub fn is_flushed(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Makes `wait` end when [`StreamCopy::flush`] can go on.
     pub fn watch(&self, wait: &mut Wait) {
         if !self.pending.is_empty() {
-            wait.watch(libc::STDERR_FILENO, false, true);
+            wait.watch(self.fd, false, true);
         }
     }
 
-    /// Writes as much as stderr takes now.
+    /// Writes as much as the stream takes now.
     pub fn flush(&mut self) {
         while !self.pending.is_empty() {
             // Programs write to the same pipe, so a piece ends with a line.
             let piece = &self.pending[..self.pending.len().min(libc::PIPE_BUF)];
             let end = piece.iter().rposition(|byte| *byte == b'\n').map_or(piece.len(), |at| at + 1);
-            match self.kind.write(libc::STDERR_FILENO, &piece[..end]) {
+            match self.kind.write(self.fd, &piece[..end]) {
                 Err(Errno::EAGAIN | Errno::EINTR) => return,
                 Ok(0) | Err(_) => return self.pending.clear(),
                 Ok(length) => drop(self.pending.drain(..length)),
@@ -77,8 +86,8 @@ impl StderrCopy {
             self.last_progress = Instant::now();
 
             if self.omitted > 0 {
-                let text =
-                    format!("stderr was not read, and lacks {} bytes here; see supervisorctl tail", self.omitted);
+                let stream = if self.fd == libc::STDERR_FILENO { "stderr" } else { "stdout" };
+                let text = format!("{stream} was not read, and lacks {} bytes here; see {}", self.omitted, self.remedy);
                 self.pending.extend_from_slice(format!("\n{}", warning(&text)).as_bytes());
                 self.omitted = 0;
             }
@@ -86,7 +95,7 @@ impl StderrCopy {
     }
 
     /// Writes the rest, for a limited time.
-    pub fn finish(mut self) -> Result<(), Errno> {
+    pub fn finish(&mut self) -> Result<(), Errno> {
         let deadline = self.last_progress + STALL_TIMEOUT;
         while let Some(left) = deadline.checked_duration_since(Instant::now()).filter(|_| !self.pending.is_empty()) {
             let mut wait = Wait::default();
