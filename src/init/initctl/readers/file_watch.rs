@@ -78,7 +78,7 @@ impl FileWatch {
     }
 
     /// Records the present version, and returns whether it is a new one.
-    fn compare(&mut self) -> bool {
+    pub fn compare(&mut self) -> bool {
         let opened = File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(&self.path);
         let present = opened.and_then(|handle| {
             let known = handle.metadata()?;

@@ -290,11 +290,16 @@ impl Document {
     }
 
     /// Starts to watch the document, so that no later change is missed.
-    fn start_watch(&self) {
+    pub fn start_watch(&self) {
         self.watch.replace(Some(FileWatch::new(self.path())));
         if let Some(pidfd) = self.pid().and_then(|pid| Pidfd::of(pid).ok()) {
             self.pidfd.get_or_init(|| pidfd);
         }
+    }
+
+    /// Whether the document was replaced since [`Document::start_watch`] or the last call.
+    pub fn has_changed(&self) -> bool {
+        self.watch.borrow_mut().as_mut().is_none_or(FileWatch::compare)
     }
 
     /// Waits until the document is replaced or `limit` has passed. Returns whether it was replaced; the first call

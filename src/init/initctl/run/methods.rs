@@ -6,18 +6,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::actions;
-use super::session::{Outcomes, Session, by_name, clear, clear_logs, time_offset};
+use super::session::{Outcomes, Session, clear, clear_logs};
 use super::supervisord::VERSION;
 use super::tail::Log;
 use import::plan::Program;
 use import::supervisor::control::{Change, Process, Selector, State, changes};
 use import::supervisor::xml_rpc::{Code, Fault};
-use units::control::Status;
 
 /// The method by which our `supervisorctl` has the server perform a line.
 pub(super) const ACTION: &str = "clusteros.action";
 
-/// The methods of the namespace `supervisor`. The server itself has `restart` and `sendRemoteCommEvent`.
+/// The methods of the namespace `supervisor`. The server itself has `restart`, `sendRemoteCommEvent` and the two for the
+/// info of processes.
 const NAMES: &str = "addProcessGroup clearAllProcessLogs clearLog clearProcessLog clearProcessLogs getAPIVersion \
     getAllConfigInfo getAllProcessInfo getIdentification getPID getProcessInfo getState getSupervisorVersion getVersion \
     readLog readMainLog readProcessLog readProcessStderrLog readProcessStdoutLog reloadConfig removeProcessGroup restart \
@@ -80,10 +80,6 @@ pub(super) fn call(session: &Session, method: &str, mut parameters: Parameters<'
         "getIdentification" => plan.server.identifier.as_str().into(),
         "getState" => json!({ "statecode": 1, "statename": "RUNNING" }),
         "getPID" => status.pid.into(),
-        "getAllProcessInfo" => infos(select(session, Selector::All)?, &status).into(),
-        "getProcessInfo" => {
-            infos(vec![one(session, parameters.text()?)?], &status).pop().ok_or(Code::BAD_NAME.of(""))?
-        }
         "getAllConfigInfo" => configurations(session)?,
         "reloadConfig" => {
             let changes = changes(plan, &session.new_plan()?);
@@ -128,11 +124,6 @@ fn select<'a>(session: &'a Session, selector: Selector<'_>) -> Result<Vec<&'a Pr
 /// The program with this name.
 pub(super) fn one<'a>(session: &'a Session, name: &str) -> Result<&'a Program, Fault> {
     select(session, Selector::One(name))?.pop().ok_or(Code::BAD_NAME.of(name))
-}
-
-fn infos(programs: Vec<&Program>, status: &Status) -> Vec<Value> {
-    let offset = time_offset(status);
-    by_name(programs, status).iter().map(|process| process.info(offset)).collect()
 }
 
 fn configurations(session: &Session) -> Result<Value, Fault> {

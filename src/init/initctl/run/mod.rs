@@ -18,6 +18,7 @@ pub(crate) mod log_files;
 mod methods;
 pub(crate) mod pidproxy;
 mod private_directory;
+mod process_infos;
 pub(crate) mod record;
 pub(crate) mod server;
 pub(crate) mod session;

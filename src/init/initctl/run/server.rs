@@ -25,6 +25,7 @@ use super::launch::report_ready;
 use super::listeners::{self, Pools};
 use super::methods::{self, Parameters};
 use super::private_directory::{self, PID, RemovalWatch, SOCKET};
+use super::process_infos::ProcessInfos;
 use super::record::{ENVIRONMENT_REQUEST, Record};
 use super::session::Session;
 use super::translation::own_context;
@@ -59,6 +60,7 @@ struct Server {
     /// The sockets that are open.
     addresses: Vec<Address>,
     pools: Pools,
+    infos: ProcessInfos,
     journal: Mutex<Journal>,
     /// Each call holds this for reading, and the exit waits for them.
     calls: RwLock<()>,
@@ -103,6 +105,7 @@ pub(crate) fn run(directory: PathBuf) -> Result<u8, Error> {
         directory,
         addresses: sockets.iter().map(|(socket, _)| socket.address.clone()).collect(),
         pools: Pools::default(),
+        infos: ProcessInfos::default(),
         journal: Mutex::new(Journal::new(record, is_repeated)),
         calls: RwLock::new(()),
     }));
@@ -379,7 +382,10 @@ impl Server {
 
     fn call(&'static self, method: &str, parameters: &[Value]) -> Result<Value, Fault> {
         let mut parameters = Parameters(parameters.iter());
+        let infos = |name| self.infos.get(&self.target, &self.directory, name);
         match method {
+            "supervisor.getAllProcessInfo" => return Ok(infos(None)?.into()),
+            "supervisor.getProcessInfo" => return infos(Some(parameters.text()?))?.pop().ok_or(Code::BAD_NAME.of("")),
             "supervisor.restart" => {
                 self.session()?.new_plan()?;
                 // Requests that come during a reload merge into one pending signal.

@@ -15,13 +15,12 @@ use super::tail::Log;
 use crate::commands::reload;
 use crate::commands::request::{self, UnitRequest};
 use crate::exit_code::{Error, FAILURE, OK};
-use crate::readers::status_document::{Document, LOGD_STALL, ParsedStatus, age};
+use crate::readers::status_document::{Document, LOGD_STALL};
 use crate::readers::time_zone::Zones;
 use crate::target::Target;
 use base::logging::reason;
 use import::plan::{LogFile, Plan, Program};
 use import::supervisor::control::{Change, Process, State, changes, parse_signal, with_groups};
-use import::supervisor::events::next_running;
 use import::supervisor::xml_rpc::{Code, Fault};
 use units::control::Status;
 use units::unit::{Operation, UnitState};
@@ -110,14 +109,9 @@ impl Session {
         Ok(status)
     }
 
-    /// The status that PID 1 has last written, as of now, or a new one if there is none yet.
+    /// The status that PID 1 has last written, or a new one if there is none yet.
     pub fn last_status(&self) -> Result<Status, Error> {
-        let Ok(ParsedStatus { mut status, .. }) = self.document.read() else { return self.current() };
-        // Only a new document shows that a program has lasted for `startsecs`. The server asks for one then.
-        let limit = next_running(&self.record.plan, &status).map(|time| time - Duration::from_millis(1));
-        let elapsed = age(&status).min(limit.unwrap_or(Duration::MAX));
-        status.written += u64::try_from(elapsed.as_millis()).unwrap_or(0);
-        Ok(status)
+        self.document.read().map(|read| read.status).or_else(|_| self.current())
     }
 
     /// Sends a request for each of `programs`, and waits until PID 1 has accepted them.
