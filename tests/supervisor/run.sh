@@ -321,6 +321,7 @@ pid_proxy() {
     within 30 test ! -e /proc/$!
 
     # The wrapper signals the proxy as its first act, and has no signal blocked.
+    # shellcheck disable=SC2016 # the variable is the wrapper's
     initctl pidproxy -- none sh -c 'trap "echo USR1 >early; exit" USR1; kill -USR1 $PPID; while :; do sleep 0.1; done'
     has early USR1
     prints ':.0*$' initctl pidproxy -- none grep SigBlk /proc/self/status
