@@ -6,6 +6,7 @@ use std::path::Path;
 
 use clusteros_init::appliance::action::{Action, Step};
 use clusteros_init::appliance::boot::{Boot, Loader, Outcome};
+use clusteros_init::appliance::config::stick::without_erase;
 use clusteros_init::appliance::facts::{Facts, Marker};
 use clusteros_init::appliance::gpt::Copy;
 use clusteros_init::appliance::install::{Install, Refusal, Request};
@@ -102,15 +103,11 @@ impl Machine {
 
     /// Runs `node-agent install`, without the reboot.
     pub fn install(&mut self, target: &'static str, erase: bool) -> Result<(), Refusal> {
-        let medium = &self.media[target];
-        // Boot code alone is no signature to blkid.
-        let has_signature =
-            medium.read(0, 1024).is_some_and(|bytes| bytes[440..] != [0; 584]) || medium.probe(target).gpt.is_some();
         let request = Request {
             source: self.mounted.expect("a mounted /var").into(),
             target: target.into(),
             erase,
-            contents: has_signature.then(|| "partitions".to_owned()),
+            contents: self.media[target].contents(target),
             sector_bytes: 512,
             is_in_use: false,
             data_bytes: 100 * MIB,
@@ -166,7 +163,7 @@ impl Machine {
     fn perform(&mut self, action: &Action) -> Result<(), String> {
         let name = |marker: &Marker| marker.file_name().to_owned();
         match action {
-            Action::Announce(_) | Action::AwaitDevices | Action::MoveToVar => {}
+            Action::Announce(_) | Action::AwaitDevices | Action::MoveToVar | Action::RecordInstall(..) => {}
             Action::Write(disk, offset, bytes) => {
                 let disk = self.device(disk);
                 self.write(disk, self.media[disk].writes(*offset, bytes));
@@ -224,6 +221,13 @@ impl Machine {
             Action::ResetConfig(device, node_yaml) => {
                 let disk = self.device(device);
                 self.write(disk, vec![Write::NodeYaml(String::new()), Write::NodeYaml(node_yaml.clone())]);
+                self.flush(|other| other == disk);
+            }
+            Action::UseUpErase(device) => {
+                let disk = self.device(device);
+                let edited = without_erase(self.media[disk].node_yaml.as_bytes())?;
+                let write = edited.map(|edited| Write::NodeYaml(String::from_utf8(edited).expect("UTF-8")));
+                self.write(disk, Vec::from_iter(write));
                 self.flush(|other| other == disk);
             }
             Action::DeleteData => {

@@ -1,6 +1,7 @@
 //! Runs the boot and the install of a machine on simulated disks. The power is cut after every write, with every subset
 //! of the writes since the last flush, and every action fails in turn. The node must keep its identity.
 
+mod erase;
 mod machine;
 mod medium;
 mod reset;
@@ -9,6 +10,7 @@ use std::collections::BTreeSet;
 
 use clusteros_init::appliance::action::Action;
 use clusteros_init::appliance::boot::Outcome;
+use clusteros_init::appliance::disk_contents::Contents;
 use clusteros_init::appliance::gpt::Copy;
 use clusteros_init::appliance::install::Refusal;
 use clusteros_init::appliance::layout::{BIOS, DATA, Guid, Partition};
@@ -299,7 +301,7 @@ fn the_owner_is_told_to_keep_a_stick_with_the_last_good_copy() {
 fn a_disk_with_data_or_too_little_space_is_left_as_it_is() {
     let (stick, _) = used_stick(1);
     for (target, refusal) in [
-        (used_stick(9).0, Refusal::HasData(DISK.into(), "partitions".to_owned())),
+        (used_stick(9).0, Refusal::HasData(DISK.into(), Contents::Node)),
         (Medium::empty(800 * MIB), Refusal::TooSmall(DISK.into(), 809 * MIB)),
     ] {
         let mut machine = Machine::new([(STICK, stick.clone()), (DISK, target.clone())].into(), 2);

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use clusteros_init::appliance::data::emptiness::Bytes;
+use clusteros_init::appliance::disk_contents::{Contents, PARTITIONS};
 use clusteros_init::appliance::facts::Disk;
 use clusteros_init::appliance::gpt::{self, Copy};
 use clusteros_init::appliance::install::SKIP_DISK;
@@ -144,6 +146,13 @@ impl Medium {
 
     pub fn probe(&self, path: &str) -> Disk {
         Disk::probe(path.into(), self.bytes / 512, false, |offset, length| self.read(offset, length))
+    }
+
+    /// What an install finds on it. Boot code alone is no signature to blkid.
+    pub fn contents(&self, path: &str) -> Contents {
+        let signature = (self.read_sectors(0, 1024)[440..] != [0; 584]).then_some(PARTITIONS);
+        let sample = || if self.sectors.is_empty() { Bytes::Zeros } else { Bytes::Data };
+        Contents::of(signature, Some(&self.probe(path)), sample)
     }
 
     /// Whether a BIOS starts GRUB from this disk. It is an error if the BIOS hangs, instead of trying the next disk.

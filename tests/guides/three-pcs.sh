@@ -2,6 +2,7 @@
 # Follows the first guide as a new owner would, with three PCs in QEMU that have a USB stick and a used disk each. The test
 # reaches them only by SSH, their power buttons and their screens. Their router stands for k3s's releases, the time server,
 # ntfy and the place of the backups, and a script stands for k3s. The scenario first-app of tests/kubernetes runs the app.
+# The second PC has a UEFI whose boot order has only its disk, and the others a BIOS that prefers the stick.
 #
 #   LAB_BIN=DIR tests/guides/three-pcs.sh
 #
@@ -11,6 +12,8 @@ set -uo pipefail
 APPLIANCE_KERNEL=linux-image-amd64
 # shellcheck source=tests/boot/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../boot/machines.sh"
+# shellcheck source=tests/boot/pcs.sh
+. "$repo/tests/boot/pcs.sh"
 # shellcheck source=tests/boot/time.sh
 . "$repo/tests/boot/time.sh"
 # shellcheck source=tests/image/k3s-server.sh
@@ -23,7 +26,6 @@ PATH=$("$repo/tests/backup/programs.sh"):$PATH || exit
 
 page=$repo/src/docs/guide/three-pcs.md home=$run/home
 controllers=([1]=ide-hd [2]='nvme,serial=disk' [3]=virtio-blk-pci)
-pcs=()
 
 # A step for each PC or stick counts three times.
 has_few_steps() {
@@ -33,7 +35,6 @@ has_few_steps() {
 }
 
 at_home() { (cd "$home" && "$@"); }
-in_lan() { (as_router "$@"); }
 # `typed_at K PART` runs the next command of the guide that has PART, with the address of PC K.
 typed_at() { take "$2" && typed=${typed//192.168.1.32/10.99.0.$1} && attempt in_lan; }
 on() { in_lan ssh "root@10.99.0.$1" "${@:2}"; }
@@ -78,18 +79,8 @@ edits_the_file() {
     done
 }
 
-has_own_network() { [ "$(readlink "/proc/$1/ns/net")" != "$(readlink /proc/self/ns/net)" ]; }
 start_router() {
-    local k hosts=()
-    unshare --net sleep infinity &
-    within 30 has_own_network $! && mkdir "$run/node0" && echo $! >"$run/node0/pid" && set_server_ahead 0 || return
-    # shellcheck disable=SC2016 # the inner shell expands it
-    in_lan sh -ec 'ip link set lo up; ip link add lan type bridge; ip address add 10.99.0.254/24 dev lan; ip link set lan up
-        for k in 1 2 3; do ip tuntap add pc$k mode tap; ip link set pc$k master lan up; done' || return
-
-    for k in 1 2 3; do hosts+=("--dhcp-host=52:54:00:99:00:0$k,10.99.0.$k"); done
-    as_router dnsmasq --keep-in-foreground --conf-file=/dev/null --no-resolv --no-hosts --interface=lan --bind-interfaces --user= --pid-file= \
-        --no-ping --dhcp-range=10.99.0.0,static,1h "${hosts[@]}" --dhcp-leasefile="$run/leases" --host-record=pool.ntp.org,10.99.0.254 &
+    start_lan && set_server_ahead 0 || return
     serve_time &
     receive_alerts &
     as_router python3 -m http.server --directory "$k3s_web" 8001 &
@@ -98,23 +89,17 @@ start_router() {
 
 # `switch_on K [stick [ARGUMENT...]]` powers PC K on. The arguments go to QEMU.
 switch_on() {
-    local stick=()
-    [ $# = 1 ] || stick=(-drive "if=none,id=stick,format=raw,file=$run/stick$1" -device qemu-xhci -device 'usb-storage,drive=stick,removable=on,bootindex=1')
-    as_router qemu-system-x86_64 -accel tcg -machine q35 -m 2048 -nodefaults -display none -serial "file:$run/screen$1" -monitor "pipe:$run/buttons$1" \
-        -drive "if=none,id=disk,format=raw,file=$run/disk$1" -device "${controllers[$1]},drive=disk,bootindex=2" "${stick[@]}" -device virtio-rng-pci \
-        -netdev "tap,id=wire,ifname=pc$1,script=no,downscript=no" -device "virtio-net-pci,netdev=wire,romfile=,mac=52:54:00:99:00:0$1" \
-        "${@:3}" >>"$run/qemu.log" 2>&1 &
-    pcs[$1]=$!
+    local stick=() first=,bootindex=1 second=,bootindex=2
+    [ "$1" != 2 ] || first='' second=''
+    [ $# = 1 ] || stick=(-drive "if=none,id=stick,format=raw,file=$run/stick$1" -device "usb-storage,drive=stick,removable=on$first")
+    power_pc "$1" -drive "if=none,id=disk,format=raw,file=$run/disk$1" -device "${controllers[$1]},drive=disk$second" "${stick[@]}" "${@:3}"
 }
-is_off() { ! kill -0 "${pcs[$1]}" 2>/dev/null; }
-# `gets_to_show K TEXT` waits for TEXT on the screen of PC K.
-gets_to_show() { within 1500 grep -qsaF "$2" "$run/screen$1" || because "PC $1 does not show '$2': $(tail -n 30 "$run/screen$1" "$run/qemu.log")"; }
 
 has_used_disks() {
     local k
-    for k in 1 2 3; do truncate -s 8G "$run/disk$k" && echo ,,7 | sfdisk --quiet "$run/disk$k" && mkfifo "$run/buttons$k".{in,out} || return; done
+    for k in 1 2 3; do truncate -s 8G "$run/disk$k" && echo ,,7 | sfdisk --quiet "$run/disk$k" || return; done
+    install_uefi 2 -drive "if=none,id=disk,format=raw,file=$run/disk2" -device "${controllers[2]},drive=disk"
 }
-pull_the_plug() { kill -KILL "${pcs[$1]}" && within 60 is_off "$1" && rm "$run/screen$1"; }
 has_its_old_table() { [ "$(sfdisk --dump "$run/disk1" 2>&1)" = "$old_table" ]; }
 save_the_stick() { cp --sparse=always "$run/stick1" "$run/good-stick"; }
 restore_the_stick() { mv "$run/good-stick" "$run/stick1"; }
@@ -138,14 +123,15 @@ has_lost_its_table() { ! has_its_old_table; }
 installs() {
     local k
     switch_on 1 stick -set drive.disk.throttling.iops-write=20 && within 1500 has_lost_its_table || return
-    ! grep -qaF 'the machine reboots now' "$run/screen1" && pull_the_plug 1 || because "the power has not failed in time" || return
+    ! has_shown 1 'the machine reboots now' && pull_the_plug 1 || because "the power has not failed in time" || return
     for k in 1 2 3; do switch_on "$k" stick; done
+    choose_the_stick_once 2 || return
     for k in 1 2 3; do gets_to_show "$k" 'take the stick out' || return; done
 }
 boots_from_the_disks() {
     local k
     for k in 1 2 3; do
-        echo system_powerdown >"$run/buttons$k.in" && within 600 is_off "$k" && rm "$run/stick$k" "$run/screen$k" && switch_on "$k" || return
+        press_the_button "$k" && rm "$run/stick$k" && switch_on "$k" || return
     done
     for k in 1 2 3; do gets_to_show "$k" 'is healthy' || return; done
 }

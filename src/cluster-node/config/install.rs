@@ -1,5 +1,5 @@
 //! `install:`, with which a machine that runs from a USB stick moves to its internal disk. It is never stored below
-//! `roles.capabilities`, because the owner must see on a used stick that it still erases disks.
+//! `roles.capabilities`, because the owner must see on a used stick whether it still erases a disk.
 
 use serde::Serialize;
 
@@ -9,9 +9,9 @@ use crate::Invalid;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Permission {
-    /// It takes only a disk without partitions and without a file system.
+    /// It takes only an empty disk.
     IfEmpty,
-    /// It overwrites the data of the disk.
+    /// It overwrites the data of one disk. The install then replaces it by [`Permission::IfEmpty`].
     Erase,
 }
 

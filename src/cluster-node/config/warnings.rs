@@ -31,6 +31,11 @@ pub fn stops_k3s(warning: &Mistake) -> bool {
 /// The topics that the manual and the messages of 0.2.0 had as examples.
 const PUBLIC_TOPICS: [&str; 2] = ["://ntfy.sh/a-long-random-topic", "://ntfy.sh/TOPIC"];
 
+/// Whether this warning is about a word of the template that the owner has not replaced.
+pub fn is_placeholder(warning: &Mistake) -> bool {
+    warning.invalid == placeholders::invalid()
+}
+
 /// The warnings of a file, with those that are `known` already, in the order of the lines.
 pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mistake>) -> Vec<Mistake> {
     let at = |key: &str| key.split('.').fold(root.clone(), |field, name| field.child(name));

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::facts::{Disk, Marker};
 use crate::gpt::{self, Copy};
-use crate::layout::Table;
+use crate::layout::{Guid, Table};
 
 /// The next step of a state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +60,11 @@ pub enum Action {
     /// Gives a partition `config` this node.yaml, durably. If the file has no key, the other files of the old cluster
     /// are erased.
     ResetConfig(PathBuf, String),
+    /// Turns `install: erase` into `if-empty` on a partition `config`, durably.
+    UseUpErase(PathBuf),
+    /// Records on a stick's partition `config` the data partition of the machine that it has installed, or that there
+    /// is none. This never fails: without the record, only a correction of the stick's node.yaml has no effect.
+    RecordInstall(PathBuf, Option<Guid>),
     /// Deletes all of the mounted data but [`Marker::Installed`] and [`Marker::Machine`].
     DeleteData,
     /// Makes all changes to the mounted data partition durable.

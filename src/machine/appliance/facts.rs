@@ -10,6 +10,9 @@ use crate::layout::{self, ESP, Guid, Partition, SECTOR_BYTES, Table};
 /// descriptors of ext4.
 const DATA_PROBE_BYTES: usize = 64 << 10;
 
+/// Boot code that makes a BIOS try the next device: `int 0x18`, and `hlt` in a loop. A BIOS would execute zeros, and hang.
+pub const SKIP_DISK: [u8; 5] = [0xcd, 0x18, 0xf4, 0xeb, 0xfd];
+
 /// The state of the machine, read again after each step.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
@@ -127,6 +130,8 @@ pub struct Disk {
     pub grub_esp: Option<Guid>,
     /// Whether the ESP has its boot sector, without which no firmware mounts it.
     pub is_bootable: bool,
+    /// The GUID behind [`SKIP_DISK`]: that of the data partition that an unfinished install is about to create.
+    pub claim: Option<Guid>,
     /// What is at the position of the data partition.
     pub data_area: DataArea,
 }
@@ -150,7 +155,9 @@ impl Disk {
             None => DataArea::Unknown,
         };
         let is_bootable = boot_sector.is_some_and(|bytes| !is_zero(&bytes));
-        Disk { path, sectors, is_read_only, gpt, grub_esp: gpt::unchecked_guid(ESP, &read), is_bootable, data_area }
+        let claim = read(0, 512).and_then(|code| Some(Guid::from_disk(*code.strip_prefix(&SKIP_DISK)?.first_chunk()?)));
+        let grub_esp = gpt::unchecked_guid(ESP, &read);
+        Disk { path, sectors, is_read_only, gpt, grub_esp, is_bootable, claim, data_area }
     }
 
     /// The partition table.

@@ -1,21 +1,26 @@
 //! `node-agent install` as a state machine: it gives another disk the partitions of this one, and copies the boot loader,
 //! the ESP and `config`. The next boot moves the node there. Until then the disk lacks the boot sector of its ESP, so UEFI
 //! skips it, and under a BIOS its GRUB boots the stick.
+//!
+//! `install: erase` is used up before the first write to the disk, so no power cut leaves it for a second one. That
+//! first write claims the disk, and an interrupted install needs no permission to go on with a disk that it has claimed.
 
 use std::fmt::{self, Display, Formatter};
 use std::ops;
 use std::path::PathBuf;
 
 use crate::action::{Action, Range, Step, write_table};
+use crate::disk_contents::Contents;
+pub use crate::facts::SKIP_DISK;
 use crate::facts::{Disk, Facts, Marker};
-use crate::layout::{BIOS, BOOT_CODE_BYTES, CONFIG, DATA, DATA_NAME, ESP, Guid, NewGuids, SECTOR_BYTES, Table};
+use crate::layout::{
+    BIOS, BOOT_CODE_BYTES, CONFIG, DATA, DATA_NAME, ESP, Guid, NewGuids, SECTOR_BYTES, Table, partition_path,
+};
 
 /// The data partition must hold twice the present data, and this much more.
 const SPARE_BYTES: u64 = 64 << 20;
 /// Signatures of file systems, RAID and LVM are within this distance of the ends of a disk or partition.
 const SIGNATURE_BYTES: u64 = 1 << 20;
-/// Boot code that makes a BIOS try the next device: `int 0x18`, and `hlt` in a loop. A BIOS would execute zeros, and hang.
-pub const SKIP_DISK: [u8; 5] = [0xcd, 0x18, 0xf4, 0xeb, 0xfd];
 
 /// An install that the owner has asked for, with what only the install needs to know.
 #[derive(Clone, Debug)]
@@ -26,8 +31,8 @@ pub struct Request {
     pub target: PathBuf,
     /// Whether the owner allows its data to be overwritten.
     pub erase: bool,
-    /// What is on the target, such as `ext4` or `partitions`; `None` if it is empty.
-    pub contents: Option<String>,
+    /// What is on the target.
+    pub contents: Contents,
     /// The size of the target's logical sectors.
     pub sector_bytes: u64,
     /// Whether the target or one of its partitions is mounted, or is a part of another device.
@@ -52,7 +57,7 @@ pub enum Refusal {
     /// The target is in use.
     InUse(PathBuf),
     /// The target has these contents, and the owner has not allowed their loss.
-    HasData(PathBuf, String),
+    HasData(PathBuf, Contents),
     /// The target is smaller than this number of bytes.
     TooSmall(PathBuf, u64),
     /// An earlier move to the target has failed.
@@ -73,8 +78,13 @@ impl Display for Refusal {
             }
             Refusal::ReadOnly(disk) => write!(f, "{} is read-only", disk.display()),
             Refusal::InUse(disk) => write!(f, "{} is in use; unmount it", disk.display()),
+            Refusal::HasData(disk, Contents::Node) => write!(
+                f,
+                "{0} has a node already; take the stick out, and reboot. To lose that node: node-agent install {0} --erase",
+                disk.display()
+            ),
             Refusal::HasData(disk, contents) => {
-                write!(f, "{0} has data ({contents}); to overwrite it: node-agent install {0} --erase", disk.display())
+                write!(f, "{0} has {contents}; to overwrite it: node-agent install {0} --erase", disk.display())
             }
             Refusal::TooSmall(disk, bytes) => {
                 write!(f, "{} is too small: {} GB are needed", disk.display(), bytes.div_ceil(1_000_000_000))
@@ -105,6 +115,7 @@ impl Display for Refusal {
 enum Phase {
     Start,
     Mark(Table),
+    UseUpErase(Table),
     Copy(Table),
     Commit,
 }
@@ -123,6 +134,14 @@ impl Install {
         Install { request, guids, phase: Phase::Start }
     }
 
+    /// Checks, without a write, that the install can begin.
+    ///
+    /// # Errors
+    /// The refusal with which it would end.
+    pub fn check(&self, facts: &Facts) -> Result<(), Refusal> {
+        self.advance(facts, Ok(())).map(drop)
+    }
+
     /// Takes the result of the previous step, which is `Ok` at first, and returns the next step. After `Done(Ok(()))`
     /// the caller reboots the machine.
     pub fn next(&mut self, facts: &Facts, result: Result<(), String>) -> Step<Result<(), Refusal>> {
@@ -139,7 +158,9 @@ impl Install {
     fn advance(&self, facts: &Facts, result: Result<(), String>) -> Result<Option<(Phase, Vec<Action>)>, Refusal> {
         let Request { source, target, .. } = &self.request;
         let unwritable = |cause: String| Refusal::Unwritable(target.clone(), cause);
+        let config = partition_path(source, CONFIG);
         result.map_err(|cause| match self.phase {
+            Phase::UseUpErase(_) => Refusal::Unwritable(config.clone(), cause),
             Phase::Copy(_) => unwritable(cause),
             Phase::Start | Phase::Mark(_) | Phase::Commit => Refusal::Unwritable("/var".into(), cause),
         })?;
@@ -149,7 +170,7 @@ impl Install {
                 let own = facts.disk(source).and_then(Disk::table);
                 let table = self.table(facts, disk, own.ok_or_else(|| Refusal::SourceDamaged(source.clone()))?)?;
                 // Rewriting the marker could leave it empty, and the disk would then count as another's.
-                let mark = match is_named(facts, Marker::Preparing, disk) {
+                let mark = match is_resumed(facts, disk) {
                     true => Vec::new(),
                     false => {
                         vec![Action::WriteMarker(Marker::Preparing, format!("{}\n", self.guids.data)), Action::Sync]
@@ -157,16 +178,22 @@ impl Install {
                 };
                 Some((Phase::Mark(table), mark))
             }
+            // The copy of the partition then has neither the permission nor the record of an earlier install.
             Phase::Mark(table) => {
+                let actions = vec![Action::UseUpErase(config.clone()), Action::RecordInstall(config, None)];
+                Some((Phase::UseUpErase(table.clone()), actions))
+            }
+            Phase::UseUpErase(table) => {
                 Some((Phase::Copy(table.clone()), self.copy(facts, disk, table).map_err(unwritable)?))
             }
             // The boot would not find such a disk, and a unit would install again after each reboot.
             Phase::Copy(table) if disk.table() != Some(table) => {
                 return Err(unwritable("it does not keep what is written to it".to_owned()));
             }
-            Phase::Copy(_) => {
+            Phase::Copy(table) => {
+                let record = Action::RecordInstall(config, table.get(DATA).map(|data| data.guid));
                 let commit = Action::RenameMarker(Marker::Preparing, Marker::Prepared);
-                Some((Phase::Commit, vec![commit, Action::Sync]))
+                Some((Phase::Commit, vec![record, commit, Action::Sync]))
             }
             Phase::Commit => None,
         })
@@ -175,14 +202,16 @@ impl Install {
     /// The partition table for the target, if the node can be installed there.
     fn table(&self, facts: &Facts, disk: &Disk, own: &Table) -> Result<Table, Refusal> {
         let (request, path) = (&self.request, || disk.path.clone());
-        let is_resumed = is_named(facts, Marker::Preparing, disk);
+        let is_resumed = is_resumed(facts, disk);
         match &request.contents {
             _ if request.sector_bytes != SECTOR_BYTES => return Err(Refusal::SectorSize(path(), request.sector_bytes)),
             _ if disk.is_read_only => return Err(Refusal::ReadOnly(path())),
             _ if request.is_in_use => return Err(Refusal::InUse(path())),
             _ if is_named(facts, Marker::Failed, disk) => return Err(Refusal::FailedBefore(path())),
             _ if is_named(facts, Marker::Prepared, disk) => return Err(Refusal::AlreadyPrepared(path())),
-            Some(contents) if !request.erase && !is_resumed => return Err(Refusal::HasData(path(), contents.clone())),
+            contents if contents.has_data() && !request.erase && !is_resumed => {
+                return Err(Refusal::HasData(path(), contents.clone()));
+            }
             _ => {}
         }
         let mut table = own.with_guids(&self.guids);
@@ -203,14 +232,16 @@ impl Install {
         let zero = |offset: u64, bytes: u64| Action::Write(disk.path.clone(), offset, vec![0; bytes as usize]);
         let flush = || Action::Flush(disk.path.clone());
         // An older image on the target must stop booting before any of it is overwritten.
-        let skip_disk = || Action::Write(disk.path.clone(), 0, SKIP_DISK.to_vec());
-        let mut actions = vec![skip_disk(), flush(), zero(esp.offset(), SECTOR_BYTES), flush()];
+        let claim = [SKIP_DISK.as_slice(), &data.guid.to_disk()].concat();
+        let claim_bytes = claim.len() as u64;
+        let mut actions =
+            vec![Action::Write(disk.path.clone(), 0, claim), flush(), zero(esp.offset(), SECTOR_BYTES), flush()];
         if is_named(facts, Marker::Preparing, disk) {
             actions.extend(write_table(disk, table)?);
         } else {
             let end = disk.sectors.saturating_mul(SECTOR_BYTES).saturating_sub(SIGNATURE_BYTES);
-            actions.extend([0, data.offset(), end].map(|offset| zero(offset, SIGNATURE_BYTES)));
-            actions.extend([skip_disk(), flush()]);
+            actions.push(zero(claim_bytes, SIGNATURE_BYTES - claim_bytes));
+            actions.extend([zero(data.offset(), SIGNATURE_BYTES), zero(end, SIGNATURE_BYTES), flush()]);
             actions.extend(write_table(&Disk { gpt: None, ..disk.clone() }, table)?);
         }
         let used = self.request.esp_ranges.clone().unwrap_or_else(|| vec![ops::Range { start: 0, end: esp.bytes() }]);
@@ -234,6 +265,12 @@ impl Install {
         ]);
         Ok(actions)
     }
+}
+
+/// Whether an interrupted install has begun to write to `disk`.
+fn is_resumed(facts: &Facts, disk: &Disk) -> bool {
+    let is_claimed = disk.claim.is_some() && disk.claim == facts.named_by(Marker::Preparing);
+    is_claimed || is_named(facts, Marker::Preparing, disk)
 }
 
 /// Whether a marker names the data partition of `disk`.

@@ -1,7 +1,15 @@
 //! Decides whether a boot performs `install:` of node.yaml, and chooses the disk. One file serves several PCs, so it
 //! names no disk, and a doubt ends in a refusal.
 
+use std::fmt::{self, Display, Formatter};
+
+use crate::disk_contents::Contents;
+use crate::install::Refusal;
 use config::install::Permission;
+
+/// The PCI class of mass storage controllers, and its subclass for floppy disks.
+const STORAGE_CLASS: &str = "0x01";
+const FLOPPY_CLASS: &str = "0x0102";
 
 /// How a disk is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +23,8 @@ pub enum Attachment {
 }
 
 impl Attachment {
-    /// Judges by the target of the disk's link in `/sys/block`, and by its attributes `removable` and `device/type`.
+    /// Judges by the path in sysfs of the disk or of its NVMe controller, and by the disk's attributes `removable` and
+    /// `device/type`.
     pub fn of(device_path: &str, is_removable: bool, kind: Option<&str>) -> Attachment {
         let passes = |start: &str| device_path.split('/').any(|part| part.starts_with(start));
         match () {
@@ -34,8 +43,10 @@ pub struct Boot<'a> {
     pub own_disk: Option<Attachment>,
     /// Whether node.yaml or units.d has a mistake.
     pub has_config_fault: bool,
-    /// The value of the key with which an earlier boot has refused the install.
+    /// The [`refusal_record`] of an earlier boot.
     pub refused: Option<&'a str>,
+    /// What identifies this machine.
+    pub machine_ids: &'a [String],
     /// Whether this boot tries a new image.
     pub is_trial: bool,
 }
@@ -52,59 +63,181 @@ impl Boot<'_> {
             // The mistake may be in `disks` or in the login, and the owner may have replaced the file in force.
             () if self.has_config_fault => Err("the configuration has a fault; correct it, and reboot"),
             // A PC with two disks would otherwise erase the second one at the boot after the first has died.
-            () if self.refused == Some(permission.word()) => {
-                Err("it was refused at an earlier boot; use 'node-agent install', or remove the key")
+            () if self.was_refused(permission) => {
+                Err("it was refused at an earlier boot; use 'node-agent install', or change or remove the key")
             }
             () if self.is_trial => Err("this is the trial boot of a new image; reboot when the trial has passed"),
             () => Ok(true),
         }
     }
+
+    /// A record of 0.3.0 names no machine, and holds for all.
+    fn was_refused(self, permission: Permission) -> bool {
+        let lines = Vec::from_iter(self.refused.unwrap_or_default().lines());
+        let Some((word, ids)) = lines.split_first() else { return false };
+
+        let is_here = self.machine_ids.iter().any(|id| ids.contains(&id.as_str()));
+        *word == permission.word() && (is_here || ids.is_empty() || self.machine_ids.is_empty())
+    }
 }
 
-/// A disk other than the stick.
+/// What a stick remembers of a refusal: the value of the key, and the ids of the machine, one on each line.
+pub fn refusal_record(permission: Permission, machine_ids: &[String]) -> String {
+    let ids: String = machine_ids.iter().map(|id| format!("\n{id}")).collect();
+    format!("{}{ids}", permission.word())
+}
+
+/// A device on the PCI bus.
 #[derive(Clone, Debug)]
-pub struct Candidate {
-    /// Its device.
-    pub path: String,
-    /// How it is attached.
-    pub attachment: Attachment,
-    /// Whether it has the partitions of another system. A node's disk, and one that `disks` has formatted, have none.
-    pub has_other_system: bool,
+pub struct PciDevice {
+    /// Its vendor and device, such as `8086:2822`.
+    pub id: String,
+    /// Its attribute `class`, such as `0x010400`.
+    pub class: String,
+    /// Whether a driver is bound to it.
+    pub has_driver: bool,
+    /// The number of NVMe disks that Intel's RAID mode hides behind this SATA controller.
+    pub remapped_nvme: u32,
 }
 
-/// The device, and whether its data may be overwritten. `has_data_disks`: node.yaml has `disks`.
+impl PciDevice {
+    /// The obstacle, if this is a controller whose disks the kernel may not see.
+    pub fn obstacle(&self) -> Option<Obstacle> {
+        let is_storage = self.class.starts_with(STORAGE_CLASS) && !self.class.starts_with(FLOPPY_CLASS);
+        match (self.remapped_nvme, self.has_driver) {
+            (1.., _) => Some(Obstacle::HiddenDisk),
+            (0, false) if is_storage => Some(Obstacle::NoDriver(self.id.clone())),
+            (0, _) => None,
+        }
+    }
+}
+
+/// A disk of the machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidate {
+    /// The kernel's name for it.
+    pub name: String,
+    /// What is on it.
+    pub contents: Contents,
+}
+
+/// Why no disk is chosen.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// An internal disk has a node.
+    Node {
+        /// The name of that disk.
+        name: String,
+        /// Whether the kernel sees no other.
+        is_only_disk: bool,
+    },
+    /// The firmware hides an NVMe disk.
+    HiddenDisk,
+    /// The storage controller with this id has no driver.
+    NoDriver(String),
+    /// The machine has this number of internal disks, and not one.
+    Count(usize),
+}
+
+impl Obstacle {
+    /// Whether later boots must not try again, because a change of the disks would be no consent.
+    pub const fn lasts(&self) -> bool {
+        match self {
+            Obstacle::Node { is_only_disk, .. } => !*is_only_disk,
+            Obstacle::HiddenDisk | Obstacle::NoDriver(_) => false,
+            Obstacle::Count(_) => true,
+        }
+    }
+}
+
+impl Display for Obstacle {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let setting = "in the firmware's setup, change the SATA mode from RAID or RST to AHCI";
+        let by_command = "choose a disk with 'node-agent install'";
+        match self {
+            Obstacle::Node { name, .. } => write!(
+                f,
+                "this PC has a node already, on /dev/{name}; take the stick out, and reboot. That node ignores this \
+                 stick's node.yaml: to replace its settings, save them as repair-NAME.yaml"
+            ),
+            Obstacle::HiddenDisk => write!(f, "the firmware hides an NVMe disk; {setting}, or {by_command}"),
+            Obstacle::NoDriver(id) => write!(
+                f,
+                "the storage controller PCI {id} has no driver, and may have disks; {setting}, or disable the \
+                 controller, or {by_command}"
+            ),
+            Obstacle::Count(0) => {
+                write!(f, "this machine has no internal disk; {by_command}, or remove install from node.yaml")
+            }
+            Obstacle::Count(count) => {
+                write!(f, "this machine has {count} internal disks; {by_command}, or remove install from node.yaml")
+            }
+        }
+    }
+}
+
+/// The only one of the `internal` disks.
 ///
 /// # Errors
-/// The cause and the remedy, unless there is exactly one internal disk.
-pub fn choose(disks: &[Candidate], permission: Permission, has_data_disks: bool) -> Result<(&str, bool), String> {
-    let internal = Vec::from_iter(disks.iter().filter(|disk| disk.attachment == Attachment::Internal));
-    let remedy = "choose one with 'node-agent install', or remove install from node.yaml";
+/// One of them has a node, or there may be another number of them.
+pub fn choose<'a>(internal: &'a [Candidate], devices: &[PciDevice]) -> Result<&'a Candidate, Obstacle> {
+    if let Some(disk) = internal.iter().find(|disk| disk.contents == Contents::Node) {
+        return Err(Obstacle::Node { name: disk.name.clone(), is_only_disk: internal.len() == 1 });
+    }
+    if let Some(obstacle) = devices.iter().find_map(PciDevice::obstacle) {
+        return Err(obstacle);
+    }
 
-    match internal.as_slice() {
-        // The disk may be one of `disks` whose mount has failed.
-        [disk] => Ok((&disk.path, permission == Permission::Erase && disk.has_other_system && !has_data_disks)),
-        [] => Err(format!("this machine has no internal disk; {remedy}")),
-        _ => Err(format!("this machine has {} internal disks; {remedy}", internal.len())),
+    match internal {
+        [disk] => Ok(disk),
+        _ => Err(Obstacle::Count(internal.len())),
+    }
+}
+
+/// Whether `install: erase` takes a disk with these contents. If node.yaml has `disks`, it may be one of those, whose
+/// mount has failed.
+pub fn is_erasable(contents: &Contents, has_data_disks: bool) -> bool {
+    contents.is_foreign() && !has_data_disks
+}
+
+/// The cause and the remedy of a refusal, for an owner who may have no login.
+pub fn explain(refusal: &Refusal, has_data_disks: bool) -> String {
+    match refusal {
+        Refusal::HasData(disk, contents) if is_erasable(contents, has_data_disks) => format!(
+            "{} has {contents}, and this stick takes only an empty disk; to lose that data, write 'install: erase' in \
+             its node.yaml, and boot it again",
+            disk.display()
+        ),
+        _ => refusal.to_string(),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Attachment, Boot, Candidate, Permission, choose};
+    use super::{
+        Attachment, Boot, Candidate, Contents, Obstacle, PciDevice, Permission, Refusal, choose, explain, is_erasable,
+        refusal_record,
+    };
 
     #[test]
     fn only_an_ordinary_boot_from_a_stick_installs() {
-        let usual = Boot { own_disk: Some(Attachment::Usb), has_config_fault: false, refused: None, is_trial: false };
+        let (here, elsewhere) = (["a".to_owned(), "b".to_owned()], ["c".to_owned()]);
+        let own_disk = Some(Attachment::Usb);
+        let usual = Boot { own_disk, has_config_fault: false, refused: None, machine_ids: &here, is_trial: false };
         let installs = |boot: Boot| boot.installs(Permission::Erase);
+        let refused = refusal_record(Permission::Erase, &here[1..]);
 
         assert_eq!(installs(usual), Ok(true));
-        assert_eq!(installs(Boot { refused: Some("if-empty"), ..usual }), Ok(true));
+        assert_eq!(installs(Boot { refused: Some(&refusal_record(Permission::IfEmpty, &here)), ..usual }), Ok(true));
+        assert_eq!(installs(Boot { refused: Some(&refused), machine_ids: &elsewhere, ..usual }), Ok(true));
         for own_disk in [None, Some(Attachment::Internal), Some(Attachment::Other)] {
             assert_eq!(installs(Boot { own_disk, has_config_fault: true, ..usual }), Ok(false));
         }
         for (boot, cause) in [
             (Boot { has_config_fault: true, ..usual }, "fault"),
             (Boot { refused: Some("erase"), is_trial: true, ..usual }, "refused"),
+            (Boot { refused: Some(&refused), ..usual }, "refused"),
+            (Boot { refused: Some(&refused), machine_ids: &[], ..usual }, "refused"),
             (Boot { is_trial: true, ..usual }, "trial"),
         ] {
             assert!(installs(boot).unwrap_err().contains(cause), "{boot:?}");
@@ -121,6 +254,7 @@ mod tests {
                 Attachment::Internal,
             ),
             ("pci0000:00/0000:00:1d.0/0000:3d:00.0/nvme/nvme0/nvme0n1", false, None, Attachment::Internal),
+            ("virtual/nvme-fabrics/ctl/nvme1", false, None, Attachment::Other),
             ("pci0000:00/0000:00:1a.0/mmc_host/mmc0/mmc0:0001/block/mmcblk0", false, Some("MMC"), Attachment::Internal),
             ("pci0000:00/0000:00:14.5/mmc_host/mmc1/mmc1:aaaa/block/mmcblk1", false, Some("SD"), Attachment::Other),
             (
@@ -135,18 +269,61 @@ mod tests {
         }
     }
 
-    #[test]
-    fn no_node_no_data_disk_and_none_of_two_is_erased() {
-        let disk =
-            |attachment, has_other_system| Candidate { path: format!("{attachment:?}"), attachment, has_other_system };
-        let (internal, usb) = (disk(Attachment::Internal, true), disk(Attachment::Usb, true));
-        let usual = [usb.clone(), internal.clone()];
+    fn disk(contents: Contents) -> Candidate {
+        Candidate { name: "sda".to_owned(), contents }
+    }
 
-        assert_eq!(choose(&usual, Permission::Erase, false), Ok(("Internal", true)));
-        assert_eq!(choose(&usual, Permission::IfEmpty, false), Ok(("Internal", false)));
-        assert_eq!(choose(&usual, Permission::Erase, true), Ok(("Internal", false)));
-        assert_eq!(choose(&[disk(Attachment::Internal, false)], Permission::Erase, false), Ok(("Internal", false)));
-        assert!(choose(&[usb], Permission::Erase, false).is_err());
-        assert!(choose(&[internal.clone(), internal], Permission::Erase, false).is_err());
+    #[test]
+    fn no_node_and_none_of_two_is_chosen() {
+        let (windows, node) = (disk(Contents::OtherSystem), disk(Contents::Node));
+        let refusal = |disks: &[Candidate]| {
+            let obstacle = choose(disks, &[]).unwrap_err();
+            (obstacle.to_string().contains("take the stick out"), obstacle.lasts())
+        };
+
+        assert_eq!(choose(std::slice::from_ref(&windows), &[]), Ok(&windows));
+        assert_eq!(refusal(&[]), (false, true));
+        assert_eq!(refusal(&[windows.clone(), windows.clone()]), (false, true));
+        assert_eq!(refusal(std::slice::from_ref(&node)), (true, false));
+        assert_eq!(refusal(&[windows, node]), (true, true));
+    }
+
+    #[test]
+    fn no_disk_is_the_only_one_beside_a_controller_that_may_have_more() {
+        let disks = [disk(Contents::Empty)];
+        for (class, has_driver, remapped_nvme, expected) in [
+            ("0x010601", true, 0, None),
+            ("0x010200", false, 0, None),
+            ("0x020000", false, 0, None),
+            ("0x010400", true, 1, Some(Obstacle::HiddenDisk)),
+            ("0x010400", false, 0, Some(Obstacle::NoDriver("8086:2822".to_owned()))),
+        ] {
+            let devices =
+                [PciDevice { id: "8086:2822".to_owned(), class: class.to_owned(), has_driver, remapped_nvme }];
+            assert_eq!(choose(&disks, &devices).err(), expected, "{class}");
+
+            // The owner changes the setting, and boots again.
+            if let Some(obstacle) = expected {
+                assert!(obstacle.to_string().contains("AHCI") && !obstacle.lasts());
+                assert_eq!(choose(&[], &devices), Err(obstacle));
+            }
+        }
+    }
+
+    #[test]
+    fn erase_is_advised_only_where_it_would_work() {
+        for (contents, has_data_disks, expected) in [
+            (Contents::OtherSystem, false, true),
+            (Contents::NoSignature, false, true),
+            (Contents::OtherSystem, true, false),
+            (Contents::Node, false, false),
+            (Contents::Image("ClusterOS, used before"), false, false),
+            (Contents::Signature("ext4".to_owned()), false, false),
+        ] {
+            assert_eq!(is_erasable(&contents, has_data_disks), expected, "{contents}");
+
+            let advice = explain(&Refusal::HasData("/dev/sda".into(), contents), has_data_disks);
+            assert_eq!(advice.contains("install: erase"), expected, "{advice}");
+        }
     }
 }

@@ -12,6 +12,8 @@ pub mod aliases;
 pub mod backup;
 #[cfg(feature = "applianced")]
 pub mod boot;
+#[cfg(feature = "applianced")]
+pub mod boot_variables;
 pub mod channel;
 pub mod config;
 #[cfg(feature = "applianced")]
@@ -20,6 +22,8 @@ pub mod console;
 pub mod data;
 #[cfg(feature = "applianced")]
 pub mod device_links;
+#[cfg(feature = "applianced")]
+pub mod disk_contents;
 pub mod disk_health;
 #[cfg(feature = "applianced")]
 pub mod facts;
@@ -32,6 +36,9 @@ pub mod guest_agent;
 pub mod image_findings;
 #[cfg(feature = "applianced")]
 pub mod install;
+#[cfg(feature = "applianced")]
+pub mod install_countdown;
+#[cfg(feature = "applianced")]
 pub mod install_target;
 pub mod k3s_binary;
 #[cfg(feature = "applianced")]

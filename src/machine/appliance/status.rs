@@ -26,6 +26,9 @@ pub struct ApplianceStatus {
     pub upgrade: Option<UpgradeStatus>,
     /// The fingerprint of the SSH host key, if SSH is enabled.
     pub ssh_fingerprint: Option<String>,
+    /// The install that the unit `self-install` announces or performs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub install: Option<InstallProgress>,
     /// What the owner should know, in the order in which it was found.
     pub problems: Vec<Finding>,
 }
@@ -43,6 +46,38 @@ pub struct Disks {
     pub config: PathBuf,
     /// The data partition of `node`.
     pub data: PathBuf,
+}
+
+/// An install that the screen shows.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct InstallProgress {
+    /// The device, the model and the size of the target.
+    pub disk: String,
+    /// Whether the target has data, which is lost.
+    pub has_data: bool,
+    /// How far it is.
+    pub step: InstallStep,
+}
+
+/// A step of an install.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum InstallStep {
+    /// Nothing is written yet.
+    Countdown {
+        /// When the writing begins, in seconds since the boot.
+        end_secs: u64,
+    },
+    /// The disk is being overwritten.
+    Writing {
+        /// How much of the image is copied.
+        percent: u64,
+    },
+    /// The disk is prepared, and the next boot from the stick moves the node.
+    Rebooting {
+        /// Whether the firmware has refused to return to the stick.
+        needs_boot_menu: bool,
+    },
 }
 
 impl ApplianceStatus {

@@ -1,15 +1,20 @@
 //! `node-agent install`: lists the disks, or prepares one and reboots. [`appliance::install`] decides.
 
+use std::fmt::{self, Formatter};
 use std::fs::{self, File, TryLockError};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use log::warn;
+
 use crate::drivers::Drivers;
 use crate::storage::{self, Display, Storage, block};
-use appliance::action::Step;
+use crate::{firmware, pci};
+use appliance::disk_contents::{Contents, PARTITIONS};
 use appliance::fat;
-use appliance::install::{Install, Request};
+use appliance::install::{self, Install, Request};
+use appliance::install_target::{Candidate, Obstacle, PciDevice};
 use appliance::layout::SECTOR_BYTES;
 use appliance::status::Disks;
 use base::logging::reason;
@@ -17,98 +22,165 @@ use findings::{Finding, Kind};
 use node::machine::appliance_status;
 use node::{Failure, Paths, print_text, supervisor};
 
-/// The signature of a disk with a partition table.
-const PARTITIONS: &str = "partitions";
-
-/// Why a disk was not prepared, with the remedy.
+/// Why a disk was not prepared.
 pub(crate) enum Refusal {
     /// Another command has a lock. That says nothing about the disk.
     Busy(String),
-    /// Any other cause.
-    Lasting(String),
+    /// `install:` of node.yaml finds no disk to take.
+    Choice(Obstacle),
+    /// The install has refused the disk, or has failed.
+    Disk(install::Refusal),
+    /// Any other cause, with the remedy.
+    Other(String),
 }
 
 impl<Text: Into<String>> From<Text> for Refusal {
     fn from(cause: Text) -> Refusal {
-        Refusal::Lasting(cause.into())
+        Refusal::Other(cause.into())
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Refusal::Busy(text) | Refusal::Other(text) => text.fmt(f),
+            Refusal::Choice(obstacle) => obstacle.fmt(f),
+            Refusal::Disk(refusal) => refusal.fmt(f),
+        }
     }
 }
 
 /// Performs the command. `arguments` are the disk and `--erase`, both optional.
 pub fn install(paths: &Paths, arguments: &[&str]) -> Result<(), Failure> {
     let disk = arguments.iter().find(|argument| **argument != "--erase");
-    report(paths, run(paths, disk.copied(), arguments.contains(&"--erase")))
+    run(paths, disk.copied(), arguments.contains(&"--erase")).map_err(|refusal| report(paths, &refusal.to_string()))
 }
 
-/// Turns the result into that of the command. A unit also publishes a refusal.
-pub(crate) fn report(paths: &Paths, result: Result<(), Refusal>) -> Result<(), Failure> {
-    result.map_err(|(Refusal::Busy(cause) | Refusal::Lasting(cause))| {
-        let text = format!("unable to install: {cause}");
-        // The messages of a unit would reach only its log.
-        if std::os::unix::process::parent_id() == 1 && !std::io::stderr().is_terminal() {
-            let problem = Finding::warning(Kind::Install, text.clone());
-            drop(appliance_status::update(paths, |status| {
-                if !status.problems.contains(&problem) {
-                    status.problems.push(problem);
-                }
-            }));
-        }
-        Failure { code: 1, text }
-    })
+/// The failure of the command for a refusal. A unit also publishes it.
+pub(crate) fn report(paths: &Paths, cause: &str) -> Failure {
+    let text = format!("unable to install: {cause}");
+    // The messages of a unit would reach only its log.
+    if std::os::unix::process::parent_id() == 1 && !std::io::stderr().is_terminal() {
+        let problem = Finding::warning(Kind::Install, text.clone());
+        drop(appliance_status::update(paths, |status| {
+            if !status.problems.contains(&problem) {
+                status.problems.push(problem);
+            }
+        }));
+    }
+    Failure { code: 1, text }
 }
 
 /// Prepares the disk `typed`, and reboots. Without a disk it lists them.
-pub(crate) fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(), Refusal> {
-    let status = appliance_status::read(paths).unwrap_or_default();
-    let disks = status.disks.ok_or("this machine does not know the disk that it has booted from")?;
-    let Some(typed) = typed else { return print_text(&list(&disks)).map_err(|failure| failure.text.into()) };
-    // The names of disks change when the stick is removed, and a unit that installs must not take another disk then.
-    let installed = Path::new("/var").join(storage::INSTALLED);
-    if installed.exists() {
-        let (own, installed) = (disks.node.display(), installed.display());
-        Display::Command
-            .announce(&format!("this node was installed on {own} before; to move it again, delete {installed} first"));
+fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(), Refusal> {
+    let disks = own_disks(paths)?;
+    let Some(typed) = typed else {
+        pci::devices().iter().filter_map(PciDevice::obstacle).for_each(|obstacle| warn!("{obstacle}"));
+        return print_text(&list(&disks)).map_err(|failure| failure.text.into());
+    };
+    if was_installed(paths) {
         return Ok(());
     }
+
     let target = fs::canonicalize(typed).unwrap_or_else(|_| PathBuf::from(typed));
     let Some(name) = block::names().into_iter().find(|name| target == device(name) || target == Path::new(name)) else {
         Display::Command.announce("this machine has these disks:");
         drop(print_text(&list(&disks)));
         return Err(format!("{typed} is not a disk; name a whole disk, such as /dev/sda").into());
     };
-    let target = device(&name);
-    if [&disks.boot, &disks.node].contains(&&target) {
-        return Err(format!("this system runs from {}; name another disk", target.display()).into());
+    Job::new(paths, &examine(name), erase, Display::Command)?.prepare()?.reboot()
+}
+
+fn own_disks(paths: &Paths) -> Result<Disks, Refusal> {
+    let disks = appliance_status::read(paths).and_then(|status| status.disks);
+    Ok(disks.ok_or("this machine does not know the disk that it has booted from")?)
+}
+
+/// Whether an install has put the node where it is, which it then says. The names of disks change when the stick is
+/// removed, and a unit that installs must not take another disk then.
+pub(crate) fn was_installed(paths: &Paths) -> bool {
+    let installed = Path::new("/var").join(storage::INSTALLED);
+    let Some(disks) = own_disks(paths).ok().filter(|_| installed.exists()) else { return false };
+
+    let (own, installed) = (disks.node.display(), installed.display());
+    Display::Command
+        .announce(&format!("this node was installed on {own} before; to move it again, delete {installed} first"));
+    true
+}
+
+/// An install that has passed its checks, and has written nothing.
+pub(crate) struct Job {
+    install: Install,
+    storage: Storage,
+    target: PathBuf,
+    locks: [File; 2],
+}
+
+/// An install that lacks only the reboot.
+pub(crate) struct Prepared {
+    /// Whether the firmware has refused to boot from the same disk again.
+    pub needs_boot_menu: bool,
+    target: PathBuf,
+    _locks: [File; 2],
+}
+
+impl Job {
+    /// Takes the locks, and checks the disk.
+    pub fn new(paths: &Paths, disk: &Candidate, erase: bool, display: Display) -> Result<Job, Refusal> {
+        let (disks, target) = (own_disks(paths)?, device(&disk.name));
+        if [&disks.boot, &disks.node].contains(&&target) {
+            return Err(format!("this system runs from {}; name another disk", target.display()).into());
+        }
+        if appliance_status::read(paths).is_some_and(|status| status.in_memory.is_some()) {
+            return Err("this node has no data to move, because its own disk is damaged or missing".into());
+        }
+
+        let lock = |name, holder| lock(paths, name, holder).map_err(Refusal::Busy);
+        let locks = [lock("install.lock", "another install")?, lock("esp.lock", "an upgrade")?];
+        nix::unistd::sync();
+
+        let request = Request {
+            source: disks.node,
+            target: target.clone(),
+            erase,
+            contents: disk.contents.clone(),
+            sector_bytes: block::number(&disk.name, "queue/logical_block_size"),
+            is_in_use: block::is_in_use(&target),
+            data_bytes: storage::used_bytes(Path::new("/var")),
+            esp_ranges: block::reader(&disks.esp).ok().and_then(fat::used_ranges),
+        };
+        let install = Install::new(request, storage::new_guids());
+        let storage = Storage::new(Path::new("/var"), display, Drivers::default());
+        install.check(storage.facts()).map_err(Refusal::Disk)?;
+        Ok(Job { install, storage, target, locks })
     }
-    if status.in_memory.is_some() {
-        return Err("this node has no data to move, because its own disk is damaged or missing".into());
+
+    /// Overwrites the disk.
+    pub fn prepare(mut self) -> Result<Prepared, Refusal> {
+        // This comes first, so that the boot after a power cut returns to the stick too.
+        let refusal = firmware::boot_again().err();
+        self.storage.run(|facts, result| self.install.next(facts, result)).map_err(Refusal::Disk)?;
+
+        if let Some(cause) = &refusal {
+            warn!("the firmware refuses to return to the stick: {cause}; choose the stick again in the boot menu");
+        }
+        Ok(Prepared { needs_boot_menu: refusal.is_some(), target: self.target, _locks: self.locks })
     }
-    let lock = |name, holder| lock(paths, name, holder).map_err(Refusal::Busy);
-    let _locks = (lock("install.lock", "another install")?, lock("esp.lock", "an upgrade")?);
-    nix::unistd::sync();
-    let request = Request {
-        source: disks.node.clone(),
-        erase,
-        contents: contents(&name),
-        sector_bytes: block::number(&name, "queue/logical_block_size"),
-        is_in_use: block::is_in_use(&target),
-        data_bytes: storage::used_bytes(Path::new("/var")),
-        esp_ranges: block::reader(&disks.esp).ok().and_then(fat::used_ranges),
-        target: target.clone(),
-    };
-    let mut install = Install::new(request, storage::new_guids());
-    let next = |facts: &_, result| -> Step<_> { install.next(facts, result) };
-    Storage::new(Path::new("/var"), Display::Command, Drivers::default())
-        .run(next)
-        .map_err(|refusal| refusal.to_string())?;
-    Display::Command.announce(&format!("the machine reboots now, and moves this node to {}", target.display()));
-    supervisor::reboot().map_err(|cause| {
-        format!("{} is prepared, but PID 1 does not reboot: {cause}; power-cycle the machine", target.display()).into()
-    })
+}
+
+impl Prepared {
+    /// Asks PID 1 for the reboot.
+    pub fn reboot(self) -> Result<(), Refusal> {
+        let target = self.target.display();
+        Display::Command.announce(&format!("the machine reboots now, and moves this node to {target}"));
+        supervisor::reboot().map_err(|cause| {
+            format!("{target} is prepared, but PID 1 does not reboot: {cause}; power-cycle the machine").into()
+        })
+    }
 }
 
 /// The device of the disk with this name.
-pub(crate) fn device(name: &str) -> PathBuf {
+fn device(name: &str) -> PathBuf {
     Path::new("/dev").join(name)
 }
 
@@ -128,16 +200,10 @@ pub fn lock(paths: &Paths, name: &str, holder: &str) -> Result<File, String> {
     Err(format!("{holder} is running; try again when it has ended"))
 }
 
-/// What is on the disk with this name; `None` if it is empty.
-fn contents(name: &str) -> Option<String> {
-    let found = signature(&device(name))?;
-    let own = block::probe(name).filter(|_| found == PARTITIONS).and_then(|disk| disk.table()?.own_contents());
-    Some(own.map_or(found, str::to_owned))
-}
-
-/// Whether the disk with this name has partitions that are not ours.
-pub(crate) fn has_other_system(name: &str) -> bool {
-    contents(name).as_deref() == Some(PARTITIONS)
+/// Finds out what is on the disk with this name.
+pub(crate) fn examine(name: String) -> Candidate {
+    let (signature, disk) = (signature(&device(&name)), block::probe(&name));
+    Candidate { contents: Contents::of(signature.as_deref(), disk.as_ref(), || block::sample(&name)), name }
 }
 
 /// What blkid finds on a disk, such as `ext4` or `partitions`; `None` if it finds no signature.
@@ -156,6 +222,21 @@ fn signature(disk: &Path) -> Option<String> {
     Some(text.lines().find_map(kind).unwrap_or_else(|| "unknown".to_owned()))
 }
 
+fn size(name: &str) -> String {
+    format!("{:.1} GB", (block::number(name, "size") * SECTOR_BYTES) as f64 / 1e9)
+}
+
+fn model(name: &str) -> Option<String> {
+    let model = block::attribute(name, "device/model").or_else(|| block::attribute(name, "device/name"));
+    model.filter(|model| !model.is_empty())
+}
+
+/// The disk with this name as its owner knows it, such as `/dev/sda (Samsung SSD 860, 256.1 GB)`.
+pub(crate) fn describe(name: &str) -> String {
+    let model = model(name).map(|model| format!("{model}, ")).unwrap_or_default();
+    format!("{} ({model}{})", device(name).display(), size(name))
+}
+
 /// The table of this machine's disks.
 fn list(own: &Disks) -> String {
     let row = |disk: &str, size: &str, model: &str, contents: &str| {
@@ -163,18 +244,11 @@ fn list(own: &Disks) -> String {
     };
     let rows = block::names().into_iter().map(|name| {
         let disk = device(&name);
-        let size = format!("{:.1} GB", (block::number(&name, "size") * SECTOR_BYTES) as f64 / 1e9);
-        let model = block::attribute(&name, "device/model").or_else(|| block::attribute(&name, "device/name"));
         let contents = match [&own.boot, &own.node].contains(&&disk) {
             true => "this system".to_owned(),
-            false => contents(&name).map_or_else(|| "empty".to_owned(), |kind| format!("data ({kind})")),
+            false => examine(name.clone()).contents.to_string(),
         };
-        row(
-            &disk.to_string_lossy(),
-            &size,
-            model.as_deref().filter(|model| !model.is_empty()).unwrap_or("-"),
-            &contents,
-        )
+        row(&disk.to_string_lossy(), &size(&name), model(&name).as_deref().unwrap_or("-"), &contents)
     });
     row("DISK", "SIZE", "MODEL", "CONTENTS") + &rows.collect::<String>()
 }

@@ -32,8 +32,10 @@ mod boot;
 mod data;
 mod device_nodes;
 mod drivers;
+mod firmware;
 mod install;
 mod kernel_events;
+mod pci;
 mod self_install;
 mod storage;
 

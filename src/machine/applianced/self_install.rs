@@ -1,21 +1,35 @@
-//! The unit `self-install`, which performs `install:` of node.yaml. [`appliance::install_target`] decides.
+//! The unit `self-install`, which performs `install:` of node.yaml. [`appliance::install_target`] chooses the disk, and
+//! [`appliance::install_countdown`] the time.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use crate::install::{self, Refusal};
-use crate::storage::block;
+use log::{info, warn};
+
+use crate::drivers::entries;
+use crate::install::{self, Job, Refusal};
+use crate::pci;
+use crate::storage::{self, Display, block};
+use appliance::config::change::State;
+use appliance::install_countdown::{COUNTDOWN_SECS, Countdown, Readiness, WAITING_KEY};
 use appliance::install_target::{self, Attachment, Boot, Candidate};
-use appliance::status::ApplianceStatus;
+use appliance::status::{ApplianceStatus, InstallProgress, InstallStep};
+use base::logging::reason;
+use config::NodeYaml;
+use config::install::Permission;
 use findings::{Finding, Kind};
 use node::files::{self, Location};
+use node::machine::{appliance_status, config_state};
 use node::state::config_file;
-use node::{Failure, Paths};
+use node::{Failure, Paths, clock, supervisor, underlay};
 
 /// The unit runs only if the boot has created this file.
 const WANTED: &str = "/run/appliance/install";
-/// The value of the key with which the install was refused.
+/// The record of a refusal.
 const REFUSED: &str = "/var/install-refused";
+/// How often the unit looks at the address and at node.yaml.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Lets the unit run if it is due. Returns whether it will, or the finding about an ignored key.
 pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Finding]) -> Result<bool, Box<Finding>> {
@@ -26,6 +40,7 @@ pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Findi
         own_disk: disks.and_then(|disks| disks.node.file_name()?.to_str()).map(attachment),
         has_config_fault: config_problems.iter().any(|problem| problem.kind == Kind::Config),
         refused: refused.as_deref(),
+        machine_ids: &storage::machine_ids(),
         is_trial: status.is_trial_boot,
     };
 
@@ -35,25 +50,135 @@ pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Findi
 
 /// Runs the unit.
 pub fn run(paths: &Paths) -> Result<(), Failure> {
-    let config = config_file::load(paths)?;
-    let Some(permission) = config.install else { return Ok(()) };
-    let candidate = |name: String| Candidate {
-        path: install::device(&name).to_string_lossy().into_owned(),
-        attachment: attachment(&name),
-        has_other_system: install::has_other_system(&name),
+    if install::was_installed(paths) {
+        return Ok(());
+    }
+
+    // The owner may change node.yaml meanwhile, and a disk may appear late.
+    loop {
+        let state = config_state::peek(paths).map_err(config_state::failure)?;
+        let file = NodeYaml::parse(state.effective());
+        let Some(permission) = file.config.install else { return Ok(()) };
+
+        let result = attempt(paths, &state, &file, permission);
+        if !matches!(result, Ok(Attempt::Rebooting)) {
+            publish(paths, None, None);
+        }
+        match result {
+            Ok(Attempt::Outdated) => {}
+            Ok(Attempt::Cancelled | Attempt::Rebooting) => return Ok(()),
+            Err(refusal) => return refuse(paths, &file, permission, refusal),
+        }
+    }
+}
+
+/// How an attempt has ended without a refusal.
+enum Attempt {
+    /// node.yaml or the disks have changed.
+    Outdated,
+    /// The machine shuts down.
+    Cancelled,
+    /// The disk is prepared.
+    Rebooting,
+}
+
+fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission) -> Result<Attempt, Refusal> {
+    let disk = choose()?;
+    let erase =
+        permission == Permission::Erase && install_target::is_erasable(&disk.contents, !file.config.disks.is_empty());
+    let job = || Job::new(paths, &disk, erase, Display::Screen);
+    // A disk that will be refused gets no countdown.
+    job()?;
+
+    let (description, has_data) = (install::describe(&disk.name), disk.contents.has_data());
+    let progress = |step| Some(InstallProgress { disk: description.clone(), has_data, step });
+
+    let mut countdown = Countdown::Waiting;
+    loop {
+        let Some(present) = config_state::peek(paths).ok().filter(|it| it.effective() == state.effective()) else {
+            return Ok(Attempt::Outdated);
+        };
+        let has_address = underlay::has_lan_address(|_| true);
+        let missing = Readiness { file, is_on_trial: present.deadline().is_some(), has_address }.finding(&description);
+
+        countdown = countdown.next(clock::since_boot(), missing.is_none());
+        match countdown {
+            Countdown::Waiting => publish(paths, None, missing),
+            Countdown::Until(end_secs) => publish(paths, progress(InstallStep::Countdown { end_secs }), None),
+            Countdown::Over => break,
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+
+    if choose()? != disk || install::describe(&disk.name) != description {
+        return Ok(Attempt::Outdated);
+    }
+    let job = job()?;
+    // PID 1 may not have stopped this unit yet.
+    if supervisor::fresh_status().is_some_and(|status| status.goal.is_some()) {
+        return Ok(Attempt::Cancelled);
+    }
+
+    // After a power cut the file has `if-empty`, which an earlier boot may have refused.
+    drop(fs::remove_file(REFUSED));
+    publish(paths, progress(InstallStep::Writing { percent: 0 }), None);
+    let prepared = job.prepare()?;
+
+    publish(paths, progress(InstallStep::Rebooting { needs_boot_menu: prepared.needs_boot_menu }), None);
+    if prepared.needs_boot_menu {
+        std::thread::sleep(Duration::from_secs(COUNTDOWN_SECS));
+    }
+    prepared.reboot().map(|()| Attempt::Rebooting)
+}
+
+/// The only internal disk.
+fn choose() -> Result<Candidate, Refusal> {
+    let internal = block::names().into_iter().filter(|name| attachment(name) == Attachment::Internal);
+    let internal = Vec::from_iter(internal.map(install::examine));
+    install_target::choose(&internal, &pci::devices()).cloned().map_err(Refusal::Choice)
+}
+
+/// Gives the screen the step of the install, or the finding about what it waits for.
+fn publish(paths: &Paths, progress: Option<InstallProgress>, waiting: Option<Finding>) {
+    let is_waiting = |problem: &Finding| problem.kind == Kind::Install && problem.key == WAITING_KEY;
+    let updated = appliance_status::update(paths, |status| {
+        status.install = progress;
+        if status.problems.iter().find(|problem| is_waiting(problem)) != waiting.as_ref() {
+            waiting.iter().for_each(|finding| info!("{finding}"));
+            status.problems.retain(|problem| !is_waiting(problem));
+            status.problems.extend(waiting);
+        }
+    });
+    if let Err(error) = updated {
+        warn!("unable to write the status: {}; the screen does not show the install", reason(&error));
+    }
+}
+
+fn refuse(paths: &Paths, file: &NodeYaml, permission: Permission, refusal: Refusal) -> Result<(), Failure> {
+    let (cause, lasts) = match &refusal {
+        Refusal::Busy(_) => (refusal.to_string(), false),
+        Refusal::Choice(obstacle) => (refusal.to_string(), obstacle.lasts()),
+        Refusal::Disk(refusal) => (install_target::explain(refusal, !file.config.disks.is_empty()), true),
+        Refusal::Other(_) => (refusal.to_string(), true),
     };
 
-    let disks = Vec::from_iter(block::names().into_iter().map(candidate));
-    let chosen = install_target::choose(&disks, permission, !config.disks.is_empty());
-    let result = chosen.map_err(Refusal::Lasting).and_then(|(disk, erase)| install::run(paths, Some(disk), erase));
-    if matches!(result, Err(Refusal::Lasting(_))) {
-        drop(files::replace(Path::new(REFUSED), permission.word(), false, Location::State));
+    if lasts {
+        let record = install_target::refusal_record(permission, &storage::machine_ids());
+        drop(files::replace(Path::new(REFUSED), &record, false, Location::State));
     }
-    install::report(paths, result)
+    Err(install::report(paths, &cause))
 }
 
 fn attachment(name: &str) -> Attachment {
-    let Ok(link) = fs::read_link(Path::new("/sys/block").join(name)) else { return Attachment::Other };
+    let Ok(disk) = fs::canonicalize(Path::new("/sys/block").join(name)) else { return Attachment::Other };
     let kind = block::attribute(name, "device/type");
-    Attachment::of(&link.to_string_lossy(), block::number(name, "removable") != 0, kind.as_deref())
+
+    let device = nvme_controller(&disk).unwrap_or(disk);
+    Attachment::of(&device.to_string_lossy(), block::number(name, "removable") != 0, kind.as_deref())
+}
+
+/// An NVMe disk that may have several controllers is below its subsystem, a virtual device with a link to each.
+fn nvme_controller(disk: &Path) -> Option<PathBuf> {
+    let subsystem = disk.parent().filter(|parent| parent.to_string_lossy().contains("/nvme-subsystem/"))?;
+    fs::canonicalize(entries(subsystem).find(|entry| entry.join("transport").exists())?).ok()
 }

@@ -41,7 +41,8 @@ network:
 #  k3s: true
 
 # Moves the system from the USB stick to the PC's only internal disk, if that is blank. For a used disk, write erase
-# in place of if-empty: EVERY PC THAT BOOTS FROM THIS STICK THEN LOSES ALL DATA ON ITS DISK.
+# in place of if-empty: THE NEXT PC THAT BOOTS FROM THIS STICK THEN LOSES ALL DATA ON ITS DISK.
+# The install changes erase back to if-empty.
 #install: if-empty
 
 # Where the machines report a fault, such as to a topic of ntfy that nobody can guess:

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use super::state::{Boot, Outcome, RelocationPhase};
 use crate::action::{Action, Range, Step};
 use crate::facts::{Disk, Facts, Marker};
-use crate::layout::{DATA, ESP, SECTOR_BYTES};
+use crate::layout::{CONFIG, DATA, ESP, SECTOR_BYTES, partition_path};
 use findings::{Finding, Kind};
 
 /// How often the boot waits 100 ms for the other disk, which may need another driver.
@@ -116,8 +116,14 @@ impl Boot {
             (_, [target]) if target.is_bootable => self.empty_stick(facts, target.path.clone()),
             (_, [target]) => self.make_bootable(facts, target),
             (_, []) if !facts.has_state && !is_same_machine(facts) => {
-                let forget = [Marker::Installed, Marker::Machine].map(Action::RemoveMarker);
-                self.relocate(RelocationPhase::ForgetInstall, [forget.as_slice(), &[Action::Sync]].concat())
+                let config = partition_path(&self.node_disk.clone().unwrap_or_default(), CONFIG);
+                let forget = vec![
+                    Action::RecordInstall(config, None),
+                    Action::RemoveMarker(Marker::Installed),
+                    Action::RemoveMarker(Marker::Machine),
+                    Action::Sync,
+                ];
+                self.relocate(RelocationPhase::ForgetInstall, forget)
             }
             _ => {
                 let cause = "this node was moved to a disk that is missing: put it back, and boot from this stick once \
@@ -169,7 +175,7 @@ impl Boot {
             return self.relocate(RelocationPhase::LeaveStick(target), vec![Action::Unmount]);
         }
         // The stick keeps its copy if the one on the disk cannot be read.
-        let check = Action::Check(crate::layout::partition_path(&target, DATA));
+        let check = Action::Check(partition_path(&target, DATA));
         self.relocate(RelocationPhase::CheckTarget(target), vec![check])
     }
 }

@@ -157,7 +157,7 @@ pub(super) fn tried_keys(old: &[u8], new: &[u8]) -> Vec<String> {
 }
 
 /// The owner writes some sections at the top level, and the node stores them below `roles.capabilities`.
-pub(super) fn as_written(key: &str) -> &str {
+pub(crate) fn as_written(key: &str) -> &str {
     let is_moved = |inner: &&str| inner.split('.').next().is_some_and(|name| MOVED_KEYS.contains(&name));
     key.strip_prefix("roles.capabilities.").filter(is_moved).unwrap_or(key)
 }

@@ -11,6 +11,7 @@ pub mod probation;
 pub mod repair;
 pub mod shared_config;
 pub mod source;
+pub mod stick;
 pub mod store;
 pub mod way_in;
 

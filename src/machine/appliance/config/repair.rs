@@ -30,10 +30,19 @@ impl Machine {
 
     /// Checks a file for which [`target`] has returned `name`. The error has the cause and the remedy.
     pub fn accepts(&self, name: &str, content: &[u8]) -> Result<(), String> {
-        if !self.names.iter().any(|own| own.eq_ignore_ascii_case(name)) {
+        if !self.has_name(name) {
             let own = self.names.first().map_or("NAME", String::as_str);
             return Err(format!("it is for another machine; the file for this one is repair-{own}.yaml"));
         }
+        self.accepts_content(content)
+    }
+
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
+    }
+
+    /// Checks that a file has no mistake, and has a key of this machine.
+    pub(super) fn accepts_content(&self, content: &[u8]) -> Result<(), String> {
         let file = NodeYaml::parse(content);
         let mistakes = file.mistakes_alone();
         if !mistakes.is_empty() {

@@ -1,5 +1,6 @@
 //! The page that a machine shows on its screen, on its serial port and in its log, rendered from typed facts.
 
+mod install;
 mod layout;
 #[cfg(test)]
 mod tests;
@@ -7,6 +8,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use crate::status::InstallProgress;
 use base::render::columns::aligned;
 use base::text::printable;
 use layout::{Colour, Line, Section};
@@ -33,6 +35,12 @@ pub struct Facts {
     pub ssh_fingerprint: Option<String>,
     /// Whether Enter gives a login.
     pub has_login: bool,
+    /// Whether the owner can log in at all.
+    pub access: Access,
+    /// Whether k3s has no server to join, and node.yaml does not let this machine create a cluster.
+    pub lacks_first_server: bool,
+    /// The install that counts down or writes. The page then shows that in place of the health.
+    pub install: Option<InstallProgress>,
     /// Further lines of `node-agent status`, by their label.
     pub details: Vec<(&'static str, String)>,
     /// The other members; `None` until the agent has written a report.
@@ -49,6 +57,18 @@ pub struct Facts {
     pub warnings: Vec<String>,
     /// Explanations that are no problems, by their label.
     pub notes: Vec<(&'static str, String)>,
+}
+
+/// How the owner gets a shell.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Access {
+    /// By SSH, or by a password.
+    #[default]
+    Open,
+    /// There is an SSH key and no password, and the firewall closes the port.
+    OnlyMesh,
+    /// There is neither an SSH key nor a password.
+    NoLogin,
 }
 
 /// An address of this machine.
@@ -142,12 +162,19 @@ impl Facts {
             pending: self.pending.as_ref().map(timeless),
             warnings: self.warnings.iter().map(timeless).collect(),
             notes: Vec::new(),
+            install: self.install.clone().map(install::without_percent),
             ..self.clone()
         }
     }
 
     /// Renders the page. With a `size` it is wrapped and shortened to fit; without one it is complete.
     pub fn page(&self, size: Option<Size>) -> Page {
+        if let Some(progress) = &self.install {
+            let (words, colour) = install::verdict(progress, self.uptime_secs);
+            let title = Line::title(&self.name, &words, &self.version, colour, size);
+            return Page::new(title, vec![install::section(progress, size), self.machine(size)], None, size);
+        }
+
         let (words, colour) = match self.verdict() {
             Verdict::Healthy => ("is healthy", Colour::Green),
             Verdict::NeedsAttention => ("is healthy, with warnings", Colour::Yellow),
@@ -163,7 +190,7 @@ impl Facts {
         Some(page(self.peer_table(size))).filter(Page::is_complete).unwrap_or_else(|| page(self.peer_groups(size)))
     }
 
-    /// The addresses, the SSH host key and the details.
+    /// The addresses, the login and the details.
     fn machine(&self, size: Option<Size>) -> Section {
         let mut section = Section::new(size, "ip address; node-agent status");
         let has_ipv4 = |name: &str| self.addresses.iter().any(|own| own.interface == name && own.ip.is_ipv4());
@@ -176,8 +203,20 @@ impl Facts {
         if let Some(fingerprint) = &self.ssh_fingerprint {
             section.add("ssh", Colour::Plain, &format!("as root; host key {fingerprint}"));
         }
+        let no_login = match self.access {
+            Access::Open => None,
+            Access::OnlyMesh => Some("nobody can log in from outside the mesh: firewall.allow of node.yaml lacks 22"),
+            Access::NoLogin => Some("nobody can log in: node.yaml has no SSH key and no password"),
+        };
+        if let Some(text) = no_login {
+            section.add("login", Colour::Yellow, text);
+        }
         for (label, text) in &self.details {
             section.add(label, Colour::Plain, text);
+        }
+        if self.lacks_first_server {
+            let text = "joins only a cluster that exists; a new one needs expect or bootstrap in node.yaml";
+            section.add("k3s", Colour::Yellow, text);
         }
         section
     }

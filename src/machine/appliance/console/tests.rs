@@ -1,7 +1,8 @@
 //! Tests the page against the files in `tests/golden/console`, and its size for any facts.
 
-use super::{Address, Facts, Peer, Size, Unit};
+use super::{Access, Address, Facts, Peer, Size, Unit};
 use crate::golden::assert_golden;
+use crate::status::{InstallProgress, InstallStep};
 use base::render::columns::width;
 use units::unit::UnitState;
 
@@ -87,6 +88,29 @@ fn pages_are_as_recorded() {
     assert_golden("console/thirty-peers.txt", &vga(&Facts { peers: thirty, ..healthy() }));
     assert_golden("console/starting.txt", &vga(&starting));
     assert_golden("console/troubled.txt", &vga(&troubled()));
+}
+
+#[test]
+fn an_install_replaces_the_health() {
+    let page = |has_data, step| {
+        let disk = "/dev/sda (Samsung SSD 860, 256.1 GB)".to_owned();
+        vga(&Facts {
+            install: Some(InstallProgress { disk, has_data, step }),
+            access: Access::NoLogin,
+            lacks_first_server: true,
+            ssh_fingerprint: None,
+            details: Vec::new(),
+            ..healthy()
+        })
+    };
+
+    let pages = [
+        page(true, InstallStep::Countdown { end_secs: 63 }),
+        page(false, InstallStep::Countdown { end_secs: 37 }),
+        page(true, InstallStep::Writing { percent: 40 }),
+        page(true, InstallStep::Rebooting { needs_boot_menu: true }),
+    ];
+    assert_golden("console/install.txt", &pages.join("\n"));
 }
 
 #[test]

@@ -11,9 +11,11 @@ use nix::sys::reboot::{RebootMode, reboot};
 use super::{gpu, watchdog};
 use crate::drivers::{Drivers, modprobe};
 use crate::storage::{self, Display, Storage};
-use crate::{config, self_install};
+use crate::{config, firmware, install, self_install};
 use appliance::boot::{Boot, Loader, Outcome};
-use appliance::layout::{CONFIG, Guid};
+use appliance::boot_variables::DESCRIPTION;
+use appliance::facts::Facts;
+use appliance::layout::{CONFIG, ESP, Guid};
 use appliance::status::ApplianceStatus;
 use base::logging::reason;
 use findings::{Finding, Kind, Severity};
@@ -23,7 +25,6 @@ use node::{Failure, Paths};
 
 /// The file systems of the boot. ext4 does not name the checksum as a dependency.
 const MODULES: [&str; 6] = ["efivarfs", "crc32c_generic", "ext4", "vfat", "nls_cp437", "nls_ascii"];
-const EFI_VARIABLES: &str = "/sys/firmware/efi/efivars";
 /// The vendor GUID of the variables of the Boot Loader Interface.
 const LOADER_VENDOR: &str = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 /// Where the data partition is mounted until the boot knows that it has the node.
@@ -74,6 +75,10 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         status.problems.push(Finding::warning(Kind::Install, text));
     }
 
+    if !is_after_crash {
+        status.problems.extend(add_boot_entry(&status, storage.facts()));
+    }
+
     let own = |path: &Path| status.disks.as_ref().is_some_and(|disks| disks.node == path);
     let others = storage.facts().disks.iter().filter(|disk| !own(&disk.path));
     let others = others.filter(|disk| disk.partition(CONFIG).is_some_and(|partition| partition.name == "config"));
@@ -120,6 +125,20 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Gives the disk of the node its boot entry, if a stick has booted it. The move is complete by now: an earlier entry
+/// could keep the stick from booting again, and so from losing the node's private key.
+fn add_boot_entry(status: &ApplianceStatus, facts: &Facts) -> Option<Finding> {
+    let disks = status.disks.as_ref().filter(|disks| disks.boot != disks.node && status.in_memory.is_none())?;
+    let esp = facts.disk(&disks.node).filter(|disk| disk.is_bootable)?.partition(ESP)?;
+    let cause = firmware::add_entry(esp).err()?;
+
+    let disk = install::describe(disks.node.file_name()?.to_str()?);
+    let text = format!(
+        "the firmware refuses the boot entry {DESCRIPTION}: {cause}; in its setup, put {disk} first in the boot order"
+    );
+    Some(Finding::warning(Kind::Install, text))
+}
+
 /// Reboots into a trial if node.yaml has new kernel arguments. No unit has started yet, so the reboot stops nothing.
 fn try_kernel_arguments(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) -> Option<Finding> {
     let cause = match crate::upgrade::kernel_arguments::stage(paths, status, wanted) {
@@ -158,14 +177,12 @@ fn read_loader() -> Loader {
     if let Some(loader) = Loader::from_arguments(&fs::read_to_string("/proc/cmdline").unwrap_or_default()) {
         return loader;
     }
-    mount(Some("efivarfs"), EFI_VARIABLES, Some("efivarfs"), MsFlags::MS_RDONLY, None::<&str>).unwrap_or_default();
-    let variable = |name: &str| fs::read(format!("{EFI_VARIABLES}/{name}-{LOADER_VENDOR}")).ok();
-    // Four bytes of attributes precede the text, which is ASCII in UTF-16.
-    let text = |bytes: Vec<u8>| bytes.into_iter().skip(4).filter(|byte| *byte != 0).map(char::from).collect::<String>();
+    let store = firmware::Store::open(MsFlags::MS_RDONLY).ok();
+    let variable = |name: &str| store.as_ref()?.read(name, LOADER_VENDOR).ok();
+    // The text is ASCII in UTF-16.
+    let text = |bytes: Vec<u8>| bytes.into_iter().filter(|byte| *byte != 0).map(char::from).collect::<String>();
     let esp = variable("LoaderDevicePartUUID").and_then(|bytes| Guid::parse(&text(bytes)));
-    let loader = Loader { esp, is_trial: variable("LoaderBootCountPath").is_some() };
-    umount(EFI_VARIABLES).unwrap_or_default();
-    loader
+    Loader { esp, is_trial: variable("LoaderBootCountPath").is_some() }
 }
 
 /// Reboots a trial boot. Returns only if the kernel refuses.

@@ -16,11 +16,13 @@ pub mod reset;
 mod service;
 mod shared_config_copies;
 mod state;
+pub mod stick;
 mod succession;
 mod units;
 mod upgrade_keys;
 mod way_back;
 
+pub use activation::AUTHORIZED_KEYS;
 pub use boot::load_at_boot;
 pub use commands::stored_node_yaml;
 pub use state::end_trial_boot;

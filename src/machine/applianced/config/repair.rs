@@ -1,4 +1,5 @@
-//! Looks for a repair file on the partitions `config` of other disks, and stores it as this machine's node.yaml.
+//! Looks for a repair file on the partitions `config` of other disks, or for a corrected node.yaml on the stick that has
+//! installed this machine, and stores it as this machine's node.yaml.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
-use super::activation;
-use super::partition::{Partition, explain};
+use super::partition::{Partition, Stored, explain};
 use super::state::{self, Lock};
+use super::{activation, stick};
 use appliance::config::repair::{self, Machine};
+use appliance::config::stick::{accepts_correction, without_erase};
 use appliance::config::store::Write;
 use base::logging::reason;
 use base::text::printable;
@@ -33,13 +35,23 @@ pub fn repair(
 ) -> Option<Zeroizing<Vec<u8>>> {
     let mut warn = |text: String| problems.push(Finding::warning(Kind::Config, printable(&text)));
     for device in others {
-        for (name, target, content) in repair_files(lock, device) {
+        let Ok(found) = Partition::open(lock, device) else { continue };
+        let files = Vec::from_iter(repair_files(&found).into_iter().chain(correction(paths, &found, &mut warn)));
+        drop(found);
+
+        for File { name, target, content } in files {
             let source = format!("{name} on {}", device.display());
             let previous = Partition::open(lock, own).ok().and_then(|own| own.node_yaml().content.ok());
-            if let Err(cause) = machine(paths, previous.as_deref()).accepts(&target, &content) {
+            let machine = machine(paths, previous.as_deref());
+            let verdict = match &target {
+                Some(target) => machine.accepts(target, &content),
+                None => accepts_correction(&machine, &content),
+            };
+            if let Err(cause) = verdict {
                 warn(format!("{source} is not used: {cause}"));
                 continue;
             }
+
             let stored = Partition::open_writable(lock, own).and_then(|own| {
                 // A full partition must not prevent the repair.
                 let backup = previous.map(|old| [Write::Remove(REPLACED), Write::Create(REPLACED, old.to_vec())]);
@@ -53,11 +65,16 @@ pub fn repair(
             if let Err(error) = shared_config::repair(paths, lock, &content) {
                 warn(format!("the SSH keys of cluster.yaml still replace those of {source}: /var: {}", reason(&error)));
             }
-            let renamed = Partition::open_writable(lock, device).and_then(|stick| {
-                fs::rename(stick.path(&name), stick.path(&repair::used_name(&target)))?;
-                stick.sync()
+
+            // A correction beside a repair file must not replace that at the next boot.
+            let marked = Partition::open_writable(lock, device).and_then(|partition| {
+                stick::mark_used(paths, &partition)?;
+                if let Some(target) = &target {
+                    fs::rename(partition.path(&name), partition.path(&repair::used_name(target)))?;
+                }
+                partition.sync()
             });
-            let risk = if renamed.is_ok() { "" } else { ", or each boot does that again" };
+            let risk = if marked.is_ok() { "" } else { ", or each boot does that again" };
             warn(format!("{source} has replaced node.yaml of this machine: take the stick out{risk}"));
             return Some(content);
         }
@@ -65,11 +82,33 @@ pub fn repair(
     None
 }
 
-/// The name, the target and the content of each repair file on a partition.
-fn repair_files(lock: &Lock, device: &Path) -> Vec<(String, String, Zeroizing<Vec<u8>>)> {
-    let Ok(partition) = Partition::open(lock, device) else { return Vec::new() };
-    let read = |name: String| Some((name.clone(), repair::target(&name)?, partition.read(&name).ok()??));
+/// A file that may replace node.yaml.
+struct File {
+    /// What the messages call it.
+    name: String,
+    /// The machine in the name of a repair file; `None` for the node.yaml of this machine's own stick.
+    target: Option<String>,
+    content: Zeroizing<Vec<u8>>,
+}
+
+/// The repair files on a partition.
+fn repair_files(partition: &Partition) -> Vec<File> {
+    let read =
+        |name: String| Some(File { target: Some(repair::target(&name)?), content: partition.read(&name).ok()??, name });
     partition.list().into_iter().filter_map(|file| read(file.name)).collect()
+}
+
+/// The node.yaml of the stick that has installed this machine, if the owner has corrected it since.
+fn correction(paths: &Paths, partition: &Partition, warn: &mut impl FnMut(String)) -> Option<File> {
+    let record = stick::own_record(paths, partition)?;
+    let Stored { content, warning } = partition.node_yaml();
+    if let Some(misnamed) = warning {
+        warn(format!("on the stick, {misnamed}"));
+    }
+
+    let content = content.ok().filter(|content| record.is_outdated(content))?;
+    let content = without_erase(&content).ok().flatten().map_or(content, Zeroizing::new);
+    Some(File { name: "the stick's node.yaml".to_owned(), target: None, content })
 }
 
 /// The names and keys of this machine, whose partition has the file `stored`.

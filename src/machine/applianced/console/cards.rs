@@ -1,9 +1,10 @@
 //! Finds the network cards for which the image has no driver.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use crate::drivers::entries;
+use crate::pci;
 
 /// The PCI class of Ethernet controllers.
 const ETHERNET: &str = "0x0200";
@@ -13,18 +14,15 @@ const USB_CLASSES: [&str; 2] = ["02", "ff"];
 /// Their buses and ids, such as `PCI 10ec:8125`.
 pub(super) fn without_driver() -> Vec<String> {
     let read = |device: &Path, name: &str| fs::read_to_string(device.join(name)).unwrap_or_default().trim().to_owned();
-    let unbound = |bus: &str| entries(&Path::new(bus).join("devices")).filter(|it| !it.join("driver").exists());
-    let id = |bus: &str, device: PathBuf, names: [&str; 2]| {
-        format!("{bus} {}", names.map(|name| read(&device, name).replace("0x", "")).join(":"))
-    };
 
-    let pci = unbound("/sys/bus/pci").filter(|device| read(device, "class").starts_with(ETHERNET));
-    let mut cards = Vec::from_iter(pci.map(|device| id("PCI", device, ["vendor", "device"])));
+    let pci = pci::devices().into_iter().filter(|device| !device.has_driver && device.class.starts_with(ETHERNET));
+    let mut cards = Vec::from_iter(pci.map(|device| format!("PCI {}", device.id)));
 
     // The maker's own class also has fingerprint readers, so it is a suspect only on a machine without any card.
     if cards.is_empty() && !entries(Path::new("/sys/class/net")).any(|link| link.join("device").exists()) {
-        let usb = unbound("/sys/bus/usb").filter(|it| USB_CLASSES.contains(&read(it, "bInterfaceClass").as_str()));
-        cards.extend(usb.map(|interface| id("USB", interface.join(".."), ["idVendor", "idProduct"])));
+        let unbound = entries(Path::new("/sys/bus/usb/devices")).filter(|it| !it.join("driver").exists());
+        let usb = unbound.filter(|it| USB_CLASSES.contains(&read(it, "bInterfaceClass").as_str()));
+        cards.extend(usb.map(|it| format!("USB {}:{}", read(&it, "../idVendor"), read(&it, "../idProduct"))));
     }
     cards.sort();
     cards.dedup();

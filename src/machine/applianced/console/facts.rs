@@ -9,10 +9,12 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 
 use super::{cards, has_login};
-use appliance::console::{Address, Facts, Peer, Unit};
-use config::Platform;
+use crate::config::AUTHORIZED_KEYS;
+use appliance::console::{Access, Address, Facts, Peer, Unit};
+use config::{Config, NodeYaml, Platform};
 use findings::{Finding, Findings, Kind};
 use health::{Depth, Survey};
+use k3s_policy::Role;
 use node::files::{FileStamp, stamp};
 use node::machine::{appliance_status, image};
 use node::report::tunnel_state::State;
@@ -27,6 +29,9 @@ const LOG_TAIL_BYTES: u64 = 4096;
 
 /// The prefixes of the interfaces that k3s creates for its pods.
 const POD_INTERFACES: [&str; 4] = ["cni", "flannel", "kube-", "veth"];
+
+/// The unit that performs `install:` of node.yaml.
+const INSTALL_UNIT: &str = "self-install";
 
 /// The inputs that are cheap to read. The others need requests to gossip, WireGuard and k3s.
 #[derive(PartialEq, Eq)]
@@ -54,25 +59,39 @@ impl Inputs {
         }
     }
 
+    /// Whether an install waits, counts down or writes.
+    pub fn is_installing(&self) -> bool {
+        self.units.iter().any(|unit| unit.name == INSTALL_UNIT && unit.state == UnitState::Starting)
+    }
+
     /// Adds the state of the node, as `node-agent status --check` sees it.
     pub fn facts(&self, paths: &Paths) -> Facts {
         let has_ssh = self.units.iter().any(|unit| unit.name == "ssh" && unit.state == UnitState::Up);
         let version = image::version(paths);
         let system = image::state(paths).filter(|system| *system != version);
+        let status = appliance_status::read(paths).unwrap_or_default();
+        let file = config_file::read(paths).ok().flatten().unwrap_or_default();
         let mut facts = Facts {
             name: host_name(),
             version,
             uptime_secs: clock::since_boot(),
             addresses: self.addresses.clone(),
-            ssh_fingerprint: appliance_status::read(paths)
-                .and_then(|status| status.ssh_fingerprint)
-                .filter(|_| has_ssh),
+            ssh_fingerprint: status.ssh_fingerprint.filter(|_| has_ssh),
             cards_without_driver: cards::without_driver(),
             has_login: self.has_login,
+            access: self.access(&file),
+            lacks_first_server: only_joins(&file.config) && !paths.k3s_address().exists(),
+            // A unit that was stopped leaves its last step in the document.
+            install: status.install.filter(|_| self.is_installing()),
             details: system.map(|system| ("system", system)).into_iter().collect(),
             units: self.units.clone(),
             ..Facts::default()
         };
+
+        // The requests of a survey may take seconds, which the countdown does not have.
+        if facts.install.is_some() {
+            return facts;
+        }
 
         let survey = Survey::take(paths, config_file::load(paths).as_ref(), Depth::Check);
         add_findings(&mut facts, &survey);
@@ -81,6 +100,22 @@ impl Inputs {
         }
         facts
     }
+
+    fn access(&self, file: &NodeYaml) -> Access {
+        // A unit of the owner may provide the keys.
+        let has_keys = Path::new(AUTHORIZED_KEYS).exists();
+        match (self.has_login, has_keys) {
+            (false, false) => Access::NoLogin,
+            (false, true) if file.firewall.closes_ssh() => Access::OnlyMesh,
+            _ => Access::Open,
+        }
+    }
+}
+
+/// Whether k3s is enabled, and node.yaml names neither a role nor a way to create a cluster.
+fn only_joins(config: &Config) -> bool {
+    let may_found = config.discovery.bootstrap == Some(true) || config.discovery.expect.is_some();
+    config.is_k3s_enabled() && config.roles.enabled.is_empty() && !may_found
 }
 
 fn add_findings(facts: &mut Facts, Survey { findings, report, .. }: &Survey) {
@@ -113,6 +148,7 @@ fn add_report(facts: &mut Facts, document: &Document) {
         state: State::of(peer).word(),
         why: peer.why.clone(),
     };
+    facts.lacks_first_server &= !document.peers.iter().any(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
     facts.peers = Some(document.peers.iter().map(peer).collect());
 }
 

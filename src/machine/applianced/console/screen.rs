@@ -1,4 +1,5 @@
-//! The unit `screen`: keeps the page on the first virtual terminal, and logs it after each change that lasts.
+//! The unit `screen`: keeps the page on the first virtual terminal, and logs it after each change that lasts, and
+//! at each step of an install.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -17,6 +18,8 @@ const TERMINAL: &str = "tty1";
 
 /// The interval at which the inputs that are cheap to read are compared.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// The same during an install, whose countdown shows each second.
+const INSTALL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the page is drawn without such a change: tunnels age, and the kernel writes to the screen.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// A change is logged when it has lasted this long.
@@ -62,11 +65,11 @@ impl Screen {
         drop(self.0.write_all(text.as_bytes()));
     }
 
-    /// Waits up to [`POLL_INTERVAL`] for a key.
-    fn key(&mut self) -> io::Result<Option<Key>> {
+    /// Waits for a key.
+    fn key(&mut self, timeout: Duration) -> io::Result<Option<Key>> {
         let mut wait = Wait::default();
         wait.add(self.0.as_raw_fd());
-        wait.sleep(Some(POLL_INTERVAL))?;
+        wait.sleep(Some(timeout))?;
         let mut typed = [0; 256];
         match self.0.read(&mut typed) {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
@@ -94,7 +97,8 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
     let (mut facts, mut changed, mut logged) = (Facts::default(), Instant::now(), Facts::default());
     loop {
         let inputs = Inputs::read(paths);
-        if last_inputs.as_ref() != Some(&inputs) || refreshed.elapsed() >= REFRESH_INTERVAL {
+        let interval = if inputs.is_installing() { INSTALL_POLL_INTERVAL } else { POLL_INTERVAL };
+        if last_inputs.as_ref() != Some(&inputs) || refreshed.elapsed() >= REFRESH_INTERVAL || facts.install.is_some() {
             let before = std::mem::replace(&mut facts, inputs.facts(paths));
             (last_inputs, refreshed) = (Some(inputs), Instant::now());
             if before.news() != facts.news() {
@@ -104,13 +108,14 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
                 screen.write(&facts.page(Some(screen.size())).drawn());
             }
         }
-        if changed.elapsed() >= LOG_DELAY && logged != facts.news() {
+        if (changed.elapsed() >= LOG_DELAY || facts.install.is_some()) && logged != facts.news() {
             logged = facts.news();
             drop(io::stdout().write_all(facts.page(None).plain().as_bytes()));
         }
-        match screen.as_mut().map(Screen::key) {
+        match screen.as_mut().map(|screen| screen.key(interval)) {
             Some(Ok(None)) => continue,
-            Some(Ok(Some(Key::Enter))) if has_login() => {
+            // A login would hide the countdown.
+            Some(Ok(Some(Key::Enter))) if has_login() && facts.install.is_none() => {
                 screen.take().into_iter().for_each(Screen::log_in);
                 screen = Screen::open();
             }
@@ -121,7 +126,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
                 screen = Screen::open();
             }
             None => {
-                std::thread::sleep(POLL_INTERVAL);
+                std::thread::sleep(interval);
                 continue;
             }
         }

@@ -7,8 +7,7 @@ use std::process::{Command, Stdio};
 use crate::drivers::entries;
 use crate::storage::block;
 use appliance::data::disks::{Drive, Volume};
-use appliance::data::emptiness::{self, Bytes};
-use appliance::layout::{CONFIG, SECTOR_BYTES};
+use appliance::layout::CONFIG;
 
 /// blkid's exit status for a device without a signature.
 const NOTHING_FOUND: i32 = 2;
@@ -48,14 +47,10 @@ fn directory(name: &str) -> PathBuf {
 pub fn drive(Listed { name, partitions, .. }: &Listed, may_format: impl Fn(&str) -> bool) -> Drive {
     let (whole, serial) = (volume(name), serial(name));
     let is_candidate = whole.signature.is_none() && partitions.is_empty() && serial.as_deref().is_some_and(may_format);
-    let sample = || match block::reader(Path::new(&whole.path)) {
-        Ok(read) => emptiness::examine(block::number(name, "size").saturating_mul(SECTOR_BYTES), read),
-        Err(_) => Bytes::Unreadable,
-    };
     let is_system =
         block::probe(name).is_some_and(|disk| disk.partition(CONFIG).is_some_and(|second| second.name == "config"));
     let partitions = partitions.iter().filter(|_| !is_system).map(|name| volume(name)).collect();
-    Drive { bytes: is_candidate.then(sample), whole, partitions, serial, is_system }
+    Drive { bytes: is_candidate.then(|| block::sample(name)), whole, partitions, serial, is_system }
 }
 
 /// The serial number of a virtio disk, of an NVMe or MMC device, of a SCSI or SATA disk, or of its USB enclosure.

@@ -13,6 +13,7 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use super::progress::{Display, Progress};
 use crate::drivers::entries;
 use appliance::action::Range;
+use appliance::data::emptiness::{self, Bytes};
 use appliance::facts::Disk;
 use appliance::layout::SECTOR_BYTES;
 use base::logging::reason;
@@ -25,11 +26,13 @@ const COPY_BYTES: u64 = 4 << 20;
 const REREAD_ATTEMPTS: u32 = 20;
 const REREAD_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The kernel's names of the disks that have a medium, sorted. The boot areas of an eMMC are left out.
+/// The kernel's names of the disks that have a medium, sorted. The boot areas of an eMMC are left out, and so are the
+/// hidden paths to an NVMe disk that may have several controllers.
 pub fn names() -> Vec<String> {
     let names = entries(Path::new("/sys/block")).filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()));
     let is_disk = |name: &String| !NO_DISKS.iter().any(|prefix| name.starts_with(prefix)) && !name.contains("boot");
-    let mut names: Vec<String> = names.filter(is_disk).filter(|name| number(name, "size") > 0).collect();
+    let is_usable = |name: &String| number(name, "size") > 0 && number(name, "hidden") == 0;
+    let mut names: Vec<String> = names.filter(is_disk).filter(is_usable).collect();
     names.sort();
     names
 }
@@ -51,6 +54,14 @@ pub fn probe(name: &str) -> Option<Disk> {
     let is_supported = number(name, "queue/logical_block_size") == SECTOR_BYTES;
     let read = |offset, length| is_supported.then(|| read(offset, length))?;
     Some(Disk::probe(path, number(name, "size"), number(name, "ro") != 0, read))
+}
+
+/// Samples the bytes of the disk with this name.
+pub fn sample(name: &str) -> Bytes {
+    match reader(&Path::new("/dev").join(name)) {
+        Ok(read) => emptiness::examine(number(name, "size").saturating_mul(SECTOR_BYTES), read),
+        Err(_) => Bytes::Unreadable,
+    }
 }
 
 /// The kernel refuses an exclusive open of a disk if it or one of its partitions is mounted, swap, or in a RAID.

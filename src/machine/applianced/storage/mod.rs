@@ -14,13 +14,14 @@ use std::time::Duration;
 
 use nix::mount::{MsFlags, mount, umount};
 
+use crate::config::stick;
 use crate::drivers::Drivers;
 use appliance::action::{Action, Step};
 use appliance::facts::{Facts, Marker};
 use appliance::layout::{Guid, NewGuids};
 use base::logging::reason;
 pub use data::{INSTALLED, used_bytes};
-use node::files;
+use node::{Paths, files};
 pub use progress::Display;
 use tools::{check, mount_data, mount_ext4, succeed, tool};
 
@@ -41,6 +42,7 @@ impl Storage {
     pub fn new(data: &Path, display: Display, drivers: Drivers) -> Storage {
         let mut storage = Storage { data: data.to_owned(), display, drivers, facts: Facts::default() };
         storage.read_disks();
+        data::read_markers(data, &mut storage.facts);
         storage
     }
 
@@ -117,6 +119,14 @@ impl Storage {
             Action::ResetConfig(device, node_yaml) => {
                 crate::config::reset::reset(device, node_yaml, self.data.join(INSTALLED).exists())?
             }
+            Action::UseUpErase(device) => stick::use_up_erase(&Paths::new("/".into()), device)?,
+            Action::RecordInstall(device, node) => {
+                if let Err(error) = stick::record_install(&Paths::new("/".into()), device, *node) {
+                    let text = format!("unable to record the install on {}: {}", device.display(), reason(&error));
+                    self.display
+                        .show("warning", &format!("{text}; to change node.yaml from a stick, use a repair file"));
+                }
+            }
             Action::DeleteData => data::delete(&self.data)?,
             Action::Sync => nix::unistd::syncfs(File::open(&self.data)?)?,
         }
@@ -135,7 +145,7 @@ pub fn new_guids() -> NewGuids {
 }
 
 /// The addresses of the network cards that are built in; without one, the machine's DMI UUID.
-fn machine_ids() -> Vec<String> {
+pub fn machine_ids() -> Vec<String> {
     let read = |path: &Path| Some(fs::read_to_string(path).ok()?.trim().to_owned()).filter(|id| !id.is_empty());
     let is_built_in = |link: &PathBuf| {
         fs::canonicalize(link.join("device")).is_ok_and(|device| !device.to_string_lossy().contains("/usb"))

@@ -5,7 +5,10 @@ use std::io::{IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, Instant};
 
+use appliance::status::InstallStep;
 use base::text;
+use node::Paths;
+use node::machine::appliance_status;
 
 /// The interval between two lines of progress where a line cannot be overwritten.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
@@ -19,6 +22,8 @@ pub enum Display {
     Boot,
     /// To standard output.
     Command,
+    /// To standard output. The progress also goes into the status document, for the unit `screen`.
+    Screen,
 }
 
 impl Display {
@@ -35,7 +40,7 @@ impl Display {
                 write_to_stdout(&format!("clusteros: {level}: {text}\n"));
                 Display::write_to_screen(&format!("{level}: {text}\n"));
             }
-            Display::Command => write_to_stdout(&format!("{text}\n")),
+            Display::Command | Display::Screen => write_to_stdout(&format!("{text}\n")),
         }
     }
 
@@ -71,6 +76,9 @@ impl Progress {
         if self.total_bytes < MIN_SHOWN_BYTES {
             return;
         }
+        if self.display == Display::Screen {
+            publish(copied_bytes.min(self.total_bytes) * 100 / self.total_bytes);
+        }
         if self.display == Display::Command && std::io::stdout().is_terminal() {
             write_to_stdout(&format!("\r{text}"));
             self.is_line_open = true;
@@ -79,6 +87,12 @@ impl Progress {
             self.last_line = Instant::now();
         }
     }
+}
+
+fn publish(percent: u64) {
+    drop(appliance_status::update(&Paths::new("/".into()), |status| {
+        status.install.iter_mut().for_each(|install| install.step = InstallStep::Writing { percent });
+    }));
 }
 
 impl Drop for Progress {

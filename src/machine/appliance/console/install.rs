@@ -1,0 +1,57 @@
+//! What the page says while `install:` of node.yaml is about to write to a disk, or does.
+
+use super::layout::{Colour, Section, Size};
+use crate::install_countdown::COUNTDOWN_SECS;
+use crate::status::{InstallProgress, InstallStep};
+
+/// The words of the first line, and its colour.
+pub(super) fn verdict(install: &InstallProgress, uptime_secs: u64) -> (String, Colour) {
+    let left = |end: u64| end.saturating_sub(uptime_secs).min(COUNTDOWN_SECS);
+    let colour = if install.has_data { Colour::Red } else { Colour::Yellow };
+
+    match (install.step, install.has_data) {
+        (InstallStep::Countdown { end_secs }, true) => (format!("will ERASE a disk in {} s", left(end_secs)), colour),
+        (InstallStep::Countdown { end_secs }, false) => {
+            (format!("will install itself in {} s", left(end_secs)), colour)
+        }
+        (InstallStep::Writing { .. }, true) => ("is erasing a disk".to_owned(), colour),
+        (InstallStep::Writing { .. }, false) => ("is installing itself".to_owned(), colour),
+        (InstallStep::Rebooting { .. }, _) => ("reboots to finish its install".to_owned(), Colour::Yellow),
+    }
+}
+
+/// The step, without the progress within it.
+pub(super) fn without_percent(install: InstallProgress) -> InstallProgress {
+    match install.step {
+        InstallStep::Writing { .. } => InstallProgress { step: InstallStep::Writing { percent: 0 }, ..install },
+        InstallStep::Countdown { .. } | InstallStep::Rebooting { .. } => install,
+    }
+}
+
+/// The disk, the progress, and what the owner can do.
+pub(super) fn section(install: &InstallProgress, size: Option<Size>) -> Section {
+    let mut section = Section::new(size, "initctl logs self-install");
+    section.weight = 2;
+    section.add("disk", Colour::Plain, &install.disk);
+
+    let next = "this PC reboots once. If it does not return to the stick, choose the stick again in the boot menu";
+    match install.step {
+        InstallStep::Countdown { .. } => {
+            if install.has_data {
+                section.add("erase", Colour::Red, "ALL DATA ON THIS DISK WILL BE LOST");
+            }
+            section.add("cancel", Colour::Yellow, "press the power button now, and the disk stays as it is");
+            section.add("then", Colour::Plain, next);
+        }
+        InstallStep::Writing { percent } => {
+            section.add("progress", Colour::Yellow, &format!("{percent}% written; leave the PC on, and the stick in"));
+            section.add("then", Colour::Plain, next);
+        }
+        InstallStep::Rebooting { needs_boot_menu: false } => section.add("then", Colour::Plain, next),
+        InstallStep::Rebooting { needs_boot_menu: true } => {
+            let text = "the firmware refuses to return to the stick: choose the stick again in the boot menu";
+            section.add("then", Colour::Red, text);
+        }
+    }
+    section
+}

@@ -1,0 +1,115 @@
+//! Decides when `install:` of node.yaml begins to write: once the machine can become a node, and the owner has had time
+//! to cancel.
+
+use crate::config::difference::as_written;
+use config::NodeYaml;
+use config::warnings::is_placeholder;
+use findings::{Finding, Kind};
+
+/// How long the screen counts down.
+pub const COUNTDOWN_SECS: u64 = 30;
+/// The time that the screen gets to notice the countdown.
+const SCREEN_DELAY_SECS: u64 = 3;
+/// The key of the finding of an install that waits.
+pub const WAITING_KEY: &str = "waits";
+
+/// What the install waits for.
+#[derive(Clone, Copy)]
+pub struct Readiness<'a> {
+    /// The node.yaml in force.
+    pub file: &'a NodeYaml,
+    /// Whether a change of it is on trial, which the reboot would roll back.
+    pub is_on_trial: bool,
+    /// Whether the machine has an address on a LAN.
+    pub has_address: bool,
+}
+
+impl Readiness<'_> {
+    /// The finding that names all that is missing; `None` if the machine can become a node. `disk` describes the target.
+    pub fn finding(self, disk: &str) -> Option<Finding> {
+        let placeholders = self.file.warnings.iter().filter(|warning| is_placeholder(warning));
+        let keys = Vec::from_iter(placeholders.map(|warning| as_written(&warning.key)));
+
+        let mut missing = Vec::new();
+        if !self.has_address {
+            missing.push(("an address".to_owned(), "connect the machine to the router"));
+        }
+        if !keys.is_empty() {
+            let remedy = "in node.yaml on the stick, replace each placeholder of the example, or remove its section";
+            missing.push((format!("your own {}", keys.join(" and ")), remedy));
+        }
+        if self.is_on_trial {
+            missing.push(("the trial of node.yaml".to_owned(), "keep the change with 'node-agent config confirm'"));
+        }
+
+        let (needs, remedies): (Vec<_>, Vec<_>) = missing.into_iter().unzip();
+        let text = format!("the install on {disk} waits for {}; {}", needs.join(", and for "), remedies.join("; "));
+        (!needs.is_empty()).then(|| Finding::warning(Kind::Install, text).with_key(WAITING_KEY))
+    }
+}
+
+/// The state of the countdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Countdown {
+    /// Something is missing.
+    Waiting,
+    /// It ends at this second since the boot.
+    Until(u64),
+    /// The install may write.
+    Over,
+}
+
+impl Countdown {
+    /// The state at `now_secs` since the boot. An interruption makes the countdown begin anew.
+    pub const fn next(self, now_secs: u64, is_ready: bool) -> Countdown {
+        match self {
+            _ if !is_ready => Countdown::Waiting,
+            Countdown::Waiting => Countdown::Until(now_secs + SCREEN_DELAY_SECS + COUNTDOWN_SECS),
+            Countdown::Until(end) if now_secs < end => self,
+            Countdown::Until(_) | Countdown::Over => Countdown::Over,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Countdown, NodeYaml, Readiness};
+    use crate::config::sample::file;
+
+    #[test]
+    fn everything_that_is_missing_is_named() {
+        let text = |more: &str, has_address, is_on_trial| {
+            let file = NodeYaml::parse(&file(more));
+            Readiness { file: &file, is_on_trial, has_address }.finding("sda").map(|finding| finding.text)
+        };
+        let unedited = "alerts: {url: 'https://a/YOUR-TOPIC'}\nbackup: {to: /mnt/a, password: YOUR PASSWORD}";
+
+        assert_eq!(text("upgrade: {window: '0 3 * * 0'}", true, false), None);
+        assert_eq!(text("", false, false).unwrap(), "the install on sda waits for an address");
+        assert_eq!(
+            text("roles: {capabilities: {alerts: {url: 'https://a/YOUR-TOPIC'}}}", true, false).unwrap(),
+            "the install on sda waits for your own alerts.url"
+        );
+        assert_eq!(text("", true, true).unwrap(), "the install on sda waits for the trial of node.yaml");
+        assert_eq!(
+            text(unedited, false, false).unwrap(),
+            "the install on sda waits for an address, and for your own alerts.url and backup.password"
+        );
+    }
+
+    #[test]
+    fn the_owner_gets_thirty_seconds_in_one_piece() {
+        let end = |is_ready: fn(u64) -> bool| {
+            let mut countdown = Countdown::Waiting;
+            (0..200).find(|now| {
+                countdown = countdown.next(*now, is_ready(*now));
+                countdown == Countdown::Over
+            })
+        };
+
+        assert_eq!(end(|_| true), Some(33));
+        assert_eq!(end(|now| now >= 100), Some(133));
+        assert_eq!(end(|now| now != 33), Some(67));
+        assert_eq!(end(|_| false), None);
+    }
+}
