@@ -438,10 +438,11 @@ fn where_the_pipe_is_full_the_next_process_begins_a_line() {
         wait_until("it is ahead of logd", SOON, || size() > before + (1 << 18));
         kit::kill(killed, 9);
     }
-    let text = std::fs::read(&log).expect("the log");
-    let starts = text.split(|byte| *byte == b'\n').filter(|line| line.windows(5).any(|part| part == b"START"));
+    node.signal(9);
+    let text = std::fs::read_to_string(&log).expect("the log");
+    let starts = text.lines().filter(|line| line.ends_with("START"));
     let glued: Vec<_> =
-        starts.clone().filter(|line| line.strip_suffix(b"Z START").is_none_or(|time| time.len() != 23)).collect();
+        starts.clone().filter(|line| line.strip_suffix("Z START").is_none_or(|time| time.len() != 23)).collect();
     assert!(glued.is_empty() && starts.count() >= 12, "{} lines", glued.len());
 }
 
