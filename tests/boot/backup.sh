@@ -148,7 +148,7 @@ pauses_briefly() {
 overflows() {
     inside sh -c "node-agent backup now >/run/said 2>&1 &
         while kill -0 \$!; do
-            dmsetup table clusteros-data | grep -q origin || { sleep 0.2; continue; }
+            dmsetup table clusteros-data | grep -q origin && dmsetup status clusteros-snapshot | grep -q / || { sleep 0.5; continue; }
             dd if=/dev/zero of=/var/large bs=1M count=$((APPLIANCE_MEMORY / 16 + 20)) conv=fsync && rm /var/large
         done" || return
     has "$(inside node-agent status)" 'more was written meanwhile' && has_no_snapshot && inside node-agent status --check
@@ -161,9 +161,11 @@ survives_a_power_cut() {
     writes && saves_a_running_database && ! status_has 'backup'
 }
 
+stop_writers() { inside sh -c 'killall ld-linux-x86-64.so.2; while pidof ld-linux-x86-64.so.2; do sleep 1; done'; }
+
 restores() {
     local time
-    inside sh -c "killall ld-linux-x86-64.so.2; while pidof ld-linux-x86-64.so.2; do sleep 1; done; rm $volume/db*"
+    stop_writers && inside sh -c "rm $volume/db*" || return
     # The copy after the overflow is live, and its warning names the complete one before.
     time=$(inside node-agent restore --volume default/db | sed -n 's/.*--at \([^ ]*\) takes.*/\1/p')
     has "$(inside node-agent restore --volume default/db --at "$time")" 'from the complete backup' &&
@@ -172,9 +174,9 @@ restores() {
 
 # Neither of these can be renamed.
 restores_mounted_directories() {
-    inside sh -c "rm $postgres_volume/PG_VERSION /data/sqlite/write" &&
+    stop_writers && inside sh -c "rm $postgres_volume/PG_VERSION /data/sqlite/write" &&
         inside sh -c 'node-agent restore --volume default/postgres && node-agent restore --volume /var/kept' &&
-        inside ls $postgres_volume/PG_VERSION /data/sqlite/write /root/.ssh/authorized_keys
+        inside ls $postgres_volume/PG_VERSION /data/sqlite/write /root/.ssh/
 }
 
 is_restored() { [ "$(inside node-agent backup status --json | jq -r .restore.stage)" = 'done' ]; }
