@@ -155,7 +155,9 @@ impl Disk {
             None => DataArea::Unknown,
         };
         let is_bootable = boot_sector.is_some_and(|bytes| !is_zero(&bytes));
-        let claim = read(0, 512).and_then(|code| Some(Guid::from_disk(*code.strip_prefix(&SKIP_DISK)?.first_chunk()?)));
+        // Another partitioner keeps the boot code, and writes the signature of an MBR.
+        let unsigned = read(0, 512).filter(|sector| sector.ends_with(&[0, 0]));
+        let claim = unsigned.and_then(|code| Some(Guid::from_disk(*code.strip_prefix(&SKIP_DISK)?.first_chunk()?)));
         let grub_esp = gpt::unchecked_guid(ESP, &read);
         Disk { path, sectors, is_read_only, gpt, grub_esp, is_bootable, claim, data_area }
     }

@@ -232,11 +232,15 @@ impl Install {
         let zero = |offset: u64, bytes: u64| Action::Write(disk.path.clone(), offset, vec![0; bytes as usize]);
         let flush = || Action::Flush(disk.path.clone());
         // An older image on the target must stop booting before any of it is overwritten.
-        let claim = [SKIP_DISK.as_slice(), &data.guid.to_disk()].concat();
+        let is_partitioned = is_named(facts, Marker::Preparing, disk);
+        let mut claim = [SKIP_DISK.as_slice(), &data.guid.to_disk()].concat();
+        if !is_partitioned {
+            claim.resize(SECTOR_BYTES as usize, 0);
+        }
         let claim_bytes = claim.len() as u64;
         let mut actions =
             vec![Action::Write(disk.path.clone(), 0, claim), flush(), zero(esp.offset(), SECTOR_BYTES), flush()];
-        if is_named(facts, Marker::Preparing, disk) {
+        if is_partitioned {
             actions.extend(write_table(disk, table)?);
         } else {
             let end = disk.sectors.saturating_mul(SECTOR_BYTES).saturating_sub(SIGNATURE_BYTES);

@@ -140,11 +140,12 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// Whether later boots must not try again, because a change of the disks would be no consent.
-    pub const fn lasts(&self) -> bool {
+    /// Whether later boots must not try again, because a change of the disks would be no consent. `has_disk` says whether
+    /// the kernel sees an internal one, which would be the only one once the others are gone.
+    pub const fn lasts(&self, has_disk: bool) -> bool {
         match self {
             Obstacle::Node { is_only_disk, .. } => !*is_only_disk,
-            Obstacle::HiddenDisk | Obstacle::NoDriver(_) => false,
+            Obstacle::HiddenDisk | Obstacle::NoDriver(_) => has_disk,
             Obstacle::Count(_) => true,
         }
     }
@@ -278,7 +279,7 @@ mod tests {
         let (windows, node) = (disk(Contents::OtherSystem), disk(Contents::Node));
         let refusal = |disks: &[Candidate]| {
             let obstacle = choose(disks, &[]).unwrap_err();
-            (obstacle.to_string().contains("take the stick out"), obstacle.lasts())
+            (obstacle.to_string().contains("take the stick out"), obstacle.lasts(true))
         };
 
         assert_eq!(choose(std::slice::from_ref(&windows), &[]), Ok(&windows));
@@ -304,7 +305,7 @@ mod tests {
 
             // The owner changes the setting, and boots again.
             if let Some(obstacle) = expected {
-                assert!(obstacle.to_string().contains("AHCI") && !obstacle.lasts());
+                assert!(obstacle.to_string().contains("AHCI") && !obstacle.lasts(false) && obstacle.lasts(true));
                 assert_eq!(choose(&[], &devices), Err(obstacle));
             }
         }

@@ -26,8 +26,9 @@ use node::{Failure, Paths, clock, supervisor, underlay};
 
 /// The unit runs only if the boot has created this file.
 const WANTED: &str = "/run/appliance/install";
-/// The record of a refusal.
+/// The value of `install` that was refused. 0.3.0 compares the whole file, so the machine is named in a second one.
 const REFUSED: &str = "/var/install-refused";
+const REFUSAL_RECORD: &str = "/var/install-refused-on";
 /// How often the unit looks at the address and at node.yaml.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -35,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Finding]) -> Result<bool, Box<Finding>> {
     let Some(permission) = config_file::load(paths).ok().and_then(|config| config.install) else { return Ok(false) };
     let disks = status.disks.as_ref().filter(|_| status.in_memory.is_none());
-    let refused = fs::read_to_string(REFUSED).ok();
+    let refused = last_refusal();
     let boot = Boot {
         own_disk: disks.and_then(|disks| disks.node.file_name()?.to_str()).map(attachment),
         has_config_fault: config_problems.iter().any(|problem| problem.kind == Kind::Config),
@@ -46,6 +47,12 @@ pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Findi
 
     let ignored = |cause| Box::new(Finding::warning(Kind::Install, format!("install has no effect: {cause}")));
     Ok(boot.installs(permission).map_err(ignored)? && fs::write(WANTED, "").is_ok())
+}
+
+fn last_refusal() -> Option<String> {
+    let word = fs::read_to_string(REFUSED).ok()?;
+    let record = fs::read_to_string(REFUSAL_RECORD).ok().filter(|record| record.lines().next() == Some(&word));
+    Some(record.unwrap_or(word))
 }
 
 /// Runs the unit.
@@ -93,13 +100,20 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
     let (description, has_data) = (install::describe(&disk.name), disk.contents.has_data());
     let progress = |step| Some(InstallProgress { disk: description.clone(), has_data, step });
 
-    let mut countdown = Countdown::Waiting;
+    let (mut countdown, mut has_waited) = (Countdown::Waiting, false);
     loop {
         let Some(present) = config_state::peek(paths).ok().filter(|it| it.effective() == state.effective()) else {
             return Ok(Attempt::Outdated);
         };
         let has_address = underlay::has_lan_address(|_| true);
         let missing = Readiness { file, is_on_trial: present.deadline().is_some(), has_address }.finding(&description);
+
+        // The owner may have logged in meanwhile, and a login hides the page with the countdown.
+        if has_waited && missing.is_none() {
+            let text = format!("{description} is overwritten in {COUNTDOWN_SECS} s; the power button cancels");
+            Display::Boot.show("warning", &text);
+        }
+        has_waited = missing.is_some();
 
         countdown = countdown.next(clock::since_boot(), missing.is_none());
         match countdown {
@@ -121,6 +135,7 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
 
     // After a power cut the file has `if-empty`, which an earlier boot may have refused.
     drop(fs::remove_file(REFUSED));
+    drop(fs::remove_file(REFUSAL_RECORD));
     publish(paths, progress(InstallStep::Writing { percent: 0 }), None);
     let prepared = job.prepare()?;
 
@@ -131,10 +146,13 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
     prepared.reboot().map(|()| Attempt::Rebooting)
 }
 
+fn internal_disks() -> Vec<String> {
+    block::names().into_iter().filter(|name| attachment(name) == Attachment::Internal).collect()
+}
+
 /// The only internal disk.
 fn choose() -> Result<Candidate, Refusal> {
-    let internal = block::names().into_iter().filter(|name| attachment(name) == Attachment::Internal);
-    let internal = Vec::from_iter(internal.map(install::examine));
+    let internal = Vec::from_iter(internal_disks().into_iter().map(install::examine));
     install_target::choose(&internal, &pci::devices()).cloned().map_err(Refusal::Choice)
 }
 
@@ -157,14 +175,15 @@ fn publish(paths: &Paths, progress: Option<InstallProgress>, waiting: Option<Fin
 fn refuse(paths: &Paths, file: &NodeYaml, permission: Permission, refusal: Refusal) -> Result<(), Failure> {
     let (cause, lasts) = match &refusal {
         Refusal::Busy(_) => (refusal.to_string(), false),
-        Refusal::Choice(obstacle) => (refusal.to_string(), obstacle.lasts()),
+        Refusal::Choice(obstacle) => (refusal.to_string(), obstacle.lasts(!internal_disks().is_empty())),
         Refusal::Disk(refusal) => (install_target::explain(refusal, !file.config.disks.is_empty()), true),
         Refusal::Other(_) => (refusal.to_string(), true),
     };
 
     if lasts {
         let record = install_target::refusal_record(permission, &storage::machine_ids());
-        drop(files::replace(Path::new(REFUSED), &record, false, Location::State));
+        drop(files::replace(Path::new(REFUSAL_RECORD), &record, false, Location::State));
+        drop(files::replace(Path::new(REFUSED), permission.word(), false, Location::State));
     }
     Err(install::report(paths, &cause))
 }

@@ -148,6 +148,6 @@ mod tests {
         assert_eq!((days(&story, Kind::Partial), days(&story, Kind::Live)), (vec![0], vec![3]));
 
         nights(&mut story, 4..5, "n", Kind::Complete, DEFAULT);
-        assert_eq!(days(&story, Kind::Partial), []);
+        assert!(days(&story, Kind::Partial).is_empty());
     }
 }

@@ -17,6 +17,8 @@ use findings::{Finding, Kind};
 pub struct Machine {
     /// Its names, the present one first.
     pub names: Vec<String>,
+    /// Whether one of them is from node.yaml, and not generated.
+    pub is_named: bool,
     /// The gossip keys that it has, or is configured with.
     pub keys: Vec<Zeroizing<Vec<u8>>>,
 }
@@ -25,6 +27,7 @@ impl Machine {
     /// Adds the name and the keys of one of the machine's files.
     pub fn learn(&mut self, config: &Config) {
         self.names.extend(config.discovery.node_name.clone());
+        self.is_named |= config.discovery.node_name.is_some();
         self.keys.extend(keys_of(config));
     }
 

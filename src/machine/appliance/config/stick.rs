@@ -52,6 +52,9 @@ pub fn accepts_correction(machine: &Machine, content: &[u8]) -> Result<(), Strin
         Some(name) if !machine.has_name(&name) => {
             Err(format!("its node_name is {name}; to use it for this machine, save it as repair-{own}.yaml"))
         }
+        None if machine.is_named => {
+            Err(format!("it lacks node_name: {own}; add that, or save it as repair-{own}.yaml"))
+        }
         _ => machine.accepts_content(content),
     }
 }
@@ -151,14 +154,18 @@ mod tests {
         let mut machine = Machine::default();
         machine.learn(&NodeYaml::parse(&file("discovery: {node_name: pc1}")).config);
 
-        assert_eq!(accepts_correction(&machine, &file("gpu: true")), Ok(()));
+        let mut unnamed = Machine::default();
+        unnamed.learn(&NodeYaml::parse(&file("")).config);
+
+        assert_eq!(accepts_correction(&unnamed, &file("gpu: true")), Ok(()));
+        assert!(accepts_correction(&machine, &file("gpu: true")).unwrap_err().contains("it lacks node_name: pc1"));
         assert_eq!(accepts_correction(&machine, &file("discovery: {node_name: PC1}")), Ok(()));
         for (content, cause) in [
-            (file("discovery: {node_name: pc2}"), "repair-pc1.yaml"),
+            (file("discovery: {node_name: pc2}"), "its node_name is pc2"),
             (file("logn:"), "line 3: logn"),
             (format!("cluster: {{auth_key: {OTHER_KEY}}}").into_bytes(), "its auth_key is not"),
         ] {
-            assert!(accepts_correction(&machine, &content).unwrap_err().contains(cause), "{cause}");
+            assert!(accepts_correction(&unnamed, &content).unwrap_err().contains(cause), "{cause}");
         }
     }
 }

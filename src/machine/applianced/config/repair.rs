@@ -100,8 +100,14 @@ fn repair_files(partition: &Partition) -> Vec<File> {
 
 /// The node.yaml of the stick that has installed this machine, if the owner has corrected it since.
 fn correction(paths: &Paths, partition: &Partition, warn: &mut impl FnMut(String)) -> Option<File> {
-    let record = stick::own_record(paths, partition)?;
     let Stored { content, warning } = partition.node_yaml();
+    let Some(record) = stick::own_record(paths, partition) else {
+        if stick::record(partition)?.is_outdated(&content.ok()?) {
+            let remedy = "to use it for this one, save it as repair-NAME.yaml";
+            warn(format!("the stick's node.yaml is not used: the stick has installed another machine; {remedy}"));
+        }
+        return None;
+    };
     if let Some(misnamed) = warning {
         warn(format!("on the stick, {misnamed}"));
     }

@@ -54,9 +54,14 @@ pub fn record_install(paths: &Paths, device: &Path, node: Option<Guid>) -> io::R
     }
 }
 
+/// The record of a stick, whichever machine it has installed.
+pub fn record(stick: &Partition) -> Option<Record> {
+    serde_json::from_slice(&stick.read(RECORD).ok()??).ok()
+}
+
 /// The record of a stick, if the stick has installed this machine.
 pub fn own_record(paths: &Paths, stick: &Partition) -> Option<Record> {
-    let record: Record = serde_json::from_slice(&stick.read(RECORD).ok()??).ok()?;
+    let record = record(stick)?;
 
     let disks = appliance_status::read(paths)?.disks?;
     let own = block::probe(disks.node.file_name()?.to_str()?)?.partition(DATA)?.guid;
