@@ -110,6 +110,27 @@ fn a_slow_reader_gets_every_line() {
 }
 
 #[test]
+fn after_a_shutdown_the_files_do_not_wait_for_a_slow_reader() {
+    let directory = LogDirectory::new("files-first");
+    let [(from_init, init), (from_unit, mut unit)] = [pipe().expect("a pipe"), pipe().expect("a pipe")];
+    let mut logd = Logd::start(&directory.0, Stdio::piped(), &[(&from_init, INIT.0), (&from_unit, "a")]);
+    let mut output = logd.0.stdout.take().expect("piped");
+    drop(init);
+    let line = format!("{}\n", "x".repeat(999));
+    let writing = thread::spawn(move || (0..1500).for_each(|_| unit.write_all(line.as_bytes()).expect("written")));
+
+    let mut shown = Vec::new();
+    wait_until("all is written", || {
+        output.by_ref().take(1).read_to_end(&mut shown).expect("read");
+        writing.is_finished()
+    });
+    output.read_to_end(&mut shown).expect("read");
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+    assert_eq!(directory.text("a.log").lines().count(), 1500);
+    assert_eq!(String::from_utf8_lossy(&shown).lines().filter(|line| line.starts_with("a    | x")).count(), 1500);
+}
+
+#[test]
 fn a_slow_console_holds_up_no_unit() {
     assert!(burst_to_a_slow_reader("console", &["--console"], TIMEOUT).0 < 1500);
 }

@@ -671,6 +671,27 @@ emptied_directory() {
     [ "$(stat -c %a /dev/shm/initctl-run-*)" = 700 ]
 }
 
+emptied_at_the_start() {
+    chmod 755 /run /var/log /tmp
+    chmod 777 .
+    echo 'web: rm -rf /dev/shm/*; echo up >web; exec sleep 1000' >Procfile
+    for count in 1 2 3 4 5 6; do echo "other$count: sleep 1000"; done >>Procfile
+    "${nobody[@]}" initctl run Procfile >out 2>&1 &
+    has web up
+    is web RUNNING
+    within 30 "${nobody[@]}" initctl status
+}
+
+similar_directory() {
+    mkdir initctl-run-123456 /tmp/initctl-run-123456
+    touch initctl-run-123456/record.json
+    for table in {.,/tmp}/initctl-run-123456/units.toml; do
+        echo 'unit.a = { exec = ["sleep", "1000"] }' >"$table"
+        unshare -pf --mount-proc clusteros-init --units "$table" -- true
+        [ -e "$table" ]
+    done
+}
+
 full_directory() {
     mount -o remount,size=1m /dev/shm
     start_in_shm
@@ -787,7 +808,8 @@ case ${1:-} in
         for name in any_uid fatal restarts rotation reload output debug_log surroundings instances stops listener socket \
             copies pid_proxy exit_status hangup unread_stderr copied_fifo large_logs rotated_tail \
             long_call costly_calls crash_during_reload full_output other_names reload_by_a_program crontab_and_procfile \
-            own_lines emptied_directory full_directory leftovers few_capabilities prompt_calls; do
+            own_lines emptied_directory emptied_at_the_start similar_directory full_directory leftovers \
+            few_capabilities prompt_calls; do
             check "$name" "$0" --isolated "$name"
         done
     else

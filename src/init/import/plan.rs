@@ -207,7 +207,7 @@ impl Plan {
             .map(|sum| sum.min(MAX_SECONDS.into()))
     }
 
-    /// The programs as a unit table.
+    /// The programs as a unit table. The server is its last unit, so that a caller can append keys to it.
     pub fn table(&self, helper: Option<&Helper>) -> String {
         let mut units = Vec::new();
         let mut files = BTreeMap::new();

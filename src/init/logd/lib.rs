@@ -159,6 +159,8 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let stage = given.and_then(Result::ok).or_else(|| Stage::own().ok());
     if let Some(writer) = &mut writer {
         writer.set_heartbeat(stage.as_ref().and_then(Stage::heartbeat));
+        let init = pipes.first().filter(|(_, name, _)| name == output::INIT);
+        writer.set_init_pipe(init.and_then(|(pipe, ..)| pipe.try_clone().ok()));
     }
     let spare = std::env::var_os(SPARE_DIRECTORY);
     if spare.is_some() {
@@ -206,7 +208,7 @@ fn help_or_version(arguments: &[OsString]) -> Option<String> {
 /// Parses the command line.
 fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Options, String> {
     let mut options =
-        Options { dir: PathBuf::new(), stdout: false, reader: Reader::Collector, stage: None, pipes: Vec::new() };
+        Options { dir: PathBuf::new(), stdout: false, reader: Reader::detect(), stage: None, pipes: Vec::new() };
     let mut arguments = arguments;
     while let Some(argument) = arguments.next() {
         let text = argument.to_string_lossy();

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -14,6 +14,7 @@ use std::{io, thread};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::stat::{fstat, makedev};
 
 use crate::layout::{Layout, Stream};
 use crate::line::find_newline;
@@ -24,6 +25,8 @@ use units::logs::line::{Line, stamp};
 
 /// The capacity of the queue in bytes. Further lines are dropped.
 const QUEUE_BYTES: usize = 1 << 20;
+/// The capacity after a shutdown, when the queue takes all that is left in the pipes.
+const FINAL_QUEUE_BYTES: usize = 16 << 20;
 /// From this size of the queue on, a caller waits until it has shrunk by half. It is small, because the reader has to
 /// take the rest at a shutdown.
 const BACKPRESSURE_BYTES: usize = 128 << 10;
@@ -57,6 +60,14 @@ pub enum Reader {
     Console,
 }
 
+impl Reader {
+    /// Recognises `/dev/console`, which the kernel gives to a machine's PID 1. That of a container is a pseudoterminal.
+    pub fn detect() -> Reader {
+        let is_console = fstat(io::stdout()).is_ok_and(|known| known.st_rdev == makedev(5, 1));
+        if is_console { Reader::Console } else { Reader::Collector }
+    }
+}
+
 /// Whether the log file has a line, too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum InFile {
@@ -70,6 +81,8 @@ pub struct StdoutWriter {
     shared: Arc<Shared>,
     reader: Reader,
     heartbeat: Option<Heartbeat>,
+    /// The pipe of PID 1, which hangs up when all units have ended.
+    init_pipe: Option<OwnedFd>,
     /// The progress of the reader when it was found stuck.
     stuck_at: Option<Progress>,
     /// By source, the pieces so far of a long line without a prefix.
@@ -131,12 +144,30 @@ impl StdoutWriter {
         let shared = Arc::new(shared);
         let writer = Arc::clone(&shared);
         thread::Builder::new().name("stdout".into()).spawn(move || writer.run())?;
-        Ok(StdoutWriter { shared, reader, heartbeat: None, stuck_at: None, long_lines: BTreeMap::new() })
+        Ok(StdoutWriter {
+            shared,
+            reader,
+            heartbeat: None,
+            init_pipe: None,
+            stuck_at: None,
+            long_lines: BTreeMap::new(),
+        })
     }
 
     /// Keeps `heartbeat` going while a caller waits for the reader.
     pub fn set_heartbeat(&mut self, heartbeat: Option<Heartbeat>) {
         self.heartbeat = heartbeat;
+    }
+
+    /// No caller waits for a collector once `pipe` has hung up. PID 1 then kills a logd that takes too long, so the log
+    /// files have to get their lines first.
+    pub fn set_init_pipe(&mut self, pipe: Option<OwnedFd>) {
+        self.init_pipe = pipe;
+    }
+
+    fn has_shut_down(&self) -> bool {
+        let has_hung_up = |pipe: &OwnedFd| poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::empty())], 0u8) == Ok(1);
+        self.init_pipe.as_ref().is_some_and(has_hung_up)
     }
 
     /// Whether the lines of `source` are shown without a prefix.
@@ -203,7 +234,7 @@ impl StdoutWriter {
         if queue.full && queue.bytes <= QUEUE_BYTES / 2 {
             self.shared.report(&mut queue);
         }
-        if queue.full || queue.bytes >= QUEUE_BYTES {
+        if queue.full || queue.bytes >= FINAL_QUEUE_BYTES || queue.bytes >= QUEUE_BYTES && !self.has_shut_down() {
             return queue.drop_chunk(&chunk);
         }
         queue.push(chunk);
@@ -218,8 +249,9 @@ impl StdoutWriter {
         {
             return;
         }
-        let has_space = self.wait_with_progress(STUCK_TIMEOUT, |queue| queue.bytes <= BACKPRESSURE_BYTES / 2);
-        self.stuck_at = (!has_space).then(|| self.shared.progress());
+        let may_go_on = |queue: &Queue| queue.bytes <= BACKPRESSURE_BYTES / 2 || self.has_shut_down();
+        let is_stuck = !self.wait_with_progress(STUCK_TIMEOUT, may_go_on);
+        self.stuck_at = is_stuck.then(|| self.shared.progress());
     }
 
     fn wait_for_console(&self) {
@@ -233,7 +265,7 @@ impl StdoutWriter {
     }
 
     /// Waits until `is_done`. Returns false if the reader has taken nothing for `timeout`.
-    fn wait_with_progress(&self, timeout: Duration, is_done: fn(&Queue) -> bool) -> bool {
+    fn wait_with_progress(&self, timeout: Duration, is_done: impl Fn(&Queue) -> bool) -> bool {
         let mut last_progress = None;
         let mut since = Instant::now();
         loop {

@@ -224,13 +224,21 @@ fn run_init(mut options: Options, platform: Platform, call: Invocation, given: I
     let node = Box::leak(node);
     let mut verdict = node.run(drill);
     node.runtime.end();
-    if let Some(private) = node.source.chosen.as_deref().and_then(Path::parent).filter(|at| is_private_directory(at)) {
+    if let Some(private) = node.source.chosen.as_deref().and_then(private_directory_of) {
         let _ = fs::remove_dir_all(private);
     }
     if wrap.is_some() {
         verdict.status = node.wrap.status(verdict.status);
     }
     halt::halt(verdict)
+}
+
+/// The directory of `table`, if `initctl run` has created it. The name alone is no proof, as a user may have chosen it.
+fn private_directory_of(table: &Path) -> Option<&Path> {
+    let directory = table.parent().filter(|directory| is_private_directory(directory))?;
+    let is_in_place = matches!(directory.parent()?.to_str()?, "/run" | "/tmp" | "/dev/shm");
+    // A program that has emptied the directory has removed both files.
+    (is_in_place && (directory.join("record.json").exists() || !table.exists())).then_some(directory)
 }
 
 /// A running node and its settings for a command without a unit table, or an exit status if nothing runs.

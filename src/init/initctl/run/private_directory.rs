@@ -24,7 +24,7 @@ use sys::{Wait, process};
 use units::control::status::{PRIVATE_DIR_PREFIX, is_private_directory};
 
 /// The places for the directory. `/dev/shm` is writable for any uid under a read-only root, but it is small, and all
-/// containers of a pod share it.
+/// containers of a pod share it. PID 1 removes the directory only from these places, and has its own list of them.
 const PARENTS: [&str; 3] = ["/run", "/tmp", "/dev/shm"];
 /// The name of the file with the pid of the init.
 pub(super) const PID: &str = "pid";

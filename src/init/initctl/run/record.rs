@@ -1,6 +1,7 @@
 //! The table that PID 1 reads, and the record of how it was translated. Both are in the private directory.
 
 use std::collections::BTreeMap;
+use std::env;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
@@ -25,12 +26,15 @@ use import::plan::{Plan, Program, SERVER};
 use import::server::Address;
 use sys::process;
 use units::control::status::is_private_directory;
+use units::unit::literal;
 
 /// The name of the table.
 pub(super) const TABLE: &str = "units.toml";
 const RECORD: &str = "record.json";
 /// The line to which the server answers with its environment, as JSON.
 pub(super) const ENVIRONMENT_REQUEST: &str = "environment";
+/// The variable in which the server gets the files and the context of the translation, as JSON.
+const INPUTS_VARIABLE: &str = "INITCTL_RUN_INPUTS";
 
 /// The inputs and the result of the translation that is running.
 #[derive(Serialize, Deserialize)]
@@ -90,12 +94,13 @@ pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: boo
     })
 }
 
-/// Whether `plan` has all programs of `file`. A file that cannot be translated has none.
+/// Whether `plan` has a program of `file`, or `file` has none, as when it cannot be translated. One is enough, because
+/// the file may include more than the init was started with.
 fn has_programs_of(plan: &Plan, file: Option<&Path>) -> bool {
     let context = own_context();
     let texts = file.and_then(|file| read_node_files(&[file.to_owned()]).ok()).unwrap_or_default();
     let theirs = import::translate(&texts, &host(&context)).unwrap_or_default();
-    theirs.programs.iter().all(|program| plan.has_group(&program.group))
+    theirs.programs.is_empty() || theirs.programs.iter().any(|program| plan.has_group(&program.group))
 }
 
 fn file_error(verb: &str, path: &Path, cause: &io::Error) -> Error {
@@ -119,6 +124,30 @@ impl Record {
         serde_json::from_str(&read_text(&path, libc::O_NOFOLLOW).map_err(unable)?).map_err(|cause| unable(cause.into()))
     }
 
+    /// For the server: reads the record, or translates the files again if it was removed.
+    pub fn recover(directory: &Path) -> Result<Record, Error> {
+        Record::read(directory).or_else(|error| {
+            let inputs = env::var(INPUTS_VARIABLE).ok().and_then(|text| serde_json::from_str(&text).ok());
+            let (files, context): (Vec<String>, Context) = inputs.ok_or(error)?;
+            let whole = Context { variables: own_context().variables, ..context.clone() };
+            let plan = translate(&read_all(&files, &whole, read_node_files)?, &whole)?;
+            Ok(Record { files, context, plan })
+        })
+    }
+
+    /// The checked table. The programs of a Procfile or a crontab do not wait for the server, as that would halve their
+    /// time at a shutdown. They may remove the record before the server has read it, so it gets the inputs.
+    fn table(&self) -> Result<String, Error> {
+        let mut text = table(&self.plan, &self.context)?;
+        let context = Context { variables: BTreeMap::new(), ..self.context.clone() };
+        if self.plan.programs.iter().any(|program| program.priority.is_none())
+            && let Ok(inputs) = serde_json::to_string(&(&self.files, context))
+        {
+            text.push_str(&format!("env.{INPUTS_VARIABLE} = {}\n", literal(&inputs)));
+        }
+        Ok(text)
+    }
+
     /// Checks the table, and writes it and the record.
     pub fn write(&self, directory: &Path) -> Result<(), Error> {
         self.write_files(directory, &[TABLE, RECORD], "draft")
@@ -137,7 +166,7 @@ impl Record {
             let path = directory.join(name);
             let unable = |cause: io::Error| file_error("write", &path, &cause);
             let text = match *name {
-                TABLE => table(&self.plan, &self.context)?,
+                TABLE => self.table()?,
                 _ => serde_json::to_string(self).map_err(|cause| unable(cause.into()))?,
             };
             fs::write(&draft, text).and_then(|()| fs::rename(&draft, &path)).map_err(unable)?;
@@ -189,5 +218,5 @@ pub(crate) fn renew(target: &Target, stores: bool) -> Result<Option<String>, Err
     if stores {
         record.write(&directory)?;
     }
-    table(&record.plan, &record.context).map(Some)
+    record.table().map(Some)
 }

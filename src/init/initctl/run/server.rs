@@ -3,6 +3,7 @@
 //!
 //! The main thread follows PID 1's status. Each client and each listener has a thread, so none holds up another.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Write};
 use std::os::fd::AsRawFd;
@@ -82,10 +83,13 @@ pub(crate) fn run(directory: PathBuf) -> Result<u8, Error> {
     let unable = |cause: io::Error| Error::new(FAILURE, format!("unable to serve: {}", reason(&cause)));
     let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGHUP]);
     signals.thread_block().map_err(|errno| unable(errno.into()))?;
-    let record = Record::read(&directory)?;
+    let record = Record::recover(&directory)?;
     let removals = RemovalWatch::new(&directory).map_err(unable)?;
     let is_repeated = fs::remove_file(directory.join(SOCKET)).is_ok();
-    let files = PrivateFiles::create(&directory).map_err(unable)?;
+    let mut files = PrivateFiles::create(&directory).map_err(unable)?;
+    // The watch does not report what was removed before it began.
+    drop(files.restore(&directory));
+    drop(record.restore(&directory));
 
     let mut sockets = Vec::new();
     for socket in &record.plan.server.sockets {
@@ -133,6 +137,19 @@ fn wait_for_change(document: &Document, limit: Option<Duration>) -> io::Result<b
     }
     sys::memory::trim();
     document.wait_for_change(limit.map(|limit| limit - TRIM_DELAY))
+}
+
+/// The environment of the init. Ours lacks the variables that it keeps from its units, such as `NOTIFY_SOCKET`.
+fn container_variables() -> BTreeMap<String, String> {
+    let mut variables = own_context().variables;
+    // In the `/proc` of another pid namespace, the pid of our parent is that of another process.
+    if fs::read_link("/proc/self").is_ok_and(|own| own == Path::new(&process::own_pid().to_string())) {
+        let bytes = fs::read(format!("/proc/{}/environ", process::parent())).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        let pairs = text.split('\0').filter_map(|pair| pair.split_once('='));
+        variables.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    }
+    variables
 }
 
 fn unix_time() -> Duration {
@@ -299,7 +316,7 @@ impl Server {
     fn answer(&self, client: UnixStream) -> io::Result<()> {
         let greeting = listeners::line(&mut BufReader::new(&client))?;
         if greeting == ENVIRONMENT_REQUEST {
-            return { &client }.write_all(&serde_json::to_vec(&own_context().variables)?);
+            return { &client }.write_all(&serde_json::to_vec(&container_variables())?);
         }
         let goes_on = || self.session().and_then(|session| session.current()).is_ok_and(|status| status.goal.is_none());
         self.pools.feed(&self.directory, client, &greeting, &goes_on)

@@ -13,7 +13,6 @@ use crate::clock::time;
 use crate::event_loop::Node;
 use crate::logs::logger;
 use crate::reexec::fault_injection;
-use crate::startup::detect_container::Platform;
 use sys::Errno;
 use sys::program::snapshot_memfd::SpawnRecord;
 use sys::socket::received_fds;
@@ -81,9 +80,6 @@ impl Node {
         if unit.last {
             settings.keep = self.logs.logd_descriptors();
             settings.more = self.logs.arguments().collect();
-            if self.platform == Platform::Appliance {
-                settings.more.push(c"--console".to_owned());
-            }
         }
         let mut program = self.context.program(unit, role, settings)?;
         program.setup.limit = fd_limit::limit(unit);
