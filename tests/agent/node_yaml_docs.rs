@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::slice;
 
 use clusteros_init::config::environment::{OTHER_VARIABLES, VARIABLES};
-use clusteros_init::config::warnings::IGNORED_KEYS;
+use clusteros_init::config::warnings::{IGNORED_KEYS, is_placeholder};
 use clusteros_init::config::{Config, NodeYaml, joined, k3s_binary, tree};
 use serde_json::{Value, json};
 
@@ -116,5 +116,5 @@ fn exactly_the_ignored_keys_cause_warnings() {
     let ignored = IGNORED_KEYS.map(|(key, _)| key.to_owned());
     assert_same(key_rows().iter().filter(|row| row[4].starts_with("Ignored")).map(|row| key(row)), ignored.clone());
     let warnings = examples(PAGE).flat_map(|example| NodeYaml::parse(example.as_bytes()).warnings);
-    assert_same(warnings.map(|warning| warning.key), ignored);
+    assert_same(warnings.filter(|warning| !is_placeholder(warning)).map(|warning| warning.key), ignored);
 }

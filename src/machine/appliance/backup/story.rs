@@ -28,30 +28,33 @@ impl Story {
 
     /// Restores the last backup of `predecessor` on `node`.
     pub fn succeed(&mut self, node: &str, predecessor: &str) {
-        let position = line::ends(&self.all)[predecessor];
+        let position = line::ends(&self.all).remove(predecessor).unwrap_or_default();
         self.predecessors.insert(node.to_owned(), Predecessor { node_id: predecessor.to_owned(), position });
     }
 
     pub fn run(&mut self, node: &str, day: u64, sources: &[(&str, Kind)]) {
         let mut saved = Vec::new();
         for &(path, kind) in sources {
-            saved.push(Saved { id: self.add(node, day, path).id.clone(), kind, disk_bytes: 0 });
+            let snapshot = self.snapshot(node, day, path);
+            saved.push(Saved { id: snapshot.id.clone(), kind, disk_bytes: 0 });
+            self.all.push(snapshot);
         }
 
         let record = Record::parse(&self.line(node).next_record(saved).tags());
-        self.add(node, day, SETTINGS).record = record;
-        record::apply(&mut self.all);
+        let settings = self.snapshot(node, day, SETTINGS);
+        self.add(Snapshot { record, ..settings });
     }
 
     pub fn killed_run(&mut self, node: &str, day: u64, path: &str) {
-        self.add(node, day, path);
-        record::apply(&mut self.all);
+        let snapshot = self.snapshot(node, day, path);
+        self.add(snapshot);
     }
 
     pub fn legacy_run(&mut self, node: &str, day: u64, path: &str) {
-        self.add(node, day, SETTINGS).is_legacy = true;
-        self.add(node, day, path).is_legacy = true;
-        record::apply(&mut self.all);
+        for path in [SETTINGS, path] {
+            let snapshot = self.snapshot(node, day, path);
+            self.add(Snapshot { is_legacy: true, ..snapshot });
+        }
     }
 
     pub fn forget(&mut self, gone: &[Snapshot]) {
@@ -59,9 +62,14 @@ impl Story {
         record::apply(&mut self.all);
     }
 
-    fn add(&mut self, node: &str, day: u64, path: &str) -> &mut Snapshot {
+    fn add(&mut self, snapshot: Snapshot) {
+        self.all.push(snapshot);
+        record::apply(&mut self.all);
+    }
+
+    fn snapshot(&mut self, node: &str, day: u64, path: &str) -> Snapshot {
         self.count += 1;
-        self.all.push(Snapshot {
+        Snapshot {
             id: self.count.to_string(),
             first_id: self.count.to_string(),
             time: day * DAY_SECS,
@@ -70,7 +78,6 @@ impl Story {
             node_id: node.to_owned(),
             tagged: Kind::Complete,
             ..Snapshot::default()
-        });
-        self.all.last_mut().unwrap()
+        }
     }
 }

@@ -5,7 +5,7 @@ mod process;
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
@@ -24,24 +24,11 @@ use config::placeholders;
 use k3s::subprocess;
 use node::state::backup::{self, Settings};
 use node::{Paths, clock, files};
-pub(crate) use process::Error;
-use process::{Ending, OPEN_TIMEOUT, Timeout};
+use process::{Ending, MIN_VERSION, OPEN_TIMEOUT, Timeout};
+pub(crate) use process::{Error, Restic};
 
-/// The cache is encrypted, and may be large. A boot without a writable disk copies the node's state into memory.
-const CACHE: &str = "/var/cache/cluster-os/restic";
-/// The minor version of restic that has brought its exit codes.
-const MIN_VERSION: u32 = 17;
 /// The number of snapshots that one command names. A server that only appends may have any number of expired ones.
 const MAX_IDS: usize = 1000;
-
-/// One repository.
-#[derive(Clone)]
-pub(crate) struct Restic<'a> {
-    paths: &'a Paths,
-    settings: &'a Settings,
-    password: &'a str,
-    lock: Option<&'a Lock>,
-}
 
 /// A line of restic's output, as far as it is used.
 #[derive(Default, Deserialize)]
@@ -101,10 +88,6 @@ impl<'a> Restic<'a> {
             dropbearkey(&["-t", "ed25519"], &key).ok_or("dropbearkey makes no key for SFTP; install dropbear-bin")?;
         }
         Ok(restic)
-    }
-
-    fn home(&self) -> PathBuf {
-        backup::directory(self.paths)
     }
 
     /// The public key with which this node logs in to a server of SFTP.

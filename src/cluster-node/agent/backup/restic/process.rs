@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -11,12 +11,17 @@ use std::{fmt, thread};
 
 use serde::Deserialize;
 
-use super::{CACHE, MIN_VERSION, Restic};
 use crate::backup::lock::Lock;
 use base::logging::reason;
 use base::text::printable;
 use config::backup::Destination;
-use node::state::backup::{self, CHANGE_OF_PASSWORD};
+use node::Paths;
+use node::state::backup::{self, CHANGE_OF_PASSWORD, Settings};
+
+/// The cache is encrypted, and may be large. A boot without a writable disk copies the node's state into memory.
+const CACHE: &str = "/var/cache/cluster-os/restic";
+/// The minor version of restic that has brought its exit codes.
+pub(super) const MIN_VERSION: u32 = 17;
 
 /// The exit codes of restic 0.17 and later.
 const EXIT_INCOMPLETE: i32 = 3;
@@ -40,6 +45,15 @@ const MAX_CAUSE_CHARS: usize = 400;
 /// A shorter secret would match ordinary words.
 const MIN_HIDDEN_BYTES: usize = 6;
 const NICE_INCREMENT: i32 = 10;
+
+/// One repository.
+#[derive(Clone)]
+pub(crate) struct Restic<'a> {
+    pub(super) paths: &'a Paths,
+    pub(super) settings: &'a Settings,
+    pub(super) password: &'a str,
+    pub(super) lock: Option<&'a Lock>,
+}
 
 /// Why a command has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,6 +164,10 @@ enum Line {
 }
 
 impl Restic<'_> {
+    pub(super) fn home(&self) -> PathBuf {
+        backup::directory(self.paths)
+    }
+
     fn command(&self) -> Command {
         let backup = &self.settings.backup;
         let mut command = Command::new("restic");
