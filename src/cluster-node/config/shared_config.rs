@@ -76,7 +76,7 @@ impl Layer {
         let shared = tree::parse(self.file.as_bytes())?;
         let merged = tree::edit(own, |sections| {
             inherited::end_stand_ins(sections);
-            shared.as_object().iter().for_each(|shared| placeholders::yield_to(sections, shared));
+            shared.as_object().iter().for_each(|shared| remove_placeholders(sections, shared));
 
             let mut file = Value::Object(std::mem::take(sections));
             for key in UNCOPIED_KEYS {
@@ -183,6 +183,18 @@ fn find_unshared(prefix: &str, entries: &[Entry], mistakes: &mut Vec<Mistake>) {
                 &path,
                 Invalid::new("machines cannot share this key", remedy),
             ));
+        }
+    }
+}
+
+/// Removes from a node.yaml the placeholders for which `shared` has a value.
+fn remove_placeholders(sections: &mut Map<String, Value>, shared: &Map<String, Value>) {
+    for (key, _) in placeholders::ALL.into_iter().filter(|(key, _)| inherited::get(shared, key).is_some()) {
+        for form in [key.to_owned(), format!("roles.capabilities.{key}")] {
+            let value = inherited::get(sections, &form).and_then(Value::as_str);
+            if value.is_some_and(|text| placeholders::is_in(key, text)) {
+                inherited::remove(sections, &form);
+            }
         }
     }
 }
