@@ -139,9 +139,9 @@ class History:
         print(f"  computer {computer.disk} at {self.time + error:%F %T} has {computer.files}")
 
         if self.random.random() < 0.15:
-            (WORK / "kill").write_text(str(self.random.randint(1, sources)))
+            (WORK / "fatal-start").write_text(str(self.random.randint(1, sources)))
             assert agent("backup", "now").returncode < 0, "the run was not killed"
-            (WORK / "kill").unlink()
+            (WORK / "fatal-start").unlink()
             print("  the run is killed")
             return
 

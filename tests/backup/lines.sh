@@ -88,8 +88,8 @@ volume_of_a_dead_node() {
 }
 
 killed_run() {
-    configure && put "$storage/pvc-2_default_db" one && clock yesterday && night one && rm starts clock && echo 3 >kill || return
-    put "$storage/pvc-2_default_db" two && ! night two && rm kill && has_kinds _photos 'complete partial' && volume_has one || return
+    configure && put "$storage/pvc-2_default_db" one && clock yesterday && night one && rm starts clock && echo 3 >fatal-start || return
+    put "$storage/pvc-2_default_db" two && ! night two && rm fatal-start && has_kinds _photos 'complete partial' && volume_has one || return
     says 'has no record of its run' agent restore --volume default/photos || return
     night three && has_kinds _photos 'complete complete'
 }
@@ -97,7 +97,7 @@ killed_run() {
 # The second source stands for an upload of days.
 lost_during_the_first_upload() {
     configure && mkdir -p "$storage/pvc-2_default_films" && truncate -s 2G "$storage/pvc-2_default_films/film" || return
-    echo 3 >kill && ! night photo && rm kill && restored new && has "$photos" photo
+    echo 3 >fatal-start && ! night photo && rm fatal-start && restored new && has "$photos" photo
 }
 
 reader() {

@@ -32,6 +32,7 @@ configure() {
 }
 
 # `serve [OPTION...]` replaces the server.
+# shellcheck disable=SC2120 # the tests pass options
 serve() {
     stop_server
     restic-rest-server --no-auth --path server --listen 127.0.0.1:8000 "$@" >server.log 2>&1 &
@@ -73,7 +74,8 @@ starts() { agent init && agent backup scheduled; }
 # `refuses TEXT COMMAND...` passes if COMMAND fails, and prints TEXT.
 refuses() {
     local said
-    ! said=$("${@:2}" 2>&1) && [[ $said == *"$1"* ]] || because "${*:2} does not fail with '$1': $said"
+    ! said=$("${@:2}" 2>&1) || because "${*:2} succeeds: $said" || return
+    [[ $said == *"$1"* ]] || because "${*:2} does not say '$1': $said"
 }
 
 # `put DIRECTORY TEXT` writes the file of that directory, and `has DIRECTORY TEXT` checks it.
@@ -91,13 +93,14 @@ computer() {
 restored() { computer "$1" && replace_node && agent restore n1 "${@:2}" && starts; }
 new_disk() { mkdir -p "$1" && mount -t tmpfs -o "size=${2:-1g}" none "$1"; }
 
-# Each start of restic goes through this script. It counts them in `starts`, and dates a backup by the file `clock`.
+# Each start of restic goes through this script. It counts them in `starts`, and dates a backup by the file `clock`. The
+# file `fatal-start` has the number of the backup at which it kills the run.
 # node-agent clears the environment, so the paths are written into it.
 watch_restic() {
     mkdir watched && cat >watched/restic <<END && chmod +x watched/restic && PATH=$work/watched:$PATH
 #!/bin/sh
 echo "\$3" >>$work/starts
-[ "\$3" != backup ] || [ ! -e $work/kill ] || [ "\$(grep -cx backup $work/starts)" != "\$(cat $work/kill)" ] || exec kill -KILL \$PPID
+[ "\$3" != backup ] || [ ! -e $work/fatal-start ] || [ "\$(grep -cx backup $work/starts)" != "\$(cat $work/fatal-start)" ] || exec kill -KILL \$PPID
 [ "\$3" != backup ] || [ ! -e $work/clock ] || { shift 3 && set -- --json backup --time "\$(cat $work/clock)" "\$@"; }
 exec $(command -v restic) "\$@"
 END
@@ -111,7 +114,7 @@ scene() (
     local disk
     ! mountpoint -q "$root" || umount --lazy "$root" || exit
     for disk in computers/*; do [ ! -d "$disk" ] || umount --lazy "$disk" || exit; done
-    rm -rf computers server clock kill starts && mkdir server && cp -r "$here/empty" server/n1 && cp -r "$here/empty" server/n2 || exit
+    rm -rf computers server clock fatal-start starts && mkdir server && cp -r "$here/empty" server/n1 && cp -r "$here/empty" server/n2 || exit
     mkdir server/n{1,2}/{data,index,locks,snapshots} || exit
 
     trap 'pkill -x restic; jobs -p | xargs -r kill; wait' EXIT

@@ -83,6 +83,7 @@ other_restic() {
     ln -s "$(command -v restic)" "$bin" && PATH=$bin agent backup now || return
 
     # These are the answers of Debian 12's.
+    # shellcheck disable=SC2016 # the script expands it
     rm "$bin/restic" && printf '%s\n' '#!/bin/sh' '[ "$1" != version ] || { echo "restic 0.14.0 compiled with go1.19.8"; exit; }' \
         'echo "unknown flag: --retry-lock" >&2; exit 1' >"$bin/restic" && chmod +x "$bin/restic" || return
     PATH=$bin refuses 'install version 0.17' agent backup now

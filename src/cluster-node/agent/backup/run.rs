@@ -15,9 +15,9 @@ use super::saver::Saver;
 use super::sources::{self, Source};
 use super::tree::Tree;
 use super::{mount_table, placement};
-use appliance::backup::copy::{Kind, Snapshot};
+use appliance::backup::copy::{self, Kind, Snapshot};
 use appliance::backup::line::{self, Line};
-use appliance::backup::record::{self, Position, Predecessor, Saved};
+use appliance::backup::record::{Position, Predecessor, Saved};
 use appliance::backup::state::{Fork, Live, LiveCause, State};
 use appliance::backup::succession::Intent;
 use appliance::backup::volume;
@@ -278,7 +278,7 @@ impl<'a> Run<'a> {
         self.state.serial = Some(record.serial);
         self.saved.clear();
         self.add(&source, Snapshot { id: made.id, tagged: kind, record: Some(record), ..Snapshot::default() });
-        record::apply(&mut self.all);
+        copy::apply_records(&mut self.all);
         self.keep_id_for_a_rollback();
         Ok(())
     }

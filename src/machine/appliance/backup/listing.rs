@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-use super::copy::{Kind, SETTINGS, Snapshot};
+use super::copy::{self, Kind, SETTINGS, Snapshot};
 use super::date;
-use super::record::{self, FORMAT_TAG, NODE_TAG, Record};
+use super::record::{FORMAT_TAG, NODE_TAG, Record};
 
 #[derive(Deserialize)]
 struct Listed {
@@ -44,7 +44,7 @@ pub fn parse(json: &str, own_root: &str) -> Result<Vec<Snapshot>, serde_json::Er
         snapshot.source = snapshot.path.strip_prefix(root).unwrap_or(&snapshot.path).to_owned();
     }
 
-    record::apply(&mut all);
+    copy::apply_records(&mut all);
     Ok(all)
 }
 

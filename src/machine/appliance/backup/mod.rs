@@ -6,6 +6,7 @@
 
 pub mod copy;
 pub mod date;
+mod kind;
 pub mod line;
 pub mod listing;
 pub mod lock;

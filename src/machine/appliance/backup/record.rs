@@ -9,11 +9,9 @@
 //! | `legacy=TIME` | the latest time among the node's snapshots of 0.3.0 |
 //! | `SNAPSHOT=KIND:BYTES` | one for each source: a [`Saved`] |
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
-use super::copy::{Kind, Snapshot};
+use super::kind::Kind;
 use base::text::number;
 
 /// The start of the tag with the id of the node that has made a snapshot.
@@ -65,7 +63,8 @@ pub struct Saved {
     pub disk_bytes: u64,
 }
 
-fn short(id: &str) -> &str {
+/// The start of an id by which a record names it.
+pub(super) fn short(id: &str) -> &str {
     id.get(..ID_DIGITS).unwrap_or(id)
 }
 
@@ -106,34 +105,6 @@ impl Record {
             legacy_until: value("legacy").and_then(number).unwrap_or(0),
             saved: pairs().filter_map(saved).collect(),
         })
-    }
-}
-
-/// Gives each snapshot the kind and the position that follow from the records of its node.
-pub fn apply(all: &mut [Snapshot]) {
-    let records = Vec::from_iter(all.iter().filter_map(|it| Some((it.node_id.clone(), it.record.clone()?))));
-    let mut named = BTreeMap::new();
-    for (node_id, record) in &records {
-        named.extend(record.saved.iter().map(|saved| ((node_id.as_str(), short(&saved.id)), (record.serial, saved))));
-    }
-
-    for snapshot in all {
-        let key = (snapshot.node_id.as_str(), short(&snapshot.first_id));
-        snapshot.kind = snapshot.tagged;
-
-        if let Some(record) = &snapshot.record {
-            snapshot.position = Some(Position { serial: record.serial, time: 0 });
-        } else if let Some(&(serial, saved)) = named.get(&key) {
-            snapshot.position = Some(Position { serial, time: 0 });
-            snapshot.kind = saved.kind;
-            snapshot.disk_bytes = Some(saved.disk_bytes);
-        } else if snapshot.is_legacy {
-            let earlier = records.iter().filter(|(id, it)| *id == snapshot.node_id && it.legacy_until < snapshot.time);
-            let serial = earlier.map(|(_, record)| record.serial).max().unwrap_or(0);
-            snapshot.position = Some(Position { serial, time: snapshot.time });
-        } else if snapshot.tagged != Kind::Empty {
-            snapshot.kind = Kind::Partial;
-        }
     }
 }
 

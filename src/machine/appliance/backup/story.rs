@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::copy::{Kind, SETTINGS, Snapshot};
+use super::copy::{self, Kind, SETTINGS, Snapshot};
 use super::date::DAY_SECS;
 use super::line::{self, Line, Moment};
-use super::record::{self, Predecessor, Record, Saved};
+use super::record::{Predecessor, Record, Saved};
 
 pub const DB: &str = "/storage/pvc-1_a_db";
 
@@ -59,12 +59,12 @@ impl Story {
 
     pub fn forget(&mut self, gone: &[Snapshot]) {
         self.all.retain(|snapshot| !gone.contains(snapshot));
-        record::apply(&mut self.all);
+        copy::apply_records(&mut self.all);
     }
 
     fn add(&mut self, snapshot: Snapshot) {
         self.all.push(snapshot);
-        record::apply(&mut self.all);
+        copy::apply_records(&mut self.all);
     }
 
     fn snapshot(&mut self, node: &str, day: u64, path: &str) -> Snapshot {

@@ -1,0 +1,90 @@
+//! How far a copy can be trusted.
+
+use serde::{Deserialize, Serialize};
+
+/// A tree counts as busy for this long after a change.
+const BUSY_SECS: u64 = 10 * 60;
+
+/// What a snapshot is worth.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    /// It has all files as they were at one instant.
+    Complete,
+    /// It has all files, but some changed while they were read. A database in it may be corrupt.
+    Live,
+    /// Files are missing, or the run ended before it could tell.
+    #[default]
+    Partial,
+    /// The source had no file, as after the loss of a disk.
+    Empty,
+}
+
+impl Kind {
+    /// All kinds.
+    pub const ALL: [Kind; 4] = [Kind::Complete, Kind::Live, Kind::Partial, Kind::Empty];
+
+    /// Judges a copy for which restic has read all files, by the source before and after that.
+    pub fn of(before: &Contents, after: &Contents) -> Kind {
+        if before.files == 0 || after.files == 0 {
+            Kind::Empty
+        } else if before == after {
+            Kind::Complete
+        } else {
+            Kind::Live
+        }
+    }
+
+    /// The kind with this name.
+    pub fn parse(word: &str) -> Option<Kind> {
+        Kind::ALL.into_iter().find(|kind| kind.word() == word)
+    }
+
+    /// Its name, which is also its tag.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Kind::Complete => "complete",
+            Kind::Live => "live",
+            Kind::Partial => "partial",
+            Kind::Empty => "empty",
+        }
+    }
+
+    /// Whether it has all files of a source that had some.
+    pub const fn has_data(self) -> bool {
+        matches!(self, Kind::Complete | Kind::Live)
+    }
+}
+
+/// A summary of a directory tree, which each write changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Contents {
+    /// The number of entries that are no directories.
+    pub files: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// The sum of a hash of each entry's inode and times.
+    pub digest: u64,
+    /// The time of the last change, in seconds since 1970.
+    pub changed: u64,
+}
+
+impl Contents {
+    /// Whether the tree will probably change while it is read, so that a direct copy would be in vain.
+    pub const fn is_busy(&self, now: u64) -> bool {
+        self.changed.saturating_add(BUSY_SECS) > now
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Contents, Kind};
+
+    #[test]
+    fn only_an_unchanged_source_with_files_is_complete() {
+        let some = Contents { files: 1, bytes: 1, digest: 1, changed: 1 };
+        assert_eq!(Kind::of(&some, &some), Kind::Complete);
+        assert_eq!(Kind::of(&some, &Contents { digest: 2, ..some }), Kind::Live);
+        assert_eq!(Kind::of(&some, &Contents::default()), Kind::Empty);
+    }
+}
