@@ -193,7 +193,10 @@ restores_the_machine() {
     inside timeout 300 sh -c 'until node-agent backup status | grep "running .*restoring"; do sleep 0.1; done' && cuts || return
     boots && within 900 is_restored || because "$(inside node-agent backup status)" || return
     [ "$(inside sh -c "md5sum $files")" = "$sums" ] &&
-        inside applianced config read manifests/app.yaml && inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo
+        inside applianced config read manifests/app.yaml && is_mapped || return
+
+    # The snapshot of this backup would take the number of a mapping that the next check releases.
+    within 900 state .checked && has_no_snapshot
 }
 
 check disk first
