@@ -131,8 +131,8 @@ gossip() {
     local k
     for k in 1 2; do
         within 60 knows_other "$k" || because "machine $k sees: $(guest "$k" 10 'node-agent status')" || return
-        guest "$k" 5 'node-agent status; initctl status gossip'
-        guest "$k" 5 'pidof gossipd && ! pidof serf' || because "gossip of machine $k is not gossipd" || return
+        guest "$k" 5 'pidof gossipd && ! pidof serf' ||
+            because "gossip of machine $k is not gossipd: $(guest "$k" 10 'initctl status gossip')" || return
     done
 }
 
