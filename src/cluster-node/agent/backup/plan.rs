@@ -54,7 +54,8 @@ impl Plan<'_> {
     /// What the restore will do with an item, as far as that shows before its disk is mounted. `promised` has the bytes
     /// that the items before it take on each file system.
     fn outlook(&self, config: &Config, item: &Item, promised: &mut BTreeMap<Option<u64>, u64>) -> String {
-        let (name, target) = (volume::name(&item.target), self.paths.resolve(Path::new(&item.target)));
+        let name = volume::name(&item.target);
+        let target = self.paths.resolve(Path::new(&item.target));
         if !item.is_missing() || sources::require_disk(self.paths, config, &target).is_err() {
             return format!("restores {}", item.described());
         }

@@ -108,7 +108,8 @@ impl<'a> Saver<'a> {
         // A server that only appends keeps a wrong tag, so an attempt that is likely to fail must not claim `complete`.
         let expected = if self.obstacle.is_some() || self.was_live() { Kind::Live } else { Kind::Complete };
 
-        let (path, mut made) = (Path::new(self.path), None);
+        let path = Path::new(self.path);
+        let mut made = None;
         let result = frozen::with(self.lock, path, || {
             let copy = self.copy(self.complete, &Tree::of(path).contents, expected, Kind::Complete)?;
             made = Some(copy.id.clone());

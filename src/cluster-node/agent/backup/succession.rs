@@ -121,7 +121,8 @@ impl Successor<'_> {
         for index in 0..self.intent.items.len() {
             while let Some(mut item) = self.intent.items.get(index).filter(|item| item.is_missing()).cloned() {
                 let result = self.step(&restic, &mut item);
-                let (name, replaces) = (volume::name(&item.target), item.replaces);
+                let name = volume::name(&item.target);
+                let replaces = item.replaces;
                 if let Some(stored) = self.intent.items.get_mut(index).filter(|stored| **stored != item) {
                     *stored = item;
                     self.store()?;
