@@ -253,7 +253,25 @@ fn a_standard_output_that_stays_stuck_does_not_keep_it_from_ending() {
     drop(writer);
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     assert_eq!(directory.lines("a.log"), ["one"]);
-    assert!(directory.text("logd.log").contains("unable to show the last lines"));
+    assert!(directory.text("logd.log").contains("unable to show the last line: "));
+}
+
+#[test]
+fn the_lines_that_a_stuck_reader_misses_at_the_exit_are_counted() {
+    let directory = LogDirectory::new("counted");
+    let (reader, mut writer) = pipe().expect("a pipe");
+    let mut logd = Logd::start(&directory.0, Stdio::piped(), &[(&reader, "a")]);
+    let line = format!("{}\n", "x".repeat(499));
+    for _ in 0..4000 {
+        writer.write_all(line.as_bytes()).expect("written");
+    }
+    drop(writer);
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+
+    let mut shown = String::new();
+    logd.0.stdout.take().expect("piped").read_to_string(&mut shown).expect("read");
+    let warning = format!("unable to show the last {} lines: ", 4000 - shown.lines().count());
+    assert!(directory.text("logd.log").contains(&warning), "{warning}{}", directory.text("logd.log"));
 }
 
 #[test]
@@ -276,9 +294,9 @@ fn a_logd_that_hands_over_has_shown_what_it_read() {
         shown.read_to_string(&mut text).map(|_| text)
     });
     assert_eq!(first.wait_for_exit().code(), Some(0));
-    // logd gives up on a reader that makes no progress for 250 ms, which a busy host may cause.
+    // logd gives up on a reader that makes no progress for 900 ms, which a busy host may cause.
     let gave_up =
-        asked.elapsed().as_millis() >= 250 && directory.text("logd.log").contains("unable to show the last lines");
+        asked.elapsed().as_millis() >= 900 && directory.text("logd.log").contains("unable to show the last ");
     writer.write_all(b"more\n").expect("written");
     let mut second = next(&out);
     drop((writer, out));
@@ -305,7 +323,7 @@ fn logd_hands_over_although_its_output_is_not_read() {
     wait_until("the first line", || directory.lines("a.log") == ["one"]);
     kill(logd.pid(), Signal::SIGUSR1).expect("sent");
     assert_eq!(logd.wait_for_exit().code(), Some(0));
-    assert!(directory.text("logd.log").contains("unable to show the last lines"));
+    assert!(directory.text("logd.log").contains("unable to show the last line: "));
 }
 
 #[test]

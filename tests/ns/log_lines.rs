@@ -112,7 +112,7 @@ fn a_slow_reader_fails_no_status_and_gets_the_last_lines() {
     need!("a_slow_reader_fails_no_status", kit::no_namespaces());
     let (mut reader, writer) = std::io::pipe().expect("a pipe");
     let table = "[unit.burst]\ntype = \"oneshot\"\nexec = [\"dd\", \"if=@/lines\", \"bs=4000\", \"status=none\"]\nenabled = false\n";
-    let mut node = Plan::new("slow-reader").table(table).arguments(&["--budget=1m"]).output(writer.into()).start();
+    let mut node = Plan::new("slow-reader").table(table).arguments(&["--budget=2s"]).output(writer.into()).start();
     let pid = node.pid.to_string();
     std::fs::write(node.dir.join("lines"), format!("{}\n", "x".repeat(99)).repeat(4000)).expect("the lines");
     node.wait_state("logd", "up");
@@ -137,11 +137,51 @@ fn a_slow_reader_fails_no_status_and_gets_the_last_lines() {
         read(4000);
     }
     node.signal(15);
-    // That is more than the two seconds which a machine gives logd.
-    (0..130).for_each(|_| _ = read(10));
+    // That is more than the budget, and than the time after which a logd that hangs is killed.
+    (0..250).for_each(|_| _ = read(10));
     while read(1 << 20) > 0 {}
     assert_eq!(node.end(), 0);
     assert_eq!(String::from_utf8_lossy(&shown).matches("burst | x").count(), 4000);
+}
+
+#[test]
+fn a_slow_reader_misses_no_line_at_a_restart_of_logd() {
+    need!("a_slow_reader_misses_no_line", kit::no_namespaces());
+    let (mut reader, writer) = std::io::pipe().expect("a pipe");
+    let table = "[unit.burst]\ntype = \"oneshot\"\nexec = [\"seq\", \"-f\", \"line %094.0f\", \"1200\"]\n";
+    let mut node = Plan::new("slow-restart").table(table).output(writer.into()).start();
+    wait_until("logd has read the lines", SOON, || node.read("log/cluster-os/burst.log").lines().count() == 1200);
+    let logd = node.running("logd");
+
+    // A new unit needs a new logd.
+    std::fs::write(node.dir.join("units.toml"), format!("{table}[unit.more]\nexec = [\"sleep\", \"1000\"]\n"))
+        .expect("the table");
+    node.signal(libc::SIGHUP);
+
+    // That is more than the `stop-timeout` of logd.
+    let mut shown = Vec::new();
+    for _ in 0..600 {
+        std::thread::park_timeout(Duration::from_millis(20));
+        reader.by_ref().take(10).read_to_end(&mut shown).expect("read");
+    }
+    assert!(kit::lives(logd) && node.unit("logd").contains("\"state\":\"stopping\""), "{}", node.unit("logd"));
+
+    node.signal(libc::SIGTERM);
+    reader.read_to_end(&mut shown).expect("read");
+    assert_eq!(node.end(), 0);
+    assert_eq!(String::from_utf8_lossy(&shown).matches("burst | line").count(), 1200);
+}
+
+#[test]
+fn an_orphan_that_keeps_writing_does_not_prolong_a_shutdown() {
+    need!("an_orphan_that_keeps_writing", kit::no_namespaces());
+    // Without `/proc`, PID 1 cannot find the orphan, so logd never gets to the end of its pipe.
+    let orphan = "(setsid sh -c 'while :; do echo line; sleep 0.05; done' &); exec sleep 1000";
+    let table = format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{orphan}\"]\n");
+    let mut node = Plan::new("chatty").without_proc().table(&table).arguments(&["--budget=2s"]).start();
+    node.wait_for("out", "| line");
+    node.signal(libc::SIGTERM);
+    assert_eq!(node.end(), 0);
 }
 
 #[test]

@@ -7,11 +7,13 @@
 //! the turn finds out from the size of the file how much of the text was written.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, FileTimes};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::time::SystemTime;
+
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
 use crate::file::FileState;
 use crate::line::MAX_LINE_BYTES;
@@ -39,14 +41,16 @@ pub struct Stage {
     file: File,
 }
 
-/// PID 1 takes the modification time of the stage for the last progress of logd. Each turn sets it by its writes.
+/// PID 1 takes the modification time of the stage for the last progress of logd. Each turn sets it by its writes. The
+/// access time tells PID 1 that logd waits for a reader that makes progress, and must not be killed.
 #[derive(Debug)]
 pub struct Heartbeat(File);
 
 impl Heartbeat {
-    /// Reports progress during a long turn.
+    /// Reports that logd waits for its reader.
     pub fn beat(&self) {
-        drop(self.0.set_modified(SystemTime::now()));
+        let now = SystemTime::now();
+        drop(self.0.set_times(FileTimes::new().set_accessed(now).set_modified(now)));
     }
 }
 
@@ -151,6 +155,8 @@ impl Stage {
     }
 
     pub fn heartbeat(&self) -> Option<Heartbeat> {
+        // Otherwise each turn would set the access time.
+        let _ = fcntl(&self.file, FcntlArg::F_SETFL(OFlag::O_NOATIME));
         self.file.try_clone().ok().map(Heartbeat)
     }
 

@@ -22,6 +22,8 @@ use units::unit::{IdMap, Log, Role, Table, Unit, UnitId};
 
 /// How long `logd` may leave lines unread, as on a busy disk, before the status says so.
 const LOGD_STALL_TIME: Duration = Duration::from_secs(5);
+/// `logd` sets the access time of its stage twenty times a second while it waits for its reader.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The log pipe of a unit or of PID 1.
 struct Pipe {
@@ -273,7 +275,7 @@ impl LogPipes {
     pub fn idle_since(&self) -> Option<u64> {
         let known = fstat(self.stage.as_ref()?).ok()?;
         let last = Duration::new(known.st_mtime.try_into().ok()?, known.st_mtime_nsec.try_into().ok()?);
-        if SystemTime::now().duration_since(UNIX_EPOCH).ok()?.abs_diff(last) < LOGD_STALL_TIME {
+        if is_within(last, LOGD_STALL_TIME) {
             return None;
         }
 
@@ -281,6 +283,12 @@ impl LogPipes {
         let mut wait = Wait::default();
         self.pipes.iter().filter(|pipe| pipe.write.is_some()).for_each(|pipe| wait.add(pipe.read.as_raw_fd()));
         u64::try_from(last.as_millis()).ok().filter(|_| wait.sleep(Some(Duration::ZERO)) == Ok(true))
+    }
+
+    /// Whether `logd` waits for the reader of our output. It gives up by itself on a reader that is stuck.
+    pub fn logd_waits_for_reader(&self) -> bool {
+        let Some(known) = self.stage.as_ref().and_then(|stage| fstat(stage).ok()) else { return false };
+        u64::try_from(known.st_atime).is_ok_and(|last| is_within(Duration::from_secs(last), HEARTBEAT_TIMEOUT))
     }
 
     /// The write end of PID 1's own pipe.
@@ -322,6 +330,11 @@ impl LogPipes {
         self.changes = self.changes.wrapping_add(1);
         self.pipes.clear();
     }
+}
+
+/// Whether the Unix time `moment` is less than `span` from now.
+fn is_within(moment: Duration, span: Duration) -> bool {
+    SystemTime::now().duration_since(UNIX_EPOCH).is_ok_and(|now| now.abs_diff(moment) < span)
 }
 
 /// Warns that not every unit of `table` has a pipe.

@@ -14,8 +14,10 @@ const HURRIED_TIMEOUT: Duration = Duration::from_secs(1);
 const ORPHAN_GRACE: Duration = Duration::from_secs(5);
 /// How long to wait after SIGKILL to everything. A process that is still left by then is in uninterruptible sleep.
 const FINAL_KILL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest time for `logd` to show its last lines, within the budget.
+/// The longest time for `logd` to write its files, within the budget.
 const MAX_LOG_DRAIN: Duration = Duration::from_secs(10);
+/// The time that `logd` gets again and again while it waits for a slow reader.
+const LOGD_EXTENSION: Duration = Duration::from_secs(1);
 
 /// The phase of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -370,11 +372,40 @@ impl Machine {
         let NodePhase::Sweeping { progress, .. } = self.phase else { return };
         self.log(Level::Info, messages::down(progress.goal, now.since(progress.started)));
 
-        // A container's last lines may wait for a slow reader. `logd` itself gives up on one that is stuck.
         let may_drain = progress.goal == Goal::Exit && !progress.hurried;
         let drained = if may_drain { progress.until.min(now + MAX_LOG_DRAIN) } else { now };
         self.phase = NodePhase::Logs { progress, killed: false, until: drained.max(now + FINAL_KILL_TIMEOUT) };
         self.queue.push_back(Action::CloseLogs);
+    }
+
+    /// Postpones the kill of a container's `logd` while it `waits_for_reader`: its last lines would be lost. That may
+    /// exceed the budget, but all other units are down then, and a second request ends it.
+    pub fn extend_logd_deadline(&mut self, now: Time, waits_for_reader: impl FnOnce() -> bool) {
+        if self.options.goal == Goal::Exit
+            && let Some(deadline) = self.logd_deadline()
+            && waits_for_reader()
+        {
+            *deadline = (*deadline).max(now + LOGD_EXTENSION);
+        }
+    }
+
+    /// When a `logd` that has to exit is killed, at a shutdown or at its restart.
+    fn logd_deadline(&mut self) -> Option<&mut Time> {
+        if self.phase != NodePhase::Running {
+            return match &mut self.phase {
+                NodePhase::Logs { progress, killed: false, until } if !progress.hurried => Some(until),
+                _ => None,
+            };
+        }
+
+        let logd = self.table.units.iter().rposition(|unit| unit.last)?;
+        if !matches!(self.runtimes.get(logd)?.state, State::Stopping(Stop { step: StopStep::Signalled(_), .. })) {
+            return None;
+        }
+        match &mut self.runtimes.touch(UnitId(logd.try_into().ok()?))?.state {
+            State::Stopping(stop) => Some(&mut stop.deadline),
+            _ => None,
+        }
     }
 
     /// Ends the shutdown, and queues the last action.
