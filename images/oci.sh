@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
-# Writes the container image of the init without an engine. It is the stage `command` of images/Dockerfile, with the
-# licences. The caller defines $version and SOURCE_DATE_EPOCH.
+# Writes the container image of the init without an engine. It is the stage `command` of images/Dockerfile.
+# The caller has sourced licences.sh, and defines $version and SOURCE_DATE_EPOCH.
 
 # `same_tar DIR NAME...` prints an archive that depends only on the files' names, modes and contents.
 same_tar() { tar --directory "$1" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" --create "${@:2}"; }
@@ -15,21 +15,18 @@ add_blob() {
     mv "$1/blob" "$1/blobs/sha256/$sum"
 }
 
-# `add_platform LAYOUT ARCH TREE` stores the image of ARCH, and prints the descriptors of its parts.
+# `add_platform LAYOUT ARCH ROOT` stores the image of ARCH, and prints the descriptors of its parts.
 add_platform() {
-    local layout=$1 arch=$2 root=$1.$2 layer config manifest
-    install -D -m 755 "$3/bin/clusteros-init" "$root/clusteros-init"
-    cp -R "$3/licences" "$root/licences"
-    install -m 644 "$3/LICENSE" "$root/licences/"
-    same_tar "$root" clusteros-init licences >"$root.tar"
+    local layout=$1 arch=$2 root=$3 layer config manifest
+    same_tar "$root" clusteros-init clusteros-wrap licences >"$root.tar"
     layer=$(gzip -9n <"$root.tar" | add_blob "$layout" layer.v1.tar+gzip)
 
     config=$(jq --null-input --arg architecture "$arch" --arg version "$version" --argjson date "$SOURCE_DATE_EPOCH" \
-        --arg layer "sha256:$(sha256sum <"$root.tar" | cut -d ' ' -f 1)" '{
+        --arg licenses "$(container_licence_label "$root/clusteros-init")" --arg layer "sha256:$(sha256sum <"$root.tar" | cut -d ' ' -f 1)" '{
             created: $date | todate, $architecture, os: "linux", rootfs: {type: "layers", diff_ids: [$layer]},
             config: {
                 User: "65532:65532", StopSignal: "SIGTERM", Entrypoint: ["/clusteros-init", "--"],
-                Labels: {title: "clusteros-init", $version, licenses: "Apache-2.0"} | with_entries(.key |= "org.opencontainers.image.\(.)")
+                Labels: {title: "clusteros-init", $version, $licenses} | with_entries(.key |= "org.opencontainers.image.\(.)")
             }
         }' | add_blob "$layout" config.v1+json)
     manifest=$(jq --argjson config "$config" \
@@ -39,7 +36,7 @@ add_platform() {
         '{$arch, $config, $layer, manifest: (. + {platform: {architecture: $arch, os: "linux"}})}' <<<"$manifest"
 }
 
-# `write_init_image FILE WORK ARCH=TREE...` writes an OCI archive. TREE is the tarball's directory for ARCH. The tag
+# `write_init_image FILE WORK ARCH=ROOT...` writes an OCI archive. ROOT has the files of the image for ARCH. The tag
 # VERSION is the index of all architectures, and VERSION-ARCH is one of them.
 write_init_image() (
     set -e -o pipefail

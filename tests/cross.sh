@@ -1,9 +1,6 @@
 #!/usr/bin/env bash
 # Type-checks the programs for arm64. That does not assemble the entry point of PID 1; tests/boot/arm64.sh builds and
 # boots the programs.
-#
-#   tests/cross.sh
-#   tests/cross.sh --init     builds the optimised init instead, in target/arm64-init, for tests/ns/machine.sh
 set -euo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 say() { printf 'cross: %s\n' "$*"; }
@@ -15,12 +12,6 @@ fail() {
 . "$repo/images/host.sh"
 # shellcheck source=images/cross.sh
 . "$repo/images/cross.sh"
-
-if [ "$*" = --init ]; then
-    cross_cargo arm64 build --locked --release -p clusteros-init --no-default-features --features ctl --bins \
-        --target-dir "${CARGO_TARGET_DIR:-$repo/target}/arm64-init"
-    exit
-fi
 
 # This leaves out rustls and WireGuard in user space, and so also checks the code that stands in for them.
 cross_cargo arm64 check --locked --no-default-features --features ctl,appliance --bins

@@ -22,20 +22,31 @@ is_stripped() { read_elf "$1" --sections && [[ $elf != *.symtab* && $elf != *.de
 # WireGuard captures a backtrace, which aborts the process without that section.
 has_unwind_tables() { read_elf "$1" --sections && [[ $elf == *' .eh_frame '* ]]; }
 
-# Checks that clusteros-init starts at our own entry point. The linker only warns if it cannot find that symbol, and PID
-# 1 would then lose early signals.
+# `has_own_entry_point PROGRAM` checks that PROGRAM starts at our own entry point. The linker only warns if it cannot
+# find that symbol, and PID 1 would then lose early signals.
 has_own_entry_point() {
     local address
-    read_elf clusteros-init --file-header || return
+    read_elf "$1" --file-header || return
     address=$((16#$(sed -n 's/.*Entry point address: *0x//p' <<<"$elf")))
     # The code begins with mov rbx,rdx; mov eax,14 (rt_sigprocmask).
-    [[ $(objdump --disassemble --start-address=$address --stop-address=$((address + 8)) "$dir/clusteros-init") =~ mov\ +%rdx,%rbx.*mov\ +.0xe,%eax ]]
+    [[ $(objdump --disassemble --start-address=$address --stop-address=$((address + 8)) "$dir/$1") =~ mov\ +%rdx,%rbx.*mov\ +.0xe,%eax ]]
 }
 
-for program in clusteros-init logd initctl gossipd node-agent; do
+is_position_independent() { read_elf "$1" --file-header && [[ $elf =~ Type:\ +DYN ]]; }
+
+# `has_no_glibc PROGRAM` succeeds if PROGRAM lacks the note that glibc's start files add.
+has_no_glibc() { read_elf "$1" --sections && [[ $elf != *.note.ABI-tag* ]]; }
+
+for program in clusteros-init clusteros-wrap logd initctl gossipd node-agent; do
     check "static-$program" is_static "$program"
     check "stripped-$program" is_stripped "$program"
 done
 check unwind-tables-node-agent has_unwind_tables node-agent
-[ "$(uname -m)" != x86_64 ] || check own-entry-point has_own_entry_point
+for program in clusteros-init clusteros-wrap logd initctl; do check "musl-$program" has_no_glibc "$program"; done
+
+# Rust makes no static PIE for arm64.
+if [ "$(uname -m)" = x86_64 ]; then
+    for program in clusteros-init clusteros-wrap; do check "own-entry-point-$program" has_own_entry_point "$program"; done
+    for program in logd initctl gossipd node-agent; do check "pie-$program" is_position_independent "$program"; done
+fi
 summary

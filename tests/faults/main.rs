@@ -71,7 +71,9 @@ fn execute(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome,
     let gate = scenario.entry.replace("{}", "sh -c 'mkfifo @/gate && read go < @/gate && exec \"$@\"' sh {}");
     let tree = (scenario.environment == Environment::Cgroup).then(|| Tree::new("faults"));
     let call = tree.as_ref().map_or(gate.clone(), |tree| tree.entry("--cgroup", tree::MOUNTED, &gate));
-    let node = (scenario.plan)().started_as(&call).launch();
+    let plan = (scenario.plan)().started_as(&call);
+    let program = plan.path().to_owned();
+    let node = plan.launch();
     let mut first = 0;
     kit::wait_until("the first process", kit::SOON, || {
         first = node.first().unwrap_or(0);
@@ -79,7 +81,7 @@ fn execute(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome,
     });
     let gate = node.dir.join("gate");
     let tracer = std::thread::spawn(move || {
-        tracer::follow(first, std::path::Path::new(kit::INIT), fault, || {
+        tracer::follow(first, &program, fault, || {
             // The shell waits for this file, which is written once the tracer is attached.
             std::thread::spawn(move || {
                 kit::wait_until("the gate", kit::SOON, || gate.exists());

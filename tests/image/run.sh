@@ -80,6 +80,17 @@ command_image() {
     docker stop one || return
     within 60 is_removed one || because "the stopped container stays"
 }
+
+# A Dockerfile takes clusteros-wrap and the notices from the image.
+wrap_from_the_image() {
+    local context=$checks/wrap
+    install -D "$busybox" "$context/busybox" || return
+    printf '%s\n' 'FROM scratch' 'COPY busybox /' 'COPY --from=clusteros-init:latest /clusteros-wrap /' \
+        'COPY --from=clusteros-init:latest /licences /licences' 'ENTRYPOINT ["/clusteros-wrap", "--"]' >"$context/Dockerfile"
+    docker build --quiet --tag wrap-user "$context" || return
+    docker run --rm --network none wrap-user /busybox sh -c '[ $$ != 1 ] && /busybox ls /licences/LICENSE /licences/rust-std-*'
+}
+
 is_removed() { [ -z "$(docker ps --all --quiet --filter "name=$1")" ]; }
 
 labels() {
@@ -363,6 +374,7 @@ if [ "$failed" != 0 ]; then
 fi
 check cut-off cut_off
 check command-image command_image
+check wrap-from-the-image wrap_from_the_image
 check names-and-ports as_before
 check old-test-suite old_suite
 check old-habits old_habits

@@ -100,6 +100,12 @@ pub fn init() -> PathBuf {
     std::env::var_os("RELEASED").map_or_else(|| PathBuf::from(INIT), PathBuf::from)
 }
 
+/// `logd` or `initctl` of the same build as [`init`].
+#[allow(clippy::allow_attributes, dead_code, reason = "only some suites use it")]
+pub fn beside_init(name: &str) -> PathBuf {
+    init().with_file_name(name)
+}
+
 /// The settings with which a node will be started.
 pub struct Plan {
     name: String,
@@ -137,7 +143,7 @@ impl Plan {
     /// overrides `RELEASED`.
     pub fn arguments(mut self, arguments: &[&str]) -> Plan {
         if arguments.contains(&"--drill") {
-            self.program = PathBuf::from(INIT);
+            self.program = Path::new(INIT).with_file_name(self.program.file_name().expect("a name"));
         }
         self.arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
         self
@@ -148,6 +154,12 @@ impl Plan {
     pub fn started_as(mut self, text: &str) -> Plan {
         self.before = text.to_owned();
         self
+    }
+
+    /// The program that the node will run.
+    #[allow(clippy::allow_attributes, dead_code, reason = "only some suites use it")]
+    pub fn path(&self) -> &Path {
+        &self.program
     }
 
     /// Sets another program as the init.

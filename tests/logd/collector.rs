@@ -13,7 +13,7 @@ fn streams(test: &str, output: &str, texts: &[(&str, &str)]) -> [String; 2] {
     let directory = LogDirectory::new(test);
     let (readers, writers): (Vec<_>, Vec<_>) = texts.iter().map(|_| pipe().expect("a pipe")).unzip();
     let pipes: Vec<_> = readers.iter().zip(texts).map(|(reader, (name, _))| (reader, *name)).collect();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_logd"));
+    let mut command = Command::new(super::program());
     command.env("CLUSTEROS_LOG", output);
     let mut logd = Logd::start_by(command, &directory.0, Stdio::piped(), &pipes, None);
     let streams = [reading(logd.0.stdout.take().expect("piped")), reading(logd.0.stderr.take().expect("piped"))];
@@ -74,7 +74,7 @@ fn a_pause_ends_no_line_without_a_prefix() {
 fn burst_to_a_slow_reader(test: &str, options: &[&str], limit: Duration) -> (usize, Duration) {
     let directory = LogDirectory::new(test);
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_logd"));
+    let mut command = Command::new(super::program());
     command.args(options);
     let mut logd = Logd::start_by(command, &directory.0, Stdio::piped(), &[(&reader, "a")], None);
     let mut output = logd.0.stdout.take().expect("piped");
@@ -147,7 +147,7 @@ fn burst_without_files(
     let dir = directory.0.join("logs");
     File::create(&dir).expect("in the way");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_logd"));
+    let mut command = Command::new(super::program());
     command.args(options);
     let mut logd = Logd::start_by(command, &dir, Stdio::piped(), &[(&reader, "a")], None);
     // Each line is one write, because a pause within a line would end it.

@@ -24,6 +24,12 @@ use nix::unistd::Pid;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The program under test: the one that cargo has built, or the one beside `RELEASED`.
+fn program() -> PathBuf {
+    let init = std::env::var_os("RELEASED").unwrap_or_else(|| env!("CARGO_BIN_EXE_logd").into());
+    Path::new(&init).with_file_name("logd")
+}
+
 /// A directory for log files, which is removed at the end of the test.
 struct LogDirectory(PathBuf);
 
@@ -69,7 +75,7 @@ impl Logd {
 
     /// Starts logd on these pipes. `stage` is shared memory that survives it.
     fn start_with(dir: &Path, stdout: Stdio, pipes: &[(&PipeReader, &str)], stage: Option<&OwnedFd>) -> Logd {
-        Logd::start_by(Command::new(env!("CARGO_BIN_EXE_logd")), dir, stdout, pipes, stage)
+        Logd::start_by(Command::new(program()), dir, stdout, pipes, stage)
     }
 
     /// Starts logd by this command, to which the arguments are added.
@@ -295,8 +301,7 @@ fn a_logd_that_hands_over_has_shown_what_it_read() {
     });
     assert_eq!(first.wait_for_exit().code(), Some(0));
     // logd gives up on a reader that makes no progress for 900 ms, which a busy host may cause.
-    let gave_up =
-        asked.elapsed().as_millis() >= 900 && directory.text("logd.log").contains("unable to show the last ");
+    let gave_up = asked.elapsed().as_millis() >= 900 && directory.text("logd.log").contains("unable to show the last ");
     writer.write_all(b"more\n").expect("written");
     let mut second = next(&out);
     drop((writer, out));
@@ -357,7 +362,7 @@ fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
     // copy.
     let program = directory.0.join("logd");
     // A child of another test could inherit our descriptor of the copy, which would make its exec fail.
-    assert!(Command::new("cp").arg(env!("CARGO_BIN_EXE_logd")).arg(&program).status().expect("cp").success());
+    assert!(Command::new("cp").arg(self::program()).arg(&program).status().expect("cp").success());
     let mut command = Command::new("prlimit");
     command.uid(54_321).arg("--nproc=1").arg(&program);
     let mut first = Logd::start_by(command, &directory.0, Stdio::null(), &[(&reader, "a")], None);
@@ -459,7 +464,7 @@ fn lines_of_different_units_are_never_torn() {
 
 #[test]
 fn a_wrong_command_line_is_64_and_a_wrong_descriptor_is_no_reason_to_stop() {
-    let output = Command::new(env!("CARGO_BIN_EXE_logd")).arg("--dir").arg("/nowhere").output().expect("ran");
+    let output = Command::new(program()).arg("--dir").arg("/nowhere").output().expect("ran");
     assert_eq!(output.status.code(), Some(64));
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(
@@ -467,12 +472,8 @@ fn a_wrong_command_line_is_64_and_a_wrong_descriptor_is_no_reason_to_stop() {
         "logd: error: unable to start: there is no pipe to read; usage: logd --dir DIR [--stdout] [--console] [--stage=FD] FD=NAME[:SIZE:KEEP[:bare]] ...\n"
     );
     let directory = LogDirectory::new("descriptor");
-    let output = Command::new(env!("CARGO_BIN_EXE_logd"))
-        .arg("--dir")
-        .arg(&directory.0)
-        .args(["--stdout", "999=a"])
-        .output()
-        .expect("ran");
+    let output =
+        Command::new(program()).arg("--dir").arg(&directory.0).args(["--stdout", "999=a"]).output().expect("ran");
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(
         String::from_utf8_lossy(&output.stdout),

@@ -1,7 +1,7 @@
 //! Tests a command without a table: PID 1 exits with the command's status, and the command inherits
 //! everything that PID 1 was given.
 //!
-//! Tags: host, early, guest-slow
+//! Tags: host, command, guest-slow
 
 use std::process::Stdio;
 
@@ -71,6 +71,7 @@ fn a_script_that_cannot_run_is_reported_with_the_cause() {
     drop(std::fs::remove_dir_all(directory));
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn nothing_to_do_is_a_configuration_error() {
     need!("nothing_to_do", kit::no_namespaces());
@@ -129,6 +130,34 @@ fn closed_descriptors_are_filled_before_any_is_made() {
 }
 
 #[test]
+fn only_the_command_holds_the_inherited_descriptors() {
+    need!("only_the_command_holds", kit::no_namespaces());
+    let call = ["sh", "-c", "echo three >&3; echo nine >&9; exec sleep 1000"];
+    let node = Plan::new("inherited").started_as("{} 3>>@/passed 9>>@/passed").arguments(&call).start();
+    node.wait_for("passed", "three\nnine\n");
+    wait_until("PID 1 has closed them", SOON, || !node.open_files().iter().any(|file| file.contains("passed")));
+}
+
+#[test]
+fn the_stacks_of_new_processes_get_no_huge_page() {
+    need!("the_stacks_get_no_huge_page", kit::no_namespaces());
+    let node = Plan::new("huge").arguments(&["sh", "-c", "echo up >@/got; exec sleep 1000"]).start();
+    node.wait_for("got", "up");
+
+    // A huge page needs an anonymous mapping of 2 MiB. Each mapping ends with its flags.
+    let maps = std::fs::read_to_string(format!("/proc/{}/smaps", node.pid)).expect("its mappings");
+    let has_huge_pages = std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+    let mut kib = 0;
+    for line in maps.lines() {
+        if let Some(size) = line.strip_prefix("Size:") {
+            kib = size.trim_end_matches("kB").trim().parse().expect("a size");
+        }
+        let is_open_to_them = line.starts_with("VmFlags:") && line.contains(" wr") && !line.contains(" nh");
+        assert!(!(has_huge_pages && is_open_to_them && kib >= 2048), "{maps}");
+    }
+}
+
+#[test]
 fn it_is_no_pid_1_and_still_reaps() {
     need!("it_is_no_pid_1", kit::no_namespaces());
     let call = ["sh", "-c", "(sleep 0.2 &) ; sleep 0.1; exit 5"];
@@ -155,7 +184,7 @@ fn a_term_is_kept_from_the_moment_that_signals_are_blocked() {
     need!("a_term_is_kept", kit::no_namespaces());
     for _ in 0..20 {
         let mut node = Plan::new("early").arguments(&["sleep", "1000"]).start();
-        // The program blocks signals at its entry point; the job `ns-early` of tests/run.sh checks that. Earlier, during
+        // The program blocks signals at its entry point; tests/release.sh checks that. Earlier, during
         // exec, the kernel discards signals to a PID 1, which no program can prevent.
         wait_until("signals are blocked", SOON, || node.fact("SigBlk").starts_with('f'));
         node.signal(15);
@@ -165,7 +194,7 @@ fn a_term_is_kept_from_the_moment_that_signals_are_blocked() {
 
 /// Starts the program in its own root directory, after the commands `fill` have populated `/etc/cluster-os`. As in an
 /// image, that directory is on the root mount.
-fn with_config_directory(fill: &str) -> String {
+pub fn with_config_directory(fill: &str) -> String {
     format!(
         "sh -c 'mkdir -p @/root/etc/cluster-os/units.d && for d in /*; do \
          if [ -L $d ]; then cp -P $d @/root/; \

@@ -151,7 +151,7 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
     node.wait_state("logd", "up");
     // Another user must be able to execute the copy.
     let copy = std::env::temp_dir().join(format!("initctl-inside-{}", std::process::id()));
-    kit::copy_program(env!("CARGO_BIN_EXE_initctl"), &copy);
+    kit::copy_program(kit::beside_init("initctl"), &copy);
     let inside = |before: &[&str], arguments: &[&str]| {
         let pid = node.pid.to_string();
         let output = Command::new("nsenter")
@@ -207,7 +207,7 @@ fn a_closed_stdout_does_not_change_the_exit_code() {
     node.wait_state("bad", "failed");
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
-    let output = Command::new(env!("CARGO_BIN_EXE_initctl"))
+    let output = Command::new(kit::beside_init("initctl"))
         .args(["restart", "web", "bad", "--wait", "--pid", &node.pid.to_string()])
         .stdout(writer)
         .stderr(Stdio::piped())
@@ -231,7 +231,7 @@ fn a_full_queue_is_waited_for() {
     node.wait_state("web", "up");
     node.wait_state("logd", "up");
     let pid = node.pid.to_string();
-    let mut child = Command::new(env!("CARGO_BIN_EXE_initctl"))
+    let mut child = Command::new(kit::beside_init("initctl"))
         .args(["restart", "web", "--wait", "--pid", &pid])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -255,7 +255,7 @@ fn reexec_waits_for_the_new_program() {
     node.wait_state("web", "up");
     let pid = node.pid.to_string();
     let reexec =
-        || Command::new(env!("CARGO_BIN_EXE_initctl")).args(["reexec", "--pid", &pid]).output().expect("initctl");
+        || Command::new(kit::beside_init("initctl")).args(["reexec", "--pid", &pid]).output().expect("initctl");
     let output = reexec();
     let expected = concat!("went on as clusteros-init ", env!("CARGO_PKG_VERSION"), "\n");
     assert_eq!((output.status.code(), String::from_utf8_lossy(&output.stdout).as_ref()), (Some(0), expected));
@@ -266,7 +266,7 @@ fn reexec_waits_for_the_new_program() {
 #[test]
 fn it_waits_where_no_inotify_instance_is_left() {
     need!("it_waits_where", kit::no_namespaces());
-    let initctl = env!("CARGO_BIN_EXE_initctl");
+    let initctl = kit::beside_init("initctl").display().to_string();
     let script = format!(
         "until [ -s /var/log/cluster-os/web.log ]; do sleep 0.02; done; \
          {initctl} restart web --wait && {initctl} reload && {initctl} logs --follow --lines 1 web | head -n 5 | wc -l; \

@@ -11,7 +11,7 @@ use crate::need;
 /// Runs `initctl`. Returns its exit code, its output and its errors.
 pub fn initctl(arguments: &[&str]) -> (Option<i32>, String, String) {
     let Output { status, stdout, stderr } =
-        Command::new(env!("CARGO_BIN_EXE_initctl")).args(arguments).output().expect("initctl");
+        Command::new(kit::beside_init("initctl")).args(arguments).output().expect("initctl");
     (status.code(), String::from_utf8_lossy(&stdout).into_owned(), String::from_utf8_lossy(&stderr).into_owned())
 }
 
@@ -143,7 +143,7 @@ fn status_watch_reports_the_end_of_the_node() {
     need!("status_watch", kit::no_namespaces());
     let mut node = Plan::new("watched").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_state("web", "up");
-    let mut watching = Command::new(env!("CARGO_BIN_EXE_initctl"))
+    let mut watching = Command::new(kit::beside_init("initctl"))
         .args(["status", "--watch", "--json", "--pid", &node.pid.to_string()])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

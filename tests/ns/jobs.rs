@@ -96,7 +96,7 @@ fn times_are_those_of_the_zone_of_the_job_or_the_node_for_every_caller() {
     node.wait_for("out", "unable to find the time zone Asia/Tokio: job typo runs by UTC; check its spelling");
     for callers_zone in ["UTC", "America/Lima"] {
         for (job, hour) in [("node", 20), ("own", 3), ("typo", 5)] {
-            let mut ask = Command::new(env!("CARGO_BIN_EXE_initctl"));
+            let mut ask = Command::new(kit::beside_init("initctl"));
             ask.args(["status", "--json", job, "--pid", &node.pid.to_string()]).env("TZ", callers_zone);
             let text = String::from_utf8(ask.output().expect("initctl").stdout).expect("JSON");
             let next = text.split("\"next_start\":").nth(1).and_then(|rest| rest.split(',').next()?.parse().ok());
@@ -296,7 +296,7 @@ fn jobd_waits_quietly_for_a_slow_pid_1() {
     let script = format!(
         "until [ -e @/go ]; do sleep 0.05; done; rm /run/cluster-os/status.json; \
          {} jobd >>@/events 2>&1 & sleep 3; kill $! && echo waits >>@/events; exec sleep 600",
-        env!("CARGO_BIN_EXE_initctl")
+        kit::beside_init("initctl").display()
     );
     let node = Plan::new("slow-pid-1").table(&format!("[unit.early]\nexec = [\"sh\", \"-c\", \"{script}\"]\n")).start();
     node.wait_state("early", "up");

@@ -189,10 +189,11 @@ fn a_message_of_syslog_waits_for_a_slow_logd() {
     need!("a_message_of_syslog_waits", kit::no_namespaces());
     let directory = kit::directory("slow-logd");
     let program = directory.join("clusteros-init");
-    kit::copy_program(kit::INIT, &program);
+    kit::copy_program(kit::init(), &program);
     // This logd starts only after the message is sent. Without the socket `logger` drops it, and exits with 0.
     let (sent, logd) = (directory.join("sent"), directory.join("logd"));
-    let (sent, real) = (sent.display(), env!("CARGO_BIN_EXE_logd"));
+    let real = kit::beside_init("logd");
+    let (sent, real) = (sent.display(), real.display());
     let script = format!("#!/bin/sh\nuntil [ -e {sent} ]; do sleep 0.05; done\nexec {real} \"$@\"\n");
     kit::write_program(logd, script);
     let table =
@@ -206,7 +207,7 @@ fn syslog_does_not_block_while_logd_cannot_start() {
     need!("syslog_does_not_block", kit::no_namespaces());
     let directory = kit::directory("no-logd");
     let program = directory.join("clusteros-init");
-    kit::copy_program(kit::INIT, &program);
+    kit::copy_program(kit::init(), &program);
     std::fs::write(directory.join("logd"), "").expect("a file that is no program");
     let table =
         "[unit.mail]\ntype = \"oneshot\"\nexec = [\"sh\", \"-c\", \"seq 2000 | logger 2>/dev/null; touch @/sent\"]\n";
@@ -236,7 +237,7 @@ fn the_socket_of_syslog_outlives_logd_and_a_reexec() {
     let node = Plan::new("kept-syslog").table(table).started_as(&with_own_dev("")).start();
     node.wait_for("out", "syslog | mail: sent\n");
     for arguments in [&["reexec"][..], &["restart", "--wait", "logd"], &["restart", "--wait", "mail"]] {
-        let mut initctl = std::process::Command::new(env!("CARGO_BIN_EXE_initctl"));
+        let mut initctl = std::process::Command::new(kit::beside_init("initctl"));
         let output = initctl.args(arguments).args(["--pid", &node.pid.to_string()]).output().expect("initctl");
         assert!(output.status.success(), "{arguments:?}: {output:?}");
     }
@@ -409,7 +410,7 @@ fn a_failed_exec_of_logd_is_logged_on_the_console() {
     need!("a_failed_exec_of_logd_is_logged_on_the_console", kit::no_namespaces());
     let directory = kit::directory("mute");
     let program = directory.join("clusteros-init");
-    kit::copy_program(kit::INIT, &program);
+    kit::copy_program(kit::init(), &program);
     std::fs::write(directory.join("logd"), "").expect("a file that is no program");
     let node = Plan::new("mute").program(&program).table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_for("out", "/logd could not be executed: permission denied");
@@ -417,7 +418,7 @@ fn a_failed_exec_of_logd_is_logged_on_the_console() {
 
 /// The output of `initctl logs web` without timestamps, or its error message if there is no log yet.
 fn logged_lines(node: &kit::Node, options: &[&str]) -> Vec<String> {
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_initctl"));
+    let mut command = std::process::Command::new(kit::beside_init("initctl"));
     let output = command.args(["logs", "web", "--pid", &node.pid.to_string()]).args(options).output().expect("initctl");
     if !output.status.success() {
         return vec![String::from_utf8_lossy(&output.stderr).into_owned()];
@@ -540,7 +541,7 @@ fn a_process_that_holds_its_log_pipe_does_not_hold_pid_1() {
     wait_until("it is held", SOON, || call().starts_with(&format!("{} ", libc::SYS_splice)));
     kit::kill(pid, 9);
     wait_until("web has ended", SOON, || !kit::lives(pid));
-    let restart = std::process::Command::new(env!("CARGO_BIN_EXE_initctl"))
+    let restart = std::process::Command::new(kit::beside_init("initctl"))
         .args(["restart", "other", "--wait", "--pid", &node.pid.to_string()])
         .output()
         .expect("initctl");

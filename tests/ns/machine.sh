@@ -50,7 +50,7 @@ chmod 1777 "$root"/{,var/}tmp
 ln -s mawk "$root/usr/bin/awk"
 printf '%s\n' root:x:0:0::/root:/bin/sh daemon:x:1:1::/:/bin/false nobody:x:65534:65534::/:/bin/false >"$root/etc/passwd"
 printf '%s\n' root:x:0: daemon:x:1: nogroup:x:65534: >"$root/etc/group"
-cp "${released:-$bin}"/{clusteros-init,logd,initctl} "$root/test/released/"
+cp "${released:-$bin}"/{clusteros-init,clusteros-wrap,logd,initctl} "$root/test/released/"
 # The tests that crash PID 1 need its debug build.
 cp "$bin/clusteros-init" "$root"/test/released/{logd,initctl} "$root/test/bin/"
 cp "$program" "$root/test/ns"

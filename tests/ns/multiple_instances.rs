@@ -206,7 +206,7 @@ fn only_pid_1_reads_the_table_by_itself() {
 #[test]
 fn below_another_init_any_user_runs_the_default_table_or_is_warned() {
     need!("below_another_init_any_user", kit::no_namespaces());
-    let [init, initctl] = [kit::init().display().to_string(), env!("CARGO_BIN_EXE_initctl").to_owned()];
+    let [init, initctl] = [kit::init().display().to_string(), kit::beside_init("initctl").display().to_string()];
     let script = format!(
         "mount -t tmpfs none /dev/shm; mkdir -p /etc/cluster-os/units.d; cd /etc/cluster-os
          echo 'unit.web.exec = [\"sleep\", \"1000\"]' >units.toml; sed s/web/more/ units.toml >units.d/more.toml

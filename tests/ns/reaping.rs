@@ -39,24 +39,35 @@ fn the_probe_finds_kernel_reaping_since_linux_6_16() {
 }
 
 #[test]
-fn the_kernel_reaps_unless_orphans_are_logged() {
+fn the_kernel_reaps_unless_the_loop_is_chosen() {
     need!("the_kernel_reaps", kit::no_namespaces());
     let table = "[unit.a]\nexec = [\"sleep\", \"1000\"]\n";
     let node = Plan::new("reaps").table(table).start();
     node.wait_state("a", "up");
-    let could = supports_kernel_reaping() && !is_loop_mode();
-    assert_eq!(kernel_reaps(&node), could);
-    let command = ["--", "sleep", "1000"];
-    // With `-w` or `-vvv` PID 1 logs each orphan, so it has to reap them itself.
-    for (options, logs_orphans) in [(&[][..], false), (&["-w"][..], true), (&["-vvv"][..], true)] {
-        let node = Plan::new("reaps-command").arguments(&[options, &command].concat()).start();
-        let runs = || kit::children(node.pid).iter().any(|pid| kit::fact(*pid, "Name") == "sleep");
-        wait_until("the command runs, and PID 1 waits", SOON, || runs() && node.fact("State").starts_with('S'));
-        assert_eq!(kernel_reaps(&node), !logs_orphans && could, "{options:?}");
-    }
+    assert_eq!(kernel_reaps(&node), supports_kernel_reaping() && !is_loop_mode());
     let loops = Plan::new("reaps-itself").table(table).started_as("env CLUSTEROS_REAP=loop {}").start();
     loops.wait_state("a", "up");
     assert!(!kernel_reaps(&loops));
+}
+
+/// Tags: host, command, guest
+#[test]
+fn the_kernel_reaps_for_a_command_unless_orphans_are_logged() {
+    need!("the_kernel_reaps_for_a_command", kit::no_namespaces());
+    let script = "trap 'exit 7' USR1; echo up >@/got; while :; do sleep 1000 & wait; done";
+    // With `-w` or `-vvv` PID 1 logs each orphan, so it has to reap them itself.
+    for (option, logs_orphans) in [("--", false), ("-w", true), ("-vvv", true)] {
+        let mut node = Plan::new("reaps-command").arguments(&[option, "sh", "-c", script]).start();
+        node.wait_for("got", "up");
+
+        // It opens its program when it settles, and then sleeps again.
+        let has_settled = || node.open_files().iter().any(|file| file.contains(kit::init().to_str().expect("text")));
+        wait_until("PID 1 has settled", SOON, || has_settled() && node.fact("State").starts_with('S'));
+        assert_eq!(kernel_reaps(&node), !logs_orphans && supports_kernel_reaping() && !is_loop_mode(), "{option}");
+
+        node.signal(libc::SIGUSR1);
+        assert_eq!(node.end(), 7, "{option}");
+    }
 }
 
 #[test]

@@ -143,6 +143,7 @@ fn the_fourth_fault_in_a_row_makes_a_reaper_that_keeps_the_children() {
     assert!(node.read("events").contains("bye"));
 }
 
+/// Tags: host, command
 #[test]
 fn a_wrapped_command_outlives_every_fault() {
     need!("a_wrapped_command_outlives", no_fault_injection());
@@ -181,11 +182,45 @@ fn a_wrapped_command_outlives_every_fault() {
     assert_eq!(node.end(), 70);
 }
 
+/// Tags: host, command
+#[test]
+fn a_fault_ends_neither_a_pause_nor_a_shutdown() {
+    need!("a_fault_ends_neither_a_pause", no_fault_injection());
+    let crash = |node: &Node| {
+        node.signal(RTMAX - 1);
+        node.wait_for("out", "it had broken (signal 11)");
+    };
+
+    let mut pause = Plan::new("pause").arguments(&["--drill", "-P"]).start();
+    wait_until("it waits", SOON, || pause.fact("SigBlk").starts_with('f'));
+    crash(&pause);
+    pause.signal(15);
+    assert_eq!(pause.end(), 0);
+
+    // The next program kills the command at the time that the first one has set.
+    let deaf = "trap 'echo told >>@/got' TERM; echo up >>@/got; while :; do sleep 0.02; done";
+    let mut node = Plan::new("killed").arguments(&["--drill", "-c", "--kill-after=5s", "sh", "-c", deaf]).start();
+    node.wait_for("got", "up");
+    node.signal(15);
+    node.wait_for("got", "told");
+    crash(&node);
+    assert_eq!(node.end(), 137);
+
+    // It knows the status of a command whose orphan still runs.
+    let orphan = "trap 'echo told >>@/got' TERM; echo up >>@/got; until [ -e @/end ]; do sleep 0.02; done";
+    let call = "(setsid sh -c \"$0\" &); until [ -s @/got ]; do sleep 0.02; done; exit 3";
+    let mut node = Plan::new("status").arguments(&["--drill", "--kill-after=1m", "sh", "-c", call, orphan]).start();
+    node.wait_for("got", "told");
+    crash(&node);
+    fs::write(node.dir.join("end"), "").expect("the end");
+    assert_eq!(node.end(), 3);
+}
+
 /// A new directory with copies of `clusteros-init` and `logd`.
 pub fn programs(name: &str) -> PathBuf {
     let directory = kit::directory(name);
-    for program in [Path::new(kit::INIT), Path::new(env!("CARGO_BIN_EXE_logd"))] {
-        kit::copy_program(program, directory.join(program.file_name().expect("its name")));
+    for program in [kit::init(), kit::beside_init("logd")] {
+        kit::copy_program(&program, directory.join(program.file_name().expect("its name")));
     }
     directory
 }

@@ -3,7 +3,7 @@
 //! The processes that receive forwarded signals block all of them. So each signal stays pending, and the test can read
 //! it in `ShdPnd` of `/proc/PID/status`.
 //!
-//! Tags: host, early, guest
+//! Tags: host, guest
 
 use crate::kit::{self, Node, Plan, SOON, wait_until};
 use crate::need;
@@ -119,12 +119,24 @@ impl Fixture {
     }
 }
 
+/// Tags: host, command, guest
 #[test]
-fn every_signal_does_what_the_golden_table_says() {
-    need!("every_signal", kit::no_namespaces());
+fn without_a_table_every_signal_does_what_the_golden_table_says() {
+    need!("without_a_table_every_signal", kit::no_namespaces());
+    check_modes([Mode::Command, Mode::Pause]);
+}
+
+#[test]
+fn with_a_table_every_signal_does_what_the_golden_table_says() {
+    need!("with_a_table_every_signal", kit::no_namespaces());
+    check_modes([Mode::Container, Mode::Appliance]);
+}
+
+fn check_modes(modes: [Mode; 2]) {
     let (rows, notes) = golden();
     let mut tried = 0;
-    for (column, mode) in [Mode::Command, Mode::Pause, Mode::Container, Mode::Appliance].into_iter().enumerate() {
+    for mode in modes {
+        let column = mode as usize;
         let mut fixture = Fixture::new(mode);
         for row in &rows {
             tried += 1;

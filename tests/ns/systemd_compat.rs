@@ -25,7 +25,7 @@ fn run_from_outside(node: &Node, line: &str) -> Outcome {
     let mut arguments = line.split(' ');
     let program = arguments.next().unwrap_or_default();
     outcome_of(
-        Command::new(env!("CARGO_BIN_EXE_initctl")).arg0(program).args(arguments).arg(format!("--pid={}", node.pid)),
+        Command::new(kit::beside_init("initctl")).arg0(program).args(arguments).arg(format!("--pid={}", node.pid)),
     )
 }
 
@@ -156,7 +156,7 @@ fn the_names_work_as_links_and_other_users_may_query() {
     node.wait_state("node-agent", "up");
     node.wait_state("logd", "up");
     let directory = kit::directory("systemd-compat");
-    kit::copy_program(env!("CARGO_BIN_EXE_initctl"), directory.join("initctl"));
+    kit::copy_program(kit::beside_init("initctl"), directory.join("initctl"));
     for name in ["systemctl", "journalctl"] {
         fs::hard_link(directory.join("initctl"), directory.join(name)).expect("a link");
     }

@@ -1,13 +1,14 @@
 //! Tests the options for a command without a table, which are those of tini, dumb-init and catatonit.
 //!
-//! Tags: host, early, guest-slow
+//! Tags: host, command, guest-slow
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::kit::{self, INIT, Node, Plan, SOON, wait_until};
+use crate::command::with_config_directory;
+use crate::kit::{self, Node, Plan, SOON, wait_until};
 use crate::need;
 
 /// A command that records every signal that it receives. Its child, in the same process group, does so, too.
@@ -242,6 +243,7 @@ fn a_pause_reaps_until_it_is_told_to_end() {
     assert_eq!(Plan::new("pause").arguments(&["-P", "true"]).start().end(), 64);
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn a_table_takes_no_options_of_a_command() {
     need!("a_table_takes_no_options", kit::no_namespaces());
@@ -262,13 +264,41 @@ fn a_table_takes_no_options_of_a_command() {
     assert_eq!(node.end(), 0);
 }
 
+/// Tags: host
+#[test]
+fn clusteros_wrap_names_the_program_for_a_table() {
+    need!("clusteros_wrap_names_the_program", kit::no_namespaces());
+    let wrap = kit::beside_init("clusteros-wrap");
+    let table = "[unit.one]\nexec = [\"touch\", \"@/ran\"]\n";
+    let in_image = with_config_directory("touch units.toml");
+    for (plan, status) in [
+        (Plan::new("chosen").table(table).arguments(&["touch", "@/ran"]), 64),
+        (Plan::new("checked").arguments(&["--check"]), 64),
+        (Plan::new("default").started_as(&in_image).arguments(&["touch", "@/ran"]), 78),
+        (Plan::new("nothing"), 78),
+    ] {
+        let mut node = plan.program(&wrap).start();
+        assert_eq!(node.end(), status, "{}", node.read("out"));
+        assert!(node.read("out").contains("for a unit table, use clusteros-init"), "{}", node.read("out"));
+        assert!(!node.dir.join("ran").exists());
+    }
+
+    // With `docker run --init`, the command may be the program that runs the table.
+    let directory = kit::directory("engine");
+    kit::copy_program(&wrap, directory.join("docker-init"));
+    let plan = Plan::new("engine").program(&directory.join("docker-init")).started_as(&in_image);
+    assert_eq!(plan.arguments(&["--", "sh", "-c", "exit 7"]).start().end(), 7);
+    std::fs::remove_dir_all(directory).expect("removed");
+}
+
 #[test]
 fn the_version_depends_on_the_program_name() {
     let called = |name: &str| {
-        let output = Command::new(INIT).arg0(name).arg("--version").output().expect("it runs");
+        let output = Command::new(kit::init()).arg0(name).arg("--version").output().expect("it runs");
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
-    assert!(called("clusteros-init").starts_with("clusteros-init "), "{}", called("clusteros-init"));
+    let own = format!("{} ", kit::init().file_name().expect("a name").display());
+    assert!(called("init").starts_with(&own), "{}", called("init"));
     for name in ["docker-init", "/sbin/docker-init", "tini", "catatonit"] {
         assert!(called(name).starts_with("tini version ") && called(name).contains(" - git.v"), "{}", called(name));
     }
@@ -279,7 +309,7 @@ fn docker_runs_it_as_its_init() {
     need!("docker_runs_it", kit::no_namespaces());
     let dir = kit::directory("docker");
     let init = dir.join("docker-init");
-    kit::copy_program(INIT, &init);
+    kit::copy_program(kit::init(), &init);
     let mut node = Plan::new("docker").program(&init).arguments(&["--", "sh", "-c", "exit 7"]).start();
     assert_eq!(node.end(), 7);
     std::fs::remove_dir_all(dir).expect("taken away");
@@ -329,7 +359,7 @@ fn a_terminals_keys_reach_the_command() {
         echo $$ $PPID > {at}/pids; echo ready >> {at}/got; while :; do sleep 0.02; done\n"
     );
     std::fs::write(&file, command).expect("the command");
-    let call = format!("{INIT} -- bash {}", file.display());
+    let call = format!("{} -- bash {}", kit::init().display(), file.display());
     let mut terminal = Command::new("script")
         .args(["--quiet", "--return", "--command", &call, "/dev/null"])
         .stdin(Stdio::piped())

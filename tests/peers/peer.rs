@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::kit::{INIT, Plan};
+use crate::kit::{self, Plan};
 
 /// An init with fixed options.
 pub struct Peer {
@@ -14,7 +14,7 @@ pub struct Peer {
 
 /// All inits under test; the first one is clusteros-init.
 pub const PEERS: &[Peer] = &[
-    Peer { name: "ours", program: INIT, options: &[] },
+    Peer { name: "ours", program: "clusteros-init", options: &[] },
     Peer { name: "tini", program: "tini", options: &[] },
     Peer { name: "tini -g", program: "tini", options: &["-g"] },
     Peer { name: "dumb-init", program: "dumb-init", options: &[] },
@@ -24,7 +24,7 @@ pub const PEERS: &[Peer] = &[
 impl Peer {
     /// The path of the program; `None` if it is not installed.
     pub fn path(&self) -> Option<PathBuf> {
-        installed(self.program)
+        if self.name == "ours" { Some(kit::init()) } else { installed(self.program) }
     }
 
     /// A plan for the init as PID 1 with `arguments` as its command. `@` in a word stands for the node's directory.

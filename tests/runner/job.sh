@@ -13,14 +13,14 @@ simulate() {
 # `one COMMAND...` counts a command that prints no totals as one test.
 one() { "$@" && printf '\ntest result: ok. 1 passed; 0 failed\n'; }
 
-# Builds the init as the README does. The results get their own directory, since the build `programs` has the same names.
-build_init() {
-    CARGO_BUILD_BUILD_DIR=$target cargo build --locked --release --no-default-features --features ctl --bins --target-dir "$target/init"
-}
+# shellcheck source=images/cross.sh
+repo=$PWD && . images/cross.sh
+# shellcheck source=images/musl.sh
+. images/musl.sh
 
 # Gives CI the init as it is shipped, and debug builds of the other programs. Optimising those would take ten minutes.
 collect_ci_programs() {
-    install -D --strip -t "$target/ci-programs" "$target/init/${built##*/}"/release/{clusteros-init,logd,initctl} \
+    install -D --strip -t "$target/ci-programs" "$(container_programs "$host_arch")"/{clusteros-init,clusteros-wrap,logd,initctl} \
         "$built"/debug/{node-agent,gossipd,applianced}
 }
 
@@ -31,7 +31,7 @@ execute() {
     if has programs "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/release}; fi
     if has ci-programs "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$target/ci-programs}; fi
     if has debug "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/debug}; fi
-    if has programs-arm64 "${builds[$1]}"; then export LAB_BIN_ARM64=$target/arm64-init/aarch64-unknown-linux-gnu/release; fi
+    if has programs-arm64 "${builds[$1]}"; then LAB_BIN_ARM64=$(container_programs arm64) && export LAB_BIN_ARM64; fi
     if has gate-modules "${builds[$1]}"; then export GATE_MODULES=$built/release/examples/bench-modules; fi
     if has last-release "${builds[$1]}"; then export RELEASES=$target/releases/dev; fi
     if has releases "${builds[$1]}"; then export RELEASES=$target/releases/release; fi

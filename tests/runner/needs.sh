@@ -40,6 +40,7 @@ declare -A packages=(
     [valgrind]=valgrind:valgrind
     [history]=''
     [micromamba]=''
+    [musl]=''
     [real-k3s]=''
     [runsc]=''
     [superlance]=''
@@ -60,6 +61,10 @@ lack() {
     network | lab | bed | disk | debian-root) [ -c /dev/net/tun ] || echo 'there is no /dev/net/tun' ;;&
     qemu | disk) [ "$(uname -m)" = x86_64 ] && grep -qsx ID=debian /etc/os-release || echo 'it needs Debian on amd64' ;;
     bed | micromamba) command -v micromamba >/dev/null || echo 'micromamba, which fetches servers from conda-forge, is not installed' ;;
+    musl)
+        compgen -G "$(rustc --print target-libdir --target "$(uname -m)-unknown-linux-musl")/libstd-*" >/dev/null ||
+            command -v micromamba >/dev/null || echo "Rust cannot build for musl; run rustup target add $(uname -m)-unknown-linux-musl"
+        ;;
     debian-root) [[ $PWD != /run/* ]] || echo 'its containers mount over /run; clone into another directory' ;;
     history) git cat-file -e '4729dd7^{commit}' 2>/dev/null || echo 'it needs a clone with the whole history' ;;
     real-k3s) [ -x "${K3S:-}" ] || echo 'it needs a real k3s; set K3S to its path' ;;

@@ -5,7 +5,7 @@ use super::source::{Finding, Source, files, finding, rust};
 /// The crates of PID 1 and `logd`.
 const INIT: &[&str] = &["base", "units", "sys", "pid1", "logd"];
 /// The parts of those crates that neither program calls.
-const OUTSIDE_OF_INIT: &[&str] = &["src/init/base/render/", "src/init/base/url.rs", "src/init/sys/build.rs"];
+const OUTSIDE_OF_INIT: &[&str] = &["src/init/base/render/", "src/init/base/url.rs"];
 
 /// Forbidden in [`INIT`]: a panic crashes PID 1, printing can cause one, and threads and `Command` wait
 /// for children outside of the event loop.

@@ -31,14 +31,7 @@ pub fn deadline_after(span: Duration) -> u64 {
 }
 
 /// Reads the time zone for [`local`]. Only for a process without a second thread.
-///
-/// Replaces the name of a zone in `TZ` by the path of its file: libc makes that path with its printf, which
-/// [`crate::program::libc_stubs`] leaves out.
 pub fn load_time_zone() {
-    let zone = std::env::var_os("TZ").and_then(|zone| zone.into_string().ok());
-    if let Some(zone) = zone {
-        resolve_zone_path(&zone);
-    }
     unsafe extern "C" {
         fn tzset();
     }
@@ -46,23 +39,12 @@ pub fn load_time_zone() {
     unsafe { tzset() };
 }
 
-fn resolve_zone_path(zone: &str) {
-    let directory = std::env::var_os("TZDIR").unwrap_or_else(|| "/usr/share/zoneinfo".into());
-    let path = std::path::Path::new(&directory).join(zone.strip_prefix(':').unwrap_or(zone));
-    // A rule such as CET-1 has no file.
-    if path.is_file() {
-        // SAFETY: no other thread reads the environment.
-        unsafe { std::env::set_var("TZ", path) };
-    }
-}
-
 /// Converts Unix time in seconds to year, month, day, hour, minute and second of the local time zone, as set by `TZ`
 /// or `/etc/localtime`.
 pub fn local(seconds: i64) -> [i32; 6] {
-    let time: libc::time_t = seconds;
     // SAFETY: all fields of a tm are numbers, but for a pointer, and zero is valid for each of them.
     let mut parts: libc::tm = unsafe { std::mem::zeroed() };
     // SAFETY: both are valid for the call. If it fails, `parts` is unchanged.
-    unsafe { libc::localtime_r(&raw const time, &raw mut parts) };
+    unsafe { libc::localtime_r(&raw const seconds, &raw mut parts) };
     [parts.tm_year + 1900, parts.tm_mon + 1, parts.tm_mday, parts.tm_hour, parts.tm_min, parts.tm_sec]
 }

@@ -53,7 +53,7 @@ impl Wait {
     /// `ENOMEM`. Each descriptor then counts as ready, because it may be.
     pub fn sleep(&mut self, limit: Option<Duration>) -> Result<bool, Errno> {
         let span = limit.map(|limit| libc::timespec {
-            tv_sec: libc::time_t::try_from(limit.as_secs()).unwrap_or(libc::time_t::MAX),
+            tv_sec: i64::try_from(limit.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: limit.subsec_nanos().into(),
         });
         let span = span.as_ref().map_or(std::ptr::null(), std::ptr::from_ref);

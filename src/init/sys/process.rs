@@ -55,6 +55,11 @@ pub fn reap(pid: i32) {
     }
 }
 
+/// Reaps a child that has exited, and returns how it has exited. `None` if there is none.
+pub fn reap_any() -> Option<(i32, ExitReason)> {
+    wait(libc::P_ALL, 0, 0)
+}
+
 /// Whether `pid` is our child and not reaped, whether it runs or is a zombie.
 pub fn is_child(pid: i32) -> bool {
     libc::id_t::try_from(pid).is_ok_and(|pid| exists(libc::P_PID, pid))

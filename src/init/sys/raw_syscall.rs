@@ -1,8 +1,7 @@
 //! System calls without libc. They change no memory of this process, except where the kernel itself writes.
 //!
-//! libc stores the last error in thread-local storage. A process that shares our memory must not write there, and
-//! before libc has started there is no such storage. On processors other than x86-64, libc makes the calls: there no
-//! process shares our memory, and none starts before libc.
+//! libc stores the last error in thread-local storage. A process that shares our memory must not write there. On
+//! processors other than x86-64, libc makes the calls: there no process shares our memory.
 
 use std::ffi::CStr;
 use std::sync::atomic::{AtomicU8, Ordering};

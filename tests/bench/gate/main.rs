@@ -42,20 +42,21 @@ fn size(paths: &Paths, name: &str) -> Result<Figures, String> {
     Ok(Figures::from([(format!("size/{name}"), metadata.len() as f64)]))
 }
 
-/// The groups to measure. CI has a release build only of the init.
+/// The groups to measure. CI has the container's programs as they are shipped, and no release build of the others.
 fn groups() -> Vec<Group> {
-    let mut groups: Vec<Group> = vec![
-        ("size/clusteros-init", None, |paths| size(paths, "clusteros-init")),
-        ("size/logd", None, |paths| size(paths, "logd")),
-        ("size/initctl", None, |paths| size(paths, "initctl")),
-        ("calls/loop/", calls::skip_reason(), |paths| calls::count(&paths.programs, "loop")),
-    ];
+    let mut groups: Vec<Group> =
+        vec![("calls/loop/", calls::skip_reason(), |paths| calls::count(&paths.programs, "loop"))];
 
     // On an older kernel PID 1 always reaps in its loop.
     if clusteros_init::sys::pidfd::supports_kernel_reaping() {
         groups.push(("calls/kernel/", calls::skip_reason(), |paths| calls::count(&paths.programs, "kernel")));
     }
-    if std::env::var_os("GATE_ONLY_INIT").is_none() {
+    if std::env::var_os("GATE_ONLY_INIT").is_some() {
+        groups.push(("size/clusteros-init", None, |paths| size(paths, "clusteros-init")));
+        groups.push(("size/clusteros-wrap", None, |paths| size(paths, "clusteros-wrap")));
+        groups.push(("size/logd", None, |paths| size(paths, "logd")));
+        groups.push(("size/initctl", None, |paths| size(paths, "initctl")));
+    } else {
         groups.push(("size/gossipd", None, |paths| size(paths, "gossipd")));
         groups.push(("size/node-agent", None, |paths| size(paths, "node-agent")));
         groups.push(("instructions/", instructions::skip_reason(), |paths| instructions::count(&paths.modules)));

@@ -120,6 +120,13 @@ fn start(paths: &Paths, peer: Peer) -> Vec<Sample> {
             samples.push(Sample::new(COMMAND, "start of the command, ms", started));
         }
     }
+
+    paths.clear();
+    if let Some(args) = peer.group_args(paths, "once") {
+        let run = Run::start(&paths.bin, &paths.file(), &args);
+        let started = time_to_start(&run, 1);
+        samples.push(Sample::new(COMMAND, "start with `-g`, ms", run.ended().and(started)));
+    }
     samples
 }
 

@@ -14,6 +14,11 @@ pub enum Peer {
     Ours,
     /// The same program with `CLUSTEROS_REAP=loop`: PID 1 reaps orphans, as it must before Linux 6.16.
     OursLooping,
+    Wrap,
+    /// The same program, built for glibc.
+    OursGlibc,
+    /// An older version.
+    Before,
     Floor,
     FloorRust,
     Tini,
@@ -28,12 +33,16 @@ pub enum Peer {
 }
 
 use Peer::{
-    Busybox, Catatonit, DumbInit, Floor, FloorRust, Horust, Ours, OursLooping, Runit, S6, Supervisor, Tini, TiniStatic,
+    Before, Busybox, Catatonit, DumbInit, Floor, FloorRust, Horust, Ours, OursGlibc, OursLooping, Runit, S6,
+    Supervisor, Tini, TiniStatic, Wrap,
 };
 
-pub const ALL: [Peer; 13] = [
+pub const ALL: [Peer; 16] = [
     Ours,
     OursLooping,
+    Wrap,
+    OursGlibc,
+    Before,
     Floor,
     FloorRust,
     Tini,
@@ -100,6 +109,9 @@ impl Peer {
         match self {
             Ours => "clusteros-init",
             OursLooping => "clusteros-init-loop",
+            Wrap => "clusteros-wrap",
+            OursGlibc => "clusteros-init-glibc",
+            Before => "clusteros-init-before",
             Floor => "floor-c",
             FloorRust => "floor-rust",
             Tini => "tini",
@@ -117,7 +129,7 @@ impl Peer {
     pub fn role(self) -> Role {
         match self {
             Ours => Role::Ours,
-            OursLooping => Role::Variant,
+            OursLooping | Wrap | OursGlibc | Before => Role::Variant,
             Floor | FloorRust => Role::Floor,
             _ => Role::Peer,
         }
@@ -127,6 +139,9 @@ impl Peer {
     pub fn program(self, paths: &Paths) -> PathBuf {
         match self {
             Ours | OursLooping => paths.ours.join("clusteros-init"),
+            Wrap => paths.ours.join("clusteros-wrap"),
+            OursGlibc => paths.bin.join("glibc/clusteros-init"),
+            Before => paths.bin.join("before/clusteros-init"),
             Floor => paths.bin.join("floor"),
             FloorRust => paths.bin.join("floor-rs"),
             Tini => "/usr/bin/tini".into(),
@@ -148,7 +163,7 @@ impl Peer {
     /// The programs that keep running while a service runs. The first one is PID 1.
     pub fn programs(self, paths: &Paths) -> Vec<PathBuf> {
         let helper = match self {
-            Ours | OursLooping => Some(paths.ours.join("logd")),
+            Ours | OursLooping | OursGlibc | Before => Some(self.program(paths).with_file_name("logd")),
             S6 => Some("/usr/bin/s6-supervise".into()),
             Runit => Some("/usr/bin/runsv".into()),
             _ => None,
@@ -165,7 +180,9 @@ impl Peer {
     pub fn command_args(self, paths: &Paths, task: &str) -> Option<Vec<String>> {
         let program = self.program(paths).display().to_string();
         let before: Vec<String> = match self {
-            Ours | Tini | TiniStatic | DumbInit | Catatonit => vec![program, "--".to_owned()],
+            Ours | Wrap | OursGlibc | Before | Tini | TiniStatic | DumbInit | Catatonit => {
+                vec![program, "--".to_owned()]
+            }
             OursLooping => vec!["/usr/bin/env".to_owned(), "CLUSTEROS_REAP=loop".to_owned(), program, "--".to_owned()],
             Floor => vec![program, "0".to_owned()],
             // `floor-rust` neither forwards signals nor adopts orphans.
@@ -174,6 +191,14 @@ impl Peer {
             FloorRust | S6 | Runit | Busybox | Supervisor => return None,
         };
         Some(before.into_iter().chain(paths.service(task)).collect())
+    }
+
+    /// The same with `-g`; `None` if the init lacks that option.
+    pub fn group_args(self, paths: &Paths, task: &str) -> Option<Vec<String>> {
+        let has_option = matches!(self, Ours | Wrap | OursGlibc | Before | Tini | TiniStatic | Catatonit);
+        let mut args = self.command_args(paths, task).filter(|_| has_option)?;
+        args.insert(1, "-g".to_owned());
+        Some(args)
     }
 
     /// The command line to start `count` services and only wait for them; `None` if the init does more than that.
@@ -189,7 +214,7 @@ impl Peer {
         let services = paths.dir.join("services");
         let task = |at: usize| if at + 1 == count { last } else { "" };
         match self {
-            Ours | OursLooping => {
+            Ours | OursLooping | OursGlibc | Before => {
                 let mut table = String::new();
                 for at in 0..count {
                     let exec = paths.service(task(at));
@@ -199,7 +224,7 @@ impl Peer {
                 fs::create_dir_all(&directory).expect("its directory");
                 fs::write(directory.join("units.toml"), table).expect("the table");
                 let loops = ["/usr/bin/env".to_owned(), "CLUSTEROS_REAP=loop".to_owned()];
-                let before = if self == Ours { Vec::new() } else { loops.to_vec() };
+                let before = if self == OursLooping { loops.to_vec() } else { Vec::new() };
                 Some(before.into_iter().chain([program]).collect())
             }
             Floor if last.is_empty() => Some([vec![program, count.to_string()], paths.service("")].concat()),
@@ -259,7 +284,7 @@ impl Peer {
                 let arguments = ["-n", "-c"].map(str::to_owned).into_iter().chain([file.display().to_string()]);
                 Some(std::iter::once(program).chain(arguments).collect())
             }
-            Floor | FloorRust | Tini | TiniStatic | DumbInit | Catatonit => None,
+            Wrap | Floor | FloorRust | Tini | TiniStatic | DumbInit | Catatonit => None,
         }
     }
 
@@ -268,8 +293,8 @@ impl Peer {
         let service = paths.dir.join("services/s0").display().to_string();
         let argv = |argv: &[&str]| Some(argv.iter().map(|word| (*word).to_owned()).collect());
         match self {
-            Ours | OursLooping => {
-                let initctl = paths.ours.join("initctl").display().to_string();
+            Ours | OursLooping | OursGlibc | Before => {
+                let initctl = self.program(paths).with_file_name("initctl").display().to_string();
                 argv(&[&initctl, "reload", "--pid", &init.to_string(), "s0"])
             }
             S6 => argv(&["s6-svc", "-h", &service]),
@@ -278,7 +303,7 @@ impl Peer {
                 let file = paths.dir.join("supervisord.conf").display().to_string();
                 argv(&["supervisorctl", "-c", &file, "signal", "HUP", "s0"])
             }
-            Floor | FloorRust | Tini | TiniStatic | DumbInit | Catatonit | Busybox | Horust => None,
+            Wrap | Floor | FloorRust | Tini | TiniStatic | DumbInit | Catatonit | Busybox | Horust => None,
         }
     }
 }

@@ -50,11 +50,9 @@ pub struct Cgroups {
 }
 
 impl Cgroups {
-    /// Creates the state from `delegation`, the result of preparing the node's cgroup tree; `None` if that was not
-    /// attempted. Cgroups left by an earlier run are removed when they are empty, or used again by a unit of the same
-    /// name.
-    pub fn new(delegation: Option<Delegation>) -> Cgroups {
-        let delegation = delegation.unwrap_or(Delegation::Without(Reason::NotInit));
+    /// Creates the state from `delegation`, the result of preparing the node's cgroup tree. Cgroups left by an earlier
+    /// run are removed when they are empty, or used again by a unit of the same name.
+    pub fn new(delegation: Delegation) -> Cgroups {
         let mut cgroups = Cgroups {
             delegation,
             knobs: Vec::new(),
@@ -83,7 +81,7 @@ impl Cgroups {
     /// unit, the number of out-of-memory kills at its start.
     pub fn take_over(root: Option<String>, killed: Vec<(String, u64)>) -> Cgroups {
         let done = |root: String| Delegation::Done { root: root.into(), refused: Vec::new() };
-        let mut cgroups = Cgroups::new(Some(root.map_or(Delegation::Without(Reason::Before), done)));
+        let mut cgroups = Cgroups::new(root.map_or(Delegation::Without(Reason::Before), done));
         cgroups.oom_kills_at_start = killed.into_iter().collect();
         cgroups
     }

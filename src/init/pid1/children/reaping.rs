@@ -24,12 +24,18 @@ use sys::{Errno, Pidfd, pidfd, process, signal};
 use units::unit::ExitReason;
 
 /// `CLUSTEROS_REAP=loop` makes the loop reap, even if the kernel can.
-pub const VARIABLE: &str = "CLUSTEROS_REAP";
+const VARIABLE: &str = "CLUSTEROS_REAP";
 /// How long PID 1 waits for another process to reap one of ours, if PID 1 cannot learn earlier how our process has
 /// exited.
 const PARENT_REAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of exits that are handled before signals are read again.
 const MAX_EXITS_PER_TURN: usize = 512;
+
+/// Whether the kernel is to reap our children, if it can. It does not report the exits of orphans, so PID 1 reaps if
+/// these are logged.
+pub fn prefers_kernel() -> bool {
+    !log::log_enabled!(log::Level::Debug) && std::env::var_os(VARIABLE).is_none_or(|value| value != "loop")
+}
 
 /// Pidfds by pid.
 pub type Pidfds = Vec<(i32, OwnedFd)>;

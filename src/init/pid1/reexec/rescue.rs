@@ -61,6 +61,19 @@ fn reaper_arguments(platform: Platform, foreign: &[ForeignChild]) -> Vec<CString
     fixed.filter_map(|word| CString::new(word).ok()).collect()
 }
 
+/// `--rescue`: reaps in the place of a crashed init. Returns the exit status.
+pub fn run(platform: Platform, foreign: Vec<ForeignChild>) -> u8 {
+    process::set_name(c"clusteros-init");
+    reap(platform, foreign)
+}
+
+/// Logs `why` PID 1 cannot continue after a re-exec, and only reaps from now on. Returns the exit status.
+pub fn give_up(why: &str, platform: Platform, foreign: Vec<ForeignChild>) -> u8 {
+    reexec::set_resume_argv(None);
+    log::error!("unable to go on: {why}; keeping the children and reaping, no unit is started again");
+    reap(platform, foreign)
+}
+
 /// Reaps until a shutdown signal arrives. Then terminates every child except `foreign`, and returns the exit status, or
 /// reboots the machine.
 pub fn reap(platform: Platform, foreign: Vec<ForeignChild>) -> u8 {

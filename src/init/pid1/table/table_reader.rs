@@ -6,7 +6,6 @@ use std::ffi::{CString, OsString};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
 use super::conditions;
@@ -73,7 +72,7 @@ impl Reader {
             argv.extend(["--units".into(), path.into()]);
         }
         let mut programs = vec![c"/proc/self/exe".to_owned()];
-        programs.extend(std::env::args_os().next().and_then(|own| CString::new(own.into_vec()).ok()));
+        programs.extend(CString::new(sys::program::arguments::own_name().as_encoded_bytes()).ok());
         let made = reaping.spawn(&context.own(programs, &argv, found.as_raw_fd())?, &SpawnRecord::default(), None)?;
         Ok(Reader { pid: made.pid, exec: made.exec, found })
     }

@@ -56,7 +56,15 @@ pub fn is_in_memory(file: &impl AsRawFd) -> bool {
     unsafe {
         let mut found: libc::statx = std::mem::zeroed();
         let flags = libc::AT_EMPTY_PATH | libc::AT_STATX_DONT_SYNC;
-        let known = libc::statx(file.as_raw_fd(), c"".as_ptr(), flags, libc::STATX_MNT_ID_UNIQUE, &raw mut found) == 0;
+        // musl has a function for it only since 1.2.5.
+        let known = libc::syscall(
+            libc::SYS_statx,
+            file.as_raw_fd(),
+            c"".as_ptr(),
+            flags,
+            libc::STATX_MNT_ID_UNIQUE,
+            &raw mut found,
+        ) == 0;
         let request = [24, found.stx_mnt_id, STATMOUNT_SB_BASIC];
         let mut reply = [0_u64; 64];
         known

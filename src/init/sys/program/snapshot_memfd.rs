@@ -331,10 +331,10 @@ impl AsRawFd for SnapshotFile {
 
 /// Records the cause and the time of a fault for the next program. Async-signal-safe. Returns false if no store
 /// is armed.
-pub(crate) fn record_fault(what: u64) -> bool {
+pub(crate) fn record_fault(what: u64) {
     let header = ARMED_HEADER.load(Ordering::Relaxed);
     if header.is_null() {
-        return false;
+        return;
     }
     // SAFETY: the store is armed, so its mapping is never unmapped.
     let header = unsafe { &*header };
@@ -346,7 +346,6 @@ pub(crate) fn record_fault(what: u64) -> bool {
     }
     header.exec_time.store(now, Ordering::Relaxed);
     header.fault.store(what, Ordering::Relaxed);
-    true
 }
 
 /// A checksum that can be continued with further bytes. Each word of eight bytes is mixed in by a multiplication. This

@@ -1,11 +1,12 @@
 //! The code that a new process runs between its clone and its exec, and the data that it reads there.
 
-use std::ffi::c_char;
-use std::mem::MaybeUninit;
+use std::ffi::{CStr, c_char};
+use std::io::IoSlice;
 use std::os::fd::RawFd;
 
 use super::exec_attributes::{ExecAttributes, Scratch, apply};
 use super::failure::Failure;
+use super::interpreter::{MissingInterpreter, run_by_shell};
 use super::log_pipe;
 use super::request::{Group, Program, Setup};
 use crate::raw_syscall::call;
@@ -292,18 +293,19 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
         }
         set_mask(signals.mask);
         let environment = environment.expose_provenance();
-        let mut buffer = MaybeUninit::uninit();
-        let (mut file, mut why, mut interpreter) = (*files, Errno::ENOENT, InterpreterProbe::new(&mut buffer));
+        let mut file = *files;
+        let mut why = Errno::ENOENT;
+        let mut interpreter = MissingInterpreter::NONE;
         while !(*file).is_null() {
             match error(call(
                 libc::SYS_execve,
                 [(*file).expose_provenance(), arguments.expose_provenance(), environment],
             )) {
-                Errno::ENOENT => interpreter.inspect(*file),
+                Errno::ENOENT => interpreter.inspect(CStr::from_ptr(*file)),
                 Errno::ENOTDIR => {}
                 Errno::EACCES => why = Errno::EACCES,
                 Errno::ENOEXEC if *by_shell => {
-                    run_by_shell(*file, arguments.cast_mut(), environment);
+                    run_by_shell(CStr::from_ptr(*file), arguments.cast_mut(), environment);
                     why = Errno::ENOEXEC;
                     break;
                 }
@@ -314,130 +316,19 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             }
             file = file.add(1);
         }
-        interpreter.exit_with_error(why as i32, *report as usize)
+        exit_after_exec(why, &interpreter, *report)
     }
 }
 
-/// Makes the shell run `file`, a script without an interpreter line, as `execvp` does. Returns if `file` is a program
-/// for another processor, or if there is no shell. `arguments` begins with the program's name, and has a free entry
-/// before it.
-pub(crate) unsafe fn run_by_shell(file: *const c_char, arguments: *mut *const c_char, environment: usize) {
-    const ELF_MAGIC: u32 = u32::from_ne_bytes(*b"\x7fELF");
-    let (shell, mut start) = (c"/bin/sh".as_ptr(), MaybeUninit::<u32>::uninit());
-    // SAFETY: `file` is a C string, and the lists have no other user, as the caller guarantees. `start` has space for
-    // the bytes that are read. This also runs before libc is initialized, so the compiler must not replace anything
-    // here by a call of libc.
-    unsafe {
-        let flags = (libc::O_RDONLY | libc::O_CLOEXEC) as usize;
-        let fd = call(libc::SYS_openat, [libc::AT_FDCWD as usize, file.expose_provenance(), flags, 0]);
-        let length = call(libc::SYS_read, [fd as usize, start.as_mut_ptr().expose_provenance(), size_of::<u32>()]);
-        if fd >= 0 && length >= 0 && !(length == 4 && start.as_ptr().read_volatile() == ELF_MAGIC) {
-            let arguments = arguments.sub(1);
-            arguments.write_volatile(shell);
-            arguments.add(1).write_volatile(file);
-            call(libc::SYS_execve, [shell.expose_provenance(), arguments.expose_provenance(), environment]);
-        }
-    }
-}
-
-/// The number of bytes read from a file to find its interpreter or loader. The kernel reads no more of a script either.
-const HEADER_BYTES: usize = 256;
-
-/// Finds the missing file if exec fails with ENOENT for a program that exists: the interpreter in the first line of a
-/// script, or the loader of a binary. This also runs before libc is initialized, so the compiler must not replace
-/// anything here by a call of libc.
-pub(crate) struct InterpreterProbe {
-    /// A buffer of `HEADER_BYTES` bytes.
-    text: *mut u8,
-    /// Whether a program exists for which exec has returned ENOENT.
-    program_exists: bool,
-    /// The start and the end of the missing file's path in `text`; equal if it was not found.
-    path: (usize, usize),
-}
-
-impl InterpreterProbe {
-    /// Starts without a result. `buffer` is the buffer.
-    #[inline(always)]
-    pub(crate) fn new(buffer: &mut MaybeUninit<[u8; HEADER_BYTES]>) -> InterpreterProbe {
-        InterpreterProbe { text: buffer.as_mut_ptr().cast(), program_exists: false, path: (0, 0) }
-    }
-
-    /// Finds the interpreter or loader of `file`, if `file` exists.
-    pub(crate) unsafe fn inspect(&mut self, file: *const c_char) {
-        // SAFETY: `file` is a C string, as the caller guarantees. `text` has space for the bytes that are read, and
-        // nothing beyond it is read.
-        unsafe {
-            let file = file.expose_provenance();
-            if call(libc::SYS_faccessat, [libc::AT_FDCWD as usize, file, libc::F_OK as usize]) != 0 {
-                return;
-            }
-            self.program_exists = true;
-            let fd =
-                call(libc::SYS_openat, [libc::AT_FDCWD as usize, file, (libc::O_RDONLY | libc::O_CLOEXEC) as usize, 0]);
-            if fd < 0 {
-                return;
-            }
-            let text = self.text;
-            let read = |at: usize| {
-                let length = call(libc::SYS_pread64, [fd as usize, text.expose_provenance(), HEADER_BYTES, at]);
-                if length < 0 { 0 } else { length as usize }
-            };
-            let mut length = read(0);
-            let byte = |at: usize| if at < HEADER_BYTES { text.add(at).read_volatile() } else { 0 };
-            let (mut from, mut blank) = (2, true);
-            if length > 64 && byte(0) == 0x7f && byte(1) == b'E' {
-                // An ELF file of 64 or 32 bits. The program headers have 56 or 32 bytes, and follow a file header of 64
-                // or 52 bytes. The program header of type 3 (`PT_INTERP`) contains the offset of the path.
-                let (mut header, size, offset_field) = if byte(4) == 2 { (64, 56, 8) } else { (52, 32, 4) };
-                while header + size <= length && byte(header) != 3 {
-                    header += size;
-                }
-                if header + size > length {
-                    return;
-                }
-                let at = header + offset_field;
-                length = read(byte(at) as usize | (byte(at + 1) as usize) << 8 | (byte(at + 2) as usize) << 16);
-                (from, blank) = (0, false);
-            } else if !(length > 2 && byte(0) == b'#' && byte(1) == b'!') {
-                return;
-            }
-            while blank && from < length && (byte(from) == b' ' || byte(from) == b'\t') {
-                from += 1;
-            }
-            let mut to = from;
-            while to < length && byte(to) != 0 && byte(to) != b'\n' && byte(to) != b' ' && byte(to) != b'\t' {
-                to += 1;
-            }
-            self.path = (from, to);
-        }
-    }
-
-    /// Reports to `out` that exec has failed with `errno`, followed by the path of the missing file. Exits the process.
-    pub(crate) unsafe fn exit_with_error(&self, errno: i32, out: usize) -> ! {
-        let mut numbers = MaybeUninit::<[i32; 3]>::uninit();
-        let mut parts = MaybeUninit::<[[usize; 2]; 2]>::uninit();
-        // SAFETY: three numbers and two parts are written to memory with space for them. The memory to which the parts
-        // point exists longer than the call. Exiting runs no other code.
-        unsafe {
-            let fields = numbers.as_mut_ptr().cast::<i32>();
-            fields.write_volatile(Stage::Exec as i32);
-            fields.add(1).write_volatile(errno);
-            fields.add(2).write_volatile(self.program_exists.into());
-            let part = parts.as_mut_ptr().cast::<usize>();
-            part.write_volatile(fields.expose_provenance());
-            part.add(1).write_volatile(REPORT_BYTES);
-            part.add(2).write_volatile(self.text.add(self.path.0).expose_provenance());
-            part.add(3).write_volatile(self.path.1 - self.path.0);
-            // One call, so that a reader of the numbers also finds the path after them.
-            call(libc::SYS_writev, [out, part.expose_provenance(), 2]);
-            loop {
-                call(
-                    libc::SYS_exit_group,
-                    [if errno == libc::ENOENT { EXIT_NOT_FOUND } else { EXIT_CANNOT_EXECUTE } as usize],
-                );
-            }
-        }
-    }
+/// Reports to `out` that exec has failed with `errno`, followed by the path of the `missing` file. Exits the process.
+fn exit_after_exec(errno: Errno, missing: &MissingInterpreter, out: RawFd) -> ! {
+    let report =
+        encode_failure(Failure { stage: Stage::Exec, errno: errno as i32, detail: missing.program_exists.into() });
+    let parts = [IoSlice::new(&report), IoSlice::new(missing.path())];
+    // One call, so that a reader of the report also finds the path after it.
+    // SAFETY: an `IoSlice` is an iovec, and both are readable.
+    unsafe { call(libc::SYS_writev, [out as usize, parts.as_ptr().expose_provenance(), parts.len()]) };
+    exit(if errno == Errno::ENOENT { EXIT_NOT_FOUND } else { EXIT_CANNOT_EXECUTE })
 }
 
 /// Writes a report to the exec pipe.
@@ -449,11 +340,13 @@ fn send_report(report: [u8; REPORT_BYTES], out: RawFd) {
 /// Reports a failure, and exits with `status`.
 fn exit_with_error(failure: Failure, out: RawFd, status: i32) -> ! {
     send_report(encode_failure(failure), out);
-    // SAFETY: exiting runs no other code.
-    unsafe {
-        loop {
-            call(libc::SYS_exit_group, [status as usize]);
-        }
+    exit(status)
+}
+
+fn exit(status: i32) -> ! {
+    loop {
+        // SAFETY: exiting runs no other code.
+        unsafe { call(libc::SYS_exit_group, [status as usize]) };
     }
 }
 

@@ -18,7 +18,7 @@ pub enum LogPipe {
 
 /// How long the process waits for space in the pipe, in seconds. `logd` drains the pipe within milliseconds, unless it
 /// must be restarted.
-const WRITE_TIMEOUT_SECONDS: libc::time_t = 1;
+const WRITE_TIMEOUT_SECONDS: i64 = 1;
 
 /// Prepares the log pipe, which is standard output.
 ///

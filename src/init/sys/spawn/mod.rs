@@ -15,6 +15,7 @@ pub(crate) mod child_stack;
 pub(crate) mod environment;
 pub mod exec_attributes;
 pub mod failure;
+mod interpreter;
 pub mod log_pipe;
 pub mod mark;
 pub mod pid_file;

@@ -143,7 +143,7 @@ impl Worker {
 /// calls.
 fn poll_pair(descriptors: [i32; 2], limit: Duration) -> [bool; 2] {
     let mut slots = descriptors.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
-    let mut left = libc::timespec { tv_sec: limit.as_secs() as libc::time_t, tv_nsec: limit.subsec_nanos().into() };
+    let mut left = libc::timespec { tv_sec: limit.as_secs() as i64, tv_nsec: limit.subsec_nanos().into() };
     let arguments = [(&raw mut slots).expose_provenance(), 2, (&raw mut left).expose_provenance(), 0, 8];
     let wait = || loop {
         // SAFETY: the kernel writes to `slots`, and the remaining time to `left`.

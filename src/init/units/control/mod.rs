@@ -2,6 +2,7 @@
 //! thread, randomness or `unsafe`.
 
 mod check_report;
+pub mod command_shutdown;
 pub mod init_compat;
 mod json;
 mod last_exit;

@@ -35,7 +35,7 @@ pub const WRAP_OPTIONS: &[(&str, &str)] = &[
     ("-c, --single-child", "forward signals to the command only"),
     ("-r, --rewrite FROM:TO", "forward signal FROM as TO; if TO is 0, drop it"),
     ("-e STATUS", "exit with 0 when the command exits with STATUS"),
-    ("--kill-after TIME", "kill the command and its children TIME after a TERM"),
+    ("--kill-after TIME", "give the command and its children TIME to exit at TERM"),
     ("-p SIGNAL", "send the command SIGNAL if the init's parent dies"),
     ("-w", "warn of every orphan that is reaped"),
     ("-P", "run no command; reap zombies until TERM or INT arrives"),
@@ -57,8 +57,21 @@ pub fn help() -> String {
     page
 }
 
+/// The text of `clusteros-wrap --help`.
+pub fn wrap_help() -> String {
+    let mut page = String::from(
+        "usage: clusteros-wrap [options] [--] COMMAND [ARGUMENT...]\n\n\
+         PID 1 for one command. It runs the command, forwards signals, reaps orphans,\n\
+         and exits with the status of the command. For a unit table, use clusteros-init.\n\n",
+    );
+    rows(&mut page, WRAP_OPTIONS);
+    rows(&mut page, OPTIONS.iter().filter(|(names, _)| !names.starts_with("--")));
+    page.push_str(&format!("\n{NOTES}\n"));
+    page
+}
+
 /// Appends a table of options and their descriptions.
-fn rows(page: &mut String, rows: &[(&str, &str)]) {
+fn rows<'a>(page: &mut String, rows: impl IntoIterator<Item = &'a (&'a str, &'a str)>) {
     for (names, text) in rows {
         let gap = if names.len() < 18 { 18 - names.len() } else { 3 };
         page.push_str(&format!("  {names}{:gap$}{text}\n", ""));
@@ -67,11 +80,13 @@ fn rows(page: &mut String, rows: &[(&str, &str)]) {
 
 #[cfg(test)]
 mod tests {
-    use super::help;
+    use super::{help, wrap_help};
 
     #[test]
     fn it_fits_a_terminal() {
-        assert!(help().lines().all(|line| line.len() <= 80), "{}", help());
+        for page in [help(), wrap_help()] {
+            assert!(page.lines().all(|line| line.len() <= 80), "{page}");
+        }
         assert!(help().contains("\n  -e STATUS         exit with 0 when"), "{}", help());
     }
 }

@@ -288,7 +288,7 @@ impl Machine {
             }
             return self.leftovers_gone(now, id);
         }
-        let text = messages::killing(unit, now.since(runtime.since), forced);
+        let text = messages::killing(&unit.name, now.since(runtime.since), forced);
         let all = unit.kills_cgroup();
         // The sweep of the shutdown waits for the leftovers of the main command.
         let waits = !forced && !unit.main;

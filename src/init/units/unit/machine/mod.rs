@@ -61,8 +61,6 @@ pub struct Machine {
     pub(super) agenda: Agenda,
     pub(super) pid_index: PidIndex,
     pub(super) options: Options,
-    /// The time from the start of a shutdown until orphans are killed, if the command line sets it.
-    pub(super) orphan_grace: Option<Duration>,
     pub(super) phase: NodePhase,
     pub(super) queue: VecDeque<Action>,
     /// The main command's exit status, once it has exited.
@@ -93,11 +91,6 @@ impl Machine {
     /// Sets the timeout of a shutdown, instead of the one in the options.
     pub fn allow(&mut self, budget: Duration) {
         self.options.budget = budget;
-    }
-
-    /// Sets the time that orphans get in a shutdown. No snapshot has it.
-    pub fn set_orphan_grace(&mut self, grace: Option<Duration>) {
-        self.orphan_grace = grace;
     }
 
     /// Records an event. [`Machine::next`] returns the resulting actions.

@@ -13,9 +13,12 @@ use crate::unit::table::give_up::{GiveUp, GiveUpAction, IN_A_ROW};
 use crate::unit::{Backoff, Kill, Kind, UnitId, messages};
 use base::{Signal, Time};
 
-/// For EACCES and ENOEXEC a shell exits with 126, for a missing program with 127.
-const EACCES: Errno = Errno(13);
-const ENOEXEC: Errno = Errno(8);
+impl SpawnError {
+    /// The exit status of a shell after this failure: 126 for EACCES and ENOEXEC, otherwise 127.
+    pub fn shell_status(&self) -> u8 {
+        if matches!(self.errno, Errno(13 | 8)) { 126 } else { 127 }
+    }
+}
 
 impl UnitRuntime {
     /// Takes the restart policy and the reason that apply once the stop completes. `None` unless the unit is stopping
@@ -128,11 +131,7 @@ impl Machine {
         let group = runtime.group.take().unwrap_or(pid);
         let leftovers = (handles_leftovers && !kills).then_some((group, scope));
         if main {
-            self.main_status = Some(match exec_error.as_ref().map(|error| error.errno) {
-                Some(EACCES | ENOEXEC) => 126,
-                Some(_) => 127,
-                None => status(how),
-            });
+            self.main_status = Some(exec_error.as_ref().map_or(status(how), SpawnError::shell_status));
         }
         if kills {
             self.queue.push_back(Action::Signal { target, signal: Signal::KILL });

@@ -10,7 +10,7 @@ use base::{Signal, Time};
 
 /// The limit of every timeout after a second shutdown request.
 const HURRIED_TIMEOUT: Duration = Duration::from_secs(1);
-/// The usual time between SIGTERM and SIGKILL for orphans. If none are left, the shutdown continues at once.
+/// The time between SIGTERM and SIGKILL for orphans. If none are left, the shutdown continues at once.
 const ORPHAN_GRACE: Duration = Duration::from_secs(5);
 /// How long to wait after SIGKILL to everything. A process that is still left by then is in uninterruptible sleep.
 const FINAL_KILL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -294,7 +294,7 @@ impl Machine {
                     let until = match (progress.forced, progress.hurried) {
                         (true, _) => now + FINAL_KILL_TIMEOUT,
                         (false, true) => now + HURRIED_TIMEOUT,
-                        (false, false) => self.orphan_deadline(now, progress),
+                        (false, false) => (now + ORPHAN_GRACE).min(progress.until.max(now)),
                     };
                     self.phase = NodePhase::Sweeping { progress, signal, due: true, until };
                 }
@@ -342,13 +342,6 @@ impl Machine {
             }
             NodePhase::Logs { .. } => false,
         }
-    }
-
-    /// When the orphans that get SIGTERM now are killed. If the command has used up the time that the command line
-    /// sets, they still get the usual grace.
-    fn orphan_deadline(&self, now: Time, progress: ShutdownProgress) -> Time {
-        let chosen = self.orphan_grace.map(|grace| progress.started + grace).filter(|deadline| *deadline > now);
-        chosen.unwrap_or(now + ORPHAN_GRACE).min(progress.until.max(now))
     }
 
     /// Handles the result of a sweep: if no child is left, the logs are closed.

@@ -287,7 +287,7 @@ impl Machine {
             Decision::Kill => self.kill(now, id),
             Decision::FindLeftovers => self.find_leftovers(id),
             Decision::MarkStuck(pid) => {
-                let text = messages::stuck(unit, pid);
+                let text = messages::stuck(&unit.name, pid);
                 let after_stop = runtime.take_after_stop();
                 let all = unit.kills_cgroup();
                 runtime.enter(State::Stuck { pid, after_stop }, now);
@@ -410,7 +410,7 @@ impl Machine {
         }
         let text = match next {
             StopStep::FinishKilled(_) => messages::killing_finish(unit, forced),
-            _ => messages::killing(unit, now.since(runtime.since), forced),
+            _ => messages::killing(&unit.name, now.since(runtime.since), forced),
         };
         // supervisord exits with 0 even if it had to kill a program.
         let is_failure = in_shutdown && unit.supervisor.is_none();

@@ -74,7 +74,6 @@ impl Machine {
             agenda: _,
             pid_index: _,
             options,
-            orphan_grace: _,
             phase,
             queue,
             main_status,

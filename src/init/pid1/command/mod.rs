@@ -1,0 +1,415 @@
+//! Runs one command without a unit table, or only reaps (`-P`). That needs no state machine, status or snapshot file.
+//!
+//! Only what the command needs comes before its start. What serves a long life follows when PID 1 has settled: the
+//! kernel takes over the reaping, and the memory of the startup is returned.
+
+mod child;
+mod compat;
+pub mod recovery;
+
+use std::os::fd::AsRawFd;
+use std::time::Duration;
+
+use nix::libc::{SIGPIPE, SIGXFSZ};
+
+use crate::children::reaping;
+use crate::children::spawn::SpawnContext;
+use crate::children::sweep::{self, ForeignChild, Sweep};
+use crate::clock::time;
+use crate::exit;
+use crate::logs::log_throttle::LogThrottle;
+use crate::logs::logger;
+use crate::reexec::{fault_injection, rescue};
+use crate::startup::detect_container::Platform;
+use crate::startup::options::Options;
+use base::signal::{Signal, name};
+use child::Child;
+use compat::Compat;
+use recovery::{FaultTimes, Progress};
+use sys::program::reexec;
+use sys::signal::Received;
+use sys::{Errno, SignalState, Signals, Wait, descriptor, memory, pidfd, process, signal};
+use units::control::command_shutdown::{Limits, Shutdown, Step};
+use units::control::init_compat::LogEvent;
+use units::control::{CompatInit, Mode, Recipient, SignalAction, WrapOptions, meaning, wrap_options};
+use units::unit::{self, ExitReason, Goal, messages};
+
+/// PID 1 has settled after this long without an event, or at its first orphan. Short commands have exited by then.
+const SETTLE_DELAY: Duration = Duration::from_millis(200);
+/// The pause after a failed fork or a failed wait.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The key under which the log throttle limits the message of a failed fork. It is not a signal number.
+const FORK_THROTTLE_KEY: i32 = 0;
+/// The maximum number of children reaped in one turn, before signals are read again.
+const MAX_EXITS_PER_TURN: usize = 512;
+
+/// The state of the command.
+enum Command {
+    /// There is none, or no process could be created yet.
+    NotStarted,
+    Running(Child),
+    /// PID 1 exits with this status.
+    Exited(u8),
+}
+
+/// PID 1 with a command, or in a pause.
+struct Wrapper {
+    wrap: WrapOptions,
+    limits: Limits,
+    signals: Signals,
+    wait: Wait,
+    command: Command,
+    /// What the command is built from, while it is still to be started.
+    context: Option<SpawnContext>,
+    shutdown: Option<Shutdown>,
+    sweep: Sweep,
+    foreign: Vec<ForeignChild>,
+    has_settled: bool,
+    /// Whether the kernel reaps the children that exit from now on.
+    kernel_reaps: bool,
+    /// Whether a child may have exited that neither SIGCHLD nor the command's pidfd will report.
+    has_more_exits: bool,
+    faults: FaultTimes,
+    /// What the next program continues from after a fault.
+    saved: Option<Progress>,
+    log_throttle: LogThrottle,
+}
+
+/// Runs the command of `options` until it and its orphans have exited. Returns the exit status.
+pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<ForeignChild>) -> u8 {
+    options.apply_environment(|name| std::env::var_os(name));
+    log::set_max_level(options.level());
+    if options.wrap.peer == Some(CompatInit::DumbInit) {
+        reexec::relay_fault_signals();
+    }
+
+    let signals = match Signals::open() {
+        Ok(signals) => signals,
+        Err(errno) if options.resume_command.is_some() => {
+            return rescue::give_up(errno.desc(), Platform::Container, foreign);
+        }
+        Err(errno) => {
+            log::error!("unable to read signals: {}; nothing was started", errno.desc());
+            return exit::INTERNAL;
+        }
+    };
+    let mut wrapper = Wrapper {
+        limits: Limits::new(&options.wrap, options.budget),
+        wrap: options.wrap,
+        signals,
+        wait: Wait::default(),
+        command: Command::NotStarted,
+        context: None,
+        shutdown: None,
+        sweep: Sweep::new(Default::default(), foreign.clone()),
+        foreign,
+        has_settled: false,
+        kernel_reaps: false,
+        has_more_exits: false,
+        faults: FaultTimes::default(),
+        saved: None,
+        log_throttle: LogThrottle::default(),
+    };
+
+    if let Some(progress) = options.resume_command {
+        if let Err(why) = wrapper.resume(progress, options.fault.unwrap_or_default()) {
+            return rescue::give_up(&why, Platform::Container, wrapper.foreign);
+        }
+    } else if wrapper.wrap.pause {
+        wrapper.close_inherited();
+        // The file system of the working directory could not be unmounted otherwise.
+        let _ = std::env::set_current_dir("/");
+    } else {
+        let mut context = SpawnContext::new(signal_state, options.command, Vec::new(), None, Platform::Container);
+        if wrapper.wrap.peer.is_some_and(CompatInit::changes_to_root_directory) {
+            context.leave_working_directory();
+        }
+        wrapper.context = Some(context);
+    }
+
+    // It is never dropped, because the process exits next.
+    Box::leak(Box::new(wrapper)).run(options.drill)
+}
+
+impl Wrapper {
+    /// The event loop. With `injects_faults`, certain signals crash PID 1 to test its recovery.
+    fn run(&mut self, injects_faults: bool) -> u8 {
+        loop {
+            self.start();
+            if let Some(status) = self.advance_shutdown() {
+                return status;
+            }
+            self.save_progress();
+
+            self.sleep();
+
+            if let Some(received) = self.signals.next() {
+                if injects_faults {
+                    fault_injection::inject_for_signal(received.signal);
+                }
+                self.handle_signal(received);
+            }
+            self.handle_exits();
+        }
+    }
+
+    fn compat(&self) -> Compat<'_> {
+        Compat(&self.wrap)
+    }
+
+    /// Creates the process of the command, if that is still to be done.
+    fn start(&mut self) {
+        let Some(context) = &self.context else { return };
+        let started = context.wrapped(None).and_then(|mut program| {
+            self.compat().prepare(&mut program);
+            Child::start(program)
+        });
+
+        match started {
+            Ok(child) => {
+                self.compat().log_start(&child);
+                self.command = Command::Running(child);
+                self.context = None;
+                self.close_inherited();
+            }
+            Err(_) if self.log_throttle.is_throttled(time(), FORK_THROTTLE_KEY) => {}
+            Err(errno) => log::warn!("{}", messages::command_not_forked(unit::Errno(errno as i32))),
+        }
+    }
+
+    /// Closes the descriptors that are not ours. A reader of one of them waits for its end.
+    fn close_inherited(&self) {
+        let child = match &self.command {
+            Command::Running(child) => child.descriptors(),
+            Command::NotStarted | Command::Exited(_) => [None; 2],
+        };
+        let own = [self.signals.as_raw_fd(), logger::console()];
+        descriptor::close_inherited_except(own.into_iter().chain(child.into_iter().flatten()));
+    }
+
+    /// Waits for a signal, for the exit of the command, or for the next deadline. The loop waits nowhere else.
+    fn sleep(&mut self) {
+        let limit = match self.shutdown {
+            _ if self.has_more_exits => Some(Duration::ZERO),
+            Some(shutdown) => Some(shutdown.deadline.since(time())),
+            None if self.context.is_some() => Some(RETRY_DELAY),
+            None if self.has_settled => None,
+            None => {
+                if !self.wait(Some(SETTLE_DELAY)) {
+                    self.settle();
+                }
+                return;
+            }
+        };
+        self.wait(limit);
+    }
+
+    /// Returns whether a descriptor was ready within `limit`.
+    fn wait(&mut self, limit: Option<Duration>) -> bool {
+        self.wait.clear();
+        self.wait.add(self.signals.as_raw_fd());
+        if let Command::Running(child) = &self.command {
+            child.watch(&mut self.wait, self.wrap.reports_exits());
+        }
+
+        self.wait.sleep(limit).unwrap_or_else(|errno| {
+            log::warn!("unable to wait: {}; trying again", errno.desc());
+            // ENOMEM: sleep without descriptors, which takes no memory, then treat all as ready.
+            let _ = Wait::default().sleep(Some(RETRY_DELAY));
+            true
+        })
+    }
+
+    /// Prepares for a long life.
+    fn settle(&mut self) {
+        self.has_settled = true;
+        self.read_exec_outcome();
+        crate::open_own_program();
+
+        // The kernel does not report the exits of orphans, so PID 1 reaps if these are logged.
+        if !self.wrap.reports_exits() && reaping::prefers_kernel() && pidfd::supports_kernel_reaping() {
+            self.kernel_reaps = match &mut self.command {
+                Command::Running(child) => child.open_pidfd(),
+                Command::NotStarted | Command::Exited(_) => true,
+            };
+        }
+        if self.kernel_reaps {
+            self.save_progress();
+            signal::enable_kernel_reaping();
+            // A child that has exited just before stays a zombie.
+            self.has_more_exits = true;
+        }
+        memory::trim_data();
+    }
+
+    fn handle_signal(&mut self, received: Received) {
+        let Received { signal: number, pid, user, .. } = received;
+        // The write of ours that caused the signal has already returned an error.
+        if [SIGPIPE, SIGXFSZ].contains(&number) && pid == process::own_pid() {
+            return;
+        }
+
+        match meaning(number, if self.wrap.pause { Mode::Pause } else { Mode::Command }) {
+            SignalAction::Forward if self.wrap.shuts_down(number) => self.request_shutdown(),
+            SignalAction::Forward => self.forward(number),
+            SignalAction::Shutdown(_) => {
+                if !self.log_throttle.is_throttled(time(), number) {
+                    log::info!("pid {pid} user {user} asks to shut down ({})", name(Signal(number)));
+                }
+                self.request_shutdown();
+            }
+            SignalAction::Ignore(reason) if !self.log_throttle.is_throttled(time(), number) => {
+                log::info!("{} from pid {pid} user {user} is ignored: {reason}", name(Signal(number)));
+            }
+            _ => {}
+        }
+    }
+
+    /// Sends the command this signal, or the one that replaces it according to `--rewrite`.
+    fn forward(&mut self, number: i32) {
+        self.compat().log(LogEvent::Received(Signal(number)));
+        let passed = self.wrap.passes(number);
+        match (passed, &self.command) {
+            (None, _) => log::debug!("{} is dropped, as asked", name(Signal(number))),
+            (Some(passed), Command::Running(child)) => {
+                log::debug!("passing {} on to pid {}", name(passed), child.pid);
+                // A terminal stops the whole group, so SIGCONT goes to the whole group.
+                child.signal(passed, if passed == Signal::CONT { Recipient::Group } else { self.wrap.recipient() });
+            }
+            (Some(passed), _) if wrap_options::ends(passed) => self.request_shutdown(),
+            (Some(_), _) => {}
+        }
+
+        self.compat().log(LogEvent::Forwarded(Signal(number), passed));
+        self.compat().stop_at(number);
+    }
+
+    /// Begins the shutdown, or hurries it.
+    fn request_shutdown(&mut self) {
+        if let Some(shutdown) = &mut self.shutdown {
+            log::warn!("{}", if shutdown.repeats == 0 { messages::HURRIED } else { messages::FORCED });
+            return shutdown.hurry(time());
+        }
+
+        if let Command::Running(child) = &self.command {
+            for signal in self.wrap.passes(Signal::TERM.0).into_iter().chain([Signal::CONT]) {
+                child.signal(signal, self.wrap.recipient());
+            }
+        }
+        log::info!("{}", messages::shutting_down(Goal::Exit));
+        self.context = None;
+        self.shutdown = Some(Shutdown::begin(time(), self.limits, matches!(self.command, Command::Running(_))));
+
+        // From now on the exit of every child counts.
+        if std::mem::take(&mut self.kernel_reaps) {
+            signal::disable_kernel_reaping();
+        }
+    }
+
+    /// Logs the result of the command's exec, if there is one now.
+    fn read_exec_outcome(&mut self) {
+        let Command::Running(child) = &mut self.command else { return };
+        let Some(outcome) = child.read_exec_outcome() else { return };
+
+        Compat(&self.wrap).log_exec(child, outcome.as_ref().err().map(|error| Errno::from_raw(error.errno.0)));
+        if let Err(error) = outcome {
+            self.wrap.not_run = true;
+            log::error!("{}", messages::command_not_started(&child.program, &error));
+        }
+    }
+
+    /// Reaps the children that have exited, and learns whether the kernel has reaped the command.
+    fn handle_exits(&mut self) {
+        if self.wrap.reports_exits() {
+            self.read_exec_outcome();
+        }
+        if let Command::Running(child) = &self.command
+            && let Some(how) = child.reaped_by_kernel(&self.wait)
+        {
+            self.handle_exit(child.pid, how);
+        }
+        if !std::mem::take(&mut self.has_more_exits) && self.kernel_reaps {
+            return;
+        }
+
+        for _ in 0..MAX_EXITS_PER_TURN {
+            let Some((pid, how)) = process::reap_any() else { return };
+            self.handle_exit(pid, how);
+        }
+        self.has_more_exits = true;
+    }
+
+    /// Handles a child that was reaped.
+    fn handle_exit(&mut self, pid: i32, how: ExitReason) {
+        self.read_exec_outcome();
+        self.sweep.forget(pid);
+        let status = match &self.command {
+            Command::Running(child) if child.pid == pid => child.status(how),
+            _ => {
+                self.compat().log_orphan(pid, how);
+                if !self.has_settled && self.shutdown.is_none() && self.context.is_none() {
+                    self.settle();
+                }
+                return;
+            }
+        };
+
+        self.compat().command_exited(pid, how);
+        self.command = Command::Exited(self.wrap.status(status));
+        match &mut self.shutdown {
+            Some(shutdown) => shutdown.command_exited(time(), self.limits),
+            None => self.request_shutdown(),
+        }
+    }
+
+    /// Does what is due in a shutdown. Returns the exit status once that is complete.
+    fn advance_shutdown(&mut self) -> Option<u8> {
+        loop {
+            let mut shutdown = self.shutdown?;
+            let is_complete = match shutdown.step {
+                Step::StopCommand | Step::KillCommand => false,
+                Step::StopOrphans => !self.signal_orphans(Signal::TERM),
+                Step::KillOrphans => !self.signal_orphans(Signal::KILL),
+                Step::GiveUp => true,
+            };
+            if is_complete {
+                log::info!("{}", messages::down(Goal::Exit, time().since(shutdown.began)));
+                return Some(self.exit_status(shutdown.step));
+            }
+
+            let step = shutdown.advance(time(), self.limits)?;
+            self.shutdown = Some(shutdown);
+            match (step, &self.command) {
+                (Step::KillCommand, Command::Running(child)) => {
+                    log::warn!("{}", messages::killing("main", time().since(shutdown.began), shutdown.repeats > 1));
+                    child.signal(Signal::KILL, self.wrap.recipient());
+                }
+                (Step::StopOrphans, Command::Running(child)) => {
+                    log::error!("{}", messages::stuck("main", unit::Pid(child.pid)));
+                }
+                (Step::KillOrphans, _) => log::warn!("{}", messages::KILLING_ORPHANS),
+                _ => {}
+            }
+        }
+    }
+
+    /// Sends `signal` to the children that have not got it yet. Returns whether any is left.
+    fn signal_orphans(&mut self, signal: Signal) -> bool {
+        if self.compat().leaves_orphans() || !process::has_children() {
+            return false;
+        }
+
+        // Listing the children takes time, and the command's status must not be lost meanwhile.
+        self.save_progress();
+        self.sweep.signal(signal.0, |_| false).map_or_else(sweep::any_process_left, |left| left > 0)
+    }
+
+    /// The status of the command. Without one, it is 1 if something had to be killed.
+    fn exit_status(&self, last_step: Step) -> u8 {
+        match self.command {
+            Command::Exited(status) => status,
+            Command::NotStarted if last_step == Step::StopOrphans => exit::OK,
+            Command::NotStarted | Command::Running(_) => self.wrap.status(1),
+        }
+    }
+}

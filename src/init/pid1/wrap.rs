@@ -1,0 +1,71 @@
+//! `clusteros-wrap`: the command line of `clusteros-init`, without unit tables. The linker leaves out all that only these
+//! need.
+
+use std::path::Path;
+
+use crate::startup::detect_container::Platform;
+use crate::startup::options::{self, Options, Task};
+use crate::startup::preparation::{self, Inherited};
+use crate::table::table_files;
+use crate::{LICENSE, command, exit, print, reexec};
+use sys::process;
+use units::control::usage;
+
+/// Runs `clusteros-wrap`, and returns its exit status.
+pub fn run(version: &'static str) -> u8 {
+    let inherited = Inherited::take();
+    let mut options = match options::parse_own() {
+        Ok(options) => options,
+        Err(text) => {
+            log::error!("{text}; see clusteros-wrap --help");
+            return options::usage_status(exit::USAGE);
+        }
+    };
+    let foreign = options.foreign_children();
+
+    match options.task {
+        Task::Help => print(1, &usage::wrap_help()),
+        Task::Version => {
+            let (output, text) = options::version(options.wrap.peer, version);
+            print(output, text)
+        }
+        Task::License => print(1, LICENSE),
+        Task::Rescue => reexec::rescue::run(Platform::Container, foreign),
+        _ if asks_for_table(&options) => refuse("use a unit table", exit::USAGE),
+        _ if options.resume_command.is_none() && has_default_table(&options) => {
+            refuse("start the units in /etc/cluster-os", exit::CONFIGURATION)
+        }
+        _ if !options.has_command() => refuse("start without a command", exit::CONFIGURATION),
+        _ => {
+            preparation::arm(Platform::Container, &foreign);
+            preparation::adopt_orphans(&options);
+            match preparation::follow_parent(&options, inherited.parent) {
+                Ok(()) => command::run(options, inherited.signal_state, foreign),
+                Err(status) => status,
+            }
+        }
+    }
+}
+
+/// Whether an option is one for a unit table. That includes an upgrade in place of a `clusteros-init`.
+fn asks_for_table(options: &Options) -> bool {
+    options.task != Task::Run
+        || options.units.is_some()
+        || options.reads_default_table
+        || options.platform == Some(Platform::Appliance)
+        || options.resume.or(options.check_snapshot).is_some()
+}
+
+/// Whether `clusteros-init` would start a table in our place. As Docker's or Podman's init we ignore it: the command may
+/// be the one that runs it.
+fn has_default_table(options: &Options) -> bool {
+    options.wrap.peer.is_none()
+        && process::own_pid() == 1
+        && Path::new(table_files::TABLE_DIRECTORY).exists()
+        && (Path::new(table_files::TABLE_FILE).exists() || table_files::has_drop_ins())
+}
+
+fn refuse(what: &str, status: u8) -> u8 {
+    log::error!("unable to {what}: clusteros-wrap only runs a command; for a unit table, use clusteros-init");
+    options::usage_status(status)
+}
