@@ -38,34 +38,29 @@ unsafe extern "C" {
     static etext: u8;
 }
 
-const PAGE_BYTES: usize = 4096;
-
-/// Like [`trim_data`], and also unmaps the pages of our program. If such a page is needed again, it is mapped from the
-/// page cache, which delays the next event by a tenth of a millisecond.
+/// Returns the memory that was needed only at startup: free heap, the stack used for reading the table, and unused
+/// pages of our program. If such a page is needed again, it is mapped from the page cache, which delays the next event
+/// by a tenth of a millisecond.
 pub fn trim() {
-    trim_data();
-    let from = (&raw const __executable_start).addr().next_multiple_of(PAGE_BYTES);
-    let to = (&raw const etext).addr() / PAGE_BYTES * PAGE_BYTES;
-    // SAFETY: these are pages of the program's file that were never written to, so dropping them loses nothing.
-    unsafe { libc::madvise(std::ptr::with_exposed_provenance_mut(from), to.saturating_sub(from), libc::MADV_DONTNEED) };
-}
-
-/// Returns the private memory that was needed only at startup: free heap, and the stack below this call. musl returns
-/// free heap by itself.
-#[inline(never)]
-pub fn trim_data() {
+    const PAGE_BYTES: usize = 4096;
     /// The part of the stack that calls from this function may write to: two pages below its frame.
     const STACK_MARGIN_BYTES: usize = 2 * PAGE_BYTES;
     /// The stack was never deeper than this. Nothing else is mapped for a megabyte below its end.
     const MAX_STACK_BYTES: usize = 256 * 1024;
-
-    let frame = 0_u8;
-    let unused = ((&raw const frame).addr() - STACK_MARGIN_BYTES) / PAGE_BYTES * PAGE_BYTES - MAX_STACK_BYTES;
-    // SAFETY: malloc_trim only touches memory that malloc knows to be free. The stack below the frames of these calls is
-    // unused.
+    let (from, to) = ((&raw const __executable_start).addr(), (&raw const etext).addr());
+    let (from, to) = (from.next_multiple_of(PAGE_BYTES), to - to % PAGE_BYTES);
+    let near = ((&raw const from).addr() - STACK_MARGIN_BYTES) / PAGE_BYTES * PAGE_BYTES;
+    // SAFETY: malloc_trim only touches memory that malloc knows to be free. Between the two addresses there are only
+    // pages of the program's file that were never written to, so dropping them loses nothing. The stack below the
+    // frames of these calls is unused.
     unsafe {
         #[cfg(target_env = "gnu")]
         libc::malloc_trim(0);
-        libc::madvise(std::ptr::with_exposed_provenance_mut(unused), MAX_STACK_BYTES, libc::MADV_DONTNEED);
+        libc::madvise(std::ptr::with_exposed_provenance_mut(from), to.saturating_sub(from), libc::MADV_DONTNEED);
+        libc::madvise(
+            std::ptr::with_exposed_provenance_mut(near - MAX_STACK_BYTES),
+            MAX_STACK_BYTES,
+            libc::MADV_DONTNEED,
+        );
     }
 }

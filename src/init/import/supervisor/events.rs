@@ -215,6 +215,8 @@ impl Run {
             State::Fatal => String::new(),
         };
         let line = match state {
+            // PID 1 may have reaped the process before a status had its pid.
+            State::Starting if self.pid == 0 => (Level::Info, format!("spawned: '{name}'")),
             State::Starting => (Level::Info, format!("spawned: '{name}' with pid {}", self.pid)),
             State::Running => {
                 let reason = format!("process has stayed up for > than {start_seconds} seconds (startsecs)");

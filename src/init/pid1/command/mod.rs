@@ -5,6 +5,7 @@
 
 mod child;
 mod compat;
+mod launch;
 pub mod recovery;
 
 use std::os::fd::AsRawFd;
@@ -13,7 +14,6 @@ use std::time::Duration;
 use nix::libc::{SIGPIPE, SIGXFSZ};
 
 use crate::children::reaping;
-use crate::children::spawn::SpawnContext;
 use crate::children::sweep::{self, ForeignChild, Sweep};
 use crate::clock::time;
 use crate::exit;
@@ -25,6 +25,7 @@ use crate::startup::options::Options;
 use base::signal::{Signal, name};
 use child::Child;
 use compat::Compat;
+use launch::Launch;
 use recovery::{FaultTimes, Progress};
 use sys::program::reexec;
 use sys::signal::Received;
@@ -59,12 +60,13 @@ struct Wrapper {
     signals: Signals,
     wait: Wait,
     command: Command,
-    /// What the command is built from, while it is still to be started.
-    context: Option<SpawnContext>,
+    /// Set while the command is still to be started.
+    launch: Option<Launch>,
     shutdown: Option<Shutdown>,
     sweep: Sweep,
     foreign: Vec<ForeignChild>,
     has_settled: bool,
+    is_trimmed: bool,
     /// Whether the kernel reaps the children that exit from now on.
     kernel_reaps: bool,
     /// Whether a child may have exited that neither SIGCHLD nor the command's pidfd will report.
@@ -93,42 +95,43 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
             return exit::INTERNAL;
         }
     };
-    let mut wrapper = Wrapper {
+    // It is never dropped: the bare reaper closes its descriptors, and otherwise the process exits next.
+    let wrapper = Box::leak(Box::new(Wrapper {
         limits: Limits::new(&options.wrap, options.budget),
         wrap: options.wrap,
         signals,
         wait: Wait::default(),
         command: Command::NotStarted,
-        context: None,
+        launch: None,
         shutdown: None,
         sweep: Sweep::new(Default::default(), foreign.clone()),
         foreign,
         has_settled: false,
+        is_trimmed: false,
         kernel_reaps: false,
         has_more_exits: false,
         faults: FaultTimes::default(),
         saved: None,
         log_throttle: LogThrottle::default(),
-    };
+    }));
 
     if let Some(progress) = options.resume_command {
         if let Err(why) = wrapper.resume(progress, options.fault.unwrap_or_default()) {
-            return rescue::give_up(&why, Platform::Container, wrapper.foreign);
+            return rescue::give_up(&why, Platform::Container, wrapper.foreign.clone());
         }
     } else if wrapper.wrap.pause {
         wrapper.close_inherited();
         // The file system of the working directory could not be unmounted otherwise.
         let _ = std::env::set_current_dir("/");
     } else {
-        let mut context = SpawnContext::new(signal_state, options.command, Vec::new(), None, Platform::Container);
+        let mut launch = Launch::new(options.command, signal_state);
         if wrapper.wrap.peer.is_some_and(CompatInit::changes_to_root_directory) {
-            context.leave_working_directory();
+            launch.leave_working_directory();
         }
-        wrapper.context = Some(context);
+        wrapper.launch = Some(launch);
     }
 
-    // It is never dropped, because the process exits next.
-    Box::leak(Box::new(wrapper)).run(options.drill)
+    wrapper.run(options.drill)
 }
 
 impl Wrapper {
@@ -159,8 +162,8 @@ impl Wrapper {
 
     /// Creates the process of the command, if that is still to be done.
     fn start(&mut self) {
-        let Some(context) = &self.context else { return };
-        let started = context.wrapped(None).and_then(|mut program| {
+        let Some(launch) = &self.launch else { return };
+        let started = launch.program().and_then(|mut program| {
             self.compat().prepare(&mut program);
             Child::start(program)
         });
@@ -169,7 +172,7 @@ impl Wrapper {
             Ok(child) => {
                 self.compat().log_start(&child);
                 self.command = Command::Running(child);
-                self.context = None;
+                self.launch = None;
                 self.close_inherited();
             }
             Err(_) if self.log_throttle.is_throttled(time(), FORK_THROTTLE_KEY) => {}
@@ -192,8 +195,14 @@ impl Wrapper {
         let limit = match self.shutdown {
             _ if self.has_more_exits => Some(Duration::ZERO),
             Some(shutdown) => Some(shutdown.deadline.since(time())),
-            None if self.context.is_some() => Some(RETRY_DELAY),
-            None if self.has_settled => None,
+            None if self.launch.is_some() => Some(RETRY_DELAY),
+            None if self.has_settled => {
+                // Any further work before the wait would map the pages again.
+                if !std::mem::replace(&mut self.is_trimmed, true) {
+                    memory::trim();
+                }
+                None
+            }
             None => {
                 if !self.wait(Some(SETTLE_DELAY)) {
                     self.settle();
@@ -239,7 +248,6 @@ impl Wrapper {
             // A child that has exited just before stays a zombie.
             self.has_more_exits = true;
         }
-        memory::trim_data();
     }
 
     fn handle_signal(&mut self, received: Received) {
@@ -297,7 +305,7 @@ impl Wrapper {
             }
         }
         log::info!("{}", messages::shutting_down(Goal::Exit));
-        self.context = None;
+        self.launch = None;
         self.shutdown = Some(Shutdown::begin(time(), self.limits, matches!(self.command, Command::Running(_))));
 
         // From now on the exit of every child counts.
@@ -347,7 +355,7 @@ impl Wrapper {
             Command::Running(child) if child.pid == pid => child.status(how),
             _ => {
                 self.compat().log_orphan(pid, how);
-                if !self.has_settled && self.shutdown.is_none() && self.context.is_none() {
+                if !self.has_settled && self.shutdown.is_none() && self.launch.is_none() {
                     self.settle();
                 }
                 return;

@@ -74,7 +74,7 @@ impl Wrapper {
         let mut progress = Progress { shutdown: self.shutdown, faults: self.faults, ..Progress::default() };
         match &self.command {
             // The next program could not restore what the command inherits.
-            Command::NotStarted if self.context.is_some() => return,
+            Command::NotStarted if self.launch.is_some() => return,
             Command::NotStarted => {}
             Command::Running(child) => {
                 progress.pid = Some(child.pid);

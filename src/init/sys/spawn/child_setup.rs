@@ -9,6 +9,7 @@ use super::failure::Failure;
 use super::interpreter::{MissingInterpreter, run_by_shell};
 use super::log_pipe;
 use super::request::{Group, Program, Setup};
+use crate::program::reexec::environ;
 use crate::raw_syscall::call;
 use crate::signal::{set_default, set_ignored, set_mask};
 use crate::{Errno, descriptor};
@@ -189,8 +190,19 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             is_in_cgroup,
             unshare_from,
         } = &mut *child;
-        let Setup { stdio, directory, log, ready_fd, signals, inherited_ignored, group, by_shell, foreground, limit } =
-            setup;
+        let Setup {
+            stdio,
+            directory,
+            log,
+            ready_fd,
+            signals,
+            inherited_ignored,
+            group,
+            by_shell,
+            foreground,
+            inherits_environment,
+            limit,
+        } = setup;
         if let Some(first) = unshare_from {
             // This comes first: as long as the table is shared, each change of a descriptor also changes PID 1's.
             let unshared =
@@ -292,7 +304,8 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             );
         }
         set_mask(signals.mask);
-        let environment = environment.expose_provenance();
+        let environment =
+            if *inherits_environment { environ.expose_provenance() } else { environment.expose_provenance() };
         let mut file = *files;
         let mut why = Errno::ENOENT;
         let mut interpreter = MissingInterpreter::NONE;

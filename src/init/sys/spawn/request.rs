@@ -52,6 +52,8 @@ pub struct Setup {
     /// Whether its group becomes the foreground group of the terminal on descriptor 0, if that is a terminal. For a new
     /// session, the terminal becomes its controlling terminal.
     pub foreground: bool,
+    /// Whether it gets PID 1's own environment, which needs no copy, instead of [`Program::environment`].
+    pub inherits_environment: bool,
     /// Its soft and hard limit of descriptors; `None` keeps PID 1's.
     pub limit: Option<(u64, u64)>,
 }

@@ -1,0 +1,43 @@
+//! What a command without a unit table is started from.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+
+use nix::libc::{O_DIRECTORY, O_PATH};
+
+use crate::children::spawn::command_program;
+use sys::spawn::request::Program;
+use sys::{Errno, SignalState};
+
+pub struct Launch {
+    command: Vec<OsString>,
+    signal_state: SignalState,
+    /// The working directory of the command, if PID 1 has left it.
+    directory: Option<File>,
+}
+
+impl Launch {
+    pub fn new(command: Vec<OsString>, signal_state: SignalState) -> Launch {
+        Launch { command, signal_state, directory: None }
+    }
+
+    /// Changes PID 1's working directory to `/`: the file system of the present one could not be unmounted. The command
+    /// still starts in the present one.
+    pub fn leave_working_directory(&mut self) {
+        let directory = File::options().read(true).custom_flags(O_PATH | O_DIRECTORY).open(".");
+        // If the directory cannot be opened, PID 1 stays in it, so that the command starts there.
+        if let Ok(directory) = directory
+            && std::env::set_current_dir("/").is_ok()
+        {
+            self.directory = Some(directory);
+        }
+    }
+
+    pub fn program(&self) -> Result<Program, Errno> {
+        let mut program = command_program(&self.command, self.signal_state)?;
+        program.setup.directory = self.directory.as_ref().map(AsRawFd::as_raw_fd);
+        Ok(program)
+    }
+}
