@@ -34,6 +34,11 @@ limits=(--ulimit nofile=1024:1024 --ulimit nproc=1000:1000)
 said=$(podman run --rm "${limits[@]}" --network none --volume "$(command -v busybox):/busybox:ro" clusteros-init:latest /busybox sh -c 'id -u; exit 7')
 [ "$? $said" = '7 65532' ] || fail "a command ended otherwise, and said $said"
 
+wrap=$(podman image mount clusteros-init:latest)/clusteros-wrap
+said=$(podman run --rm "${limits[@]}" --network none --volume "$(command -v busybox):/busybox:ro" --init --init-path "$wrap" \
+    --entrypoint /busybox clusteros-init:latest sh -c '/busybox cat /proc/1/comm; exit 7')
+[ "$? $said" = '7 clusteros-init' ] || fail "a command under --init ended otherwise, and said $said"
+
 podman run --detach --name node "${limits[@]}" --systemd=false --pids-limit=-1 --network none --cap-add NET_ADMIN,NET_RAW --device /dev/net/tun \
     --tmpfs /run:exec --tmpfs /tmp:exec --volume node-var:/var --env NODE_NAME=node --env NODE_BOOTSTRAP=true --env NODE_ADVERTISE=192.0.2.1 \
     --env "CLUSTER_AUTH_KEY=$(head -c 32 /dev/urandom | base64)" cluster-os-node:latest || fail "unable to start a node"

@@ -81,14 +81,17 @@ command_image() {
     within 60 is_removed one || because "the stopped container stays"
 }
 
-# A Dockerfile takes clusteros-wrap and the notices from the image.
+# A Dockerfile takes clusteros-wrap and the notices from the image, and the engine takes it as its own init.
 wrap_from_the_image() {
     local context=$checks/wrap
     install -D "$busybox" "$context/busybox" || return
     printf '%s\n' 'FROM scratch' 'COPY busybox /' 'COPY --from=clusteros-init:latest /clusteros-wrap /' \
         'COPY --from=clusteros-init:latest /licences /licences' 'ENTRYPOINT ["/clusteros-wrap", "--"]' >"$context/Dockerfile"
     docker build --quiet --tag wrap-user "$context" || return
-    docker run --rm --network none wrap-user /busybox sh -c '[ $$ != 1 ] && /busybox ls /licences/LICENSE /licences/rust-std-*'
+    docker run --rm --network none wrap-user /busybox sh -c '[ $$ != 1 ] && /busybox ls /licences/LICENSE /licences/rust-std-*' || return
+
+    install "$repo"/target/images/context/"$(dpkg --print-architecture)"/command/clusteros-wrap "$scratch/docker-init" || return
+    [ "$(docker run --rm --network none --init --entrypoint /busybox wrap-user cat /proc/1/comm)" = clusteros-init ]
 }
 
 is_removed() { [ -z "$(docker ps --all --quiet --filter "name=$1")" ]; }
@@ -357,7 +360,7 @@ nothing_is_left() {
 
 # --- the checks, whose order matters -------------------------------------------------------------------------------
 
-if ! engine_start "$scratch/engine"; then
+if ! engine_start "$scratch/engine" "--init-path=$scratch/docker-init"; then
     skip image "no Docker engine starts here"
     summary
     exit

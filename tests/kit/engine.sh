@@ -17,6 +17,7 @@ engine_start() {
     [ "${ENGINE_NETWORK:-}" != host ] || network=() options='--bridge=none --iptables=false --ip-forward=false '
     [[ ${#network[@]} != 0 || ! -e /sys/class/net/docker0 ]] || return
     engine=$1
+    options+=${2:+$2 }
     mkdir -p "$engine"
     export DOCKER_HOST=unix://$engine/docker.sock
     # The later attempts are fallbacks: Docker cannot load its iptables rules on a host without nf_tables, and cannot
