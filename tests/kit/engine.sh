@@ -9,9 +9,9 @@ holder=
 # The cgroup below which the engine creates those of its containers.
 engine_cgroup=clusteros-engine-$$
 
-# `engine_start DIR` starts an engine in DIR and points DOCKER_HOST at it; fails, with the end of its log, if none
-# starts. With ENGINE_NETWORK=host the engine is in the host's network. It would delete docker0 there, so it does not
-# start on a host that has one.
+# `engine_start DIR [OPTION]` starts an engine in DIR and points DOCKER_HOST at it; fails, with the end of its log, if
+# none starts. With ENGINE_NETWORK=host the engine is in the host's network. It would delete docker0 there, so it does
+# not start on a host that has one.
 engine_start() {
     local words network=(--net) options=''
     [ "${ENGINE_NETWORK:-}" != host ] || network=() options='--bridge=none --iptables=false --ip-forward=false '

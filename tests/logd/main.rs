@@ -189,8 +189,12 @@ fn startup_memory_is_returned_to_the_kernel() {
         let line = status.lines().find_map(|line| line.strip_prefix(what)).expect("the kernel counts it");
         line.trim().trim_end_matches(" kB").parse().expect("a number")
     };
-    // The share is 40 to 65 %: how much of the program a page fault maps again depends on the page cache.
-    wait_until("a fifth of its peak is given back", || 5 * size("VmRSS:") < 4 * size("VmHWM:"));
+    wait_until("it has started", || directory.lines("a.log") == ["first"]);
+    // The share is 40 to 65 %: how much of the program a page fault maps again depends on the page cache. The build for
+    // musl has 350 kB at its peak, and too little to give back.
+    wait_until("a fifth of its peak is given back", || {
+        5 * size("VmRSS:") < 4 * size("VmHWM:") || size("VmRSS:") <= 360
+    });
     writer.write_all(b"second\n").expect("written");
     wait_until("it goes on", || directory.lines("a.log") == ["first", "second"]);
 }

@@ -27,6 +27,7 @@ fn pid_1_exits_with_the_status_of_the_command() {
         (&["no-such-program"], 127),
         (&["/no/such/program"], 127),
         (&["/etc/passwd"], 126),
+        (&["/etc/passwd/program"], 127),
         (&["/etc"], 126),
         (&["--nonsense", "true"], 64),
         (&["--version"], 0),

@@ -148,8 +148,9 @@ fn a_slow_reader_fails_no_status_and_gets_the_last_lines() {
 fn a_slow_reader_misses_no_line_at_a_restart_of_logd() {
     need!("a_slow_reader_misses_no_line", kit::no_namespaces());
     let (mut reader, writer) = std::io::pipe().expect("a pipe");
-    let table = "[unit.burst]\ntype = \"oneshot\"\nexec = [\"seq\", \"-f\", \"line %094.0f\", \"1200\"]\n";
-    let mut node = Plan::new("slow-restart").table(table).output(writer.into()).start();
+    let script = "trap 'echo goodbye; exit' TERM; seq -f 'line %094.0f' 1200; sleep 1000 & wait";
+    let table = format!("[unit.burst]\nexec = [\"sh\", \"-c\", \"{script}\"]\n");
+    let mut node = Plan::new("slow-restart").table(&table).arguments(&["--budget=3s"]).output(writer.into()).start();
     wait_until("logd has read the lines", SOON, || node.read("log/cluster-os/burst.log").lines().count() == 1200);
     let logd = node.running("logd");
 
@@ -158,18 +159,23 @@ fn a_slow_reader_misses_no_line_at_a_restart_of_logd() {
         .expect("the table");
     node.signal(libc::SIGHUP);
 
-    // That is more than the `stop-timeout` of logd.
     let mut shown = Vec::new();
-    for _ in 0..600 {
-        std::thread::park_timeout(Duration::from_millis(20));
-        reader.by_ref().take(10).read_to_end(&mut shown).expect("read");
-    }
-    assert!(kit::lives(logd) && node.unit("logd").contains("\"state\":\"stopping\""), "{}", node.unit("logd"));
-
+    let mut read_slowly = |seconds| {
+        for _ in 0..50 * seconds {
+            std::thread::park_timeout(Duration::from_millis(20));
+            reader.by_ref().take(10).read_to_end(&mut shown).expect("read");
+        }
+    };
+    // That is more than the `stop-timeout` of logd, and then more than the budget.
+    read_slowly(12);
     node.signal(libc::SIGTERM);
+    read_slowly(5);
+    assert!(kit::lives(logd));
+
     reader.read_to_end(&mut shown).expect("read");
     assert_eq!(node.end(), 0);
-    assert_eq!(String::from_utf8_lossy(&shown).matches("burst | line").count(), 1200);
+    let shown = String::from_utf8_lossy(&shown);
+    assert_eq!([" | line", " | goodbye"].map(|text| shown.matches(text).count()), [1200, 1]);
 }
 
 #[test]
@@ -182,6 +188,18 @@ fn an_orphan_that_keeps_writing_does_not_prolong_a_shutdown() {
     node.wait_for("out", "| line");
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
+}
+
+#[test]
+fn a_fifo_in_place_of_a_log_does_not_block_initctl() {
+    need!("a_fifo_in_place_of_a_log", kit::no_namespaces());
+    let node = Plan::new("fifo").table("[unit.a]\nexec = [\"sleep\", \"1000\"]\n").start();
+    node.wait_for("log/cluster-os/init.log", "a is up");
+    nix::unistd::mkfifo(&node.dir.join("log/cluster-os/a.log"), nix::sys::stat::Mode::S_IRWXU).expect("a FIFO");
+
+    let mut logs = std::process::Command::new("timeout");
+    logs.arg("60").arg(kit::beside_init("initctl")).args(["logs", "a", "--pid", &node.pid.to_string()]);
+    assert_eq!(logs.output().expect("initctl").status.code(), Some(1));
 }
 
 #[test]

@@ -252,7 +252,8 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
     let directory = programs("refused");
     let path = directory.join("clusteros-init");
     let good = fs::read(&path).expect("the program");
-    let deaf = patched(&good, "check-snapshot", "check-snapshoT");
+    // Like an init without upgrades, logd refuses the option of the trial run.
+    let deaf = fs::read(directory.join("logd")).expect("a program");
     let (older, newer) = (concat!("clusteros-init ", env!("CARGO_PKG_VERSION")), "clusteros-init 9.9.9");
     let mut node = Plan::new("refused").program(&path).table(&table()).start();
     let units = ["sleeper", "speaker", "talker", "logd"];

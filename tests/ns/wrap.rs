@@ -181,6 +181,19 @@ fn kill_after_is_also_the_time_of_the_children_of_a_shell() {
 }
 
 #[test]
+fn the_server_of_a_killed_shell_still_gets_its_grace() {
+    need!("the_server_of_a_killed_shell", kit::no_namespaces());
+    // The server ends only after the shell, whose pid is its first argument.
+    let server = "trap '' TERM; echo up > @/got; while kill -0 $0; do sleep 0.02; done; echo bye > @/bye";
+    let arguments = ["--kill-after", "300ms", "sh", "-c", "trap '' TERM; sh -c \"$0\" $$; echo ended", server];
+    let mut node = Plan::new("killed-shell").arguments(&arguments).start();
+    node.wait_for("got", "up");
+    node.signal(15);
+    assert_eq!(node.end(), 137);
+    assert_eq!(node.read("bye"), "bye\n", "{}", node.read("out"));
+}
+
+#[test]
 fn the_exit_of_the_parent_sends_the_chosen_signal() {
     need!("the_exit_of_the_parent_sends_the_chosen_signal", kit::no_namespaces());
     let script = "trap 'echo bye >> @/got; exit 0' USR1; echo up >> @/got; while :; do sleep 0.02; done";

@@ -121,6 +121,19 @@ fn pid_1_cannot_panic_or_block() {
     }
 }
 
+/// Under musl, std's `custom_flags` drops `O_PATH`, and the file is then opened for reading.
+#[test]
+fn no_handle_is_opened_through_std() {
+    let has_flag =
+        |source: &&Source| source.product().contains("libc::O_PATH") && source.product().contains("custom_flags");
+    let found: Vec<_> = rust("src")
+        .iter()
+        .filter(has_flag)
+        .map(|source| finding(source, 1, "O_PATH: use sys::file::open_handle"))
+        .collect();
+    super::none(&found);
+}
+
 #[test]
 fn the_boot_of_a_machine_has_no_way_to_panic() {
     let is_early = |source: &&Source| {

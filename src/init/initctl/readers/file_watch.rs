@@ -5,7 +5,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::RawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -79,7 +79,7 @@ impl FileWatch {
 
     /// Records the present version, and returns whether it is a new one.
     pub fn compare(&mut self) -> bool {
-        let opened = File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(&self.path);
+        let opened = sys::file::open_handle(&self.path, libc::O_NOFOLLOW);
         let present = opened.and_then(|handle| {
             let known = handle.metadata()?;
             Ok(Version { _handle: handle, stamp: (known.ino(), known.ctime(), known.ctime_nsec()) })

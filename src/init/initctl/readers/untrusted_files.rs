@@ -12,7 +12,7 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 /// Opens a regular file that a container may have put there, with additional `flags`. Returns `None` for any other
 /// kind, without opening it: that could activate a device of this host, or block on a FIFO.
 pub(crate) fn open_regular(path: &Path, flags: i32) -> io::Result<Option<File>> {
-    let handle = File::options().read(true).custom_flags(flags | libc::O_PATH).open(path)?;
+    let handle = sys::file::open_handle(path, flags)?;
     if !handle.metadata()?.is_file() {
         return Ok(None);
     }

@@ -3,9 +3,8 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
 
-use nix::libc::{O_DIRECTORY, O_PATH};
+use nix::libc::O_DIRECTORY;
 
 use crate::children::spawn::command_program;
 use sys::spawn::request::Program;
@@ -26,7 +25,7 @@ impl Launch {
     /// Changes PID 1's working directory to `/`: the file system of the present one could not be unmounted. The command
     /// still starts in the present one.
     pub fn leave_working_directory(&mut self) {
-        let directory = File::options().read(true).custom_flags(O_PATH | O_DIRECTORY).open(".");
+        let directory = sys::file::open_handle(".".as_ref(), O_DIRECTORY);
         // If the directory cannot be opened, PID 1 stays in it, so that the command starts there.
         if let Ok(directory) = directory
             && std::env::set_current_dir("/").is_ok()

@@ -120,12 +120,15 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
             return rescue::give_up(&why, Platform::Container, wrapper.foreign.clone());
         }
     } else if wrapper.wrap.pause {
+        crate::open_own_program();
         wrapper.close_inherited();
         // The file system of the working directory could not be unmounted otherwise.
         let _ = std::env::set_current_dir("/");
     } else {
         let mut launch = Launch::new(options.command, signal_state);
         if wrapper.wrap.peer.is_some_and(CompatInit::changes_to_root_directory) {
+            // Without `/proc`, that needs our path, which may be relative.
+            crate::open_own_program();
             launch.leave_working_directory();
         }
         wrapper.launch = Some(launch);
@@ -186,8 +189,8 @@ impl Wrapper {
             Command::Running(child) => child.descriptors(),
             Command::NotStarted | Command::Exited(_) => [None; 2],
         };
-        let own = [self.signals.as_raw_fd(), logger::console()];
-        descriptor::close_inherited_except(own.into_iter().chain(child.into_iter().flatten()));
+        let own = [Some(self.signals.as_raw_fd()), Some(logger::console()), reexec::own_program()];
+        descriptor::close_inherited_except(own.into_iter().chain(child).flatten());
     }
 
     /// Waits for a signal, for the exit of the command, or for the next deadline. The loop waits nowhere else.
@@ -389,8 +392,10 @@ impl Wrapper {
             self.shutdown = Some(shutdown);
             match (step, &self.command) {
                 (Step::KillCommand, Command::Running(child)) => {
-                    log::warn!("{}", messages::killing("main", time().since(shutdown.began), shutdown.repeats > 1));
-                    child.signal(Signal::KILL, self.wrap.recipient());
+                    let is_forced = shutdown.repeats > 1;
+                    log::warn!("{}", messages::killing("main", time().since(shutdown.began), is_forced));
+                    // The rest of its group becomes orphans, which have their own grace.
+                    child.signal(Signal::KILL, if is_forced { self.wrap.recipient() } else { Recipient::Child });
                 }
                 (Step::StopOrphans, Command::Running(child)) => {
                     log::error!("{}", messages::stuck("main", unit::Pid(child.pid)));

@@ -54,8 +54,7 @@ static PINNED: Mutex<Vec<(u64, u64, RawFd)>> = Mutex::new(Vec::new());
 
 /// Opens the directory `path`, and returns the path of its descriptor.
 fn pin_by_descriptor(path: &Path) -> io::Result<PathBuf> {
-    let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_NOFOLLOW;
-    let directory = fs::File::options().read(true).custom_flags(flags).open(path)?;
+    let directory = super::open_handle(path, libc::O_DIRECTORY | libc::O_NOFOLLOW)?;
     let metadata = directory.metadata()?;
     if metadata.uid() != process::own_user() {
         return Err(io::Error::other("it belongs to another user"));

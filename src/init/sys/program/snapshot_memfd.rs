@@ -329,7 +329,7 @@ impl AsRawFd for SnapshotFile {
     }
 }
 
-/// Records the cause and the time of a fault for the next program. Async-signal-safe. Returns false if no store
+/// Records the cause and the time of a fault for the next program. Async-signal-safe. Does nothing if no store
 /// is armed.
 pub(crate) fn record_fault(what: u64) {
     let header = ARMED_HEADER.load(Ordering::Relaxed);

@@ -315,7 +315,8 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
                 [(*file).expose_provenance(), arguments.expose_provenance(), environment],
             )) {
                 Errno::ENOENT => interpreter.inspect(CStr::from_ptr(*file)),
-                Errno::ENOTDIR => {}
+                // An entry of `PATH` that is no directory does not matter.
+                Errno::ENOTDIR if file != *files || !(*file.add(1)).is_null() => {}
                 Errno::EACCES => why = Errno::EACCES,
                 Errno::ENOEXEC if *by_shell => {
                     run_by_shell(CStr::from_ptr(*file), arguments.cast_mut(), environment);

@@ -372,33 +372,41 @@ impl Machine {
     }
 
     /// Postpones the kill of a container's `logd` while it `waits_for_reader`: its last lines would be lost. That may
-    /// exceed the budget, but all other units are down then, and a second request ends it.
+    /// exceed the budget, but only once all other units are down, and a second request ends it.
     pub fn extend_logd_deadline(&mut self, now: Time, waits_for_reader: impl FnOnce() -> bool) {
-        if self.options.goal == Goal::Exit
-            && let Some(deadline) = self.logd_deadline()
-            && waits_for_reader()
+        let is_hurried = self.phase.progress().is_some_and(|progress| progress.hurried || progress.forced);
+        let is_draining = matches!(self.phase, NodePhase::Logs { killed: false, .. });
+        let restarting = self.restarting_logd();
+        if self.options.goal != Goal::Exit
+            || is_hurried
+            || !(is_draining || restarting.is_some())
+            || !waits_for_reader()
         {
-            *deadline = (*deadline).max(now + LOGD_EXTENSION);
+            return;
+        }
+
+        let extend = |deadline: &mut Time| *deadline = (*deadline).max(now + LOGD_EXTENSION);
+        if let Some(UnitRuntime { state: State::Stopping(stop), .. }) =
+            restarting.and_then(|id| self.runtimes.touch(id))
+        {
+            extend(&mut stop.deadline);
+        }
+
+        // The next `logd` has yet to read what the units have written last.
+        let is_last = self.phase.stops_units() && self.others_are_down();
+        match &mut self.phase {
+            NodePhase::Stopping(progress) if is_last => extend(&mut progress.until),
+            NodePhase::Logs { until, .. } => extend(until),
+            _ => {}
         }
     }
 
-    /// When a `logd` that has to exit is killed, at a shutdown or at its restart.
-    fn logd_deadline(&mut self) -> Option<&mut Time> {
-        if self.phase != NodePhase::Running {
-            return match &mut self.phase {
-                NodePhase::Logs { progress, killed: false, until } if !progress.hurried => Some(until),
-                _ => None,
-            };
-        }
-
-        let logd = self.table.units.iter().rposition(|unit| unit.last)?;
-        if !matches!(self.runtimes.get(logd)?.state, State::Stopping(Stop { step: StopStep::Signalled(_), .. })) {
-            return None;
-        }
-        match &mut self.runtimes.touch(UnitId(logd.try_into().ok()?))?.state {
-            State::Stopping(stop) => Some(&mut stop.deadline),
-            _ => None,
-        }
+    /// `logd`, if it has been told to make way for the next one.
+    fn restarting_logd(&self) -> Option<UnitId> {
+        let index = self.table.units.iter().rposition(|unit| unit.last)?;
+        let is_signalled =
+            matches!(self.runtimes.get(index)?.state, State::Stopping(Stop { step: StopStep::Signalled(_), .. }));
+        u16::try_from(index).ok().filter(|_| is_signalled).map(UnitId)
     }
 
     /// Ends the shutdown, and queues the last action.
