@@ -42,6 +42,8 @@ for program in clusteros-init clusteros-wrap logd initctl gossipd node-agent; do
     check "stripped-$program" is_stripped "$program"
 done
 check unwind-tables-node-agent has_unwind_tables node-agent
+says_static() { [[ $("$dir/clusteros-wrap" --version) == *'static)' ]]; }
+check version-says-static says_static
 for program in clusteros-init clusteros-wrap logd initctl; do check "musl-$program" has_no_glibc "$program"; done
 
 # Rust makes no static PIE for arm64.

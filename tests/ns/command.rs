@@ -72,7 +72,6 @@ fn a_script_that_cannot_run_is_reported_with_the_cause() {
     drop(std::fs::remove_dir_all(directory));
 }
 
-/// Tags: host, guest-slow
 #[test]
 fn nothing_to_do_is_a_configuration_error() {
     need!("nothing_to_do", kit::no_namespaces());

@@ -35,7 +35,12 @@ pub fn run(version: &'static str) -> u8 {
         _ if options.resume_command.is_none() && has_default_table(&options) => {
             refuse("start the units in /etc/cluster-os", exit::CONFIGURATION)
         }
-        _ if !options.has_command() => refuse("start without a command", exit::CONFIGURATION),
+        _ if !options.has_command() => {
+            log::error!(
+                "unable to find anything to do: there is no command; give one, or for a unit table, use clusteros-init"
+            );
+            options::usage_status(exit::CONFIGURATION)
+        }
         _ => {
             preparation::arm(Platform::Container, &foreign);
             preparation::adopt_orphans(&options);

@@ -360,7 +360,13 @@ impl Printer {
 
     /// The error that the log directory cannot be read.
     fn unable(&self, cause: &io::Error) -> Error {
-        let next = hint(cause, &self.options.target);
+        let target = &self.options.target;
+        let has_status = || Document::open(target).and_then(|document| document.read()).is_ok();
+        let next = if cause.kind() == io::ErrorKind::NotFound && has_status() {
+            "logd could not create it; mount a writable volume there"
+        } else {
+            hint(cause, target)
+        };
         Error::new(FAILURE, format!("unable to read {}: {}; {next}", self.files.directory.display(), reason(cause)))
     }
 }
