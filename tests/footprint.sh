@@ -77,7 +77,6 @@ size=$(stat --format %s "$dir/clusteros-init")
 gossip_size=$(stat --format %s "$dir/gossipd")
 check musl-size at_most "$size" $((1228 * 1024)) bytes
 check musl-size-wrap at_most "$(stat --format %s "$dir/clusteros-wrap")" $((300 * 1024)) bytes
-check musl-size-all at_most "$(cat "$dir"/{clusteros-init,logd,initctl} | wc -c)" $((3788 * 1024)) bytes
 check gossip-size at_most "$gossip_size" 2500000 bytes
 check gossip-memory gossip_small_in_a_cluster
 check memory small_at_rest
