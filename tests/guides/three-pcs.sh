@@ -73,7 +73,7 @@ edits_the_file() {
     sed -E 's/ *#.*//; s/ +$//; /^$/d' "$run/edited" | diff - <(sed -n '/```yaml/,/```$/{/```/d; s/^   //p}' "$page") || return
 
     sed "s|PASTE-THE-CLUSTER-KEY|$key|; s|PASTE-YOUR-SSH-KEY|$ssh_key|; s|YOUR PASSWORD|$password|; /AWS_ACCESS/d
-        s|https://ntfy.example/YOUR-TOPIC|http://10.99.0.254:8080/a-topic|; s|s3:https://s3.example/YOUR-BUCKET|rest:http://10.99.0.254:8000|" "$run/edited" >"$run/node.yaml"
+        s|https://YOUR-SERVER/YOUR-TOPIC|http://10.99.0.254:8080/a-topic|; s|s3:https://YOUR-SERVER/YOUR-BUCKET|rest:http://10.99.0.254:8000|" "$run/edited" >"$run/node.yaml"
     for k in 1 2 3; do
         mcopy -D o -i "$run/stick$k@@513M" "$run/node.yaml" ::node.yaml && k3s_probe | mcopy -i "$run/stick$k@@513M" - ::units.d/k3s.toml || return
     done

@@ -147,7 +147,11 @@ mod tests {
             ("backup: {password: a}", "backup.password"),
             ("backup: {to: /mnt/a}", "backup.to"),
             ("backup: {to: /mnt/a, password: YOUR PASSWORD}", "backup.password"),
+            ("backup: {to: 's3:https://YOUR-SERVER/a', password: b}", "backup.to"),
+            ("backup: {to: /mnt/a, password: b, env: {AWS_ACCESS_KEY_ID: YOUR-ID}}", "backup.env.AWS_ACCESS_KEY_ID"),
+            ("backup: {to: /mnt/a, password: b, env: {AWS_ACCESS_KEY_ID: your-id}}", ""),
             ("alerts: {url: 'https://ntfy.sh/YOUR-TOPIC'}", "alerts.url"),
+            ("alerts: {url: 'https://YOUR-SERVER/YOUR-TOPIC'}", "alerts.url"),
             ("roles: {capabilities: {upgrade: {window: '0 3 * * 0'}}}", "roles.capabilities.upgrade.window"),
             ("upgrade: {window: '0 3 * * 0', channel: 'http://a/b'}\nalerts: {url: 'http://a/b'}", ""),
         ] {

@@ -47,13 +47,13 @@ network:
 
 # Where the machines report a fault, such as to a topic of ntfy that nobody can guess:
 #alerts:
-#  url: https://ntfy.example/YOUR-TOPIC
+#  url: https://YOUR-SERVER/YOUR-TOPIC
 
 # Nightly backups. Keep a copy of these lines outside of the house:
 #backup:
-#  to: s3:https://s3.example/YOUR-BUCKET
+#  to: s3:https://YOUR-SERVER/YOUR-BUCKET
 #  password: 'YOUR PASSWORD'
-#  env: {AWS_ACCESS_KEY_ID: your-id, AWS_SECRET_ACCESS_KEY: your-key}
+#  env: {AWS_ACCESS_KEY_ID: YOUR-ID, AWS_SECRET_ACCESS_KEY: YOUR-KEY}
 
 # The zone of the times of backups, upgrades and jobs, if not UTC:
 #time_zone: America/New_York
