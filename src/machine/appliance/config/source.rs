@@ -23,11 +23,15 @@ pub fn select(files: &[Listed]) -> (Option<&str>, Option<Finding>) {
     };
     let exact = files.iter().find(|file| file.name.eq_ignore_ascii_case(FILE));
     let newest = files.iter().filter(is_similar).max_by_key(|file| file.modified);
-    let warning = match (exact, newest) {
-        (None, Some(other)) => {
+    // An editor's backup looks newer once a machine with an earlier clock has rewritten node.yaml.
+    let is_backup = |file: &&Listed| [".bak", "~"].iter().any(|end| file.name.to_ascii_lowercase().ends_with(end));
+    let rival = files.iter().filter(is_similar).filter(|file| !is_backup(file)).max_by_key(|file| file.modified);
+
+    let warning = match (exact, newest, rival) {
+        (None, Some(other), _) => {
             Some(format!("there is no node.yaml on the partition config: {} is used; rename it", other.name))
         }
-        (Some(exact), Some(other)) if other.modified > exact.modified => Some(format!(
+        (Some(exact), _, Some(other)) if other.modified > exact.modified => Some(format!(
             "{} on the partition config is newer than node.yaml, and not used: is it meant? Rename it",
             other.name
         )),
@@ -116,6 +120,10 @@ mod tests {
         };
         assert_eq!(selected(&[("NODE.YAML", 2), ("node.yml", 2)]), (Some("NODE.YAML".into()), false));
         assert_eq!(selected(&[("node.yaml", 1), ("node (1).yaml", 2)]), (Some("node.yaml".into()), true));
+        assert_eq!(
+            selected(&[("node.yaml", 1), ("node.yaml.BAK", 2), ("node.yaml~", 2)]),
+            (Some("node.yaml".into()), false)
+        );
         assert_eq!(selected(&[("node.yml", 1), ("node.yaml.txt", 2)]), (Some("node.yaml.txt".into()), true));
         assert_eq!(selected(&[("._node.yaml", 1), ("repair-node1.yaml", 1), ("store.tmp", 1)]), (None, false));
     }
