@@ -18,7 +18,7 @@ pub const WAITING_KEY: &str = "waits";
 pub struct Readiness<'a> {
     /// The node.yaml in force.
     pub file: &'a NodeYaml,
-    /// Whether a change of it is on trial, which the reboot would roll back.
+    /// Whether a change of it or of cluster.yaml is on trial, which the reboot would roll back.
     pub is_on_trial: bool,
     /// Whether the machine has an address on a LAN.
     pub has_address: bool,
@@ -39,7 +39,8 @@ impl Readiness<'_> {
             missing.push((format!("your own {}", keys.join(" and ")), remedy));
         }
         if self.is_on_trial {
-            missing.push(("the trial of node.yaml".to_owned(), "keep the change with 'node-agent config confirm'"));
+            let remedy = "if you have made it on this machine, keep it with 'node-agent config confirm'";
+            missing.push(("a change that is on trial".to_owned(), remedy));
         }
 
         let (needs, remedies): (Vec<_>, Vec<_>) = missing.into_iter().unzip();
@@ -90,7 +91,7 @@ mod tests {
             text("roles: {capabilities: {alerts: {url: 'https://a/YOUR-TOPIC'}}}", true, false).unwrap(),
             "the install on sda waits for your own alerts.url"
         );
-        assert_eq!(text("", true, true).unwrap(), "the install on sda waits for the trial of node.yaml");
+        assert_eq!(text("", true, true).unwrap(), "the install on sda waits for a change that is on trial");
         assert_eq!(
             text(unedited, false, false).unwrap(),
             "the install on sda waits for an address, and for your own alerts.url and backup.password"

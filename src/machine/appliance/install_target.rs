@@ -87,6 +87,11 @@ pub fn refusal_record(permission: Permission, machine_ids: &[String]) -> String 
     format!("{}{ids}", permission.word())
 }
 
+/// The record of the last refusal, whose value was `word`. 0.3.0 stores only the word, and leaves an older record.
+pub fn last_refusal(word: String, record: Option<String>) -> String {
+    record.filter(|record| record.lines().next() == Some(&word)).unwrap_or(word)
+}
+
 /// A device on the PCI bus.
 #[derive(Clone, Debug)]
 pub struct PciDevice {
@@ -217,7 +222,7 @@ pub fn explain(refusal: &Refusal, has_data_disks: bool) -> String {
 mod tests {
     use super::{
         Attachment, Boot, Candidate, Contents, Obstacle, PciDevice, Permission, Refusal, choose, explain, is_erasable,
-        refusal_record,
+        last_refusal, refusal_record,
     };
 
     #[test]
@@ -243,6 +248,15 @@ mod tests {
         ] {
             assert!(installs(boot).unwrap_err().contains(cause), "{boot:?}");
         }
+    }
+
+    #[test]
+    fn a_record_counts_only_with_the_word_of_the_last_refusal() {
+        let record = refusal_record(Permission::Erase, &["a".to_owned()]);
+
+        assert_eq!(last_refusal("erase".to_owned(), Some(record.clone())), record);
+        assert_eq!(last_refusal("if-empty".to_owned(), Some(record)), "if-empty");
+        assert_eq!(last_refusal("erase".to_owned(), None), "erase");
     }
 
     #[test]

@@ -51,8 +51,7 @@ pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Findi
 
 fn last_refusal() -> Option<String> {
     let word = fs::read_to_string(REFUSED).ok()?;
-    let record = fs::read_to_string(REFUSAL_RECORD).ok().filter(|record| record.lines().next() == Some(&word));
-    Some(record.unwrap_or(word))
+    Some(install_target::last_refusal(word, fs::read_to_string(REFUSAL_RECORD).ok()))
 }
 
 /// Runs the unit.
@@ -100,7 +99,7 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
     let (description, has_data) = (install::describe(&disk.name), disk.contents.has_data());
     let progress = |step| Some(InstallProgress { disk: description.clone(), has_data, step });
 
-    let (mut countdown, mut has_waited) = (Countdown::Waiting, false);
+    let mut countdown = Countdown::Waiting;
     loop {
         let Some(present) = config_state::peek(paths).ok().filter(|it| it.effective() == state.effective()) else {
             return Ok(Attempt::Outdated);
@@ -109,11 +108,10 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
         let missing = Readiness { file, is_on_trial: present.deadline().is_some(), has_address }.finding(&description);
 
         // The owner may have logged in meanwhile, and a login hides the page with the countdown.
-        if has_waited && missing.is_none() {
+        if countdown == Countdown::Waiting && missing.is_none() {
             let text = format!("{description} is overwritten in {COUNTDOWN_SECS} s; the power button cancels");
             Display::Boot.show("warning", &text);
         }
-        has_waited = missing.is_some();
 
         countdown = countdown.next(clock::since_boot(), missing.is_none());
         match countdown {
