@@ -199,7 +199,8 @@ fn a_fifo_in_place_of_a_log_does_not_block_initctl() {
 
     let mut logs = std::process::Command::new("timeout");
     logs.arg("60").arg(kit::beside_init("initctl")).args(["logs", "a", "--pid", &node.pid.to_string()]);
-    assert_eq!(logs.output().expect("initctl").status.code(), Some(1));
+    let output = logs.output().expect("initctl");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("a has written nothing yet"), "{output:?}");
 }
 
 #[test]

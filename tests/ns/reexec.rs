@@ -251,7 +251,8 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
     need!("a_reexec_is_refused_unless_the_new_program_can_resume", kit::no_namespaces());
     let directory = programs("refused");
     let path = directory.join("clusteros-init");
-    let good = fs::read(&path).expect("the program");
+    // Only the debug build has its version as one string that can be patched.
+    let good = fs::read(kit::INIT).expect("the program");
     // Like an init without upgrades, logd refuses the option of the trial run.
     let deaf = fs::read(directory.join("logd")).expect("a program");
     let (older, newer) = (concat!("clusteros-init ", env!("CARGO_PKG_VERSION")), "clusteros-init 9.9.9");

@@ -30,6 +30,7 @@ declare -A packages=(
     [debhelper]='dh:debhelper lintian:lintian'
     [binutils]=readelf:binutils
     [g++]=c++:g++
+    [musl-gcc]=musl-gcc:musl-tools
     [iperf3]=iperf3:iperf3
     [serf]=serf:serf
     [shellcheck]=shellcheck:shellcheck

@@ -67,7 +67,7 @@ fn has_default_table(options: &Options) -> bool {
     options.wrap.peer.is_none()
         && process::own_pid() == 1
         && Path::new(table_files::TABLE_DIRECTORY).exists()
-        && (Path::new(table_files::TABLE_FILE).exists() || table_files::has_drop_ins())
+        && (Path::new(table_files::TABLE_FILE).symlink_metadata().is_ok() || table_files::has_drop_ins())
 }
 
 fn refuse(what: &str, status: u8) -> u8 {
