@@ -14,20 +14,20 @@ has_musl_target() {
 # `can_build_for_musl ARCH` succeeds if Rust has the target, or if micromamba can fetch the source of its library.
 can_build_for_musl() { has_musl_target "$1" || command -v micromamba >/dev/null; }
 
-# `compile_musl_sysroot ARCH DIR` compiles Rust's standard library for $triple into the sysroot DIR, with Debian's musl.
+# `compile_musl_sysroot ARCH DIR` compiles Rust's standard library for $musl_triple into the sysroot DIR, with Debian's musl.
 compile_musl_sysroot() {
-    local work=$2.work libraries=$2.work/sysroot/lib/rustlib/$triple/lib version name
+    local work=$2.work libraries=$2.work/sysroot/lib/rustlib/$musl_triple/lib version name
     version=$(rustc --version | cut -d ' ' -f 2)
     rm -rf "$work"
     mkdir -p "$libraries/self-contained"
 
-    say "compiling Rust's standard library for $triple, which rustup has not installed"
+    say "compiling Rust's standard library for $musl_triple, which rustup has not installed"
     micromamba create --yes --quiet --root-prefix "$work/mamba" --prefix "$work/source" --no-deps --override-channels \
         --channel conda-forge "rust-src=$version" >"$work/log" 2>&1 ||
-        fail "unable to fetch the source of Rust $version: $(tail -n 1 "$work/log"); run rustup target add $triple"
+        fail "unable to fetch the source of Rust $version: $(tail -n 1 "$work/log"); run rustup target add $musl_triple"
 
     (apt_for "$1" && unpack "$work/musl" musl-dev) || exit
-    cp "$work/musl/usr/lib/${triple/-unknown/}"/{libc.a,*.o} "$libraries/self-contained/"
+    cp "$work/musl/usr/lib/${musl_triple/-unknown/}"/{libc.a,*.o} "$libraries/self-contained/"
     # rustc names these to the linker. Our programs have no unwinder, and no constructors in C++.
     for name in libunwind.a crt{begin,end}{,S}.o; do echo '!<arch>' >"$libraries/self-contained/$name"; done
 
@@ -35,9 +35,9 @@ compile_musl_sysroot() {
     env -u RUSTFLAGS -u CARGO_ENCODED_RUSTFLAGS -u CARGO_BUILD_BUILD_DIR -C "$work/source/lib/rustlib/src/rust/library" \
         RUSTC_BOOTSTRAP=1 CARGO_PROFILE_DIST_DEBUG=false \
         RUSTFLAGS="-Zforce-unstable-if-unmarked --remap-path-prefix=$work/source/lib/rustlib/src= -L$libraries/self-contained" \
-        cargo build --quiet --locked --profile dist --package std --features backtrace,panic-unwind --target "$triple" \
+        cargo build --quiet --locked --profile dist --package std --features backtrace,panic-unwind --target "$musl_triple" \
         --target-dir "$work/build" 8>&- || fail "unable to compile the standard library: cargo failed; its messages are above"
-    cp "$work/build/$triple"/dist/deps/*.{rlib,rmeta} "$libraries/"
+    cp "$work/build/$musl_triple"/dist/deps/*.{rlib,rmeta} "$libraries/"
 
     rm -rf "$2"
     mv "$work/sysroot" "$2"
@@ -46,8 +46,8 @@ compile_musl_sysroot() {
 
 # `musl_cargo ARCH COMMAND ARGUMENT...` runs a command of cargo for musl. The results are in target/container.
 musl_cargo() (
-    triple=$(machine_of "$1")-unknown-linux-musl || exit
-    can_build_for_musl "$1" || fail "unable to build for musl: Rust lacks that target; run rustup target add $triple"
+    musl_triple=$(machine_of "$1")-unknown-linux-musl || exit
+    can_build_for_musl "$1" || fail "unable to build for musl: Rust lacks that target; run rustup target add $musl_triple"
     mkdir -p "$cross"
     alone "$cross"
     install_packages "${linker_packages[@]}"
@@ -55,14 +55,14 @@ musl_cargo() (
     # Panic messages contain source paths. These are remapped, so that the programs do not depend on the build directory.
     flags=("-Clinker=$(rustc --print target-libdir)/../bin/rust-lld" --remap-path-prefix={"$repo=.","${CARGO_HOME:-$HOME/.cargo}=cargo"})
     if ! has_musl_target "$1"; then
-        sysroot=$cross/$triple-$(rustc --version | cut -d ' ' -f 2)
+        sysroot=$cross/$musl_triple-$(rustc --version | cut -d ' ' -f 2)
         [ -d "$sysroot" ] || compile_musl_sysroot "$1" "$sysroot"
         flags+=("--sysroot=$sysroot")
     fi
 
     cd "$repo" || exit
     IFS=$'\037'
-    CARGO_ENCODED_RUSTFLAGS=${flags[*]} CARGO_TARGET_DIR=$container_target cargo "$2" --target "$triple" "${@:3}" 8>&- ||
+    CARGO_ENCODED_RUSTFLAGS=${flags[*]} CARGO_TARGET_DIR=$container_target cargo "$2" --target "$musl_triple" "${@:3}" 8>&- ||
         fail "unable to build: cargo failed; its messages are above"
 )
 

@@ -48,7 +48,8 @@ for program in clusteros-init clusteros-wrap logd initctl; do check "musl-$progr
 
 # Rust makes no static PIE for arm64.
 if [ "$(uname -m)" = x86_64 ]; then
-    for program in clusteros-init clusteros-wrap; do check "own-entry-point-$program" has_own_entry_point "$program"; done
+    check own-entry-point has_own_entry_point clusteros-init
+    check own-entry-point-wrap has_own_entry_point clusteros-wrap
     for program in logd initctl gossipd node-agent; do check "pie-$program" is_position_independent "$program"; done
 fi
 summary

@@ -13,6 +13,7 @@ const MACHINES: &[(&str, &str, &str)] = &[
     ("gossip", "crate::node", "Node"),
     ("gossip", "crate::serf::machine", "Serf"),
     ("gossip", "crate::swim::machine", "Swim"),
+    ("pid1", "crate::command", "Wrapper"),
     ("pid1", "crate::event_loop", "Node"),
     ("units", "crate::unit::machine", "Machine"),
     ("upgrade", "crate::scheduler", "Scheduler"),

@@ -3,11 +3,12 @@
 
 use std::path::Path;
 
+use crate::output::{LICENSE, print};
 use crate::startup::detect_container::Platform;
 use crate::startup::options::{self, Options, Task};
 use crate::startup::preparation::{self, Inherited};
 use crate::table::table_files;
-use crate::{LICENSE, command, exit, print, reexec};
+use crate::{command, exit, reexec};
 use sys::process;
 use units::control::usage;
 

@@ -6,13 +6,12 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-
 use super::mount_table;
 use appliance::backup::{date, volume};
 use config::disks::LOCAL_PATH_DIRECTORY;
 use node::state::backup::KEPT;
 use node::{clock, files};
+use sys::file::rename;
 
 /// The name of the directory into which files are fetched. It is on the file system of their place.
 const STAGE: &str = ".restoring";
@@ -127,9 +126,9 @@ pub(super) fn replace(fetched: &Path, target: &Path) -> io::Result<Option<PathBu
 
     // The former files must never be in the stage, which the next restore overwrites.
     let aside = new_aside(target)?;
-    renameat2(AT_FDCWD, fetched, AT_FDCWD, &aside, RenameFlags::RENAME_NOREPLACE)?;
+    rename::without_replacing(fetched, &aside)?;
     sync(target)?;
-    renameat2(AT_FDCWD, &aside, AT_FDCWD, target, RenameFlags::RENAME_EXCHANGE)?;
+    rename::exchange(&aside, target)?;
     sync(target)?;
 
     clear_stage(target);

@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::resource::{Resource, getrlimit};
-use nix::sys::statfs::statfs;
+use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use sha2::{Digest, Sha256};
 
 use super::changes::{resolve_path, sysctl_file};
@@ -29,8 +29,6 @@ use k3s_policy::{environment, mounts, rename};
 use node::{Paths, files};
 
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
-/// `CGROUP2_SUPER_MAGIC` (linux/magic.h).
-const CGROUP2_MAGIC: i64 = 0x6367_7270;
 /// The inode of the initial pid namespace (`PROC_PID_INIT_INO`, part of the kernel's interface).
 const INITIAL_PID_NAMESPACE: &str = "pid:[4026531836]";
 
@@ -138,7 +136,7 @@ pub(crate) fn cgroup() -> Cgroup {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let words = |path: &str| text(path).split_whitespace().map(str::to_owned).collect();
     Cgroup {
-        unified: statfs(CGROUP_ROOT).is_ok_and(|of| of.filesystem_type().0 == CGROUP2_MAGIC),
+        unified: statfs(CGROUP_ROOT).is_ok_and(|of| of.filesystem_type() == CGROUP2_SUPER_MAGIC),
         own: cgroup_path(&text("/proc/self/cgroup")).to_owned(),
         pid1: cgroup_path(&text("/proc/1/cgroup")).to_owned(),
         kernel_root: !Path::new("/sys/fs/cgroup/cgroup.type").exists(),
@@ -153,7 +151,7 @@ fn data(path: &Path, overlay: Option<Result<(), String>>) -> DataDir {
     let of = path.ancestors().find_map(|directory| statfs(directory).ok());
     let percent = |of: &nix::sys::statfs::Statfs| of.blocks_available().saturating_mul(100) / of.blocks().max(1);
     DataDir {
-        magic: of.as_ref().map_or(0, |of| of.filesystem_type().0),
+        magic: of.as_ref().map_or(0, |of| of.filesystem_type().0 as _),
         free: of.as_ref().map_or(100, |of| u8::try_from(percent(of)).unwrap_or(100)),
         overlay,
     }

@@ -10,10 +10,10 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, Per
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use zeroize::Zeroizing;
 
 use base::text;
+use sys::file::rename;
 
 /// Size limit for the agent's own files.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -148,7 +148,7 @@ pub fn replace_bytes(path: &Path, bytes: &[u8], secret: bool, location: Location
 /// Creates a file with a secret. Fails with `AlreadyExists`, without a change, if the file exists.
 pub fn create(path: &Path, text: &str) -> io::Result<()> {
     write(path, text.as_bytes(), true, Location::State, |temp_path| {
-        match renameat2(AT_FDCWD, temp_path, AT_FDCWD, path, RenameFlags::RENAME_NOREPLACE) {
+        match rename::without_replacing(temp_path, path) {
             // The file system does not support this flag. Not atomic: another process may create the file in between.
             Err(nix::Error::EINVAL | nix::Error::ENOSYS) if !path.exists() => fs::rename(temp_path, path),
             other => other.map_err(io::Error::from),

@@ -6,7 +6,8 @@
 mod child;
 mod compat;
 mod launch;
-pub mod recovery;
+pub mod progress;
+mod recovery;
 
 use std::os::fd::AsRawFd;
 use std::time::Duration;
@@ -19,14 +20,14 @@ use crate::clock::time;
 use crate::exit;
 use crate::logs::log_throttle::LogThrottle;
 use crate::logs::logger;
-use crate::reexec::{fault_injection, rescue};
+use crate::reexec::{fault_injection, open_own_program, rescue};
 use crate::startup::detect_container::Platform;
 use crate::startup::options::Options;
 use base::signal::{Signal, name};
 use child::Child;
 use compat::Compat;
 use launch::Launch;
-use recovery::{FaultTimes, Progress};
+use progress::{FaultTimes, Progress};
 use sys::program::reexec;
 use sys::signal::Received;
 use sys::{Errno, SignalState, Signals, Wait, descriptor, memory, pidfd, process, signal};
@@ -120,7 +121,7 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
             return rescue::give_up(&why, Platform::Container, wrapper.foreign.clone());
         }
     } else if wrapper.wrap.pause {
-        crate::open_own_program();
+        open_own_program();
         wrapper.close_inherited();
         // The file system of the working directory could not be unmounted otherwise.
         let _ = std::env::set_current_dir("/");
@@ -128,7 +129,7 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
         let mut launch = Launch::new(options.command, signal_state);
         if wrapper.wrap.peer.is_some_and(CompatInit::changes_to_root_directory) {
             // Without `/proc`, that needs our path, which may be relative.
-            crate::open_own_program();
+            open_own_program();
             launch.leave_working_directory();
         }
         wrapper.launch = Some(launch);
@@ -236,7 +237,7 @@ impl Wrapper {
     fn settle(&mut self) {
         self.has_settled = true;
         self.read_exec_outcome();
-        crate::open_own_program();
+        open_own_program();
 
         // The kernel does not report the exits of orphans, so PID 1 reaps if these are logged.
         if !self.wrap.reports_exits() && reaping::prefers_kernel() && pidfd::supports_kernel_reaping() {

@@ -7,6 +7,7 @@ use super::detect_container::Platform;
 use super::nested_instance;
 use super::options::{self, Options};
 use crate::exit;
+use crate::output::log_errors;
 use crate::table::table_files::{TABLE_DIRECTORY, TABLE_FILE};
 use crate::table::table_loader::{Failure, Host, Loaded};
 use sys::process;
@@ -121,7 +122,7 @@ pub fn or_fallback(read: Result<Option<Loaded>, Failure>, options: &Options, hos
             Err(exit::OK)
         }
         (Err(Failure::Mistakes(mistakes)), platform) => {
-            crate::log_errors(&mistakes);
+            log_errors(&mistakes);
             if platform == Platform::Appliance { Ok(host.fallback(false)) } else { Err(exit::CONFIGURATION) }
         }
     }

@@ -5,6 +5,7 @@ pub mod file_error;
 pub mod kernel_files;
 pub mod lock;
 pub mod mount;
+pub mod rename;
 pub mod safe_directory;
 
 use std::fs::File;
