@@ -54,6 +54,15 @@ enum Command {
     Exited(u8),
 }
 
+/// How far PID 1 has prepared for a long life.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Age {
+    Young,
+    Settled,
+    /// It has also returned the memory of the startup.
+    Trimmed,
+}
+
 /// PID 1 with a command, or in a pause.
 struct Wrapper {
     wrap: WrapOptions,
@@ -66,8 +75,7 @@ struct Wrapper {
     shutdown: Option<Shutdown>,
     sweep: Sweep,
     foreign: Vec<ForeignChild>,
-    has_settled: bool,
-    is_trimmed: bool,
+    age: Age,
     /// Whether the kernel reaps the children that exit from now on.
     kernel_reaps: bool,
     /// Whether a child may have exited that neither SIGCHLD nor the command's pidfd will report.
@@ -107,8 +115,7 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
         shutdown: None,
         sweep: Sweep::new(Default::default(), foreign.clone()),
         foreign,
-        has_settled: false,
-        is_trimmed: false,
+        age: Age::Young,
         kernel_reaps: false,
         has_more_exits: false,
         faults: FaultTimes::default(),
@@ -190,31 +197,28 @@ impl Wrapper {
             Command::Running(child) => child.descriptors(),
             Command::NotStarted | Command::Exited(_) => [None; 2],
         };
-        let own = [Some(self.signals.as_raw_fd()), Some(logger::console()), reexec::own_program()];
+        let own = [Some(self.signals.as_raw_fd()), reexec::own_program()];
         descriptor::close_inherited_except(own.into_iter().chain(child).flatten());
     }
 
     /// Waits for a signal, for the exit of the command, or for the next deadline. The loop waits nowhere else.
     fn sleep(&mut self) {
+        let is_idle = !self.has_more_exits && self.shutdown.is_none() && self.launch.is_none();
+        if is_idle && self.age == Age::Settled {
+            self.age = Age::Trimmed;
+            // Any further work before the wait would map the pages again.
+            memory::trim();
+        }
+
         let limit = match self.shutdown {
             _ if self.has_more_exits => Some(Duration::ZERO),
             Some(shutdown) => Some(shutdown.deadline.since(time())),
             None if self.launch.is_some() => Some(RETRY_DELAY),
-            None if self.has_settled => {
-                // Any further work before the wait would map the pages again.
-                if !std::mem::replace(&mut self.is_trimmed, true) {
-                    memory::trim();
-                }
-                None
-            }
-            None => {
-                if !self.wait(Some(SETTLE_DELAY)) {
-                    self.settle();
-                }
-                return;
-            }
+            None => (self.age == Age::Young).then_some(SETTLE_DELAY),
         };
-        self.wait(limit);
+        if !self.wait(limit) && is_idle && self.age == Age::Young {
+            self.settle();
+        }
     }
 
     /// Returns whether a descriptor was ready within `limit`.
@@ -235,7 +239,8 @@ impl Wrapper {
 
     /// Prepares for a long life.
     fn settle(&mut self) {
-        self.has_settled = true;
+        self.age = Age::Settled;
+        logger::reopen();
         self.read_exec_outcome();
         open_own_program();
 
@@ -359,7 +364,7 @@ impl Wrapper {
             Command::Running(child) if child.pid == pid => child.status(how),
             _ => {
                 self.compat().log_orphan(pid, how);
-                if !self.has_settled && self.shutdown.is_none() && self.launch.is_none() {
+                if self.age == Age::Young && self.shutdown.is_none() && self.launch.is_none() {
                     self.settle();
                 }
                 return;
