@@ -29,6 +29,7 @@
 //! - It sets the cgroup's limits, because lowering a memory limit can take long.
 //! - The exec pipe reports the failed step, the errno, and the line or index.
 
+pub mod allocator;
 pub mod clock;
 pub mod descriptor;
 mod errno;

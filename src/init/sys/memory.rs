@@ -50,6 +50,9 @@ pub fn trim() {
     let (from, to) = ((&raw const __executable_start).addr(), (&raw const etext).addr());
     let (from, to) = (from.next_multiple_of(PAGE_BYTES), to - to % PAGE_BYTES);
     let near = ((&raw const from).addr() - STACK_MARGIN_BYTES) / PAGE_BYTES * PAGE_BYTES;
+
+    crate::allocator::release();
+
     // SAFETY: malloc_trim only touches memory that malloc knows to be free. Between the two addresses there are only
     // pages of the program's file that were never written to, so dropping them loses nothing. The stack below the
     // frames of these calls is unused.
