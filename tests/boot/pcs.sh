@@ -57,6 +57,33 @@ gets_to_show() {
 install_uefi() {
     cp /usr/share/OVMF/OVMF_VARS_4M.fd "$run/variables$1" && power_pc "$@" && gets_to_show "$1" 'Shell> ' && pull_the_plug "$1"
 }
+# `fill_the_variables K` leaves 4,000 bytes free in the flash of that UEFI. Linux writes no variable with less than 5 KiB.
+fill_the_variables() {
+    python3 - "$run/variables$1" <<'END'
+import struct, sys
+START, MAGIC, LIVE = 100, 0x55AA, 0x3F
+header = struct.Struct("<HBxI28xII16s")
+padded = lambda size: (size + 3) & ~3
+
+with open(sys.argv[1], "r+b") as file:
+    flash = file.read()
+    room = 72 + struct.unpack_from("<I", flash, 88)[0] - START
+
+    # The firmware would reclaim the room of deleted variables.
+    store, offset = b"", START
+    while (fields := header.unpack_from(flash, offset))[0] == MAGIC:
+        end = offset + padded(header.size + fields[3] + fields[4])
+        if fields[1] == LIVE:
+            store += flash[offset:end]
+        offset = end
+
+    while room - len(store) > 4000:
+        name = f"{len(store):07}\0".encode("utf-16-le")
+        store += header.pack(MAGIC, LIVE, 7, len(name), 180, b"a filler's GUID.") + name + bytes(180)
+    file.seek(START)
+    file.write(store.ljust(room, b"\xff"))
+END
+}
 # Prints the number of the stick's boot entry, from the list on the screen of PC K.
 stick_entry() { grep -a -B 1 'Desc .*USB' "$run/screen$1" | grep -aoP 'Variable: .*Boot\K[0-9A-F]{4}'; }
 # `choose_the_stick_once K` does in the shell of that UEFI what a choice in the boot menu does.

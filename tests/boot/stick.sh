@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Follows a stick with `install: erase` through its life, in QEMU with Debian's full kernel. It waits, is cancelled,
-# installs a UEFI PC whose boot order has only its NVMe disk, brings that PC a correction, and spares a second PC.
+# installs a UEFI PC whose boot order has only its NVMe disk, brings that PC a correction, and spares a second PC. It then
+# takes the empty disk of a third, whose firmware has no room for variables.
 #
 #   tests/boot/stick.sh             LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #
@@ -60,7 +61,7 @@ monitor_has() { has "$(monitor_text)" "$@"; }
 counts_down() {
     settings erase "$login" | on 2 node-agent config apply - || return
     within 120 monitor_has 'will ERASE a disk in 2' '/dev/sda (Old SSD, 2.1 GB)' 'press the power button' &&
-        within 30 monitor_has 'will ERASE a disk in 1'
+        within 30 monitor_has 'will ERASE a disk in 1' && has_shown 2 '2.1 GB) is overwritten in 30 s'
 }
 the_button_cancels() {
     press_the_button 2 && is_untouched "$run/laptop" && mtype -i "$run/stick@@513M" ::node.yaml | grep -x 'install: erase'
@@ -96,25 +97,42 @@ lists_the_disks() {
     listed=$(on 1 node-agent install) && echo "$listed" || return
     [ "$(grep -c nvme <<<"$listed")" = 1 ] && grep '^/dev/nvme0n1 .* this system$' <<<"$listed" && grep '^/dev/vda .* data (no signature)$' <<<"$listed"
 }
-# `plug_in_again COMMAND...` takes the stick out of PC 1 while COMMAND runs.
+# `plug_in_again K COMMAND...` takes the stick out of PC K while COMMAND runs.
 plug_in_again() {
-    echo 'device_del port' >"$run/buttons1.in" && within 120 on 1 test ! -e /dev/sda && "$@" || return
-    printf '%s\n' "drive_add 0 ${stick[1]}" "device_add ${stick[3]}" >"$run/buttons1.in"
+    echo 'device_del port' >"$run/buttons$1.in" && within 120 on "$1" test ! -e /dev/sda && "${@:2}" || return
+    printf '%s\n' "drive_add 0 ${stick[1]}" "device_add ${stick[3]}" >"$run/buttons$1.in"
 }
 write_another_key() { stick_has if-empty "$login" && key=$(openssl rand -base64 32) save if-empty; }
 names_an_ignored_file() {
-    cp --sparse=always "$run/stick" "$run/used" && plug_in_again write_another_key || return
-    gets_to_show 1 'is not used: its auth_key is not that of this machine' && on 1 true && press_the_button 1 && mv "$run/used" "$run/stick"
+    cp --sparse=always "$run/stick" "$run/used" && plug_in_again 1 write_another_key || return
+    gets_to_show 1 'is not used: its auth_key is not that of this machine' && on 1 true && press_the_button 1 && cp "$run/used" "$run/stick"
 }
 
 spares_a_second_pc() {
     power_pc 2 "${first_stick[@]}" "${sata[@]}"
     gets_to_show 2 'unable to install: /dev/sda has data (partitions)' "write 'install: erase'" && press_the_button 2 && is_untouched "$run/laptop"
 }
+# The second PC has refused the same value, which must not bind the third.
+the_firmware_refuses() {
+    local empty=(-drive "if=none,id=disk,format=raw,file=$run/empty" -device 'nvme,serial=empty,drive=disk')
+    truncate -s 2G "$run/empty" && install_uefi 3 "${empty[@]}" && fill_the_variables 3 || return
+    power_pc 3 "${stick[@]}" "${empty[@]}"
+    choose_the_stick_once 3 || return
+    gets_to_show 3 'will install itself' 'the firmware refuses to return to the stick: choose the stick again' || return
+
+    : >"$run/screen3"
+    choose_the_stick_once 3 &&
+        gets_to_show 3 'the firmware refuses the boot entry' 'put /dev/nvme0n1 (QEMU NVMe Ctrl, 2.1 GB) first' 'take the stick out'
+}
+edit_the_stick_of_pc1() { mv "$run/used" "$run/stick" && save if-empty; }
+names_a_foreign_stick() {
+    within 300 slowly on 3 true && plug_in_again 3 edit_the_stick_of_pc1 || return
+    gets_to_show 3 'is not used: the stick has installed another machine' && on 3 true && pull_the_plug 3
+}
 spares_a_node() {
     new_stick && save erase && cp --sparse=always "$run/disk" "$run/disk.before" || return
-    power_pc 3 "${first_stick[@]}" "${nvme[@]}"
-    gets_to_show 3 'this PC has a node already, on /dev/nvme0n1; take the stick out' && pull_the_plug 3 && is_untouched "$run/disk"
+    power_pc 2 "${first_stick[@]}" "${nvme[@]}"
+    gets_to_show 2 'this PC has a node already, on /dev/nvme0n1; take the stick out' && pull_the_plug 2 && is_untouched "$run/disk"
 }
 
 step() { [ "$failed" != 0 ] || check "$@"; }
@@ -129,5 +147,7 @@ step takes-a-correction takes_a_correction
 step lists-the-disks lists_the_disks
 step names-an-ignored-file names_an_ignored_file
 step spares-a-second-pc spares_a_second_pc
+step the-firmware-refuses the_firmware_refuses
+step names-a-foreign-stick names_a_foreign_stick
 step spares-a-node spares_a_node
 summary
