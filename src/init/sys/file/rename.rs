@@ -20,8 +20,8 @@ pub fn exchange(one: &Path, other: &Path) -> Result<(), Errno> {
 fn rename(from: &Path, to: &Path, flags: libc::c_uint) -> Result<(), Errno> {
     let here = libc::AT_FDCWD;
     from.with_nix_path(|from| {
-        // SAFETY: both paths are C strings.
         to.with_nix_path(|to| {
+            // SAFETY: both paths are C strings.
             check(unsafe { libc::syscall(libc::SYS_renameat2, here, from.as_ptr(), here, to.as_ptr(), flags) })
         })
     })???;
