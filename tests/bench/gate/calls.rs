@@ -4,6 +4,7 @@
 //! Each event is sent after all effects of the one before have ended. So the figures do not depend on the speed of the
 //! machine, except those of events that come in bursts.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -60,6 +61,8 @@ struct Traced<'a> {
     programs: &'a Path,
     reaper: &'static str,
     units: usize,
+    /// The calls of mmap and munmap for one of each event so far. They vary with the layout of the heap.
+    heap_calls: Cell<f64>,
 }
 
 /// The script of a unit that creates orphans on request. The request `one` creates an orphan that exits at once. `many`
@@ -97,7 +100,7 @@ impl<'a> Traced<'a> {
         let tracer = Tracer::attach(node.first().expect("a process")).expect("to trace it");
         std::fs::write(gate, "go\n").expect("the gate");
         node.wait_for_program();
-        Traced { node, tracer, programs, reaper, units }
+        Traced { node, tracer, programs, reaper, units, heap_calls: Cell::new(0.0) }
     }
 
     /// Waits until PID 1 makes no more calls, and returns the calls so far.
@@ -112,7 +115,8 @@ impl<'a> Traced<'a> {
         last
     }
 
-    /// The number of calls since `before`, divided by the number of events. Prints them by name.
+    /// The number of calls since `before`, divided by the number of events. Prints them by name. Those for the
+    /// heap are counted separately.
     fn calls_per_event(&self, what: &'static str, before: &Calls, events: usize) -> (&'static str, f64) {
         let each = |count: u64| (count as f64 / events as f64 * 1000.0).round() / 1000.0;
         let of = |(call, count): (i64, u64)| (call, count - before.get(&call).copied().unwrap_or(0));
@@ -120,7 +124,11 @@ impl<'a> Traced<'a> {
             self.wait_until_quiet().into_iter().map(of).filter(|(_, count)| *count > 0).collect();
         let names = calls.iter().map(|(call, count)| format!("{} {}", name(*call), each(*count)));
         eprintln!("gate: {}, {} units: {what}: {}", self.reaper, self.units, names.collect::<Vec<_>>().join(", "));
-        (what, each(calls.iter().map(|(_, count)| count).sum()))
+
+        let is_for_heap = |call: i64| call == libc::SYS_mmap || call == libc::SYS_munmap;
+        let sum = |heap| calls.iter().filter(|(call, _)| is_for_heap(*call) == heap).map(|(_, count)| count).sum();
+        self.heap_calls.set(self.heap_calls.get() + each(sum(true)));
+        (what, each(sum(false)))
     }
 
     /// The average number of calls for `act`, over several repetitions one after the other.
@@ -144,6 +152,7 @@ impl<'a> Traced<'a> {
         figures.push(self.average_calls("down", |unit| self.initctl("stop", unit)));
         figures.push(self.average_calls("up", |unit| self.initctl("start", unit)));
         figures.push(self.average_calls("restart", |unit| self.restart(unit)));
+        figures.push(("heap", self.heap_calls.get().round()));
         let mut figures: Vec<_> =
             figures.into_iter().map(|(what, calls)| (format!("{what}-{}", self.units), calls)).collect();
         // The following figures do not depend on the number of units.
