@@ -28,7 +28,7 @@ trap 'rm -rf "$scratch" "$checks"' EXIT
 unset CARGO_TARGET_DIR LAB_BIN SUDO_USER
 clone=$scratch/clone programs=$scratch/programs tools=$scratch/tools
 mkdir "$clone" "$programs" "$tools"
-cp -R "$repo"/{images,rootfs,Cargo.toml} "$clone"
+cp -R "$repo"/{images,rootfs,Cargo.toml,LICENSE} "$clone"
 
 # `program FILE...` writes the script on standard input to each FILE, and makes it executable.
 program() { tee "$@" >/dev/null && chmod 700 "$@"; }

@@ -14,7 +14,7 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 scratch=$(mktemp -d)
 trap 'jobs -p | xargs -r kill; rm -rf "$scratch" "$checks"' EXIT
 # The copy has its own cache of binaries.
-cp -R "$repo"/{images,rootfs,Cargo.toml} "$scratch/"
+cp -R "$repo"/{images,rootfs,Cargo.toml,LICENSE} "$scratch/"
 cd "$scratch" && serve_k3s "$scratch/web" || exit
 
 older=(v1.26=v1.26.3+k3s1 v1.33=v1.33.13+k3s1 v1.34=v1.34.10+k3s1 v1.35=v1.35.6+k3s2)

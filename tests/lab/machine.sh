@@ -22,7 +22,7 @@ debian_root "$image" busybox-static ca-certificates conntrack iproute2 ipset ipt
 
 # The suites look for the sources and the debug programs where they were compiled.
 mkdir -p "$image$repo" "$image/test"
-cp -a "$repo"/{Cargo.toml,images,rootfs,tests} "$image$repo/"
+cp -a "$repo"/{Cargo.toml,LICENSE,images,rootfs,tests} "$image$repo/"
 cp -a "$LAB_BIN/." "$image/test/bin"
 for suite in mesh ns; do
     build "$suite"

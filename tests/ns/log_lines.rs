@@ -195,6 +195,7 @@ fn a_fifo_in_place_of_a_log_does_not_block_initctl() {
     need!("a_fifo_in_place_of_a_log", kit::no_namespaces());
     let node = Plan::new("fifo").table("[unit.a]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_for("log/cluster-os/init.log", "a is up");
+    node.wait_state("a", "up");
     nix::unistd::mkfifo(&node.dir.join("log/cluster-os/a.log"), nix::sys::stat::Mode::S_IRWXU).expect("a FIFO");
 
     let mut logs = std::process::Command::new("timeout");

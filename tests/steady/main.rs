@@ -3,6 +3,7 @@
 //! from the memory of that process.
 //!
 //! `STEADY_ORPHANS` and `STEADY_RESTARTS` set the size of the load (3,000 and 200 by default).
+#![no_main]
 
 #[path = "../kit/mod.rs"]
 #[expect(dead_code, reason = "the rest is for the tests of PID 1 alone")]
@@ -130,10 +131,13 @@ fn restarts() {
     assert!(grown <= 64, "RSS grew by {grown} kB");
 }
 
-fn main() {
+// PID 1 reads the arguments that this `main` records.
+sys::c_main!(std::panic::catch_unwind(run).unwrap_or(101));
+
+fn run() -> u8 {
     if let Some(address) = std::env::var_os("STEADY") {
         std::fs::write(address, format!("{}\n", (&raw const COUNTED).addr())).expect("the address");
-        std::process::exit(clusteros_init::pid1::run("").into());
+        return clusteros_init::pid1::run("");
     }
     if let Some(reason) = kit::no_namespaces() {
         // Both tests must be reported as skipped, or they would count as passed.
@@ -144,4 +148,5 @@ fn main() {
         restarts();
     }
     eprintln!("test result: ok. 2 passed; 0 failed; 0 ignored");
+    0
 }
