@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
@@ -77,6 +78,25 @@ fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
     assert_eq!(row(&cluster, 2, |row| row["answered"] == false)["version"], env!("CARGO_PKG_VERSION"));
     let (code, out, _) = cluster[1].cli(&["nodes"]);
     assert!(code == Some(1) && out.contains(&format!("\n{} did not answer: ", cluster.name(2))), "{out}");
+}
+
+#[test]
+fn a_node_with_a_slow_health_check_is_healthy_at_the_first_call() {
+    need!("a_node_with_a_slow_health_check_is_healthy", no_wireguard());
+    let cluster = Cluster::new(1);
+    wait_until("it is healthy", SETTLE_TIMEOUT, || cluster[1].cli(&["nodes"]).0 == Some(0));
+
+    // The check asks gossip, so it takes as long as gossip is stopped.
+    let gossip = &cluster[1].gossip;
+    gossip.signal(libc::SIGSTOP);
+    let (code, out, _) = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::sleep(Duration::from_secs(3));
+            gossip.signal(libc::SIGCONT);
+        });
+        cluster[1].cli(&["nodes"])
+    });
+    assert_eq!(code, Some(0), "{out}");
 }
 
 /// The ways in which a program may print a secret.

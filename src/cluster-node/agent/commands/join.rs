@@ -12,7 +12,7 @@ use crate::membership::control;
 use cluster::membership::{Command, Standing};
 use cluster::{Status, reconciler};
 use config::GOSSIP_PORT;
-use gossip::problem::JoinFailure;
+use gossip::problem::{Cause, JoinFailure};
 use mesh::keyring::Fingerprint;
 use node::rpc::{Client, Error};
 use node::state::serf_config::Gossip;
@@ -24,9 +24,11 @@ use node::{Failure, Paths, print_json, print_text, runtime, underlay};
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Timeouts for learning that this node has missed a key, and for fetching that key.
+/// Timeouts for learning that this node has missed a key, for fetching that key, and for gossip to take it.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const OWN_ADDRESS_ADVICE: &str = "name the address of another one";
 const NO_ANSWER_ADVICE: &str =
@@ -66,12 +68,7 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
         let mut client = Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?;
         let started = Instant::now();
         let (joined, outcome) = loop {
-            // The agent may fetch a key by itself while gossip still tries the former one.
-            let former = key_after(paths, &Command::Progress);
-            let joined = match client.join(&others).await {
-                Err(Error::NotJoined(_)) if fetches_key(paths, &others, former).await => client.join(&others).await?,
-                joined => joined?,
-            };
+            let joined = join_with_missed_key(&mut client, paths, &others).await?;
             let members = client.members().await?;
             let alive = members.iter().filter(|member| member.status == Status::Alive).count();
             if alive > 1 {
@@ -116,18 +113,44 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
     ))
 }
 
+/// Joins through `targets`. If they have a key that this node has missed, fetches it, and joins again.
+async fn join_with_missed_key(client: &mut Client, paths: &Paths, targets: &[String]) -> Result<u64, Error> {
+    // The agent may fetch a key by itself while gossip still tries the former one.
+    let former = key_after(paths, &Command::Progress);
+    let failures = match client.join(targets).await {
+        Err(Error::NotJoined(failures)) => failures,
+        joined => return joined,
+    };
+
+    // A node that has another key closes the connection. It is there, so a busy host may take longer to probe it.
+    let has_refused = failures.iter().any(|failure| failure.cause == Cause::Closed);
+    let timeout = if has_refused { FETCH_TIMEOUT / 2 } else { PROBE_TIMEOUT };
+    if !fetches_key(paths, targets, former, timeout).await {
+        return Err(Error::NotJoined(failures));
+    }
+
+    // The agent reports the key before gossip uses it.
+    let deadline = Instant::now() + INSTALL_TIMEOUT;
+    loop {
+        match client.join(targets).await {
+            Err(Error::NotJoined(_)) if Instant::now() < deadline => sleep(POLL_INTERVAL * 5).await,
+            joined => return joined,
+        }
+    }
+}
+
 /// Sends `command` to the agent, and returns the fingerprint of the key that it uses.
 fn key_after(paths: &Paths, command: &Command) -> Option<Fingerprint> {
     control::ask(paths, command).ok()?.progress.status.key
 }
 
 /// Makes the agent ask `targets` for a key that this node has missed. Returns whether it has another one than `former`.
-async fn fetches_key(paths: &Paths, targets: &[String], former: Option<Fingerprint>) -> bool {
+async fn fetches_key(paths: &Paths, targets: &[String], former: Option<Fingerprint>, mut timeout: Duration) -> bool {
     let Some(present) = key_after(paths, &Command::Probe { targets: targets.to_vec() }) else { return false };
     let before = former.unwrap_or(present);
-    let (started, mut timeout) = (Instant::now(), PROBE_TIMEOUT);
+    let started = Instant::now();
     while started.elapsed() < timeout {
-        sleep(PROBE_TIMEOUT / 20).await;
+        sleep(POLL_INTERVAL).await;
         let Ok(status) = control::ask(paths, &Command::Progress).map(|reply| reply.progress.status) else { continue };
         if status.key.is_some_and(|now| now != before) {
             return true;
@@ -150,8 +173,7 @@ fn one_line(failures: &[JoinFailure]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{JoinFailure, one_line};
-    use gossip::problem::Cause;
+    use super::{Cause, JoinFailure, one_line};
 
     #[test]
     fn an_error_of_gossip_is_one_line() {

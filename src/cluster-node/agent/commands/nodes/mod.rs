@@ -1,25 +1,22 @@
 //! `node-agent nodes`: asks every node for its summary through the mesh, and prints them.
 
 mod logins;
+mod query;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::net::UdpSocket;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use crate::summary::own::{self, Stage};
+use crate::summary::own::Stage;
 use base::text::{self, printable};
 use cluster::Status;
 use cluster::membership::Stored;
-use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT, Summary};
+use cluster::summary::Summary;
 use k3s_policy::standing::Standing;
-use mesh::Keyring;
 use node::health::current;
 use node::probe::passage::{self, Passage};
 use node::report::{Document, Peer};
@@ -28,10 +25,6 @@ use node::{Failure, Paths, print_json, print_text, runtime};
 use sys::terminal;
 use table::Row;
 
-/// How long the command waits for the nodes.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The interval at which a request is repeated until its final reply arrives.
-const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// Moves the cursor of a terminal home, and clears the screen.
@@ -134,7 +127,7 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     let document = current::read(paths)?;
     let keyring = keyring::read(&paths.keyring())?.unwrap_or_default();
     let stored = membership_file::read(&paths.membership())?;
-    let mut answers = runtime()?.block_on(ask(paths, &document, &keyring));
+    let mut answers = runtime()?.block_on(query::ask(paths, &document, &keyring));
     let filtered = runtime()?.block_on(filtered(&document, &answers));
     let mut row = |name: &str, address: Option<Ipv4Addr>, silent: Summary| {
         let answer = address.and_then(|address| answers.remove(&address)).map(|(_, summary)| summary);
@@ -202,58 +195,4 @@ fn silence(peer: &Peer) -> String {
         (None, None) if peer.version.is_none() => "it is alive and connected, but of an older version".to_owned(),
         (None, None) => "gossip shows it as alive: its node-agent is stopped or busy".to_owned(),
     }
-}
-
-/// The last stage that each node has sent in time, by its mesh address. This node is asked without its agent.
-async fn ask(paths: &Paths, document: &Document, keyring: &Keyring) -> BTreeMap<Ipv4Addr, Stage> {
-    let (own, deadline) = (document.own.address, Instant::now() + ANSWER_TIMEOUT);
-    let (sender, mut stages) = mpsc::unbounded_channel();
-    own::collect(paths, &sender);
-    let (mut own_stage, mut answers) = (None, BTreeMap::new());
-    let peers: Vec<Ipv4Addr> = document.peers.iter().filter_map(|peer| peer.address).collect();
-    let collect_own = async {
-        while own_stage.as_ref().is_none_or(|(is_final, _): &Stage| !is_final) {
-            own_stage = stages.recv().await;
-        }
-    };
-    // Without the interface there is no socket, and the summary of this node says so.
-    let both = async { tokio::join!(collect_own, ask_peers(own, &peers, keyring, &mut answers)) };
-    tokio::select! {
-        _ = both => {}
-        () = sleep_until(deadline) => {}
-    }
-    answers.extend(own_stage.map(|stage| (own, stage)));
-    answers
-}
-
-/// Repeats the requests until `answers` has the final reply of each of the `peers`.
-async fn ask_peers(
-    own: Ipv4Addr,
-    peers: &[Ipv4Addr],
-    keyring: &Keyring,
-    answers: &mut BTreeMap<Ipv4Addr, Stage>,
-) -> io::Result<()> {
-    let socket = UdpSocket::bind((own, 0)).await?;
-    let from = std::net::SocketAddrV4::new(own, socket.local_addr()?.port());
-    let mut nonce = Nonce::default();
-    getrandom::fill(&mut nonce).map_err(|error| io::Error::other(error.to_string()))?;
-    let (mut pending, mut buffer) = (peers.to_vec(), vec![0; MAX_DATAGRAM_BYTES]);
-    let mut repeat = interval(REPEAT_INTERVAL);
-    repeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while !pending.is_empty() {
-        tokio::select! {
-            _ = repeat.tick() => for peer in &pending {
-                // The kernel refuses a packet for a peer without an endpoint.
-                drop(socket.send_to(&summary::request(keyring, from, *peer, nonce), (*peer, PORT)).await);
-            },
-            Ok((length, SocketAddr::V4(sender))) = socket.recv_from(&mut buffer) => {
-                let datagram = buffer.get(..length).filter(|_| sender.port() == PORT && pending.contains(sender.ip()));
-                if let Some(stage) = datagram.and_then(|datagram| summary::parse_reply(nonce, datagram)) {
-                    pending.retain(|peer| peer != sender.ip() || !stage.0);
-                    answers.insert(*sender.ip(), stage);
-                }
-            }
-        }
-    }
-    Ok(())
 }
