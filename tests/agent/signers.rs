@@ -4,13 +4,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use clusteros_init::appliance::config::change::State;
-use clusteros_init::appliance::config::shared_config::authoring::Draft;
-use clusteros_init::appliance::config::shared_config::history::{Chain, Cluster, History};
-use clusteros_init::appliance::config::shared_config::link::{NAMESPACE, only_ed25519};
-use clusteros_init::appliance::config::shared_config::view::View;
-use clusteros_init::upgrade::TrustedKeys;
-use clusteros_init::upgrade::ssh_signature::{SshSignature, verify};
+use clusteros_init::upkeep::settings::change::State;
+use clusteros_init::upkeep::settings::shared_config::authoring::Draft;
+use clusteros_init::upkeep::settings::shared_config::history::{Chain, Cluster, History};
+use clusteros_init::upkeep::settings::shared_config::link::{NAMESPACE, only_ed25519};
+use clusteros_init::upkeep::settings::shared_config::view::View;
+use clusteros_init::upkeep::upgrade::TrustedKeys;
+use clusteros_init::upkeep::upgrade::ssh_signature::{SshSignature, verify};
 use sha2::{Digest, Sha512};
 
 /// Whether a hardware key was touched, the key, and its signature of the text `content`. OpenSSL has signed in place of

@@ -9,7 +9,7 @@ use std::thread;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use clusteros_init::upgrade::BootEntry;
+use clusteros_init::upkeep::upgrade::BootEntry;
 use ed25519_dalek::{Signer, SigningKey};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

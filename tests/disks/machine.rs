@@ -6,7 +6,7 @@ use std::path::Path;
 
 use clusteros_init::appliance::action::{Action, Step};
 use clusteros_init::appliance::boot::{Boot, Loader, Outcome};
-use clusteros_init::appliance::config::stick::without_erase;
+use clusteros_init::upkeep::settings::stick::without_erase;
 use clusteros_init::appliance::facts::{Facts, Marker};
 use clusteros_init::appliance::gpt::Copy;
 use clusteros_init::appliance::install::{Install, Refusal, Request};

@@ -4,9 +4,9 @@ use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use clusteros_init::upgrade::manifest::Claim;
-use clusteros_init::upgrade::signers::ED25519_DER_PREFIX;
-use clusteros_init::upgrade::{BootEntry, Manifest, TrustedKeys, channel};
+use clusteros_init::upkeep::upgrade::manifest::Claim;
+use clusteros_init::upkeep::upgrade::signers::ED25519_DER_PREFIX;
+use clusteros_init::upkeep::upgrade::{BootEntry, Manifest, TrustedKeys, channel};
 use ed25519_dalek::{Signer, SigningKey};
 
 const PRODUCT: &str = "cluster-os x86_64";

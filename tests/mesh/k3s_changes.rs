@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clusteros_init::cluster::k3s::catalog;
 use clusteros_init::config::auth_key::AuthKey;
-use clusteros_init::upgrade::checks::Check;
+use clusteros_init::upkeep::checks::Check;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use clusteros_init::upgrade::Baseline;
-use clusteros_init::upgrade::checks::Check;
+use clusteros_init::upkeep::upgrade::Baseline;
+use clusteros_init::upkeep::checks::Check;
 
 use crate::machine::site::Site;
 use crate::machine::{Machine, connected, eventually, no_machines, release};

@@ -36,9 +36,10 @@ const BANNED: &[&str] = &[
 const BEFORE_PID_1: &[&str] = &[
     "src/machine/appliance/",
     "src/cluster-node/config/",
+    "src/cluster-node/upkeep/",
     "src/machine/applianced/lib.rs",
     "src/machine/applianced/boot/",
-    "src/machine/applianced/config",
+    "src/machine/applianced/settings/",
     "src/machine/applianced/data/",
     "src/machine/applianced/drivers.rs",
     "src/machine/applianced/storage/",
@@ -46,7 +47,7 @@ const BEFORE_PID_1: &[&str] = &[
     "src/cluster-node/node/machine/data_mapping.rs",
     "src/cluster-node/node/files/mod.rs",
     "src/cluster-node/node/supervisor.rs",
-    "src/cluster-node/k3s/binary/",
+    "src/cluster-node/k3s/k3s_binary/",
 ];
 
 /// The exceptions to [`BANNED`]: the file, the exact code that it may contain once, and the reason.

@@ -15,7 +15,7 @@ const PURE: &[&str] = &[
     "k3s-policy",
     "mesh",
     "units",
-    "upgrade",
+    "upkeep",
 ];
 /// The crates that perform what the pure ones decide.
 const WITH_IO: &[&str] = &["agent", "applianced", "gossipd", "health", "initctl", "k3s", "logd", "node", "pid1", "sys"];

@@ -16,7 +16,7 @@ const MACHINES: &[(&str, &str, &str)] = &[
     ("pid1", "crate::command", "Wrapper"),
     ("pid1", "crate::event_loop", "Node"),
     ("units", "crate::unit::machine", "Machine"),
-    ("upgrade", "crate::scheduler", "Scheduler"),
+    ("upkeep", "crate::upgrade::scheduler", "Scheduler"),
 ];
 
 /// The paths that each module names, from the root of the crate, each with whether it is only re-exported.

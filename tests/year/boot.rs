@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use clusteros_init::appliance::config::change::State;
-use clusteros_init::appliance::config::shared_config::follower::Follower;
-use clusteros_init::appliance::config::shared_config::history::History;
-use clusteros_init::appliance::config::shared_config::view::View;
+use clusteros_init::upkeep::settings::change::State;
+use clusteros_init::upkeep::settings::shared_config::follower::Follower;
+use clusteros_init::upkeep::settings::shared_config::history::History;
+use clusteros_init::upkeep::settings::shared_config::view::View;
 use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::Renewal;
-use clusteros_init::upgrade::lease::Register;
-use clusteros_init::upgrade::participant::Participant;
-use clusteros_init::upgrade::pod_evidence::Streak;
-use clusteros_init::upgrade::soak::Faults;
-use clusteros_init::upgrade::trial::{Boot, BootFacts, DEFAULT_TRIAL_TIMEOUT, Health, TrialAction};
-use clusteros_init::upgrade::{BootEntry, UpgradeStatus, Version};
+use clusteros_init::upkeep::lease::Register;
+use clusteros_init::upkeep::upgrade::participant::Participant;
+use clusteros_init::upkeep::upgrade::pod_evidence::Streak;
+use clusteros_init::upkeep::upgrade::soak::Faults;
+use clusteros_init::upkeep::upgrade::trial::{Boot, BootFacts, DEFAULT_TRIAL_TIMEOUT, Health, TrialAction};
+use clusteros_init::upkeep::upgrade::{BootEntry, UpgradeStatus, Version};
 
 use crate::audit::Cause;
 use crate::binary;

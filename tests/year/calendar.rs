@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use clusteros_init::logs::line::date;
 use clusteros_init::rng::{Rng, SplitMix64};
-use clusteros_init::upgrade::{Architecture, Version};
+use clusteros_init::upkeep::upgrade::{Architecture, Version};
 
 use crate::owner::Edit;
 use crate::release::{BROKEN, Quality};

@@ -3,20 +3,20 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use clusteros_init::appliance::channel;
-use clusteros_init::appliance::config::change::{self, Proof, State};
-use clusteros_init::appliance::config::difference::Effect;
-use clusteros_init::appliance::config::shared_config::follower::{Facts, Step};
-use clusteros_init::appliance::config::shared_config::history::{Chain, Cluster, History};
-use clusteros_init::appliance::config::shared_config::link::{Digest, Link};
-use clusteros_init::appliance::config::shared_config::peers::{Peer, Phase, Report};
-use clusteros_init::appliance::k3s_binary::ARCHITECTURE;
+use clusteros_init::upkeep::upgrade::channel_settings;
+use clusteros_init::upkeep::settings::change::{self, Proof, State};
+use clusteros_init::upkeep::settings::difference::Effect;
+use clusteros_init::upkeep::settings::shared_config::follower::{Facts, Step};
+use clusteros_init::upkeep::settings::shared_config::history::{Chain, Cluster, History};
+use clusteros_init::upkeep::settings::shared_config::link::{Digest, Link};
+use clusteros_init::upkeep::settings::shared_config::peers::{Peer, Phase, Report};
+use clusteros_init::upkeep::k3s_binary::ARCHITECTURE;
 use clusteros_init::cluster::alerts::machine::Event;
 use clusteros_init::cluster::alerts::view;
 use clusteros_init::config::NodeYaml;
 use clusteros_init::config::k3s_binary::K3sBinary;
-use clusteros_init::upgrade::lease::{Reason, Urgency};
-use clusteros_init::upgrade::scheduler;
+use clusteros_init::upkeep::lease::{Reason, Urgency};
+use clusteros_init::upkeep::upgrade::scheduler;
 
 use crate::audit::Cause;
 use crate::binary::{self, Build};

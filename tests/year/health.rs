@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use clusteros_init::appliance::config::probation::Examination;
-use clusteros_init::appliance::image_findings;
+use clusteros_init::upkeep::settings::checked_trial::Examination;
+use clusteros_init::upkeep::upgrade::image_findings;
 use clusteros_init::cluster::alerts::message::Health;
 use clusteros_init::cluster::alerts::smart::CHECK_INTERVAL_SECS;
 use clusteros_init::cluster::clocks::{Comparison, Reading, Source};
@@ -13,7 +13,7 @@ use clusteros_init::findings::file_system::{FileSystem, STATE_DIRECTORY};
 use clusteros_init::findings::{Finding, Findings, Kind, unit};
 use clusteros_init::logs::line::stamp;
 use clusteros_init::unit::UnitState::{self, Backoff, Done, Failed, Starting, Up};
-use clusteros_init::upgrade::checks::{Check, Results};
+use clusteros_init::upkeep::checks::{Check, Results};
 
 use crate::calendar::{Defect, HOUR, MINUTE};
 use crate::machine::NAMES;

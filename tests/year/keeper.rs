@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use clusteros_init::upgrade::channel::Listing;
-use clusteros_init::upgrade::coordinator::{Action, Coordinator, Event};
-use clusteros_init::upgrade::lease::{Reason, Urgency};
-use clusteros_init::upgrade::ledger::Ledger;
-use clusteros_init::upgrade::manifest::Claim;
-use clusteros_init::upgrade::rollout::{MemberState, RemoteAction, Report};
-use clusteros_init::upgrade::scheduler::{KEEPERS, Now, PollError, Settings, Step};
-use clusteros_init::upgrade::turn::Survey;
+use clusteros_init::upkeep::upgrade::channel::Listing;
+use clusteros_init::upkeep::upgrade::coordinator::{Action, Coordinator, Event};
+use clusteros_init::upkeep::lease::{Reason, Urgency};
+use clusteros_init::upkeep::upgrade::ledger::Ledger;
+use clusteros_init::upkeep::upgrade::manifest::Claim;
+use clusteros_init::upkeep::upgrade::rollout::{MemberState, RemoteAction, Report};
+use clusteros_init::upkeep::upgrade::scheduler::{KEEPERS, Now, PollError, Settings, Step};
+use clusteros_init::upkeep::upgrade::turn::Survey;
 
 use crate::calendar::{ARCHITECTURES, MINUTE};
 use crate::machine::{NAMES, Rollout, index};

@@ -9,8 +9,8 @@ use clusteros_init::cluster::k3s::renewal::certificates::{Certificate, Certifica
 use clusteros_init::cluster::k3s::renewal::lock::{Cluster, Lock};
 use clusteros_init::cluster::k3s::renewal::{Facts, Step, Surroundings};
 use clusteros_init::rng::Rng;
-use clusteros_init::upgrade::lease::{Reason, Urgency};
-use clusteros_init::upgrade::pod_evidence::{Observation, Pods};
+use clusteros_init::upkeep::lease::{Reason, Urgency};
+use clusteros_init::upkeep::upgrade::pod_evidence::{Observation, Pods};
 
 use crate::audit::Cause;
 use crate::binary::Build;

@@ -1,6 +1,6 @@
 //! The requests for the maintenance lease.
 
-use clusteros_init::upgrade::lease::{self, Answer, Members, Obstacle, Quorum, Reason, Register, Request, Urgency};
+use clusteros_init::upkeep::lease::{self, Answer, Members, Obstacle, Quorum, Reason, Register, Request, Urgency};
 
 use crate::machine::{NAMES, index};
 use crate::world::World;

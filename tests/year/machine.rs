@@ -1,10 +1,10 @@
 //! The state of one machine, by what it outlasts.
 
-use clusteros_init::appliance::config::change::State;
-use clusteros_init::appliance::config::shared_config::follower::Follower;
-use clusteros_init::appliance::config::shared_config::history::History;
-use clusteros_init::appliance::config::shared_config::link::Digest;
-use clusteros_init::appliance::config::shared_config::view::View;
+use clusteros_init::upkeep::settings::change::State;
+use clusteros_init::upkeep::settings::shared_config::follower::Follower;
+use clusteros_init::upkeep::settings::shared_config::history::History;
+use clusteros_init::upkeep::settings::shared_config::link::Digest;
+use clusteros_init::upkeep::settings::shared_config::view::View;
 use clusteros_init::cluster::alerts::journal::Stored;
 use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::message::Health;
@@ -13,16 +13,16 @@ use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::certificates::Certificates;
 use clusteros_init::cluster::k3s::renewal::{Attempt, Renewal};
 use clusteros_init::findings::boot::{Boot, Boots};
-use clusteros_init::upgrade::coordinator::{Action, Coordinator};
-use clusteros_init::upgrade::lease::Register;
-use clusteros_init::upgrade::ledger::Ledger;
-use clusteros_init::upgrade::participant::Participant;
-use clusteros_init::upgrade::pod_evidence::Streak;
-use clusteros_init::upgrade::scheduler::{Scheduler, Settings};
-use clusteros_init::upgrade::soak::{Faults, Soak};
-use clusteros_init::upgrade::trial::Trial;
-use clusteros_init::upgrade::turn::Turn;
-use clusteros_init::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
+use clusteros_init::upkeep::upgrade::coordinator::{Action, Coordinator};
+use clusteros_init::upkeep::lease::Register;
+use clusteros_init::upkeep::upgrade::ledger::Ledger;
+use clusteros_init::upkeep::upgrade::participant::Participant;
+use clusteros_init::upkeep::upgrade::pod_evidence::Streak;
+use clusteros_init::upkeep::upgrade::scheduler::{Scheduler, Settings};
+use clusteros_init::upkeep::upgrade::soak::{Faults, Soak};
+use clusteros_init::upkeep::upgrade::trial::Trial;
+use clusteros_init::upkeep::upgrade::turn::Turn;
+use clusteros_init::upkeep::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
 
 use crate::audit::Cause;
 use crate::binary;

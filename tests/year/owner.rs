@@ -1,12 +1,12 @@
 //! The owner's edits of cluster.yaml. A byte stands for an SSH key.
 
-use clusteros_init::appliance::config::change::CONFIRM_TIMEOUT_SECONDS;
-use clusteros_init::appliance::config::shared_config::authoring::{self, Draft};
-use clusteros_init::appliance::config::shared_config::link::{Link, Statement};
-use clusteros_init::appliance::config::way_in::Lockout;
+use clusteros_init::upkeep::settings::change::CONFIRM_TIMEOUT_SECONDS;
+use clusteros_init::upkeep::settings::shared_config::authoring::{self, Draft};
+use clusteros_init::upkeep::settings::shared_config::link::{Link, Statement};
+use clusteros_init::upkeep::settings::way_in::Lockout;
 use clusteros_init::rng::Rng;
-use clusteros_init::upgrade::ssh_format::line_of_key;
-use clusteros_init::upgrade::ssh_signature::SshSignature;
+use clusteros_init::upkeep::upgrade::ssh_format::line_of_key;
+use clusteros_init::upkeep::upgrade::ssh_signature::SshSignature;
 use ed25519_dalek::{Signer, SigningKey};
 
 use crate::binary::Build;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use clusteros_init::upgrade::boot_entry::{BOOT_ATTEMPTS, is_retained};
-use clusteros_init::upgrade::participant::{ImageFacts, Reaction, coordinator};
-use clusteros_init::upgrade::pod_evidence::{Expectation, STEADY_TIME};
-use clusteros_init::upgrade::rollout::{Phase, RemoteAction, Report, Request};
-use clusteros_init::upgrade::soak::Soak;
-use clusteros_init::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
+use clusteros_init::upkeep::upgrade::boot_entry::{BOOT_ATTEMPTS, is_retained};
+use clusteros_init::upkeep::upgrade::participant::{ImageFacts, Reaction, coordinator};
+use clusteros_init::upkeep::upgrade::pod_evidence::{Expectation, STEADY_TIME};
+use clusteros_init::upkeep::upgrade::rollout::{Phase, RemoteAction, Report, Request};
+use clusteros_init::upkeep::upgrade::soak::Soak;
+use clusteros_init::upkeep::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
 
 use crate::audit::Cause;
 use crate::machine::{NAMES, index};

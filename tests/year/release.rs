@@ -1,6 +1,6 @@
 //! What can be wrong with an image, and when that shows.
 
-use clusteros_init::upgrade::Version;
+use clusteros_init::upkeep::upgrade::Version;
 
 use crate::calendar::{Defect, MINUTE};
 use crate::machine::NAMES;

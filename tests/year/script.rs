@@ -1,10 +1,10 @@
 //! What only a scene does to a machine.
 
-use clusteros_init::appliance::config::shared_config::history::Chain;
+use clusteros_init::upkeep::settings::shared_config::history::Chain;
 use clusteros_init::cluster::alerts::message::Health;
 use clusteros_init::cluster::alerts::post::Outcome;
 use clusteros_init::cluster::alerts::view::Settings;
-use clusteros_init::upgrade::Version;
+use clusteros_init::upkeep::upgrade::Version;
 
 #[derive(Default)]
 pub struct Script {

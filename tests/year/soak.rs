@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use clusteros_init::upgrade::boot_entry::BOOT_ATTEMPTS;
-use clusteros_init::upgrade::lease::{Reason, Urgency};
-use clusteros_init::upgrade::soak::{Look, Stage};
-use clusteros_init::upgrade::turn::Survey;
-use clusteros_init::upgrade::{Baseline, BootEntry};
+use clusteros_init::upkeep::upgrade::boot_entry::BOOT_ATTEMPTS;
+use clusteros_init::upkeep::lease::{Reason, Urgency};
+use clusteros_init::upkeep::upgrade::soak::{Look, Stage};
+use clusteros_init::upkeep::upgrade::turn::Survey;
+use clusteros_init::upkeep::upgrade::{Baseline, BootEntry};
 
 use crate::audit::Cause;
 use crate::machine::NAMES;

@@ -8,7 +8,7 @@ use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::lock::Lock;
 use clusteros_init::logs::line::stamp;
 use clusteros_init::rng::{Rng, SplitMix64};
-use clusteros_init::upgrade::{BootEntry, Version};
+use clusteros_init::upkeep::upgrade::{BootEntry, Version};
 
 use crate::alerts::Inbox;
 use crate::audit::{Audit, Cause};

@@ -26,7 +26,7 @@ verify_uki "$stub" "$work" "$work/system.efi"
 
 # --- the boot loader -------------------------------------------------------------------------------------------------
 
-# Puts the image and its boot entry on the ESP, as src/machine/upgrade/boot_loader.rs does for later ones.
+# Puts the image and its boot entry on the ESP, as src/cluster-node/upkeep/upgrade/boot_loader.rs does for later ones.
 add_first_image() {
     local files=$work/esp/EFI/clusteros/$version entry=$work/esp/loader/entries/clusteros-$version.env
     cp "$work/linux" "$files.linux"

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use base::text::printable;
 use findings::{Finding, Findings, Kind};
 use k3s_policy::condition::Condition;
-use k3s_policy::standing::Standing;
+use k3s_policy::version_report::VersionReport;
 use mesh::Keyring;
 use mesh::keyring::MAC_BYTES;
 
@@ -58,7 +58,7 @@ pub struct Summary {
     pub kubernetes: Option<Kubernetes>,
     /// The version of its k3s; `None` if k3s is not enabled there.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub k3s: Option<Standing>,
+    pub k3s: Option<VersionReport>,
     /// Its cluster.yaml; `None` if its version has no such file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config: Option<SharedConfig>,

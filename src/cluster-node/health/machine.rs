@@ -30,7 +30,7 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     let Some(RunningImage { version, .. }) = RunningImage::read(paths) else { return Vec::new() };
 
     let trial = upgrade_state::ledger(paths).failed_trial;
-    let mut findings = appliance::image_findings::findings(&version, status.upgrade.as_ref(), trial, clock::now());
+    let mut findings = upkeep::upgrade::image_findings::findings(&version, status.upgrade.as_ref(), trial, clock::now());
     let record = soak_state::FILE.intact(paths);
     if let Some(record) = record.as_ref().filter(|record| record.soak.version > version)
         && let Some(rollback) = findings.iter_mut().find(|finding| finding.kind == Kind::Rollback)
@@ -43,7 +43,7 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 
 pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let settings = config
-        .and_then(|config| appliance::channel::settings(config, || node::state::time_zone::local(paths)))
+        .and_then(|config| upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths)))
         .filter(|_| paths.appliance_json().exists());
     let Some(settings) = settings else { return Vec::new() };
 
@@ -54,7 +54,7 @@ pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
 pub(crate) fn repair_keys(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let config = config.filter(|_| paths.appliance_json().exists() && paths.expelled().exists());
     let finding = config.and_then(|config| {
-        appliance::config::repair::leaked_key(config, &membership_file::read(&paths.membership()).ok()??)
+        upkeep::settings::repair::leaked_key(config, &membership_file::read(&paths.membership()).ok()??)
     });
     Vec::from_iter(finding)
 }
@@ -64,7 +64,7 @@ mod tests {
     use std::fs;
 
     use super::{Finding, Paths, appliance_status, published};
-    use appliance::status::Disks;
+    use upkeep::machine_status::Disks;
 
     fn machine(name: &str) -> Paths {
         let root = std::env::temp_dir().join(format!("clusteros-init-problems-{}-{name}", std::process::id()));

@@ -29,7 +29,7 @@ const SOURCES: &[Source] = &[
     k3s::container_findings,
     k3s::certificate_findings,
     k3s::setup_findings,
-    k3s::binary::version_findings,
+    k3s::k3s_binary::version_findings,
     k3s::restart_findings,
     k3s::split_findings,
     k3s::leaked_token_findings,

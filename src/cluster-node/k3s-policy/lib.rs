@@ -24,7 +24,7 @@ pub mod role;
 pub mod server_choice;
 mod settings;
 pub mod split;
-pub mod standing;
+pub mod version_report;
 pub mod steward;
 mod stop;
 mod tags;

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::binary;
+use crate::k3s_binary;
 use crate::container_problem::publish;
 use crate::installation::{enabled_role, program};
 use crate::plan::Plan;
@@ -34,7 +34,7 @@ pub fn enable(paths: &Paths, config: &Config) {
 /// Fails with the cause and the remedy if k3s cannot run here.
 fn check(paths: &Paths, config: &Config, role: Role) -> Result<(), String> {
     let binary = program();
-    if binary.is_none() && !(binary::has_list(paths) && supervisor::is_inactive("k3s-binary")) {
+    if binary.is_none() && !(k3s_binary::has_list(paths) && supervisor::is_inactive("k3s-binary")) {
         return Err("there is no k3s in PATH; use the image cluster-os-node:k3s, or remove the key".to_owned());
     }
 

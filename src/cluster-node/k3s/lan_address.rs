@@ -8,14 +8,14 @@ use log::{info, warn};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::{RunChecks, maintenance, restart};
+use crate::{RunChecks, lease, restart};
 use config::Config;
 use k3s_policy::address_change::LanWatch;
 use mesh::Subnet;
 use node::files::{self, Location};
 use node::state::host_address;
 use node::{Paths, clock};
-use upgrade::lease::{Reason, Urgency};
+use upkeep::lease::{Reason, Urgency};
 
 /// How long the members may take to find a host at its new address.
 const REUNION_TIMEOUT: Duration = Duration::from_secs(90);
@@ -66,7 +66,7 @@ async fn await_members(paths: &Paths) {
     let until = Instant::now() + REUNION_TIMEOUT;
     while Instant::now() < until {
         let paths = paths.clone();
-        if spawn_blocking(move || maintenance::do_members_answer(&paths)).await.unwrap_or(true) {
+        if spawn_blocking(move || lease::do_members_answer(&paths)).await.unwrap_or(true) {
             return;
         }
         sleep(POLL_INTERVAL).await;
@@ -75,13 +75,13 @@ async fn await_members(paths: &Paths) {
 
 /// The trial releases the lease. Without the lease the watch tries again in some minutes.
 fn restart(paths: &Paths, config: &Config, now: IpAddr, checks: RunChecks) {
-    if let Err(obstacle) = maintenance::take(paths, config, Reason::Address, Urgency::Owner) {
+    if let Err(obstacle) = lease::take(paths, config, Reason::Address, Urgency::Owner) {
         return warn!("unable to restart k3s for the address {now} yet: {obstacle}; trying again");
     }
 
     let is_on_trial = restart::begin(paths, config, Reason::Address, checks);
     if is_on_trial != Ok(true) {
-        maintenance::release(paths, Reason::Address);
+        lease::release(paths, Reason::Address);
     }
     match is_on_trial {
         Ok(_) => info!("this host's address is now {now}: k3s starts again if it runs, and pods keep running"),

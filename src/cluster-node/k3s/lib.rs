@@ -8,7 +8,7 @@
 #![forbid(unsafe_code)]
 
 mod address_change;
-pub mod binary;
+pub mod k3s_binary;
 pub mod container;
 mod container_problem;
 pub mod drain;
@@ -21,7 +21,7 @@ mod kubectl;
 pub mod lan_address;
 mod leaks;
 mod legacy_starts;
-pub mod maintenance;
+pub mod lease;
 mod plan;
 mod registration;
 pub mod removal;
@@ -42,7 +42,7 @@ mod watch;
 mod skip;
 
 pub use address_change::{follow_address, has_etcd, must_keep_address};
-pub use binary::judgement::{built_in_refusal, ignored_taints, judge_settings};
+pub use k3s_binary::judgement::{built_in_refusal, ignored_taints, judge_settings};
 pub use container_problem::container_findings;
 pub use drain::legacy_nodes::{drain_remote, is_server, uncordon_drained};
 pub use drain::own::{EXIT_PODS_TERMINATING, drain, drain_for_upgrade, uncordon};

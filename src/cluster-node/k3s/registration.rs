@@ -11,7 +11,7 @@ use config::Config;
 use k3s_policy::certificates;
 use k3s_policy::rename::{self, KUBELET_CERTIFICATE};
 use mesh::hosts::is_hostname;
-use node::state::succession;
+use node::state::node_restore;
 use node::{Paths, files};
 
 const PASSWORD_PATH: &str = "/etc/rancher/node/password";
@@ -45,8 +45,8 @@ pub(crate) fn is_password_empty(paths: &Paths) -> bool {
 pub(crate) fn write_password(paths: &Paths) -> io::Result<()> {
     let (path, mut bytes) = (paths.resolve(Path::new(PASSWORD_PATH)), [0; 32]);
     node::random(&mut bytes).map_err(|failure| io::Error::other(failure.text))?;
-    let is_successor = succession::FILE.intact(paths).is_some();
-    let saved = |name| fs::read(succession::saved(paths, name)).ok().filter(|it| is_successor && !it.is_empty());
+    let is_successor = node_restore::FILE.intact(paths).is_some();
+    let saved = |name| fs::read(node_restore::saved(paths, name)).ok().filter(|it| is_successor && !it.is_empty());
     let id = paths.resolve(Path::new(rename::NODE_ID_FILE));
     if let Some(content) = saved(SAVED_ID).filter(|_| !id.exists()) {
         fs::write(id, content)?;

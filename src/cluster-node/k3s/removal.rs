@@ -13,7 +13,7 @@ use crate::etcd;
 use crate::etcd::quorum::presumed_members;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
 use crate::leaks;
-use crate::maintenance;
+use crate::lease;
 use crate::plan::Plan;
 use crate::virtual_ip::handover;
 use config::Config;
@@ -33,7 +33,7 @@ use node::files::{self, Location};
 use node::report::Document;
 use node::state::config_file;
 use node::{Failure, Node, Paths, clock};
-use upgrade::lease::{Reason, Urgency};
+use upkeep::lease::{Reason, Urgency};
 
 /// The time limit of one drain. A drain that has not succeeded is reported, and repeated.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(45);
@@ -211,7 +211,7 @@ impl<'a> Server<'a> {
             }
             Step::Delete(name) => {
                 if seen.view.needs_lease() {
-                    maintenance::take(self.paths, &self.config, Reason::Removal, Urgency::Owner)
+                    lease::take(self.paths, &self.config, Reason::Removal, Urgency::Owner)
                         .map_err(|obstacle| obstacle.to_string())?;
                 }
                 info!("deleting the Node {name} from Kubernetes");
@@ -219,7 +219,7 @@ impl<'a> Server<'a> {
             }
             Step::Expel(id) => {
                 if !seen.view.needs_lease() {
-                    maintenance::release(self.paths, Reason::Removal);
+                    lease::release(self.paths, Reason::Removal);
                 }
                 expel(&id)
             }

@@ -18,8 +18,8 @@ use node::files::json::JsonFile;
 use node::state::stored::K3S_RENEWAL;
 use node::{Paths, clock, supervisor};
 use units::unit::UnitState;
-use upgrade::checks::{Check, Results};
-use upgrade::lease::Reason;
+use upkeep::checks::{Check, Results};
+use upkeep::lease::Reason;
 
 /// Wakes the task that advances the trial.
 pub(crate) static BEGUN: Notify = Notify::const_new();

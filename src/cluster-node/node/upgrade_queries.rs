@@ -10,7 +10,7 @@ use crate::{Node, Paths, runtime};
 use cluster::{Member, Status};
 use gossip::node::UPGRADE_QUERY;
 use mesh::Record;
-use upgrade::rollout::{Report, Request};
+use upkeep::upgrade::rollout::{Report, Request};
 
 /// Timeout for a query to a node, which may have to ask k3s first.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);

@@ -14,7 +14,7 @@ pub mod file;
 mod layout;
 pub mod line;
 mod own_messages;
-mod stage;
+mod staging_buffer;
 mod stdout_writer;
 mod syslog;
 
@@ -34,7 +34,7 @@ use event_loop::Logd;
 use file::Retention;
 use layout::Layout;
 use own_messages::{log_to_stderr, output};
-use stage::Stage;
+use staging_buffer::Stage;
 use stdout_writer::{Reader, StdoutWriter};
 use sys::file::safe_directory;
 use sys::program::inherited;
@@ -152,7 +152,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let given = options.stage.map(|number| inherited::take(number).and_then(Stage::open));
     if let Some(Err(error)) = &given {
         messages.push(format!(
-            "warning: unable to use the stage memfd: {}; unwritten lines are lost if logd is killed",
+            "warning: unable to use the staging_buffer memfd: {}; unwritten lines are lost if logd is killed",
             reason(error)
         ));
     }

@@ -1,7 +1,7 @@
 //! Decides when `install:` of node.yaml begins to write: once the machine can become a node, and the owner has had time
 //! to cancel.
 
-use crate::config::difference::as_written;
+use upkeep::settings::difference::as_written;
 use config::NodeYaml;
 use config::warnings::is_placeholder;
 use findings::{Finding, Kind};
@@ -75,7 +75,7 @@ impl Countdown {
 #[cfg(test)]
 mod tests {
     use super::{Countdown, NodeYaml, Readiness};
-    use crate::config::sample::file;
+    use upkeep::settings::sample::file;
 
     #[test]
     fn everything_that_is_missing_is_named() {

@@ -2,8 +2,8 @@
 
 use crate::action::Action;
 use crate::facts::Marker;
-pub use crate::rejoin::rejoining;
-use crate::rejoin::text;
+pub use upkeep::rejoin::rejoining;
+use upkeep::rejoin::text;
 use config::{inherited, joined, tree};
 
 /// The sections of node.yaml without which the owner could not reach the machine.
@@ -42,7 +42,7 @@ pub fn leaving(current: &[u8]) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::sample::{KEY, OTHER_KEY, SSH_KEY, file};
+    use upkeep::settings::sample::{KEY, OTHER_KEY, SSH_KEY, file};
     use config::NodeYaml;
     use k3s_policy::Role;
 

@@ -16,7 +16,7 @@ use appliance::fat;
 use appliance::install::{self, Install, Request};
 use appliance::install_target::{Candidate, Obstacle, PciDevice};
 use appliance::layout::SECTOR_BYTES;
-use appliance::status::Disks;
+use upkeep::machine_status::Disks;
 use base::logging::reason;
 use findings::{Finding, Kind};
 use node::machine::appliance_status;

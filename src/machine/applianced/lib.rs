@@ -1,4 +1,4 @@
-//! `applianced`: performs the decisions of [`appliance`] and [`upgrade`](::upgrade) on a machine that boots from
+//! `applianced`: performs the decisions of [`appliance`] and [`upkeep`] on a machine that boots from
 //! `clusteros.img`. It is `/init`, and the program of the machine's own units. The owner reaches it through `node-agent`.
 //!
 //! # How a machine boots
@@ -39,7 +39,7 @@ mod pci;
 mod self_install;
 mod storage;
 
-mod config;
+mod settings;
 
 mod clocks;
 mod console;
@@ -114,7 +114,7 @@ fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         }
         ["new-identity"] => new_identity::run(paths),
         [name @ ("reboot" | "poweroff" | "halt" | "shutdown"), arguments @ ..] => power::command(name, arguments),
-        ["config", rest @ ..] => config::command(paths, rest),
+        ["config", rest @ ..] => settings::command(paths, rest),
 
         ["disks"] => data::serve(paths),
         ["iscsid"] => data::iscsid(paths),

@@ -15,14 +15,14 @@ use appliance::action::Action;
 use appliance::facts::Marker;
 use appliance::power::Urgency;
 use appliance::reset;
-use appliance::status::Disks;
+use upkeep::machine_status::Disks;
 use base::logging::reason;
 use base::text::printable;
 use config::disks::LOCAL_PATH_DIRECTORY;
 use node::machine::appliance_status;
 use node::{Failure, Node, Paths, confirm, files, print_text};
 use units::unit::Goal;
-use upgrade::UpgradeStatus;
+use upkeep::upgrade::UpgradeStatus;
 
 /// Performs the command. Nothing changes unless it `is_confirmed`, or the owner agrees at a terminal.
 pub fn run(paths: &Paths, rejoin: bool, is_confirmed: bool, force: bool) -> Result<(), Failure> {
@@ -87,7 +87,7 @@ fn disks(paths: &Paths) -> Result<Disks, String> {
 }
 
 fn next_node_yaml(paths: &Paths, disks: &Disks, rejoin: bool) -> Result<String, String> {
-    let current = crate::config::reset::current(paths, &disks.config)?;
+    let current = crate::settings::reset::current(paths, &disks.config)?;
     let next = if rejoin { reset::rejoining(&current, &invitation()?) } else { reset::leaving(&current) };
     next.map_err(|cause| format!("node.yaml: {cause}; correct it with 'node-agent config edit'"))
 }

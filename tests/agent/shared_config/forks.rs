@@ -1,7 +1,7 @@
 //! Tests the chains that do not continue a machine's own.
 
-use clusteros_init::appliance::config::shared_config::history::{Chain, History, MAX_LINKS, Refusal};
-use clusteros_init::appliance::config::shared_config::link::Link;
+use clusteros_init::upkeep::settings::shared_config::history::{Chain, History, MAX_LINKS, Refusal};
+use clusteros_init::upkeep::settings::shared_config::link::Link;
 
 use super::versions::{cluster, file, node_yaml, signed};
 use super::{handover, having, long, next, offer};

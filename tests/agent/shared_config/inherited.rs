@@ -2,12 +2,12 @@
 
 use clusteros_init::agent::machine::shared_config;
 use clusteros_init::agent::paths::Paths;
-use clusteros_init::appliance::config::change::State;
-use clusteros_init::appliance::config::difference::Difference;
-use clusteros_init::appliance::config::origins;
-use clusteros_init::appliance::config::shared_config::authoring::Draft;
-use clusteros_init::appliance::config::shared_config::history::{Chain, Cluster, History};
-use clusteros_init::appliance::config::shared_config::view::View;
+use clusteros_init::upkeep::settings::change::State;
+use clusteros_init::upkeep::settings::difference::Difference;
+use clusteros_init::upkeep::settings::origins;
+use clusteros_init::upkeep::settings::shared_config::authoring::Draft;
+use clusteros_init::upkeep::settings::shared_config::history::{Chain, Cluster, History};
+use clusteros_init::upkeep::settings::shared_config::view::View;
 use clusteros_init::appliance::reset;
 use clusteros_init::cluster::membership::{Secret, Stored};
 use clusteros_init::config::shared_config::Layer;

@@ -5,11 +5,11 @@ mod inherited;
 mod turns;
 mod versions;
 
-use clusteros_init::appliance::config::change::State;
-use clusteros_init::appliance::config::origins;
-use clusteros_init::appliance::config::shared_config::history::{Chain, History, MAX_LINKS, Refusal};
-use clusteros_init::appliance::config::shared_config::link::Statement;
-use clusteros_init::appliance::config::way_in::Lockout;
+use clusteros_init::upkeep::settings::change::State;
+use clusteros_init::upkeep::settings::origins;
+use clusteros_init::upkeep::settings::shared_config::history::{Chain, History, MAX_LINKS, Refusal};
+use clusteros_init::upkeep::settings::shared_config::link::Statement;
+use clusteros_init::upkeep::settings::way_in::Lockout;
 use clusteros_init::config::shared_config::{self, Layer};
 use clusteros_init::config::{NodeYaml, joined};
 use versions::{PASSWORD, cluster, file, letters, node_yaml, signed};

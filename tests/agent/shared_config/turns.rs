@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use super::versions::{PASSWORD, cluster, file, letters, node_yaml, sign, signed};
-use clusteros_init::appliance::config::change::State;
-use clusteros_init::appliance::config::probation::Examination;
-use clusteros_init::appliance::config::shared_config::authoring::{Draft, confirm, outlook};
-use clusteros_init::appliance::config::shared_config::follower::{Facts, Follower, Step};
-use clusteros_init::appliance::config::shared_config::history::{Chain, History};
-use clusteros_init::appliance::config::shared_config::peers::{Peer, Phase, Rank, Report};
-use clusteros_init::appliance::config::shared_config::view::{Obstacle, View};
-use clusteros_init::appliance::k3s_binary::Switch;
+use clusteros_init::upkeep::settings::change::State;
+use clusteros_init::upkeep::settings::checked_trial::Examination;
+use clusteros_init::upkeep::settings::shared_config::authoring::{Draft, confirm, outlook};
+use clusteros_init::upkeep::settings::shared_config::follower::{Facts, Follower, Step};
+use clusteros_init::upkeep::settings::shared_config::history::{Chain, History};
+use clusteros_init::upkeep::settings::shared_config::peers::{Peer, Phase, Rank, Report};
+use clusteros_init::upkeep::settings::shared_config::view::{Obstacle, View};
+use clusteros_init::upkeep::k3s_binary::Switch;
 use clusteros_init::findings::{Finding, Kind};
-use clusteros_init::upgrade::checks::{Check, Results};
+use clusteros_init::upkeep::checks::{Check, Results};
 
 const FIREWALL: &str = "firewall: {allow: [22, 8080]}";
 const OPTION: &str = "k3s: {agent: {snapshotter: tpyo}}";
@@ -267,7 +267,7 @@ fn a_confirmed_firewall_stays_while_an_option_of_k3s_waits() {
 fn the_trial_of_a_node_yaml_goes_on_after_a_reboot() {
     let (former, edited) = (node_yaml("A", ""), node_yaml("A", OPTION));
     let mut state = State::booted(&edited);
-    state.begin_probation(86_400, &former, &examination(&[]));
+    state.begin_checked_trial(86_400, &former, &examination(&[]));
     assert!(state.problems().iter().any(|it| it.text.contains("node.yaml is on trial")));
 
     let by_hand = node_yaml("AB", OPTION);
@@ -295,7 +295,7 @@ fn a_second_edit_in_the_trial_of_a_node_yaml_keeps_the_way_back_unless_it_change
         let mut machine = Machine { history: History::default(), answer: None, ..Machine::new() };
         machine.failing = vec![Check::PodTraffic];
         machine.state = State::booted(&node_yaml("A", OPTION));
-        machine.state.begin_probation(machine.now, &former, &examination(&[]));
+        machine.state.begin_checked_trial(machine.now, &former, &examination(&[]));
         machine.state.stored(second);
 
         machine.run(600);

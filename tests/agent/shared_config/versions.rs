@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use clusteros_init::appliance::config::shared_config::history::{Chain, Cluster};
-use clusteros_init::appliance::config::shared_config::link::{Link, Statement, digest_of, signers_of};
+use clusteros_init::upkeep::settings::shared_config::history::{Chain, Cluster};
+use clusteros_init::upkeep::settings::shared_config::link::{Link, Statement, digest_of, signers_of};
 use clusteros_init::config::NodeYaml;
-use clusteros_init::upgrade::ssh_format::line_of_key;
-use clusteros_init::upgrade::ssh_signature::SshSignature;
+use clusteros_init::upkeep::upgrade::ssh_format::line_of_key;
+use clusteros_init::upkeep::upgrade::ssh_signature::SshSignature;
 use ed25519_dalek::{Signer, SigningKey};
 
 /// A further line for the section `login` of [`file`].

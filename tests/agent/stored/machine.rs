@@ -1,11 +1,11 @@
 //! The files of a machine's upgrades and of its `cluster.yaml`.
 
 use clusteros_init::agent::machine::{shared_config, upgrade_state};
-use clusteros_init::appliance::config::shared_config::history::History;
-use clusteros_init::appliance::config::shared_config::link::{Link, NAMESPACE};
-use clusteros_init::upgrade::manifest::Claim;
-use clusteros_init::upgrade::ssh_signature::{self, SshSignature};
-use clusteros_init::upgrade::{Manifest, TrustedKeys, channel};
+use clusteros_init::upkeep::settings::shared_config::history::History;
+use clusteros_init::upkeep::settings::shared_config::link::{Link, NAMESPACE};
+use clusteros_init::upkeep::upgrade::manifest::Claim;
+use clusteros_init::upkeep::upgrade::ssh_signature::{self, SshSignature};
+use clusteros_init::upkeep::upgrade::{Manifest, TrustedKeys, channel};
 use sha2::{Digest, Sha256, Sha512};
 
 use super::{Release, assert_keeps};

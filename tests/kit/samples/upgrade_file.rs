@@ -4,8 +4,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::{Signer, SigningKey};
 use sha2::{Digest, Sha256};
-use upgrade::manifest::FORMAT_LINE;
-use upgrade::signers::ED25519_DER_PREFIX;
+use upkeep::upgrade::manifest::FORMAT_LINE;
+use upkeep::upgrade::signers::ED25519_DER_PREFIX;
 
 /// The public half of the key with this seed, as openssl writes it.
 pub fn public(seed: u8) -> String {

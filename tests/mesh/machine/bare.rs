@@ -9,8 +9,8 @@ use std::process::Stdio;
 use clusteros_init::agent::machine::config_state::Lock;
 use clusteros_init::agent::machine::{appliance_status, shared_config};
 use clusteros_init::agent::paths::Paths;
-use clusteros_init::appliance::config::change::Step;
-use clusteros_init::appliance::status::Disks;
+use clusteros_init::upkeep::settings::change::Step;
+use clusteros_init::upkeep::machine_status::Disks;
 
 use super::init::{self, AUTHORIZED_KEYS, write_keys};
 use super::laptop::Laptop;

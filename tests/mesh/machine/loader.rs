@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use clusteros_init::upgrade::BootEntry;
-use clusteros_init::upgrade::boot_entry::BOOT_ATTEMPTS;
+use clusteros_init::upkeep::upgrade::BootEntry;
+use clusteros_init::upkeep::upgrade::boot_entry::BOOT_ATTEMPTS;
 
 use super::write;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use clusteros_init::cluster::alerts::journal::News;
-use clusteros_init::upgrade::Version;
+use clusteros_init::upkeep::upgrade::Version;
 
 use super::fault::{Debt, Last};
 use super::machines::Matter;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use clusteros_init::cluster::alerts::journal::{Item, News};
 
 use clusteros_init::findings::Kind;
-use clusteros_init::upgrade::Version;
-use clusteros_init::upgrade::ledger::Attempt;
+use clusteros_init::upkeep::upgrade::Version;
+use clusteros_init::upkeep::upgrade::ledger::Attempt;
 
 use super::fault::{Debt, Fault, Truth};
 use super::machines::Matter;

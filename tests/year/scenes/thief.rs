@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use clusteros_init::appliance::config::shared_config::history::Chain;
-use clusteros_init::appliance::config::shared_config::link::{Link, Statement, digest_of, signers_of};
+use clusteros_init::upkeep::settings::shared_config::history::Chain;
+use clusteros_init::upkeep::settings::shared_config::link::{Link, Statement, digest_of, signers_of};
 use clusteros_init::rng::{Rng, SplitMix64};
 
 use crate::calendar::{Calendar, HOUR};

@@ -1,6 +1,6 @@
 //! Concurrent versions of cluster.yaml, repairs, and new machines. A letter stands for an SSH key.
 
-use clusteros_init::appliance::config::shared_config::history::{Chain, History, Refusal};
+use clusteros_init::upkeep::settings::shared_config::history::{Chain, History, Refusal};
 use clusteros_init::config::inherited;
 
 use crate::calendar::{Calendar, HOUR, MINUTE};

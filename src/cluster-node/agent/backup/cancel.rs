@@ -7,16 +7,16 @@ use std::path::Path;
 
 use super::lock::Lock;
 use super::placement;
-use appliance::backup::succession::{Intent, Item, Stage};
+use upkeep::backup::node_restore::{Intent, Item, Stage};
 use base::logging::reason;
 use node::Paths;
 use node::state::config_file;
-use node::state::succession::{self, FILE};
+use node::state::node_restore::{self, FILE};
 
 /// Returns the report for the owner.
 pub(crate) fn cancel(paths: &Paths) -> Result<String, String> {
     let runs_k3s = config_file::load(paths).map_or(true, |config| config.is_k3s_enabled());
-    let has_begun = !succession::pending_path(paths).exists();
+    let has_begun = !node_restore::pending_path(paths).exists();
     let has_missing_files = |intent: &Intent| intent.items.iter().any(Item::is_missing);
 
     match FILE.read(paths) {
@@ -42,7 +42,7 @@ fn way_out(paths: &Paths, name: &str) -> String {
 
 fn give_up_files(paths: &Paths) -> Result<String, String> {
     let _lock = Lock::take_from_restore(paths)?;
-    let mut intent = succession::unfinished(paths).ok_or("it has just ended")?;
+    let mut intent = node_restore::unfinished(paths).ok_or("it has just ended")?;
 
     // The disk may be too full for the intent.
     intent.items.iter().for_each(|item| placement::clear_stage(&paths.resolve(Path::new(&item.target))));
@@ -57,7 +57,7 @@ fn end(paths: &Paths) -> Result<String, String> {
     let _lock = Lock::take_from_restore(paths)?;
 
     // A node that has its predecessor's settings goes on with its line of backups.
-    let ended = match succession::unfinished(paths).filter(|_| !succession::pending_path(paths).exists()) {
+    let ended = match node_restore::unfinished(paths).filter(|_| !node_restore::pending_path(paths).exists()) {
         Some(intent) => FILE.write(paths, &Intent { stage: Stage::Done, obstacle: None, ..intent }),
         None => fs::remove_file(FILE.path(paths)),
     };

@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use zeroize::Zeroizing;
 
-use appliance::backup::succession::{MANIFEST, Manifest};
+use upkeep::backup::node_restore::{MANIFEST, Manifest};
 use config::auth_key::AuthKey;
 use config::{Config, Platform};
 use node::Paths;

@@ -1,24 +1,24 @@
-//! Performs backups and restores with restic. [`appliance::backup`] makes the decisions.
+//! Performs backups and restores with restic. [`upkeep::backup`] makes the decisions.
 
 pub(crate) mod cancel;
 pub(crate) mod coverage;
 mod download;
 pub(crate) mod frozen;
 mod lock;
-mod maintenance;
+mod housekeeping;
 mod manifest;
 mod mount_table;
-pub(crate) mod order;
+pub(crate) mod restore_request;
 mod placement;
 mod plan;
 pub(crate) mod repository;
 pub(crate) mod restic;
-pub(crate) mod restore;
+pub(crate) mod volume_restore;
 mod roll_call;
 pub(crate) mod run;
 mod saver;
 pub(crate) mod sources;
-pub(crate) mod succession;
+pub(crate) mod node_restore;
 pub(crate) mod task;
 mod tree;
 

@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use super::mount_table;
-use appliance::backup::{date, volume};
+use upkeep::backup::{date, volume};
 use config::disks::LOCAL_PATH_DIRECTORY;
 use node::state::backup::KEPT;
 use node::{clock, files};

@@ -5,14 +5,14 @@ use std::path::Path;
 
 use super::restic::Restic;
 use super::{download, mount_table, placement, sources};
-use appliance::backup::copy::Snapshot;
-use appliance::backup::succession::{Intent, Item, ItemState, origin};
-use appliance::backup::successor_settings::Successor;
-use appliance::backup::volume;
+use upkeep::backup::copy::Snapshot;
+use upkeep::backup::node_restore::{Intent, Item, ItemState, origin};
+use upkeep::backup::successor_settings::Successor;
+use upkeep::backup::volume;
 use base::text::printable;
 use config::{Config, NodeYaml};
 use node::state::backup::KEPT;
-use node::state::succession;
+use node::state::node_restore;
 use node::{Paths, files};
 
 pub(super) struct Plan<'a> {
@@ -75,7 +75,7 @@ impl Plan<'_> {
     }
 
     fn settings_left_out(&self) -> Vec<String> {
-        let shown = |name: &str| succession::saved(self.paths, name).display().to_string();
+        let shown = |name: &str| node_restore::saved(self.paths, name).display().to_string();
         let keys = &self.successor.left_out;
         let keys = (!keys.is_empty()).then(|| format!("{} of {}", keys.join(", "), shown("node.yaml")));
 

@@ -4,15 +4,15 @@ use log::warn;
 
 use super::lock::Lock;
 use super::restic::{Error, Restic};
-use appliance::backup::copy::Snapshot;
-use appliance::backup::line::Line;
-use appliance::backup::record::Predecessor;
-use appliance::backup::state::{Fork, State};
+use upkeep::backup::copy::Snapshot;
+use upkeep::backup::line::Line;
+use upkeep::backup::record::Predecessor;
+use upkeep::backup::state::{Fork, State};
 use config::Config;
 use node::Paths;
 use node::report::Document;
 use node::state::backup::Settings;
-use node::state::{expelled, local_node, succession};
+use node::state::{expelled, local_node, node_restore};
 
 /// The number of characters of a node's id that `backup list` shows, and that `--from` needs.
 pub(crate) const ID_CHARS: usize = 8;
@@ -139,7 +139,7 @@ impl Writer {
         if let Some(Fork { node_id, predecessor }) = state.fork.clone() {
             return Writer { node_id, predecessor: Some(predecessor) };
         }
-        let restore = succession::FILE.intact(paths).filter(|intent| intent.name == settings.node);
+        let restore = node_restore::FILE.intact(paths).filter(|intent| intent.name == settings.node);
         Writer { predecessor: restore.and_then(|intent| intent.predecessor(all, &own_id)), node_id: own_id }
     }
 

@@ -6,7 +6,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::thread;
 use std::time::Duration;
 
-use appliance::backup::succession::Living;
+use upkeep::backup::node_restore::Living;
 use base::rng::SplitMix64;
 use gossip::Name;
 use gossip::wire::push_pull::{NodeState, PushPull, State};

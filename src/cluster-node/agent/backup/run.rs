@@ -8,25 +8,25 @@ use log::{info, warn};
 use super::coverage::Coverage;
 use super::frozen::Obstacle;
 use super::lock::Lock;
-use super::maintenance::Maintenance;
+use super::housekeeping::Housekeeping;
 use super::repository::Writer;
 use super::restic::{Error, Request, Restic};
 use super::saver::Saver;
 use super::sources::{self, Source};
 use super::tree::Tree;
 use super::{mount_table, placement};
-use appliance::backup::copy::{self, Kind, Snapshot};
-use appliance::backup::line::{self, Line};
-use appliance::backup::record::{Position, Predecessor, Saved};
-use appliance::backup::state::{Fork, Live, LiveCause, State};
-use appliance::backup::succession::Intent;
-use appliance::backup::volume;
+use upkeep::backup::copy::{self, Kind, Snapshot};
+use upkeep::backup::line::{self, Line};
+use upkeep::backup::record::{Position, Predecessor, Saved};
+use upkeep::backup::state::{Fork, Live, LiveCause, State};
+use upkeep::backup::node_restore::Intent;
+use upkeep::backup::volume;
 use base::logging::reason;
 use base::render::size;
 use config::{Config, Platform};
 use mesh::NodeId;
 use node::state::backup::{self, FILE, Settings};
-use node::state::{config_file, local_node, succession};
+use node::state::{config_file, local_node, node_restore};
 use node::{Paths, clock};
 
 const KEEP_ADVICE: &str = "keep backup.to, backup.password, backup.env and the names of the nodes outside of this house, \
@@ -163,7 +163,7 @@ impl<'a> Run<'a> {
         if saved.is_ok() {
             let may_forget = backup::ignored_settings(self.paths).is_empty();
             let retention = may_forget.then_some(self.settings.backup.retention);
-            let maintenance = Maintenance { restic: &self.restic, lock: self.lock, retention, is_full: self.is_full };
+            let housekeeping = Housekeeping { restic: &self.restic, lock: self.lock, retention, is_full: self.is_full };
 
             // Without its record, the snapshots of this run would pass for the remains of an earlier one.
             let mut line = self.writer.line(&self.all);
@@ -285,9 +285,9 @@ impl<'a> Run<'a> {
 
     /// After a rollback, 0.3.0 would go on in the predecessor's line.
     fn keep_id_for_a_rollback(&self) {
-        let restore = succession::FILE.intact(self.paths).filter(|intent| intent.name == self.settings.node);
+        let restore = node_restore::FILE.intact(self.paths).filter(|intent| intent.name == self.settings.node);
         if let Some(intent) = restore.filter(|intent| intent.series != self.writer.node_id) {
-            drop(succession::FILE.write(self.paths, &Intent { series: self.writer.node_id.clone(), ..intent }));
+            drop(node_restore::FILE.write(self.paths, &Intent { series: self.writer.node_id.clone(), ..intent }));
         }
     }
 

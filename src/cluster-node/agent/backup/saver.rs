@@ -8,8 +8,8 @@ use super::lock::Lock;
 use super::placement::OF_RESTORES;
 use super::restic::{Error, Gap, Request, Restic};
 use super::tree::Tree;
-use appliance::backup::copy::{Contents, Kind, Snapshot};
-use appliance::backup::line::Line;
+use upkeep::backup::copy::{Contents, Kind, Snapshot};
+use upkeep::backup::line::Line;
 use node::clock;
 
 /// The snapshot that one start of restic has made.

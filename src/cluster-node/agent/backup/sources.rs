@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{manifest, mount_table, placement};
-use appliance::backup::copy::{ETCD, SETTINGS};
+use upkeep::backup::copy::{ETCD, SETTINGS};
 use base::logging::reason;
 use config::backup::{Backup, Destination};
 use config::disks::KEPT_DIRECTORIES;

@@ -13,7 +13,7 @@ use config::Platform;
 use node::files::watch::FileWatch;
 use node::machine::appliance_status;
 use node::state::backup::{self, Settings};
-use node::state::{config_file, succession};
+use node::state::{config_file, node_restore};
 use node::{Paths, clock, supervisor};
 
 /// The job of a machine.
@@ -31,7 +31,7 @@ pub(crate) async fn run(paths: Paths) {
     let mut node_yaml = FileWatch::new(&[paths.node_yaml()]);
     let mut command: Option<Child> = None;
     loop {
-        let is_restoring = succession::unfinished(&paths).is_some();
+        let is_restoring = node_restore::unfinished(&paths).is_some();
         if !is_restoring
             && command.is_none()
             && config_file::load(&paths).is_ok_and(|config| config.backup() == Ok(None))
@@ -68,7 +68,7 @@ fn should_begin(paths: &Paths) -> bool {
 }
 
 fn start_if_due(paths: &Paths) -> Option<Child> {
-    let is_restoring = succession::unfinished(paths).is_some();
+    let is_restoring = node_restore::unfinished(paths).is_some();
     if backup::is_running(paths) || !is_restoring && !should_begin(paths) {
         return None;
     }

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::placement::OF_RESTORES;
-use appliance::backup::copy::Contents;
+use upkeep::backup::copy::Contents;
 use node::clock;
 
 /// The unit of `st_blocks`.

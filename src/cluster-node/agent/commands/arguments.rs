@@ -8,11 +8,11 @@ use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueEnum, ValueH
 
 use super::groups::GROUPS;
 use super::guest::GuestArgs;
-use appliance::config::change::CONFIRM_TIMEOUT_SECONDS;
+use upkeep::settings::change::CONFIRM_TIMEOUT_SECONDS;
 use cli::help::{self, ExitCodes, Shell};
 use cli::{Invocation, lossy_text, seconds_or};
 use node::{EXIT_USAGE, Failure};
-use upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
+use upkeep::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
 
 /// Manages the identity of a node, its interface wg0, and the peers.
 #[derive(Debug, Parser)]
@@ -480,7 +480,7 @@ fn source(text: &str) -> Result<String, &'static str> {
 
 /// Parses the value of `--at`.
 fn date(text: &str) -> Result<u64, &'static str> {
-    appliance::backup::date::parse_end(text).ok_or("a date or a time in UTC, such as 2026-03-01 or 2026-03-01T14:30")
+    upkeep::backup::date::parse_end(text).ok_or("a date or a time in UTC, such as 2026-03-01 or 2026-03-01T14:30")
 }
 
 fn node_name(text: &str) -> Result<String, String> {

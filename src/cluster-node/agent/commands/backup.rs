@@ -7,9 +7,9 @@ use super::remove;
 use crate::backup::coverage::Coverage;
 use crate::backup::repository::{ID_CHARS, Repository};
 use crate::backup::restic::Restic;
-use crate::backup::{Lock, described, frozen, run, sources, succession, task};
-use appliance::backup::copy::Snapshot;
-use appliance::backup::{date, volume};
+use crate::backup::{Lock, described, frozen, run, sources, node_restore, task};
+use upkeep::backup::copy::Snapshot;
+use upkeep::backup::{date, volume};
 use base::render::columns::table;
 use base::render::size;
 use base::text::printable;
@@ -17,7 +17,7 @@ use config::Config;
 use mesh::NodeId;
 use node::state::backup::{self, PROGRESS, Settings};
 use node::state::config_file;
-use node::state::succession::{FILE as RESTORE, unfinished};
+use node::state::node_restore::{FILE as RESTORE, unfinished};
 use node::{EXIT_USAGE, Failure, Paths, clock, print_json, print_text};
 
 pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: bool) -> Result<(), Failure> {
@@ -41,7 +41,7 @@ pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: b
         Action::Scheduled if unfinished(paths).is_none() && config.backup() == Ok(None) => Ok(()),
         Action::Scheduled if unfinished(paths).is_some() => {
             let remove = |id: &NodeId| remove::predecessor(paths, id);
-            let advanced = Lock::take(paths).and_then(|lock| succession::advance(paths, &config, &lock, remove));
+            let advanced = Lock::take(paths).and_then(|lock| node_restore::advance(paths, &config, &lock, remove));
             advanced.map_err(|cause| failure("restore this node", &cause))
         }
         Action::Now | Action::Scheduled => {

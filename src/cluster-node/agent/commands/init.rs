@@ -18,7 +18,7 @@ use node::failure::unwritable;
 use node::files::{self, Location, restrict_secret_file};
 use node::machine::{appliance_status, disk_facts};
 use node::state::host_address::reachable;
-use node::state::{advertised_name, config_file, keyring, local_node, serf_config, succession};
+use node::state::{advertised_name, config_file, keyring, local_node, serf_config, node_restore};
 use node::{Failure, Node, Paths, random};
 
 /// Timeout for the host's first IP address. DHCP takes a few seconds, and so does an interface that has just come up.
@@ -32,7 +32,7 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
     }
     if config_file::platform(paths) == Platform::Container {
         let path = paths.node_yaml();
-        succession::adopt(paths, |content| files::replace_bytes(&path, content, true, Location::Configuration))
+        node_restore::adopt(paths, |content| files::replace_bytes(&path, content, true, Location::Configuration))
             .unwrap_or_else(|error| warn!("unable to write the restored settings to {}: {error}", path.display()));
     }
     let (file, changes) = config_file::effective(paths, config_file::read(paths)?.unwrap_or_default())?;

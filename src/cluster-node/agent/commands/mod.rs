@@ -68,7 +68,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
             k3s::free_gossip_ports(paths);
             Ok(())
         }
-        Command::K3s(args) if args.fetch => k3s::binary::fetch(paths, health::checks::run, nodes::k3s_standings),
+        Command::K3s(args) if args.fetch => k3s::k3s_binary::fetch(paths, health::checks::run, nodes::k3s_versions),
         Command::K3s(args) if args.drain => k3s::drain(paths, &config()?),
         Command::K3s(args) if args.uncordon => k3s::uncordon(paths, &config()?),
         Command::K3s(args) if args.check => k3s::command(paths, config()?, true, args.json),

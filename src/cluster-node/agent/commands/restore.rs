@@ -2,9 +2,9 @@
 
 use super::arguments::RestoreArgs;
 use super::backup::{failure, required};
-use crate::backup::order::{self, Order};
+use crate::backup::restore_request::{self, RestoreRequest};
 use crate::backup::{cancel, restore};
-use appliance::backup::line::Moment;
+use upkeep::backup::line::Moment;
 use node::state::backup::Settings;
 use node::state::config_file;
 use node::{Failure, Paths, clock, print_text};
@@ -22,6 +22,6 @@ pub(super) fn command(paths: &Paths, args: &RestoreArgs) -> Result<(), Failure> 
         let request = restore::Request { source: name, from, moment };
         return print_text(&restore::volume(paths, &config, settings, &request).map_err(failed)?);
     }
-    let order = Order { name, from, is_new_cluster: args.new_cluster, moment, is_confirmed: args.yes };
-    order::place(paths, &config, settings, &order).map_err(failed)
+    let order = RestoreRequest { name, from, is_new_cluster: args.new_cluster, moment, is_confirmed: args.yes };
+    restore_request::place(paths, &config, settings, &order).map_err(failed)
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use crate::envelope::{self, Nonce};
 use crate::membership::direct;
-use appliance::config::shared_config::peers::{Peer, Request, Response};
+use upkeep::settings::shared_config::peers::{Peer, Request, Response};
 use base::text::printable;
 use cluster::{Member, Status};
 use mesh::{Identity, WgKey};

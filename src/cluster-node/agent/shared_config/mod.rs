@@ -1,8 +1,8 @@
 //! The task that follows cluster.yaml on a machine, and the answers of every node to the polls of machines.
-//! [`appliance::config::shared_config`] decides.
+//! [`upkeep::settings::shared_config`] decides.
 
 mod exchange;
-mod stepper;
+mod follower;
 pub(crate) mod summary;
 
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use tokio::time::sleep;
 
 use crate::envelope;
 use crate::gossip_client;
-use appliance::config::shared_config::follower::Step;
-use appliance::config::shared_config::history::Chain;
-use appliance::config::shared_config::link::{Digest, Link};
-use appliance::config::shared_config::peers::{Report, Request, Response};
+use upkeep::settings::shared_config::follower::Step;
+use upkeep::settings::shared_config::history::Chain;
+use upkeep::settings::shared_config::link::{Digest, Link};
+use upkeep::settings::shared_config::peers::{Report, Request, Response};
 use config::Platform;
 use exchange::{REQUEST, RESPONSE, Route};
 use mesh::Identity;
@@ -26,7 +26,7 @@ use node::machine::config_state::{self, STATE_FILE};
 use node::machine::shared_config;
 use node::state::config_file;
 use node::{Node, Paths, clock};
-use stepper::Stepper;
+use follower::FollowerDriver;
 
 /// The number of polls that run at once. It limits the memory that their answers can take.
 const MAX_RUNNING_POLLS: usize = 8;
@@ -100,19 +100,19 @@ async fn follow(
     let state = config_state::directory(&paths).join(STATE_FILE);
     let mut files =
         FileWatch::new(&[paths.peers_json(), paths.membership(), shared_config::history_path(&paths), state]);
-    let mut stepper = Stepper::default();
+    let mut driver = FollowerDriver::default();
     loop {
         while let Ok((peer, head)) = polls.try_recv() {
-            stepper.follower.was_polled(&peer, head);
+            driver.follower.was_polled(&peer, head);
         }
         let (own_paths, name) = (paths.clone(), name.clone());
         let stepped = spawn_blocking(move || {
-            let step = stepper.step(&own_paths, &name).inspect_err(|failure| stepper.fail(&own_paths, failure));
+            let step = driver.step(&own_paths, &name).inspect_err(|failure| driver.fail(&own_paths, failure));
             let asks = matches!(step, Ok(Some(Step::Poll(_) | Step::Fetch(_))));
-            (stepper, step, asks.then(|| gossip_client::members(&own_paths)).flatten().unwrap_or_default())
+            (driver, step, asks.then(|| gossip_client::members(&own_paths)).flatten().unwrap_or_default())
         });
         let (step, members);
-        (stepper, step, members) = stepped.await.unwrap_or_else(|_| (Stepper::default(), Ok(None), Vec::new()));
+        (driver, step, members) = stepped.await.unwrap_or_else(|_| (FollowerDriver::default(), Ok(None), Vec::new()));
         let Ok(step) = step else {
             // The peers must not wait for a turn that this machine cannot take.
             answers.send_replace(Some(Default::default()));
@@ -120,19 +120,19 @@ async fn follow(
             continue;
         };
         if step.is_some() {
-            let report = stepper.follower.report().clone();
+            let report = driver.follower.report().clone();
             // A machine that has moved reports no version, and keeps the secrets of its former cluster.
-            let chain = if report.head.is_some() { stepper.history().chain().clone() } else { Chain::default() };
+            let chain = if report.head.is_some() { driver.history().chain().clone() } else { Chain::default() };
             answers.send_replace(Some((report, chain)));
         }
         let ask = |id: String, request| {
-            let route = stepper.peers.get(&id).and_then(|peer| Route::to(peer, &members, port));
+            let route = driver.peers.get(&id).and_then(|peer| Route::to(peer, &members, port));
             let identity = Arc::clone(&identity);
             async move { (id, async { route?.ask(&identity, request).await }.await) }
         };
         match step.unwrap_or(Step::Wait(u64::MAX)) {
             Step::Poll(peers) => {
-                let request = Request::Poll(stepper.follower.report().head.as_ref().map(Link::digest));
+                let request = Request::Poll(driver.follower.report().head.as_ref().map(Link::digest));
                 let (mut waiting, mut running) = (peers.into_iter(), JoinSet::new());
                 loop {
                     for id in waiting.by_ref().take(MAX_RUNNING_POLLS - running.len()) {
@@ -140,27 +140,27 @@ async fn follow(
                     }
                     let Some(Ok((id, response))) = running.join_next().await else { break };
                     let report = if let Some(Response::Report(report)) = response { Some(*report) } else { None };
-                    stepper.follower.polled(clock::since_boot(), &id, report);
+                    driver.follower.polled(clock::since_boot(), &id, report);
                 }
             }
             Step::Fetch(peer) => {
                 let (id, response) = ask(peer, Request::Fetch).await;
                 let chain = if let Some(Response::Chain(chain)) = response { Some(chain) } else { None };
-                stepper.follower.fetched(clock::since_boot(), &id, chain);
+                driver.follower.fetched(clock::since_boot(), &id, chain);
             }
             step @ (Step::TakeLease(_) | Step::ReleaseLease | Step::Examine(_)) => {
                 let paths = paths.clone();
                 let performed = spawn_blocking(move || {
-                    stepper.perform(&paths, step);
-                    stepper
+                    driver.perform(&paths, step);
+                    driver
                 });
-                stepper = performed.await.unwrap_or_default();
+                driver = performed.await.unwrap_or_default();
             }
             Step::Wait(until) => {
                 tokio::select! {
                     () = sleep(Duration::from_secs(until.saturating_sub(clock::since_boot()).min(MAX_WAIT_SECS))) => continue,
                     () = files.changed() => {}
-                    Some((peer, head)) = polls.recv() => stepper.follower.was_polled(&peer, head),
+                    Some((peer, head)) = polls.recv() => driver.follower.was_polled(&peer, head),
                 }
                 sleep(DEBOUNCE).await;
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use appliance::config::shared_config::link::{Link, digest_of};
+use upkeep::settings::shared_config::link::{Link, digest_of};
 use cluster::summary::SharedConfig;
 use config::{Platform, common_values};
 use node::machine::{config_state, shared_config};

@@ -42,7 +42,7 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
     summary.config = Some(crate::shared_config::summary::own(paths));
     let config = config_file::load(paths);
     let config = config.as_ref();
-    summary.k3s = config.ok().and_then(|config| k3s::binary::standing(paths, config));
+    summary.k3s = config.ok().and_then(|config| k3s::k3s_binary::version_report(paths, config));
     summary.kubernetes =
         config.ok().and_then(|config| k3s::kubernetes_node(paths, config)).map(|_| Kubernetes::Unknown);
     send((false, summary.clone()));

@@ -11,8 +11,8 @@ use node::machine::image::NOT_AN_APPLIANCE;
 use node::machine::soak_state::{FILE, Record};
 use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths};
-use upgrade::progress::{Message, Transfer};
-use upgrade::soak::{Soak, Stage};
+use upkeep::upgrade::progress::{Message, Transfer};
+use upkeep::upgrade::soak::{Soak, Stage};
 
 /// Opens or downloads an upgrade for this machine, unless that would refuse any file.
 pub(crate) fn fetch(

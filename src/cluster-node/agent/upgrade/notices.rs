@@ -1,14 +1,14 @@
 //! Reads the state of the channel for `node-agent status`.
 
 use super::report::{lack_of_proof, running_image, unproven};
-use appliance::channel;
+use upkeep::upgrade::channel_settings;
 use config::Config;
 use findings::{Finding, Kind};
 use node::machine::soak_state;
 use node::machine::upgrade_state::{ledger, lost_ledger, scheduler};
 use node::{Paths, clock};
-use upgrade::scheduler::Settings;
-use upgrade::soak::Standing;
+use upkeep::upgrade::scheduler::Settings;
+use upkeep::upgrade::soak::Standing;
 
 fn settings(paths: &Paths, config: Option<&Config>) -> Option<Settings> {
     channel::settings(config?, || node::state::time_zone::local(paths)).filter(|_| paths.appliance_json().exists())

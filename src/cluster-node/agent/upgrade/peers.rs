@@ -6,8 +6,8 @@ use super::report::{report, shared};
 use cluster::{Member, Status};
 use node::upgrade_queries::{Queries, is_node};
 use node::{Failure, Node, Paths, random};
-use upgrade::ledger::Ledger;
-use upgrade::rollout::{MemberState, RemoteAction, Report, Request};
+use upkeep::upgrade::ledger::Ledger;
+use upkeep::upgrade::rollout::{MemberState, RemoteAction, Report, Request};
 
 /// The other nodes, as this one reaches them.
 pub(crate) struct Peers<'a> {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use log::info;
 
-use upgrade::progress::{Throttle, Transfer};
+use upkeep::upgrade::progress::{Throttle, Transfer};
 
 /// Interval between updates on a terminal, and elsewhere.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(250);

@@ -8,7 +8,7 @@ use config::Config;
 use node::files::{self, Location};
 use node::machine::upgrade_state;
 use node::{Paths, supervisor};
-use upgrade::coordinator::{DRAIN_TIMEOUT, not_rebooted};
+use upkeep::upgrade::coordinator::{DRAIN_TIMEOUT, not_rebooted};
 
 /// Drains this node, passes the outcome to `announce`, and reboots. The error is the cause.
 pub(crate) fn drain_and_reboot(

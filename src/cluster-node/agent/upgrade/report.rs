@@ -11,10 +11,10 @@ use node::machine::image::RunningImage;
 use node::machine::{appliance_status, config_state, soak_state, upgrade_state};
 use node::state::config_file;
 use node::{Paths, clock};
-use upgrade::lease::Reason;
-use upgrade::ledger::Ledger;
-use upgrade::rollout::Report;
-use upgrade::{Architecture, Baseline, UpgradeStatus, Version};
+use upkeep::lease::Reason;
+use upkeep::upgrade::ledger::Ledger;
+use upkeep::upgrade::rollout::Report;
+use upkeep::upgrade::{Architecture, Baseline, UpgradeStatus, Version};
 
 /// Length limit of a cause in a report. Serf limits a response to 1,024 bytes.
 const MAX_CAUSE_CHARS: usize = 250;
@@ -46,7 +46,7 @@ pub(super) fn has_disk(paths: &Paths) -> bool {
 
 /// Whether this node is in a change other than an upgrade. A coordinator of 0.2.0 knows the lease only by this.
 fn is_changing(paths: &Paths) -> bool {
-    k3s::maintenance::reasons(paths).iter().any(|reason| *reason != Reason::Image)
+    k3s::lease::reasons(paths).iter().any(|reason| *reason != Reason::Image)
         || config_state::peek(paths).is_ok_and(|state| state.shared_trial().is_some())
 }
 

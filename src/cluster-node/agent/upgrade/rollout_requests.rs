@@ -24,11 +24,11 @@ use node::rpc::{Client, Error};
 use node::state::config_file;
 use node::state::stored::ROLLOUTS;
 use node::{Failure, Paths};
-use upgrade::UpgradeStatus;
-use upgrade::coordinator::not_rebooted;
-use upgrade::participant::{ImageFacts, Participant, Reaction, coordinator};
-use upgrade::progress::Transfer;
-use upgrade::rollout::{Phase, RemoteAction, Report, Request};
+use upkeep::upgrade::UpgradeStatus;
+use upkeep::upgrade::coordinator::not_rebooted;
+use upkeep::upgrade::participant::{ImageFacts, Participant, Reaction, coordinator};
+use upkeep::upgrade::progress::Transfer;
+use upkeep::upgrade::rollout::{Phase, RemoteAction, Report, Request};
 
 /// Delay before reconnecting to gossip.
 const RECONNECT_DELAY: Duration = Duration::from_secs(5);
@@ -105,7 +105,7 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
         RemoteAction::Share(ledger) => return shared(paths, ledger),
         RemoteAction::Lease(request) => {
             let is_upgrading = lock_task(task).participant.is_busy();
-            return Report { lease: k3s::maintenance::answer(paths, request, is_upgrading), ..Report::default() };
+            return Report { lease: k3s::lease::answer(paths, request, is_upgrading), ..Report::default() };
         }
         RemoteAction::CountEtcd => {
             let config = config_file::load(paths).ok();

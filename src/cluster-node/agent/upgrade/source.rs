@@ -11,8 +11,8 @@ use base::url::{is_plain_http, is_url, redacted};
 use node::http::{Route, download};
 use node::machine::image::read_manifest;
 use node::{Failure, Paths};
-use upgrade::manifest::Claim;
-use upgrade::progress::Transfer;
+use upkeep::upgrade::manifest::Claim;
+use upkeep::upgrade::progress::Transfer;
 
 /// Has the whole URL, while the command line has the redacted one.
 const URL_VARIABLE: &str = "CLUSTEROS_UPGRADE_URL";

@@ -19,11 +19,11 @@ use node::files::watch::FileWatch;
 use node::machine::{soak_state, upgrade_state};
 use node::state::config_file;
 use node::{Paths, clock, supervisor};
-use upgrade::pod_evidence::{STEADY_TIME, Streak, Verdict};
-use upgrade::scheduler::Step;
-use upgrade::soak::{Stage, Standing};
-use upgrade::turn::Survey;
-use upgrade::{Baseline, UpgradeStatus};
+use upkeep::upgrade::pod_evidence::{STEADY_TIME, Streak, Verdict};
+use upkeep::upgrade::scheduler::Step;
+use upkeep::upgrade::soak::{Stage, Standing};
+use upkeep::upgrade::turn::Survey;
+use upkeep::upgrade::{Baseline, UpgradeStatus};
 
 /// The interval between looks. The first one waits for it, too, so that gossip has found the other nodes.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -65,7 +65,7 @@ impl Task {
         self.command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
         let Ok(config) = config_file::load(paths) else { return self };
         undo_drain(paths, &config);
-        let Some(settings) = appliance::channel::settings(&config, || node::state::time_zone::local(paths)) else {
+        let Some(settings) = upkeep::upgrade::channel_settings::settings(&config, || node::state::time_zone::local(paths)) else {
             drop(std::fs::remove_dir_all(paths.channel_files()));
             return self;
         };

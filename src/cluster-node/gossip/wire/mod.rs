@@ -7,7 +7,7 @@ pub mod coordinate;
 pub mod crypt;
 #[cfg(test)]
 mod golden;
-mod layers;
+mod envelope;
 pub mod lzw;
 pub mod message;
 pub mod msgpack;
@@ -18,7 +18,7 @@ pub mod stream;
 pub mod tags;
 
 pub use crypt::{Key, Keyring};
-pub use layers::{Layers, Refusal};
+pub use envelope::{Layers, Refusal};
 pub use message::{Addr, Message};
 pub use msgpack::Malformed;
 pub use serf::SerfMessage;

@@ -1,6 +1,6 @@
 //! Encodes and decodes datagrams: messages in a compound, compression, a checksum and encryption.
 
-use super::layers::{Layers, Refusal, sealed};
+use super::envelope::{Layers, Refusal, sealed};
 use super::message::{Message, kind};
 use super::{Malformed, crypt, lzw};
 use base::rng::Rng;
@@ -184,7 +184,7 @@ enum Unpacked<'a> {
 mod tests {
     use super::{Packet, decode, encode};
     use crate::wire::crypt::{Key, Keyring, Version};
-    use crate::wire::layers::{Layers, Refusal};
+    use crate::wire::envelope::{Layers, Refusal};
     use crate::wire::lzw;
     use crate::wire::message::{Message, Nack, kind};
     use crate::wire::msgpack::Malformed;

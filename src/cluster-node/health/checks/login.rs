@@ -25,7 +25,7 @@ use node::state::config_file;
 use node::{Paths, files};
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
-use upgrade::checks::describe;
+use upkeep::checks::describe;
 
 const KEY_DIRECTORY: &str = "/etc/dropbear";
 const AUTHORIZED_KEYS: &str = "/etc/dropbear/authorized_keys";

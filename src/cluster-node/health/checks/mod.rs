@@ -1,4 +1,4 @@
-//! Runs the [checks](upgrade::checks) that every trial compares.
+//! Runs the [checks](upkeep::checks) that every trial compares.
 
 #![expect(clippy::result_large_err, reason = "a result is stored in a map, and not passed up through calls")]
 
@@ -8,15 +8,15 @@ mod network;
 use std::collections::BTreeSet;
 
 use crate::{Survey, sources};
-use appliance::config::probation::Examination;
+use upkeep::settings::checked_trial::Examination;
 use config::Config;
 use findings::{Finding, Findings, Kind};
-use k3s::binary;
+use k3s::k3s_binary;
 use node::state::config_file;
 use node::{Paths, supervisor};
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
-use upgrade::checks::{Check, Results, describe};
+use upkeep::checks::{Check, Results, describe};
 
 /// The result of a check; `None` if it does not apply.
 type Outcome = Option<Result<(), Finding>>;
@@ -64,14 +64,14 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
 
 /// Like [`run`], with the further facts by which a change of settings is judged.
 pub fn examine(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Examination {
-    let (switch, results) = (binary::switch(paths), run(paths, only));
+    let (switch, results) = (k3s_binary::switch(paths), run(paths, only));
     let findings = sources::unit_findings(paths, &supervisor::fresh_status().unwrap_or_default().units);
     let k3s_failure = findings.into_iter().find(|finding| finding.key == "k3s").map(|finding| finding.text);
     Examination { results, k3s_failure, switch }
 }
 
 fn k3s_supply(paths: &Paths) -> Outcome {
-    let lack = paths.appliance_json().exists().then(|| binary::supply(paths).shortfall(binary::demand(paths)))?;
+    let lack = paths.appliance_json().exists().then(|| k3s_binary::supply(paths).shortfall(k3s_binary::demand(paths)))?;
     let lack = lack.or_else(|| k3s::built_in_refusal(paths));
     Some(lack.map_or(Ok(()), |message| Err(Finding::error(Kind::K3sBinary, message))))
 }

@@ -13,7 +13,7 @@ use node::health::current;
 use node::http::{Route, open_url};
 use node::probe::path_mtu;
 use sys::socket::address::addresses;
-use upgrade::channel::{INDEX_NAME, MAX_INDEX_BYTES, file_url, parse_index};
+use upkeep::upgrade::channel::{INDEX_NAME, MAX_INDEX_BYTES, file_url, parse_index};
 
 /// The number of peers or pods that get a ping.
 const MAX_TARGETS: usize = 32;

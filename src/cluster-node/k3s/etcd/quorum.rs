@@ -12,7 +12,7 @@ use node::Paths;
 use node::report::{Document, Peer};
 use node::state::config_file;
 use node::supervisor::{self, ActiveState};
-use upgrade::lease::Quorum;
+use upkeep::lease::Quorum;
 
 /// What a stop of this node's k3s means for etcd. The members in `down` do not count as up. If etcd names no members,
 /// gossip does.

@@ -12,7 +12,7 @@ use crate::transition;
 use config::Config;
 use k3s_policy::checker::Failures;
 use k3s_policy::{Facts, plan, table};
-use node::state::{config_file, succession};
+use node::state::{config_file, node_restore};
 use node::{Failure, Paths, notify, print_json, print_text};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,12 +39,12 @@ pub fn command(paths: &Paths, config: Config, check: bool, json: bool) -> Result
 
 /// Waits until a restore of this node has put the volumes in place, and has made room in the cluster.
 fn await_restore(paths: &Paths) {
-    if succession::holds_k3s(paths) {
+    if node_restore::holds_k3s(paths) {
         let status = "waiting for the restore of this node; see 'node-agent backup status'";
         info!("{status}");
         notify::status(status);
     }
-    while succession::holds_k3s(paths) {
+    while node_restore::holds_k3s(paths) {
         sleep(POLL_INTERVAL);
     }
 }

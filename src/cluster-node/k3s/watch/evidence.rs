@@ -1,4 +1,4 @@
-//! Observes what an upgrade needs to know of Kubernetes. [`upgrade::pod_evidence`] judges it.
+//! Observes what an upgrade needs to know of Kubernetes. [`upkeep::upgrade::pod_evidence`] judges it.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use log::warn;
 
-use crate::binary;
+use crate::k3s_binary;
 use crate::installation::{enabled_role, living_servers};
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
 use config::Config;
@@ -19,7 +19,7 @@ use node::Paths;
 use node::state::config_file;
 use node::supervisor::{self, ActiveState};
 use units::logs::line::stamp;
-use upgrade::pod_evidence::{Expectation, Observation, PodState, Pods, SETTLED_TIME};
+use upkeep::upgrade::pod_evidence::{Expectation, Observation, PodState, Pods, SETTLED_TIME};
 
 /// How long Kubernetes gets before an upgrade to show that it works. kubelet reads its manifests every 20 s.
 const BASELINE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -114,7 +114,7 @@ fn sandbox_image(paths: &Paths) -> Option<String> {
 
 /// What should work by the configuration; `None` if k3s is off, or has never run.
 pub fn implied(paths: &Paths) -> Option<Expectation> {
-    let demand = Some(binary::demand(paths)).filter(|demand| demand.is_in_use)?;
+    let demand = Some(k3s_binary::demand(paths)).filter(|demand| demand.is_in_use)?;
     let role = config_file::load(paths).ok().and_then(|config| enabled_role(&config));
 
     // A k3s that is part of the image may have changed.
@@ -129,7 +129,7 @@ pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
     Kubectl::of_kubelet(paths, &config).ok()??;
     supervisor::state("k3s").filter(|state| matches!(state, ActiveState::Active | ActiveState::Activating))?;
     let (observer, began) = (Observer::new(paths, sandbox_image(paths)), Instant::now());
-    let server_program = (role == Role::Server).then(|| binary::fingerprint(paths));
+    let server_program = (role == Role::Server).then(|| k3s_binary::fingerprint(paths));
     let mut best = None;
     loop {
         best = Expectation::of(&observer.observe()?, observer.image.clone(), server_program.clone()).or(best);

@@ -9,7 +9,7 @@ use log::{info, warn};
 use super::clock;
 use crate::installation::enabled_role;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
-use crate::{RunChecks, maintenance, restart};
+use crate::{RunChecks, lease, restart};
 use config::Config;
 use findings::Finding;
 use k3s_policy::Role;
@@ -19,7 +19,7 @@ use k3s_policy::renewal::lock::{self, Cluster, Lock};
 use k3s_policy::renewal::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
 use node::state::stored::K3S_RENEWAL;
 use node::{Paths, files};
-use upgrade::lease::{Reason, Urgency};
+use upkeep::lease::{Reason, Urgency};
 
 /// The interval between looks at an obstacle that may last for days. Each look runs kubectl.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -56,7 +56,7 @@ pub(super) fn advance(
         since_boot: node::clock::since_boot(),
     };
     // No trial runs, so an earlier restart is over, or has never begun.
-    maintenance::release(paths, Reason::Certificates);
+    lease::release(paths, Reason::Certificates);
 
     let mut node = Performer { paths, config, role, kubectl: &kubectl, checks };
     let unable = |cause: &str| Some(format!("unable to renew the certificates of k3s yet: {cause}; trying again"));
@@ -117,7 +117,7 @@ impl Surroundings for Performer<'_> {
     fn take_lease(&mut self, is_overdue: bool) -> Result<(), String> {
         // One or two servers never have a spare, so they gain nothing by waiting for one.
         let urgency = if is_overdue { Urgency::Overdue } else { Urgency::Owner };
-        maintenance::take(self.paths, self.config, Reason::Certificates, urgency).map(drop).map_err(|it| it.to_string())
+        lease::take(self.paths, self.config, Reason::Certificates, urgency).map(drop).map_err(|it| it.to_string())
     }
 
     fn cluster(&mut self) -> Result<Cluster, String> {

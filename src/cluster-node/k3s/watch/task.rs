@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::clock;
 use super::renewal::{self, LONG_INTERVAL, SHORT_INTERVAL};
 use crate::installation::enabled_role;
-use crate::{RunChecks, legacy_starts, maintenance, restart, transition};
+use crate::{RunChecks, legacy_starts, lease, restart, transition};
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::renewal::Renewal;
@@ -65,7 +65,7 @@ fn look(
     }
 
     // The repair of a failure needs the lease. This node's answers hold back the same restart elsewhere.
-    maintenance::release(paths, reason);
+    lease::release(paths, reason);
     let (interval, warning) = tend(paths, config, role, renewal, checks);
     (if trial.is_some() { SHORT_INTERVAL } else { interval }, warning)
 }

@@ -21,7 +21,7 @@ use crate::state::config_file;
 use base::logging::reason;
 use base::url::Url;
 use config::proxy::Proxies;
-use upgrade::progress::{Stage, Transfer};
+use upkeep::upgrade::progress::{Stage, Transfer};
 
 /// Timeout for a name lookup, a connection, and each read.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);

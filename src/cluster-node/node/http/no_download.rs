@@ -4,7 +4,7 @@ use std::fs::File;
 
 use super::stream::{Route, Stream};
 use crate::Paths;
-use upgrade::progress::Transfer;
+use upkeep::upgrade::progress::Transfer;
 
 const NO_HTTPS: &str = "this node-agent was built without the feature https; download the file, and name that";
 

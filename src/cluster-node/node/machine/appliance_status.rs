@@ -5,7 +5,7 @@ use std::io;
 
 use crate::Paths;
 use crate::files::{self, Location};
-use appliance::status::ApplianceStatus;
+use upkeep::machine_status::ApplianceStatus;
 use base::logging::reason;
 use findings::{Finding, Kind};
 

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 use super::config_state::{self, Lock, failure};
 use crate::files::{self, Location};
 use crate::{Failure, Paths, clock, print_text};
-use appliance::config::change::State;
+use upkeep::settings::change::State;
 use base::logging::reason;
 use config::Mistake;
 

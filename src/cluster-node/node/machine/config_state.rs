@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 use super::appliance_status;
 use crate::files::{self, Location};
 use crate::{Failure, Paths};
-use appliance::config::change::State;
+use upkeep::settings::change::State;
 use base::logging::reason;
 use findings::Kind;
 

@@ -1,4 +1,4 @@
-//! Reads the present state of a machine's data partition, which [`appliance::disk_health`] judges.
+//! Reads the present state of a machine's data partition, which [`upkeep::disk_health`] judges.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use nix::sys::statvfs::statvfs;
 
 use super::appliance_status;
 use crate::{Paths, files};
-use appliance::disk_health::DataPartition;
+use upkeep::disk_health::DataPartition;
 use base::mounts;
 
 /// See [`DataPartition::trouble`]. A node that is no disk appliance has none.

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use super::appliance_status;
 use crate::Paths;
-use upgrade::Version;
-use upgrade::manifest::MAX_MANIFEST_BYTES;
+use upkeep::upgrade::Version;
+use upkeep::upgrade::manifest::MAX_MANIFEST_BYTES;
 
 /// Why a container takes no upgrade.
 pub const NOT_AN_APPLIANCE: &str = "this node is not a disk appliance; replace its image instead";

@@ -8,10 +8,10 @@ use crate::files::json::{self, JsonFile};
 use crate::files::{self, Location};
 use crate::state::membership_file;
 use crate::{Failure, Paths};
-use appliance::config::change::State;
-use appliance::config::shared_config::authoring;
-use appliance::config::shared_config::history::{Cluster, History};
-use appliance::config::shared_config::view::View;
+use upkeep::settings::change::State;
+use upkeep::settings::shared_config::authoring;
+use upkeep::settings::shared_config::history::{Cluster, History};
+use upkeep::settings::shared_config::view::View;
 use base::logging::reason;
 use findings::{Finding, Kind};
 

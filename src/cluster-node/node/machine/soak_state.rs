@@ -11,7 +11,7 @@ use crate::files::json::JsonFile;
 use crate::state::config_file;
 use crate::{Paths, clock};
 use config::upgrade::DEFAULT_SOAK_SECS;
-use upgrade::soak::{Soak, Standing};
+use upkeep::upgrade::soak::{Soak, Standing};
 
 /// The file. The previous image reads it too, after a rollback.
 pub const FILE: JsonFile<Record> =

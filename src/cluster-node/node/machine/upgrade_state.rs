@@ -11,9 +11,9 @@ use crate::Paths;
 use crate::files::json::JsonFile;
 use crate::files::{self, Location};
 use findings::Finding;
-use upgrade::ledger::Ledger;
-use upgrade::scheduler::Scheduler;
-use upgrade::{Baseline, Version};
+use upkeep::upgrade::ledger::Ledger;
+use upkeep::upgrade::scheduler::Scheduler;
+use upkeep::upgrade::{Baseline, Version};
 
 /// The format of the ledger and of the schedule.
 const FORMAT: u32 = 1;

@@ -1,4 +1,4 @@
-//! Reads the host's interfaces, and makes the kernel match [`appliance::network`].
+//! Reads the host's interfaces, and makes the kernel match [`upkeep::network`].
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use super::store::Store;
 use crate::state::config_file;
 use crate::wg::{Error, Link, Links};
 use crate::{Failure, Paths, firewall, print_text};
-use appliance::network::NetworkState;
-use appliance::network::assignment::Interface;
-use appliance::network::kernel_state::{Item, Route};
-use appliance::network::plan::{Plan, vlan_name};
-use appliance::network::wanted::{Step, steps};
+use upkeep::network::NetworkState;
+use upkeep::network::assignment::Interface;
+use upkeep::network::kernel_state::{Item, Route};
+use upkeep::network::plan::{Plan, vlan_name};
+use upkeep::network::wanted::{Step, steps};
 use base::logging::reason;
 use config::Part;
 use config::network::{Selector, Settings};

@@ -8,7 +8,7 @@ use log::warn;
 
 use crate::Paths;
 use crate::files::{self, Location};
-use appliance::network::NetworkState;
+use upkeep::network::NetworkState;
 use base::logging::reason;
 
 /// The locked state. No error of the file is fatal: a machine with a full `/run` must still get its address.

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{config_file, expelled, local_node, succession, time_zone};
+use super::{config_file, expelled, local_node, node_restore, time_zone};
 use crate::files::{self, json::JsonFile};
 use crate::machine::shared_config;
 use crate::{Paths, clock};
-use appliance::backup::state::{self, State, Timetable};
-use appliance::backup::volume;
+use upkeep::backup::state::{self, State, Timetable};
+use upkeep::backup::volume;
 use base::url::redacted;
 use config::backup::Backup;
 use config::disks::LOCAL_PATH_DIRECTORY;
@@ -156,9 +156,9 @@ pub fn ignored_settings(paths: &Paths) -> Vec<Mistake> {
 
 /// The findings about backups.
 pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    let (Some(config), None) = (config, succession::unfinished(paths)) else {
+    let (Some(config), None) = (config, node_restore::unfinished(paths)) else {
         let is_downloading = is_running(paths) && PROGRESS.intact(paths).is_some_and(|it| it.total_bytes > 0);
-        return Vec::from_iter(succession::finding(paths, is_downloading));
+        return Vec::from_iter(node_restore::finding(paths, is_downloading));
     };
     match Settings::for_writing(paths, config) {
         Ok(Some(settings)) => {

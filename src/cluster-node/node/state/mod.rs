@@ -16,5 +16,5 @@ pub mod membership_file;
 pub mod seeds;
 pub mod serf_config;
 pub mod stored;
-pub mod succession;
+pub mod node_restore;
 pub mod time_zone;

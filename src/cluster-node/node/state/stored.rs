@@ -1,11 +1,11 @@
 //! The files of JSON that a node can run without. The identity, the keyring and the membership have their own rules.
 
-use super::{advertised_name, alert_urls, backup, boots, local_node, succession};
+use super::{advertised_name, alert_urls, backup, boots, local_node, node_restore};
 use crate::Paths;
 use crate::files::json::{JsonFile, set_aside};
 use crate::machine::{shared_config, soak_state, upgrade_state};
-use appliance::data::takeover::Takeovers;
-use appliance::k3s_binary;
+use upkeep::disk_takeover::Takeovers;
+use upkeep::k3s_binary;
 use cluster::alerts::smart::FailingDisks;
 use cluster::alerts::{journal, status};
 use cluster::sightings::Sightings;
@@ -81,7 +81,7 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         alert_urls::FILE.finding(paths),
         backup::FILE.finding(paths),
         boots::FILE.finding(paths),
-        succession::FILE.finding(paths),
+        node_restore::FILE.finding(paths),
         local_node::ADDRESS_FILE.finding(paths),
         set_aside(&paths.membership(), "the other members supply what was lost"),
         shared_config::HISTORY.finding(paths),

@@ -9,7 +9,7 @@ use crate::Paths;
 use config::time_zone::KEY;
 use config::{Config, NodeYaml, Platform};
 use findings::{Finding, Kind};
-use upgrade::zone::Zone;
+use upkeep::zone::Zone;
 
 const LOCAL_TIME: &str = "/etc/localtime";
 const DIRECTORY: &str = "/usr/share/zoneinfo";

@@ -11,7 +11,7 @@ mod wipe;
 use crate::action::{Action, Step};
 use crate::facts::{Facts, Marker};
 use crate::layout::{CONFIG, DATA, ESP, Guid, NewGuids, partition_path};
-use crate::status::Disks;
+use upkeep::machine_status::Disks;
 use findings::Finding;
 use state::Phase;
 pub use state::{Boot, Loader, Outcome};

@@ -2,7 +2,7 @@
 
 use super::layout::{Colour, Section, Size};
 use crate::install_countdown::COUNTDOWN_SECS;
-use crate::status::{InstallProgress, InstallStep};
+use upkeep::machine_status::{InstallProgress, InstallStep};
 
 /// The words of the first line, and its colour.
 pub(super) fn verdict(install: &InstallProgress, uptime_secs: u64) -> (String, Colour) {

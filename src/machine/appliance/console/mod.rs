@@ -8,7 +8,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::status::InstallProgress;
+use upkeep::machine_status::InstallProgress;
 use base::render::columns::aligned;
 use base::text::printable;
 use layout::{Colour, Line, Section};

@@ -2,7 +2,7 @@
 
 use super::{Access, Address, Facts, Peer, Size, Unit};
 use crate::golden::assert_golden;
-use crate::status::{InstallProgress, InstallStep};
+use upkeep::machine_status::{InstallProgress, InstallStep};
 use base::render::columns::width;
 use units::unit::UnitState;
 

@@ -8,6 +8,8 @@ use std::fmt::{self, Display, Formatter};
 
 use super::emptiness::Bytes;
 use base::text::printable;
+pub use upkeep::disk_takeover::name;
+
 use config::disks::WantedDisk;
 
 /// The file systems that can be mounted.
@@ -144,13 +146,6 @@ fn without_file_system<'a>(wanted: &WantedDisk, drive: &'a Drive, is_formatting:
         Some(Bytes::ZerosAtStart | Bytes::Data) => not_empty(),
         Some(Bytes::Unreadable) | None => Obstacle::Unreadable(disk),
     })
-}
-
-/// How an entry names its disk, such as `serial A, label b`.
-pub fn name(wanted: &WantedDisk) -> String {
-    let parts = [("serial", &wanted.serial), ("label", &wanted.label)];
-    let parts: Vec<_> = parts.iter().filter_map(|(key, value)| Some(format!("{key} {}", value.as_ref()?))).collect();
-    parts.join(", ")
 }
 
 /// A disk with what an entry could name, such as `/dev/sdb (serial A, ext4, label b)`.

@@ -4,4 +4,3 @@ pub mod disks;
 pub mod emptiness;
 pub mod k3s_files;
 pub mod pod_files;
-pub mod takeover;

@@ -14,7 +14,7 @@ const MODULES: [&str; 4] = ["i915", "mei_me", "mei_gsc", "mei_pxp"];
 
 /// Loads the driver, or else deletes its files, which frees their memory.
 pub(super) fn prepare() -> Option<Finding> {
-    let arguments = upgrade::kernel_arguments::added(&fs::read_to_string("/proc/cmdline").unwrap_or_default());
+    let arguments = upkeep::upgrade::kernel_arguments::added(&fs::read_to_string("/proc/cmdline").unwrap_or_default());
     let files = fs::read_to_string(FILES).unwrap_or_default();
     if !arguments.iter().any(|argument| argument == GPU_ARGUMENT) {
         files.lines().for_each(|file| drop(fs::remove_file(file)));

@@ -9,7 +9,7 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 
 use super::{cards, has_login};
-use crate::config::AUTHORIZED_KEYS;
+use crate::settings::AUTHORIZED_KEYS;
 use appliance::console::{Access, Address, Facts, Peer, Unit};
 use config::{Config, NodeYaml, Platform};
 use findings::{Finding, Findings, Kind};

@@ -18,7 +18,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
-use appliance::data::takeover::Stage;
+use upkeep::disk_takeover::Stage;
 use base::logging::reason;
 use config::NodeYaml;
 use config::disks::WantedDisks;
@@ -43,7 +43,7 @@ pub fn prepare(paths: &Paths, is_on_disk: bool, is_trial: bool) -> Vec<Finding> 
     let problems = if is_on_disk { mount_points::bind_kept_directories() } else { Vec::new() };
     let file = config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default();
     if is_on_disk {
-        k3s::binary::select_at_boot(paths, &file);
+        k3s::k3s_binary::select_at_boot(paths, &file);
     }
     if let Err(error) = takeover::record_boot(paths, &file.config.disks) {
         warn!("unable to record the disks in /var: {}; check that file system", reason(&error));

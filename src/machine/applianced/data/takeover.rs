@@ -1,4 +1,4 @@
-//! Moves the files of a mount point to its new disk, by the stages of [`appliance::data::takeover`].
+//! Moves the files of a mount point to its new disk, by the stages of [`upkeep::disk_takeover`].
 //!
 //! The boot has put the guard over the files before any unit started, so no process changes them meanwhile. A thread
 //! reaches them, and the disk, in a mount namespace of its own.
@@ -16,7 +16,7 @@ use nix::unistd::syncfs;
 
 use super::mount_points;
 use crate::storage::tools;
-use appliance::data::takeover::Stage;
+use upkeep::disk_takeover::Stage;
 use base::logging::reason;
 use base::text::printable;
 use config::disks::{WantedDisk, WantedDisks};

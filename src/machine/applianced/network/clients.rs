@@ -12,8 +12,8 @@ use nix::unistd::{Pid, gethostname};
 use tokio::time::Instant;
 
 use super::last_address;
-use appliance::network::NetworkState;
-use appliance::network::lease::REQUESTED_OPTIONS;
+use upkeep::network::NetworkState;
+use upkeep::network::lease::REQUESTED_OPTIONS;
 use base::logging::reason;
 use node::Paths;
 

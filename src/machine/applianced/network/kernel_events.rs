@@ -10,7 +10,7 @@ use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn6, sendto, setsockopt, socket, sockopt,
 };
 
-use appliance::network::advertisement::DnsOption;
+use upkeep::network::advertisement::DnsOption;
 
 /// The size of `struct nlmsghdr`.
 const HEADER_BYTES: usize = 16;

@@ -5,7 +5,7 @@ use std::env;
 use log::warn;
 
 use super::{failed, last_address, publish};
-use appliance::network::lease::Lease;
+use upkeep::network::lease::Lease;
 use node::netconf::{Store, converge};
 use node::wg::Links;
 use node::{Failure, Paths, runtime};

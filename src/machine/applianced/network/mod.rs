@@ -1,4 +1,4 @@
-//! The units `dhcp` and `time`, and udhcpc's hook `lease`. [`appliance::network`] makes the decisions, and
+//! The units `dhcp` and `time`, and udhcpc's hook `lease`. [`upkeep::network`] makes the decisions, and
 //! [`node::netconf`] changes the kernel.
 
 mod chronyd;

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use super::chronyd::Chronyd;
 use super::{failed, report};
 use crate::clocks;
-use appliance::network::kernel_state::Item;
+use upkeep::network::kernel_state::Item;
 use appliance::time::chrony::Progress;
 use appliance::time::pause::{Detector, Jump};
 use appliance::time::{Follower, problems};

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use nix::mount::{MsFlags, mount, umount};
 
-use crate::config::stick;
+use crate::settings::stick;
 use crate::drivers::Drivers;
 use appliance::action::{Action, Step};
 use appliance::facts::{Facts, Marker};
@@ -117,7 +117,7 @@ impl Storage {
             Action::RemoveMarker(name) => files::ignore_missing(fs::remove_file(marker(name)))?,
             Action::OverwriteSecrets => data::overwrite_secrets(&self.data)?,
             Action::ResetConfig(device, node_yaml) => {
-                crate::config::reset::reset(device, node_yaml, self.data.join(INSTALLED).exists())?
+                crate::settings::reset::reset(device, node_yaml, self.data.join(INSTALLED).exists())?
             }
             Action::UseUpErase(device) => stick::use_up_erase(&Paths::new("/".into()), device)?,
             Action::RecordInstall(device, node) => {

@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, Instant};
 
-use appliance::status::InstallStep;
+use upkeep::machine_status::InstallStep;
 use base::text;
 use node::Paths;
 use node::machine::appliance_status;

@@ -1,5 +1,5 @@
 //! Mounts the EFI system partition (ESP) while it is used, reads its files, and performs the plans of
-//! [`upgrade::esp`].
+//! [`upkeep::upgrade::esp`].
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -13,9 +13,9 @@ use nix::unistd::syncfs;
 use super::payload::Payload;
 use base::logging::reason;
 use node::Paths;
-use upgrade::boot_loader::BootLoader;
-use upgrade::esp::{ENTRY_DIRECTORY, EspAction, EspFacts, IMAGE_DIRECTORY};
-use upgrade::{Version, kernel_arguments, legacy_grub, uki};
+use upkeep::upgrade::boot_loader::BootLoader;
+use upkeep::upgrade::esp::{ENTRY_DIRECTORY, EspAction, EspFacts, IMAGE_DIRECTORY};
+use upkeep::upgrade::{Version, kernel_arguments, legacy_grub, uki};
 
 /// After a power cut, a leftover may point to free clusters. By default its removal would make the ESP read-only.
 const MOUNT_OPTIONS: &str = "umask=077,errors=continue";

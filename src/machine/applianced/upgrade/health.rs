@@ -1,11 +1,11 @@
 //! Makes, reads and stores the baseline with which a trial boot is compared.
 
-use k3s::{binary, evidence};
+use k3s::{k3s_binary, evidence};
 use node::machine::image::RunningImage;
 pub(super) use node::machine::upgrade_state::{store_baseline, stored_baseline};
 use node::machine::{appliance_status, upgrade_state};
 use node::{Paths, files};
-use upgrade::{Baseline, Version};
+use upkeep::upgrade::{Baseline, Version};
 
 /// What works now, apart from the workloads, as the baseline for a trial boot of `version`.
 pub(super) fn present(paths: &Paths, version: &Version) -> Baseline {
@@ -28,7 +28,7 @@ pub(super) fn for_upgrade(paths: &Paths, version: &Version) -> Baseline {
 /// Whether k3s runs during the trial boot of the running image. Otherwise it starts when the image is marked good.
 pub(crate) fn trial_includes_k3s(paths: &Paths) -> bool {
     let expectation = of_running_trial(paths).and_then(|baseline| baseline.kubernetes);
-    expectation.is_some_and(|it| it.allows_trial(|| binary::fingerprint(paths)))
+    expectation.is_some_and(|it| it.allows_trial(|| k3s_binary::fingerprint(paths)))
 }
 
 fn of_running_trial(paths: &Paths) -> Option<Baseline> {

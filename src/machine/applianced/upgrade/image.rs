@@ -7,13 +7,13 @@ use std::os::unix::fs::FileExt;
 use sha2::{Digest, Sha256, Sha512};
 
 use super::{health, signature};
-use appliance::k3s_binary::supply::{Demand, Supply};
+use upkeep::k3s_binary::supply::{Demand, Supply};
 use base::logging::reason;
-use k3s::binary;
+use k3s::k3s_binary;
 use node::Paths;
 use node::machine::image::{RunningImage, read_manifest};
-use upgrade::progress::{Stage, Transfer};
-use upgrade::{Manifest, ssh_signature, uki};
+use upkeep::upgrade::progress::{Stage, Transfer};
+use upkeep::upgrade::{Manifest, ssh_signature, uki};
 
 /// The size of one read. A smaller one would make the sync of each chunk slow on a USB stick.
 pub(super) const CHUNK_BYTES: usize = 4 << 20;
@@ -51,7 +51,7 @@ impl<'a> NewImage<'a> {
         // The digest has the manifest as it was parsed, since the file may have changed.
         let mut whole =
             appended.map(|text| (text, Sha512::new_with_prefix(start.get(..manifest.length).unwrap_or_default())));
-        let image = NewImage { manifest, paths, demand: binary::demand(paths), file, progress };
+        let image = NewImage { manifest, paths, demand: k3s_binary::demand(paths), file, progress };
         let digest = |chunk: &[u8]| {
             whole.iter_mut().for_each(|(_, digest)| digest.update(chunk));
             Ok(())
@@ -73,7 +73,7 @@ impl<'a> NewImage<'a> {
 
     /// Fails with cause and remedy if the machine would lose its k3s. If the image does not tell, its trial boot decides.
     pub fn check_k3s(&self) -> Result<(), String> {
-        if binary::supply(self.paths).shortfall(self.demand).is_some() {
+        if k3s_binary::supply(self.paths).shortfall(self.demand).is_some() {
             return Ok(());
         }
         let supply = uki::os_release(&self.start()).and_then(Supply::from_os_release);

@@ -5,14 +5,14 @@ use std::path::Path;
 
 use super::esp::{Esp, command_line};
 use super::health;
-use appliance::status::ApplianceStatus;
+use upkeep::machine_status::ApplianceStatus;
 use base::logging::reason;
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::image::{NOT_AN_APPLIANCE, RunningImage};
-use upgrade::Baseline;
-use upgrade::esp::EspFacts;
-use upgrade::kernel_arguments::added;
+use upkeep::upgrade::Baseline;
+use upkeep::upgrade::esp::EspFacts;
+use upkeep::upgrade::kernel_arguments::added;
 
 /// The arguments of a trial that has not succeeded. Without this file the machine would repeat that trial forever.
 const TRIED: &str = "/var/lib/cluster-os/tried-kernel-arguments";
@@ -61,8 +61,8 @@ pub(super) fn forget_trial(paths: &Paths) {
 #[cfg(test)]
 mod tests {
     use super::{ApplianceStatus, Esp, EspFacts, Paths, fs, stage};
-    use appliance::status::Disks;
-    use upgrade::esp::{ENTRY_DIRECTORY, IMAGE_DIRECTORY};
+    use upkeep::machine_status::Disks;
+    use upkeep::upgrade::esp::{ENTRY_DIRECTORY, IMAGE_DIRECTORY};
 
     #[test]
     fn an_interrupted_preparation_is_no_failed_trial() {

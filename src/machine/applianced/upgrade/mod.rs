@@ -34,10 +34,10 @@ use node::machine::image::{NOT_AN_APPLIANCE, RunningImage};
 use node::{EXIT_USAGE, Failure, Paths};
 use payload::Payload;
 use publication::publish_current;
-use upgrade::Architecture;
-use upgrade::esp::NotNewer;
-use upgrade::progress::{Message, Transfer};
-use upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
+use upkeep::upgrade::Architecture;
+use upkeep::upgrade::esp::NotNewer;
+use upkeep::upgrade::progress::{Message, Transfer};
+use upkeep::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
 
 /// Runs one of the commands above.
 pub(super) fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
@@ -83,7 +83,7 @@ fn upgrade(paths: &Paths, file: &File, installs: bool, progress: &dyn Fn(Transfe
         format!("unable to write it to the disk: {}; this machine still boots {running}", reason(&error))
     };
     let mut facts = esp.facts().map_err(unwritable)?;
-    facts.command_lines.extend(upgrade::uki::command_line(&image.start()).map(|line| (new.clone(), line)));
+    facts.command_lines.extend(upkeep::upgrade::uki::command_line(&image.start()).map(|line| (new.clone(), line)));
     let plan = facts.install(running, new).map_err(|NotNewer(newest)| {
         let relation = if *new == newest { "the same as" } else { "older than" };
         format!(
@@ -110,15 +110,15 @@ mod tests {
 
     use super::{Esp, command, health, soak, upgrade};
     use crate::sample_upgrade_file::{public, uki, upgrade as signed};
-    use appliance::status::Disks;
+    use upkeep::machine_status::Disks;
     use node::Paths;
     use node::machine::appliance_status;
     use node::machine::soak_state::{FILE, Record};
     use node::state::stored::K3S_SETUP;
-    use upgrade::pod_evidence::Expectation;
-    use upgrade::progress::{Stage, Transfer};
-    use upgrade::soak::Soak;
-    use upgrade::{Baseline, BootEntry, UpgradeStatus};
+    use upkeep::upgrade::pod_evidence::Expectation;
+    use upkeep::upgrade::progress::{Stage, Transfer};
+    use upkeep::upgrade::soak::Soak;
+    use upkeep::upgrade::{Baseline, BootEntry, UpgradeStatus};
 
     /// A machine that runs the version 2, and whose ESP is a directory.
     struct Machine {

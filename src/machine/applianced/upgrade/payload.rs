@@ -5,9 +5,9 @@ use std::io::{self, Read, Write};
 
 use super::image::{CHUNK_BYTES, NewImage};
 use base::logging::reason;
-use upgrade::boot_loader::{BootLoader, Part};
-use upgrade::progress::{Stage, Transfer};
-use upgrade::uki::Parts;
+use upkeep::upgrade::boot_loader::{BootLoader, Part};
+use upkeep::upgrade::progress::{Stage, Transfer};
+use upkeep::upgrade::uki::Parts;
 
 /// A verified image, in the form that the disk's boot loader needs.
 pub(super) struct Payload<'a> {

@@ -8,7 +8,7 @@ use super::esp::Esp;
 use super::health;
 use node::Paths;
 use node::machine::appliance_status;
-use upgrade::{UpgradeStatus, Version};
+use upkeep::upgrade::{UpgradeStatus, Version};
 
 /// Writes the status of the running image to the status document.
 pub(crate) fn publish(paths: &Paths, upgrade: UpgradeStatus) {

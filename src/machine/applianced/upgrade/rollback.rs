@@ -15,9 +15,9 @@ use config::NodeYaml;
 use node::machine::image::{NOT_AN_APPLIANCE, RunningImage};
 use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths, print_text, supervisor};
-use upgrade::boot_loader::{BootLoader, Part};
-use upgrade::esp::{EspFacts, Rollback};
-use upgrade::{UpgradeStatus, Version, initramfs, uki};
+use upkeep::upgrade::boot_loader::{BootLoader, Part};
+use upkeep::upgrade::esp::{EspFacts, Rollback};
+use upkeep::upgrade::{UpgradeStatus, Version, initramfs, uki};
 
 /// Where the previous image's programs are unpacked. The root is in memory, so a full disk does not prevent a rollback.
 const PREVIOUS_ROOT: &str = "/previous-image";
@@ -55,7 +55,7 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     let (status, RunningImage { version: running, .. }) = machine.ok_or_else(|| refusal(NOT_AN_APPLIANCE))?;
     let device = status.esp_for_upgrade().map_err(refusal)?;
     let is_known = caller == Caller::Soak { has_new_settings: false };
-    let content = (!is_known).then(|| crate::config::stored_node_yaml(paths));
+    let content = (!is_known).then(|| crate::settings::stored_node_yaml(paths));
     // After a failed soak the owner may be unable to log in and repair the file. The trial boot judges without it.
     let content = content.filter(|content| content.is_ok() || caller == Caller::Owner);
     let esp = Esp::open(paths, device, true).map_err(refusal)?;
@@ -157,7 +157,7 @@ fn check_configuration(
 /// What the image in `root` says if it refuses the owner's units. Its trial boot would succeed without them.
 fn unit_mistakes(paths: &Paths, root: &Path) -> io::Result<Option<String>> {
     let settings = root.join("etc/cluster-os");
-    if !crate::config::copy_own_units(paths, &settings.join("units.d"))? {
+    if !crate::settings::copy_own_units(paths, &settings.join("units.d"))? {
         return Ok(None);
     }
     // With --root, initctl would miss the env-files of the units.

@@ -5,12 +5,12 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::config;
+use crate::settings;
 use base::logging::reason;
 use node::state::config_file;
 use node::{Paths, files};
-use upgrade::TrustedKeys;
-use upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES};
+use upkeep::upgrade::TrustedKeys;
+use upkeep::upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES};
 
 /// The keys of the image and of the owner. It fails if the owner's are not known, since they may exclude the image's.
 pub(super) fn trusted_keys(paths: &Paths) -> Result<TrustedKeys, String> {

@@ -1,4 +1,4 @@
-//! The unit `upgrade-soak`: performs the decisions of [`upgrade::soak`]. It needs neither gossip nor the agent, since
+//! The unit `upgrade-soak`: performs the decisions of [`upkeep::upgrade::soak`]. It needs neither gossip nor the agent, since
 //! the image may break those.
 
 use std::collections::BTreeSet;
@@ -9,17 +9,17 @@ use log::{info, warn};
 
 use super::rollback;
 use cluster::Status;
-use k3s::{binary, evidence, maintenance};
+use k3s::{k3s_binary, evidence, lease};
 use node::health::current;
 use node::machine::image::RunningImage;
 use node::machine::soak_state::{self, FILE, Record};
 use node::machine::{appliance_status, config_state, pstore, upgrade_state};
 use node::state::{boots, config_file};
 use node::{Failure, Paths, clock, supervisor};
-use upgrade::checks::{Check, Results};
-use upgrade::lease::{Reason, Urgency};
-use upgrade::soak::{Faults, Look, Soak, Stage};
-use upgrade::{Baseline, Version};
+use upkeep::checks::{Check, Results};
+use upkeep::lease::{Reason, Urgency};
+use upkeep::upgrade::soak::{Faults, Look, Soak, Stage};
+use upkeep::upgrade::{Baseline, Version};
 
 /// The pause between two looks is this part of the soak, within the limits below.
 const LOOKS_PER_SOAK: u32 = 60;
@@ -39,8 +39,8 @@ pub(super) fn prepare(paths: &Paths, running: &Version) {
 
     // A server that was not Ready at the install has noted nothing of its k3s.
     let before = baseline.kubernetes.or_else(|| evidence::implied(paths));
-    let has_other_k3s = before.is_some_and(|before| !before.allows_trial(|| binary::fingerprint(paths)));
-    if has_other_k3s && !binary::has_minor_of_data(paths) {
+    let has_other_k3s = before.is_some_and(|before| !before.allows_trial(|| k3s_binary::fingerprint(paths)));
+    if has_other_k3s && !k3s_binary::has_minor_of_data(paths) {
         record.obstacle = Some("its k3s may have migrated the data, so it stays: publish a corrected release".into());
     }
     record.store(paths);
@@ -164,7 +164,7 @@ fn expected_checks(paths: &Paths, version: &Version) -> BTreeSet<Check> {
 /// Whether a fault may be that of another change, which has its own trial.
 fn is_changing(paths: &Paths) -> bool {
     config_state::peek(paths).is_ok_and(|state| state.deadline().is_some())
-        || maintenance::reasons(paths).iter().any(|reason| *reason != Reason::Image)
+        || lease::reasons(paths).iter().any(|reason| *reason != Reason::Image)
         || supervisor::is_shutdown()
 }
 
@@ -195,7 +195,7 @@ fn go_back(paths: &Paths, mut record: Record) {
         record.store(paths);
         upgrade_state::record_rollback(paths, &version);
     }
-    maintenance::release(paths, Reason::Image);
+    lease::release(paths, Reason::Image);
 }
 
 /// Takes the lease, if etcd can spare this machine, or has had to do without it for the upgrade too.
@@ -203,7 +203,7 @@ fn may_reboot(paths: &Paths) -> bool {
     let Ok(config) = config_file::load(paths) else { return true };
     let is_needed = k3s::etcd::quorum::needs_own(paths, &config);
     upgrade_state::ledger(paths).ledger.objection(false, is_needed).is_none()
-        && maintenance::take(paths, &config, Reason::Image, Urgency::Routine).is_ok()
+        && lease::take(paths, &config, Reason::Image, Urgency::Routine).is_ok()
 }
 
 /// Runs the check that the newer image has failed, until it is known whether that image is at fault.

@@ -1,4 +1,4 @@
-//! The unit `upgrade`: performs the decisions of [`upgrade::trial`].
+//! The unit `upgrade`: performs the decisions of [`upkeep::upgrade::trial`].
 
 use std::path::Path;
 use std::thread::sleep;
@@ -15,10 +15,10 @@ use node::machine::appliance_status;
 use node::machine::image::RunningImage;
 use node::supervisor::reboot;
 use node::{Failure, Paths};
-use upgrade::checks::Check;
-use upgrade::esp::EspFacts;
-use upgrade::trial::{Boot, BootFacts, Health, Trial, TrialAction};
-use upgrade::{UpgradeStatus, Version};
+use upkeep::checks::Check;
+use upkeep::upgrade::esp::EspFacts;
+use upkeep::upgrade::trial::{Boot, BootFacts, Health, Trial, TrialAction};
+use upkeep::upgrade::{UpgradeStatus, Version};
 
 /// Interval between polls of the units.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -108,7 +108,7 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
             info!("{version} is marked good");
         }
     }
-    crate::config::end_trial_boot(paths)
+    crate::settings::end_trial_boot(paths)
         .map_err(|error| failed(format!("unable to allow changes of node.yaml: {}", reason(&error))))
 }
 

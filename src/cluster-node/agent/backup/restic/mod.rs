@@ -13,10 +13,10 @@ use log::{info, warn};
 use serde::Deserialize;
 
 use super::lock::Lock;
-use appliance::backup::copy::{Kind, Snapshot};
-use appliance::backup::record::{FORMAT_TAG, NODE_TAG};
-use appliance::backup::state::CHECKED_PARTS;
-use appliance::backup::{listing, lock};
+use upkeep::backup::copy::{Kind, Snapshot};
+use upkeep::backup::record::{FORMAT_TAG, NODE_TAG};
+use upkeep::backup::state::CHECKED_PARTS;
+use upkeep::backup::{listing, lock};
 use base::logging::reason;
 use base::text::number;
 use config::backup::Destination;

@@ -15,7 +15,7 @@ use node::files::{self, Location};
 use node::machine::config_editor::{self, refusal};
 use node::machine::config_state::{self, Lock};
 use node::machine::{appliance_status, shared_config};
-use node::state::{config_file, config_summary, succession, time_zone};
+use node::state::{config_file, config_summary, node_restore, time_zone};
 use node::{Failure, Paths, clock, print_text};
 use upgrade::ssh_format::is_ed25519;
 use upgrade::ssh_signature::{self, SshSignature};
@@ -80,8 +80,8 @@ fn load(paths: &Paths) -> Result<(Lock, History, State), Failure> {
 /// or else with what the machines' files have in common.
 fn current_file(paths: &Paths, history: &History, state: &State) -> Vec<u8> {
     let restored = || {
-        succession::FILE.intact(paths).filter(|_| history.head().is_none())?;
-        let saved = files::read_bytes(&succession::saved(paths, "cluster.yaml")).ok()??;
+        node_restore::FILE.intact(paths).filter(|_| history.head().is_none())?;
+        let saved = files::read_bytes(&node_restore::saved(paths, "cluster.yaml")).ok()??;
         with_keys(&saved, &NodeYaml::parse(state.confirmed()).login.keys)
     };
     let file = authoring::current_file(history, state);
@@ -233,7 +233,7 @@ fn preview(draft: &Draft, state: &State) -> String {
 fn consequences(paths: &Paths, draft: &Draft, history: &History) -> String {
     let stopped = draft.warning(history, &shared_config::view(paths));
     let restarts = match draft.shared.restarts_k3s().then(|| k3s::etcd::quorum::count_servers(paths)) {
-        Some(1 | 2) => Some(k3s::maintenance::API_OUTAGE.to_owned()),
+        Some(1 | 2) => Some(k3s::lease::API_OUTAGE.to_owned()),
         _ => None,
     };
     stopped.into_iter().chain(restarts).map(|text| format!("warning: {text}\n")).collect()

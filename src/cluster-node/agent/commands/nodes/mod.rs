@@ -16,7 +16,7 @@ use base::text::{self, printable};
 use cluster::Status;
 use cluster::membership::Stored;
 use cluster::summary::Summary;
-use k3s_policy::standing::Standing;
+use k3s_policy::version_report::VersionReport;
 use node::health::current;
 use node::probe::passage::{self, Passage};
 use node::report::{Document, Peer};
@@ -115,7 +115,7 @@ pub(super) fn own_values(paths: &Paths) -> Result<Vec<BTreeSet<String>>, Failure
 }
 
 /// What each other node that answers says about its k3s.
-pub(super) fn k3s_standings(paths: &Paths) -> BTreeMap<String, Standing> {
+pub(super) fn k3s_versions(paths: &Paths) -> BTreeMap<String, VersionReport> {
     // The first stage of an answer has neither its settings nor its k3s.
     let has_told = |row: &Row| !row.is_own && (row.summary.config.is_some() || row.summary.healthy.is_some());
     let rows = survey(paths).map(|all| all.nodes).unwrap_or_default().into_iter().filter(has_told);

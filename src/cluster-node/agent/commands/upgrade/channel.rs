@@ -13,7 +13,7 @@ use crate::upgrade::peers::Peers;
 use crate::upgrade::task::SCHEDULED_VARIABLE;
 use base::logging::reason;
 use cluster::clocks::Source;
-use k3s::maintenance;
+use k3s::lease;
 use node::files::{self, Location};
 use node::machine::image::NOT_AN_APPLIANCE;
 use node::machine::upgrade_state;
@@ -21,13 +21,13 @@ use node::probe::peer_clocks;
 use node::report::Document;
 use node::state::config_file;
 use node::{Failure, Paths, clock, runtime};
-use upgrade::channel::Listing;
-use upgrade::lease::{Reason, Urgency};
-use upgrade::ledger::Ledger;
-use upgrade::manifest::Claim;
-use upgrade::rollout::MemberState;
-use upgrade::scheduler::{KEEPERS, Now, PollError, Scheduler, Settings, Step};
-use upgrade::turn::{Survey, Turn};
+use upkeep::upgrade::channel::Listing;
+use upkeep::lease::{Reason, Urgency};
+use upkeep::upgrade::ledger::Ledger;
+use upkeep::upgrade::manifest::Claim;
+use upkeep::upgrade::rollout::MemberState;
+use upkeep::upgrade::scheduler::{KEEPERS, Now, PollError, Scheduler, Settings, Step};
+use upkeep::upgrade::turn::{Survey, Turn};
 
 /// Timeout for the time of the peers.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,7 +52,7 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
     loop {
         // The owner may end a rollout by changing node.yaml.
         let config = config_file::load(paths)?;
-        let (settings, url) = appliance::channel::settings(&config, || node::state::time_zone::local(paths))
+        let (settings, url) = upkeep::upgrade::channel_settings::settings(&config, || node::state::time_zone::local(paths))
             .zip(config.upgrade().channel)
             .ok_or_else(|| failed("upgrade.channel is not set; add it with 'node-agent config edit'"))?;
         let ledger = upgrade_state::ledger(paths).ledger;
@@ -187,10 +187,10 @@ impl Keeper<'_> {
         }
         let answers = self.peers.share_with_all(&self.ledger);
         if let Some(turn) = turn.filter(|turn| turn.is_granted(&answers))
-            && maintenance::take(self.peers.paths, &self.peers.own.config, Reason::Image, Urgency::Routine).is_ok()
+            && lease::take(self.peers.paths, &self.peers.own.config, Reason::Image, Urgency::Routine).is_ok()
         {
             self.perform(&turn);
-            maintenance::release(self.peers.paths, Reason::Image);
+            lease::release(self.peers.paths, Reason::Image);
         }
         Ok(())
     }

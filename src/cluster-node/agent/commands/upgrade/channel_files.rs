@@ -15,10 +15,10 @@ use node::files::{self, Location};
 use node::http::{Route, open_url};
 use node::machine::image::read_manifest;
 use node::{Failure, Paths};
-use upgrade::channel::{INDEX_NAME, Listing, MAX_INDEX_BYTES, file_url, parse_index};
-use upgrade::manifest::{Claim, MAX_MANIFEST_BYTES};
-use upgrade::scheduler::PollError;
-use upgrade::ssh_signature::MAX_SIGNATURE_BYTES;
+use upkeep::upgrade::channel::{INDEX_NAME, Listing, MAX_INDEX_BYTES, file_url, parse_index};
+use upkeep::upgrade::manifest::{Claim, MAX_MANIFEST_BYTES};
+use upkeep::upgrade::scheduler::PollError;
+use upkeep::upgrade::ssh_signature::MAX_SIGNATURE_BYTES;
 
 /// The file that is being received.
 const INCOMING: &str = "incoming";

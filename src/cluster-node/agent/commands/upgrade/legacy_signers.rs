@@ -7,11 +7,11 @@ use crate::commands::nodes;
 use crate::upgrade::peers::{Peers, failed};
 use crate::upgrade::source::UpgradeFile;
 use node::{Failure, Paths};
-use upgrade::Version;
-use upgrade::manifest::Claim;
-use upgrade::rollout::{Plan, RemoteAction, Report};
-use upgrade::ssh_format::{KeyId, is_ed25519};
-use upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES};
+use upkeep::upgrade::Version;
+use upkeep::upgrade::manifest::Claim;
+use upkeep::upgrade::rollout::{Plan, RemoteAction, Report};
+use upkeep::upgrade::ssh_format::{KeyId, is_ed25519};
+use upkeep::upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES};
 
 /// Fails if an older machine of `plan` gets a file that a key of another kind than Ed25519 has signed.
 pub(super) fn require_verifiable(paths: &Paths, files: &[UpgradeFile], plan: &Plan) -> Result<(), Failure> {

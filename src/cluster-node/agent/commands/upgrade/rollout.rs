@@ -1,5 +1,5 @@
 //! `node-agent upgrade --all`: a rolling upgrade of all nodes, one at a time, which this node coordinates.
-//! [`upgrade::rollout`] decides the order, and [`Coordinator`] each step. A channel uses the same [`Rollout`].
+//! [`upkeep::upgrade::rollout`] decides the order, and [`Coordinator`] each step. A channel uses the same [`Rollout`].
 
 use std::ffi::OsString;
 use std::fs::{File, TryLockError};
@@ -12,16 +12,16 @@ use crate::upgrade::progress::Meter;
 use crate::upgrade::reboot::drain_and_reboot;
 use crate::upgrade::source::{Source, UpgradeFile};
 use base::logging::reason;
-use k3s::maintenance;
+use k3s::lease;
 use node::files::{self, Location};
 use node::http::{Route, is_proxied, server};
 use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths, clock, print_text};
-use upgrade::Version;
-use upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, MAX_STOP_TIME};
-use upgrade::lease::{Obstacle, Quorum, Reason, Urgency};
-use upgrade::manifest::Claim;
-use upgrade::rollout::{Phase, Plan, RemoteAction, Report};
+use upkeep::upgrade::Version;
+use upkeep::upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, MAX_STOP_TIME};
+use upkeep::lease::{Obstacle, Quorum, Reason, Urgency};
+use upkeep::upgrade::manifest::Claim;
+use upkeep::upgrade::rollout::{Phase, Plan, RemoteAction, Report};
 
 /// How long a transient obstacle may last before the rollout is refused.
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,7 +54,7 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
     }
 
     let result = rollout.run(plan, without);
-    maintenance::release(paths, Reason::Image);
+    lease::release(paths, Reason::Image);
     result.map_err(|stop| stop.failure)
 }
 
@@ -187,7 +187,7 @@ impl Rollout<'_> {
     /// no channel repeats the version. A channel's keeper has done both.
     fn begin_turn(&self, node: &str, version: &Version, without: &[String]) -> Result<(), Failure> {
         let Peers { paths, own, is_unattended: false, .. } = self.peers else { return Ok(()) };
-        maintenance::await_turn(paths, &own.config, Reason::Image)
+        lease::await_turn(paths, &own.config, Reason::Image)
             .map_err(|obstacle| failed(&format!("{obstacle}; run the same command again to go on")))?;
 
         let is_needed = self.peers.is_needed_by_etcd(node) == Some(true);

@@ -11,12 +11,12 @@ use sha2::{Digest, Sha512};
 use super::legacy_signers::signer;
 use crate::commands::config::ssh_agent;
 use crate::upgrade::source::{UpgradeFile, refused};
-use appliance::config::shared_config::link::signers_of;
+use upkeep::settings::shared_config::link::signers_of;
 use base::logging::reason;
 use node::machine::image::read_manifest;
 use node::{Failure, Paths, files};
-use upgrade::manifest;
-use upgrade::ssh_signature::{NAMESPACE, armor, signed_data};
+use upkeep::upgrade::manifest;
+use upkeep::upgrade::ssh_signature::{NAMESPACE, armor, signed_data};
 
 /// The copy has no name, and is on the file system of this path.
 const COPY: &str = "/var/lib/cluster-os/upgrade.part";

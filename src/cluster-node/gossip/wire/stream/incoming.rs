@@ -207,7 +207,7 @@ mod tests {
     use super::Incoming;
     use crate::Name;
     use crate::wire::crypt::{Key, Keyring};
-    use crate::wire::layers::{Layers, Refusal};
+    use crate::wire::envelope::{Layers, Refusal};
     use crate::wire::lzw;
     use crate::wire::message::{Ack, Addr, Ping, VSN};
     use crate::wire::msgpack::Malformed;

@@ -3,7 +3,7 @@
 mod body;
 mod incoming;
 
-use super::layers::{Layers, Refusal, sealed};
+use super::envelope::{Layers, Refusal, sealed};
 use super::message::{Ack, Ping, kind, typed};
 use super::msgpack::{Malformed, record};
 use super::push_pull::PushPull;

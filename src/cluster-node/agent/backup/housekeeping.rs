@@ -1,0 +1,65 @@
+//! What follows the saving: the weekly check, the retention, the tags, and the weekly prune.
+//!
+//! All but the check need the repository's exclusive lock. They are tried again after the next run, and fail none.
+
+use log::warn;
+
+use super::lock::Lock;
+use super::restic::Restic;
+use upkeep::backup::copy::{Kind, Snapshot};
+use upkeep::backup::line::Line;
+use upkeep::backup::retention;
+use upkeep::backup::state::State;
+use config::backup::Retention;
+use node::clock;
+
+pub(super) struct Housekeeping<'a> {
+    pub restic: &'a Restic<'a>,
+    pub lock: &'a Lock,
+    /// `None` if nothing may be forgotten.
+    pub retention: Option<Retention>,
+    /// Whether the run has failed for lack of space.
+    pub is_full: bool,
+}
+
+impl Housekeeping<'_> {
+    pub(super) fn perform(&self, line: &Line, state: &mut State) {
+        let part = state.part_to_check(clock::now());
+        if let Some(part) = part {
+            drop(self.lock.step("checking the repository".to_owned(), 0));
+            state.end_check(clock::now(), self.restic.check(part).map_err(String::from));
+        }
+
+        // The repair of a damaged repository may need its older snapshots.
+        let retention = self.retention.filter(|_| state.check_failure.is_none());
+        let expired = retention.map(|it| retention::expired(line, it, clock::now())).unwrap_or_default();
+        if !expired.is_empty() {
+            match self.restic.forget(&expired) {
+                Ok(has_forgotten) => state.has_garbage |= has_forgotten,
+                Err(cause) => warn!("unable to forget old backups: {cause}; trying again after the next one"),
+            }
+        }
+        self.correct_tags(line, &expired);
+
+        if retention.is_some() && state.has_garbage && (part.is_some() || self.is_full) {
+            drop(self.lock.step("pruning the repository".to_owned(), 0));
+            match self.restic.prune(self.is_full) {
+                Ok(()) => state.has_garbage = self.is_full,
+                Err(cause) => warn!("unable to free the space of old backups: {cause}; trying again in a week"),
+            }
+        }
+    }
+
+    /// Makes plain restic show the kinds that the records have.
+    fn correct_tags(&self, line: &Line, expired: &[&Snapshot]) {
+        let is_wrong = |it: &&Snapshot| it.node_id == line.node_id && it.tagged != it.kind && !expired.contains(it);
+        for kind in Kind::ALL {
+            let wrong = Vec::from_iter(line.snapshots.iter().copied().filter(is_wrong).filter(|it| it.kind == kind));
+            if !wrong.is_empty()
+                && let Err(cause) = self.restic.retag(&wrong, kind)
+            {
+                warn!("unable to tag backups as {}: {cause}; trying again after the next one", kind.word());
+            }
+        }
+    }
+}

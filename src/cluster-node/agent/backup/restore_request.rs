@@ -1,0 +1,326 @@
+//! `node-agent restore NAME`: checks the request, shows what it takes, and stores it as an intent. The next start of
+//! the node adopts the settings, and [`super::node_restore`] does the rest.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use log::warn;
+use zeroize::Zeroizing;
+
+use super::lock::{Lock, is_this_node};
+use super::plan::{Plan, shared_advice};
+use super::repository::{Repository, own_id};
+use super::restic::Restic;
+use super::{manifest, placement, roll_call, sources};
+use upkeep::backup::copy::Snapshot;
+use upkeep::backup::line::{self, Line, Moment};
+use upkeep::backup::state::State;
+use upkeep::backup::node_restore::{Backups, Intent, Item, Living, MANIFEST, Manifest, Stage, origin};
+use upkeep::backup::successor_settings::{self, Files};
+use base::logging::reason;
+use config::auth_key::AuthKey;
+use config::{Config, NodeYaml, Platform};
+use k3s_policy::Role;
+use node::files::{self, Location};
+use node::machine::{appliance_status, config_state};
+use node::report::Document;
+use node::state::backup::{self, Settings};
+use node::state::node_restore::{self, FILE};
+use node::state::{config_file, seeds};
+use node::supervisor::{self, ActiveState, Request};
+use node::{Failure, Paths, confirm, print_text};
+
+/// The units that read the settings of a node, or wait for its restore.
+const UNITS: [&str; 5] = ["identity", "wg0", "gossip", "node-agent", "k3s"];
+
+/// What the owner has asked for.
+pub(crate) struct RestoreRequest<'a> {
+    pub name: &'a str,
+    /// The id of the node whose line is taken.
+    pub from: Option<&'a str>,
+    pub is_new_cluster: bool,
+    /// No later backup is taken.
+    pub moment: Moment,
+    /// Whether a terminal gets no question.
+    pub is_confirmed: bool,
+}
+
+/// The predecessor's settings.
+struct Saved {
+    node_yaml: Zeroizing<Vec<u8>>,
+    cluster_yaml: Option<Zeroizing<Vec<u8>>>,
+    manifest: Manifest,
+}
+
+fn cause(failure: Failure) -> String {
+    failure.text
+}
+
+/// Stores the intent, and starts the node again. It replaces an intent that has not reached etcd.
+pub(crate) fn place(paths: &Paths, config: &Config, settings: Settings, order: &RestoreRequest) -> Result<(), String> {
+    let is_restoring = node_restore::unfinished(paths).is_some_and(|intent| intent.stage < Stage::Etcd);
+    let lock = if is_restoring { Lock::take_from_restore(paths)? } else { Lock::take(paths)? };
+
+    let earlier = node_restore::unfinished(paths);
+    if let Some(intent) = &earlier {
+        let is_same = intent.name == order.name && order.moment.until.is_none() && order.from.is_none();
+        if is_same && (intent.is_new_cluster != order.is_new_cluster || intent.stage == Stage::Etcd) {
+            return amend(paths, config, intent.clone(), order, lock);
+        }
+        if intent.stage == Stage::Etcd {
+            return Err(format!("the etcd of {} is being restored; 'initctl status k3s' shows its step", intent.name));
+        }
+    }
+    require_new_node(paths)?;
+
+    // The fetched settings have the secrets of another node.
+    let prepared = prepare(paths, config, settings, order, earlier.as_ref(), &lock);
+    drop(fs::remove_dir_all(draft(paths)));
+    prepared?;
+
+    drop(lock);
+    restart(paths)
+}
+
+/// Where the settings are until the owner has confirmed the restore.
+fn draft(paths: &Paths) -> PathBuf {
+    node_restore::directory(paths).join("draft")
+}
+
+fn open(paths: &Paths, config: &Config, settings: Settings, order: &RestoreRequest, lock: &Lock) -> Result<Repository, String> {
+    sources::require_destination(paths, config, &settings.backup)?;
+    let repository = Repository::open(paths, Settings { node: order.name.to_owned(), ..settings }, None, Some(lock))?;
+
+    let id = order.from.filter(|from| *from != order.name);
+    match id.map(|id| id.strip_prefix(&format!("{}/", order.name)).unwrap_or(id)) {
+        Some(id) => repository.choose(id),
+        None => Ok(repository),
+    }
+}
+
+fn prepare(
+    paths: &Paths,
+    config: &Config,
+    settings: Settings,
+    order: &RestoreRequest,
+    earlier: Option<&Intent>,
+    lock: &Lock,
+) -> Result<(), String> {
+    let own_id = own_id(paths, config);
+    let repository = open(paths, config, settings, order, lock)?;
+    let restic = Restic::new(paths, &repository.settings, Some(lock))?;
+
+    // A new node with the old name saves its own files in the same repository.
+    let mut all = repository.require("check the name, and backup.to")?.to_vec();
+    all.retain(|it| Some(&it.node_id) != own_id.as_ref());
+    let backups = match &repository.chosen {
+        Some(node_id) => Backups::of(&Line::of(&all, node_id, None), order.moment)?,
+        None => Backups::choose(&all, order.moment)?,
+    };
+    let saved = fetch_settings(paths, &restic, &backups)?;
+
+    let report = Document::read(paths).ok().flatten();
+    let is_invited = report.as_ref().is_some_and(|report| is_in_cluster(report, &saved.manifest));
+    let present = present_node_yaml(paths)?;
+    let files = Files {
+        saved: &saved.node_yaml,
+        shared: saved.cluster_yaml.as_deref().map(Vec::as_slice),
+        manifest: &saved.manifest,
+        present: &present,
+    };
+    let successor = successor_settings::node_yaml(&files, order.name, is_invited, order.is_new_cluster)
+        .map_err(|cause| format!("its saved settings cannot be used: {cause}"))?;
+    let new = NodeYaml::parse(&successor.content);
+
+    let earlier = earlier.map(|intent| intent.items.as_slice()).unwrap_or_default();
+    let (mut items, notes) = backups.files(&saved.manifest);
+    items.iter_mut().for_each(|item| item.follow(earlier));
+
+    let (series, position) = backups.end();
+    let Manifest { address, seeds, members, .. } = &saved.manifest;
+    let known = if is_invited { seeds::read(paths) } else { Vec::new() };
+    let intent = Intent {
+        name: order.name.to_owned(),
+        series,
+        position,
+        is_new_cluster: order.is_new_cluster,
+        was_alone: members.is_empty(),
+        addresses: address.iter().chain(seeds).chain(&known).cloned().collect(),
+        etcd: backups.etcd().cloned(),
+        k3s: saved.manifest.k3s,
+        items,
+        stage: Stage::Files,
+        obstacle: None,
+    };
+    require_etcd(&intent, &new.config)?;
+
+    let key = if is_invited { manifest::gossip_key(paths) } else { new.config.gossip_key() };
+    let key = key.unwrap_or_default();
+    let mut living = roll_call::living(&intent.addresses, &key, own_id.as_deref());
+    let rival = report.filter(|report| report.name_conflict.is_some());
+    living.extend(rival.map(|report| Living { name: report.own.name, is_server: false }));
+    intent.objection(&living).map_or(Ok(()), Err)?;
+
+    let plan = Plan {
+        paths,
+        restic: &restic,
+        intent: &intent,
+        settings: backups.settings,
+        fetched: &draft(paths).join("settings"),
+        successor: &successor,
+        notes: &notes,
+        earlier,
+    };
+    print_text(&plan.text()).map_err(cause)?;
+    if let Some(address) = address.as_ref().filter(|address| roll_call::has_stranger(address, &key)) {
+        warn!("a node with another key is at {address}, where {0} was; make sure that {0} is off", order.name);
+    }
+    if !order.is_confirmed && confirm(&format!("Make this node the successor of {}?", order.name)) == Some(false) {
+        return Err("it is not confirmed".to_owned());
+    }
+
+    // The first run then notices a predecessor that has gone on.
+    let state =
+        State { others: Some(line::ends(&all)), ..State::default().of(&repository.settings.shown_repository()) };
+    // A download of the same snapshot goes on.
+    let is_dropped =
+        |old: &&Item| old.is_missing() && intent.items.iter().all(|new| new.snapshot.id != old.snapshot.id);
+    for item in earlier.iter().filter(is_dropped) {
+        placement::clear_stage(&paths.resolve(Path::new(&item.target)));
+    }
+    store(paths, &intent, &saved, &successor.content, &state)
+        .map_err(|error| format!("{}: {}", node_restore::directory(paths).display(), reason(&error)))
+}
+
+/// Changes only whether a server is left.
+fn amend(paths: &Paths, config: &Config, mut intent: Intent, order: &RestoreRequest, lock: Lock) -> Result<(), String> {
+    if intent.stage < Stage::Etcd {
+        intent.is_new_cluster = order.is_new_cluster;
+        intent.obstacle = None;
+        require_etcd(&intent, config)?;
+        FILE.write(paths, &intent).map_err(|error| reason(&error))?;
+    }
+    if intent.stage < Stage::Etcd && intent.is_new_cluster {
+        let mut lines = vec!["waits for no server, and begins a new cluster".to_owned()];
+        lines.extend(intent.etcd.iter().map(|etcd| format!("restores etcd {}", origin(etcd))));
+        lines.extend(shared_advice(&node_restore::saved(paths, ""), &intent).map(str::to_owned));
+        print_text(&(lines.join("\n") + "\n")).map_err(cause)?;
+    }
+
+    drop(lock);
+    match node_restore::pending_path(paths).exists() {
+        true => restart(paths),
+        false => print_text("the restore goes on; 'node-agent backup status' shows it\n").map_err(cause),
+    }
+}
+
+fn require_new_node(paths: &Paths) -> Result<(), String> {
+    sources::require_data_partition(paths)?;
+    if k3s::has_joined(paths) {
+        return Err("this node is part of a Kubernetes cluster already; use one that has never run k3s, or restore \
+                    single volumes with --volume"
+            .to_owned());
+    }
+    match appliance_status::read(paths).is_some_and(|status| status.may_roll_back()) {
+        true => Err("the image is on trial; wait until 'node-agent status' no longer says so".to_owned()),
+        false => Ok(()),
+    }
+}
+
+fn require_etcd(intent: &Intent, config: &Config) -> Result<(), String> {
+    match intent.is_new_cluster && config.is_k3s_enabled() && intent.etcd.is_none() {
+        true => Err("its backups have no snapshot of etcd; use --new-cluster for a node that was a server".to_owned()),
+        false => Ok(()),
+    }
+}
+
+/// Whether an invitation has brought this node into the predecessor's cluster. New nodes that have the same fresh key
+/// see each other too, so another member alone shows nothing.
+fn is_in_cluster(report: &Document, manifest: &Manifest) -> bool {
+    report.peers.iter().filter(|peer| peer.verified).any(|peer| {
+        peer.k3s.as_deref() == Some(Role::Server.word())
+            || peer.node_id.as_ref().is_some_and(|id| manifest.members.contains(id))
+    })
+}
+
+/// The cluster is reached by the latest manifest: an earlier key is superseded, and an expelled node may know it.
+fn fetch_settings(paths: &Paths, restic: &Restic, backups: &Backups) -> Result<Saved, String> {
+    let mut saved = fetch(paths, restic, backups.latest)?;
+    if backups.latest != backups.settings {
+        let latest = saved.manifest;
+        saved = fetch(paths, restic, backups.settings)?;
+
+        let [new, old] = [&latest, &saved.manifest].map(|it| AuthKey::parse(it.auth_key.as_deref()?).ok());
+        let key =
+            new.map(|new| AuthKey::for_invitation(Some(new.clone()), new.gossip_key(), old.and_then(|it| it.token())));
+        let auth_key = key.map(|key| key.text().to_string());
+        saved.manifest = Manifest { auth_key, sources: saved.manifest.sources, k3s: saved.manifest.k3s, ..latest };
+    }
+    Ok(saved)
+}
+
+fn fetch(paths: &Paths, restic: &Restic, settings: &Snapshot) -> Result<Saved, String> {
+    let directory = draft(paths);
+    placement::create_private(&directory).map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;
+    restic.restore(settings, &directory, &mut |_| ())?;
+
+    let read = |name: &str| {
+        files::read_bytes(&directory.join("settings").join(name))
+            .map_err(|error| format!("its {name}: {}", reason(&error)))
+    };
+    let manifest = read(MANIFEST)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    Ok(Saved {
+        node_yaml: read("node.yaml")?.ok_or("its backup has no node.yaml")?,
+        cluster_yaml: read("cluster.yaml")?,
+        manifest: manifest.ok_or_else(|| format!("its backup has no usable {MANIFEST}"))?,
+    })
+}
+
+fn present_node_yaml(paths: &Paths) -> Result<Zeroizing<Vec<u8>>, String> {
+    let content = match config_file::platform(paths) {
+        Platform::Machine => config_state::peek(paths).map(|state| Zeroizing::new(state.confirmed().to_vec())),
+        Platform::Container => files::read_bytes(&paths.node_yaml()).map(Option::unwrap_or_default),
+    };
+    content.map_err(|error| format!("this node's node.yaml: {}", reason(&error)))
+}
+
+/// The intent comes last, because nothing counts without it.
+fn store(paths: &Paths, intent: &Intent, saved: &Saved, node_yaml: &[u8], state: &State) -> std::io::Result<()> {
+    // The successor's key has the token, but cluster.yaml may name the file again.
+    let token = saved.manifest.auth_key.as_deref().and_then(|key| AuthKey::parse(key).ok()?.token());
+    let file = NodeYaml::parse(&saved.node_yaml).config.k3s.token_file.filter(|file| file.starts_with("/var"));
+    if let Some((file, token)) = file.map(|file| paths.resolve(&file)).filter(|file| !file.exists()).zip(token) {
+        files::replace(&file, token.as_str(), true, Location::State)?;
+    }
+
+    let settings = node_restore::directory(paths).join("settings");
+    files::ignore_missing(fs::remove_dir_all(&settings))?;
+    fs::rename(draft(paths).join("settings"), settings)?;
+
+    backup::FILE.write(paths, state)?;
+    files::replace_bytes(&node_restore::pending_path(paths), node_yaml, true, Location::State)?;
+    nix::unistd::syncfs(fs::File::open(node_restore::directory(paths))?)?;
+    FILE.write(paths, intent)
+}
+
+fn restart(paths: &Paths) -> Result<(), String> {
+    let goes_on = "the restore goes on by itself, and 'node-agent backup status' shows it";
+    if !is_this_node(paths) {
+        return print_text(&format!("start the node; {goes_on}\n")).map_err(cause);
+    }
+
+    // The restart follows even if the terminal is gone.
+    let requested = if config_file::platform(paths) == Platform::Machine {
+        drop(print_text(&format!("this machine reboots; {goes_on}\n")));
+        supervisor::reboot()
+    } else {
+        drop(print_text(&format!("{goes_on}\n")));
+        let is_wanted =
+            |unit: &&str| !matches!(supervisor::state(unit), Some(ActiveState::NotFound | ActiveState::Inactive));
+        supervisor::request(
+            Request::Restart,
+            &Vec::from_iter(UNITS.into_iter().filter(|unit| *unit != "k3s" || is_wanted(unit))),
+        )
+    };
+    requested.map_err(|error| format!("{error}; the restore begins at the next start of this node"))
+}

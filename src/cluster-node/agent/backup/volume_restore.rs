@@ -1,0 +1,216 @@
+//! `node-agent restore --volume`: restores one source. Its files are fetched beside the present ones, which are set
+//! aside.
+
+use std::path::{Path, PathBuf};
+
+use super::lock::Lock;
+use super::mount_table::{self, Place};
+use super::repository::{self, ID_CHARS, Repository, Writer};
+use super::restic::Restic;
+use super::{download, placement, sources};
+use upkeep::backup::copy::{ETCD, Kind, Snapshot};
+use upkeep::backup::line::{Line, Moment};
+use upkeep::backup::volume::Wanted;
+use upkeep::backup::{date, volume};
+use base::logging::reason;
+use config::Config;
+use node::Paths;
+use node::state::backup::{self, KEPT, Settings};
+use node::state::node_restore;
+
+/// What the owner has asked for.
+pub(crate) struct Request<'a> {
+    /// A claim, or a path.
+    pub source: &'a str,
+    pub from: Option<&'a str>,
+    pub moment: Moment,
+}
+
+/// Restores the source, and returns the report for the owner.
+pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request: &Request) -> Result<String, String> {
+    let lock = Lock::take(paths)?;
+    sources::require_data_partition(paths)?;
+    if node_restore::unfinished(paths).is_some() && node_restore::pending_path(paths).exists() {
+        return Err("this whole node is being restored; see 'node-agent backup status'".to_owned());
+    }
+
+    let present = present_directory(paths, config, request.source)?;
+    let present_name = present.as_ref().and_then(|path| path.file_name()?.to_str());
+    // The path of a claim's present directory says where the files go. Any other says which ones are meant.
+    let is_target = present_name.is_some() && present_name == request.source.rsplit('/').next();
+    let name = if is_target { volume::name(request.source) } else { request.source.to_owned() };
+    let wanted = Wanted { name: &name, present: present_name, moment: request.moment };
+
+    let repository = Repository::open(paths, settings, request.from, Some(&lock))?;
+    let all = repository.require("name the node that had the files with --from")?;
+    let own_id = repository::own_id(paths, config).unwrap_or_default();
+    let writer = Writer::of(paths, &repository.settings, &repository.settings.state(paths), all, own_id);
+    let (line, snapshot) = choose(paths, config, &repository, &writer, &wanted)?;
+
+    let target = present.clone().unwrap_or_else(|| new_directory(paths, config, snapshot));
+    sources::require_disk(paths, config, &target)?;
+    require_unused(&target)?;
+
+    let restic = Restic::new(paths, &repository.settings, Some(&lock))?;
+    let replaced = fetch_and_replace(&restic, &lock, snapshot, &target);
+    let (snapshot, aside) = replaced.inspect_err(|_| placement::clear_stage(&target))?;
+
+    let whole_restore = node_restore::unfinished(paths);
+    let is_in_its_place = present.is_some() || whole_restore.is_some();
+    if let Some(mut intent) = whole_restore {
+        intent.settle(&snapshot);
+        node_restore::FILE.write(paths, &intent).map_err(|error| reason(&error))?;
+    }
+
+    let mut lines = vec![headline(request.source, &snapshot, &writer.node_id, &target)];
+    lines.extend(aside.map(|it| format!("the former files are in {}; remove them when all is well", it.display())));
+    lines.extend(advice(&snapshot, &target, is_in_its_place));
+    lines.extend(warning(&snapshot, &line));
+    lines.extend(line.until(request.moment).later_copy(&snapshot).map(|note| format!("warning: {note}")));
+    if download::is_nearly_full(&target) {
+        lines.push("warning: its disk is nearly full now, and Kubernetes may evict pods; make room".to_owned());
+    }
+    Ok(lines.join("\n") + "\n")
+}
+
+fn choose<'a>(
+    paths: &Paths,
+    config: &Config,
+    repository: &'a Repository,
+    writer: &'a Writer,
+    wanted: &Wanted,
+) -> Result<(Line<'a>, &'a Snapshot), String> {
+    let all = repository.snapshots.as_deref().unwrap_or_default();
+    let line = match repository.chosen_line() {
+        Some(line) => Some(line),
+        None => {
+            let chosen = wanted.choose(all, writer.line(all));
+            chosen.map_err(|doubt| doubt.question(&repository.option_start(config)))?
+        }
+    };
+
+    let Some((snapshot, line)) = line.and_then(|line| Some((wanted.in_line(&line)?, line))) else {
+        let path = paths.resolve(Path::new(wanted.name));
+        let is_kept = wanted.name.starts_with('/') && sources::kept_directories(paths).contains(&path);
+        if is_kept && !all.iter().any(|it| wanted.matches(it)) {
+            return Err(format!("it is no source of its own; --volume {KEPT} restores /data and the like together"));
+        }
+        let is_later = wanted.moment.until.is_some() && all.iter().any(|it| wanted.matches(it) && it.kind.has_data());
+        return Err(format!(
+            "{} has no backup with files of it{}; 'node-agent backup list' shows the backups, and --from names another node",
+            repository.settings.node,
+            if is_later { " until that time" } else { "" }
+        ));
+    };
+    if let Some(rival) = wanted.rival(&line, snapshot) {
+        return Err(format!(
+            "it had two directories; choose one: --volume {} or --volume {}",
+            rival.path, snapshot.path
+        ));
+    }
+    Ok((line, snapshot))
+}
+
+/// The directory that a claim has now. A claim that was created again has another than in its backup.
+fn present_directory(paths: &Paths, config: &Config, source: &str) -> Result<Option<PathBuf>, String> {
+    let claim = volume::name(source);
+    let mut found = backup::volumes(paths, config);
+    found.retain(|path| volume::claim(&path.to_string_lossy()).is_some_and(|its| its == claim));
+
+    match found.as_slice() {
+        [one, other, ..] => {
+            let named = found.iter().find(|path| path.file_name() == Path::new(source).file_name());
+            named.cloned().map(Some).ok_or_else(|| {
+                format!(
+                    "both {} and {} belong to it; give --volume the one whose volume 'kubectl get pvc' names",
+                    one.display(),
+                    other.display()
+                )
+            })
+        }
+        _ => Ok(found.pop()),
+    }
+}
+
+fn new_directory(paths: &Paths, config: &Config, snapshot: &Snapshot) -> PathBuf {
+    let saved = Path::new(&snapshot.source);
+    match volume::claim(&snapshot.source).and(saved.file_name()) {
+        Some(name) => paths.resolve(Path::new(backup::volume_directory(config))).join(name),
+        None => paths.resolve(saved),
+    }
+}
+
+/// Returns what the snapshot has turned out to be, and where the former files are.
+fn fetch_and_replace(
+    restic: &Restic,
+    lock: &Lock,
+    snapshot: &Snapshot,
+    target: &Path,
+) -> Result<(Snapshot, Option<PathBuf>), String> {
+    let fetched = placement::fetched(target, &snapshot.path);
+    download::fetch(restic, lock, snapshot, &fetched).map_err(|failure| {
+        let remedy = match failure {
+            download::Failure::Repository(_) => "",
+            download::Failure::Disk(_) => "; make room, or fetch single files with plain restic",
+            download::Failure::Backup(_) => "; --at takes an earlier backup",
+        };
+        format!("{}; nothing is changed{remedy}", String::from(failure))
+    })?;
+
+    let snapshot = download::judged(snapshot, &fetched);
+    require_unused(target)?;
+    let aside =
+        placement::replace(&fetched, target).map_err(|error| format!("{}: {}", target.display(), reason(&error)))?;
+    Ok((snapshot, aside))
+}
+
+/// Fails if a container has mounted the directory, or a part of it. It would go on with the files that are set aside.
+fn require_unused(directory: &Path) -> Result<(), String> {
+    let table = mount_table::own();
+    let Some(place) = Place::of(&table, directory) else { return Ok(()) };
+
+    // kubelet mounts a volume before the container starts. Another directory may have mounts that are no pod's.
+    let is_volume = volume::claim(&directory.to_string_lossy()).is_some();
+    let is_bound = is_volume && table.iter().any(|mount| mount.point != place.mount.point && place.has(mount));
+
+    if is_bound || mount_table::of_containers().any(|mount| place.has(&mount)) {
+        return Err("a pod uses it; scale its workload to 0, wait until the pod is gone, and try again".to_owned());
+    }
+    Ok(())
+}
+
+fn headline(source: &str, snapshot: &Snapshot, own_id: &str, target: &Path) -> String {
+    let (kind, time) = (snapshot.kind.word(), date::format(snapshot.time));
+    let mut line = format!("restored {source} from the {kind} backup of {time} UTC into {}", target.display());
+    if snapshot.node_id != own_id {
+        line += &format!("\nthe node with the id {:.ID_CHARS$} has made that backup", snapshot.node_id);
+    }
+    line
+}
+
+fn advice(snapshot: &Snapshot, target: &Path, is_in_its_place: bool) -> Option<String> {
+    if snapshot.source == ETCD {
+        Some(format!("the next backup removes these files; see 'node-agent etcd restore {}/etcd.db'", target.display()))
+    } else if !snapshot.is_of_files() {
+        Some("these settings are not in force, and the next backup removes them; copy what you need".to_owned())
+    } else if volume::claim(&snapshot.source).is_some() && !is_in_its_place {
+        let remedy =
+            "remove this directory, create the claim again, let its pod run once on this node, and restore again";
+        Some(format!("the claim had no directory here; if you have deleted the claim, {remedy}"))
+    } else {
+        None
+    }
+}
+
+fn warning(snapshot: &Snapshot, line: &Line) -> Option<String> {
+    let flaw = match snapshot.kind {
+        Kind::Complete | Kind::Empty => return None,
+        Kind::Live => "files changed while it was made",
+        Kind::Partial => "it may lack files",
+    };
+
+    let earlier = line.snapshots.iter().take_while(|it| it.id != snapshot.id);
+    let complete = earlier.filter(|it| it.source == snapshot.source && it.kind == Kind::Complete).last();
+    let other = complete.map(|it| format!("; --at {} takes the last complete one", date::format(it.time)));
+    Some(format!("warning: {flaw}, so check a database in it{}", other.unwrap_or_default()))
+}

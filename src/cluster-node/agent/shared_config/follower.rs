@@ -1,0 +1,167 @@
+//! Takes one step of the [`Follower`] on the files of this machine. It blocks, on the lock, the lease and the checks.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use log::{info, warn};
+
+use super::exchange;
+use upkeep::settings::shared_config::follower::{Facts, Follower, Step};
+use upkeep::settings::shared_config::history::{Cluster, History};
+use upkeep::settings::shared_config::link::Link;
+use upkeep::settings::shared_config::peers::Phase;
+use upkeep::settings::shared_config::view::View;
+use findings::{Finding, Kind};
+use k3s::lease;
+use node::files::{FileStamp, stamp};
+use node::machine::config_state::{self, Lock};
+use node::machine::{appliance_status, shared_config};
+use node::state::config_file;
+use node::{Failure, Paths, clock, report};
+use upkeep::lease::{Reason, Urgency};
+
+/// The longest time that a command needs from taking the lease to making its change.
+const STRAY_LEASE_SECS: u64 = 180;
+
+/// The content of a file that is parsed again only after a change.
+#[derive(Default)]
+struct Cached<T>(Option<Option<FileStamp>>, T);
+
+impl<T> Cached<T> {
+    fn get(&mut self, path: &Path, read: impl FnOnce() -> Result<T, Failure>) -> Result<&T, Failure> {
+        let present = Some(stamp(path));
+        if present != self.0 {
+            *self = Cached(present, read()?);
+        }
+        Ok(&self.1)
+    }
+}
+
+impl Cached<History> {
+    /// The versions. If their file has got lost or damaged, it is written again.
+    fn restored(&mut self, paths: &Paths, lock: &Lock) -> Result<&History, Failure> {
+        shared_config::store_held(paths, lock);
+        let present = Some(stamp(&shared_config::current_path(paths)));
+        if present != self.0 {
+            let unusable = |error| shared_config::failure(paths, &error);
+            let stored = shared_config::try_history(paths).map_err(unusable)?;
+            if stored.head().is_none() && self.1.head().is_some() {
+                shared_config::store_or_hold(paths, lock, &self.1).map_err(unusable)?;
+            } else {
+                *self = Cached(present, stored);
+            }
+        }
+        Ok(&self.1)
+    }
+}
+
+/// The state machine, and what it has last seen.
+#[derive(Default)]
+pub(super) struct FollowerDriver {
+    pub follower: Follower,
+    pub peers: BTreeMap<String, report::Peer>,
+    history: Cached<History>,
+    cluster: Cached<Cluster>,
+    view: Option<View>,
+    /// Since when this machine has had the lease for settings, without a trial.
+    stray_since: Option<u64>,
+}
+
+impl FollowerDriver {
+    /// The stored versions, as of the last step.
+    pub(super) fn history(&self) -> &History {
+        &self.history.1
+    }
+
+    /// Takes a step, and stores and publishes its results; `None` while the node has not started.
+    pub(super) fn step(&mut self, paths: &Paths, name: &str) -> Result<Option<Step>, Failure> {
+        let Some(peers) = exchange::verified_peers(paths).filter(|_| paths.membership().exists()) else {
+            return Ok(None);
+        };
+        self.peers = peers;
+        let peers = self.peers.iter().map(|(id, peer)| (id.clone(), exchange::facts(peer))).collect();
+        let cluster = self.cluster.get(&paths.membership(), || shared_config::cluster(paths))?;
+        let status = appliance_status::read(paths).unwrap_or_default();
+        let config = status.runs_k3s.then(|| config_file::load(paths).ok()).flatten();
+        let unusable = |error| shared_config::failure(paths, &error);
+
+        let lock = Lock::take(paths).map_err(config_state::failure)?;
+        let facts = Facts {
+            now: clock::since_boot(),
+            name,
+            cluster,
+            peers: &peers,
+            may_roll_back: status.may_roll_back(),
+            k3s: config.as_ref().and_then(k3s::enabled_role),
+            judge_k3s: &|merged| k3s::judge_settings(paths, merged),
+        };
+        let old_state = lock.load().map_err(config_state::failure)?;
+        let old_history = self.history.restored(paths, &lock)?;
+        let (mut history, mut state) = (old_history.clone(), old_state.clone());
+        let step = self.follower.step(&facts, &mut history, &mut state);
+        if history != *old_history {
+            shared_config::store_or_hold(paths, &lock, &history).map_err(unusable)?;
+            log_change("has arrived", old_history.head(), history.head());
+            log_change("is in force", old_history.in_force(), history.in_force());
+        }
+        if state != old_state {
+            lock.publish(paths, &state).map_err(config_state::failure)?;
+            log_change(
+                "is on trial",
+                old_state.shared_trial().map(|it| &it.link),
+                state.shared_trial().map(|it| &it.link),
+            );
+        }
+        let view = self.follower.view(&facts, &history, &state);
+        self.history.1 = history;
+        drop(lock);
+        if self.view.as_ref() != Some(&view) {
+            shared_config::publish_view(paths, &view).map_err(config_state::failure)?;
+            appliance_status::publish(paths, &Kind::SharedConfig, Vec::new());
+            let known = self.view.as_ref().map(View::findings).unwrap_or_default();
+            view.findings().iter().filter(|finding| !known.contains(finding)).for_each(|finding| warn!("{finding}"));
+            self.view = Some(view);
+        }
+        self.release_stray_lease(paths, clock::since_boot());
+        Ok(Some(step))
+    }
+
+    /// A command may have been interrupted between taking the lease and making its change.
+    fn release_stray_lease(&mut self, paths: &Paths, now: u64) {
+        let is_stray =
+            self.follower.report().phase == Phase::Idle && lease::reasons(paths).contains(&Reason::K3sSettings);
+        self.stray_since = is_stray.then(|| self.stray_since.unwrap_or(now));
+        if self.stray_since.is_some_and(|since| now >= since + STRAY_LEASE_SECS) {
+            lease::release(paths, Reason::K3sSettings);
+        }
+    }
+
+    /// Performs a step that concerns only this machine and the lease.
+    pub(super) fn perform(&mut self, paths: &Paths, step: Step) {
+        match step {
+            Step::TakeLease(reason) => {
+                let config = config_file::or_warn(config_file::load(paths)).unwrap_or_default();
+                self.follower.leased(lease::take(paths, &config, reason, Urgency::Owner).map(drop));
+            }
+            Step::ReleaseLease => {
+                lease::release(paths, Reason::Settings);
+                lease::release(paths, Reason::K3sSettings);
+            }
+            Step::Examine(only) => self.follower.examined(health::checks::examine(paths, only.as_ref())),
+            Step::Poll(_) | Step::Fetch(_) | Step::Wait(_) => {}
+        }
+    }
+
+    /// Shows why a step has failed, and forgets what that step may have left half done.
+    pub(super) fn fail(&mut self, paths: &Paths, failure: &Failure) {
+        *self = FollowerDriver::default();
+        let message = format!("this machine does not follow cluster.yaml: {}", failure.text);
+        appliance_status::publish(paths, &Kind::SharedConfig, vec![Finding::warning(Kind::SharedConfig, message)]);
+    }
+}
+
+fn log_change(what: &str, old: Option<&Link>, new: Option<&Link>) {
+    if let Some(link) = new.filter(|_| old != new) {
+        info!("cluster.yaml {} {what}", link.name());
+    }
+}

@@ -1,0 +1,113 @@
+//! Asks the judge before a start of k3s would: for a new node.yaml, and for a stored binary.
+
+use super::listed;
+use super::store::Store;
+use crate::installation::{enabled_role, extra, program};
+use crate::{subprocess, transition};
+use upkeep::k3s_binary::{ARCHITECTURE, Fault};
+use config::k3s_binary::{Binary, K3sBinary, KEY, Source};
+use config::{Config, NodeYaml, Platform};
+use k3s_policy::Role;
+use k3s_policy::transition::{Objection, Setup, Transition, judge};
+use k3s_policy::version::Version;
+use node::state::config_file;
+use node::{Paths, supervisor};
+
+/// The change to `version` and `new`. Without a record, the k3s and the options that are in force stand for it.
+fn change(paths: &Paths, active: &Config, new: &Config, role: Role, version: Option<Version>) -> Transition {
+    let change = transition::to(paths, new, role, version);
+    let in_force = || Setup::new(version.and_then(|_| Store::new(paths).running_version()), extra(active, role));
+    let has_run = enabled_role(active) == Some(role) && transition::has_joined(paths);
+    Transition { last: change.last.or_else(|| has_run.then(in_force)), ..change }
+}
+
+/// A restore needs the old binary in place. The record keeps that from starting on the new data.
+fn may_prepare_restore(paths: &Paths) -> bool {
+    transition::record(paths).is_some() && supervisor::is_inactive("k3s")
+}
+
+/// Judges a switch to a binary of this version.
+pub(super) fn judge_binary(paths: &Paths, config: &Config, version: Version) -> Result<(), Fault> {
+    let Some(role) = enabled_role(config) else { return Ok(()) };
+    let mut change = change(paths, config, config, role, Some(version));
+    if change.is_minor_upgrade() {
+        change.oldest_server = transition::oldest_server(paths, config);
+    }
+
+    judge(&change).or_else(|objection| match objection {
+        Objection::NeedsRestore(_) if may_prepare_restore(paths) => Ok(()),
+        Objection::ServersFirst(text) => Err(Fault::Unavailable(text)),
+        Objection::NeedsRestore(text) | Objection::Refused(text) => Err(Fault::Refused(text)),
+    })
+}
+
+/// Why the k3s that is built into the image must not start on this node's data. A trial boot can still go back from it.
+pub fn built_in_refusal(paths: &Paths) -> Option<String> {
+    let store = Store::new(paths);
+    transition::record(paths).filter(|_| store.selected().is_none())?;
+
+    // A trial boot may have turned k3s off by the environment, so only the file counts.
+    let config = config_file::read(paths).ok()??.config;
+    match judge(&transition::to(paths, &config, enabled_role(&config)?, store.running_version())).err()? {
+        Objection::Refused(text) => Some(text),
+        Objection::ServersFirst(_) | Objection::NeedsRestore(_) => None,
+    }
+}
+
+/// The version of a binary, as far as it is known without a download.
+fn expected_version(store: &Store, binary: &Binary) -> Option<Version> {
+    store.version(Some(binary.sha256)).ok().or_else(|| match &binary.source {
+        Source::Url(url) => Version::of_release_url(url),
+        Source::File(_) | Source::Partition(_) => None,
+    })
+}
+
+/// The listed version for a `k3s_version` that is new. Fails if this image cannot follow that key.
+fn pinned_version(paths: &Paths, active: &NodeYaml, new: &NodeYaml) -> Result<Option<Version>, String> {
+    let is_new = active.config.k3s_minor() != new.config.k3s_minor() || active.k3s_binary != new.k3s_binary;
+    let running = transition::record(paths).and_then(|setup| setup.version).map(|version| version.minor);
+    let minor = new.config.k3s_minor().filter(|minor| is_new && Some(*minor) != running);
+    let Some(minor) = minor.filter(|_| new.k3s_binary == K3sBinary::Unnamed) else { return Ok(None) };
+
+    let releases = listed::in_force(paths, new).ok_or_else(|| {
+        format!("k3s_version needs an image with a list of k3s, and without a k3s of its own; use {KEY} instead")
+    })?;
+    releases.of_minor(minor).map(|release| Some(release.version))
+}
+
+fn parse(paths: &Paths, content: &[u8]) -> Option<NodeYaml> {
+    Some(config_file::effective(paths, NodeYaml::parse(content)).ok()?.0)
+}
+
+/// Fails with the cause and the remedy if this node must not take the k3s or the options of this node.yaml. It asks
+/// no other node, so an agent's wait for the servers is left to the switch.
+pub fn judge_settings(paths: &Paths, merged_node_yaml: &[u8]) -> Result<(), String> {
+    let Some(new) = parse(paths, merged_node_yaml) else { return Ok(()) };
+    let Some(role) = enabled_role(&new.config) else { return Ok(()) };
+    let active = config_file::read(paths).ok().flatten().unwrap_or_default();
+
+    // A refused binary that is named already must not block the change of another setting.
+    let named = new.k3s_binary.of(ARCHITECTURE).filter(|binary| active.k3s_binary.of(ARCHITECTURE) != Some(binary));
+    let version = match config_file::platform(paths) {
+        Platform::Machine => match named {
+            Some(binary) => expected_version(&Store::new(paths), binary),
+            None => pinned_version(paths, &active, &new)?,
+        },
+        Platform::Container => program().and_then(|program| subprocess::version(&program)),
+    };
+
+    judge(&change(paths, &active.config, &new.config, role, version)).or_else(|objection| match objection {
+        Objection::NeedsRestore(_) if may_prepare_restore(paths) => Ok(()),
+        Objection::ServersFirst(_) => Ok(()),
+        Objection::NeedsRestore(text) | Objection::Refused(text) => Err(text),
+    })
+}
+
+/// The warning for a node.yaml that changes `node-taint`, which k3s applies only when a node first joins.
+pub fn ignored_taints(paths: &Paths, merged_node_yaml: &[u8]) -> Option<String> {
+    let taints = |config: Config| [config.k3s.server, config.k3s.agent].map(|mut options| options.remove("node-taint"));
+    let is_changed = taints(config_file::load(paths).ok()?) != taints(parse(paths, merged_node_yaml)?.config);
+    let text =
+        "node-taint has no effect on a node that has joined Kubernetes; for such a node, use 'kubectl taint node'";
+    (is_changed && transition::has_joined(paths)).then(|| text.to_owned())
+}

@@ -1,0 +1,209 @@
+//! Gathers the facts for the [choice](upkeep::k3s_binary::choice) of a k3s from the list of the image.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Instant;
+
+use super::store::Store;
+use crate::installation::{enabled_role, program};
+use crate::{lease, transition};
+use upkeep::k3s_binary::ARCHITECTURE;
+use upkeep::k3s_binary::choice::{self, Choice, Member, Situation};
+use upkeep::k3s_binary::releases::{self, Releases};
+use upkeep::k3s_binary::trial::{Phase, Trial};
+use config::k3s_binary::{Checksum, K3sBinary};
+use config::{Config, NodeYaml, Platform};
+use findings::Finding;
+use k3s_policy::Role;
+use k3s_policy::version_report::VersionReport;
+use k3s_policy::version::Version;
+use node::machine::image::RunningImage;
+use node::machine::{appliance_status, config_state, soak_state};
+use node::report::Document;
+use node::state::stored::{K3S_FAILED, K3S_TRIAL};
+use node::state::{config_file, node_restore};
+use node::supervisor::{self, ActiveState};
+use node::{Paths, clock};
+use upkeep::lease::Reason;
+use upkeep::upgrade::soak::Stage;
+
+/// A machine without a peer looks for a cluster for this long after its boot, before it takes the default.
+const SEARCH_SECS: u64 = 60;
+
+/// Asks all nodes, and returns the answers by name.
+pub type AskMembers = fn(&Paths) -> BTreeMap<String, VersionReport>;
+
+fn read(paths: &Paths) -> Option<Releases> {
+    Releases::parse(&std::fs::read(paths.resolve(Path::new(releases::PATH))).ok()?, ARCHITECTURE)
+}
+
+/// Whether the image has a list.
+pub(crate) fn has_list(paths: &Paths) -> bool {
+    read(paths).is_some()
+}
+
+/// Whether a container has a k3s that was not fetched.
+pub(super) fn has_own_k3s(paths: &Paths) -> bool {
+    program().is_some() && Store::new(paths).selected().is_none()
+}
+
+/// The list, if it chooses the k3s of a node with this node.yaml.
+pub(super) fn in_force(paths: &Paths, file: &NodeYaml) -> Option<Releases> {
+    let has_own = || match config_file::platform(paths) {
+        Platform::Machine => Store::new(paths).has_built_in(),
+        Platform::Container => has_own_k3s(paths),
+    };
+    read(paths).filter(|_| file.k3s_binary == K3sBinary::Unnamed && !has_own())
+}
+
+/// What this node tells the others; `None` without k3s.
+pub fn version_report(paths: &Paths, config: &Config) -> Option<VersionReport> {
+    enabled_role(config)?;
+    let version = transition::record(paths).and_then(|setup| setup.version);
+
+    // The trial is forgotten with its list, while other machines may still have that list.
+    let earlier = K3S_FAILED.intact(paths).flatten().filter(|failed| Some(*failed) > version);
+    Some(VersionReport { version, failed: failed_trial(paths).or(earlier) })
+}
+
+fn failed_trial(paths: &Paths) -> Option<Version> {
+    let trial = K3S_TRIAL.intact(paths).flatten().filter(|trial| trial.phase != Phase::Running)?;
+    read(paths)?.version_of(trial.binary)
+}
+
+/// Records the stored trial for good, if it is of a listed release and has failed.
+pub(super) fn record_failure(paths: &Paths) -> std::io::Result<()> {
+    failed_trial(paths).map_or(Ok(()), |failed| K3S_FAILED.write(paths, &Some(failed)))
+}
+
+/// The warning about a k3s that gets no more patches.
+pub fn version_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    let finding = || {
+        let (running, releases) = (version_report(paths, config?)?.version?, read(paths)?);
+        let file = config_file::read(paths).ok()??;
+        releases.end_of_patches(running, in_force(paths, &file).is_some())
+    };
+    Vec::from_iter(finding())
+}
+
+/// A k3s that is down would be replaced without a trial.
+fn is_k3s_up() -> bool {
+    supervisor::state("k3s") == Some(ActiveState::Active)
+}
+
+/// Makes the choices of one run of the unit.
+pub(super) struct Chooser<'a> {
+    paths: &'a Paths,
+    releases: Releases,
+    /// A change of `k3s_version` restarts the unit. A change of the role does not.
+    config: Config,
+    ask: AskMembers,
+    began: Instant,
+    /// The versions of stored binaries. Reading one starts that binary.
+    versions: BTreeMap<Checksum, Version>,
+    /// The last choice.
+    pub choice: Choice,
+}
+
+impl<'a> Chooser<'a> {
+    /// `None` unless the list is [`in_force`].
+    pub fn new(paths: &'a Paths, file: NodeYaml, ask: AskMembers) -> Option<Chooser<'a>> {
+        let releases = in_force(paths, &file)?;
+        Some(Chooser {
+            paths,
+            releases,
+            config: file.config,
+            ask,
+            began: Instant::now(),
+            versions: BTreeMap::new(),
+            choice: Choice::Stay,
+        })
+    }
+
+    /// Chooses again.
+    pub fn update(&mut self, store: &Store, trial: Option<&Trial>) {
+        if let Ok(Config { discovery, roles, .. }) = config_file::load(self.paths) {
+            (self.config.discovery, self.config.roles.k3s) = (discovery, roles.k3s);
+            self.config.roles.enabled = roles.enabled;
+        }
+
+        let selected = store.selected();
+        let before = trial.filter(|trial| selected == Some(trial.binary)).and_then(|trial| trial.previous);
+        let own = before.or(selected).and_then(|binary| self.version(store, binary));
+        // A busy machine may fail to start the binary, and must not count as one that has none.
+        if own.is_none() && selected.is_some() && before.is_none() {
+            return;
+        }
+
+        let discovery = &self.config.discovery;
+        // In a container, the time since the boot is the host's.
+        let is_machine = config_file::platform(self.paths) == Platform::Machine;
+        let searched_secs = if is_machine { clock::since_boot() } else { self.began.elapsed().as_secs() };
+        let has_searched = searched_secs >= SEARCH_SECS || self.peers().iter().any(|peer| peer.connected);
+        let recorded = transition::record(self.paths).and_then(|setup| setup.version);
+        let situation = Situation {
+            pinned: self.config.k3s_minor(),
+            own,
+            former: recorded.or_else(|| node_restore::FILE.intact(self.paths)?.k3s),
+            tried: trial.map(|trial| trial.binary),
+            chosen: self.choice.release().map(|release| release.binary.sha256),
+            is_server: self.is_server(),
+            may_found: (discovery.bootstrap == Some(true) || discovery.expect.is_some()) && has_searched,
+            is_calm: self.is_calm(),
+        };
+        self.choice = choice::choose(&self.releases, situation, || self.members());
+    }
+
+    /// Why the chosen patch release must wait now.
+    pub fn hold(&self) -> Option<String> {
+        let Choice::Patch(release) = &self.choice else { return None };
+        match is_k3s_up() {
+            true => choice::hold(release.version, self.is_server(), &self.members()),
+            false => Some("k3s is not up here".to_owned()),
+        }
+    }
+
+    fn version(&mut self, store: &Store, binary: Checksum) -> Option<Version> {
+        let known = self.releases.version_of(binary).or_else(|| self.versions.get(&binary).copied());
+        let version = known.or_else(|| store.version(Some(binary)).ok())?;
+        self.versions.insert(binary, version);
+        Some(version)
+    }
+
+    fn is_server(&self) -> bool {
+        enabled_role(&self.config) == Some(Role::Server)
+    }
+
+    fn is_calm(&self) -> bool {
+        (config_file::platform(self.paths) == Platform::Container || self.has_no_trial())
+            && is_k3s_up()
+            && lease::reasons(self.paths).iter().all(|reason| *reason == Reason::K3sBinary)
+    }
+
+    /// Whether the image and the settings of this machine have proven themselves.
+    fn has_no_trial(&self) -> bool {
+        let running = RunningImage::read(self.paths).map(|image| image.version);
+        let soak = soak_state::FILE.intact(self.paths).map(|record| record.soak);
+        let is_unproven = soak.is_some_and(|soak| soak.stage != Stage::Passed && Some(soak.version) == running);
+
+        !is_unproven
+            && appliance_status::read(self.paths).is_some_and(|status| !status.may_roll_back())
+            && config_state::peek(self.paths).is_ok_and(|state| state.tries_nothing())
+    }
+
+    fn peers(&self) -> Vec<node::report::Peer> {
+        let peers = Document::read(self.paths).ok().flatten().map(|report| report.peers).unwrap_or_default();
+        peers.into_iter().filter(|peer| peer.verified).collect()
+    }
+
+    fn members(&self) -> Vec<Member> {
+        let mut answers = (self.ask)(self.paths);
+        let member = |peer: node::report::Peer| Member {
+            is_server: peer.k3s.as_deref() == Some(Role::Server.word()),
+            is_alive: peer.status == cluster::Status::Alive.word(),
+            report: answers.remove(&peer.name),
+            name: peer.name,
+        };
+        self.peers().into_iter().map(member).collect()
+    }
+}

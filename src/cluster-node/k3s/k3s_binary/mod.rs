@@ -1,0 +1,447 @@
+//! `node-agent k3s --fetch`, the unit `k3s-binary`: fetches the k3s that node.yaml names or the image lists,
+//! tries it, and serves it to peers. [`upkeep::k3s_binary`] decides.
+
+pub(crate) mod judgement;
+mod listed;
+mod sharing;
+mod store;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::Read;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+use serde::{Deserialize, Serialize};
+
+use crate::drain::own::{drain_for_upgrade, uncordon};
+use crate::installation::program;
+use crate::{container_problem, lease};
+use upkeep::settings::change::Proof;
+use upkeep::k3s_binary::supply::{Demand, Supply};
+use upkeep::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service, Switch};
+use base::logging::reason;
+use config::k3s_binary::{Binary, Checksum, K3sBinary, KEY, Source};
+use config::{Config, NodeYaml, Platform};
+use findings::Kind;
+use judgement::judge_binary;
+use listed::Chooser;
+pub(crate) use listed::has_list;
+pub use listed::{AskMembers, version_report, version_findings};
+use node::files::json::JsonFile;
+use node::files::{self, Location};
+use node::http::{self, Route, Stream};
+use node::machine::{appliance_status, config_state};
+use node::probe::peer_clocks;
+use node::report::Document;
+use node::state::config_file;
+use node::state::stored::K3S_TRIAL;
+use node::supervisor::ActiveState;
+use node::{Failure, Paths, supervisor};
+use store::Store;
+use upkeep::checks::{Check, Results};
+use upkeep::upgrade::coordinator::DRAIN_TIMEOUT;
+use upkeep::lease::{Reason, Urgency};
+
+/// The files of the facts with these names. A reboot restarts and uncordons, too.
+const MUST_RESTART: &str = "/run/appliance/k3s-must-restart";
+const MUST_UNCORDON: &str = "/run/appliance/k3s-must-uncordon";
+/// How often the server looks for a mesh that comes up after this unit.
+const MESH_POLL_SECS: u64 = 5;
+/// A program that only an image with the tools for k3s has.
+const TOOL: &str = "/usr/bin/conntrack";
+/// The interval between two choices from the list, on a machine without a k3s and on any other.
+const CHOICE_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(55));
+/// What the unit works on, and how far it is.
+const REPORT: JsonFile<(Request, Switch)> =
+    JsonFile::volatile(|paths| paths.resolve(Path::new("/run/appliance/k3s-switch.json")));
+
+/// Runs all checks of a trial, or only the given ones.
+pub type RunChecks = fn(&Paths, Option<&BTreeSet<Check>>) -> Results;
+
+/// What a node.yaml asks for.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+struct Request {
+    binary: Option<Checksum>,
+    /// `k3s_version`, unless a binary overrides it.
+    minor: Option<u32>,
+}
+
+impl Request {
+    fn of(file: &NodeYaml) -> Request {
+        let binary = file.k3s_binary.of(ARCHITECTURE).map(|binary| binary.sha256);
+        Request { binary, minor: file.config.k3s_minor().filter(|_| binary.is_none()) }
+    }
+}
+
+/// Before PID 1 looks for the program `k3s`: links the stored binary that is to run. The unit reports what is missing.
+pub fn select_at_boot(paths: &Paths, file: &NodeYaml) {
+    let store = Store::new(paths);
+    let (stored, last) = (store.list(), store.last_selected());
+    // Only the unit ends a trial, because the image's k3s may be too old for the data by now.
+    let on_trial = K3S_TRIAL.intact(paths).flatten().map(|trial| trial.binary);
+    let on_trial = on_trial.filter(|binary| last == Some(*binary) && stored.contains(binary));
+    let binary = on_trial.or_else(|| k3s_binary::select_at_boot(&file.k3s_binary, &stored, last, store.has_program()));
+
+    drop(store.record(binary));
+    if binary.is_some() {
+        store.remove_unpacked();
+        drop(store.link(binary));
+    }
+}
+
+/// What this machine needs of an image to keep its Kubernetes.
+pub fn demand(paths: &Paths) -> Demand {
+    let file = config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default();
+    Demand {
+        is_in_use: file.config.is_k3s_enabled() && paths.k3s_address().exists(),
+        has_own_program: file.k3s_binary.of(ARCHITECTURE).is_some() || Store::new(paths).selected().is_some(),
+    }
+}
+
+/// What the running image has of k3s. A selected binary counts as the image's, since its link has replaced that.
+pub fn supply(paths: &Paths) -> Supply {
+    match (paths.resolve(Path::new(TOOL)).exists(), Store::new(paths).has_program()) {
+        (false, _) => Supply::Nothing,
+        (true, false) => Supply::Tools,
+        (true, true) => Supply::Program,
+    }
+}
+
+/// Whether the owner has confirmed the request, here or on another machine.
+fn is_confirmed(paths: &Paths, request: Request) -> bool {
+    let layer = config_state::peek(paths).ok().and_then(|state| match state.shared_trial() {
+        Some(trial) if trial.proof != Proof::Owner => Some(trial.layer.clone()),
+        _ => state.shared().cloned(),
+    });
+    files::read_bytes(&paths.last_good_node_yaml()).ok().flatten().is_none_or(|content| {
+        Request::of(&NodeYaml::parse(&config::shared_config::effective(&content, layer.as_ref()))) == request
+    })
+}
+
+/// How far the unit is with the binary that the active node.yaml names.
+pub fn switch(paths: &Paths) -> Switch {
+    let runs_k3s = appliance_status::read(paths).is_some_and(|status| status.runs_k3s);
+    if !runs_k3s || supply(paths) == Supply::Nothing {
+        return Switch::Done;
+    }
+
+    let wanted = Request::of(&config_file::read(paths).ok().flatten().unwrap_or_default());
+    let reported = REPORT.intact(paths).filter(|(request, _)| *request == wanted).map(|(_, switch)| switch);
+    let is_off = || {
+        matches!(
+            supervisor::state("k3s-binary"),
+            Some(ActiveState::Inactive | ActiveState::Failed | ActiveState::NotFound)
+        )
+    };
+    match reported {
+        Some(switch) if switch != Switch::Running => switch,
+        _ if !is_off() => Switch::Running,
+        None if wanted == Request::default()
+            || wanted.binary.is_some() && wanted.binary == Store::new(paths).selected() =>
+        {
+            Switch::Done
+        }
+        _ => Switch::Postponed("the unit k3s-binary does not run; type: initctl start k3s-binary".to_owned()),
+    }
+}
+
+/// Identifies the program `k3s`, as far as the image decides it.
+pub fn fingerprint(paths: &Paths) -> String {
+    Store::new(paths).built_in().map_or_else(|| "not in the image".to_owned(), |checksum| checksum.to_string())
+}
+
+/// Whether the program `k3s` is known to have the minor version that this node's data last ran with.
+pub fn has_minor_of_data(paths: &Paths) -> bool {
+    let last = node::state::stored::K3S_SETUP.intact(paths).and_then(|setup| setup.version);
+    last.is_some_and(|last| Store::new(paths).running_version().is_some_and(|own| own.minor == last.minor))
+}
+
+/// Runs the unit. A change of the key restarts it.
+pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<(), Failure> {
+    let is_machine = config_file::platform(paths) == Platform::Machine;
+    let file = config_file::read(paths)?.unwrap_or_default();
+    if !is_machine && !prepare_container(paths, &file)? {
+        return Ok(());
+    }
+
+    let mut keeper = Keeper::resume(file.k3s_binary.clone(), K3S_TRIAL.intact(paths).flatten());
+    let mut host = Host {
+        paths,
+        store: Store::new(paths),
+        request: Request::of(&file),
+        wanted: keeper.wanted().cloned(),
+        chooser: Chooser::new(paths, file, ask),
+        chosen_at: None,
+        began: Instant::now(),
+        listening: None,
+        run_checks,
+    };
+    host.store.remove_damaged(if host.chooser.is_some() { host.store.selected() } else { host.request.binary });
+
+    loop {
+        let document = Document::read(paths).ok().flatten();
+        let facts = host.facts(document.as_ref());
+        host.follow_list(&mut keeper, &facts);
+
+        let is_served = facts.stored.is_empty() || host.serve(document.as_ref())?;
+        let action = match keeper.next(&facts) {
+            Action::Wait(seconds) if !is_served => Action::Wait(seconds.min(MESH_POLL_SECS)),
+            Action::Exit if host.chooser.is_some() => Action::Wait(MESH_POLL_SECS),
+            action => action,
+        };
+        let (problem, switch) = match host.chooser.as_ref().map(|chooser| &chooser.choice) {
+            Some(choice) => (keeper.listed_problem(&facts, choice), keeper.listed_switch(&facts, choice)),
+            None => (keeper.problem(&facts), keeper.switch(&facts)),
+        };
+        match is_machine {
+            true => appliance_status::publish(paths, &Kind::K3sBinary, Vec::from_iter(problem)),
+            false => container_problem::publish(paths, problem),
+        }
+        host.report(switch);
+
+        if action == Action::Exit {
+            return Ok(());
+        }
+        let result = host.perform(action, &mut keeper);
+        keeper.record(action, result, host.began.elapsed().as_secs());
+    }
+}
+
+/// Does for a container what the boot does for a machine. Returns false if the owner has given it a k3s.
+fn prepare_container(paths: &Paths, file: &NodeYaml) -> Result<bool, Failure> {
+    if !has_list(paths) {
+        let text = "unable to fetch k3s: this node did not boot from clusteros.img, and has no list of k3s's releases; \
+                    put k3s into its PATH";
+        return Err(Failure::configuration(text));
+    }
+    if program().is_none() {
+        select_at_boot(paths, file);
+        if program().is_some() {
+            restart().map_err(|cause| Failure::internal(format!("unable to start the stored k3s: {cause}")))?;
+        }
+    }
+    Ok(!listed::has_own_k3s(paths))
+}
+
+/// The machine, as the state machine sees and changes it.
+struct Host<'a> {
+    paths: &'a Paths,
+    store: Store,
+    request: Request,
+    wanted: Option<Binary>,
+    /// `None` unless the list of the image chooses the binary.
+    chooser: Option<Chooser<'a>>,
+    chosen_at: Option<Instant>,
+    began: Instant,
+    run_checks: RunChecks,
+    /// The address and the index of the interface to which the server is bound.
+    listening: Option<(Ipv4Addr, u32)>,
+}
+
+impl Host<'_> {
+    fn path(&self, path: &str) -> PathBuf {
+        self.paths.resolve(Path::new(path))
+    }
+
+    /// Chooses from the list if that is due, and gives another binary a new state machine.
+    fn follow_list(&mut self, keeper: &mut Keeper, facts: &Facts) {
+        let interval = if facts.has_program { CHOICE_INTERVALS.1 } else { CHOICE_INTERVALS.0 };
+        let is_due = self.chosen_at.is_none_or(|at| at.elapsed() >= interval && keeper.is_at_rest(facts));
+        let Some(chooser) = self.chooser.as_mut().filter(|_| is_due) else { return };
+        chooser.update(&self.store, keeper.trial());
+        self.chosen_at = Some(Instant::now());
+
+        let wanted = chooser.choice.release().map(|release| release.binary.clone());
+        if wanted != self.wanted {
+            *keeper =
+                Keeper::resume(wanted.clone().map_or(K3sBinary::Unnamed, K3sBinary::Any), keeper.trial().cloned());
+            self.wanted = wanted;
+        }
+    }
+
+    /// Fails if a patch release has to wait for another machine, or has failed there.
+    fn require_turn(&self) -> Result<(), Fault> {
+        self.chooser.as_ref().and_then(Chooser::hold).map_or(Ok(()), |cause| Err(Fault::Unavailable(cause)))
+    }
+
+    /// Loads the configuration for one action.
+    fn config(&self) -> Result<Config, Fault> {
+        config_file::load(self.paths).map_err(|failure| Fault::Unavailable(failure.text))
+    }
+
+    fn facts(&self, document: Option<&Document>) -> Facts {
+        let units = supervisor::status().unwrap_or_default().units;
+        Facts {
+            now: self.began.elapsed().as_secs(),
+            stored: self.store.list(),
+            selected: self.store.selected(),
+            has_program: self.store.has_program(),
+            has_tools: self.path(TOOL).exists() || config_file::platform(self.paths) == Platform::Container,
+            has_run: self.paths.k3s_address().exists(),
+            service: match supervisor::state("k3s") {
+                Some(ActiveState::Active) => Service::Up,
+                Some(ActiveState::Inactive | ActiveState::Failed | ActiveState::NotFound) => Service::Down,
+                _ => Service::Starting,
+            },
+            starts: units.iter().find(|unit| unit.name == "k3s").map_or(0, |unit| unit.restarts),
+            is_confirmed: is_confirmed(self.paths, self.request),
+            must_restart: self.path(MUST_RESTART).exists(),
+            must_uncordon: self.path(MUST_UNCORDON).exists(),
+            peers: document.into_iter().flat_map(peer_clocks::reachable).map(|(_, address)| address).collect(),
+        }
+    }
+
+    /// Starts the server once the mesh is up, and returns whether it runs. Fails if its socket has become useless.
+    fn serve(&mut self, document: Option<&Document>) -> Result<bool, Failure> {
+        let Some(own) = document.map(|document| &document.own) else { return Ok(self.listening.is_some()) };
+        let Ok(index) = nix::net::if_::if_nametoindex(own.interface.as_str()) else { return Ok(false) };
+        if self.listening.is_none() && sharing::serve(self.paths, &self.store, own.address, &own.interface).is_ok() {
+            self.listening = Some((own.address, index));
+        }
+        if self.listening.is_some_and(|bound| bound != (own.address, index)) {
+            return Err(Failure::internal(format!("unable to serve k3s: {} has changed; trying again", own.interface)));
+        }
+        Ok(self.listening.is_some())
+    }
+
+    fn report(&self, switch: Switch) {
+        let report = (self.request, switch);
+        if REPORT.intact(self.paths).as_ref() != Some(&report) {
+            // After a failure, the next step writes it again.
+            drop(REPORT.write(self.paths, &report));
+        }
+    }
+
+    fn judge(&self, binary: Option<Checksum>) -> Result<(), Fault> {
+        judge_binary(self.paths, &self.config()?, self.store.version(binary)?)
+    }
+
+    fn perform(&self, action: Action, keeper: &mut Keeper) -> Result<(), Fault> {
+        let unwritable = |error| self.store.unwritable(&error);
+        let mark = |path| files::replace(&self.path(path), "", false, Location::Run).map_err(unwritable);
+        let unmark = |path| fs::remove_file(self.path(path)).map_err(unwritable);
+        match action {
+            Action::Remove(binary) => fs::remove_file(self.store.path(binary)).map_err(unwritable),
+            Action::Fetch(origin) => self.wanted.iter().try_for_each(|wanted| self.receive(wanted, origin)),
+            Action::Judge(binary) => self.require_turn().and_then(|()| self.judge(Some(binary))),
+            Action::TakeLease => {
+                let grant = lease::take(self.paths, &self.config()?, Reason::K3sBinary, Urgency::Owner);
+                let grant = grant.map_err(|obstacle| Fault::Unavailable(obstacle.to_string()))?;
+                // The release may have failed on the machine that has had the lease until now.
+                self.require_turn().inspect_err(|_| lease::release(self.paths, Reason::K3sBinary))?;
+                if grant.stops_api {
+                    warn!("the cluster has no spare server, so the API of Kubernetes stops while k3s restarts");
+                }
+                Ok(())
+            }
+            Action::ReleaseLease => {
+                lease::release(self.paths, Reason::K3sBinary);
+                Ok(())
+            }
+            Action::NoteChecks => {
+                keeper.noted(&(self.run_checks)(self.paths, None));
+                Ok(())
+            }
+            Action::RepeatChecks => {
+                let results = (self.run_checks)(self.paths, keeper.trial().map(|trial| &trial.before));
+                keeper.checked(&results, self.began.elapsed().as_secs());
+                Ok(())
+            }
+            Action::StoreTrial => {
+                K3S_TRIAL.write(self.paths, &keeper.trial().cloned()).map_err(unwritable)?;
+                listed::record_failure(self.paths).map_err(unwritable)
+            }
+            Action::GoBack(previous) => {
+                self.judge(previous)?;
+                // A full disk must not keep the failed k3s running. After a reboot the stored trial leads here again.
+                drop(self.store.record(previous));
+                mark(MUST_RESTART)?;
+                self.store.link(previous).map_err(unwritable)
+            }
+            Action::Drain => {
+                // A node that the owner has drained stays so.
+                if !self.paths.k3s_drained().exists() {
+                    mark(MUST_UNCORDON)?;
+                }
+                let outcome =
+                    drain_for_upgrade(self.paths, &self.config()?, DRAIN_TIMEOUT).map_err(Fault::Unavailable)?;
+                info!("{}", outcome.as_deref().unwrap_or("there is nothing to drain"));
+                Ok(())
+            }
+            Action::Select(binary) => {
+                self.store.record(Some(binary)).map_err(unwritable)?;
+                mark(MUST_RESTART)?;
+                self.store.link(Some(binary)).map_err(unwritable)
+            }
+            Action::Restart => {
+                info!("starting the selected k3s");
+                let restarted = restart().map_err(|cause| format!("{cause}; run 'initctl reload', or reboot"));
+                restarted.map_err(Fault::Unavailable).and_then(|()| unmark(MUST_RESTART))
+            }
+            // The owner drains a node by stopping that unit.
+            Action::Uncordon if supervisor::is_inactive("k3s-node") => unmark(MUST_UNCORDON),
+            Action::Uncordon => {
+                uncordon(self.paths, &self.config()?).map_err(|failure| Fault::Unavailable(failure.text))?;
+                unmark(MUST_UNCORDON)
+            }
+            Action::Wait(seconds) => {
+                std::thread::sleep(Duration::from_secs(seconds));
+                Ok(())
+            }
+            Action::Exit => Ok(()),
+        }
+    }
+
+    fn receive(&self, wanted: &Binary, origin: Origin) -> Result<(), Fault> {
+        let (name, stream) = match (origin, &wanted.source) {
+            (Origin::Peer(peer), _) => {
+                (format!("the peer {peer}"), sharing::ask(self.paths, &self.config()?, peer, wanted.sha256))
+            }
+            (_, source @ Source::Url(url)) => (source.to_string(), http::open_url(self.paths, url, Route::Environment)),
+            (_, source @ Source::File(path)) => (source.to_string(), open_file(&self.path(path))),
+            (_, source @ Source::Partition(name)) => (source.to_string(), open_on_partition(name)),
+        };
+        let version = self.store.receive(stream.map_err(Fault::Unavailable)?, wanted.sha256)?;
+        info!("stored k3s {version} from {name}");
+        Ok(())
+    }
+}
+
+/// Restarts k3s unless the owner has stopped it. A reload starts the units that were skipped for lack of the program.
+fn restart() -> Result<(), String> {
+    let restarted = match supervisor::state("k3s") {
+        Some(ActiveState::Failed) => supervisor::restart("k3s"),
+        Some(ActiveState::Inactive) => {
+            return supervisor::reload_table().map_err(|cause| format!("the unit table cannot be reloaded: {cause}"));
+        }
+        _ => supervisor::try_restart("k3s"),
+    };
+    restarted.map_err(|cause| cause.to_string())
+}
+
+fn unreadable(cause: &str) -> String {
+    format!("{cause}; copy the file there, or correct {KEY}")
+}
+
+fn open_file(path: &Path) -> Result<Stream, String> {
+    let failed = |error| unreadable(&reason(&error));
+    // A device or a FIFO might never end.
+    let metadata = fs::metadata(path).map_err(failed)?;
+    let mut file =
+        if metadata.is_file() { File::open(path).map_err(failed)? } else { Err(unreadable("it is no file"))? };
+    Ok(Stream { total: Some(metadata.len()), read: Box::new(move |buffer| file.read(buffer).map_err(failed)) })
+}
+
+/// Reads a file of the partition `config`, which only `applianced` mounts. That partition is small.
+fn open_on_partition(name: &str) -> Result<Stream, String> {
+    let mut command = Command::new("/usr/bin/applianced");
+    let output = command.args(["config", "read", name]).stdin(Stdio::null()).stderr(Stdio::inherit()).output();
+    let output = output.ok().filter(|output| output.status.success());
+    let content = output.ok_or_else(|| unreadable("it is missing or unreadable"))?.stdout;
+    let (total, mut content) = (Some(content.len() as u64), std::io::Cursor::new(content));
+    Ok(Stream { total, read: Box::new(move |buffer| content.read(buffer).map_err(|error| reason(&error))) })
+}

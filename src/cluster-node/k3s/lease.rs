@@ -1,0 +1,170 @@
+//! Takes and releases the maintenance lease, and answers the other members about it. [`upkeep::lease`] decides. Each
+//! call blocks.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use log::warn;
+
+use crate::etcd::quorum;
+use crate::restart;
+use config::Config;
+use node::files::json::JsonFile;
+use node::files::{self, Location};
+use node::machine::{appliance_status, upgrade_state};
+use node::report::Document;
+use node::supervisor::{self, ActiveState};
+use node::upgrade_queries::Queries;
+use node::{Node, Paths, clock};
+use upkeep::lease::{self, Answer, Grant, Members, Obstacle, Quorum, Reason, Register, Request, Urgency};
+use upkeep::upgrade::ledger::Ledger;
+use upkeep::upgrade::rollout::{self, RemoteAction, Report};
+
+/// The warning before an edit that restarts a server which has no spare.
+pub const API_OUTAGE: &str =
+    "with fewer than three servers, the API of Kubernetes stops while a server restarts; the pods keep running";
+
+/// The interval at which a command asks for the lease.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+
+const REGISTER: JsonFile<Register> = JsonFile::volatile(register_path);
+
+fn register_path(paths: &Paths) -> PathBuf {
+    paths.rollout_lock().with_file_name("maintenance-lease.json")
+}
+
+/// See [`lease::take`].
+pub fn take(paths: &Paths, config: &Config, reason: Reason, urgency: Urgency) -> Result<Grant, Obstacle> {
+    let mut cluster = Cluster::open(paths, Node::with_config(paths, config).ok());
+
+    // A coordinator of 0.2.0 has only the ledger, and the machine that it upgrades is away during its reboot.
+    let ledger = upgrade_state::ledger(paths).ledger;
+    if let Some(attempt) = ledger.running_attempt(clock::now()).filter(|_| reason != Reason::Image)
+        && attempt.node != cluster.own()
+        && !cluster.living().contains(&attempt.node)
+    {
+        lease::release(&mut cluster, reason);
+        return Err(Obstacle::Busy(attempt.node.clone()));
+    }
+    lease::take(&mut cluster, reason, urgency)
+}
+
+/// Takes the lease for a command of the owner, and waits while another change has it.
+pub fn await_turn(paths: &Paths, config: &Config, reason: Reason) -> Result<Grant, Obstacle> {
+    let (deadline, mut logged) = (clock::since_boot() + lease::GRANT_SECS, None);
+    loop {
+        match take(paths, config, reason, Urgency::Owner) {
+            Err(obstacle) if obstacle != Obstacle::Quorum && clock::since_boot() < deadline => {
+                if logged.as_ref() != Some(&obstacle) {
+                    warn!("waiting for the maintenance lease: {obstacle}");
+                }
+                logged = Some(obstacle);
+                std::thread::sleep(RETRY_INTERVAL);
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Whether each living member answers. A node that has lost all its peers may be cut off itself.
+pub(crate) fn do_members_answer(paths: &Paths) -> bool {
+    let mut cluster = Cluster::open(paths, Node::load(paths).ok());
+    let living = cluster.living();
+    if living.is_empty() {
+        return Document::read(paths).ok().flatten().is_none_or(|report| report.peers.is_empty());
+    }
+    living.iter().all(|member| cluster.ask(member, &Request::Show).is_some())
+}
+
+/// See [`lease::release`].
+pub fn release(paths: &Paths, reason: Reason) {
+    if reasons(paths).contains(&reason) {
+        lease::release(&mut Cluster::open(paths, Node::load(paths).ok()), reason);
+    }
+}
+
+/// The reasons for which this node has the lease, or is asking for it.
+pub fn reasons(paths: &Paths) -> Vec<Reason> {
+    REGISTER.intact(paths).unwrap_or_default().reasons(clock::since_boot()).collect()
+}
+
+/// Handles the request of another member. `is_upgrading`: whether this node takes an image.
+pub fn answer(paths: &Paths, request: &Request, is_upgrading: bool) -> Option<Answer> {
+    let own = Node::load(paths).ok()?;
+    Some(Answer {
+        is_busy: is_upgrading
+            || supervisor::is_shutting_down()
+            || appliance_status::read(paths).is_some_and(|status| status.may_roll_back()),
+        is_k3s_down: supervisor::state("k3s").is_some_and(|state| state != ActiveState::Active),
+        failed: restart::failed(paths, &own.config),
+        ..with_register(paths, |register, now| register.handle(&own.name, now, request))
+    })
+}
+
+/// If the register cannot be stored, the grants of the other members still exclude a rival.
+fn with_register<T>(paths: &Paths, change: impl FnOnce(&mut Register, u64) -> T) -> T {
+    let path = register_path(paths);
+    let lock = files::create_parent(&path, Location::Run).and_then(|()| File::create(path.with_extension("lock")));
+    let lock = lock.and_then(|file| file.lock().map(|()| file));
+
+    let before = REGISTER.intact(paths).unwrap_or_default();
+    let mut register = before.clone();
+    let result = change(&mut register, clock::since_boot());
+    if register != before
+        && let Err(error) = lock.and_then(|_lock| REGISTER.write(paths, &register))
+    {
+        warn!("unable to write {}: {error}; check that file system", path.display());
+    }
+    result
+}
+
+/// A node without an identity, or without gossip, has no members to ask.
+struct Cluster<'a> {
+    paths: &'a Paths,
+    own: Option<Node>,
+    queries: Option<Queries>,
+}
+
+impl Cluster<'_> {
+    fn open(paths: &Paths, own: Option<Node>) -> Cluster<'_> {
+        Cluster { paths, own, queries: Queries::open(paths).ok() }
+    }
+
+    fn query(&self, member: &str, act: RemoteAction) -> Option<Report> {
+        self.queries.as_ref()?.ask(member, &rollout::Request { run: self.own(), act, is_unattended: false })
+    }
+
+    /// A member of 0.2.0 has no register. Its ledger and its trial show whether a change is under way.
+    fn legacy_answer(&self, member: &str) -> Option<Answer> {
+        let report = self.query(member, RemoteAction::Share(Ledger::default()))?;
+        let is_upgrading = report.ledger?.running_attempt(clock::now()).is_some_and(|attempt| attempt.node == member);
+        Some(Answer { is_busy: report.is_busy || is_upgrading, ..Answer::default() })
+    }
+}
+
+impl Members for Cluster<'_> {
+    fn own(&self) -> String {
+        self.own.as_ref().map(|node| node.name.clone()).unwrap_or_default()
+    }
+
+    fn living(&mut self) -> Vec<String> {
+        self.queries
+            .as_ref()
+            .zip(self.own.as_ref())
+            .and_then(|(queries, own)| queries.living(own).ok())
+            .unwrap_or_default()
+    }
+
+    fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, u64) -> T) -> T {
+        with_register(self.paths, change)
+    }
+
+    fn ask(&mut self, member: &str, request: &Request) -> Option<Answer> {
+        self.query(member, RemoteAction::Lease(request.clone()))?.lease.or_else(|| self.legacy_answer(member))
+    }
+
+    fn quorum(&mut self, down: &[String]) -> Quorum {
+        self.own.as_ref().map(|own| quorum::without_own(self.paths, &own.config, down)).unwrap_or_default()
+    }
+}

@@ -1,0 +1,198 @@
+//! The node.yaml of a successor: that of its predecessor, except for what would keep the owner out.
+
+use serde_json::{Map, Value, json};
+
+use super::node_restore::Manifest;
+use crate::rejoin;
+use config::inherited::{self, get, remove, set};
+use config::{NodeYaml, joined, tree};
+
+/// These belong to the computer and its place. The predecessor's could leave the successor without a network.
+const OF_THE_COMPUTER: [&str; 7] =
+    ["network", "kernel_arguments", "gpu", "install", "identity", "discovery.advertise", "discovery.bind_addr"];
+/// The present values of these win. The saved ones apply where the present file has none.
+const PRESENT_FIRST: [&str; 5] = [
+    "discovery.lan",
+    "login.password_hash",
+    "roles.capabilities.backup.to",
+    "roles.capabilities.backup.password",
+    "roles.capabilities.backup.env",
+];
+const SSH_KEYS: &str = "login.ssh_authorized_keys";
+/// The number of the saved addresses of members that node.yaml gets, as from an invitation.
+const MAX_SEEDS: usize = 4;
+
+/// The files from which the new one is made.
+pub struct Files<'a> {
+    /// The predecessor's node.yaml.
+    pub saved: &'a [u8],
+    /// The predecessor's cluster.yaml.
+    pub shared: Option<&'a [u8]>,
+    /// The predecessor's manifest.
+    pub manifest: &'a Manifest,
+    /// The node.yaml of the new node.
+    pub present: &'a [u8],
+}
+
+/// The new node.yaml.
+pub struct Successor {
+    /// Its text.
+    pub content: Vec<u8>,
+    /// The keys whose saved value it does not have.
+    pub left_out: Vec<&'static str>,
+}
+
+/// Makes the node.yaml of the successor of `name`. `is_invited`: the present file has the living cluster's key.
+///
+/// # Errors
+/// The mistakes of the saved files.
+pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bool) -> Result<Successor, String> {
+    let stored_form =
+        |content: &[u8]| config::virtual_ip::stored_form(content).map_or(content.to_vec(), |it| it.to_vec());
+    let (saved, present) = (stored_form(files.saved), sections(&stored_form(files.present))?);
+    let shared = files.shared.map(|shared| sections(&stored_form(shared))).transpose()?;
+    let (own, old) = (NodeYaml::parse(files.present), NodeYaml::parse(&saved));
+
+    // Whoever can write to the repository can add a key there, and the owner may have removed one since. So the saved
+    // keys stay out if a living cluster.yaml is to bring the right ones.
+    let mut keys = own.login.keys.clone();
+    if keys.is_empty() || shared.is_none() || is_new_cluster {
+        keys.extend(old.login.keys.iter().filter(|key| !own.login.keys.contains(key)).cloned());
+    }
+    let mut seeds = old.config.discovery.bootstrap_peers.clone();
+    seeds.extend(
+        own.config.discovery.bootstrap_peers.iter().filter(|it| !seeds.contains(it)).cloned().collect::<Vec<_>>(),
+    );
+
+    let unrestored = Vec::from_iter(OF_THE_COMPUTER.into_iter().chain(old.firewall.closes_ssh().then_some("firewall")));
+    let edited = tree::edit(&saved, |file| {
+        let chosen = file.clone();
+        shared.iter().for_each(|shared| inherited::stand_in(file, shared));
+        for key in PRESENT_FIRST {
+            let Some(value) = get(&present, key) else { continue };
+            match key.starts_with("roles.") && shared.is_some() && get(&chosen, key).is_none() {
+                true => inherited::set_stand_in(file, key, value),
+                false => set(file, key, value.clone()),
+            }
+        }
+        let disks = [&chosen, &present].into_iter().filter_map(|file| get(file, "disks")?.as_object()).flatten();
+        let disks = Map::from_iter(disks.map(|(point, disk)| (point.clone(), disk.clone())));
+        if !disks.is_empty() {
+            set(file, "disks", disks.into());
+        }
+        for key in &unrestored {
+            remove(file, key);
+            get(&present, key).into_iter().for_each(|value| set(file, key, value.clone()));
+        }
+
+        set(file, "discovery.node_name", json!(name));
+        set(file, "discovery.bootstrap_peers", json!(seeds));
+        if !keys.is_empty() {
+            set(file, SSH_KEYS, json!(keys));
+        }
+        inherited::forget_versions(file);
+    })?;
+
+    let invitation = match is_invited {
+        true => files.present.to_vec(),
+        false => {
+            let seeds = Vec::from_iter(files.manifest.seeds.iter().take(MAX_SEEDS));
+            let key = files.manifest.auth_key.as_ref().ok_or("the backup has no key of the cluster")?;
+            json!({"cluster": {"auth_key": key}, "discovery": {"bootstrap_peers": seeds}}).to_string().into_bytes()
+        }
+    };
+    let rejoining = rejoin::rejoining(&edited, &invitation)?;
+
+    // Only with `bootstrap` is a node content to be alone.
+    let stays_alone = files.manifest.members.is_empty() && old.config.discovery.bootstrap == Some(true);
+    let content = tree::edit(rejoining.as_bytes(), |file| {
+        if stays_alone {
+            set(file, "discovery.bootstrap", json!(true));
+        }
+    })?;
+
+    let [before, after] = [&old, &own].map(|file| serde_json::to_value(&file.config).unwrap_or_default());
+    let differs = |key: &&str| {
+        let path = format!("/{}", key.replace('.', "/"));
+        before.pointer(&path).is_some_and(|saved| after.pointer(&path) != Some(saved))
+    };
+    Ok(Successor { content, left_out: unrestored.into_iter().filter(differs).collect() })
+}
+
+fn sections(content: &[u8]) -> Result<Map<String, Value>, String> {
+    Ok(tree::parse(content).map_err(|mistakes| joined(&mistakes))?.as_object().cloned().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Files, Manifest, NodeYaml, Successor, node_yaml};
+    use config::shared_config::{Layer, effective};
+
+    const KEY: &str = "a2tra2tra2tra2tra2tra2tra2tra2tra2tra2tra2s=";
+    const ROTATED: &str = "cnJycnJycnJycnJycnJycnJycnJycnJycnJycnJycnI=";
+
+    fn ssh_key(letter: char) -> String {
+        format!("ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIA{}", letter.to_string().repeat(42))
+    }
+
+    fn successor(saved: &str, shared: Option<&str>, is_new_cluster: bool) -> Successor {
+        let saved =
+            format!("cluster: {{auth_key: {KEY}}}\nlogin: {{ssh_authorized_keys: [{}]}}\n{saved}", ssh_key('s'));
+        let present = format!(
+            "login: {{ssh_authorized_keys: [{}]}}\nbackup: {{to: /mnt/new, password: 007}}\ndisks: {{/mnt/new: {{label: new}}}}",
+            ssh_key('p')
+        );
+        let manifest =
+            Manifest { auth_key: Some(ROTATED.to_owned()), members: vec!["other".to_owned()], ..Manifest::default() };
+        let shared = shared.map(str::as_bytes);
+        let files = Files { saved: saved.as_bytes(), shared, manifest: &manifest, present: present.as_bytes() };
+        node_yaml(&files, "n1", false, is_new_cluster).unwrap()
+    }
+
+    #[test]
+    fn the_first_server_returns_as_a_server_that_founds_nothing() {
+        let saved =
+            "# the one in the cellar\nroles: {k3s: true}\ndiscovery: {bootstrap: true}\ndisks: {/mnt/a: {label: a}}\n";
+        let content = successor(saved, None, false).content;
+        let file = NodeYaml::parse(&content);
+
+        assert_eq!(file.config.k3s_role(), Ok(Some(k3s_policy::Role::Server)));
+        assert_eq!((file.config.discovery.node_name.as_deref(), file.config.discovery.bootstrap), (Some("n1"), None));
+        assert_eq!(*file.config.cluster.auth_key.as_ref().unwrap().text(), ROTATED);
+        assert!(file.config.disks.keys().eq(["/mnt/a", "/mnt/new"]) && file.mistakes_alone().is_empty());
+        assert!(file.config.backup().ok().flatten().is_some_and(|backup| backup.password == "007"));
+    }
+
+    #[test]
+    fn nothing_that_is_restored_keeps_the_owner_out() {
+        let saved = "network: {interfaces: [{name: eth7, address: 10.9.9.9/24}]}\nfirewall: {allow: [80]}\n";
+        let Successor { content, left_out } = successor(saved, None, false);
+        let file = NodeYaml::parse(&content);
+
+        assert_eq!(left_out, ["network", "firewall"]);
+        assert!(!file.firewall.closes_ssh() && file.config.network.is_none());
+        assert_eq!(file.login.keys, [ssh_key('p'), ssh_key('s')]);
+    }
+
+    #[test]
+    fn the_saved_cluster_yaml_applies_only_until_a_living_one_arrives() {
+        let shared = "alerts: {url: 'https://a.example/saved'}\nbackup: {to: /old, password: old, keep_daily: 9}\n";
+        let content = successor("backup: {keep_weekly: 2}\n", Some(shared), false).content;
+        let values = |content: &[u8]| {
+            let backup = NodeYaml::parse(content).config.backup().ok().flatten().unwrap();
+            let has_alerts = String::from_utf8_lossy(content).contains("a.example/saved");
+            (backup.password, backup.retention.days, backup.retention.weeks, has_alerts)
+        };
+        assert_eq!(values(&content), ("007".to_owned(), 9, 2, true));
+
+        let living =
+            format!("login: {{ssh_authorized_keys: [{}]}}\nbackup: {{to: /l, password: living}}", ssh_key('l'));
+        let living = Layer::new(&living);
+        for own in [living.mirrored(&content).unwrap(), content.clone()] {
+            assert_eq!(values(&effective(&own, Some(&living))), ("living".to_owned(), 7, 2, false));
+        }
+
+        assert_eq!(NodeYaml::parse(&content).login.keys, [ssh_key('p')]);
+        assert_eq!(NodeYaml::parse(&successor("", Some(shared), true).content).login.keys.len(), 2);
+    }
+}

@@ -1,0 +1,91 @@
+//! Decides what becomes of the files in a mount point that gets a new disk. The disk never hides them: they stay in use
+//! until a boot moves them.
+//!
+//! ```text
+//! new --boot, copy, sync--> copied --rename, delete the originals, mount--> established
+//! ```
+//!
+//! The originals count until the record says that they are copied, so a power cut before that only repeats the copy.
+//!
+//! An entry that a boot finds without a record is *unknown*. An older image may have used its disk, so that the files
+//! below it are outdated. Such a disk is taken for new only if it is empty.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use config::disks::{WantedDisk, WantedDisks};
+
+/// How an entry names its disk, such as `serial A, label b`.
+pub fn name(wanted: &WantedDisk) -> String {
+    let parts = [("serial", &wanted.serial), ("label", &wanted.label)];
+    let parts: Vec<_> = parts.iter().filter_map(|(key, value)| Some(format!("{key} {}", value.as_ref()?))).collect();
+    parts.join(", ")
+}
+
+/// How far a disk has taken its mount point over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// The entry has no record.
+    Unknown,
+    /// The files on the data partition count.
+    New,
+    /// The disk has a complete copy of them.
+    Copied,
+    /// The disk was mounted, and its files count.
+    Established,
+}
+
+impl Stage {
+    /// Whether the files on the data partition may be the ones that count.
+    pub fn may_be_new(self) -> bool {
+        matches!(self, Stage::Unknown | Stage::New)
+    }
+}
+
+/// The last disk of each mount point, by its name in node.yaml, and its stage.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Takeovers(BTreeMap<String, (String, Stage)>);
+
+impl Takeovers {
+    /// Forgets the copies whose entries a boot does not find. Their originals get no guard, and may change.
+    pub fn boot(&mut self, wanted: &WantedDisks) {
+        self.0.retain(|point, (known, stage)| {
+            *stage != Stage::Copied || wanted.get(point).is_some_and(|disk| name(disk) == *known)
+        });
+    }
+
+    /// The stage of an entry of node.yaml.
+    pub fn stage(&self, point: &str, disk: &WantedDisk) -> Stage {
+        self.0.get(point).filter(|(known, _)| *known == name(disk)).map_or(Stage::Unknown, |(_, stage)| *stage)
+    }
+
+    /// Records the stage of an entry.
+    pub fn set(&mut self, point: &str, disk: &WantedDisk, stage: Stage) {
+        self.0.insert(point.to_owned(), (name(disk), stage));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Stage, Takeovers, WantedDisks};
+
+    fn disks(label: &str) -> WantedDisks {
+        config::NodeYaml::parse(format!("disks: {{/data: {{label: {label}}}}}").as_bytes()).config.disks
+    }
+
+    #[test]
+    fn only_a_copy_is_outdated_after_a_boot_without_its_entry() {
+        for (stage, label, after) in [
+            (Stage::Copied, "a", Stage::Copied),
+            (Stage::Copied, "b", Stage::Unknown),
+            (Stage::Established, "b", Stage::Established),
+        ] {
+            let mut record = Takeovers::default();
+            record.set("/data", &disks("a")["/data"], stage);
+            record.boot(&disks(label));
+            assert_eq!(["a", "b"].map(|it| record.stage("/data", &disks(it)["/data"])), [after, Stage::Unknown]);
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Chooses the k3s of a machine whose node.yaml names no binary, from the [list](super::releases) of its image.
+//!
+//! The minor version changes only by `k3s_version`, and cluster.yaml orders those turns. A patch release comes by
+//! itself once its image is proven: on the servers first, one at a time under the lease, until it fails on one machine.
+
+use super::releases::{Release, Releases};
+use base::text::printable;
+use config::k3s_binary::Checksum;
+use config::k3s_version::KEY;
+use k3s_policy::version_report::VersionReport;
+use k3s_policy::version::Version;
+
+/// Another member of the cluster.
+#[derive(Clone, Debug)]
+pub struct Member {
+    /// Its name.
+    pub name: String,
+    /// Whether it is a server of an existing Kubernetes.
+    pub is_server: bool,
+    /// Whether gossip shows it as alive.
+    pub is_alive: bool,
+    /// Its answer; `None` if it has given none. An older version tells nothing.
+    pub report: Option<VersionReport>,
+}
+
+/// The machine that chooses.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Situation {
+    /// The minor number of `k3s_version`.
+    pub pinned: Option<u32>,
+    /// The version of its program `k3s`. During a trial, that of the program before.
+    pub own: Option<Version>,
+    /// The version that its data, or the node that it restores, last ran with.
+    pub former: Option<Version>,
+    /// The binary of a trial that runs or has failed.
+    pub tried: Option<Checksum>,
+    /// The binary of the last choice.
+    pub chosen: Option<Checksum>,
+    /// Whether it is a server.
+    pub is_server: bool,
+    /// Whether it may create a cluster, and has had time to find an existing one.
+    pub may_found: bool,
+    /// Whether its image is proven, its k3s is up, and no change of its settings is under way.
+    pub is_calm: bool,
+}
+
+/// What the machine does.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Choice {
+    /// It keeps its k3s.
+    Stay,
+    /// It has no k3s, or one of another minor version than it is to run, and takes this one.
+    Needed(Release),
+    /// It needs another k3s, and has none to take. The text has the cause and the remedy.
+    Lacking(String),
+    /// It takes this patch release.
+    Patch(Release),
+    /// A patch release waits, for this cause.
+    Held(String),
+}
+
+impl Choice {
+    /// The release that the machine takes.
+    pub fn release(&self) -> Option<&Release> {
+        match self {
+            Choice::Needed(release) | Choice::Patch(release) => Some(release),
+            Choice::Stay | Choice::Lacking(_) | Choice::Held(_) => None,
+        }
+    }
+}
+
+/// Chooses. `members` asks the other nodes, which a machine at rest does not do.
+pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() -> Vec<Member>) -> Choice {
+    let Situation { pinned, own, former, tried, chosen, is_server, may_found, is_calm } = situation;
+    let needed = |release: Result<&Release, String>| release.cloned().map_or_else(Choice::Lacking, Choice::Needed);
+    let own = match (own, pinned) {
+        (Some(own), Some(pinned)) if own.minor != pinned => return needed(releases.of_minor(pinned)),
+        (Some(own), _) => own,
+        (None, _) => {
+            return needed(first_release(releases, pinned.or(former.map(|it| it.minor)), may_found, &members()));
+        }
+    };
+
+    // A rollback of the image brings an older list, and must not lower k3s.
+    let Some(patch) = releases.of_minor(own.minor).ok().filter(|it| it.version > own) else { return Choice::Stay };
+    if tried == Some(patch.binary.sha256) {
+        return Choice::Patch(patch.clone());
+    }
+    if !is_calm {
+        return Choice::Stay;
+    }
+
+    // A new choice would forget the delays after failed downloads and drains, so only a failure ends this one.
+    let members = members();
+    let cause = match chosen == Some(patch.binary.sha256) {
+        true => failure(patch.version, &members),
+        false => hold(patch.version, is_server, &members),
+    };
+    cause.map_or_else(|| Choice::Patch(patch.clone()), Choice::Held)
+}
+
+/// The release of a machine without a k3s. It gets no trial, and there is none to go back to.
+fn first_release<'a>(
+    releases: &'a Releases,
+    minor: Option<u32>,
+    may_found: bool,
+    members: &[Member],
+) -> Result<&'a Release, String> {
+    let release = releases.of_minor(minor.map_or_else(|| first_minor(releases, may_found, members), Ok)?)?;
+    let remedy = format!("name the k3s of the servers in {}, or upgrade the image", config::k3s_binary::KEY);
+    failure(release.version, members).map_or(Ok(release), |cause| Err(format!("{cause}; {remedy}")))
+}
+
+/// The minor version of a machine that has never run k3s.
+fn first_minor(releases: &Releases, may_found: bool, members: &[Member]) -> Result<u32, String> {
+    let servers = || members.iter().filter(|member| member.is_server);
+    match servers().filter_map(|server| server.report?.version).min() {
+        Some(oldest) => Ok(oldest.minor),
+        None if servers().next().is_some() => {
+            Err(format!("no server tells the version of its k3s yet; if that lasts, set {KEY} to theirs"))
+        }
+        None if may_found => Ok(releases.for_new_cluster().version.minor),
+        None => Err("k3s waits for a server, whose version it takes".to_owned()),
+    }
+}
+
+/// A member tells only its last failure, so that also stands for the earlier releases of the same minor version.
+fn failure(patch: Version, members: &[Member]) -> Option<String> {
+    members.iter().find_map(|member| {
+        let failed = member.report?.failed.filter(|failed| failed.minor == patch.minor && *failed >= patch)?;
+        Some(format!("k3s {failed} has failed on {}", printable(&member.name)))
+    })
+}
+
+/// Why this machine must not switch to the release `patch` now.
+pub fn hold(patch: Version, is_server: bool, members: &[Member]) -> Option<String> {
+    let living = || members.iter().filter(|member| member.is_alive);
+    let has_it = |member: &Member| member.report.is_some_and(|it| it.version >= Some(patch));
+
+    // A member that does not answer may be the one on which the release has failed.
+    let silent = || living().find(|member| member.report.is_none()).map(|it| format!("{} does not answer", it.name));
+    let behind = || {
+        let servers = || members.iter().filter(|member| member.is_server);
+        let is_ahead = servers().any(has_it) && living().filter(|member| member.is_server).all(has_it);
+        (!is_server && !is_ahead).then(|| format!("the servers take k3s {patch} first"))
+    };
+    failure(patch, members).or_else(|| silent().map(|text| printable(&text))).or_else(behind)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Checksum, Choice, Member, Releases, Situation, VersionReport, Version, choose};
+
+    const PATCH: Checksum = Checksum([0x55; 32]);
+
+    fn version(text: &str) -> Option<Version> {
+        Version::parse(&format!("v1.{text}+k3s1"))
+    }
+
+    fn releases() -> Releases {
+        let entry = |(version, digit): (&str, &str)| {
+            let binary = serde_json::json!({"source": "https://a/k3s", "sha256": digit.repeat(64)});
+            serde_json::json!({"version": format!("v1.{version}+k3s1"), "binaries": {"amd64": binary}})
+        };
+        let all = [("36.1", "6"), ("34.9", "4"), ("35.5", "5")].map(entry);
+        let list = serde_json::json!({"default": "v1.35.5+k3s1", "releases": all}).to_string();
+        assert!(Releases::parse(list.as_bytes(), "arm64").is_none());
+        Releases::parse(list.as_bytes(), "amd64").unwrap()
+    }
+
+    fn server(runs: &str, failed: &str) -> Member {
+        let report = Some(VersionReport { version: version(runs), failed: version(failed) });
+        Member { name: "n1".to_owned(), is_server: true, is_alive: true, report }
+    }
+
+    fn chosen(situation: Situation, members: &[Member]) -> String {
+        match choose(&releases(), situation, || members.to_vec()) {
+            Choice::Stay => "stay".to_owned(),
+            Choice::Needed(release) => format!("needs {}", release.version),
+            Choice::Patch(release) => format!("patch {}", release.version),
+            Choice::Lacking(text) | Choice::Held(text) => text,
+        }
+    }
+
+    #[test]
+    fn a_new_machine_takes_the_servers_version_and_a_new_cluster_the_default() {
+        let (joiner, founder) = (Situation::default(), Situation { may_found: true, ..Situation::default() });
+        let dead = Member { is_alive: false, report: None, ..server("", "") };
+        for (situation, members, expected) in [
+            (founder, vec![], "needs 1.35.5"),
+            (joiner, vec![], "k3s waits for a server"),
+            (founder, vec![server("36.1", ""), server("34.2", "")], "needs 1.34.9"),
+            (joiner, vec![server("35.2", "35.5")], "k3s 1.35.5 has failed on n1; name"),
+            (founder, vec![dead], "no server tells"),
+            (joiner, vec![server("33.2", "")], "this image lists no k3s 1.33, but 1.34, 1.35, 1.36; name its file"),
+            (Situation { former: version("34.1"), ..founder }, vec![], "needs 1.34.9"),
+            (Situation { pinned: Some(36), ..joiner }, vec![], "needs 1.36.1"),
+            (Situation { pinned: Some(37), ..joiner }, vec![], "upgrade the image"),
+        ] {
+            let found = chosen(situation, &members);
+            assert!(found.contains(expected), "{situation:?} {members:?}: {found}");
+        }
+    }
+
+    #[test]
+    fn a_patch_release_goes_to_the_servers_first_and_stops_at_a_failure() {
+        let agent = Situation { own: version("35.2"), is_calm: true, ..Situation::default() };
+        let own_server = Situation { is_server: true, ..agent };
+        let silent = Member { report: None, ..server("", "") };
+        let dead = Member { is_alive: false, ..silent.clone() };
+        for (situation, members, expected) in [
+            (own_server, vec![server("35.2", "")], "patch 1.35.5"),
+            (Situation { is_calm: false, ..own_server }, vec![], "stay"),
+            (own_server, vec![server("35.2", "35.5")], "has failed on n1"),
+            (Situation { chosen: Some(PATCH), ..own_server }, vec![server("35.2", "35.5")], "has failed on n1"),
+            (own_server, vec![server("35.2", "35.4")], "patch 1.35.5"),
+            (own_server, vec![server("35.2", "35.6")], "k3s 1.35.6 has failed on n1"),
+            (own_server, vec![silent], "n1 does not answer"),
+            (agent, vec![server("35.5", ""), server("35.2", "")], "the servers take k3s 1.35.5 first"),
+            (agent, vec![dead.clone()], "the servers take"),
+            (agent, vec![server("35.5", ""), dead], "patch 1.35.5"),
+            // The record of a failed trial lasts only while its binary is wanted.
+            (Situation { tried: Some(PATCH), is_calm: false, ..agent }, vec![], "patch 1.35.5"),
+            (Situation { own: version("35.6"), ..own_server }, vec![], "stay"),
+            (Situation { own: version("33.1"), ..own_server }, vec![], "stay"),
+            (Situation { pinned: Some(35), ..own_server }, vec![], "patch 1.35.5"),
+            (Situation { pinned: Some(36), is_calm: false, ..agent }, vec![], "needs 1.36.1"),
+        ] {
+            let found = chosen(situation, &members);
+            assert!(found.contains(expected), "{situation:?} {members:?}: {found}");
+        }
+    }
+
+    #[test]
+    fn a_minor_version_that_has_left_the_list_is_a_finding() {
+        let advice = |running, is_listed| {
+            releases().end_of_patches(version(running).unwrap(), is_listed).map(|finding| finding.to_string())
+        };
+        assert_eq!([advice("34.1", true), advice("37.0", true)], [None, None]);
+        assert!(advice("33.9", true).unwrap().contains("set k3s_version to 1.34"));
+        assert!(advice("33.9", false).unwrap().contains("the newest 1.34"));
+        assert!(advice("32.9", true).unwrap().contains("the newest 1.33"));
+    }
+}

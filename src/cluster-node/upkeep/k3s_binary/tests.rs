@@ -1,0 +1,304 @@
+//! The state machine on a simulated machine.
+
+use std::net::Ipv4Addr;
+
+use super::{ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service, Switch, program, select_at_boot};
+use config::k3s_binary::{Binary, Checksum, K3sBinary, Source};
+use findings::{Finding, Kind, Severity};
+use crate::checks::{Check, Results};
+
+const OLD: Checksum = Checksum([1; 32]);
+const NEW: Checksum = Checksum([2; 32]);
+const PEER: Ipv4Addr = Ipv4Addr::new(10, 42, 0, 2);
+const FROM_PEER: Action = Action::Fetch(Origin::Peer(PEER));
+const FROM_SOURCE: Action = Action::Fetch(Origin::Source);
+/// A k3s that exits at its start, and one whose pods get no traffic.
+const CRASHING: Checksum = Checksum([3; 32]);
+const DEAF: Checksum = Checksum([4; 32]);
+const SWITCH: [Action; 11] = [
+    Action::Judge(NEW),
+    Action::TakeLease,
+    Action::NoteChecks,
+    Action::Drain,
+    Action::TakeLease,
+    Action::StoreTrial,
+    Action::Select(NEW),
+    Action::Restart,
+    Action::Uncordon,
+    Action::StoreTrial,
+    Action::Remove(OLD),
+];
+
+fn named(sha256: Checksum) -> K3sBinary {
+    K3sBinary::Any(Binary { source: Source::Url("https://me:secret@host/k3s".into()), sha256 })
+}
+
+fn fresh() -> Facts {
+    Facts { has_tools: true, is_confirmed: true, ..Facts::default() }
+}
+
+fn running() -> Facts {
+    Facts {
+        stored: [OLD].into(),
+        selected: Some(OLD),
+        has_program: true,
+        has_run: true,
+        service: Service::Up,
+        ..fresh()
+    }
+}
+
+fn unavailable() -> Fault {
+    Fault::Unavailable("no route".into())
+}
+
+/// The channel has never worked.
+fn checks(facts: &Facts) -> Results {
+    let failed = |text| Finding::error(Kind::K3s, text);
+    let traffic = if facts.selected == Some(DEAF) { Err(failed("no pod answers")) } else { Ok(()) };
+    Results([(Check::PodTraffic, traffic), (Check::Channel, Err(failed("no channel")))].into())
+}
+
+fn service(facts: &Facts) -> Service {
+    if facts.selected == Some(CRASHING) { Service::Starting } else { Service::Up }
+}
+
+/// The next process of the unit.
+fn successor(keeper: &Keeper, binary: Checksum) -> Keeper {
+    Keeper::resume(named(binary), keeper.stored_trial.clone())
+}
+
+fn has_failed(keeper: &Keeper, facts: &Facts, cause: &str) -> bool {
+    matches!(keeper.switch(facts), Switch::Failed(text) if text.contains(cause))
+}
+
+/// Performs one action. Returns false after the last.
+fn perform(keeper: &mut Keeper, facts: &mut Facts, action: Action, fault: Option<Fault>) -> bool {
+    facts.must_uncordon |= action == Action::Drain;
+    match action {
+        _ if fault.is_some() => {}
+        Action::Remove(binary) => assert!(facts.selected != Some(binary) && facts.stored.remove(&binary)),
+        Action::Fetch(_) => assert!(facts.stored.insert(keeper.wanted().unwrap().sha256) && facts.stored.len() <= 2),
+        Action::Drain => assert!(keeper.holds_lease),
+        Action::ReleaseLease => assert!(!keeper.is_trying(facts)),
+        Action::Judge(_) | Action::TakeLease | Action::StoreTrial => {}
+        Action::NoteChecks => keeper.noted(&checks(facts)),
+        Action::RepeatChecks => keeper.checked(&checks(facts), facts.now),
+        Action::GoBack(previous) => {
+            assert!(previous.is_none_or(|binary| facts.stored.contains(&binary)));
+            (facts.selected, facts.must_restart) = (previous, true);
+        }
+        Action::Select(binary) => {
+            assert!(facts.stored.contains(&binary));
+            (facts.selected, facts.has_program, facts.must_restart) = (Some(binary), true, true);
+        }
+        Action::Restart => (facts.must_restart, facts.service) = (false, service(facts)),
+        Action::Uncordon => facts.must_uncordon = false,
+        Action::Wait(seconds) => {
+            facts.now += seconds;
+            facts.starts += u32::from(facts.selected == Some(CRASHING));
+        }
+        Action::Exit => return false,
+    }
+    keeper.record(action, fault.map_or(Ok(()), Err), facts.now);
+    true
+}
+
+/// Runs for `seconds`, and returns the actions but those that only wait, look or release.
+fn run(keeper: &mut Keeper, facts: &mut Facts, seconds: u64, fault: impl Fn(Action) -> Option<Fault>) -> Vec<Action> {
+    let (end, mut actions) = (facts.now + seconds, Vec::new());
+    while facts.now < end {
+        let action = keeper.next(facts);
+        let is_wait = matches!(action, Action::Wait(_) | Action::RepeatChecks | Action::ReleaseLease);
+        actions.extend(Some(action).filter(|_| !is_wait));
+        assert!(actions.len() < 1000, "it does not wait: {action:?}");
+        if !perform(keeper, facts, action, fault(action).filter(|_| !is_wait)) {
+            break;
+        }
+    }
+    actions
+}
+
+fn error_of(keeper: &Keeper, facts: &Facts) -> String {
+    let problem = keeper.problem(facts).unwrap();
+    assert!(problem.severity == Severity::Error && !problem.to_string().contains("secret"), "{problem:?}");
+    problem.to_string()
+}
+
+#[test]
+fn peers_precede_a_url_and_follow_a_file() {
+    let (mut keeper, mut facts) = (Keeper::new(named(NEW)), fresh());
+    assert_eq!(run(&mut keeper, &mut facts, 10, |_| None), []);
+    assert!(error_of(&keeper, &facts).starts_with("k3s is being fetched"));
+    facts.peers.push(PEER);
+    assert_eq!(
+        run(&mut keeper, &mut facts, 9999, |_| None),
+        [FROM_PEER, Action::Judge(NEW), Action::Select(NEW), Action::Restart]
+    );
+    assert_eq!(keeper.problem(&facts), None);
+    assert_eq!(run(&mut Keeper::new(named(NEW)), &mut fresh(), 20, |_| None)[0], FROM_SOURCE);
+
+    let file = K3sBinary::Any(Binary { source: Source::File("/data/k3s".into()), sha256: NEW });
+    for (named, order) in [(named(NEW), [FROM_PEER, FROM_SOURCE]), (file, [FROM_SOURCE, FROM_PEER])] {
+        let mut facts = Facts { peers: vec![PEER], ..fresh() };
+        assert_eq!(run(&mut Keeper::new(named), &mut facts, 1, |_| Some(unavailable())), order);
+    }
+}
+
+#[test]
+fn a_power_cut_at_any_step_loses_neither_the_trial_nor_the_way_back() {
+    for (new, steps) in [NEW, CRASHING, DEAF].into_iter().flat_map(|new| (0..250).map(move |steps| (new, steps))) {
+        let (mut keeper, mut facts) = (Keeper::new(named(new)), Facts { peers: vec![PEER], ..running() });
+        for _ in 0..steps {
+            let action = keeper.next(&facts);
+            assert!(new == NEW || keeper.switch(&facts) != Switch::Done);
+            perform(&mut keeper, &mut facts, action, None);
+        }
+
+        // node.yaml keeps the new line, or returns to the old one. Either only the unit restarts, or the machine.
+        for (binary, is_boot) in [(new, false), (new, true), (OLD, false), (OLD, true)] {
+            let (mut keeper, mut facts) = (successor(&keeper, binary), Facts { now: 0, ..facts.clone() });
+            if is_boot {
+                facts.selected = select_at_boot(&named(binary), &facts.stored, facts.selected, false);
+                (facts.must_restart, facts.must_uncordon, facts.service) = (false, false, service(&facts));
+            }
+            run(&mut keeper, &mut facts, 999, |_| None);
+
+            let is_good = [NEW, OLD].contains(&binary);
+            assert_eq!((facts.selected, facts.service), (Some(if is_good { binary } else { OLD }), Service::Up));
+            assert!(if is_good {
+                keeper.switch(&facts) == Switch::Done
+            } else {
+                has_failed(&keeper, &facts, "is back")
+            });
+            assert!(!facts.must_uncordon && !keeper.holds_lease, "after {steps} steps");
+        }
+    }
+}
+
+#[test]
+fn a_failed_binary_is_tried_again_only_after_another_was_wanted() {
+    for (bad, seconds, cause) in [(CRASHING, 100, "keeps restarting"), (DEAF, 520, "no pod answers")] {
+        let (mut keeper, mut facts) = (Keeper::new(named(bad)), running());
+        run(&mut keeper, &mut facts, seconds, |_| None);
+
+        keeper = successor(&keeper, bad);
+        assert_eq!(run(&mut keeper, &mut facts, 9999, |_| None), []);
+        assert!(has_failed(&keeper, &facts, cause));
+
+        keeper = successor(&keeper, OLD);
+        run(&mut keeper, &mut facts, 1, |_| None);
+        assert!(run(&mut successor(&keeper, bad), &mut facts, 1, |_| None).contains(&Action::Select(bad)));
+    }
+}
+
+#[test]
+fn a_full_disk_prevents_a_trial_but_not_the_way_back() {
+    let full = |action| (action == Action::StoreTrial).then(|| Fault::Unwritable("full".into()));
+    let (mut keeper, mut facts) = (Keeper::new(named(CRASHING)), running());
+    assert!(!run(&mut keeper, &mut facts, 600, full).contains(&Action::Select(CRASHING)));
+    assert!(run(&mut keeper, &mut facts, 30, |_| None).contains(&Action::Select(CRASHING)));
+    assert!(run(&mut keeper, &mut facts, 100, full).contains(&Action::GoBack(Some(OLD))));
+}
+
+#[test]
+fn a_failed_minor_version_stays_until_the_judge_lets_it_go() {
+    let judge =
+        |action| matches!(action, Action::GoBack(_) | Action::Judge(OLD)).then(|| Fault::Refused("restore".into()));
+    let (mut keeper, mut facts) = (Keeper::new(named(CRASHING)), running());
+    for binary in [CRASHING, OLD, CRASHING, OLD] {
+        keeper = successor(&keeper, binary);
+        run(&mut keeper, &mut facts, 999, judge);
+        assert!(has_failed(&keeper, &facts, "restore") && error_of(&keeper, &facts).contains("restore"));
+        assert!(facts.selected == Some(CRASHING) && facts.stored.contains(&OLD) && !keeper.holds_lease);
+    }
+
+    facts.service = Service::Down;
+    run(&mut keeper, &mut facts, 30, |_| None);
+    assert_eq!((facts.selected, keeper.problem(&facts)), (Some(OLD), None));
+}
+
+#[test]
+fn the_servers_and_the_lease_postpone_a_switch() {
+    for step in [Action::Judge(NEW), Action::TakeLease] {
+        let (mut keeper, mut facts) = (Keeper::new(named(NEW)), running());
+        assert!(
+            !run(&mut keeper, &mut facts, 999, |action| (action == step).then(unavailable)).contains(&Action::Drain)
+        );
+        assert!(matches!(keeper.switch(&facts), Switch::Postponed(_)));
+        assert_eq!(run(&mut keeper, &mut facts, 99, |_| None), SWITCH);
+    }
+}
+
+#[test]
+fn a_failed_fetch_is_named_and_leaves_the_old_binary_running() {
+    for (fault, text, attempts) in [
+        (unavailable(), "unable to fetch k3s from https://me@host/k3s: no route", 10..=30),
+        (Fault::WrongContent(OLD), "its SHA-256 is 0101", 1..=1),
+        (Fault::Unusable("it is for mips".into()), "it is for mips; name a k3s for ", 1..=1),
+        (Fault::Unwritable("/var is full".into()), "unable to install k3s: /var is full", 50..=60),
+    ] {
+        let (mut keeper, mut facts) = (Keeper::new(named(NEW)), running());
+        let actions = run(&mut keeper, &mut facts, 3500, |_| Some(fault.clone()));
+        assert!(
+            actions.iter().all(|action| *action == FROM_SOURCE) && attempts.contains(&actions.len()),
+            "{actions:?}"
+        );
+        assert!(error_of(&keeper, &facts).contains(text), "{}", error_of(&keeper, &facts));
+        assert_eq!(facts, Facts { now: facts.now, ..running() });
+        facts.peers.push(PEER);
+        run(&mut keeper, &mut facts, 100, |_| None);
+        assert_eq!(keeper.problem(&facts).is_none(), !matches!(fault, Fault::Unusable(_)));
+    }
+}
+
+#[test]
+fn a_switch_waits_for_the_confirmation_and_the_drain() {
+    let (mut keeper, mut facts) = (Keeper::new(named(NEW)), Facts { is_confirmed: false, ..running() });
+    assert_eq!(run(&mut keeper, &mut facts, 100, |_| None), [FROM_SOURCE]);
+    assert!(keeper.problem(&facts).unwrap().to_string().contains("config confirm"));
+    facts.is_confirmed = true;
+    let refused = run(&mut keeper, &mut facts, 500, |action| (action == Action::Drain).then(unavailable));
+    assert_eq!(refused, [&SWITCH[..4], &[Action::Uncordon]].concat());
+    assert!(error_of(&keeper, &facts).starts_with("unable to drain"));
+    assert_eq!(run(&mut keeper, &mut facts, 500, |_| None), SWITCH);
+    assert_eq!(keeper.problem(&facts), None);
+}
+
+#[test]
+fn a_k3s_that_never_starts_is_replaced_without_a_drain() {
+    let mut facts = Facts { stored: [OLD, NEW].into(), service: Service::Starting, ..running() };
+    assert_eq!(run(&mut Keeper::new(named(OLD)), &mut facts, 999, |_| None), []);
+    let mut keeper = Keeper::new(named(NEW));
+    assert_eq!(run(&mut keeper, &mut facts, 100, |_| None).last(), Some(&Action::Judge(NEW)));
+    assert_eq!(run(&mut keeper, &mut facts, 100, |_| None)[..3], SWITCH[5..8]);
+
+    // It may only be slow, so a successor that crashes still gives way to it.
+    let mut facts = Facts { service: Service::Starting, ..running() };
+    assert!(run(&mut Keeper::new(named(CRASHING)), &mut facts, 300, |_| None).contains(&Action::GoBack(Some(OLD))));
+}
+
+#[test]
+fn without_the_key_the_image_has_precedence_and_a_lost_k3s_is_an_error() {
+    let unnamed = || Keeper::new(K3sBinary::Unnamed);
+    assert_eq!(select_at_boot(&K3sBinary::Unnamed, &[OLD].into(), Some(OLD), true), None);
+    assert_eq!(select_at_boot(&K3sBinary::Unnamed, &[OLD].into(), Some(OLD), false), Some(OLD));
+    assert_eq!(select_at_boot(&named(NEW), &[OLD].into(), Some(OLD), true), Some(OLD));
+    let mut of_image = Facts { selected: None, ..running() };
+    assert_eq!(run(&mut unnamed(), &mut of_image, 80_000, |_| None), []);
+    assert_eq!(run(&mut unnamed(), &mut of_image, 9999, |_| None), [Action::Remove(OLD), Action::Exit]);
+    assert_eq!(unnamed().problem(&of_image), None);
+    assert_eq!(run(&mut unnamed(), &mut running(), 999, |_| None), []);
+    assert_eq!([fresh(), running()].map(|facts| unnamed().problem(&facts).unwrap().severity), [Severity::Warning; 2]);
+    assert!(error_of(&unnamed(), &Facts { has_run: true, ..fresh() }).contains("names no k3s"));
+    assert!(error_of(&Keeper::new(K3sBinary::PerArchitecture(Vec::new())), &running()).contains(ARCHITECTURE));
+    assert!(error_of(&Keeper::new(named(NEW)), &Facts::default()).contains("lacks the tools"));
+}
+
+#[test]
+fn a_program_of_another_architecture_is_named() {
+    let [amd64, arm64] = [62, 183].map(|machine| [&b"\x7fELF"[..], &[0; 14], &[machine, 0]].concat());
+    assert_eq!([program::obstacle(&amd64, "amd64"), program::obstacle(b"#!/bin/sh", "arm64")], [None, None]);
+    assert_eq!(program::obstacle(&arm64, "amd64").unwrap(), "it is for arm64, and this machine is amd64");
+    assert!([&b""[..], b"<html>", b"\x7fELF"].iter().all(|start| program::obstacle(start, "amd64").is_some()));
+}

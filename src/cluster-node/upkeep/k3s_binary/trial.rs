@@ -1,0 +1,93 @@
+//! The trial of a new k3s: what is stored of it, and when it has passed or failed.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use config::k3s_binary::Checksum;
+use crate::checks::Check;
+
+/// How long one process of the new k3s must pass all checks. A Node stays Ready for 50 s after its last report.
+const STEADY_SECS: u64 = 60;
+/// A k3s that has kept restarting, or has been down, for this long has failed.
+const CRASHING_SECS: u64 = 60;
+/// Fewer restarts are no failure: a server exits when it loses an election.
+const MIN_RESTARTS: u32 = 3;
+const TIMEOUT_SECS: u64 = 480;
+
+/// A trial that runs or has failed. It is on the disk before the new binary is selected.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Trial {
+    /// The new binary.
+    pub binary: Checksum,
+    /// The binary before it; `None` for that of the image.
+    pub previous: Option<Checksum>,
+    /// The checks that have passed with that one; none if it was not up.
+    pub before: BTreeSet<Check>,
+    /// How far the trial is.
+    pub phase: Phase,
+}
+
+/// How far a trial is. Each text says what has failed.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// It has no result yet.
+    Running,
+    /// It has failed, and the machine goes back, or has done so.
+    Failed(String),
+    /// It has failed, and the previous binary cannot use the data any more.
+    Stuck(String),
+    /// The same, and node.yaml has named another binary since.
+    Withdrawn(String),
+}
+
+/// What this process has seen of the new k3s. After a power cut it begins anew.
+pub(super) struct Observation {
+    began: u64,
+    /// The unit's count of starts at the last look.
+    starts: u32,
+    /// When the first restart was seen, and the count before it.
+    first_restart: Option<(u64, u32)>,
+    down_since: Option<u64>,
+    good_since: Option<u64>,
+    /// What the last checks have missed.
+    regression: Option<String>,
+}
+
+impl Observation {
+    pub fn new(now: u64, starts: u32) -> Observation {
+        Observation { began: now, starts, first_restart: None, down_since: None, good_since: None, regression: None }
+    }
+
+    /// Takes the state of the unit `k3s`. Returns the cause if the trial has failed.
+    pub fn failure(&mut self, now: u64, starts: u32, is_down: bool) -> Option<String> {
+        if starts != self.starts {
+            let (since, count) = *self.first_restart.get_or_insert((now, self.starts));
+            (self.starts, self.good_since) = (starts, None);
+            if now >= since + CRASHING_SECS && starts.saturating_sub(count) > MIN_RESTARTS {
+                return Some("it keeps restarting".to_owned());
+            }
+        }
+
+        self.down_since = is_down.then(|| self.down_since.unwrap_or(now));
+        if self.down_since.is_some_and(|since| now >= since + CRASHING_SECS) {
+            return Some("it does not start".to_owned());
+        }
+
+        let cause = self.regression.as_deref().unwrap_or("it is not ready");
+        self.is_over(now).then(|| format!("after {TIMEOUT_SECS} s, {cause}"))
+    }
+
+    /// Whether the time of the trial is over.
+    pub fn is_over(&self, now: u64) -> bool {
+        now >= self.began + TIMEOUT_SECS
+    }
+
+    /// Takes the result of the checks. Returns whether the trial has passed.
+    pub fn has_passed(&mut self, now: u64, regression: Option<String>) -> bool {
+        self.good_since = regression.is_none().then(|| self.good_since.unwrap_or(now));
+        self.regression = regression.or(self.regression.take());
+        self.good_since.is_some_and(|since| now >= since + STEADY_SECS)
+    }
+}

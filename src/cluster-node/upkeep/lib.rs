@@ -1,0 +1,28 @@
+//! Changes a node safely, and keeps its data. A change that restarts something takes the cluster's [`lease`], is tried,
+//! and stays if the [`checks`] that passed before it pass again. There are three kinds of change: the image
+//! ([`upgrade`]), node.yaml and cluster.yaml ([`settings`]), and k3s ([`k3s_binary`]). [`backup`] decides what is saved
+//! and restored.
+//!
+//! The crate is pure. `node-agent` and `applianced` perform its decisions, and both read [`machine_status`] and the
+//! state of the [`network`].
+#![forbid(unsafe_code)]
+
+pub mod backup;
+pub mod checks;
+pub mod disk_health;
+pub mod disk_takeover;
+pub mod k3s_binary;
+pub mod lease;
+pub mod machine_status;
+pub mod network;
+pub mod rejoin;
+pub mod settings;
+pub mod upgrade;
+pub mod zone;
+
+#[cfg(test)]
+#[path = "../../../tests/kit/samples/upgrade_file.rs"]
+mod sample_upgrade_file;
+// The samples name this crate as other crates do.
+#[cfg(test)]
+extern crate self as upkeep;

@@ -1,0 +1,621 @@
+//! The state machine of a change of node.yaml on a running machine.
+//!
+//! A command only states which file is wanted, and the unit `node-yaml` converges on it. A change that can cut the
+//! owner off is a *trial*: it is in force, but is stored only when it is confirmed. So a reboot or a power cut rolls it back
+//! as the timeout does, without any write.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::difference::{Difference, Effect, as_written, changed_keys};
+use super::origins;
+use super::checked_trial::{Examination, CheckedTrial, Subject, Unproven};
+use super::shared_config::history::History;
+use super::shared_config::keys::{Origin, SharedKeys};
+use super::shared_config::link::{Digest, Link};
+use crate::machine_status::ApplianceStatus;
+use config::shared_config::{self, Layer};
+use config::{Mistake, NodeYaml, common_values};
+use findings::{Finding, Kind};
+use crate::checks::Check;
+
+/// The seconds after which an unconfirmed change is rolled back.
+pub const CONFIRM_TIMEOUT_SECONDS: u64 = 120;
+
+/// The delay after a version of cluster.yaml could not be tried. It doubles each time, up to the limit.
+const POSTPONEMENT_SECS: u64 = 120;
+const MAX_POSTPONEMENT_SECS: u64 = 6 * 3600;
+
+/// The configuration of a machine in this boot. Times are seconds since boot.
+#[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct State {
+    /// The file to which a trial rolls back.
+    confirmed: Vec<u8>,
+    /// The cluster.yaml to which a trial rolls back.
+    shared: Option<Layer>,
+    /// The SSH keys of the newest version of cluster.yaml. No rollback concerns them.
+    keys: Option<SharedKeys>,
+    trial: Option<UnconfirmedTrial>,
+    /// The wanted node.yaml, merged with the wanted cluster.yaml.
+    merged: Vec<u8>,
+    /// The change for which the machine has the maintenance lease.
+    #[serde(rename = "probation")]
+    pub(super) checked_trial: Option<CheckedTrial>,
+    postponement: Option<Postponement>,
+    /// Whether the partition has yet to get the confirmed file back, after a change that has failed.
+    #[serde(default)]
+    pub must_restore: bool,
+    /// The file that the units have, once `due` is done.
+    active: Vec<u8>,
+    /// The effects of an activation that has not finished.
+    due: Option<BTreeSet<Effect>>,
+    /// When the last activation has reached the kernel, in clock ticks since boot; `None` if it has not yet.
+    activated_ticks: Option<u64>,
+    /// Whether the last trial has timed out.
+    is_rolled_back: bool,
+    /// Whether the owner has begun the last trial of node.yaml with `--force`.
+    #[serde(default)]
+    pub is_forced: bool,
+    /// The checks that have passed before the owner's last trial, if that changes the network or the firewall.
+    #[serde(default)]
+    pub worked_before: BTreeSet<Check>,
+    /// Whether the trial of cluster.yaml leaves out all but the SSH keys, because the rest is stopped.
+    #[serde(default)]
+    tries_only_keys: bool,
+    /// Whether the first cluster.yaml has come in this boot, and the owner has not changed node.yaml since.
+    #[serde(default)]
+    pub is_newly_shared: bool,
+    /// What is wrong with the stored file, or has happened to it.
+    pub file_problems: Vec<Finding>,
+    /// What is wrong with `units.d` of the partition.
+    pub unit_problems: Vec<Finding>,
+}
+
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+struct UnconfirmedTrial {
+    content: Vec<u8>,
+    deadline: u64,
+    shared: Option<SharedTrial>,
+}
+
+/// A version of cluster.yaml that is tried again later.
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+struct Postponement {
+    version: Digest,
+    delay_secs: u64,
+    until: u64,
+    cause: String,
+    /// The checks that must pass again first. Else the next trial would take the last one's damage for an old fault.
+    #[serde(default)]
+    awaited: BTreeSet<Check>,
+}
+
+/// The trial of a version of cluster.yaml.
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub struct SharedTrial {
+    /// The version.
+    pub link: Link,
+    /// Its file.
+    pub layer: Layer,
+    /// What keeps it.
+    pub proof: Proof,
+}
+
+/// What shows that a version of cluster.yaml works on this machine.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Proof {
+    /// The owner confirms it. No other node knows the version until then.
+    Owner,
+    /// Its [`CheckedTrial`] finds that the machine works as before.
+    Health,
+}
+
+/// What to do with a valid file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Procedure {
+    /// Store it, and then call [`State::stored`].
+    Store,
+    /// Call [`State::begin_trial`].
+    Try,
+}
+
+impl Procedure {
+    /// The procedure on a machine with this status.
+    pub fn on(self, status: &ApplianceStatus) -> Procedure {
+        if status.may_roll_back() { Procedure::Try } else { self }
+    }
+}
+
+/// Why there is nothing to confirm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoTrial {
+    /// No change waits.
+    None,
+    /// The change has timed out.
+    RolledBack,
+    /// The change is not in force yet, so the owner has not seen it work.
+    NotActive,
+    /// A unit has not applied the new addresses or the new firewall, so an SSH connection shows nothing.
+    NotApplied,
+    /// The SSH connection is older than the change, so it does not show that the owner can still log in.
+    OldLogin,
+}
+
+/// The next step of the unit `node-yaml`.
+#[derive(PartialEq, Eq)]
+pub enum Step {
+    /// Write the files for this content, perform the effects, and then call [`State::activated`].
+    Activate(Vec<u8>, BTreeSet<Effect>),
+    /// Wait for a change of the state, at most until this time.
+    Wait(Option<u64>),
+}
+
+/// A login or an address must not come back, and a role or a binary may have changed the data of k3s.
+fn is_reversible(former: &[u8], content: &[u8]) -> bool {
+    !Difference::between(former, content).can_cut_off
+        && changed_keys(former, content).iter().map(|key| as_written(key)).all(|key| !key.starts_with("roles."))
+}
+
+impl State {
+    /// The state of a machine that has booted with `content`.
+    pub fn booted(content: &[u8]) -> State {
+        State::booted_with(content, None)
+    }
+
+    /// The same, with the cluster.yaml that is in force.
+    pub fn booted_with(content: &[u8], shared: Option<Layer>) -> State {
+        let merged = shared_config::effective(content, shared.as_ref());
+        State { confirmed: content.to_vec(), shared, active: merged.clone(), merged, ..State::default() }
+    }
+
+    /// The same, with the stored versions of cluster.yaml.
+    pub fn booted_from(content: &[u8], history: &History) -> State {
+        let mut state = State::booted_with(content, history.layer().cloned());
+        state.follow_keys(history);
+        State { active: state.merged.clone(), ..state }
+    }
+
+    /// Puts the SSH keys of the newest version in force. They stay if the versions are lost.
+    pub fn follow_keys(&mut self, history: &History) {
+        let Some(head) = history.head() else { return };
+        let origin = (!history.is_repaired()).then(|| Origin::of(head));
+        if origin.as_ref() != self.keys.as_ref().map(|keys| &keys.origin) {
+            self.keys = history.keys();
+            self.merge();
+        }
+    }
+
+    /// Records that a repair has stored this node.yaml and these versions.
+    pub fn repaired(&mut self, content: &[u8], history: &History) {
+        self.keys = history.keys();
+        self.stored(content);
+        self.stored_shared(history.layer().cloned());
+    }
+
+    /// The SSH keys of the newest version of cluster.yaml.
+    pub fn keys(&self) -> Option<&SharedKeys> {
+        self.keys.as_ref()
+    }
+
+    /// Whether SSH keys of cluster.yaml replace those of node.yaml.
+    pub fn has_shared_keys(&self) -> bool {
+        self.keys.is_some() || self.wanted_shared().is_some_and(|layer| layer.replaces_keys)
+    }
+
+    fn with_keys(&self, content: Vec<u8>) -> Vec<u8> {
+        self.keys.as_ref().and_then(|keys| keys.replacing(&content)).unwrap_or(content)
+    }
+
+    /// What the units get: [`State::wanted`], merged with [`State::wanted_shared`].
+    pub fn effective(&self) -> &[u8] {
+        &self.merged
+    }
+
+    /// What the units would get with this node.yaml.
+    pub fn effective_with(&self, content: &[u8]) -> Vec<u8> {
+        self.with_keys(shared_config::effective(content, self.shared.as_ref()))
+    }
+
+    /// The cluster.yaml to which a trial rolls back.
+    pub fn shared(&self) -> Option<&Layer> {
+        self.shared.as_ref()
+    }
+
+    /// The cluster.yaml that is in force, or is about to be.
+    pub fn wanted_shared(&self) -> Option<&Layer> {
+        self.shared_trial().map(|trial| &trial.layer).or(self.shared.as_ref())
+    }
+
+    /// The trial, if it is one of cluster.yaml.
+    pub fn shared_trial(&self) -> Option<&SharedTrial> {
+        self.trial.as_ref()?.shared.as_ref()
+    }
+
+    /// Puts a cluster.yaml in force until `deadline`. It replaces an earlier trial.
+    pub fn begin_shared_trial(&mut self, trial: SharedTrial, deadline: u64) {
+        self.trial = Some(UnconfirmedTrial { content: self.confirmed.clone(), deadline, shared: Some(trial) });
+        (self.is_rolled_back, self.tries_only_keys) = (false, false);
+        self.merge();
+    }
+
+    /// Limits the owner's trial of cluster.yaml to its SSH keys.
+    pub(super) fn try_only_keys(&mut self) {
+        self.tries_only_keys = true;
+        self.merge();
+    }
+
+    /// Records that this cluster.yaml is stored as the one in force. That ends a trial of cluster.yaml.
+    pub fn stored_shared(&mut self, layer: Option<Layer>) {
+        self.trial.take_if(|trial| trial.shared.is_some());
+        self.is_newly_shared |= self.shared.is_none() && layer.is_some();
+        self.shared = layer;
+        self.merge();
+    }
+
+    /// The confirmed node.yaml with its copies of the shared values; `None` if it has exactly those.
+    pub fn mirrored(&self) -> Option<Vec<u8>> {
+        self.with_copies(&self.confirmed)
+    }
+
+    /// A node.yaml with its copies of the shared values; `None` if it has exactly those.
+    pub fn with_copies(&self, own: &[u8]) -> Option<Vec<u8>> {
+        let Some(keys) = &self.keys else { return self.shared.as_ref()?.mirrored(own) };
+        let settings = self.shared.clone().and_then(|layer| Layer { replaces_keys: false, ..layer }.mirrored(own));
+        keys.mirrored(settings.as_deref().unwrap_or(own)).or(settings)
+    }
+
+    /// Like [`State::with_copies`]. A file that is older than cluster.yaml also loses the values that the two have in
+    /// common, so that those follow later versions.
+    pub fn following(&self, own: &[u8]) -> Option<Vec<u8>> {
+        let first = self.shared.as_ref().filter(|_| self.is_newly_shared);
+        let reduced = first.and_then(|layer| common_values::without(own, layer.file.as_bytes()));
+        self.with_copies(reduced.as_deref().unwrap_or(own)).or(reduced)
+    }
+
+    /// Records that the confirmed file has got copies of shared values. A trial goes on.
+    pub fn stored_copies(&mut self, content: &[u8]) {
+        self.confirmed = content.to_vec();
+        self.merge();
+    }
+
+    /// Moves the end of the trial of a version that the owner has confirmed elsewhere.
+    pub(super) fn prolong_following(&mut self, deadline: u64) {
+        let is_following = self.is_following();
+        self.trial.iter_mut().filter(|_| is_following).for_each(|trial| trial.deadline = deadline);
+    }
+
+    /// Rolls such a trial back.
+    pub(super) fn end_following(&mut self) -> Option<SharedTrial> {
+        let is_following = self.is_following();
+        let trial = self.trial.take_if(|_| is_following);
+        self.merge();
+        trial?.shared
+    }
+
+    /// Records that the version `link` cannot be tried now.
+    pub(super) fn postpone(&mut self, link: &Link, now: u64, cause: String, awaited: BTreeSet<Check>) {
+        let last = self.postponement.take().filter(|last| last.version == link.digest());
+        let delay_secs = last.map_or(POSTPONEMENT_SECS, |last| (2 * last.delay_secs).min(MAX_POSTPONEMENT_SECS));
+        self.postponement =
+            Some(Postponement { version: link.digest(), delay_secs, until: now + delay_secs, cause, awaited });
+    }
+
+    /// The checks that must pass before the version `link` is tried again.
+    pub(super) fn awaited_checks(&self, link: &Link) -> Option<&BTreeSet<Check>> {
+        self.postponement.as_ref().filter(|it| it.version == link.digest()).map(|it| &it.awaited)
+    }
+
+    /// Until when the version `link` was last postponed, and why.
+    pub(super) fn postponement(&self, link: &Link) -> Option<(u64, &str)> {
+        self.postponement.as_ref().filter(|it| it.version == link.digest()).map(|it| (it.until, it.cause.as_str()))
+    }
+
+    /// The last node.yaml that is not under checked trial.
+    pub fn last_proven(&self) -> &[u8] {
+        match self.checked_trial.as_ref().map(|checked_trial| &checked_trial.subject) {
+            Some(Subject::Own(Some(former))) => former,
+            _ => &self.confirmed,
+        }
+    }
+
+    /// Has the agent judge the wanted node.yaml, which has replaced `former` and restarts k3s.
+    pub fn begin_checked_trial(&mut self, now: u64, former: &[u8], before: &Examination) {
+        let is_safe = self.trial.is_none() && is_reversible(former, &self.confirmed);
+        let subject = Subject::Own(is_safe.then(|| former.to_vec()));
+
+        self.checked_trial = Some(match self.checked_trial.take().filter(|it| matches!(it.subject, Subject::Own(_))) {
+            Some(earlier) => earlier.continued(now, subject),
+            None => CheckedTrial::new(now, subject, [Effect::K3s].into(), before),
+        });
+    }
+
+    /// The checked trial of the stored node.yaml, if it has a way back. It does not change with the time.
+    pub fn unproven(&self) -> Option<Unproven> {
+        let checked_trial = self.checked_trial.clone().filter(|it| matches!(it.subject, Subject::Own(Some(_))))?;
+        Some(Unproven { content: self.confirmed.clone(), checked_trial: checked_trial.rebooted(0) })
+    }
+
+    /// Goes on with a checked trial of the last boot, unless node.yaml has got other settings since.
+    pub fn resume(&mut self, now: u64, Unproven { content, checked_trial }: Unproven) {
+        if self.trial.is_none() && Difference::between(&content, &self.confirmed).lines.is_empty() {
+            self.checked_trial.get_or_insert(checked_trial.rebooted(now));
+        }
+    }
+
+    /// Whether no trial runs, of either kind.
+    pub fn tries_nothing(&self) -> bool {
+        self.trial.is_none() && self.checked_trial.is_none()
+    }
+
+    /// Whether a node.yaml waits for its confirmation.
+    pub fn tries_node_yaml(&self) -> bool {
+        self.trial.as_ref().is_some_and(|trial| trial.shared.is_none())
+    }
+
+    /// Whether a node.yaml or a cluster.yaml does.
+    pub fn awaits_confirmation(&self) -> bool {
+        self.trial.is_some() && !self.is_following()
+    }
+
+    /// Records that the stored node.yaml has failed, and goes back to `former`.
+    pub(super) fn reject(&mut self, former: Option<Vec<u8>>, cause: &str) {
+        let Some(former) = former else { return };
+        self.stored_copies(&self.with_copies(&former).unwrap_or(former));
+        self.must_restore = true;
+
+        let text = format!("a change of node.yaml was rolled back: {cause}");
+        let remedy = "make it anew with 'node-agent config edit'; failed.yaml on the partition config has it";
+        self.file_problems.push(Finding::warning(Kind::Config, text).with_key("rolled back").with_remedy(remedy));
+    }
+
+    /// Whether the units have the wanted file, and have changed the kernel for it.
+    pub fn is_applied(&self) -> bool {
+        self.is_converged() && self.activated_ticks.is_some()
+    }
+
+    fn merge(&mut self) {
+        // The owner's login proves nothing about k3s, whose settings need the lease and a checked trial.
+        let by_owner = self.shared_trial().filter(|trial| trial.proof == Proof::Owner);
+        let tried = by_owner.map(|trial| trial.layer.with_k3s_of(self.shared.as_ref()));
+        let only_keys = by_owner.filter(|_| self.tries_only_keys).and_then(|trial| {
+            let keys = NodeYaml::parse(trial.layer.file.as_bytes()).login.keys;
+            shared_config::with_keys(&self.effective_with(self.wanted()), &keys)
+        });
+        let merged = only_keys
+            .unwrap_or_else(|| shared_config::effective(self.wanted(), tried.as_ref().or(self.wanted_shared())));
+
+        // The owner tries the keys of the next version, unless another version has arrived meanwhile.
+        let newest = self.keys.as_ref().map(|keys| keys.origin.digest);
+        let tries_next = self.shared_trial().is_some_and(|trial| trial.link.statement.parent == newest);
+        self.merged = if tries_next { merged } else { self.with_keys(merged) };
+    }
+
+    /// The node.yaml that is in force, or is about to be.
+    pub fn wanted(&self) -> &[u8] {
+        self.trial.as_ref().map_or(&self.confirmed, |trial| &trial.content)
+    }
+
+    /// The file to which a trial rolls back.
+    pub fn confirmed(&self) -> &[u8] {
+        &self.confirmed
+    }
+
+    /// Whether a boot would use this file of the partition, and that could cut the owner off.
+    pub fn is_untried(&self, stored: &[u8]) -> bool {
+        NodeYaml::parse(stored).is_bootable() && Difference::between(&self.confirmed, stored).can_cut_off
+    }
+
+    /// The time at which the trial is rolled back; `None` without a trial.
+    pub fn deadline(&self) -> Option<u64> {
+        self.trial.as_ref().map(|trial| trial.deadline)
+    }
+
+    /// Whether the units have the wanted file.
+    pub fn is_converged(&self) -> bool {
+        self.due.is_none() && self.active == self.merged
+    }
+
+    /// Decides on a new file. It is compared with the confirmed one, so that a harmless change cannot confirm a trial.
+    pub fn propose(&self, content: &[u8]) -> Result<Procedure, Vec<Mistake>> {
+        let mistakes = NodeYaml::parse(content).mistakes_alone();
+        if !mistakes.is_empty() {
+            return Err(mistakes);
+        }
+        let merged = self.shared.as_ref().map_or_else(|| Ok(content.to_vec()), |layer| layer.below(content))?;
+        let difference = Difference::between(&self.effective_with(&self.confirmed), &self.with_keys(merged));
+        Ok(if difference.can_cut_off { Procedure::Try } else { Procedure::Store })
+    }
+
+    /// Puts a file in force until `deadline`. It replaces an earlier trial.
+    pub fn begin_trial(&mut self, content: &[u8], deadline: u64) {
+        (self.trial, self.is_rolled_back) = (Some(UnconfirmedTrial { content: content.to_vec(), deadline, shared: None }), false);
+        self.merge();
+    }
+
+    /// The file to store for a confirmation at `now`. `connection_ticks` is the start of its SSH connection, if any.
+    pub fn confirm(&self, now: u64, connection_ticks: Option<u64>) -> Result<&[u8], NoTrial> {
+        // A trial that leaves the ways to this machine as they are has nothing to show by a new connection.
+        let difference = Difference::between(&self.effective_with(&self.confirmed), &self.merged);
+        let connection_ticks = connection_ticks.filter(|_| difference.can_cut_off);
+        match &self.trial {
+            Some(_) if self.is_following() => Err(NoTrial::None),
+            Some(trial) if now >= trial.deadline => Err(NoTrial::RolledBack),
+            Some(_) if !self.is_converged() => Err(NoTrial::NotActive),
+            Some(_) if connection_ticks.is_some() && self.activated_ticks.is_none() => Err(NoTrial::NotApplied),
+            Some(_) if connection_ticks.is_some() && connection_ticks < self.activated_ticks => Err(NoTrial::OldLogin),
+            Some(trial) => Ok(&trial.content),
+            None if self.is_rolled_back => Err(NoTrial::RolledBack),
+            None => Err(NoTrial::None),
+        }
+    }
+
+    /// Whether the trial is of a cluster.yaml that the owner has confirmed on another machine.
+    pub(super) fn is_following(&self) -> bool {
+        self.shared_trial().is_some_and(|trial| trial.proof != Proof::Owner)
+    }
+
+    /// Records that the partition has this good file now.
+    pub fn stored(&mut self, content: &[u8]) {
+        (self.confirmed, self.trial, self.is_rolled_back) = (content.to_vec(), None, false);
+        self.file_problems.clear();
+        (self.must_restore, self.is_newly_shared) = (false, false);
+        if let Some(CheckedTrial { subject: Subject::Own(former), .. }) = &mut self.checked_trial {
+            former.take_if(|former| !is_reversible(former, content));
+        }
+        self.merge();
+    }
+
+    /// Decides the next step. The state must be saved before the step is performed: after a crash it is repeated.
+    pub fn next(&mut self, now: u64) -> Step {
+        if self.deadline().is_some_and(|deadline| now >= deadline) {
+            (self.is_rolled_back, self.trial) = (!self.is_following(), None);
+            self.merge();
+        }
+        if self.active != self.merged {
+            let effects = Difference::between(&self.active, &self.merged).effects;
+            self.due.get_or_insert_default().extend(effects);
+            self.active.clone_from(&self.merged);
+        }
+        match &self.due {
+            Some(effects) => Step::Activate(self.active.clone(), effects.clone()),
+            None => Step::Wait(self.deadline()),
+        }
+    }
+
+    /// Records that the last [`Step::Activate`] is done. `ticks` is the time in clock ticks since boot, or `None` if a
+    /// unit has yet to change the kernel. The call is then repeated when it has.
+    pub fn activated(&mut self, ticks: Option<u64>) {
+        (self.due, self.activated_ticks) = (None, ticks);
+    }
+
+    /// Everything that the status shows of the configuration.
+    pub fn problems(&self) -> Vec<Finding> {
+        let subject = self.checked_trial.as_ref().map(|checked_trial| &checked_trial.subject);
+        let note = match self.trial {
+            Some(_) if self.is_following() => None,
+            Some(UnconfirmedTrial { shared: Some(_), .. }) => {
+                Some("a change of cluster.yaml is on trial; keep it with 'node-agent config confirm'")
+            }
+            Some(_) => Some("a change of node.yaml is on trial; keep it with 'node-agent config confirm'"),
+            None if matches!(subject, Some(Subject::Own(Some(_)))) => {
+                Some("a change of node.yaml is on trial: the machine keeps it if its checks pass")
+            }
+            None if matches!(subject, Some(Subject::Own(None))) => {
+                Some("the machine checks a change of node.yaml, and other changes wait for that")
+            }
+            None => self.is_rolled_back.then_some(
+                "a change of the settings was rolled back, because it was not confirmed in time; correct it, and apply it again",
+            ),
+        };
+        let overrides = self.wanted_shared().and_then(|layer| origins::overrides(self.wanted(), layer));
+        let ignored =
+            NodeYaml::parse(&self.merged).ignored_keys().into_iter().map(|it| Finding::warning(Kind::Config, it));
+        // The owner has chosen these, or has seen them at the terminal.
+        let notes = note.map(str::to_owned).into_iter().chain(overrides).map(|text| Finding::note(Kind::Config, text));
+        self.file_problems.iter().chain(&self.unit_problems).cloned().chain(ignored).chain(notes).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Effect, NoTrial, Procedure, State, Step};
+    use crate::settings::sample::file;
+
+    /// Runs the unit `node-yaml` until it waits. Returns the file that it has activated, and the time that it waits for.
+    fn converge(state: &mut State, now: u64) -> (Option<Vec<u8>>, Option<u64>) {
+        let mut activated = None;
+        loop {
+            match state.next(now) {
+                Step::Activate(content, _) => activated = Some(content),
+                Step::Wait(deadline) => return (activated, deadline),
+            }
+            state.activated(Some(now * 100 + 50));
+        }
+    }
+
+    #[test]
+    fn a_risky_change_is_rolled_back_unless_it_is_confirmed() {
+        let (old, new) = (file(""), file("firewall: {allow: [80]}"));
+        let mut state = State::booted(&old);
+        assert_eq!(state.confirm(0, None), Err(NoTrial::None));
+        assert_eq!(state.propose(&file("firewall: {allow: [0]}")).unwrap_err().len(), 1);
+        assert_eq!(state.propose(&new), Ok(Procedure::Try));
+        state.begin_trial(&new, 120);
+        assert_eq!(state.confirm(0, None), Err(NoTrial::NotActive));
+        assert_eq!(converge(&mut state, 0), (Some(new.clone()), Some(120)));
+        assert_eq!(converge(&mut state, 119), (None, Some(120)));
+
+        assert_eq!((state.confirm(1, Some(49)), state.confirm(1, Some(50))), (Err(NoTrial::OldLogin), Ok(&new[..])));
+
+        let mut confirmed = state.clone();
+        assert_eq!(confirmed.confirm(119, None), Ok(&new[..]));
+        confirmed.stored(&new);
+        assert_eq!((converge(&mut confirmed, 120), confirmed.problems()), ((None, None), Vec::new()));
+
+        assert_eq!(state.confirm(120, None), Err(NoTrial::RolledBack));
+        assert_eq!(converge(&mut state, 120), (Some(old), None));
+        assert_eq!((state.confirm(121, None), state.problems().len()), (Err(NoTrial::RolledBack), 1));
+    }
+
+    #[test]
+    fn a_firewall_that_is_not_loaded_is_confirmed_only_on_the_console() {
+        let new = file("firewall: {allow: [80]}");
+        let mut state = State::booted(&file(""));
+        state.begin_trial(&new, 120);
+        assert!(matches!(state.next(0), Step::Activate(..)));
+        state.activated(None);
+        assert_eq!((state.confirm(30, Some(2900)), state.confirm(30, None)), (Err(NoTrial::NotApplied), Ok(&new[..])));
+        state.activated(Some(4000));
+        assert_eq!(state.confirm(50, Some(2900)), Err(NoTrial::OldLogin));
+        assert_eq!(state.confirm(50, Some(4100)), Ok(&new[..]));
+    }
+
+    #[test]
+    fn a_second_change_neither_confirms_a_trial_nor_becomes_its_way_back() {
+        let (old, second) = (file(""), file("network: {mtu: 1400} # a comment"));
+        let mut state = State::booted(&old);
+        state.begin_trial(&file("network: {mtu: 1400}"), 120);
+        converge(&mut state, 0);
+        assert_eq!(state.propose(&file("# a comment")), Ok(Procedure::Store));
+        assert_eq!(state.propose(&second), Ok(Procedure::Try));
+        state.begin_trial(&second, 180);
+        assert_eq!(converge(&mut state, 130), (Some(second), Some(180)));
+        assert_eq!(converge(&mut state, 180), (Some(old), None));
+    }
+
+    #[test]
+    fn a_risky_edit_of_the_partition_is_no_way_back() {
+        let state = State::booted(&file(""));
+        assert!(state.is_untried(&file("network: {address: 10.0.0.7/24}")));
+        assert!(!state.is_untried(&file("# a comment")) && !state.is_untried(&file("network: {address: wrong}")));
+    }
+
+    #[test]
+    fn an_interrupted_activation_is_repeated_and_undone() {
+        let (old, new) = (file(""), file("network: {mtu: 1400}"));
+        let mut state = State::booted(&old);
+        state.begin_trial(&new, 120);
+        for (now, content) in [(0, &new), (1, &new), (120, &old), (121, &old)] {
+            assert!(state.next(now) == Step::Activate(content.clone(), [Effect::Network].into()), "{now}");
+            state = serde_json::from_str(&serde_json::to_string(&state).unwrap()).unwrap();
+        }
+    }
+
+    #[test]
+    fn nothing_is_stored_until_the_image_is_good() {
+        let mut status = super::ApplianceStatus::default();
+        assert_eq!(Procedure::Store.on(&status), Procedure::Store);
+        status.is_trial_boot = true;
+        assert_eq!(Procedure::Store.on(&status), Procedure::Try);
+        status.is_marked_good = true;
+        assert_eq!(Procedure::Store.on(&status), Procedure::Store);
+    }
+
+    #[test]
+    fn a_key_of_a_later_version_is_a_warning_at_boot_and_cannot_be_applied() {
+        let later = file("telemetry: true");
+        let state = State::booted(&later);
+        assert!(state.problems()[0].to_string().contains("telemetry: unknown key") && state.propose(&later).is_err());
+    }
+}

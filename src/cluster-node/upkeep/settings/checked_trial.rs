@@ -1,0 +1,184 @@
+//! Judges a change of settings while the machine holds the maintenance lease for it. The change is good if the checks
+//! that have passed before it pass again, for a while. The agent may restart with the change, so this is part of the
+//! [`State`](super::change::State).
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::difference::Effect;
+use super::shared_config::stop::Stop;
+use crate::k3s_binary::Switch;
+use crate::checks::{Check, Results};
+
+/// The time that k3s gets to be ready again, and the time for any other change.
+pub const K3S_TIMEOUT_SECS: u64 = 480;
+const TIMEOUT_SECS: u64 = 180;
+/// The longest time for the download of a k3s, the drain, and the trial of the unit `k3s-binary`.
+const SWITCH_TIMEOUT_SECS: u64 = 3600;
+/// How long all checks must pass. Kubernetes shows a Node as Ready for 50 s after its kubelet has ended.
+const K3S_STEADY_SECS: u64 = 60;
+const STEADY_SECS: u64 = 10;
+/// A k3s that keeps restarting for this long has failed, without a wait for the timeout.
+const RESTARTING_SECS: u64 = 60;
+
+/// What works on the machine now.
+#[derive(Clone, Debug)]
+pub struct Examination {
+    /// The checks.
+    pub results: Results,
+    /// The text of the finding about the unit `k3s`, if that has failed or keeps restarting.
+    pub k3s_failure: Option<String>,
+    /// How far the unit `k3s-binary` is.
+    pub switch: Switch,
+}
+
+/// What is judged.
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Subject {
+    /// A version of cluster.yaml. Its failure leads to this stop.
+    Shared(Stop),
+    /// A node.yaml, with the one before it if that is a safe way back.
+    Own(Option<Vec<u8>>),
+    /// The former settings, after a trial. If they work, the trial has not failed by another computer's fault, and this
+    /// stop applies.
+    Rollback(Option<Stop>),
+}
+
+/// Why a change is not good.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Problem {
+    /// What does not work.
+    pub text: String,
+    /// Whether a computer that is off would explain it.
+    pub may_be_external: bool,
+}
+
+impl Problem {
+    fn not_applied() -> Problem {
+        Problem::own("the unit node-yaml or node-agent has not applied it in time")
+    }
+
+    fn own(text: &str) -> Problem {
+        Problem { text: text.to_owned(), may_be_external: false }
+    }
+}
+
+/// The end of a checked trial.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Everything works as before.
+    Good,
+    /// The change has failed.
+    Bad(Problem),
+    /// The new k3s cannot be tried yet, for this cause.
+    Postponed(String),
+}
+
+/// What the next boot needs to go on with the checked trial of a node.yaml.
+#[derive(PartialEq, Eq, Deserialize, Serialize)]
+pub struct Unproven {
+    /// That file.
+    pub(super) content: Vec<u8>,
+    #[serde(rename = "probation")]
+    pub(super) checked_trial: CheckedTrial,
+}
+
+/// A change that has yet to prove itself. Times are seconds since boot.
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub struct CheckedTrial {
+    /// The change.
+    pub subject: Subject,
+    /// The checks that have passed before it.
+    pub checks: BTreeSet<Check>,
+    /// When it has failed, unless it is good by then.
+    pub deadline: u64,
+    began: u64,
+    effects: BTreeSet<Effect>,
+    had_k3s_failed: bool,
+    good_since: Option<u64>,
+    restarting_since: Option<u64>,
+    problem: Problem,
+}
+
+impl CheckedTrial {
+    /// Begins to judge a change with these `effects`, on a machine that was like `before`.
+    pub fn new(now: u64, subject: Subject, effects: BTreeSet<Effect>, before: &Examination) -> CheckedTrial {
+        let checked_trial = CheckedTrial {
+            subject: subject.clone(),
+            checks: before.results.passed(),
+            deadline: now,
+            began: now,
+            effects,
+            had_k3s_failed: before.k3s_failure.is_some(),
+            good_since: None,
+            restarting_since: None,
+            problem: Problem::not_applied(),
+        };
+        checked_trial.continued(now, subject)
+    }
+
+    /// Begins again for another subject, with the same checks.
+    #[must_use]
+    pub fn continued(self, now: u64, subject: Subject) -> CheckedTrial {
+        let restarts_k3s = self.effects.contains(&Effect::K3s) || self.effects.contains(&Effect::K3sBinary);
+        let deadline = now + if restarts_k3s { K3S_TIMEOUT_SECS } else { TIMEOUT_SECS };
+        CheckedTrial { subject, deadline, began: now, good_since: None, restarting_since: None, ..self }
+    }
+
+    /// Begins again after a reboot. The same power cut may have hit other computers, so their checks no longer count.
+    pub(super) fn rebooted(mut self, now: u64) -> CheckedTrial {
+        self.checks.retain(|check| !check.depends_on_others());
+        let subject = self.subject.clone();
+        CheckedTrial { problem: Problem::not_applied(), ..self }.continued(now, subject)
+    }
+
+    /// Whether the change, and so its rollback, restarts k3s even without another binary.
+    pub(super) fn has_k3s_settings(&self) -> bool {
+        self.effects.contains(&Effect::K3s)
+    }
+
+    /// The verdict, if there is one. An `examination` must be of the time after the units have got the change.
+    pub fn judge(&mut self, now: u64, examination: Option<&Examination>) -> Option<Verdict> {
+        if now >= self.deadline {
+            return Some(Verdict::Bad(self.problem.clone()));
+        }
+        let Examination { results, k3s_failure, switch } = examination?;
+
+        match switch {
+            _ if !self.effects.contains(&Effect::K3sBinary) => {}
+            Switch::Done => {}
+            Switch::Failed(cause) => return Some(Verdict::Bad(Problem::own(cause))),
+            // k3s has restarted with the other settings, and no second machine may get those without a verdict.
+            Switch::Postponed(_) if self.has_k3s_settings() => {}
+            Switch::Postponed(cause) => return Some(Verdict::Postponed(cause.clone())),
+            Switch::Running => {
+                self.problem = Problem::own("the switch to the new k3s has not ended within an hour");
+                self.deadline = (now + K3S_TIMEOUT_SECS).min(self.began + SWITCH_TIMEOUT_SECS);
+                self.good_since = None;
+                return None;
+            }
+        }
+
+        let k3s_failure =
+            k3s_failure.as_deref().filter(|_| !self.had_k3s_failed && self.effects.contains(&Effect::K3s));
+        self.restarting_since = k3s_failure.map(|_| self.restarting_since.unwrap_or(now));
+        let regression = results.regressions(&self.checks).next();
+        let regression = regression.map(|(check, finding)| Problem {
+            text: finding.text.clone(),
+            may_be_external: check.depends_on_others() || check.needs_kubernetes(),
+        });
+        let Some(problem) = k3s_failure.map(Problem::own).or(regression) else {
+            let steady_secs = if self.effects.contains(&Effect::K3s) { K3S_STEADY_SECS } else { STEADY_SECS };
+            return (now >= *self.good_since.get_or_insert(now) + steady_secs).then(|| match switch {
+                Switch::Postponed(cause) if self.effects.contains(&Effect::K3sBinary) => {
+                    Verdict::Postponed(cause.clone())
+                }
+                _ => Verdict::Good,
+            });
+        };
+
+        (self.good_since, self.problem) = (None, problem.clone());
+        self.restarting_since.is_some_and(|since| now >= since + RESTARTING_SECS).then_some(Verdict::Bad(problem))
+    }
+}

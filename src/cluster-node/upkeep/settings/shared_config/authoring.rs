@@ -1,0 +1,260 @@
+//! Makes a new version of cluster.yaml on the machine on which the owner types.
+
+use std::collections::BTreeSet;
+
+use super::history::{Cluster, History, Refusal};
+use super::link::{Key, Link, MAX_ENDED, MAX_SIGNERS, Statement, digest_of, key_tag, only_ed25519, signers_of};
+use super::view::{View, listed};
+use crate::settings::change::{Procedure, Proof, SharedTrial, State};
+use crate::settings::difference::{Difference, as_written, changed_keys, tried_keys, values};
+use config::shared_config::{self, Layer};
+use config::{NodeYaml, common_values, inherited, joined};
+use crate::upgrade::ssh_format;
+use crate::upgrade::ssh_signature::SshSignature;
+
+/// A checked file that waits for its signature.
+pub struct Draft {
+    /// The text of the file.
+    pub file: String,
+    /// What has to be signed.
+    pub statement: Statement,
+    /// The keys that can sign: they may log in now, and the file keeps them.
+    pub signers: BTreeSet<Key>,
+    /// How it differs from the newest version.
+    pub shared: Difference,
+    /// What changes on this machine.
+    pub own: Difference,
+    /// The changed keys for which this machine's node.yaml has other values.
+    pub overridden: Vec<String>,
+    /// Whether the owner has to confirm it here.
+    pub procedure: Procedure,
+}
+
+/// The file that the owner changes: the newest version, or else one with the machine's SSH keys.
+pub fn current_file(history: &History, state: &State) -> Vec<u8> {
+    let keys = NodeYaml::parse(state.confirmed()).login.keys;
+    let file = history.chain().file.as_bytes();
+    let start: &[u8] = b"# What all machines share. The node.yaml of a machine overrides all but the SSH keys.\n";
+    match history.head() {
+        Some(_) if !history.is_repaired() => file.to_vec(),
+        Some(_) => shared_config::with_keys(file, &keys).unwrap_or_default(),
+        None => shared_config::with_keys(start, &keys).unwrap_or_default(),
+    }
+}
+
+/// The keys that `new` changes, and whose values do not reach the `merged` file.
+fn overridden_keys(old: &[u8], new: &[u8], merged: &[u8]) -> Vec<String> {
+    let [shared, merged] = [new, merged].map(|content| values(&NodeYaml::parse(content)));
+    let is_overridden = |key: &&String| shared.get(*key).is_some_and(|value| merged.get(*key) != Some(value));
+    changed_keys(old, new).iter().filter(is_overridden).map(|key| as_written(key).to_owned()).collect()
+}
+
+/// What becomes of the version that this machine has just published.
+pub fn outlook(history: &History) -> String {
+    match history.stop() {
+        Some(stop) => format!("the machines take its SSH keys, and the rest stays stopped: {}", stop.text()),
+        None if history.pending().is_some() => "the machines take it: see 'node-agent nodes'".to_owned(),
+        None => "the other machines follow one at a time: see 'node-agent nodes'".to_owned(),
+    }
+}
+
+impl Draft {
+    /// Checks a file, and makes its statement, which ends the concurrent versions of `view`.
+    ///
+    /// # Errors
+    /// The cause and the remedy.
+    pub fn new(
+        content: &[u8],
+        history: &History,
+        state: &State,
+        view: &View,
+        cluster: &Cluster,
+    ) -> Result<Draft, String> {
+        let mistakes = shared_config::mistakes(content);
+        if !mistakes.is_empty() {
+            return Err(joined(&mistakes));
+        }
+        let early = history.head().is_none().then(|| common_values::changed_too_early(state.confirmed(), content));
+        if let Some(key) = early.flatten() {
+            return Err(format!(
+                "the first version takes {key} over from the machines' node.yaml, and cannot change it yet; save it as it \
+                 was, and change it in a second version"
+            ));
+        }
+        let file = String::from_utf8_lossy(content).into_owned();
+        let merged = Layer::new(&file).below(state.confirmed());
+        let merged = merged.map_err(|mistakes| format!("with this machine's node.yaml: {}", joined(&mistakes)))?;
+        // The other machines keep a version if they keep their peers, so only this trial can show a lockout.
+        let closes_ssh = |content: &[u8]| NodeYaml::parse(content).firewall.closes_ssh();
+        if closes_ssh(content) && !closes_ssh(&merged) && !closes_ssh(&current_file(history, state)) {
+            return Err("it closes port 22, which this machine cannot try, because its node.yaml overrides the \
+                        firewall; add 22 to firewall.allow, or use a machine that follows cluster.yaml"
+                .to_owned());
+        }
+        let listed = signers_of(content);
+        let ed25519 = only_ed25519(&listed).len();
+        if ed25519 > MAX_SIGNERS {
+            return Err(format!("it has more than {MAX_SIGNERS} keys of the type ed25519; remove some"));
+        }
+        let signers: BTreeSet<Key> = history.trusted(state.confirmed()).intersection(&listed).copied().collect();
+        if signers.is_empty() {
+            return Err("it keeps no SSH key that may log in now, so none could sign it; add the new key first, \
+                        and remove the old one in a second version"
+                .to_owned());
+        }
+        // A machine that has never had the cluster's file must not replace it with its own, nearly empty one.
+        let has_version = history.head().is_some() && !history.has_moved(cluster);
+        if !has_version && inherited::version(state.confirmed()).is_some() {
+            return Err(format!(
+                "this machine has not got the cluster.yaml of its invitation yet; use a machine that has it, or, if none \
+                 is left, delete {}.{} with 'node-agent config edit'",
+                inherited::KEY,
+                inherited::VERSION
+            ));
+        }
+        let (mut ends, mut untrusted) = (Vec::new(), Vec::new());
+        for rival in &view.rivals {
+            match &rival.refusal {
+                Refusal::Concurrent { removed, branch } => match removed.intersection(&listed).next() {
+                    Some(key) => {
+                        let (version, key) = (&rival.version, ssh_format::name_of_key(&key.0));
+                        return Err(format!("the concurrent version {version} has removed {key}; remove it here, too"));
+                    }
+                    None => ends.extend(branch.iter().enumerate()),
+                },
+                Refusal::Untrusted { branch } if has_version => untrusted.extend(branch.iter().enumerate()),
+                _ => {}
+            }
+        }
+        // If not all fit, the versions that the peers have now come first.
+        ends.sort();
+        untrusted.sort();
+        let room = MAX_ENDED - (listed.len() - ed25519);
+        let file_digest = digest_of(&file);
+        let mut ended = BTreeSet::new();
+        for (_, digest) in ends.into_iter().chain(untrusted) {
+            ended.extend((ended.len() < room && !digest.0.starts_with(key_tag(&file_digest))).then_some(*digest));
+        }
+        let head = history.head();
+        let statement = Statement {
+            cluster: head.filter(|_| has_version).map_or(&cluster.id, |it| &it.statement.cluster).clone(),
+            serial: head.map_or(1, |head| head.statement.serial.saturating_add(1)),
+            parent: head.map(Link::digest),
+            ends: ended,
+            signers: listed,
+            file: file_digest,
+        };
+        let shared = Difference::between(&current_file(history, state), content);
+        let own = Difference::between(&state.effective_with(state.confirmed()), &merged);
+        // Other machines may have other keys, or a concurrent version, and so change more than this one.
+        let is_risky = shared.can_cut_off || own.can_cut_off || head.is_none() || !statement.ends.is_empty();
+        let procedure = if is_risky { Procedure::Try } else { Procedure::Store };
+        let overridden = overridden_keys(&current_file(history, state), content, &merged);
+        Ok(Draft { file, statement, signers, shared, own, overridden, procedure })
+    }
+
+    /// What the owner must know before signing if the newest version has failed, or may still fail.
+    pub fn warning(&self, history: &History, view: &View) -> Option<String> {
+        let (serial, newest) = (history.head()?.statement.serial, &history.chain().file);
+        if let Some(stop) = history.stop() {
+            return stop.warning(newest, &self.file);
+        }
+
+        let here = history.pending().map(|_| "this machine".to_owned());
+        let machines = listed(here.into_iter().chain(view.undecided.iter().cloned()))?;
+        let consequence = if self.file != *newest && tried_keys(newest.as_bytes(), self.file.as_bytes()).is_empty() {
+            "only the SSH keys of this file are sure to take effect"
+        } else {
+            "one machine may try the values that this file keeps a second time"
+        };
+        Some(format!("version {serial} has no result from {machines} yet; if it fails, {consequence}"))
+    }
+
+    /// The statement that an older machine makes of the same file.
+    fn older_statement(&self) -> Statement {
+        Statement { signers: only_ed25519(&self.statement.signers), ..self.statement.clone() }
+    }
+
+    /// The version with this signature, which may be of the statement of an older machine.
+    pub fn signed(&self, signature: SshSignature) -> Link {
+        let older = Link::new(self.older_statement(), signature.clone());
+        if older.is_well_formed() && older.is_authentic() {
+            older
+        } else {
+            Link::new(self.statement.clone(), signature)
+        }
+    }
+
+    /// Publishes the signed version, or begins its trial, which ends at `deadline`. Afterwards the caller stores
+    /// `history`, and then `state`.
+    ///
+    /// # Errors
+    /// The cause and the remedy.
+    pub fn submit(
+        &self,
+        link: Link,
+        history: &mut History,
+        state: &mut State,
+        cluster: &Cluster,
+        deadline: u64,
+    ) -> Result<(), String> {
+        if link.statement != self.statement && link.statement != self.older_statement() || !link.is_authentic() {
+            return Err(
+                "its signature is for another file, or an earlier state of the cluster; sign it again".to_owned()
+            );
+        }
+        if !self.signers.contains(&link.signer) {
+            let key = ssh_format::name_of_key(&link.signer.0);
+            return Err(format!("{key} may not log in here, or is not in the file; sign with a key that is both"));
+        }
+        let accepted = with_own(history, &link, &self.file, state, cluster)?;
+        match self.procedure {
+            Procedure::Store => *history = accepted,
+            Procedure::Try => {
+                let trial = SharedTrial { link, layer: Layer::new(&self.file), proof: Proof::Owner };
+                state.begin_shared_trial(trial, deadline);
+
+                // An older machine knows no stop, so the owner has to try a new firewall or password all the same.
+                let changed = changed_keys(history.chain().file.as_bytes(), self.file.as_bytes());
+                let needs_trial = changed.iter().any(|key| key.starts_with("firewall") || key.starts_with("login"));
+                if accepted.stop().is_some() && !needs_trial {
+                    state.try_only_keys();
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Keeps and publishes the version on trial, after [`State::confirm`] has allowed that. Afterwards the caller stores
+/// `history`, and then `state`.
+///
+/// # Errors
+/// The cause and the remedy.
+pub fn confirm(history: &mut History, state: &mut State, cluster: &Cluster) -> Result<(), String> {
+    let SharedTrial { link, layer, .. } = state.shared_trial().cloned().ok_or("no cluster.yaml is on trial")?;
+    *history = with_own(history, &link, &layer.file, state, cluster)?;
+
+    // The trial has left k3s alone. A version that concerns k3s stays pending, and this machine takes its turn.
+    let whole = shared_config::effective(state.confirmed(), Some(&layer));
+    if history.stop().is_some() {
+        state.stored_shared(state.shared().cloned());
+    } else if Difference::between(state.effective(), &whole).restarts_k3s() {
+        history.keep_part(link, layer.with_k3s_of(state.shared()));
+        state.stored_shared(history.layer().cloned());
+    } else {
+        history.keep(link, layer.clone());
+        state.stored_shared(Some(layer));
+    }
+    state.follow_keys(history);
+    Ok(())
+}
+
+/// The history with a version of this machine, which is judged like that of a peer.
+fn with_own(history: &History, link: &Link, file: &str, state: &State, cluster: &Cluster) -> Result<History, String> {
+    let mut changed = history.clone();
+    match changed.accept_since(None, history.extended(link, file), cluster, state.confirmed()) {
+        Ok(()) => Ok(changed),
+        Err(_) => Err("another version has arrived meanwhile; repeat 'node-agent config edit --all'".to_owned()),
+    }
+}

@@ -1,0 +1,245 @@
+//! The state machine with which a machine learns the versions of cluster.yaml, and tries each in its turn.
+//!
+//! The caller calls [`Follower::step`], stores the history and then the state, publishes [`Follower::report`], performs
+//! the returned [`Step`], and passes on its result. The unit `node-yaml` rolls a trial back, so a trial needs this
+//! machine only to be kept. Times are seconds since boot.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::history::{Chain, Cluster, History, Refusal};
+use super::link::{Digest, Key, Link};
+pub use super::peers::Facts;
+use super::peers::{Contact, Peer, Phase, Report};
+use super::turn::{Need, Turn};
+use super::view::{Rival, View};
+use crate::settings::change::State;
+use crate::settings::checked_trial::Examination;
+use crate::checks::Check;
+use crate::lease::{Obstacle, Reason};
+
+/// At rest a machine polls one peer in this interval. It also polls a peer that appears, or that names a new version.
+const REST_INTERVAL_SECS: u64 = 300;
+/// The first delay after a poll without an answer.
+const RETRY_DELAY_SECS: u64 = 3;
+/// The interval at which a peer is polled that is not idle, or whose chain did not arrive.
+const WATCH_INTERVAL_SECS: u64 = 30;
+/// A living peer that has been silent for this long is reported.
+const REPORTED_SILENCE_SECS: u64 = 120;
+
+/// What the caller does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Poll these peers, and call [`Follower::polled`] for each.
+    Poll(Vec<String>),
+    /// Fetch the chain of this peer, and call [`Follower::fetched`].
+    Fetch(String),
+    /// Take the maintenance lease, and call [`Follower::leased`].
+    TakeLease(Reason),
+    /// Release the lease, for both reasons that settings have.
+    ReleaseLease,
+    /// Run all checks or these, and call [`Follower::examined`].
+    Examine(Option<BTreeSet<Check>>),
+    /// Wait until this time, or until the facts, the history or the state change, or a peer polls.
+    Wait(u64),
+}
+
+/// The state of one run of the agent. All that must last is in the [`History`] and the [`State`].
+#[derive(Default)]
+pub struct Follower {
+    contacts: BTreeMap<String, Contact>,
+    /// The newest version, the cluster and the trusted keys by which the chains of the peers were judged.
+    basis: Option<(Option<Link>, Cluster, BTreeSet<Key>)>,
+    report: Report,
+    /// When the last poll began.
+    polled: Option<u64>,
+    /// Whether the results of a poll have yet to be used.
+    has_reports: bool,
+    /// The peers whose chains are to be fetched, the first one last.
+    to_fetch: Vec<String>,
+    fetched: Option<(String, Chain)>,
+    turn: Turn,
+}
+
+impl Follower {
+    /// The answer to a poll, as of the last step.
+    pub fn report(&self) -> &Report {
+        &self.report
+    }
+
+    /// Records the answer to a poll; `None` if there was none.
+    pub fn polled(&mut self, now: u64, peer: &str, report: Option<Report>) {
+        let rest = REST_INTERVAL_SECS * self.contacts.len() as u64;
+        let Some(contact) = self.contacts.get_mut(peer) else { return };
+        let Some(report) = report.filter(|report| report.head.as_ref().is_none_or(Link::is_well_formed)) else {
+            contact.silent_since.get_or_insert(now);
+            let since = *contact.unanswered_since.get_or_insert(now);
+            contact.due = now + now.saturating_sub(since).clamp(RETRY_DELAY_SECS, rest);
+            return;
+        };
+        if contact.head() != report.head.as_ref() {
+            (contact.refusal, contact.is_judged) = (None, false);
+        }
+        contact.due = now + if report.phase == Phase::Idle { rest } else { WATCH_INTERVAL_SECS };
+        let was_busy = contact.report.as_ref().is_some_and(|old| old.phase == Phase::Busy);
+        let since = contact.busy_since.filter(|_| was_busy == (report.phase == Phase::Busy));
+        contact.busy_since = (report.phase != Phase::Idle).then(|| since.unwrap_or(now));
+        (contact.report, contact.silent_since) = (Some(report), None);
+        contact.unanswered_since = None;
+    }
+
+    /// Records the answer to a fetch; `None` if there was none.
+    pub fn fetched(&mut self, now: u64, peer: &str, chain: Option<Chain>) {
+        let Some(contact) = self.contacts.get_mut(peer) else { return };
+        match chain.filter(|chain| chain.links.last() == contact.head()) {
+            Some(chain) => self.fetched = Some((peer.to_owned(), chain)),
+            None => contact.due = contact.due.min(now + WATCH_INTERVAL_SECS),
+        }
+    }
+
+    /// Records that a peer has polled, and has named this version. A request can be replayed, so it is only a hint.
+    pub fn was_polled(&mut self, peer: &str, head: Option<Digest>) {
+        if let Some(contact) = self.contacts.get_mut(peer)
+            && (!contact.has_answered() || contact.head().map(Link::digest) != head)
+        {
+            contact.due = 0;
+        }
+    }
+
+    /// Records whether the lease was granted.
+    pub fn leased(&mut self, result: Result<(), Obstacle>) {
+        self.turn.lease = Some(result);
+    }
+
+    /// Records what works on this machine.
+    pub fn examined(&mut self, examination: Examination) {
+        self.turn.examination = Some(examination);
+    }
+
+    /// Decides what to do next.
+    pub fn step(&mut self, facts: &Facts, history: &mut History, state: &mut State) -> Step {
+        // A process may have died between storing the history and the state.
+        if history.layer().is_some_and(|layer| Some(&layer.file) != state.shared().map(|layer| &layer.file)) {
+            state.stored_shared(history.layer().cloned());
+        }
+        self.follow_members(facts);
+        self.follow_basis(facts, history, state);
+        if let Some((peer, chain)) = self.fetched.take() {
+            let refusal = history.accept(chain, facts.cluster, state.confirmed()).err();
+            self.contacts.entry(peer).and_modify(|contact| (contact.refusal, contact.is_judged) = (refusal, true));
+            self.follow_basis(facts, history, state);
+        }
+        state.follow_keys(history);
+        let reports = self.contacts.values().filter_map(|contact| contact.report.as_ref());
+        reports.filter_map(|report| report.stop.as_ref()).for_each(|stop| history.record_stop(stop));
+
+        let step = match self.next_fetch(history) {
+            Some(peer) => Step::Fetch(peer),
+            None => match self.turn.advance(facts, &self.contacts, history, state) {
+                // A poll of an older node ends only by a timeout, so one that has never answered waits until it is due.
+                Need::Poll => self.poll(facts, |contact| contact.due <= facts.now || contact.report.is_some()),
+                Need::Lease(reason) => Step::TakeLease(reason),
+                Need::Examination(only) => Step::Examine(only),
+                Need::Release => Step::ReleaseLease,
+                Need::Pause(until) => self.poll_or_wait(facts, until),
+            },
+        };
+
+        let head = history.head().filter(|_| !history.has_moved(facts.cluster)).cloned();
+        let stop = head.as_ref().and(history.stop()).cloned();
+        let (phase, rank) = (self.turn.phase(state), Some(self.turn.rank(facts, history)));
+        self.report = Report { head, phase, rank, stop, is_pending: history.pending().is_some() };
+        step
+    }
+
+    fn follow_members(&mut self, facts: &Facts) {
+        self.contacts.retain(|id, _| facts.peers.contains_key(id));
+        for (id, peer) in facts.peers {
+            if !self.contacts.contains_key(id) {
+                self.contacts.insert(id.clone(), Contact::default());
+            }
+            if let Some(contact) = self.contacts.get_mut(id).filter(|_| !peer.is_alive) {
+                contact.due = 0;
+                contact.unanswered_since = None;
+                contact.silent_since.get_or_insert(facts.now);
+            }
+        }
+    }
+
+    /// Judges the peers anew when this machine's own grounds have changed, and tells them of a new version.
+    fn follow_basis(&mut self, facts: &Facts, history: &History, state: &State) {
+        let (head, trusted) = (history.head(), history.trusted(state.confirmed()));
+        if self.basis.as_ref().is_some_and(|old| (old.0.as_ref(), &old.1, &old.2) == (head, facts.cluster, &trusted)) {
+            return;
+        }
+        self.basis = Some((head.cloned(), facts.cluster.clone(), trusted));
+        for contact in self.contacts.values_mut() {
+            contact.refusal =
+                contact.refusal.take().filter(|_| contact.head().is_some_and(|it| !history.has_passed(it)));
+            (contact.is_judged, contact.due) = (false, 0);
+        }
+    }
+
+    /// The next peer whose chain may be new. Each is asked once after a poll, so none can hold up the others.
+    fn next_fetch(&mut self, history: &History) -> Option<String> {
+        let is_new = |it: &Contact| {
+            it.has_answered() && !it.is_judged && it.head().is_some_and(|head| !history.has_passed(head))
+        };
+        if std::mem::take(&mut self.has_reports) {
+            // The newest version by a trusted key comes first: an older one may still list a key that was removed.
+            let is_trusted = |head: &Link| self.basis.as_ref().is_some_and(|(.., keys)| keys.contains(&head.signer));
+            let rank = |head: &Link| (is_trusted(head) && head.is_authentic()).then_some(head.statement.serial);
+            let new = self.contacts.iter().filter(|(_, contact)| is_new(contact));
+            let mut ranked: Vec<_> = new.map(|(id, contact)| (contact.head().and_then(rank), Reverse(id))).collect();
+            ranked.sort();
+            self.to_fetch = ranked.into_iter().map(|(_, id)| id.0.clone()).collect();
+        }
+        std::iter::from_fn(|| self.to_fetch.pop()).find(|id| self.contacts.get(id).is_some_and(is_new))
+    }
+
+    fn living<'a>(&'a self, facts: &'a Facts) -> impl Iterator<Item = (&'a String, &'a Contact)> {
+        self.contacts.iter().filter(|(id, _)| facts.peers.get(*id).is_some_and(|peer| peer.is_alive))
+    }
+
+    fn poll(&mut self, facts: &Facts, is_wanted: impl Fn(&Contact) -> bool) -> Step {
+        (self.polled, self.has_reports) = (Some(facts.now), true);
+        Step::Poll(self.living(facts).filter(|(_, contact)| is_wanted(contact)).map(|(id, _)| id.clone()).collect())
+    }
+
+    fn poll_or_wait(&mut self, facts: &Facts, until: Option<u64>) -> Step {
+        // A peer that names a new version in each request causes one poll in a second.
+        let earliest = self.polled.map_or(0, |at| at + 1);
+        match self.living(facts).map(|(_, contact)| contact.due.max(earliest)).min() {
+            Some(due) if due <= facts.now => self.poll(facts, |contact| contact.due <= facts.now),
+            due => Step::Wait(due.into_iter().chain(until).min().unwrap_or(facts.now + REST_INTERVAL_SECS)),
+        }
+    }
+
+    /// What the owner should know, as of the last step.
+    pub fn view(&self, facts: &Facts, history: &History, state: &State) -> View {
+        let known = || self.contacts.iter().filter_map(|(id, contact)| Some((facts.peers.get(id)?, contact)));
+        let has_lasted = |since: Option<u64>, secs: u64| since.is_some_and(|since| facts.now >= since + secs);
+        let rival = |(peer, contact): (&Peer, &Contact)| {
+            let refusal = contact.refusal.clone().filter(|refusal| *refusal != Refusal::Outdated)?;
+            Some(Rival { node: peer.name.clone(), version: contact.head()?.name(), refusal })
+        };
+        let is_silent =
+            |it: &Contact| it.report.is_none() && it.due > 0 && has_lasted(it.unanswered_since, REPORTED_SILENCE_SECS);
+        let silent = known().filter(|(peer, contact)| history.head().is_some() && peer.is_alive && is_silent(contact));
+
+        // A peer that has fallen silent in its turn may come back with a failure.
+        let may_fail = |(peer, contact): &(&Peer, &Contact)| {
+            let report =
+                contact.report.as_ref().filter(|it| it.rank.is_some() && (peer.is_alive || it.phase == Phase::Busy));
+            report.is_some_and(|it| it.is_pending || it.head.as_ref() != history.head())
+        };
+        View {
+            undecided: known().filter(may_fail).map(|(peer, _)| peer.name.clone()).collect(),
+            pending: history.pending().map(|link| (link.name(), self.turn.obstacle(link, facts, history, state))),
+            rivals: known().filter_map(rival).collect(),
+            silent: silent.map(|(peer, _)| peer.name.clone()).collect(),
+            has_moved: history.has_moved(facts.cluster),
+            is_repaired: history.is_repaired(),
+        }
+    }
+}

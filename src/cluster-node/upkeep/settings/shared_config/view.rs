@@ -1,0 +1,152 @@
+//! What a machine's agent knows about cluster.yaml, for the commands, the status and the alerts.
+
+use serde::{Deserialize, Serialize};
+
+use super::history::Refusal;
+use findings::{Finding, Kind};
+use crate::lease;
+
+/// A peer's version that this machine does not take.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Rival {
+    /// The name of the peer.
+    pub node: String,
+    /// The name of the version.
+    pub version: String,
+    /// Why it is refused.
+    pub refusal: Refusal,
+}
+
+/// Why the newest version is not in force.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Obstacle {
+    /// It waits for its turn.
+    Turn,
+    /// This machine tries it now.
+    Trial,
+    /// The image is on trial.
+    TrialBoot,
+    /// The maintenance lease was refused.
+    Lease(lease::Obstacle),
+    /// It cannot be tried now, for this cause.
+    Postponed(String),
+    /// A trial has failed, here or on another machine, as this text says.
+    Stopped(String),
+    /// It has these mistakes together with this machine's node.yaml.
+    Mistakes(String),
+}
+
+/// The content of `/run/appliance/config/cluster-view.json`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct View {
+    /// The name of the newest version and what holds it up, unless it is in force.
+    pub pending: Option<(String, Obstacle)>,
+    /// The peers that have not reported the newest version as in force, and may yet stop it.
+    #[serde(default)]
+    pub undecided: Vec<String>,
+    /// The refused versions of peers.
+    pub rivals: Vec<Rival>,
+    /// The living peers that have not answered for a long time.
+    pub silent: Vec<String>,
+    /// Whether the versions are of a cluster that this machine has left.
+    pub has_moved: bool,
+    /// Whether the keys of a repair file count.
+    pub is_repaired: bool,
+}
+
+/// The most names in one message.
+const MAX_NAMES: usize = 5;
+
+pub(super) fn listed(names: impl Iterator<Item = String>) -> Option<String> {
+    let names: Vec<String> = names.collect();
+    let more = if names.len() > MAX_NAMES { " and others" } else { "" };
+    (!names.is_empty()).then(|| names.iter().take(MAX_NAMES).cloned().collect::<Vec<_>>().join(", ") + more)
+}
+
+impl View {
+    fn rivals_that(&self, is_meant: impl Fn(&Refusal) -> bool) -> Option<String> {
+        listed(self.rivals.iter().filter(|it| is_meant(&it.refusal)).map(|it| format!("{} on {}", it.version, it.node)))
+    }
+
+    /// The text about concurrent versions, if there are any.
+    pub fn conflict(&self) -> Option<String> {
+        let rivals = self.rivals_that(|refusal| matches!(refusal, Refusal::Concurrent { .. }))?;
+        Some(format!(
+            "cluster.yaml has concurrent versions: this machine's, and {rivals}; compare 'node-agent config export' \
+             on both, and sign the right file with 'node-agent config edit --all'"
+        ))
+    }
+
+    /// The text about versions whose signer may not log in here, if there are any.
+    pub fn distrust(&self) -> Option<String> {
+        let rivals = self.rivals_that(|refusal| matches!(refusal, Refusal::Untrusted { .. }))?;
+        Some(format!(
+            "this machine refuses cluster.yaml {rivals}: its signer may not log in here, or it is outdated; on the \
+             machine that has the right file, sign it with a key that may log in on both, by \
+             'node-agent config edit --all'"
+        ))
+    }
+
+    /// Why the newest version is not in force here.
+    fn delay(&self) -> Option<Finding> {
+        let (version, obstacle) = self.pending.as_ref()?;
+        let text = |rest: &str| format!("cluster.yaml {version} {rest}");
+        let note = |rest: &str| Finding::note(Kind::SharedConfig, text(rest)).with_key("waiting");
+        let blocked = |rest: &str| Finding::warning(Kind::SharedConfig, text(rest)).with_key("blocked");
+        let failure = |text: String, alternative: &str| {
+            Finding { text, ..Finding::warning(Kind::Rollback, "") }
+                .with_remedy(format!("correct it with 'node-agent config edit --all', or {alternative}"))
+        };
+
+        Some(match obstacle {
+            Obstacle::Turn => note("is not in force yet: the machines take turns"),
+            Obstacle::Trial => note("is on trial here: the machine keeps it if its checks pass"),
+            Obstacle::TrialBoot => note("waits until the image is marked good"),
+            Obstacle::Lease(cause @ lease::Obstacle::Quorum) => blocked(&format!("waits: {cause}")),
+            Obstacle::Lease(cause) => note(&format!("waits while {cause}")),
+            Obstacle::Postponed(cause) => blocked(&format!("is tried again later: {cause}")),
+            Obstacle::Stopped(stop) => {
+                let text = format!("cluster.yaml was rolled back, and no further machine tries it: {stop}");
+                failure(text, "save it unchanged there for another try").with_key("stopped").cluster_wide()
+            }
+            Obstacle::Mistakes(mistakes) => {
+                failure(text(&format!("does not go with this node.yaml: {mistakes}")), "override it in node.yaml")
+                    .with_key("cluster.yaml")
+            }
+        })
+    }
+
+    /// What is wrong with cluster.yaml here, or holds it up.
+    pub fn findings(&self) -> Vec<Finding> {
+        let unusable = self.rivals_that(|refusal| matches!(refusal, Refusal::Invalid | Refusal::OtherCluster));
+        let unusable = unusable.map(|it| format!("cluster.yaml {it} is invalid, or of another cluster; it is ignored"));
+        let silent = listed(self.silent.iter().cloned()).map(|names| {
+            format!(
+                "no answer about cluster.yaml from {names}; a machine with an older image needs an upgrade to take it"
+            )
+        });
+        let moved = self.has_moved.then_some(
+            "cluster.yaml is of this machine's former cluster; it stays until 'node-agent config edit --all' replaces it",
+        );
+        let repaired = self.is_repaired.then_some(
+            "the SSH keys of a repair file replace those of cluster.yaml, until one of them signs the next version with \
+             'node-agent config edit --all'",
+        );
+
+        let findings = [
+            self.conflict().map(|text| Finding::warning(Kind::Config, text).with_key("concurrent").cluster_wide()),
+            self.distrust().map(|text| Finding::warning(Kind::Config, text).with_key("refused").cluster_wide()),
+            self.delay(),
+            unusable.map(|text| Finding::warning(Kind::SharedConfig, text).with_key("invalid").cluster_wide()),
+            silent.map(|text| {
+                Finding::warning(Kind::SharedConfig, text)
+                    .with_key("silent")
+                    .with_peers(self.silent.clone())
+                    .cluster_wide()
+            }),
+            moved.map(|text| Finding::warning(Kind::SharedConfig, text).with_key("moved")),
+            repaired.map(|text| Finding::warning(Kind::SharedConfig, text).with_key("repaired")),
+        ];
+        findings.into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,175 @@
+//! Chooses the file that a boot uses: node.yaml, a misnamed one, or the last good one.
+
+use super::store::FILE;
+use base::text::printable;
+use config::{Mistake, NodeYaml, Platform, joined, tree, value};
+use findings::{Finding, Kind};
+
+/// A file in the top directory of a partition `config`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    /// Its name.
+    pub name: String,
+    /// Its mtime, in seconds.
+    pub modified: i64,
+}
+
+/// The name of the file to read, and a warning about the others. Notepad saves `node.yaml.txt`, and a browser
+/// `node (1).yaml`.
+pub fn select(files: &[Listed]) -> (Option<&str>, Option<Finding>) {
+    let is_similar = |file: &&Listed| {
+        let name = file.name.to_ascii_lowercase();
+        name.strip_prefix("node").and_then(|rest| rest.split_once(".y")).is_some_and(|(_, end)| end.contains("ml"))
+    };
+    let exact = files.iter().find(|file| file.name.eq_ignore_ascii_case(FILE));
+    let newest = files.iter().filter(is_similar).max_by_key(|file| file.modified);
+    // An editor's backup looks newer once a machine with an earlier clock has rewritten node.yaml.
+    let is_backup = |file: &&Listed| [".bak", "~"].iter().any(|end| file.name.to_ascii_lowercase().ends_with(end));
+    let rival = files.iter().filter(is_similar).filter(|file| !is_backup(file)).max_by_key(|file| file.modified);
+
+    let warning = match (exact, newest, rival) {
+        (None, Some(other), _) => {
+            Some(format!("there is no node.yaml on the partition config: {} is used; rename it", other.name))
+        }
+        (Some(exact), _, Some(other)) if other.modified > exact.modified => Some(format!(
+            "{} on the partition config is newer than node.yaml, and not used: is it meant? Rename it",
+            other.name
+        )),
+        _ => None,
+    };
+    let warning = warning.map(|text| Finding::warning(Kind::Config, printable(&text)));
+    (exact.or(newest).map(|file| file.name.as_str()), warning)
+}
+
+/// The configuration of a boot.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Choice<'a> {
+    /// The content to use; empty if there is none.
+    pub content: &'a [u8],
+    /// Why the file of the partition is not good; `None` if it is, and becomes the last good one.
+    pub problem: Option<Finding>,
+}
+
+/// Chooses between the file of the partition, or the reason why it cannot be read, and the last good one. Without a
+/// last good one, the valid sections of a bad file apply. With `CLUSTER_AUTH_KEY` on the kernel's command line, the file
+/// needs no key.
+pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_key_variable: bool) -> Choice<'a> {
+    // Another image may have stored the file, with values that this one refuses.
+    let last_good = last_good.filter(|content| NodeYaml::parse(content).is_bootable());
+    let fault = match own {
+        Err(cause) => cause.to_owned(),
+        Ok(content) => {
+            let file = NodeYaml::parse(content);
+            // An unknown key may be the wrong name of the section that is gone.
+            let is_misnamed = !file.mistakes.is_empty() && last_good.is_some_and(|last| lacks_section(content, last));
+            let is_valid = !is_misnamed && !file.mistakes.iter().any(Mistake::invalidates);
+            match (is_valid, file.missing_key().filter(|_| !has_key_variable)) {
+                (true, None) => return Choice { content, problem: None },
+                (true, Some(_)) => {
+                    format!("{} has no auth_key below cluster; {}", Platform::MACHINE_FILE, value::KEY_ADVICE)
+                }
+                (false, _) => format!("{} has a mistake: {}", Platform::MACHINE_FILE, joined(&file.mistakes_alone())),
+            }
+        }
+    };
+    let (content, text) = match last_good {
+        Some(content) => {
+            let kept = own.map_or("", |own| revoked(&NodeYaml::parse(own), &NodeYaml::parse(content)));
+            (
+                content,
+                format!("{fault}; the last good file is used{kept} until you correct it with 'node-agent config edit'"),
+            )
+        }
+        None => (own.unwrap_or_default(), fault),
+    };
+    Choice { content, problem: Some(Finding::error(Kind::Config, text)) }
+}
+
+/// Whether `own` lacks a section of `last` that decides who reaches the machine.
+fn lacks_section(own: &[u8], last: &[u8]) -> bool {
+    let has = |content: &[u8], name: &str| {
+        tree::parse(content).is_ok_and(|file| file.get(name).is_some_and(|it| !it.is_null()))
+    };
+    ["login", "firewall", "network"].into_iter().any(|name| has(last, name) && !has(own, name))
+}
+
+/// Names the access that the last good file grants, and that the owner has removed from the bad one.
+fn revoked(own: &NodeYaml, last: &NodeYaml) -> &'static str {
+    let has_old_login = last.login.keys.iter().any(|key| !own.login.keys.contains(key))
+        || last.login.password_hash.is_some() && last.login.password_hash != own.login.password_hash;
+    let has_old_key = own.config.gossip_key().is_some_and(|key| Some(key) != last.config.gossip_key());
+    match (has_old_login, has_old_key) {
+        (true, true) => ", with its former logins and cluster key,",
+        (true, false) => ", with its former logins,",
+        (false, true) => ", with its former cluster key,",
+        (false, false) => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Choice, Listed, choose, select};
+    use crate::settings::sample::{OTHER_KEY, SSH_KEY, file};
+
+    #[test]
+    fn a_misnamed_file_is_used_only_without_the_right_one() {
+        let selected = |files: &[(&str, i64)]| {
+            let files: Vec<_> = files.iter().map(|&(name, modified)| Listed { name: name.into(), modified }).collect();
+            let (name, warning) = select(&files);
+            (name.map(str::to_owned), warning.is_some())
+        };
+        assert_eq!(selected(&[("NODE.YAML", 2), ("node.yml", 2)]), (Some("NODE.YAML".into()), false));
+        assert_eq!(selected(&[("node.yaml", 1), ("node (1).yaml", 2)]), (Some("node.yaml".into()), true));
+        assert_eq!(
+            selected(&[("node.yaml", 1), ("node.yaml.BAK", 2), ("node.yaml~", 2)]),
+            (Some("node.yaml".into()), false)
+        );
+        assert_eq!(selected(&[("node.yml", 1), ("node.yaml.txt", 2)]), (Some("node.yaml.txt".into()), true));
+        assert_eq!(selected(&[("._node.yaml", 1), ("repair-node1.yaml", 1), ("store.tmp", 1)]), (None, false));
+    }
+
+    #[test]
+    fn a_revocation_that_is_not_in_force_is_named() {
+        let login = format!("login: {{ssh_authorized_keys: {SSH_KEY}}}");
+        let text = |own: &[u8]| choose(Ok(own), Some(&file(&login)), false).problem.unwrap().to_string();
+        assert!(text(&file("rols:")).contains("is used, with its former logins, until"));
+        assert!(text(&file(&format!("rols:\n{login}"))).contains("is used until"));
+        let rekeyed = format!("cluster: {{auth_key: {OTHER_KEY}}}\nrols:\n{login}");
+        assert!(text(rekeyed.as_bytes()).contains("is used, with its former cluster key, until"));
+    }
+
+    #[test]
+    fn an_unknown_key_does_not_replace_a_section() {
+        let login = format!("login: {{ssh_authorized_keys: {SSH_KEY}}}");
+        for (section, unknown) in
+            [("firewall: {allow: 22}", "ufw: 22"), (login.as_str(), "users: me"), ("network: {vlan: 2}", "tagged: 2")]
+        {
+            let last = file(section);
+            assert_eq!(choose(Ok(&file(unknown)), Some(&last), false).content, last);
+            for good in [file(""), file(&format!("{section}\n{unknown}"))] {
+                assert_eq!(choose(Ok(&good), Some(&last), false).problem, None);
+            }
+        }
+    }
+
+    #[test]
+    fn a_bad_file_gives_way_to_the_last_good_one() {
+        let (good, last, bad) = (file("telemetry: true"), file("# last"), file("network:\n\tntp: 10.0.0.1"));
+        assert_eq!(choose(Ok(&good), Some(&last), false), Choice { content: &good, problem: None });
+        assert_eq!(choose(Ok(b"roles:"), Some(&last), true), Choice { content: b"roles:", problem: None });
+        for (own, cause) in [
+            (Ok(&bad[..]), "has a mistake: line 4: network: the line is indented with a tab"),
+            (Ok(b"cluster:\n  auth_key:\n"), "has no auth_key below cluster"),
+            (Ok(b""), "has no auth_key below cluster"),
+            (Err("unreadable"), "unreadable"),
+        ] {
+            let Choice { content, problem } = choose(own, Some(&last), false);
+            let text = problem.unwrap().to_string();
+            assert!(content == last && text.contains(cause) && text.contains("the last good file is used"), "{text}");
+            for last_good in [None, Some(&b"later: 1"[..])] {
+                let Choice { content, problem } = choose(own, last_good, false);
+                assert!(content == own.unwrap_or_default() && !problem.unwrap().to_string().contains("last good"));
+            }
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The node.yaml of a stick that has installed a machine. It no longer erases, and a correction of it applies to that
+//! machine.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+use super::repair::Machine;
+use base::text::{self, Encoding};
+use config::install::Permission;
+use config::{NodeYaml, tree};
+
+/// The name of the [`Record`] on the stick's partition `config`.
+pub const RECORD: &str = "installed.json";
+
+/// The key that concerns the stick, and not the node.
+const KEY: &str = "install";
+
+/// Which machine a stick has installed last, and with which settings.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Record {
+    /// The PARTUUID of the machine's data partition.
+    pub node: String,
+    /// The SHA-256 of the settings that the machine has got from the stick.
+    settings: String,
+}
+
+impl Record {
+    /// The record of a stick whose node.yaml the machine `node` has. It ignores comments, the encoding and `install`.
+    pub fn new(node: String, content: &[u8]) -> Record {
+        let digest = match settings(content) {
+            Some(settings) => Sha256::digest(settings.to_string()),
+            None => Sha256::digest(content),
+        };
+        Record { node, settings: digest.iter().map(|byte| format!("{byte:02x}")).collect() }
+    }
+
+    /// Whether the owner has changed a setting of the stick's file since.
+    pub fn is_outdated(&self, content: &[u8]) -> bool {
+        *self != Record::new(self.node.clone(), content)
+    }
+}
+
+/// Checks a corrected file as a repair file. Its `node_name` stands for the name of that: a file with another name may
+/// be meant for the next PC.
+///
+/// # Errors
+/// The cause and the remedy.
+pub fn accepts_correction(machine: &Machine, content: &[u8]) -> Result<(), String> {
+    let own = machine.names.first().map_or("NAME", String::as_str);
+    match NodeYaml::parse(content).config.discovery.node_name {
+        Some(name) if !machine.has_name(&name) => {
+            Err(format!("its node_name is {name}; to use it for this machine, save it as repair-{own}.yaml"))
+        }
+        None if machine.is_named => {
+            Err(format!("it lacks node_name: {own}; add that, or save it as repair-{own}.yaml"))
+        }
+        _ => machine.accepts_content(content),
+    }
+}
+
+/// The file with `install: if-empty` in place of `erase`; `None` if it does not erase. All other bytes stay, unless the
+/// word is an alias or has an escape.
+///
+/// # Errors
+/// Such a file also has a syntax error.
+pub fn without_erase(content: &[u8]) -> Result<Option<Vec<u8>>, String> {
+    let permission = |content: &[u8]| NodeYaml::parse(content).config.install;
+    if permission(content) != Some(Permission::Erase) {
+        return Ok(None);
+    }
+
+    let (encoding, _) = text::encoding(content);
+    let [old, new] = [Permission::Erase, Permission::IfEmpty].map(|it| encoded(it.word(), encoding));
+    let replaced_at = |offset: usize| {
+        let (before, rest) = content.split_at_checked(offset)?;
+        Some([before, &new, rest.strip_prefix(old.as_slice())?].concat())
+    };
+
+    // The word may also stand in a comment, or in another value.
+    let is_right =
+        |edited: &Vec<u8>| permission(edited) == Some(Permission::IfEmpty) && settings(edited) == settings(content);
+    match (0..content.len()).filter_map(replaced_at).find(is_right) {
+        Some(edited) => Ok(Some(edited)),
+        None => {
+            tree::edit(content, |file| drop(file.insert(KEY.to_owned(), Permission::IfEmpty.word().into()))).map(Some)
+        }
+    }
+}
+
+fn encoded(word: &str, encoding: Encoding) -> Vec<u8> {
+    match encoding {
+        Encoding::Utf8 => word.into(),
+        Encoding::Utf16Little => word.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        Encoding::Utf16Big => word.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    }
+}
+
+/// The values of a file, without `install`; `None` if it has a syntax error.
+fn settings(content: &[u8]) -> Option<Value> {
+    let mut file = tree::parse(content).ok()?;
+    file.as_object_mut()?.remove(KEY);
+    Some(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Encoding, Machine, NodeYaml, Permission, Record, accepts_correction, encoded, settings, without_erase,
+    };
+    use crate::settings::sample::{OTHER_KEY, file};
+
+    #[test]
+    fn only_the_word_of_the_key_changes_in_any_encoding() {
+        for text in [
+            "# write erase\r\nbackup: {password: erase}\r\ninstall: WORD # erase, küche\r\n#install: erase",
+            "\u{feff}install: 'WORD'\n",
+            "\u{feff}{\"install\": \"WORD\", \"gpu\": true}",
+            "# erase\rinstall:\r  WORD\r",
+            "roles: {\ninstall: WORD\n",
+        ] {
+            for encoding in [Encoding::Utf8, Encoding::Utf16Little, Encoding::Utf16Big] {
+                let [old, new] = ["erase", "if-empty"].map(|word| encoded(&text.replace("WORD", word), encoding));
+                assert_eq!(without_erase(&old), Ok(Some(new.clone())), "{text} in {encoding:?}");
+                assert_eq!(without_erase(&new), Ok(None));
+            }
+        }
+
+        let latin1 = without_erase(b"# K\xfcche\ninstall: erase");
+        assert_eq!(latin1, Ok(Some(b"# K\xfcche\ninstall: if-empty".to_vec())));
+    }
+
+    #[test]
+    fn a_word_that_is_not_spelt_out_stops_erasing_too() {
+        for text in ["discovery: {node_name: &word erase}\ninstall: *word", "gpu: true\ninstall: \"er\\x61se\""] {
+            let edited = without_erase(text.as_bytes()).unwrap().unwrap();
+            assert_eq!(NodeYaml::parse(&edited).config.install, Some(Permission::IfEmpty), "{text}");
+            assert_eq!(settings(&edited), settings(text.as_bytes()));
+        }
+    }
+
+    #[test]
+    fn only_a_changed_setting_is_a_correction() {
+        let record = Record::new("a".to_owned(), &file("gpu: true\ninstall: if-empty"));
+        let saved_anew = String::from_utf8(file("# next\ninstall: erase\ngpu: true")).unwrap().replace('\n', "\r\n");
+
+        assert!(!record.is_outdated(&encoded(&saved_anew, Encoding::Utf16Little)));
+        assert!(record.is_outdated(&file("gpu: false\ninstall: if-empty")));
+        assert!(record.is_outdated(&file("gpu: true\ninstall: if-empty\nroles: {")));
+    }
+
+    #[test]
+    fn a_correction_needs_the_key_and_no_other_name() {
+        let mut machine = Machine::default();
+        machine.learn(&NodeYaml::parse(&file("discovery: {node_name: pc1}")).config);
+
+        let mut unnamed = Machine::default();
+        unnamed.learn(&NodeYaml::parse(&file("")).config);
+
+        assert_eq!(accepts_correction(&unnamed, &file("gpu: true")), Ok(()));
+        assert!(accepts_correction(&machine, &file("gpu: true")).unwrap_err().contains("it lacks node_name: pc1"));
+        assert_eq!(accepts_correction(&machine, &file("discovery: {node_name: PC1}")), Ok(()));
+        for (content, cause) in [
+            (file("discovery: {node_name: pc2}"), "its node_name is pc2"),
+            (file("logn:"), "line 3: logn"),
+            (format!("cluster: {{auth_key: {OTHER_KEY}}}").into_bytes(), "its auth_key is not"),
+        ] {
+            assert!(accepts_correction(&unnamed, &content).unwrap_err().contains(cause), "{cause}");
+        }
+    }
+}

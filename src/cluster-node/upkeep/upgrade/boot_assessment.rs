@@ -1,0 +1,155 @@
+//! What a trial boot expects, and how it has ended. Older and newer images read and write the same file.
+
+use std::collections::BTreeSet;
+
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::upgrade::Version;
+use crate::checks::Check;
+use crate::upgrade::pod_evidence::Expectation;
+
+/// The units that make a machine a node. Images up to 0.2.0 expect only these.
+pub(crate) const BASIC_UNITS: [&str; 6] = ["network", "identity", "wg0", "gossip", "node-agent", "ssh"];
+
+/// The health baseline that the old image stores before an upgrade. The new image adds its last problem, which the old
+/// one reports after a rollback.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Baseline {
+    /// The version on trial.
+    pub version: String,
+    /// The basic units that were up before the upgrade.
+    #[serde(default)]
+    pub units: Vec<String>,
+    /// The number of network cards that had a driver before the upgrade. Only images up to 0.2.0 compare it.
+    #[serde(default)]
+    pub cards: usize,
+    /// Whether the machine lacked its k3s before the upgrade already.
+    #[serde(default)]
+    pub lacked_k3s: bool,
+    /// What worked in Kubernetes before the upgrade. The new image removes it when that has worked again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<Expectation>,
+    /// The last problem that the new image has recorded; `None` if its units never started.
+    #[serde(default)]
+    pub wrong: Option<String>,
+    /// The checks that passed before the upgrade. They stay when the image is marked good. 0.2.0 stores none.
+    #[serde(default, deserialize_with = "known_checks", skip_serializing_if = "BTreeSet::is_empty")]
+    pub checks: BTreeSet<Check>,
+    /// The check to which `wrong` belongs.
+    #[serde(default, deserialize_with = "known_check", skip_serializing_if = "Option::is_none")]
+    pub failed: Option<Check>,
+    /// Whether a trial boot has lasted until its timeout, and `failed` is its verdict. Otherwise each boot was
+    /// interrupted, as by a power cut or a panic.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_verdict: bool,
+    /// Whether Kubernetes has failed while too many of its servers were off.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacked_servers: bool,
+}
+
+/// Reads a check. One of a later version is `None`.
+fn known_check<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Check>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Stored {
+        Known(Check),
+        Other(IgnoredAny),
+    }
+    Ok(if let Stored::Known(check) = Stored::deserialize(input)? { Some(check) } else { None })
+}
+
+fn known_checks<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeSet<Check>, D::Error> {
+    #[derive(Deserialize)]
+    struct Stored(#[serde(deserialize_with = "known_check")] Option<Check>);
+    Ok(Vec::<Stored>::deserialize(input)?.into_iter().filter_map(|stored| stored.0).collect())
+}
+
+impl Baseline {
+    /// Records the `checks` that pass before the upgrade to `version`, also in the form of older images.
+    pub fn new(version: String, checks: BTreeSet<Check>, cards: usize) -> Baseline {
+        let mut baseline = Baseline::unknown(version);
+        baseline.units.retain(|name| checks.contains(&Check::Unit(name.clone())));
+        Baseline { cards, lacked_k3s: !checks.contains(&Check::K3sSupply), checks, ..baseline }
+    }
+
+    /// The baseline to use if the old image has stored none: the basic units count.
+    pub fn unknown(version: String) -> Baseline {
+        Baseline { version, units: BASIC_UNITS.map(str::to_owned).to_vec(), ..Baseline::default() }
+    }
+
+    /// The baseline in place of a damaged one. Its checks apply only if the configuration turns their feature on.
+    pub fn implied(version: String, kubernetes: Option<Expectation>) -> Baseline {
+        let checks = [Check::Login, Check::Kubernetes, Check::PodTraffic, Check::Channel].into();
+        Baseline { checks, kubernetes, ..Baseline::unknown(version) }
+    }
+
+    /// The checks that must pass, including those that an older image has recorded in its own form.
+    pub fn expected(&self) -> BTreeSet<Check> {
+        let mut checks = self.checks.clone();
+        checks.extend(self.units.iter().cloned().map(Check::Unit));
+        checks.extend((!self.lacked_k3s).then_some(Check::K3sSupply));
+
+        // That unit waits for an address.
+        checks.extend(self.units.iter().any(|name| name == "identity").then_some(Check::Address));
+        checks
+    }
+
+    /// Whether it belongs to an image that was installed after `running`.
+    pub fn is_for_newer_than(&self, running: &Version) -> bool {
+        self.version.parse::<Version>().is_ok_and(|version| version > *running)
+    }
+
+    /// The baseline for a trial of `running`. An install during that trial has replaced the stored one, but has kept
+    /// what is expected.
+    pub fn for_trial(stored: Option<Baseline>, running: &Version) -> Baseline {
+        let unknown = Baseline::unknown(running.to_string());
+        match stored {
+            Some(stored) if stored.version == unknown.version => stored,
+            Some(stored) if stored.is_for_newer_than(running) => {
+                Baseline { kubernetes: stored.kubernetes, checks: stored.checks, ..unknown }
+            }
+            _ => unknown,
+        }
+    }
+
+    /// The reason for the rollback.
+    pub fn reason(&self) -> String {
+        match &self.wrong {
+            Some(wrong) => format!("when it was last seen, {wrong}"),
+            None => "it stopped before its units started, as by a panic, a hang or an unreadable disk".to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Baseline, Check};
+
+    #[test]
+    fn older_and_newer_images_share_the_baseline() {
+        let unit = |name: &str| Check::Unit(name.to_owned());
+        let read = |text: &str| serde_json::from_str::<Baseline>(text).unwrap();
+
+        let older = read(r#"{"version": "2", "units": ["identity"], "cards": 1, "has_failed_pods": true}"#);
+        assert_eq!(older.expected(), [Check::K3sSupply, Check::Address, unit("identity")].into());
+
+        let newer = read(r#"{"version": "2", "checks": ["gpu", {"unit": "a"}, {"disk": 1}, "peer"], "failed": "gpu"}"#);
+        assert_eq!((newer.checks, newer.failed), ([unit("a"), Check::Peer].into(), None));
+
+        let own = Baseline::new("2".to_owned(), [Check::K3sSupply, unit("web"), unit("wg0")].into(), 1);
+        let text = serde_json::to_string(&own).unwrap();
+        assert!(text.starts_with(r#"{"version":"2","units":["wg0"],"cards":1,"lacked_k3s":false,"wrong":null,"#));
+        assert_eq!(read(&text), own);
+    }
+
+    #[test]
+    fn a_note_of_another_version_is_read() {
+        let read = |text: &str| serde_json::from_str::<Baseline>(text).unwrap();
+        assert_eq!(
+            read(r#"{"version": "1", "more": []}"#),
+            Baseline { version: "1".to_owned(), ..Baseline::default() }
+        );
+        assert!(Baseline::default().reason().contains("panic"));
+    }
+}

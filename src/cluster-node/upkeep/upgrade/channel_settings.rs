@@ -1,0 +1,15 @@
+//! Connects the scheduler of upgrades with node.yaml.
+
+use base::url::redacted;
+use config::Config;
+use config::upgrade::Upgrade;
+use crate::upgrade::scheduler::Settings;
+use crate::upgrade::window::Window;
+use crate::zone::Zone;
+
+/// The section `upgrade:`; `None` without a channel. `zone` reads the time zone of the machine.
+pub fn settings(config: &Config, zone: impl FnOnce() -> Zone) -> Option<Settings> {
+    let Upgrade { channel, window, wait_secs, .. } = config.upgrade();
+    let window = window.map(|(schedule, length_secs)| Window { schedule, zone: zone(), length_secs });
+    Some(Settings { channel: redacted(channel?), window, wait_secs })
+}

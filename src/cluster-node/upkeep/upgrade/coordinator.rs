@@ -1,0 +1,432 @@
+//! The steps of a rollout, as a state machine. The coordinator takes the other nodes of its [`Plan`] one at a time:
+//! install, drain, reboot, and wait until the node is healthy. The first failure ends the rollout.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::upgrade::rollout::{Phase, Plan, Progress, RemoteAction, Report, Target};
+use base::text::printable;
+
+/// Timeout for the eviction of a node's pods.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// Timeout for a node to reboot and become healthy.
+pub const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// How long a node may take for its drain and its shutdown, if its pods use their grace periods.
+pub const MAX_STOP_TIME: Duration = Duration::from_secs(60 * 60);
+/// Timeout for a node to download, verify and install the image.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// The answer to a request to install may be lost. The request is idempotent.
+const MAX_INSTALL_REQUESTS: u32 = 3;
+
+/// What the coordinator does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Sends a request to this node. The event is [`Event::Answer`].
+    Ask(String, RemoteAction),
+    /// Pauses, and asks this node for its report. The event is [`Event::Answer`].
+    Poll(String),
+    /// Drains the node with this name in Kubernetes. The event is [`Event::Kubernetes`].
+    Drain(String),
+    /// Uncordons the drained node. The event is [`Event::Kubernetes`].
+    Uncordon,
+    /// Upgrades the coordinator with the file of this index. Its reboot ends the rollout.
+    UpgradeSelf(usize),
+    /// Ends the rollout, with the cause if it has failed.
+    End(Result<(), String>),
+}
+
+/// The result of an [`Action`].
+#[derive(Clone, Debug)]
+pub enum Event {
+    /// The report of the node; `None` if it is not alive, or does not answer.
+    Answer(Option<Box<Report>>),
+    /// The outcome of a drain or of an uncordon, or the cause of its failure.
+    Kubernetes(Result<String, String>),
+}
+
+/// The result that the coordinator expects of the present node.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    InstallRequested { requests: u32 },
+    Installing,
+    Draining,
+    RebootRequested,
+    Rebooting,
+    Uncordoning,
+}
+
+/// A rollout in progress. Times count from any fixed moment.
+#[derive(Debug)]
+pub struct Coordinator {
+    plan: Plan,
+    /// The version of each file.
+    versions: Vec<String>,
+    /// The URL of each file; empty if no other node needs one.
+    urls: Vec<String>,
+    without: Vec<String>,
+    /// The index of the present node in `plan.others`.
+    at: usize,
+    step: Step,
+    /// When the install, the drain or the reboot of that node began.
+    since: Duration,
+    /// For how long after that the node has answered that it is still stopping.
+    stop_time: Duration,
+    has_shown_drain: bool,
+    lines: Vec<String>,
+    cause: Option<String>,
+}
+
+/// The cause for a node whose drain forbids its reboot.
+pub fn not_rebooted(cause: String) -> String {
+    cause + "; it was not rebooted"
+}
+
+impl Coordinator {
+    /// Begins a rollout, and returns its first action. The nodes in `without` may be unreachable.
+    pub fn start(
+        plan: Plan,
+        versions: Vec<String>,
+        urls: Vec<String>,
+        without: Vec<String>,
+        now: Duration,
+    ) -> (Coordinator, Action) {
+        let (step, lines) = (Step::Installing, Vec::new());
+        let mut coordinator = Coordinator {
+            plan,
+            versions,
+            urls,
+            without,
+            at: 0,
+            step,
+            since: now,
+            stop_time: Duration::ZERO,
+            has_shown_drain: false,
+            lines,
+            cause: None,
+        };
+        let action = coordinator.begin_node(now);
+        (coordinator, action)
+    }
+
+    /// Takes the lines for the owner that are new since the last call.
+    pub fn take_lines(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.lines)
+    }
+
+    /// Why the last node has failed, without the advice for the command.
+    pub fn cause(&self) -> Option<&str> {
+        self.cause.as_deref()
+    }
+
+    /// Takes the result of the previous action, and returns the next one.
+    pub fn handle(&mut self, now: Duration, event: Event) -> Action {
+        let target = self.plan.others[self.at].clone();
+        self.advance(now, &target, event).unwrap_or_else(|cause| {
+            let behind = self.plan.others[self.at + 1..].iter().chain(&self.plan.own);
+            let behind: Vec<&str> = behind.map(|target| target.name.as_str()).collect();
+            let stay = if behind.is_empty() { String::new() } else { format!("; not begun: {}", behind.join(", ")) };
+            let (name, cause) = (&target.name, self.cause.insert(cause));
+            Action::End(Err(format!("{name}: {cause}{stay}; correct that, and run the same command again to go on")))
+        })
+    }
+
+    /// Begins with the node at `self.at`, or ends the rollout after the last one.
+    fn begin_node(&mut self, now: Duration) -> Action {
+        (self.since, self.has_shown_drain) = (now, false);
+        if let Some(target) = self.plan.others.get(self.at).cloned() {
+            return self.request_install(&target, 1);
+        }
+        if let Some(own) = &self.plan.own {
+            return Action::UpgradeSelf(own.file);
+        }
+        let all = || self.plan.done.iter().chain(&self.plan.others);
+        let versions: BTreeSet<&str> = all().map(|target| self.versions[target.file].as_str()).collect();
+        self.lines.push(format!("done: {} machines have {}", all().count(), Vec::from_iter(versions).join(" or ")));
+        Action::End(Ok(()))
+    }
+
+    /// The next action for `target`. The error is the cause.
+    fn advance(&mut self, now: Duration, target: &Target, event: Event) -> Result<Action, String> {
+        let (node, version) = (target.name.clone(), self.versions[target.file].clone());
+        let (report, outcome) = match event {
+            Event::Answer(report) => (report, Ok(String::new())),
+            Event::Kubernetes(outcome) => (None, outcome),
+        };
+        match self.step {
+            Step::InstallRequested { .. } if report.is_some() => {
+                self.step = Step::Installing;
+                Ok(Action::Ask(node, RemoteAction::Report))
+            }
+            Step::InstallRequested { requests: MAX_INSTALL_REQUESTS } => Err("it does not answer".to_owned()),
+            Step::InstallRequested { requests } => Ok(self.request_install(target, requests + 1)),
+            Step::Installing => {
+                if !self.is_done(now, report.map(|report| report.installed()), INSTALL_TIMEOUT)? {
+                    return Ok(Action::Poll(node));
+                }
+                self.show(now, target, &format!("{version} is installed"));
+                (self.step, self.since) = (Step::Draining, now);
+                Ok(target.kubernetes_name.clone().map_or_else(|| self.request_reboot(now, node), Action::Drain))
+            }
+            Step::Draining => {
+                self.show(now, target, &outcome.map_err(not_rebooted)?);
+                Ok(self.request_reboot(now, node))
+            }
+            Step::RebootRequested => {
+                // No answer is not an error: the node may already be rebooting.
+                let report = report.filter(|report| report.phase != Phase::Idle);
+                if let Some(Progress::Stop(cause)) = report.map(|report| self.reboot_progress(now, target, &report)) {
+                    return Err(cause);
+                }
+                self.step = Step::Rebooting;
+                Ok(Action::Ask(node, RemoteAction::Report))
+            }
+            Step::Rebooting => {
+                if report.as_ref().is_some_and(|report| report.phase == Phase::Restarting) {
+                    self.stop_time = now.saturating_sub(self.since).min(MAX_STOP_TIME);
+                }
+                let progress = report.map(|report| self.reboot_progress(now, target, &report));
+                if !self.is_done(now, progress, self.stop_time.max(DRAIN_TIMEOUT) + REBOOT_TIMEOUT)? {
+                    return Ok(Action::Poll(node));
+                }
+                self.step = Step::Uncordoning;
+                Ok(if target.kubernetes_name.is_some() { Action::Uncordon } else { self.end_node(now, target) })
+            }
+            Step::Uncordoning => {
+                outcome.map_err(|cause| format!("unable to uncordon the node: {cause}"))?;
+                Ok(self.end_node(now, target))
+            }
+        }
+    }
+
+    fn request_install(&mut self, target: &Target, requests: u32) -> Action {
+        self.step = Step::InstallRequested { requests };
+        let (version, url) = (self.versions[target.file].clone(), self.urls[target.file].clone());
+        Action::Ask(target.name.clone(), RemoteAction::Install { version, url })
+    }
+
+    fn request_reboot(&mut self, now: Duration, node: String) -> Action {
+        (self.step, self.since, self.stop_time) = (Step::RebootRequested, now, Duration::ZERO);
+        Action::Ask(node, RemoteAction::Restart)
+    }
+
+    /// Whether the node is back. Shows the outcome of its own drain once.
+    fn reboot_progress(&mut self, now: Duration, target: &Target, report: &Report) -> Progress {
+        if let Some(outcome) = report.drained.as_ref().filter(|_| !self.has_shown_drain) {
+            self.show(now, target, &printable(outcome));
+            self.has_shown_drain = true;
+        }
+        let mut report = report.excused(&self.without);
+        // Kubernetes was broken on this node before the upgrade.
+        if self.without.contains(&target.name) && report.is_kubernetes_down && !report.is_unproven {
+            report.problem = None;
+        }
+        report.is_back(&self.versions[target.file])
+    }
+
+    fn end_node(&mut self, now: Duration, target: &Target) -> Action {
+        self.show(now, target, &format!("it runs {}, and is healthy", self.versions[target.file]));
+        self.at += 1;
+        self.begin_node(now)
+    }
+
+    /// Whether the step is done. Fails with the cause if it has failed, or after `timeout`.
+    fn is_done(&self, now: Duration, progress: Option<Progress>, timeout: Duration) -> Result<bool, String> {
+        let cause = match progress {
+            Some(Progress::Done) => return Ok(true),
+            Some(Progress::Stop(cause)) => return Err(cause),
+            Some(Progress::Wait(cause)) => cause,
+            None => "it does not answer".to_owned(),
+        };
+        if now.saturating_sub(self.since) < timeout {
+            return Ok(false);
+        }
+        Err(format!("after {} min {cause} (its screen and 'node-agent status' there say more)", timeout.as_secs() / 60))
+    }
+
+    fn show(&mut self, now: Duration, target: &Target, text: &str) {
+        self.lines.push(format!("{}: {text} ({} s)", target.name, now.saturating_sub(self.since).as_secs()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{Action, Coordinator, Event, Phase, Plan, RemoteAction, Report, Target};
+
+    /// A rollout of version 2 to the nodes `a` and `b`, and then to the coordinator `c` if `has_own`. `a` is too old to
+    /// drain itself if `is_old`.
+    struct Rollout {
+        coordinator: Coordinator,
+        action: Action,
+        seconds: u64,
+    }
+
+    impl Rollout {
+        fn new(is_old: bool, has_own: bool) -> Rollout {
+            let target = |name: &str| Target { name: name.to_owned(), file: 0, kubernetes_name: None };
+            let first = Target { kubernetes_name: is_old.then(|| "node-a".to_owned()), ..target("a") };
+            let plan = Plan { others: vec![first, target("b")], own: has_own.then(|| target("c")), ..Plan::default() };
+            let (versions, urls, without) = (vec!["2".to_owned()], vec!["http://c/".to_owned()], vec!["x".to_owned()]);
+            let (coordinator, action) = Coordinator::start(plan, versions, urls, without, Duration::ZERO);
+            Rollout { coordinator, action, seconds: 0 }
+        }
+
+        /// Checks that `expected` is the pending action, and gives it its result a second later.
+        fn reply(&mut self, expected: Action, event: Event) {
+            assert_eq!(self.action, expected);
+            self.seconds += 1;
+            self.action = self.coordinator.handle(Duration::from_secs(self.seconds), event);
+        }
+
+        fn install(&mut self, node: &str) {
+            self.reply(install(node), phase(Phase::Installing));
+            self.reply(ask(node, RemoteAction::Report), phase(Phase::Installing));
+            self.reply(poll(node), phase(Phase::Installed));
+        }
+
+        fn reboot(&mut self, node: &str) {
+            self.reply(ask(node, RemoteAction::Restart), Event::Answer(None));
+            self.reply(ask(node, RemoteAction::Report), answer(running("1")));
+            self.reply(poll(node), answer(Report { on_trial: true, ..running("2") }));
+            self.reply(poll(node), answer(running("2")));
+        }
+
+        fn failure(&self) -> &str {
+            let Action::End(Err(text)) = &self.action else { panic!("{:?}", self.action) };
+            text.strip_suffix("; correct that, and run the same command again to go on").unwrap()
+        }
+    }
+
+    fn ask(node: &str, request: RemoteAction) -> Action {
+        Action::Ask(node.to_owned(), request)
+    }
+
+    fn install(node: &str) -> Action {
+        ask(node, RemoteAction::Install { version: "2".to_owned(), url: "http://c/".to_owned() })
+    }
+
+    fn poll(node: &str) -> Action {
+        Action::Poll(node.to_owned())
+    }
+
+    fn running(version: &str) -> Report {
+        Report { version: Some(version.to_owned()), ..Report::default() }
+    }
+
+    fn answer(report: Report) -> Event {
+        Event::Answer(Some(Box::new(report)))
+    }
+
+    fn phase(phase: Phase) -> Event {
+        answer(Report { phase, ..Report::default() })
+    }
+
+    #[test]
+    fn a_node_begins_only_after_the_one_before_it_is_healthy_and_the_coordinator_is_last() {
+        for (has_own, end) in [(true, Action::UpgradeSelf(0)), (false, Action::End(Ok(())))] {
+            let mut rollout = Rollout::new(false, has_own);
+            for node in ["a", "b"] {
+                rollout.install(node);
+                rollout.reboot(node);
+            }
+            assert_eq!(rollout.action, end);
+            let lines = rollout.coordinator.take_lines();
+            assert_eq!(lines[..2], ["a: 2 is installed (3 s)", "a: it runs 2, and is healthy (4 s)"]);
+            assert_eq!(lines[4..], Vec::from_iter((!has_own).then_some("done: 2 machines have 2")));
+        }
+    }
+
+    #[test]
+    fn an_old_node_is_drained_before_its_reboot_and_uncordoned_after_it() {
+        let drain = || Action::Drain("node-a".to_owned());
+        for uncordon in [Ok(String::new()), Err("no API".to_owned())] {
+            let mut rollout = Rollout::new(true, true);
+            rollout.install("a");
+            rollout.reply(drain(), Event::Kubernetes(Ok("3 pods have moved".to_owned())));
+            rollout.reboot("a");
+            rollout.reply(Action::Uncordon, Event::Kubernetes(uncordon.clone()));
+            assert_eq!(rollout.coordinator.take_lines()[1], "a: 3 pods have moved (1 s)");
+            match uncordon {
+                Ok(_) => assert_eq!(rollout.action, install("b")),
+                Err(_) => assert_eq!(rollout.failure(), "a: unable to uncordon the node: no API; not begun: b, c"),
+            }
+        }
+        let mut rollout = Rollout::new(true, false);
+        rollout.install("a");
+        rollout.reply(drain(), Event::Kubernetes(Err("a budget".to_owned())));
+        assert_eq!(rollout.failure(), format!("a: {}; not begun: b", super::not_rebooted("a budget".to_owned())));
+    }
+
+    #[test]
+    fn a_lost_request_to_install_is_repeated_twice() {
+        let mut rollout = Rollout::new(false, false);
+        (0..2).for_each(|_| rollout.reply(install("a"), Event::Answer(None)));
+        rollout.install("a");
+        rollout.reboot("a");
+        (0..3).for_each(|_| rollout.reply(install("b"), Event::Answer(None)));
+        assert_eq!(rollout.failure(), "b: it does not answer");
+    }
+
+    #[test]
+    fn a_refusal_or_a_rollback_ends_the_rollout() {
+        let mut rollout = Rollout::new(false, false);
+        rollout.install("a");
+        rollout.reply(ask("a", RemoteAction::Restart), phase(Phase::Refused("no image".to_owned())));
+        assert_eq!(rollout.failure(), "a: no image; not begun: b");
+
+        let rolled_back = || answer(Report { rolled_back: Some(("2".to_owned(), "wg0".to_owned())), ..running("1") });
+        let mut rollout = Rollout::new(false, false);
+        rollout.install("a");
+        rollout.reply(ask("a", RemoteAction::Restart), rolled_back());
+        rollout.reply(ask("a", RemoteAction::Report), rolled_back());
+        assert_eq!(rollout.failure(), "a: it has rolled back: the new image failed its trial boots; wg0; not begun: b");
+    }
+
+    #[test]
+    fn each_wait_has_a_timeout() {
+        for (is_rebooting, minutes) in [(false, 15), (true, 20)] {
+            let mut rollout = Rollout::new(false, false);
+            if is_rebooting {
+                rollout.install("a");
+            }
+            let began = rollout.seconds;
+            rollout.reply(rollout.action.clone(), phase(Phase::Restarting));
+            while !matches!(rollout.action, Action::End(_)) && rollout.seconds < 3600 {
+                rollout.reply(rollout.action.clone(), Event::Answer(None));
+            }
+            assert_eq!(rollout.seconds - began, minutes * 60);
+            assert!(rollout.failure().starts_with(&format!("a: after {minutes} min it does not answer")));
+        }
+    }
+
+    #[test]
+    fn the_time_for_the_reboot_begins_when_the_pods_have_stopped() {
+        for (stop_minutes, minutes) in [(1, 20), (25, 40), (999, 75)] {
+            let mut rollout = Rollout::new(false, false);
+            rollout.install("a");
+            let began = rollout.seconds;
+            while !matches!(rollout.action, Action::End(_)) {
+                let is_stopping = rollout.seconds - began < stop_minutes * 60;
+                let event = if is_stopping { phase(Phase::Restarting) } else { Event::Answer(None) };
+                rollout.reply(rollout.action.clone(), event);
+            }
+            assert_eq!(rollout.seconds - began, minutes * 60);
+        }
+    }
+
+    #[test]
+    fn a_nodes_own_drain_is_shown_once_and_a_node_that_is_left_out_may_be_unreachable() {
+        let mut rollout = Rollout::new(false, false);
+        rollout.install("a");
+        let drained = || answer(Report { phase: Phase::Restarting, drained: Some("moved".to_owned()), ..running("1") });
+        rollout.reply(ask("a", RemoteAction::Restart), drained());
+        rollout.reply(ask("a", RemoteAction::Report), drained());
+        for name in ["b", "x"] {
+            let (problem, unreachable) = (Some("no path".to_owned()), vec![name.to_owned()]);
+            rollout.reply(poll("a"), answer(Report { problem, unreachable, ..running("2") }));
+        }
+        assert_eq!(rollout.action, install("b"));
+        assert_eq!(rollout.coordinator.take_lines()[1..], ["a: moved (1 s)", "a: it runs 2, and is healthy (4 s)"]);
+    }
+}

@@ -1,0 +1,164 @@
+//! What the whole cluster must remember of upgrades: the versions that were rolled back, and the last machine that has
+//! begun one. Every node stores a copy, so that neither is lost with the machine that it is about. Copies are merged.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::upgrade::Version;
+
+/// The number of versions that are listed. A ledger has to fit into a gossip query.
+const MAX_BARRED_VERSIONS: usize = 5;
+/// The time after which a machine has rebooted, unless something has gone wrong.
+const MAX_TURN_SECS: u64 = 20 * 60;
+
+/// The upgrade of one machine.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Attempt {
+    /// A later attempt has a higher number.
+    pub serial: u64,
+    /// The machine.
+    pub node: String,
+    /// The version that it gets.
+    pub version: Version,
+    /// When it began, in seconds since 1970.
+    pub began: u64,
+    /// Whether the machine was healthy, so that it must be healthy afterwards.
+    pub was_healthy: bool,
+    /// Whether it is a server that reboots although etcd needs it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_stop_etcd: bool,
+}
+
+/// One node's copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Ledger {
+    /// The newest versions that were rolled back.
+    barred: BTreeSet<Version>,
+    attempt: Option<Attempt>,
+    /// Whether the machine of that attempt was seen with its result.
+    is_settled: bool,
+}
+
+impl Ledger {
+    /// Whether only the owner's command may install `version`. A full list also stands for all older versions.
+    pub fn bars(&self, version: &Version) -> bool {
+        let is_forgotten = self.barred.len() >= MAX_BARRED_VERSIONS && self.barred.first() > Some(version);
+        is_forgotten || self.barred.contains(version)
+    }
+
+    /// Records a rollback from `version`.
+    pub fn bar(&mut self, version: Version) {
+        self.barred.insert(version);
+        while self.barred.len() > MAX_BARRED_VERSIONS {
+            self.barred.pop_first();
+        }
+    }
+
+    /// The last attempt.
+    pub fn attempt(&self) -> Option<&Attempt> {
+        self.attempt.as_ref()
+    }
+
+    /// The last attempt, unless its result is known.
+    pub fn open_attempt(&self) -> Option<&Attempt> {
+        self.attempt().filter(|_| !self.is_settled)
+    }
+
+    /// Records that the result of the last attempt is known.
+    pub(crate) fn settle(&mut self) {
+        self.is_settled = true;
+    }
+
+    /// The attempt whose machine probably installs an image or reboots at the time `now`.
+    pub fn running_attempt(&self, now: u64) -> Option<&Attempt> {
+        self.open_attempt().filter(|attempt| now.abs_diff(attempt.began) < MAX_TURN_SECS)
+    }
+
+    /// Why the machine of the last attempt must not reboot after all: Kubernetes may have failed since the survey.
+    /// `lacks_baseline`: whether the machine runs k3s, and its trial would not test that.
+    pub fn objection(&self, lacks_baseline: bool, is_needed_by_etcd: bool) -> Option<&'static str> {
+        if lacks_baseline && self.attempt().is_none_or(|attempt| attempt.was_healthy) {
+            return Some("it was not Ready during the install, so its trial could not test the pods");
+        }
+        (is_needed_by_etcd && self.attempt().is_none_or(|attempt| !attempt.may_stop_etcd))
+            .then_some("etcd would lose its quorum without it")
+    }
+
+    /// Records that the healthy `node` begins to install `version`.
+    pub fn begin(&mut self, node: &str, version: &Version, began: u64) -> &mut Attempt {
+        let serial = self.serial().saturating_add(1);
+        let attempt = Attempt {
+            serial,
+            node: node.to_owned(),
+            version: version.clone(),
+            began,
+            was_healthy: true,
+            may_stop_etcd: false,
+        };
+        self.is_settled = false;
+        self.attempt.insert(attempt)
+    }
+
+    /// Adds what `other` knows. Of two attempts with one serial the first stays, so that at most one of two
+    /// coordinators finds its own on all nodes.
+    pub fn merge(&mut self, other: &Ledger) {
+        other.barred.iter().for_each(|version| self.bar(version.clone()));
+        if other.serial() > self.serial() {
+            (self.attempt, self.is_settled) = (other.attempt.clone(), other.is_settled);
+        } else if other.attempt == self.attempt {
+            self.is_settled |= other.is_settled;
+        }
+    }
+
+    pub(crate) fn serial(&self) -> u64 {
+        self.attempt.as_ref().map_or(0, |attempt| attempt.serial)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Ledger, Version};
+    use crate::upgrade::rollout::Report;
+
+    fn version(number: u32) -> Version {
+        format!("{number}.{}", "1.".repeat(30) + "1").parse().unwrap()
+    }
+
+    #[test]
+    fn no_rollback_is_forgotten_and_the_ledger_fits_into_a_response() {
+        let mut ledger = Ledger::default();
+        [2, 3, 4, 5, 7, 9].into_iter().for_each(|number| ledger.bar(version(number)));
+        assert_eq!([2, 3, 6, 9].map(|number| ledger.bars(&version(number))), [true, true, false, true]);
+        ledger.begin(&"n".repeat(128), &version(9), u64::MAX).may_stop_etcd = true;
+        let report = Report { ledger: Some(ledger), version: Some(version(1).to_string()), ..Report::default() };
+        assert!(serde_json::to_vec(&report).unwrap().len() < 950);
+    }
+
+    #[test]
+    fn a_machine_reboots_only_as_the_survey_has_found_it() {
+        let objects = |ledger: &Ledger| {
+            [(false, false), (true, false), (false, true)].map(|(a, b)| ledger.objection(a, b).is_some())
+        };
+        let mut ledger = Ledger::default();
+        assert_eq!(objects(&ledger), [false, true, true]);
+        ledger.begin("a", &version(1), 0).was_healthy = false;
+        assert_eq!(objects(&ledger), [false, false, true]);
+        ledger.begin("a", &version(1), 0).may_stop_etcd = true;
+        assert_eq!(objects(&ledger), [false, true, false]);
+    }
+
+    #[test]
+    fn the_first_of_two_concurrent_attempts_stays() {
+        let [mut first, mut second, mut witness] = [(); 3].map(|()| Ledger::default());
+        let attempt = first.begin("a", &version(1), 0).clone();
+        second.begin("b", &version(1), 0);
+        second.settle();
+        [&first, &second].into_iter().for_each(|other| witness.merge(other));
+        assert_eq!(witness.open_attempt(), Some(&attempt));
+        first.settle();
+        witness.merge(&first);
+        assert_eq!(witness.open_attempt(), None);
+    }
+}

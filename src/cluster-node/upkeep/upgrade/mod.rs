@@ -1,0 +1,45 @@
+//! Upgrades of a machine that boots from a disk: which files are accepted, what is written to the ESP in which order,
+//! and when a new image is marked good. In a rolling upgrade of all nodes, [`rollout`] makes the plan, [`coordinator`]
+//! takes the steps, and [`participant`] answers on each other node. [`scheduler`] starts rollouts from a channel.
+//! `applianced` performs the decisions about one machine, and `agent` those of a rollout.
+
+mod architecture;
+mod boot_assessment;
+pub mod boot_entry;
+pub mod boot_loader;
+pub mod channel;
+pub mod channel_settings;
+pub mod coordinator;
+pub mod esp;
+pub mod image_findings;
+pub mod initramfs;
+pub mod kernel_arguments;
+pub mod ledger;
+pub mod legacy_grub;
+pub mod manifest;
+pub mod participant;
+pub mod pod_evidence;
+#[cfg(test)]
+mod power_cuts;
+pub mod progress;
+pub mod releases;
+pub mod rollout;
+pub mod scheduler;
+pub mod signers;
+pub mod soak;
+pub mod ssh_format;
+pub mod ssh_signature;
+mod status;
+pub mod trial;
+pub mod turn;
+pub mod uki;
+mod version;
+pub mod window;
+
+pub use architecture::Architecture;
+pub use boot_assessment::Baseline;
+pub use boot_entry::BootEntry;
+pub use manifest::Manifest;
+pub use signers::TrustedKeys;
+pub use status::UpgradeStatus;
+pub use version::Version;

@@ -1,0 +1,43 @@
+//! The release that a channel offers.
+
+use serde::{Deserialize, Serialize};
+
+use crate::upgrade::ledger::Ledger;
+use crate::upgrade::manifest::Claim;
+use crate::upgrade::{Architecture, Version};
+
+/// The files that a channel has offered together. Their versions may differ.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Release {
+    /// One file for each architecture.
+    pub files: Vec<Claim>,
+    /// When this machine first had them all, and a clock to trust, in seconds since 1970.
+    pub seen: Option<u64>,
+}
+
+impl Release {
+    /// The version for `architecture`.
+    pub fn version_for(&self, architecture: &Architecture) -> Option<&Version> {
+        self.files.iter().find(|file| file.architecture == *architecture).map(|file| &file.version)
+    }
+
+    /// Whether one of the files has `version`.
+    pub fn has(&self, version: &Version) -> bool {
+        self.files.iter().any(|file| file.version == *version)
+    }
+
+    /// Whether one of the files was rolled back.
+    pub fn is_barred(&self, ledger: &Ledger) -> bool {
+        self.files.iter().any(|file| ledger.bars(&file.version))
+    }
+
+    /// The newest of its versions, for messages.
+    pub fn name(&self) -> String {
+        self.files.iter().map(|file| &file.version).max().map(Version::to_string).unwrap_or_default()
+    }
+
+    /// When it has waited for `wait_secs`.
+    pub fn due(&self, wait_secs: u64) -> u64 {
+        self.seen.map_or(u64::MAX, |seen| seen.saturating_add(wait_secs))
+    }
+}

@@ -1,0 +1,589 @@
+//! The rolling upgrade of all nodes: its requests and reports, the order of the nodes, and what stops it. The
+//! coordinator is the node on which the command runs. Requests and reports are JSON in gossip queries.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::lease;
+use crate::upgrade::ledger::Ledger;
+use crate::upgrade::manifest::Claim;
+use crate::upgrade::progress::Transfer;
+use crate::upgrade::soak::{Soak, Standing};
+use crate::upgrade::{Architecture, UpgradeStatus, Version};
+use findings::{Findings, Kind};
+
+/// A request from the coordinator to another node.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Request {
+    /// The id of the rollout. A node takes part in one rollout at a time.
+    pub run: String,
+    /// What to do.
+    pub act: RemoteAction,
+    /// Whether no owner has begun the rollout. The node then removes an image that the rollout does not boot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unattended: bool,
+}
+
+/// What the coordinator asks a node to do. The node always answers with a [`Report`].
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RemoteAction {
+    /// Only sends the report.
+    Report,
+    /// Downloads the file at `url`, which must be an upgrade to `version`, then verifies and installs it.
+    Install {
+        /// The version.
+        version: String,
+        /// An http URL.
+        url: String,
+    },
+    /// Drains and reboots the machine, if this rollout has installed an image on it.
+    Restart,
+    /// Merges this ledger into the node's. The report has only the result, the image, [`Report::has_channel`] and
+    /// [`Report::is_busy`].
+    Share(Ledger),
+    /// Asks etcd. The report has only [`Report::is_needed_by_etcd`].
+    CountEtcd,
+    /// Passes a request to the register of the maintenance lease. The report has only [`Report::lease`].
+    Lease(lease::Request),
+}
+
+/// The progress of a node in the current rollout.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// The node has no task in this rollout.
+    #[default]
+    Idle,
+    /// The node downloads, verifies and installs the file.
+    Installing,
+    /// The image is installed: the next boot is its trial boot.
+    Installed,
+    /// The request has failed, for this reason.
+    Refused(String),
+    /// The node drains itself, and then reboots.
+    Restarting,
+}
+
+/// The state of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Report {
+    /// The version of its running image; `None` if it is not a disk appliance.
+    pub version: Option<String>,
+    /// The architecture of that image.
+    #[serde(rename = "arch", skip_serializing_if = "Architecture::is_default")]
+    pub architecture: Architecture,
+    /// Whether its image is on trial, or has just booted and has no status yet.
+    pub on_trial: bool,
+    /// The version that it has rolled back from, and why.
+    #[serde(rename = "given_up")]
+    pub rolled_back: Option<(String, String)>,
+    /// What keeps its last unattended upgrade from being over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub soak: Option<Standing>,
+    /// Why it is not healthy.
+    #[serde(rename = "wrong")]
+    pub problem: Option<String>,
+    /// The living members that it has no path to, if that is all of its problem.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<String>,
+    /// Whether all of its problem is that Kubernetes does not work on it.
+    #[serde(rename = "down", skip_serializing_if = "std::ops::Not::not")]
+    pub is_kubernetes_down: bool,
+    /// Whether its image is marked good, although its pods have not run with it yet. That is a problem.
+    #[serde(rename = "unproven", skip_serializing_if = "std::ops::Not::not")]
+    pub is_unproven: bool,
+    /// Whether it installs an image or drains itself for another rollout, or tries a cluster.yaml.
+    #[serde(rename = "busy", skip_serializing_if = "std::ops::Not::not")]
+    pub is_busy: bool,
+    /// Whether etcd would lose its quorum without it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_needed_by_etcd: Option<bool>,
+    /// Its answer about the maintenance lease.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease: Option<lease::Answer>,
+    /// Its ledger.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ledger: Option<Ledger>,
+    /// Whether it is a machine that can keep the releases of a channel.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_channel: bool,
+    /// Its name in Kubernetes, if k3s runs there.
+    pub kubernetes: Option<String>,
+    /// Whether that k3s is a server.
+    pub is_server: bool,
+    /// The PodDisruptionBudgets that never allow an eviction, if it is a healthy server and has read them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub strict_budgets: Option<Vec<String>>,
+    /// Whether it drains itself before its reboot. Earlier versions leave that to the coordinator.
+    pub drains_itself: bool,
+    /// The outcome of that drain, while the phase is [`Phase::Restarting`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drained: Option<String>,
+    /// Whether the node is the coordinator of a running rollout.
+    #[serde(rename = "commands")]
+    pub is_coordinator: bool,
+    /// Its progress in the rollout that the request names.
+    pub phase: Phase,
+    /// How far it is with the file, while the phase is [`Phase::Installing`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<Transfer>,
+}
+
+/// What the state of a node means for the rollout.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The step is done.
+    Done,
+    /// It is not done yet, for this reason.
+    Wait(String),
+    /// It fails, for this reason.
+    Stop(String),
+}
+
+impl Report {
+    /// Sets the health. `lack_of_proof` is the problem of an image that is marked good, and has run no pods yet.
+    pub fn judge(&mut self, findings: &Findings, lack_of_proof: Option<String>) {
+        self.is_unproven = lack_of_proof.is_some();
+        self.problem = findings.problem().or(lack_of_proof);
+        self.is_kubernetes_down = self.problem.is_some() && findings.errors().all(|error| error.kind == Kind::K3s);
+    }
+
+    /// Sets the version of the running image, and the fields that follow from its status.
+    pub fn running(&mut self, version: &Version, status: Option<UpgradeStatus>) {
+        self.version = Some(version.to_string());
+        self.on_trial = matches!(status, None | Some(UpgradeStatus::OnTrial));
+        if let Some(UpgradeStatus::RolledBack(other, why) | UpgradeStatus::Skipped(other, why)) = status {
+            self.rolled_back = Some((other, why));
+        }
+    }
+
+    /// Adds the last unattended upgrade, after [`Report::running`]. `length` is `upgrade.soak`.
+    pub fn add_soak(&mut self, soak: &Soak, running: &Version, length: Duration, now: u64) {
+        self.soak = soak.standing(running, length, now).filter(|_| !self.on_trial);
+        // A keeper bars every version that it finds there.
+        self.rolled_back.take_if(|(version, _)| soak.is_excused() && *version == soak.version.to_string());
+    }
+
+    /// The report as it is sent to a keeper. One of 0.2.0 knows no soak, but waits for a trial.
+    #[must_use]
+    pub fn with_soak_as_trial(self) -> Report {
+        Report {
+            on_trial: self.on_trial || self.soak.as_ref().is_some_and(|it| !matches!(it, Standing::Retry(_))),
+            ..self
+        }
+    }
+
+    /// Undoes [`Report::with_soak_as_trial`].
+    #[must_use]
+    pub fn without_soak_as_trial(self) -> Report {
+        Report { on_trial: self.on_trial && self.soak.is_none(), ..self }
+    }
+
+    /// The report without a problem that is only about the nodes in `without`.
+    pub fn excused(&self, without: &[String]) -> Report {
+        let is_excused = !self.unreachable.is_empty() && self.unreachable.iter().all(|name| without.contains(name));
+        Report { problem: self.problem.clone().filter(|_| !is_excused), ..self.clone() }
+    }
+
+    /// Whether the node has installed the new image.
+    pub fn installed(&self) -> Progress {
+        match &self.phase {
+            Phase::Installed => Progress::Done,
+            Phase::Installing => Progress::Wait("it is still downloading or writing the file".to_owned()),
+            Phase::Refused(why) => Progress::Stop(why.clone()),
+            Phase::Idle | Phase::Restarting => {
+                Progress::Stop("its unit node-agent ended meanwhile, and the image was not installed".to_owned())
+            }
+        }
+    }
+
+    /// Whether the node has rebooted into the image `version`, and is healthy.
+    pub fn is_back(&self, version: &str) -> Progress {
+        if let Phase::Refused(why) = &self.phase {
+            return Progress::Stop(why.clone());
+        }
+        if self.version.as_deref() == Some(version) {
+            return self.blocker().map_or(Progress::Done, Progress::Wait);
+        }
+        if self.soak.as_ref().and_then(Standing::excused).is_some_and(|other| other.to_string() == version) {
+            return Progress::Stop("it has rolled back".to_owned());
+        }
+        match &self.rolled_back {
+            Some((other, why)) if other == version => {
+                Progress::Stop(format!("it has rolled back: the new image failed its trial boots; {why}"))
+            }
+            _ => Progress::Wait("it has not booted the new image yet".to_owned()),
+        }
+    }
+
+    /// The problem of this node that forbids a reboot of any other one; `None` if it is healthy.
+    pub(crate) fn blocker(&self) -> Option<String> {
+        let on_trial = || "it is in a trial boot, and its checks have not passed yet".to_owned();
+        let busy = || "it is busy with another upgrade, or with cluster.yaml".to_owned();
+        self.problem.clone().or_else(|| self.on_trial.then(on_trial)).or_else(|| self.is_busy.then(busy))
+    }
+}
+
+/// A member of the cluster, as the coordinator sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MemberState {
+    /// It has answered.
+    Report(Box<Report>),
+    /// Gossip shows it as alive, but it does not answer.
+    Silent,
+    /// Gossip shows it in this other state.
+    Away(&'static str),
+    /// It has no valid record: it is no node of the cluster.
+    Stranger,
+}
+
+/// Why a rollout does not begin.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Obstacle {
+    /// The cause, and what to do.
+    pub text: String,
+    /// Whether it may disappear by itself.
+    pub is_transient: bool,
+}
+
+/// A node that takes part in a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Target {
+    /// Its name.
+    pub name: String,
+    /// The index of the file for its architecture.
+    pub file: usize,
+    /// Its name in Kubernetes, if it cannot drain itself.
+    pub kubernetes_name: Option<String>,
+}
+
+/// The nodes of a rollout.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// The other nodes that get a new image, in this order.
+    pub others: Vec<Target>,
+    /// The coordinator, if it gets one, too, after them.
+    pub own: Option<Target>,
+    /// Both together, in the order for a channel. Its rollout outlives the reboot of its coordinator.
+    pub order: Vec<Target>,
+    /// The nodes that have theirs already.
+    pub done: Vec<Target>,
+    /// The members that do not get it, each with the reason.
+    pub left_out: Vec<(String, String)>,
+    /// The PodDisruptionBudgets at which a drain will stop, as a server has reported them. `None` if the rollout
+    /// drains a node, and no server has reported.
+    pub strict_budgets: Option<Vec<String>>,
+}
+
+impl Plan {
+    /// Makes the plan for an upgrade with `files` from the node `own`. `moves_pods`: whether this node can drain other
+    /// nodes. The nodes in `without` do not count.
+    ///
+    /// # Errors
+    /// The first reason not to reboot any node now.
+    pub fn new(
+        own: &str,
+        members: &[(String, MemberState)],
+        files: &[Claim],
+        moves_pods: bool,
+        without: &[String],
+    ) -> Result<Plan, Obstacle> {
+        let permanent = |text: String| Obstacle { text, is_transient: false };
+        let file_for =
+            |architecture: &Architecture| files.iter().zip(0..).find(|(it, _)| it.architecture == *architecture);
+        let is_second = |(file, at): &(&Claim, usize)| file_for(&file.architecture).is_some_and(|first| first.1 != *at);
+        if let Some((Claim { architecture, .. }, _)) = files.iter().zip(0..).find(is_second) {
+            return Err(permanent(format!("two files are for {architecture}; name one for each architecture")));
+        }
+        if let Some(name) = without.iter().find(|name| !members.iter().any(|(member, _)| member == *name)) {
+            return Err(permanent(format!("--without {name}: there is no such node; 'node-agent peers' shows all")));
+        }
+        let is_coordinator = |(name, state): &&(String, MemberState)| {
+            name != own && matches!(state, MemberState::Report(report) if report.is_coordinator)
+        };
+        if let Some((name, _)) = members.iter().find(is_coordinator) {
+            return Err(permanent(format!(
+                "{name} upgrades all nodes already; wait until that command has ended there"
+            )));
+        }
+        let mut plan = Plan::default();
+        let (mut waiting, mut has_pods, mut tested) = (Vec::new(), None, BTreeSet::new());
+        let (mut unserved, mut drains) = (None, false);
+        for (name, state) in members {
+            let advice = format!("; correct that, or leave it out by '--without {name}'");
+            let transient = |cause: &str| Obstacle { text: format!("{name}: {cause}{advice}"), is_transient: true };
+            if without.contains(name) {
+                plan.left_out.push((name.clone(), "left out by --without".to_owned()));
+                continue;
+            }
+            let report = match state {
+                MemberState::Report(report) => report,
+                MemberState::Silent => {
+                    return Err(transient("it does not answer: its unit node-agent is not up, or older than this one"));
+                }
+                MemberState::Away(state) => return Err(transient(&format!("gossip shows it as {state}"))),
+                MemberState::Stranger => {
+                    plan.left_out.push((name.clone(), "no node of this cluster".to_owned()));
+                    continue;
+                }
+            };
+            if plan.strict_budgets.is_none() {
+                plan.strict_budgets.clone_from(&report.strict_budgets);
+            }
+            let Some(running) = &report.version else {
+                plan.left_out.push((name.clone(), "it does not boot from such a disk; replace its image".to_owned()));
+                continue;
+            };
+            if let Some(cause) = report.excused(without).blocker() {
+                return Err(transient(&cause));
+            }
+            let Some((Claim { version, .. }, file)) = file_for(&report.architecture) else {
+                let why = format!("it is {0}, and no file is; name the file for {0}, too", report.architecture);
+                // Kubernetes does not support a kubelet that is newer than the servers.
+                if report.is_server {
+                    return Err(permanent(format!(
+                        "{name}, a k3s server: {why}, or leave it out by '--without {name}'"
+                    )));
+                }
+                unserved.get_or_insert_with(|| format!("{name}: {why}"));
+                plan.left_out.push((name.clone(), why));
+                continue;
+            };
+            let kubernetes_name = report.kubernetes.clone().filter(|_| !report.drains_itself);
+            let target = Target { name: name.clone(), file, kubernetes_name };
+            let runs_pods = report.kubernetes.is_some() && !report.is_kubernetes_down;
+            if *running == version.to_string() {
+                tested.extend(runs_pods.then_some(file));
+                plan.done.push(target);
+                continue;
+            }
+            drains |= report.kubernetes.is_some();
+            has_pods = has_pods.or_else(|| target.kubernetes_name.clone());
+            waiting.push((!report.is_server, !runs_pods, name == own, target));
+        }
+        if let Some(name) = has_pods.filter(|_| !moves_pods) {
+            let is_server = |state: &MemberState| matches!(state, MemberState::Report(report) if report.is_server);
+            let server = members.iter().find(|(_, state)| is_server(state)).map_or("one", |(name, _)| name);
+            return Err(permanent(format!(
+                "{name} is too old to drain itself, and only a server of k3s can drain it; run this command on {server}"
+            )));
+        }
+        if !drains {
+            plan.strict_budgets = Some(Vec::new());
+        }
+        // Kubernetes does not support a kubelet that is newer than the servers.
+        waiting.sort_unstable();
+        let targets = || waiting.iter().map(|(.., target)| target);
+        plan.others = targets().filter(|target| target.name != own).cloned().collect();
+        plan.own = targets().find(|target| target.name == own).cloned();
+        // Where no owner watches, one agent first tests each file, because a failure costs least there.
+        let testers =
+            waiting.extract_if(.., |(is_agent, is_idle, _, it)| *is_agent && !*is_idle && tested.insert(it.file));
+        plan.order = testers.map(|(.., target)| target).collect();
+        plan.order.extend(waiting.into_iter().map(|(.., target)| target));
+        if plan.others.is_empty() && plan.done.is_empty() && plan.own.is_none() {
+            return Err(permanent(
+                unserved.unwrap_or("no node boots from a disk of images/appliance/build".to_owned()),
+            ));
+        }
+        Ok(plan)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Claim, MemberState, Phase, Plan, Progress, RemoteAction, Report, Request};
+    use crate::upgrade::UpgradeStatus;
+
+    /// A healthy node with the image `version`.
+    fn node(version: &str) -> Report {
+        Report { version: Some(version.to_owned()), ..Report::default() }
+    }
+
+    fn members(all: &[(&str, Report)]) -> Vec<(String, MemberState)> {
+        let of = |(name, report): &(&str, Report)| ((*name).to_owned(), MemberState::Report(Box::new(report.clone())));
+        all.iter().map(of).collect()
+    }
+
+    fn names(plan: &Plan) -> Vec<&str> {
+        plan.others.iter().map(|target| target.name.as_str()).collect()
+    }
+
+    fn file(architecture: &str, version: &str) -> Claim {
+        Claim { architecture: architecture.into(), version: version.parse().unwrap() }
+    }
+
+    /// One upgrade to version 2.
+    fn two() -> [Claim; 1] {
+        [file("x86_64", "2")]
+    }
+
+    #[test]
+    fn budgets_are_known_only_if_a_server_has_read_them() {
+        let (strict, none) = (Some(vec!["d/web".to_owned()]), Some(Vec::new()));
+        for (read, version, expected) in
+            [(&strict, "1", &strict), (&none, "1", &none), (&None, "1", &None), (&None, "2", &none)]
+        {
+            // The server is no machine.
+            let server = Report { strict_budgets: read.clone(), ..Report::default() };
+            let agent = Report { kubernetes: Some("b".to_owned()), drains_itself: true, ..node(version) };
+            let plan = Plan::new("b", &members(&[("a", server), ("b", agent)]), &two(), false, &[]).unwrap();
+            assert_eq!(&plan.strict_budgets, expected);
+        }
+    }
+
+    #[test]
+    fn each_node_gets_the_file_for_its_architecture() {
+        let arm = |version| Report { architecture: "aarch64".into(), ..node(version) };
+        let all = members(&[("a", node("1")), ("b", node("1")), ("p", arm("1")), ("q", arm("3")), ("r", arm("2"))]);
+        let plan = Plan::new("p", &all, &[file("aarch64", "3"), file("x86_64", "2")], true, &[]).unwrap();
+        let files: Vec<_> = plan.others.iter().chain(&plan.own).map(|it| (it.name.as_str(), it.file)).collect();
+        assert_eq!(files, [("a", 1), ("b", 1), ("r", 0), ("p", 0)]);
+        assert_eq!((plan.done.len(), plan.left_out.len()), (1, 0));
+
+        let why = "it is arm64, and no file is; name the file for arm64, too";
+        let plan = Plan::new("p", &all, &two(), true, &[]).unwrap();
+        assert_eq!((names(&plan), &plan.own), (vec!["a", "b"], &None));
+        assert_eq!(plan.left_out, ["p", "q", "r"].map(|name| (name.to_owned(), why.to_owned())));
+
+        let refusal = |all: &[_], files: &[_]| Plan::new("p", all, files, true, &[]).unwrap_err().text;
+        assert_eq!(refusal(&all[2..], &two()), format!("p: {why}"));
+        let twice = [file("x86_64", "2"), file("aarch64", "2"), file("x86_64", "3")];
+        assert_eq!(refusal(&all, &twice), "two files are for amd64; name one for each architecture");
+        let all = members(&[("a", node("1")), ("p", Report { is_server: true, ..arm("1") })]);
+        assert_eq!(refusal(&all, &two()), format!("p, a k3s server: {why}, or leave it out by '--without p'"));
+        assert_eq!(names(&Plan::new("p", &all, &two(), true, &["p".to_owned()]).unwrap()), ["a"]);
+        // No machine reboots while one without a file is not healthy.
+        let all = members(&[("a", node("1")), ("p", Report { on_trial: true, ..arm("1") })]);
+        assert!(refusal(&all, &two()).starts_with("p: it is in a trial boot"));
+    }
+
+    #[test]
+    fn servers_are_first_and_the_node_of_the_command_is_last() {
+        let server = |name: &str| Report { kubernetes: Some(name.to_owned()), is_server: true, ..node("1") };
+        let agent = Report { kubernetes: Some("a".to_owned()), ..node("1") };
+        let mut all = members(&[
+            ("a", agent),
+            ("e", server("e")),
+            ("c", server("c")),
+            ("d", server("d")),
+            ("b", node("2")),
+            ("box", Report::default()),
+        ]);
+        all.push(("printer".to_owned(), MemberState::Stranger));
+        let plan = Plan::new("c", &all, &two(), true, &[]).unwrap();
+        assert_eq!((names(&plan), plan.own.is_some()), (vec!["d", "e", "a"], true));
+        assert_eq!(plan.others[0].kubernetes_name.as_deref(), Some("d"));
+        // A channel begins with an agent, unless a node runs pods with the image already.
+        let order = |plan: &Plan| Vec::from_iter(plan.order.iter().map(|target| target.name.clone()));
+        assert_eq!(order(&plan), ["a", "d", "e", "c"]);
+        let tested = [all.clone(), members(&[("f", Report { version: Some("2".to_owned()), ..server("f") })])].concat();
+        assert_eq!(order(&Plan::new("c", &tested, &two(), true, &[]).unwrap()), ["d", "e", "c", "a"]);
+        assert_eq!((plan.done.len(), plan.done[0].name.as_str()), (1, "b"));
+        let left_out: Vec<&str> = plan.left_out.iter().map(|(name, _)| name.as_str()).collect();
+        assert_eq!(left_out, ["box", "printer"]);
+
+        let error = Plan::new("b", &all, &two(), false, &[]).unwrap_err();
+        assert_eq!(
+            error.text,
+            "a is too old to drain itself, and only a server of k3s can drain it; run this command on e"
+        );
+        let new = Report { drains_itself: true, ..server("e") };
+        let plan = Plan::new("b", &members(&[("b", node("1")), ("e", new)]), &two(), false, &[]).unwrap();
+        assert_eq!((names(&plan), &plan.others[0].kubernetes_name), (vec!["e"], &None));
+        // A node that is not a disk appliance can be the coordinator.
+        assert_eq!(Plan::new("box", &all, &two(), true, &[]).unwrap().own, None);
+        // All nodes have the new version.
+        let plan = Plan::new("b", &members(&[("b", node("2")), ("a", node("2"))]), &two(), false, &[]).unwrap();
+        assert_eq!((plan.others.len(), plan.own, plan.done.len()), (0, None, 2));
+        assert!(Plan::new("box", &members(&[("box", Report::default())]), &two(), true, &[]).is_err());
+    }
+
+    #[test]
+    fn no_node_restarts_while_another_one_is_away() {
+        let refused = |state: MemberState, without: &[String]| {
+            let mut all = members(&[("a", node("1")), ("b", node("1"))]);
+            all.push(("c".to_owned(), state));
+            Plan::new("a", &all, &two(), true, without).map(|plan| plan.others.len()).map_err(|obstacle| obstacle.text)
+        };
+        let advice = "; correct that, or leave it out by '--without c'";
+        let report = |report| MemberState::Report(Box::new(report));
+        for (state, cause) in [
+            (MemberState::Silent, "c: it does not answer: its unit node-agent is not up, or older than this one"),
+            (MemberState::Away("failed"), "c: gossip shows it as failed"),
+            (report(Report { problem: Some("no tunnel".to_owned()), ..node("2") }), "c: no tunnel"),
+            (
+                report(Report { on_trial: true, ..node("2") }),
+                "c: it is in a trial boot, and its checks have not passed yet",
+            ),
+        ] {
+            assert_eq!(refused(state.clone(), &[]), Err(format!("{cause}{advice}")));
+            assert_eq!(refused(state, &["c".to_owned()]), Ok(1));
+        }
+        let second = report(Report { is_coordinator: true, ..node("1") });
+        let text = "c upgrades all nodes already; wait until that command has ended there";
+        assert_eq!(refused(second.clone(), &[]), Err(text.to_owned()));
+        assert_eq!(refused(second, &["c".to_owned()]), Err(text.to_owned()));
+        assert!(refused(MemberState::Stranger, &["d".to_owned()]).is_err_and(|text| text.starts_with("--without d: ")));
+    }
+
+    #[test]
+    fn a_missing_path_to_a_node_that_is_left_out_stops_nothing() {
+        let cut_off = |names: &[&str]| Report {
+            problem: Some("no path".to_owned()),
+            unreachable: names.iter().map(|name| (*name).to_owned()).collect(),
+            ..node("1")
+        };
+        let plan = |first: Report, without: &[String]| {
+            let all = members(&[("a", first), ("b", cut_off(&["c"])), ("c", cut_off(&["a", "b"]))]);
+            Plan::new("a", &all, &two(), true, without).map(|plan| plan.others.len()).ok()
+        };
+        let without = ["c".to_owned()];
+        assert_eq!(plan(cut_off(&["c"]), &without), Some(1));
+        assert_eq!(plan(cut_off(&["c"]), &[]), None);
+        assert_eq!(plan(cut_off(&["b", "c"]), &without), None);
+        assert_eq!(plan(cut_off(&[]), &without), None);
+        assert_eq!(cut_off(&["c"]).excused(&without).is_back("1"), Progress::Done);
+    }
+
+    #[test]
+    fn each_step_waits_ends_or_stops_the_run() {
+        let at = |phase: Phase| Report { phase, ..node("1") };
+        assert_eq!(at(Phase::Installed).installed(), Progress::Done);
+        assert!(matches!(at(Phase::Installing).installed(), Progress::Wait(_)));
+        assert!(matches!(at(Phase::Idle).installed(), Progress::Stop(_)));
+        let refused = at(Phase::Refused("it is not signed".to_owned()));
+        assert_eq!(
+            [refused.installed(), refused.is_back("2")],
+            [(); 2].map(|()| Progress::Stop("it is not signed".into()))
+        );
+
+        assert!(matches!(at(Phase::Restarting).is_back("2"), Progress::Wait(_)));
+        assert!(matches!(Report { on_trial: true, ..node("2") }.is_back("2"), Progress::Wait(_)));
+        let alone = Report { problem: Some("no tunnel".to_owned()), ..node("2") };
+        assert_eq!(alone.is_back("2"), Progress::Wait("no tunnel".to_owned()));
+        assert_eq!(node("2").is_back("2"), Progress::Done);
+        let mut back = Report::default();
+        back.running(&"1".parse().unwrap(), Some(UpgradeStatus::RolledBack("2".to_owned(), "it stopped".to_owned())));
+        assert!(matches!(back.is_back("2"), Progress::Stop(why) if why.ends_with("; it stopped")));
+        // That was another upgrade.
+        assert!(matches!(back.is_back("3"), Progress::Wait(_)));
+    }
+
+    #[test]
+    fn a_report_of_another_version_is_read() {
+        let read: Report = serde_json::from_str(r#"{"version": "1", "more": 1}"#).unwrap();
+        assert_eq!(read, node("1"));
+        let act = RemoteAction::Install {
+            version: "0.1.0-20270101.000000".to_owned(),
+            url: "http://10.0.0.1:1/x".to_owned(),
+        };
+        let text =
+            serde_json::to_string(&Request { run: "node1 1798761600".to_owned(), act, is_unattended: true }).unwrap();
+        assert!(text.len() < 200, "{text}");
+    }
+}

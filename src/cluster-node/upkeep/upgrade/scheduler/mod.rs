@@ -1,0 +1,460 @@
+//! Upgrades by themselves: when a machine reads its channel, and when it coordinates the turn of the next machine.
+//!
+//! The first [`KEEPERS`] living machines that have a channel are its *keepers*. Each downloads and verifies the
+//! release, and counts its wait. In a window, a keeper takes the rollout lock, surveys the members, and performs
+//! one [`Turn`] after another. It stores nothing that the rollout needs: if it dies, the other keeper goes on.
+//!
+//! ```text
+//! Step::Poll     ask the machines with smaller names  -> ranked   (a keeper goes on)
+//!                exchange ledgers with all members    -> learn
+//!                read the index                       -> wanted
+//!                download and verify the files        -> polled
+//! Step::Survey   ask all members                      -> surveyed
+//!                send the ledger to all               -> Turn::is_granted
+//!                run a Coordinator                    -> turn_ended
+//! ```
+//!
+//! A survey that finds a turn due first has the channel read again, since the owner may have withdrawn the release.
+
+mod notices;
+#[cfg(test)]
+mod turn_tests;
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::upgrade::channel::{INDEX_NAME, Listing};
+use crate::upgrade::ledger::{Attempt, Ledger};
+use crate::upgrade::manifest::Claim;
+use crate::upgrade::releases::Release;
+use crate::upgrade::rollout::{Plan, Report};
+use crate::upgrade::soak::Standing;
+use crate::upgrade::turn::{Choice, MAX_TRIAL_SECS, Survey, Troubles, Turn};
+use crate::upgrade::window::Window;
+use crate::upgrade::{Architecture, Version};
+use notices::{ChannelFailure, Outcome};
+
+/// The number of machines that download the releases.
+pub const KEEPERS: usize = 2;
+/// The interval between reads of the channel; after a refused file, which is large; and with a doubtful clock.
+const POLL_SECS: u64 = 3600;
+const REFUSED_POLL_SECS: u64 = 3 * 3600;
+const DOUBTFUL_POLL_SECS: u64 = 600;
+/// The interval between surveys while a member is awaited, and while nothing can be done.
+const BUSY_SURVEY_SECS: u64 = 60;
+const IDLE_SURVEY_SECS: u64 = 20 * 60;
+/// A machine that has not come back from its turn after this time is reported.
+const OVERDUE_SECS: u64 = 3600;
+/// The reading of the channel before a turn is valid for this long.
+const RECHECK_SECS: u64 = 600;
+/// A machine deletes its files when it has not been a keeper for this many polls.
+const MAX_STANDBY_POLLS: u32 = 24;
+
+/// The section `upgrade:`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// The URL of the channel, without its secrets.
+    pub channel: String,
+    /// When machines may begin; `None` if a release is only reported.
+    pub window: Option<Window>,
+    /// How long a release must have been known.
+    pub wait_secs: u64,
+}
+
+/// The wall clock.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// Seconds since 1970.
+    pub unix: u64,
+    /// Whether the time is more than a guess, and agrees with that of the peers.
+    pub is_trusted: bool,
+}
+
+/// What is to be done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Reads the channel.
+    Poll,
+    /// Asks all members for their state.
+    Survey,
+    /// Nothing until this time, unless the settings or the ledger change.
+    Sleep(u64),
+}
+
+/// Why a poll has failed, with the remedy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PollError {
+    /// The index or a file cannot be had.
+    Unavailable(String),
+    /// A file has no trusted signature, or is not what the index says.
+    Refused(String),
+}
+
+/// The reading of the channel that comes directly before a turn.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Recheck {
+    #[default]
+    None,
+    Wanted,
+    /// The channel had the release at this time.
+    Done(u64),
+}
+
+/// The state of one machine. It is stored after each change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Scheduler {
+    channel: String,
+    /// The number of keepers before this machine.
+    rank: usize,
+    standby_polls: u32,
+    doubtful_polls: u32,
+    polled_at: Option<u64>,
+    failure: Option<ChannelFailure>,
+    /// When the channel last had something new.
+    news_at: Option<u64>,
+    /// The newest version that the channel has offered. Its server may offer older ones in turn.
+    newest: Option<Version>,
+    /// The architectures of the machines, and the oldest version that runs on each.
+    oldest: Vec<Claim>,
+    /// The last one is what the channel offers. Only 0.2.0 has stored more than that.
+    releases: Vec<Release>,
+    /// How many releases in a row were replaced before all machines had them.
+    replaced: u32,
+    #[serde(skip)]
+    recheck: Recheck,
+    /// What was left of the soak at the last survey, in seconds.
+    soak_left: Option<u64>,
+    surveyed_at: Option<u64>,
+    /// Since when the surveys have had no long break, and no soak has advanced.
+    watched_since: u64,
+    is_idle: bool,
+    /// The end of the window in which `troubles` began.
+    window_end: u64,
+    troubles: Troubles,
+    /// The release of the rollout whose result is not reported yet.
+    rolling: Option<Release>,
+    blocked: Option<String>,
+    outcome: Option<Outcome>,
+}
+
+/// The time `pause` after `last`. A `last` in the future is that of a wrong clock.
+fn after(last: Option<u64>, pause: u64, now: u64) -> u64 {
+    last.filter(|last| *last <= now).map_or(now, |last| last.saturating_add(pause))
+}
+
+/// The blockage by an attempt that takes too long.
+fn overdue(Attempt { node, version, .. }: &Attempt) -> String {
+    format!("{node} has not come back healthy from its upgrade to {version}; look at that machine")
+}
+
+impl Scheduler {
+    /// What is due at the time `now`.
+    pub fn step(&self, now: u64, settings: &Settings, ledger: &Ledger) -> Step {
+        let pause = match &self.failure {
+            Some(failure) if failure.is_refusal => REFUSED_POLL_SECS,
+            _ if self.doubtful_polls > 0 => DOUBTFUL_POLL_SECS,
+            _ => POLL_SECS,
+        };
+        let poll = after(self.polled_at.filter(|_| self.channel == settings.channel), pause, now);
+        match self.next_survey(now, settings, ledger).unwrap_or(u64::MAX) {
+            _ if poll <= now => Step::Poll,
+            survey if survey <= now => Step::Survey,
+            survey => Step::Sleep(poll.min(survey)),
+        }
+    }
+
+    fn next_survey(&self, now: u64, settings: &Settings, ledger: &Ledger) -> Option<u64> {
+        let window = settings.window.as_ref().filter(|_| self.is_keeper())?;
+        // The pauses of the keepers differ, so that they do not keep meeting at the lock.
+        let stagger = self.rank as u64 * BUSY_SURVEY_SECS;
+        let pause = if self.is_idle { IDLE_SURVEY_SECS } else { BUSY_SURVEY_SECS };
+        let earliest = after(self.surveyed_at, pause + stagger, now).max(now);
+        if ledger.open_attempt().is_some() || self.rolling.is_some() {
+            return Some(earliest);
+        }
+        let due = self.release(ledger).map(|release| release.due(settings.wait_secs).max(earliest));
+        let in_window = due.map(|due| due.max(window.start(due).saturating_add(stagger)));
+
+        // A spare server may come and go between two windows. The pause after a look for it must not delay a window.
+        let between = after(self.surveyed_at, POLL_SECS + stagger, now).max(now);
+        let has_time = in_window.is_none_or(|start| between.saturating_add(2 * IDLE_SURVEY_SECS) <= start);
+        if self.troubles.lacks_spare() && has_time { Some(between) } else { in_window }
+    }
+
+    /// The release of the channel, unless it was rolled back.
+    fn release(&self, ledger: &Ledger) -> Option<&Release> {
+        self.releases.last().filter(|release| !release.is_barred(ledger))
+    }
+
+    fn is_keeper(&self) -> bool {
+        self.rank < KEEPERS
+    }
+
+    /// Begins a poll. `rank` living machines with smaller names have a channel; counting may stop at [`KEEPERS`].
+    /// Returns whether this machine is a keeper. Otherwise the poll is over.
+    pub fn ranked(&mut self, now: u64, settings: &Settings, rank: usize) -> bool {
+        self.standby_polls = if rank < KEEPERS { 0 } else { self.standby_polls.saturating_add(1) };
+        if self.channel != settings.channel || self.standby_polls == MAX_STANDBY_POLLS {
+            *self = Scheduler { channel: settings.channel.clone(), ..Scheduler::default() };
+        }
+        (self.rank, self.polled_at) = (rank, Some(now));
+        if !self.is_keeper() {
+            (self.failure, self.blocked, self.rolling, self.doubtful_polls) = (None, None, None, 0);
+        }
+        self.is_keeper()
+    }
+
+    /// Notes the images and the ledgers of the members that have answered, including this machine.
+    pub fn learn<'a>(&mut self, reports: impl Iterator<Item = (&'a String, &'a Report)>, ledger: &mut Ledger) {
+        let mut images = Vec::new();
+        for (name, report) in reports {
+            self.troubles.classify(name, report);
+            report.ledger.iter().for_each(|other| ledger.merge(other));
+            let Some(version) = report.version.as_ref().and_then(|text| text.parse::<Version>().ok()) else { continue };
+            // An older image keeps no ledger.
+            let failed = report.rolled_back.as_ref().and_then(|(failed, _)| failed.parse().ok());
+            failed.into_iter().filter(|failed| *failed > version).for_each(|failed| ledger.bar(failed));
+            images.push(Claim { architecture: report.architecture.clone(), version });
+        }
+        // The machines of an architecture may all be off for a while.
+        let seen: BTreeSet<Architecture> = images.iter().map(|image| image.architecture.clone()).collect();
+        self.oldest.retain(|image| !seen.contains(&image.architecture));
+        self.oldest.extend(images);
+        self.oldest.sort();
+        self.oldest.dedup_by(|later, first| later.architecture == first.architecture);
+    }
+
+    /// The files of `index` that this cluster needs. Any other release is forgotten, whether or not they can be had.
+    ///
+    /// # Errors
+    /// The index has a file for none of the machines.
+    pub fn wanted(&mut self, mut index: Vec<Listing>, ledger: &Ledger) -> Result<Vec<Listing>, PollError> {
+        let is_barred = index.iter().any(|listing| ledger.bars(&listing.claim.version));
+        index.retain(|listing| self.oldest.iter().any(|image| image.architecture == listing.claim.architecture));
+        index.sort_by(|a, b| a.claim.cmp(&b.claim));
+
+        let is_listed = |release: &Release| release.files.iter().eq(index.iter().map(|listing| &listing.claim));
+        self.replaced = match self.release(ledger) {
+            Some(release) if !self.is_news(release) => 0,
+            Some(release) if !is_listed(release) && self.blocked.is_none() => self.replaced.saturating_add(1),
+            _ => self.replaced,
+        };
+        self.releases.retain(|release| !is_barred && is_listed(release));
+
+        match self.oldest.first() {
+            _ if is_barred => Ok(Vec::new()),
+            Some(Claim { architecture, .. }) if index.is_empty() => Err(PollError::Unavailable(format!(
+                "{INDEX_NAME} lists no file for {architecture}; add one with images/channel"
+            ))),
+            _ => Ok(index),
+        }
+    }
+
+    /// Ends a poll with the wanted files, each of which is verified and stored.
+    pub fn polled(&mut self, now: Now, ledger: &Ledger, result: Result<Vec<Claim>, PollError>) {
+        self.polled_at = Some(now.unix);
+        let was_wanted = std::mem::take(&mut self.recheck) == Recheck::Wanted;
+        if was_wanted && result.is_ok() {
+            (self.recheck, self.surveyed_at) = (Recheck::Done(now.unix), None);
+        }
+        self.is_idle |= was_wanted && result.is_err();
+
+        match result {
+            Ok(files) => {
+                self.is_idle &= self.failure.is_none();
+                self.failure = None;
+                let newest = files.iter().map(|file| file.version.clone()).max();
+                if newest > self.newest {
+                    (self.newest, self.news_at) = (newest, None);
+                }
+                if self.releases.is_empty() && !files.is_empty() {
+                    self.releases.push(Release { files, seen: None });
+                    self.is_idle = false;
+                }
+            }
+            Err(error) => self.failure = Some(ChannelFailure::after(self.failure.as_ref(), now.unix, error)),
+        }
+        self.doubtful_polls = if now.is_trusted { 0 } else { self.doubtful_polls.saturating_add(1) };
+        if now.is_trusted {
+            // A wrong clock may have dated them ahead.
+            for time in self.releases.iter_mut().map(|release| &mut release.seen).chain([&mut self.news_at]) {
+                *time = Some(time.map_or(now.unix, |at| at.min(now.unix)));
+            }
+        }
+        if ledger.open_attempt().is_none() && !self.release(ledger).is_some_and(|release| self.is_news(release)) {
+            self.blocked = None;
+        }
+    }
+
+    /// Whether a machine lacks `release`.
+    fn is_news(&self, release: &Release) -> bool {
+        self.oldest.iter().any(|image| release.version_for(&image.architecture).is_none_or(|new| *new > image.version))
+    }
+
+    /// The files to keep.
+    pub fn files(&self) -> impl Iterator<Item = &Claim> {
+        self.releases.iter().flat_map(|release| &release.files)
+    }
+
+    /// Has the channel read again, because a stored file is lost or damaged.
+    pub fn reread(&mut self) {
+        self.polled_at = None;
+    }
+
+    /// Records that no survey was possible, as while another command on this machine has the rollout lock.
+    pub fn postpone(&mut self, now: u64) {
+        if self.surveyed_at.is_none_or(|last| now.abs_diff(last) > 2 * IDLE_SURVEY_SECS) {
+            self.watched_since = now;
+        }
+        (self.surveyed_at, self.is_idle) = (Some(now), false);
+    }
+
+    /// Takes a survey that was made under the rollout lock. If `ledger` changes, it is to be stored and sent to all.
+    pub fn surveyed(&mut self, now: Now, settings: &Settings, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Turn> {
+        self.postpone(now.unix);
+        let recheck = std::mem::take(&mut self.recheck);
+        self.learn(survey.reports(), ledger);
+        if survey.reports().any(|(name, report)| report.is_coordinator && name != survey.own) {
+            return None;
+        }
+        let open = self.follow_attempt(now.unix, survey, ledger);
+        if now.unix >= self.window_end || self.window_end - now.unix > settings.window.as_ref()?.length_secs {
+            self.troubles.end_window();
+            // Windows may overlap, and then a period without a break counts as one.
+            self.window_end = now.unix.saturating_add(settings.window.as_ref()?.length_secs);
+        }
+        let start = settings.window.as_ref()?.start(now.unix);
+        let release = self.release(ledger).filter(|it| it.due(settings.wait_secs).max(start) <= now.unix).cloned();
+        if open.as_ref().is_some_and(|attempt| self.awaits(now.unix, survey, attempt, release.as_ref())) {
+            self.troubles.observe(now.unix, survey);
+            return None;
+        }
+        // A rollout whose last machine has not come back has no result but that.
+        self.rolling.take_if(|_| open.is_some());
+        let Some(release) = release else {
+            self.troubles.observe(now.unix, survey);
+            self.troubles.end_window();
+            self.window_end = now.unix;
+            if self.rolling.is_some() {
+                self.blocked = None;
+            }
+            return self.rest(now.unix, survey);
+        };
+        if !now.is_trusted {
+            self.is_idle = true;
+            return None;
+        }
+        match self.troubles.choose(now.unix, start, survey, &release, open.as_ref()) {
+            Choice::Wait => None,
+            Choice::Done => {
+                self.blocked = None;
+                self.rest(now.unix, survey)
+            }
+            Choice::Blocked(cause) => {
+                self.blocked = Some(format!("the upgrade to {} is blocked: {cause}", release.name()));
+                self.rest(now.unix, survey)
+            }
+            Choice::Next { .. } if !matches!(recheck, Recheck::Done(at) if now.unix.abs_diff(at) < RECHECK_SECS) => {
+                // A refused file is large, and waits for its usual poll.
+                match self.failure.as_ref().is_some_and(|failure| failure.is_refusal) {
+                    true => self.is_idle = true,
+                    false => (self.recheck, self.polled_at) = (Recheck::Wanted, None),
+                }
+                None
+            }
+            Choice::Next { target, was_healthy, may_stop_etcd, excused } => {
+                // The new attempt replaces the record of one from which the machine has not recovered.
+                let failed = open.filter(|attempt| survey.standing(attempt).and_then(Standing::excused).is_none());
+                failed.into_iter().for_each(|attempt| ledger.bar(attempt.version));
+                let attempt = ledger.begin(&target.name, &release.files[target.file].version, now.unix);
+                (attempt.was_healthy, attempt.may_stop_etcd) = (was_healthy, may_stop_etcd);
+                let attempt = attempt.clone();
+                let plan = match target.name == survey.own {
+                    true => Plan { own: Some(target), ..Plan::default() },
+                    false => Plan { others: vec![target], ..Plan::default() },
+                };
+                let witnesses =
+                    survey.reports().filter(|(name, report)| *name != survey.own && report.ledger.is_some());
+                let witnesses = witnesses.map(|(name, _)| name.clone()).collect();
+                self.rolling = Some(release.clone());
+                Some(Turn { attempt, plan, files: release.files, excused, witnesses })
+            }
+        }
+    }
+
+    /// Whether the open `attempt` keeps every machine from beginning the `due` release. Reports one that takes too long.
+    fn awaits(&mut self, now: u64, survey: Survey<'_>, attempt: &Attempt, due: Option<&Release>) -> bool {
+        let Attempt { version, began, .. } = attempt;
+        let has_later = due.is_some_and(|release| !release.has(version));
+        match survey.standing(attempt) {
+            Some(Standing::Retry(_)) => return false,
+            Some(Standing::Suspended(_)) => {
+                self.is_idle = !has_later && now.abs_diff(*began) >= OVERDUE_SECS;
+                return !has_later;
+            }
+            Some(Standing::Soaking(left)) => {
+                if self.soak_left != Some(*left) {
+                    (self.soak_left, self.watched_since, self.blocked) = (Some(*left), now, None);
+                }
+                self.is_idle = *left > 2 * IDLE_SURVEY_SECS;
+                if now.abs_diff(self.watched_since) < OVERDUE_SECS {
+                    return true;
+                }
+            }
+            Some(Standing::Failed) | None => {}
+        }
+        if has_later && now.abs_diff(*began) >= MAX_TRIAL_SECS {
+            return false;
+        }
+
+        // After a power cut of all machines, the trial has only just begun.
+        if now.abs_diff(*began) >= OVERDUE_SECS && now.abs_diff(self.watched_since) >= OVERDUE_SECS {
+            (self.blocked, self.is_idle) = (Some(overdue(attempt)), true);
+        }
+        true
+    }
+
+    /// Settles the last attempt if `survey` shows its result. Returns an attempt that is still open.
+    fn follow_attempt(&mut self, now: u64, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Attempt> {
+        if let Some(attempt) = ledger.open_attempt().cloned() {
+            let release = self.releases.iter().rfind(|release| release.has(&attempt.version));
+            self.rolling = release.cloned().or(self.rolling.take());
+            if survey.settles(&attempt) {
+                // The image may be why the owner had to remove the machine.
+                if survey.has_lost(&attempt) {
+                    ledger.bar(attempt.version);
+                }
+                ledger.settle();
+            } else if survey.standing(&attempt).and_then(Standing::excused).is_some() {
+                // What has blocked a release since that rollback stays reported between the windows.
+                let outcome = Some(Outcome::suspended(&attempt));
+                self.blocked.take_if(|cause| self.outcome != outcome || *cause == overdue(&attempt));
+                self.outcome = outcome;
+            }
+        }
+        if let Some(release) = self.rolling.take_if(|release| release.is_barred(ledger)) {
+            (self.outcome, self.blocked) = (Some(Outcome::rolled_back(now, &release, survey)), None);
+        }
+        // Two coordinators may have left different attempts with one serial.
+        let ledgers = survey.reports().filter_map(|(_, report)| report.ledger.as_ref());
+        let others = ledgers.filter(|other| other.serial() == ledger.serial() && other.attempt() != ledger.attempt());
+        others.chain([&*ledger]).filter_map(Ledger::open_attempt).find(|it| !survey.settles(it)).cloned()
+    }
+
+    /// Reports the result of a rollout that has been in progress, and pauses.
+    fn rest(&mut self, now: u64, survey: Survey<'_>) -> Option<Turn> {
+        self.outcome = self.rolling.take().and_then(|it| Outcome::paused(now, &it, survey)).or(self.outcome.take());
+        self.is_idle = true;
+        None
+    }
+
+    /// Ends a turn.
+    pub fn turn_ended(&mut self, turn: &Turn, result: Result<(), String>) {
+        if let Err(cause) = result {
+            self.troubles.failures.entry(turn.attempt.node.clone()).or_default().push(cause);
+        }
+        self.surveyed_at = None;
+    }
+}

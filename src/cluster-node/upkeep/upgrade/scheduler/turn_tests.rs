@@ -1,0 +1,142 @@
+//! Tests which machine a keeper begins with, given what the members report.
+
+use super::{Now, Scheduler, Settings, Step};
+use crate::upgrade::Architecture;
+use crate::upgrade::channel::Listing;
+use crate::upgrade::ledger::Ledger;
+use crate::upgrade::manifest::Claim;
+use crate::upgrade::rollout::{MemberState, Report};
+use crate::upgrade::soak::Standing;
+use crate::upgrade::turn::Survey;
+use crate::upgrade::window::Window;
+use units::jobs::Schedule;
+
+const HOUR: u64 = 3600;
+const AWAY: MemberState = MemberState::Away("failed");
+
+/// The member `a` of `a`, `b` and `c`. Its window is the hour from 03:00 of each day.
+#[derive(Default)]
+struct Keeper {
+    scheduler: Scheduler,
+    ledger: Ledger,
+    now: u64,
+}
+
+fn member(version: Option<&str>, soak: Option<Standing>) -> MemberState {
+    let ledger = Some(Ledger::default());
+    MemberState::Report(Box::new(Report { version: version.map(str::to_owned), soak, ledger, ..Report::default() }))
+}
+
+fn runs(version: &str) -> MemberState {
+    member(Some(version), None)
+}
+
+impl Keeper {
+    /// The machine whose turn comes within `hours`, while the channel offers `version`.
+    fn next(&mut self, hours: u64, version: &str, states: [MemberState; 3]) -> Option<String> {
+        let window = Some(Window {
+            schedule: Schedule::parse("0 3 * * *").unwrap(),
+            zone: crate::zone::Zone::default(),
+            length_secs: HOUR,
+        });
+        let settings = Settings { channel: "channel".to_owned(), window, wait_secs: 0 };
+        let members = Vec::from_iter(["a", "b", "c"].map(str::to_owned).into_iter().zip(states));
+        let survey = Survey { own: "a", members: &members, can_drain: false };
+        let claim = Claim { architecture: Architecture::default(), version: version.parse().unwrap() };
+
+        let end = self.now + hours * HOUR;
+        while self.now < end {
+            let now = Now { unix: self.now, is_trusted: true };
+            match self.scheduler.step(self.now, &settings, &self.ledger) {
+                Step::Sleep(until) => self.now = until,
+                Step::Poll => {
+                    self.scheduler.ranked(self.now, &settings, 0);
+                    self.scheduler.learn(survey.reports(), &mut self.ledger);
+                    let index = vec![Listing { claim: claim.clone(), file: String::new() }];
+                    let wanted = self.scheduler.wanted(index, &self.ledger).unwrap();
+                    self.scheduler.polled(now, &self.ledger, Ok(wanted.into_iter().map(|it| it.claim).collect()));
+                }
+                Step::Survey => {
+                    if let Some(turn) = self.scheduler.surveyed(now, &settings, survey, &mut self.ledger) {
+                        return Some(turn.attempt.node);
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// A keeper that has begun the version 2 on `b`.
+    fn begun() -> Keeper {
+        let mut keeper = Keeper::default();
+        assert_eq!(keeper.next(24, "2", ["1"; 3].map(runs)).unwrap(), "b");
+        keeper
+    }
+}
+
+#[test]
+fn a_soak_outlasts_its_window_and_only_the_first_machine_has_one() {
+    let soaks = |hours| member(Some("2"), Some(Standing::Soaking(hours * HOUR)));
+    let mut keeper = Keeper::begun();
+    for left in (0..30).rev() {
+        assert_eq!(keeper.next(1, "2", [runs("1"), soaks(left), runs("1")]), None);
+        assert_eq!(keeper.scheduler.blocked, None);
+    }
+    assert_eq!(keeper.next(24, "2", ["1", "2", "1"].map(runs)).unwrap(), "c");
+    assert_eq!(keeper.next(1, "2", [runs("1"), runs("2"), soaks(30)]).unwrap(), "a");
+}
+
+#[test]
+fn a_later_release_takes_no_machine_while_the_last_victim_is_lost() {
+    let mut keeper = Keeper::begun();
+    assert_eq!(keeper.next(72, "3", [runs("1"), AWAY, runs("1")]), None);
+    assert!(keeper.scheduler.blocked.as_ref().unwrap().contains("b has not"));
+    assert_eq!(keeper.next(48, "3", [runs("1"), MemberState::Stranger, runs("1")]).unwrap(), "c");
+    assert!(keeper.ledger.bars(&"2".parse().unwrap()));
+}
+
+#[test]
+fn a_failure_that_may_have_another_cause_holds_the_release_until_that_machine_tries_again() {
+    let states =
+        |standing: fn(_) -> Standing| [runs("1"), member(Some("1"), Some(standing("2".parse().unwrap()))), runs("1")];
+    let mut keeper = Keeper::begun();
+    assert_eq!(keeper.next(72, "2", states(Standing::Suspended)), None);
+    assert_eq!(keeper.next(48, "2", states(Standing::Retry)).unwrap(), "b");
+    assert!(!keeper.ledger.bars(&"2".parse().unwrap()));
+    assert_eq!(keeper.next(48, "3", states(Standing::Suspended)).unwrap(), "b");
+}
+
+#[test]
+fn two_stopped_containers_do_not_block_the_only_machine_but_two_machines_do() {
+    for (image, next) in [(None, Some("a")), (Some("1"), None)] {
+        let mut keeper = Keeper::default();
+        assert_eq!(keeper.next(1, "1", [runs("1"), member(image, None), member(image, None)]), None);
+        assert_eq!(keeper.next(24, "2", [runs("1"), AWAY, AWAY]).as_deref(), next);
+    }
+}
+
+#[test]
+fn a_spare_server_between_two_windows_ends_the_wait_for_one() {
+    let server = |is_needed| {
+        let MemberState::Report(report) = runs("1") else { unreachable!() };
+        MemberState::Report(Box::new(Report { is_server: true, is_needed_by_etcd: Some(is_needed), ..*report }))
+    };
+    let without_spare = || [server(true), server(true), AWAY];
+
+    let mut keeper = Keeper::default();
+    assert_eq!(keeper.next(20 * 24 + 12, "2", without_spare()), None);
+    assert_eq!(keeper.next(2, "2", [false; 3].map(server)), None);
+    assert_eq!(keeper.next(30 * 24, "2", without_spare()), None);
+    assert!(keeper.next(48, "2", without_spare()).is_some());
+}
+
+#[test]
+fn a_blocked_retry_stays_reported_after_its_window() {
+    let retries = member(Some("1"), Some(Standing::Retry("2".parse().unwrap())));
+    let MemberState::Report(mut report) = retries else { unreachable!() };
+    report.problem = Some("its disk is read-only".to_owned());
+
+    let mut keeper = Keeper::begun();
+    assert_eq!(keeper.next(36, "2", [runs("1"), MemberState::Report(report), runs("1")]), None);
+    assert!(keeper.scheduler.blocked.as_ref().unwrap().contains("read-only"));
+}

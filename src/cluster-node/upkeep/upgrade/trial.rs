@@ -1,0 +1,402 @@
+//! Decides what the unit `upgrade` does after a boot: it marks the image of a trial boot good once that is healthy, or
+//! reboots, which uses up a boot attempt. After the last attempt the boot loader rolls back.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::upgrade::boot_entry::is_on_trial;
+use crate::checks::{Check, Results};
+use crate::upgrade::pod_evidence::{Expectation, Observation, STEADY_TIME, Streak, Verdict};
+use crate::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
+use findings::{Finding, Severity};
+
+/// Time limit for a trial boot to become healthy, unless the unit table sets another.
+pub const DEFAULT_TRIAL_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Number of consecutive polls in which all checks must pass.
+const REQUIRED_GOOD_POLLS: u32 = 3;
+
+/// The number of failed checks that the owner is told.
+const MAX_NAMED_FAILURES: usize = 4;
+
+/// While the other servers are off, as after a power cut, a trial waits for this many times its timeout.
+const TIMEOUTS_WITHOUT_SERVERS: u32 = 6;
+
+/// What is known after a boot.
+#[derive(Clone, Debug)]
+pub struct BootFacts {
+    /// The version of the running image.
+    pub running: Version,
+    /// The boot entries.
+    pub entries: Vec<BootEntry>,
+    /// The baseline that an earlier boot has stored, of any version.
+    pub baseline: Option<Baseline>,
+    /// Whether the machine runs without its data partition.
+    pub is_in_memory: bool,
+    /// Whether the boot loader has seen these entries: it is on their disk, and this boot has installed no image.
+    pub has_loader_seen: bool,
+}
+
+/// The kind of a boot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Boot {
+    /// The image is marked good.
+    Ordinary(UpgradeStatus),
+    /// The image is on trial, but the disk cannot be written. `/init` rolls such a boot back, unless systemd-boot could
+    /// not count the attempt. A reboot would then only boot the same image again.
+    Uncounted,
+    /// The image is on trial.
+    Trial(Box<Trial>),
+}
+
+/// The health of the machine at one poll.
+#[derive(Clone, Debug, Default)]
+pub struct Health {
+    /// The results of [`Trial::checks`].
+    pub checks: Results,
+    /// Kubernetes, if the trial has an [expectation](Trial::expectation) and k3s is enabled.
+    pub kubernetes: Option<Observation>,
+}
+
+/// A step of a trial boot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TrialAction {
+    /// Stores the baseline with its latest problem, so that the old image can report that even after a crash.
+    StoreBaseline(Baseline),
+    /// Marks the image good, and ends the trial.
+    MarkGood,
+    /// Reboots because of this problem, and ends the trial.
+    Reboot(String),
+}
+
+/// The state of a trial boot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Trial {
+    baseline: Baseline,
+    timeout: Duration,
+    good_polls: u32,
+    problem: Option<String>,
+    /// Whether k3s runs during the trial.
+    runs_k3s: bool,
+    /// When the timeout began. It begins again while the trial waits for others.
+    counted_from: Duration,
+    has_units_up: bool,
+    lacks_servers: bool,
+    /// When so many servers were last off that etcd had none to spare.
+    lacked_spare: Option<Duration>,
+    streak: Streak,
+}
+
+impl BootFacts {
+    /// Classifies the boot. A trial has `timeout` to become healthy.
+    pub fn classify(self, timeout: Duration) -> Boot {
+        if !is_on_trial(&self.entries, &self.running) {
+            let skipped = UpgradeStatus::skipped(&self.entries, &self.running).filter(|_| self.has_loader_seen);
+            let usual = || UpgradeStatus::of(&self.entries, &self.running, self.baseline.as_ref());
+            return Boot::Ordinary(skipped.unwrap_or_else(usual));
+        }
+        if self.is_in_memory {
+            return Boot::Uncounted;
+        }
+        Boot::Trial(Box::new(Trial {
+            baseline: Baseline::for_trial(self.baseline, &self.running),
+            timeout,
+            good_polls: 0,
+            problem: None,
+            runs_k3s: false,
+            counted_from: Duration::ZERO,
+            has_units_up: false,
+            lacks_servers: false,
+            lacked_spare: None,
+            streak: Streak::default(),
+        }))
+    }
+}
+
+impl Trial {
+    /// Makes Kubernetes count. The caller has seen that [`Expectation::allows_trial`].
+    pub fn include_kubernetes(&mut self) {
+        self.runs_k3s = true;
+    }
+
+    /// What must work in Kubernetes before the image is marked good.
+    pub fn expectation(&self) -> Option<&Expectation> {
+        self.baseline.kubernetes.as_ref().filter(|_| self.runs_k3s)
+    }
+
+    /// The checks that must pass. The [expectation](Trial::expectation) includes [`Check::Kubernetes`].
+    pub fn checks(&self) -> BTreeSet<Check> {
+        let mut checks = self.baseline.expected();
+        checks
+            .retain(|check| *check != Check::Kubernetes && (self.expectation().is_some() || !check.needs_kubernetes()));
+        checks
+    }
+
+    /// Expects only the basic units from now on, at the owner's request.
+    pub fn waive(&mut self) {
+        self.baseline.checks.clear();
+        self.baseline.kubernetes = None;
+    }
+
+    /// What has failed in the last poll.
+    pub fn problem(&self) -> Option<&str> {
+        self.problem.as_deref()
+    }
+
+    /// Handles a poll, `elapsed` after the trial began.
+    pub fn poll(&mut self, elapsed: Duration, health: &Health) -> Vec<TrialAction> {
+        let before = self.baseline.clone();
+        let must_stay = self.awaits_spare(elapsed, health.kubernetes.as_ref());
+        let end = self.judge(elapsed, health).filter(|end| !(must_stay && matches!(end, TrialAction::Reboot(_))));
+        let store = (self.baseline != before).then(|| TrialAction::StoreBaseline(self.baseline.clone()));
+        store.into_iter().chain(end).collect()
+    }
+
+    /// Whether a reboot has to wait, because a server has failed since the install and etcd now needs this one.
+    fn awaits_spare(&mut self, elapsed: Duration, observation: Option<&Observation>) -> bool {
+        let before = self.expectation().filter(|it| it.server_program.is_some() && it.servers > 2);
+        let Some((quorum, now)) = before.map(|it| it.servers / 2 + 1).zip(observation) else { return false };
+        if now.servers <= quorum {
+            self.lacked_spare = Some(elapsed);
+        }
+
+        // Gossip shows a server before its etcd is up.
+        let lacks_spare = self.lacked_spare.is_some_and(|last| elapsed < last + self.timeout / 2);
+        lacks_spare && now.servers >= quorum && now.pods.is_ok() && elapsed < self.timeout * TIMEOUTS_WITHOUT_SERVERS
+    }
+
+    /// Returns the action that ends the trial, if it is time for one.
+    fn judge(&mut self, elapsed: Duration, health: &Health) -> Option<TrialAction> {
+        let expected = self.checks();
+        let (of_kubernetes, others) = health.checks.regressions(&expected).partition(|it| it.0.needs_kubernetes());
+        if let Some((check, problem)) = describe(others) {
+            return self.fail(check, problem, elapsed >= self.counted_from + self.timeout);
+        }
+
+        let Some(verdict) = self.expectation().map(|it| it.assess(health.kubernetes.as_ref())) else {
+            self.good_polls += 1;
+            return self.pass(self.good_polls >= REQUIRED_GOOD_POLLS);
+        };
+        self.lacks_servers = verdict == Verdict::Unknown;
+        if !std::mem::replace(&mut self.has_units_up, true) || self.lacks_servers {
+            self.counted_from = elapsed;
+        }
+
+        let is_late = elapsed >= self.counted_from + self.timeout;
+        match (verdict, describe(of_kubernetes)) {
+            (Verdict::Unknown, _) => {
+                let problem = "it waited for the servers of k3s".to_owned();
+                self.fail(Check::Kubernetes, problem, elapsed >= self.timeout * TIMEOUTS_WITHOUT_SERVERS)
+            }
+            (Verdict::Broken(problem), _) => self.fail(Check::Kubernetes, problem, is_late),
+            (Verdict::Working, Some((check, problem))) => self.fail(check, problem, is_late),
+            (Verdict::Working, None) => {
+                let is_steady = self.streak.extend(elapsed, &Verdict::Working, STEADY_TIME.min(self.timeout / 4));
+                self.baseline.kubernetes.take_if(|_| is_steady);
+                self.pass(is_steady)
+            }
+        }
+    }
+
+    fn pass(&mut self, is_steady: bool) -> Option<TrialAction> {
+        self.problem = None;
+        is_steady.then(|| {
+            (self.baseline.wrong, self.baseline.failed, self.baseline.has_verdict) = (None, None, false);
+            self.baseline.lacked_servers = false;
+            TrialAction::MarkGood
+        })
+    }
+
+    fn fail(&mut self, check: Check, problem: String, is_late: bool) -> Option<TrialAction> {
+        (self.good_polls, self.streak, self.problem) = (0, Streak::default(), Some(problem.clone()));
+
+        // Neither a power cut nor an outage of others in a later boot may erase a verdict against the image.
+        let baseline = &mut self.baseline;
+        let lacks_servers = self.lacks_servers && check == Check::Kubernetes;
+        if !baseline.has_verdict || is_late && !check.depends_on_others() && !lacks_servers {
+            baseline.lacked_servers = lacks_servers;
+            (baseline.wrong, baseline.failed, baseline.has_verdict) = (Some(problem.clone()), Some(check), is_late);
+        }
+        is_late.then_some(TrialAction::Reboot(problem))
+    }
+}
+
+/// The failed check that is the likeliest cause of the others, and a text that begins with it.
+fn describe(mut failures: Vec<(&Check, &Finding)>) -> Option<(Check, String)> {
+    // A unit that only waits comes after the other units.
+    failures.sort_by_key(|&(check, finding)| match check {
+        Check::Unit(_) => (Check::Unit(String::new()), finding.severity == Severity::Note),
+        other => (other.clone(), false),
+    });
+
+    let (first, finding) = *failures.first()?;
+    let text = match first {
+        // Only these remedies still apply after the rollback.
+        Check::K3sSupply | Check::Address => finding.to_string(),
+        _ => Vec::from_iter(failures.iter().take(MAX_NAMED_FAILURES).map(|(_, it)| &*it.text)).join("; "),
+    };
+    Some((first.clone(), text))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::time::Duration;
+
+    use super::TrialAction::{MarkGood, Reboot, StoreBaseline};
+    use super::{Boot, BootFacts, Check, Health, Results, Trial, TrialAction};
+    use crate::upgrade::boot_assessment::BASIC_UNITS;
+    use crate::upgrade::pod_evidence::{Expectation, Observation, Pods};
+    use crate::upgrade::{Baseline, BootEntry};
+    use findings::{Finding, Findings, Kind};
+    use units::control::status::UnitStatus;
+    use units::unit::UnitState;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// A machine whose unit `gossip` is in this state. The other units are up.
+    pub(crate) fn health(gossip: UnitState) -> Health {
+        let unit = |name: &str| {
+            let state = if name == "gossip" { gossip } else { UnitState::Up };
+            UnitStatus { name: name.to_owned(), state, ..UnitStatus::default() }
+        };
+        Health { checks: Results::of_units(&BASIC_UNITS.map(unit), &Findings::default()), kubernetes: None }
+    }
+
+    fn failing(checks: &[Check]) -> Health {
+        let results = checks.iter().map(|check| (check.clone(), Err(Finding::error(Kind::Mesh, "broken"))));
+        Health { checks: Results(results.collect()), kubernetes: None }
+    }
+
+    fn expecting(checks: &[Check]) -> Baseline {
+        Baseline::new("2".to_owned(), checks.iter().cloned().collect(), 1)
+    }
+
+    fn facts(baseline: Option<Baseline>) -> BootFacts {
+        let entries = ["clusteros-1.conf", "clusteros-2+2-1.conf"].iter().filter_map(|name| BootEntry::parse(name));
+        BootFacts {
+            running: "2".parse().unwrap(),
+            entries: entries.collect(),
+            baseline,
+            is_in_memory: false,
+            has_loader_seen: true,
+        }
+    }
+
+    fn trial(baseline: Option<Baseline>) -> Trial {
+        let Boot::Trial(trial) = facts(baseline).classify(TIMEOUT) else { panic!("no trial") };
+        *trial
+    }
+
+    /// Polls each second, until the power is cut after `seconds`. Returns when and how the trial has ended.
+    fn boot(stored: &mut Baseline, seconds: u64, health: impl Fn(u64) -> Health) -> Option<(u64, TrialAction)> {
+        let mut trial = trial(Some(stored.clone()));
+        trial.include_kubernetes();
+        for second in 0..seconds {
+            for action in trial.poll(Duration::from_secs(second), &health(second)) {
+                match action {
+                    StoreBaseline(baseline) => *stored = baseline,
+                    end => return Some((second, end)),
+                }
+            }
+        }
+        None
+    }
+
+    #[test]
+    fn an_image_is_good_after_three_healthy_polls_in_a_row() {
+        let mut trial = trial(None);
+        let mut poll = |state| trial.poll(Duration::ZERO, &health(state));
+        assert_eq!([poll(UnitState::Up), poll(UnitState::Up)], [[], []]);
+        assert!(matches!(poll(UnitState::Backoff)[..], [StoreBaseline(_)]));
+        assert_eq!([poll(UnitState::Backoff), poll(UnitState::Up), poll(UnitState::Up)], [[], [], []]);
+        assert_eq!(poll(UnitState::Up).last(), Some(&MarkGood));
+    }
+
+    #[test]
+    fn only_what_worked_before_fails_a_trial() {
+        let web = Check::Unit("web".to_owned());
+        for check in [Check::K3sSupply, Check::Address, web, Check::Login, Check::Peer, Check::Channel] {
+            let checks = [check];
+            let end = |before| boot(&mut expecting(before), 99, |_| failing(&checks));
+            assert_eq!(end(&checks), Some((60, Reboot("broken".to_owned()))), "{checks:?}");
+            assert_eq!(end(&[]), Some((2, MarkGood)), "{checks:?}");
+        }
+    }
+
+    #[test]
+    fn the_baseline_tells_a_verdict_from_an_interruption() {
+        let both = [Check::Login, Check::Peer];
+        let mut stored = expecting(&both);
+        let mut after = |seconds, checks: &[Check]| {
+            boot(&mut stored, seconds, |_| failing(checks));
+            (stored.failed.clone(), stored.has_verdict)
+        };
+
+        assert_eq!(after(9, &both), (Some(Check::Login), false));
+        assert_eq!(after(99, &[Check::Peer]), (Some(Check::Peer), true));
+        assert_eq!(after(9, &both), (Some(Check::Peer), true));
+        assert_eq!(after(99, &both), (Some(Check::Login), true));
+        assert_eq!(after(99, &[Check::Peer]), (Some(Check::Login), true));
+        after(99, &[]);
+        assert_eq!(stored, expecting(&both));
+    }
+
+    /// A trial in which `state` gives the number of servers, and whether the probe runs. Returns its end and verdict.
+    fn with_kubernetes(broken: &[Check], state: impl Fn(u64) -> (usize, bool)) -> (u64, Option<Check>) {
+        let expectation = Expectation { servers: 3, probe_image: Some("pause".to_owned()), ..Expectation::default() };
+        let mut stored = Baseline { kubernetes: Some(expectation), ..expecting(&[Check::PodTraffic]) };
+        let health = |second| {
+            let (servers, has_probe) = state(second);
+            let kubernetes = Some(Observation { servers, pods: Ok(Pods { has_probe, others: Vec::new() }) });
+            Health { kubernetes, ..failing(broken) }
+        };
+
+        let (second, end) = boot(&mut stored, 1000, health).unwrap();
+        assert_eq!([stored.kubernetes.is_none(), stored.failed.is_none()], [end == MarkGood; 2]);
+        assert_eq!(stored.lacked_servers, state(second).0 < 2);
+        (second, stored.failed)
+    }
+
+    #[test]
+    fn an_image_that_breaks_only_pods_is_rolled_back() {
+        assert_eq!(with_kubernetes(&[], |second| (3, second >= 10)), (25, None));
+        assert_eq!(with_kubernetes(&[], |_| (3, false)), (60, Some(Check::Kubernetes)));
+        assert_eq!(with_kubernetes(&[], |second| (3, second % 10 != 0)), (60, Some(Check::Kubernetes)));
+        assert_eq!(with_kubernetes(&[Check::PodTraffic], |_| (3, true)), (60, Some(Check::PodTraffic)));
+
+        // The servers return late after a power cut, or never.
+        let servers = |second| if second <= 200 { 0 } else { 3 };
+        assert_eq!(with_kubernetes(&[], |second| (servers(second), second >= 230)), (245, None));
+        assert_eq!(with_kubernetes(&[], |second| (servers(second), false)), (260, Some(Check::Kubernetes)));
+        assert_eq!(with_kubernetes(&[Check::PodTraffic], |_| (1, false)), (360, Some(Check::Kubernetes)));
+    }
+
+    #[test]
+    fn an_install_during_the_trial_waives_nothing() {
+        let expects = |version: &str| {
+            let mut trial = trial(Some(Baseline::implied(version.to_owned(), Some(Expectation::default()))));
+            assert!(!trial.checks().contains(&Check::PodTraffic), "k3s is held back");
+            trial.include_kubernetes();
+            [trial.expectation().is_some(), trial.checks().contains(&Check::Login)]
+        };
+        assert_eq!(["1", "2", "3"].map(expects), [[false; 2], [true; 2], [true; 2]]);
+    }
+
+    #[test]
+    fn without_its_own_baseline_a_trial_expects_the_basic_units() {
+        let failed = health(UnitState::Failed);
+        let reboot = Reboot("the unit gossip is failed".to_owned());
+        assert_eq!(trial(None).poll(TIMEOUT, &failed).last(), Some(&reboot));
+
+        let baseline = |version: &str| Some(Baseline::new(version.to_owned(), failed.checks.passed(), 1));
+        assert_eq!(trial(baseline("2")).poll(TIMEOUT, &failed), []);
+        assert_eq!(trial(baseline("3")).poll(TIMEOUT, &failed).last(), Some(&reboot));
+        assert_eq!(BootFacts { is_in_memory: true, ..facts(None) }.classify(TIMEOUT), Boot::Uncounted);
+    }
+
+    #[test]
+    fn a_unit_between_two_starts_is_described_in_words() {
+        let reboot = Reboot("the unit gossip is waiting for its restart".to_owned());
+        assert_eq!(trial(None).poll(TIMEOUT, &health(UnitState::Backoff)).last(), Some(&reboot));
+    }
+}

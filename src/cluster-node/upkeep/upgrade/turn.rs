@@ -1,0 +1,346 @@
+//! Chooses the machine whose turn it is in a rollout that no owner watches. The choice depends only on the present state
+//! of the members, so any coordinator can continue the rollout.
+//!
+//! Where `upgrade --all` refuses to begin, this waits for [`TROUBLE_TIMEOUT_SECS`], and then goes on without the troubled
+//! member. That member may be alive behind a partition, so the coordinator needs a majority.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::upgrade::Version;
+use crate::upgrade::ledger::{Attempt, Ledger};
+use crate::upgrade::manifest::Claim;
+use crate::upgrade::releases::Release;
+use crate::upgrade::rollout::{MemberState, Plan, Report, Target};
+use crate::upgrade::soak::Standing;
+
+/// How long a member must have been away or unhealthy before a rollout goes on without it. A reboot takes less.
+pub const TROUBLE_TIMEOUT_SECS: u64 = 30 * 60;
+/// The longest time that the three trial boots of an image can take.
+pub const MAX_TRIAL_SECS: u64 = 4 * 3600;
+/// A machine is left out of a window after this many failed turns. A short outage can make one fail.
+const MAX_FAILED_TURNS: usize = 2;
+/// How long the owner gets to restore a spare server. Then the servers are upgraded like a single one, with an outage of
+/// the API: otherwise one dead disk would end their security fixes for good.
+const SPARE_SERVER_TIMEOUT_DAYS: u64 = 30;
+/// The most that the time between two surveys counts for that. A clock may jump, and a keeper may be off for months.
+const MAX_SPARE_SERVER_STEP_SECS: u64 = 15 * 86_400;
+/// The most members without an image that are remembered.
+const MAX_CONTAINERS: usize = 256;
+
+/// The members, as a coordinator has just seen them.
+#[derive(Clone, Copy, Debug)]
+pub struct Survey<'a> {
+    /// The coordinator.
+    pub own: &'a str,
+    /// All members, including the coordinator and those that gossip has forgotten.
+    pub members: &'a [(String, MemberState)],
+    /// Whether the coordinator can drain other nodes.
+    pub can_drain: bool,
+}
+
+/// The upgrade of one machine, which a [`Coordinator`](crate::upgrade::coordinator::Coordinator) performs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Turn {
+    /// What the ledger has of it.
+    pub attempt: Attempt,
+    /// A plan with only that machine.
+    pub plan: Plan,
+    /// The files to which the plan refers.
+    pub files: Vec<Claim>,
+    /// The members whose troubles do not stop it.
+    pub excused: Vec<String>,
+    /// The other members that keep a ledger. Each must store the attempt first.
+    pub witnesses: Vec<String>,
+}
+
+impl Turn {
+    /// Whether the turn may begin, by the `answers` of the members that have merged the coordinator's ledger. A machine
+    /// begins no trial of cluster.yaml after that, and is busy if it has begun one before.
+    pub fn is_granted(&self, answers: &BTreeMap<String, Report>) -> bool {
+        let agrees = |ledger: &Ledger| {
+            ledger.open_attempt() == Some(&self.attempt) && !self.files.iter().any(|file| ledger.bars(&file.version))
+        };
+        self.witnesses.iter().all(|name| answers.get(name).and_then(|it| it.ledger.as_ref()).is_some_and(agrees))
+            && answers.iter().all(|(name, answer)| !answer.is_busy || self.excused.contains(name))
+    }
+}
+
+/// What a survey leads to.
+#[derive(Debug)]
+pub(crate) enum Choice {
+    /// Every living machine has the release.
+    Done,
+    /// A member may still recover.
+    Wait,
+    /// No machine can begin, for this cause and with this remedy.
+    Blocked(String),
+    /// This machine is next.
+    Next { target: Target, was_healthy: bool, may_stop_etcd: bool, excused: Vec<String> },
+}
+
+/// What a coordinator has noticed of the members in the present window.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Troubles {
+    /// Since when each member has been away or unhealthy.
+    since: BTreeMap<String, u64>,
+    /// Since when each member has been on trial. That may outlast a window.
+    on_trial_since: BTreeMap<String, u64>,
+    /// When no working server could last be spared, and for how many seconds by then. That outlasts windows, too.
+    no_spare: Option<(u64, u64)>,
+    /// The members that have answered without an image. None of them can be a keeper.
+    containers: BTreeSet<String>,
+    /// The causes of the failed turns of each machine.
+    pub failures: BTreeMap<String, Vec<String>>,
+}
+
+impl<'a> Survey<'a> {
+    /// The members that have answered.
+    pub(crate) fn reports(self) -> impl Iterator<Item = (&'a String, &'a Report)> {
+        self.members.iter().filter_map(|(name, state)| match state {
+            MemberState::Report(report) => Some((name, &**report)),
+            _ => None,
+        })
+    }
+
+    /// The report of the member `name`.
+    fn report(self, name: &str) -> Option<&'a Report> {
+        self.reports().find(|(member, _)| *member == name).map(|(_, report)| report)
+    }
+
+    /// Whether another machine has completed the soak of the image that `name` runs, with pods if `name` has some.
+    pub fn has_soaked_for(self, name: &str) -> bool {
+        let Some(own) = self.report(name) else { return false };
+        self.reports().any(|(member, other)| {
+            let is_alike = (&other.version, &other.architecture) == (&own.version, &own.architecture)
+                && (other.kubernetes.is_some() || own.kubernetes.is_none());
+            member != name && is_alike && !other.on_trial && !other.is_unproven && other.soak.is_none()
+        })
+    }
+
+    /// The standing that keeps `attempt` open.
+    pub(crate) fn standing(self, attempt: &Attempt) -> Option<&'a Standing> {
+        self.report(&attempt.node)?.soak.as_ref().filter(|standing| match standing {
+            Standing::Soaking(_) => !self.has_soaked_for(&attempt.node),
+            Standing::Failed => true,
+            Standing::Suspended(version) | Standing::Retry(version) => *version == attempt.version,
+        })
+    }
+
+    /// Whether the result of `attempt` is known: its machine works with the version, or runs another one.
+    pub(crate) fn settles(self, attempt: &Attempt) -> bool {
+        match self.members.iter().find(|(name, _)| *name == attempt.node).map(|(_, state)| state) {
+            None | Some(MemberState::Stranger) => true,
+            Some(MemberState::Silent | MemberState::Away(_)) => false,
+            Some(MemberState::Report(_)) if self.standing(attempt).is_some() => false,
+            Some(MemberState::Report(report)) => {
+                let is_as_before = !attempt.was_healthy && report.is_kubernetes_down && !report.is_unproven;
+                let works = report.problem.is_none() || is_as_before;
+                !report.is_busy && !report.on_trial && (works || running(report).as_ref() != Some(&attempt.version))
+            }
+        }
+    }
+
+    /// Whether the machine of `attempt` is no member any more, and no other one shows that the version works.
+    pub(crate) fn has_lost(self, attempt: &Attempt) -> bool {
+        self.members.iter().all(|(name, state)| *name != attempt.node || *state == MemberState::Stranger)
+            && self.reports().all(|(_, report)| running(report).as_ref() != Some(&attempt.version))
+    }
+
+    /// The number of machines that have answered and have `release`, and the number of those that lack it.
+    pub(crate) fn count(self, release: &Release) -> (usize, usize) {
+        let machines = self.reports().filter(|(_, report)| report.version.is_some());
+        let (done, behind): (Vec<_>, Vec<_>) = machines.partition(|(_, report)| has(report, release));
+        (done.len(), behind.len())
+    }
+
+    /// Whether no pod has run with `release`, while members are away. They may be all that Kubernetes lacks.
+    fn awaits_test(self, release: &Release) -> bool {
+        self.members.iter().any(|(_, state)| matches!(state, MemberState::Away(_)))
+            && !self.reports().any(|(_, it)| has(it, release) && it.kubernetes.is_some() && !it.is_kubernetes_down)
+    }
+
+    /// Whether the members that are not away are a majority. Of two halves, each has about every second window.
+    fn has_majority(self, window_start: u64) -> bool {
+        let voters = || self.members.iter().filter(|(_, state)| *state != MemberState::Stranger);
+        let is_present = |(_, state): &&(String, MemberState)| !matches!(state, MemberState::Away(_));
+        let has_first = voters().min_by_key(|(name, _)| name).is_some_and(|first| is_present(&first));
+        let is_first_half = base::text::hash(window_start.to_le_bytes()).count_ones().is_multiple_of(2);
+        let (twice, all) = (2 * voters().filter(is_present).count(), voters().count());
+        twice > all || twice == all && has_first == is_first_half
+    }
+}
+
+fn running(report: &Report) -> Option<Version> {
+    report.version.as_ref()?.parse().ok()
+}
+
+/// Whether a machine runs `release`, or something newer.
+fn has(report: &Report, release: &Release) -> bool {
+    running(report).zip(release.version_for(&report.architecture)).is_some_and(|(running, new)| running >= *new)
+}
+
+/// Why a member keeps the others from rebooting.
+fn trouble(state: &MemberState) -> Option<String> {
+    match state {
+        MemberState::Report(report) => report.version.as_ref().and_then(|_| report.blocker()),
+        MemberState::Silent => Some("it does not answer".to_owned()),
+        MemberState::Away(_) => Some("it is missing".to_owned()),
+        MemberState::Stranger => None,
+    }
+}
+
+impl Troubles {
+    /// Forgets what has happened in the last window.
+    pub fn end_window(&mut self) {
+        self.since.clear();
+        self.failures.clear();
+    }
+
+    /// Notes whether a member is a machine. A member of 0.1.0 answers without an image and without a ledger.
+    pub fn classify(&mut self, name: &str, report: &Report) {
+        if report.version.is_some() {
+            self.containers.remove(name);
+        } else if report.ledger.is_some() && self.containers.len() < MAX_CONTAINERS {
+            self.containers.insert(name.to_owned());
+        }
+    }
+
+    /// Updates the times. Returns whether every trouble has lasted too long to be that of a reboot.
+    pub fn observe(&mut self, now: u64, survey: Survey<'_>) -> bool {
+        let since = |times: &BTreeMap<String, u64>, name: &String| {
+            (name.clone(), times.get(name).map_or(now, |since| now.min(*since)))
+        };
+        self.containers.retain(|name| survey.members.iter().any(|(member, _)| member == name));
+        let troubled = survey.members.iter().filter(|(_, state)| trouble(state).is_some());
+        self.since = troubled.map(|(name, _)| since(&self.since, name)).collect();
+        let on_trial = survey.reports().filter(|(_, report)| report.on_trial || report.is_busy);
+        self.on_trial_since = on_trial.map(|(name, _)| since(&self.on_trial_since, name)).collect();
+        if survey.reports().any(|(_, it)| it.is_server && !it.is_kubernetes_down && self.can_spare(survey, it)) {
+            self.no_spare = None;
+        }
+
+        self.since.values().all(|since| now - since >= TROUBLE_TIMEOUT_SECS)
+            && self.on_trial_since.values().all(|since| now - since >= MAX_TRIAL_SECS)
+    }
+
+    /// Chooses the next machine for `release`, in the window that began at `window_start`. If the last attempt is still
+    /// `open`, only its machine may be next: otherwise each build with the same fault would take one more.
+    pub fn choose(
+        &mut self,
+        now: u64,
+        window_start: u64,
+        survey: Survey<'_>,
+        release: &Release,
+        open: Option<&Attempt>,
+    ) -> Choice {
+        let has_waited = self.observe(now, survey);
+        if survey.count(release).1 == 0 {
+            return Choice::Done;
+        }
+        if !has_waited {
+            return Choice::Wait;
+        }
+        let is_doubtful = |report: &Report| {
+            (report.on_trial || report.is_unproven) && running(report).is_some_and(|version| release.has(&version))
+        };
+        if let Some((name, _)) = survey.reports().find(|(_, report)| is_doubtful(report)) {
+            return Choice::Blocked(format!("it does not work on {name}; see 'node-agent status' there"));
+        }
+        let may_be_rival = |(name, state): &(String, MemberState)| {
+            matches!(state, MemberState::Away(_)) && !self.containers.contains(name)
+        };
+        if survey.members.iter().any(may_be_rival) && !survey.has_majority(window_start) {
+            return Choice::Blocked(
+                "half of the members or more are missing; start them, or type 'node-agent remove NAME'".to_owned(),
+            );
+        }
+        // A machine on which only Kubernetes is broken takes part, because the release may be the fix.
+        let (mut members, mut left_out) = (survey.members.to_vec(), BTreeMap::new());
+        for (name, state) in &mut members {
+            let mut cause = None;
+            if let MemberState::Report(report) = state {
+                report.problem.take_if(|_| report.is_kubernetes_down);
+                if has(report, release) {
+                    report.version = release.version_for(&report.architecture).map(Version::to_string);
+                } else if report.kubernetes.is_some() && !report.drains_itself && !survey.can_drain {
+                    cause = Some("it is too old to drain itself; type 'node-agent upgrade --all' on a server".into());
+                } else {
+                    cause = self.failures.get(name).and_then(|causes| causes.get(MAX_FAILED_TURNS - 1)).cloned();
+                }
+            }
+            left_out.extend(trouble(state).or(cause).map(|cause| (name.clone(), cause)));
+        }
+        let without: Vec<String> = left_out.keys().cloned().collect();
+        let plan = Plan::new(survey.own, &members, &release.files, survey.can_drain, &without);
+        let order = plan.iter().flat_map(|plan| &plan.order);
+        for target in order.filter(|target| open.is_none_or(|attempt| attempt.node == target.name)) {
+            let Some((_, report)) = survey.reports().find(|(name, _)| **name == target.name) else { continue };
+            let may_stop_etcd = report.is_server && !self.can_spare(survey, report);
+            let cause = if report.is_kubernetes_down && survey.awaits_test(release) {
+                "Kubernetes is down there, so it cannot test the release; start or remove the missing members"
+                    .to_owned()
+            } else if may_stop_etcd && !self.has_awaited_spare(now) {
+                format!(
+                    "Kubernetes cannot spare this server; have three healthy servers, or else it is upgraded after \
+                     {SPARE_SERVER_TIMEOUT_DAYS} days, which stops the API for some minutes"
+                )
+            } else {
+                let (was_healthy, excused) = (report.problem.is_none(), self.since.keys().cloned().collect());
+                return Choice::Next { target: target.clone(), was_healthy, may_stop_etcd, excused };
+            };
+            left_out.insert(target.name.clone(), cause);
+        }
+        if let Some(Attempt { node, version, .. }) = open {
+            let cause = left_out.remove(node).map(|cause| format!(" ({cause})")).unwrap_or_default();
+            return Choice::Blocked(format!(
+                "{node} has not recovered from its upgrade to {version}{cause}; repair it, or type 'node-agent remove {node}'"
+            ));
+        }
+        let mut behind = survey.reports().filter(|(_, report)| report.version.is_some() && !has(report, release));
+        let cause = behind.find_map(|(name, report)| {
+            let no_file = format!("the channel has no file for {}; add one", report.architecture);
+            let no_file = release.version_for(&report.architecture).is_none().then_some(no_file);
+            Some(format!("{name}: {}", no_file.or_else(|| left_out.remove(name))?))
+        });
+        Choice::Blocked(cause.or(plan.err().map(|obstacle| obstacle.text)).unwrap_or_default())
+    }
+
+    /// Whether the wait for a spare server has begun, and none has been seen since.
+    pub fn lacks_spare(&self) -> bool {
+        self.no_spare.is_some()
+    }
+
+    /// Begins or continues the wait for a spare server, and returns whether it is over.
+    fn has_awaited_spare(&mut self, now: u64) -> bool {
+        let (last, waited) = self.no_spare.unwrap_or((now, 0));
+        let waited = waited.saturating_add(now.saturating_sub(last).min(MAX_SPARE_SERVER_STEP_SECS));
+        self.no_spare = Some((now, waited));
+        waited >= SPARE_SERVER_TIMEOUT_DAYS * 86_400
+    }
+
+    /// Whether Kubernetes keeps working while this server reboots, if it works now.
+    fn can_spare(&self, survey: Survey<'_>, server: &Report) -> bool {
+        // The etcd of a server whose k3s keeps failing is up at times, and must not be counted on.
+        let has_failing = survey.reports().any(|(_, other)| other.is_server && other.is_kubernetes_down);
+        match server.is_needed_by_etcd {
+            Some(is_needed) => !is_needed && (server.is_kubernetes_down || !has_failing),
+            None => self.since.is_empty() && survey.reports().filter(|(_, other)| other.is_server).count() != 2,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Troubles;
+
+    #[test]
+    fn a_jump_of_the_clock_neither_ends_nor_stalls_the_wait_for_a_spare_server() {
+        for days in [[1000, 0, 1007, 1014, 1022], [1000, 9000, 1007, 1014, 1022], [1000, 1010, 1020, 1029, 1030]] {
+            let mut troubles = Troubles::default();
+            assert_eq!(days.map(|day| troubles.has_awaited_spare(day * 86_400)), [false, false, false, false, true]);
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Finds the parts that GRUB needs in a unified kernel image (UKI), which is a PE file with a section for each.
+
+use std::ops::Range;
+
+use crate::upgrade::boot_loader::grub_script;
+
+/// The line in the section `.osrel` of an image that finds its disk without the EFI variables of systemd-boot.
+const SUPPORTS_GRUB: &str = "CLUSTEROS_GRUB=1";
+/// The length of a section header.
+const SECTION_HEADER_BYTES: usize = 40;
+
+/// The parts of a UKI.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Parts {
+    /// The position of the kernel in the file.
+    pub kernel: Range<usize>,
+    /// The position of the initramfs in the file.
+    pub initrd: Range<usize>,
+    /// The command line, as a script for GRUB.
+    pub script: String,
+}
+
+impl Parts {
+    /// Examines a UKI. The error says why GRUB cannot boot it, and what to do.
+    pub fn find(uki: &[u8]) -> Result<Parts, String> {
+        let range = |name: &str| {
+            section(uki, name).ok_or(format!("its image has no section {name}; build it with images/appliance/build"))
+        };
+        let text = |name: &str| {
+            let bytes = uki.get(range(name)?).unwrap_or_default();
+            Ok::<_, String>(String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned())
+        };
+        if !text(".osrel")?.lines().any(|line| line == SUPPORTS_GRUB) {
+            return Err("it boots only by systemd-boot, and this disk has GRUB; build it from newer sources".to_owned());
+        }
+        Ok(Parts { kernel: range(".linux")?, initrd: range(".initrd")?, script: grub_script(&text(".cmdline")?) })
+    }
+}
+
+/// The section `.osrel`, if it is within the `start` of a UKI. It is the first after those of the stub.
+pub fn os_release(start: &[u8]) -> Option<&str> {
+    std::str::from_utf8(start.get(section(start, ".osrel")?)?).ok()
+}
+
+/// The kernel's command line, if it is within the `start` of a UKI. It follows `.osrel`.
+pub fn command_line(start: &[u8]) -> Option<String> {
+    let text = std::str::from_utf8(start.get(section(start, ".cmdline")?)?).ok()?;
+    Some(text.trim_end_matches('\0').replace('\n', " "))
+}
+
+/// The initramfs of a UKI.
+pub fn initrd(uki: &[u8]) -> Option<&[u8]> {
+    uki.get(section(uki, ".initrd")?)
+}
+
+/// The position of a section's content in a PE file.
+fn section(file: &[u8], name: &str) -> Option<Range<usize>> {
+    let number = |bytes: &[u8], offset: usize, length: usize| {
+        Some(bytes.get(offset..)?.get(..length)?.iter().rfold(0, |value, byte| value << 8 | usize::from(*byte)))
+    };
+    let header = file.get(number(file, 0x3c, 4)?..)?.strip_prefix(b"PE\0\0")?;
+    let (count, optional_header_bytes) = (number(header, 2, 2)?, number(header, 16, 2)?);
+    let mut sections = header.get(20 + optional_header_bytes..)?.chunks(SECTION_HEADER_BYTES).take(count);
+    let found = sections.find(|section| section.starts_with(format!("{name:\0<8}").as_bytes()))?;
+    // The size in memory is that of the content. The size in the file includes padding, which would break a signature.
+    let (start, length) = (number(found, 20, 4)?, number(found, 8, 4)?.min(number(found, 16, 4)?));
+    Some(start..start.checked_add(length)?).filter(|range| range.end <= file.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Parts;
+    use crate::sample_upgrade_file::uki;
+
+    #[test]
+    fn the_parts_have_no_padding_and_a_cut_file_has_none() {
+        let file = uki("ID=clusteros\nCLUSTEROS_GRUB=1\n");
+        let parts = Parts::find(&file).unwrap();
+        assert!((0..parts.initrd.end).all(|end| Parts::find(&file[..end]).is_err()));
+        assert_eq!([&file[parts.kernel], &file[parts.initrd]], [&b"kernel"[..], b"initramfs"]);
+        assert_eq!(parts.script, "start 'quiet'\n");
+    }
+}

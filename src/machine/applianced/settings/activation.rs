@@ -1,0 +1,163 @@
+//! Puts a node.yaml in force: writes the files that the units read, and restarts units.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use log::warn;
+use zeroize::Zeroizing;
+
+use super::{state, way_back};
+use upkeep::settings::difference::Effect;
+use base::logging::reason;
+use config::NodeYaml;
+use node::Paths;
+use node::files::{self, FileStamp, Location, stamp};
+use node::machine::appliance_status;
+use node::state::time_zone;
+use node::supervisor::{self, Request};
+use units::unit::{JOBD, Reason};
+
+/// The SSH keys of root. They are in memory, so that no state of the disk prevents a login. `/root/.ssh` is a link to
+/// their directory.
+pub const AUTHORIZED_KEYS: &str = "/etc/dropbear/authorized_keys";
+
+/// How long an activation waits for restarted units to apply the file.
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Writes the copy of node.yaml, the SSH keys, the password and the time zone. Without a login its file is removed, which
+/// disables it.
+pub fn write_files(paths: &Paths, content: &[u8], file: &NodeYaml) -> io::Result<()> {
+    way_back::follow(paths, content);
+    let keys: String = file.login.keys.iter().map(|key| format!("{key}\n")).collect();
+    let shadow = file.login.password_hash.as_ref().map(|hash| format!("root:{}:20000::::::\n", hash.as_str()));
+    let shadow = Zeroizing::new(shadow.unwrap_or_default());
+    let written = [
+        put_keys(paths, &keys),
+        put(&paths.resolve(Path::new("/etc/shadow")), shadow.as_bytes(), Location::Configuration),
+        put(&paths.node_yaml(), content, Location::Configuration),
+        time_zone::link(paths, &file.config),
+    ];
+    written.into_iter().collect()
+}
+
+/// The keys that were last written to [`AUTHORIZED_KEYS`]. Without this file, the next activation undoes any edit.
+pub fn written_keys(paths: &Paths) -> PathBuf {
+    state::directory(paths).join("written-keys")
+}
+
+/// Writes the keys if node.yaml has changed them. Another change must not bring back a key that the owner has deleted.
+fn put_keys(paths: &Paths, keys: &str) -> io::Result<()> {
+    let path = paths.resolve(Path::new(AUTHORIZED_KEYS));
+    if path.exists() && fs::read_to_string(written_keys(paths)).is_ok_and(|written| written == keys) {
+        return Ok(());
+    }
+    // `Location::State` gives the directory the mode 0700.
+    put(&path, keys.as_bytes(), Location::State)?;
+    put(&written_keys(paths), keys.as_bytes(), Location::Run)
+}
+
+fn put(path: &Path, content: &[u8], location: Location) -> io::Result<()> {
+    if !content.is_empty() {
+        return files::replace_bytes(path, content, true, location);
+    }
+    files::ignore_missing(fs::remove_file(path))
+}
+
+/// The name that the first boot has generated.
+pub fn generated_name(paths: &Paths) -> Option<String> {
+    let name = fs::read_to_string(paths.resolve(Path::new("/var/lib/cluster-os/name"))).ok()?;
+    Some(name.trim().to_owned()).filter(|name| !name.is_empty())
+}
+
+/// The files that restarted units replace or touch once they have changed the kernel, each with its stamp from before.
+#[derive(Default)]
+pub struct Awaited(Vec<(Option<FileStamp>, PathBuf)>);
+
+impl Awaited {
+    /// Whether every unit has replaced or touched its file.
+    pub fn is_done(&self) -> bool {
+        self.0.iter().all(|(before, path)| stamp(path) != *before)
+    }
+}
+
+/// Puts a file in force on a running machine, and adds to `awaited`. It returns when the new addresses and the new
+/// firewall apply. A unit that hangs delays it, and a rollback, by at most [`EFFECT_TIMEOUT`].
+pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, awaited: &mut Awaited) -> io::Result<()> {
+    let file = NodeYaml::parse(content);
+    // A request would also start a unit that the owner's table disables.
+    let table = supervisor::status().map(|status| status.units).unwrap_or_default();
+    let is_disabled =
+        |name: &str| table.iter().any(|unit| unit.name == name && unit.reason() == Some(Reason::Disabled));
+    let units = |chosen: &[Effect]| -> Vec<&str> {
+        let all = chosen.iter().filter(|effect| effects.contains(effect)).flat_map(|effect| effect.units()).copied();
+        // Without the unit `dhcp`, the unit `network` sets the static addresses.
+        let all = all.map(|name| if name == "dhcp" && is_disabled(name) { "network" } else { name });
+        all.filter(|name| !is_disabled(name)).collect()
+    };
+    // The stop commands of these units need the old file: it has the password of gossip and the name of the interface.
+    let mesh = units(&[Effect::WireGuard, Effect::Gossip, Effect::Agent]);
+    request(Request::StopAndWait(30), &mesh);
+    let zone = time_zone::local(paths);
+    let written = write_files(paths, content, &file);
+    // jobd reads each zone once.
+    if zone != time_zone::local(paths) {
+        drop(supervisor::try_restart(JOBD));
+    }
+    if effects.contains(&Effect::Gossip)
+        && let Some(name) = file.config.discovery.node_name.clone().or_else(|| generated_name(paths))
+    {
+        nix::unistd::sethostname(name).unwrap_or_default();
+    }
+    let results = [(Effect::Network, paths.network_json()), (Effect::Agent, paths.firewall_json())];
+    // With NODE_ADDRESS, `network:` has no effect.
+    let is_fixed = std::env::var_os("NODE_ADDRESS").is_some_and(|address| !address.is_empty());
+    let is_awaited = |effect: Effect| !(units(&[effect]).is_empty() || is_fixed && effect == Effect::Network);
+    let results = results.into_iter().filter(|(effect, _)| is_awaited(*effect));
+    awaited.0.extend(results.map(|(_, path)| (stamp(&path), path)));
+    request(Request::Restart, &units(&[Effect::Network, Effect::Disks]));
+    request(Request::Start, &mesh);
+    if appliance_status::read(paths).is_some_and(|status| status.runs_k3s) {
+        request(Request::Restart, &units(&[Effect::K3s, Effect::K3sBinary]));
+    }
+    if file.login.keys.is_empty() {
+        request(Request::Stop, &units(&[Effect::Ssh]));
+    } else if effects.contains(&Effect::Ssh) {
+        // A reload evaluates `when` of the skipped unit.
+        drop(supervisor::reload_table());
+        request(Request::Start, &units(&[Effect::Ssh]));
+    }
+    let began = Instant::now();
+    while !awaited.is_done() && began.elapsed() < EFFECT_TIMEOUT {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    written
+}
+
+/// Sends a request to PID 1. initctl logs its own errors, and the status shows a unit that is down.
+fn request(request: Request, units: &[&str]) {
+    if let Err(supervisor::Error::NotExecuted(error)) = supervisor::request(request, units) {
+        warn!("unable to execute initctl: {}; reboot for the change to take effect", reason(&error));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AUTHORIZED_KEYS, Path, Paths, fs, put_keys};
+
+    #[test]
+    fn only_a_change_of_the_keys_undoes_an_edit_of_them() {
+        let root = std::env::temp_dir().join(format!("clusteros-init-written-keys-{}", std::process::id()));
+        let paths = Paths::new(root.clone());
+        let file = paths.resolve(Path::new(AUTHORIZED_KEYS));
+        for (keys, expected) in [("a", "a"), ("a", "edited"), ("b", "b"), ("", ""), ("b", "b")] {
+            put_keys(&paths, keys).unwrap();
+            assert_eq!(fs::read_to_string(&file).unwrap_or_default(), expected);
+            fs::write(&file, "edited").unwrap();
+        }
+        fs::remove_dir_all(root).unwrap();
+    }
+}

@@ -1,0 +1,123 @@
+//! Applies the partition `config` at boot: node.yaml, the logins and `units.d`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::partition::{Partition, Stored, explain};
+use super::state::{self, Lock, TRIAL_MARKER};
+use super::{activation, edits, nocloud, repair, node_restore, units};
+use upkeep::settings::change::State;
+use upkeep::settings::source::{self, Choice};
+use upkeep::settings::store::{self, JOURNAL};
+use upkeep::machine_status::Disks;
+use base::logging::reason;
+use config::NodeYaml;
+use findings::{Finding, Kind};
+use node::Paths;
+use node::machine::shared_config;
+
+/// What the boot needs of the configuration.
+#[derive(Debug, Default)]
+pub struct Loaded {
+    /// What the owner should know.
+    pub problems: Vec<Finding>,
+    /// `discovery.node_name`.
+    pub node_name: Option<String>,
+    /// `roles.k3s`.
+    pub runs_k3s: bool,
+    /// `kernel_arguments`, and that of `gpu`; `None` if the machine has no good file.
+    pub kernel_arguments: Option<Vec<String>>,
+}
+
+/// Puts the configuration in force, as far as it can. `/var` must be mounted, or be in memory for good.
+/// `other_config_partitions` are searched for a repair file.
+pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partitions: &[PathBuf]) -> Loaded {
+    let unwritable =
+        |error| Finding::error(Kind::Config, format!("unable to apply the configuration: {}; reboot", reason(&error)));
+    let lock = match Lock::take(paths) {
+        Ok(lock) => lock,
+        Err(error) => return Loaded { problems: vec![unwritable(error)], ..Loaded::default() },
+    };
+    let remembered = edits::remember_image(paths, &lock);
+    let other_config_partitions = if state::may_roll_back(paths) { &[] } else { other_config_partitions };
+    let mut state = match disks {
+        Some(disks) => read_partition(paths, &lock, &disks.config, other_config_partitions),
+        None => State::default(),
+    };
+    // A USB stick may have appeared since the boot has listed the disks. The unit `node-yaml` searches it.
+    let mut media = repair::media();
+    media.retain(|medium| {
+        repair::config_partitions(medium).iter().all(|device| other_config_partitions.contains(device))
+    });
+    repair::save_searched(&lock, &media);
+
+    if fs::remove_file(paths.resolve(Path::new(TRIAL_MARKER))).is_ok() {
+        let text = "a change of node.yaml was rolled back, because it was not confirmed before the reboot";
+        state.file_problems.push(Finding::warning(Kind::Config, text));
+    }
+    let file = NodeYaml::parse(state.effective());
+    let written = [remembered, activation::write_files(paths, state.effective(), &file), lock.save(&state)];
+    Loaded {
+        runs_k3s: file.config.is_k3s_enabled(),
+        kernel_arguments: file.is_bootable().then(|| file.config.added_arguments()),
+        problems: state
+            .problems()
+            .into_iter()
+            .chain(written.into_iter().filter_map(Result::err).map(unwritable))
+            .collect(),
+        node_name: file.config.discovery.node_name,
+    }
+}
+
+/// Reads the machine's own partition, after a repair if one of `others` has the file for it, and after the
+/// changes of a volume `cidata`.
+fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf]) -> State {
+    // This link is for a shell on the machine: another disk may have a partition of that name, too.
+    let link = paths.resolve(Path::new("/dev/config"));
+    drop(fs::remove_file(&link));
+    drop(std::os::unix::fs::symlink(device, link));
+
+    let (mut file_problems, mut unit_problems) = (Vec::new(), Vec::new());
+    file_problems.extend(node_restore::adopt(paths, lock, device));
+    repair::repair(paths, lock, device, others, &mut file_problems);
+    let has_key_variable = std::env::var_os("CLUSTER_AUTH_KEY").is_some_and(|key| !key.is_empty());
+    file_problems.extend(nocloud::apply(paths, lock, device, has_key_variable));
+    let mut is_interrupted = false;
+    let Stored { content, warning } = match Partition::open(lock, device) {
+        Ok(partition) => {
+            unit_problems = match units::update(paths, lock, &partition) {
+                Ok(warnings) => warnings.unwrap_or_default(),
+                Err(cause) => vec![units::left_out(&cause)],
+            };
+            is_interrupted = partition.path(JOURNAL).exists();
+            partition.node_yaml()
+        }
+        Err(error) => {
+            let cause = format!("unable to read the configuration on {}: {}", device.display(), explain(&error));
+            Stored { content: Err(cause), warning: None }
+        }
+    };
+    if is_interrupted
+        && let Err(error) = Partition::open_writable(lock, device)
+            .and_then(|partition| partition.perform(&store::recovery(&partition.journal())))
+    {
+        let text = format!("unable to complete the last change of node.yaml: {}", explain(&error));
+        file_problems.push(Finding::warning(Kind::Config, text));
+    }
+
+    let last_good = state::last_good(paths);
+    let own = content.as_ref().map(|content| content.as_slice()).map_err(String::as_str);
+    let Choice { content, problem } = source::choose(own, last_good.as_deref().map(Vec::as_slice), has_key_variable);
+    let may_rewrite = problem.is_none() && warning.is_none() && !state::may_roll_back(paths);
+    let is_stored = |moved: &[u8]| Partition::open_writable(lock, device).and_then(|it| it.store(moved)).is_ok();
+    let moved = config::virtual_ip::stored_form(content).filter(|moved| may_rewrite && is_stored(moved));
+    let content = moved.as_deref().map_or(content, Vec::as_slice);
+    // The previous image needs its own last good file if the owner has edited node.yaml for this one.
+    if problem.is_none() && (last_good.is_none() || !state::may_roll_back(paths)) {
+        state::keep_as_last_good(paths, content);
+    }
+    let mut state = shared_config::boot(paths, lock, content);
+    state.file_problems = problem.into_iter().chain(warning).chain(file_problems).collect();
+    state.unit_problems = unit_problems;
+    state
+}

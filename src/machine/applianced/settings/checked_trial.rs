@@ -1,0 +1,134 @@
+//! A change of node.yaml that restarts k3s: takes the maintenance lease before it, and stores the former file again after
+//! a failure. The agent judges the change, and releases the lease. A server also takes it for a change of its network.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::{fs, io};
+
+use log::warn;
+use zeroize::Zeroizing;
+
+use super::partition::{Partition, explain};
+use super::state::{self, Lock};
+use upkeep::settings::change::State;
+use upkeep::settings::difference::{Difference, Effect};
+use upkeep::settings::checked_trial::Examination;
+use upkeep::settings::store::Write;
+use base::logging::reason;
+use findings::{Finding, Kind};
+use k3s::etcd::quorum;
+use k3s::lease;
+use node::files::{self, Location};
+use node::machine::appliance_status;
+use node::state::config_file;
+use node::supervisor::{self, ActiveState};
+use node::{Paths, clock};
+use upkeep::checks::Check;
+use upkeep::lease::{Obstacle, Reason, Urgency};
+
+/// The name under which the partition keeps a node.yaml that has failed.
+const FAILED: &str = "failed.yaml";
+/// Has the checked trial of a node.yaml for the next boot.
+const UNPROVEN: &str = "/var/lib/cluster-os/config-unproven.json";
+
+/// Releases the lease when it is dropped with the paths. The agent does so only for a change that has begun.
+pub struct UnusedLease<'a>(pub Option<&'a Paths>);
+
+impl Drop for UnusedLease<'_> {
+    fn drop(&mut self) {
+        if let Some(paths) = self.0 {
+            lease::release(paths, Reason::K3sSettings);
+        }
+    }
+}
+
+/// Takes the lease if a change of the network can cut a running server off from etcd. Nothing holds up the repair of a
+/// machine that has lost its peers, or the correction of a trial.
+pub fn spare_quorum(paths: &Paths, state: &State, working: &BTreeSet<Check>) -> Result<(), Obstacle> {
+    let is_connected = working.contains(&Check::Peer) && !state.tries_node_yaml();
+    let Some(config) = config_file::load(paths).ok().filter(|_| is_connected) else { return Ok(()) };
+    if quorum::without_own(paths, &config, &[]).servers == 0 {
+        return Ok(());
+    }
+
+    let grant = match lease::take(paths, &config, Reason::K3sSettings, Urgency::Owner) {
+        Err(Obstacle::Held(_) | Obstacle::Busy(_)) => {
+            warn!("another change is under way; with --force this one does not wait for it");
+            lease::await_turn(paths, &config, Reason::K3sSettings)?
+        }
+        taken => taken?,
+    };
+    if grant.stops_api {
+        warn!("with fewer than three servers, the API of Kubernetes stops if this change cuts the server off");
+    }
+    Ok(())
+}
+
+/// Takes the lease if `content` restarts k3s, and returns what works before that. With `is_forced`, or if k3s is not up
+/// anyway, the change goes on without a lease that cannot be had at once.
+pub fn prepare(paths: &Paths, state: &State, content: &[u8], is_forced: bool) -> Result<Option<Examination>, Obstacle> {
+    let restarts_k3s = appliance_status::read(paths).is_some_and(|status| status.runs_k3s)
+        && Difference::between(state.effective(), &state.effective_with(content)).effects.contains(&Effect::K3s);
+    let Some(config) = config_file::load(paths).ok().filter(|_| restarts_k3s) else { return Ok(None) };
+
+    if is_forced || supervisor::state("k3s") != Some(ActiveState::Active) {
+        drop(lease::take(paths, &config, Reason::K3sSettings, Urgency::Overdue));
+    } else if lease::await_turn(paths, &config, Reason::K3sSettings)?.stops_api {
+        warn!("{}", lease::API_OUTAGE);
+    }
+    Ok(Some(health::checks::examine(paths, None)))
+}
+
+/// Keeps the checked trial of a node.yaml on the disk while it lasts.
+pub fn remember(paths: &Paths, state: &State) {
+    let path = paths.resolve(Path::new(UNPROVEN));
+    let Some(unproven) = state.unproven() else { return drop(fs::remove_file(path)) };
+
+    let record = Zeroizing::new(serde_json::to_vec(&unproven).unwrap_or_default());
+    if files::read_bytes(&path).ok().flatten().as_ref() != Some(&record)
+        && let Err(error) = files::replace_bytes(&path, &record, true, Location::State)
+    {
+        warn!("unable to write {UNPROVEN}: {}; a reboot would keep the change of node.yaml", reason(&error));
+    }
+}
+
+/// Goes on with a checked trial that a reboot has interrupted. An image on trial would be judged with it, so there it ends.
+pub fn resume(paths: &Paths) -> io::Result<()> {
+    let record = fs::read(paths.resolve(Path::new(UNPROVEN))).map(Zeroizing::new);
+    match record.and_then(|record| Ok(serde_json::from_slice(&record)?)) {
+        Ok(unproven) if !state::may_roll_back(paths) => {
+            let lock = Lock::take(paths)?;
+            let mut state = lock.load()?;
+            state.resume(clock::since_boot(), unproven);
+            lock.publish(paths, &state)?;
+        }
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            warn!("unable to read {UNPROVEN}: {}; the last change of node.yaml stays", reason(&error));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Stores the confirmed file in place of one that has failed.
+pub fn restore(paths: &Paths, lock: &Lock, state: &mut State) {
+    if !std::mem::take(&mut state.must_restore) {
+        return;
+    }
+    state::keep_as_last_good(paths, state.confirmed());
+
+    if let Err(error) = replace_failed(paths, lock, state.confirmed()) {
+        let text = format!("the next boot uses the node.yaml that has failed: {}", explain(&error));
+        warn!("{text}");
+        state.file_problems.push(Finding::warning(Kind::Config, text));
+    }
+}
+
+fn replace_failed(paths: &Paths, lock: &Lock, content: &[u8]) -> io::Result<()> {
+    let disks = appliance_status::read(paths).and_then(|status| status.disks).ok_or(io::ErrorKind::NotFound)?;
+    let partition = Partition::open_writable(lock, &disks.config)?;
+    if let Ok(failed) = partition.node_yaml().content {
+        partition.perform(&[Write::Remove(FAILED), Write::Create(FAILED, failed.to_vec())])?;
+    }
+    partition.store(content)
+}

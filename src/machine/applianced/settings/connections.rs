@@ -1,0 +1,74 @@
+//! Ends the SSH connections of removed keys. [`upkeep::settings::connections`] decides.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use log::info;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::state;
+use upkeep::settings::change::State;
+use upkeep::settings::connections::{allowed_keys, logged_key};
+use node::{Paths, clock, files, supervisor};
+use units::boot::proc_stat::ProcStat;
+
+/// In this time the command that has removed a key prints its result, and a login that has begun reaches the log.
+const GRACE_SECS: u64 = 5;
+const LOG: &str = "/var/log/cluster-os/ssh.log";
+
+/// The keys that may be logged in, and the last removal of one.
+#[derive(Default)]
+pub struct Connections {
+    allowed: BTreeSet<String>,
+    removal: Option<Removal>,
+}
+
+struct Removal {
+    /// A connection that began later, in clock ticks since boot, cannot have used the key.
+    ticks: u64,
+    due: u64,
+}
+
+impl Connections {
+    /// When [`Connections::follow`] has to be called again, in seconds since boot.
+    pub fn due(&self) -> Option<u64> {
+        self.removal.as_ref().map(|removal| removal.due)
+    }
+
+    /// Notices a key that has left `authorized_keys` for good, and ends its connections when that is due.
+    pub fn follow(&mut self, paths: &Paths, state: &State) {
+        if !state.is_converged() {
+            return;
+        }
+
+        let allowed = allowed_keys(state);
+        if !self.allowed.is_subset(&allowed) {
+            self.removal = Some(Removal { ticks: state::now_ticks(), due: clock::since_boot() + GRACE_SECS });
+        }
+        self.allowed = allowed;
+
+        let Some(removal) = self.removal.take_if(|removal| clock::since_boot() >= removal.due) else { return };
+        let log = files::read_shared(&paths.resolve(Path::new(LOG))).ok().flatten().unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        for pid in begun_until(removal.ticks) {
+            let key = logged_key(&log, pid);
+            if key.is_none_or(|key| !self.allowed.contains(key)) && kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok() {
+                info!("an SSH key was removed: ended a connection of {}", key.unwrap_or("an unknown key"));
+            }
+        }
+    }
+}
+
+/// The processes of the connections: dropbear has a child for each.
+fn begun_until(ticks: u64) -> Vec<i32> {
+    let units = supervisor::status().map(|status| status.units).unwrap_or_default();
+    let server = units.iter().find(|unit| unit.name == "ssh").and_then(|unit| unit.pid);
+
+    let is_connection = |pid: &i32| {
+        let bytes = fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
+        ProcStat::parse(&bytes).is_some_and(|stat| Some(stat.parent) == server && stat.start_time <= ticks)
+    };
+    files::entries("/proc").filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_connection).collect()
+}

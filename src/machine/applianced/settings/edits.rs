@@ -1,0 +1,174 @@
+//! Finds the edits in `/etc` that a reboot would forget, and stores the keys of `ssh-copy-id`.
+//! [`upkeep::settings::edits`] decides.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::{fs, io};
+
+use log::{info, warn};
+use nix::unistd::{alarm, getsid};
+use zeroize::Zeroizing;
+
+use super::activation::AUTHORIZED_KEYS;
+use super::partition::{Partition, explain};
+use super::state::{self, Lock};
+use super::units::{self, Files};
+use upkeep::settings::change::State;
+use upkeep::settings::edits::{self, Edit};
+use config::NodeYaml;
+use findings::{Finding, Kind};
+use node::machine::appliance_status;
+use node::{Failure, Paths};
+
+const SETTINGS: &str = "/etc/cluster-os";
+const UNITS: &str = "/etc/cluster-os/units.d";
+/// The directories of the files that are compared.
+pub const WATCHED: [&str; 4] = ["/etc", "/etc/dropbear", SETTINGS, UNITS];
+/// The file that the boot adds to the table in a trial boot.
+const TRIAL_UNITS: &str = "99-trial.toml";
+/// The copies of the image's files, in the directory of the state.
+const IMAGE_SETTINGS: &str = "image-settings";
+const IMAGE_UNITS: &str = "image-units";
+/// A prompt, or the end of an SSH command, waits this long for the warnings.
+const PROMPT_TIMEOUT_SECONDS: u32 = 10;
+
+/// Copies the image's files, before the boot adds those of the partition.
+pub fn remember_image(paths: &Paths, lock: &Lock) -> io::Result<()> {
+    [(SETTINGS, IMAGE_SETTINGS), (UNITS, IMAGE_UNITS)].into_iter().try_for_each(|(directory, copy)| {
+        units::write(&lock.directory().join(copy), &Files::new(), &units::read(&paths.resolve(Path::new(directory)))?)
+    })
+}
+
+fn text(paths: &Paths, path: &str) -> Zeroizing<String> {
+    let bytes = Zeroizing::new(fs::read(paths.resolve(Path::new(path))).unwrap_or_default());
+    Zeroizing::new(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Whether the copy of node.yaml has other settings. `node-agent init` writes the variables of PID 1 into the copy.
+fn is_copy_edited(paths: &Paths, state: &State) -> bool {
+    let copy = Zeroizing::new(fs::read(paths.node_yaml()).unwrap_or_default());
+    let variables = text(paths, "/proc/1/environ");
+    let variable =
+        |name: &str| variables.split('\0').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()));
+    let settings = |content: &[u8]| {
+        let mut file = NodeYaml::parse(content);
+        drop(file.apply_environment(variable));
+        (file.config, file.mistakes.len())
+    };
+    *copy != state.effective() && settings(&copy) != settings(state.effective())
+}
+
+/// Whether `authorized_keys` has exactly the keys of the node.yaml `content`.
+pub fn has_keys_of(paths: &Paths, content: &[u8]) -> bool {
+    edits::has_keys_of(&NodeYaml::parse(content), &text(paths, AUTHORIZED_KEYS))
+}
+
+/// The names of the files that differ, each with whether it exists.
+fn differing(found: &Files, expected: &Files) -> BTreeSet<(String, bool)> {
+    let names = found.keys().chain(expected.keys()).filter(|name| found.get(*name) != expected.get(*name));
+    names.map(|name| (name.to_string_lossy().into_owned(), found.contains_key(name))).collect()
+}
+
+/// A warning for each edit. There are none while the unit `node-yaml` writes the files.
+pub fn warnings(paths: &Paths, state: &State) -> Vec<String> {
+    if !state.is_converged() {
+        return Vec::new();
+    }
+    let file = NodeYaml::parse(state.effective());
+    let mut found = edits::of_logins(&file, &text(paths, AUTHORIZED_KEYS), &text(paths, "/etc/shadow"));
+    for edit in found.iter_mut().filter(|edit| **edit == Edit::SshKeys && state.has_shared_keys()) {
+        *edit = Edit::SharedSshKeys;
+    }
+    found.extend(is_copy_edited(paths, state).then_some(Edit::NodeYaml));
+    let present = |directory: &str| units::read(&paths.resolve(Path::new(directory))).unwrap_or_default();
+    let saved = |name: &str| units::read(&state::directory(paths).join(name)).unwrap_or_default();
+    let table = saved(IMAGE_UNITS).into_iter().chain(saved(units::COPIED)).collect();
+    for (name, exists) in differing(&present(UNITS), &table).into_iter().filter(|(name, _)| name != TRIAL_UNITS) {
+        found.push(if exists { Edit::Unit(name) } else { Edit::RemovedUnit(name) });
+    }
+    let others = differing(&present(SETTINGS), &saved(IMAGE_SETTINGS)).into_iter().map(|(name, _)| name);
+    found.extend(others.filter(|name| !name.starts_with("node.yaml")).map(Edit::Other));
+    found.iter().map(Edit::warning).collect()
+}
+
+/// Shows the edits in the status.
+pub fn publish(paths: &Paths, state: &State) {
+    let problems = warnings(paths, state).into_iter().map(|text| Finding::warning(Kind::Edits, text));
+    appliance_status::publish(paths, &Kind::Edits, problems.collect());
+}
+
+/// Warns of the edits that this login session has not been shown. It takes no lock, so a disk that hangs does not hang
+/// the shell.
+pub fn warn_at_prompt(paths: &Paths) {
+    // SIGALRM ends the process if a file blocks, such as a FIFO or a link to a dead NFS server.
+    alarm::set(PROMPT_TIMEOUT_SECONDS);
+    let Ok(state) = state::peek(paths) else { return };
+    let (record, mut warnings) = (state::directory(paths).join("shown-edits"), warnings(paths, &state));
+    // The unit `node-yaml` is about to store an appended key, unless it has already given up, and has published that.
+    let (about_keys, published) = (Edit::SshKeys.warning(), appliance_status::read(paths).unwrap_or_default().problems);
+    if with_appended_keys(paths, &state).is_some() && !published.iter().any(|problem| problem.to_string() == about_keys)
+    {
+        warnings.retain(|text| *text != about_keys);
+    }
+    // A script's SSH command, whose stderr nobody reads, must not use up the warning of the owner's shell.
+    let session = format!("{}\n", getsid(None).map_or(0, i32::from));
+    let shown = fs::read_to_string(&record).unwrap_or_default();
+    let shown = shown.strip_prefix(&session).unwrap_or_default();
+    warnings.iter().filter(|text| !shown.contains(*text)).for_each(|text| warn!("{text}"));
+    drop(fs::write(record, session + &warnings.join("\n")));
+}
+
+/// The node.yaml with the appended keys, unless storing it would end a trial or overwrite an edit of the copy.
+fn with_appended_keys(paths: &Paths, state: &State) -> Option<Zeroizing<Vec<u8>>> {
+    if state.has_shared_keys() {
+        return None;
+    }
+    let keys = text(paths, AUTHORIZED_KEYS);
+    let content = Zeroizing::new(edits::with_appended_keys(state.wanted(), &keys)?);
+    let is_settled = state.is_converged() && state.deadline().is_none() && !state::may_roll_back(paths);
+    // The owner may have taken a key back while the files were parsed.
+    (is_settled && !is_copy_edited(paths, state) && keys == text(paths, AUTHORIZED_KEYS)).then_some(content)
+}
+
+/// Stores the keys that were appended to `authorized_keys`, unless the partition has another file than the one in force.
+pub fn store_appended_keys(paths: &Paths, lock: &Lock, state: &mut State) {
+    let Some(content) = with_appended_keys(paths, state) else { return };
+    let Some(disks) = appliance_status::read(paths).and_then(|status| status.disks) else { return };
+    let stored = Partition::open_writable(lock, &disks.config).and_then(|partition| {
+        if partition.node_yaml().content.is_ok_and(|stored| *stored == state.wanted()) {
+            partition.store(&content)?;
+            state::keep_as_last_good(paths, &content);
+            state.stored(&content);
+            info!("stored the new keys of authorized_keys in node.yaml");
+        }
+        Ok(())
+    });
+    if let Err(error) = stored {
+        warn!("unable to store the new keys of authorized_keys in node.yaml: {}", explain(&error));
+    }
+}
+
+/// Stores the appended keys at the end of `ssh-copy-id`. Fails if a reboot would forget them.
+pub fn store_keys_now(paths: &Paths) -> Result<(), Failure> {
+    let lock = Lock::take(paths).map_err(state::failure)?;
+    let mut state = lock.load().map_err(state::failure)?;
+    store_appended_keys(paths, &lock, &mut state);
+    lock.publish(paths, &state).map_err(state::failure)?;
+    if has_keys_of(paths, state.effective()) {
+        return Ok(());
+    }
+    if state.has_shared_keys() {
+        let text = "unable to keep the key beyond a reboot: the SSH keys are those of cluster.yaml; add the key with \
+                    'node-agent config edit --all'";
+        return Err(Failure { code: 1, text: text.to_owned() });
+    }
+    let cause = match state.deadline().is_some() || state::may_roll_back(paths) {
+        true => "a change is on trial",
+        false => "authorized_keys or node.yaml has an edit that cannot be stored",
+    };
+    let text = format!(
+        "unable to keep the key beyond a reboot: {cause}; add the key to login.ssh_authorized_keys with 'node-agent \
+         config edit'"
+    );
+    Err(Failure { code: 1, text })
+}

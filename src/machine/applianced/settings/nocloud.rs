@@ -1,0 +1,170 @@
+//! Finds a volume `cidata` at boot, and stores the node.yaml that [`appliance::nocloud`] makes of it.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use log::info;
+use zeroize::Zeroizing;
+
+use super::partition::{Partition, explain};
+use super::state::{self, Lock};
+use crate::drivers::{entries, modprobe};
+use crate::storage::block;
+use upkeep::settings::source;
+use upkeep::settings::store::Write;
+use appliance::layout::SECTOR_BYTES;
+use appliance::nocloud::volume::{self, Attachment, Format, Volume};
+use appliance::nocloud::{self, Applied, Files, Seed};
+use base::logging::reason;
+use base::text::printable;
+use findings::{Finding, Kind};
+use node::Paths;
+
+/// The record of the last volume. It is beside node.yaml, so that a boot without `/var` does not undo the owner's edits.
+/// The two names take turns, so that a power cut leaves one record whole.
+const RECORDS: [&str; 2] = ["cidata.json", "cidata-2.json"];
+/// The name under which the replaced node.yaml is kept.
+const REPLACED: &str = "before-cidata.yaml";
+/// Proxmox has this limit, too.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// Applies a volume to the partition `own`, and returns what the owner should know.
+pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> Vec<Finding> {
+    let last_good = state::last_good(paths);
+    let has_had_key = last_good.is_some() || has_key_variable;
+    let volumes = find(own, has_had_key);
+    if volumes.is_empty() {
+        return Vec::new();
+    }
+    let stored = Partition::open(lock, own).ok().and_then(|partition| partition.node_yaml().content.ok());
+    let stored = stored.as_deref().map(Vec::as_slice);
+    let current = source::choose(stored.ok_or(""), last_good.as_deref().map(Vec::as_slice), has_key_variable).content;
+    let mut problems = Vec::new();
+    for (volume, verdict) in volume::choose(volumes, stored, has_had_key) {
+        let name = format!("the volume cidata on {}", volume.device.display());
+        let result = verdict.map_err(str::to_owned).and_then(|()| read(lock, &volume)).and_then(|mut seed| {
+            if paths.k3s_address().exists() {
+                seed.keep_name_of(current);
+            }
+            store(paths, lock, own, current, &mut seed).map(|()| seed.ignored)
+        });
+        let texts = match result {
+            Ok(ignored) => ignored.iter().map(|text| format!("{name}: {text}")).collect(),
+            Err(cause) => vec![format!("unable to use {name}: {cause}")],
+        };
+        problems.extend(texts.iter().map(|text| Finding::warning(Kind::Config, printable(text))));
+    }
+    problems
+}
+
+/// x86 has a CPU flag for every hypervisor. On arm64, QEMU shows by its virtio devices.
+fn is_virtual() -> bool {
+    entries(Path::new("/sys/bus/virtio/devices")).next().is_some()
+        || fs::read_to_string("/proc/cpuinfo")
+            .is_ok_and(|text| text.split_whitespace().any(|word| word == "hypervisor"))
+}
+
+/// The volumes on the drives that the kernel has found by now. The boot waits for no other.
+fn find(own: &Path, has_had_key: bool) -> Vec<Volume> {
+    let name_of = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
+    let optical = entries(Path::new("/sys/block")).filter_map(|path| name_of(&path));
+    // A real drive takes seconds to spin up, for a disc that would be refused.
+    let optical = optical.filter(|name| name.starts_with("sr") && (!has_had_key || is_virtual()));
+    let mut volumes = Vec::new();
+    for name in block::names().into_iter().chain(optical) {
+        let directory = Path::new("/sys/block").join(&name);
+        let partitions = entries(&directory).filter(|path| path.join("partition").exists());
+        let names = partitions.filter_map(|path| name_of(&path)).chain([name.clone()]);
+        let devices: Vec<PathBuf> = names.map(|name| Path::new("/dev").join(name)).collect();
+        if devices.iter().any(|device| device == own) {
+            continue;
+        }
+        for device in devices {
+            let Some(format) = block::reader(&device).ok().and_then(volume::recognise) else { continue };
+            let attachment = Attachment {
+                is_virtual: is_virtual(),
+                is_usb: fs::canonicalize(&directory).map_or(true, |path| path.to_string_lossy().contains("/usb")),
+                is_optical: name.starts_with("sr"),
+                bytes: block::number(&name, "size").saturating_mul(SECTOR_BYTES),
+            };
+            volumes.push(Volume { device, format, attachment });
+        }
+    }
+    volumes
+}
+
+fn read(lock: &Lock, volume: &Volume) -> Result<Seed, String> {
+    let mounted = match volume.format {
+        Format::Fat => Partition::open(lock, &volume.device),
+        Format::Iso9660 => {
+            modprobe(&["isofs"]);
+            Partition::open_iso9660(lock, &volume.device)
+        }
+    };
+    let mounted = mounted.map_err(|error| format!("{}; create it anew", reason(&error)))?;
+    let file = |name: &str| {
+        let content = match fs::symlink_metadata(mounted.path(name)) {
+            Ok(file) if file.is_file() && file.len() <= MAX_FILE_BYTES => mounted.read(name),
+            Ok(_) => Err(io::Error::other("it is no regular file of at most 1 MiB")),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        };
+        content.map_err(|error| format!("{name}: {}; create the volume anew", reason(&error)))
+    };
+    // A volume whose names are cut to 8.3 must not count as one that revokes all logins.
+    let user_data =
+        file("user-data")?.ok_or("it has no file user-data; add one, with Rock Ridge or Joliet names on a CD")?;
+    let optional = |name: &str| file(name).map(|content| content.unwrap_or_else(|| Zeroizing::new(Vec::new())));
+    Ok(Seed::read(Files {
+        user_data: &user_data,
+        meta_data: &optional("meta-data")?,
+        network_config: &optional("network-config")?,
+        vendor_data: &optional("vendor-data")?,
+    }))
+}
+
+/// Stores node.yaml, and then the record. An unchanged volume causes no write.
+fn store(paths: &Paths, lock: &Lock, own: &Path, current: &[u8], seed: &mut Seed) -> Result<(), String> {
+    let unwritable = |error: io::Error| format!("the partition config: {}", explain(&error));
+    let stored = Partition::open(lock, own).map_err(unwritable)?;
+    let parsed = |name: &str| serde_json::from_slice::<Applied>(&stored.read(name).ok()??).ok();
+    let [first, second] = RECORDS;
+    let (record, old_name, new_name) = match parsed(first) {
+        Some(record) => (Some(record), first, second),
+        None => (parsed(second), second, first),
+    };
+    drop(stored);
+    let recorded = record.clone().unwrap_or_default();
+    recorded.protect(seed);
+    let mut before = recorded.clone();
+    if record.is_some() && state::may_roll_back(paths) {
+        before.inherit_network(seed);
+    }
+    let after = before.after(seed);
+    if after == recorded {
+        return Ok(());
+    }
+    // The image before an upgrade may have ignored this volume. The upgrade must not rename the node, or move it.
+    let is_inherited = record.is_none() && state::may_roll_back(paths);
+    let merged = match is_inherited {
+        true => current.to_vec(),
+        false => nocloud::merge(current, &before, seed)
+            .map_err(|cause| format!("node.yaml on the partition config has a mistake: {cause}"))?,
+    };
+    if merged != current && state::may_roll_back(paths) {
+        return Err("it would change node.yaml during the trial boot of an image; reboot to apply it".to_owned());
+    }
+    let partition = Partition::open_writable(lock, own).map_err(unwritable)?;
+    if merged != current {
+        let replaced = partition.node_yaml().content.unwrap_or_default();
+        // A full partition must not prevent the change.
+        drop(partition.perform(&[Write::Remove(REPLACED), Write::Create(REPLACED, replaced.to_vec())]));
+        partition.store(&Zeroizing::new(merged)).map_err(unwritable)?;
+        info!("the volume cidata has changed node.yaml; the former file is {REPLACED} on the partition config");
+    }
+    let record = serde_json::to_vec(&after).unwrap_or_default();
+    partition
+        .perform(&[Write::Remove(new_name), Write::Create(new_name, record), Write::Remove(old_name)])
+        .map_err(unwritable)
+}

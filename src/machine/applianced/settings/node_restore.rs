@@ -1,0 +1,71 @@
+//! Copies the partition `config` for a backup, and gives a successor the settings of its predecessor at the boot.
+
+use std::path::Path;
+use std::{fs, io};
+
+use super::k3s_files::list;
+use super::partition::{Partition, explain};
+use super::state::{self, Lock};
+use upkeep::settings::store::Write;
+use appliance::data::k3s_files::destination;
+use findings::{Finding, Kind};
+use node::machine::appliance_status;
+use node::state::node_restore;
+use node::{Failure, Paths, files};
+
+/// The name under which the partition keeps the file that a restore replaces.
+const REPLACED: &str = "before-restore.yaml";
+
+/// Copies all files of the partition into `directory`.
+pub fn save(paths: &Paths, directory: &Path) -> Result<(), Failure> {
+    let copy_all = || {
+        let disks = appliance_status::read(paths).and_then(|status| status.disks).ok_or(io::ErrorKind::NotFound)?;
+        let lock = Lock::take(paths)?;
+        let (partition, mut names) = (Partition::open(&lock, &disks.config)?, Vec::new());
+        list(&partition, "", &mut names)?;
+        names.iter().try_for_each(|name| copy(&partition.path(name), &directory.join(name)))
+    };
+    copy_all().map_err(|error| Failure::internal(format!("unable to copy the partition config: {}", explain(&error))))
+}
+
+/// Stores the node.yaml of a restore on the partition `device`, with the predecessor's files for k3s. Its units stay
+/// out, because one of them may be an unattended install, which erases a disk.
+pub fn adopt(paths: &Paths, lock: &Lock, device: &Path) -> Option<Finding> {
+    let adopted = node_restore::adopt(paths, |content| {
+        let partition = Partition::open_writable(lock, device)?;
+        if let Some(old) = partition.node_yaml().content.ok().filter(|old| **old != content) {
+            partition.perform(&[Write::Remove(REPLACED), Write::Create(REPLACED, old.to_vec())])?;
+        }
+        copy_k3s_files(&node_restore::saved(paths, "config"), "", &partition)?;
+        partition.sync()?;
+        partition.store(content)?;
+        state::keep_as_last_good(paths, content);
+        Ok(())
+    });
+
+    let text = format!("unable to store the restored settings on the partition config: {}", explain(&adopted.err()?));
+    Some(Finding::warning(Kind::Config, text))
+}
+
+/// A file that the partition has already stays. A power cut may have left an empty one.
+fn copy_k3s_files(saved: &Path, prefix: &str, partition: &Partition) -> io::Result<()> {
+    for entry in files::entries(saved.join(prefix)) {
+        let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
+        let (kind, to) = (entry.file_type()?, partition.path(&name));
+        if kind.is_dir() {
+            copy_k3s_files(saved, &format!("{name}/"), partition)?;
+        } else if kind.is_file()
+            && matches!(destination(&name), Ok(Some(_)))
+            && !to.metadata().is_ok_and(|present| present.len() > 0)
+        {
+            copy(&entry.path(), &to)?;
+        }
+    }
+    Ok(())
+}
+
+/// `fs::copy` would also set the mode, which FAT refuses.
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    to.parent().map_or(Ok(()), fs::create_dir_all)?;
+    io::copy(&mut fs::File::open(from)?, &mut fs::File::create(to)?).map(drop)
+}

@@ -1,0 +1,162 @@
+//! Looks for a repair file on the partitions `config` of other disks, or for a corrected node.yaml on the stick that has
+//! installed this machine, and stores it as this machine's node.yaml.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use zeroize::Zeroizing;
+
+use super::partition::{Partition, Stored, explain};
+use super::state::{self, Lock};
+use super::{activation, stick};
+use upkeep::settings::repair::{self, Machine};
+use upkeep::settings::stick::{accepts_correction, without_erase};
+use upkeep::settings::store::Write;
+use base::logging::reason;
+use base::text::printable;
+use config::NodeYaml;
+use findings::{Finding, Kind};
+use node::machine::shared_config;
+use node::state::keyring;
+use node::{Paths, files};
+
+/// The name under which a repair keeps the file that it replaces.
+const REPLACED: &str = "before-repair.yaml";
+
+/// Repairs the partition `own` from the first acceptable file on `others`. Returns the new node.yaml, and adds what the
+/// owner should know to `problems`.
+pub fn repair(
+    paths: &Paths,
+    lock: &Lock,
+    own: &Path,
+    others: &[PathBuf],
+    problems: &mut Vec<Finding>,
+) -> Option<Zeroizing<Vec<u8>>> {
+    let mut warn = |text: String| problems.push(Finding::warning(Kind::Config, printable(&text)));
+    for device in others {
+        let Ok(found) = Partition::open(lock, device) else { continue };
+        let files = Vec::from_iter(repair_files(&found).into_iter().chain(correction(paths, &found, &mut warn)));
+        drop(found);
+
+        for File { name, target, content } in files {
+            let source = format!("{name} on {}", device.display());
+            let previous = Partition::open(lock, own).ok().and_then(|own| own.node_yaml().content.ok());
+            let machine = machine(paths, previous.as_deref());
+            let verdict = match &target {
+                Some(target) => machine.accepts(target, &content),
+                None => accepts_correction(&machine, &content),
+            };
+            if let Err(cause) = verdict {
+                warn(format!("{source} is not used: {cause}"));
+                continue;
+            }
+
+            let stored = Partition::open_writable(lock, own).and_then(|own| {
+                // A full partition must not prevent the repair.
+                let backup = previous.map(|old| [Write::Remove(REPLACED), Write::Create(REPLACED, old.to_vec())]);
+                own.store(&content).inspect(|()| drop(backup.map(|writes| own.perform(&writes))))
+            });
+            if let Err(error) = stored {
+                warn(format!("unable to store {source} on the partition config: {}", explain(&error)));
+                continue;
+            }
+            state::keep_as_last_good(paths, &content);
+            if let Err(error) = shared_config::repair(paths, lock, &content) {
+                warn(format!("the SSH keys of cluster.yaml still replace those of {source}: /var: {}", reason(&error)));
+            }
+
+            // A correction beside a repair file must not replace that at the next boot.
+            let marked = Partition::open_writable(lock, device).and_then(|partition| {
+                stick::mark_used(paths, &partition)?;
+                if let Some(target) = &target {
+                    fs::rename(partition.path(&name), partition.path(&repair::used_name(target)))?;
+                }
+                partition.sync()
+            });
+            let risk = if marked.is_ok() { "" } else { ", or each boot does that again" };
+            warn(format!("{source} has replaced node.yaml of this machine: take the stick out{risk}"));
+            return Some(content);
+        }
+    }
+    None
+}
+
+/// A file that may replace node.yaml.
+struct File {
+    /// What the messages call it.
+    name: String,
+    /// The machine in the name of a repair file; `None` for the node.yaml of this machine's own stick.
+    target: Option<String>,
+    content: Zeroizing<Vec<u8>>,
+}
+
+/// The repair files on a partition.
+fn repair_files(partition: &Partition) -> Vec<File> {
+    let read =
+        |name: String| Some(File { target: Some(repair::target(&name)?), content: partition.read(&name).ok()??, name });
+    partition.list().into_iter().filter_map(|file| read(file.name)).collect()
+}
+
+/// The node.yaml of the stick that has installed this machine, if the owner has corrected it since.
+fn correction(paths: &Paths, partition: &Partition, warn: &mut impl FnMut(String)) -> Option<File> {
+    let Stored { content, warning } = partition.node_yaml();
+    let Some(record) = stick::own_record(paths, partition) else {
+        if stick::record(partition)?.is_outdated(&content.ok()?) {
+            let remedy = "to use it for this one, save it as repair-NAME.yaml";
+            warn(format!("the stick's node.yaml is not used: the stick has installed another machine; {remedy}"));
+        }
+        return None;
+    };
+    if let Some(misnamed) = warning {
+        warn(format!("on the stick, {misnamed}"));
+    }
+
+    let content = content.ok().filter(|content| record.is_outdated(content))?;
+    let content = without_erase(&content).ok().flatten().map_or(content, Zeroizing::new);
+    Some(File { name: "the stick's node.yaml".to_owned(), target: None, content })
+}
+
+/// The names and keys of this machine, whose partition has the file `stored`.
+fn machine(paths: &Paths, stored: Option<&Vec<u8>>) -> Machine {
+    let mut machine = Machine::default();
+    for content in state::last_good(paths).as_deref().into_iter().chain(stored) {
+        machine.learn(&NodeYaml::parse(content).config);
+    }
+    machine.names.extend(activation::generated_name(paths));
+    if let Ok(Some(keyring)) = keyring::read(&paths.keyring()) {
+        machine.keys.extend(keyring.keys().map(|key| Zeroizing::new(key.to_vec())));
+    }
+    machine
+}
+
+/// A disk with its present medium: the name, and the kernel's sequence number.
+pub type Medium = (String, String);
+
+/// The attached media.
+pub fn media() -> BTreeSet<Medium> {
+    let disks = files::entries("/sys/block");
+    let sequence = |disk: &fs::DirEntry| fs::read_to_string(disk.path().join("diskseq")).unwrap_or_default();
+    disks.map(|disk| (disk.file_name().to_string_lossy().into_owned(), sequence(&disk))).collect()
+}
+
+/// The devices of the partitions of a medium that the GPT names `config`.
+pub fn config_partitions((disk, _): &Medium) -> Vec<PathBuf> {
+    let entries = files::entries(Path::new("/sys/block").join(disk));
+    let is_config = |entry: &fs::DirEntry| {
+        let properties = fs::read_to_string(entry.path().join("uevent")).unwrap_or_default();
+        properties.lines().any(|line| line == "PARTNAME=config")
+    };
+    entries.filter(is_config).map(|entry| Path::new("/dev").join(entry.file_name())).collect()
+}
+
+/// Records the media that need no search. A disk is searched only when it appears: a mount at a later time could get
+/// in the way of a program that partitions it.
+pub fn save_searched(lock: &Lock, media: &BTreeSet<Medium>) {
+    drop(fs::write(lock.directory().join("searched.json"), serde_json::to_vec(media).unwrap_or_default()));
+}
+
+/// The media of the last [`save_searched`].
+pub fn searched(lock: &Lock) -> BTreeSet<Medium> {
+    serde_json::from_slice(&fs::read(lock.directory().join("searched.json")).unwrap_or_default()).unwrap_or_default()
+}

@@ -1,0 +1,85 @@
+//! The part of a reset that concerns the partition `config`.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::path::Path;
+
+use zeroize::Zeroizing;
+
+use super::partition::{Partition, explain};
+use super::state::{Lock, failure};
+use upkeep::settings::store::Write;
+use appliance::reset::{WAS_INSTALLED, stays};
+use config::NodeYaml;
+use node::Paths;
+use node::files::{self, Location};
+
+/// The file that takes all free space for a moment.
+const FILLER: &str = "zeros.tmp";
+/// The filler grows and shrinks by this much between two syncs. FAT has no journal, so a power cut may leak that space.
+const STEP_BYTES: usize = 1 << 20;
+
+/// The node.yaml that is in force. Fails if a reset could not store another one on `device`.
+pub fn current(paths: &Paths, device: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
+    let lock = Lock::take(paths).map_err(|error| failure(error).text)?;
+    let state = lock.load().map_err(|error| failure(error).text)?;
+    if state.deadline().is_some() {
+        return Err("a change of node.yaml is on trial; confirm it, or wait for its rollback".to_owned());
+    }
+    Partition::open_writable(&lock, device).map_err(|error| format!("the partition config: {}", explain(&error)))?;
+    Ok(state.mirrored().unwrap_or_else(|| state.confirmed().to_vec()).into())
+}
+
+/// Erases the files of the old cluster, and stores `node_yaml`. The boot repeats all of it after a power cut.
+pub fn reset(device: &Path, node_yaml: &str, was_installed: bool) -> io::Result<()> {
+    let lock = Lock::take(&Paths::new("/".into()))?;
+    let partition = Partition::open_writable(&lock, device)?;
+    if NodeYaml::parse(node_yaml.as_bytes()).missing_key().is_some() {
+        remove_filler(&partition)?;
+        let entries: Vec<_> = fs::read_dir(partition.path(""))?.collect::<io::Result<_>>()?;
+        for entry in entries.iter().filter(|entry| !stays(&entry.file_name().to_string_lossy())) {
+            if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path()) } else { fs::remove_file(entry.path()) }?;
+        }
+        partition.sync()?;
+        fill_with_zeros(&partition).and(remove_filler(&partition))?;
+    }
+    if was_installed {
+        partition.perform(&[Write::Remove(WAS_INSTALLED), Write::Create(WAS_INSTALLED, Vec::new())])?;
+    }
+    partition.store(node_yaml.as_bytes())
+}
+
+/// Overwrites the free space, which has every earlier node.yaml.
+fn fill_with_zeros(partition: &Partition) -> io::Result<()> {
+    let (mut filler, zeros) = (File::create(partition.path(FILLER))?, vec![0; STEP_BYTES]);
+    loop {
+        let written = filler.write_all(&zeros);
+        partition.sync()?;
+        match written {
+            Err(error) if error.kind() == ErrorKind::StorageFull => break,
+            written => written?,
+        }
+    }
+    // The kernel has refused a whole page, which may be more than the last free clusters.
+    while filler.write_all(&[0; 512]).is_ok() {}
+    partition.sync()
+}
+
+fn remove_filler(partition: &Partition) -> io::Result<()> {
+    if let Ok(filler) = File::options().write(true).open(partition.path(FILLER)) {
+        // A file that a power cut has damaged may refuse to shrink, and can still be removed.
+        let mut lengths = (0..filler.metadata()?.len()).rev().step_by(STEP_BYTES);
+        drop(lengths.try_for_each(|length| filler.set_len(length).and_then(|()| partition.sync())));
+    }
+    partition.perform(&[Write::Remove(FILLER)])
+}
+
+/// Moves the record of an install from `device` back to its place on the new data partition.
+pub fn restore_install_record(paths: &Paths, device: &Path, place: &Path) -> io::Result<()> {
+    let lock = Lock::take(paths)?;
+    if place.exists() || !Partition::open(&lock, device).is_ok_and(|it| it.path(WAS_INSTALLED).exists()) {
+        return Ok(());
+    }
+    files::replace(place, "", false, Location::State)?;
+    Partition::open_writable(&lock, device)?.perform(&[Write::Remove(WAS_INSTALLED)])
+}

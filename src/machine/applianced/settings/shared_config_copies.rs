@@ -1,0 +1,61 @@
+//! Writes the SSH keys and the [`config::inherited`] values of cluster.yaml into node.yaml on the partition. So they also
+//! apply where cluster.yaml is not read: in an older image, after a reset, and without the data partition.
+
+use std::io;
+
+use log::{info, warn};
+use zeroize::Zeroizing;
+
+use super::partition::{Partition, explain};
+use super::state::{self, Lock};
+use upkeep::settings::change::State;
+use upkeep::settings::difference::Difference;
+use config::NodeYaml;
+use findings::{Finding, Kind};
+use node::Paths;
+use node::machine::appliance_status;
+
+/// Stores the copies, unless node.yaml has them. While a change or the image is on trial, it stores only new SSH keys,
+/// which a rollback must not undo.
+pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
+    let is_on_trial = state.deadline().is_some() || state::may_roll_back(paths);
+    let copy = |own: &[u8]| match is_on_trial {
+        true => state.keys().filter(|keys| keys.replacing(own).is_some())?.mirrored(own).map(Zeroizing::new),
+        false => state.following(own).map(Zeroizing::new),
+    };
+    let Some(content) = copy(state.confirmed()) else { return };
+
+    // The previous image has a last good file of its own.
+    let is_good = !is_on_trial && NodeYaml::parse(&content).is_bootable();
+    let last_good = if is_good { Some(content.clone()) } else { state::last_good(paths).and_then(|it| copy(&it)) };
+    match store_on_partition(paths, lock, copy) {
+        Ok(()) => {
+            last_good.iter().for_each(|content| state::replace_last_good(paths, content));
+            state.stored_copies(&content);
+            info!("stored the SSH keys and settings of cluster.yaml in node.yaml");
+        }
+        Err(_) if Difference::between(state.confirmed(), &content).lines.is_empty() => {}
+        Err(error) => {
+            let text = format!(
+                "node.yaml keeps its former SSH keys and settings, which an older image would use: {}",
+                explain(&error)
+            );
+            let problem = Finding::warning(Kind::Config, text);
+            if !state.file_problems.contains(&problem) {
+                warn!("{problem}");
+                state.file_problems.push(problem);
+            }
+        }
+    }
+}
+
+fn store_on_partition(
+    paths: &Paths,
+    lock: &Lock,
+    copy: impl Fn(&[u8]) -> Option<Zeroizing<Vec<u8>>>,
+) -> io::Result<()> {
+    let disks = appliance_status::read(paths).and_then(|status| status.disks).ok_or(io::ErrorKind::NotFound)?;
+    let partition = Partition::open_writable(lock, &disks.config)?;
+    let mirrored = partition.node_yaml().content.ok().and_then(|stored| copy(&stored));
+    mirrored.map_or(Ok(()), |content| partition.store(&content))
+}

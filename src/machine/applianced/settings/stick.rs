@@ -1,0 +1,87 @@
+//! Writes to the partition `config` of a stick that installs a machine. [`upkeep::settings::stick`] decides.
+
+use std::io;
+use std::path::Path;
+
+use zeroize::Zeroizing;
+
+use super::partition::Partition;
+use super::state::{self, Lock};
+use crate::storage::block;
+use upkeep::settings::stick::{self, RECORD, Record};
+use upkeep::settings::store::Write;
+use appliance::layout::{DATA, Guid};
+use config::NodeYaml;
+use config::install::Permission;
+use node::Paths;
+use node::machine::appliance_status;
+
+/// Turns `install: erase` into `if-empty` on the running system's partition `device`.
+pub fn use_up_erase(paths: &Paths, device: &Path) -> io::Result<()> {
+    let lock = Lock::take(paths)?;
+    let mut state = lock.load()?;
+
+    let stored = Partition::open(&lock, device).ok().and_then(|partition| partition.node_yaml().content.ok());
+    let Some(stored) = stored else {
+        // A machine with a damaged partition runs on its last good file, and can still be installed by command.
+        return match NodeYaml::parse(state.wanted()).config.install {
+            Some(Permission::Erase) => Err(io::Error::other("its node.yaml cannot be read")),
+            Some(Permission::IfEmpty) | None => Ok(()),
+        };
+    };
+    let Some(content) = stick::without_erase(&stored).map_err(io::Error::other)?.map(Zeroizing::new) else {
+        return Ok(());
+    };
+    Partition::open_writable(&lock, device)?.store(&content)?;
+
+    if *stored == state.confirmed() && state.deadline().is_none() {
+        state::replace_last_good(paths, &content);
+        state.stored(&content);
+        lock.publish(paths, &state)?;
+    }
+    Ok(())
+}
+
+/// Records on the partition `device` the data partition of the machine that the stick has installed, or that there is
+/// none.
+pub fn record_install(paths: &Paths, device: &Path, node: Option<Guid>) -> io::Result<()> {
+    let lock = Lock::take(paths)?;
+    let partition = Partition::open_writable(&lock, device)?;
+
+    match node.zip(partition.node_yaml().content.ok()) {
+        Some((node, content)) => store_record(&partition, &Record::new(node.to_string(), &content)),
+        None => partition.perform(&[Write::Remove(RECORD)]),
+    }
+}
+
+/// The record of a stick, whichever machine it has installed.
+pub fn record(stick: &Partition) -> Option<Record> {
+    serde_json::from_slice(&stick.read(RECORD).ok()??).ok()
+}
+
+/// The record of a stick, if the stick has installed this machine.
+pub fn own_record(paths: &Paths, stick: &Partition) -> Option<Record> {
+    let record = record(stick)?;
+
+    let disks = appliance_status::read(paths)?.disks?;
+    let own = block::probe(disks.node.file_name()?.to_str()?)?.partition(DATA)?.guid;
+    (Guid::parse(&record.node) == Some(own)).then_some(record)
+}
+
+/// Keeps the present node.yaml of this machine's own stick from applying again, and from erasing the next PC.
+pub fn mark_used(paths: &Paths, stick: &Partition) -> io::Result<()> {
+    let (Some(record), Ok(content)) = (own_record(paths, stick), stick.node_yaml().content) else { return Ok(()) };
+    if !record.is_outdated(&content) {
+        return Ok(());
+    }
+
+    // The owner may have corrected the file of which all sticks have a copy.
+    if let Ok(Some(edited)) = stick::without_erase(&content) {
+        stick.store(&Zeroizing::new(edited))?;
+    }
+    store_record(stick, &Record::new(record.node, &content))
+}
+
+fn store_record(partition: &Partition, record: &Record) -> io::Result<()> {
+    partition.perform(&[Write::Remove(RECORD), Write::Create(RECORD, serde_json::to_vec(record)?)])
+}

@@ -1,0 +1,39 @@
+//! Reads `upgrade.pub` of the partition `config`. Each upgrade reads it anew, so a removed key is void at once.
+
+use std::path::Path;
+use std::{fs, io};
+
+use super::partition::{Partition, explain};
+use super::state::Lock;
+use base::text::printable;
+use node::machine::appliance_status;
+use node::{Paths, files};
+use upkeep::upgrade::signers;
+
+const FILE: &str = "upgrade.pub";
+
+/// How to change a file of the partition.
+pub const EDIT_ADVICE: &str = "correct it between 'mount -t vfat /dev/config /media' and 'umount /media'";
+
+/// The text of the file, if there is one. The error has cause and remedy.
+pub fn upgrade_keys(paths: &Paths) -> Result<Option<String>, String> {
+    let disks = appliance_status::read(paths).and_then(|status| status.disks);
+    let device = paths.resolve(&disks.ok_or("this machine has not found its disk; see 'node-agent status'")?.config);
+    // Below `--root` the partition is a directory, as the ESP is.
+    let found = match device.is_dir() {
+        true => read(&device),
+        false => Lock::take(paths).and_then(|lock| Partition::open(&lock, &device)).and_then(|it| read(&it.path(""))),
+    };
+    found.map_err(|error| format!("unable to read {FILE} on the partition config: {}", explain(&error)))?
+}
+
+fn read(directory: &Path) -> io::Result<Result<Option<String>, String>> {
+    if let Some(text) = files::read(&directory.join(FILE))? {
+        return Ok(Ok(Some(text.to_string())));
+    }
+    let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let names = names.collect::<io::Result<Vec<_>>>()?;
+    Ok(signers::misnamed(names.iter().map(String::as_str)).map_or(Ok(None), |name| {
+        Err(format!("the partition config has {}, and no {FILE}; {EDIT_ADVICE}", printable(name)))
+    }))
+}
