@@ -25,8 +25,8 @@ state=${LAB_STATE:-/var/lib/clusteros-lab/docker}
 wait_limit=${LAB_WAIT:-90}
 # shellcheck disable=SC2034 # command name for the error messages of nodes.sh
 lab='images/lab.sh --docker'
-# shellcheck source=images/nodes.sh
-. "$repo/images/nodes.sh"
+# shellcheck source=images/lib/nodes.sh
+. "$repo/images/lib/nodes.sh"
 
 usage() {
     sed -n '5,12s/^# \{0,1\}//p' "$self" >&2

@@ -54,10 +54,10 @@ wait_limit=${LAB_WAIT:-110}
 node_path=/usr/sbin:/usr/bin:/sbin:/bin
 # shellcheck disable=SC2034 # command name for the error messages of nodes.sh
 lab=images/lab.sh
-# shellcheck source=images/nodes.sh
-. "$repo/images/nodes.sh"
-# shellcheck source=images/uplink.sh
-. "$repo/images/uplink.sh"
+# shellcheck source=images/lib/nodes.sh
+. "$repo/images/lib/nodes.sh"
+# shellcheck source=images/lib/uplink.sh
+. "$repo/images/lib/uplink.sh"
 
 usage() {
     sed -n '5,/^$\|^#$/s/^# \{0,1\}//p' "$self" >&2

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Type-checks the programs for arm64. That does not assemble the entry point of PID 1; tests/boot/arm64.sh builds and
+# Type-checks the programs for arm64. That does not assemble the entry point of PID 1; tests/machine/arm64.sh builds and
 # boots the programs.
 set -euo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -8,10 +8,10 @@ fail() {
     printf 'cross: error: %s\n' "$*" >&2
     exit 1
 }
-# shellcheck source=images/host.sh
-. "$repo/images/host.sh"
-# shellcheck source=images/cross.sh
-. "$repo/images/cross.sh"
+# shellcheck source=images/lib/host.sh
+. "$repo/images/lib/host.sh"
+# shellcheck source=images/lib/cross.sh
+. "$repo/images/lib/cross.sh"
 
 # This leaves out rustls and WireGuard in user space, and so also checks the code that stands in for them.
 cross_cargo arm64 check --locked --no-default-features --features ctl,appliance --bins

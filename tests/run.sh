@@ -27,18 +27,18 @@ fail() {
     printf 'run: error: %s\n' "$1" >&2
     exit "${2:-70}"
 }
-# shellcheck source=images/host.sh
-. images/host.sh
+# shellcheck source=images/lib/host.sh
+. images/lib/host.sh
 # shellcheck source=tests/kit/seeds.sh
 . tests/kit/seeds.sh
-# shellcheck source=tests/runner/needs.sh
-. tests/runner/needs.sh
-# shellcheck source=tests/runner/table.sh
-. tests/runner/table.sh
-# shellcheck source=tests/runner/tally.sh
-. tests/runner/tally.sh
-# shellcheck source=tests/runner/schedule.sh
-. tests/runner/schedule.sh
+# shellcheck source=tests/kit/runner/needs.sh
+. tests/kit/runner/needs.sh
+# shellcheck source=tests/kit/runner/table.sh
+. tests/kit/runner/table.sh
+# shellcheck source=tests/kit/runner/tally.sh
+. tests/kit/runner/tally.sh
+# shellcheck source=tests/kit/runner/schedule.sh
+. tests/kit/runner/schedule.sh
 
 # The tests read the messages of programs.
 export LC_ALL=C NEED=${NEED:-} CARGO_TERM_COLOR=never RUST_BACKTRACE=${RUST_BACKTRACE:-0}
@@ -134,8 +134,8 @@ table=${JOB_TABLE:-tests/jobs.txt} is_listing='' journal='' selected=()
 read_table "$table"
 case ${1:-} in
 --job)
-    # shellcheck source=tests/runner/job.sh
-    . tests/runner/job.sh
+    # shellcheck source=tests/kit/runner/job.sh
+    . tests/kit/runner/job.sh
     execute "$2"
     exit
     ;;

@@ -4,7 +4,7 @@
 #   tests/run.sh soak               it ends at a failure, or after SOAK_MINUTES (60) if each step has run once
 #   SOAK_SEED=N CHECKS='year-*' tests/run.sh soak      begins with that seed, and has only these steps
 #
-# Add the seed of a simulation that has failed to tests/seeds.txt.
+# Add the seed of a simulation that has failed to tests/sim/seeds.txt.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 # shellcheck source=tests/kit/check.sh
@@ -32,7 +32,7 @@ until is_over; do
 
     step lifetimes "${simulate[@]}" sim
     step properties "${tests[@]}" properties
-    step fuzz FUZZ_SECONDS=20 tests/fuzz/run.sh
+    step fuzz FUZZ_SECONDS=20 tests/sim/fuzz/run.sh
     step swim "${simulate[@]}" swim
     step together NAT_FIRST="$seed" "${simulate[@]}" together
     step year STORMS=10 "${simulate[@]}" year

@@ -2,8 +2,8 @@
 # Functions shared by the build scripts in images/appliance. The caller defines $repo, $out, `fail` and `say`,
 # and $arch if it does not build for amd64.
 
-# shellcheck source=images/cross.sh
-. "$repo/images/cross.sh"
+# shellcheck source=images/lib/cross.sh
+. "$repo/images/lib/cross.sh"
 
 # `prepare_build COMMAND:PACKAGE...` installs each package whose command is missing, and a linker if cargo has to build.
 # It then locks $out against other builds.

@@ -138,7 +138,7 @@ few_starts() {
 
 # 0.3.0 has saved a node, restored it, and saved the successor under the same id.
 repository_of_0_3_0() {
-    local stored=$here/../stored/f24160e8 vm=$storage/pvc-2_default_vm
+    local stored=$here/../data/stored/f24160e8 vm=$storage/pvc-2_default_vm
     cp -r "$stored/repository/." server/n1 && computer small 50m && replace_node && agent restore n1 && starts || return
     has "$photos" second && [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
 

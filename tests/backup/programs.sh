@@ -9,8 +9,8 @@ fail() {
     say "error: $*"
     exit 1
 }
-# shellcheck source=images/cross.sh
-. "$repo/images/cross.sh"
+# shellcheck source=images/lib/cross.sh
+. "$repo/images/lib/cross.sh"
 # shellcheck source=images/appliance/debian.sh
 . "$repo/images/appliance/debian.sh"
 

@@ -10,8 +10,8 @@
 set -uo pipefail
 
 export APPLIANCE_KERNEL=${APPLIANCE_KERNEL:-linux-image-amd64} APPLIANCE_WAIT=1800
-# shellcheck source=tests/boot/machines.sh
-. "$(dirname "${BASH_SOURCE[0]}")/../boot/machines.sh"
+# shellcheck source=tests/machine/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../machine/machines.sh"
 commit=${1:-9a9763c} machines=${BENCH_MACHINES:-2} images=${BENCH_IMAGES:-$run}
 # The date is later than that of the images, so no machine sets its clock.
 power_on=2027-02-01T00:00:00

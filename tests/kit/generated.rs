@@ -4,11 +4,11 @@ use crate::golden::{assert_golden, golden};
 
 /// Fails unless the page `src/docs/reference/NAME.md` ends with `text`, which is generated from `source`. The page's
 /// written part ends at a comment that begins with `Generated`. With `BLESS=1` it replaces the rest instead.
-pub fn assert_generated(name: &str, source: &str, text: &str) {
-    let (file, mark) = (format!("../../src/docs/reference/{name}.md"), "<!-- Generated");
+pub fn assert_generated(suite: &str, name: &str, source: &str, text: &str) {
+    let (file, mark) = (format!("../../../src/docs/reference/{name}.md"), "<!-- Generated");
     let page = golden(&file);
     let (written, _) = page.split_once(mark).unwrap_or_else(|| panic!("{name}.md lacks `{mark} -->`"));
-    let update = format!("BLESS=1 cargo test --test {}", env!("CARGO_CRATE_NAME"));
+    let update = format!("BLESS=1 cargo test --test {suite}");
     assert_golden(
         &file,
         &format!("{written}{mark} from {source}, to the end of the page. To update: {update} -->\n{text}"),

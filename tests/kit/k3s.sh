@@ -1,5 +1,5 @@
 #!/bin/sh
-# Stands for k3s where only busybox is at hand. tests/image/k3s-server.sh writes its version below the first line.
+# Stands for k3s where only busybox is at hand. tests/kit/k3s-server.sh writes its version below the first line.
 # It answers on port 6443 instead of sending READY=1, and lists its starts in the file `starts`.
 # shellcheck disable=SC2154
 data=/var/lib/rancher/k3s

@@ -7,11 +7,12 @@
 # A test has the tags of the line `/// Tags: a, b` above it, else those of `//! Tags: a, b` in its file, else `host`.
 # An ignored test has only those of its own line, so the entry points for child processes have none.
 tagged() {
-    local names ignored sources
+    local names ignored root sources
     names=$("${@:3}" --list --format terse) && ignored=$("${@:3}" --list --format terse --ignored) || return
-    mapfile -t sources < <(find "$repo/tests/$1" -name '*.rs')
+    for root in "$repo"/tests/{init,node}/"$1"; do [ ! -d "$root" ] || break; done
+    mapfile -t sources < <(find "$root" -name '*.rs')
 
-    ROOT=$repo/tests/$1/ awk -v "suite=$1" -v "wanted=$2" '
+    ROOT=$root/ awk -v "suite=$1" -v "wanted=$2" '
         BEGIN { count = split(wanted, want, " ") }
 
         part == "source" {

@@ -27,8 +27,8 @@ fetch_registry() (
 
 if [ "${1:-}" != inside ]; then
     say() { echo "$*"; }
-    # shellcheck source=images/host.sh
-    . "$bed_sources/../../images/host.sh"
+    # shellcheck source=images/lib/host.sh
+    . "$bed_sources/../../images/lib/host.sh"
     install_packages dnsmasq:dnsmasq-base curl:curl ping:iputils-ping iptables:iptables
     [ -e "$registry" ] || fetch_registry
     exec unshare --net --mount --propagation private "$0" inside

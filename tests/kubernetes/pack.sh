@@ -27,8 +27,8 @@ fail() {
     say "error: $*"
     exit 1
 }
-# shellcheck source=images/host.sh
-. "$repo/images/host.sh"
+# shellcheck source=images/lib/host.sh
+. "$repo/images/lib/host.sh"
 
 # `quietly DESCRIPTION COMMAND...` shows the output of COMMAND only if it fails.
 quietly() {

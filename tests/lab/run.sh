@@ -563,7 +563,7 @@ kubernetes() {
         # The preflight check `oom-score` is ignored too, since this test starts no pod.
         echo "NODE_K3S_IGNORE=$old_cgroups,oom-score" >"$state/node$k/knobs"
     done
-    said=$(LAB_WAIT="" LAB_WITH=perl LAB_STATE=$state lab up 3 --k3s "${K3S:-$repo/tests/image/k3s}" 2>&1) || ended=1
+    said=$(LAB_WAIT="" LAB_WITH=perl LAB_STATE=$state lab up 3 --k3s "${K3S:-$repo/tests/kit/k3s-daemon}" 2>&1) || ended=1
     echo "$said"
     [ "$ended" = 0 ] || { LAB_STATE=$state lab down --purge; because "not every node is Ready: $(tail -n 1 <<<"$said")"; return; }
     grep -q '^3 of 3 nodes Ready in Kubernetes$' <<<"$said" || ended=1
@@ -582,7 +582,7 @@ kubernetes_refused() {
     lab down || return
     mkdir -p "$state/node1/etc"
     echo 'k3s: {server: {disabel: [traefik]}}' >"$state/node1/etc/node.yaml"
-    said=$(LAB_WAIT="" LAB_WITH=perl LAB_STATE=$state lab up 2 --k3s "$repo/tests/image/k3s" 2>&1) || ended=1
+    said=$(LAB_WAIT="" LAB_WITH=perl LAB_STATE=$state lab up 2 --k3s "$repo/tests/kit/k3s-daemon" 2>&1) || ended=1
     LAB_STATE=$state lab down --purge
     echo "$said"
     [ "$ended" = 1 ] || because "the lab is up with a k3s that was refused" || return
@@ -599,7 +599,7 @@ expect() {
         mkdir -p "$state/node$k"
         printf '%s\n' -NODE_BOOTSTRAP NODE_JOIN=lan NODE_EXPECT=3 "NODE_K3S_IGNORE=$old_cgroups" >"$state/node$k/knobs"
     done
-    LAB_WITH=perl LAB_STATE=$state lab up 3 --k3s "$repo/tests/image/k3s" || ended=1
+    LAB_WITH=perl LAB_STATE=$state lab up 3 --k3s "$repo/tests/kit/k3s-daemon" || ended=1
     within 30 told_how "$state" || ended=1
     first=$(grep -lx 'cluster-init: true' "$state"/node*/rancher/etc/k3s/config.yaml)
     k=${first#"$state/node"}

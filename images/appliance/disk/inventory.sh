@@ -47,7 +47,7 @@ add_crates() {
         install -D -m 644 /dev/null "$1/CRATES"
         return
     fi
-    inputs=$(cat "$repo"/{Cargo.lock,Cargo.toml,src/*/*/Cargo.toml,images/crates.sh} | sha256sum)
+    inputs=$(cat "$repo"/{Cargo.lock,Cargo.toml,src/*/*/Cargo.toml,images/lib/crates.sh} | sha256sum)
     if [ "$inputs" != "$(cat "$cache/inputs" 2>/dev/null)" ]; then
         rm -rf "$cache" && mkdir -p "$cache/texts"
         write_crate_licences "$machine-unknown-linux-gnu" "$cache/texts" "$system/usr/share/common-licenses"

@@ -3,7 +3,7 @@
 //!
 //! `node-agent start` (`event_loop`) is level-triggered. It wakes at each gossip event, at each change of the interface,
 //! and every minute, and compares the whole membership with the whole device. [`cluster::Reconciler`] decides;
-//! `event_loop/actions.rs` performs its actions on a host, and `tests/together/agent.rs` in the simulation. The tasks of
+//! `event_loop/actions.rs` performs its actions on a host, and `tests/sim/together/agent.rs` in the simulation. The tasks of
 //! the loop are [`gossip_client`], `alerts`, `backup`, `diagnostics`, `membership`, `removal`, `summary` and `upgrade`.
 //!
 //! Every other command is a module of `commands`. A command reads the report of the loop, or asks the loop through a
@@ -24,12 +24,6 @@ mod shared_config;
 mod summary;
 mod upgrade;
 
-#[cfg(test)]
-#[path = "../../../tests/kit/command_line.rs"]
-mod command_line;
-#[cfg(test)]
-#[path = "../../../tests/kit/golden.rs"]
-mod golden;
 #[cfg(test)]
 #[path = "../../../tests/kit/samples/report.rs"]
 mod sample_report;

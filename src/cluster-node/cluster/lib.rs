@@ -5,7 +5,7 @@
 //!   a [`Verified`] member can become a peer.
 //! - [`Reconciler`] is the main loop of `node-agent start`. It is level-triggered: at each gossip event, at each change
 //!   of the interface and every minute, it compares the whole membership with the whole device. The crate `agent`
-//!   performs its actions on a host, and `tests/together` in a simulation.
+//!   performs its actions on a host, and `tests/sim/together` in a simulation.
 //! - [`membership`] replicates the members and the cluster key as signed statements.
 //! - [`pathfinder`] finds a path to each peer behind NAT: direct, by hole punching, or through a relay.
 //! - [`alerts`] decides which node tells the owner about a fault, and when.
@@ -32,9 +32,6 @@ pub mod search;
 pub mod sightings;
 pub mod summary;
 
-#[cfg(test)]
-#[path = "../../../tests/kit/golden.rs"]
-mod golden;
 #[cfg(test)]
 #[path = "../../../tests/kit/samples/members.rs"]
 mod sample_members;

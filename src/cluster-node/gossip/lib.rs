@@ -1,5 +1,5 @@
 //! Cluster membership, compatible with Serf on the wire and in its RPC. The crate is pure: it uses no clock, socket or
-//! file, so `tests/swim` and `tests/node` run it in simulated networks. It knows nothing of the mesh.
+//! file, so `tests/sim/swim` and `tests/sim/gossip_node` run it in simulated networks. It knows nothing of the mesh.
 //!
 //! | module | layer |
 //! |---|---|

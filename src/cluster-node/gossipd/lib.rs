@@ -20,13 +20,6 @@ mod settings;
 mod signals;
 mod sockets;
 
-#[cfg(test)]
-#[path = "../../../tests/kit/golden.rs"]
-mod golden;
-#[cfg(test)]
-#[path = "../../../tests/kit/skip.rs"]
-mod skip;
-
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::net::{SocketAddr, UdpSocket};

@@ -142,8 +142,8 @@ fn description_with_key(key: &Setting) -> String {
 #[cfg(test)]
 mod tests {
     use super::{help, page};
-    use crate::golden::assert_golden;
     use crate::settings::SETTINGS;
+    use kit::golden::assert_golden;
 
     #[test]
     fn help_is_as_it_was() {

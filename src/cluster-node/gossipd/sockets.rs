@@ -226,7 +226,7 @@ mod tests {
             (SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), Some(mapped)),
         ] {
             let Ok((udp, _listener)) = gossip(own) else {
-                crate::skip::skip("port_unreachable_is_read_from_the_error_queue", format!("no {own} here"));
+                kit::skip::skip("port_unreachable_is_read_from_the_error_queue", format!("no {own} here"));
                 continue;
             };
             let free =

@@ -30,7 +30,8 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     let Some(RunningImage { version, .. }) = RunningImage::read(paths) else { return Vec::new() };
 
     let trial = upgrade_state::ledger(paths).failed_trial;
-    let mut findings = upkeep::upgrade::image_findings::findings(&version, status.upgrade.as_ref(), trial, clock::now());
+    let mut findings =
+        upkeep::upgrade::image_findings::findings(&version, status.upgrade.as_ref(), trial, clock::now());
     let record = soak_state::FILE.intact(paths);
     if let Some(record) = record.as_ref().filter(|record| record.soak.version > version)
         && let Some(rollback) = findings.iter_mut().find(|finding| finding.kind == Kind::Rollback)

@@ -7,10 +7,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::checks;
-use upkeep::settings::change::State;
-use upkeep::settings::difference::Difference;
 use node::Paths;
 use upkeep::checks::{Check, Results};
+use upkeep::settings::change::State;
+use upkeep::settings::difference::Difference;
 
 const CHECKS: [Check; 4] = [Check::Peer, Check::Kubernetes, Check::PodTraffic, Check::Channel];
 /// A check that takes longer before the change was not seen to work.

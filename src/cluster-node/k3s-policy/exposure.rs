@@ -167,7 +167,7 @@ mod tests {
     use serde_json::json;
 
     use super::{ApiPort, Credential, Exposure, Role, Tags};
-    use crate::golden::assert_golden;
+    use kit::golden::assert_golden;
 
     fn tags(k3s: &str) -> Tags {
         Tags::from([("k3s".to_owned(), k3s.to_owned())])

@@ -24,19 +24,15 @@ pub mod role;
 pub mod server_choice;
 mod settings;
 pub mod split;
-pub mod version_report;
 pub mod steward;
 mod stop;
 mod tags;
 pub mod token;
 pub mod transition;
 pub mod version;
+pub mod version_report;
 pub mod virtual_ip;
 pub mod warnings;
-
-#[cfg(test)]
-#[path = "../../../tests/kit/golden.rs"]
-mod golden;
 
 pub use base::mounts;
 pub use etcd::{restore, snapshot};

@@ -64,8 +64,8 @@ pub fn finding((name, own): (&str, &Authority), (other, theirs): (&str, &Authori
 mod tests {
     use super::{Authority, Ipv4Addr, finding, foreign_servers};
 
-    const OLD: &str = include_str!("../../../tests/k3s/client-kubelet.crt");
-    const NEW: &str = include_str!("../../../tests/k3s/client-kubelet-with-id.crt");
+    const OLD: &str = include_str!("../../../tests/node/k3s/client-kubelet.crt");
+    const NEW: &str = include_str!("../../../tests/node/k3s/client-kubelet-with-id.crt");
 
     /// `r` is a rotation of `o`.
     fn authority(letter: char) -> Option<Authority> {

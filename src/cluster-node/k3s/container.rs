@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use crate::k3s_binary;
 use crate::container_problem::publish;
 use crate::installation::{enabled_role, program};
+use crate::k3s_binary;
 use crate::plan::Plan;
 use base::logging::reason;
 use config::{Config, Platform};

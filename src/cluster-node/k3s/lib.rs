@@ -8,7 +8,6 @@
 #![forbid(unsafe_code)]
 
 mod address_change;
-pub mod k3s_binary;
 pub mod container;
 mod container_problem;
 pub mod drain;
@@ -16,12 +15,13 @@ pub mod etcd;
 mod exposure;
 mod installation;
 mod iptables;
+pub mod k3s_binary;
 mod kubeconfig;
 mod kubectl;
 pub mod lan_address;
 mod leaks;
-mod legacy_starts;
 pub mod lease;
+mod legacy_starts;
 mod plan;
 mod registration;
 pub mod removal;
@@ -37,17 +37,13 @@ mod transition;
 pub mod virtual_ip;
 mod watch;
 
-#[cfg(test)]
-#[path = "../../../tests/kit/skip.rs"]
-mod skip;
-
 pub use address_change::{follow_address, has_etcd, must_keep_address};
-pub use k3s_binary::judgement::{built_in_refusal, ignored_taints, judge_settings};
 pub use container_problem::container_findings;
 pub use drain::legacy_nodes::{drain_remote, is_server, uncordon_drained};
 pub use drain::own::{EXIT_PODS_TERMINATING, drain, drain_for_upgrade, uncordon};
 pub use exposure::exposure;
 pub use installation::{enabled_role, gossip_tag, is_in_cluster, is_missing, overlap};
+pub use k3s_binary::judgement::{built_in_refusal, ignored_taints, judge_settings};
 pub use kubeconfig::kubeconfig;
 pub use leaks::leaked_token_findings;
 pub use legacy_starts::seal_record;

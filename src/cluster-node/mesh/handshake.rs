@@ -149,7 +149,7 @@ mod tests {
     use super::{Handshake, KERNEL_TAI64_OFFSET, RESPONSE_BYTES};
     use crate::{Psk, WgKey};
 
-    /// `tests/mesh/endpoints.rs` checks that real devices answer, and with which preshared key.
+    /// `tests/node/mesh/endpoints.rs` checks that real devices answer, and with which preshared key.
     #[test]
     fn a_handshake_has_its_size_and_rejects_forged_answers() {
         let (first, initiator) = Handshake::begin(

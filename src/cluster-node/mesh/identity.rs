@@ -270,7 +270,7 @@ mod tests {
     #[test]
     fn every_vector_of_clusteros_passes() {
         let file: serde_json::Value =
-            serde_json::from_str(include_str!("../../../tests/golden/wireguard-vectors.json")).unwrap();
+            serde_json::from_str(include_str!("../../../tests/data/golden/wireguard-vectors.json")).unwrap();
         let vectors = file["vectors"].as_array().unwrap();
         assert_eq!(vectors.len(), 5);
         for vector in vectors {

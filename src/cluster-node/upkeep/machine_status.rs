@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use findings::{Finding, Kind};
 use crate::upgrade::UpgradeStatus;
+use findings::{Finding, Kind};
 
 /// The state of a machine in this boot. Only a machine that has booted from `clusteros.img` has one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]

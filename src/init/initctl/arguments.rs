@@ -417,13 +417,13 @@ pub(crate) const PAGES: &[&str] = &["initctl", "clusteros-init", "logd", "units"
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command_line::{meanings, words};
-    use crate::golden::{assert_golden, golden};
     use cli::Invocation;
+    use kit::command_line::{meanings, words};
+    use kit::golden::{assert_golden, golden};
 
     #[test]
     fn the_definition_is_consistent() {
-        crate::command_line::check(&Command::command());
+        kit::command_line::check(&Command::command());
     }
 
     #[test]

@@ -24,13 +24,6 @@ mod target;
 mod terminal;
 mod unit_file_import;
 
-#[cfg(test)]
-#[path = "../../../tests/kit/command_line.rs"]
-mod command_line;
-#[cfg(test)]
-#[path = "../../../tests/kit/golden.rs"]
-mod golden;
-
 use std::ffi::OsString;
 use std::path::Path;
 

@@ -48,10 +48,6 @@ pub mod socket;
 pub mod spawn;
 pub mod terminal;
 
-#[cfg(test)]
-#[path = "../../../tests/kit/skip.rs"]
-mod skip;
-
 pub use nix::errno::Errno;
 
 pub use pidfd::Pidfd;

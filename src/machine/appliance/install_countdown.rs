@@ -1,10 +1,10 @@
 //! Decides when `install:` of node.yaml begins to write: once the machine can become a node, and the owner has had time
 //! to cancel.
 
-use upkeep::settings::difference::as_written;
 use config::NodeYaml;
 use config::warnings::is_placeholder;
 use findings::{Finding, Kind};
+use upkeep::settings::difference::as_written;
 
 /// How long the screen counts down.
 pub const COUNTDOWN_SECS: u64 = 30;

@@ -1,7 +1,7 @@
 //! The decisions of a machine that boots from `clusteros.img`. The crate is pure: `applianced` performs them.
 //!
 //! The state machines of boot and install return lists of `Action`s, in which only `Flush` and `Sync` make a write
-//! durable. `tests/disks` performs them on simulated disks, and cuts the power after each write, with every subset of
+//! durable. `tests/machine/disks` performs them on simulated disks, and cuts the power after each write, with every subset of
 //! the writes since the last flush.
 #![forbid(unsafe_code)]
 
@@ -26,7 +26,3 @@ pub mod nocloud;
 pub mod power;
 pub mod reset;
 pub mod time;
-
-#[cfg(test)]
-#[path = "../../../tests/kit/golden.rs"]
-mod golden;

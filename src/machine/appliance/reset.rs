@@ -2,9 +2,9 @@
 
 use crate::action::Action;
 use crate::facts::Marker;
+use config::{inherited, joined, tree};
 pub use upkeep::rejoin::rejoining;
 use upkeep::rejoin::text;
-use config::{inherited, joined, tree};
 
 /// The sections of node.yaml without which the owner could not reach the machine.
 const ACCESS_SECTIONS: [&str; 4] = ["network", "login", "firewall", "kernel_arguments"];
@@ -42,9 +42,9 @@ pub fn leaving(current: &[u8]) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use upkeep::settings::sample::{KEY, OTHER_KEY, SSH_KEY, file};
     use config::NodeYaml;
     use k3s_policy::Role;
+    use upkeep::settings::sample::{KEY, OTHER_KEY, SSH_KEY, file};
 
     fn first_server() -> Vec<u8> {
         file(&format!(

@@ -16,11 +16,11 @@ use appliance::fat;
 use appliance::install::{self, Install, Request};
 use appliance::install_target::{Candidate, Obstacle, PciDevice};
 use appliance::layout::SECTOR_BYTES;
-use upkeep::machine_status::Disks;
 use base::logging::reason;
 use findings::{Finding, Kind};
 use node::machine::appliance_status;
 use node::{Failure, Paths, print_text, supervisor};
+use upkeep::machine_status::Disks;
 
 /// Why a disk was not prepared.
 pub(crate) enum Refusal {

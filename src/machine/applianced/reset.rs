@@ -15,13 +15,13 @@ use appliance::action::Action;
 use appliance::facts::Marker;
 use appliance::power::Urgency;
 use appliance::reset;
-use upkeep::machine_status::Disks;
 use base::logging::reason;
 use base::text::printable;
 use config::disks::LOCAL_PATH_DIRECTORY;
 use node::machine::appliance_status;
 use node::{Failure, Node, Paths, confirm, files, print_text};
 use units::unit::Goal;
+use upkeep::machine_status::Disks;
 use upkeep::upgrade::UpgradeStatus;
 
 /// Performs the command. Nothing changes unless it `is_confirmed`, or the owner agrees at a terminal.

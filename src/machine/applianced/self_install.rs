@@ -11,10 +11,8 @@ use crate::drivers::entries;
 use crate::install::{self, Job, Refusal};
 use crate::pci;
 use crate::storage::{self, Display, block};
-use upkeep::settings::change::State;
 use appliance::install_countdown::{COUNTDOWN_SECS, Countdown, Readiness, WAITING_KEY};
 use appliance::install_target::{self, Attachment, Boot, Candidate};
-use upkeep::machine_status::{ApplianceStatus, InstallProgress, InstallStep};
 use base::logging::reason;
 use config::NodeYaml;
 use config::install::Permission;
@@ -23,6 +21,8 @@ use node::files::{self, Location};
 use node::machine::{appliance_status, config_state};
 use node::state::config_file;
 use node::{Failure, Paths, clock, supervisor, underlay};
+use upkeep::machine_status::{ApplianceStatus, InstallProgress, InstallStep};
+use upkeep::settings::change::State;
 
 /// The unit runs only if the boot has created this file.
 const WANTED: &str = "/run/appliance/install";

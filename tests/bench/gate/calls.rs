@@ -11,9 +11,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::Figures;
-use crate::kit::{Node, Plan, SOON, children, kill, no_namespaces, wait_until, within, zombies};
-use crate::syscall_names::name;
 use crate::tracer::Tracer;
+use kit::calls::name;
+use kit::{Node, Plan, SOON, children, kill, no_namespaces, wait_until, within, zombies};
 
 /// The number of repetitions of each event.
 const REPETITIONS: usize = 8;

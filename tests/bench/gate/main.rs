@@ -3,16 +3,11 @@
 //! `tests/bench/gate/run` starts it.
 //!
 //! The limits are in `tests/bench/gate/limits`. `BLESS=1` lowers them where possible. They are raised by hand, with a
-//! reason. `tests/steady` checks the allocations of PID 1 for an orphan, a signal and a restart.
+//! reason. `tests/init/steady` checks the allocations of PID 1 for an orphan, a signal and a restart.
 
 mod calls;
 mod instructions;
-#[path = "../../kit/mod.rs"]
-#[expect(dead_code, reason = "the rest is for the tests of PID 1")]
-mod kit;
 mod limits;
-#[path = "../../kit/calls.rs"]
-mod syscall_names;
 mod tracer;
 
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use crate::value::{Value, split};
+use kit::msgpack_value::{Value, split};
 
 /// A connection to an agent.
 pub struct Client {

@@ -4,14 +4,6 @@
 //! `BENCH_REST` the seconds for which a cluster is idle (30), and `BENCH_NODES` the cluster sizes (`5 20`). The samples
 //! are written to the file `BENCH_JSON`.
 
-#[path = "../../kit/mod.rs"]
-#[expect(dead_code, reason = "the rest is for the tests of PID 1")]
-mod kit;
-
-#[path = "../../rpc/value.rs"]
-#[expect(dead_code, reason = "the rest is for the transcripts")]
-mod value;
-
 mod client;
 #[path = "../noise.rs"]
 mod noise;
@@ -22,6 +14,7 @@ mod usage;
 #[path = "../verdict.rs"]
 mod verdict;
 
+use kit::need;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;

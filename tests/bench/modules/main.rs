@@ -6,7 +6,7 @@
 //! The cost of a scenario is the difference between two runs with different counts. So the preparation and the start of
 //! the program are not included.
 
-#[path = "../../steady/counting.rs"]
+#[path = "../../init/steady/counting.rs"]
 mod counting;
 mod packets;
 mod peers;

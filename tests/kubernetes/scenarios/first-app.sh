@@ -4,8 +4,8 @@
 # Bed: BED_SERVERS=3 BED_ADDONS=1
 # shellcheck shell=bash disable=SC2154
 
-# shellcheck source=tests/guides/page.sh
-. "$repo/tests/guides/page.sh"
+# shellcheck source=tests/kit/page.sh
+. "$repo/tests/kit/page.sh"
 
 # `on_node1 PART` runs the next command of the guide that has PART, without SSH.
 on_node1() {

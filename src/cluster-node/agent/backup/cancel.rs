@@ -7,11 +7,11 @@ use std::path::Path;
 
 use super::lock::Lock;
 use super::placement;
-use upkeep::backup::node_restore::{Intent, Item, Stage};
 use base::logging::reason;
 use node::Paths;
 use node::state::config_file;
 use node::state::node_restore::{self, FILE};
+use upkeep::backup::node_restore::{Intent, Item, Stage};
 
 /// Returns the report for the owner.
 pub(crate) fn cancel(paths: &Paths) -> Result<String, String> {

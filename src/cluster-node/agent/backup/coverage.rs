@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use super::mount_table::{self, Place};
 use super::placement;
 use super::sources::{self, Source};
-use upkeep::backup::line::Line;
-use upkeep::backup::state::Omissions;
-use upkeep::backup::volume;
 use base::mounts::Mount;
 use config::Config;
 use config::backup::{Backup, Destination};
 use node::state::backup;
 use node::{Paths, files};
+use upkeep::backup::line::Line;
+use upkeep::backup::state::Omissions;
+use upkeep::backup::volume;
 
 /// kubelet mounts each volume of a pod below this, followed by the name of the plugin.
 const POD_VOLUMES: &str = "/volumes/kubernetes.io~";

@@ -9,11 +9,11 @@ use super::lock::Lock;
 use super::restic::{Error, Restic};
 use super::tree::Tree;
 use super::{mount_table, placement};
-use upkeep::backup::copy::{Kind, Snapshot};
-use upkeep::backup::volume;
 use base::logging::reason;
 use base::render::size;
 use node::files;
+use upkeep::backup::copy::{Kind, Snapshot};
+use upkeep::backup::volume;
 
 /// restic gives up at once when a connection of SFTP breaks. It then goes on with what it has.
 const MAX_ATTEMPTS: u32 = 3;

@@ -6,12 +6,12 @@ use log::warn;
 
 use super::lock::Lock;
 use super::restic::Restic;
+use config::backup::Retention;
+use node::clock;
 use upkeep::backup::copy::{Kind, Snapshot};
 use upkeep::backup::line::Line;
 use upkeep::backup::retention;
 use upkeep::backup::state::State;
-use config::backup::Retention;
-use node::clock;
 
 pub(super) struct Housekeeping<'a> {
     pub restic: &'a Restic<'a>,

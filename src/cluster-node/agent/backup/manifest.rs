@@ -7,7 +7,6 @@ use std::{fs, io};
 
 use zeroize::Zeroizing;
 
-use upkeep::backup::node_restore::{MANIFEST, Manifest};
 use config::auth_key::AuthKey;
 use config::{Config, Platform};
 use node::Paths;
@@ -16,6 +15,7 @@ use node::machine::config_state;
 use node::report::Document;
 use node::state::stored::K3S_SETUP;
 use node::state::{config_file, host_address, keyring, seeds};
+use upkeep::backup::node_restore::{MANIFEST, Manifest};
 
 const REGISTRIES: (&str, &str) = ("/etc/rancher/k3s/registries.yaml", "registries.yaml");
 

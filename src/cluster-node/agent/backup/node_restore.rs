@@ -10,8 +10,6 @@ use super::lock::Lock;
 use super::restic::Restic;
 use super::{manifest, placement, repository, roll_call, sources};
 use crate::membership::control;
-use upkeep::backup::node_restore::{Intent, Item, ItemState, Living, Stage};
-use upkeep::backup::volume;
 use base::logging::reason;
 use cluster::membership::Command;
 use config::Config;
@@ -22,6 +20,8 @@ use node::report::Document;
 use node::state::backup::{KEPT, Settings};
 use node::state::local_node;
 use node::state::node_restore::{self, FILE};
+use upkeep::backup::node_restore::{Intent, Item, ItemState, Living, Stage};
+use upkeep::backup::volume;
 
 /// Why a stage has not ended.
 enum Obstacle {

@@ -7,11 +7,11 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use super::mount_table;
-use upkeep::backup::{date, volume};
 use config::disks::LOCAL_PATH_DIRECTORY;
 use node::state::backup::KEPT;
 use node::{clock, files};
 use sys::file::rename;
+use upkeep::backup::{date, volume};
 
 /// The name of the directory into which files are fetched. It is on the file system of their place.
 const STAGE: &str = ".restoring";

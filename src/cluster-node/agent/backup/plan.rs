@@ -5,15 +5,15 @@ use std::path::Path;
 
 use super::restic::Restic;
 use super::{download, mount_table, placement, sources};
-use upkeep::backup::copy::Snapshot;
-use upkeep::backup::node_restore::{Intent, Item, ItemState, origin};
-use upkeep::backup::successor_settings::Successor;
-use upkeep::backup::volume;
 use base::text::printable;
 use config::{Config, NodeYaml};
 use node::state::backup::KEPT;
 use node::state::node_restore;
 use node::{Paths, files};
+use upkeep::backup::copy::Snapshot;
+use upkeep::backup::node_restore::{Intent, Item, ItemState, origin};
+use upkeep::backup::successor_settings::Successor;
+use upkeep::backup::volume;
 
 pub(super) struct Plan<'a> {
     pub paths: &'a Paths,

@@ -4,15 +4,15 @@ use log::warn;
 
 use super::lock::Lock;
 use super::restic::{Error, Restic};
-use upkeep::backup::copy::Snapshot;
-use upkeep::backup::line::Line;
-use upkeep::backup::record::Predecessor;
-use upkeep::backup::state::{Fork, State};
 use config::Config;
 use node::Paths;
 use node::report::Document;
 use node::state::backup::Settings;
 use node::state::{expelled, local_node, node_restore};
+use upkeep::backup::copy::Snapshot;
+use upkeep::backup::line::Line;
+use upkeep::backup::record::Predecessor;
+use upkeep::backup::state::{Fork, State};
 
 /// The number of characters of a node's id that `backup list` shows, and that `--from` needs.
 pub(crate) const ID_CHARS: usize = 8;

@@ -12,11 +12,6 @@ use super::plan::{Plan, shared_advice};
 use super::repository::{Repository, own_id};
 use super::restic::Restic;
 use super::{manifest, placement, roll_call, sources};
-use upkeep::backup::copy::Snapshot;
-use upkeep::backup::line::{self, Line, Moment};
-use upkeep::backup::state::State;
-use upkeep::backup::node_restore::{Backups, Intent, Item, Living, MANIFEST, Manifest, Stage, origin};
-use upkeep::backup::successor_settings::{self, Files};
 use base::logging::reason;
 use config::auth_key::AuthKey;
 use config::{Config, NodeYaml, Platform};
@@ -29,6 +24,11 @@ use node::state::node_restore::{self, FILE};
 use node::state::{config_file, seeds};
 use node::supervisor::{self, ActiveState, Request};
 use node::{Failure, Paths, confirm, print_text};
+use upkeep::backup::copy::Snapshot;
+use upkeep::backup::line::{self, Line, Moment};
+use upkeep::backup::node_restore::{Backups, Intent, Item, Living, MANIFEST, Manifest, Stage, origin};
+use upkeep::backup::state::State;
+use upkeep::backup::successor_settings::{self, Files};
 
 /// The units that read the settings of a node, or wait for its restore.
 const UNITS: [&str; 5] = ["identity", "wg0", "gossip", "node-agent", "k3s"];
@@ -87,7 +87,13 @@ fn draft(paths: &Paths) -> PathBuf {
     node_restore::directory(paths).join("draft")
 }
 
-fn open(paths: &Paths, config: &Config, settings: Settings, order: &RestoreRequest, lock: &Lock) -> Result<Repository, String> {
+fn open(
+    paths: &Paths,
+    config: &Config,
+    settings: Settings,
+    order: &RestoreRequest,
+    lock: &Lock,
+) -> Result<Repository, String> {
     sources::require_destination(paths, config, &settings.backup)?;
     let repository = Repository::open(paths, Settings { node: order.name.to_owned(), ..settings }, None, Some(lock))?;
 

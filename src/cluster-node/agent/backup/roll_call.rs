@@ -6,13 +6,13 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::thread;
 use std::time::Duration;
 
-use upkeep::backup::node_restore::Living;
 use base::rng::SplitMix64;
 use gossip::Name;
 use gossip::wire::push_pull::{NodeState, PushPull, State};
 use gossip::wire::stream::{Incoming, Reply, Request};
 use gossip::wire::{Key, Keyring, Layers, tags};
 use k3s_policy::Role;
+use upkeep::backup::node_restore::Living;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -7,20 +7,14 @@ use log::{info, warn};
 
 use super::coverage::Coverage;
 use super::frozen::Obstacle;
-use super::lock::Lock;
 use super::housekeeping::Housekeeping;
+use super::lock::Lock;
 use super::repository::Writer;
 use super::restic::{Error, Request, Restic};
 use super::saver::Saver;
 use super::sources::{self, Source};
 use super::tree::Tree;
 use super::{mount_table, placement};
-use upkeep::backup::copy::{self, Kind, Snapshot};
-use upkeep::backup::line::{self, Line};
-use upkeep::backup::record::{Position, Predecessor, Saved};
-use upkeep::backup::state::{Fork, Live, LiveCause, State};
-use upkeep::backup::node_restore::Intent;
-use upkeep::backup::volume;
 use base::logging::reason;
 use base::render::size;
 use config::{Config, Platform};
@@ -28,6 +22,12 @@ use mesh::NodeId;
 use node::state::backup::{self, FILE, Settings};
 use node::state::{config_file, local_node, node_restore};
 use node::{Paths, clock};
+use upkeep::backup::copy::{self, Kind, Snapshot};
+use upkeep::backup::line::{self, Line};
+use upkeep::backup::node_restore::Intent;
+use upkeep::backup::record::{Position, Predecessor, Saved};
+use upkeep::backup::state::{Fork, Live, LiveCause, State};
+use upkeep::backup::volume;
 
 const KEEP_ADVICE: &str = "keep backup.to, backup.password, backup.env and the names of the nodes outside of this house, \
                            such as in a password manager: without them no backup can be restored";

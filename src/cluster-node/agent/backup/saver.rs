@@ -8,9 +8,9 @@ use super::lock::Lock;
 use super::placement::OF_RESTORES;
 use super::restic::{Error, Gap, Request, Restic};
 use super::tree::Tree;
+use node::clock;
 use upkeep::backup::copy::{Contents, Kind, Snapshot};
 use upkeep::backup::line::Line;
-use node::clock;
 
 /// The snapshot that one start of restic has made.
 pub(super) struct Attempt {

@@ -5,7 +5,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{manifest, mount_table, placement};
-use upkeep::backup::copy::{ETCD, SETTINGS};
 use base::logging::reason;
 use config::backup::{Backup, Destination};
 use config::disks::KEPT_DIRECTORIES;
@@ -14,6 +13,7 @@ use node::Paths;
 use node::machine::appliance_status;
 use node::state::backup::{self, KEPT};
 use node::state::config_file;
+use upkeep::backup::copy::{ETCD, SETTINGS};
 
 /// The disks below this kept directory are saved only if `backup.disks` names them.
 const FURTHER_DISKS: &str = "/mnt";

@@ -8,8 +8,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::placement::OF_RESTORES;
-use upkeep::backup::copy::Contents;
 use node::clock;
+use upkeep::backup::copy::Contents;
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;

@@ -8,15 +8,15 @@ use super::mount_table::{self, Place};
 use super::repository::{self, ID_CHARS, Repository, Writer};
 use super::restic::Restic;
 use super::{download, placement, sources};
-use upkeep::backup::copy::{ETCD, Kind, Snapshot};
-use upkeep::backup::line::{Line, Moment};
-use upkeep::backup::volume::Wanted;
-use upkeep::backup::{date, volume};
 use base::logging::reason;
 use config::Config;
 use node::Paths;
 use node::state::backup::{self, KEPT, Settings};
 use node::state::node_restore;
+use upkeep::backup::copy::{ETCD, Kind, Snapshot};
+use upkeep::backup::line::{Line, Moment};
+use upkeep::backup::volume::Wanted;
+use upkeep::backup::{date, volume};
 
 /// What the owner has asked for.
 pub(crate) struct Request<'a> {

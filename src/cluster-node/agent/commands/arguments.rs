@@ -8,10 +8,10 @@ use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueEnum, ValueH
 
 use super::groups::GROUPS;
 use super::guest::GuestArgs;
-use upkeep::settings::change::CONFIRM_TIMEOUT_SECONDS;
 use cli::help::{self, ExitCodes, Shell};
 use cli::{Invocation, lossy_text, seconds_or};
 use node::{EXIT_USAGE, Failure};
+use upkeep::settings::change::CONFIRM_TIMEOUT_SECONDS;
 use upkeep::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
 
 /// Manages the identity of a node, its interface wg0, and the peers.
@@ -735,12 +735,12 @@ pub(super) enum Query {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command_line::words;
-    use crate::golden::{assert_golden, golden};
+    use kit::command_line::words;
+    use kit::golden::{assert_golden, golden};
 
     #[test]
     fn help_is_as_it_was() {
-        crate::command_line::check(&CommandLine::command());
+        kit::command_line::check(&CommandLine::command());
         assert_golden("node-agent-help.txt", &help_page(""));
         assert_golden("node-agent-help-keys.txt", &help_page("keys"));
     }
@@ -758,7 +758,7 @@ mod tests {
 
     #[test]
     fn released_command_lines_keep_their_meaning() {
-        let table = crate::command_line::meanings(&golden("command-lines/node-agent.txt"), |line| parse(words(line)));
+        let table = kit::command_line::meanings(&golden("command-lines/node-agent.txt"), |line| parse(words(line)));
         assert_golden("command-lines/node-agent.txt", &table);
     }
 }

@@ -7,9 +7,7 @@ use super::remove;
 use crate::backup::coverage::Coverage;
 use crate::backup::repository::{ID_CHARS, Repository};
 use crate::backup::restic::Restic;
-use crate::backup::{Lock, described, frozen, run, sources, node_restore, task};
-use upkeep::backup::copy::Snapshot;
-use upkeep::backup::{date, volume};
+use crate::backup::{Lock, described, frozen, node_restore, run, sources, task};
 use base::render::columns::table;
 use base::render::size;
 use base::text::printable;
@@ -19,6 +17,8 @@ use node::state::backup::{self, PROGRESS, Settings};
 use node::state::config_file;
 use node::state::node_restore::{FILE as RESTORE, unfinished};
 use node::{EXIT_USAGE, Failure, Paths, clock, print_json, print_text};
+use upkeep::backup::copy::Snapshot;
+use upkeep::backup::{date, volume};
 
 pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: bool) -> Result<(), Failure> {
     let config = config_file::load(paths)?;

@@ -18,7 +18,7 @@ use node::failure::unwritable;
 use node::files::{self, Location, restrict_secret_file};
 use node::machine::{appliance_status, disk_facts};
 use node::state::host_address::reachable;
-use node::state::{advertised_name, config_file, keyring, local_node, serf_config, node_restore};
+use node::state::{advertised_name, config_file, keyring, local_node, node_restore, serf_config};
 use node::{Failure, Node, Paths, random};
 
 /// Timeout for the host's first IP address. DHCP takes a few seconds, and so does an interface that has just come up.

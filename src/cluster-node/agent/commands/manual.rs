@@ -67,7 +67,7 @@ pub(super) fn page() -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::golden::assert_golden;
+    use kit::golden::assert_golden;
 
     #[test]
     fn the_page_is_as_it_was() {

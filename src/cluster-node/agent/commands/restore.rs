@@ -4,10 +4,10 @@ use super::arguments::RestoreArgs;
 use super::backup::{failure, required};
 use crate::backup::restore_request::{self, RestoreRequest};
 use crate::backup::{cancel, restore};
-use upkeep::backup::line::Moment;
 use node::state::backup::Settings;
 use node::state::config_file;
 use node::{Failure, Paths, clock, print_text};
+use upkeep::backup::line::Moment;
 
 pub(super) fn command(paths: &Paths, args: &RestoreArgs) -> Result<(), Failure> {
     let Some(name) = args.name.as_ref().or(args.volume.as_ref()) else {

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 
 use crate::envelope::{self, Nonce};
 use crate::membership::direct;
-use upkeep::settings::shared_config::peers::{Peer, Request, Response};
 use base::text::printable;
 use cluster::{Member, Status};
 use mesh::{Identity, WgKey};
 use node::report::{self, Document};
 use node::{Paths, random};
+use upkeep::settings::shared_config::peers::{Peer, Request, Response};
 
 /// The first byte of a request, and of its response.
 pub(super) const REQUEST: u8 = 24;

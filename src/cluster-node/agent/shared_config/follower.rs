@@ -6,11 +6,6 @@ use std::path::Path;
 use log::{info, warn};
 
 use super::exchange;
-use upkeep::settings::shared_config::follower::{Facts, Follower, Step};
-use upkeep::settings::shared_config::history::{Cluster, History};
-use upkeep::settings::shared_config::link::Link;
-use upkeep::settings::shared_config::peers::Phase;
-use upkeep::settings::shared_config::view::View;
 use findings::{Finding, Kind};
 use k3s::lease;
 use node::files::{FileStamp, stamp};
@@ -19,6 +14,11 @@ use node::machine::{appliance_status, shared_config};
 use node::state::config_file;
 use node::{Failure, Paths, clock, report};
 use upkeep::lease::{Reason, Urgency};
+use upkeep::settings::shared_config::follower::{Facts, Follower, Step};
+use upkeep::settings::shared_config::history::{Cluster, History};
+use upkeep::settings::shared_config::link::Link;
+use upkeep::settings::shared_config::peers::Phase;
+use upkeep::settings::shared_config::view::View;
 
 /// The longest time that a command needs from taking the lease to making its change.
 const STRAY_LEASE_SECS: u64 = 180;

@@ -14,19 +14,19 @@ use tokio::time::sleep;
 
 use crate::envelope;
 use crate::gossip_client;
-use upkeep::settings::shared_config::follower::Step;
-use upkeep::settings::shared_config::history::Chain;
-use upkeep::settings::shared_config::link::{Digest, Link};
-use upkeep::settings::shared_config::peers::{Report, Request, Response};
 use config::Platform;
 use exchange::{REQUEST, RESPONSE, Route};
+use follower::FollowerDriver;
 use mesh::Identity;
 use node::files::watch::FileWatch;
 use node::machine::config_state::{self, STATE_FILE};
 use node::machine::shared_config;
 use node::state::config_file;
 use node::{Node, Paths, clock};
-use follower::FollowerDriver;
+use upkeep::settings::shared_config::follower::Step;
+use upkeep::settings::shared_config::history::Chain;
+use upkeep::settings::shared_config::link::{Digest, Link};
+use upkeep::settings::shared_config::peers::{Report, Request, Response};
 
 /// The number of polls that run at once. It limits the memory that their answers can take.
 const MAX_RUNNING_POLLS: usize = 8;

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use upkeep::settings::shared_config::link::{Link, digest_of};
 use cluster::summary::SharedConfig;
 use config::{Platform, common_values};
 use node::machine::{config_state, shared_config};
 use node::state::config_file;
 use node::{Paths, files};
+use upkeep::settings::shared_config::link::{Link, digest_of};
 
 /// The file that dropbear reads. It also has the keys that were added by hand.
 const AUTHORIZED_KEYS: &str = "/etc/dropbear/authorized_keys";

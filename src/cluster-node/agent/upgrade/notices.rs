@@ -1,12 +1,12 @@
 //! Reads the state of the channel for `node-agent status`.
 
 use super::report::{lack_of_proof, running_image, unproven};
-use upkeep::upgrade::channel_settings;
 use config::Config;
 use findings::{Finding, Kind};
 use node::machine::soak_state;
 use node::machine::upgrade_state::{ledger, lost_ledger, scheduler};
 use node::{Paths, clock};
+use upkeep::upgrade::channel_settings;
 use upkeep::upgrade::scheduler::Settings;
 use upkeep::upgrade::soak::Standing;
 

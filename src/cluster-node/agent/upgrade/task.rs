@@ -65,7 +65,9 @@ impl Task {
         self.command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
         let Ok(config) = config_file::load(paths) else { return self };
         undo_drain(paths, &config);
-        let Some(settings) = upkeep::upgrade::channel_settings::settings(&config, || node::state::time_zone::local(paths)) else {
+        let Some(settings) =
+            upkeep::upgrade::channel_settings::settings(&config, || node::state::time_zone::local(paths))
+        else {
             drop(std::fs::remove_dir_all(paths.channel_files()));
             return self;
         };

@@ -1,4 +1,4 @@
-//! Tests of the ledger's rules, of the messages and of the stored format. `tests/together` runs whole machines.
+//! Tests of the ledger's rules, of the messages and of the stored format. `tests/sim/together` runs whole machines.
 
 mod damage;
 mod growth;
@@ -401,7 +401,7 @@ fn the_stored_format_stays_readable() {
     let stored =
         one.drain().into_iter().find_map(|action| if let Action::Store(stored) = action { Some(stored) } else { None });
     let text = stored.unwrap().text();
-    crate::golden::assert_golden("membership.json", &text);
+    kit::golden::assert_golden("membership.json", &text);
     let read = Stored::parse(text.as_bytes()).unwrap();
     assert!(
         read.ledger().valid() == one.0.ledger.valid() && read.statements.iter().all(|one| one.statement.is_authentic())

@@ -1,4 +1,4 @@
-//! The loop of `node-agent start` as a state machine. The program and `tests/together` both run it.
+//! The loop of `node-agent start` as a state machine. The program and `tests/sim/together` both run it.
 //!
 //! ```text
 //! Event -> handle(now, event) -> drain next() -> perform each Action, and handle its answer -> wait until deadline()

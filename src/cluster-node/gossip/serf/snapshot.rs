@@ -222,7 +222,7 @@ mod tests {
     use super::{MIN_COMPACTION_BYTES, SnapshotState, SnapshotWrite, SnapshotWriter};
     use base::Time;
 
-    const GOLDEN: &[u8] = include_bytes!("../../../../tests/golden/serf/snapshot.txt");
+    const GOLDEN: &[u8] = include_bytes!("../../../../tests/data/golden/serf/snapshot.txt");
 
     fn text(records: &[SnapshotWrite]) -> String {
         let bytes = |record: &SnapshotWrite| match record {

@@ -1,4 +1,4 @@
-//! Decodes packets and streams of real agents (`tests/golden/serf`), encodes them again, and compares the bytes.
+//! Decodes packets and streams of real agents (`tests/data/golden/serf`), encodes them again, and compares the bytes.
 
 use super::coordinate::Coordinate;
 use super::crypt::{Key, Keyring, Version};
@@ -41,7 +41,8 @@ fn unhex(text: &str) -> Vec<u8> {
 
 /// Reads all captures.
 pub(super) fn vectors() -> Vec<Vector> {
-    let lines = include_str!("../../../../tests/golden/serf/vectors.tsv").lines().filter(|line| !line.starts_with('#'));
+    let lines =
+        include_str!("../../../../tests/data/golden/serf/vectors.tsv").lines().filter(|line| !line.starts_with('#'));
     let vectors = lines.map(|line| {
         let [name, transport, key, _aad, bytes] = line.split('\t').collect::<Vec<_>>().try_into().unwrap();
         let ring = (key != "-").then(|| Keyring::new(Key::from_base64(key).unwrap()).unwrap());

@@ -5,9 +5,9 @@
 
 pub mod coordinate;
 pub mod crypt;
+mod envelope;
 #[cfg(test)]
 mod golden;
-mod envelope;
 pub mod lzw;
 pub mod message;
 pub mod msgpack;

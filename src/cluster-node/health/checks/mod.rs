@@ -8,7 +8,6 @@ mod network;
 use std::collections::BTreeSet;
 
 use crate::{Survey, sources};
-use upkeep::settings::checked_trial::Examination;
 use config::Config;
 use findings::{Finding, Findings, Kind};
 use k3s::k3s_binary;
@@ -17,6 +16,7 @@ use node::{Paths, supervisor};
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
 use upkeep::checks::{Check, Results, describe};
+use upkeep::settings::checked_trial::Examination;
 
 /// The result of a check; `None` if it does not apply.
 type Outcome = Option<Result<(), Finding>>;
@@ -71,7 +71,8 @@ pub fn examine(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Examination {
 }
 
 fn k3s_supply(paths: &Paths) -> Outcome {
-    let lack = paths.appliance_json().exists().then(|| k3s_binary::supply(paths).shortfall(k3s_binary::demand(paths)))?;
+    let lack =
+        paths.appliance_json().exists().then(|| k3s_binary::supply(paths).shortfall(k3s_binary::demand(paths)))?;
     let lack = lack.or_else(|| k3s::built_in_refusal(paths));
     Some(lack.map_or(Ok(()), |message| Err(Finding::error(Kind::K3sBinary, message))))
 }

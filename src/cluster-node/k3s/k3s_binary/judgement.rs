@@ -4,7 +4,6 @@ use super::listed;
 use super::store::Store;
 use crate::installation::{enabled_role, extra, program};
 use crate::{subprocess, transition};
-use upkeep::k3s_binary::{ARCHITECTURE, Fault};
 use config::k3s_binary::{Binary, K3sBinary, KEY, Source};
 use config::{Config, NodeYaml, Platform};
 use k3s_policy::Role;
@@ -12,6 +11,7 @@ use k3s_policy::transition::{Objection, Setup, Transition, judge};
 use k3s_policy::version::Version;
 use node::state::config_file;
 use node::{Paths, supervisor};
+use upkeep::k3s_binary::{ARCHITECTURE, Fault};
 
 /// The change to `version` and `new`. Without a record, the k3s and the options that are in force stand for it.
 fn change(paths: &Paths, active: &Config, new: &Config, role: Role, version: Option<Version>) -> Transition {

@@ -12,13 +12,13 @@ use nix::sys::statvfs::statvfs;
 use sha2::{Digest, Sha256};
 
 use crate::subprocess;
-use upkeep::k3s_binary::{ARCHITECTURE, Fault, program};
 use base::logging::reason;
 use config::k3s_binary::Checksum;
 use k3s_policy::version::Version;
 use node::Paths;
 use node::files::{self, Location};
 use node::http::Stream;
+use upkeep::k3s_binary::{ARCHITECTURE, Fault, program};
 
 /// The store is outside of `/var/lib/cluster-os`, which a machine with a failing disk copies to memory.
 const DIRECTORY: &str = "/var/lib/cluster-os-k3s";

@@ -253,7 +253,7 @@ mod tests {
             if made.is_ok_and(|made| made.status.success()) {
                 assert!(known.contains(name), "{name}");
             } else {
-                crate::skip::skip("a_module_whose_links_can_be_made_is_there", format!("unable to add a {name}"));
+                kit::skip::skip("a_module_whose_links_can_be_made_is_there", format!("unable to add a {name}"));
             }
         }
     }

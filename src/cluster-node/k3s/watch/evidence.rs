@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use log::warn;
 
-use crate::k3s_binary;
 use crate::installation::{enabled_role, living_servers};
+use crate::k3s_binary;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
 use config::Config;
 use k3s_policy::drain::objects::{List, Node, Pod};

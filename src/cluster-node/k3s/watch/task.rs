@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::clock;
 use super::renewal::{self, LONG_INTERVAL, SHORT_INTERVAL};
 use crate::installation::enabled_role;
-use crate::{RunChecks, legacy_starts, lease, restart, transition};
+use crate::{RunChecks, lease, legacy_starts, restart, transition};
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::renewal::Renewal;

@@ -5,9 +5,9 @@ use std::io;
 
 use crate::Paths;
 use crate::files::{self, Location};
-use upkeep::machine_status::ApplianceStatus;
 use base::logging::reason;
 use findings::{Finding, Kind};
+use upkeep::machine_status::ApplianceStatus;
 
 /// The document; `None` if this node is not a disk appliance.
 pub fn read(paths: &Paths) -> Option<ApplianceStatus> {

@@ -12,9 +12,9 @@ use zeroize::Zeroizing;
 use super::config_state::{self, Lock, failure};
 use crate::files::{self, Location};
 use crate::{Failure, Paths, clock, print_text};
-use upkeep::settings::change::State;
 use base::logging::reason;
 use config::Mistake;
+use upkeep::settings::change::State;
 
 /// The seconds that a command waits for the unit `node-yaml`, which may wait 30 s for units to stop, and 20 s
 /// for their effect.

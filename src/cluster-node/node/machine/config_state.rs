@@ -10,9 +10,9 @@ use zeroize::Zeroizing;
 use super::appliance_status;
 use crate::files::{self, Location};
 use crate::{Failure, Paths};
-use upkeep::settings::change::State;
 use base::logging::reason;
 use findings::Kind;
+use upkeep::settings::change::State;
 
 /// The name of the state in its [`directory`].
 pub const STATE_FILE: &str = "state.json";

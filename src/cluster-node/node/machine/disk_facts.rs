@@ -7,8 +7,8 @@ use nix::sys::statvfs::statvfs;
 
 use super::appliance_status;
 use crate::{Paths, files};
-use upkeep::disk_health::DataPartition;
 use base::mounts;
+use upkeep::disk_health::DataPartition;
 
 /// See [`DataPartition::trouble`]. A node that is no disk appliance has none.
 pub fn trouble(paths: &Paths) -> Option<String> {

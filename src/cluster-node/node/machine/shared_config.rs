@@ -8,12 +8,12 @@ use crate::files::json::{self, JsonFile};
 use crate::files::{self, Location};
 use crate::state::membership_file;
 use crate::{Failure, Paths};
+use base::logging::reason;
+use findings::{Finding, Kind};
 use upkeep::settings::change::State;
 use upkeep::settings::shared_config::authoring;
 use upkeep::settings::shared_config::history::{Cluster, History};
 use upkeep::settings::shared_config::view::View;
-use base::logging::reason;
-use findings::{Finding, Kind};
 
 pub(crate) const HISTORY: JsonFile<History> =
     JsonFile::new(history_path, "the shared alerts, upgrades and password may be missing until cluster.yaml has come from another machine, or is applied again")

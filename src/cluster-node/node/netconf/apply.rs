@@ -10,15 +10,15 @@ use super::store::Store;
 use crate::state::config_file;
 use crate::wg::{Error, Link, Links};
 use crate::{Failure, Paths, firewall, print_text};
+use base::logging::reason;
+use config::Part;
+use config::network::{Selector, Settings};
+use findings::{Finding, Kind, Severity};
 use upkeep::network::NetworkState;
 use upkeep::network::assignment::Interface;
 use upkeep::network::kernel_state::{Item, Route};
 use upkeep::network::plan::{Plan, vlan_name};
 use upkeep::network::wanted::{Step, steps};
-use base::logging::reason;
-use config::Part;
-use config::network::{Selector, Settings};
-use findings::{Finding, Kind, Severity};
 
 /// After the first NIC has carrier, the others get this long to detect theirs. Gigabit Ethernet takes about 3 s to
 /// negotiate.

@@ -8,8 +8,8 @@ use log::warn;
 
 use crate::Paths;
 use crate::files::{self, Location};
-use upkeep::network::NetworkState;
 use base::logging::reason;
+use upkeep::network::NetworkState;
 
 /// The locked state. No error of the file is fatal: a machine with a full `/run` must still get its address.
 pub struct Store {

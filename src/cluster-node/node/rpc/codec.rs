@@ -206,15 +206,15 @@ mod tests {
         text.lines().filter_map(|line| line.strip_prefix(side)?.strip_prefix(" HEX ")).map(hex).collect()
     }
 
-    const MEMBERS: &str = include_str!("../../../../tests/golden/serf/rpc-members-filtered.txt");
-    const TAGS: &str = include_str!("../../../../tests/golden/serf/rpc-tags.txt");
-    const STREAM: &str = include_str!("../../../../tests/golden/serf/rpc-stream-query-respond-auth.txt");
-    const ERRORS: &str = include_str!("../../../../tests/golden/serf/rpc-errors.txt");
-    const INSTALL: &str = include_str!("../../../../tests/golden/serf/rpc-install-key.txt");
-    const LIST: &str = include_str!("../../../../tests/golden/serf/rpc-list-keys.txt");
-    const REMOVE: &str = include_str!("../../../../tests/golden/serf/rpc-remove-key-error.txt");
-    const QUERY: &str = include_str!("../../../../tests/golden/serf/rpc-query.txt");
-    const JOIN: &str = include_str!("../../../../tests/golden/serf/rpc-join.txt");
+    const MEMBERS: &str = include_str!("../../../../tests/data/golden/serf/rpc-members-filtered.txt");
+    const TAGS: &str = include_str!("../../../../tests/data/golden/serf/rpc-tags.txt");
+    const STREAM: &str = include_str!("../../../../tests/data/golden/serf/rpc-stream-query-respond-auth.txt");
+    const ERRORS: &str = include_str!("../../../../tests/data/golden/serf/rpc-errors.txt");
+    const INSTALL: &str = include_str!("../../../../tests/data/golden/serf/rpc-install-key.txt");
+    const LIST: &str = include_str!("../../../../tests/data/golden/serf/rpc-list-keys.txt");
+    const REMOVE: &str = include_str!("../../../../tests/data/golden/serf/rpc-remove-key-error.txt");
+    const QUERY: &str = include_str!("../../../../tests/data/golden/serf/rpc-query.txt");
+    const JOIN: &str = include_str!("../../../../tests/data/golden/serf/rpc-join.txt");
 
     #[test]
     fn requests_are_serfs_own_bytes() {

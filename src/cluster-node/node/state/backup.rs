@@ -9,13 +9,13 @@ use super::{config_file, expelled, local_node, node_restore, time_zone};
 use crate::files::{self, json::JsonFile};
 use crate::machine::shared_config;
 use crate::{Paths, clock};
-use upkeep::backup::state::{self, State, Timetable};
-use upkeep::backup::volume;
 use base::url::redacted;
 use config::backup::Backup;
 use config::disks::LOCAL_PATH_DIRECTORY;
 use config::{Config, Mistake, NodeYaml, joined, placeholders};
 use findings::{Finding, Kind};
+use upkeep::backup::state::{self, State, Timetable};
+use upkeep::backup::volume;
 
 /// Where a machine's data partition has `/mnt`, `/opt`, `/srv`, `/data` and `/root`.
 pub const KEPT: &str = "/var/kept";

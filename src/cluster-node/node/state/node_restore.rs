@@ -7,8 +7,8 @@ use zeroize::Zeroizing;
 
 use crate::Paths;
 use crate::files::{self, json::JsonFile};
-use upkeep::backup::node_restore::{Intent, Stage};
 use findings::{Finding, Kind};
+use upkeep::backup::node_restore::{Intent, Stage};
 
 /// The last restore.
 pub const FILE: JsonFile<Intent> =

@@ -4,8 +4,6 @@ use super::{advertised_name, alert_urls, backup, boots, local_node, node_restore
 use crate::Paths;
 use crate::files::json::{JsonFile, set_aside};
 use crate::machine::{shared_config, soak_state, upgrade_state};
-use upkeep::disk_takeover::Takeovers;
-use upkeep::k3s_binary;
 use cluster::alerts::smart::FailingDisks;
 use cluster::alerts::{journal, status};
 use cluster::sightings::Sightings;
@@ -13,6 +11,8 @@ use findings::Finding;
 use findings::unit::FailedJobs;
 use k3s_policy::killed_pods::KilledPods;
 use k3s_policy::{leaks, renewal, restore, transition};
+use upkeep::disk_takeover::Takeovers;
+use upkeep::k3s_binary;
 
 /// What the owner was told.
 pub const ALERTS: JsonFile<journal::Stored> =

@@ -10,11 +10,11 @@ mod kind;
 pub mod line;
 pub mod listing;
 pub mod lock;
+pub mod node_restore;
 pub mod record;
 pub mod retention;
 pub mod state;
 #[cfg(test)]
 mod story;
-pub mod node_restore;
 pub mod successor_settings;
 pub mod volume;

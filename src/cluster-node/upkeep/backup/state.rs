@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::date::{self, DAY_SECS};
 use super::record::{Position, Predecessor};
+use crate::zone::Zone;
 use base::duration::format_secs;
 use config::Platform;
 use findings::{Finding, Kind};
 use units::jobs::Schedule;
-use crate::zone::Zone;
 
 /// The delay after the first failure. It doubles with each further one, up to eight hours.
 const RETRY_SECS: u64 = 15 * 60;

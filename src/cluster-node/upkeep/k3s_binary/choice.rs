@@ -7,8 +7,8 @@ use super::releases::{Release, Releases};
 use base::text::printable;
 use config::k3s_binary::Checksum;
 use config::k3s_version::KEY;
-use k3s_policy::version_report::VersionReport;
 use k3s_policy::version::Version;
+use k3s_policy::version_report::VersionReport;
 
 /// Another member of the cluster.
 #[derive(Clone, Debug)]
@@ -149,7 +149,7 @@ pub fn hold(patch: Version, is_server: bool, members: &[Member]) -> Option<Strin
 
 #[cfg(test)]
 mod tests {
-    use super::{Checksum, Choice, Member, Releases, Situation, VersionReport, Version, choose};
+    use super::{Checksum, Choice, Member, Releases, Situation, Version, VersionReport, choose};
 
     const PATCH: Checksum = Checksum([0x55; 32]);
 

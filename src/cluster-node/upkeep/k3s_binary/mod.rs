@@ -18,11 +18,11 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::checks::{Check, Results};
 use choice::Choice;
 use config::k3s_binary::{Binary, Checksum, K3sBinary, KEY, Source};
 use findings::{Finding, Kind};
 use trial::{Observation, Phase, Trial};
-use crate::checks::{Check, Results};
 
 /// The architecture of this program, as node.yaml names it.
 pub const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };

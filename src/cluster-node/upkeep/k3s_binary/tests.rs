@@ -3,9 +3,9 @@
 use std::net::Ipv4Addr;
 
 use super::{ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service, Switch, program, select_at_boot};
+use crate::checks::{Check, Results};
 use config::k3s_binary::{Binary, Checksum, K3sBinary, Source};
 use findings::{Finding, Kind, Severity};
-use crate::checks::{Check, Results};
 
 const OLD: Checksum = Checksum([1; 32]);
 const NEW: Checksum = Checksum([2; 32]);

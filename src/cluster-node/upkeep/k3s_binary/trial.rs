@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use config::k3s_binary::Checksum;
 use crate::checks::Check;
+use config::k3s_binary::Checksum;
 
 /// How long one process of the new k3s must pass all checks. A Node stays Ready for 50 s after its last report.
 const STEADY_SECS: u64 = 60;

@@ -8,17 +8,17 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::checked_trial::{CheckedTrial, Examination, Subject, Unproven};
 use super::difference::{Difference, Effect, as_written, changed_keys};
 use super::origins;
-use super::checked_trial::{Examination, CheckedTrial, Subject, Unproven};
 use super::shared_config::history::History;
 use super::shared_config::keys::{Origin, SharedKeys};
 use super::shared_config::link::{Digest, Link};
+use crate::checks::Check;
 use crate::machine_status::ApplianceStatus;
 use config::shared_config::{self, Layer};
 use config::{Mistake, NodeYaml, common_values};
 use findings::{Finding, Kind};
-use crate::checks::Check;
 
 /// The seconds after which an unconfirmed change is rolled back.
 pub const CONFIRM_TIMEOUT_SECONDS: u64 = 120;
@@ -429,7 +429,8 @@ impl State {
 
     /// Puts a file in force until `deadline`. It replaces an earlier trial.
     pub fn begin_trial(&mut self, content: &[u8], deadline: u64) {
-        (self.trial, self.is_rolled_back) = (Some(UnconfirmedTrial { content: content.to_vec(), deadline, shared: None }), false);
+        (self.trial, self.is_rolled_back) =
+            (Some(UnconfirmedTrial { content: content.to_vec(), deadline, shared: None }), false);
         self.merge();
     }
 

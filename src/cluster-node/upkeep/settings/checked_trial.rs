@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::difference::Effect;
 use super::shared_config::stop::Stop;
-use crate::k3s_binary::Switch;
 use crate::checks::{Check, Results};
+use crate::k3s_binary::Switch;
 
 /// The time that k3s gets to be ready again, and the time for any other change.
 pub const K3S_TIMEOUT_SECS: u64 = 480;

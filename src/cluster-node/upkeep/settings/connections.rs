@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use super::change::State;
-use config::NodeYaml;
 use crate::upgrade::ssh_format::fingerprint_of_line;
+use config::NodeYaml;
 
 /// The fingerprints of the keys whose connections stay. A key that a trial removes is still the owner's way back.
 pub fn allowed_keys(state: &State) -> BTreeSet<String> {

@@ -2,12 +2,12 @@
 //! stored, and when a stick may repair the machine.
 
 pub mod change;
+pub mod checked_trial;
 pub mod connections;
 pub mod difference;
 pub mod edits;
 pub mod legacy_last_good;
 pub mod origins;
-pub mod checked_trial;
 pub mod repair;
 pub mod shared_config;
 pub mod source;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::upgrade::Version;
 use crate::checks::Check;
+use crate::upgrade::Version;
 use crate::upgrade::pod_evidence::Expectation;
 
 /// The units that make a machine a node. Images up to 0.2.0 expect only these.

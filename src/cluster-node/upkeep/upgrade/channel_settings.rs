@@ -1,11 +1,11 @@
 //! Connects the scheduler of upgrades with node.yaml.
 
-use base::url::redacted;
-use config::Config;
-use config::upgrade::Upgrade;
 use crate::upgrade::scheduler::Settings;
 use crate::upgrade::window::Window;
 use crate::zone::Zone;
+use base::url::redacted;
+use config::Config;
+use config::upgrade::Upgrade;
 
 /// The section `upgrade:`; `None` without a channel. `zone` reads the time zone of the machine.
 pub fn settings(config: &Config, zone: impl FnOnce() -> Zone) -> Option<Settings> {

@@ -1,7 +1,7 @@
 //! The findings about a machine's image.
 
-use findings::{Finding, Kind};
 use crate::upgrade::{UpgradeStatus, Version};
+use findings::{Finding, Kind};
 
 /// The age of the image `running` at the time `now`, and its rollback. `trial` tells two trials of one version apart.
 pub fn findings(running: &Version, status: Option<&UpgradeStatus>, trial: u64, now: u64) -> Vec<Finding> {

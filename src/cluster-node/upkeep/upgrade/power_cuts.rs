@@ -437,7 +437,8 @@ impl Machine {
         loop {
             let (_, left, name) = self.cached.menu().pop().unwrap();
             let (_, text) = self.cached.files(ENTRY_DIRECTORY).into_iter().find(|file| file.0 == name).unwrap();
-            let booted = (self.load().unwrap(), crate::upgrade::kernel_arguments::added(&text.replace("\narguments=", " ")));
+            let booted =
+                (self.load().unwrap(), crate::upgrade::kernel_arguments::added(&text.replace("\narguments=", " ")));
             if Some(&booted) == broken {
                 assert!(left.is_some(), "{booted:?} boots without a trial from {:?}", self.cached);
                 continue;

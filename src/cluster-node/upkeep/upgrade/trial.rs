@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::upgrade::boot_entry::is_on_trial;
 use crate::checks::{Check, Results};
+use crate::upgrade::boot_entry::is_on_trial;
 use crate::upgrade::pod_evidence::{Expectation, Observation, STEADY_TIME, Streak, Verdict};
 use crate::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
 use findings::{Finding, Severity};

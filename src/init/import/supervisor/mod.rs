@@ -1,4 +1,4 @@
-//! The configuration and the process states of Supervisor 4.2. `tests/supervisor/compare.py` compares the translation
+//! The configuration and the process states of Supervisor 4.2. `tests/init/supervisor/compare.py` compares the translation
 //! with the real supervisord.
 
 pub(crate) mod configuration;

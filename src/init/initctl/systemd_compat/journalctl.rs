@@ -184,8 +184,8 @@ fn help() -> String {
 #[cfg(test)]
 mod tests {
     use super::Invocation;
-    use crate::command_line::{meanings, words};
-    use crate::golden::{assert_golden, golden};
+    use kit::command_line::{meanings, words};
+    use kit::golden::{assert_golden, golden};
 
     /// Mon 2026-11-23 05:33:11.500 UTC.
     const NOW_MS: u64 = 1_795_411_991_500;

@@ -35,7 +35,7 @@ mod tests {
     use clap::{Command, CommandFactory, ValueEnum};
 
     use super::{journalctl, systemctl, unsupported};
-    use crate::command_line::check;
+    use kit::command_line::check;
 
     #[test]
     fn the_definitions_are_consistent() {

@@ -305,8 +305,8 @@ fn help() -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::command_line::{meanings, words};
-    use crate::golden::{assert_golden, golden};
+    use kit::command_line::{meanings, words};
+    use kit::golden::{assert_golden, golden};
 
     #[test]
     fn released_command_lines_keep_their_meaning() {

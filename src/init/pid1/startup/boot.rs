@@ -233,7 +233,7 @@ mod tests {
     /// thread, and end with it. Returns `None` without root.
     fn in_an_empty_root<T: Send + 'static>(name: &'static str, test: fn() -> T) -> Option<T> {
         if !Uid::effective().is_root() {
-            crate::skip::skip(name, "namespaces and mounts need root");
+            kit::skip::skip(name, "namespaces and mounts need root");
             return None;
         }
         let root = std::env::temp_dir().join(format!("boot-{name}-{}", std::process::id()));

@@ -11,10 +11,10 @@ mod wipe;
 use crate::action::{Action, Step};
 use crate::facts::{Facts, Marker};
 use crate::layout::{CONFIG, DATA, ESP, Guid, NewGuids, partition_path};
-use upkeep::machine_status::Disks;
 use findings::Finding;
 use state::Phase;
 pub use state::{Boot, Loader, Outcome};
+use upkeep::machine_status::Disks;
 
 /// How often the boot waits 100 ms for its own disk.
 const MAX_DISK_WAITS: u32 = 300;

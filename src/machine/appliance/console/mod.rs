@@ -8,12 +8,12 @@ mod tests;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use upkeep::machine_status::InstallProgress;
 use base::render::columns::aligned;
 use base::text::printable;
 use layout::{Colour, Line, Section};
 pub use layout::{Page, Size};
 use units::unit::UnitState;
+use upkeep::machine_status::InstallProgress;
 
 /// For this many seconds after the boot, a node that is not up and has no error counts as starting.
 const STARTUP_SECS: u64 = 120;

@@ -1,10 +1,10 @@
-//! Tests the page against the files in `tests/golden/console`, and its size for any facts.
+//! Tests the page against the files in `tests/data/golden/console`, and its size for any facts.
 
 use super::{Access, Address, Facts, Peer, Size, Unit};
-use crate::golden::assert_golden;
-use upkeep::machine_status::{InstallProgress, InstallStep};
 use base::render::columns::width;
+use kit::golden::assert_golden;
 use units::unit::UnitState;
+use upkeep::machine_status::{InstallProgress, InstallStep};
 
 const VERSION: &str = "0.1.0-20270101.000000";
 

@@ -11,17 +11,17 @@ use nix::sys::reboot::{RebootMode, reboot};
 use super::{gpu, watchdog};
 use crate::drivers::{Drivers, modprobe};
 use crate::storage::{self, Display, Storage};
-use crate::{settings, firmware, install, self_install};
+use crate::{firmware, install, self_install, settings};
 use appliance::boot::{Boot, Loader, Outcome};
 use appliance::boot_variables::DESCRIPTION;
 use appliance::facts::Facts;
 use appliance::layout::{CONFIG, ESP, Guid};
-use upkeep::machine_status::ApplianceStatus;
 use base::logging::reason;
 use findings::{Finding, Kind, Severity};
 use node::files::{self, Location};
 use node::machine::{appliance_status, pstore};
 use node::{Failure, Paths};
+use upkeep::machine_status::ApplianceStatus;
 
 /// The file systems of the boot. ext4 does not name the checksum as a dependency.
 const MODULES: [&str; 6] = ["efivarfs", "crc32c_generic", "ext4", "vfat", "nls_cp437", "nls_ascii"];

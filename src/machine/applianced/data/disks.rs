@@ -14,8 +14,6 @@ use super::{mount_points, takeover};
 use crate::drivers::entries;
 use crate::storage;
 use appliance::data::disks::{self, Drive, Facts, Obstacle, Step, Volume};
-use upkeep::disk_takeover::Stage;
-use upkeep::machine_status::ApplianceStatus;
 use base::logging::reason;
 use base::text::printable;
 use config::disks::{WantedDisk, WantedDisks};
@@ -23,6 +21,8 @@ use findings::{Finding, Kind};
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::appliance_status::publish;
+use upkeep::disk_takeover::Stage;
+use upkeep::machine_status::ApplianceStatus;
 
 /// The serial numbers of the disks whose format has begun, and that were not mounted since, one on each line.
 const FORMATTING: &str = "/var/lib/cluster-os/formatting";

@@ -18,7 +18,6 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
-use upkeep::disk_takeover::Stage;
 use base::logging::reason;
 use config::NodeYaml;
 use config::disks::WantedDisks;
@@ -27,6 +26,7 @@ pub use iscsi::iscsid;
 use node::machine::appliance_status::{self, publish};
 use node::state::config_file;
 use node::{Failure, Paths, files, notify};
+use upkeep::disk_takeover::Stage;
 
 /// How long k3s waits for a missing disk. A disk on USB may need 10 s to spin up.
 const MISSING_TIMEOUT: Duration = Duration::from_secs(20);

@@ -16,12 +16,12 @@ use nix::unistd::syncfs;
 
 use super::mount_points;
 use crate::storage::tools;
-use upkeep::disk_takeover::Stage;
 use base::logging::reason;
 use base::text::printable;
 use config::disks::{WantedDisk, WantedDisks};
 use node::state::stored::DISK_TAKEOVERS;
 use node::{Paths, files};
+use upkeep::disk_takeover::Stage;
 
 /// Where the thread mounts the disk.
 const DISK: &str = "/run/appliance/new-disk";

@@ -12,10 +12,10 @@ use nix::unistd::{Pid, gethostname};
 use tokio::time::Instant;
 
 use super::last_address;
-use upkeep::network::NetworkState;
-use upkeep::network::lease::REQUESTED_OPTIONS;
 use base::logging::reason;
 use node::Paths;
+use upkeep::network::NetworkState;
+use upkeep::network::lease::REQUESTED_OPTIONS;
 
 /// udhcpc's hook, an interface to this program.
 const HOOK: &str = "/usr/libexec/cluster-os/lease";

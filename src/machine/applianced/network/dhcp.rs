@@ -12,14 +12,14 @@ use tokio::time::{Instant, sleep_until};
 use super::clients::Clients;
 use super::kernel_events::{KernelEvent, KernelEvents, solicit_routers};
 use super::{failed, publish};
-use upkeep::network::Prefix;
-use upkeep::network::advertisement::DnsOption;
-use upkeep::network::assignment::Interface;
-use upkeep::network::plan::Plan;
 use config::network::Settings;
 use node::netconf::{Store, converge, interfaces, read_interfaces, read_settings};
 use node::wg::Links;
 use node::{Failure, Paths, clock, runtime};
+use upkeep::network::Prefix;
+use upkeep::network::advertisement::DnsOption;
+use upkeep::network::assignment::Interface;
+use upkeep::network::plan::Plan;
 
 /// The delay before steps that the kernel has refused are repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(30);

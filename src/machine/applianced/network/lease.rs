@@ -5,10 +5,10 @@ use std::env;
 use log::warn;
 
 use super::{failed, last_address, publish};
-use upkeep::network::lease::Lease;
 use node::netconf::{Store, converge};
 use node::wg::Links;
 use node::{Failure, Paths, runtime};
+use upkeep::network::lease::Lease;
 
 /// Handles one event of udhcpc.
 pub fn lease(paths: &Paths, event: &str) -> Result<(), Failure> {

@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep_until};
 use super::chronyd::Chronyd;
 use super::{failed, report};
 use crate::clocks;
-use upkeep::network::kernel_state::Item;
 use appliance::time::chrony::Progress;
 use appliance::time::pause::{Detector, Jump};
 use appliance::time::{Follower, problems};
@@ -22,6 +21,7 @@ use node::netconf::{Store, log_problem};
 use node::probe::peer_clocks;
 use node::report::Document;
 use node::{Failure, Paths, clock, files, runtime};
+use upkeep::network::kernel_state::Item;
 
 /// The timeout for the answers of the peers. Half of it is the largest error of a reading.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

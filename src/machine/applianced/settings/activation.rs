@@ -10,7 +10,6 @@ use log::warn;
 use zeroize::Zeroizing;
 
 use super::{state, way_back};
-use upkeep::settings::difference::Effect;
 use base::logging::reason;
 use config::NodeYaml;
 use node::Paths;
@@ -19,6 +18,7 @@ use node::machine::appliance_status;
 use node::state::time_zone;
 use node::supervisor::{self, Request};
 use units::unit::{JOBD, Reason};
+use upkeep::settings::difference::Effect;
 
 /// The SSH keys of root. They are in memory, so that no state of the disk prevents a login. `/root/.ssh` is a link to
 /// their directory.

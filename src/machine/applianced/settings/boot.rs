@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 
 use super::partition::{Partition, Stored, explain};
 use super::state::{self, Lock, TRIAL_MARKER};
-use super::{activation, edits, nocloud, repair, node_restore, units};
-use upkeep::settings::change::State;
-use upkeep::settings::source::{self, Choice};
-use upkeep::settings::store::{self, JOURNAL};
-use upkeep::machine_status::Disks;
+use super::{activation, edits, nocloud, node_restore, repair, units};
 use base::logging::reason;
 use config::NodeYaml;
 use findings::{Finding, Kind};
 use node::Paths;
 use node::machine::shared_config;
+use upkeep::machine_status::Disks;
+use upkeep::settings::change::State;
+use upkeep::settings::source::{self, Choice};
+use upkeep::settings::store::{self, JOURNAL};
 
 /// What the boot needs of the configuration.
 #[derive(Debug, Default)]

@@ -10,10 +10,6 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
-use upkeep::settings::change::State;
-use upkeep::settings::difference::{Difference, Effect};
-use upkeep::settings::checked_trial::Examination;
-use upkeep::settings::store::Write;
 use base::logging::reason;
 use findings::{Finding, Kind};
 use k3s::etcd::quorum;
@@ -25,6 +21,10 @@ use node::supervisor::{self, ActiveState};
 use node::{Paths, clock};
 use upkeep::checks::Check;
 use upkeep::lease::{Obstacle, Reason, Urgency};
+use upkeep::settings::change::State;
+use upkeep::settings::checked_trial::Examination;
+use upkeep::settings::difference::{Difference, Effect};
+use upkeep::settings::store::Write;
 
 /// The name under which the partition keeps a node.yaml that has failed.
 const FAILED: &str = "failed.yaml";

@@ -11,14 +11,9 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::{self, Lock, TRIAL_MARKER, failure};
-use super::{edits, login, checked_trial, units, way_back};
+use super::{checked_trial, edits, login, units, way_back};
 use crate::data::takeover;
 use crate::new_identity::NAME_FILE;
-use upkeep::settings::change::{NoTrial, Procedure, State};
-use upkeep::settings::difference::{Difference, Effect};
-use upkeep::settings::origins;
-use upkeep::settings::store::Write;
-use upkeep::settings::way_in::Lockout;
 use base::logging::reason;
 use config::{NodeYaml, Platform, joined};
 use findings::Severity;
@@ -29,6 +24,11 @@ use node::machine::config_editor::{self, await_activation, refusal};
 use node::machine::{appliance_status, shared_config};
 use node::state::config_summary;
 use node::{Failure, Paths, print_text};
+use upkeep::settings::change::{NoTrial, Procedure, State};
+use upkeep::settings::difference::{Difference, Effect};
+use upkeep::settings::origins;
+use upkeep::settings::store::Write;
+use upkeep::settings::way_in::Lockout;
 
 /// The name under which a trial keeps a node.yaml that was edited on the partition, and has never been in force.
 const UNTRIED: &str = "before-trial.yaml";

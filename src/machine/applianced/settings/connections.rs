@@ -9,10 +9,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::state;
-use upkeep::settings::change::State;
-use upkeep::settings::connections::{allowed_keys, logged_key};
 use node::{Paths, clock, files, supervisor};
 use units::boot::proc_stat::ProcStat;
+use upkeep::settings::change::State;
+use upkeep::settings::connections::{allowed_keys, logged_key};
 
 /// In this time the command that has removed a key prints its result, and a login that has begun reaches the log.
 const GRACE_SECS: u64 = 5;

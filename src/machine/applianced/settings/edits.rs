@@ -13,12 +13,12 @@ use super::activation::AUTHORIZED_KEYS;
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
 use super::units::{self, Files};
-use upkeep::settings::change::State;
-use upkeep::settings::edits::{self, Edit};
 use config::NodeYaml;
 use findings::{Finding, Kind};
 use node::machine::appliance_status;
 use node::{Failure, Paths};
+use upkeep::settings::change::State;
+use upkeep::settings::edits::{self, Edit};
 
 const SETTINGS: &str = "/etc/cluster-os";
 const UNITS: &str = "/etc/cluster-os/units.d";

@@ -3,21 +3,21 @@
 
 mod activation;
 mod boot;
+mod checked_trial;
 mod commands;
 mod connections;
 mod edits;
 mod k3s_files;
 mod login;
 mod nocloud;
+mod node_restore;
 mod partition;
-mod checked_trial;
 mod repair;
 pub mod reset;
 mod service;
 mod shared_config_copies;
 mod state;
 pub mod stick;
-mod node_restore;
 mod units;
 mod upgrade_keys;
 mod way_back;

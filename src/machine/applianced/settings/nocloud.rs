@@ -11,8 +11,6 @@ use super::partition::{Partition, explain};
 use super::state::{self, Lock};
 use crate::drivers::{entries, modprobe};
 use crate::storage::block;
-use upkeep::settings::source;
-use upkeep::settings::store::Write;
 use appliance::layout::SECTOR_BYTES;
 use appliance::nocloud::volume::{self, Attachment, Format, Volume};
 use appliance::nocloud::{self, Applied, Files, Seed};
@@ -20,6 +18,8 @@ use base::logging::reason;
 use base::text::printable;
 use findings::{Finding, Kind};
 use node::Paths;
+use upkeep::settings::source;
+use upkeep::settings::store::Write;
 
 /// The record of the last volume. It is beside node.yaml, so that a boot without `/var` does not undo the owner's edits.
 /// The two names take turns, so that a power cut leaves one record whole.

@@ -6,12 +6,12 @@ use std::{fs, io};
 use super::k3s_files::list;
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
-use upkeep::settings::store::Write;
 use appliance::data::k3s_files::destination;
 use findings::{Finding, Kind};
 use node::machine::appliance_status;
 use node::state::node_restore;
 use node::{Failure, Paths, files};
+use upkeep::settings::store::Write;
 
 /// The name under which the partition keeps the file that a restore replaces.
 const REPLACED: &str = "before-restore.yaml";

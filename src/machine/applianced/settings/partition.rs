@@ -11,12 +11,12 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use zeroize::Zeroizing;
 
 use super::state::Lock;
-use upkeep::settings::source::{self, Listed};
-use upkeep::settings::store::{self, JOURNAL, Write};
 use base::logging::reason;
 use config::Platform;
 use findings::Finding;
 use node::files;
+use upkeep::settings::source::{self, Listed};
+use upkeep::settings::store::{self, JOURNAL, Write};
 
 /// The type and the mount options of FAT. After a power cut, a file may have clusters that are marked free. Its removal
 /// must not end all writes.

@@ -10,9 +10,6 @@ use zeroize::Zeroizing;
 use super::partition::{Partition, Stored, explain};
 use super::state::{self, Lock};
 use super::{activation, stick};
-use upkeep::settings::repair::{self, Machine};
-use upkeep::settings::stick::{accepts_correction, without_erase};
-use upkeep::settings::store::Write;
 use base::logging::reason;
 use base::text::printable;
 use config::NodeYaml;
@@ -20,6 +17,9 @@ use findings::{Finding, Kind};
 use node::machine::shared_config;
 use node::state::keyring;
 use node::{Paths, files};
+use upkeep::settings::repair::{self, Machine};
+use upkeep::settings::stick::{accepts_correction, without_erase};
+use upkeep::settings::store::Write;
 
 /// The name under which a repair keeps the file that it replaces.
 const REPLACED: &str = "before-repair.yaml";

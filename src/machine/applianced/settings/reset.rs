@@ -8,11 +8,11 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::{Lock, failure};
-use upkeep::settings::store::Write;
 use appliance::reset::{WAS_INSTALLED, stays};
 use config::NodeYaml;
 use node::Paths;
 use node::files::{self, Location};
+use upkeep::settings::store::Write;
 
 /// The file that takes all free space for a moment.
 const FILLER: &str = "zeros.tmp";

@@ -15,11 +15,11 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use super::activation::{self, Awaited};
 use super::connections::Connections;
 use super::state::{self, Lock, TRIAL_MARKER};
-use super::{edits, checked_trial, repair, shared_config_copies};
-use upkeep::settings::change::{State, Step};
+use super::{checked_trial, edits, repair, shared_config_copies};
 use base::logging::reason;
 use node::machine::{appliance_status, shared_config};
 use node::{Failure, Paths, clock};
+use upkeep::settings::change::{State, Step};
 
 /// The time that the kernel gets to read the partition table of a new disk.
 const PARTITION_SCAN_TIME: Duration = Duration::from_secs(1);

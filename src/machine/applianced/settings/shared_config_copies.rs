@@ -8,12 +8,12 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
-use upkeep::settings::change::State;
-use upkeep::settings::difference::Difference;
 use config::NodeYaml;
 use findings::{Finding, Kind};
 use node::Paths;
 use node::machine::appliance_status;
+use upkeep::settings::change::State;
+use upkeep::settings::difference::Difference;
 
 /// Stores the copies, unless node.yaml has them. While a change or the image is on trial, it stores only new SSH keys,
 /// which a rollback must not undo.

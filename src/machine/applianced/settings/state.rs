@@ -9,13 +9,13 @@ use nix::time::{ClockId, clock_gettime};
 use zeroize::Zeroizing;
 
 use super::way_back;
-use upkeep::settings::legacy_last_good;
 use base::logging::reason;
 use config::NodeYaml;
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::appliance_status;
 pub use node::machine::config_state::{Lock, directory, failure, peek};
+use upkeep::settings::legacy_last_good;
 
 /// Exists during a trial, so that the next boot can say that it has rolled one back.
 pub const TRIAL_MARKER: &str = "/var/lib/cluster-os/config-on-trial";

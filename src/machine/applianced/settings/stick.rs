@@ -8,13 +8,13 @@ use zeroize::Zeroizing;
 use super::partition::Partition;
 use super::state::{self, Lock};
 use crate::storage::block;
-use upkeep::settings::stick::{self, RECORD, Record};
-use upkeep::settings::store::Write;
 use appliance::layout::{DATA, Guid};
 use config::NodeYaml;
 use config::install::Permission;
 use node::Paths;
 use node::machine::appliance_status;
+use upkeep::settings::stick::{self, RECORD, Record};
+use upkeep::settings::store::Write;
 
 /// Turns `install: erase` into `if-empty` on the running system's partition `device`.
 pub fn use_up_erase(paths: &Paths, device: &Path) -> io::Result<()> {

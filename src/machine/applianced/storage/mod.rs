@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use nix::mount::{MsFlags, mount, umount};
 
-use crate::settings::stick;
 use crate::drivers::Drivers;
+use crate::settings::stick;
 use appliance::action::{Action, Step};
 use appliance::facts::{Facts, Marker};
 use appliance::layout::{Guid, NewGuids};

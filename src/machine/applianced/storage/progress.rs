@@ -5,10 +5,10 @@ use std::io::{IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, Instant};
 
-use upkeep::machine_status::InstallStep;
 use base::text;
 use node::Paths;
 use node::machine::appliance_status;
+use upkeep::machine_status::InstallStep;
 
 /// The interval between two lines of progress where a line cannot be overwritten.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,6 +1,6 @@
 //! Makes, reads and stores the baseline with which a trial boot is compared.
 
-use k3s::{k3s_binary, evidence};
+use k3s::{evidence, k3s_binary};
 use node::machine::image::RunningImage;
 pub(super) use node::machine::upgrade_state::{store_baseline, stored_baseline};
 use node::machine::{appliance_status, upgrade_state};

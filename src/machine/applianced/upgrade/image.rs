@@ -7,11 +7,11 @@ use std::os::unix::fs::FileExt;
 use sha2::{Digest, Sha256, Sha512};
 
 use super::{health, signature};
-use upkeep::k3s_binary::supply::{Demand, Supply};
 use base::logging::reason;
 use k3s::k3s_binary;
 use node::Paths;
 use node::machine::image::{RunningImage, read_manifest};
+use upkeep::k3s_binary::supply::{Demand, Supply};
 use upkeep::upgrade::progress::{Stage, Transfer};
 use upkeep::upgrade::{Manifest, ssh_signature, uki};
 

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use super::esp::{Esp, command_line};
 use super::health;
-use upkeep::machine_status::ApplianceStatus;
 use base::logging::reason;
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::image::{NOT_AN_APPLIANCE, RunningImage};
+use upkeep::machine_status::ApplianceStatus;
 use upkeep::upgrade::Baseline;
 use upkeep::upgrade::esp::EspFacts;
 use upkeep::upgrade::kernel_arguments::added;

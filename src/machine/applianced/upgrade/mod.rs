@@ -110,11 +110,11 @@ mod tests {
 
     use super::{Esp, command, health, soak, upgrade};
     use crate::sample_upgrade_file::{public, uki, upgrade as signed};
-    use upkeep::machine_status::Disks;
     use node::Paths;
     use node::machine::appliance_status;
     use node::machine::soak_state::{FILE, Record};
     use node::state::stored::K3S_SETUP;
+    use upkeep::machine_status::Disks;
     use upkeep::upgrade::pod_evidence::Expectation;
     use upkeep::upgrade::progress::{Stage, Transfer};
     use upkeep::upgrade::soak::Soak;

@@ -9,7 +9,7 @@ use log::{info, warn};
 
 use super::rollback;
 use cluster::Status;
-use k3s::{k3s_binary, evidence, lease};
+use k3s::{evidence, k3s_binary, lease};
 use node::health::current;
 use node::machine::image::RunningImage;
 use node::machine::soak_state::{self, FILE, Record};

@@ -13,10 +13,6 @@ use log::{info, warn};
 use serde::Deserialize;
 
 use super::lock::Lock;
-use upkeep::backup::copy::{Kind, Snapshot};
-use upkeep::backup::record::{FORMAT_TAG, NODE_TAG};
-use upkeep::backup::state::CHECKED_PARTS;
-use upkeep::backup::{listing, lock};
 use base::logging::reason;
 use base::text::number;
 use config::backup::Destination;
@@ -26,6 +22,10 @@ use node::state::backup::{self, Settings};
 use node::{Paths, clock, files};
 use process::{Ending, MIN_VERSION, OPEN_TIMEOUT, Timeout};
 pub(crate) use process::{Error, Restic};
+use upkeep::backup::copy::{Kind, Snapshot};
+use upkeep::backup::record::{FORMAT_TAG, NODE_TAG};
+use upkeep::backup::state::CHECKED_PARTS;
+use upkeep::backup::{listing, lock};
 
 /// The number of snapshots that one command names. A server that only appends may have any number of expired ones.
 const MAX_IDS: usize = 1000;

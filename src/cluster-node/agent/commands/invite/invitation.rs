@@ -174,9 +174,9 @@ impl Invitation {
 #[cfg(test)]
 mod tests {
     use super::{Config, Invitation};
-    use crate::golden::assert_golden;
     use config::NodeYaml;
     use config::environment::apply;
+    use kit::golden::assert_golden;
 
     /// A node.yaml with every kind of key that belongs to one node, and with secrets besides the cluster key.
     const OWN: &str = "

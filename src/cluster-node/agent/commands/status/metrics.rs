@@ -111,11 +111,11 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::{families, firewall};
-    use crate::golden::assert_golden;
     use crate::sample_report::document;
     use findings::{Finding, Kind};
     use k3s_policy::condition::Condition;
     use k3s_policy::virtual_ip::status::{State, Status};
+    use kit::golden::assert_golden;
 
     #[test]
     fn the_metrics_are_as_released_and_pass_promtool() {

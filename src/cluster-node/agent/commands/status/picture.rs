@@ -217,8 +217,8 @@ impl<'a> Mesh<'a> {
 #[cfg(test)]
 mod tests {
     use super::{Mesh, svg};
-    use crate::golden::assert_golden;
     use crate::sample_report::document;
+    use kit::golden::assert_golden;
     use node::report::Peer;
 
     /// A document with a peer in every state, and a name that must be escaped in SVG.

@@ -21,8 +21,8 @@ use node::probe::peer_clocks;
 use node::report::Document;
 use node::state::config_file;
 use node::{Failure, Paths, clock, runtime};
-use upkeep::upgrade::channel::Listing;
 use upkeep::lease::{Reason, Urgency};
+use upkeep::upgrade::channel::Listing;
 use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::manifest::Claim;
 use upkeep::upgrade::rollout::MemberState;
@@ -52,9 +52,10 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
     loop {
         // The owner may end a rollout by changing node.yaml.
         let config = config_file::load(paths)?;
-        let (settings, url) = upkeep::upgrade::channel_settings::settings(&config, || node::state::time_zone::local(paths))
-            .zip(config.upgrade().channel)
-            .ok_or_else(|| failed("upgrade.channel is not set; add it with 'node-agent config edit'"))?;
+        let (settings, url) =
+            upkeep::upgrade::channel_settings::settings(&config, || node::state::time_zone::local(paths))
+                .zip(config.upgrade().channel)
+                .ok_or_else(|| failed("upgrade.channel is not set; add it with 'node-agent config edit'"))?;
         let ledger = upgrade_state::ledger(paths).ledger;
         let step = if must_read { Step::Poll } else { scheduler.step(clock::now(), &settings, &ledger) };
         let mut peers = Peers::open(paths)?;

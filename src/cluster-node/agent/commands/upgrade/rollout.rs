@@ -17,9 +17,9 @@ use node::files::{self, Location};
 use node::http::{Route, is_proxied, server};
 use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths, clock, print_text};
+use upkeep::lease::{Obstacle, Quorum, Reason, Urgency};
 use upkeep::upgrade::Version;
 use upkeep::upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, MAX_STOP_TIME};
-use upkeep::lease::{Obstacle, Quorum, Reason, Urgency};
 use upkeep::upgrade::manifest::Claim;
 use upkeep::upgrade::rollout::{Phase, Plan, RemoteAction, Report};
 

@@ -11,10 +11,10 @@ use sha2::{Digest, Sha512};
 use super::legacy_signers::signer;
 use crate::commands::config::ssh_agent;
 use crate::upgrade::source::{UpgradeFile, refused};
-use upkeep::settings::shared_config::link::signers_of;
 use base::logging::reason;
 use node::machine::image::read_manifest;
 use node::{Failure, Paths, files};
+use upkeep::settings::shared_config::link::signers_of;
 use upkeep::upgrade::manifest;
 use upkeep::upgrade::ssh_signature::{NAMESPACE, armor, signed_data};
 

@@ -1,4 +1,4 @@
-//! Checks the state machine against packets of real agents (`tests/golden/serf`): it must answer with the same bytes.
+//! Checks the state machine against packets of real agents (`tests/data/golden/serf`): it must answer with the same bytes.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ fn unhex(text: &str) -> Vec<u8> {
 
 /// Returns the bytes of a captured packet or stream, and the keyring that decrypts them.
 fn vector(name: &str) -> (Vec<u8>, Option<Keyring>) {
-    let table = include_str!("../../../../../tests/golden/serf/vectors.tsv");
+    let table = include_str!("../../../../../tests/data/golden/serf/vectors.tsv");
     let line = table.lines().find(|line| line.split('\t').next() == Some(name)).expect("a vector");
     let [_, _, key, _, bytes] = line.split('\t').collect::<Vec<_>>().try_into().expect("five columns");
     let ring = (key != "-").then(|| Keyring::new(Key::from_base64(key).expect("a key")).expect("a ring"));

@@ -7,10 +7,10 @@ use super::link::{Key, Link, MAX_ENDED, MAX_SIGNERS, Statement, digest_of, key_t
 use super::view::{View, listed};
 use crate::settings::change::{Procedure, Proof, SharedTrial, State};
 use crate::settings::difference::{Difference, as_written, changed_keys, tried_keys, values};
-use config::shared_config::{self, Layer};
-use config::{NodeYaml, common_values, inherited, joined};
 use crate::upgrade::ssh_format;
 use crate::upgrade::ssh_signature::SshSignature;
+use config::shared_config::{self, Layer};
+use config::{NodeYaml, common_values, inherited, joined};
 
 /// A checked file that waits for its signature.
 pub struct Draft {

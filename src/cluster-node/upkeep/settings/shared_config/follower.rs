@@ -13,10 +13,10 @@ pub use super::peers::Facts;
 use super::peers::{Contact, Peer, Phase, Report};
 use super::turn::{Need, Turn};
 use super::view::{Rival, View};
-use crate::settings::change::State;
-use crate::settings::checked_trial::Examination;
 use crate::checks::Check;
 use crate::lease::{Obstacle, Reason};
+use crate::settings::change::State;
+use crate::settings::checked_trial::Examination;
 
 /// At rest a machine polls one peer in this interval. It also polls a peer that appears, or that names a new version.
 const REST_INTERVAL_SECS: u64 = 300;

@@ -6,10 +6,10 @@ use std::fmt::{self, Display, Formatter};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sha2::{Digest as _, Sha256, Sha512};
 
-use base::text;
-use config::NodeYaml;
 use crate::upgrade::ssh_format::{self, OTHER_KIND, is_ed25519, with_prefix};
 use crate::upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES, SshSignature};
+use base::text;
+use config::NodeYaml;
 
 /// The namespace of the signature, which makes that of an upgrade or a commit invalid here.
 pub const NAMESPACE: &str = "clusteros-config";

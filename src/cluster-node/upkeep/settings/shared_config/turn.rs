@@ -14,14 +14,14 @@ use super::link::{Digest, Link};
 use super::peers::{Contact, Facts, Phase, Rank};
 use super::stop::Stop;
 use super::view::Obstacle;
+use crate::checks::Check;
+use crate::lease::{self, Reason};
 use crate::settings::change::{Proof, SharedTrial, State};
+use crate::settings::checked_trial::{CheckedTrial, Examination, K3S_TIMEOUT_SECS, Subject, Verdict};
 use crate::settings::difference::{Difference, Effect};
-use crate::settings::checked_trial::{Examination, K3S_TIMEOUT_SECS, CheckedTrial, Subject, Verdict};
 use crate::settings::way_in::Lockout;
 use config::joined;
 use config::shared_config::Layer;
-use crate::checks::Check;
-use crate::lease::{self, Reason};
 
 /// The pause between examinations, and between polls while a peer goes first.
 const SHORT_PAUSE_SECS: u64 = 5;

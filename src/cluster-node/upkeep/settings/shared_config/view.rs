@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::history::Refusal;
-use findings::{Finding, Kind};
 use crate::lease;
+use findings::{Finding, Kind};
 
 /// A peer's version that this machine does not take.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]

@@ -1,0 +1,260 @@
+//! Tests a command without a table: PID 1 exits with the command's status, and the command inherits
+//! everything that PID 1 was given.
+//!
+//! Tags: host, command, guest-slow
+
+use std::process::Stdio;
+
+use kit::need;
+use kit::{Plan, SOON, wait_until};
+
+/// What PID 1 logs if it has waited for orphans as long as it may.
+const GRACE_IS_OVER: &str = "unable to end the leftover processes";
+
+/// The exit status of PID 1 with these arguments.
+fn status_of(name: &str, arguments: &[&str]) -> i32 {
+    Plan::new(name).arguments(arguments).start().end()
+}
+
+#[test]
+fn pid_1_exits_with_the_status_of_the_command() {
+    need!("pid_1_exits_with_the_status_of_the_command", kit::no_namespaces());
+    for (arguments, status) in [
+        (&["--", "true"][..], 0),
+        (&["sh", "-c", "exit 7"], 7),
+        (&["sh", "-c", "kill -9 $$"], 137),
+        (&["sh", "-c", "kill -15 $$"], 143),
+        (&["no-such-program"], 127),
+        (&["/no/such/program"], 127),
+        (&["/etc/passwd"], 126),
+        (&["/etc/passwd/program"], 127),
+        (&["/etc"], 126),
+        (&["--nonsense", "true"], 64),
+        (&["--version"], 0),
+        (&["--help"], 0),
+    ] {
+        assert_eq!(status_of("status", arguments), status, "{arguments:?}");
+    }
+}
+
+#[test]
+fn a_script_that_cannot_run_is_reported_with_the_cause() {
+    need!("a_script_that_cannot_run", kit::no_namespaces());
+    let directory = kit::directory("scripts");
+    for (text, status, cause) in [
+        (
+            "#!/bin/sh\r\necho\r\n",
+            127,
+            "script: no such file or directory (the file exists: its first line ends in CR LF",
+        ),
+        (
+            "#! /no/such/sh -e\n",
+            127,
+            "script: no such file or directory (the file exists: its interpreter /no/such/sh is missing)",
+        ),
+        (
+            "\x7fELF of another",
+            126,
+            "exec format error (it was built for another CPU architecture, or there is no /bin/sh to run it)",
+        ),
+        // A script without `#!` is run by /bin/sh, as in shells.
+        ("echo \"$0 $1\"; exit 3\n", 3, "script a"),
+    ] {
+        kit::write_program(directory.join("script"), text);
+        let by_path = format!("env PATH={} {{}}", directory.display());
+        for (name, started_as) in [(directory.join("script").display().to_string(), "{}"), ("script".into(), &by_path)]
+        {
+            let mut node = Plan::new("script").started_as(started_as).arguments(&[&name, "a"]).start();
+            assert_eq!(node.end(), status, "{text:?}");
+            assert!(node.read("out").contains(cause), "{}", node.read("out"));
+        }
+    }
+    drop(std::fs::remove_dir_all(directory));
+}
+
+#[test]
+fn nothing_to_do_is_a_configuration_error() {
+    need!("nothing_to_do", kit::no_namespaces());
+    let mut node = Plan::new("nothing").start();
+    assert_eq!(node.end(), 78);
+    assert!(node.read("out").contains("unable to find anything to do"), "{}", node.read("out"));
+}
+
+#[test]
+fn pid_1_adds_no_output_to_a_command() {
+    need!("pid_1_adds_no_output_to_a_command", kit::no_namespaces());
+    let mut node = Plan::new("quiet").arguments(&["echo", "a  b"]).start();
+    assert_eq!(node.end(), 0);
+    assert_eq!(node.read("out"), "a  b\n");
+}
+
+#[test]
+fn it_gets_the_mask_and_the_ignored_signals_that_we_were_given() {
+    need!("it_gets_the_mask", kit::no_namespaces());
+    for (launcher, key, wanted) in [
+        ("env --block-signal=TERM,USR1,CHLD {}", "SigBlk", 0x1_4200),
+        ("env --ignore-signal=PIPE,HUP,CHLD {}", "SigIgn", 0x1_1001),
+        ("env --default-signal=PIPE {}", "SigIgn", 0),
+        ("{}", "SigBlk", 0),
+    ] {
+        let node = Plan::new("entry").started_as(launcher).arguments(&["sleep", "1000"]).start();
+        let mut child = 0;
+        wait_until(&format!("{launcher} sleeps"), SOON, || {
+            child = kit::children(node.pid).first().copied().unwrap_or(0);
+            kit::fact(child, "Name") == "sleep"
+        });
+        // The child has PID 1's mask until just before its exec, so the name is read first.
+        let found = u64::from_str_radix(&kit::fact(child, key), 16).expect("a signal set");
+        // Signals 32 and 33 do not count: Rust's posix_spawn starts every program with both ignored.
+        assert_eq!(found & !0x1_8000_0000, wanted, "{launcher}");
+    }
+}
+
+#[test]
+fn unusual_inherited_state_is_harmless() {
+    need!("unusual_inherited_state_is_harmless", kit::no_namespaces());
+    for launcher in
+        ["{} <&- >&- 2>&-", "{} <&-", "env --ignore-signal=CHLD {}", "env --block-signal {}", "env --ignore-signal {}"]
+    {
+        let mut node = Plan::new("odd").started_as(launcher).arguments(&["sh", "-c", "exit 9"]).start();
+        assert_eq!(node.end(), 9, "{launcher}");
+    }
+}
+
+#[test]
+fn closed_descriptors_are_filled_before_any_is_made() {
+    need!("closed_descriptors", kit::no_namespaces());
+    let call = ["sh", "-c", "readlink /proc/self/fd/0 /proc/self/fd/2 > @/fds; sleep 1000"];
+    let node = Plan::new("closed").started_as("{} <&- 2>&-").arguments(&call).start();
+    node.wait_for("fds", "/dev/null\n/dev/null\n");
+}
+
+#[test]
+fn only_the_command_holds_the_inherited_descriptors() {
+    need!("only_the_command_holds", kit::no_namespaces());
+    let call = ["sh", "-c", "echo three >&3; echo nine >&9; exec sleep 1000"];
+    let node = Plan::new("inherited").started_as("{} 3>>@/passed 9>>@/passed").arguments(&call).start();
+    node.wait_for("passed", "three\nnine\n");
+    wait_until("PID 1 has closed them", SOON, || !node.open_files().iter().any(|file| file.contains("passed")));
+}
+
+#[test]
+fn the_stacks_of_new_processes_get_no_huge_page() {
+    need!("the_stacks_get_no_huge_page", kit::no_namespaces());
+    let node = Plan::new("huge").arguments(&["sh", "-c", "echo up >@/got; exec sleep 1000"]).start();
+    node.wait_for("got", "up");
+
+    // A huge page needs an anonymous mapping of 2 MiB. Each mapping ends with its flags.
+    let maps = std::fs::read_to_string(format!("/proc/{}/smaps", node.pid)).expect("its mappings");
+    let has_huge_pages = std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+    let mut kib = 0;
+    for line in maps.lines() {
+        if let Some(size) = line.strip_prefix("Size:") {
+            kib = size.trim_end_matches("kB").trim().parse().expect("a size");
+        }
+        let is_open_to_them = line.starts_with("VmFlags:") && line.contains(" wr") && !line.contains(" nh");
+        assert!(!(has_huge_pages && is_open_to_them && kib >= 2048), "{maps}");
+    }
+}
+
+#[test]
+fn it_is_no_pid_1_and_still_reaps() {
+    need!("it_is_no_pid_1", kit::no_namespaces());
+    let call = ["sh", "-c", "(sleep 0.2 &) ; sleep 0.1; exit 5"];
+    let mut node = Plan::new("subreaper").not_pid_1().arguments(&call).start();
+    assert_eq!(node.end(), 5);
+}
+
+#[test]
+fn every_signal_is_the_commands() {
+    need!("every_signal_is_the_commands", kit::no_namespaces());
+    let script = "for s in HUP INT QUIT USR1 USR2 TERM PWR 37; do trap \"echo $s >> @/got\" $s; done; echo ready > @/got; while :; do sleep 0.05; done";
+    let node = Plan::new("forward").arguments(&["bash", "-c", script]).start();
+    node.wait_for("got", "ready");
+    for (signal, name) in
+        [(1, "HUP"), (2, "INT"), (3, "QUIT"), (10, "USR1"), (12, "USR2"), (15, "TERM"), (30, "PWR"), (37, "37")]
+    {
+        node.signal(signal);
+        node.wait_for("got", name);
+    }
+}
+
+#[test]
+fn a_term_is_kept_from_the_moment_that_signals_are_blocked() {
+    need!("a_term_is_kept", kit::no_namespaces());
+    for _ in 0..20 {
+        let mut node = Plan::new("early").arguments(&["sleep", "1000"]).start();
+        // The program blocks signals at its entry point; tests/release.sh checks that. Earlier, during
+        // exec, the kernel discards signals to a PID 1, which no program can prevent.
+        wait_until("signals are blocked", SOON, || node.fact("SigBlk").starts_with('f'));
+        node.signal(15);
+        assert_eq!(node.end(), 143);
+    }
+}
+
+/// Starts the program in its own root directory, after the commands `fill` have populated `/etc/cluster-os`. As in an
+/// image, that directory is on the root mount.
+pub fn with_config_directory(fill: &str) -> String {
+    format!(
+        "sh -c 'mkdir -p @/root/etc/cluster-os/units.d && for d in /*; do \
+         if [ -L $d ]; then cp -P $d @/root/; \
+         elif [ -d $d ] && [ $d != /etc ]; then mkdir @/root$d && mount --rbind $d @/root$d || exit 1; fi; done; \
+         (cd @/root/etc/cluster-os && {fill}) && exec chroot @/root \"$@\"' sh {{}}"
+    )
+}
+
+#[test]
+fn a_command_starts_without_a_table_but_not_with_an_invalid_one() {
+    need!("a_command_starts_without_a_table_but_not_with_an_invalid_one", kit::no_namespaces());
+    let wrong = "echo \"[unit.a]\"";
+    for (name, fill, status) in [
+        ("bare", "rmdir units.d".to_owned(), 3),
+        ("others", "echo name: node >node.yaml; touch units.d/.keep".to_owned(), 3),
+        ("wrong", format!("{wrong} >units.toml"), 78),
+        ("part", format!("{wrong} >units.d/a.toml"), 78),
+        ("dangling", "ln -s nowhere units.toml".to_owned(), 78),
+    ] {
+        let command = ["sh", "-c", "echo ran >@/ran; exit 3"];
+        let mut node = Plan::new(name).started_as(&with_config_directory(&fill)).arguments(&command).start();
+        assert_eq!(node.end(), status, "{name}: {}", node.read("out"));
+        assert_eq!(node.read("ran"), if status == 3 { "ran\n" } else { "" }, "{name}");
+    }
+}
+
+#[test]
+fn orphans_get_a_term_and_a_bounded_grace() {
+    need!("orphans_get_a_term", kit::no_namespaces());
+    let polite = "trap 'sleep 0.3; echo polite >> @/got; exit' TERM; echo up >> @/got; while :; do sleep 0.05; done";
+    let call = format!("(setsid sh -c \"{polite}\" &); while ! grep -q up @/got; do sleep 0.02; done; exit 3");
+    let mut node = Plan::new("orphans").arguments(&["sh", "-c", &call]).start();
+    assert_eq!(node.end(), 3);
+    assert!(node.read("got").contains("polite"), "{}", node.read("got"));
+
+    let deaf = "trap '' TERM; echo up >> @/got; exec sleep 1000";
+    let call = format!("(setsid sh -c \"{deaf}\" &); while ! grep -q up @/got; do sleep 0.02; done; exit 4");
+    // The grace ends long before the budget.
+    let mut node = Plan::new("deaf").arguments(&[kit::LONG_BUDGET, &["-v", "sh", "-c", &call]].concat()).start();
+    assert_eq!(node.end(), 4);
+    assert!(node.read("out").contains(GRACE_IS_OVER), "{}", node.read("out"));
+}
+
+#[test]
+fn without_proc_it_ends_as_fast() {
+    need!("without_proc", kit::no_namespaces());
+    for (script, status) in
+        [("exit 3", 3), ("(setsid sleep 1000 &) ; exit 4", 4), ("(setsid sh -c 'sleep 0.2' &) ; exit 5", 5)]
+    {
+        let mut node = Plan::new("procless").without_proc().arguments(&["-v", "sh", "-c", script]).start();
+        assert_eq!(node.end(), status, "{script}");
+        assert!(!node.read("out").contains(GRACE_IS_OVER), "{script}: {}", node.read("out"));
+    }
+}
+
+#[test]
+fn a_full_stderr_stalls_nothing() {
+    need!("a_full_stderr", kit::no_namespaces());
+    // The pipe holds 65,536 bytes and is not read, so PID 1 cannot write its error.
+    let fill = "sh -c 'dd if=/dev/zero bs=65536 count=1 status=none && exec \"$@\" 2>&1' sh {}";
+    let mut node = Plan::new("full").output(Stdio::piped()).started_as(fill).arguments(&["no-such-program"]).start();
+    assert_eq!(node.end(), 127);
+}

@@ -1,0 +1,151 @@
+//! Tests what daemons and volumes bring along: a pid file that is stale or written again, a directory whose owner
+//! cannot be changed, and a health probe that cannot be executed.
+//!
+//! Tags: host, guest
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, chown};
+
+use crate::initctl_status::initctl;
+use kit::need;
+use kit::{Plan, SOON, wait_until};
+
+/// A daemon that replaces itself at USR2, as php-fpm does. `before` runs in the new process before it writes its pid,
+/// and `after` in the old one after it has started the new one.
+pub fn daemon(name: &str, before: &str, after: &str, keys: &str) -> String {
+    let script = format!(
+        "trap 'setsid sh -c \"$0\" \"$0\" $$ & {after}' USR2; [ -z \"$1\" ] || {before}; \
+         echo $$ >@/{name}.pid; [ -z \"$1\" ] || [ {name} != killer ] || kill -9 $1; while :; do sleep 0.05; done"
+    );
+    let exec = ["sh", "-c", "setsid sh -c \"$0\" \"$0\" &", &script];
+    format!("[unit.{name}]\nexec = {exec:?}\npid-file = \"@/{name}.pid\"\nreload-signal = \"USR2\"\n{keys}\n")
+}
+
+#[test]
+fn a_daemon_that_replaces_itself_is_followed_by_its_pid_file() {
+    need!("a_daemon_that_replaces_itself", kit::no_namespaces());
+    let after_the_old_one = "while kill -0 $1 2>/dev/null; do sleep 0.01; done";
+    let table = [
+        daemon("late", after_the_old_one, "exit 0", ""),
+        daemon("alone", after_the_old_one, "exit 0", "kill = \"main\""),
+        daemon("killer", "true", "true", ""),
+    ];
+    let node = Plan::new("replaced").table(&table.concat()).start();
+    for name in ["late", "alone", "killer"] {
+        node.wait_state(name, "up");
+        for _ in 0..2 {
+            let old = node.unit_pid(name);
+            assert_eq!(initctl(&["reload", name, "--pid", &node.pid.to_string()]).0, Some(0));
+            wait_until("the new process is the main one", SOON, || {
+                let named = node.read(&format!("{name}.pid")).trim().parse().ok().and_then(|pid| node.outer_pid(pid));
+                named.is_some() && named != old && node.unit_pid(name) == named
+            });
+        }
+        assert!(
+            node.unit(name).contains("\"why\":null") && node.unit(name).contains("\"restarts\":0"),
+            "{}",
+            node.read("out")
+        );
+    }
+}
+
+#[test]
+fn only_a_stale_pid_file_is_removed_before_the_start() {
+    need!("only_a_stale_pid_file", kit::no_namespaces());
+    let unit = |name: &str| {
+        let script = format!("cat @/{name}.pid >@/{name}.found; setsid sleep 1000 & echo $! >@/{name}.pid");
+        format!("[unit.{name}]\nexec = [\"sh\", \"-c\", {script:?}]\npid-file = \"@/{name}.pid\"\nkill = \"group\"\n")
+    };
+    // The pid 1 exists, and is not the daemon. The lock is that of a daemon in another container.
+    let before = "sh -c 'echo 1 >@/stale.pid; echo 1 >@/locked.pid; echo 1 more >@/other.pid; \
+                  exec 9<@/locked.pid; flock 9; sleep 1000 & exec \"$@\" 9<&-' sh {}";
+    let node = Plan::new("stale").table(&["stale", "locked", "other"].map(unit).concat()).started_as(before).start();
+    for (name, found) in [("stale", ""), ("locked", "1\n"), ("other", "1 more\n")] {
+        node.wait_state(name, "up");
+        assert_eq!(node.read(&format!("{name}.found")), found, "{name}");
+    }
+}
+
+#[test]
+fn a_program_in_the_foreground_is_followed_by_its_pid_file() {
+    need!("a_program_in_the_foreground", kit::no_namespaces());
+    // Like Apache, the program refuses to start while an old file exists.
+    let program = "[ ! -e @/$0.pid ] || exit 9; echo $$ >@/$0.pid; exec sleep 1000";
+    let unit = |name: &str, script: &str, kill: &str| {
+        let exec = ["sh", "-c", script, name, program];
+        format!("[unit.{name}]\nexec = {exec:?}\npid-file = \"@/{name}.pid\"\nkill = \"{kill}\"\n")
+    };
+    let table = [
+        unit("launcher", "sleep 1000 & (echo $! >@/$0.pid; exec sleep 1000); exit", "cgroup"),
+        unit("plain", program, "cgroup"),
+        unit("alone", program, "main"),
+        unit("wrapped", "sh -c \"$1\" $0 -DFOREGROUND; exit", "group"),
+        unit("checking", "sh -c \"$1\" $0; exit", "group"),
+    ];
+    let stale = "sh -c 'for unit in plain alone wrapped; do echo 1 >@/$unit.pid; done; exec \"$@\"' sh {}";
+    let mut node = Plan::new("attached").table(&table.concat()).started_as(stale).start();
+    for name in ["plain", "alone", "wrapped"] {
+        let first = followed(&node, name, &format!("{name}.pid"), 0);
+        assert!(node.unit(name).contains("\"restarts\":0"), "{}", node.read("out"));
+        kit::kill(first, 9);
+        let second = followed(&node, name, &format!("{name}.pid"), first);
+        assert_eq!(initctl(&["stop", name, "--wait", "--pid", &node.pid.to_string()]).0, Some(0));
+        assert!(!kit::lives(second), "{name}");
+    }
+    node.wait_state("launcher", "starting");
+    node.wait_state("checking", "starting");
+    node.signal(15);
+    assert_eq!((node.end(), node.read("out").contains("status 9")), (0, false), "{}", node.read("out"));
+}
+
+/// Waits until `unit` is up as the process that `file` names, which is not `former`. Returns its pid in the namespace of
+/// the test. The process need not be a child of PID 1.
+pub fn followed(node: &kit::Node, unit: &str, file: &str, former: i32) -> i32 {
+    fn find(parent: i32, inner: i32) -> Option<i32> {
+        let check = |pid| if kit::inner_pid(pid) == Some(inner) { Some(pid) } else { find(pid, inner) };
+        kit::children(parent).into_iter().find_map(check)
+    }
+    let mut found = None;
+    kit::within(SOON, || {
+        let status = node.unit(unit);
+        let is_main = |pid: &i32| status.contains("\"state\":\"up\"") && status.contains(&format!("\"pid\":{pid},"));
+        let named = node.read(file).trim().parse().ok().filter(is_main);
+        found = named.and_then(|inner| find(node.pid, inner)).filter(|pid| *pid != former);
+        found.is_some()
+    });
+    found.unwrap_or_else(|| panic!("{unit} is not followed:\n{}", node.read("out")))
+}
+
+#[test]
+fn a_volume_of_another_owner_is_usable_if_the_unit_can_write_to_it() {
+    need!("a_volume_of_another_owner", kit::no_namespaces());
+    let volumes = kit::directory("volumes");
+    for (name, mode) in [("shared", 0o2775), ("closed", 0o755)] {
+        fs::create_dir(volumes.join(name)).expect("a volume");
+        chown(volumes.join(name), Some(0), Some(1000)).expect("its owner");
+        fs::set_permissions(volumes.join(name), fs::Permissions::from_mode(mode)).expect("its mode");
+    }
+    let at = volumes.display();
+    let unit = |name: &str| format!("[unit.{name}]\nexec = [\"sleep\", \"1000\"]\nfolders = [\"{at}/{name}\"]\n");
+    let user =
+        "sh -c 'chown 1000 /run; exec setpriv --reuid=1000 --regid=1000 --clear-groups --pdeathsig=KILL \"$@\"' sh {}";
+    let node = Plan::new("fs-group").table(&["shared", "closed"].map(unit).concat()).started_as(user).start();
+    node.wait_state("shared", "up");
+    node.wait_for("out", &format!("{at}/shared: operation not permitted; going on, as shared can write there"));
+    node.wait_for("out", &format!("unable to start closed: folder {at}/closed: operation not permitted"));
+    fs::remove_dir_all(&volumes).expect("the volumes");
+}
+
+#[test]
+fn a_probe_that_cannot_be_executed_fails_the_health_and_restarts_nothing() {
+    need!("a_probe_that_cannot_be_executed", kit::no_namespaces());
+    let table = "[unit.web]\nexec = [\"sleep\", \"1000\"]\nhealth = { probe = [\"@/probe\"], every = \"20ms\", timeout = \"1h\", fails = 1 }\n";
+    let node = Plan::new("no-probe").table(table).start();
+    node.wait_for("out", "unable to run the probe of web");
+    let status = || initctl(&["status", "--pid", &node.pid.to_string()]);
+    let (code, out, _) = status();
+    assert!(code == Some(1) && out.contains("web is unhealthy: unable to run its health probe"), "{out}");
+    std::os::unix::fs::symlink("/bin/true", node.dir.join("probe")).expect("the probe");
+    wait_until("it is healthy", SOON, || status().0 == Some(0));
+    assert!(node.unit("web").contains("\"restarts\":0"));
+}

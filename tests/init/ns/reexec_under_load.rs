@@ -1,0 +1,143 @@
+//! Tests a thousand re-execs of PID 1 in a row, under load: no child, log line, request or descriptor may be lost.
+
+use std::time::{Duration, Instant};
+
+use clusteros_init::control::request::{SIGNAL, number};
+use clusteros_init::control::status::Status;
+use clusteros_init::sys::signal::queue;
+use clusteros_init::unit::{Operation, Request, UnitId};
+
+use crate::reexec::{USR2, reexec_counts};
+use kit::need;
+use kit::notify_service;
+use kit::{Node, Plan, SOON, wait_until};
+
+const REEXEC_COUNT: u64 = 1_000;
+
+/// A table with silent, writing, crashing and missing programs.
+fn table() -> String {
+    let counts = "i=0; while :; do i=$((i+1)); echo line $i; [ $((i%100)) -ne 0 ] || sleep 0.01; done";
+    let counter = |name: &str| {
+        format!("[unit.{name}]\nexec = [\"sh\", \"-c\", \"{counts}\"]\nlog = {{ size = \"256M\", keep = 1 }}\n")
+    };
+    format!(
+        "[unit.quiet]\nexec = [\"sleep\", \"10000\"]\n{}{}\
+         [unit.crasher]\nexec = [\"false\"]\nbackoff = \"20ms..50ms\"\n\
+         [unit.absent]\nexec = [\"/no/such/program\"]\nbackoff = \"1s..10m\"\n\
+         [unit.speaker]\nexec = {}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\" }}\n\
+         [unit.dier]\nexec = [\"sh\", \"-c\", \"(true &); sleep 0.05\"]\nbackoff = \"20ms..50ms\"\n",
+        counter("one"),
+        counter("two"),
+        notify_service::exec()
+    )
+}
+
+/// The number `key` in the line of `unit` in the status document.
+fn unit_field(node: &Node, unit: &str, key: &str) -> u64 {
+    let line = node.unit(unit);
+    let value = line.split(&format!("\"{key}\":")).nth(1).unwrap_or_default();
+    value.chars().take_while(char::is_ascii_digit).collect::<String>().parse().unwrap_or(0)
+}
+
+/// The milliseconds from the start of PID 1 to the end of the backoff of `absent`. Both times are from one status
+/// document, because each document converts them to the wall clock anew.
+fn backoff_deadline(node: &Node) -> u64 {
+    let status: Status = serde_json::from_str(&node.read("run/cluster-os/status.json")).expect("a status document");
+    let unit = status.units.iter().find(|unit| unit.name == "absent");
+    unit.and_then(|unit| unit.until).expect("a deadline") - status.started
+}
+
+/// The number of lines in the log of `unit`. They must be numbered without a gap. An incomplete
+/// last line does not count.
+fn lines(node: &Node, unit: &str) -> u64 {
+    let files = [format!("log/cluster-os/{unit}.log.1"), format!("log/cluster-os/{unit}.log")];
+    let text: String = files.iter().map(|file| node.read(file)).collect();
+    let mut count = 0;
+    let whole = text.rfind('\n').map_or("", |end| &text[..=end]);
+    for line in whole.lines() {
+        count += 1;
+        let number = line.rsplit_once("line ").and_then(|(_, number)| number.parse::<u64>().ok());
+        assert_eq!(number, Some(count), "{unit}: {line}");
+    }
+    count
+}
+
+#[test]
+fn a_thousand_reexecs_under_load_lose_nothing() {
+    need!("a_thousand_reexecs_under_load_lose_nothing", kit::no_namespaces());
+    let mut node = Plan::new("thousand").table(&table()).output(std::process::Stdio::null()).start();
+    let lasting = ["quiet", "one", "two", "speaker", "logd"];
+    for unit in lasting {
+        node.wait_state(unit, "up");
+    }
+    node.wait_state("absent", "backoff");
+    let pids = |node: &Node| lasting.map(|unit| node.unit_pid(unit));
+    // While `crasher` or `dier` starts, PID 1 has an exec pipe open. The smallest sample of several starts has none.
+    let starts = || ["crasher", "dier"].map(|unit| unit_field(&node, unit, "restarts"));
+    let (first, mut had) = (starts(), node.open_files());
+    // A preemption between PID 1's readings of its two clocks makes the times of that document too early.
+    let mut wall_until = unit_field(&node, "absent", "until");
+    wait_until("both have started twice more", SOON, || {
+        wall_until = wall_until.max(unit_field(&node, "absent", "until"));
+        had = (0..100).map(|_| node.open_files()).chain([had.clone()]).min_by_key(Vec::len).expect("a sample");
+        starts().into_iter().zip(first).all(|(now, first)| now > first + 1)
+    });
+    let (before, until) = (pids(&node), backoff_deadline(&node));
+    let (mut asked, mut restarts, mut slowest) = (0, 0, Duration::ZERO);
+    let began = Instant::now();
+    for time in 1..=REEXEC_COUNT {
+        let sent = Instant::now();
+        node.signal(USR2);
+        for unit in 0..4 {
+            // A start request for a running unit changes nothing, but is counted.
+            let wish = number(Request { unit: UnitId(unit), wish: Operation::Start }, 1);
+            assert!(queue(node.pid, SIGNAL, wish).is_ok());
+            asked += 1;
+        }
+        wait_until("it went on", SOON, || reexec_counts(&node).0 == time);
+        slowest = slowest.max(sent.elapsed());
+        let now = unit_field(&node, "crasher", "restarts");
+        assert!(now >= restarts, "renewal {time}: {now} restarts after {restarts}");
+        restarts = now;
+    }
+    let took = began.elapsed();
+    assert_eq!(reexec_counts(&node), (REEXEC_COUNT, 0, 0));
+    assert_eq!(pids(&node), before);
+    wait_until("every request is taken", SOON, || {
+        let head = node.read("run/cluster-os/status.json").lines().next().unwrap_or_default().to_owned();
+        head.contains(&format!("\"requests\":{{\"taken\":{asked},\"refused\":0,"))
+    });
+    let mut has = Vec::new();
+    // Takes many samples again, since a moment without an exec pipe may last less than a millisecond.
+    let held = kit::within(SOON, || {
+        (0..100).any(|_| {
+            has = node.open_files();
+            has == had
+        })
+    });
+    assert!(held, "it had open {had:?}\nit has open {has:?}");
+    // Each of the two times is rounded to a millisecond.
+    let moved = backoff_deadline(&node).abs_diff(until);
+    assert!(moved <= 2, "the deadline of a backoff moved by {moved} ms");
+    wait_until("the deadline is at the same time of day", SOON, || {
+        unit_field(&node, "absent", "until").abs_diff(wall_until) <= 20
+    });
+    assert!(restarts > 100, "{restarts}");
+    wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
+    node.signal(15);
+    assert_eq!(node.end(), 0);
+    let (one, two) = (lines(&node, "one"), lines(&node, "two"));
+    assert!(one > 1_000 && two > 1_000, "{one} and {two} lines");
+    let own = node.read("log/cluster-os/init.log");
+    let span = |line: &str| {
+        let text = line.split("went on as version").nth(1)?.split("after ").nth(1)?;
+        text.strip_suffix(" ms")?.parse::<u64>().ok()
+    };
+    let spans: Vec<u64> = own.lines().filter_map(span).collect();
+    eprintln!(
+        "{REEXEC_COUNT} renewals in {took:.1?}: {:.1?} each with its trial, the slowest {slowest:.1?}; from exec to the next turn \
+         {:.1} ms; {asked} requests taken, {one} + {two} lines, each there once and whole, {restarts} restarts of a crasher",
+        took / REEXEC_COUNT as u32,
+        spans.iter().sum::<u64>() as f64 / spans.len().max(1) as f64,
+    );
+}

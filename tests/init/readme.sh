@@ -1,0 +1,49 @@
+#!/usr/bin/env bash
+# Runs the examples of the README verbatim. Each `sh` block below a comment `prints:` must print that comment's lines in
+# order. Other lines may come between them, and a line may have more text at its end. It needs root.
+#
+#   tests/init/readme.sh DIR      DIR holds the built programs
+set -uo pipefail
+readme=$(dirname "$(readlink -f "$0")")/../../README.md
+PATH=$(cd "$1" && pwd):$PATH
+passed=0 failed=0
+
+# The examples must not write to the host's /run and /var/log.
+if [ "${2:-}" != inside ]; then
+    exec unshare --mount --propagation private bash "$0" "$1" inside
+fi
+mount -t tmpfs none /run && mount -t tmpfs none /var/log || exit 70
+scratch=$(mktemp -d) && cd "$scratch" || exit 70
+trap 'rm -rf "$scratch"' EXIT
+
+# `example NUMBER` writes the expected lines of that example to the file `want`, and its commands to `text`.
+example() {
+    awk -v wanted="$1" '
+        /^<!-- prints: / { number++; sub(/^<!-- prints: /, ""); listing = armed = 1 }
+        listing { over = sub(/ -->$/, ""); if (number == wanted) print > "want"; if (over) listing = 0; next }
+        /^```/ && inside { inside = armed = 0; next }
+        $0 == "```sh" && armed { inside = 1; next }
+        inside && number == wanted { print > "text" }
+    ' "$readme"
+}
+
+for number in 1 2 3 4 5 6 7 8 9; do
+    rm -f want text
+    example "$number"
+    [ -e want ] || break
+    timeout --foreground 60 bash text >out 2>&1 </dev/null
+    if awk 'NR == FNR { want[NR] = $0; count = NR; next }
+            { line = $0; gsub(/ +/, " ", line); first = want[at + 1]; gsub(/ +/, " ", first) }
+            at < count && index(line, first) == 1 { at++ }
+            END { exit at != count }' want out; then
+        passed=$((passed + 1))
+        echo "ok example $number"
+    else
+        failed=$((failed + 1))
+        echo "not ok example $number: it prints"
+        sed 's/^/    /' out
+    fi
+done
+[ "$((passed + failed))" -ge 2 ] || failed=$((failed + 1))
+echo "$passed passed, $failed failed, 0 skipped"
+[ "$failed" = 0 ]

@@ -1,0 +1,820 @@
+#!/usr/bin/env bash
+# Tests `initctl run`, `supervisord` and `supervisorctl` with a real init, each check in its own namespaces. It needs root.
+#
+#   LAB_BIN=DIR tests/init/supervisor/run.sh
+#   LAB_BIN=DIR tests/init/supervisor/run.sh --clients    tests Debian's supervisorctl and superlance's memmon against us
+#   tests/init/supervisor/run.sh --record      writes session.txt with the real Supervisor, which must be in PATH
+#
+# Prints `ok NAME` or `not ok NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+# shellcheck source=tests/kit/check.sh
+. "$here/../../kit/check.sh"
+
+# `say LINE...` prints each command line of supervisorctl, its output without pids and times, and its exit code.
+say() {
+    local line words code
+    for line; do
+        echo "\$ $line"
+        read -ra words <<<"$line"
+        code=0
+        supervisorctl "${words[@]}" >said 2>/dev/null || code=$?
+        sed -E 's/pid [0-9]+, uptime 0:[0-9]{2}:[0-9]{2}$/pid PID, uptime TIME/; s/^[1-9][0-9]*$/PID/
+            s/[A-Z][a-z]{2} [0-9]{2} [0-9]{2}:[0-9]{2} [AP]M$/DATE/' said
+        echo "exit $code"
+    done
+}
+prints() {
+    local output
+    output=$("${@:2}" 2>&1 || true)
+    grep -q "$1" <<<"$output" || because "${*:2}: $output" >&2
+}
+is() { within 30 prints " $2 " supervisorctl status "$1"; }
+has() { within 30 grep -qs "$2" "$1" || because "$1 lacks $2" >&2; }
+unit_pid() { initctl status | awk -v unit="$1" '$1 == unit { print $3 }'; }
+children() { xargs -rn 1 <"/proc/$1/task/$1/children"; }
+
+session() {
+    cp "$here/supervisord.conf" .
+    export GREETING=hello
+    supervisord 2>/dev/null
+    # An update must use the environment of supervisord.
+    GREETING=other
+    for name in web worker:worker_0{0,1}; do is "$name" RUNNING; done
+    is Once EXITED
+    has /var/log/web.err trouble
+    within 30 prints 'I am' supervisorctl tail worker:worker_01
+    say status '-c supervisord.conf status web worker:*' 'status worker' 'status no:* Once' pid 'pid web broken' 'pid no' 'pid all' \
+        'start web' 'start no' 'start no:*' 'stop broken' 'stop no:' 'signal hup web' 'signal NO web' 'signal 1 broken'
+    has /var/log/web.out hangup
+    say 'tail web' 'tail -4 web stderr' 'tail worker:worker_01' 'tail no' 'tail web other' 'signal CONT all' 'stop web' 'status web' \
+        'restart web' 'restart worker:worker_00' 'start broken'
+    is broken FATAL
+    say 'status broken' 'start missing' 'start text' reread
+    printf '[program:new]\ncommand=sleep 1000\nstartsecs=0\n[program:worker]\nnumprocs=1\n' >more.ini
+    local before
+    before=$(supervisorctl pid web)
+    say reread 'update new no' reread update
+    is new RUNNING
+    is worker:worker_00 RUNNING
+    say 'status new worker:' 'restart worker:*'
+    rm more.ini
+    say update
+    [ "$(supervisorctl pid web)" = "$before" ]
+    say avail 'remove web' 'remove Once no' 'add Once web no' 'clear web' 'tail web'
+    say shutdown
+}
+their_session() {
+    ln -sf /usr/bin/supervisorctl /run/bin/
+    session
+}
+same_session() { "$0" --isolated "$1" | diff "$here/session.txt" -; }
+
+# The init runs below this shell, as under `docker run --init`.
+any_uid() {
+    local as=(setpriv --reuid 12345 --regid 12345 --clear-groups)
+    printf '[program:a]\ncommand=sh -c "echo kept; exec sleep 1000"\nuser=root\nstdout_logfile=/var/log/a.log\n' >s.conf
+    printf 'worker-1: echo migrated && echo served && sleep 1000\nworker-2: sleep 1000\n' >Procfile
+    printf '@reboot echo booted\n0 3 * * * echo nightly\n' >./crontab
+    printf '[unit.on]\nexec = ["sleep", "1000"]\nwhen.env = "A=b"\n[unit.not]\nexec = ["false"]\nwhen.env = "A=c"\n' >own.toml
+    mount -o remount,bind,ro /run
+    mount -o remount,bind,ro /var/log
+    mount -o remount,bind,ro /tmp
+    A=b "${as[@]}" initctl run s.conf Procfile crontab own.toml >/dev/shm/out 2>&1 &
+    for text in kept '| served' '| booted' 'user is ignored'; do has /dev/shm/out "$text"; done
+    "${as[@]}" supervisorctl status
+    within 30 prints '^served' "${as[@]}" supervisorctl tail worker-1
+    prints '^0$' grep -c /var/log/cluster-os /dev/shm/out
+    initctl start --pid $! crontab-2
+    has /dev/shm/out '| nightly'
+    within 30 prints '^on  *up' initctl status --pid $!
+    prints '^not  *skipped' initctl status --pid $!
+    [ "$(initctl stop --wait --pid $! 'worker-*' | sort | xargs)" = 'worker-1 is off worker-2 is off' ]
+}
+
+fatal() {
+    cat >s.conf <<'END'
+[program:db]
+command=sh -c 'trap "echo db >>order; exit" TERM; touch db; while :; do sleep 0.1; done'
+priority=1
+[program:web]
+command=sh -c 'trap "sleep 0.3; echo web >>order; echo bye; exit" USR1; touch web; while :; do sleep 0.1; done'
+stopsignal=USR1
+stdout_logfile=web.log
+[program:broken]
+command=sh -c 'until [ -e db -a -e web ]; do sleep 0.1; done; echo try >>order; exit 5'
+startsecs=30
+startretries=1
+[eventlistener:exit]
+command=sh -c 'echo READY; read event; kill $(cat supervisord.pid); exec cat'
+events=PROCESS_STATE_FATAL
+END
+    local code=0
+    timeout -s KILL 60 unshare -pf --kill-child --mount-proc supervisord -c s.conf || code=$?
+    [ "$code $(cat order web.log | xargs)" = '5 try try web db bye' ]
+}
+
+# `status_after COMMAND PATTERN` prints the exit status of an init whose listener ends it at an exit that matches.
+status_after() {
+    cat >listen <<'END'
+while echo READY && read -r header && read -rN "${header##*len:}" payload; do
+    printf 'RESULT 2\nOK'
+    [[ $payload != $1 ]] || kill $PPID
+done
+END
+    printf '[eventlistener:l]\ncommand=bash listen %s\nevents=PROCESS_STATE_EXITED,PROCESS_STATE_RUNNING\n' "$2" >s.conf
+    printf '[program:a]\ncommand=%s\nstartsecs=0\nautorestart=false\n[program:late]\ncommand=cat\nstartsecs=5\n' "$1" >>s.conf
+    timeout -s KILL 60 supervisord -n -c s.conf >&2 && echo 0 || echo $?
+}
+
+exit_status() {
+    [ "$(status_after 'sh -c "exit 7"' '*expected:*')" = 7 ]
+    [ "$(status_after true '*expected:*')" = 1 ]
+    [ "$(status_after false '*late*')" = 0 ]
+}
+
+hangup() {
+    printf '[unix_http_server]\nfile=sock\n[program:a]\ncommand=cat\nstartsecs=0\n' >s.conf
+    supervisord -n -c s.conf >out 2>&1 &
+    is a RUNNING
+    local before
+    before=$(supervisorctl pid a)
+    kill -HUP $!
+    has out 'nothing changed'
+    [ "$(supervisorctl pid a)" = "$before" ]
+}
+
+# A worker that has left a child is restarted, although a program with a lower priority keeps failing.
+restarts() {
+    cat >1.conf <<'END'
+[program:db]
+command=false
+priority=1
+startsecs=600
+startretries=90
+[program:worker]
+command=sh -c 'sleep 1000 & echo $$ >>runs; sleep 1.1; mkdir once || wait'
+autorestart=true
+END
+    initctl run '*.conf' >out 2>&1 &
+    within 20 prints '^2 ' wc -l runs
+    # The new program must not take the name of the running unit.
+    printf '[program:Worker]\ncommand=sleep 1000\n' >2.conf
+    prints '^Worker: added' supervisorctl update
+    [ "$(supervisorctl pid worker)" = "$(sed -n 2p runs)" ]
+}
+
+rotation() {
+    printf '[program:a]\ncommand=seq 100000\nstartsecs=0\nstdout_logfile=a\nstdout_logfile_maxbytes=64KB\nstdout_logfile_backups=2\n' >s.conf
+    supervisord -c s.conf
+    is a EXITED
+    initctl stop --wait log-files
+    [ ! -e a.3 ]
+    cat a.2 a.1 a >all
+    seq 100000 | tail -c "$(wc -c <all)" | cmp - all
+}
+
+# The last byte of the program rotates its automatic log.
+rotated_tail() {
+    printf '[program:a]\ncommand=seq -f %%%%063g 2048\nstartsecs=0\nstderr_logfile=/dev/stderr\n' >s.conf
+    supervisord -c s.conf
+    is a EXITED
+    initctl stop --wait log-files
+    prints 02048 supervisorctl tail a
+}
+
+reload() {
+    printf '[unix_http_server]\nfile=sock\n[program:a]\ncommand=sleep 1000\n' >s.conf
+    supervisord -c s.conf
+    prints 'another supervisord' supervisord -c s.conf
+    printf '[program:b]\ncommand=sleep 1000\n' >>s.conf
+    initctl check s.conf >units.toml
+    prints '^2 units' initctl check units.toml
+    initctl reload
+    is b RUNNING
+    local before
+    before=$(supervisorctl pid a)
+    printf '[program:c]\ncommand=cat\n' >>s.conf
+    supervisorctl reload
+    # cat would exit at the end of its input.
+    for name in c b a; do is $name RUNNING; done
+    [ "$(supervisorctl pid a)" != "$before" ]
+    echo 'autostart=perhaps' >>s.conf
+    prints 's.conf:9: ' supervisorctl update
+    prints 's.conf:9: ' initctl reload
+    supervisorctl status
+}
+
+# The reader of the container's output begins only when the program is blocked.
+output() {
+    cat >s.conf <<'END'
+[supervisord]
+silent=true
+[program:lines]
+command=sh -c 'echo $$ >pid; exec seq -f %%080g 50000 >&2'
+startsecs=0
+redirect_stderr=true
+stdout_logfile=/dev/stdout
+[program:fifo]
+command=sh -c 'echo one; until grep -q one got; do sleep 0.1; done; echo two; exec sleep 1000'
+stdout_logfile=fifo
+END
+    mkfifo fifo
+    cat fifo >got &
+    supervisord -n -c s.conf 2>errors | { has go yes && cat >out; } &
+    has pid .
+    has "/proc/$(<pid)/stat" '(seq) S'
+    echo yes >go
+    has out 050000
+    has got two
+    supervisorctl shutdown
+    wait
+    seq -f %080g 50000 | cmp - out
+}
+
+# The automatic log of `noisy` is copied to stderr. Its reader is first missing, and then there.
+unread_stderr() {
+    cat >s.conf <<'END'
+[DEFAULT]
+startsecs=0
+[program:noisy]
+command=sh -c 'seq -f %%060g 20000 >&2'
+stdout_logfile=/dev/stdout
+[program:other]
+command=seq 50000
+autostart=false
+stdout_logfile=other
+END
+    mkfifo errors
+    supervisord -n -s -c s.conf >out 2<>errors &
+    is noisy EXITED
+    supervisorctl start other
+    has other '^50000'
+    seq 50000 | cmp - other
+    within 30 prints 020000 supervisorctl tail noisy stderr
+
+    cat errors >>copy &
+    has copy 'stderr was not read'
+    : >copy
+    supervisorctl start noisy
+    has copy 020000
+    seq -f %060g 20000 | cmp - copy
+}
+
+empty_dev() {
+    cp -a /dev/null .
+    mount -t tmpfs -o mode=755 none /dev
+    cp -a null /dev/
+}
+
+# A copy to syslog takes the lines through `log-files`.
+copied_fifo() {
+    empty_dev
+    mkfifo fifo
+    cat fifo >got &
+    has /proc/$!/stat '(cat) S'
+    printf '[program:a]\ncommand=echo line\nstartsecs=0\nstdout_logfile=fifo\nstdout_syslog=true\n' >s.conf
+    supervisord -c s.conf
+    has got line
+    is a EXITED
+    supervisorctl start a
+    within 30 prints '^2 ' wc -l got
+}
+
+# logd is the daemon behind /dev/log.
+copies() {
+    empty_dev
+    cat >s.conf <<'END'
+[supervisord]
+logfile=syslog
+[program:a]
+command=sh -c 'until [ -S /dev/log ]; do sleep 0.1; done; echo shown; seq 2 >&2; exec cat'
+stdout_logfile=a.out
+stdout_events_enabled=true
+stderr_logfile=a.err
+stderr_syslog=true
+[eventlistener:stdout]
+command=supervisor_stdout
+events=PROCESS_LOG
+result_handler=supervisor_stdout:event_handler
+END
+    unshare -pf --mount-proc supervisord -c s.conf >>out 2>&1 &
+    for text in '^shown' 'supervisord.* a '{1,2}'$' 'INFO success: a'; do has out "$text"; done
+    has a.out shown
+    has a.err 2
+    prints '^0$' grep -c 'supervisord: warning' out
+}
+
+pid_proxy() {
+    echo 'trap "echo HUP >>got" HUP; trap "echo TERM >>got; exit" TERM; echo $$ >pid; while :; do sleep 0.1; done' >daemon
+    printf '[program:a]\ncommand=/missing/pidproxy pid sh -c "sh daemon; echo wrapper >>got"\nstartsecs=0\n' >s.conf
+    supervisord -c s.conf
+    has pid .
+    supervisorctl signal hup a
+    has got HUP
+    supervisorctl stop a
+    [ "$(xargs <got)" = 'HUP TERM wrapper' ]
+
+    sh -c 'echo $$ >stale; exec initctl pidproxy -- stale sleep 1000' &
+    has /proc/$!/stat '(initctl) S'
+    kill $!
+    within 30 test ! -e /proc/$!
+
+    # The wrapper signals the proxy as its first act, and has no signal blocked.
+    # shellcheck disable=SC2016 # the variable is the wrapper's
+    initctl pidproxy -- none sh -c 'trap "echo USR1 >early; exit" USR1; kill -USR1 $PPID; while :; do sleep 0.1; done'
+    has early USR1
+    prints ':.0*$' initctl pidproxy -- none grep SigBlk /proc/self/status
+}
+
+debug_log() {
+    printf '[supervisord]\nloglevel=debug\nlogfile=log\n[program:a]\ncommand=echo shown\nstartsecs=0\nstdout_logfile=a\n' >s.conf
+    printf '[program:b]\ncommand=echo unfiled\nstartsecs=0\nstdout_logfile=NONE\n' >>s.conf
+    supervisord -n -c s.conf >out 2>&1 &
+    for file in a log out; do has $file '^shown'; done
+    for file in log out; do has $file '^unfiled'; done
+    has log 'INFO exited: a (exit status 0; expected)'
+}
+
+# Debian's main file is missing, there is no locale, and the first process is a shell.
+surroundings() {
+    cp /etc/passwd /etc/group .
+    mount -t tmpfs none /etc
+    mkdir -p /etc/supervisor/conf.d
+    cp passwd group /etc/
+    cat >/etc/supervisor/conf.d/a.conf <<'END'
+[program:a]
+command=sh -c 'echo "$LC_CTYPE" $(cat /proc/$PPID/comm) $(cut -d "" -f 1 /proc/$PPID/cmdline) $(ls /run/*.sock); exec cat'
+stdout_logfile=/proc/1/fd/1
+END
+    env -i PATH="$PATH" unshare -pf --mount-proc sh -c 'supervisord; exec sleep 1000' >>out 2>&1 &
+    has out sock
+    [ "$(<out)" = 'C.UTF-8 supervisord /run/bin/supervisord /run/supervisor.sock' ]
+    chmod 666 /run/supervisor.sock
+    within 30 prints RUNNING setpriv --reuid 12345 supervisorctl status
+}
+
+instances() {
+    printf '[program:a]\ncommand=cat\nstartsecs=0\n' >a.conf
+    printf '[supervisord]\nuser=nobody\n[program:b]\ncommand=cat\nstartsecs=0\n' >b.conf
+    for name in a b; do supervisord -n -c $name.conf >$name.out 2>&1 & done
+    for name in a b; do within 30 prints "^$name .*RUNNING" supervisorctl -c $name.conf status; done
+    prints '^b: stopped' supervisorctl -c b.conf <<<'stop b'
+    supervisorctl -c b.conf shutdown
+    wait $!
+    prints 'unable to reach' supervisorctl -c b.conf shutdown
+    is a RUNNING
+}
+
+stops() {
+    cat >s.conf <<'END'
+[DEFAULT]
+startsecs=0
+[program:redis]
+command=sh -c 'trap "echo redis >>order; exit" TERM; echo up >redis; while :; do sleep 0.1; done'
+[program:worker]
+command=sh -c 'trap "kill $PPID; sleep 1.5; echo worker >>order; exit" TERM; echo up >worker; while :; do sleep 0.1; done'
+stopwaitsecs=60
+[program:setup]
+command=sh -c 'sleep 1000 & echo $! >server'
+stopasgroup=true
+[program:stubborn]
+command=sh -c 'trap "" TERM; sleep 1000 & echo $! >child; wait'
+killasgroup=true
+stopwaitsecs=0
+END
+    supervisord -n -c s.conf >out 2>&1 &
+    for file in redis worker child; do has $file .; done
+    is setup EXITED
+    supervisorctl stop stubborn
+    within 30 test ! -e "/proc/$(<child)"
+    kill -0 "$(<server)"
+    kill $!
+    wait $!
+    [ "$(xargs <order)" = 'worker redis' ]
+}
+
+# The listener rejects its first event. The count of failed starts must survive a new PID 1.
+listener() {
+    cat >listen <<'END'
+result=NO
+while echo READY && read -r header </dev/stdin && read -rN "${header##*len:}" payload; do
+    name=${header#*eventname:}
+    [[ $payload = processname:a* ]] && echo "${name% *} ${payload#*from_state:}" >>events || result=OK
+    printf 'RESULT 2\n%s' $result
+    [ -e events ] && result=OK || result=NO
+done
+END
+    printf '[eventlistener:l]\ncommand=bash listen\nevents=PROCESS_STATE\n' >s.conf
+    printf '[program:a]\ncommand=true\nautorestart=false\nstartsecs=60\nstartretries=1\n' >>s.conf
+    supervisord -c s.conf
+    has events BACKOFF
+    initctl reexec
+    has events FATAL
+    printf 'PROCESS_STATE_%s\n' 'STARTING STOPPED tries:0'{,} 'BACKOFF STARTING tries:1' 'STARTING BACKOFF tries:1' \
+        'BACKOFF STARTING tries:2' 'FATAL BACKOFF' | diff - events
+}
+
+# `post LENGTH BODY` sends a request with the login a:b, and prints the response.
+post() {
+    {
+        printf 'POST /RPC2 HTTP/1.0\r\nAuthorization: Basic YTpi\r\nContent-Length: %s\r\n\r\n%s' "$1" "$2" >&3
+        timeout 30 cat <&3
+    } 3<>/dev/tcp/127.0.0.1/9001
+}
+
+# `as UID URL ARGUMENT...` runs supervisorctl.
+as() { setpriv --reuid "$1" --regid "$1" --clear-groups supervisorctl -s "${@:2}"; }
+
+socket() {
+    ip link set lo up
+    printf '[unix_http_server]\nfile=sock\nchown=12345:7\nchmod=0760\n[program:a]\ncommand=cat\nstartsecs=0\n' >s.conf
+    supervisord -c s.conf
+    [ "$(stat -c '%u %g %a' sock) $(wc -l </proc/net/tcp)" = '12345 7 760 1' ]
+    prints '^a: stopped' as 12345 unix:///run/app/sock stop a
+    prints 'ermission denied' as 12346 unix:///run/app/sock status
+
+    printf '[inet_http_server]\nport=127.0.0.1:9001\nusername=a\npassword=b\n' >>s.conf
+    supervisorctl reload
+    within 30 prints RUNNING as 12346 http://127.0.0.1:9001 -u a -p b status
+    prints 'refuses the login' as 12346 http://127.0.0.1:9001 -u a -p c status
+    prints 'refuses the login' as 12346 http://127.0.0.1:9001 status
+
+    local silent
+    for _ in {1..100}; do
+        exec {silent}<>/dev/tcp/127.0.0.1/9001
+        printf POST >&"$silent"
+    done
+    prints '^HTTP/1.1 413' post $((1 << 20 | 1)) ''
+    prints '^HTTP/1.1 400' post 3 '<a>'
+    prints '^HTTP/1.1 400' post 150000 "$(printf '%.0s<a>' {1..50000})"
+    prints '<string>RUNNING<' call supervisor.getAllProcessInfo
+}
+
+# `call METHOD [VALUE...]` sends a call, and prints the response.
+call() {
+    local body
+    body="<methodCall><methodName>$1</methodName><params>$(printf '<param><value>%s</value></param>' "${@:2}")</params></methodCall>"
+    post ${#body} "$body"
+}
+
+# Writes s.conf: the port of `post`, and then the standard input.
+with_port() {
+    ip link set lo up
+    { printf '[inet_http_server]\nport=127.0.0.1:9001\nusername=a\npassword=b\n' && cat; } >s.conf
+}
+
+# This program ignores TERM once it has written the file `up`.
+stubborn='[program:a]
+command=sh -c "trap \"\" TERM; echo $$ >up; exec cat"
+startsecs=0
+stopwaitsecs=600'
+
+# A call that waits holds up neither its repetition nor a new password.
+long_call() {
+    with_port <<<"$stubborn"
+    supervisord -c s.conf
+    has up .
+    call supervisor.stopProcess a >/dev/null &
+    is a STOPPING
+    prints NOT_RUNNING call supervisor.stopProcess a
+
+    sed -i s/password=b/password=c/ s.conf
+    initctl reload
+    within 30 prints STOPPING as 12346 http://127.0.0.1:9001 -u a -p c status
+    prints '^HTTP/1.1 401' call supervisor.getState
+}
+
+# Both requests are small, but would take much memory if they were longer.
+costly_calls() {
+    with_port <<<$'[supervisord]\nlogfile=log\n[program:a]\ncommand=cat'
+    seq 300000 >log
+    supervisord -c s.conf
+    local read='<value><struct><member><name>methodName</name><value>supervisor.readLog</value></member><member>
+        <name>params</name><value><array><data><value>0</value><value>0</value></data></array></value></member></struct></value>'
+    call system.multicall "<array><data>$read$read$read</data></array>" >out
+    [ "$(grep -cx 300000 out) $(grep -c 'too large' out)" = '2 1' ]
+    prints '^HTTP/1.1 400' call supervisor.getState '<string xmlns:a="'{1..17}'"/>'
+    prints RUNNING call supervisor.getState 'xmlns:a='{1..17}
+}
+
+# Each log has 40 MB, in lines of 1000 bytes. The program writes whole lines, because logd ends a line at a pause.
+large_logs() {
+    with_port <<'END'
+[supervisord]
+logfile=log
+[program:a]
+command=dd if=log bs=4000 count=10000 status=none
+startsecs=0
+stdout_logfile_maxbytes=100MB
+END
+    seq -f %0999g 40000 >log
+    supervisord -c s.conf
+    within 60 prints 040000 supervisorctl tail a
+    prints '>020000<' call supervisor.readLog 19999993 6
+    prints '>020000<' call supervisor.readProcessStdoutLog a 19999993 6
+    prints '040000$' call supervisor.readProcessStdoutLog a -50000 0
+    call supervisor.tailProcessStdoutLog a 0 7 >out
+    [ "$(grep -c -e '>040000$' -e '<int>40000000<' out)" = 2 ]
+    [ "$(awk '$1 == "VmHWM:" { print $2 }' "/proc/$(unit_pid supervisor-server)/status")" -lt 25000 ]
+}
+
+crash_during_reload() {
+    with_port <<<"$stubborn"
+    supervisord -c s.conf
+    has up .
+    call supervisor.restart
+    is a STOPPING
+    kill -KILL "$(unit_pid supervisor-server)"
+    within 30 prints STOPPING call supervisor.getProcessInfo a
+    kill -KILL "$(<up)"
+    is a RUNNING
+}
+
+# Nobody reads the container's output, one program makes it non-blocking, and a listener takes no events.
+full_output() {
+    with_port <<'END'
+[program:lines]
+command=sh -c 'until [ -e flagged ]; do sleep 0.1; done; echo $$ >pid; exec seq -f %%063g 50000'
+stdout_logfile=/dev/stdout
+startsecs=0
+autorestart=false
+[program:node]
+command=sh -c 'dd oflag=nonblock count=0 status=none && touch flagged; exec cat'
+stdout_logfile=/dev/stdout
+[eventlistener:l]
+command=sleep 1000
+events=REMOTE_COMMUNICATION
+buffer_size=1
+END
+    supervisord -n -s -c s.conf 2>&1 | { within 120 test -e go && cat >out; } &
+    has pid .
+    has "/proc/$(<pid)/stat" '(seq) S'
+    for _ in 1 2 3; do prints '<boolean>1' call supervisor.sendRemoteCommEvent a b; done
+    touch go
+    has out 050000
+}
+
+# Root needs no password under another name of a socket. Without its lock, the init is known by its name.
+other_names() {
+    with_port <<<$'[unix_http_server]\nfile=sock\nusername=a\npassword=b\n[program:a]\ncommand=cat'
+    ln -s app /run/link
+    supervisord -c s.conf
+    for url in http://localhost:9001 unix:///run/link/sock; do supervisorctl -s $url status; done
+    rm /run/cluster-os/notify/lock
+    initctl stop --wait a
+}
+
+reload_by_a_program() {
+    printf '[program:a]\ncommand=sh -c "mkdir once && supervisorctl reload || echo again >a; cat"\nstopasgroup=true\n' >s.conf
+    supervisord -c s.conf
+    has a again
+    is a RUNNING
+    prints '"restarts": *1' initctl status --json a
+}
+
+crontab_and_procfile() {
+    printf '0 2 1 1 * true\n0 3 1 1 * cd /run/app; echo up >job; cat fifo >>job\n' >./crontab
+    printf 'web: false\nbackup: touch backup\n' >Procfile
+    mkfifo fifo
+    initctl run --only web crontab Procfile >out 2>&1 &
+    within 30 initctl start crontab-2
+    has job up
+    sed -i 1d crontab
+    initctl reload
+    timeout 30 tee fifo <<<finished
+    has job finished
+    is web FATAL
+    [ ! -e backup ]
+}
+
+# `lacks FILE PATTERN`
+lacks() { ! grep "$2" "$1" >&2 || because "$1 has $2" >&2; }
+
+own_lines() {
+    empty_dev
+    cat >s.conf <<'END'
+[program:web]
+command=cat
+depends_on=worker
+[program:worker]
+command=sh -c 'echo >>runs; exit $(($(wc -l <runs) %% 2 * 2))'
+startsecs=0
+autorestart=true
+exitcodes=0,2
+END
+    unshare -pf --kill-child --mount-proc supervisord -c s.conf >out 2>errors &
+    has out '^[-0-9]* [0-9:,]* INFO success: web entered RUNNING state'
+    for code in 0 2; do has out "INFO exited: worker (exit status $code; expected)"; done
+    has errors 'depends_on is ignored: .* needs'
+    [ ! -e /dev/log ]
+
+    kill "$(children $!)"
+    wait $!
+    for text in 'started with pid 1$' 'WARN received SIGTERM indicating exit request' 'stopped: web'; do has out "$text"; done
+    lacks out 'warn.*worker\|cgroup'
+
+    CLUSTEROS_LOG=json supervisord -n -c s.conf >out 2>errors &
+    has out '"level":"info","message":"success: web entered RUNNING'
+    lacks out '^[^{]'
+}
+
+nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups)
+
+# Starts s.conf with a secret, as a user who can write only to /dev/shm and the working directory.
+start_in_shm() {
+    chmod 755 /run /var/log /tmp
+    chmod 777 .
+    cat >s.conf <<'END'
+[program:a]
+command=sh -c 'echo $$ | tee -a starts; exec cat'
+stdout_logfile=a.log
+autorestart=true
+startsecs=0
+startretries=0
+[eventlistener:l]
+command=bash -c 'while echo READY && read -r line && read -rN "${line##*len:}" line; do echo >>events; printf "RESULT 2\nOK"; done'
+events=PROCESS_STATE_EXITED
+autorestart=true
+startsecs=0
+END
+    PASSWORD=secret-value "${nobody[@]}" supervisord -n -c s.conf >out 2>&1 &
+    has a.log .
+    is l RUNNING
+}
+
+# `restart_after_a_crash COUNT` kills the program, and waits for that number of starts, and for the event.
+restart_after_a_crash() {
+    kill "$(tail -n 1 starts)"
+    within 30 prints "^$1 " wc -l a.log
+    within 30 prints "^$(($1 - 1)) " wc -l events
+    is a RUNNING
+    "${nobody[@]}" initctl status
+}
+
+emptied_directory() {
+    start_in_shm
+    for count in 2 3; do
+        # This fails if a file is restored before its directory is removed.
+        within 30 sh -c 'rm -rf /dev/shm/*'
+        restart_after_a_crash $count
+    done
+    within 30 sh -c 'rm -rf /dev/shm/*'
+    within 30 supervisorctl restart l
+
+    # A further log file restarts log-files, while the program still has the removed FIFO.
+    printf '[program:b]\ncommand=sh -c "echo %%(ENV_PASSWORD)s; exec cat"\nstdout_logfile=b\n' >>s.conf
+    supervisorctl update
+    has b secret-value
+    echo later >"/proc/$(supervisorctl pid a)/fd/0"
+    has a.log later
+    [ "$(stat -c %a /dev/shm/initctl-run-*)" = 700 ]
+}
+
+emptied_at_the_start() {
+    chmod 755 /run /var/log /tmp
+    chmod 777 .
+    echo 'web: rm -rf /dev/shm/*; echo up >web; exec sleep 1000' >Procfile
+    for count in 1 2 3 4 5 6; do echo "other$count: sleep 1000"; done >>Procfile
+    "${nobody[@]}" initctl run Procfile >out 2>&1 &
+    has web up
+    is web RUNNING
+    within 30 "${nobody[@]}" initctl status
+}
+
+similar_directory() {
+    mkdir initctl-run-123456 /tmp/initctl-run-123456
+    touch initctl-run-123456/record.json
+    for table in {.,/tmp}/initctl-run-123456/units.toml; do
+        echo 'unit.a = { exec = ["sleep", "1000"] }' >"$table"
+        unshare -pf --mount-proc clusteros-init --units "$table" -- true
+        [ -e "$table" ]
+    done
+}
+
+full_directory() {
+    mount -o remount,size=1m /dev/shm
+    start_in_shm
+    for count in 2 3 4; do
+        cat /dev/zero >>/dev/shm/browser || true
+        restart_after_a_crash $count
+    done
+}
+
+leftovers() {
+    start_in_shm
+    [ -z "$(grep -rls -D skip secret-value /dev/shm || true)" ]
+    local first pid pids
+    first=$(echo /dev/shm/initctl-run-*)
+    mapfile -t pids < <(echo $! && children $!)
+    kill -KILL "${pids[@]}" || true
+    for pid in "${pids[@]}"; do within 30 test ! -e "/proc/$pid"; done
+
+    rm a.log
+    start_in_shm
+    [ ! -e "$first" ]
+    kill $!
+    wait $!
+    [ -z "$(ls -A /dev/shm)" ]
+
+    supervisord -n -c s.conf >out 2>&1 &
+    is a RUNNING
+    [ -z "$(ls -A /dev/shm)" ]
+    kill $!
+    wait $!
+    [ "$(find /run/cluster-os /run -maxdepth 1 -name 'initctl*' -o -name 'status*' -o -name table)" = /run/cluster-os/status.json ]
+}
+
+few_capabilities() {
+    local root=(setpriv '--bounding-set=-all,+setuid,+setgid')
+    chmod 755 /run
+    printf '[supervisord]\nuser=nobody\n[program:a]\ncommand=cat\nstartsecs=0\n' >s.conf
+    "${root[@]}" supervisord -n -c s.conf >out 2>&1 &
+    within 30 prints RUNNING "${root[@]}" supervisorctl status
+    "${root[@]}" supervisorctl shutdown
+    wait $!
+    [ -z "$(find /tmp /dev/shm -mindepth 1)" ]
+}
+
+# PID 1 is stopped, so a call that waited for it would fail. A stalled logd fails the health check.
+prompt_calls() {
+    with_port <<<$'[program:a]\ncommand=sh -c "until [ -e go ]; do sleep 0.1; done; echo line; exec cat"'
+    supervisord -n -c s.conf >out 2>&1 &
+    within 30 prints '<string>RUNNING<' call supervisor.getProcessInfo a
+    kill -STOP $!
+    within 30 prints 'uptime 0:00:0[3-9]\|uptime 0:00:[1-5]' call supervisor.getProcessInfo a
+    kill -CONT $!
+
+    kill -STOP "$(unit_pid logd)"
+    touch go
+    within 60 prints 'logd: it makes no progress' supervisorctl status
+}
+
+# memmon gets a tick, asks for the processes, and restarts one by XML-RPC.
+superlance() {
+    /usr/bin/python3 -c 'import superlance' || {
+        echo 'superlance is missing; run "pip install --no-deps --target DIR superlance", and set PYTHONPATH=DIR'
+        exit 1
+    }
+    cat >supervisord.conf <<'END'
+[unix_http_server]
+file=/run/sock
+[supervisorctl]
+serverurl=unix:///run/sock
+[program:a]
+command=sh -c 'echo start $$ | tee -a starts; exec sleep 1000'
+[eventlistener:memmon]
+command=/usr/bin/python3 -m superlance.memmon -p a=1KB
+events=TICK_5
+END
+    supervisord
+    is a RUNNING
+    PYTHONUNBUFFERED=1 /usr/bin/supervisorctl tail -f a >followed &
+    within 60 prints '^[2-9] ' wc -l starts
+    has followed "$(tail -n 1 starts)"
+    local before
+    before=$(supervisorctl pid memmon)
+    /usr/bin/supervisorctl reload
+    within 30 test ! -e "/proc/$before"
+    is memmon RUNNING
+}
+
+case ${1:-} in
+--clients)
+    check supervisorctl same_session their_session
+    check superlance "$0" --isolated superlance
+    summary
+    ;;
+--record) LAB_BIN='' "$0" --isolated session >"$here/session.txt" && rm -r "$checks" ;;
+--isolated) rm -r "$checks" && exec unshare -pf --kill-child --mount-proc --net "$0" --inside "$2" ;;
+--inside)
+    set -eE
+    trap 'echo "line $LINENO: $BASH_COMMAND" >&2' ERR
+    rm -r "$checks"
+    for directory in /run /var/log /dev/shm; do mount -t tmpfs none "$directory"; done
+    mkdir /run/bin /run/app
+    if [ -n "$LAB_BIN" ]; then
+        cp "$LAB_BIN"/{clusteros-init,logd,initctl} /run/bin/
+        for name in supervisord supervisorctl; do ln -s initctl "/run/bin/$name"; done
+    fi
+    mount -t tmpfs none /tmp
+    cd /run/app
+    PATH=/run/bin:$PATH TMPDIR=/dev/shm "$2"
+    ;;
+*)
+    : "${LAB_BIN:?name the directory of the programs}"
+    if unshare -pf --mount-proc --net true 2>/dev/null; then
+        check session same_session session
+        for name in any_uid fatal restarts rotation reload output debug_log surroundings instances stops listener socket \
+            copies pid_proxy exit_status hangup unread_stderr copied_fifo large_logs rotated_tail \
+            long_call costly_calls crash_during_reload full_output other_names reload_by_a_program crontab_and_procfile \
+            own_lines emptied_directory emptied_at_the_start similar_directory full_directory leftovers \
+            few_capabilities prompt_calls; do
+            check "$name" "$0" --isolated "$name"
+        done
+    else
+        skip supervisor "it needs root and namespaces"
+    fi
+    summary
+    ;;
+esac

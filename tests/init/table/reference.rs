@@ -1,0 +1,345 @@
+//! Generates the reference pages of the commands and of the unit keys, and fails if one in `src/docs/reference` is out
+//! of date. `BLESS=1 cargo test --test table reference` rewrites them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use clusteros_init::unit::duration::SYNTAX_HINT;
+use clusteros_init::unit::keys::KEYS;
+
+use kit::generated::assert_generated;
+
+/// A program, with what its page says beyond its help.
+struct Program {
+    name: &'static str,
+    path: &'static str,
+    /// The directory with the definition of its command line.
+    source: &'static str,
+    /// The options that the help leaves out: the command, the option, and its meaning.
+    hidden: &'static [(&'static str, &'static str, &'static str)],
+}
+
+const INITCTL: Program = Program {
+    name: "initctl",
+    path: env!("CARGO_BIN_EXE_initctl"),
+    source: "src/init/initctl",
+    hidden: &[(
+        "check",
+        "--json",
+        "Print the findings as JSON. This option is for internal use, and cannot be combined with FILE",
+    )],
+};
+
+#[cfg(feature = "agent")]
+const NODE_AGENT: Program = Program {
+    name: "node-agent",
+    path: env!("CARGO_BIN_EXE_node-agent"),
+    source: "src/cluster-node/agent",
+    hidden: &[
+        ("alerts", "send", "Post stdin, and print the outcome as JSON. This action is for internal use"),
+        (
+            "backup",
+            "scheduled",
+            "Make a backup if one is due, or go on with a restore. This action is for internal use",
+        ),
+    ],
+};
+
+/// The groups of the unit keys: the first key of each in [`KEYS`], and the title.
+const GROUPS: &[(&str, &str)] = &[
+    ("type", "The program"),
+    ("needs", "Dependencies and conditions"),
+    ("ready", "Readiness and health"),
+    ("restart", "Failures and restarts"),
+    ("stop-timeout", "Stopping and reloading"),
+    ("notify-from", "Notifications"),
+    ("env", "Environment and directories"),
+    ("user", "The process and its rights"),
+    ("memory-max", "Cgroup limits"),
+    ("log", "Output"),
+    ("forward", "Forwarded signals"),
+    ("schedule", "Jobs"),
+    ("enabled", "Other keys"),
+];
+
+/// A name and its meaning.
+type Row = (String, String);
+
+/// A help page, without the line breaks that fit it to a terminal.
+#[derive(Default)]
+struct Help {
+    paragraphs: Vec<String>,
+    usage: String,
+    commands: Vec<Row>,
+    /// The arguments, and then the options.
+    options: Vec<Row>,
+    exit_codes: Vec<Row>,
+}
+
+impl Help {
+    /// Runs `program` for the help of `command`, or else for its own.
+    fn of(program: &Program, command: Option<&str>) -> Help {
+        let mut process = Command::new(program.path);
+        let output = process.args(command).arg("--help").env_clear().stdin(Stdio::null()).output().expect("it runs");
+        assert!(output.status.success(), "{} {command:?}: {output:?}", program.name);
+        let mut help = Help::default();
+        for block in String::from_utf8(output.stdout).expect("UTF-8").split_terminator("\n\n") {
+            match block.split_once(":\n  ") {
+                Some(("Arguments" | "Options", lines)) => help.options.extend(rows(lines)),
+                Some(("Exit codes", lines)) => help.exit_codes = rows(lines),
+                // A program may have its commands under several headings. The page of a command has its actions.
+                Some((_, lines)) if command.is_none() && help.options.is_empty() => {
+                    help.commands.extend(rows(lines).into_iter().filter(|(name, _)| !name.contains(' ')));
+                }
+                Some((title, _)) => panic!("the reference has no place for the section {title:?} of the help"),
+                None => match block.strip_prefix("Usage: ") {
+                    Some(usage) => help.usage = one_line(usage),
+                    None => help.paragraphs.push(one_line(block)),
+                },
+            }
+        }
+        assert!(help.usage.starts_with(program.name) && !help.options.is_empty(), "{} {command:?}", program.name);
+        help
+    }
+}
+
+fn one_line(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Reads a section with two columns. A line with only one column continues the row above it.
+fn rows(lines: &str) -> Vec<Row> {
+    let mut rows: Vec<Row> = Vec::new();
+    for line in lines.lines().map(str::trim) {
+        match line.split_once("  ") {
+            Some((name, meaning)) => rows.push((name.to_owned(), meaning.trim().to_owned())),
+            None => rows.last_mut().expect("a row with two columns").1.push_str(&format!(" {line}")),
+        }
+    }
+    rows
+}
+
+/// The length of the code at the start of `text`: a text in quotes, a list, a table, an option, a path or a variable.
+fn code_length(text: &str) -> Option<usize> {
+    let first = text.chars().next()?;
+    if "`\"'".contains(first) {
+        return text[1..].find(first).map(|end| end + 2);
+    }
+    if "[{".contains(first) {
+        let mut depth = 0;
+        let closes = |letter: char| {
+            depth += i32::from("[{".contains(letter)) - i32::from("]}".contains(letter));
+            depth == 0
+        };
+        return text.find(closes).map(|end| end + 1);
+    }
+    let word = text.split(' ').next()?;
+    let word = if word.ends_with("...") { word } else { word.trim_end_matches(['.', ',', ';', ':', ')']) };
+    let is_code =
+        word.starts_with("--") || word.starts_with(['/', '~', '?']) || word.contains(['_', '*', '<', '$', '@']);
+    is_code.then_some(word.len())
+}
+
+/// Marks the code in `text`, so that Markdown does not take it for emphasis, a link or a tag.
+fn markdown(text: &str) -> String {
+    let (mut marked, mut rest) = (String::new(), text);
+    while !rest.is_empty() {
+        let code = if rest.starts_with('(') { None } else { code_length(rest) };
+        let length = code.or_else(|| rest.find([' ', '(']).map(|gap| gap + 1)).unwrap_or(rest.len());
+        let (part, after) = rest.split_at(length);
+        marked += &if code.is_some() { format!("`{}`", part.trim_matches(['`', '\''])) } else { part.to_owned() };
+        rest = after;
+    }
+    marked
+}
+
+/// `text` as a sentence in Markdown. clap's notes in brackets become sentences of their own.
+fn sentence(text: &str) -> String {
+    for (note, label) in [(" [possible values: ", "One of"), (" [default: ", "Default")] {
+        if let Some((before, values)) = text.strip_suffix(']').and_then(|text| text.rsplit_once(note)) {
+            return format!("{} {label}: `{}`.", sentence(before), values.replace(", ", "`, `"));
+        }
+    }
+    let mut text = markdown(text);
+    // A value or a command keeps its case, because the reader may type it.
+    let literals = [
+        "true",
+        "false",
+        "k3s",
+        "initctl",
+        "systemctl",
+        "list-",
+        "is-",
+        "show:",
+        "status:",
+        "cat",
+        "start,",
+        "enable,",
+        "poweroff",
+    ];
+    let is_literal = literals.iter().any(|word| text.starts_with(word));
+    if let Some(first) = text.get_mut(..1).filter(|_| !is_literal) {
+        first.make_ascii_uppercase();
+    }
+    if text.ends_with('.') { text } else { text + "." }
+}
+
+/// A table with two columns; empty without rows.
+fn table(title: &str, rows: &[Row], name: fn(&str) -> String) -> String {
+    let row = |(key, meaning): &Row| {
+        format!("| {} | {} |\n", name(key).replace('|', "\\|"), sentence(meaning).replace('|', "\\|"))
+    };
+    let rows: String = rows.iter().map(row).collect();
+    if rows.is_empty() { rows } else { format!("\n| {title} | meaning |\n|---|---|\n{rows}") }
+}
+
+fn code(name: &str) -> String {
+    format!("`{name}`")
+}
+
+fn link(name: &str) -> String {
+    format!("[`{name}`](#{name})")
+}
+
+fn commands_page(program: &Program) -> String {
+    let (name, top) = (program.name, Help::of(program, None));
+    assert!(top.commands.len() > 10, "the commands of {name} were not found in its help");
+    let mut page = format!("\n## Commands\n{}", table("command", &top.commands, link));
+    // The programs handle this option before clap does, so it is in no list of the help.
+    let version = ("-V, --version".to_owned(), "Print the version".to_owned());
+    let common = [top.options.as_slice(), &[version]].concat();
+    page += &format!("\n## Options of every command\n{}", table("option", &common, code));
+    page += &format!("\n## Exit codes\n{}", table("exit code", &top.exit_codes, str::to_owned));
+    for (command, _) in &top.commands {
+        let mut help = Help::of(program, Some(command));
+        assert!(help.commands.is_empty(), "the reference has no place for the subcommands of {name} {command}");
+        help.options.retain(|option| !common.contains(option));
+        let hidden = program.hidden.iter().filter(|(of, ..)| of == command);
+        help.options.extend(hidden.map(|&(_, option, meaning)| (option.to_owned(), meaning.to_owned())));
+        page += &format!("\n## {command}\n\n```text\n{}\n```\n", help.usage);
+        for paragraph in &help.paragraphs {
+            page += &format!("\n{}\n", sentence(paragraph));
+        }
+        page += &table("argument or option", &help.options, code);
+        page += &table("exit code", &help.exit_codes, str::to_owned);
+    }
+    page
+}
+
+fn keys_page() -> String {
+    let starts = GROUPS.iter().map(|(first, _)| KEYS.iter().position(|key| key.name == *first).expect(first));
+    let bounds: Vec<usize> = starts.chain([KEYS.len()]).collect();
+    assert!(bounds[0] == 0 && bounds.is_sorted(), "GROUPS must begin with the first key, and follow the order of KEYS");
+    let (mut index, mut sections) = (String::new(), String::new());
+    for ((_, title), range) in GROUPS.iter().zip(bounds.windows(2)) {
+        let keys = &KEYS[range[0]..range[1]];
+        index += &format!("| {title} | {} |\n", keys.iter().map(|key| link(key.name)).collect::<Vec<_>>().join(", "));
+        sections += &format!("\n## {title}\n");
+        for key in keys {
+            let (what, values, default) = (sentence(key.what), markdown(key.values), markdown(key.default));
+            sections += &format!("\n### {}\n\n{what}\n\n- Values: {values}\n- Default: {default}\n", key.name);
+        }
+    }
+    format!(
+        "
+A duration is {}.
+
+| topic | keys |
+|---|---|
+{index}{sections}",
+        markdown(SYNTAX_HINT)
+    )
+}
+
+fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Counts the options and commands that the source in `path` hides from the help.
+fn hidden_in(path: PathBuf) -> usize {
+    // These are the command lines of `systemctl` and `journalctl`, which have man pages of their own.
+    if path.ends_with("systemd_compat") {
+        0
+    } else if path.is_dir() {
+        fs::read_dir(path).expect("a directory").map(|entry| hidden_in(entry.expect("an entry").path())).sum()
+    } else if path.extension().is_some_and(|extension| extension == "rs") {
+        let text = fs::read_to_string(path).expect("a source file");
+        ["hide = true", ".hide(true)"].iter().map(|mark| text.matches(mark).count()).sum()
+    } else {
+        0
+    }
+}
+
+fn assert_complete(program: &Program) {
+    // A program does not print what it hides, so only its source can show that the list of those is complete.
+    let (hidden, name) = (hidden_in(repository().join(program.source)), program.name);
+    assert_eq!(hidden, program.hidden.len(), "list what {name} hides from its help in tests/init/table/reference.rs");
+    assert_generated("table", name, "the program's help", &commands_page(program));
+}
+
+#[test]
+fn the_page_of_initctl_is_current() {
+    assert_complete(&INITCTL);
+}
+
+#[cfg(feature = "agent")]
+#[test]
+fn the_page_of_node_agent_is_current() {
+    assert_complete(&NODE_AGENT);
+}
+
+#[test]
+fn the_page_of_the_unit_keys_is_current() {
+    assert_generated("table", "unit-keys", "src/init/units/unit/parser/keys.rs", &keys_page());
+}
+
+/// A line of roff without its escapes. `bold` replaces the beginning and the end of bold text.
+fn unescaped(line: &str, bold: &str) -> String {
+    let escapes = [("\\fB", bold), ("\\fR", bold), ("\\fI", bold), ("\\-", "-"), ("\\(aq", "'"), ("\\&", "")];
+    let text = escapes.iter().fold(line.to_owned(), |text, (escape, letter)| text.replace(escape, letter));
+    assert!(!text.contains('\\'), "the reference does not know an escape in {line}");
+    text
+}
+
+/// The man page that the program at `path` prints with these `arguments`, as Markdown.
+fn man_page(path: &str, arguments: &[&str]) -> String {
+    let roff = String::from_utf8(Command::new(path).args(arguments).output().expect("it runs").stdout).expect("UTF-8");
+    let mut page = String::new();
+    for section in roff.split("\n.SH ").skip(1) {
+        let mut lines = section.lines().filter(|line| *line != ".PP").peekable();
+        let title = lines.next().expect("a title").trim_matches('"');
+        if ["NAME", "SEE ALSO"].contains(&title) {
+            continue;
+        }
+        page += &format!("\n## {}{}\n", &title[..1], title[1..].to_lowercase());
+        loop {
+            let mut rows = Vec::new();
+            while lines.next_if_eq(&".TP").is_some() {
+                rows.push(["", "`"].map(|bold| unescaped(lines.next().expect("an item"), bold)).into());
+            }
+            page += &table(if title == "EXIT STATUS" { "status" } else { "name" }, &rows, code);
+            page += &match lines.next() {
+                None => break,
+                Some(".nf") => {
+                    let example = lines.by_ref().take_while(|line| *line != ".fi");
+                    let example: String = example.map(|line| format!("{}\n", unescaped(line, "").trim())).collect();
+                    format!("\n```text\n{example}```\n")
+                }
+                Some(line) if title == "SYNOPSIS" => format!("\n```text\n{}\n```\n", unescaped(line, "")),
+                Some(line) => format!("\n{}\n", markdown(&unescaped(line, "`"))),
+            };
+        }
+    }
+    assert!(page.contains("\n## Options\n"), "{path} {arguments:?}: {roff}");
+    page
+}
+
+#[test]
+fn the_pages_of_the_other_programs_are_current() {
+    for name in ["clusteros-init", "logd", "systemctl", "journalctl"] {
+        assert_generated("table", name, "the man page", &man_page(INITCTL.path, &["man", name]));
+    }
+    #[cfg(feature = "gossip")]
+    assert_generated("table", "gossipd", "the man page", &man_page(env!("CARGO_BIN_EXE_gossipd"), &["-man"]));
+}

@@ -1,0 +1,108 @@
+//! A service that uses sd_notify: the node starts this test program with `SPEAK` in its environment.
+
+use std::io::{IoSlice, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg, setsockopt, sockopt};
+
+/// The value of `exec` for a unit that runs the service.
+pub fn exec() -> String {
+    exec_of(&std::env::current_exe().expect("our own path"))
+}
+
+/// The same for a copy of this program.
+pub fn exec_of(copy: &std::path::Path) -> String {
+    format!(
+        "[{:?}, \"--exact\", \"notify_service\", \"--ignored\", \"--nocapture\"]",
+        copy.display().to_string()
+    )
+}
+
+/// Passes descriptors of connections to PID 1, on the notify socket or on descriptor 3. Closing such a
+/// connection may block for a day.
+fn pass_lingering_sockets() {
+    let ours = match std::env::var("NOTIFY_SOCKET") {
+        Ok(path) => {
+            let socket = UnixDatagram::unbound().expect("a socket");
+            socket.connect(path).expect("PID 1 listens");
+            OwnedFd::from(socket)
+        }
+        // SAFETY: the unit has `ready = "fd:3"`, and nothing else in this process uses that descriptor.
+        Err(_) => unsafe { OwnedFd::from_raw_fd(3) },
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    for _ in 0..3 {
+        let mut passed = TcpStream::connect(listener.local_addr().expect("its port")).expect("connected");
+        // The other end is never read, so the written data stays in the socket's buffer.
+        std::mem::forget(listener.accept().expect("accepted"));
+        let day = nix::libc::linger { l_onoff: 1, l_linger: 86_400 };
+        setsockopt(&passed, sockopt::Linger, &day).expect("set");
+        passed.set_nonblocking(true).expect("set");
+        while passed.write(&[0; 65_536]).is_ok() {}
+        let (text, rights) = ([IoSlice::new(b"STATUS=x")], [passed.as_raw_fd()]);
+        let rights = [ControlMessage::ScmRights(&rights)];
+        sendmsg::<()>(ours.as_raw_fd(), &text, &rights, MsgFlags::empty(), None).expect("passed");
+    }
+}
+
+/// Defines the entry point of the service in a suite. A library cannot add a test to its user.
+#[macro_export]
+macro_rules! notify_service_entry {
+    () => {
+        #[test]
+        #[ignore = "not a test: the entry point of a service that uses sd_notify"]
+        fn notify_service() {
+            $crate::notify_service::speak();
+        }
+    };
+}
+
+/// Sends the text in `SPEAK`. Does nothing without that variable.
+pub fn speak() {
+    let Ok(text) = std::env::var("SPEAK") else { return };
+    if let Ok(marker) = std::env::var("SPEAK_BURDEN") {
+        pass_lingering_sockets();
+        std::fs::write(marker, "").expect("told");
+        loop {
+            std::thread::park();
+        }
+    }
+    let socket = std::env::var("NOTIFY_SOCKET");
+    match (std::env::var("SPEAK_TO"), socket) {
+        // `SPEAK_TO` is the socket of another unit.
+        (Ok(path), _) | (Err(_), Ok(path)) => {
+            let speaker = UnixDatagram::unbound().expect("a socket");
+            let address = match path.strip_prefix('@') {
+                Some(name) => SocketAddr::from_abstract_name(name),
+                None => SocketAddr::from_pathname(&path),
+            };
+            let address = address.expect("an address");
+            speaker.send_to_addr(b"", &address).expect("nothing said");
+            speaker.send_to_addr(text.as_bytes(), &address).expect("said");
+            if std::env::var_os("SPEAK_ONCE").is_some() {
+                return;
+            }
+            // Sends a watchdog message at this interval.
+            let pause: Option<u64> = std::env::var("SPEAK_EVERY").ok().and_then(|millis| millis.parse().ok());
+            while let Some(millis) = pause {
+                std::thread::park_timeout(std::time::Duration::from_millis(millis));
+                speaker.send_to_addr(b"WATCHDOG=1", &address).expect("said again");
+                // `SPEAK_TRACE` is written after each message. A file with `.hush` after its name ends the watchdog.
+                let Ok(trace) = std::env::var("SPEAK_TRACE") else { continue };
+                let hushed = std::path::Path::new(&format!("{trace}.hush")).exists();
+                std::fs::write(trace, if hushed { "hushed" } else { "speaks" }).expect("traced");
+                if hushed {
+                    speaker.send_to_addr(b"WATCHDOG_USEC=0", &address).expect("said last");
+                    break;
+                }
+            }
+        }
+        (Err(_), Err(_)) => panic!("no NOTIFY_SOCKET"),
+    }
+    loop {
+        std::thread::park();
+    }
+}

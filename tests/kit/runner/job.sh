@@ -1,0 +1,49 @@
+# Runs the command of one job. tests/run.sh sources this file in the job's own process.
+# shellcheck shell=bash disable=SC2154,SC2317,SC2329 # the commands of the table call the functions
+
+# `tests ARGUMENT...` is `cargo test`.
+tests() { cargo test --locked --no-fail-fast "$@"; }
+
+# `simulate ARGUMENT...` is `cargo test` for the optimised simulations.
+simulate() {
+    # A larger cache of freed memory saves 4 % of the time.
+    GLIBC_TUNABLES=glibc.malloc.tcache_count=127 cargo simulate --no-fail-fast "$@"
+}
+
+# `one COMMAND...` counts a command that prints no totals as one test.
+one() { "$@" && printf '\ntest result: ok. 1 passed; 0 failed\n'; }
+
+# shellcheck source=images/lib/cross.sh
+repo=$PWD && . images/lib/cross.sh
+# shellcheck source=images/lib/musl.sh
+. images/lib/musl.sh
+
+# Gives CI the init as it is shipped, and debug builds of the other programs. Optimising those would take ten minutes.
+collect_ci_programs() {
+    install -D --strip -t "$target/ci-programs" "$(container_programs "$host_arch")"/{clusteros-init,clusteros-wrap,logd,initctl} \
+        "$built"/debug/{node-agent,gossipd,applianced}
+}
+
+# `execute JOB` runs its command, with the variables that name the results of its builds.
+execute() {
+    local built
+    built=$target/$(rustc -vV | sed -n 's/^host: //p')
+    if has programs "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/release}; fi
+    if has ci-programs "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$target/ci-programs}; fi
+    if has debug "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/debug}; fi
+    if has programs-arm64 "${builds[$1]}"; then LAB_BIN_ARM64=$(container_programs arm64) && export LAB_BIN_ARM64; fi
+    if has gate-modules "${builds[$1]}"; then export GATE_MODULES=$built/release/examples/bench-modules; fi
+    if has last-release "${builds[$1]}"; then export RELEASES=$target/releases/dev; fi
+    if has releases "${builds[$1]}"; then export RELEASES=$target/releases/release; fi
+    export SEEN_FINDINGS=$logs/$1.findings
+    rm -f "$SEEN_FINDINGS"
+    has real-k3s "${host_needs[$1]}" || unset K3S
+    has "${load[$1]}" build alone || export RUSTC_WRAPPER=$PWD/tests/kit/runner/no-compiler
+
+    # With autogroups, the niceness of the session counts.
+    [ "${load[$1]}" != idle ] || { echo 19 >/proc/self/autogroup; } 2>/dev/null
+
+    echo "--- ${command[$1]}"
+    TIMEFORMAT=$'\n--- cpu %0U %0S'
+    time (eval "${command[$1]}")
+}

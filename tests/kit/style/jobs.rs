@@ -1,0 +1,330 @@
+//! Checks that `tests/jobs.txt` runs every script, suite and tag, and generates the table of `tests/README.md`.
+
+use std::collections::BTreeSet;
+
+use super::source::{Finding, Source, files, finding, repo, rust};
+use kit::golden::{assert_golden, golden};
+
+/// The directories below `tests` whose scripts are data, or the files of a test node.
+const DATA: [&str; 4] =
+    ["tests/data/golden/", "tests/data/stored/", "tests/sim/fuzz/corpus/", "tests/kubernetes/node/"];
+
+/// A row of the table. `tests/run.sh` validates the columns.
+struct Job<'a> {
+    /// The comment above its block of rows.
+    subject: &'a str,
+    name: &'a str,
+    tier: &'a str,
+    needs: Vec<&'a str>,
+    /// The words of the command.
+    command: Vec<&'a str>,
+}
+
+impl Job<'_> {
+    /// The words of the command after `start`, if it runs tests and has these words.
+    fn after(&self, start: &[&str]) -> Option<&[&str]> {
+        let at = self.command.windows(start.len()).position(|words| words == start)?;
+        (self.tier != "-").then(|| &self.command[at + start.len()..])
+    }
+
+    /// The suite and the tags that it selects, on the host or in a guest.
+    fn selection(&self) -> Option<(&str, Vec<&str>)> {
+        let (suite, arguments) = match self.after(&["tests/suite.sh"]) {
+            Some([suite, arguments @ ..]) => (*suite, arguments),
+            _ => self
+                .command
+                .iter()
+                .find_map(|word| suite_of(word).filter(|_| word.ends_with("/machine.sh")).zip(self.after(&[word])))?,
+        };
+        Some((suite, arguments.iter().copied().take_while(|word| word.starts_with(char::is_alphabetic)).collect()))
+    }
+
+    /// Whether it runs the tests of `suite` that have this tag.
+    fn runs_tag(&self, suite: &str, tag: &str) -> bool {
+        self.selection().is_some_and(|(selected, tags)| selected == suite && tags.contains(&tag))
+    }
+
+    /// Whether it runs the tests of `suite` that name no tag. A word that is no option is a filter.
+    fn runs_suite(&self, suite: &str) -> bool {
+        let is_whole = |rest: &[&str]| rest.first().is_none_or(|word| *word == "--test");
+        self.runs_tag(suite, "host") || self.after(&["--test", suite]).is_some_and(is_whole)
+    }
+
+    /// Whether it names the script: by its path, or as an argument of a script in its directory or above.
+    fn runs_script(&self, path: &str) -> bool {
+        let name = path.rsplit('/').next().unwrap_or_default().trim_end_matches(".sh");
+        let is_parent = |word: &&str| word.matches('/').count() > 1 && path.starts_with(directory(word));
+        let arguments = self.command.iter().position(is_parent).map(|at| &self.command[at + 1..]);
+
+        // Without arguments, such a script runs its scenarios that have a number.
+        let is_default = path.contains("/scenarios/") && name.starts_with(|first: char| first.is_ascii_digit());
+        self.command.contains(&path) || arguments.is_some_and(|it| it.contains(&name) || it.is_empty() && is_default)
+    }
+}
+
+/// The path up to and including its last slash.
+fn directory(path: &str) -> &str {
+    path.trim_end_matches(|last| last != '/')
+}
+
+fn table() -> String {
+    files("tests/jobs.txt").remove(0).text
+}
+
+fn jobs(table: &str) -> Vec<Job<'_>> {
+    let mut jobs = Vec::new();
+    let mut subject = "";
+    for line in table.lines() {
+        let words: Vec<_> = line.split_whitespace().collect();
+        if let Some(comment) = line.strip_prefix('#') {
+            subject = comment.trim();
+        } else if let [name, tier, _seconds, _load, needs, command @ ..] = &words[..]
+            && *name != "finds"
+        {
+            jobs.push(Job { subject, name, tier, needs: needs.split(',').collect(), command: command.to_vec() });
+        }
+    }
+    jobs
+}
+
+/// Whether the code of `caller` runs or sources the script at `path`.
+fn calls(caller: &Source, path: &str) -> bool {
+    let relative = |base: &str| Some(format!("/{}", path.strip_prefix(base)?));
+    let nearby = relative(directory(&caller.path).trim_end_matches("scenarios/"));
+    let is_path_character = |it: char| it.is_alphanumeric() || "/._-".contains(it);
+    let is_call = |word: &str| {
+        word.ends_with(path) || word.find('/').is_some_and(|slash| Some(&word[slash..]) == nearby.as_deref())
+    };
+
+    let code = caller.text.lines().map(str::trim).filter(|line| !line.starts_with('#') || line.contains("source="));
+    code.flat_map(|line| line.split(|it| !is_path_character(it))).any(is_call)
+}
+
+/// The scripts that no job runs, directly or through other scripts.
+fn scripts_without_job(jobs: &[Job], scripts: &[Source]) -> Vec<Finding> {
+    let has_row = |path: &str| path == "tests/run.sh" || jobs.iter().any(|job| job.runs_script(path));
+    let (mut callers, mut left): (Vec<_>, Vec<_>) = scripts.iter().partition(|script| has_row(&script.path));
+    while let Some(caller) = callers.pop() {
+        callers.extend(left.extract_if(.., |script| calls(caller, &script.path)));
+    }
+
+    left.iter().map(|script| finding(script, 1, "no job runs this script; add a row to tests/jobs.txt")).collect()
+}
+
+fn resembles_tags(line: &str) -> bool {
+    let comment = line.trim_start().strip_prefix("//").unwrap_or_default();
+    let text = comment.trim_start_matches([' ', '/', '!']).to_lowercase();
+    text.starts_with("tags:") || text.starts_with("tag:")
+}
+
+/// The tags of a file that no job selects or that `tests/kit/tags.sh` would not read, and ignored tests without tags.
+fn tests_without_job(jobs: &[Job], source: &Source) -> Vec<Finding> {
+    let suite = suite_of(&source.path).unwrap_or_default();
+    let lines: Vec<_> = source.text.lines().collect();
+    let mut found = Vec::new();
+
+    for (index, line) in lines.iter().enumerate() {
+        let mut report = |what: &str| found.push(finding(source, index + 1, what));
+        let of_test = line.strip_prefix("/// Tags: ").filter(|_| lines.get(index + 1) == Some(&"#[test]"));
+        if let Some(tags) = of_test.or(line.strip_prefix("//! Tags: ")) {
+            for tag in tags.split(", ").filter(|tag| !jobs.iter().any(|job| job.runs_tag(suite, tag))) {
+                report(&format!(
+                    "no job selects the tag `{tag}` of {suite}; correct it, or add a row to tests/jobs.txt"
+                ));
+            }
+        } else if source.path.starts_with("tests/") && resembles_tags(line) {
+            report("write `/// Tags: a, b` directly above #[test], without indentation");
+        }
+
+        let is_ignored = line.trim_start().starts_with("#[ignore") && !line.contains("not a test");
+        if is_ignored && !lines[index.saturating_sub(2)].starts_with("/// Tags: ") {
+            report("no job runs an ignored test without tags of its own");
+        }
+    }
+    found
+}
+
+/// The names of the suites with `test = false`.
+fn left_out(manifest: &str) -> Vec<&str> {
+    let entries =
+        manifest.split("\n\n").filter(|entry| entry.contains("[[test]]\n") && entry.contains("\ntest = false"));
+    entries.filter_map(|entry| entry.split_once("\nname = \"")?.1.split('"').next()).collect()
+}
+
+fn test_scripts() -> Vec<Source> {
+    let is_script = |file: &Source| file.text.starts_with("#!/") || file.path.ends_with(".sh");
+    let is_data = |file: &Source| DATA.iter().any(|directory| file.path.starts_with(directory));
+    files("tests").into_iter().filter(|file| is_script(file) && !is_data(file)).collect()
+}
+
+#[test]
+fn every_script_has_a_job() {
+    super::none(&scripts_without_job(&jobs(&table()), &test_scripts()));
+}
+
+/// The suite of a path such as `tests/init/ns/main.rs`.
+fn suite_of(path: &str) -> Option<&str> {
+    let (_subject, below) = path.strip_prefix("tests/")?.split_once('/')?;
+    Some(below.split_once('/')?.0)
+}
+
+/// The directory of a suite with tags, as `tests/kit/tags.sh` finds it.
+fn suite_directory(suite: &str) -> String {
+    let of_init = format!("tests/init/{suite}");
+    if repo().join(&of_init).is_dir() { of_init } else { format!("tests/node/{suite}") }
+}
+
+/// The tags in the files below `directory`.
+fn tags_in(directory: &str) -> BTreeSet<String> {
+    let sources = rust(directory);
+    let lines = sources.iter().flat_map(|source| source.text.lines());
+    let lists = lines.filter_map(|line| line.strip_prefix("/// Tags: ").or(line.strip_prefix("//! Tags: ")));
+    lists.flat_map(|list| list.split(", ")).map(str::to_owned).collect()
+}
+
+#[test]
+fn every_job_is_reached_and_names_what_exists() {
+    let table = table();
+    let jobs = jobs(&table);
+    for job @ Job { name, command, .. } in &jobs {
+        let is_needed = jobs.iter().any(|other| other.needs.contains(name));
+        assert!(job.tier != "-" || is_needed, "{name} has no tier, and no job needs it");
+
+        for path in command.iter().filter(|word| word.starts_with("tests/") || word.starts_with("images/")) {
+            assert!(repo().join(path).exists(), "{name}: there is no {path}");
+        }
+
+        if let Some((suite, tags)) = job.selection() {
+            let known = tags_in(&suite_directory(suite));
+            for tag in tags {
+                assert!(tag == "host" || known.contains(tag), "{name}: {suite} has no tag {tag}, only {known:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn every_script_begins_with_its_description() {
+    for script in test_scripts() {
+        let mut lines = script.text.lines().filter(|line| !line.starts_with("#!") && !line.starts_with("# shellcheck"));
+        let first = lines.next().unwrap_or_default();
+        assert!(
+            first.starts_with("# ") || first.starts_with("\"\"\""),
+            "{}: begin with a comment that says what it does",
+            script.path
+        );
+    }
+}
+
+#[test]
+fn every_tag_has_a_job() {
+    let table = table();
+    let jobs = jobs(&table);
+    let sources = rust("src").into_iter().chain(rust("tests"));
+    super::none(&sources.flat_map(|source| tests_without_job(&jobs, &source)).collect::<Vec<_>>());
+}
+
+#[test]
+fn every_suite_that_cargo_test_leaves_out_has_a_job() {
+    let manifest = files("Cargo.toml").remove(0).text;
+    let table = table();
+    let jobs = jobs(&table);
+    let (benchmarks, suites): (Vec<_>, Vec<_>) =
+        left_out(&manifest).into_iter().partition(|name| name.starts_with("bench-"));
+    assert!(suites.contains(&"ns"), "{suites:?}");
+
+    let scripts = test_scripts();
+    for suite in benchmarks {
+        assert!(
+            scripts.iter().any(|script| script.text.contains(&format!("--test {suite}"))),
+            "no script runs {suite}"
+        );
+    }
+
+    for suite in suites {
+        let job = jobs.iter().find(|job| job.runs_suite(suite));
+        let job = job.unwrap_or_else(|| panic!("no job runs the suite {suite}; add a row to tests/jobs.txt"));
+        // The job `unit` sets LISTED, since other jobs run these suites.
+        if std::env::var_os("LISTED").is_none() {
+            kit::skip(suite, format!("it needs root or minutes; run tests/run.sh {}", job.name));
+        }
+    }
+}
+
+#[test]
+fn the_readme_has_every_job_and_tag() {
+    let table = table();
+    let jobs: Vec<_> = jobs(&table).into_iter().filter(|job| job.tier != "-").collect();
+    let mut rows = String::from("| subject | tier | jobs |\n|---|---|---|\n");
+    for block in jobs.chunk_by(|a, b| (a.subject, a.tier) == (b.subject, b.tier)) {
+        let names: Vec<_> = block.iter().map(|job| format!("`{}`", job.name)).collect();
+        rows += &format!("| {} | {} | {} |\n", block[0].subject, block[0].tier, names.join(", "));
+    }
+
+    let mark =
+        "<!-- Generated from jobs.txt, to the end of the page. To update: BLESS=1 cargo test --test style jobs:: -->\n";
+    let page = golden("../../README.md");
+    let (written, _) = page.split_once(mark).expect("the mark of the generated part");
+    assert_golden("../../README.md", &format!("{written}{mark}{rows}"));
+
+    for tag in tags_in("tests") {
+        assert!(written.contains(&format!("`{tag}`")), "tests/README.md does not explain the tag {tag}");
+    }
+}
+
+#[test]
+fn nothing_is_published_before_each_half_of_release_has_passed() {
+    let workflow = files(".github/workflows/weekly.yml").remove(0).text;
+    let table = table();
+    let halves = BTreeSet::from_iter(jobs(&table).iter().map(|job| job.tier).filter(|it| it.starts_with("release")));
+
+    assert!(workflow.contains(&format!("half: [{}]", Vec::from_iter(halves).join(", "))));
+    assert!(workflow.contains("run: NEED=all tests/run.sh ${{ matrix.half }}\n"));
+    assert!(workflow.contains("  publish:\n    needs: [ci, release, k3s]\n"));
+}
+
+#[test]
+fn planted_scripts_without_a_job_are_found() {
+    let jobs = jobs("a ci 1 1 - tests/a/run.sh\nb weekly 1 1 - X=1 tests/a/run.sh slow\n");
+    let runner = "# tests/a/told.sh\n. \"$here/part.sh\"\n\"$repo/tests/b/called.sh\"\n";
+    for (path, count) in [
+        ("tests/a/part.sh", 0),
+        ("tests/b/called.sh", 0),
+        ("tests/a/scenarios/slow.sh", 0),
+        ("tests/a/scenarios/10-first.sh", 0),
+        ("tests/a/scenarios/new.sh", 1),
+        ("tests/a/told.sh", 1),
+        ("tests/a/called.sh", 1),
+        ("tests/b/part.sh", 1),
+        ("tests/b/run.sh", 1),
+    ] {
+        let scripts = [Source::planted("tests/a/run.sh", runner), Source::planted(path, "")];
+        assert_eq!(scripts_without_job(&jobs, &scripts).len(), count, "{path}");
+    }
+}
+
+#[test]
+fn planted_tests_without_a_job_are_found() {
+    let jobs = jobs(
+        "a ci 1 1 - tests/suite.sh a host\nb ci 1 1 - tests/a/machine.sh guest\nc - 1 build - tests --test c\n\
+         d ci 1 1 - tests --test d --test e filter\n",
+    );
+    let is_run = |suite| jobs.iter().any(|job| job.runs_suite(suite));
+    assert_eq!(["a", "c", "d", "e"].map(is_run), [true, false, true, false]);
+
+    for (text, count) in [
+        ("//! Tags: host, guest\n/// Tags: guest\n#[test]\n#[ignore]\n", 0),
+        ("#[test]\n#[ignore = \"not a test: a child\"]\n", 0),
+        ("//! Tags: host, geust\n", 1),
+        ("//! Tags: host,guest\n", 1),
+        ("/// Tags: guest\nfn helper() {}\n", 1),
+        ("// Tags: guest\n#[test]\n", 1),
+        ("#[test]\n#[ignore]\n", 1),
+    ] {
+        assert_eq!(tests_without_job(&jobs, &Source::planted("tests/a/b.rs", text)).len(), count, "{text}");
+    }
+
+    let manifest =
+        "[[test]]\nname = \"a\"\ntest = false\n\n[[test]]\nname = \"b\"\n\n[[bin]]\nname = \"c\"\ntest = false\n";
+    assert_eq!(left_out(manifest), ["a"]);
+}

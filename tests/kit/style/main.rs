@@ -1,0 +1,23 @@
+//! Checks the project's rules for source files. Each rule is also tested on a planted violation,
+//! to prove that it can fail.
+
+mod bans;
+mod checklist;
+mod crates;
+mod cycles;
+mod jobs;
+mod licences;
+mod links;
+mod manual;
+mod package;
+mod shape;
+mod source;
+
+use kit::skip::skip;
+use source::Finding;
+
+/// Fails if there are findings, and prints one a line.
+fn none(found: &[Finding]) {
+    let lines: Vec<_> = found.iter().map(|finding| finding.0.as_str()).collect();
+    assert!(lines.is_empty(), "{} findings:\n{}", lines.len(), lines.join("\n"));
+}

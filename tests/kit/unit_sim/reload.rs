@@ -1,0 +1,224 @@
+//! Replaces the unit table during a lifetime. Unchanged units must not be affected, removed ones must end, and data
+//! that is stored by unit number must move with the unit.
+
+use units::unit::{Action, Event, IdMap, Kind, Need, ReloadEffect, Restart, Role, Table, Unit, UnitId, UnitView, When};
+
+use super::lifetime::Lifetime;
+use super::tables;
+use crate::random_source::RandomSource;
+
+/// The visible state of a unit.
+#[derive(Clone, Debug, PartialEq)]
+struct VisibleState {
+    name: String,
+    state: &'static str,
+    pid: Option<i32>,
+    restarts: u32,
+    pending: bool,
+}
+
+impl Lifetime {
+    /// Replaces the table by a slightly changed one, and checks the effects.
+    pub fn reload(&mut self, random: &mut RandomSource) -> Result<(), String> {
+        // Handles events that are due now, so that their effects are not attributed to the new table.
+        self.event(Event::Tick)?;
+        if self.halted {
+            return Ok(());
+        }
+        let table = changed(random, &self.kernel.table, &mut self.names);
+        let skips: Vec<Option<String>> = table
+            .units
+            .iter()
+            .map(|unit| (unit.when.path.is_some() && random.chance(60)).then(|| "no".into()))
+            .collect();
+        if self.trace {
+            eprintln!("{:>14} a new table", self.now.nanos());
+            for unit in &table.units {
+                eprintln!("{unit:?}");
+            }
+        }
+        self.check_leftovers()?;
+        let before: Vec<VisibleState> = self.seen();
+        // A unit that was stopping only because of `binds` keeps running if the new table removes the bind. Its
+        // watchdog is then active again.
+        let bound = |unit: &Unit| !unit.binds.is_empty();
+        let bound: Vec<String> =
+            self.kernel.table.units.iter().filter(|unit| bound(unit)).map(|unit| unit.name.clone()).collect();
+        let reloaded = match (self.machine.reload(self.now, table.clone(), skips.clone()), self.shutdowns) {
+            (Ok(reloaded), 0) => reloaded,
+            (Err(_), 1..) => return Ok(()),
+            (Ok(_), _) => return Err("a new table was taken in a shutdown".into()),
+            (Err(why), 0) => return Err(format!("a new table was refused: {why}")),
+        };
+        if random.chance(50) {
+            self.machine.restart_builtin_units();
+        }
+        self.renumber(&reloaded.moves)?;
+        let state = |name: &str| before.iter().find(|seen| seen.name == name).map(|seen| seen.state);
+        self.note_reload(&reloaded.differences, (&table, &skips), state);
+        self.names_now = table.units.iter().map(|unit| unit.name.clone()).collect();
+        self.signalled.clear();
+        self.drain(false)?;
+        let after = self.seen();
+        for found in reloaded.differences {
+            let Some(then) = before.iter().find(|seen| seen.name == found.unit) else { continue };
+            let now = after.iter().find(|seen| seen.name == found.unit);
+            let unit = table.units.iter().find(|unit| unit.name == found.unit);
+            match (found.fate, unit, now) {
+                (ReloadEffect::Removed, _, Some(now))
+                    if now.pid.is_none() && !matches!(now.state, "done" | "stopping" | "up") =>
+                {
+                    return Err(format!("{} was removed and is still there: {now:?}", found.unit));
+                }
+                // Not checked: units with binds, because they follow other units, and units with a pending request,
+                // because the reload may allow it.
+                (ReloadEffect::Same | ReloadEffect::Changed, Some(unit), Some(now))
+                    if unit.binds.is_empty()
+                        && !bound.contains(&unit.name)
+                        && !found.keys.contains(&"when")
+                        && !then.pending
+                        && matches!(then.state, "starting" | "up" | "stopping" | "stuck") =>
+                {
+                    let late = found.keys.contains(&"start-timeout") && then.state == "starting";
+                    let touched = then.pid.is_some_and(|pid| self.signalled.contains(&pid));
+                    if !late && (now != then || touched) {
+                        return Err(format!("{:?} touched {then:?}, which is {now:?} now", found.fate));
+                    }
+                }
+                (_, Some(_), None) => return Err(format!("{} is lost", found.unit)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The visible state of all units.
+    fn seen(&self) -> Vec<VisibleState> {
+        let seen = |view: UnitView<'_>| VisibleState {
+            name: view.name.to_owned(),
+            state: view.state.word(),
+            pid: view.pid.map(|pid| pid.0),
+            restarts: view.restarts,
+            pending: view.pending.is_some(),
+        };
+        self.machine.views(self.now).into_iter().map(seen).collect()
+    }
+
+    /// Moves the data that is stored by unit number to the new numbers.
+    fn renumber(&mut self, moves: &IdMap) -> Result<(), String> {
+        self.kernel.table = self.machine.table().clone();
+        let count = self.kernel.table.units.len();
+        for (pid, process) in &mut self.kernel.processes {
+            process.cgroup = process.cgroup.and_then(|id| moves.of(id));
+            let Some(id) = process.unit else { continue };
+            process.unit = moves.of(id);
+            if process.unit.is_none() && process.role == Role::Main && !process.exit_delivered {
+                return Err(format!("pid {pid} belongs to no unit any more"));
+            }
+        }
+        let (up, failure) = (std::mem::take(&mut self.up), std::mem::take(&mut self.kernel.resource_failure));
+        let finish_due = std::mem::replace(&mut self.finish_due, vec![false; count]);
+        let ended = std::mem::replace(&mut self.ended, vec![false; count]);
+        self.up = vec![false; count];
+        self.kernel.resource_failure = vec![false; count];
+        let finish_due = finish_due.into_iter().zip(ended);
+        for (at, ((up, failure), (finish_due, ended))) in (0u16..).zip(up.into_iter().zip(failure).zip(finish_due)) {
+            if let Some(id) = moves.of(UnitId(at)) {
+                self.up[id.index()] = up;
+                self.finish_due[id.index()] = finish_due;
+                self.ended[id.index()] = ended;
+                self.kernel.resource_failure[id.index()] = failure;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a forgotten unit has no process.
+    pub fn forgotten(&self, id: UnitId) -> Result<(), String> {
+        match self.kernel.process_of(id, Role::Main) {
+            Some(pid) => Err(format!("{} is forgotten while {pid:?} runs", self.kernel.table.units[id.index()].name)),
+            None => Ok(()),
+        }
+    }
+
+    /// Records which processes receive a signal.
+    pub fn note_action(&mut self, action: &Action) {
+        if let Action::Signal { target, .. } = action {
+            self.signalled.push(target.pid().0);
+        }
+    }
+}
+
+/// A random variation of the table `running`, without the built-in units.
+fn changed(random: &mut RandomSource, running: &Table, names: &mut u16) -> Table {
+    let kept: Vec<usize> = (0..running.units.len())
+        .filter(|at| !running.units[*at].main && !running.units[*at].last && !random.chance(12))
+        .collect();
+    let mut units: Vec<Unit> = Vec::new();
+    let added = random.below(3) as u16;
+    for _ in 0..added {
+        // Sometimes reuses the name of a removed unit, which may still be stopping.
+        *names += 1;
+        let name = if random.chance(30) { random.below(u64::from(*names)) as u16 } else { *names };
+        let unit = tables::unit(random, name);
+        if !running.units.iter().enumerate().any(|(at, known)| kept.contains(&at) && known.name == unit.name)
+            && !units.iter().any(|known| known.name == unit.name)
+        {
+            units.push(Unit { needs: vec![], binds: vec![], wants: vec![], ..unit });
+        }
+    }
+    let first = units.len() as u16;
+    let new_id = |id: UnitId| kept.iter().position(|at| *at == id.index()).map(|at| UnitId(at as u16 + first));
+    for (at, before) in kept.iter().map(|at| &running.units[*at]).enumerate() {
+        let mut unit = before.clone();
+        unit.needs = unit.needs.iter().filter_map(|need| Some(Need { unit: new_id(need.unit)?, ..*need })).collect();
+        unit.binds = unit.binds.iter().filter_map(|id| new_id(*id)).collect();
+        unit.wants = unit.wants.iter().filter_map(|id| new_id(*id)).collect();
+        // A re-added unit may now precede the units that it refers to. Such references are removed to avoid cycles.
+        let earlier = |id: &UnitId| id.0 < at as u16 + first;
+        unit.needs.retain(|need| earlier(&need.unit));
+        unit.binds.retain(earlier);
+        unit.wants.retain(earlier);
+        if random.chance(15) {
+            unit.exec.push("x".into());
+        }
+        if random.chance(10) {
+            unit.enabled = !unit.enabled;
+        }
+        if random.chance(10) {
+            unit.restart = random.pick(&[Restart::Always, Restart::OnFailure, Restart::Never]);
+        }
+        if random.chance(10) {
+            let millis = 100 + random.below(20_000);
+            unit.start_timeout = random.chance(50).then(|| std::time::Duration::from_millis(millis));
+        }
+        if random.chance(10) {
+            let other = tables::unit(random, 0);
+            match random.below(7) {
+                5 => unit.stop_signal = other.stop_signal,
+                6 => drop(unit.env.insert("A".to_owned(), random.below(3).to_string())),
+                0 => unit.stop = other.stop,
+                1 => unit.finish = other.finish,
+                2 => unit.give_up = other.give_up,
+                3 => unit.stop_timeout = other.stop_timeout,
+                _ => unit.backoff = other.backoff,
+            }
+        }
+        if random.chance(5) {
+            unit.kind = if unit.kind == Kind::Service { Kind::Oneshot } else { Kind::Service };
+            unit.schedule = None;
+            unit.supervisor = None;
+        }
+        if random.chance(10) {
+            unit.when = When { path: random.chance(50).then(|| format!("/{}", random.below(100))), ..When::default() };
+        }
+        if random.chance(10) {
+            tables::edges(random, &mut unit, at as u16 + first, None);
+        }
+        units.push(unit);
+    }
+    if units.is_empty() {
+        units.push(Unit { needs: vec![], binds: vec![], wants: vec![], ..tables::unit(random, 0) });
+    }
+    Table { units }
+}

@@ -1,0 +1,365 @@
+//! Records for each unit what was requested and what has happened, and checks the state machine against it: every
+//! accepted request is performed once, with the settings from the table.
+
+use std::time::Duration;
+
+use units::unit::stop_env::Reason;
+use units::unit::{
+    Action, Difference, Event, Kill, Kind, Need, Operation, ReloadEffect, Request, Restart, Role, Signal, Table, Time,
+    Unit, UnitId, UnitView,
+};
+
+use super::lifetime::Lifetime;
+
+/// The history of one unit.
+#[derive(Clone, Debug, Default)]
+pub struct UnitModel {
+    /// The unit's settings at its last start.
+    pub started: Option<Unit>,
+    /// The time of its last start.
+    pub started_at: Time,
+    /// The restart count at the time of the last request that requires another start.
+    restart_due_after: Option<u32>,
+    /// Whether the last request or table wants it to run.
+    wanted: Option<bool>,
+    /// Whether its `when` condition was false at the last check; `None` if it was not checked yet.
+    skipped: Option<bool>,
+    /// Whether there was a request or a reload since its last start. Another start is then allowed.
+    may_restart: bool,
+    /// Its last process has ended, and it must not start again without a request.
+    must_stay_down: bool,
+    /// It has completed its work, and its `stop` command has not run yet.
+    stop_command_due: bool,
+    /// The reason that its last `stop` command received.
+    stop_reason: Option<Reason>,
+}
+
+/// A request, with the state of the unit before it.
+pub struct PendingRequest {
+    request: Request,
+    taken: u64,
+    state: &'static str,
+    restarts: u32,
+    /// The unit has completed its work, and the request starts it again.
+    runs_again: bool,
+}
+
+/// The exit of a unit with `supervisor` that was up.
+pub struct SupervisedExit {
+    unit: UnitId,
+    is_early: bool,
+    retries: u32,
+}
+
+/// Whether `later` must stop before `unit` because of `supervisor`. A unit without dependencies starts before all later
+/// ones of the table.
+pub fn is_in_another_stop_group(unit: &Unit, later: &Unit) -> bool {
+    let Some((own, other)) = unit.supervisor.as_ref().zip(later.supervisor.as_ref()) else { return false };
+    let is_free = unit.needs.is_empty() && unit.binds.is_empty() && unit.wants.is_empty();
+    is_free && (own.stop_group.is_none() || own.stop_group != other.stop_group)
+}
+
+/// Whether the unit has a limit of failures. PID 1 applies it after the stop command has run.
+fn may_give_up(unit: &Unit) -> bool {
+    unit.give_up.is_some() || unit.supervisor.is_some()
+}
+
+impl Lifetime {
+    /// Whether a unit of the last table has `supervisor`.
+    pub fn has_supervisor(&self) -> bool {
+        let is_listed = |unit: &&Unit| self.names_now.is_empty() || self.names_now.contains(&unit.name);
+        self.kernel.table.units.iter().filter(is_listed).any(|unit| unit.supervisor.is_some())
+    }
+
+    /// Whether `action` is the SIGKILL of `kill-group`, which also reaches processes that got no stop signal.
+    pub fn is_kill_of_group(&self, action: &Action) -> bool {
+        let Action::Signal { target, signal: Signal(9) } = action else { return false };
+        let main = self.kernel.processes.get(&target.pid().0).filter(|main| main.asked);
+        main.and_then(|main| self.unit(main.unit?).supervisor.as_ref()).is_some_and(|rules| rules.kills_group)
+    }
+
+    /// Describes `event`, if it is an exit whose result only `supervisor` decides.
+    pub fn expected_retry(&self, event: &Event) -> Option<SupervisedExit> {
+        let Event::Exited { pid, .. } = event else { return None };
+        let id = self.kernel.processes.get(&pid.0)?.unit.filter(|id| self.machine.main_process(*id) == Some(*pid))?;
+        let unit = self.unit(id);
+        let rules = unit.supervisor.as_ref()?;
+        let view = self.machine.views(self.now).into_iter().find(|view| view.name == unit.name)?;
+
+        let is_plain = unit.kill != Kill::Cgroup && unit.give_up.is_none() && self.started(id)?.finish.is_none();
+        let is_early = self.now.since(self.model.get(&unit.name)?.started_at) < rules.start_time;
+        (is_plain && view.state.word() == "up" && view.pending.is_none()).then_some(SupervisedExit {
+            unit: id,
+            is_early,
+            retries: rules.start_retries,
+        })
+    }
+
+    /// Checks that a failed start waits for whole seconds or gives up, and that any other exit waits at most one.
+    pub fn check_retry(&self, exit: &SupervisedExit) -> Result<(), String> {
+        let views = self.machine.views(self.now);
+        let Some(view) = views.iter().find(|view| view.name == self.unit(exit.unit).name) else { return Ok(()) };
+        let delay = view.until.map_or(Duration::ZERO, |until| until.since(self.now));
+        let gave_up = format!("gave up after {} ", exit.retries + 1);
+        let fine = match view.state.word() {
+            "backoff" if exit.is_early => (1..=exit.retries).any(|count| delay == Duration::from_secs(count.into())),
+            "backoff" => delay <= Duration::from_secs(1),
+            "failed" => view.why.as_ref().is_some_and(|why| why.starts_with(&gave_up)) == exit.is_early,
+            "done" => !exit.is_early,
+            state => state == "off",
+        };
+        if fine { Ok(()) } else { Err(format!("an exit (early: {}) has led to {view:?}", exit.is_early)) }
+    }
+
+    fn unit(&self, id: UnitId) -> &Unit {
+        &self.kernel.table.units[id.index()]
+    }
+
+    fn model(&mut self, id: UnitId) -> &mut UnitModel {
+        self.model.entry(self.kernel.table.units[id.index()].name.clone()).or_default()
+    }
+
+    /// Records the state of the unit before a request.
+    pub fn before_request(&self, request: Request) -> Option<PendingRequest> {
+        let views = self.machine.views(self.now);
+        let view = views.iter().find(|view| view.name == self.unit(request.unit).name)?;
+        let bound = |(unit, view): (&Unit, &UnitView<'_>)| {
+            unit.binds.contains(&request.unit) && matches!(view.state.word(), "starting" | "up" | "done" | "stopping")
+        };
+        // A completed unit with a value in `why` has left a service running.
+        let keeps = self.started(request.unit).is_some_and(|unit| unit.stop.is_some())
+            || (view.state.word() == "done" && view.why.is_some())
+            || self
+                .kernel
+                .table
+                .units
+                .iter()
+                .any(|unit| views.iter().any(|view| view.name == unit.name && bound((unit, view))));
+        let runs_again = request.wish == Operation::Start && view.state.word() == "done" && !keeps;
+        Some(PendingRequest {
+            request,
+            taken: view.requests.taken,
+            state: view.state.word(),
+            restarts: view.restarts,
+            runs_again,
+        })
+    }
+
+    /// The settings with which the unit was last started.
+    pub fn started(&self, id: UnitId) -> Option<&Unit> {
+        self.model.get(&self.unit(id).name)?.started.as_ref()
+    }
+
+    /// Records an accepted request.
+    pub fn note_request(&mut self, asked: &PendingRequest) {
+        let PendingRequest { request: Request { unit, wish }, taken, state, restarts, runs_again } = *asked;
+        if wish == Operation::Reload || self.before_request(asked.request).is_none_or(|now| now.taken == taken) {
+            return;
+        }
+        let model = self.model(unit);
+        model.wanted = Some(wish != Operation::Stop);
+        model.may_restart = true;
+        if runs_again || wish != Operation::Start && matches!(state, "starting" | "up" | "done" | "stopping") {
+            model.restart_due_after = Some(restarts);
+        }
+    }
+
+    /// Checks that an accepted request has been performed, or is in progress.
+    pub fn check_request(&self, asked: &PendingRequest) -> Result<(), String> {
+        let PendingRequest { request: Request { unit, wish }, taken, .. } = *asked;
+        let views = self.machine.views(self.now);
+        let Some(view) = views.iter().find(|view| view.name == self.unit(unit).name) else { return Ok(()) };
+        let fine = match wish {
+            _ if view.requests.taken == taken => true,
+            Operation::Stop => matches!(view.state.word(), "off" | "stopping") || view.pending == Some(Operation::Stop),
+            Operation::Start | Operation::Restart => {
+                // A job that has run stays off if a unit to which it is bound stopped.
+                let is_over = self.has_run_as_job(unit) && view.state.word() == "off";
+                let lost =
+                    matches!(view.state.word(), "off" | "failed") && !is_over || view.pending == Some(Operation::Stop);
+                !lost && (view.state.word() != "backoff" || !self.kernel.calm)
+            }
+            Operation::Reload => true,
+        };
+        if fine { Ok(()) } else { Err(format!("{wish:?} was taken, and now: {view:?}")) }
+    }
+
+    /// Whether the unit has run as a scheduled job. It then stays off, even if a reload turns it into a disabled unit
+    /// of another kind.
+    fn has_run_as_job(&self, id: UnitId) -> bool {
+        self.started(id).is_some_and(|old| old.schedule.is_some() || self.unit(id).schedule.is_some())
+    }
+
+    /// Records the end of the main process. `stays`: it was successful, and the unit does not restart.
+    pub fn note_end(&mut self, id: UnitId, stays: bool, ran: bool) {
+        let unit = self.unit(id);
+        let ready = if unit.kind == Kind::Oneshot { "starting" } else { "up" };
+        let done = stays && self.state(&unit.name) == ready;
+        let must_stay_down = ran && unit.binds.is_empty() && (done || unit.restart == Restart::Never);
+        let stop_command_due = done && self.started(id).is_some_and(|unit| unit.stop.is_some());
+        let model = self.model(id);
+        (model.must_stay_down, model.stop_command_due) = (must_stay_down, stop_command_due);
+    }
+
+    /// Records that another process has become the main process.
+    pub fn goes_on(&mut self, id: UnitId) {
+        let model = self.model(id);
+        (model.must_stay_down, model.stop_command_due) = (false, false);
+    }
+
+    /// Records the start of a process, and checks that it is allowed.
+    pub fn note_spawn(&mut self, id: UnitId, role: Role) -> Result<(), String> {
+        let unit = self.unit(id);
+        let (name, started) = (unit.name.clone(), unit.clone());
+        if matches!(role, Role::Stop | Role::Finish) {
+            self.check_stop_settings(id)?;
+        }
+        let stop_reason = self.machine.stopping(self.now, id).map(|stop_context| stop_context.reason);
+        let started_at = self.now;
+        let model = self.model(id);
+        match role {
+            Role::Stop => (model.stop_command_due, model.stop_reason) = (false, stop_reason),
+            Role::Main if model.must_stay_down && !model.may_restart => {
+                return Err(format!("{name} starts again without a request"));
+            }
+            Role::Main if model.stop_command_due => {
+                return Err(format!("{name} starts again, and its stop command did not run"));
+            }
+            Role::Main if model.stop_reason == Some(Reason::Stop) && !model.may_restart => {
+                return Err(format!("{name} starts again, and its stop command was told that it does not"));
+            }
+            Role::Main => {
+                let UnitModel { restart_due_after, wanted, skipped, .. } = *model;
+                *model = UnitModel {
+                    started: Some(started),
+                    started_at,
+                    restart_due_after,
+                    wanted,
+                    skipped,
+                    ..UnitModel::default()
+                };
+                self.up[id.index()] = false;
+            }
+            Role::Finish | Role::Probe => {}
+        }
+        Ok(())
+    }
+
+    /// Checks that the stop and finish commands, the stop signal and the environment are those of the last start, even
+    /// after a reload.
+    fn check_stop_settings(&self, id: UnitId) -> Result<(), String> {
+        let keys = |unit: &Unit| (unit.stop.clone(), unit.finish.clone(), unit.stop_signal, unit.env.clone());
+        let (started, undone) = (self.started(id).map(keys), self.machine.as_started(id).map(|unit| keys(&unit)));
+        if started == undone {
+            return Ok(());
+        }
+        Err(format!("{} was started as {started:?} and is undone as {undone:?}", self.unit(id).name))
+    }
+
+    /// Records a reload with the new `table`. `skips`: the failed `when` conditions. `before` returns the previous
+    /// state of a unit.
+    pub fn note_reload(
+        &mut self,
+        found: &[Difference],
+        (table, skips): (&Table, &[Option<String>]),
+        before: impl Fn(&str) -> Option<&'static str>,
+    ) {
+        self.model.values_mut().for_each(|model| model.may_restart = true);
+        for Difference { unit: name, fate, keys, .. } in found {
+            let model = self.model.entry(name.clone()).or_default();
+            let Some(at) = table.units.iter().position(|unit| unit.name == *name) else {
+                // If the unit is added again, its `when` condition is checked again.
+                let (started, stop_command_due) = (model.started.take(), model.stop_command_due);
+                *model = UnitModel {
+                    started,
+                    stop_command_due,
+                    skipped: Some(true),
+                    may_restart: true,
+                    ..UnitModel::default()
+                };
+                continue;
+            };
+            let (enabled, switched) = (table.units[at].enabled, keys.contains(&"enabled"));
+            let runs = matches!(before(name), Some("starting" | "up" | "done"));
+            if keys.contains(&"when")
+                || *fate == ReloadEffect::Added
+                || model.skipped == Some(true)
+                || before(name) == Some("skipped")
+                || (switched && enabled && !runs)
+            {
+                model.skipped = Some(skips[at].is_some());
+            }
+            // A job waits for a request.
+            let is_job = table.units[at].schedule.is_some();
+            let is_new = if is_job { keys.contains(&"type") } else { enabled && keys.contains(&"schedule") };
+            if *fate == ReloadEffect::Added || is_new || switched && !(is_job && enabled) {
+                (model.restart_due_after, model.wanted) = (None, Some(enabled && !is_job));
+            }
+        }
+    }
+
+    /// Checks at the end of the node that every required `stop` command has run.
+    pub fn check_undone(&self) -> Result<(), String> {
+        let left = |unit: &&Unit| self.model.get(&unit.name).is_some_and(|model| model.stop_command_due);
+        let forced = self.shutdowns >= 3 || self.over_budget();
+        match self.kernel.table.units.iter().find(left).filter(|_| !forced) {
+            Some(unit) => Err(format!("the node ends, and the stop command of {} did not run", unit.name)),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks a unit long after the last fault and the last request.
+    pub fn check_model(&self, view: &UnitView<'_>) -> Result<(), String> {
+        let at = self.index_of(view.name);
+        let unit = &self.kernel.table.units[at];
+        let unknown = UnitModel::default();
+        let model = self.model.get(view.name).unwrap_or(&unknown);
+        let state = |id: UnitId| self.state(&self.unit(id).name);
+        let there = |id: &UnitId| matches!(state(*id), "up" | "done");
+        let met = |need: &Need| there(&need.unit) || (need.optional && matches!(state(need.unit), "off" | "skipped"));
+        let bound = unit.binds.iter().all(there);
+        let runs = matches!(view.state.word(), "up" | "done");
+        let down = matches!(view.state.word(), "off" | "failed");
+        let wrong = [
+            (
+                runs && unit.schedule.is_none()
+                    && model
+                        .started
+                        .as_ref()
+                        .is_some_and(|old| (&old.exec, old.kind, &old.env) != (&unit.exec, unit.kind, &unit.env)),
+                "it is not what the table says",
+            ),
+            (runs && model.restart_due_after.is_some_and(|before| view.restarts <= before), "it was to begin anew"),
+            (runs && !bound, "what it is bound to is not there"),
+            (view.state.word() == "waiting" && bound && unit.needs.iter().all(met), "it waits for nothing"),
+            (view.pending.is_some() && view.state.word() != "waiting", "what was asked for is never done"),
+            (view.state.word() == "skipped" && model.skipped == Some(false), "its `when` holds"),
+            (
+                !matches!(view.state.word(), "skipped" | "off") && model.skipped == Some(true),
+                "its `when` does not hold",
+            ),
+            (
+                view.state.word() == "off"
+                    && model.wanted == Some(true)
+                    && !self.has_run_as_job(UnitId(u16::try_from(at).expect("a unit"))),
+                "it was asked for",
+            ),
+            (
+                !matches!(view.state.word(), "skipped" | "off")
+                    && model.wanted == Some(false)
+                    // If a reload turns a failed service into a job, it stays failed until its next run.
+                    && !(unit.schedule.is_some() && down),
+                "it was to stop",
+            ),
+            (
+                down && model.stop_reason == Some(Reason::Restart) && !model.may_restart && !may_give_up(unit),
+                "its stop command was told that it starts again",
+            ),
+            (self.finish_due[at], "its finish command did not run"),
+        ];
+        match wrong.into_iter().find(|(wrong, _)| *wrong) {
+            Some((_, why)) => Err(format!("long after the last fault {why}: {model:?}, {view:?}")),
+            None => Ok(()),
+        }
+    }
+}

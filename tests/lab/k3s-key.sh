@@ -1,0 +1,90 @@
+#!/usr/bin/env bash
+# Runs containers of the image `k3s` with only `roles.k3s: true`, and a local server in place of k3s's releases. A script
+# stands for k3s. The containers are not privileged, so k3s can run only where its needs are ignored. It needs root, docker.io
+# and debootstrap.
+#
+#   LAB_BIN=DIR tests/lab/k3s-key.sh
+#
+# Prints `ok NAME` or `not ok NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+# shellcheck source=tests/kit/check.sh
+. "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/engine.sh
+. "$repo/tests/kit/engine.sh"
+# shellcheck source=tests/kit/k3s-server.sh
+. "$repo/tests/kit/k3s-server.sh"
+
+: "${LAB_BIN:?name the directory of the programs}"
+scratch=$(mktemp -d /var/tmp/clusteros-k3s-key-XXXXXX)
+trap 'engine_stop; jobs -p | xargs -r kill; rm -rf --one-file-system "$scratch"' EXIT
+trap 'exit 130' INT TERM HUP
+export CLUSTEROS_BASE=debootstrap
+key=$(head -c 32 /dev/urandom | base64)
+
+# `build VERSION` builds the image with that k3s as the stable one.
+build() { stable_is "$1" && "$repo/images/build" k3s; }
+
+prepare() {
+    local applet
+    engine_start "$scratch/engine" && serve_k3s "$scratch/web" && list_k3s_at 127.0.0.1:8001 && build v1.36.2+k3s1 || return
+    mkdir "$scratch/bin" && cp "$(command -v busybox)" "$scratch/bin/" || return
+    for applet in httpd netstat wget xxd; do ln -s busybox "$scratch/bin/$applet"; done
+    { k3s_probe && printf '[unit.releases]\nexec = ["httpd", "-f", "-p", "127.0.0.1:8001", "-h", "/web"]\n'; } >"$scratch/test.toml"
+}
+
+# `start SETTINGS [FLAG...]` replaces the container. Its /var stays.
+start() {
+    docker stop node >/dev/null 2>&1
+    docker rm node >/dev/null 2>&1
+    printf '%s\n' "cluster: {auth_key: $key}" 'discovery: {bootstrap: true, node_name: node}' "$1" >"$scratch/node.yaml"
+    docker run --detach --name node --cap-add NET_ADMIN --device /dev/net/tun --volume var:/var --volume "$scratch/web:/web:ro" \
+        --volume "$scratch/bin:/usr/local/sbin:ro" --volume "$scratch/test.toml:/etc/cluster-os/units.d/test.toml:ro" \
+        --volume "$scratch/node.yaml:/etc/cluster-os/node.yaml" "${@:2}" cluster-os-node:k3s
+}
+on() { docker exec node "$@"; }
+is_healthy() { on sh -c 'initctl status && node-agent status --check'; }
+says() { [[ $(on node-agent status 2>&1) == *"$1"* ]]; }
+is_skipped() { [[ $(on initctl status k3s) == *skipped* ]]; }
+answers() { [[ $(on wget -q -O - http://127.0.0.1:6443/version) == *"$1"* ]]; }
+runs() {
+    within 300 slowly answers "$1" && within 120 is_healthy && return
+    because "$(on sh -c 'initctl status; node-agent status'; docker logs --tail 20 node 2>&1)"
+}
+
+only_warns() {
+    start 'roles: {k3s: true}' && within 120 is_healthy && says 'roles.k3s has no effect: ' && ! says 'no k3s in PATH' &&
+        is_skipped && on test ! -e /usr/bin/k3s || return
+    enabled="roles: {k3s: true}"$'\n'"k3s: {ignore: $({ on node-agent k3s --check --json || true; } | jq -c '[.findings[].name]')}"
+}
+warns_without_a_k3s() {
+    start "$enabled" --tmpfs /usr/share/cluster-os && within 120 is_healthy && says 'roles.k3s has no effect: there is no k3s' && is_skipped
+}
+the_variable_wins() { start "$enabled" --env NODE_K3S_ENABLED=false && within 120 is_healthy && is_skipped && ! says roles.k3s; }
+fetches_and_starts() { start "$enabled" && runs v1.36.2 && on initctl reload && on initctl reexec && runs v1.36.2 && ! says roles.k3s; }
+# Without a tmpfs, /run outlasts a restart.
+follows_the_file() {
+    docker stop node && sed '/^roles/d' "$scratch/node.yaml" >"$scratch/edited" && cat "$scratch/edited" >"$scratch/node.yaml" &&
+        docker start node && within 120 is_healthy && is_skipped
+}
+needs_no_second_download() { start "$enabled" --tmpfs /web/download && runs v1.36.2; }
+needs_no_table() {
+    start "$enabled" && docker stop node && mkdir "$scratch/etc" && cp "$scratch/node.yaml" "$scratch/etc/" || return
+    docker run --detach --name bare --cap-add NET_ADMIN --device /dev/net/tun --volume "$scratch/etc:/etc/cluster-os" \
+        --volume "$repo/tests/kit/k3s-daemon:/usr/local/bin/k3s:ro" cluster-os-node:k3s &&
+        within 300 slowly docker exec bare systemctl is-active k3s && docker rm --force bare
+}
+takes_a_patch() { build v1.36.3+k3s1 && start "$enabled" && runs v1.36.3; }
+
+step() { [ "$failed" != 0 ] || check "$@"; }
+step image prepare
+step without-privileges-it-only-warns only_warns
+step without-a-k3s-it-only-warns warns_without_a_k3s
+step the-variable-wins the_variable_wins
+step k3s-is-fetched-and-started fetches_and_starts
+step a-restart-follows-the-file follows_the_file
+step a-new-container-needs-no-download needs_no_second_download
+step the-built-in-table-starts-it-too needs_no_table
+step a-new-image-brings-a-patch takes_a_patch
+summary

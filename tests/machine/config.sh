@@ -1,0 +1,179 @@
+#!/usr/bin/env bash
+# Changes node.yaml and units.d of a running machine, in QEMU with UEFI firmware: trials that are confirmed, time out or
+# meet a reboot. The machine then boots with a bad file, and must use the last good one. Last, a stick repairs it.
+#
+#   tests/machine/config.sh            LAB_BIN names prebuilt programs; without it, cargo builds release ones
+#
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+# shellcheck source=tests/machine/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+# shellcheck source=tests/machine/shell.sh
+. "$repo/tests/machine/shell.sh"
+
+# `by_ssh ADDRESS COMMAND...` runs COMMAND on the machine over SSH.
+by_ssh() {
+    local pid
+    read -r pid _ <"$run/node0/pid"
+    # setsid detaches dbclient from the terminal, on which it would ask for a password.
+    setsid timeout 200 nsenter -t "$pid" -n dbclient -y -y -i "$run/key" "root@$1" "${@:2}" 2>&1
+}
+has_ssh() { by_ssh "${1:-10.99.0.1}" true </dev/null; }
+is_up() { inside node-agent status --check; }
+pids() { inside systemctl show --property MainPID "$@"; }
+# `yaml [LINE...]` prints a node.yaml with the cluster's key, or with $key, and these lines.
+yaml() { printf '%s\n' "cluster: {auth_key: ${key:-$(<"$run/disks/cluster.key")}}" 'discovery: {lan: true, node_name: node1}' "$@"; }
+# `apply [LINE...]` applies that file. A trial outlasts the test, unless $seconds is set.
+apply() {
+    inside sh -c "echo $(yaml "$@" | base64 -w 0) | base64 -d | node-agent config apply - --timeout ${seconds:-3600} 2>&1"
+}
+# `on_partition SCRIPT` runs SCRIPT while the partition is mounted on /mnt, as its owner does it.
+on_partition() { inside sh -c "mount -t vfat /dev/config /mnt && { $1; } 2>&1; ended=\$?; umount /mnt && exit \$ended"; }
+stored() { on_partition 'cat /mnt/node.yaml'; }
+
+# Attaches a second disk, whose partition config has a repair file with another key.
+strangers_disk() {
+    local disk=$run/disks/node1.second
+    mkdir -p "$run/disks" && truncate -s 8M "$disk" && sfdisk -q "$disk" <<<$'label: gpt\nsize=1M\nsize=4M, name=config' &&
+        mformat -i "$disk@@2M" -T 8192 :: && key=$(openssl rand -base64 32) yaml | mcopy -i "$disk@@2M" - ::repair-node1.yaml
+}
+start() {
+    mkfifo "$run"/monitor.{in,out} || return
+    login="login: {ssh_authorized_keys: [\"$(dropbearkey -t ed25519 -f "$run/key" | grep '^ssh-' | cut -d ' ' -f 1,2) PC\\user\"]}"
+    strangers_disk && APPLIANCE_QEMU="-monitor pipe:$run/monitor -device pcie-root-port,id=spare" appliance 1 &&
+        inside node-agent info >"$run/before"
+}
+
+build_refuses() {
+    local said
+    printf 'cluster:\n\tauth_key: x\n' >"$run/tab.yaml"
+    ! said=$(build bad 0 '' "$run/tab.yaml" 2>&1) || because "it builds an image" || return
+    has "$said" 'line 2: cluster: the line is indented with a tab'
+}
+
+harmless() {
+    local before
+    before=$(pids gossip node-agent dhcp) || return
+    has "$(apply $'network:\n\tmtu: 1400')" 'line 4: network: the line is indented with a tab' 'nothing was changed' &&
+        has "$(apply '# a comment' 'roles: {k3s: true}')" '+ roles.k3s: true' 'only after a reboot' 'stored, and in force' &&
+        has "$(inside env 'EDITOR=sed -i /^roles/d' node-agent config edit)" '- roles.k3s: true' 'stored, and in force' || return
+    [ "$(stored)" = "$(yaml '# a comment')" ] || because "the partition has: $(stored)" || return
+    [ "$(pids gossip node-agent dhcp)" = "$before" ] || because "a unit has restarted"
+}
+
+confirmed() {
+    local before
+    before=$(pids gossip dhcp) || return
+    has "$(apply "$login" 'firewall: {allow: [22]}')" 'PC\user' 'SSH starts' 'restart: node-agent' 'in force, on trial' || return
+    within 120 has_ssh || because "no SSH: $(inside initctl status ssh)" || return
+    within 120 status_has 'open ports: 22, ' && status_has 'is on trial' || because "$(inside node-agent status)" || return
+    [[ $(stored) != *login* ]] || because "the change is stored before it is confirmed" || return
+    has "$(by_ssh 10.99.0.1 node-agent config confirm </dev/null)" 'confirmed, and stored' && has "$(stored)" "$login" || return
+    [ "$(pids gossip dhcp)" = "$before" ] || because "a unit has restarted without need"
+}
+
+# OpenSSH before 9.0 copies as with -O. From 10.1 on it warns unless the key exchange is post-quantum.
+openssh() {
+    dropbearconvert dropbear openssh "$run/key" "$run/openssh-key" && chmod 600 "$run/openssh-key" || return
+    (as_router scp -O -B -F none -i "$run/openssh-key" -o IdentityAgent=none -o UserKnownHostsFile=/dev/null \
+        -o StrictHostKeyChecking=no -o KexAlgorithms=sntrup761x25519-sha512@openssh.com "$repo/LICENSE" root@10.99.0.1:/tmp/) &&
+        has "$(inside sha256sum /tmp/LICENSE)" "$(sha256sum <"$repo/LICENSE" | cut -c -64)"
+}
+
+# The connection that closes the port of SSH stays open, and must not confirm the change.
+old_login() {
+    local said
+    said=$(yaml "$login" 'firewall: {allow: [80]}' |
+        by_ssh 10.99.0.1 'node-agent config apply - --timeout 3600; node-agent config confirm' 2>&1)
+    has "$said" 'firewall.allow lacks 22' 'in force, on trial' 'this SSH connection is older than the change' || return
+    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' && within 120 has_ssh
+}
+
+has_address() { [ "$(inside ip -4 -o address show dev eth0 | awk '{ print $4 }')" = "$1" ]; }
+# The change stops SSH, which kills the command that has asked for it.
+timed_out() {
+    local lines=('firewall: {allow: [22]}' 'network: {address: 10.99.0.77/24}')
+    apply "$login" "${lines[@]}" && within 120 has_address 10.99.0.77/24 && within 120 has_ssh 10.99.0.77 ||
+        because "the new address is not in force: $(inside ip address)" || return
+    yaml "${lines[@]}" | by_ssh 10.99.0.77 node-agent config apply - --timeout 10 &
+    within 240 status_has 'was rolled back' && within 120 has_address 10.99.0.1/24 && within 120 has_ssh ||
+        because "it is not rolled back: $(inside initctl logs -n 9 node-yaml) $(inside ip address)" || return
+    has "$(inside sh -c 'node-agent config confirm 2>&1')" 'it has timed out'
+}
+
+has_other_key() { is_up && ! same_node; }
+another_key() {
+    local said other
+    other=$(openssl rand -base64 32) && said=$(key=$other apply "$login" 'firewall: {allow: [22]}') || return
+    [[ $said != *"$other"* ]] || because "the key is shown" || return
+    has "$said" '+ cluster.auth_key: (not shown)' 'in force, on trial' || return
+    within 120 has_other_key || because "the key is not in force: $(inside initctl status)" || return
+    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' && within 120 same_node && within 120 is_up
+}
+
+units() {
+    on_partition "printf '[unit.web]\\nexec = [\"sleep\", \"1d\"]\\n' >/mnt/units.d/web.toml" && inside initctl reload &&
+        within 120 inside initctl status web || because "the unit does not run" || return
+    on_partition 'echo [unit.bad >/mnt/units.d/bad.toml' &&
+        has "$(inside sh -c 'initctl reload 2>&1; echo "exit $?"')" bad.toml:1 'exit 78' && status_has 'is left out' &&
+        finds 'is left out' || return
+    on_partition 'rm /mnt/units.d/bad.toml /mnt/units.d/web.toml && initctl reload' || return
+    ! inside initctl status web || because "the unit stays" || return
+    ! status_has 'is left out' || because "the problem stays"
+}
+
+repair() {
+    cp --sparse=always "$run/image" "$run/stick" && yaml "$login" '# repaired' | mcopy -i "$run/stick@@513M" - ::repair-node1.yaml ||
+        return
+    monitor "drive_add 0 if=none,id=stick,format=raw,file=$run/stick" 'device_add virtio-blk-pci,drive=stick,bus=spare'
+    within 120 status_has 'has replaced node.yaml' || because "no repair: $(inside node-agent status)" || return
+    has "$(stored)" '# repaired' && has "$(mdir -b -i "$run/stick@@513M" ::)" used-repair-node1.yaml
+}
+
+# The machine loses its power during a trial that has no login, and in the middle of a store whose file has a tab.
+last_good() {
+    local said
+    said=$(on_partition "printf 'network:\\n\\tntp: 192.168.1.1\\n' >>/mnt/node.yaml; node-agent config; echo \"exit \$?\"")
+    has "$said" 'node.yaml on the partition config: line 6: network: the line is indented with a tab' 'exit 78' &&
+        has "$(apply)" 'SSH stops' 'in force, on trial' || return
+    on_partition 'cd /mnt && { cat node.yaml; sha256sum <node.yaml | cut -c -64 | xxd -r -p; } >store.tmp; : >node.yaml; cd /' || return
+    # The command runs in the background, since the shell of a machine that reboots never answers.
+    inside sh -c 'echo b >/proc/sysrq-trigger &'
+    within 300 has_started 2 && within 120 has_ssh || because "there is no SSH after the reboot" || return
+    within 120 status_has 'node id' && same_node || return
+    has "$(inside node-agent status)" 'has a mistake: line 6: network: ' 'the last good file is used' \
+        'not confirmed before the reboot' 'its auth_key is not that of this machine' || return
+    has "$(inside env "EDITOR=sed -i /^network/,\$d" node-agent config edit)" 'stored, and in force' && within 120 is_up
+}
+
+has_nested_address() { stored | grep -A 1 '^ *capabilities:' | grep -F "virtual_ip: \"$1\"" && ! stored | grep ^virtual_ip; }
+# Version 0.1.0 refuses virtual_ip at the top level, and the owner may roll back to it.
+virtual_ip() {
+    inside sh -c '{ cat /etc/cluster-os/node.yaml; echo virtual_ip: 10.99.0.50; } | node-agent config apply -' &&
+        has_nested_address 10.99.0.50 || because "the command has stored: $(stored)" || return
+    on_partition 'echo virtual_ip: 10.99.0.51 >>/mnt/node.yaml' || return
+    inside sh -c 'echo b >/proc/sysrq-trigger &'
+    within 300 has_started 3 && within 120 is_up || return
+    has_nested_address 10.99.0.51 || because "the boot has left: $(stored)"
+}
+
+check disk first
+[ "$failed" != 0 ] || check start start
+if [ "$failed" = 0 ]; then
+    check the-build-refuses-a-bad-file build_refuses
+    check a-harmless-change-is-stored harmless
+    check a-trial-is-confirmed confirmed
+    check openssh-copies-a-file openssh
+    check an-old-login-does-not-confirm old_login
+    check a-trial-times-out timed_out
+    check another-key-and-back another_key
+    check reload-reads-the-partition units
+    check a-boot-uses-the-last-good-file last_good
+    check an-edit-in-etc-gets-a-warning warns_of_edits
+    check ssh-copy-id-lasts copies_key
+    check the-virtual-ip-is-stored-for-older-images virtual_ip
+    # It comes last: with the new device the firmware would try the network first at a reboot.
+    check a-stick-repairs repair
+fi
+summary

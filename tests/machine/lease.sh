@@ -1,0 +1,185 @@
+#!/usr/bin/env bash
+# Tests the appliance's unit `dhcp` with udhcpc and dnsmasq, in network namespaces and a chroot: the options of a lease,
+# router advertisements, a router that is switched off or replaced, and changes of node.yaml.
+#
+#   tests/machine/lease.sh             LAB_BIN names prebuilt programs; without it, cargo builds debug ones
+#
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+# shellcheck source=tests/kit/check.sh
+. "$repo/tests/kit/check.sh"
+
+if [ "$(id -u)" != 0 ] || ! type -P dnsmasq busybox ip unshare jq >/dev/null; then
+    skip lease "it needs root, dnsmasq, busybox, iproute2 and jq"
+    summary
+    exit
+fi
+if [ "${1:-}" != inside ]; then
+    rm -rf "$checks"
+    if [ -z "${LAB_BIN:-}" ]; then
+        (cd "$repo" && cargo build --locked --bins) || exit
+        LAB_BIN=${CARGO_TARGET_DIR:-$repo/target}/$(rustc -vV | sed -n 's/^host: //p')/debug
+        export LAB_BIN
+    fi
+    exec unshare --net --mount --pid --fork --kill-child "$0" inside
+fi
+# The files are copied first: they may be below /run, which the test replaces for `ip netns`.
+root=$checks/root
+"$repo/images/root.sh" "$root" "$LAB_BIN" && cp -R "$repo/images/appliance/disk/root/." "$root/" || exit
+mount -t tmpfs run /run && mkdir -p /run/netns /run/root && mount --bind "$root" /run/root || exit
+root=/run/root
+mount -t proc proc /proc && mount -t sysfs sysfs /sys && mount -t proc proc $root/proc && mount -t sysfs sysfs $root/sys
+touch $root/dev/null && mount --bind /dev/null $root/dev/null
+ip netns add router && ip link add eth0 type veth peer name lan netns router && ip -n router link set lan up
+
+# `router NETWORK OPTION...` replaces the DHCP server by one at NETWORK.1 that leases NETWORK.20. The options are passed
+# to dnsmasq, which sends only those DHCP options that the client requests.
+server=
+router() {
+    local network=$1
+    shift
+    stop_router
+    ip -4 -n router address flush dev lan && ip -n router address add "$network.1/24" dev lan
+    ip netns exec router dnsmasq --keep-in-foreground --conf-file=/dev/null --port=0 --interface=lan --bind-interfaces --user= \
+        --no-ping --dhcp-authoritative --leasefile-ro --pid-file= --dhcp-range="$network.20,$network.${last:-20},1h" \
+        --dhcp-option="option:dns-server,$network.1" "$@" &
+    server=$!
+}
+stop_router() {
+    [ -z "$server" ] || { kill "$server" && wait "$server"; }
+    server=
+}
+# `unit ETH0 [KEYS [LINKS]]` restarts the unit with these settings for eth0, and more keys and interfaces. A veth
+# interface is no NIC, so it is only used if node.yaml names it.
+daemon=
+unit() {
+    [ -z "$daemon" ] || { kill "$daemon" && wait "$daemon"; }
+    echo "network: {links: {eth0: {$1}${3:-}}, ${2:-}}" >$root/etc/cluster-os/node.yaml
+    chroot $root /usr/bin/applianced dhcp >>/run/said 2>&1 &
+    daemon=$!
+}
+# Takes the carrier away, and brings it back.
+replug() { ip -n router link set lan down && ip -n router link set lan up; }
+
+has() { [[ $(ip -o address show dev eth0) == *" $1 "* ]]; }
+has_route() { [[ $(ip route && ip -6 route) == *"$1 "* ]]; }
+has_mtu() { [ "$(</sys/class/net/eth0/mtu)" = "$1" ]; }
+resolves() { [ "$(paste -s -d ';' $root/etc/resolv.conf)" = "$1" ]; }
+problems() { jq -r '.problems[] | "\(.severity): \(.text)"' $root/run/appliance/status.json; }
+reports() { [[ $(problems) == *"$1"* ]]; }
+reports_nothing() { [ -z "$(problems)" ]; }
+has_time_server() { [ "$(jq -r '.leases.eth0.ntp[0]' $root/run/cluster-os/network.json)" = "$1" ]; }
+no() { ! "$@"; }
+# `soon CONDITION...` waits for the condition, and shows the state if it does not come true.
+soon() {
+    within 90 "$@" && return
+    ip -o address show dev eth0 && ip route && cat $root/etc/resolv.conf /run/said
+    because "not true: $*"
+}
+
+first() {
+    router 10.99.1 --domain=home.example
+    unit ''
+    soon has 10.99.1.20/24 && soon has_route 'default via 10.99.1.1 dev eth0' &&
+        soon resolves 'nameserver 10.99.1.1;search home.example'
+}
+# The address and the route of another program, such as k3s, must outlast all that follows.
+others_stay() { soon has 10.99.1.200/24 && soon has_route '10.200.0.0/16 dev eth0'; }
+options() {
+    ip address add 10.99.1.200/24 dev eth0 && ip route add 10.200.0.0/16 dev eth0 || return
+    router 10.99.1 --dhcp-option=option:mtu,1450 --dhcp-option=option:domain-search,a.example,b.example \
+        --dhcp-option=option:ntp-server,10.99.1.9 \
+        --dhcp-option=121,10.7.0.1/32,0.0.0.0,10.8.0.0/16,10.7.0.1,10.42.0.0/17,10.99.1.1
+    replug
+    soon resolves 'nameserver 10.99.1.1;search a.example b.example' && soon has_mtu 1450 && soon has_time_server 10.99.1.9 &&
+        soon has_route '10.7.0.1 dev eth0' && soon has_route '10.8.0.0/16 via 10.7.0.1 dev eth0' &&
+        soon has_route 'default via 10.99.1.1' &&
+        soon reports 'warning: the DHCP server on eth0 offers a route to 10.42.0.0/17' &&
+        soon no has_route 10.42.0.0/17 && others_stay
+}
+microsoft_routes() {
+    router 10.99.1 --dhcp-option=249,10.9.0.0/16,10.99.1.1,0.0.0.0/0,10.99.1.2
+    replug
+    soon has_route '10.9.0.0/16 via 10.99.1.1' && soon has_route 'default via 10.99.1.2' &&
+        soon no has_route 10.8.0.0/16 && soon has_mtu 1500 && soon reports_nothing
+}
+router_off() {
+    stop_router
+    replug
+    soon reports 'warning: no DHCP server answers on eth0' && soon grep -q 'no DHCP server answers on eth0' /run/said &&
+        has_finding 'no DHCP server answers' cat $root/run/appliance/status.json && soon has 10.99.1.20/24
+}
+another_router() {
+    router 10.99.2 --dhcp-option=option:router,172.31.1.1
+    replug
+    soon has 10.99.2.20/24 && soon no has 10.99.1.20/24 && soon has_route 'default via 172.31.1.1 dev eth0' &&
+        soon no has_route 10.9.0.0/16 && soon reports_nothing && others_stay
+}
+to_static() {
+    unit 'address: [10.99.3.7/24, "fd03::7/64"], gateway: [10.99.3.1, "fd03::1"], mtu: 1400, routes: [
+        {to: 10.5.0.0/16, via: 10.99.3.2}, {to: 10.6.0.0/16}, {to: "fd05::/64", via: "fe80::1"}, {to: "fd06::/64"}]' 'dns: 10.99.3.53'
+    soon resolves 'nameserver 10.99.3.53' && soon has 10.99.3.7/24 && soon has fd03::7/64 && soon no has 10.99.2.20/24 &&
+        soon has_mtu 1400 && soon has_route 'default via 10.99.3.1' && soon has_route 'default via fd03::1' &&
+        soon has_route '10.5.0.0/16 via 10.99.3.2' && soon has_route '10.6.0.0/16 dev eth0' &&
+        soon has_route 'fd05::/64 via fe80::1' && soon has_route 'fd06::/64 dev eth0' && soon reports_nothing && others_stay
+}
+another_static() {
+    unit 'address: [10.99.3.7/25, "fd03::7/80"]' '' ', eth9: {}'
+    soon reports 'warning: there is no link eth9' && soon has 10.99.3.7/25 && soon has fd03::7/80 &&
+        soon no has 10.99.3.7/24 && soon no has fd03::7/64 && soon has_mtu 1500 && soon resolves '' || return
+    for route in default 10.5.0.0/16 10.6.0.0/16 fd05::/64 fd06::/64; do soon no has_route $route || return; done
+    ip link add eth9 type veth peer name wall netns router && soon reports_nothing && others_stay
+}
+to_dhcp() {
+    unit ''
+    soon has 10.99.2.20/24 && soon no has 10.99.3.7/25 && soon no has fd03::7/80 && soon resolves 'nameserver 10.99.2.1' &&
+        others_stay
+}
+# Forwarding is enabled as k3s does it.
+advertisements() {
+    echo 1 >/proc/sys/net/ipv6/conf/all/forwarding && ip -n router address add fd99::1/64 dev lan nodad || return
+    router 10.99.2 --enable-ra --ra-param=lan,4 --dhcp-range=fd99::,ra-only \
+        '--dhcp-option=option6:dns-server,[fd99::53]' --dhcp-option=option6:domain-search,six.example
+    soon resolves 'nameserver 10.99.2.1;nameserver fd99::53;search six.example' && soon has_route 'proto ra' || return
+    # The lifetime is cut short here, because that of dnsmasq is two minutes or more.
+    stop_router
+    kill "$daemon" && wait "$daemon"
+    daemon=
+    jq --argjson at "$(($(cut -d . -f 1 /proc/uptime) + 3))" '.advertised[].expires = $at' $root/run/cluster-os/network.json >/run/state &&
+        cp /run/state $root/run/cluster-os/network.json
+    unit ''
+    soon resolves '' && soon has 10.99.2.20/24
+}
+# The router has forgotten its leases, and has many addresses to choose from. The machine has lost /run.
+rebooted() {
+    kill "$daemon" && wait "$daemon"
+    daemon=
+    rm $root/run/cluster-os/network.json && ip -4 address flush dev eth0 || return
+    last=250 router 10.99.2
+    unit ''
+    soon has 10.99.2.20/24
+}
+no_address() {
+    unit 'address: none'
+    soon no has 10.99.2.20/24 || return
+    unit 'address: 10.99.3.7/24, gateway: 10.98.0.1, routes: [{to: 10.98.0.1}]'
+    soon has_route 'default via 10.98.0.1' && soon reports_nothing
+}
+
+# Each check begins with the state that the one before has left.
+check an-address-by-dhcp first
+[ "$failed" != 0 ] || check routes-mtu-and-search-domains options
+[ "$failed" != 0 ] || check option-249 microsoft_routes
+[ "$failed" != 0 ] || check the-address-stays-without-a-router router_off
+[ "$failed" != 0 ] || check a-router-outside-the-subnet another_router
+[ "$failed" != 0 ] || check dhcp-to-static to_static
+[ "$failed" != 0 ] || check static-to-static another_static
+[ "$failed" != 0 ] || check static-to-dhcp to_dhcp
+[ "$failed" != 0 ] || check name-servers-of-advertisements advertisements
+[ "$failed" != 0 ] || check the-same-address-after-a-reboot rebooted
+[ "$failed" != 0 ] || check no-address-and-an-on-link-gateway no_address
+[ -z "$daemon" ] || { kill "$daemon" && wait "$daemon"; }
+umount -R $root
+summary

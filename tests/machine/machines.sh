@@ -1,0 +1,164 @@
+# Functions for the tests of machines that boot from a disk. The image and the disks are in $run, which is removed on
+# exit. The tests source this file. On a host that cannot run the machines, it reports a skip and exits.
+# shellcheck shell=bash
+
+repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+# shellcheck source=tests/kit/check.sh
+. "$repo/tests/kit/check.sh"
+
+if [ "$(uname -m)" != x86_64 ] || grep -qsx ID=ubuntu /etc/os-release || [ "$(id -u)" != 0 ]; then
+    skip "$(basename "$0" .sh)" "it needs root on Debian for amd64"
+    summary
+    exit
+fi
+# The tests use these programs on the host.
+# shellcheck disable=SC2317,SC2329 # install_packages calls `say` and `fail`
+(
+    say() { echo "$*"; }
+    fail() { echo "$*" >&2 && exit 1; }
+    # shellcheck source=images/lib/host.sh
+    . "$repo/images/lib/host.sh"
+    install_packages openssl:openssl e2fsck:e2fsprogs dbclient:dropbear-bin scp:openssh-client gpg:gpg gpg-agent:gpg-agent \
+        python3:python3
+) || exit
+# A check shows its output only when it has failed, so the compiler would look like a hang.
+[ -n "${LAB_BIN:-}" ] || echo "LAB_BIN is not set, so cargo first builds optimised programs, which takes minutes" >&2
+run=$(mktemp -d)
+export APPLIANCE_RUN=$run APPLIANCE_IMAGE=$run/image APPLIANCE_KERNEL=${APPLIANCE_KERNEL:-linux-image-cloud-amd64}
+export APPLIANCE_KEY=$run/key.pem
+# shellcheck disable=SC2034 # read by the scripts that source this file
+url=http://10.99.0.254/clusteros.upgrade
+
+# `version_of DAY [COMMIT]` prints the version of an image that `build` makes of this checkout, or of COMMIT.
+version_of() {
+    local manifest
+    if [ -n "${2:-}" ]; then manifest=$(git -C "$repo" show "$2:Cargo.toml"); else manifest=$(<"$repo/Cargo.toml"); fi
+    printf '%s-202701%02d.000000\n' "$(sed -n 's/^version = "\(.*\)"/\1/p' <<<"$manifest" | head -n 1)" $(($1 + 1))
+}
+
+appliance() { "$repo/images/appliance/run" "$@"; }
+inside() { appliance exec 1 "$@"; }
+# shellcheck disable=SC2329 # called by the trap
+clean() {
+    local node job
+    for node in "$run"/node1 "$run"/*/node1; do APPLIANCE_RUN=${node%/*} appliance stop >/dev/null; done
+    for job in $(jobs -p); do kill "$job" 2>/dev/null; done
+    wait
+    rm -rf "$run"
+}
+trap clean EXIT
+
+# `build FILE DAY [KERNEL_ARGS [ARGUMENT...]]` builds the image $run/FILE, with a version dated DAY days after 1 January
+# 2027. The other arguments go to images/appliance/disk/build. tests/kit/guest.sh explains norandmaps.
+build() {
+    APPLIANCE_IMAGE=$run/$1 SOURCE_DATE_EPOCH=$((1798761600 + $2 * 86400)) APPLIANCE_WORDS=norandmaps${3:+ $3} \
+        "$repo/images/appliance/disk/build" "${@:4}"
+}
+# `first [ARGUMENT...]` creates the signing key, and builds the image from which the disks are copied. It also writes
+# $run/k3s, a stand-in binary for --k3s.
+# shellcheck disable=SC2120
+first() {
+    printf '#!/bin/sh\necho k3s version v1.36.2+k3s1\n' >"$run/k3s"
+    openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" && build image 0 '' "$@"
+}
+# `build_released COMMIT [ARGUMENT...]` is `first` with the scripts and the programs of COMMIT.
+build_released() {
+    local programs
+    programs=${RELEASED_BIN:-${RELEASES:-$("$repo/tests/kit/build-releases.sh" release "$1")}/$1} || return
+    mkdir -p "$run/released/target" && git -C "$repo" archive "$1" | tar -x -C "$run/released" || return
+    # The Debian packages of that build are kept for the next run.
+    mkdir -p "$repo/target/appliance" && ln -s "$repo/target/appliance" "$run/released/target/" || return
+    LAB_BIN=$programs repo=$run/released first "${@:2}"
+}
+# `unpack_initramfs FILE DIR` unpacks an image's initramfs, with the archive of microcode in front of it if it has one.
+unpack_initramfs() {
+    local blocks=0
+    [ "$(head -c 6 "$1" | tr -d '\0')" != 070701 ] || blocks=$(cpio -id -D "$2" <"$1" 2>&1) || return
+    tail -c "+$((${blocks%% *} * 512 + 1))" "$1" | zstd -dc | cpio --quiet -id -D "$2"
+}
+# `offer FILE` serves the upgrade file of that build at $url.
+offer() { ln -f "$run/$1.upgrade" "$run/image.upgrade"; }
+
+# Powers node1 on, without waiting for it to boot.
+power_on() {
+    rm -rf "$run/node1"
+    "$repo/images/appliance/run" 1 >/dev/null 2>&1 &
+    powering=$!
+    within 60 test -e "$run/node1/pid"
+}
+# Cuts the power of all machines.
+power_off() {
+    [ -z "${powering:-}" ] || kill "$powering" 2>/dev/null
+    appliance stop
+    [ -z "${powering:-}" ] || wait "$powering"
+    powering=
+}
+
+# `cut_within SECONDS` cuts the power at a random moment within the next SECONDS.
+cut_within() {
+    local milliseconds=$(((RANDOM * 32768 + RANDOM) % ($1 * 1000)))
+    sleep "$((milliseconds / 1000)).$(printf %03d $((milliseconds % 1000)))"
+    power_off
+}
+
+# `has TEXT PART...` checks that TEXT contains each PART.
+has() {
+    local part
+    for part in "${@:2}"; do [[ $1 == *"$part"* ]] || because "\"$part\" is not in: $1" || return; done
+}
+# `shows TEXT` succeeds if the console log of node1 contains TEXT.
+shows() { grep -qsaF -e "$1" "$APPLIANCE_RUN/node1/console.log"; }
+# `types TEXT` types TEXT and Enter on the console of node1.
+types() { printf '%s\r' "$1" >"$APPLIANCE_RUN/node1/keys"; }
+# `monitor COMMAND...` sends the commands to a QEMU that runs with `-monitor pipe:$run/monitor`.
+monitor() { printf '%s\n' "$@" 1<>"$run/monitor.in"; }
+# `status_has TEXT` succeeds if the output of `node-agent status` on node1 contains TEXT.
+status_has() { [[ $(inside node-agent status) == *"$1"* ]]; }
+# `finds TEXT` succeeds if node1 has a finding with TEXT.
+finds() { has_finding "$1" inside node-agent status --json || because "no finding has \"$1\": $(inside node-agent status --json)"; }
+# `has_started NUMBER` succeeds if node1 has booted exactly NUMBER times since it was powered on.
+has_started() { [ "$(grep -ac 'screen is up' "$APPLIANCE_RUN/node1/console.log")" = "$1" ]; }
+# Checks that node1 still has the identity that was saved in $run/before.
+same_node() {
+    inside node-agent info >"$run/after"
+    cmp "$run/before" "$run/after" || because "another node: $(<"$run/after")"
+}
+# Prints the offset of the data partition on the disk of node1, in bytes.
+data_offset() { echo $(($(sfdisk --json "$run/disks/node1.img" | jq '.partitiontable.partitions[2].start') * 512)); }
+# `has_whole_data IMAGE` checks that a copy of the data partition in IMAGE is clean once its journal is replayed. With an
+# offset into IMAGE, e2fsck would stop after the replay, and not free the files that were deleted while open.
+has_whole_data() {
+    dd if="$1" of="$run/data" bs=1M skip=545 conv=sparse status=none || return
+    e2fsck -p -E journal_only "$run/data"
+    e2fsck -f -n "$run/data" || because "the data is not whole"
+}
+# `has_private_key IMAGE` succeeds if the data partition in IMAGE has a node's private key, also in a deleted file.
+has_private_key() { grep -qaF '"private_key": "' <(dd if="$1" bs=1M skip=545 status=none | tr -s '\0' '\n'); }
+# `new_disk` writes the disk of node1 as images/appliance/run would, so that a test can change it before the first boot.
+new_disk() {
+    rm -rf "$run/disks" && mkdir "$run/disks" &&
+        cp --sparse=always "$run/image" "$run/disks/node1.img" && truncate -s 2G "$run/disks/node1.img"
+}
+# `install_by_unit DISK [OPTION]` gives the disk of node1 the unit for unattended installs.
+install_by_unit() {
+    printf '[unit.install]\ntype = "oneshot"\nexec = ["node-agent", "install", "%s"%s]\npermanent-exit = [1]\n' \
+        "$1" "${2:+, \"$2\"}" | mcopy -D o -i "$run/disks/node1.img@@513M" - ::units.d/install.toml
+}
+# `as_router COMMAND...` replaces this shell with COMMAND, in the network namespace of the machines' DHCP server.
+as_router() {
+    local pid
+    read -r pid _ <"$run/node0/pid" && exec nsenter -t "$pid" -n "$@"
+}
+# Replaces this shell with a web server on the router that appends each post to $run/alerts.
+receive_alerts() {
+    as_router python3 -c '
+import http.server, sys
+class Receiver(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        with open(sys.argv[1], "ab") as alerts:
+            alerts.write(self.rfile.read(int(self.headers["Content-Length"])) + b"\n")
+        self.send_response(200)
+        self.end_headers()
+http.server.HTTPServer(("10.99.0.254", 8080), Receiver).serve_forever()' "$run/alerts"
+}
+was_told() { grep -qsF "$1" "$run/alerts"; }

@@ -1,0 +1,50 @@
+#!/usr/bin/env bash
+# Boots Debian's full kernel from a stick whose GPT Windows has rewritten. An unattended install on a disk with a bad
+# sector must stop after one failure. The node is then installed on an SD card. Another node boots from one.
+#
+#   tests/machine/media.sh [CHECK...]  LAB_BIN names prebuilt programs; without it, cargo builds release ones
+#
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+# GRUB reads only the primary GPT, which UEFI restores from the backup, and a BIOS does not.
+export APPLIANCE_KERNEL=linux-image-amd64 APPLIANCE_FIRMWARE=uefi
+# shellcheck source=tests/machine/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+# The bad sector is the first backup superblock of the data partition, which only the boot after the install writes.
+export APPLIANCE_QEMU="-device sdhci-pci -drive if=none,id=sd,format=raw,file=$run/card -device sd-card,drive=sd"
+APPLIANCE_QEMU+=" -drive if=virtio,format=raw,werror=report,file=blkdebug:$run/errors:$run/bad"
+
+# Windows moves the backup GPT to the end of the stick, and may leave the primary one without its entries.
+moved_gpt() {
+    truncate -s 2G "$run/card" "$run/bad" && new_disk && install_by_unit /dev/vdb --erase || return
+    printf '[inject-error]\nevent = "write_aio"\niotype = "write"\nerrno = "5"\nsector = "%d"\n' $(((545 + 128) * 2048)) >"$run/errors"
+    sfdisk --quiet --relocate gpt-bak-std "$run/disks/node1.img" &&
+        dd if=/dev/zero of="$run/disks/node1.img" bs=512 seek=2 count=32 conv=notrunc status=none &&
+        power_on && within 600 shows 'the machine reboots now'
+}
+bad_disk() {
+    within 600 shows 'the last move to /dev/vdb has failed' || because "it tries again: $(tail -n 5 "$run/node1/console.log")" || return
+    within 120 status_has 'unable to move this node to /dev/vdb' || because "the status is: $(inside node-agent status)" || return
+    has_started 2 && inside node-agent info >"$run/before"
+}
+card() {
+    [[ $(inside node-agent install) == */dev/mmcblk0*empty* ]] || because "the card is not listed: $(inside node-agent install)" || return
+    inside sh -c 'node-agent install /dev/mmcblk0 >/run/said 2>&1 &'
+    within 900 has_started 3 || because "the machine does not reboot: $(inside cat /run/said)" || return
+    within 120 same_node && [[ $(inside grep ' /var ' /proc/mounts) == /dev/mmcblk0p3* ]]
+}
+
+# OVMF has no driver for SD cards. So it reads the same file as a virtio disk, which Linux does not see.
+boot_from_card() {
+    power_off && build image 0 module_blacklist=virtio_blk && new_disk || return
+    APPLIANCE_QEMU="-device sdhci-pci -drive if=none,id=sd,format=raw,file.locking=off,file=$run/disks/node1.img"
+    APPLIANCE_QEMU+=" -device sd-card,drive=sd"
+    appliance 1 && inside node-agent info >"$run/before" && inside sync && power_off && appliance 1 && same_node &&
+        [[ $(inside grep ' /var ' /proc/mounts) == /dev/mmcblk0p3* ]]
+}
+
+[ $# != 0 ] || set -- moved_gpt bad_disk card boot_from_card
+check disk first
+for name; do [ "$failed" != 0 ] || check "${name//_/-}" "$name"; done
+summary

@@ -1,0 +1,113 @@
+#!/usr/bin/env bash
+# Two machines of a release have a cluster.yaml and a barred version, and take this version from their channel. The older
+# keeper waits for the soak of the first machine. One machine then rolls back. No login, setting or bar may be lost.
+#
+#   tests/machine/released-channel.sh COMMIT      4d8a198 or later; LAB_BIN and RELEASED_BIN are as for released.sh
+#
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+# shellcheck source=tests/machine/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+# shellcheck source=tests/machine/time.sh
+. "$repo/tests/machine/time.sh"
+commit=${1:?name a released commit}
+old=$(version_of 0 "$commit") new=$(version_of 1) barred=$(version_of 2)
+export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_WAIT=${APPLIANCE_WAIT:-900}
+
+# `by_ssh KEY K COMMAND...` runs COMMAND on machine K. A changed host key fails the login.
+by_ssh() {
+    (as_router timeout 300 ssh -F none -i "$run/$1" -o IdentitiesOnly=yes -o IdentityAgent=none -o BatchMode=yes \
+        -o "UserKnownHostsFile=$run/known_hosts" -o StrictHostKeyChecking=accept-new -o LogLevel=error \
+        -o ConnectTimeout=60 -o ServerAliveInterval=20 "root@10.99.0.$2" "${@:3}" 2>&1)
+}
+on() { by_ssh b "$@" </dev/null; }
+# `prints K TEXT COMMAND...` pauses after a miss, because each command is expensive on an emulated machine.
+prints() { [[ $(on "$1" "${@:3}") == *"$2"* ]] || ! sleep 5; }
+awaits() { within 1200 prints "$@" || because "node$1 does not say \"$2\": $(on "$1" "${@:3}")"; }
+runs() { awaits "$1" "system     $2"$'\n' node-agent status; }
+ledger=/var/lib/cluster-os/upgrade-ledger.json
+
+# `share KEY K SERIAL [SETTING]` has KEY sign a cluster.yaml with itself and the key b on machine K, and waits until the
+# other machine has it.
+share() {
+    local said
+    cat >"$run/cluster.yaml" <<END
+login: {ssh_authorized_keys: [$(sort -u "$run"/{"$1",b}.pub | paste -sd ,)]}
+firewall: {allow: [22, 8443]}
+upgrade: {channel: 'http://10.99.0.254/', window: '* * * * *', wait: 0s${4:+, $4}}
+END
+    by_ssh "$1" "$2" node-agent config statement - <"$run/cluster.yaml" |
+        ssh-keygen -q -Y sign -n clusteros-config -f "$run/$1" >"$run/signature" || return
+    said=$(cat "$run"/{cluster.yaml,signature} | by_ssh "$1" "$2" node-agent config apply --all - --timeout 900) ||
+        because "$said" || return
+    [[ $said != *'on trial'* ]] || awaits "$2" confirmed, node-agent config confirm || return
+    awaits $((3 - $2)) 'is in force' "initctl logs node-agent | grep 'cluster.yaml $3-'"
+}
+publish() { cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" && "$repo/images/channel" "$run/node0/web" release.upgrade; }
+# Prints what a machine must keep. With the key soak, 4d8a198 wrongly warns of an edit at each login.
+state() {
+    on "$1" "sha256sum /var/lib/cluster-os/identity.json && nft list ruleset | grep -o 8443 | uniq &&
+        node-agent status | grep -o '^upgrade *http://10.99.0.254/' && grep -o $barred $ledger" |
+        grep -v 'a reboot forgets the edit of /etc/cluster-os/node.yaml'
+}
+
+builds() { build new 1 && APPLIANCE_OFFLINE=yes build barred 2 && offer barred; }
+cluster() {
+    ssh-keygen -q -t ed25519 -N '' -C a -f "$run/a" && ssh-keygen -q -t ed25519 -N '' -C b -f "$run/b" || return
+    APPLIANCE_CONFIG="login: {ssh_authorized_keys: [$(<"$run/a.pub")]}
+network: {ntp: [10.99.0.254]}" appliance 2 || return
+    set_server_ahead 0
+    serve_time >"$run/time.log" 2>&1 &
+    within 300 by_ssh a 1 true </dev/null && share a 1 1 && share b 1 2
+}
+# The owner installs an image, and takes it back before its first boot.
+bars() {
+    on 1 "node-agent upgrade $url && node-agent rollback" && awaits 2 "$barred" cat $ledger &&
+        state 1 >"$run/state1" && state 2 >"$run/state2"
+}
+first_machine() {
+    publish new && awaits 1 "the channel has $new" \
+        'setsid node-agent upgrade --channel >>/run/said 2>&1 & sleep 20; cat /run/said; initctl logs node-agent' || return
+    runs 2 "$new"
+}
+# Without the soak, node1 would follow within seconds.
+is_held() {
+    awaits 2 'this image soaks' "node-agent status | grep -Ev 'for (29|30) more min'" &&
+        has "$(on 1 node-agent status)" "system     $old"$'\n' &&
+        has "$(on 1 cat $ledger)" '"node":"node2"' '"is_settled":false'
+}
+# The next step reboots the only peer of node1, which could fail so short a soak.
+second_machine() {
+    share b 2 3 'soak: 1m' && runs 1 "$new" &&
+        awaits 1 'no soak' "node-agent status | grep 'this image soaks' || echo no soak"
+}
+rolls_back() { has "$(on 2 node-agent rollback)" "reboots into $old" && runs 2 "$old"; }
+nothing_is_lost() {
+    local k
+    for k in 1 2; do
+        diff "$run/state$k" <(state "$k") && has "$(by_ssh a "$k" true </dev/null)" 'Permission denied' || return
+    done
+}
+# `is_refused BUILD` checks that neither machine wants that release.
+is_refused() {
+    local k
+    publish "$1" || return
+    for k in 1 2; do awaits "$k" 'nothing to install' 'node-agent upgrade --channel && node-agent status' || return; done
+    runs 1 "$new" && runs 2 "$old"
+}
+
+step() { [ "$failed" != 0 ] || check "$@"; }
+step released-disk build_released "$commit"
+step releases builds
+step cluster cluster
+step a-version-is-barred bars
+step the-first-machine-upgrades first_machine
+step the-older-keeper-awaits-the-soak is_held
+step the-second-machine-upgrades second_machine
+step nothing-is-lost-by-the-upgrade nothing_is_lost
+step one-machine-rolls-back rolls_back
+step nothing-is-lost-by-the-rollback nothing_is_lost
+step the-rolled-back-version-is-barred is_refused new
+step the-earlier-bar-holds is_refused barred
+summary

@@ -1,0 +1,68 @@
+#!/usr/bin/env bash
+# Upgrades a machine of an earlier commit. It boots from a stick, and is installed on a disk. It rolls back to its own
+# image from a new one that panics, and from one that runs but is not healthy. It then keeps a new image, and rolls back
+# to that from a broken one. Its identity must stay.
+#
+#   tests/machine/released.sh [COMMIT]     the default is 7fafa6c
+#
+# LAB_BIN and RELEASED_BIN name prebuilt programs of this checkout and of COMMIT; without them, cargo builds release ones.
+# A debug build of 7fafa6c needs `--config profile.dev.package.sha2.opt-level=3`, or an upgrade takes half an hour.
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+# shellcheck source=tests/machine/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+commit=${1:-7fafa6c}
+# The disk has systemd-boot.
+export APPLIANCE_FIRMWARE=uefi
+old=$(version_of 0 "$commit") panicking=$(version_of 1) unhealthy=$(version_of 2)
+good=$(version_of 3) broken=$(version_of 4)
+panic='rdinit=/none panic=1'
+
+images() {
+    build_released "$commit" || return
+    # PID 1 passes the variable on, and the unit `identity` refuses it.
+    build panicking 1 "$panic" && build unhealthy 2 SERF_BIND_PORT=none && build good 3 && build broken 4 "$panic"
+}
+
+# The node's id and keys, which every version stores alike.
+identity() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
+is_same() {
+    identity >"$run/after" && inside node-agent info | grep '^node id' >>"$run/after" || return
+    [ -e "$run/before" ] || cp "$run/after" "$run/before"
+    cmp "$run/before" "$run/after" || because "another node: $(<"$run/after")"
+}
+
+installs() {
+    mkdir -p "$run/disks" && truncate -s 3G "$run/disks/node1.second" && appliance 1 && is_same || return
+    inside sh -c 'node-agent install /dev/vdb >/run/said 2>&1 &'
+    within 300 has_started 2 || because "the machine does not reboot: $(inside cat /run/said)" || return
+    within 60 is_same && appliance stop && mv "$run/disks/node1.second" "$run/disks/node1.img" || return
+    printf '[unit.upgrade]\nexec = ["node-agent", "upgrade", "--confirm=20"]\n' |
+        mcopy -i "$run/disks/node1.img@@513M" - ::units.d/upgrade.toml && appliance 1 && is_same
+}
+
+# `boots FILE BOOTS LINE` installs that build, and reboots. After BOOTS boots with units, the status must have LINE.
+# The console is polled first, because the boot loader would read a shell command as key presses.
+boots() {
+    local started
+    started=$(grep -ac 'screen is up' "$run/node1/console.log")
+    offer "$1" && inside node-agent upgrade "$url" && inside sh -c 'initctl reboot &' || return
+    within 900 has_started $((started + $2)) && within 120 status_has "system     $3" ||
+        because "the status lacks \"$3\": $(inside node-agent status)" || return
+    is_same
+}
+rollback() { echo "$1 again, because $2 did not become good in three tries: $3"; }
+keeps() {
+    # The short trial was for the unhealthy image.
+    appliance stop && mdel -i "$run/disks/node1.img@@513M" ::units.d/upgrade.toml && appliance 1 && boots good 1 "$good"$'\n'
+}
+
+step() { [ "$failed" != 0 ] || check "$@"; }
+step images images
+step install installs
+step rollback-from-a-panic boots panicking 1 "$(rollback "$old" "$panicking" 'it stopped before')"
+step rollback-from-an-unhealthy-image boots unhealthy 4 "$(rollback "$old" "$unhealthy" 'when it was last seen, the unit identity')"
+step upgrade keeps
+step rollback-to-the-new-image boots broken 1 "$(rollback "$good" "$broken" 'it stopped before')"
+summary

@@ -1,0 +1,71 @@
+#!/usr/bin/env bash
+# Resets a machine in QEMU, with and without --rejoin, and searches its disk for the old secrets.
+#
+#   tests/machine/reset.sh             LAB_BIN names prebuilt programs; without it, cargo builds release ones
+#
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+# shellcheck source=tests/machine/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios}
+
+state=/var/lib/cluster-os
+volume=/var/lib/rancher/k3s/storage/pvc-1_default_photos
+
+private_key() { inside cat $state/identity.json | jq -er .private_key; }
+cluster_key() { inside cat $state/keyring | jq -er '.[0]'; }
+# `disk_has TEXT` searches the partition config and the data partition, with their free space.
+disk_has() { grep -qaF -e "$1" <(dd if="$run/disks/node1.img" bs=1M skip=513 status=none | tr -s '\0' '\n'); }
+
+# `reset BOOTS` resets the machine, and waits for its boot with that number.
+reset() {
+    inside sh -c "node-agent reset --yes >/run/said 2>&1 &"
+    within 400 has_started "$1" || because "the machine does not start again: $(inside cat /run/said)"
+}
+
+asks_first() {
+    local said
+    APPLIANCE_CONFIG=$'  bootstrap: true\nlogin:\n'"  password_hash: $(openssl passwd -6 'a password')" appliance 1 || return
+    inside sh -c "mkdir -p $volume && touch $state/installed && node-agent keys rotate" || return
+    ! said=$(inside sh -c 'node-agent reset 2>&1') && [[ $said == *"${volume##*/}"*--yes* ]] || because "it says: $said" || return
+    inside test ! -e /var/reset
+}
+
+asks_a_terminal() {
+    types '' && within 60 shows 'node1 login: ' && types root && within 60 shows 'Password: ' && types 'a password' &&
+        within 60 shows '~ # ' || because "the console has no login" || return
+    types 'node-agent reset' && within 60 shows 'Reset this machine? [y/N]' && shows "is lost: ${volume##*/}" ||
+        because "it does not ask: $(tail "$run/node1/console.log")" || return
+    types '' && within 60 shows 'it is not confirmed (nothing was changed)' && inside test ! -e /var/reset
+}
+
+rejoins() {
+    local private key
+    private=$(private_key) && key=$(cluster_key) && disk_has "$private" || return
+    types 'node-agent reset --rejoin' && within 60 shows 'joins its cluster as a new node' && types yes &&
+        within 400 has_started 2 && within 120 cluster_key || because "no reset: $(tail "$run/node1/console.log")" || return
+    [ "$(cluster_key)" = "$key" ] || because "it does not have the rotated key" || return
+    ! disk_has "$private" || because "the disk has the old private key" || return
+    ! inside grep bootstrap: /etc/cluster-os/node.yaml || because "it would begin a second cluster" || return
+    inside test ! -e $volume -a -e $state/installed || because "it has the volume, or would install itself again"
+}
+
+leaves() {
+    local private key secret
+    private=$(private_key) && key=$(cluster_key) && disk_has "$key" || return
+    reset 3 || return
+    for secret in "$private" "$key"; do
+        ! disk_has "$secret" || because "the disk still has $secret" || return
+    done
+    inside test -e /etc/shadow -a ! -e $state/keyring || because "it has lost its login, or has a key" || return
+    inside sh -c "sed 's,^  auth_key:,& $(openssl rand -base64 32),' /etc/cluster-os/node.yaml | node-agent config apply -" &&
+        within 120 cluster_key
+}
+
+check disk first
+[ "$failed" != 0 ] || check asks-first asks_first
+[ "$failed" != 0 ] || check asks-a-terminal asks_a_terminal
+[ "$failed" != 0 ] || check rejoins-as-a-new-node rejoins
+[ "$failed" != 0 ] || check leaves-no-key-and-takes-a-new-one leaves
+summary

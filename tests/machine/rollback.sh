@@ -1,0 +1,85 @@
+#!/usr/bin/env bash
+# Upgrades a machine, and gives it kernel arguments that work, and others that panic. `node-agent rollback` then returns
+# it to its first image. Its identity, /root and a key from ssh-copy-id must stay.
+#
+#   tests/machine/rollback.sh [COMMIT]     the first image is that of the released COMMIT, or of this checkout
+#
+# LAB_BIN and RELEASED_BIN are as for released.sh. A disk of 7fafa6c needs the default firmware.
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+# shellcheck source=tests/machine/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+# shellcheck source=tests/machine/shell.sh
+. "$repo/tests/machine/shell.sh"
+commit=${1:-} working='console=ttyS0,115200 nomodeset'
+old=$(version_of 0 "$commit") new=$(version_of 1)
+
+identity() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
+# `runs VERSION` checks that the same node runs this image, and has marked it good.
+runs() {
+    within 300 status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)" || return
+    [ "$(identity)" = "$before" ] || because "it is another node"
+}
+# `reboots_by COMMAND` waits until the units start again.
+reboots_by() {
+    local started
+    started=$(grep -ac 'screen is up' "$run/node1/console.log")
+    inside sh -c "$1 >/run/said 2>&1 &"
+    within 900 has_started $((started + 1)) || because "it does not reboot: $(inside cat /run/said)"
+}
+# `configure [LINE]` replaces the line kernel_arguments of node.yaml.
+configure() { inside sh -c "{ grep -v ^kernel_arguments /etc/cluster-os/node.yaml; echo '${1:-}'; } | node-agent config apply -"; }
+
+first_disk() { if [ -n "$commit" ]; then build_released "$commit"; else first; fi; }
+upgrades() {
+    offer new && ssh-keygen -q -t ed25519 -N '' -f "$run/openssh-key" || return
+    login="login: {ssh_authorized_keys: [$(<"$run/openssh-key.pub")]}"
+    APPLIANCE_CONFIG=$login appliance 1 && before=$(identity) &&
+        inside node-agent upgrade "$url" && reboots_by 'initctl reboot' && runs "$new"
+}
+# `tries ARGUMENTS` checks that the machine ends up with the working arguments.
+tries() {
+    configure "kernel_arguments: $1" && reboots_by reboot && runs "$new" && has "$(inside cat /proc/cmdline)" "$working"
+}
+panics() {
+    tries initcall_blacklist=populate_rootfs && has "$(inside node-agent status)" 'is not in force: its trial boot has failed' &&
+        finds 'is not in force' || return
+    [ "$(grep -c 'Kernel panic' "$run/node1/console.log")" = 3 ] || because "they were not tried three times"
+}
+home_is_kept() { has "$(with_key second cat notes </dev/null)" kept; }
+# SeaBIOS moves the cursor in the middle of words.
+grub_shows() { [[ $(sed 's/\x1b\[[0-9;]*H//g' "$run/node1/console.log") == *"$1"* ]]; }
+# Only GRUB's choice is checked, and the power is cut before the older image runs.
+menu() {
+    mkfifo "$run"/monitor.{in,out} && inside sync && power_off || return
+    # SeaBIOS uses the serial port only on a machine without graphics.
+    APPLIANCE_QEMU="-machine graphics=off -monitor pipe:$run/monitor" APPLIANCE_CONFIG=$login power_on || return
+    # Esc comes from the keyboard, because EDK II holds a serial one back for two seconds, and GRUB waits for one.
+    within 300 grub_shows 'Press Esc' && monitor 'sendkey esc' && within 60 grub_shows "Selected: ClusterOS $new" &&
+        monitor 'sendkey esc' && within 60 grub_shows "Loading ClusterOS $old" || because "the menu does not boot $old" || return
+    power_off && APPLIANCE_CONFIG=$login appliance 1 && runs "$new"
+}
+refuses() { has "$(inside node-agent rollback)" "$old refuses node.yaml" kernel_arguments; }
+# `in_units COMMAND` changes units.d of the partition config.
+in_units() { inside sh -c "mount -t vfat /dev/config /media && (cd /media/units.d && $1) && umount /media && initctl reload"; }
+# No image of 0.1.0 has the unit ssd-trim.
+refuses_unit() {
+    configure && in_units "printf '[unit.ssd-trim]\\ndescription = \"mine\"\\n' >trim.toml" &&
+        has "$(inside node-agent rollback)" "$old would leave out all your units" trim.toml && in_units 'rm trim.toml'
+}
+rolls_back() { configure && reboots_by 'node-agent rollback' && runs "$old" && with_key second true </dev/null; }
+
+step() { [ "$failed" != 0 ] || check "$@"; }
+step first-disk first_disk
+step next-image build new 1
+step upgrade upgrades
+[ "$commit" = 7fafa6c ] || step boot-menu menu
+step ssh-copy-id copies_key
+step arguments-are-kept tries "$working"
+step arguments-are-rolled-back panics
+step the-home-is-kept home_is_kept
+[[ $old != 0.1.0-* ]] || step a-later-key-prevents-the-rollback refuses
+[[ $old != 0.1.0-* ]] || step a-later-unit-prevents-the-rollback refuses_unit
+step rollback rolls_back
+summary

@@ -1,0 +1,90 @@
+#!/usr/bin/env bash
+# Three machines in QEMU get a second SSH key and lose the first, by cluster.yaml and with OpenSSH's client. One of
+# them is off when the first key goes.
+#
+#   tests/machine/shared-config.sh     LAB_BIN names prebuilt programs; without it, cargo builds release ones
+#
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+# shellcheck source=tests/machine/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+export APPLIANCE_WAIT=${APPLIANCE_WAIT:-900}
+
+# `by_ssh KEY K COMMAND...` runs COMMAND on machine K. The login is by KEY, and the agent with the key a is forwarded.
+by_ssh() {
+    (SSH_AUTH_SOCK=$run/agent as_router timeout 300 ssh -A -F none -i "$run/$1" -o IdentitiesOnly=yes -o BatchMode=yes \
+        -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=no -o LogLevel=error "root@10.99.0.$2" "${@:3}" 2>&1)
+}
+opens() { by_ssh "$1" "$2" true </dev/null; }
+is_denied() { [[ $(opens "$1" "$2") == *'Permission denied'* ]]; }
+# `yaml KEY...` prints a section login with these keys.
+yaml() {
+    local key
+    printf 'login:\n  ssh_authorized_keys:\n'
+    for key; do echo "  - $(<"$run/$key.pub")"; done
+}
+# `signed KEY K FILE` prints FILE with the signature of KEY, for the state of machine K.
+signed() {
+    cat "$3" && by_ssh b "$2" node-agent config statement - <"$3" | ssh-keygen -q -Y sign -n clusteros-config -f "$run/$1"
+}
+# `all_have SERIAL COUNT` succeeds if node1 shows COUNT machines with this version in force.
+all_have() { [ "$(inside node-agent nodes | grep -cE "^node.* $1-[0-9a-f]{6}$")" = "$2" ]; }
+confirms() { has "$(by_ssh b "$1" node-agent config confirm </dev/null)" 'confirmed, and stored'; }
+stored_keys() { by_ssh b "$1" 'mount -t vfat /dev/config /mnt && node-agent config /mnt/node.yaml --ssh-keys; umount /mnt' </dev/null; }
+has_stored_only_b() { [ "$(stored_keys "$1")" = "$(<"$run/b.pub")" ]; }
+
+start() {
+    ssh-keygen -q -t ed25519 -N '' -C a -f "$run/a" && ssh-keygen -q -t ed25519 -N '' -C b -f "$run/b" || return
+    within 30 env SSH_AUTH_SOCK="$run/agent" ssh-add -q "$run/a" || return
+    APPLIANCE_CONFIG=$(yaml a) appliance 3 && within 120 opens a 1
+}
+
+# The firewall makes each machine restart its agent, and look for its peers.
+second_key() {
+    { yaml a b && echo 'firewall: {allow: [22]}'; } | by_ssh a 1 'cat >/tmp/new.yaml' || return
+    has "$(by_ssh a 1 'EDITOR="cp /tmp/new.yaml" node-agent config edit --all --timeout 900' </dev/null)" \
+        '+ login.ssh_authorized_keys' 'on this machine, on trial' || return
+    is_denied b 2 || because "node2 has the key before its confirmation" || return
+    within 120 confirms 1 || return
+    within 900 all_have 1 3 || because "$(inside node-agent nodes)" || return
+    opens b 2 && opens b 3 && has "$(by_ssh b 3 node-agent config show </dev/null | tr -s ' ')" 'firewall.allow cluster.yaml'
+}
+
+first_key_goes() {
+    by_ssh b 3 poweroff </dev/null
+    within 300 test -e "$run/node3/exit" || because "node3 stays on" || return
+    { yaml b && echo 'firewall: {allow: [22]}'; } >"$run/only.yaml" && signed b 2 "$run/only.yaml" >"$run/signed.yaml" || return
+    has "$(by_ssh b 2 node-agent config apply --all - --timeout 900 <"$run/signed.yaml")" 'on trial' && confirms 2 || return
+    within 900 all_have 2 2 || because "$(inside node-agent nodes)" || return
+    is_denied a 1 && is_denied a 2 || because "the first key still works" || return
+    has "$(inside node-agent nodes)" 'may still work on node3' || return
+    within 60 has_stored_only_b 1 || because "node.yaml has: $(stored_keys 1)"
+}
+
+removed_key_cannot_sign() {
+    yaml a b >"$run/back.yaml" && signed a 1 "$run/back.yaml" >"$run/signed.yaml" || return
+    has "$(by_ssh b 1 node-agent config apply --all - <"$run/signed.yaml")" 'may not log in here' &&
+        has "$(by_ssh b 1 node-agent config apply --all - <"$run/back.yaml")" 'the SSH agent has no key that may log in'
+}
+
+# images/appliance/run writes the first key into each node.yaml again, where it must have no effect.
+absent_one_follows() {
+    local k
+    appliance stop && APPLIANCE_CONFIG=$(yaml a) appliance 3 || return
+    within 900 all_have 2 3 || because "$(inside node-agent nodes)" || return
+    for k in 1 2 3; do
+        within 120 opens b "$k" && is_denied a "$k" || because "node$k has the wrong keys" || return
+        within 60 has_stored_only_b "$k" || because "node.yaml of node$k has: $(stored_keys "$k")" || return
+    done
+    [[ $(inside node-agent nodes) != *'SSH key'* ]] || because "$(inside node-agent nodes)"
+}
+
+ssh-agent -D -a "$run/agent" >/dev/null &
+check build first
+[ "$failed" != 0 ] || check start start
+[ "$failed" != 0 ] || check a-second-key-spreads second_key
+[ "$failed" != 0 ] || check the-first-key-goes first_key_goes
+[ "$failed" != 0 ] || check a-removed-key-cannot-sign removed_key_cannot_sign
+[ "$failed" != 0 ] || check the-absent-machine-follows absent_one_follows
+summary

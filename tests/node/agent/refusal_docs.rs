@@ -1,0 +1,79 @@
+//! Tests that the table of refusals in the documentation lists exactly the messages that the programs print.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use clusteros_init::cluster::{Original, Refusal};
+use clusteros_init::mesh::record::RecordError;
+use clusteros_init::mesh::{Identity, Subnet};
+
+const PAGE: &str = include_str!("../../../src/docs/guide/mesh.md");
+
+/// Each kind of refusal with its name in the source. Kinds with two messages are listed twice.
+fn all() -> Vec<(&'static str, Refusal)> {
+    let id = Identity::from_seed(&[1; 32]).node_id().clone();
+    let (address, name) = (Ipv4Addr::new(10, 42, 0, 1), "node2".to_owned());
+    vec![
+        ("None", Refusal::Record(RecordError::None)),
+        ("Version", Refusal::Record(RecordError::Version("2".to_owned()))),
+        ("Missing", Refusal::Record(RecordError::Missing("sig"))),
+        ("Malformed", Refusal::Record(RecordError::Malformed("sig"))),
+        ("Forged", Refusal::Record(RecordError::Forged(id))),
+        ("Foreign", Refusal::Record(RecordError::Foreign(Vec::new()))),
+        ("Copied", Refusal::Copied { signed_for: name.clone() }),
+        ("Own", Refusal::Own { settled: false }),
+        ("Copy", Refusal::Copy(Original { name: name.clone(), addr: address.into() })),
+        ("Expelled", Refusal::Expelled),
+        ("Superseded", Refusal::Superseded),
+        ("WeakKey", Refusal::WeakKey),
+        ("Outside", Refusal::Outside(address, Subnet::DEFAULT)),
+        ("OwnAddress", Refusal::OwnAddress { address, kept: true }),
+        ("OwnAddress", Refusal::OwnAddress { address, kept: false }),
+        ("NoCommonKey", Refusal::NoCommonKey(Vec::new())),
+        ("Loop", Refusal::Loop(address.into())),
+        ("Unreachable", Refusal::Unreachable(address.into())),
+        ("IdHeld", Refusal::IdHeld(name.clone())),
+        ("KeyHeld", Refusal::KeyHeld(name.clone())),
+        ("AddressHeld", Refusal::AddressHeld(address, name)),
+        ("Older", Refusal::Older { carries: 1, seen: 2 }),
+    ]
+}
+
+/// The names of the variants of an enum, read from its source.
+fn variants(source: &'static str, name: &str) -> BTreeSet<&'static str> {
+    let (_, rest) = source.split_once(&format!("pub enum {name} {{\n")).expect("the enum");
+    let (body, _) = rest.split_once("\n}\n").expect("its end");
+    let lines = body.lines().filter_map(|line| line.strip_prefix("    "));
+    let named = lines.filter(|line| line.starts_with(|c: char| c.is_ascii_uppercase()));
+    named.filter_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric()).next()).collect()
+}
+
+#[test]
+fn the_docs_have_every_refusal() {
+    let refusals = variants(include_str!("../../../src/cluster-node/cluster/member.rs"), "Refusal");
+    let record_errors = variants(include_str!("../../../src/cluster-node/mesh/record.rs"), "RecordError");
+    let named: BTreeSet<&str> = all().iter().map(|(name, _)| *name).chain(["Record"]).collect();
+    assert_eq!(named, refusals.union(&record_errors).copied().collect(), "a refusal is missing in this test");
+
+    let (_, rest) = PAGE.split_once("| what it says | when |").expect("the table");
+    let rows = rest.lines().skip(2).take_while(|line| line.starts_with('|'));
+    let cells: Vec<Vec<&str>> = rows
+        .map(|row| row.trim_matches('|').split(" | ").map(|cell| cell.trim().trim_matches('`')).collect())
+        .collect();
+    for row in &cells {
+        assert!(row.len() == 3 && row.iter().all(|cell| !cell.is_empty()), "{row:?}");
+    }
+    for (name, refusal) in all() {
+        let result = refusal.to_string();
+        // The table has `...` in place of the variable parts of a message.
+        let has = |row: &&Vec<&str>| row[0].split("...").all(|part| result.contains(part));
+        assert_eq!(cells.iter().filter(has).count(), 1, "{name}: {result}");
+    }
+    for row in &cells {
+        let matches_message = |(_, refusal): &(&str, Refusal)| {
+            let result = refusal.to_string();
+            row[0].split("...").all(|part| result.contains(part))
+        };
+        assert!(all().iter().any(matches_message), "nothing says {:?}", row[0]);
+    }
+}

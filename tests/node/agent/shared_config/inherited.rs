@@ -1,0 +1,168 @@
+//! Tests which values of node.yaml yield to cluster.yaml, and what a machine stores for an image that does not read it.
+
+use clusteros_init::agent::machine::shared_config;
+use clusteros_init::agent::paths::Paths;
+use clusteros_init::appliance::reset;
+use clusteros_init::cluster::membership::{Secret, Stored};
+use clusteros_init::config::shared_config::Layer;
+use clusteros_init::config::{NodeYaml, inherited, joined, tree};
+use clusteros_init::upkeep::settings::change::State;
+use clusteros_init::upkeep::settings::difference::Difference;
+use clusteros_init::upkeep::settings::origins;
+use clusteros_init::upkeep::settings::shared_config::authoring::Draft;
+use clusteros_init::upkeep::settings::shared_config::history::{Chain, Cluster, History};
+use clusteros_init::upkeep::settings::shared_config::view::View;
+use serde_json::{Value, json};
+
+use super::versions::{file, node_yaml, signed};
+use crate::{KEY, Node, YAML};
+
+const WEB: &str = "firewall: {allow: [22, 80]}";
+const OTHER: &str = "firewall: {allow: [22, 443]}";
+
+fn image() -> Vec<u8> {
+    let template = include_str!("../../../../images/appliance/disk/config/node.yaml");
+    template.replace("  auth_key: ", &format!("  auth_key: {KEY}")).into_bytes()
+}
+
+/// The node.yaml that a machine stores when these shared settings are in force. Checks that this file alone has the
+/// same settings, and that storing it restarts nothing and causes no further write.
+fn stored(own: &[u8], shared: &str) -> Vec<u8> {
+    let mut state = State::booted_with(own, Some(Layer::new(&file("A", shared))));
+    let (effective, stored) = (state.effective().to_vec(), state.mirrored().unwrap_or_else(|| own.to_vec()));
+    state.stored(&stored);
+    for content in [&stored, state.effective()] {
+        assert_eq!(Difference::between(&effective, content), Difference::default());
+    }
+    let parsed = NodeYaml::parse(&stored);
+    assert_eq!(joined(&[parsed.mistakes, parsed.warnings].concat()), "");
+    assert!(state.mirrored().is_none() && at(&stored, "/virtual_ip").is_null());
+    stored
+}
+
+fn at(content: &[u8], pointer: &str) -> Value {
+    tree::parse(content).expect("YAML").pointer(pointer).cloned().unwrap_or_default()
+}
+
+fn allowing(content: &[u8], ports: &Value) -> Vec<u8> {
+    tree::edit(content, |file| file["firewall"]["allow"] = ports.clone()).expect("YAML")
+}
+
+#[test]
+fn the_firewall_of_the_image_follows_and_opens_only_on_request() {
+    let mut own = image();
+    for (shared, expected) in [
+        ("", json!({"allow": [22]})),
+        ("firewall: {trust: [virbr0]}", json!({"allow": [22], "trust": ["virbr0"]})),
+        (WEB, json!({"allow": [22, 80]})),
+        (OTHER, json!({"allow": [22, 443]})),
+        ("", json!({"allow": [22]})),
+        ("firewall: true", json!({"allow": [22]})),
+        ("firewall: {allow: ''}", json!({"allow": [22]})),
+        ("firewall: no", json!(false)),
+        ("", json!({"allow": [22]})),
+    ] {
+        assert_eq!(State::booted_with(&own, Some(Layer::new(&file("A", shared)))).problems(), []);
+        own = stored(&own, shared);
+        assert_eq!(at(&own, "/firewall"), expected, "{shared}");
+    }
+    assert_eq!(at(&stored(&node_yaml("A", ""), WEB), "/firewall/allow"), json!([22, 80]));
+}
+
+#[test]
+fn a_shared_firewall_without_a_list_closes_no_port_of_a_machine_without_one() {
+    for shared in ["firewall: true", "firewall: {allow: ''}"] {
+        let own = stored(&node_yaml("A", ""), shared);
+        for content in [stored(&own, ""), own] {
+            assert_eq!(NodeYaml::parse(&content).firewall.policy.expect("a firewall").allow, None, "{shared}");
+        }
+    }
+}
+
+#[test]
+fn ssh_is_closed_only_from_a_machine_that_can_try_it() {
+    let refusal = |own: &str, shared: &str| {
+        let state = State::booted_with(&node_yaml("A", own), None);
+        Draft::new(file("A", shared).as_bytes(), &History::default(), &state, &View::default(), &Cluster::default())
+            .err()
+    };
+    let closed = "firewall: {allow: [80]}";
+    for own in [WEB, "firewall: false"] {
+        assert!(refusal(own, closed).is_some_and(|cause| cause.contains("closes port 22")), "{own}");
+    }
+    assert_eq!([refusal("firewall: {allow: [22]}", closed), refusal(WEB, OTHER)], [None, None]);
+}
+
+#[test]
+fn an_edited_value_overrides_until_it_is_deleted() {
+    let following = stored(&image(), WEB);
+    let source = |own: &[u8]| {
+        let rows = origins::rows(own, Some(&Layer::new(&file("A", WEB))), |_| None);
+        rows.into_iter().find(|row| row[0] == "firewall.allow").expect("a row")[1].clone()
+    };
+    assert_eq!([source(&image()), source(&following)], ["cluster.yaml"; 2]);
+    let note = |own: &[u8]| origins::replaced(own, &Layer::new(&file("A", WEB)));
+    assert!(note(&image()).is_some_and(|it| it.contains("replaces firewall.allow of")) && note(&following).is_none());
+    for (start, ports) in [(image(), json!([22, 80])), (following.clone(), json!([22])), (following, json!([22, 25]))] {
+        let own = [WEB, "", "firewall: false", OTHER].iter().fold(allowing(&start, &ports), |own, it| stored(&own, it));
+        assert_eq!((at(&own, "/firewall/allow"), source(&own).as_str()), (ports, "node.yaml"));
+        assert_eq!(at(&stored(&allowing(&own, &Value::Null), OTHER), "/firewall/allow"), json!([22, 443]));
+    }
+}
+
+#[test]
+fn an_invited_machine_follows_later_changes() {
+    let binary = |name: &str| json!({"source": name, "sha256": "ab".repeat(32)});
+    let roles = |binary: &Value| format!("roles: {{capabilities: {{k3s_binary: {binary}}}}}");
+    let (inviter, new_binary) = (Node::new("invite-inherited"), json!({"amd64": binary("new")}));
+    let k3s = "k3s: {server: {cluster-domain: home, disable: [traefik]}}";
+    inviter.write(YAML, &format!("{WEB}\n{k3s}\nvirtual_ip: 10.0.0.50\n{}\n", roles(&binary("old"))));
+    assert_eq!(inviter.init(&[("NODE_K3S_ENABLED", "true")]).code, Some(0));
+    let invited = (inviter.run(&["invite"], &[]).out + &file("A", "")).into_bytes();
+    let keys = ["/firewall/allow", "/k3s/server", "/roles/capabilities/virtual_ip", "/roles/capabilities/k3s_binary"];
+    let settings = |own: &[u8]| json!(keys.map(|key| at(own, key)));
+
+    let own = stored(&invited, "");
+    let first = json!([[22, 80], {"cluster-domain": "home", "disable": ["traefik"]}, "10.0.0.50", binary("old")]);
+    assert_eq!([settings(&invited), settings(&own)], [first.clone(), first]);
+    let k3s = "k3s: {server: {disable: [], secrets-encryption: yes}}";
+    let own = stored(&own, &format!("{OTHER}\n{k3s}\nvirtual_ip: 10.0.0.51\n{}", roles(&new_binary)));
+    let server = json!({"cluster-domain": "home", "disable": [], "secrets-encryption": true});
+    assert_eq!(settings(&own), json!([[22, 443], server, "10.0.0.51", new_binary]));
+    assert_eq!(settings(&stored(&own, "")), json!([[22], {"cluster-domain": "home"}, null, null]));
+
+    let chosen = stored(&node_yaml("A", &roles(&binary("own"))), &roles(&new_binary));
+    assert_eq!(at(&chosen, keys[3]), binary("own"));
+}
+
+#[test]
+fn an_invitation_names_the_newest_version() {
+    let (inviter, mut history) = (Node::new("invite-version"), History::default());
+    assert_eq!(inviter.init(&[]).code, Some(0));
+    let paths = Paths::new(inviter.path(""));
+    inviter.write(
+        "var/lib/cluster-os/membership.json",
+        &json!(Stored::new(Secret::new(&[7; 32]).expect("a key"))).to_string(),
+    );
+    let named = || inherited::version(inviter.run(&["invite"], &[]).out.as_bytes());
+    assert_eq!(named(), None);
+    let cluster = shared_config::cluster(&paths).map_err(|it| it.text).expect("a cluster");
+    let chain = signed(&Chain::default(), 'A', &file("A", ""), |it| it.cluster.clone_from(&cluster.id));
+    assert_eq!(history.accept(chain.clone(), &cluster, &node_yaml("A", "")), Ok(()));
+    inviter.write("var/lib/cluster-os/cluster-config.json", &json!(history).to_string());
+    assert_eq!(named(), Some(format!("1-{}", chain.links[0].digest())));
+}
+
+#[test]
+fn a_reset_turns_no_inherited_value_into_a_choice() {
+    let own = stored(&image(), WEB);
+    let left = reset::leaving(&own).expect("a file").into_bytes();
+    assert_eq!(at(&left, "/firewall/allow"), json!([22, 80]));
+    assert_eq!(at(&stored(&left, OTHER), "/firewall/allow"), json!([22, 443]));
+
+    let invitation = inherited::invited(&node_yaml("A", "k3s: {server: {disable: [traefik]}}"), b"", Some("7-ab"));
+    let back = reset::rejoining(&own, &invitation.expect("a file")).expect("a file").into_bytes();
+    assert_eq!(inherited::version(&back).as_deref(), Some("7-ab"));
+    let back = stored(&back, "k3s: {server: {disable: []}}");
+    assert_eq!((at(&back, "/k3s/server/disable"), inherited::version(&back)), (json!([]), None));
+}

@@ -1,0 +1,74 @@
+//! Opens the files that each release has written, from `tests/data/stored`. Many readers take a damaged file for an empty
+//! one, so each test checks the contents.
+
+mod cluster_node;
+#[cfg(feature = "ctl")]
+mod init;
+mod machine;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use clusteros_init::agent::paths::Paths;
+use serde::Serialize;
+use serde_json::Value;
+
+const RELEASES: [&str; 4] = ["4729dd7", "7fafa6c", "9a9763c", "4d8a198"];
+
+/// The directory of a release. It is also the root of a node.
+#[derive(Debug)]
+struct Release(&'static str);
+
+impl Release {
+    /// The release `first`, and all later ones.
+    fn since(first: &str) -> impl Iterator<Item = Release> {
+        let earlier = RELEASES.iter().position(|commit| *commit == first).expect("a release");
+        RELEASES.into_iter().skip(earlier).map(Release)
+    }
+
+    fn path(&self, file: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/stored").join(self.0).join(file)
+    }
+
+    fn paths(&self) -> Paths {
+        Paths::new(self.path(""))
+    }
+
+    fn text(&self, file: &str) -> String {
+        fs::read_to_string(self.path(file)).unwrap_or_else(|error| panic!("{}/{file}: {error}", self.0))
+    }
+
+    /// A file of `/var/lib/cluster-os`.
+    fn state(&self, name: &str) -> String {
+        self.text(&format!("var/lib/cluster-os/{name}"))
+    }
+
+    fn json(&self, name: &str) -> Value {
+        serde_json::from_str(&self.state(name)).expect("JSON")
+    }
+
+    /// A copy for a command that writes.
+    fn copy(&self, test: &str) -> crate::Node {
+        let node = crate::Node::new(&format!("stored-{}-{test}", self.0));
+        let copied = std::process::Command::new("cp").arg("-r").arg(self.path(".")).arg(&node.0).status();
+        assert!(copied.expect("cp").success());
+        node
+    }
+}
+
+/// Checks that `read` has every value of `stored`. It may have more fields.
+#[track_caller]
+fn assert_keeps(read: &impl Serialize, stored: &Value) {
+    fn keeps(read: &Value, stored: &Value) -> bool {
+        match (read, stored) {
+            (Value::Object(_), Value::Object(fields)) => fields.iter().all(|(name, value)| keeps(&read[name], value)),
+            (Value::Array(read), Value::Array(stored)) => {
+                read.len() == stored.len() && read.iter().zip(stored).all(|(read, stored)| keeps(read, stored))
+            }
+            _ => read == stored,
+        }
+    }
+
+    let read = serde_json::to_value(read).expect("JSON");
+    assert!(!stored.is_null() && keeps(&read, stored), "stored: {stored}\nread: {read}");
+}

@@ -1,0 +1,71 @@
+#!/usr/bin/env bash
+# Follows the guides for a rented server, guests and keys, with the commands of their pages. The hosts run Debian's
+# systemd, sshd, sudo and wg-quick, in a network that has no route out. It needs root and debootstrap.
+#
+#   LAB_BIN=DIR tests/node/cluster-guide.sh     DIR holds the built programs
+#   GUIDES_ROOT=DIR ...                     keep the Debian root file system in DIR, and reuse it in later runs
+set -uo pipefail
+umask 022
+
+repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+# shellcheck source=tests/node/home.sh
+. "$repo/tests/node/home.sh"
+
+enter_namespaces "${1:-}" prepare_root
+
+laptop() {
+    read_guide debian 'A home and a rented server'
+    boot server internet 203.0.113.7 && boot pc1 home 192.168.1.10 && boot pc2 home 192.168.1.11 &&
+        boot laptop home 192.168.1.50 || return
+    not_run 'apt install ./clusteros-node_*_amd64.deb' 'tests/node/packages.sh builds and installs the package' &&
+        form_cluster on server && admit_laptop &&
+        next_guide guests "Renew a guest's file" && follow 'wg-quick down' on_laptop && reaches server && reaches pc2 &&
+        await hostname on_laptop &&
+        next_guide guests 'Add a phone' && not_run 'ssh -t' 'it only names the option' &&
+        follow 'guest add phone' on_terminal || return
+    [[ $printed == *█* ]] || because "the phone gets no QR code" || return
+    follow 'guest list' on_laptop || return
+    grep -q '^phone ' <<<"$printed" || because "the phone is not listed" || return
+    next_guide guests 'Remove a guest' && follow 'guest remove phone' on_laptop &&
+        follow 'guest list' on_laptop || return
+    ! grep -q '^phone ' <<<"$printed" || because "the removed phone is still listed" || return
+    nothing_remains
+}
+
+# Only release programs know their commit, and the suites of cargo do not run those.
+shows_the_build() {
+    local build command
+    build=$(on node1 node-agent --version | sed -E 's/^node-agent //; s/ \(([0-9a-f]{7}).*/+\1/; s/ \(.*//')
+    for command in nodes peers; do
+        on node1 node-agent "$command" | grep "^node2 .* $build " || because "$command does not show $build" || return
+    done
+}
+
+keys() {
+    local k key first=NODE_BOOTSTRAP=true
+    read_guide nodes 'Add a node'
+    key=$(head -c 32 /dev/urandom | base64)
+    for k in 1 2 3 4; do boot "node$k" home "192.168.1.1$k" || return; done
+    for k in 1 2 3; do
+        on "node$k" CLUSTER_AUTH_KEY="$key" "$first" node-agent init && on "node$k" systemctl start clusteros-node || return
+        first=NODE_JOIN=192.168.1.11
+    done
+    within 120 has_nodes node1 3 || because "no cluster: $(on node1 node-agent nodes)" || return
+    follow node4.yaml on node1 && install -D -m 600 "$scratch/node1/root/node4.yaml" "$scratch/node4/etc/cluster-os/node.yaml" &&
+        follow 'systemctl start' on node4 && follow 'invite --env' on node1 &&
+        not_run 'docker run --env-file' 'it only names the option' &&
+        await 'node-agent nodes' on node1 && within 60 shows_the_build &&
+        next_guide theft 'A node was stolen' && follow 'node-agent expel' on node1 && await 'status --check' on node1 &&
+        not_run 'the expelled node3 may know the key in use: waiting for ...' 'it is a message' &&
+        not_run 'node-agent guest add' 'it only names the command' &&
+        next_guide keys 'Rotate the key' && follow 'keys rotate' on node1 && await 'keys list' on node1 &&
+        next_guide theft 'The key was stolen' && await 'status --check' on node1 && await 'node-agent nodes' on node1 &&
+        follow 'guest list' on node1 && follow 'node-agent invite' on node1 && nothing_remains
+}
+
+CHECKS='*' check network network
+check laptop laptop
+power_off
+check keys keys
+power_off
+summary

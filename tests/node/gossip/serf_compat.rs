@@ -1,0 +1,448 @@
+//! Tests behaviour of `serf agent` that its users rely on, with both programs.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::client::receive;
+use crate::cluster::{Agent, Program, Running, TIMEOUT, cluster, no_serf};
+use Program::{Ours, Serf};
+use kit::need;
+use kit::port::address;
+use kit::{directory, kill, no_namespaces, wait_until, within};
+
+const BOTH: [Program; 2] = [Serf, Ours];
+const HUP: i32 = 1;
+const TERM: i32 = 15;
+const USR1: i32 = 10;
+const USR2: i32 = 12;
+
+/// Starts the program with these arguments. Its stdout and stderr go to the files `out` and `err` in `dir`.
+fn run(dir: &std::path::Path, program: Program, arguments: &[String]) -> Running {
+    let mut command = match program {
+        Ours => Command::new(env!("CARGO_BIN_EXE_gossipd")),
+        Serf => Command::new("serf"),
+    };
+    let file = |name: &str| File::create(dir.join(name)).expect("a file");
+    command.arg("agent").args(arguments).stdin(Stdio::null()).stdout(file("out")).stderr(file("err"));
+    Running(command.spawn().expect("it starts"))
+}
+
+#[test]
+fn a_seed_that_was_joined_is_not_asked_again() {
+    need!("a_seed_that_was_joined_is_not_asked_again", no_serf());
+    for program in BOTH {
+        let dir = directory(&format!("joined-{program:?}"));
+        let mut seed = Agent::start(&dir, Serf, "seed", |_| {});
+        let node = Agent::start(&dir, program, "node", |configuration| {
+            configuration["retry_join"] = json!([seed.gossip]);
+        });
+        node.wait_for_status("seed", "alive");
+        wait_until("the join is over", TIMEOUT, || node.log().contains("Join completed"));
+        // The seed sends its state before it merges that of the node.
+        seed.wait_for_status("node", "alive");
+        seed.serf(&["leave"]);
+        seed.end();
+        node.wait_for_status("seed", "left");
+        // The seed now belongs to another cluster, at the same address.
+        seed.restart();
+        seed.wait();
+        let other = Agent::start(&dir, Serf, "other", |_| {});
+        other.serf(&["join", &seed.gossip]);
+        other.wait_for_status("seed", "alive");
+        // A retry would take one interval, 1 s.
+        let met = || node.statuses().contains_key("other") || other.statuses().contains_key("node");
+        assert!(!within(Duration::from_secs(4), met), "{program:?}: two clusters became one");
+    }
+}
+
+#[test]
+fn a_target_without_a_port_has_that_of_the_node() {
+    need!("a_target_without_a_port_has_that_of_the_node", no_serf());
+    for program in BOTH {
+        let dir = directory(&format!("port-{program:?}"));
+        let seed = Agent::start(&dir, Serf, "seed", |_| {});
+        let (_, port) = seed.gossip.split_once(':').expect("a port");
+        // The port in `bind` is the default for other addresses. The advertised port has no influence.
+        let node = Agent::start(&dir, program, "node", |configuration| {
+            configuration["bind"] = format!("127.0.0.2:{port}").into();
+            configuration["advertise"] = "127.0.0.2".into();
+            configuration["start_join"] = json!(["127.0.0.1"]);
+        });
+        node.wait_for_status("seed", "alive");
+        let shown = node.serf(&["members"]);
+        assert!(shown.contains("127.0.0.2:7946"), "{program:?}: {shown}");
+    }
+}
+
+#[test]
+fn empty_and_zero_stand_for_the_default() {
+    need!("empty_and_zero_stand_for_the_default", no_serf());
+    for program in BOTH {
+        let dir = directory(&format!("empty-{program:?}"));
+        let mut agents = cluster(&dir, &[program, Serf], |configuration| {
+            let texts = [
+                "advertise",
+                "discover",
+                "encrypt_key",
+                "interface",
+                "keyring_file",
+                "log_level",
+                "profile",
+                "role",
+                "snapshot_path",
+                "statsd_addr",
+                "tags_file",
+                "retry_interval",
+            ];
+            texts.iter().for_each(|key| configuration[*key] = "".into());
+            for key in ["reconnect_interval", "reconnect_timeout", "tombstone_timeout", "broadcast_timeout"] {
+                configuration[key] = "0s".into();
+            }
+            for key in ["query_response_size_limit", "query_size_limit", "user_event_size_limit", "protocol"] {
+                configuration[key] = 0.into();
+            }
+        });
+        agents[0].serf(&["event", "deploy", "now"]);
+        let mut lost = agents.remove(1);
+        lost.kill();
+        agents[0].wait_for_status(&lost.name, "failed");
+        // An agent tries to reach a failed member every 30 s. Each of these requests takes several milliseconds.
+        (0..100).for_each(|_| drop(agents[0].serf(&["info"])));
+        let tries = agents[0].log().matches("attempting reconnect").count();
+        assert!(tries < 3, "{program:?}: {tries}");
+        assert_eq!(agents[0].statuses().get(&lost.name).map(String::as_str), Some("failed"), "it is not forgotten");
+    }
+}
+
+#[test]
+fn a_host_may_be_named_and_either_option_takes_a_directory() {
+    need!("a_host_may_be_named_and_either_option_takes_a_directory", no_serf());
+    for program in BOTH {
+        let dir = directory(&format!("named-{program:?}"));
+        let [gossip, rpc] = [address(), address()].map(|address| address.replace("127.0.0.1", "localhost"));
+        fs::create_dir_all(dir.join("of")).expect("a directory");
+        fs::write(dir.join("of/a.json"), json!({"tags": {"a": "1"}}).to_string()).expect("a file");
+        fs::write(dir.join("b.json"), json!({"tags": {"b": "2"}}).to_string()).expect("a file");
+        let arguments = [
+            format!("-config-file={}", dir.join("of").display()),
+            format!("-config-dir={}", dir.join("b.json").display()),
+            format!("-bind={gossip}"),
+            format!("-rpc-addr={rpc}"),
+            "-advertise=localhost:7".to_owned(),
+            "-node=named".to_owned(),
+            "-log-level=".to_owned(),
+        ];
+        let _child = run(&dir, program, &arguments);
+        let rpc = rpc.replace("localhost", "127.0.0.1");
+        wait_until("it answers", TIMEOUT, || crate::client::members(&rpc).is_some());
+        let shown = Command::new("serf").args(["members", &format!("-rpc-addr={rpc}")]).output().expect("serf runs");
+        let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
+        assert!(["127.0.0.1:7 ", "a=1", "b=2"].iter().all(|text| shown.contains(text)), "{program:?}: {shown}");
+    }
+}
+
+#[test]
+fn the_log_is_output_and_usr1_prints_counters() {
+    need!("the_log_is_output_and_usr1_prints_counters", no_serf());
+    for program in BOTH {
+        let dir = directory(&format!("counters-{program:?}"));
+        let rpc = address();
+        let arguments = ["-node=counts".to_owned(), format!("-bind={}", address()), format!("-rpc-addr={rpc}")];
+        let mut child = run(&dir, program, &arguments);
+        wait_until("it answers", TIMEOUT, || crate::client::members(&rpc).is_some());
+        let read = |name: &str| fs::read_to_string(dir.join(name)).expect("a file");
+        wait_until("the log is there", TIMEOUT, || read("out").contains("[INFO] agent: Serf agent starting"));
+        assert_eq!(read("err"), "", "{program:?}");
+        let pid = child.0.id().try_into().expect("a pid");
+        kill(pid, USR2);
+        // Serf has no counters in its first 10 s.
+        wait_until("the counters are there", TIMEOUT, || {
+            kill(pid, USR1);
+            read("err").contains("[G] 'serf-agent.")
+        });
+        kill(pid, TERM);
+        assert_eq!(child.0.wait().expect("a process of our own").code(), Some(1), "{program:?}");
+    }
+}
+
+#[test]
+fn a_hangup_changes_what_signals_do() {
+    need!("a_hangup_changes_what_signals_do", no_serf());
+    for program in BOTH {
+        let dir = directory(&format!("leaves-{program:?}"));
+        let mut agents = cluster(&dir, &[program, Serf], |_| {});
+        agents[0].change(|configuration| {
+            configuration["leave_on_terminate"] = true.into();
+            configuration["tags"] = json!({"v": "2"});
+        });
+        agents[0].signal(HUP);
+        let name = agents[0].name.clone();
+        wait_until("it was read", TIMEOUT, || agents[1].tags(&name).contains_key("v"));
+        agents[0].signal(TERM);
+        assert_eq!(agents[0].end().code(), Some(0), "{program:?}");
+        agents[1].wait_for_status(&name, "left");
+    }
+}
+
+#[test]
+fn a_script_that_fails_gives_no_answer() {
+    need!("a_script_that_fails_gives_no_answer", no_serf());
+    let dir = directory("fails");
+    let agents = cluster(&dir, &BOTH, |configuration| {
+        configuration["event_handlers"] = json!(["query:load=echo high; exit 3", "query:name=echo mine"]);
+    });
+    for (query, answers) in [("load", 0), ("name", 2)] {
+        agents[0].query(&[query]).expect(2, answers);
+    }
+}
+
+#[test]
+fn filters_have_go_syntax() {
+    need!("filters_have_go_syntax", no_serf());
+    let dir = directory("filters");
+    let agents = cluster(&dir, &BOTH, |configuration| configuration["tags"] = json!({"v": "1.2", "at": "Köln"}));
+    for agent in &agents {
+        for (tag, count) in [
+            (r"v=\Q1.2\E", 2),
+            (r"v=\Q1.\E", 0),
+            (r"at=\pL+", 2),
+            (r"at=\p{Lu}\p{^Lu}{3}", 2),
+            (r"at=[\PL]+", 0),
+            (r"v=[[:digit:]]\.\d", 2),
+        ] {
+            assert_eq!(agent.serf(&["members", "-tag", tag]).matches("alive").count(), count, "{} {tag}", agent.name);
+            let (key, expression) = tag.split_once('=').expect("a tag");
+            let whole = format!("{key}=^{expression}$");
+            eprintln!("{} asks for {whole}", agent.name);
+            agent.query(&["-tag", &whole, "x"]).expect(count, 0);
+        }
+    }
+}
+
+#[test]
+fn a_line_that_a_crash_cut_off_is_not_read() {
+    need!("a_line_that_a_crash_cut_off_is_not_read", no_serf());
+    for program in BOTH {
+        let dir = directory(&format!("cut-{program:?}"));
+        let path = dir.join("snapshot");
+        fs::write(&path, "clock: 3\nevent-clock: 4\nquery-clock: 5\nevent-clock: 777").expect("a snapshot");
+        let node = Agent::start(&dir, program, "node", |configuration| {
+            configuration["snapshot_path"] = path.display().to_string().into();
+        });
+        let output = node.serf(&["info"]);
+        assert!(output.contains("event_time = 5\n"), "{program:?}: {output}");
+    }
+}
+
+#[test]
+fn tags_that_cannot_be_saved_are_not_set() {
+    need!("tags_that_cannot_be_saved_are_not_set", no_serf());
+    for program in BOTH {
+        let dir = directory(&format!("tags-{program:?}"));
+        let node = Agent::start(&dir, program, "node", |configuration| {
+            configuration["tags_file"] = dir.join("none/tags").display().to_string().into();
+        });
+        let (success, output) = node.try_serf(&["tags", "-set", "a=1"]);
+        assert!(!success && output.contains("Failed to write tags file"), "{program:?}: {output}");
+        assert!(node.tags("node").is_empty(), "{program:?}");
+        fs::create_dir(dir.join("none")).expect("a directory");
+        node.serf(&["tags", "-set", "a=1"]);
+        wait_until("the tag is set", TIMEOUT, || node.tags("node").contains_key("a"));
+        let kept = fs::read_to_string(dir.join("none/tags")).expect("tags");
+        assert_eq!(kept, "{\n  \"a\": \"1\"\n}", "{program:?}");
+    }
+}
+
+#[test]
+fn a_key_may_have_line_breaks_and_unused_bits() {
+    need!("a_key_may_have_line_breaks_and_unused_bits", no_serf());
+    let dir = directory("base64");
+    // The last base64 character has two padding bits, which are not part of the key.
+    let agents = cluster(&dir, &BOTH, |configuration| {
+        configuration["encrypt_key"] = "Vk/hxhubMAAPFe+bEcR5FGmi\nRas2bpzCs5FfX1eQpTN=\n".into();
+    });
+    for agent in &agents {
+        let output = agent.serf(&["keys", "-install", "dGVzdGtleTE2Ynl0ZXMhIR=="]);
+        assert!(output.contains("Successfully installed key"), "{output}");
+        let output = agent.serf(&["keys", "-list"]);
+        assert!(output.contains("dGVzdGtleTE2Ynl0ZXMhIQ== ") && output.matches("[2/2]").count() == 2, "{output}");
+    }
+}
+
+#[test]
+fn a_response_that_is_too_long_may_be_followed_by_a_shorter_one() {
+    need!("a_response_that_is_too_long_may_be_followed_by_a_shorter_one", no_serf());
+    for program in BOTH {
+        let dir = directory(&format!("long-{program:?}"));
+        let node = Agent::start(&dir, program, "node", |_| {});
+        let mut stream = std::net::TcpStream::connect(&node.rpc).expect("a client");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a limit");
+        let mut ask = |request: &[u8], end: &[u8]| {
+            stream.write_all(request).expect("sent");
+            let mut output = Vec::new();
+            let mut buffer = [0; 4096];
+            while !output.windows(end.len()).any(|part| part == end) {
+                let count = receive(|| stream.read(&mut buffer)).expect("an answer");
+                assert!(count > 0, "{program:?}: {}", String::from_utf8_lossy(&output));
+                output.extend_from_slice(&buffer[..count]);
+            }
+            String::from_utf8_lossy(&output).into_owned()
+        };
+        ask(b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01", b"\xa3Seq\x01");
+        ask(b"\x82\xa7Command\xa6stream\xa3Seq\x02\x81\xa4Type\xa5query", b"\xa3Seq\x02");
+        // Serf subscribes after its answer, but before it reads the next request.
+        ask(b"\x82\xa7Command\xa7members\xa3Seq\x09", b"\xa3Seq\x09");
+        let query = node.query(&["load"]);
+        ask(b"", b"\xa5query");
+        // The first query of a client has the id 1. The response below would not arrive with a wrong id.
+        let id = 1;
+        let mut respond = |seq: u8, payload: &[u8]| {
+            let length = u16::try_from(payload.len()).expect("a short one").to_be_bytes();
+            let head = [b"\x82\xa7Command\xa7respond\xa3Seq", &[seq][..], b"\x82\xa2ID", &[id], b"\xa7Payload\xda"];
+            ask(&[&head.concat()[..], &length, payload].concat(), &[&b"\xa3Seq"[..], &[seq]].concat())
+        };
+        let output = respond(3, &[b'x'; 2000]);
+        assert!(output.contains("response exceeds limit of 1024 bytes"), "{program:?}: {output}");
+        let output = respond(4, b"shorter");
+        assert!(!output.contains("exceeds") && !output.contains("No pending"), "{program:?}: {output}");
+        let output = query.expect(1, 1);
+        assert!(output.contains("Response from 'node': shorter"), "{program:?}: {output}");
+    }
+}
+
+#[test]
+fn events_from_before_a_join_are_no_cause_for_a_warning() {
+    need!("events_from_before_a_join_are_no_cause_for_a_warning", no_serf());
+    for program in BOTH {
+        let dir = directory(&format!("old-{program:?}"));
+        let seed = Agent::start(&dir, Serf, "seed", |_| {});
+        (0..3).for_each(|_| drop(seed.serf(&["event", "-coalesce=false", "before"])));
+        // A queued broadcast could overtake the push/pull that tells the node which events are old. The seed empties
+        // its queue only if it has a member to send to.
+        let earlier = Agent::start(&dir, Serf, "earlier", |_| {});
+        earlier.serf(&["join", &seed.gossip]);
+        wait_until("no event is queued", TIMEOUT, || {
+            [&seed, &earlier].iter().all(|agent| agent.serf(&["info"]).contains("event_queue = 0\n"))
+        });
+        let node = Agent::start(&dir, program, "node", |configuration| {
+            configuration["start_join"] = json!([seed.gossip]);
+        });
+        node.wait_for_status("seed", "alive");
+        seed.wait_for_status("node", "alive");
+        seed.serf(&["event", "-coalesce=false", "after"]);
+        wait_until("the event is there", TIMEOUT, || node.log().contains("user-event: after"));
+        let log = node.log();
+        assert!(!log.contains("received old event") && !log.contains("user-event: before"), "{program:?}: {log}");
+    }
+}
+
+/// `serf agent` reports only the update, if the tags change before it has reported the join.
+///
+/// Tags: only-gossipd
+#[test]
+fn a_member_that_is_back_joins() {
+    need!("a_member_that_is_back_joins", no_serf());
+    let dir = directory("back");
+    let events = dir.join("events");
+    let node = Agent::start(&dir, Ours, "node", |configuration| {
+        let script = format!("member-join,member-update,member-leave=(echo $SERF_EVENT; cat) >> {}", events.display());
+        configuration["event_handlers"] = json!([script]);
+    });
+    let mut back = Agent::prepare(&dir, Serf, "back", |_| {});
+    let has_event = |text: &str| fs::read_to_string(&events).is_ok_and(|events| events.contains(text));
+    // In each round there is a 50 % chance that the tags change before the join is reported.
+    for round in 0..5 {
+        back.restart();
+        back.wait();
+        back.serf(&["join", &node.gossip]);
+        back.serf(&["tags", "-set", "a=1"]);
+        wait_until("it has its tag", TIMEOUT, || has_event("a=1"));
+        assert!(has_event("member-join\nback"), "{round}: {:?}", fs::read_to_string(&events));
+        back.serf(&["leave"]);
+        back.end();
+        wait_until("it left", TIMEOUT, || has_event("member-leave\nback"));
+        fs::remove_file(&events).expect("events");
+    }
+}
+
+#[test]
+fn names_can_be_restricted() {
+    let dir = directory("names");
+    for (name, code) in [("a_b", Some(78)), ("a.b-1", None)] {
+        let file = dir.join("names.json");
+        fs::write(&file, json!({"validate_node_names": true, "mdns": {"disable_ipv6": true}}).to_string())
+            .expect("a file");
+        let rpc = address();
+        let arguments = [
+            format!("-config-file={}", file.display()),
+            format!("-node={name}"),
+            format!("-bind={}", address()),
+            format!("-rpc-addr={rpc}"),
+            "-mdns-iface=lo".to_owned(),
+            "-mdns-disable-ipv4".to_owned(),
+        ];
+        let mut child = run(&dir, Ours, &arguments);
+        if code.is_some() {
+            assert_eq!(child.0.wait().expect("a process of our own").code(), code);
+            continue;
+        }
+        wait_until("it answers", TIMEOUT, || crate::client::members(&rpc).is_some());
+        need!("names_can_be_restricted", no_serf());
+        for (other, taken) in [("good", true), ("not_good", false)] {
+            let other = Agent::start(&dir, Ours, other, |_| {});
+            let to = crate::client::members(&rpc).expect("members");
+            assert!(to.contains_key("a.b-1"));
+            let joined = Command::new("serf").args(["join", &format!("-rpc-addr={rpc}"), &other.gossip]).output();
+            joined.expect("serf runs");
+            let seen = || crate::client::members(&rpc).expect("members").contains_key(&other.name);
+            if taken {
+                wait_until("it is seen", TIMEOUT, seen);
+            } else {
+                wait_until("it is refused", TIMEOUT, || {
+                    fs::read_to_string(dir.join("out")).is_ok_and(|log| log.contains("its name is not a host name"))
+                });
+                assert!(!seen());
+            }
+        }
+    }
+}
+
+/// A host with a public address, a second address on the same interface, and a private one on another interface. It
+/// runs the command in `$@`, and prints the members that the agent shows.
+const HOST_SCRIPT: &str = r#"
+set -e
+ip link set lo up && ip link add name eth0 type veth peer name there && ip link set eth0 up && ip link set there up
+ip link add name eth1 type veth peer name yonder && ip link set eth1 up && ip link set yonder up
+ip address add 11.0.0.2/24 dev eth0 && ip address add 11.0.0.3/24 dev eth0 && ip route add default via 11.0.0.1
+ip address add 10.3.0.2/24 dev eth1
+"$@" -node=host >&2 & agent=$!
+for try in $(seq 200); do
+    sleep 0.1
+    shown=$(serf members 2>/dev/null) && break
+done
+kill $agent
+wait || true
+echo "$shown"
+"#;
+
+#[test]
+fn a_host_advertises_its_private_address_and_binds_any_of_an_interface() {
+    need!("a_host_advertises_its_private_address_and_binds_any_of_an_interface", no_namespaces().or(no_serf()));
+    for program in [&["serf", "agent"][..], &[env!("CARGO_BIN_EXE_gossipd")]] {
+        for (arguments, shown) in [
+            (&[][..], "10.3.0.2:7946"),
+            (&["-iface=eth0"], "11.0.0.2:7946"),
+            (&["-iface=eth0", "-bind=11.0.0.3"], "11.0.0.3:7946"),
+        ] {
+            let mut command = Command::new("unshare");
+            command.args(["--net", "sh", "-c", HOST_SCRIPT, "sh"]).args(program).args(arguments);
+            let output = command.output().expect("unshare runs");
+            let [out, err] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
+            assert!(out.contains(shown), "{program:?} {arguments:?}:\n{out}{err}");
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Tests `node-agent k3s` in its own namespaces: what it repairs, what it rejects, how it configures k3s, and that it
+//! replaces itself by k3s. The k3s here is a stand-in (`tests/node/k3s/k3s.rs`). Tests that need cgroup v2 run in a machine,
+//! by `tests/node/k3s/machine.sh`.
+
+mod container;
+mod drain;
+mod election;
+mod k3s;
+mod kmsg;
+mod life;
+mod machine;
+mod needs;
+mod pods;
+mod real;
+mod refusals;
+mod start;
+mod token;
+mod transition;
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
+
+/// The preflight checks that are overridden, because their repair would change this host or is impossible here. All
+/// other repairs only change the test's own namespaces.
+const IGNORED_FINDINGS: &str = "cgroup-v2 cgroup-namespace controllers evacuated kernel-sysctls inotify modules pids";
+
+/// The files of a node. Its commands run in their own network and mount namespaces, with a fake `wg0`.
+struct Sandbox {
+    root: PathBuf,
+    variables: Vec<(String, String)>,
+    wg0: bool,
+    /// Shell commands that run first inside the namespaces.
+    before: String,
+    /// A wrapper command that starts `node-agent`.
+    wrapper: String,
+}
+
+/// The exit code and the output of a command.
+struct CommandResult {
+    code: Option<i32>,
+    out: String,
+    err: String,
+}
+
+impl Sandbox {
+    /// Creates the files of a node, and runs `node-agent init` on them.
+    fn new(name: &str, variables: &[(&str, &str)]) -> Sandbox {
+        let root = kit::directory(&format!("k3s-{name}"));
+        let mut sandbox =
+            Sandbox { root, variables: Vec::new(), wg0: true, before: String::new(), wrapper: String::new() };
+        let given = [("CLUSTER_AUTH_KEY", KEY), ("NODE_NAME", "Node1"), ("NODE_ADVERTISE", "10.0.0.1")];
+        for (name, value) in given.iter().chain(variables) {
+            sandbox.set(name, value);
+        }
+        sandbox.set("NODE_K3S_IGNORE", IGNORED_FINDINGS);
+        sandbox.set("PATH", &format!("{}/bin:/usr/sbin:/usr/bin:/sbin:/bin", sandbox.root.display()));
+        sandbox.set("STAND_IN_REPORT", &sandbox.path("report").display().to_string());
+        sandbox.set("STAND_IN_HOLD", &sandbox.path("hold").display().to_string());
+        fs::create_dir(sandbox.path("bin")).expect("a directory");
+        kit::write_program(sandbox.path("bin/k3s"), k3s::script());
+        let result = sandbox.run(&["init"]);
+        assert_eq!(result.code, Some(0), "{}", result.err);
+        sandbox
+    }
+
+    /// Sets an environment variable for all further commands.
+    fn set(&mut self, name: &str, value: &str) {
+        self.variables.retain(|(known, _)| known != name);
+        self.variables.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// A path below the node's root.
+    fn path(&self, path: &str) -> PathBuf {
+        self.root.join(path)
+    }
+
+    /// The contents of a file; empty if there is none.
+    fn text(&self, path: &str) -> String {
+        fs::read_to_string(self.path(path)).unwrap_or_default()
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        let path = self.path(path);
+        fs::create_dir_all(path.parent().expect("a directory")).expect("a directory");
+        fs::write(path, text).expect("a file");
+    }
+
+    /// Runs `act` while the stand-in can neither become ready nor finish its stop.
+    fn holding<T>(&self, act: impl FnOnce() -> T) -> T {
+        self.write("hold", "");
+        let result = act();
+        fs::remove_file(self.path("hold")).expect("removed");
+        result
+    }
+
+    /// The permissions of a file.
+    fn mode(&self, path: &str) -> u32 {
+        fs::metadata(self.path(path)).expect("a file").permissions().mode() & 0o777
+    }
+
+    /// Shell commands that create a wg0 with this node's address.
+    fn link(&self) -> String {
+        let info = self.text("var/lib/cluster-os/address.json");
+        let address =
+            info.split("\"address\": \"").nth(1).and_then(|rest| rest.split('"').next()).unwrap_or("10.42.0.1");
+        format!(
+            "ip link add wg0 type veth peer name wg0-other && ip address add {address}/16 dev wg0 && ip link set wg0 up || exit 99\n"
+        )
+    }
+
+    /// `node-agent` with these arguments, in new network and mount namespaces.
+    fn command(&self, arguments: &[&str]) -> Command {
+        let link = self.link();
+        let script = format!(
+            "{}{}exec {} {} --root {} {}",
+            if self.wg0 { &link } else { "" },
+            self.before,
+            self.wrapper,
+            env!("CARGO_BIN_EXE_node-agent"),
+            self.root.display(),
+            arguments.join(" ")
+        );
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "--net", "--propagation", "private", "sh", "-c", &script]);
+        command.env_clear().envs(self.variables.iter().map(|(name, value)| (name, value)));
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+
+    /// Runs `node-agent` with these arguments, and waits for it to exit.
+    fn run(&self, arguments: &[&str]) -> CommandResult {
+        let output = self.command(arguments).output().expect("unshare runs");
+        // The directory differs in each run, so it is removed from the text.
+        let text = |bytes| String::from_utf8_lossy(bytes).replace(&*self.root.to_string_lossy(), "");
+        CommandResult { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
+    }
+
+    /// Starts `node-agent` with these arguments. Its errors go to the file `err`.
+    fn start(&self, arguments: &[&str]) -> Child {
+        let mut command = self.command(arguments);
+        let err = fs::File::create(self.path("err")).expect("a file");
+        command.stdout(Stdio::null()).stderr(err).spawn().expect("unshare runs")
+    }
+
+    /// The value of `name` in the report that the stand-in has written.
+    fn reported(&self, name: &str) -> String {
+        let report = self.text("report");
+        let line = report.lines().find_map(|line| line.strip_prefix(&format!("{name}: ")));
+        line.unwrap_or_else(|| panic!("no {name} in the report: {report:?}; {}", self.text("err"))).to_owned()
+    }
+}
+
+/// All files and directories below `directory`, with the contents of the files.
+fn files(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).expect("a directory").flatten() {
+        let path = entry.path();
+        if entry.file_type().expect("a type").is_dir() {
+            found.push((path.clone(), Vec::new()));
+            found.extend(files(&path));
+        } else {
+            found.push((path.clone(), fs::read(&path).unwrap_or_default()));
+        }
+    }
+    // A refused start leaves its error for `node-agent status`.
+    found.retain(|(path, _)| !path.ends_with("run/cluster-os/k3s.failure"));
+    found.sort();
+    found
+}

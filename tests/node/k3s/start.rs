@@ -1,0 +1,392 @@
+//! Tests the configuration and environment of k3s, and that it replaces node-agent in the same process.
+//!
+//! Tags: host, guest-slow
+
+use std::os::unix::fs::MetadataExt;
+use std::process::Child;
+
+use clusteros_init::cluster::k3s::address_change::ETCD_WAL_DIR;
+
+use super::{KEY, Sandbox};
+use kit::need;
+
+/// The token that HKDF derives from [`KEY`], computed by Python's hmac.
+const TOKEN: &str = "4f6af662eb4cb636c0ab6d5283dc7880c2b6575b45e72567cce0550298b561f9";
+
+#[test]
+fn the_first_server() {
+    need!("start::the_first_server", kit::no_namespaces());
+    let mut sandbox = Sandbox::new("server", &[("NODE_BOOTSTRAP", "true")]);
+    let theirs = [
+        ("INVOCATION_ID", "x"),
+        ("WATCHDOG_USEC", "1"),
+        ("K3S_URL", "https://x"),
+        ("NOTIFY_SOCKET", "@unread"),
+        ("KEPT", ""),
+    ];
+    theirs.iter().for_each(|(name, value)| sandbox.set(name, value));
+    let mut child = sandbox.start(&["k3s"]);
+    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
+    assert_eq!(sandbox.reported("words"), "server");
+    // unshare, sh and node-agent each replaced themselves by exec, so the pid is still the first one.
+    assert_eq!(sandbox.reported("pid"), child.id().to_string());
+    let variables = sandbox.reported("variables");
+    let names: Vec<&str> = variables.split(' ').collect();
+    for name in ["INVOCATION_ID", "WATCHDOG_USEC", "K3S_URL", "CLUSTER_AUTH_KEY"] {
+        assert!(!names.contains(&name), "{name} reached k3s");
+    }
+    for name in ["NOTIFY_SOCKET", "NODE_NAME", "KEPT"] {
+        assert!(names.contains(&name), "{name} did not reach k3s");
+    }
+    assert_eq!(sandbox.reported("home"), "/root");
+    assert!(sandbox.reported("path").ends_with("/usr/local/sbin:/usr/local/bin"));
+    let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
+    for line in [
+        "cluster-cidr: \"10.44.0.0/16\"",
+        "cluster-init: true",
+        "flannel-iface: \"wg0\"",
+        "node-name: \"node1\"",
+        "token-file: \"/run/cluster-os/k3s-token\"",
+    ] {
+        assert!(yaml.lines().any(|found| found == line), "{line} is not in {yaml}");
+    }
+    assert_eq!(sandbox.text("run/cluster-os/k3s-token"), TOKEN);
+    assert!(!yaml.contains(TOKEN) && !yaml.contains(KEY));
+    assert_eq!((sandbox.mode("etc/rancher/k3s/config.yaml"), sandbox.mode("run/cluster-os/k3s-token")), (0o600, 0o600));
+    let result = sandbox.text("err");
+    let line = "info: K3S: condition: enabled, every need met or overridden; server node1 begins the cluster; binary ";
+    assert!(result.contains(line), "{result}");
+    // The node password is kept with the data directory.
+    let link = std::fs::read_link(sandbox.path("etc/rancher/node")).expect("a link");
+    assert_eq!(link.as_os_str(), "../../var/lib/rancher/k3s/node");
+
+    let before = std::fs::metadata(sandbox.path("etc/rancher/k3s/config.yaml")).expect("a file").ino();
+    let result = sandbox.run(&["k3s"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(!result.err.contains("wrote /etc"), "{}", result.err);
+    assert_eq!(std::fs::metadata(sandbox.path("etc/rancher/k3s/config.yaml")).expect("a file").ino(), before);
+}
+
+/// The document `peers.json` with a server of k3s at this address.
+pub fn peers(address: &str) -> String {
+    format!(
+        "{{\"version\":1,\"self\":{{\"name\":\"node1\",\"node_id\":\"x\",\"address\":\"10.42.0.1\",\"key\":\"\",\"interface\":\"wg0\",\"mode\":\"kernel\"}},\
+         \"gossip\":{{}},\"asking\":[],\"peers\":[{{\"name\":\"node2\",\"node_id\":null,\"address\":\"{address}\",\"endpoint\":null,\"key\":null,\
+         \"status\":\"alive\",\"verified\":true,\"reason\":null,\"connected\":true,\"handshake\":null,\"k3s\":\"server\",\"rx\":0,\"tx\":0}}]}}"
+    )
+}
+
+/// Starts an agent that has no server to join, and waits until it reports that.
+fn waiting(name: &str) -> (Sandbox, Child) {
+    let sandbox = Sandbox::new(name, &[]);
+    let child = sandbox.start(&["k3s"]);
+    kit::wait_until("it waits", kit::SOON, || sandbox.text("err").contains("info: waiting for a server of k3s"));
+    (sandbox, child)
+}
+
+#[test]
+fn an_agent_waits_for_a_server_and_keeps_it() {
+    need!("start::an_agent_waits_for_a_server_and_keeps_it", kit::no_namespaces());
+    let (sandbox, mut child) = waiting("agent");
+    // Gossip first shows a member that is not a server, and then a server.
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7").replace("\"k3s\":\"server\",", ""));
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
+    assert_eq!(sandbox.reported("words"), "agent");
+    let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
+    assert!(yaml.contains("server: \"https://10.42.0.7:6443\"\n"), "{yaml}");
+    for key in ["cluster-cidr", "tls-san", "flannel-backend", "cluster-init", "write-kubeconfig-mode"] {
+        assert!(!yaml.contains(key), "an agent with {key} does not start: {yaml}");
+    }
+    assert_eq!(sandbox.text("var/lib/cluster-os/k3s-server"), "10.42.0.7\n");
+    // At the next boot gossip shows no member yet.
+    std::fs::remove_file(sandbox.path("run/cluster-os/peers.json")).expect("taken away");
+    sandbox.write("etc/rancher/node/password", "");
+    let result = sandbox.run(&["k3s"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(!result.err.contains("k3s is refused"), "{}", result.err);
+    assert!(result.err.contains("agent node1 joins 10.42.0.7; "), "{}", result.err);
+}
+
+/// After an address collision this node has changed its address while it waited. k3s must get the new one.
+#[test]
+fn an_address_that_was_given_up_is_not_told_to_k3s() {
+    need!("start::an_address_that_was_given_up", kit::no_namespaces());
+    let (sandbox, mut child) = waiting("moved");
+    let kept = sandbox.text("var/lib/cluster-os/address.json");
+    sandbox.write("var/lib/cluster-os/address.json", &kept.replace("\"attempt\": 0", "\"attempt\": 1"));
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    assert_eq!(child.wait().expect("it ends").code(), Some(70), "{}", sandbox.text("err"));
+    assert!(sandbox.text("err").contains("error: unable to start k3s with 10.42."), "{}", sandbox.text("err"));
+    assert!(!sandbox.path("report").exists(), "k3s was started all the same");
+}
+
+/// Only a server that is already in a cluster can be joined. Otherwise servers that start at the same time would wait
+/// for each other.
+#[test]
+fn only_a_server_that_is_in_a_cluster_can_be_joined() {
+    need!("start::only_a_server_that_is_in_a_cluster", kit::no_namespaces());
+    let sandbox = Sandbox::new("further", &[("NODE_ROLES", "server"), ("NODE_K3S_ENABLED", "true")]);
+    let shows = || sandbox.text("run/cluster-os/serf.json").contains("\"k3s\": \"server\"");
+    assert!(!shows());
+    // k3s creates this directory before it has joined.
+    std::fs::create_dir_all(sandbox.path("var/lib/rancher/k3s/server/db/etcd")).expect("a directory");
+    assert_eq!(sandbox.run(&["init"]).code, Some(0));
+    assert!(!shows());
+    std::fs::create_dir_all(sandbox.path(&ETCD_WAL_DIR[1..])).expect("a directory");
+    assert_eq!(sandbox.run(&["init"]).code, Some(0));
+    assert!(shows());
+}
+
+#[test]
+fn a_first_server_that_lost_its_disk_joins_the_others() {
+    need!("start::a_first_server_that_lost_its_disk_joins_the_others", kit::no_namespaces());
+    let sandbox = Sandbox::new("lost", &[("NODE_BOOTSTRAP", "true")]);
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    let result = sandbox.run(&["k3s"]);
+    assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
+    // The other servers still have the old node with this name in their database.
+    let advice = "k3s is refused ('duplicate node name found' or 'joining etcd cluster: etcdserver: unhealthy cluster') until that \
+                  node is removed: 'node-agent status' names the command\n";
+    assert!(result.err.contains(advice), "{}", result.err);
+    // A failed join leaves a directory. The node must not mistake that for its own cluster and create another one.
+    std::fs::create_dir_all(sandbox.path("var/lib/rancher/k3s/server/db")).expect("a directory");
+    let result = sandbox.run(&["k3s"]);
+    assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
+    let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
+    assert!(yaml.contains("server: \"https://10.42.0.7:6443\"\n") && !yaml.contains("cluster-init"), "{yaml}");
+    // If there is no other server, this one continues alone.
+    std::fs::create_dir_all(sandbox.path(&ETCD_WAL_DIR[1..])).expect("a directory");
+    for file in ["run/cluster-os/peers.json", "var/lib/cluster-os/k3s-server"] {
+        std::fs::remove_file(sandbox.path(file)).expect("taken away");
+    }
+    let result = sandbox.run(&["k3s"]);
+    assert!(
+        result.err.contains("server node1 goes on with its cluster; ") && !result.err.contains(advice),
+        "{}",
+        result.err
+    );
+    assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
+}
+
+/// The only other server has died, and this node is to create a new cluster. Gossip shows a dead member for a day, so
+/// the operator has to confirm this by removing a file.
+#[test]
+fn a_server_that_is_gone_for_good_is_given_up_by_a_person_alone() {
+    need!("start::a_server_that_is_gone_for_good", kit::no_namespaces());
+    let sandbox = Sandbox::new("gone", &[("NODE_BOOTSTRAP", "true")]);
+    let dead = peers("10.42.0.7").replace("\"alive\"", "\"failed\"");
+    sandbox.write("run/cluster-os/peers.json", &dead);
+    let kept = sandbox.path("var/lib/cluster-os/k3s-server");
+    let joins = |sandbox: &Sandbox| {
+        let result = sandbox.run(&["k3s"]);
+        let line = "if it is gone for good, remove /var/lib/cluster-os/k3s-server and run 'initctl restart k3s'\n";
+        assert!(result.err.contains("server node1 joins 10.42.0.7; ") && result.err.contains(line), "{}", result.err);
+    };
+    let begins = |sandbox: &Sandbox| {
+        let result = sandbox.run(&["k3s"]);
+        assert!(result.err.contains("server node1 begins the cluster; "), "{}", result.err);
+        assert!(!kept.exists() && sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
+    };
+    joins(&sandbox);
+    joins(&sandbox);
+    std::fs::remove_file(&kept).expect("taken away");
+    begins(&sandbox);
+    begins(&sandbox);
+    // If the server returns and then fails again, the operator has to confirm again.
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    assert!(sandbox.run(&["k3s"]).err.contains("server node1 joins 10.42.0.7; "));
+    std::fs::remove_file(&kept).expect("taken away");
+    sandbox.write("run/cluster-os/peers.json", &dead);
+    joins(&sandbox);
+}
+
+/// A killed node leaves address leases of pods that no longer exist. They are removed, unless any pod is still running.
+#[test]
+fn what_an_end_without_order_left_is_taken_away() {
+    need!("start::what_an_end_without_order_left", kit::no_namespaces());
+    let mut sandbox = Sandbox::new("clear", &[("NODE_BOOTSTRAP", "true")]);
+    let lease = "var/lib/cni/networks/cbr0/10.44.0.2";
+    let data = sandbox.path("var/lib/rancher/k3s/data/abc/bin").display().to_string();
+    let shim = format!("{data}/containerd-shim-runc-v2");
+    sandbox.write(lease, "");
+    sandbox.before = format!(
+        "mkdir -p {data} && cp -L \"$(command -v sh)\" {shim} && mkfifo {root}/fifo || exit 98\n\
+         {shim} -c 'read -r line <>{root}/fifo' >/dev/null 2>&1 &\n\
+         until [ \"$(readlink /proc/$!/exe)\" = {shim} ]; do sleep 0.02; done\n",
+        root = sandbox.root.display()
+    );
+    // The wrapper kills the shim when the command exits.
+    sandbox.wrapper = "sh -c '\"$@\"; status=$?; kill -9 $(cat shim); exit $status' sh".to_owned();
+    sandbox.before.push_str(&format!("cd {} && echo $! >shim\n", sandbox.root.display()));
+    let result = sandbox.run(&["k3s", "--clear"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(result.err.contains("info: pods run here: nothing of theirs is removed\n"), "{}", result.err);
+    assert!(sandbox.path(lease).exists());
+
+    let point = sandbox.path("run/k3s/containers/rootfs").display().to_string();
+    // Another k3s may have pods on this host.
+    sandbox.before = format!("umount -l /sys/fs/cgroup\nmkdir -p {point} && mount -t tmpfs pods {point} || exit 98\n");
+    sandbox.wrapper = String::new();
+    let result = sandbox.run(&["k3s", "--clear"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(result.err.contains("info: unmounted 1 mounts of pods\n"), "{}", result.err);
+    // The directory itself stays, since it may be a volume.
+    assert!(!sandbox.path("var/lib/cni/networks/cbr0").exists() && sandbox.path("var/lib/cni").exists());
+}
+
+/// ClusterOS documents the log file's name (`tail -100 /var/log/cluster-os/k3s-server.log`) and the prefix `K3S:`, so
+/// both must stay.
+#[test]
+fn its_lines_have_the_names_that_they_had() {
+    need!("start::its_lines_have_the_names", kit::no_namespaces());
+    let mut sandbox = Sandbox::new("lines", &[("NODE_BOOTSTRAP", "true")]);
+    let [server, agent] = ["server", "agent"].map(|role| sandbox.path(&format!("var/log/cluster-os/k3s-{role}.log")));
+    sandbox.write("var/log/cluster-os/k3s.log", "a line of k3s\n");
+    let mut child = sandbox.start(&["k3s"]);
+    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
+    assert_eq!(std::fs::read_to_string(&server).expect("a log"), "a line of k3s\n");
+    assert!(!agent.exists());
+    let result = sandbox.text("err");
+    let line = result.lines().find(|line| line.contains("K3S:")).expect("a line");
+    let (binary, pid) = (sandbox.path("bin/k3s").display().to_string(), child.id().to_string());
+    for part in ["condition: enabled", &format!("binary {binary}"), "address 10.42.", &format!("pid {pid}")] {
+        assert!(line.contains(part), "{part}: {line}");
+    }
+    // The node is an agent now. A log file that an operator has created is not replaced.
+    sandbox.set("NODE_BOOTSTRAP", "false");
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    sandbox.write("var/log/cluster-os/k3s-agent.log", "mine\n");
+    let result = sandbox.run(&["k3s"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(!server.exists() && std::fs::read_to_string(&agent).expect("a log") == "mine\n");
+}
+
+/// A joining server exits at once if its target is not ready, and the initial servers all start at the same time.
+#[test]
+fn a_server_waits_until_the_other_one_has_started() {
+    need!("start::a_server_waits_until_the_other_one", kit::no_namespaces());
+    let mut sandbox = Sandbox::new("early", &[("NODE_ROLES", "server")]);
+    sandbox.set("STAND_IN_KUBECTL", &sandbox.path("kubectl").display().to_string());
+    sandbox.write("kubectl.starting", "");
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    let mut child = sandbox.start(&["k3s"]);
+    let line = "info: waiting until k3s on 10.42.0.7 has started\n";
+    kit::wait_until("it asks again", kit::SOON, || sandbox.text("kubectl").lines().count() > 1);
+    assert!(
+        sandbox.text("err").matches(line).count() == 1 && !sandbox.path("report").exists(),
+        "{}",
+        sandbox.text("err")
+    );
+    std::fs::remove_file(sandbox.path("kubectl.starting")).expect("taken away");
+    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
+    assert_eq!(sandbox.reported("words"), "server");
+    assert!(sandbox.text("kubectl").contains(" --server=https://10.42.0.7:6443 "), "{}", sandbox.text("kubectl"));
+}
+
+/// Further servers: embedded etcd accepts them only if their cluster settings are the same as the first server's.
+#[test]
+fn a_further_server_joins_the_server_that_gossip_shows() {
+    need!("start::a_further_server_joins", kit::no_namespaces());
+    let yaml = |sandbox: &Sandbox| sandbox.text("etc/rancher/k3s/config.yaml");
+    let first = Sandbox::new("first", &[("NODE_BOOTSTRAP", "true"), ("NODE_ROLES", "server,storage")]);
+    assert_eq!(first.run(&["k3s"]).code, Some(0));
+    let second = Sandbox::new("second", &[("NODE_ROLES", "Server")]);
+    second.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    let result = second.run(&["k3s"]);
+    assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
+    assert_eq!(second.reported("words"), "server");
+    let (of_first, of_second) = (yaml(&first), yaml(&second));
+    assert!(of_first.contains("cluster-init: true\n") && !of_second.contains("cluster-init"), "{of_second}");
+    assert!(of_second.contains("server: \"https://10.42.0.7:6443\"\n"), "{of_second}");
+    // The cluster-wide settings are equal on both servers. So is the token, although it was never copied.
+    for key in ["cluster-cidr", "service-cidr", "flannel-backend", "flannel-iface", "disable"] {
+        let line = |text: &str| text.lines().find(|line| line.starts_with(&format!("{key}:"))).map(str::to_owned);
+        assert_eq!(line(&of_first), line(&of_second), "{key}");
+    }
+    assert_eq!(second.text("run/cluster-os/k3s-token"), first.text("run/cluster-os/k3s-token"));
+    // While gossip shows no member, the node keeps the server that it has joined. If a different server is the only one
+    // alive, the node switches to it.
+    std::fs::remove_file(second.path("run/cluster-os/peers.json")).expect("taken away");
+    assert!(second.run(&["k3s"]).err.contains("server node1 joins 10.42.0.7; "));
+    let other = peers("10.42.0.9");
+    let failed = peers("10.42.0.7").replace("\"alive\"", "\"failed\"");
+    let entry = failed.split("\"peers\":[").nth(1).and_then(|rest| rest.strip_suffix("]}")).expect("a peer");
+    let both = other.replace("\"peers\":[", &format!("\"peers\":[{entry},"));
+    second.write("run/cluster-os/peers.json", &both);
+    assert!(second.run(&["k3s"]).err.contains("server node1 joins 10.42.0.9; "));
+    assert_eq!(second.text("var/lib/cluster-os/k3s-server"), "10.42.0.9\n");
+    // A server with its own database continues even if there is no other server.
+    let alone = Sandbox::new("alone", &[("NODE_ROLES", "server")]);
+    std::fs::create_dir_all(alone.path(&ETCD_WAL_DIR[1..])).expect("a directory");
+    assert!(alone.run(&["k3s"]).err.contains("server node1 goes on with its cluster; "));
+}
+
+#[test]
+fn a_server_says_so_in_gossip() {
+    need!("start::a_server_says_so_in_gossip", kit::no_namespaces());
+    let variables = [("NODE_BOOTSTRAP", "true"), ("NODE_K3S_ENABLED", "true")];
+    let mut sandbox = Sandbox::new("tag", &variables);
+    let tag = |sandbox: &Sandbox| {
+        let json: serde_json::Value = serde_json::from_str(&sandbox.text("run/cluster-os/serf.json")).expect("JSON");
+        json["tags"]["k3s"].as_str().map(str::to_owned)
+    };
+    // `init` alone also sets the tag, since the stand-in is already in /bin.
+    let result = sandbox.run(&["init"]);
+    assert_eq!((result.code, tag(&sandbox).as_deref()), (Some(0), Some("server")), "{}", result.err);
+    sandbox.set("NODE_K3S_ENABLED", "false");
+    let result = sandbox.run(&["init"]);
+    assert_eq!((result.code, tag(&sandbox)), (Some(0), None), "{}", result.err);
+}
+
+/// Why user namespaces cannot be tested here; `None` if they can.
+fn no_user_namespaces() -> Option<&'static str> {
+    let tried = std::process::Command::new("unshare").args(["--user", "--map-root-user", "true"]).output();
+    let made = tried.is_ok_and(|output| output.status.success());
+    kit::no_namespaces().or((!made).then_some("no user namespaces"))
+}
+
+/// In a rootless container kubelet gets the setting for user namespaces. Repairs that the kernel refuses are reported,
+/// and not retried for ever.
+#[test]
+fn in_a_user_namespace_kubelet_is_told_so() {
+    need!("start::in_a_user_namespace", no_user_namespaces());
+    let mut sandbox = Sandbox::new("userns", &[("NODE_BOOTSTRAP", "true")]);
+    sandbox.before = "echo 0 >/proc/sys/net/ipv4/conf/all/forwarding\n".to_owned();
+    sandbox.wrapper = "unshare --user --map-root-user --mount --propagation private".to_owned();
+    let result = sandbox.run(&["k3s", "--check"]);
+    assert!(
+        result.out.contains("kernel-sysctls    must    -        kubelet does not need them in a user namespace\n"),
+        "{}",
+        result.out
+    );
+    let result = sandbox.run(&["k3s"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
+    assert!(yaml.contains("kubelet-arg:\n  - \"feature-gates=KubeletInUserNamespace=true\"\n"), "{yaml}");
+    let line = "warning: forwarding: net.ipv4.conf.all.forwarding is 0, not 1";
+    let lines: Vec<&str> = result.err.lines().filter(|found| found.contains(line)).collect();
+    assert_eq!(lines.len(), 1, "{}", result.err);
+    assert!(lines[0].contains("unable to set net.ipv4.conf.all.forwarding to 1: "), "{}", lines[0]);
+}
+
+/// Without a volume for k3s, its data is on the container's overlayfs, on which another overlayfs cannot be mounted.
+#[test]
+fn on_overlayfs_another_snapshotter_is_chosen() {
+    need!("start::on_overlayfs", kit::no_namespaces());
+    let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
+    need!("start::on_overlayfs", (!filesystems.contains("\toverlay\n")).then_some("no overlayfs"));
+    let mut sandbox = Sandbox::new("overlay", &[("NODE_BOOTSTRAP", "true")]);
+    let (at, data) =
+        (sandbox.path("disk").display().to_string(), sandbox.path("var/lib/rancher").display().to_string());
+    sandbox.before = format!(
+        "mkdir -p {at} {data} && mount -t tmpfs tmpfs {at} && mkdir {at}/lower {at}/upper {at}/inner \
+         && mount -t overlay overlay -o lowerdir={at}/lower,upperdir={at}/upper,workdir={at}/inner {data} || exit 98\n"
+    );
+    let result = sandbox.run(&["k3s"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
+    let fuse = std::path::Path::new("/dev/fuse").exists();
+    let expected = format!("snapshotter: \"{}\"\n", if fuse { "fuse-overlayfs" } else { "native" });
+    assert!(yaml.contains(&expected), "{yaml}{}", result.err);
+}

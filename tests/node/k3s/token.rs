@@ -1,0 +1,117 @@
+//! Tests the source of the k3s token, and the information that `expel` gets about an expelled node's credentials.
+//!
+//! Tags: host, guest-slow
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use clusteros_init::agent::k3s::exposure;
+use clusteros_init::agent::paths::Paths;
+use clusteros_init::cluster::k3s::exposure::ApiPort;
+use clusteros_init::config::NodeYaml;
+use clusteros_init::mesh::record::Tags;
+
+use super::Sandbox;
+use super::start::peers;
+use kit::need;
+
+const YAML: &str = "etc/cluster-os/node.yaml";
+const TOKEN_FILE: &str = "var/lib/cluster-os/k3s-token";
+const RUNTIME_TOKEN_FILE: &str = "run/cluster-os/k3s-token";
+
+/// A first server whose node.yaml names this token file.
+fn server(name: &str, token_file: &str) -> Sandbox {
+    let sandbox = Sandbox::new(name, &[("NODE_BOOTSTRAP", "true")]);
+    sandbox.write(YAML, &format!("k3s:\n  token_file: {token_file}\n"));
+    sandbox
+}
+
+/// Starts k3s, and returns the token that it gets.
+fn started(sandbox: &Sandbox) -> String {
+    let result = sandbox.run(&["k3s"]);
+    let token = sandbox.text(RUNTIME_TOKEN_FILE);
+    assert!(result.code == Some(0) && !result.err.contains(&token), "{}", result.err);
+    token
+}
+
+#[test]
+fn the_token_file_counts_as_editors_and_k3s_write_it() {
+    need!("token::the_token_file_counts_as_editors_and_k3s_write_it", kit::no_namespaces());
+    let sandbox = server("token-file", &format!("/{TOKEN_FILE}"));
+    let full = format!("K10{}::server:s3cret-3\n", "ab".repeat(32));
+    for (text, token) in [("s3cret-1", "s3cret-1"), ("\u{feff}s3cret-2\r\n", "s3cret-2"), (&full, "s3cret-3")] {
+        sandbox.write(TOKEN_FILE, text);
+        assert_eq!(started(&sandbox), token);
+    }
+    fs::remove_file(sandbox.path(TOKEN_FILE)).expect("removed");
+    sandbox.write("var/lib/cluster-os/mounted", "s3cret-4\n");
+    symlink("mounted", sandbox.path(TOKEN_FILE)).expect("a link");
+    assert_eq!(started(&sandbox), "s3cret-4");
+}
+
+#[test]
+fn a_token_file_that_cannot_be_used_stops_only_k3s() {
+    need!("token::a_token_file_that_cannot_be_used_stops_only_k3s", kit::no_namespaces());
+    let copy = "no such file; copy /var/lib/rancher/k3s/server/token from a server to it";
+    let write = "write only the token into it, as /var/lib/rancher/k3s/server/token on a server has it";
+    let below = "and on a machine that boots from a disk name a file below /var, since nothing else survives a reboot";
+    let sandbox = server("token-wrong", "");
+    sandbox.write("var/empty", "\r\n");
+    sandbox.write("var/two", "s3cret\ns3cret\n");
+    for (named, message) in [
+        ("/var/none", format!("read /var/none (k3s.token_file): {copy}")),
+        ("/etc/none", format!("read /etc/none (k3s.token_file): {copy}, {below}")),
+        ("/var/empty", format!("use /var/empty (k3s.token_file): it is empty; {write}")),
+        ("/var/two", format!("use /var/two (k3s.token_file): it has more than one word or line; {write}")),
+        ("/var/lib", format!("read /var/lib (k3s.token_file): not a regular file; {write}")),
+        (
+            "s3cret",
+            "read k3s.token_file: it is not an absolute path; name a file such as /var/lib/cluster-os/k3s-token".into(),
+        ),
+    ] {
+        sandbox.write(YAML, &format!("k3s:\n  token_file: {named}\n"));
+        for command in [&["k3s"][..], &["k3s", "--check"], &["invite"]] {
+            let result = sandbox.run(command);
+            assert_eq!((result.code, result.err), (Some(78), format!("node-agent: error: unable to {message}\n")));
+        }
+        assert_eq!(sandbox.run(&["init"]).code, Some(0));
+    }
+    assert!(!sandbox.path(RUNTIME_TOKEN_FILE).exists() && !sandbox.path("report").exists());
+}
+
+#[test]
+fn a_pinned_token_outlasts_the_cluster_key_and_reaches_a_new_node() {
+    need!("token::a_pinned_token_outlasts_the_cluster_key_and_reaches_a_new_node", kit::no_namespaces());
+    let mut sandbox = server("token-pinned", "");
+    let old = started(&sandbox);
+    sandbox.set("CLUSTER_AUTH_KEY", "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=");
+    assert_eq!(sandbox.run(&["init"]).code, Some(0));
+    assert_ne!(started(&sandbox), old);
+    sandbox.write(TOKEN_FILE, &old);
+    sandbox.write(YAML, &format!("k3s:\n  token_file: /{TOKEN_FILE}\n"));
+    assert_eq!(started(&sandbox), old);
+
+    let variables = sandbox.run(&["invite", "--env"]).out;
+    let variables: Vec<_> = variables.lines().filter_map(|line| line.split_once('=')).collect();
+    let new = Sandbox::new("token-invited", &variables);
+    new.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    assert_eq!(started(&new), old);
+}
+
+#[test]
+fn an_expulsion_is_assessed_only_on_a_cluster_with_k3s() {
+    let root = kit::directory("k3s-exposure");
+    let paths = Paths::new(root.clone());
+    let assess = |yaml: &str, tags: &Tags| {
+        let found = exposure(&paths, &NodeYaml::parse(yaml.as_bytes()).config, "node3", Some(tags), false);
+        found.map(|found| (found.api_port, found.other_servers))
+    };
+    let (agent, server) = (Tags::new(), Tags::from([("k3s".to_owned(), "server".to_owned())]));
+    let first = "discovery: {bootstrap: true}\n";
+    assert_eq!(assess(first, &agent), None);
+    assert_eq!(assess(first, &server), Some((ApiPort::Unused, Vec::new())));
+    assert_eq!(assess(&format!("{first}roles: {{k3s: true}}"), &agent), Some((ApiPort::Open, Vec::new())));
+    fs::create_dir_all(root.join("run/cluster-os")).expect("a directory");
+    fs::write(paths.peers_json(), peers("10.42.0.7")).expect("a report");
+    assert_eq!(assess("", &agent), Some((ApiPort::Unused, vec!["node2".to_owned()])));
+}

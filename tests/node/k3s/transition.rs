@@ -1,0 +1,151 @@
+//! Tests which changes of k3s a start accepts, and the input that k3s reads differently from us.
+
+use sha2::{Digest, Sha256};
+
+use super::Sandbox;
+use super::start::peers;
+use kit::need;
+
+const DATABASES: &str = "var/lib/rancher/k3s/server/db";
+
+/// A k3s that leaves the data of its role, and its environment. Its servers have the version `SERVERS`.
+const K3S: &str = r#"#!/bin/sh
+cd "${0%/*}/.."
+case $1 in
+--version) echo "k3s version v$VERSION+k3s1" ;;
+kubectl) [ "$NO_PROXY" = '*' ] && echo "{\"gitVersion\": \"v$SERVERS+k3s1\"}" ;;
+*)
+    env >environment
+    mkdir -p var/lib/rancher/k3s/agent && cd var/lib/rancher/k3s && touch agent/kubelet.kubeconfig
+    [ "$1" = server ] || exit 0
+    mkdir -p server/db/etcd/member/wal server/db/etcd/member/snap
+    printf %s "$VERSION" >server/db/etcd/member/snap/db
+    ;;
+esac
+"#;
+
+fn node(name: &str, is_server: bool) -> Sandbox {
+    let bootstrap = is_server.to_string();
+    let variables = [("NODE_BOOTSTRAP", bootstrap.as_str()), ("NODE_K3S_ENABLED", "true"), ("VERSION", "1.35.1")];
+    let sandbox = Sandbox::new(&format!("transition-{name}"), &variables);
+    kit::write_program(sandbox.path("bin/k3s"), K3S);
+    sandbox
+}
+
+/// Starts this version with this node.yaml. Returns the exit code and the errors, unless k3s has run.
+fn refusal(sandbox: &mut Sandbox, version: &str, settings: &str) -> Option<String> {
+    sandbox.set("VERSION", version);
+    sandbox.write("etc/cluster-os/node.yaml", settings);
+    sandbox.write("environment", "");
+
+    let result = sandbox.run(&["k3s"]);
+    let error = result.err.lines().last().unwrap_or_default();
+    sandbox.text("environment").is_empty().then(|| format!("{} {error}", result.code.expect("an exit code")))
+}
+
+/// Checks that both the start and `config` refuse a change.
+fn is_refused(sandbox: &mut Sandbox, version: &str, settings: &str, remedy: &str) {
+    let said = refusal(sandbox, version, settings).expect("a refusal");
+    assert!(said.starts_with("78 ") && said.contains(remedy), "{said}");
+
+    let checked = sandbox.run(&["config"]);
+    assert!(checked.code == Some(78) && checked.err.contains(remedy), "{}{}", checked.out, checked.err);
+}
+
+#[test]
+fn a_server_moves_by_one_minor_version_after_a_snapshot() {
+    need!("transition::a_server_moves_by_one_minor_version", kit::no_namespaces());
+    let mut server = node("versions", true);
+    assert_eq!(refusal(&mut server, "1.33.4", ""), None);
+    is_refused(&mut server, "1.36.2", "", "skips a minor version");
+    is_refused(&mut server, "1.34.1", "", "first upgrade to the newest k3s 1.33");
+    assert_eq!(refusal(&mut server, "1.33.9", ""), None);
+
+    let obstacle = server.path(&format!("{DATABASES}/before-minor-upgrade.db.part"));
+    std::fs::create_dir(&obstacle).expect("a directory");
+    assert!(refusal(&mut server, "1.34.1", "").expect("no start without a snapshot").contains("unable to write"));
+    std::fs::remove_dir(obstacle).expect("removed");
+
+    for version in ["1.34.1", "1.34.2", "1.34.1"] {
+        assert_eq!(refusal(&mut server, version, ""), None);
+    }
+    for (step, data) in [("minor", b"1.33.9"), ("patch", b"1.34.1")] {
+        let saved = std::fs::read(server.path(&format!("{DATABASES}/before-{step}-upgrade.db"))).expect("a snapshot");
+        assert_eq!(saved, [&data[..], &Sha256::digest(data)[..]].concat());
+    }
+
+    is_refused(&mut server, "1.33.9", "", "etcd restore /var/lib/rancher/k3s/server/db/before-minor-upgrade.db");
+    assert_eq!(refusal(&mut server, "1.36.2", "k3s: {ignore: [version-1.36]}"), None);
+}
+
+#[test]
+fn harmful_options_start_only_on_data_without_a_record() {
+    need!("transition::harmful_options", kit::no_namespaces());
+    let mut server = node("options", true);
+    assert_eq!(refusal(&mut server, "1.35.1", ""), None);
+    is_refused(&mut server, "1.35.1", "k3s: {server: {secrets-encryption: true}}", "k3s secrets-encrypt enable");
+    is_refused(&mut server, "1.35.1", "k3s: {server: {flannel-external-ip: true}}", "unencrypted");
+
+    let both = "k3s: {server: {secrets-encryption: true, flannel-external-ip: true}}";
+    std::fs::remove_file(server.path("var/lib/rancher/k3s/clusteros-setup.json")).expect("a record");
+    assert_eq!(refusal(&mut server, "1.37.0", both), None);
+    server.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    let status = server.run(&["status", "--json"]).out;
+    assert!(status.contains("had no record") && status.contains("flannel-external-ip sends"), "{status}");
+
+    assert_eq!(refusal(&mut server, "1.37.0", both), None);
+    assert!(server.run(&["config"]).out.contains("flannel-external-ip: it sends"));
+}
+
+#[test]
+fn an_agent_starts_a_new_minor_version_only_after_its_server() {
+    need!("transition::an_agent_starts_a_new_minor_version", kit::no_namespaces());
+    let mut agent = node("agent", false);
+    agent.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    agent.write("etc/rancher/node/password", "secret");
+    agent.set("SERVERS", "1.34.3");
+    assert_eq!(refusal(&mut agent, "1.34.9", ""), None);
+
+    let said = refusal(&mut agent, "1.35.5", "").expect("a refusal");
+    assert!(said.starts_with("70 ") && said.contains("too new for a server that runs 1.34.3"), "{said}");
+
+    agent.set("SERVERS", "1.35.0");
+    assert_eq!(refusal(&mut agent, "1.35.5", ""), None);
+}
+
+#[test]
+fn a_proxy_serves_image_pulls_and_not_the_mesh() {
+    need!("transition::a_proxy_serves_image_pulls", kit::no_namespaces());
+    let mut server = node("proxy", true);
+    let variables = |server: &mut Sandbox, settings| {
+        assert_eq!(refusal(server, "1.35.1", settings), None);
+        let all = server.text("environment");
+        let mut lines = Vec::from_iter(all.lines().filter(|line| line.contains("_PROXY=")));
+        lines.sort_unstable();
+        lines.join(" ")
+    };
+    let (proxy, direct) = ("http://me:p%40@proxy.test:1080", "10.42.0.0/16,10.44.0.0/16,10.43.0.0/16");
+
+    assert_eq!(variables(&mut server, ""), "");
+    assert_eq!(
+        variables(&mut server, "network: {proxy: 'http://me:p%40@proxy.test', no_proxy: [lan]}"),
+        format!("CONTAINERD_HTTPS_PROXY={proxy} CONTAINERD_HTTP_PROXY={proxy} CONTAINERD_NO_PROXY=lan,{direct}")
+    );
+
+    server.set("HTTPS_PROXY", proxy);
+    server.set("no_proxy", "localhost");
+    assert_eq!(variables(&mut server, ""), format!("HTTPS_PROXY={proxy} NO_PROXY=localhost,{direct}"));
+}
+
+#[test]
+fn k3s_gets_no_empty_list_and_no_name_server_with_a_zone() {
+    need!("transition::k3s_gets_no_empty_list", kit::no_namespaces());
+    let mut server = node("input", true);
+    server.write("etc/resolv.conf", "nameserver 192.0.2.1\nnameserver fe80::1%eth0\n");
+    assert_eq!(refusal(&mut server, "1.35.1", "k3s: {server: {node-taint: []}}"), None);
+
+    let yaml = server.text("etc/rancher/k3s/config.yaml");
+    assert!(!yaml.contains("node-taint"), "{yaml}");
+    let file = yaml.lines().find_map(|line| line.strip_prefix("resolv-conf: \"/")).expect(&yaml);
+    assert_eq!(server.text(file.trim_end_matches('"')), "nameserver 192.0.2.1\n");
+}

@@ -1,0 +1,143 @@
+//! Tests that the status names the cause of a fault, and stops naming it when the fault is gone.
+
+use std::fs;
+use std::net::UdpSocket;
+use std::process::Command;
+
+use crate::cluster::Cluster;
+use crate::homes::{TwoHomes, all_reach_each_other, eventually};
+use crate::internet::{Internet, Nat, SERVER, nft, no_nat, run};
+use crate::namespaces::{Node, no_wireguard};
+use crate::running_node::{Gossip, RunningNode};
+use kit::need;
+
+fn status(node: &RunningNode) -> String {
+    node.cli(&["status"]).1
+}
+
+fn fails_check(node: &RunningNode, cause: &str) {
+    eventually(cause, &[node], || matches!(node.cli(&["status", "--check"]), (Some(1), _, err) if err.contains(cause)));
+}
+
+fn drop_input(node: &RunningNode, rule: &str) {
+    nft(
+        &node.node.namespace,
+        &format!("table ip own {{ chain in {{ type filter hook input priority 0; {rule} drop; }}; }}"),
+    );
+}
+
+#[test]
+fn a_host_firewall_is_named_on_both_sides_and_the_advice_opens_it() {
+    need!("a_host_firewall_is_named", no_nat());
+    let mut cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
+    all_reach_each_other(&cluster.nodes());
+    let (server, pc) = (&cluster.server, &cluster.inner[0]);
+    pc.cli(&["nodes"]);
+    assert!(!status(server).contains("a firewall of this host"), "{}", status(server));
+    // As with ufw, pings pass.
+    for rule in ["INPUT -p udp --dport 7125", "INPUT -p tcp --dport 7125", "FORWARD ! -p icmp"] {
+        run(&server.node.namespace, &format!("iptables -A {rule} -j DROP"));
+    }
+    eventually("nodes names it", &[pc], || pc.cli(&["nodes"]).1.contains("only pings pass: a firewall there drops"));
+    fails_check(pc, "ufw route allow in on ");
+    let mut text = String::new();
+    eventually("the server names it", &[server], || {
+        text = status(server);
+        text.contains("\nwarning    a firewall of this host drops input and forwarding on ")
+    });
+    let advice = text.split("with iptables: '").nth(1).and_then(|rest| rest.split('\'').next()).expect("commands");
+    assert!(server.node.namespace.enter(|| Command::new("sh").args(["-c", advice]).status()).expect("sh").success());
+    // An agent at rest reads the counters only once a minute.
+    cluster.server.restart_agent();
+    eventually("all is well", &cluster.nodes(), || {
+        cluster.inner[0].cli(&["nodes"]).0 == Some(0) && !status(&cluster.server).contains("a firewall of this host")
+    });
+}
+
+#[test]
+fn the_advice_about_udp_ends_when_udp_passes() {
+    need!("the_advice_about_udp_ends", no_nat());
+    let (cluster, advice) = (Cluster::new(2), "answers gossip over TCP, but not over UDP");
+    drop_input(&cluster[2], "udp dport 7946");
+    cluster.shows(1, advice);
+    nft(&cluster[2].node.namespace, "delete table ip own");
+    // The timeout is shorter than the lifetime of a reason.
+    eventually("the advice ends", &[&cluster[1]], || !status(&cluster[1]).contains(advice));
+}
+
+#[test]
+fn a_node_that_its_peer_keeps_declaring_failed_fails_the_check() {
+    need!("a_node_that_its_peer_keeps_declaring_failed", no_nat());
+    let mut cluster = Cluster::new(2);
+    cluster[2].agent.end();
+    drop_input(&cluster[2], "meta l4proto { tcp, udp } th dport 7946");
+    // Node 2 gets no refutation by UDP, so one late ack would make it lose its peer too, which is only a warning. With
+    // the profile `wan` its suspicion lasts until the next join.
+    let path = cluster[2].node.root.join("run/cluster-os/serf.json");
+    let mut settings: serde_json::Value = serde_json::from_slice(&fs::read(&path).expect("serf.json")).expect("JSON");
+    settings["profile"] = "wan".into();
+    fs::write(&path, settings.to_string()).expect("serf.json");
+    cluster[2].restart_gossip();
+    cluster.join(2, 1);
+    cluster[2].restart_agent();
+    let target = crate::router::Router::address(1).to_string();
+    eventually("the check fails", &[&cluster[1], &cluster[2]], || {
+        // The join only spares the wait for the next push/pull.
+        if crate::router::peer(&cluster[1], cluster.name(2))["status"] == "failed" {
+            cluster[2].cli(&["join", &target]);
+        }
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        cluster[2].cli(&["status", "--check"]).2.contains("the other nodes keep declaring this one failed")
+    });
+    assert!(!status(&cluster[1]).contains("keep declaring"), "{}", status(&cluster[1]));
+}
+
+#[test]
+fn a_node_that_refuses_all_members_fails_the_check() {
+    need!("a_node_that_refuses_all_members", no_wireguard());
+    let (one, mut two) = (Node::new(), Node::new());
+    one.namespace.wire(&two.namespace);
+    two.join = "192.0.2.1";
+    let _one = RunningNode::start(one, "192.0.2.1");
+    let two = RunningNode::start_with(two, "192.0.2.2", Gossip::Ours, "  subnet: 10.99.0.0/16\n");
+    fails_check(&two, "set the same NODE_SUBNET on all nodes");
+}
+
+#[test]
+fn two_homes_with_the_same_name_and_address_are_told_so() {
+    need!("two_homes_with_the_same_name", no_nat());
+    let internet = Internet::new();
+    let (homes, server) =
+        ([1, 2].map(|number| internet.home(number, Nat::KeepsPorts)), internet.server(Node::new(), 10));
+    let pcs = homes.each_ref().map(|home| {
+        let mut node = Node::new();
+        node.name = Some("debian");
+        home.start(node, 10, SERVER)
+    });
+    eventually("the name is the cause", &[&server, &pcs[0], &pcs[1]], || {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        pcs.iter().map(status).any(|text| text.contains("has the same name as this one") && !text.contains("for UDP"))
+    });
+}
+
+#[test]
+fn the_status_says_why_the_node_has_not_come_up() {
+    need!("the_status_says_why", no_wireguard());
+    let node = Node::new();
+    let names = |command: &str, cause: &str| {
+        assert!(!node.run(&[command]).status.success());
+        let text = String::from_utf8(node.run(&["status"]).stderr).expect("text");
+        assert!(text.contains(cause), "{text}");
+    };
+    let taken = node.namespace.enter(|| UdpSocket::bind("0.0.0.0:51820")).expect("the port");
+    names("wg0", "UDP port 51820 is taken");
+    drop((taken, node.run(&["wg0", "--down"])));
+    run(&node.namespace, &format!("ip link add {} type veth peer name lan", node.interface));
+    names("wg0", "choose another name with networking.interface");
+    run(&node.namespace, "ip address add 10.42.0.57/24 dev lan");
+    fs::remove_file(node.root.join("etc/cluster-os/node.yaml")).expect("its configuration");
+    names(
+        "init",
+        "lan has 10.42.0.57/24; give that network another range, or choose another one for the mesh with NODE_SUBNET",
+    );
+}

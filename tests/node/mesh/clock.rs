@@ -1,0 +1,238 @@
+//! Tests hosts whose clock is behind. The agent sets it forward to the time saved on disk. If that file is missing, the
+//! other nodes must still accept the host's packets. Also tests that the status shows a clock that differs.
+//!
+//! Tags: guest
+
+use std::fs;
+use std::net::UdpSocket;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use clusteros_init::cluster::clocks::{self, Reading, Source};
+use clusteros_init::mesh::peers::{ObservedPeer, Operation, PeerSpec};
+use nix::sys::time::TimeSpec;
+use nix::time::{ClockId, clock_settime};
+
+use crate::internet::nft;
+use crate::namespaces::{Node, no_kernel_wireguard, no_machine, no_wireguard, now};
+use crate::repair::pair;
+use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
+use kit::need;
+use kit::{SOON, wait_until, within};
+
+const DAY: u64 = 86_400;
+
+/// The file in which the node saves the time.
+fn clock_file(node: &Node) -> std::path::PathBuf {
+    node.root.join("var/lib/cluster-os/clock")
+}
+
+/// Sets the machine's clock, and restores it when dropped.
+struct Clock {
+    began: Instant,
+    at: u64,
+}
+
+impl Clock {
+    fn new() -> Clock {
+        Clock { began: Instant::now(), at: now() }
+    }
+
+    /// Sets the clock this many seconds ahead of the real time.
+    fn set(&self, ahead: u64) {
+        let to = self.at + self.began.elapsed().as_secs() + ahead;
+        clock_settime(ClockId::CLOCK_REALTIME, TimeSpec::new(to.cast_signed(), 0)).expect("the right to set the clock");
+    }
+}
+
+impl Drop for Clock {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// Makes `node` initiate a handshake with `other`. WireGuard stores the peer's timestamp only on the responder's side.
+fn initiate_session(node: &Node, other: &Node) {
+    let ObservedPeer { key, endpoint, allowed, keepalive, psk, .. } = node.dump().peers.remove(0);
+    let before = other.dump().peers[0].handshake.expect("a session");
+    wait_until("a later second", SOON, || now() > before);
+    let spec = PeerSpec { key, endpoint, allowed, keepalive, psk };
+    let anew = [Operation::Remove(key), Operation::Add(spec)];
+    node.with_device(async |device| device.apply(&anew).await.expect("changed"));
+    wait_until("another session", SOON, || other.dump().peers[0].handshake.is_some_and(|at| at > before));
+}
+
+/// Kills all programs of the node, and deletes the saved time.
+fn kill_and_delete_clock_file(two: RunningNode) -> Node {
+    let node = two.end();
+    fs::remove_file(clock_file(&node)).expect("the time that was kept");
+    node
+}
+
+/// The kernel refuses a handshake with an older timestamp than the last one of the same key.
+#[test]
+fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
+    need!(
+        "a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds",
+        no_kernel_wireguard().or_else(no_machine)
+    );
+    let clock = Clock::new();
+    clock.set(DAY);
+    let (one, two) = pair();
+    initiate_session(&two.node, &one.node);
+    let text = fs::read_to_string(clock_file(&two.node)).expect("the time is kept");
+    let ahead: u64 = text.trim().parse().expect("seconds");
+    assert!(now() - ahead < 600, "{text}");
+    let anew = || one.log().matches("is recreated: it was dead, or its host has rebooted").count();
+
+    // The clock of the whole machine is a day behind, and the boot id is unchanged.
+    let node = kill_and_delete_clock_file(two);
+    clock.set(0);
+    // After 15 s without an answer the peer begins a handshake itself, whose first byte is 1.
+    let chain = "chain in { type filter hook input priority 0; udp dport 51820 @th,64,8 1 drop; }";
+    nft(&node.namespace, &format!("table ip own {{ {chain}; }}"));
+    let two = RunningNode::start(node, "192.0.2.2");
+    wait_until("it knows its peer", SETTLE_TIMEOUT, || !two.node.dump().peers.is_empty());
+    assert!(!two.node.reaches(&one.node), "what is there to be done?");
+    assert_eq!((anew(), two.node.dump().peers[0].handshake), (0, None));
+
+    // A new boot id simulates a reboot.
+    let mut node = kill_and_delete_clock_file(two);
+    nft(&node.namespace, "delete table ip own");
+    node.boot_id = Some("0badcafe-0000-4000-8000-000000000000\n");
+    let two = RunningNode::start(node, "192.0.2.2");
+    let began = Instant::now();
+    // The kernel refuses a packet with ENOKEY until the agent has added the peer.
+    wait_until("it knows its peer", SETTLE_TIMEOUT, || !two.node.dump().peers.is_empty());
+    assert!(two.node.reaches(&one.node), "{:?} {:?}", two.node.dump(), one.node.dump());
+    eprintln!("connected {:?} after it was up", began.elapsed());
+    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    assert!(one.node.reaches(&two.node));
+    wait_until("the peer says so", SOON, || anew() > 0);
+    assert_eq!(anew(), 1, "{}", one.log());
+
+    // The saved time is on the disk again.
+    fs::write(clock_file(&two.node), text).expect("the time");
+    let node = two.end();
+    let log = node.up().0.log();
+    assert!(now() >= ahead, "{} {ahead}", now());
+    let message = "node-agent: info: the clock was behind: it is set forward from ";
+    assert!(log.starts_with(message) && log.contains(", when this node was up last\n"), "{log}");
+}
+
+/// The clock of a running node is set back so far that the saved time is behind, too.
+#[test]
+fn a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_seconds() {
+    need!(
+        "a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_seconds",
+        no_kernel_wireguard().or_else(no_machine)
+    );
+    let clock = Clock::new();
+    clock.set(DAY);
+    let (one, two) = pair();
+    initiate_session(&two.node, &one.node);
+    clock.set(0);
+    fs::remove_file(clock_file(&two.node)).expect("the time that was kept");
+    // The same as `initctl restart wg0`.
+    assert!(two.node.run(&["wg0", "--down"]).status.success());
+    let _agent = two.node.up();
+    let began = Instant::now();
+    wait_until("its peer is back", SETTLE_TIMEOUT, || !two.node.dump().peers.is_empty());
+    assert!(two.node.reaches(&one.node), "{:?} {:?}", two.node.dump(), one.node.dump());
+    eprintln!("connected {:?} after it was up", began.elapsed());
+    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    assert_eq!(two.log().matches("info: the clock was set back").count(), 1, "{}", two.log());
+}
+
+/// Tags: host
+#[test]
+fn a_host_that_starts_anew_is_reached_in_user_space_too() {
+    need!("a_host_that_starts_anew_is_reached_in_user_space_too", no_wireguard());
+    let (one, two) = pair();
+    let mut node = two.end();
+    node.boot_id = Some("0badcafe-0000-4000-8000-000000000000\n");
+    let two = RunningNode::start(node, "192.0.2.2");
+    wait_until("it knows its peer", SETTLE_TIMEOUT, || !two.node.dump().peers.is_empty());
+    assert!(two.node.reaches(&one.node) && one.node.reaches(&two.node), "{}", one.log());
+    assert!(one.log().matches("is recreated: ").count() <= 1, "{}", one.log());
+}
+
+/// Tags: host
+#[test]
+fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
+    need!("a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts", no_wireguard());
+    let log_for_clock_file = |text: &str| {
+        let node = Node::new();
+        fs::write(clock_file(&node), text).expect("the time");
+        let before = now();
+        let (agent, _) = node.up_with(&[("container", "test")]);
+        assert!(now() - before < 3600, "the clock was set");
+        assert!(node.run(&["wg0", "--down"]).status.success());
+        let (log, path) = (agent.log(), clock_file(&node).display().to_string());
+        let warning =
+            log.lines().find(|line| line.contains("warning: unable to ")).map(|line| line.replace(&path, "FILE"));
+        warning.unwrap_or_default()
+    };
+    let unable = "node-agent: warning: unable to use the time in FILE: ";
+    let left = "; it is ignored, and written again";
+    assert_eq!(
+        log_for_clock_file("soon\n"),
+        format!("{unable}it is damaged: not a number of seconds since 1970{left}")
+    );
+    let far = "4294967295 seconds since 1970 are more than ten years after this program was built";
+    assert_eq!(log_for_clock_file("4294967295\n"), format!("{unable}{far}{left}"));
+    let behind = log_for_clock_file(&format!("{}\n", now() + DAY));
+    assert!(behind.starts_with("node-agent: warning: unable to set the clock forward from "), "{behind}");
+    let suffix = ", when this node was up last: this is a container, and the clock is its host's; set it on the host, or other nodes may not \
+               hear this one at once";
+    assert!(behind.ends_with(suffix), "{behind}");
+    assert_eq!(log_for_clock_file(&format!("{}\n", now() - DAY)), "");
+}
+
+/// Namespaces share the clock, so the test takes the port of the second node, and answers in its place.
+///
+/// Tags: host, guest
+#[test]
+fn a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status() {
+    need!("a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status", no_wireguard());
+    let (one, two) = (Node::new(), Node::new());
+    one.namespace.wire(&two.namespace);
+    let socket = two.namespace.enter(|| UdpSocket::bind(("0.0.0.0", clocks::PORT))).expect("the port");
+    socket.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
+    let (one, two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::start(two, "192.0.2.2"));
+    assert_eq!(two.cli(&["join", "192.0.2.1"]).0, Some(0));
+    let is_healthy = || one.cli(&["status", "--check"]).0 == Some(0) && two.cli(&["status", "--check"]).0 == Some(0);
+    wait_until("both are healthy", SETTLE_TIMEOUT, is_healthy);
+
+    let mut buffer = [0; 64];
+    wait_until("the first node answers with the host's time", SETTLE_TIMEOUT, || {
+        let asking = two.node.namespace.enter(|| UdpSocket::bind((two.node.address, 0))).expect("a socket");
+        asking.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
+        let before = now();
+        let sent = asking.send_to(&clocks::request([7; 8]), (one.node.address, clocks::PORT));
+        let reply =
+            sent.and_then(|_| asking.recv(&mut buffer)).ok().and_then(|length| clocks::parse_reply(&buffer[..length]));
+        reply.is_some_and(|(nonce, reading)| nonce == [7; 8] && (before..=now()).contains(&(reading.unix_ms / 1000)))
+    });
+
+    let is_done = AtomicBool::new(false);
+    let is_shown = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                let Ok((length, from)) = socket.recv_from(&mut buffer) else { continue };
+                let ahead = Reading { unix_ms: (now() + 7200) * 1000, source: Source::Guess, is_established: false };
+                drop(socket.send_to(&clocks::reply(&buffer[..length], ahead).unwrap_or_default(), from));
+            }
+        });
+        let warning = " is 2 h ahead of that of this node; check the time server there\n";
+        let is_shown = within(SETTLE_TIMEOUT, || one.cli(&["status"]).1.contains(warning) && is_healthy());
+        is_done.store(true, Ordering::Relaxed);
+        is_shown
+    });
+    assert!(is_shown, "{:?}", one.cli(&["status"]));
+    // Now the peer is silent, like one of an older version.
+    for running in [&one, &two] {
+        let (code, status, _) = running.cli(&["status"]);
+        assert!(code == Some(0) && !status.contains("the clock of"), "{status}");
+    }
+}

@@ -1,0 +1,207 @@
+//! Breaks real nodes, and reads what their owner would: `status`, `nodes`, the metrics and the posts.
+
+use clusteros_init::agent::machine::appliance_status;
+use clusteros_init::agent::paths::Paths;
+use clusteros_init::findings::{Finding, Kind};
+
+use crate::internet::nft;
+use crate::machine::site::Site;
+use crate::machine::{Machine, connected, eventually, image, no_machines};
+use crate::released::{LAST, no_releases, programs};
+use kit::need;
+
+/// A service that crashes and a job that fails, until a file exists.
+const BROKEN_APPS: &str = r#"
+[unit.web]
+exec = ["sh", "-c", "test -e /run/fixed && exec sleep 1d"]
+backoff = "1s"
+
+[unit.backup]
+type = "oneshot"
+exec = ["test", "-e", "/run/fixed"]
+schedule = "0 0 29 2 *"
+"#;
+const FILL_DISK: &str = "head -c 9000000 /dev/zero >/var/large && mount -o remount,size=10m /var";
+
+/// Waits until `text` is in the status of `faulty`, in the `nodes` of `other`, and in a post about `faulty`.
+fn is_shown(site: &Site, faulty: &Machine, other: &Machine, text: &str) {
+    eventually(&format!("status: {text}"), || faulty.status().contains(text));
+    faulty.finds(text);
+    eventually(&format!("nodes: {text}"), || other.shell("node-agent nodes").1.contains(text));
+
+    let post = site.receiver.awaits(text);
+    assert!(post.lines().any(|line| line.starts_with(&format!("{}: ", faulty.name)) && line.contains(text)), "{post}");
+}
+
+fn has_sender(machine: &Machine, sender: &str) -> bool {
+    machine.shell("node-agent alerts").1.starts_with(&format!("{sender} sends"))
+}
+
+fn passes_check(machine: &Machine) -> bool {
+    machine.shell("node-agent status --check").0 == Some(0)
+}
+
+/// Many kinds need disks or Kubernetes, so this test publishes its findings as a machine's own units do.
+#[test]
+fn every_kind_reaches_status_nodes_metrics_and_a_post() {
+    need!("every_kind_reaches_status_nodes_metrics_and_a_post", no_machines());
+    let site = Site::new();
+    let machines = [site.plan(1).settings(&site.alerts()).start(), site.plan(2).start()];
+    let [sender, faulty] = &machines;
+    connected(&machines);
+
+    let why_not_posted = |kind: &Kind| match kind {
+        Kind::Missing => Some("every node has it, so the sender posts its own view, and `nodes` has a row instead"),
+        Kind::Alerts => Some("its notes say that posts fail, so the end of the heartbeat tells the owner"),
+        _ => None,
+    };
+    // One reply to `nodes` has room for a part of the kinds.
+    for kinds in Kind::ALL.chunks(Kind::ALL.len().div_ceil(2)) {
+        let new = |kind: &Kind| if why_not_posted(kind).is_some() { Finding::note } else { Finding::warning };
+        let all = Vec::from_iter(kinds.iter().map(|kind| new(kind)(kind.clone(), format!("<{}>", kind.word()))));
+
+        eventually("all are shown", || {
+            // The machine's units withdraw what they did not find.
+            appliance_status::update(&Paths::new(faulty.path("")), |it| it.problems.clone_from(&all)).expect("a file");
+            let is_posted = |it: &Finding| !site.receiver.posts(&format!(": {it}\n")).is_empty();
+            if !all.iter().all(|it| is_posted(it) == why_not_posted(&it.kind).is_none()) {
+                return false;
+            }
+
+            let (status, nodes) = (faulty.status(), sender.shell("node-agent nodes").1);
+            let metrics = faulty.run("node-agent metrics");
+            all.iter().all(|Finding { kind, text, .. }| {
+                status.contains(&format!("\nwarning    {text}\n"))
+                    && nodes.contains(text) == (*kind != Kind::Missing)
+                    && metrics.contains(&format!("clusteros_mesh_finding{{kind=\"{}\",", kind.word()))
+            })
+        });
+    }
+}
+
+#[test]
+fn broken_apps_leave_the_node_healthy_and_hide_no_later_fault_of_its_disk() {
+    need!("broken_apps_leave_the_node_healthy", no_machines());
+    let site = Site::new();
+    let plan = |number| site.plan(number).container().settings(&site.alerts());
+    let machines = [plan(1).start(), plan(2).units(BROKEN_APPS).start()];
+    let [other, faulty] = &machines;
+    connected(&machines);
+
+    faulty.shell("initctl start backup");
+    is_shown(&site, faulty, other, "the unit web keeps restarting");
+    is_shown(&site, faulty, other, "the last run of the job backup has failed");
+    eventually("the node is healthy", || passes_check(faulty));
+
+    assert_eq!(faulty.shell("node-agent alerts mute n2/unit/typo").0, Some(1));
+    eventually("the fault is listed", || faulty.run("node-agent alerts").contains("\nopen: n2/job/backup: "));
+    faulty.run("node-agent alerts mute n2/job/backup");
+    eventually("both know the mute", || other.run("node-agent alerts").contains("\nmuted: n2/job/backup\n"));
+
+    faulty.run("touch /run/fixed; initctl start backup; mkdir /var/many; cd /var/many; touch $(seq 2000) 2>&-; :");
+    is_shown(&site, faulty, other, "has no inodes left");
+    is_shown(&site, faulty, other, " % of its inodes");
+    assert!(!passes_check(faulty));
+
+    site.receiver.awaits("n2: recovered from: the unit web keeps restarting");
+    assert_eq!(site.receiver.posts("recovered from: the last run").len(), 0, "a muted fault has no recovery");
+}
+
+/// Tags: long
+#[test]
+fn a_single_node_reports_its_own_faults_also_with_a_read_only_disk() {
+    need!("a_single_node_reports_its_own_faults", no_machines());
+    let site = Site::new();
+    let node = site.plan(1).container().settings(&site.alerts()).start();
+    eventually("the first heartbeat", || site.receiver.heartbeats() > 0);
+
+    node.run("cd /var/lib; mount --bind cluster-os cluster-os; mount -o remount,bind,ro cluster-os");
+    is_shown(&site, &node, &node, "/var/lib/cluster-os is read-only");
+    assert!(!passes_check(&node));
+
+    node.run("echo 'networking: [' >>/etc/cluster-os/node.yaml");
+    is_shown(&site, &node, &node, "/etc/cluster-os/node.yaml");
+    node.run("initctl stop gossip");
+    is_shown(&site, &node, &node, "look at the unit gossip");
+
+    node.run("cd /run/cluster-os; : >/run/empty; mount --bind /run/empty peers.json");
+    site.receiver.awaits("n1: unhealthy: unable to read /run/cluster-os/peers.json");
+    node.has_open_fault("unable to read /run/cluster-os/peers.json");
+    assert!(node.shell("node-agent status").2.contains("unable to read /run/cluster-os/peers.json"));
+}
+
+/// Tags: long
+#[test]
+fn a_blocked_port_makes_one_post_that_blames_only_its_node() {
+    need!("a_blocked_port_makes_one_post", no_machines());
+    let site = Site::new();
+    let machines = [1, 2, 3, 4].map(|number| site.plan(number).container().settings(&site.alerts()).start());
+    connected(&machines);
+    let sender = || machines.iter().position(|it| machines.iter().all(|machine| has_sender(machine, &it.name)));
+    eventually("one node sends", || sender().is_some());
+    let [blocked, other] = [1, 2].map(|step| &machines[(sender().expect("a sender") + step) % machines.len()]);
+
+    nft(
+        &blocked.namespace,
+        "table inet closed { chain input { type filter hook input priority -300; udp dport 51820 drop; }; }",
+    );
+    site.receiver.awaits(&format!("{}: alive, but ", blocked.name));
+    eventually("the others lack a path", || other.status().contains(&format!("no path to {}", blocked.name)));
+    other.has_open_fault("alive, but ");
+    other.finds(&format!("no path to {}", blocked.name));
+
+    // This fault begins later, so the findings about the tunnels have lasted when it is posted.
+    other.run(FILL_DISK);
+    site.receiver.awaits(" % full");
+    let lines = site.receiver.posts("(sent by").join("\n");
+    let is_expected = |line: &&str| ["(sent by", "a new member", " % full"].iter().any(|text| line.contains(text));
+    assert_eq!(lines.lines().filter(|line| !is_expected(line)).count(), 1, "{lines}");
+}
+
+/// Tags: long
+#[test]
+fn the_warnings_of_a_machine_are_posted() {
+    need!("the_warnings_of_a_machine_are_posted", no_machines());
+    let site = Site::new();
+    let sender = site.plan(1).settings(&site.alerts()).start();
+    eventually("the first heartbeat", || site.receiver.heartbeats() > 0);
+
+    let faults = "mkdir -p var/lib/cluster-os/ssh_host_key/x; sed -i 's/=1$/=1-20200101/' etc/os-release";
+    let faulty = site.plan(2).at_boot(faults).start();
+    site.receiver.awaits("n2: a new member");
+    sender.run("node-agent guest add phone");
+    site.receiver.awaits("phone: a new guest");
+    sender.has_posted(&Kind::NewMember);
+    sender.has_posted(&Kind::NewGuest);
+
+    faulty.run("echo '# mine' >/etc/cluster-os/units.d/mine.toml");
+    for text in [" days old", "SSH has a temporary host key", "the edit of /etc/cluster-os/units.d/mine.toml"] {
+        is_shown(&site, &faulty, &sender, text);
+    }
+    faulty.run("echo damaged >/run/appliance/config/state.json; initctl restart node-agent");
+    is_shown(&site, &faulty, &sender, "this machine does not follow cluster.yaml");
+}
+
+/// Tags: last-release
+#[test]
+fn this_version_and_the_last_release_post_each_others_faults() {
+    need!("this_version_and_the_last_release_post_each_others_faults", no_machines().or_else(no_releases));
+    let last = image::with_programs(&LAST.and_then(programs).expect("the releases"));
+
+    for old in [1, 2] {
+        let site = Site::new();
+        let machines = [1, 2].map(|number| {
+            let mut plan = site.plan(number).container();
+            if number == old {
+                plan.image.clone_from(&last);
+            }
+            if number == 1 { plan.settings(&site.alerts()).start() } else { plan.start() }
+        });
+        connected(&machines);
+
+        machines[1].run("echo 'networking: [' >>/etc/cluster-os/node.yaml");
+        machines[1].run(FILL_DISK);
+        site.receiver.awaits("n2: the disk of /var is ");
+        assert!(site.receiver.awaits("/etc/cluster-os/node.yaml").contains("n2: unhealthy: "));
+    }
+}

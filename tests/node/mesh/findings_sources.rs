@@ -1,0 +1,189 @@
+//! Tests the findings that come from a node's stored state and its disks, on [machines](crate::machine).
+
+use std::fs;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use crate::machine::site::Site;
+use crate::machine::{Machine, connected, eventually, no_machines, succeeded};
+use kit::need;
+
+const CRASH: &str = "without a shutdown";
+const STATE: &str = "/var/lib/cluster-os";
+
+/// A failing disk, a warm one, and three without a verdict: a real one, a stick, and a virtual one.
+const DISKS: &str = r#"
+for name in sda sdb sdc sdd nvme0n1; do mkdir -p /sys/block/$name/device; touch /dev/$name; done
+echo 1 >/sys/block/sdc/removable
+echo QEMU >/sys/block/sdd/device/vendor
+cat >/usr/bin/smartctl <<'END'
+#!/bin/sh
+case $* in
+*sda) echo '{"model_name": "WD", "serial_number": "7", "smart_status": {"passed": false}}' ;;
+*nvme0n1) echo '{"smart_status": {"passed": false, "nvme": {"value": 2}}, "temperature": {"current": 85}}' ;;
+esac
+END
+chmod +x /usr/bin/smartctl"#;
+
+/// What `/init` takes out of pstore after a panic.
+const PANIC: &str = r"mkdir /run/appliance/pstore
+printf 'Panic#1 Part1\n<0>[ 9.1] Kernel panic - not syncing: test\n' >/run/appliance/pstore/dmesg-efi-1";
+
+fn shows(machine: &Machine, text: &str) {
+    eventually(&format!("the status has {text:?}"), || machine.status().contains(text));
+}
+
+fn lacks(machine: &Machine, text: &str) {
+    eventually(&format!("the status lacks {text:?}"), || {
+        let status = machine.status();
+        status.contains(&machine.name) && !status.contains(text)
+    });
+}
+
+fn reboot(machine: &Machine) {
+    let boots = machine.boots().len();
+    machine.shell("initctl reboot");
+    eventually("the next boot", || machine.boots().len() > boots && machine.is_settled());
+}
+
+/// Reboots with another `auth_key`. These machines cannot store the result of `config edit`.
+fn set_key(machine: &Machine, key: &str) {
+    let file = machine.disk.join("config/node.yaml");
+    let text = fs::read_to_string(&file).expect("node.yaml");
+    let old = text.split("auth_key: ").nth(1).and_then(|rest| rest.split('}').next()).expect("a key");
+    fs::write(file, text.replace(old, &format!("'{key}'"))).expect("node.yaml");
+    reboot(machine);
+}
+
+#[test]
+fn each_kind_is_in_the_status_in_nodes_and_in_a_post() {
+    need!("each_kind_is_in_the_status", no_machines());
+    let site = Site::new();
+    let machines = [site.plan(1).settings(&site.alerts()).at_boot(DISKS).at_boot(PANIC).start(), site.plan(2).start()];
+    let [machine, stolen] = &machines;
+    connected(&machines);
+    [CRASH, "repair stick", "damaged"].iter().for_each(|text| lacks(machine, text));
+
+    stolen.power_off();
+    machine.run(&format!("node-agent expel n2 && echo '[1,' >{STATE}/rollouts.json"));
+    machine.power_off();
+    machine.power_on();
+
+    for text in [
+        "without a shutdown: its kernel crashed: Kernel panic - not syncing: test",
+        "rollouts.json is damaged",
+        "the disk /dev/sda (WD 7) fails its SMART check",
+        "is too warm: 85 C",
+        "accepts a repair stick with a key that the expelled n2 knew",
+    ] {
+        shows(machine, text);
+        machine.finds(text);
+        eventually(&format!("nodes has {text:?}"), || machine.shell("node-agent nodes").1.contains(text));
+        site.receiver.awaits(text);
+    }
+
+    let status = machine.status();
+    assert!(status.contains("/dev/sdb gives no SMART verdict"), "{status}");
+    assert_eq!(["no SMART verdict", "replace it", CRASH].map(|text| status.matches(text).count()), [1; 3], "{status}");
+    assert!(site.receiver.posts("no SMART verdict").is_empty());
+}
+
+/// Tags: long
+#[test]
+fn a_reboot_is_no_crash_and_keeps_a_failed_job_and_a_read_only_disk_hides_nothing() {
+    need!("a_reboot_is_no_crash", no_machines());
+    let site = Site::new();
+    let job = "[unit.backup]\ntype = 'oneshot'\nexec = ['test', '-e', '/var/works']\nschedule = '0 0 29 2 *'";
+    let node = site.plan(1).container().units(job).start();
+    let kill_agent = || {
+        let pid = "initctl status --json node-agent";
+        let status: serde_json::Value = serde_json::from_str(&node.shell(pid).1).expect("a status");
+        let units = status["units"].as_array().expect("units");
+        let agent = units.iter().find(|unit| unit["name"] == "node-agent").expect("the agent");
+        node.run(&format!("kill -KILL {} && rm /run/cluster-os/peers.json", agent["pid"]));
+        eventually("the next agent", || node.is_settled());
+    };
+    eventually("the boot", || node.is_settled());
+
+    kill_agent();
+    node.shell("initctl start backup");
+    shows(&node, "the last run of the job backup has failed");
+    reboot(&node);
+    shows(&node, "the last run of the job backup has failed, before this boot");
+
+    node.run("touch /var/works && initctl start backup");
+    lacks(&node, "backup");
+    reboot(&node);
+    lacks(&node, "backup");
+    lacks(&node, CRASH);
+
+    node.power_off();
+    node.power_on();
+    eventually("the boot", || node.is_settled());
+    shows(&node, "it crashed, was killed or lost power");
+
+    node.run(&format!("mount --bind {STATE} {STATE} && mount -o remount,bind,ro {STATE}{DISKS}"));
+    kill_agent();
+    shows(&node, "fails its SMART check");
+    assert!(!node.path("var/lib/cluster-os/smart.json").exists());
+}
+
+/// Tags: long
+#[test]
+fn a_damaged_ledger_stops_the_channel_until_the_owner_removes_it() {
+    need!("a_damaged_ledger_stops_the_channel", no_machines());
+    let site = Site::new();
+    let machine = site.plan(1).settings(&site.channel("0s")).start();
+    machine.settles_on("1");
+    machine.run(&format!("echo broken >{STATE}/upgrade-ledger.json"));
+    site.release("a", "2", ":");
+
+    let refuses =
+        || (machine.shell("node-agent upgrade --channel").2 + &machine.console()).contains("begins no upgrade");
+    eventually("the refusal", refuses);
+    assert!(machine.status().contains("/c: this machine has lost the list of barred"), "{}", machine.status());
+    shows(&machine, &format!("rm -r {STATE}/upgrade-ledger.damaged"));
+    assert_eq!(machine.run(&format!("cat {STATE}/upgrade-ledger.damaged")), "broken\n");
+    assert_eq!(machine.run("ls /esp/loader/entries").lines().count(), 1);
+
+    machine.run(&format!("rm -r {STATE}/upgrade-ledger.damaged"));
+    machine.settles_on("2");
+    ["damaged", CRASH].iter().for_each(|text| lacks(&machine, text));
+}
+
+/// Tags: long
+#[test]
+fn a_machine_that_has_left_sends_nothing_and_the_new_key_ends_the_leak() {
+    need!("a_machine_that_has_left_sends_nothing", no_machines());
+    let site = Site::new();
+    let with_urls =
+        |number, path: &str| site.plan(number).settings(&site.alerts().replace("', ", &format!("{path}', ")));
+    let machines =
+        [with_urls(1, "/home"), site.plan(2), with_urls(3, "/own"), with_urls(4, "/own")].map(|it| it.start());
+    let [home, by_cluster_yaml, by_node_yaml, _expelled] = &machines;
+    connected(&machines);
+    succeeded("sharing", site.share("a", &[&home.address], &(site.laptop.login(&["a", "b"]) + &site.alerts())));
+    eventually("n2 follows", || by_cluster_yaml.log("node-agent").contains(" is in force"));
+
+    home.run("node-agent expel n4");
+    for (machine, key) in [(by_cluster_yaml, [2; 32]), (by_node_yaml, [3; 32])] {
+        set_key(machine, &STANDARD.encode(key));
+        shows(machine, "sends nothing to alerts.url and alerts.heartbeat of its former cluster");
+        assert!(machine.shell("node-agent alerts test").2.contains("former cluster"));
+    }
+
+    let count = |is_home| site.receiver.requests().iter().filter(|(head, _)| head.contains("/home") == is_home).count();
+    let of_others = count(false);
+    shows(home, "repair stick");
+    set_key(home, home.run("node-agent invite --env | sed -n 's/^CLUSTER_AUTH_KEY=//p'").trim());
+    lacks(home, "repair stick");
+
+    // The requests of the remaining machine measure the time in which the others would have sent theirs.
+    let of_home = count(true);
+    eventually("the cluster's own requests", || count(true) >= of_home + 4);
+    assert_eq!(count(false), of_others);
+
+    by_node_yaml.run(&format!("rm {STATE}/alert-urls.json"));
+    eventually("the kept URLs are used", || count(false) > of_others);
+}

@@ -1,0 +1,91 @@
+//! Tests that the rules stay in force while the agent loads them again.
+
+use std::net::UdpSocket;
+use std::thread;
+use std::time::Duration;
+
+use super::{DELIVERY_TIMEOUT, NEIGHBOUR, NODE, arrives, at, no_firewall, sh, start_node, tables};
+use crate::namespaces::receive;
+use crate::running_node::{Process, RunningNode, SETTLE_TIMEOUT};
+use kit::need;
+use kit::{SOON, wait_until, within};
+
+const RELOADS: usize = 10;
+/// How long the agent runs between two looks at its tables. The steps grow, because the host may be slow.
+const FIRST_STEP: Duration = Duration::from_millis(2);
+
+#[test]
+fn a_neighbour_cannot_slip_through_a_reload() {
+    need!("a_neighbour_cannot_slip_through_a_reload", no_firewall());
+    let (running, neighbour) = start_node("firewall: {allow: [22]}\n");
+    let host = &running.node.namespace;
+    let sink = host.bind(|| UdpSocket::bind(at("0.0.0.0", 9)));
+    sink.set_read_timeout(Some(DELIVERY_TIMEOUT)).expect("a timeout");
+    let (source, target) = (neighbour.enter(|| UdpSocket::bind(at(NEIGHBOUR, 0))).expect("a source"), at(NODE, 9));
+    // The newest of the chains with one priority comes first. So this slow one, which stands in for kube-proxy, would
+    // hold each packet between a new chain of ours and the old one.
+    let slow = format!(
+        "add table ip slow; delete table ip slow; \
+         table ip slow {{ chain ports {{ {} }}; chain input {{ type filter hook input priority 0; {} }}; }}",
+        "udp dport 1 drop; ".repeat(100),
+        "jump ports; ".repeat(100)
+    );
+    let handles = || sh(host, "nft -a list table inet clusteros | grep -E '^table|chain'");
+    let before = handles();
+    thread::scope(|scope| {
+        let reloads = scope.spawn(|| {
+            for _ in 0..RELOADS {
+                // This deletion opens no port, and has the agent load all tables.
+                sh(host, &format!("nft '{slow}; delete table arp clusteros'"));
+                wait_until("a reload", SOON, || sh(host, "nft list tables").contains("arp clusteros"));
+            }
+        });
+        while !reloads.is_finished() {
+            source.send_to(b"hello", target).expect("sent");
+        }
+    });
+    let arrived = std::iter::from_fn(|| receive(|| sink.recv(&mut [0; 8])).ok()).count();
+    assert_eq!(arrived, 0, "datagrams have arrived in {RELOADS} reloads");
+    // The race needs two free CPUs. Its cause shows on any host.
+    assert_eq!(handles(), before, "the chains were created again");
+    assert!(arrives(&neighbour, at(NODE, 22), host));
+}
+
+/// Has the agent load the tables, and lets it run in short steps. Leaves it stopped between the first and the second.
+fn stop_in_a_load(running: &RunningNode) {
+    let host = &running.node.namespace;
+    let mut step = FIRST_STEP;
+    wait_until("the agent is in a load", SETTLE_TIMEOUT, || {
+        running.agent.signal(libc::SIGCONT);
+        thread::sleep(step);
+        step += step / 4;
+        running.agent.signal(libc::SIGSTOP);
+        let listed = sh(host, "nft list tables");
+        if listed.contains("arp clusteros\n") {
+            sh(host, "nft flush ruleset");
+            step = FIRST_STEP;
+            return false;
+        }
+        listed.contains("inet clusteros\n")
+    });
+}
+
+#[test]
+fn during_a_load_a_restart_keeps_the_tables_and_a_stop_removes_them() {
+    need!("during_a_load_a_restart_keeps_the_tables_and_a_stop_removes_them", no_firewall());
+    // Each interface is a rule in both tables, so their loads take a while.
+    let trusted = Vec::from_iter((0..300).map(|number| format!("vm{number}"))).join(", ");
+    for (reason, stay) in [("restart", true), ("stop", false)] {
+        let (running, _neighbour) = start_node(&format!("firewall: {{trust: [{trusted}]}}\n"));
+        let node = &running.node;
+        stop_in_a_load(&running);
+        let down = || node.command(&["wg0", "--down"]).env("CLUSTEROS_STOP", reason).spawn();
+        let mut down = Process(node.namespace.enter(down).expect("wg0"));
+        wait_until("the interface is gone", SOON, || node.index().is_none());
+        running.agent.signal(libc::SIGCONT);
+        assert!(down.0.wait().expect("its status").success());
+        wait_until("the agent sees no interface", SOON, || running.log().contains("there is no WireGuard link"));
+        let exist = || [!tables(&node.namespace).is_empty(), node.root.join("run/cluster-os/firewall.json").exists()];
+        assert!(!within(DELIVERY_TIMEOUT, || exist() != [stay; 2]), "{reason}: tables and status: {:?}", exist());
+    }
+}

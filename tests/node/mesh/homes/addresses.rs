@@ -1,0 +1,176 @@
+//! Tests nodes with several addresses, and a node that moves to another network.
+//!
+//! Tags: host, guest-slow
+
+use std::fs;
+use std::net::UdpSocket;
+use std::os::fd::AsRawFd;
+
+use super::{TwoHomes, all_reach_each_other, block, entry, eventually, is_healthy, takes_path};
+use crate::internet::{Internet, Nat, SERVER, nft, no_nat, run};
+use crate::namespaces::{Namespace, Node};
+use crate::roaming::try_members;
+use crate::running_node::RunningNode;
+use kit::need;
+
+/// Connects two hosts by a cable. Both ends are called `name`.
+fn cable(name: &str, ends: [(&Namespace, &str); 2]) {
+    let there = format!("/proc/{}/fd/{}", std::process::id(), ends[1].0.file().as_raw_fd());
+    run(ends[0].0, &format!("ip link add {name} type veth peer name {name} netns {there}"));
+    for (host, address) in ends {
+        run(host, &format!("ip address add dev {name} {address}"));
+        run(host, &format!("ip link set {name} up"));
+    }
+}
+
+fn start(mut node: Node, join: &'static str, advertise: &str) -> RunningNode {
+    node.join = join;
+    RunningNode::start(node, advertise)
+}
+
+/// Waits until the gossip of `on` shows `node` at `address`, and with these `others`.
+fn announces(on: &RunningNode, node: &RunningNode, address: &str, others: Option<&str>) {
+    eventually(&format!("gossip shows {address} and {others:?}"), &[on, node], || {
+        try_members(on).unwrap_or_default().iter().any(|member| {
+            member.name == node.node.interface
+                && member.addr.to_canonical().to_string() == address
+                && member.tags.get("alt").map(String::as_str) == others
+        })
+    });
+}
+
+/// Waits until a datagram of gossip that matches `rule` arrives at the node.
+fn gets_gossip(node: &RunningNode, rule: &str) {
+    let host = &node.node.namespace;
+    let chain = format!("chain input {{ type filter hook input priority 0; {rule} udp dport 7946 counter; }}");
+    nft(host, &format!("table inet count {{ {chain}; }}"));
+    eventually(&format!("gossip with {rule}"), &[node], || !nft(host, "list table inet count").contains("packets 0 "));
+    nft(host, "delete table inet count");
+}
+
+#[test]
+fn a_server_replies_from_its_floating_address() {
+    need!("a_server_replies_from_its_floating_address", no_nat());
+    let (internet, server, public) = (Internet::new(), Node::new(), Node::new());
+    internet.plug(&server.namespace, 7);
+    run(&server.namespace, &format!("ip address add {SERVER}/24 dev wire"));
+    internet.plug(&public.namespace, 11);
+    let (server, home) = (start(server, "", SERVER), internet.home(1, Nat::KeepsPorts));
+    // Only the floating address is open, so no peer can fall back to the first one.
+    block(&server, "ip daddr 203.0.113.7 meta l4proto udp");
+    // Datagrams without a key, from more ports than a node remembers, must not take the places of the peers.
+    public.namespace.enter(|| {
+        for socket in (10_000..20_000).map(|port| UdpSocket::bind(("0.0.0.0", port)).expect("a port")) {
+            for port in [7946, 51820] {
+                socket.send_to(b"stray", (SERVER, port)).expect("a route");
+            }
+        }
+    });
+    // A handshake response begins with the byte 2.
+    let rule = "ip saddr 203.0.113.7 udp sport 51820 @th,64,8 2 counter";
+    nft(
+        &server.node.namespace,
+        &format!("table ip wrong {{ chain out {{ type filter hook output priority 0; {rule}; }}; }}"),
+    );
+    let (inner, public) = (home.start(Node::new(), 10, SERVER), start(public, SERVER, ""));
+    takes_path(&inner, &server, None);
+    assert_eq!(entry(&inner, &server)["endpoint"], format!("{SERVER}:51820"));
+    gets_gossip(&public, &format!("ip saddr {SERVER}"));
+    assert!(nft(&server.node.namespace, "list table ip wrong").contains("packets 0 "));
+}
+
+#[test]
+fn a_late_lease_takes_gossip_from_the_second_card() {
+    need!("a_late_lease_takes_gossip_from_the_second_card", no_nat());
+    a_lease_comes_late(true);
+}
+
+#[test]
+fn a_late_lease_without_a_router_takes_gossip_too() {
+    need!("a_late_lease_without_a_router", no_nat());
+    a_lease_comes_late(false);
+}
+
+fn a_lease_comes_late(has_router: bool) {
+    let (internet, node, storage) = (Internet::new(), Node::new(), Namespace::new());
+    cable("second", [(&node.namespace, "10.9.9.9/24"), (&storage, "10.9.9.1/24")]);
+    let (first, node) = (internet.server(Node::new(), 10), start(node, "lan", ""));
+    announces(&node, &node, "10.9.9.9", None);
+    internet.plug(&node.node.namespace, 11);
+    if has_router {
+        run(&node.node.namespace, "ip route add default dev wire");
+    }
+    announces(&first, &node, "203.0.113.11", Some("10.9.9.9"));
+    all_reach_each_other(&[&first, &node]);
+}
+
+#[test]
+fn two_nodes_move_to_their_second_network_when_the_first_fails() {
+    need!("two_nodes_move_to_their_second_network", no_nat());
+    let (internet, one, other) = (Internet::new(), Node::new(), Node::new());
+    cable("second", [(&one.namespace, "10.9.9.1/24"), (&other.namespace, "10.9.9.2/24")]);
+    let (one, other) = (internet.server(one, 10), internet.server(other, 11));
+    announces(&one, &other, "203.0.113.11", Some("10.9.9.2"));
+    takes_path(&one, &other, None);
+    [&one, &other].into_iter().for_each(|node| block(node, ""));
+    gets_gossip(&one, &format!("ip saddr {}", other.node.address));
+    all_reach_each_other(&[&one, &other]);
+    eventually("the report", &[&one], || entry(&one, &other)["other_address"] == true);
+    assert_ne!(entry(&one, &other)["nat"], true);
+    is_healthy(&[&one, &other]);
+}
+
+#[test]
+fn a_node_with_both_ip_versions_connects_nodes_with_one_and_no_temporary_address_is_announced() {
+    need!("a_node_with_both_ip_versions_connects_nodes_with_one", no_nat());
+    let (internet, both, six) = (Internet::new(), Node::new(), Node::new());
+    for node in [&both, &six] {
+        for (name, value) in [("use_tempaddr", "2"), ("accept_dad", "0")] {
+            let path = format!("/proc/sys/net/ipv6/conf/default/{name}");
+            node.namespace.enter(|| fs::write(path, value)).expect("a setting");
+        }
+    }
+    cable("six", [(&both.namespace, "fe80::1/64"), (&six.namespace, "fe80::2/64")]);
+    for (node, number) in [(&both, 1), (&six, 2)] {
+        run(&node.namespace, &format!("ip address add 2001:db8::{number}/64 dev six nodad mngtmpaddr"));
+        eventually("a temporary address", &[], || {
+            !run(&node.namespace, "ip -6 address show temporary -tentative").is_empty()
+        });
+    }
+    let (both, four, six) =
+        (internet.server(both, 10), internet.server(Node::new(), 11), start(six, "2001:db8::1", ""));
+    announces(&both, &six, "2001:db8::2", None);
+    announces(&six, &both, SERVER, Some("2001:db8::1"));
+    all_reach_each_other(&[&both, &four, &six]);
+    takes_path(&four, &six, Some(&both));
+    gets_gossip(&both, &format!("ip saddr {}", six.node.address));
+}
+
+#[test]
+fn a_node_that_moves_to_the_lan_of_a_peer_gets_a_direct_tunnel() {
+    need!("a_node_that_moves_to_the_lan_of_a_peer", no_nat());
+    let cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
+    let [one, other] = &cluster.inner[..] else { unreachable!() };
+    takes_path(one, other, Some(&cluster.server));
+    run(&other.node.namespace, "ip link delete wire");
+    cluster.homes[0].plug(&other.node.namespace, 66);
+    takes_path(one, other, None);
+}
+
+/// The node is back before its former address has failed, and the others' gossip reaches it through the mesh.
+#[test]
+fn a_node_behind_nat_that_restarts_at_once_at_another_address_is_listed_there() {
+    need!("a_node_behind_nat_that_restarts_at_once_at_another_address_is_listed_there", no_nat());
+    let TwoHomes { internet: _internet, homes: _homes, server, mut inner } = TwoHomes::start([Nat::KeepsPorts; 2], 1);
+    all_reach_each_other(&[&server, &inner[0], &inner[1]]);
+    gets_gossip(&inner[1], &format!("ip saddr {}", server.node.address));
+    let node = inner.remove(1).end();
+    run(&node.namespace, "ip -4 address flush dev wire");
+    run(&node.namespace, "ip address add 192.168.1.77/24 dev wire");
+    run(&node.namespace, "ip route add default via 192.168.1.1");
+    let moved = RunningNode::start(node, "");
+    for other in [&server, &inner[0]] {
+        announces(other, &moved, "192.168.1.77", None);
+    }
+    all_reach_each_other(&[&server, &inner[0], &moved]);
+}

@@ -1,0 +1,238 @@
+//! Tests attacks on real nodes and their gossip: by an insider with the cluster's key but no node's identity, and by a
+//! stranger without any key.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use clusteros_init::mesh::address::address;
+use clusteros_init::mesh::{Identity, Keyring, NodeId, Record, Subnet, WgKey};
+use serde_json::Value;
+
+use crate::namespaces::{Node, no_wireguard};
+use crate::router::{Insider, KEY, Router, Traffic, connected, peer, report};
+use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
+use kit::need;
+use kit::wait_until;
+
+type Tags = BTreeMap<String, String>;
+
+/// A vote on a name waits 3.2 s for responses, which a busy host can miss. The next vote follows a push-pull: the first
+/// of those comes after 30 to 60 s, and the others every 30 s.
+pub const VOTE_TIMEOUT: Duration = Duration::from_secs(130);
+
+/// Starts three connected nodes; the first one is the victim.
+pub fn three(router: &Router, victim: Node) -> [RunningNode; 3] {
+    let mut nodes = [Some(victim), None, None].into_iter();
+    let nodes = [1, 2, 3].map(|number| {
+        let node = nodes.next().flatten().unwrap_or_else(Node::new);
+        router.plug(&node.namespace, number);
+        RunningNode::start(node, &Router::address(number).to_string())
+    });
+    let victim = Router::address(1).to_string();
+    for node in &nodes[1..] {
+        let result = node.cli(&["join", &victim]);
+        assert_eq!(result.0, Some(0), "{result:?}");
+    }
+    connected(&nodes.iter().collect::<Vec<_>>());
+    for node in &nodes {
+        wait_until("it is settled", SETTLE_TIMEOUT, || tags(node).contains_key("st"));
+    }
+    nodes
+}
+
+/// The tags of the node in gossip.
+pub fn tags(running: &RunningNode) -> Tags {
+    let file = fs::read_to_string(running.node.root.join("run/cluster-os/serf.json")).expect("serf.json");
+    let file: Value = serde_json::from_str(&file).expect("JSON");
+    serde_json::from_value(file["tags"].clone()).expect("tags")
+}
+
+/// A new identity whose id is smaller than `than` if `smaller`, and larger otherwise.
+fn forged(seed: &mut u64, than: &NodeId, smaller: bool) -> Identity {
+    loop {
+        *seed += 1;
+        let mut bytes = [0x5a; 32];
+        bytes[..8].copy_from_slice(&seed.to_be_bytes());
+        let identity = Identity::from_seed(&bytes);
+        if (identity.node_id() < than) == smaller {
+            return identity;
+        }
+    }
+}
+
+/// A valid record for `name`, with the first address of its id.
+pub fn record(identity: &Identity, name: &str) -> Record {
+    Record {
+        node_id: identity.node_id().clone(),
+        name: name.to_owned(),
+        key: identity.wireguard_key(),
+        address: address(identity.node_id(), Subnet::DEFAULT, 0),
+        port: 51820,
+        generation: 1_900_000_000,
+        keys: keyring().fingerprints(),
+        settled: false,
+        boot_id: None,
+        mtu: None,
+        endpoints: Vec::new(),
+        first: None,
+    }
+}
+
+pub fn keyring() -> Keyring {
+    Keyring::new([&KEY[..]])
+}
+
+/// A member that must be rejected, and the reasons that the victim and the other nodes must report.
+struct Attempt {
+    name: &'static str,
+    tags: Tags,
+    victim: &'static str,
+    others: &'static str,
+}
+
+/// All members that must be refused.
+fn attempts(victim: &RunningNode) -> Vec<Attempt> {
+    let copied = tags(victim);
+    let id: NodeId = copied["id"].parse().expect("an id");
+    let mut seed = 0;
+    let mut attempts = Vec::new();
+    let mut add = |name, tags, victim, others| attempts.push(Attempt { name, tags, victim, others });
+    let both = |add: &mut dyn FnMut(&'static str, Tags, &'static str, &'static str), name, tags, reason| {
+        add(name, tags, reason, reason);
+    };
+    let mut with = |smaller: bool, name: &'static str, change: &dyn Fn(&mut Record)| {
+        let identity = forged(&mut seed, &id, smaller);
+        let mut record = record(&identity, name);
+        change(&mut record);
+        record.tags(&identity, &keyring())
+    };
+
+    both(&mut add, "copied", copied.clone(), "it carries the record of ");
+    let mut altered = copied.clone();
+    altered.insert("ip".to_owned(), "10.42.99.99".to_owned());
+    both(&mut add, "altered", altered, "its record was not signed by node ");
+    both(&mut add, "bare", Tags::new(), "it carries no signed record yet");
+    let mut unsigned = with(true, "unsigned", &|_| {});
+    unsigned.remove("sig");
+    both(&mut add, "unsigned", unsigned, "its record has no tag \"sig\"");
+    let mut badly = with(true, "badly", &|_| {});
+    badly.insert("sig".to_owned(), STANDARD_NO_PAD.encode([7; 64]));
+    both(&mut add, "badly", badly, "its record was not signed by node ");
+    let mut foreign = with(true, "foreign", &|_| {});
+    foreign.insert("mac".to_owned(), copied["mac"].clone());
+    both(&mut add, "foreign", foreign, "its record was not made with this cluster's key");
+
+    let at: Ipv4Addr = victim.node.address;
+    for (smaller, name) in [(true, "small-thief"), (false, "large-thief")] {
+        let tags = with(smaller, name, &|record| (record.address, record.settled) = (at, true));
+        add(name, tags, "is this node's own", "is held by member ");
+    }
+    let stolen = victim.node.key;
+    let tags = with(true, "key-thief", &|record| record.key = stolen);
+    add("key-thief", tags, "it carries this node's own identity", "its WireGuard key is held by member ");
+    let mut low = [0; 32];
+    low[0] = 1;
+    for (name, key) in [("zero", [0; 32]), ("low", low)] {
+        let tags = with(true, name, &|record| record.key = WgKey(key));
+        both(&mut add, name, tags, "its WireGuard key is a zero or low-order point");
+    }
+    let tags = with(true, "looped", &|record| record.endpoints = vec!["10.42.7.7:51820".parse().expect("an endpoint")]);
+    both(&mut add, "looped", tags, "its endpoint 10.42.7.7 is inside the mesh");
+    let tags = with(true, "outside", &|record| record.address = Ipv4Addr::new(10, 43, 0, 1));
+    both(&mut add, "outside", tags, "its mesh address 10.43.0.1 is no host of 10.42.0.0/16");
+    attempts
+}
+
+#[test]
+fn the_clusters_key_alone_gives_no_access_to_a_member() {
+    need!("the_clusters_key_alone_gives_no_access_to_a_member", no_wireguard());
+    let router = Router::new();
+    let running_nodes = three(&router, Node::new());
+    let [victim, others @ ..] = &running_nodes;
+    let mut insider = Insider::new(&router, 4);
+    let all = [1, 2, 3].map(Router::address);
+    let key = STANDARD.encode(KEY);
+    let before = peer(&others[0], &victim.node.interface);
+    let traffic = [Traffic::begin(&others[0], victim), Traffic::begin(&others[1], victim)];
+
+    let attempts = attempts(victim);
+    for attempt in &attempts {
+        insider.join(attempt.name, &attempt.tags, &key, &all);
+    }
+    for attempt in &attempts {
+        for (running, expected) in
+            [(victim, attempt.victim), (&others[0], attempt.others), (&others[1], attempt.others)]
+        {
+            let what = format!("{} says of {}: {expected}", running.node.interface, attempt.name);
+            let holds =
+                || peer(running, attempt.name)["reason"].as_str().is_some_and(|reason| reason.contains(expected));
+            if !kit::within(SETTLE_TIMEOUT, holds) {
+                panic!("{what}: {:?}", peer(running, attempt.name));
+            }
+        }
+    }
+
+    // The insider uses the victim's name: first with the victim's record, then with a record of another identity.
+    let name = victim.node.interface.as_str();
+    let mut seed = 1000;
+    let mine = forged(&mut seed, &tags(victim)["id"].parse().expect("an id"), true);
+    insider.join(name, &tags(victim), &key, &all);
+    insider.join(name, &record(&mine, name).tags(&mine, &keyring()), &key, &all);
+    let gossip = |running: &RunningNode| fs::read_to_string(running.node.root.join("gossip.log")).expect("a log");
+    for running in &others[..] {
+        wait_until("every other node names the second one of that name", SETTLE_TIMEOUT, || {
+            gossip(running).contains(&format!("Name conflict for '{name}'"))
+        });
+    }
+    wait_until("the victim says that another node has its name", SETTLE_TIMEOUT, || {
+        gossip(victim).contains("Node name conflicts with another node at ")
+    });
+    // Each of the two also logs this text as a warning.
+    let have_quit = || insider.log().matches("[ERR] serf: minority in name conflict resolution, quitting").count() == 2;
+    if !kit::within(VOTE_TIMEOUT, have_quit) {
+        let log = insider.log();
+        let votes: Vec<&str> =
+            log.lines().filter(|line| line.contains("conflict") || line.contains("whose name")).collect();
+        panic!("the nodes that took a name do not give up: {votes:#?}");
+    }
+
+    for traffic in traffic {
+        let (sent, lost) = traffic.end();
+        assert_eq!(lost, 0, "of {sent} packets");
+        assert!(sent > 10, "{sent} packets are no traffic");
+    }
+    let after = peer(&others[0], name);
+    for fact in ["node_id", "address", "key", "endpoint", "verified", "connected"] {
+        assert_eq!(after[fact], before[fact], "{fact}: {before} {after}");
+    }
+    let own = &report(victim)["self"];
+    assert_eq!((&own["address"], &own["name"]), (&Value::from(victim.node.address.to_string()), &Value::from(name)));
+    for running in &running_nodes {
+        assert_eq!(running.node.dump().peers.len(), 2, "{:?}", running.node.dump());
+    }
+}
+
+#[test]
+fn without_the_clusters_key_nothing_gets_in() {
+    need!("without_the_clusters_key_nothing_gets_in", no_wireguard());
+    let router = Router::new();
+    let running_nodes = three(&router, Node::new());
+    let [victim, other, _] = &running_nodes;
+    let traffic = Traffic::begin(other, victim);
+    let mut insider = Insider::new(&router, 4);
+    insider.join("stranger", &tags(victim), &STANDARD.encode([9; 32]), &[Router::address(1)]);
+    let gossip = || fs::read_to_string(victim.node.root.join("gossip.log")).expect("a log");
+    wait_until("gossip says that it refused a packet", Duration::from_secs(90), || {
+        gossip().contains(&Router::address(4).to_string())
+    });
+    for running in &running_nodes {
+        let report = report(running);
+        assert_eq!(report["peers"].as_array().map(Vec::len), Some(2), "{report}");
+        assert_eq!(report["gossip"]["alive"], 3, "{report}");
+    }
+    assert_eq!(traffic.end().1, 0);
+}

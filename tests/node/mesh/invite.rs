@@ -1,0 +1,140 @@
+//! Tests `node-agent invite` with real nodes. A new node gets only the invitation, a node name and an interface name.
+
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
+use std::process::{Command, Stdio};
+
+use clusteros_init::agent::wg::Links;
+use serde_json::Value;
+
+use crate::namespaces::{Node, block_on, no_wireguard};
+use crate::router::Router;
+use crate::running_node::{Process, SETTLE_TIMEOUT, gossipd};
+use kit::need;
+use kit::{wait_until, within};
+
+const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
+/// The token that HKDF derives from [`KEY`], computed by Python's hmac.
+const TOKEN: &str = "4f6af662eb4cb636c0ab6d5283dc7880c2b6575b45e72567cce0550298b561f9";
+/// The preflight checks whose repair would change the host outside the test's namespaces.
+const IGNORED: &str = "cgroup-v2 cgroup-namespace controllers evacuated kernel-sysctls inotify modules pids";
+
+/// A running node that is configured only by the given `node.yaml` and environment variables.
+struct Guest {
+    /// Declared first, so that the processes end before the files of the node are removed.
+    processes: Vec<Process>,
+    node: Node,
+    variables: Vec<(String, String)>,
+}
+
+impl Guest {
+    /// Starts the node with this number on an empty disk. `variables` has lines of `NAME=VALUE`.
+    fn start(router: &Router, number: u8, yaml: &str, variables: &str) -> Guest {
+        let node = Node::new();
+        router.plug(&node.namespace, number);
+        for directory in ["var", "run"] {
+            fs::remove_dir_all(node.root.join(directory)).expect("an empty disk");
+        }
+        // The control sockets of all nodes are in one directory, so each interface needs its own name.
+        let networking = format!("networking:\n  interface: {}\n", node.interface);
+        let yaml = if yaml.is_empty() { networking } else { yaml.replace("networking:\n", &networking) };
+        fs::write(node.root.join("etc/cluster-os/node.yaml"), yaml).expect("node.yaml");
+        let k3s = node.root.join("bin/k3s");
+        fs::create_dir(node.root.join("bin")).expect("a directory");
+        fs::write(&k3s, "#!/bin/sh\necho \"$1\" >\"$0.role\"\n").expect("a program");
+        fs::set_permissions(&k3s, fs::Permissions::from_mode(0o755)).expect("a program");
+        let own = format!("NODE_NAME=node{number}\nPATH={}/bin:/usr/sbin:/usr/bin:/sbin:/bin\n", node.root.display());
+        let lines = own.lines().chain(variables.lines()).map(|line| line.split_once('=').expect("a variable"));
+        let variables = lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+
+        let mut guest = Guest { processes: Vec::new(), node, variables };
+        guest.run(&["init"]);
+        let info: Value = serde_json::from_str(&guest.run(&["info", "--json"])).expect("JSON");
+        guest.node.address = info["address"].as_str().expect("an address").parse().expect("an address");
+        guest.spawn(guest.command(&["wg0"]));
+        let link = || block_on(async { Links::open()?.find(&guest.node.interface).await }).expect("links");
+        wait_until("the interface", SETTLE_TIMEOUT, || guest.node.namespace.enter(link).is_some_and(|link| link.up));
+        guest.spawn(gossipd(&guest.node.root.join("run/cluster-os/serf.json")));
+        guest.spawn(guest.command(&["start"]));
+        guest
+    }
+
+    /// `node-agent` in a mount namespace of its own, which `node-agent k3s` changes.
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = self.node.command_through(&["unshare", "--mount", "--propagation", "private"], arguments);
+        command.env_clear().envs(self.variables.iter().cloned()).env("NODE_K3S_IGNORE", IGNORED);
+        command
+    }
+
+    fn spawn(&mut self, mut command: Command) {
+        let log = File::options().append(true).create(true).open(self.node.root.join("log")).expect("a log");
+        command.stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
+        self.processes.push(Process(self.node.namespace.enter(|| command.spawn().expect("a process"))));
+    }
+
+    /// Runs a command that must succeed, and returns its stdout.
+    fn run(&self, arguments: &[&str]) -> String {
+        let output = self.node.namespace.enter(|| self.command(arguments).output().expect("node-agent"));
+        assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).expect("text")
+    }
+
+    fn text(&self, path: &str) -> String {
+        fs::read_to_string(self.node.root.join(path)).unwrap_or_default()
+    }
+
+    /// Waits until both nodes have the other as a peer, and a packet has passed their tunnel.
+    fn connects(&self, other: &Guest) {
+        for (one, two) in [(self, other), (other, self)] {
+            let has_peer = || one.text("run/cluster-os/peers.json").contains(&format!("\"{}\"", two.node.address));
+            assert!(within(SETTLE_TIMEOUT, has_peer), "no peer: {}", one.text("log"));
+        }
+        assert!(within(SETTLE_TIMEOUT, || self.node.reaches(&other.node)), "no tunnel: {}", self.text("log"));
+    }
+
+    /// Starts k3s, and returns its role and its token.
+    fn k3s(&self) -> (String, String) {
+        self.run(&["k3s"]);
+        (self.text("bin/k3s.role").trim().to_owned(), self.text("run/cluster-os/k3s-token"))
+    }
+}
+
+#[test]
+fn after_a_rotation_an_invitation_joins_the_mesh_and_k3s() {
+    need!("after_a_rotation_an_invitation_joins_the_mesh_and_k3s", no_wireguard());
+    let router = Router::new();
+    let variables = format!(
+        "CLUSTER_AUTH_KEY={KEY}\nNODE_BOOTSTRAP=true\nNODE_K3S_ENABLED=true\nNODE_SUBNET=10.77.0.0/16\nSERF_BIND_PORT=7000\n\
+         WIREGUARD_PORT=51000\n"
+    );
+    let first = Guest::start(&router, 1, "", &variables);
+    assert_eq!(first.k3s(), ("server".to_owned(), TOKEN.to_owned()));
+    let before = first.run(&["invite"]);
+    assert!(before.contains(KEY), "{before}");
+    let second = Guest::start(&router, 2, &before, "");
+    second.connects(&first);
+
+    first.run(&["keys", "rotate"]);
+    let yaml = first.run(&["invite"]);
+    assert!(yaml.contains("clusteros1.") && !yaml.contains(KEY), "{yaml}");
+    let mut third = Guest::start(&router, 3, &yaml, "");
+    third.connects(&first);
+    third.connects(&second);
+
+    // The inviting node has joined by an invitation itself, and is switched off before the new one boots.
+    let variables = third.run(&["invite", "--env"]);
+    let targets = [3, 1, 2].map(|number| format!("{}:7000", Router::address(number))).join(",");
+    assert!(variables.contains(&format!("\nNODE_JOIN={targets}\n")), "{variables}");
+    assert_eq!(third.k3s(), ("agent".to_owned(), TOKEN.to_owned()));
+    third.processes.clear();
+    let fourth = Guest::start(&router, 4, "", &variables);
+    fourth.connects(&first);
+    assert_eq!(fourth.k3s(), ("agent".to_owned(), TOKEN.to_owned()));
+
+    let join_key = variables.lines().find_map(|line| line.strip_prefix("CLUSTER_AUTH_KEY=")).expect("a key");
+    for guest in [&first, &third, &fourth] {
+        assert!([join_key, KEY, TOKEN].iter().all(|secret| !guest.text("log").contains(secret)));
+    }
+    let dead = format!("{}:7000", Router::address(3));
+    wait_until("an invitation without the dead node", SETTLE_TIMEOUT, || !first.run(&["invite"]).contains(&dead));
+}

@@ -1,0 +1,498 @@
+//! Machines take a k3s from cluster.yaml. A script stands for k3s, and the units that start and replace it are real.
+//!
+//! Tags: long
+
+use std::fs;
+use std::time::Duration;
+
+use clusteros_init::cluster::k3s::catalog;
+use clusteros_init::config::auth_key::AuthKey;
+use clusteros_init::upkeep::checks::Check;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use crate::machine::site::Site;
+use crate::machine::{Machine, Plan, connected, eventually, no_machines, succeeded};
+use crate::trial::{install_briefly, rolls_back};
+use kit::need;
+
+const FIRST: &str = "1.34.2";
+
+/// It lists its starts in `/shared/starts`. A version that ends in 13 exits at once, and so does any while
+/// `/shared/broken` exists. A new cluster takes its CA from `/shared/ca`.
+const K3S: &str = r#"
+case $* in
+--version) echo "k3s version v$version+k3s1" ;;
+'kubectl get node '*) netstat -ltn | grep -q :6443 && printf 'True|: \t Ready' ;;
+'kubectl get --raw=/version '*) wget -q -O - "http://${4#*//}/version" ;;
+'kubectl get --raw=/cacerts '*) wget -q -O - "http://${6#*//}/cacerts" ;;
+kubectl*) echo '{"items": []}' ;;
+server | agent)
+    echo "$(hostname) $version" >>/shared/starts
+    [ "${version##*.}" != 13 ] && [ ! -e /shared/broken ] || exit 1
+    [ ! -e /shared/breaks-logins ] || chmod 777 /etc/dropbear
+    cd /var/lib/rancher/k3s
+    cat /proc/sys/kernel/random/uuid >agent/client-kubelet.crt
+    joined=$(sed -n 's,^server: "https\(.*\)",http\1,p' /etc/rancher/k3s/config.yaml)
+    { cat server/tls/server-ca.crt || timeout 5 wget -q -O - "$joined/cacerts" || cat /shared/ca; } >/tmp/cacerts
+    cp /tmp/cacerts agent/server-ca.crt
+    [ "$1" = agent ] || { mkdir -p server/tls server/cred && cp /tmp/cacerts server/tls/server-ca.crt; }
+    [ "$1" = agent ] || mkdir -p /var/lib/rancher/k3s/server/db/etcd/member/wal
+    echo "{\"gitVersion\": \"v$version+k3s1\"}" >/tmp/version
+    exec httpd -f -p 6443 -h /tmp
+    ;;
+esac
+"#;
+
+/// This stands for the choice of `/init`.
+const BOOT: &str = r#"
+touch usr/bin/conntrack
+store=/var/lib/cluster-os-k3s
+[ ! -e $store/selected ] || { mv usr/bin/k3s usr/bin/k3s.image && ln -s "$store/$(cat $store/selected)" usr/bin/k3s; }
+"#;
+
+/// This stands for a reinstall.
+const WIPE: &str = "[ ! -e shared/wipe ] || rm -r shared/wipe var/lib/rancher var/lib/cluster-os/*";
+
+/// Writes a k3s, and returns a cluster.yaml that names it.
+fn naming(site: &Site, version: &str) -> String {
+    let script = format!("#!/bin/sh\nversion={version}{K3S}");
+    kit::write_program(site.shared.join(version), &script);
+
+    let sum = Vec::from_iter(Sha256::digest(script).iter().map(|byte| format!("{byte:02x}"))).concat();
+    let binary = format!("{{source: /shared/{version}, sha256: '{sum}'}}");
+    format!("{}roles: {{capabilities: {{k3s_binary: {binary}}}}}\n", site.laptop.login(&["a"]))
+}
+
+/// All requirements of k3s are ignored, so that nothing on the host is repaired.
+fn plan(site: &Site, number: u8, role: &str) -> Plan {
+    let ignored = Vec::from_iter(catalog::all().map(|entry| entry.0)).join(",");
+    let units = format!(
+        r#"[unit.k3s-pods]
+        type = "oneshot"
+        exec = ["true"]
+        [unit.k3s]
+        binds = ["k3s-pods"]
+        exec = ["env", "NODE_K3S_IGNORE={ignored}", "node-agent", "k3s"]
+        wants = ["node-agent"]
+        ready = {{ probe = ["sh", "-c", "netstat -ltn | grep -q :6443"] }}
+        [unit.k3s-binary]
+        exec = ["node-agent", "k3s", "--fetch"]
+        restart = "on-failure""#
+    );
+
+    let mut plan = site.plan(number).k3s(&format!("/shared/{FIRST}")).at_boot(BOOT).units(&units);
+    plan.node_yaml = plan.node_yaml.replace("node_name: n1,", "node_name: n1, bootstrap: true,");
+    plan.settings(&format!("roles: {{k3s: true, enabled: [{role}]}}"))
+}
+
+fn cluster<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
+    naming(site, FIRST);
+    let machines = std::array::from_fn(|index| plan(site, index as u8 + 1, roles[index]).start());
+    connected(&machines);
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    machines
+}
+
+fn awaits(machine: &Machine, version: &str) {
+    let runs = || machine.shell("systemctl is-active k3s && wget -q -O - http://127.0.0.1:6443/version").1;
+    eventually(&format!("{} runs {version}", machine.name), || runs().contains(&format!("v{version}+")));
+}
+
+fn says(machine: &Machine, text: &str) {
+    eventually(&format!("{} says {text:?}", machine.name), || {
+        machine.shell("node-agent status --json").1.contains(text)
+    });
+}
+
+fn share(site: &Site, machine: &Machine, version: &str) {
+    succeeded(version, site.share("a", &[&machine.address], &naming(site, version)));
+}
+
+/// The machines that have started this version, in that order.
+fn starters(site: &Site, version: &str) -> Vec<String> {
+    let starts = fs::read_to_string(site.shared.join("starts")).unwrap_or_default();
+    let mut names =
+        Vec::from_iter(starts.lines().filter_map(|line| Some(line.strip_suffix(version)?.trim().to_owned())));
+    names.dedup();
+    names
+}
+
+fn first_to_try<'a>(site: &Site, machines: &'a [Machine], version: &str) -> &'a Machine {
+    eventually("a machine tries it", || !starters(site, version).is_empty());
+    machines.iter().find(|machine| machine.name == starters(site, version)[0]).expect("a machine")
+}
+
+#[test]
+fn a_broken_k3s_stops_at_the_first_server_and_only_a_patch_release_goes_back() {
+    need!("k3s_changes::a_broken_k3s_stops_at_the_first_server", no_machines());
+    let site = Site::new();
+    let machines = cluster(&site, ["server"; 3]);
+
+    share(&site, &machines[0], "1.34.13");
+    machines.iter().for_each(|machine| says(machine, "it keeps restarting"));
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+
+    share(&site, &machines[0], "1.35.13");
+    let stuck = first_to_try(&site, &machines, "1.35.13");
+    machines.iter().for_each(|machine| says(machine, "It stays, because"));
+    says(stuck, "node-agent etcd restore");
+    assert!(stuck.run("k3s --version").contains("1.35.13"));
+
+    // The way back begins with a stop. The old k3s then returns, and does not start without the restore.
+    stuck.run("initctl stop k3s --wait");
+    eventually("the old k3s is in place", || stuck.run("k3s --version").contains(FIRST));
+    stuck.run("initctl start k3s");
+    eventually("its start is refused", || stuck.log("k3s").contains("cannot use data that 1.35.13 has run with"));
+    assert_eq!(["1.34.13", "1.35.13"].map(|version| starters(&site, version).len()), [1, 1]);
+}
+
+/// Writes the list of k3s that each later boot finds in its image. The first version is the default.
+fn list(site: &Site, versions: &[&str]) {
+    let release = |version: &&str| {
+        naming(site, version);
+        let sum = Sha256::digest(fs::read(site.shared.join(version)).expect("a k3s"));
+        let sum = Vec::from_iter(sum.iter().map(|byte| format!("{byte:02x}"))).concat();
+        let binary = json!({"source": format!("http://me:secret@203.0.113.100:8080/c/{version}"), "sha256": sum});
+        json!({"version": format!("v{version}+k3s1"), "binaries": {"amd64": binary, "arm64": binary}})
+    };
+    let list =
+        json!({"default": format!("v{}+k3s1", versions[0]), "releases": Vec::from_iter(versions.iter().map(release))});
+    fs::write(site.shared.join("list"), list.to_string()).expect("a list");
+}
+
+/// Starts a machine whose image has that list, and no k3s.
+fn with_list(site: &Site, number: u8, role: &str) -> Machine {
+    let image = "[ -e $store/selected ] || rm usr/bin/k3s; rm -f usr/bin/k3s.image; mkdir -p usr/share/cluster-os
+        cp shared/list usr/share/cluster-os/k3s-releases.json";
+    plan(site, number, role).at_boot(image).start()
+}
+
+fn boots_into(machine: &Machine, version: &str) {
+    machine.power_off();
+    machine.power_on();
+    awaits(machine, version);
+}
+
+#[test]
+fn the_list_of_the_image_brings_k3s_and_each_patch_release_to_the_servers_first() {
+    need!("k3s_changes::the_list_of_the_image_brings_k3s", no_machines());
+    let site = Site::new();
+    list(&site, &[FIRST]);
+    let server = with_list(&site, 1, "server");
+    awaits(&server, FIRST);
+
+    list(&site, &["1.35.1", FIRST]);
+    let agent = with_list(&site, 2, "agent");
+    awaits(&agent, FIRST);
+
+    list(&site, &["1.35.1", "1.34.5"]);
+    boots_into(&agent, FIRST);
+    says(&agent, "the servers take k3s 1.34.5 first");
+    agent.run("node-agent status --check");
+    boots_into(&server, "1.34.5");
+    awaits(&agent, "1.34.5");
+    assert_eq!(starters(&site, "1.34.5"), ["n1", "n2"]);
+
+    let edit = |minor: &str| {
+        site.share("a", &[&agent.address], &format!("{}k3s_version: {minor}\n", site.laptop.login(&["a"])))
+    };
+    let (code, _, err) = edit("1.36");
+    assert!(code == Some(78) && err.contains("lists no k3s 1.36"), "{err}");
+    succeeded("the next minor version", edit("1.35"));
+    awaits(&server, "1.35.1");
+    awaits(&agent, "1.35.1");
+    assert_eq!(starters(&site, "1.35.1"), ["n1", "n2"]);
+}
+
+#[test]
+fn a_broken_patch_release_of_the_list_stops_at_the_first_server() {
+    need!("k3s_changes::a_broken_patch_release_of_the_list", no_machines());
+    let site = Site::new();
+    list(&site, &[FIRST]);
+    let machines = [1, 2].map(|number| with_list(&site, number, "server"));
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+
+    list(&site, &["1.34.13"]);
+    machines.iter().for_each(Machine::power_off);
+    machines.iter().for_each(Machine::power_on);
+    let first = first_to_try(&site, &machines, "1.34.13");
+    says(first, "The previous k3s is back");
+    for machine in machines.iter().filter(|machine| machine.name != first.name) {
+        says(machine, &format!("k3s 1.34.13 has failed on {}", first.name));
+    }
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    assert_eq!(starters(&site, "1.34.13").len(), 1);
+
+    list(&site, &["1.35.1"]);
+    boots_into(first, FIRST);
+    says(first, "k3s 1.34 gets no more security fixes");
+    // The other server still has the list with the broken release.
+    assert!(
+        first
+            .shell("node-agent nodes --json")
+            .1
+            .replace([' ', '\n'], "")
+            .contains(r#""failed":{"minor":34,"patch":13"#)
+    );
+}
+
+#[test]
+fn a_trial_outlasts_a_power_cut() {
+    need!("k3s_changes::a_trial_outlasts_a_power_cut", no_machines());
+    let site = Site::new();
+    let machines = cluster(&site, ["server", "agent"]);
+
+    share(&site, &machines[0], "1.34.13");
+    let server = first_to_try(&site, &machines, "1.34.13");
+    server.power_off();
+    server.power_on();
+
+    says(&machines[1], "it keeps restarting");
+    awaits(server, FIRST);
+    assert_eq!(starters(&site, "1.34.13"), ["n1"]);
+}
+
+#[test]
+fn the_server_goes_first_and_skips_no_minor_version() {
+    need!("k3s_changes::the_server_goes_first", no_machines());
+    let site = Site::new();
+    let [server, agent] = cluster(&site, ["server", "agent"]);
+
+    let linked = naming(&site, "1.36.1").replace("/shared/1.36.1", "http://203.0.113.100:8080/v1.36.1%2Bk3s1/k3s");
+    let encrypted = site.laptop.login(&["a"]) + "k3s: {server: {secrets-encryption: true}}\n";
+    for (file, remedy) in [(linked, "the newest k3s 1.35"), (encrypted, "k3s secrets-encrypt enable")] {
+        let (code, _, err) = site.share("a", &[&server.address], &file);
+        assert!(code == Some(78) && err.contains(remedy), "{err}");
+    }
+
+    share(&site, &agent, "1.36.1");
+    says(&agent, "skips a minor version");
+
+    share(&site, &agent, "1.35.1");
+    awaits(&agent, "1.35.1");
+    assert_eq!(starters(&site, "1.35.1"), ["n1", "n2"]);
+    assert!(starters(&site, "1.36.1").is_empty());
+}
+
+#[test]
+fn an_agent_waits_for_a_server_that_overrides_the_binary() {
+    need!("k3s_changes::an_agent_waits_for_a_server", no_machines());
+    let site = Site::new();
+    let mut server = plan(&site, 1, "server");
+    let own = naming(&site, FIRST);
+    let capabilities = own.split_once("roles: {").expect("the section").1;
+    server.node_yaml = server.node_yaml.replace("[server]}\n", &format!("[server], {capabilities}"));
+    let machines = [server.start(), plan(&site, 2, "agent").start()];
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+
+    share(&site, &machines[0], "1.35.1");
+    says(&machines[1], "too new for a server that runs 1.34.2");
+    assert!(starters(&site, "1.35.1").is_empty());
+}
+
+#[test]
+fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
+    need!("k3s_changes::a_reinstalled_first_server_joins", no_machines());
+    let site = Site::new();
+    naming(&site, FIRST);
+    let machines = [plan(&site, 1, "server").at_boot(WIPE).start(), plan(&site, 2, "server").start()];
+    let [first, second] = &machines;
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    assert!(first.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
+
+    first.power_off();
+    eventually("gossip misses it", || second.run("cat /run/cluster-os/peers.json").contains("\"failed\""));
+    fs::write(site.shared.join("wipe"), "").expect("a file");
+    first.power_on();
+
+    awaits(first, FIRST);
+    let yaml = first.run("cat /etc/rancher/k3s/config.yaml");
+    assert!(yaml.contains("server: \"https://") && !yaml.contains("cluster-init"), "{yaml}");
+}
+
+#[test]
+fn a_reinstalled_first_server_waits_for_a_server_that_gossip_has_forgotten() {
+    need!("k3s_changes::a_reinstalled_first_server_waits", no_machines());
+    let site = Site::new();
+    naming(&site, FIRST);
+    let machines = [plan(&site, 1, "server").at_boot(WIPE), plan(&site, 2, "server"), site.plan(3)].map(Plan::start);
+    let [first, second, third] = &machines;
+    connected(&machines);
+    [first, second].into_iter().for_each(|machine| awaits(machine, FIRST));
+
+    machines.iter().for_each(Machine::power_off);
+    fs::write(site.shared.join("wipe"), "").expect("a file");
+    [first, third].into_iter().for_each(Machine::power_on);
+    eventually("it waits", || first.console().contains("Kubernetes may be n2; start that node"));
+
+    second.power_on();
+    awaits(first, FIRST);
+    assert!(!first.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
+}
+
+/// A server that creates Kubernetes without a wait.
+fn founder(site: &Site, number: u8) -> Plan {
+    naming(site, FIRST);
+    plan(site, number, "server").settings("k3s: {ignore: [existing-cluster]}")
+}
+
+fn reboot(machine: &Machine) {
+    let boots = machine.boots().len();
+    machine.shell("initctl reboot");
+    eventually("the next boot", || machine.boots().len() > boots && machine.is_settled());
+}
+
+#[test]
+fn a_first_server_with_a_join_key_or_seeds_waits_for_its_cluster() {
+    need!("k3s_changes::a_first_server_with_a_join_key", no_machines());
+    let site = Site::new();
+    let first = founder(&site, 1).start();
+    awaits(&first, FIRST);
+    first.power_off();
+
+    let [mut invited, seeded] = [2, 3].map(|number| {
+        let mut plan = plan(&site, number, "server");
+        plan.node_yaml = plan.node_yaml.replace("discovery: {", "discovery: {bootstrap: true, ");
+        plan
+    });
+    let key = AuthKey::Cluster(crate::router::KEY.to_vec().into());
+    let join_key = AuthKey::for_invitation(None, key.gossip_key(), key.token());
+    invited.node_yaml = invited.node_yaml.replace(key.text().as_str(), &join_key.text());
+
+    let seeded = seeded.start();
+    eventually("the long wait", || seeded.console().contains("has 300 s to find this node"));
+    drop(seeded);
+    let invited = invited.start();
+    eventually("the long wait", || invited.console().contains("has 300 s to find this node"));
+
+    first.power_on();
+    awaits(&invited, FIRST);
+    assert!(!invited.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
+}
+
+#[test]
+fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
+    need!("k3s_changes::a_second_kubernetes", no_machines());
+    let [old_ca, new_ca] =
+        [include_str!("../k3s/client-kubelet.crt"), include_str!("../k3s/client-kubelet-with-id.crt")];
+    let site = Site::new();
+    let found = |number, ca| {
+        fs::write(site.shared.join("ca"), ca).expect("a file");
+        let mut plan = founder(&site, number).settings(&site.alerts());
+        plan.node_yaml = plan.node_yaml.replace("n2, bootstrap_peers: [203.0.113.1]", "n2, bootstrap: true");
+        let machine = plan.start();
+        awaits(&machine, FIRST);
+        machine
+    };
+    let machines = [found(1, new_ca), found(2, old_ca), plan(&site, 3, "agent").start()];
+    let [new, old, agent] = &machines;
+    awaits(agent, FIRST);
+
+    old.run(&format!("node-agent join {}", new.address));
+    connected(&machines);
+    let text = "two Kubernetes clusters: that of n1 is newer than that of n2";
+    [new, old].into_iter().for_each(|machine| says(machine, text));
+    site.receiver.awaits(text);
+
+    // Without its CA the agent is a new node, which would prefer the server that it has stored.
+    agent.run("rm /var/lib/rancher/k3s/agent/server-ca.crt && initctl restart k3s --wait");
+    assert_eq!(agent.run("cat /tmp/cacerts"), old_ca);
+    old.run("initctl restart k3s --wait");
+    assert!(old.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
+
+    let status = new.shell("node-agent status --json").1;
+    let remedy = status.split_once("its servers, type: ").and_then(|(_, rest)| rest.split_once('"')).expect(&status).0;
+    remedy.split("; then on each: ").for_each(|command| drop(new.run(command)));
+    eventually("it joins the older cluster", || new.run("cat /tmp/cacerts") == old_ca);
+    eventually("the finding ends", || !(new.status() + &old.status()).contains("two Kubernetes"));
+}
+
+#[test]
+fn a_record_that_has_missed_a_start_refuses_nothing() {
+    need!("k3s_changes::a_record_that_has_missed_a_start", no_machines());
+    let site = Site::new();
+    naming(&site, "1.36.1");
+    let machine = founder(&site, 1).at_boot("[ ! -e shared/newer ] || ln -sf /shared/1.36.1 usr/bin/k3s").start();
+    awaits(&machine, FIRST);
+
+    fs::write(site.shared.join("newer"), "").expect("a file");
+    reboot(&machine);
+    eventually("the refusal", || machine.console().contains("skips a minor version"));
+
+    // An older node-agent likewise executes k3s, and leaves the record alone.
+    machine.run("initctl stop k3s --wait");
+    let _k3s = machine.spawn("k3s server");
+    eventually("it runs", || machine.shell("netstat -ltn | grep -q :6443").0 == Some(0));
+    reboot(&machine);
+    awaits(&machine, "1.36.1");
+    says(&machine, "k3s has started unchecked");
+}
+
+#[test]
+fn an_image_whose_own_k3s_is_refused_is_rolled_back() {
+    need!("k3s_changes::an_image_whose_own_k3s_is_refused", no_machines());
+    let site = Site::new();
+    naming(&site, "1.36.1");
+    let machine = founder(&site, 1).start();
+    awaits(&machine, FIRST);
+
+    install_briefly(&site, &machine, "2", "ln -sf /shared/1.36.1 usr/bin/k3s");
+    let told = rolls_back(&machine, "2", Check::K3sSupply);
+    assert!(told.contains("first upgrade to the newest k3s 1.35"), "{told}");
+    awaits(&machine, FIRST);
+    assert!(starters(&site, "1.36.1").is_empty());
+}
+
+fn moves(machine: &Machine) {
+    let old = &machine.address;
+    machine.run(&format!(
+        "ip address del {old}/24 dev wire && ip address add {old}0/24 dev wire &&
+        ip route replace default via 203.0.113.100"
+    ));
+}
+
+#[test]
+fn a_restart_after_which_no_login_works_is_told() {
+    need!("k3s_changes::a_restart_after_which_no_login_works", no_machines());
+    let site = Site::new();
+    let machine = founder(&site, 1).start();
+    awaits(&machine, FIRST);
+
+    fs::write(site.shared.join("breaks-logins"), "").expect("a file");
+    moves(&machine);
+    let is_told = || machine.status().contains("postpone that: a login by SSH fails");
+    // The trial fails after eight minutes.
+    kit::wait_until("the finding", Duration::from_secs(720), || {
+        std::thread::sleep(Duration::from_secs(5));
+        is_told()
+    });
+
+    machine.run("chmod 700 /etc/dropbear");
+    eventually("the finding ends", || !is_told());
+}
+
+#[test]
+fn a_failed_restart_for_a_new_address_is_told_and_stops_the_next_node() {
+    need!("k3s_changes::a_failed_restart_for_a_new_address", no_machines());
+    let site = Site::new();
+    let machines = [founder(&site, 1), plan(&site, 2, "agent")].map(|plan| plan.settings(&site.alerts()).start());
+    let [server, agent] = &machines;
+    connected(&machines);
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+
+    fs::write(site.shared.join("broken"), "").expect("a file");
+    moves(agent);
+    site.receiver.awaits("since its restart for a new address");
+
+    connected(&machines);
+    moves(server);
+    eventually("the server waits", || {
+        server.log("node-agent").contains("n2 has no working k3s since the same restart")
+    });
+    awaits(server, FIRST);
+
+    fs::remove_file(site.shared.join("broken")).expect("removed");
+    agent.run("initctl restart k3s --wait");
+    eventually("the finding ends", || !agent.status().contains("since its restart"));
+}

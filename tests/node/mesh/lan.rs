@@ -1,0 +1,156 @@
+//! Tests nodes on one network that do not have each other's addresses.
+//!
+//! Tags: host, guest-slow
+
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd;
+use std::time::Instant;
+
+use clusteros_init::agent::wg::Links;
+use clusteros_init::cluster::{Member, Status};
+use rtnetlink::{LinkBridge, LinkUnspec, LinkVeth};
+
+use crate::namespaces::{Namespace, Node, block_on, configure_link, no_wireguard};
+use crate::roaming::try_members;
+use crate::router::connected;
+use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
+use kit::need;
+use kit::wait_until;
+
+/// A switch with a router. Broadcasts reach every node.
+pub struct Switch(pub Namespace);
+
+impl Switch {
+    /// A switch whose router has the address `gateway`.
+    pub fn new(gateway: Ipv4Addr) -> Switch {
+        let switch = Namespace::new();
+        switch.enter(|| {
+            block_on(async {
+                let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
+                let _connection = tokio::spawn(connection);
+                handle.link().add(LinkBridge::new("switch").up().build()).execute().await.expect("a bridge");
+            });
+            configure_link("switch", gateway, 24);
+        });
+        Switch(switch)
+    }
+
+    /// Connects `node` to port `number`, at `address`.
+    pub fn plug(&self, node: &Node, number: u8, address: Ipv4Addr, gateway: Ipv4Addr) {
+        let name = format!("port{number}");
+        let there = node.namespace.file().as_raw_fd();
+        self.0.enter(|| {
+            block_on(async {
+                let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
+                let _connection = tokio::spawn(connection);
+                let links = Links::open().expect("rtnetlink");
+                let switch = links.find("switch").await.expect("links").expect("the switch").index;
+                handle.link().add(LinkVeth::new(&name, "wire").build()).execute().await.expect("a wire");
+                let moved = LinkUnspec::new_with_name("wire").setns_by_fd(there).build();
+                handle.link().change(moved).execute().await.expect("its other end");
+                let plugged = LinkUnspec::new_with_name(&name).controller(switch).up().build();
+                handle.link().change(plugged).execute().await.expect("a port");
+            });
+        });
+        node.namespace.enter(|| configure_link("wire", address, 24));
+        lease(node, address, gateway);
+    }
+}
+
+/// Gives the host of `node` this address and this router, and removes the old ones.
+fn lease(node: &Node, address: Ipv4Addr, gateway: Ipv4Addr) {
+    node.namespace.enter(|| {
+        block_on(async {
+            let links = Links::open().expect("rtnetlink");
+            let wire = links.find("wire").await.expect("links").expect("the wire").index;
+            links.set_address(wire, address, 24).await.expect("an address");
+            links
+                .set_route(wire, (Ipv4Addr::UNSPECIFIED.into(), 0), Some(gateway.into()), 0, false)
+                .await
+                .expect("a route");
+        });
+    });
+}
+
+const ROUTER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+
+/// Starts a node at port `number` of the switch, with this `NODE_JOIN` and without an address in its configuration.
+fn start_node(switch: &Switch, number: u8, join: &'static str) -> RunningNode {
+    let mut node = Node::new();
+    node.join = join;
+    switch.plug(&node, number, Ipv4Addr::new(198, 51, 100, 10 + number), ROUTER);
+    RunningNode::start_with(node, "", Gossip::Ours, "")
+}
+
+#[test]
+fn the_first_node_of_a_network_says_that_it_searches_and_is_healthy() {
+    need!("the_first_node_of_a_network_says_that_it_searches", no_wireguard());
+    let switch = Switch::new(ROUTER);
+    let first = start_node(&switch, 1, "lan");
+    let searches = "\nalone      searching the networks of this host for nodes with the same cluster key, for ";
+    let status = first.cli(&["status"]);
+    assert!(status.1.contains(searches), "{status:?}");
+    let (code, out, err) = first.cli(&["status", "--check"]);
+    assert!(code == Some(0) && out.contains("; searching for other nodes for "), "{out}{err}");
+    let second = start_node(&switch, 2, "lan");
+    connected(&[&first, &second]);
+    for running in [&first, &second] {
+        let status = running.cli(&["status"]).1;
+        assert!(!status.contains("\nalone "), "{status}");
+        wait_until("it is healthy", SETTLE_TIMEOUT, || running.cli(&["status", "--check"]).0 == Some(0));
+    }
+}
+
+/// Connects three nodes with this `NODE_JOIN`, and then renumbers the network: all get a new address and gateway at
+/// once.
+fn renumbered(join: &'static str) -> (Switch, [RunningNode; 3]) {
+    let switch = Switch::new(ROUTER);
+    let running_nodes = [1, 2, 3].map(|number| start_node(&switch, number, join));
+    for running in running_nodes.iter().filter(|_| join.is_empty()).skip(1) {
+        assert_eq!(running.cli(&["join", "198.51.100.11"]).0, Some(0));
+    }
+    connected(&running_nodes.iter().collect::<Vec<_>>());
+    let router = Ipv4Addr::new(203, 0, 113, 1);
+    switch.0.enter(|| configure_link("switch", router, 24));
+    for (running, number) in running_nodes.iter().zip(101..) {
+        lease(&running.node, Ipv4Addr::new(203, 0, 113, number), router);
+    }
+    (switch, running_nodes)
+}
+
+/// Whether each of the nodes shows both others alive at their new addresses.
+fn all_reconnected(running_nodes: &[RunningNode]) -> bool {
+    running_nodes.iter().all(|running| {
+        let there = |member: &&Member| member.status == Status::Alive && member.addr.to_string().starts_with("203.");
+        try_members(running).is_some_and(|members| members.iter().filter(there).count() == 3)
+    })
+}
+
+#[test]
+fn nodes_whose_addresses_all_change_at_once_find_each_other_on_their_network() {
+    need!("nodes_whose_addresses_all_change_at_once", no_wireguard());
+    let (_switch, running_nodes) = renumbered("lan");
+    let began = Instant::now();
+    // Gossip accepts a failed node at a new address only after 30 s. If discovery runs before that, its next round is a
+    // minute later.
+    wait_until("they are together again", 3 * SETTLE_TIMEOUT, || all_reconnected(&running_nodes));
+    eprintln!("together after {:.1?}", began.elapsed());
+    connected(&running_nodes.iter().collect::<Vec<_>>());
+    assert!(running_nodes[0].node.reaches(&running_nodes[2].node));
+}
+
+#[test]
+fn nodes_whose_addresses_all_change_at_once_say_what_to_type() {
+    need!("nodes_whose_addresses_all_change_at_once_say_what_to_type", no_wireguard());
+    let (_switch, running_nodes) = renumbered("");
+    let advice = "; if they have other addresses now: 'node-agent join ADDRESS', or NODE_JOIN=lan on one network\n";
+    for running in &running_nodes {
+        wait_until("it says what to type", 2 * SETTLE_TIMEOUT, || running.cli(&["status"]).1.contains(advice));
+    }
+    for running in &running_nodes[1..] {
+        let result = running.cli(&["join", "203.0.113.101"]);
+        assert_eq!(result.0, Some(0), "{result:?}");
+    }
+    wait_until("they are together again", 2 * SETTLE_TIMEOUT, || all_reconnected(&running_nodes));
+    connected(&running_nodes.iter().collect::<Vec<_>>());
+}

@@ -1,0 +1,269 @@
+//! Tests by SSH that exactly the owner's present keys log in to [machines](crate::machine), whatever else goes wrong.
+
+use std::process::Stdio;
+use std::{fs, thread};
+
+use crate::machine::site::Site;
+use crate::machine::{Machine, Outcome, connected, eventually, image, no_machines, release, succeeded};
+use crate::released::{FOURTH, no_releases, programs};
+use crate::unattended::{is_refused, logs_in};
+use kit::need;
+
+const VERSIONS: &str = "/var/lib/cluster-os/cluster-config.json";
+
+/// The stand-in for `/init` writes the state and the units of this version, so the image rewrites them.
+pub fn image_of_4d8a198() -> String {
+    let rewrite = r#"sed -i 's/^{/{"has_new_k3s":false,/' run/appliance/config/state.json
+sed -i '/^.unit.upgrade-soak/,$d' etc/cluster-os/units.d/40-upgrade.toml"#;
+    image::with_programs(&FOURTH.and_then(programs).expect("the releases")) + rewrite
+}
+
+fn ready(site: &Site, machines: &[Machine]) {
+    connected(machines);
+    for machine in machines {
+        eventually("a logs in", || logs_in(site, "a", machine));
+    }
+}
+
+fn share(site: &Site, signer: &str, machine: &Machine, keys: &[&str], more: &str) -> Outcome {
+    site.share(signer, &[&machine.address], &(site.laptop.login(keys) + more))
+}
+
+fn refused((code, out, error): Outcome, cause: &str) {
+    assert!(code != Some(0) && error.contains(cause), "{code:?}: {out}{error}");
+}
+
+fn has_in_force(machine: &Machine, serial: u8) {
+    let script = format!("grep -q 'cluster.yaml {serial}-.* is in force' /var/log/cluster-os/node-agent.log");
+    eventually(&script, || machine.shell(&script).0 == Some(0));
+}
+
+/// Waits until `b` has replaced `a`, also on the partition `config`.
+fn has_only_b(site: &Site, machine: &Machine) {
+    eventually("b replaces a", || is_refused(site, "a", machine) && logs_in(site, "b", machine));
+    let key = fs::read_to_string(site.laptop.directory.join("b.pub")).expect("a key");
+    eventually("node.yaml has b", || machine.shell("node-agent config --ssh-keys /config/node.yaml").1 == key);
+}
+
+/// Cuts the power, and checks the first logins of the next boot.
+fn boots_with_only_b(site: &Site, machine: &Machine) {
+    machine.power_off();
+    machine.power_on();
+    eventually("b logs in after the boot", || logs_in(site, "b", machine));
+    assert!(is_refused(site, "a", machine));
+}
+
+#[test]
+fn a_spare_rsa_key_removes_a_lost_key_and_its_session_behind_an_unusable_setting() {
+    need!("a_spare_rsa_key_removes_a_lost_key", no_machines());
+    let site = Site::new();
+    site.laptop.run("rm b b.pub && ssh-keygen -q -t rsa -b 2048 -N '' -C b -f b");
+    let machines = [site.plan(1).start(), site.plan(2).settings("network: {address: 203.0.113.2/24}").start()];
+    let [first, second] = &machines;
+    ready(&site, &machines);
+
+    let unusable = "virtual_ip: 203.0.113.2\n";
+    succeeded("adding b", share(&site, "a", first, &["a", "b"], unusable));
+    eventually("b logs in", || logs_in(&site, "b", second));
+
+    thread::scope(|scope| {
+        let session = |key| {
+            let script = format!("touch /run/{key}; timeout 300 sh -c 'until [ -e /run/end ]; do sleep 1; done'");
+            site.ssh(key, second, &script).0
+        };
+        let [lost, spare] = ["a", "b"].map(|key| scope.spawn(move || session(key)));
+        eventually("both sessions run", || second.path("run/a").exists() && second.path("run/b").exists());
+
+        succeeded("removing a", share(&site, "b", first, &["b"], unusable));
+        assert_eq!(lost.join().expect("a session"), Some(255));
+        second.run("touch /run/end");
+        assert_eq!(spare.join().expect("a session"), Some(0));
+    });
+    has_only_b(&site, second);
+    assert!(!second.run("cat /etc/cluster-os/node.yaml").contains("virtual_ip"));
+
+    first.power_off();
+    boots_with_only_b(&site, second);
+}
+
+#[test]
+fn a_file_that_leaves_no_way_in_needs_force() {
+    need!("a_file_that_leaves_no_way_in_needs_force", no_machines());
+    let site = Site::new();
+    let machines = [site.plan(1).start()];
+    let [machine] = &machines;
+    ready(&site, &machines);
+
+    machine.run("cp /config/node.yaml /run/good; sed '/^login/,$d' /run/good | node-agent config apply -");
+    refused(machine.shell("node-agent config confirm"), "no SSH key and no password");
+    machine.run("node-agent config confirm --force && ! grep login /config/node.yaml");
+    machine.run("node-agent config apply /run/good && node-agent config confirm");
+    ready(&site, &machines);
+
+    refused(share(&site, "a", machine, &["a"], "firewall: {allow: [80, 443]}\n"), "it closes port 22");
+    fs::copy(site.laptop.directory.join("cluster.yaml"), site.shared.join("signed")).expect("a copy");
+    assert!(machine.run("node-agent config apply --all --force /shared/signed").contains("on trial"));
+}
+
+#[test]
+fn an_unchanged_version_is_confirmed_at_once_and_damage_does_not_empty_it() {
+    need!("an_unchanged_version_is_confirmed_at_once", no_machines());
+    let site = Site::new();
+    let machines = [site.plan(1).start()];
+    let [machine] = &machines;
+    ready(&site, &machines);
+
+    let text = site.laptop.login(&["a"]);
+    fs::write(site.shared.join("file"), &text).expect("a file");
+    let signed = site
+        .laptop
+        .signed(&text, "-n clusteros-config -f a", |_| machine.run("node-agent config statement /shared/file"));
+    fs::copy(signed, site.shared.join("file")).expect("a copy");
+    let script = "node-agent config apply --all /shared/file && node-agent config confirm";
+    succeeded(script, site.ssh("a", machine, script));
+    eventually("node.yaml names the version", || machine.shell("grep -q inherited /config/node.yaml").0 == Some(0));
+
+    machine.run(&format!("initctl stop --wait node-agent; echo damaged >{VERSIONS}"));
+    machine.power_off();
+    machine.power_on();
+    ready(&site, &machines);
+    eventually("a finding", || machine.status().contains("cluster-config.json is damaged"));
+    machine.run(&format!("rm {VERSIONS}"));
+    refused(machine.shell("node-agent config export"), "this machine has lost it");
+    refused(machine.shell("node-agent config apply --all /shared/file"), "this machine has lost it");
+    machine.run("node-agent config apply --all --force /shared/file && node-agent config confirm");
+    assert_eq!(machine.run("node-agent config export"), text);
+}
+
+/// Tags: long
+#[test]
+fn a_machine_that_cannot_store_a_version_takes_its_keys_and_passes_it_on() {
+    need!("a_machine_that_cannot_store_a_version", no_machines());
+    let read_only =
+        "mount --bind /var/lib/cluster-os /var/lib/cluster-os && mount -o remount,bind,ro /var/lib/cluster-os";
+    for fault in ["! touch $(seq 2000 | sed 's|^|/var/|')", read_only] {
+        let site = Site::new();
+        let machines = [1, 2, 3].map(|number| site.plan(number).start());
+        let [first, faulty, absent] = &machines;
+        ready(&site, &machines);
+        succeeded("adding b", share(&site, "a", first, &["a", "b"], ""));
+        has_in_force(faulty, 1);
+
+        // The running agent replaces a damaged file.
+        faulty.run(&format!("echo damaged >{VERSIONS}"));
+        eventually("the versions are back", || faulty.shell("node-agent config export").0 == Some(0));
+
+        absent.power_off();
+        faulty.run(fault);
+        succeeded("removing a", share(&site, "b", first, &["b"], ""));
+        has_only_b(&site, faulty);
+        eventually("a finding", || ["inodes", "only in memory"].iter().any(|text| faulty.status().contains(text)));
+
+        first.power_off();
+        absent.power_on();
+        has_only_b(&site, absent);
+        absent.power_off();
+        boots_with_only_b(&site, faulty);
+    }
+}
+
+/// Tags: long
+#[test]
+fn the_owner_replaces_a_key_on_a_machine_with_a_full_disk() {
+    need!("the_owner_replaces_a_key_on_a_machine_with_a_full_disk", no_machines());
+    let site = Site::new();
+    let machines = [1, 2].map(|number| site.plan(number).start());
+    let [full, other] = &machines;
+    ready(&site, &machines);
+    full.run("! touch $(seq 2000 | sed 's|^|/var/|')");
+
+    fs::write(site.shared.join("both"), site.laptop.login(&["a", "b"])).expect("a file");
+    let agent = format!("-oIdentityAgent={}", site.laptop.directory.join("agent").display());
+    let edit = "EDITOR='cp /shared/both' node-agent config edit --all";
+    succeeded(edit, site.ssh_to("a", &["-A", &agent, &full.address], edit, Stdio::null()));
+    let said = succeeded("the confirmation", site.ssh("b", full, "node-agent config confirm"));
+    assert!(said.contains("only in memory"), "{said}");
+
+    succeeded("removing a", share(&site, "b", full, &["b"], ""));
+    machines.iter().for_each(|machine| has_only_b(&site, machine));
+    other.power_off();
+    boots_with_only_b(&site, full);
+}
+
+/// Tags: long
+#[test]
+fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
+    need!("a_firewall_under_which_the_peers_are_lost", no_machines());
+    let site = Site::new();
+    let machines = [1, 2].map(|number| site.plan(number).start());
+    let [first, second] = &machines;
+    ready(&site, &machines);
+    succeeded("a harmless firewall", share(&site, "a", first, &["a"], "firewall: {allow: [22, 80]}\n"));
+    has_in_force(second, 1);
+
+    let text = site.laptop.login(&["a"]) + "firewall: {allow: [22, 8080]}\n";
+    fs::write(site.shared.join("file"), &text).expect("a file");
+    let statement = |_: &str| first.run("node-agent config statement /shared/file");
+    fs::copy(site.laptop.signed(&text, "-n clusteros-config -f a", statement), site.shared.join("file"))
+        .expect("a copy");
+    first.run("node-agent config apply --all /shared/file --timeout 900");
+    second.run("(cat /config/node.yaml; echo 'network: {mtu: 1400}') | node-agent config apply - --timeout 900");
+
+    // No valid firewall closes the ports of the mesh, so the link stands in for the harm.
+    second.run("ip link set wire down");
+    refused(first.shell("node-agent config confirm"), "since it began, ");
+    assert!(!first.run("node-agent config export").contains("8080"));
+    assert!(first.run("node-agent config confirm --force && node-agent config export").contains("8080"));
+
+    let (code, _, error) = second.shell("node-agent config confirm");
+    assert!(code == Some(0) && error.contains("since this change, "), "{error}");
+}
+
+/// Tags: released
+#[test]
+fn a_machine_of_4d8a198_is_named_before_another_kind_of_key_signs_and_keeps_new_keys_after_a_rollback() {
+    need!("a_machine_of_4d8a198_is_named_before_another_kind_of_key_signs", no_machines().or_else(no_releases));
+    let site = Site::new();
+    site.laptop.run("ssh-keygen -q -t ecdsa -N '' -C c -f c");
+    let mut plan = site.plan(2).settings("network: {address: 203.0.113.2/24}");
+    plan.image = image_of_4d8a198();
+    let machines = [site.plan(1).start(), plan.start()];
+    let [new, old] = &machines;
+    ready(&site, &machines);
+
+    succeeded("adding keys", share(&site, "a", new, &["a", "b", "c"], ""));
+    has_in_force(old, 1);
+    eventually("both answer", || new.shell("node-agent nodes").0 == Some(0));
+    refused(share(&site, "c", new, &["c"], ""), "upgrade n2 first");
+
+    // The trial of this image never ends.
+    let signed_by = |key: &str| {
+        release::publish(
+            &site.shared,
+            "2",
+            r#"sed -i 's/"applianced", "trial-boot"/"sleep", "1d"/' etc/cluster-os/units.d/40-*"#,
+        );
+        let file = site.shared.join("new.upgrade");
+        site.laptop.run(&format!(
+            "ssh-keygen -q -Y sign -n clusteros-upgrade -f {key} <{0} >sig && cat sig >>{0}",
+            file.display()
+        ));
+    };
+    signed_by("c");
+    refused(new.shell("node-agent upgrade --all /shared/new.upgrade"), "the image of n2 verifies only");
+    signed_by("a");
+    old.run("node-agent upgrade /shared/new.upgrade");
+    old.power_off();
+    old.power_on();
+    ready(&site, &machines);
+
+    succeeded("removing a", share(&site, "b", new, &["b"], "virtual_ip: 203.0.113.2\n"));
+    has_only_b(&site, old);
+    assert!(old.version() == "2" && !old.is_settled());
+    new.power_off();
+    while old.version() == "2" {
+        boots_with_only_b(&site, old);
+    }
+    eventually("the older agent has read the versions", || old.status().contains("does not go with this node.yaml"));
+    assert!(is_refused(&site, "a", old));
+}

@@ -1,0 +1,89 @@
+//! The owner's web servers: the receiver of alerts and heartbeats, and the channel.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{fs, thread};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use crate::namespaces::Namespace;
+use kit::within;
+
+/// The timeout for an alert to arrive.
+pub const ALERT_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Answers each request with the status and the body that `answer` makes of its head and its body. Returns the port.
+fn listen(namespace: &Namespace, port: u16, answer: impl Fn(String, String) -> (u16, Vec<u8>) + Send + 'static) -> u16 {
+    let exchange = move |mut client: TcpStream| -> io::Result<()> {
+        client.set_read_timeout(Some(Duration::from_secs(10)))?;
+        let (mut reader, mut head, mut body) = (BufReader::new(&client), String::new(), String::new());
+        while reader.read_line(&mut head)? > 0 && !head.ends_with("\r\n\r\n") {}
+        let length = head.lines().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
+        reader.take(length.unwrap_or(0)).read_to_string(&mut body)?;
+
+        let (status, body) = answer(head, body);
+        let fields = format!("Connection: close\r\nRetry-After: 7\r\nLocation: /\r\nContent-Length: {}", body.len());
+        client.write_all(&[format!("HTTP/1.1 {status} X\r\n{fields}\r\n\r\n").into_bytes(), body].concat())
+    };
+
+    let listener = namespace.bind(|| TcpListener::bind(("0.0.0.0", port)));
+    let port = listener.local_addr().expect("a port").port();
+    thread::spawn(move || listener.incoming().flatten().for_each(|client| drop(exchange(client))));
+    port
+}
+
+/// Serves `directory` as the channel `http://me:secret@HOST:8080/c`, without ranges, and only with the password.
+pub fn serve(namespace: &Namespace, directory: PathBuf) {
+    listen(namespace, 8080, move |head, _| {
+        let name = head.split(' ').nth(1).and_then(|path| path.strip_prefix("/c/"));
+        let name = name.filter(|_| head.contains(&STANDARD.encode("me:secret")));
+        let body = name.and_then(|name| fs::read(directory.join(name)).ok());
+        body.map_or((404, Vec::new()), |body| (200, body))
+    });
+}
+
+/// A web server that records the head and the body of each request.
+pub struct Receiver {
+    pub port: u16,
+    requests: Arc<Mutex<Vec<(String, String)>>>,
+}
+
+impl Receiver {
+    /// It answers a path that ends with a number with that status, and `/unknown` as healthchecks.io does.
+    pub fn start(namespace: &Namespace) -> Receiver {
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let recorded = requests.clone();
+        let port = listen(namespace, 0, move |head, body| {
+            let status = head.split(' ').nth(1).and_then(|path| path.rsplit('/').next()?.parse().ok()).unwrap_or(200);
+            let answer = if head.contains("/unknown ") { "OK (not found)" } else { "OK" };
+            recorded.lock().expect("the requests").push((head, body));
+            (status, answer.into())
+        });
+        Receiver { port, requests }
+    }
+
+    /// The number of heartbeats so far.
+    pub fn heartbeats(&self) -> usize {
+        self.requests().iter().filter(|(head, _)| head.starts_with("GET ")).count()
+    }
+
+    /// The head and the body of each request so far.
+    pub fn requests(&self) -> Vec<(String, String)> {
+        self.requests.lock().expect("the requests").clone()
+    }
+
+    /// The posts that contain `text`.
+    pub fn posts(&self, text: &str) -> Vec<String> {
+        self.requests().into_iter().map(|(_, body)| body).filter(|body| body.contains(text)).collect()
+    }
+
+    /// Waits for the first post that contains `text`.
+    pub fn awaits(&self, text: &str) -> String {
+        assert!(within(ALERT_TIMEOUT, || !self.posts(text).is_empty()), "no {text:?} in {:?}", self.posts("sent by"));
+        self.posts(text).remove(0)
+    }
+}

@@ -1,0 +1,100 @@
+//! Tests that a member keeps its place: when the key changes, when a former cluster calls, while it is shut down, and
+//! after a restore.
+
+use std::fs;
+
+use clusteros_init::mesh::Identity;
+use serde_json::Value;
+
+use crate::cluster::{CONVERGENCE, Cluster};
+use crate::keys::OLD;
+use crate::namespaces::{Node, no_wireguard, now};
+use crate::router::{connected, report};
+use crate::running_node::Gossip;
+use kit::need;
+use kit::wait_until;
+
+#[test]
+fn a_node_that_is_out_of_touch_changes_the_key_only_by_force_and_who_is_left_out_stays_visible() {
+    need!("a_node_that_is_out_of_touch_changes_the_key_only_by_force", no_wireguard());
+    let mut cluster = Cluster::new(3);
+    let [returning, dead] = [2, 3].map(|number| cluster.power_off(number));
+    let new = cluster.add(Node::new(), Gossip::Ours);
+    cluster.join(new, 1);
+    connected(&[&cluster[1], &cluster[new]]);
+    cluster.cut(&[2]);
+    cluster.power_on(2, returning);
+
+    let (first, newer, dead) = (cluster.name(1), cluster.name(new), dead.interface.as_str());
+    for command in [&["remove", dead][..], &["expel", dead], &["keys", "rotate"]] {
+        let refusal = cluster.refused(2, command);
+        assert!(refusal.contains(first) && refusal.contains("--force"), "{refusal}");
+    }
+    assert_eq!(cluster.keyring(2), [OLD.1]);
+
+    let done = cluster.run(2, &["remove", dead, "--force"]);
+    assert!(done.contains(&format!("away: {first};")) && !done.contains("the other nodes refuse"), "{done}");
+    cluster.cut(&[]);
+    cluster.converge(&[1, 2], &[new]);
+    cluster.shows(1, &format!("{newer} is missing"));
+    cluster.shows(1, "a node that did not know it");
+    assert!(cluster[1].cli(&["nodes"]).1.contains(newer));
+
+    cluster.run(1, &["remove", newer]);
+    wait_until("no member is missing", CONVERGENCE, || report(&cluster[1])["missing"].is_null());
+    cluster.converge(&[1, 2], &[new]);
+}
+
+#[test]
+fn a_node_without_its_files_stays_in_a_rebuilt_cluster_when_its_former_one_calls() {
+    need!("a_node_without_its_files_stays_in_a_rebuilt_cluster", no_wireguard());
+    let mut cluster = Cluster::new(2);
+    cluster.run(2, &["keys", "rotate"]);
+    let rebuilt = cluster.add(Node::new(), Gossip::Ours);
+
+    let files = ["keyring", "membership.json"].map(|file| cluster.path(1, file));
+    let mut node = cluster.power_off(1);
+    files.iter().for_each(|file| fs::remove_file(file).expect("a file"));
+    node.join = "198.51.100.14";
+    cluster.power_on(1, node);
+
+    let has_called = || cluster[1].log().contains("former cluster") || cluster.keyring(1) != [OLD.1];
+    wait_until("the former cluster has called", CONVERGENCE, has_called);
+    assert_eq!(cluster.converge(&[1, rebuilt], &[2]), OLD.1);
+    assert!(report(&cluster[rebuilt])["missing"].is_null());
+}
+
+#[test]
+fn an_original_that_was_shut_down_takes_its_identity_back_from_a_copy() {
+    need!("an_original_that_was_shut_down_takes_its_identity_back", no_wireguard());
+    let identity = Identity::from_seed(&[0x47; 32]);
+    let mut cluster = Cluster::of([Node::new(), Node::of(&identity)].map(|node| (node, Gossip::Ours)));
+    wait_until("the original is settled", CONVERGENCE, || cluster[2].is_settled());
+    let original = cluster.shut_down(2);
+
+    let copy = cluster.add(Node::of(&identity), Gossip::Ours);
+    cluster.join(copy, 1);
+    wait_until("the copy is settled", CONVERGENCE, || cluster[copy].is_settled());
+
+    cluster.power_on(2, original);
+    cluster.shows(copy, &format!("this node has the identity of {}", cluster.name(2)));
+    connected(&[&cluster[1], &cluster[2]]);
+}
+
+#[test]
+fn a_node_that_is_restored_from_a_backup_is_back_although_its_clock_is_behind_its_last_record() {
+    need!("a_node_that_is_restored_from_a_backup_is_back", no_wireguard());
+    let mut cluster = Cluster::new(2);
+    let file = cluster.path(2, "address.json");
+
+    for generation in [now() + 1_000_000, 1] {
+        let node = cluster.shut_down(2);
+        wait_until("the tunnel is closed", CONVERGENCE, || cluster[1].node.dump().peers.is_empty());
+        let mut stored: Value = serde_json::from_slice(&fs::read(&file).expect("its address")).expect("JSON");
+        stored["generation"] = generation.into();
+        fs::write(&file, stored.to_string()).expect("its address");
+
+        cluster.power_on(2, node);
+        connected(&[&cluster[1], &cluster[2]]);
+    }
+}

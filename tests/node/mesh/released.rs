@@ -1,0 +1,385 @@
+//! Tests clusters of this version and the released ones. `$RELEASES/COMMIT` has the programs of each.
+//!
+//! Tags: released
+
+use std::fs;
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use crate::cluster::{CONVERGENCE, Cluster};
+use crate::history::compact;
+use crate::keys::OLD;
+use crate::membership::{invitation, restart_with};
+use crate::namespaces::{Node, no_wireguard};
+use crate::router::{Traffic, connected, peer, report};
+use crate::running_node::{Gossip, SETTLE_TIMEOUT};
+use kit::need;
+use kit::{wait_until, within};
+
+const FIRST: Option<&str> = Some("4729dd7");
+const SECOND: Option<&str> = Some("7fafa6c");
+const THIRD: Option<&str> = Some("9a9763c");
+pub const FOURTH: Option<&str> = Some("4d8a198");
+pub const LAST: Option<&str> = Some("f24160e8");
+const THIS: Option<&str> = None;
+
+/// The directory with the programs of a released version.
+pub fn programs(version: &str) -> Option<PathBuf> {
+    Some(PathBuf::from(std::env::var_os("RELEASES")?).join(version))
+}
+
+pub fn no_releases() -> Option<String> {
+    no_wireguard().or_else(|| programs("").is_none().then(|| "RELEASES names no directory of releases".to_owned()))
+}
+
+fn cluster(versions: &[Option<&str>]) -> Cluster {
+    Cluster::of(versions.iter().map(|version| {
+        let mut node = Node::new();
+        node.programs = version.and_then(programs);
+        (node, Gossip::Ours)
+    }))
+}
+
+/// Restarts a node with the programs of another version.
+fn install(cluster: &mut Cluster, number: u8, version: Option<&str>) {
+    let mut node = cluster.power_off(number);
+    node.programs = version.and_then(programs);
+    cluster.power_on(number, node);
+}
+
+/// Waits until `node-agent nodes` on the node `at` has a row for `name` with this value.
+fn lists(cluster: &Cluster, at: u8, name: &str, field: &str, value: bool) {
+    let mut table = Value::Null;
+    let is_listed = within(SETTLE_TIMEOUT, || {
+        table = serde_json::from_str(&cluster[at].cli(&["nodes", "--json"]).1).expect("JSON");
+        table["nodes"].as_array().expect("nodes").iter().any(|row| row["name"] == name && row[field] == value)
+    });
+    assert!(is_listed, "node {at} lacks {name} with {field}={value}: {table}");
+}
+
+/// Tags: last-release
+#[test]
+fn this_version_and_the_last_release_carry_traffic_while_each_rotates_and_expels() {
+    need!("this_version_and_the_last_release_carry_traffic", no_releases());
+    let cluster = cluster(&[THIS, LAST, THIS, LAST]);
+    let traffic = Traffic::begin(&cluster[1], &cluster[2]);
+
+    let mut keys = vec![OLD.1.to_owned()];
+    let mut has_new_key = |members: &[u8], outsiders: &[u8]| {
+        let key = cluster.converge(members, outsiders);
+        assert!(!keys.contains(&key));
+        keys.push(key);
+    };
+    for by in [1, 2] {
+        cluster.run(by, &["keys", "rotate"]);
+        has_new_key(&[1, 2, 3, 4], &[]);
+    }
+    cluster.expel(1, 4);
+    has_new_key(&[1, 2, 3], &[4]);
+    cluster.expel(2, 3);
+    has_new_key(&[1, 2], &[3, 4]);
+
+    assert_eq!(traffic.end().1, 0, "packets were lost");
+}
+
+/// Tags: last-release
+#[test]
+fn this_version_and_the_last_release_list_each_other_and_notice_dead_nodes() {
+    need!("this_version_and_the_last_release_list_each_other", no_releases());
+    let mut cluster = cluster(&[THIS, LAST, THIS, LAST]);
+    lists(&cluster, 1, cluster.name(4), "healthy", true);
+    lists(&cluster, 2, cluster.name(3), "healthy", true);
+
+    for dead in [3, 4].map(|number| cluster.power_off(number)) {
+        let name = dead.interface.as_str();
+        for at in [1, 2] {
+            wait_until("it is missing", CONVERGENCE, || {
+                report(&cluster[at])["missing"].as_array().is_some_and(|all| all.iter().any(|one| one["name"] == name))
+            });
+            lists(&cluster, at, name, "answered", false);
+        }
+    }
+}
+
+/// Tags: last-release
+#[test]
+fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
+    need!("a_node_of_the_last_release_is_upgraded_and_rolled_back", no_releases());
+    let mut cluster = cluster(&[LAST, LAST, LAST]);
+    cluster.expel(1, 3);
+
+    let mut guests = Vec::new();
+    for (version, guest) in [(THIS, "laptop"), (LAST, "phone")] {
+        cluster.run(1, &["guest", "add", guest]);
+        guests.push(format!("\n{guest} "));
+        cluster.run(1, &["keys", "rotate"]);
+        let key = cluster.converge(&[1, 2], &[3]);
+
+        // The other member is off, or it would supply what this one is unable to read.
+        let other = cluster.power_off(2);
+        install(&mut cluster, 1, version);
+        assert!(!cluster.path(1, "membership.damaged").exists(), "{}", cluster[1].log());
+        cluster.shows(1, &format!("{} is missing, last seen 2", other.interface));
+        let listed = cluster.run(1, &["guest", "list"]);
+        assert!(guests.iter().all(|guest| listed.contains(guest)), "{listed}");
+
+        cluster.power_on(2, other);
+        assert_eq!(cluster.converge(&[1, 2], &[3]), key);
+        assert!(cluster[1].node.reaches(&cluster[2].node));
+    }
+}
+
+#[test]
+fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
+    need!("nodes_of_every_version_take_part_in_a_rotation_by_any_of_them", no_releases());
+    let mut cluster = cluster(&[THIS, FIRST, SECOND, THIRD, FOURTH, LAST, THIS]);
+    let traffic = Traffic::begin(&cluster[1], &cluster[2]);
+    let mut keys = vec![OLD.1.to_owned()];
+    for by in 1..=7 {
+        cluster.run(by, &["keys", "rotate"]);
+        let key = cluster.converge(&[1, 2, 3, 4, 5, 6, 7], &[]);
+        assert!(!keys.contains(&key));
+        keys.push(key);
+    }
+    assert_eq!(traffic.end().1, 0, "packets were lost");
+
+    let name = cluster.name(2).to_owned();
+    drop(cluster.power_off(2));
+    wait_until("it has failed", SETTLE_TIMEOUT, || peer(&cluster[1], &name)["status"] == "failed");
+    let stderr = cluster.refused(1, &["keys", "rotate"]);
+    assert!(stderr.contains(&format!("{name} is away")) && stderr.contains("upgrade it"), "{stderr}");
+}
+
+#[test]
+fn a_node_of_7fafa6c_takes_part_in_an_expulsion_and_makes_one() {
+    need!("a_node_of_7fafa6c_takes_part_in_an_expulsion_and_makes_one", no_releases());
+    let cluster = cluster(&[THIS, SECOND, THIS, SECOND, THIS, SECOND]);
+    cluster.expel(1, 3);
+    cluster.converge(&[1, 2, 4, 5, 6], &[3]);
+    cluster.expel(2, 4);
+    let key = cluster.converge(&[1, 2, 5, 6], &[3, 4]);
+    let lines = |number| fs::read_to_string(cluster.path(number, "expelled")).expect("a list").lines().count();
+    assert_eq!([1, 2, 5, 6].map(lines), [2; 4]);
+    cluster.run(5, &["keys", "rotate"]);
+    assert_ne!(cluster.converge(&[1, 2, 5, 6], &[3, 4]), key);
+}
+
+#[test]
+fn a_node_of_4729dd7_holds_up_an_expulsion_until_it_is_upgraded() {
+    need!("a_node_of_4729dd7_holds_up_an_expulsion_until_it_is_upgraded", no_releases());
+    let mut cluster = cluster(&[THIS, FIRST, THIS, THIS]);
+    let stderr = cluster.refused(1, &["expel", cluster.name(3)]);
+    assert!(stderr.contains(&format!("waits for {}, ", cluster.name(2))) && stderr.contains("upgrade it"), "{stderr}");
+    assert!([1, 2, 3, 4].iter().all(|number| cluster.keyring(*number) == [OLD.1]));
+    install(&mut cluster, 2, THIS);
+    cluster.converge(&[1, 2, 4], &[3]);
+}
+
+#[test]
+fn an_expulsion_that_7fafa6c_left_half_done_ends_after_the_upgrade_and_lasts_through_a_roll_back() {
+    need!("an_expulsion_that_7fafa6c_left_half_done_ends_after_the_upgrade", no_releases());
+    let mut cluster = cluster(&[SECOND, SECOND, SECOND]);
+    cluster[2].agent.end();
+    cluster.refused(1, &["expel", cluster.name(3)]);
+    let listed = fs::read_to_string(cluster.path(1, "expelled")).expect("a list");
+    for number in [1, 2] {
+        install(&mut cluster, number, THIS);
+    }
+    wait_until("the key changes by itself", CONVERGENCE, || cluster.keyring(1) != [OLD.1]);
+    let key = cluster.converge(&[1, 2], &[3]);
+    install(&mut cluster, 2, SECOND);
+    connected(&[&cluster[1], &cluster[2]]);
+    assert_eq!(cluster.keyring(2), [key]);
+    assert_eq!(
+        [1, 2].map(|number| fs::read_to_string(cluster.path(number, "expelled")).expect("a list")),
+        [listed.clone(), listed]
+    );
+}
+
+#[test]
+fn a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation_returns_by_its_upgrade() {
+    need!("a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation", no_releases());
+    let mut cluster = cluster(&[THIS, SECOND, THIS, THIS]);
+    cluster.run(1, &["keys", "rotate"]);
+    let (name, mut away) = (cluster.name(2).to_owned(), cluster.power_off(2));
+    wait_until("it has failed", SETTLE_TIMEOUT, || peer(&cluster[1], &name)["status"] == "failed");
+    cluster.expel(1, 3);
+    let key = cluster.converge(&[1, 4], &[3]);
+    away.programs = None;
+    cluster.power_on(2, away);
+    assert_eq!(cluster.converge(&[1, 2, 4], &[3]), key);
+}
+
+#[test]
+fn nodes_of_9a9763c_join_rotate_and_expel() {
+    need!("nodes_of_9a9763c_join_rotate_and_expel", no_releases());
+    let mut cluster = cluster(&[THIS, THIRD, THIS, THIRD]);
+    cluster.expel(1, 4);
+    cluster.expel(2, 3);
+    cluster.converge(&[1, 2], &[3, 4]);
+    for (inviter, version) in [(1, THIRD), (2, THIS)] {
+        let mut node = Node::with_key(&invitation(&cluster, inviter));
+        node.programs = version.and_then(programs);
+        let new = cluster.add(node, Gossip::Ours);
+        cluster.join(new, inviter);
+        connected(&[&cluster[1], &cluster[2], &cluster[new]]);
+        cluster.run(new, &["keys", "rotate"]);
+    }
+    cluster.converge(&[1, 2, 5, 6], &[3, 4]);
+}
+
+#[test]
+fn nodes_that_are_rolled_back_to_9a9763c_open_their_files() {
+    need!("nodes_that_are_rolled_back_to_9a9763c_open_their_files", no_releases());
+    let mut cluster = cluster(&[THIS, THIS, THIS]);
+    cluster.run(1, &["guest", "add", "laptop"]);
+    cluster.expel(1, 3);
+    for version in [THIRD, THIS] {
+        let key = cluster.converge(&[1, 2], &[3]);
+        for number in [1, 2] {
+            install(&mut cluster, number, version);
+            assert!(!cluster.path(number, "membership.damaged").exists(), "{}", cluster[number].log());
+        }
+        assert_eq!(cluster.converge(&[1, 2], &[3]), key);
+        assert!(cluster.run(2, &["guest", "list"]).contains("\nlaptop "));
+        cluster.run(2, &["keys", "rotate"]);
+    }
+}
+
+#[test]
+fn nodes_of_9a9763c_work_with_a_compacted_record() {
+    need!("nodes_of_9a9763c_work_with_a_compacted_record", no_releases());
+    let mut cluster = cluster(&[THIS, THIS, THIS]);
+    cluster.run(1, &["guest", "add", "laptop"]);
+    cluster.expel(1, 3);
+    compact(&cluster, 1);
+    let key = cluster.converge(&[1, 2], &[3]);
+    [1, 2].into_iter().for_each(|number| install(&mut cluster, number, THIRD));
+    assert_eq!(cluster.converge(&[1, 2], &[3]), key);
+    assert!(cluster.run(2, &["guest", "list"]).contains("\nlaptop "));
+    let mut node = Node::with_key(&invitation(&cluster, 2));
+    node.programs = THIRD.and_then(programs);
+    let new = cluster.add(node, Gossip::Ours);
+    cluster.join(new, 2);
+    cluster.converge(&[1, 2, new], &[3]);
+    cluster.run(2, &["keys", "rotate"]);
+    install(&mut cluster, 2, THIS);
+    cluster.converge(&[1, 2, new], &[3]);
+    cluster.expel(new, 1);
+    cluster.converge(&[2, new], &[1, 3]);
+}
+
+#[test]
+fn a_node_that_misses_a_compaction_and_returns_as_9a9763c_follows_rotates_and_expels() {
+    need!("a_node_that_misses_a_compaction_and_returns_as_9a9763c", no_releases());
+    let mut cluster = cluster(&[THIS, THIS, THIS]);
+    cluster.expel(1, 3);
+    cluster.run(1, &["keys", "rotate"]);
+    let mut away = cluster.power_off(2);
+    (0..2).for_each(|_| drop(cluster.run(1, &["keys", "rotate", "--force"])));
+    let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
+    cluster.join(new, 1);
+    cluster.converge(&[1, new], &[3]);
+    compact(&cluster, 1);
+    let key = cluster.converge(&[1, new], &[3]);
+    away.programs = THIRD.and_then(programs);
+    cluster.power_on(2, away);
+    assert_eq!(cluster.converge(&[1, 2, new], &[3]), key);
+    for by in [1, 2, new] {
+        cluster.run(by, &["keys", "rotate"]);
+        cluster.converge(&[1, 2, new], &[3]);
+    }
+    cluster.expel(2, 1);
+    let key = cluster.converge(&[2, new], &[1, 3]);
+    install(&mut cluster, 2, THIS);
+    assert_eq!(cluster.converge(&[2, new], &[1, 3]), key);
+}
+
+#[test]
+fn guests_and_an_expulsion_outlast_key_changes_during_a_rollback() {
+    need!("guests_and_an_expulsion_outlast_key_changes_during_a_rollback", no_releases());
+    let mut cluster = cluster(&[THIS, THIS, THIS]);
+    cluster.run(1, &["guest", "add", "laptop"]);
+    [1, 2, 3].into_iter().for_each(|number| install(&mut cluster, number, SECOND));
+    connected(&[&cluster[1], &cluster[2], &cluster[3]]);
+    cluster.run(1, &["keys", "rotate"]);
+    cluster.expel(1, 3);
+    [3, 1, 2].into_iter().for_each(|number| install(&mut cluster, number, THIS));
+    cluster.converge(&[1, 2], &[3]);
+    cluster.run(2, &["keys", "rotate"]);
+    cluster.converge(&[1, 2], &[3]);
+    assert!(cluster.run(2, &["guest", "list"]).contains("\nlaptop "));
+}
+
+#[test]
+fn a_key_and_a_node_from_before_the_upgrade_stay_out() {
+    need!("a_key_and_a_node_from_before_the_upgrade_stay_out", no_releases());
+    let mut cluster = cluster(&[SECOND, SECOND]);
+    cluster.run(1, &["keys", "rotate"]);
+    let lost = cluster.power_off(2);
+    install(&mut cluster, 1, THIS);
+    assert!(cluster.refused(1, &["expel", &lost.interface]).contains("'node-agent keys rotate'"));
+    cluster.run(1, &["keys", "rotate"]);
+    cluster.power_on(2, lost);
+
+    let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
+    cluster.join(new, 1);
+    cluster.run(new, &["keys", "rotate"]);
+    let key = cluster.converge(&[1, new], &[2]);
+    restart_with(&mut cluster, new, OLD.1);
+    assert_eq!(cluster.keyring(new), [key]);
+}
+
+#[test]
+fn an_older_node_that_is_off_holds_up_a_rotation_also_on_a_node_that_never_met_it() {
+    need!("an_older_node_that_is_off_holds_up_a_rotation", no_releases());
+    let mut cluster = cluster(&[THIS, SECOND]);
+    let mut older = cluster.power_off(2);
+    install(&mut cluster, 1, THIS);
+    let new = cluster.add(Node::new(), Gossip::Ours);
+    cluster.join(new, 1);
+    connected(&[&cluster[1], &cluster[new]]);
+    for number in [1, new] {
+        assert!(cluster.refused(number, &["keys", "rotate"]).contains(&format!("{} is away", older.interface)));
+    }
+    older.programs = None;
+    cluster.power_on(2, older);
+    cluster.converge(&[1, 2, new], &[]);
+    drop(cluster.power_off(2));
+    cluster.run(new, &["keys", "rotate"]);
+}
+
+#[test]
+fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
+    need!("every_disk_version_accepts_the_configuration_of_an_ephemeral_node", no_releases());
+    let mut node = Node::new();
+    node.ephemeral = "true";
+    for version in [THIS, SECOND, THIRD, FOURTH, LAST] {
+        node.programs = version.and_then(programs);
+        assert!(node.run(&["init"]).status.success(), "{version:?}");
+        let text = fs::read_to_string(node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
+        assert!(text.contains("ephemeral: true"), "{version:?}");
+    }
+    // The first version has no disk that rolls back. It refuses the key by name, as the upgrade notes say.
+    node.programs = FIRST.and_then(programs);
+    let refused = node.run(&["init"]);
+    assert_eq!(refused.status.code(), Some(78));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("ephemeral"), "{refused:?}");
+}
+
+#[test]
+fn a_rollback_accepts_the_stored_form_of_a_virtual_ip() {
+    need!("a_rollback_accepts_the_stored_form_of_a_virtual_ip", no_releases());
+    for version in [SECOND, THIRD] {
+        let mut node = Node::new();
+        let file = node.root.join("etc/cluster-os/node.yaml");
+        let read = || std::fs::read_to_string(&file).expect("node.yaml");
+        std::fs::write(&file, read() + "virtual_ip: 192.0.2.50\n").expect("node.yaml");
+        for (version, code) in [(version, 78), (THIS, 0), (version, 0)] {
+            node.programs = version.and_then(programs);
+            assert_eq!(node.run(&["init"]).status.code(), Some(code), "{version:?}");
+        }
+        assert!(read().contains("\n    virtual_ip: \"192.0.2.50\"\n"));
+    }
+}

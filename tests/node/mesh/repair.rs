@@ -1,0 +1,272 @@
+//! Tests manual changes to `wg0` while the nodes run: each one is repaired.
+//!
+//! Tags: host, guest-slow
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use clusteros_init::agent::wg::{Links, Mode};
+use clusteros_init::mesh::Psk;
+use clusteros_init::mesh::peers::{ObservedPeer, Operation, PeerSpec, WgKey};
+use zeroize::Zeroizing;
+
+use crate::namespaces::{Namespace, Node, block_on, no_network, no_wireguard};
+use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
+use kit::need;
+use kit::wait_until;
+
+/// Changes inside the device cause no event. The agent finds them when it reads the device, once a minute.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(75);
+
+/// Two nodes with a tunnel between them.
+pub fn pair() -> (RunningNode, RunningNode) {
+    let (one, two) = (Node::new(), Node::new());
+    one.namespace.wire(&two.namespace);
+    let (one, two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::start(two, "192.0.2.2"));
+    assert_eq!(two.cli(&["join", "192.0.2.1"]).0, Some(0));
+    wait_until("each is the other's peer", SETTLE_TIMEOUT, || {
+        !one.node.dump().peers.is_empty() && !two.node.dump().peers.is_empty()
+    });
+    assert!(one.node.reaches(&two.node) && two.node.reaches_by_ipv6(&one.node));
+    (one, two)
+}
+
+/// Runs `task` in the node's namespace, with its interfaces and the index of its own.
+fn links<T: Send>(node: &Node, task: impl AsyncFnOnce(&Links, u32) -> T + Send) -> T {
+    node.namespace.enter(|| {
+        block_on(async {
+            let links = Links::open().expect("rtnetlink");
+            let link = links.find(&node.interface).await.expect("links").expect("the link");
+            task(&links, link.index).await
+        })
+    })
+}
+
+/// Changes the device of the node directly.
+fn apply_directly(node: &Node, operation: Operation) {
+    node.with_device(async |device| device.apply(&[operation]).await.expect("changed"));
+}
+
+/// Stops the agent while `change` makes a change and checks it: the agent could undo it within a millisecond.
+fn with_agent_stopped(one: &RunningNode, change: impl FnOnce()) {
+    one.agent.signal(libc::SIGSTOP);
+    change();
+    one.agent.signal(libc::SIGCONT);
+}
+
+/// Whether the node's interface has this address.
+fn has(node: &Node, address: IpAddr) -> bool {
+    links(node, async |links, index| links.has(index, address).await.expect("addresses"))
+}
+
+/// Whether both nodes have both addresses, and packets arrive in both directions by IPv4 and IPv6.
+pub fn is_connected(one: &RunningNode, two: &RunningNode) -> bool {
+    let has_addresses = |node: &Node| has(node, node.address.into()) && has(node, node.ula.into());
+    has_addresses(&one.node)
+        && has_addresses(&two.node)
+        && one.node.reaches(&two.node)
+        && two.node.reaches_by_ipv6(&one.node)
+}
+
+#[test]
+fn an_address_stays_when_one_before_it_goes() {
+    need!("an_address_stays_when_one_before_it_goes", no_network());
+    let (one, two) = (Namespace::new(), Namespace::new());
+    one.wire(&two);
+    let ours = Ipv4Addr::new(192, 0, 2, 9);
+    let (changed, there) = one.enter(|| {
+        block_on(async {
+            let links = Links::open().expect("rtnetlink");
+            let index = links.find("wire").await.expect("links").expect("the wire").index;
+            links.add_address(index, ours.into(), 24).await.expect("a second one");
+            let changed = links.set_address(index, ours, 24).await.expect("the only one");
+            (changed, links.has(index, ours.into()).await.expect("addresses"))
+        })
+    });
+    assert!(changed && there, "{changed} {there}");
+}
+
+#[test]
+fn what_is_changed_by_hand_is_put_right() {
+    need!("what_is_changed_by_hand_is_put_right", no_wireguard());
+    let (one, two) = pair();
+    repairs_link(&one, &two);
+    follows_underlay_mtu(&one);
+    repairs_peers(&one, &two);
+    repairs_device(&one, &two);
+    if one.node.with_device(async |device| device.mode()) == Mode::Kernel {
+        repairs_endpoint(&one, &two);
+        recreates_link(&one, &two);
+    }
+}
+
+/// Removes the addresses and routes of the interface; each one is restored.
+fn repairs_link(one: &RunningNode, two: &RunningNode) {
+    let node = &one.node;
+    for (address, length) in [(IpAddr::V4(node.address), 16), (IpAddr::V6(node.ula), 64)] {
+        links(node, async |links, index| links.remove_address(index, address).await.expect("taken off"));
+        wait_until("the address is back", SETTLE_TIMEOUT, || has(node, address));
+
+        links(node, async |links, index| {
+            let route = links.route(index, address, length).await.expect("routes").expect("the mesh's");
+            links.remove_route(route).await.expect("taken away");
+        });
+        let routed =
+            async |links: &Links, index: u32| links.route(index, address, length).await.expect("routes").is_some();
+        wait_until("the route is back", SETTLE_TIMEOUT, || links(node, routed));
+        wait_until("and back again", SETTLE_TIMEOUT, || is_connected(one, two));
+    }
+    links(node, async |links, index| links.set_down(index).await.expect("down"));
+    wait_until("the link is up", SETTLE_TIMEOUT, || {
+        node.namespace.enter(|| {
+            block_on(async {
+                let found = Links::open().expect("rtnetlink").find(&node.interface).await.expect("links");
+                found.is_some_and(|link| link.up)
+            })
+        })
+    });
+    wait_until("connectivity", SETTLE_TIMEOUT, || is_connected(one, two));
+}
+
+/// Changes the MTU of the underlay: that of the mesh interface follows.
+fn follows_underlay_mtu(one: &RunningNode) {
+    for (below, inside) in [(1400, 1320), (1500, 1420)] {
+        links(&one.node, async |links, _| {
+            let wire = links.find("wire").await.expect("links").expect("the wire").index;
+            links.set_mtu(wire, below).await.expect("another size");
+        });
+        let follows = async |links: &Links, _| {
+            let link = links.find(&one.node.interface).await.expect("links").expect("the link");
+            link.mtu == Some(inside)
+        };
+        wait_until("the link follows the wire", SETTLE_TIMEOUT, || links(&one.node, follows));
+    }
+}
+
+/// Removes, changes and adds peers; the agent restores the right ones.
+fn repairs_peers(one: &RunningNode, two: &RunningNode) {
+    let node = &one.node;
+    let right = node.dump().peers.remove(0);
+    let is_right = || {
+        let peers = node.dump().peers;
+        let same = |peer: &ObservedPeer| {
+            let ObservedPeer { key, allowed, keepalive, psk, .. } = peer;
+            (*key, allowed.len(), *keepalive, psk) == (right.key, right.allowed.len(), right.keepalive, &right.psk)
+        };
+        peers.len() == 1 && peers.iter().all(same)
+    };
+    let stranger = PeerSpec {
+        key: WgKey([9; 32]),
+        allowed: vec![("10.42.9.9".parse().expect("an address"), 32)],
+        ..two.node.peer("192.0.2.9:9")
+    };
+    with_agent_stopped(one, || {
+        apply_directly(node, Operation::Add(stranger));
+        apply_directly(node, Operation::Remove(right.key));
+        assert!(!is_right());
+    });
+    wait_until("the member is the only peer", REPAIR_TIMEOUT, is_right);
+    let changed = Operation::Update {
+        key: right.key,
+        endpoint: None,
+        allowed: Some(vec![("10.42.9.9".parse().expect("an address"), 32)]),
+        keepalive: Some(7),
+        psk: Some(Psk::new([5; 32])),
+    };
+    with_agent_stopped(one, || {
+        apply_directly(node, changed);
+        assert!(!is_right());
+    });
+    wait_until("the peer as it was", REPAIR_TIMEOUT, is_right);
+    wait_until("connectivity", SETTLE_TIMEOUT, || is_connected(one, two));
+}
+
+/// Changes the private key and the port of the device; both are restored.
+fn repairs_device(one: &RunningNode, two: &RunningNode) {
+    let node = &one.node;
+    let mut stranger = Zeroizing::new([0x70; 32]);
+    stranger[31] = 0x40;
+    let seen = || {
+        let seen = node.dump();
+        (seen.public_key, seen.port)
+    };
+    with_agent_stopped(one, || {
+        node.with_device(async |device| device.configure(Some(&stranger), Some(51999)).await.expect("changed"));
+        assert_ne!(seen(), (Some(node.key), 51820));
+    });
+    wait_until("key and port as they were", REPAIR_TIMEOUT, || seen() == (Some(node.key), 51820));
+    wait_until("connectivity", SETTLE_TIMEOUT, || is_connected(one, two));
+    let message = "was changed by another program; restored: its private key, its port";
+    wait_until("it says so", SETTLE_TIMEOUT, || one.log().contains(message));
+    assert_eq!(one.log().matches(message).count(), 1, "{}", one.log());
+}
+
+/// Changes the endpoint of the peer; it is restored.
+fn repairs_endpoint(one: &RunningNode, two: &RunningNode) {
+    let node = &one.node;
+    let right = node.dump().peers.remove(0);
+    let key = right.key;
+    let nowhere = Some("192.0.2.77:1".parse().expect("an endpoint"));
+    let moved = Operation::Update { key, endpoint: nowhere, allowed: None, keepalive: None, psk: None };
+    with_agent_stopped(one, || {
+        apply_directly(node, moved);
+        assert_eq!(node.dump().peers[0].endpoint, nowhere);
+    });
+    wait_until("the endpoint as it was", REPAIR_TIMEOUT, || node.dump().peers[0].endpoint == right.endpoint);
+    wait_until("connectivity", SETTLE_TIMEOUT, || is_connected(one, two));
+}
+
+/// Deletes the interface: it is created again with its peer.
+fn recreates_link(one: &RunningNode, two: &RunningNode) {
+    let node = &one.node;
+    let before = node.index();
+    links(node, async |links, index| links.delete(index).await.expect("deleted"));
+    wait_until("the link is made anew", SETTLE_TIMEOUT, || node.index().is_some_and(|index| Some(index) != before));
+    wait_until("it has its peer", SETTLE_TIMEOUT, || !node.dump().peers.is_empty());
+    wait_until("connectivity", SETTLE_TIMEOUT, || is_connected(one, two));
+    assert!(one.log().contains(" was deleted: "), "{}", one.log());
+
+    // The interface is not restored after `node-agent wg0 --down`.
+    assert!(node.run(&["wg0", "--down"]).status.success());
+    wait_until("the agent waits", SETTLE_TIMEOUT, || {
+        one.log().matches("there is no WireGuard link of that name yet").count() > 1
+    });
+    let asked = std::time::Instant::now();
+    wait_until("longer than a deleted link takes", SETTLE_TIMEOUT, || asked.elapsed() > Duration::from_secs(4));
+    assert_eq!(node.index(), None);
+    assert_eq!(one.log().matches(" was deleted: ").count(), 1, "{}", one.log());
+}
+
+#[test]
+fn a_route_that_comes_to_hide_a_peer_is_named() {
+    need!("a_route_that_comes_to_hide_a_peer_is_named", no_wireguard());
+    let (one, two) = pair();
+    let healthy = || one.cli(&["status", "--check"]).0 == Some(0);
+    wait_until("a tunnel", SETTLE_TIMEOUT, healthy);
+    let [first, second, third, _] = two.node.address.octets();
+    let hidden = Ipv4Addr::new(first, second, third, 0);
+    let route = |add: bool| {
+        one.node.namespace.enter(|| {
+            block_on(async {
+                let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
+                let _connection = tokio::spawn(connection);
+                let gateway = Ipv4Addr::new(192, 0, 2, 2);
+                let message = rtnetlink::RouteMessageBuilder::<Ipv4Addr>::new();
+                let message = message.destination_prefix(hidden, 24).gateway(gateway).build();
+                if add {
+                    handle.route().add(message).execute().await.expect("a route");
+                } else {
+                    handle.route().del(message).execute().await.expect("no route");
+                }
+            });
+        });
+    };
+    route(true);
+    let expected = format!("{hidden}/24 is routed over wire, which hides {}: take that away\n", two.node.interface);
+    wait_until("it is named", REPAIR_TIMEOUT, || one.cli(&["status"]).1.contains(&expected));
+    let (code, _, err) = one.cli(&["status", "--check"]);
+    assert!(code == Some(1) && err.contains(&expected) && one.log().contains(&expected), "{err}");
+    route(false);
+    wait_until("it is healthy again", REPAIR_TIMEOUT, healthy);
+    assert!(one.node.reaches(&two.node));
+}

@@ -1,0 +1,312 @@
+//! Runs whole nodes without PID 1: `wg0`, `gossipd` and `node-agent start`, and the commands of an operator.
+//!
+//! Tags: host, guest-slow
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::namespaces::{Agent, Node, no_wireguard};
+use kit::need;
+use kit::{kill, wait_until};
+
+/// Long enough for a join and a handshake to be retried.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// A process that ends with the test.
+pub struct Process(pub Child);
+
+impl Process {
+    /// Sends a signal to the process.
+    pub fn signal(&self, signal: i32) {
+        kill(self.0.id().cast_signed(), signal);
+    }
+
+    /// Kills the process.
+    pub fn end(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+/// The gossip program of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gossip {
+    Ours,
+    Serf,
+}
+
+/// A node with all its programs.
+pub struct RunningNode {
+    pub node: Node,
+    link: Agent,
+    kind: Gossip,
+    pub gossip: Process,
+    pub agent: Process,
+}
+
+impl RunningNode {
+    /// Starts all programs, and waits for the agent's first report. If `advertise` is empty, the node announces an
+    /// address of its host.
+    pub fn start(node: Node, advertise: &str) -> RunningNode {
+        RunningNode::start_with(node, advertise, Gossip::Ours, "")
+    }
+
+    /// The same, with this gossip program and with more lines in `networking` of its `node.yaml`.
+    pub fn start_with(node: Node, advertise: &str, kind: Gossip, networking: &str) -> RunningNode {
+        fs::write(node.root.join("etc/hosts"), "127.0.0.1\tlocalhost\n").expect("hosts");
+        for log in ["gossip.log", "agent.log"] {
+            let _ = fs::remove_file(node.root.join(log));
+        }
+        configure(&node, advertise, networking);
+        let (link, _) = node.up();
+        let (gossip, agent) = (gossip(&node, kind), agent(&node));
+        let peers = node.root.join("run/cluster-os/peers.json");
+        wait_until("the agent's first report", SETTLE_TIMEOUT, || peers.exists());
+        RunningNode { node, link, kind, gossip, agent }
+    }
+
+    /// The processes of the node.
+    pub fn pids(&self) -> impl Iterator<Item = u32> {
+        self.link.pid().into_iter().chain([self.gossip.0.id(), self.agent.0.id()])
+    }
+
+    /// Kills and restarts the gossip program.
+    pub fn restart_gossip(&mut self) {
+        self.gossip.end();
+        self.gossip = gossip(&self.node, self.kind);
+    }
+
+    /// Restarts programs that have ended, as PID 1 does.
+    pub fn supervise(&mut self) {
+        let ended = |process: &mut Process| process.0.try_wait().expect("its status").is_some();
+        if ended(&mut self.gossip) {
+            self.restart_gossip();
+        }
+        if ended(&mut self.agent) {
+            self.restart_agent();
+        }
+    }
+
+    /// Kills and restarts the agent. The tunnels stay. The old report is deleted, so the next
+    /// one is from the new agent.
+    pub fn restart_agent(&mut self) {
+        self.agent.end();
+        let _ = fs::remove_file(self.node.root.join("run/cluster-os/peers.json"));
+        self.agent = agent(&self.node);
+    }
+
+    /// Changes the address of the node: gossip leaves the cluster and restarts with the new one. The tunnels stay.
+    pub fn roam(&mut self, advertise: &str, networking: &str) {
+        self.leave();
+        self.reconfigure(advertise, networking);
+    }
+
+    /// Leaves the cluster, as the owner's command does.
+    pub fn leave(&self) {
+        let (code, _, error) = self.cli(&["leave"]);
+        assert_eq!(code, Some(0), "{error}");
+    }
+
+    /// Restarts gossip and the agent with another configuration, without a leave.
+    pub fn reconfigure(&mut self, advertise: &str, networking: &str) {
+        configure(&self.node, advertise, networking);
+        self.restart_gossip();
+        self.restart_agent();
+    }
+
+    /// Kills all programs at once, like a power failure.
+    pub fn end(self) -> Node {
+        let RunningNode { node, link, gossip, agent, .. } = self;
+        // All are killed together, so that none can react to the end of another.
+        drop((agent, gossip, link));
+        let _ = node.run(&["wg0", "--down"]);
+        let _ = fs::remove_dir_all(node.root.join("run/cluster-os"));
+        node
+    }
+
+    /// Shuts the node down as PID 1 does.
+    pub fn shut_down(self) -> Node {
+        let mut leave = self.node.command(&["leave"]);
+        let output = self.node.namespace.enter(|| leave.env("CLUSTEROS_STOP", "shutdown").output()).expect("a leave");
+        assert!(output.status.success(), "{output:?}");
+        self.end()
+    }
+
+    /// Whether the node keeps its address and its identity in a conflict.
+    pub fn is_settled(&self) -> bool {
+        fs::read_to_string(self.node.root.join("var/lib/cluster-os/address.json"))
+            .is_ok_and(|it| json(&it)["settled"] == true)
+    }
+
+    pub fn has_finding(&self, text: &str) -> bool {
+        crate::seen::has_finding(&self.cli(&["status", "--json"]).1, text)
+    }
+
+    /// The node's `/etc/hosts`.
+    fn hosts(&self) -> String {
+        fs::read_to_string(self.node.root.join("etc/hosts")).expect("hosts")
+    }
+
+    /// The log of the agent.
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.node.root.join("agent.log")).expect("its log")
+    }
+
+    /// Runs a command of the node. Returns its exit code and both outputs.
+    pub fn cli(&self, arguments: &[&str]) -> (Option<i32>, String, String) {
+        let output = self.node.run(arguments);
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        (output.status.code(), text(&output.stdout), text(&output.stderr))
+    }
+}
+
+/// Writes `node.yaml`, and runs `node-agent init`.
+fn configure(node: &Node, advertise: &str, networking: &str) {
+    let file = node.root.join("etc/cluster-os/node.yaml");
+    let advertise = if advertise.is_empty() { String::new() } else { format!("  advertise: {advertise}\n") };
+    let text = format!(
+        "discovery:\n  bootstrap_peers: []\n{advertise}networking:\n  interface: {}\n{networking}",
+        node.interface
+    );
+    fs::write(file, text).expect("node.yaml");
+    assert!(node.run(&["init"]).status.success());
+}
+
+/// Starts the gossip program of the node.
+fn gossip(node: &Node, kind: Gossip) -> Process {
+    let configuration = node.root.join("run/cluster-os/serf.json");
+    let command = match kind {
+        Gossip::Ours => {
+            node.programs.as_ref().map_or_else(|| gossipd(&configuration), |all| released(all, &configuration))
+        }
+        Gossip::Serf => {
+            let mut command = Command::new("serf");
+            command.arg("agent").arg(format!("-config-file={}", configuration.display()));
+            command
+        }
+    };
+    start(node, command, "gossip.log")
+}
+
+/// The command that runs the gossipd in the directory `programs`. Version 4729dd7 has no `-keep-joining`: it always
+/// does that.
+fn released(programs: &Path, configuration: &Path) -> Command {
+    let mut command = Command::new(programs.join("gossipd"));
+    command.arg(format!("-config-file={}", configuration.display()));
+    command.args((!programs.ends_with("4729dd7")).then_some("-keep-joining"));
+    command
+}
+
+/// Starts `node-agent start`.
+fn agent(node: &Node) -> Process {
+    start(node, node.command(&["start"]), "agent.log")
+}
+
+/// Starts a program that appends to this log.
+fn start(node: &Node, mut command: Command, log: &str) -> Process {
+    let log = File::options().append(true).create(true).open(node.root.join(log)).expect("a log");
+    command.stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
+    Process(node.namespace.enter(|| command.spawn().expect("a process")))
+}
+
+/// The command that runs gossipd with this configuration.
+pub fn gossipd(configuration: &Path) -> Command {
+    let mut command = Command::new(kit::program("gossipd"));
+    // The same options as in units.toml.
+    command.arg(format!("-config-file={}", configuration.display())).arg("-keep-joining");
+    command
+}
+
+fn json(text: &str) -> Value {
+    serde_json::from_str(text).expect("JSON")
+}
+
+/// The line of this node in `/etc/hosts`.
+fn line(of: &RunningNode) -> String {
+    format!("{}\t{}.mesh\n", of.node.address, of.node.interface)
+}
+
+/// Tags: host, guest
+#[test]
+fn a_node_joins_has_a_name_and_leaves() {
+    need!("a_node_joins_has_a_name_and_leaves", no_wireguard());
+    let (one, two) = (Node::new(), Node::new());
+    one.namespace.wire(&two.namespace);
+    let (one, mut two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::start(two, "192.0.2.2"));
+    wait_until("a node alone has its own name", SETTLE_TIMEOUT, || one.hosts().contains(&line(&one)));
+    let alone = one.cli(&["status"]);
+    assert!(
+        alone.1.contains("peers      0, 0 connected, 0 refused\n")
+            && alone.1.contains("\nalone      no other node answers"),
+        "{alone:?}"
+    );
+
+    let (code, _, err) = two.cli(&["join", "192.0.2.1:1"]);
+    assert_eq!(code, Some(1), "{err}");
+    assert!(err.contains("unable to join 192.0.2.1:1: ") && err.contains("connection refused"), "{err}");
+    let joined = "joined through 1 of 1; 'node-agent peers' shows the members that come in\n".to_owned();
+    assert_eq!(two.cli(&["join", "192.0.2.1"]), (Some(0), joined, String::new()));
+
+    let again = two.cli(&["join", "192.0.2.1", "192.0.2.77:1", "--json"]);
+    assert_eq!((again.0, json(&again.1)), (Some(0), json!({ "version": 1, "asked": 2, "answered": 1 })));
+
+    wait_until("each has the other's name", SETTLE_TIMEOUT, || {
+        one.hosts().contains(&line(&two)) && two.hosts().contains(&line(&one))
+    });
+    assert!(one.node.reaches(&two.node) && two.node.reaches_by_ipv6(&one.node));
+    let mesh = || json(&one.cli(&["mesh", "--json"]).1);
+    wait_until("the tunnel in the picture", SETTLE_TIMEOUT, || mesh()["edges"][0]["state"] == "connected");
+    assert_eq!(mesh()["nodes"][1]["ula"], two.node.ula.to_string());
+    assert!(one.cli(&["mesh", "--svg"]).1.starts_with("<svg "));
+    let status = one.cli(&["status"]).1;
+    assert!(status.contains(&format!("ipv6       {}\n", one.node.ula)) && status.contains(", MTU 1420\n"), "{status}");
+
+    let (code, out, err) = two.cli(&["leave"]);
+    assert_eq!((code, err.as_str()), (Some(0), "node-agent: info: left the cluster\n"), "{out}");
+    assert!(out.starts_with("the other nodes close their tunnels to this one; "), "{out}");
+    wait_until("the tunnel is closed", SETTLE_TIMEOUT, || one.node.dump().peers.is_empty());
+    wait_until("the name is gone", SETTLE_TIMEOUT, || !one.hosts().contains(&line(&two)));
+    assert_eq!(one.hosts().matches(".mesh\n").count(), 1, "{}", one.hosts());
+    wait_until("the node that left has no names", SETTLE_TIMEOUT, || two.hosts() == "127.0.0.1\tlocalhost\n");
+    wait_until("its gossip has ended", SETTLE_TIMEOUT, || two.gossip.0.try_wait().expect("its status").is_some());
+    let (code, _, err) = two.cli(&["leave"]);
+    assert_eq!(code, Some(1), "{err}");
+    assert!(err.starts_with("node-agent: error: unable to leave the cluster: gossip at 127.0.0.1:7373: "), "{err}");
+    two.restart_gossip();
+    wait_until("it leaves again", SETTLE_TIMEOUT, || {
+        let (code, out, _) = two.cli(&["leave", "--json"]);
+        code == Some(0) && json(&out) == json!({ "version": 1, "left": true })
+    });
+}
+
+#[test]
+fn a_setting_that_is_taken_back_makes_no_old_record() {
+    need!("a_setting_that_is_taken_back", no_wireguard());
+    let (one, two) = (Node::new(), Node::new());
+    one.namespace.wire(&two.namespace);
+    let mut one = RunningNode::start(one, "192.0.2.1");
+    let file = one.node.root.join("etc/cluster-os/node.yaml");
+    let address = one.node.root.join("var/lib/cluster-os/address.json");
+    let generation = || json(&fs::read_to_string(&address).expect("its address"))["generation"].as_u64();
+    let before = fs::read_to_string(&file).expect("node.yaml");
+    let more = format!(
+        "discovery:\n  advertise: 192.0.2.1\nnetworking:\n  interface: {}\n  endpoints: [\"203.0.113.7:51820\"]\n",
+        one.node.interface
+    );
+    for text in [more, before] {
+        let announced = generation();
+        fs::write(&file, text).expect("node.yaml");
+        one.restart_agent();
+        wait_until("what it says is newer", SETTLE_TIMEOUT, || generation() > announced);
+    }
+}

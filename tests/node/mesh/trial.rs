@@ -1,0 +1,130 @@
+//! Tests that the trial boot of a [machine](crate::machine) expects what worked before, and nothing else.
+
+use std::fs;
+
+use clusteros_init::upkeep::checks::Check;
+use clusteros_init::upkeep::upgrade::Baseline;
+
+use crate::machine::site::Site;
+use crate::machine::{Machine, connected, eventually, no_machines, release};
+use kit::need;
+
+const BASELINE: &str = "var/lib/cluster-os/trial.json";
+const WEB: &str = "[unit.web]\nexec = ['httpd', '-f', '-p', '8000']";
+/// dropbear then runs, and refuses every key.
+const NO_LOGIN: &str = "chmod 777 etc/dropbear";
+
+fn baseline(machine: &Machine) -> Baseline {
+    serde_json::from_slice(&fs::read(machine.path(BASELINE)).expect("a baseline")).expect("JSON")
+}
+
+fn install(site: &Site, machine: &Machine, version: &str, image: &str) {
+    eventually("the owner logs in", || machine.is_settled() && site.ssh("a", machine, "true").0 == Some(0));
+    site.release("a", version, image);
+
+    // The channel must not start an upgrade of its own.
+    release::list(&site.shared, "1");
+    machine.run("cat /shared/new.upgrade /shared/new.upgrade.sig >/tmp/signed && node-agent upgrade /tmp/signed");
+}
+
+/// Installs an image that has one trial boot of 20 s.
+pub fn install_briefly(site: &Site, machine: &Machine, version: &str, image: &str) {
+    let brief = r#"sed -i 's/"trial-boot"/&, "20"/' etc/cluster-os/units.d/40-upgrade.toml"#;
+    install(site, machine, version, &format!("{image}\n{brief}"));
+    machine.run(&format!("cd /esp/loader/entries && mv clusteros-{version}+*.conf clusteros-{version}+1-2.conf"));
+}
+
+/// Reboots into `version`, and checks that it is rolled back because of `check`. Returns what the owner is told.
+pub fn rolls_back(machine: &Machine, version: &str, check: Check) -> String {
+    machine.shell("initctl reboot");
+    eventually("the trial boot", || machine.version() == version);
+    eventually("its end", || machine.version() == "1" || machine.console().contains("is marked good\n"));
+    assert_eq!(machine.version(), "1");
+
+    eventually("the report", || machine.status().contains(&format!("{version} did not become good")));
+    let Baseline { failed, has_verdict, .. } = baseline(machine);
+    assert_eq!((failed, has_verdict), (Some(check), true));
+    machine.status()
+}
+
+#[test]
+fn a_login_is_tested_without_a_trace_and_units_that_need_not_run_fail_no_trial() {
+    need!("a_login_is_tested_without_a_trace", no_machines());
+    let site = Site::new();
+    let mut plan = site.plan(1).units(WEB).units(
+        "[unit.broken]\ntype = 'oneshot'\nexec = ['false']\n\
+         [unit.late]\nexec = ['sleep', '9999']\nneeds = ['upgrade']\n\
+         [unit.proxy]\nexec = ['sleep', '9999']\nneeds = ['web']",
+    );
+    plan.image = r#"printf '[unit.old]\nexec = ["sleep", "9999"]\n' >etc/cluster-os/units.d/old.toml"#.to_owned();
+    let machine = plan.start();
+    eventually("the last unit", || machine.shell("initctl status late").0 == Some(0));
+
+    let traces = || machine.run("stat -c '%n %i %z' /etc/dropbear /etc/dropbear/*; cat /etc/dropbear/*");
+    let before = traces();
+    install(&site, &machine, "2", "rm usr/bin/httpd");
+    assert_eq!(traces(), before);
+    eventually("one SSH server is left", || machine.run("pidof dropbear").split_whitespace().count() == 1);
+
+    let checks = baseline(&machine).checks;
+    let has = |name: &str| checks.contains(&Check::Unit(name.to_owned()));
+    assert!(checks.contains(&Check::Login) && !checks.contains(&Check::Peer), "{checks:?}");
+    assert_eq!(["web", "proxy", "late", "old", "broken"].map(has), [true, true, true, true, false]);
+
+    machine.shell("initctl reboot");
+    eventually("the trial waits for web", || machine.console().contains("2 is not good yet: the unit web"));
+    machine.run("initctl stop web");
+    machine.settles_on("2");
+    assert_eq!(baseline(&machine).checks, checks);
+}
+
+/// Tags: long
+#[test]
+fn an_image_that_breaks_logins_or_services_is_rolled_back_also_with_a_damaged_baseline() {
+    need!("an_image_that_breaks_logins_or_services", no_machines());
+    let site = Site::new();
+    let machine = site.plan(1).units(WEB).start();
+
+    install_briefly(&site, &machine, "2", &format!("{NO_LOGIN}; rm usr/bin/httpd"));
+    let told = rolls_back(&machine, "2", Check::Unit("web".to_owned()));
+    assert!(told.contains("the unit web") && told.contains("a login by SSH fails"), "{told}");
+
+    install_briefly(&site, &machine, "3", NO_LOGIN);
+    fs::write(machine.path(BASELINE), "{").expect("a damaged file");
+    let told = rolls_back(&machine, "3", Check::Login);
+    assert!(told.contains("must be owned by") && told.contains("trial.json was damaged"), "{told}");
+
+    // The owner accepts the fault.
+    install(&site, &machine, "4", NO_LOGIN);
+    machine.shell("initctl reboot");
+    eventually("the trial waits", || machine.console().contains("4 is not good yet: a login by SSH fails"));
+    fs::remove_file(machine.path(BASELINE)).expect("a baseline");
+    machine.settles_on("4");
+}
+
+/// Tags: long
+#[test]
+fn an_image_that_loses_its_peers_or_its_channel_is_rolled_back() {
+    need!("an_image_that_loses_its_peers_or_its_channel", no_machines());
+    let site = Site::new();
+    let machines = [site.plan(1).settings(&site.channel("3d")).start(), site.plan(2).container().start()];
+    let filter = |hook, rule| {
+        format!("nft 'table inet fault {{ chain c {{ type filter hook {hook} priority -10; {rule}; }}; }}'")
+    };
+
+    let faults = [
+        ("2", filter("input", "iifname wire drop"), Check::Peer),
+        ("3", filter("output", "tcp dport 8080 reject with tcp reset"), Check::Channel),
+    ];
+    for (version, image, check) in faults {
+        connected(&machines);
+        install_briefly(&site, &machines[0], version, &image);
+        rolls_back(&machines[0], version, check);
+    }
+
+    connected(&machines);
+    install(&site, &machines[0], "4", ":");
+    machines[0].shell("initctl reboot");
+    machines[0].settles_on("4");
+    assert!(baseline(&machines[0]).checks.is_superset(&[Check::Peer, Check::Channel].into()));
+}

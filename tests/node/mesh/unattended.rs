@@ -1,0 +1,109 @@
+//! Tests [machines](crate::machine) from the owner's computer: by SSH, by the channel, and by the alerts that arrive.
+
+use std::os::unix::fs::symlink;
+
+use clusteros_init::findings::Kind;
+
+use crate::machine::site::Site;
+use crate::machine::{Machine, connected, eventually, image, no_machines, succeeded};
+use kit::need;
+
+/// An image without gossipd. Its trial fails after 5 s instead of ten minutes.
+const BROKEN: &str = r#"rm usr/bin/gossipd
+sed -i 's/"trial-boot"/&, "5"/' etc/cluster-os/units.d/40-upgrade.toml"#;
+
+pub fn logs_in(site: &Site, key: &str, machine: &Machine) -> bool {
+    let (code, name, _) = site.ssh(key, machine, "hostname");
+    code == Some(0) && name.trim() == machine.name
+}
+
+pub fn is_refused(site: &Site, key: &str, machine: &Machine) -> bool {
+    let (code, _, error) = site.ssh(key, machine, "true");
+    code == Some(255) && error.contains("Permission denied (publickey)")
+}
+
+#[test]
+fn only_the_owners_key_logs_in_also_after_cluster_yaml_has_replaced_it() {
+    need!("only_the_owners_key_logs_in", no_machines());
+    let site = Site::new();
+    let machines = [1, 2].map(|number| site.plan(number).start());
+    let [first, second] = &machines;
+    connected(&machines);
+    for machine in &machines {
+        eventually("a logs in", || logs_in(&site, "a", machine));
+        assert!(is_refused(&site, "b", machine));
+    }
+
+    succeeded("adding b", site.share("a", &[&first.address], &site.laptop.login(&["a", "b"])));
+    eventually("the other machine follows", || second.log("node-agent").contains(" is in force"));
+    succeeded("removing a", site.share("b", &["-J", &first.address, "n2.mesh"], &site.laptop.login(&["b"])));
+    for machine in &machines {
+        eventually("a is refused", || is_refused(&site, "a", machine));
+        assert!(logs_in(&site, "b", machine));
+    }
+
+    // No peer can bring the change back after this power cut.
+    machines.iter().for_each(Machine::power_off);
+    assert!(!logs_in(&site, "b", second));
+    second.power_on();
+    eventually("b logs in after the boot", || logs_in(&site, "b", second));
+    assert!(is_refused(&site, "a", second));
+}
+
+/// Tags: long
+#[test]
+fn a_good_release_is_kept_and_a_broken_one_is_rolled_back_and_reported() {
+    need!("a_good_release_is_kept", no_machines());
+    let site = Site::new();
+    let machine = site.plan(1).settings(&site.alerts()).settings(&site.channel("0s")).start();
+    let ssh = |script| succeeded(script, site.ssh("a", &machine, script));
+    eventually("the first heartbeat", || site.receiver.heartbeats() > 0);
+
+    // The agent would read the channel only after an hour. The command also fails while the agent runs the same one.
+    let install = |version: &str, image| {
+        site.release("a", version, image);
+        eventually("the release boots", || {
+            site.ssh("a", &machine, "node-agent upgrade --channel");
+            machine.boots().iter().any(|booted| booted == version)
+        });
+    };
+    install("2", "echo two >etc/release");
+    site.receiver.awaits("the upgrade to 2 is done");
+    assert!(ssh("initctl logs upgrade").contains("2 is marked good"));
+
+    install("3", BROKEN);
+    site.receiver.awaits("the upgrade to 3 has stopped: n1 has rolled back");
+    site.receiver.awaits("n1: rolled back from 3 to 2");
+    machine.has_posted(&Kind::Upgrade);
+    machine.has_posted(&Kind::Rollback);
+    assert_eq!(machine.boots(), ["1", "2", "3", "3", "3", "2"]);
+    assert_eq!(ssh("cat /etc/release"), "two\n");
+    let status = ssh("node-agent status");
+    assert!(status.lines().any(|line| line.contains("3 did not become good") && line.contains("gossip")), "{status}");
+}
+
+#[test]
+fn an_upgrade_replaces_the_programs_of_another_directory() {
+    need!("an_upgrade_replaces_the_programs_of_another_directory", no_machines());
+    let site = Site::new();
+    let tested = image::tested_programs();
+    for name in ["clusteros-init", "initctl", "gossipd", "node-agent", "applianced"] {
+        symlink(tested.join(name), site.shared.join(name)).expect("a program");
+    }
+    // Bytes after its end do not change what a program does.
+    let logd = std::fs::read(tested.join("logd")).expect("logd");
+    kit::write_program(site.shared.join("logd"), [&logd[..], b"other"].concat());
+
+    let mut plan = site.plan(1);
+    plan.image = image::with_programs(&site.shared);
+    let machine = plan.start();
+    let mark = || machine.run("tail -c 5 /proc/$(pidof logd)/exe");
+    machine.settles_on("1");
+    assert_eq!(mark(), "other");
+
+    site.release("a", "2", ":");
+    machine.run("cat /shared/new.upgrade /shared/new.upgrade.sig >/tmp/signed && node-agent upgrade /tmp/signed");
+    machine.shell("initctl reboot");
+    machine.settles_on("2");
+    assert_ne!(mark(), "other");
+}

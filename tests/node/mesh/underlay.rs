@@ -1,0 +1,165 @@
+//! Tests nodes on unusual networks: with a small MTU, with only IPv6, without a default route, and behind a DNS name.
+
+use std::fs;
+use std::net::{IpAddr, UdpSocket};
+
+use clusteros_init::agent::wg::{Links, forwarding};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
+
+use crate::internet::{no_nat, run};
+use crate::namespaces::{Node, block_on, no_wireguard};
+use crate::roaming::try_members;
+use crate::router::connected;
+use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
+use kit::need;
+use kit::wait_until;
+
+/// Two nodes at the ends of a wire, at 192.0.2.1 and 192.0.2.2, without a default route.
+fn pair(join: [&'static str; 2]) -> [Node; 2] {
+    let (mut one, mut two) = (Node::new(), Node::new());
+    one.namespace.wire(&two.namespace);
+    [one.join, two.join] = join;
+    [one, two]
+}
+
+/// Changes the node's end of the wire.
+fn change(node: &Node, change: impl AsyncFnOnce(&Links, u32) -> std::io::Result<()> + Send) {
+    node.namespace.enter(|| {
+        block_on(async {
+            let links = Links::open()?;
+            let wire = links.all().await?.into_iter().find(|link| link.kind.as_deref() == Some("veth"));
+            change(&links, wire.expect("a wire").index).await
+        })
+        .expect("a change of the wire");
+    });
+}
+
+/// Replaces an address of the node's host.
+fn renumber(node: &Node, old: &str, new: &str) {
+    let (old, new): (IpAddr, IpAddr) = (old.parse().expect("an address"), new.parse().expect("an address"));
+    change(node, async |links, wire| {
+        links.remove_address(wire, old).await?;
+        links.add_address(wire, new, if new.is_ipv4() { 24 } else { 64 }).await
+    });
+}
+
+/// Waits until the gossip of `running` shows a living member at `address`.
+fn shows(running: &RunningNode, address: &str) {
+    wait_until(address, 4 * SETTLE_TIMEOUT, || {
+        let members = try_members(running).unwrap_or_default();
+        members
+            .iter()
+            .any(|member| member.addr.to_canonical().to_string() == address && member.status.word() == "alive")
+    });
+}
+
+#[test]
+fn full_size_packets_pass_a_path_that_silently_drops_them() {
+    need!("full_size_packets_pass_a_path_that_silently_drops_them", no_nat());
+    let [one, two] = pair(["", "192.0.2.1"]);
+    // A veth drops what exceeds the MTU of its receiving end by more than four bytes, and sends no ICMP.
+    change(&two, async |links, wire| links.set_mtu(wire, 1400).await);
+    // It passes a batch of packets (GSO) whatever their size, so the kernel has to split batches before.
+    run(&one.namespace, "ip link set wire gso_max_segs 1");
+    run(&two.namespace, "ip link set far gso_max_segs 1");
+    let (one, two) = (RunningNode::start(one, ""), RunningNode::start(two, ""));
+    let mtu = || one.cli(&["status"]).1.split_once(" has an MTU of ")?.1.split_once(',')?.0.parse::<u32>().ok();
+    // The path carries 1344 bytes. On a busy host a probe that is lost by chance gives less.
+    wait_until("the status names the MTU", 4 * SETTLE_TIMEOUT, || mtu().is_some_and(|mtu| mtu <= 1344));
+    for (own, to, size) in [
+        (IpAddr::V4(one.node.address), IpAddr::V4(two.node.address), 1392),
+        (one.node.ula.into(), two.node.ula.into(), 1372),
+    ] {
+        let sink = two.node.namespace.enter(|| UdpSocket::bind((to, 0))).expect("a socket");
+        sink.set_nonblocking(true).expect("a socket");
+        let source = one.node.namespace.enter(|| UdpSocket::bind((own, 0))).expect("a socket");
+        wait_until("a full-size packet arrives", SETTLE_TIMEOUT, || {
+            source.send_to(&vec![7; size], sink.local_addr().expect("an address")).expect("sent");
+            sink.recv(&mut [0; 1500]).is_ok_and(|length| length == size)
+        });
+    }
+
+    // The next agent finds the routes, and removes them since the path has recovered.
+    let mut one = one;
+    change(&two.node, async |links, wire| links.set_mtu(wire, 1500).await);
+    let index = one.node.index().expect("the interface");
+    one.restart_agent();
+    wait_until("the routes are gone", 4 * SETTLE_TIMEOUT, || {
+        let routes = one.node.namespace.enter(|| block_on(async { Links::open()?.mtu_routes(index).await }));
+        routes.expect("routes").is_empty()
+    });
+}
+
+#[test]
+fn the_hosts_ipv6_forwarding_is_turned_off_again_unless_another_program_has_set_it() {
+    need!("the_hosts_ipv6_forwarding_is_turned_off_again", no_wireguard());
+    let [node, _other] = pair(["", ""]);
+    let mark = node.root.join("ipv6-forwarding");
+    node.namespace.enter(|| {
+        let path = |name: &str| format!("/proc/sys/net/ipv6/conf/{name}/forwarding");
+        let state = || ["all", "wire"].map(|name| fs::read_to_string(path(name)).expect("a setting") == "1\n");
+        for is_wanted in [false, true] {
+            block_on(forwarding::enable_host_ipv6("wg0", &mark)).expect("forwarding");
+            assert_eq!(state(), [true, false]);
+            if is_wanted {
+                fs::write(path("all"), "1").expect("a setting");
+            }
+            forwarding::restore_host_ipv6(&mark).expect("restored");
+            assert_eq!((state(), mark.exists()), ([is_wanted; 2], false));
+        }
+    });
+}
+
+#[test]
+fn hosts_with_only_ipv6_need_no_setting() {
+    need!("hosts_with_only_ipv6_need_no_setting", no_wireguard());
+    let [one, two] = pair(["lan", "lan"]);
+    renumber(&one, "192.0.2.1", "2001:db8::1");
+    renumber(&two, "192.0.2.2", "2001:db8::2");
+    let (one, two) = (RunningNode::start(one, ""), RunningNode::start(two, ""));
+    shows(&one, "2001:db8::2");
+    connected(&[&one, &two]);
+    assert!(one.node.reaches(&two.node));
+}
+
+#[test]
+fn nodes_without_a_default_route_find_each_other_after_renumbering() {
+    need!("nodes_without_a_default_route_find_each_other", no_wireguard());
+    let [one, two] = pair(["lan", "lan"]).map(|node| RunningNode::start(node, ""));
+    connected(&[&one, &two]);
+    renumber(&one.node, "192.0.2.1", "203.0.113.1");
+    renumber(&two.node, "192.0.2.2", "203.0.113.2");
+    shows(&one, "203.0.113.2");
+    shows(&two, "203.0.113.1");
+    wait_until("a packet arrives", SETTLE_TIMEOUT, || one.node.reaches(&two.node));
+}
+
+#[test]
+fn a_node_follows_the_address_of_its_dns_name() {
+    need!("a_node_follows_the_address_of_its_dns_name", no_wireguard());
+    let [one, two] = pair(["", "192.0.2.1"]);
+    change(&two, async |links, wire| links.add_address(wire, [192, 0, 2, 3].into(), 24).await);
+    change(&two, async |links, wire| links.add_address(wire, [192, 0, 2, 4].into(), 24).await);
+    let hosts = two.root.join("dns");
+    fs::write(&hosts, "192.0.2.3 home.test\n").expect("a file");
+    // The mount namespace is that of this thread, and of the processes that it starts.
+    let test = move || {
+        unshare(CloneFlags::CLONE_NEWNS).expect("a mount namespace");
+        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).expect("private");
+        mount(Some(&hosts), "/etc/hosts", None::<&str>, MsFlags::MS_BIND, None::<&str>).expect("a mount");
+        let (one, mut two) = (RunningNode::start(one, ""), RunningNode::start(two, "home.test"));
+        shows(&one, "192.0.2.3");
+        fs::write(&hosts, "192.0.2.4 home.test\n").expect("a file");
+        shows(&one, "192.0.2.4");
+        assert!(two.cli(&["invite", "--env"]).1.contains("NODE_JOIN=home.test:7946,"));
+
+        // While the name does not resolve, a start uses its last address.
+        fs::write(&hosts, "").expect("a file");
+        two.reconfigure("home.test", "");
+        let warning = "; this node announces 192.0.2.4, as before";
+        wait_until("the status says so", SETTLE_TIMEOUT, || two.cli(&["status"]).1.contains(warning));
+        shows(&two, "192.0.2.4");
+    };
+    std::thread::spawn(test).join().expect("the test");
+}

@@ -1,0 +1,120 @@
+//! Tests upgrades from a channel, and trial boots that include Kubernetes. The stand-in for k3s runs the probe unless the
+//! image is one that breaks pods.
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{KUBECTL, k3s_agent};
+use crate::machine::release::{list, publish, sign};
+use crate::machine::site::Site;
+use crate::machine::{Machine, connected, no_machines};
+use kit::need;
+use kit::within;
+
+/// The agent looks at its schedule once a minute.
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A short trial. It expects a peer, and a tunnel may take longer than such a trial, so it begins when one is up.
+const TRIAL: &str = r#"#!/bin/sh
+peer=n1.mesh
+[ "$(hostname)" != n1 ] || peer=n2.mesh
+until grep -qx VERSION_ID=1 /etc/os-release || ping -c 1 -W 1 $peer >/dev/null 2>&1; do sleep 0.5; done
+[ ! -e /nopods ] || exec applianced trial-boot 8
+exec applianced trial-boot 40
+"#;
+const TRIAL_UNIT: &str = "[unit.upgrade]\nexec = ['/shared/trial']\nwants = ['node-agent', 'ssh']";
+
+/// A k3s that is up, and lists its pods, unless the image has the file `/nopods`.
+const K3S: &str = r#"#!/bin/sh
+ready='"status": {"conditions": [{"type": "Ready", "status": "True"}]}'
+case $* in
+*/nodes\?*) echo "{\"items\": [{$ready}]}" ;;
+*/pods\?*) [ -e /nopods ] && echo '{"items": []}' ||
+    sed "s/^{/{\"items\": [{$ready,/; s/\$/]}/" /var/lib/rancher/k3s/agent/pod-manifests/*.json ;;
+*) exec /shared/kubectl "$@" ;;
+esac
+"#;
+const K3S_UNIT: &str = "[unit.k3s]\nexec = ['sleep', '1d']";
+const CONTAINERD: &str = r#"containerd=var/lib/rancher/k3s/agent/etc/containerd
+mkdir -p $containerd && echo 'sandbox = "pause"' >$containerd/config.toml"#;
+
+fn ledger(machine: &Machine) -> Value {
+    let file = fs::read(machine.path("var/lib/cluster-os/upgrade-ledger.json")).unwrap_or_default();
+    serde_json::from_slice::<Value>(&file).unwrap_or_default()["state"]["ledger"].clone()
+}
+
+/// Has the first machine read the channel again and again, until `holds`.
+fn run_until(machines: &[Machine], what: &str, holds: impl Fn(&[Machine]) -> bool) {
+    // The command goes on if it begins a rollout.
+    let read_channel = || machines[0].spawn("exec node-agent upgrade --channel");
+    let mut command = read_channel();
+    let held = within(TIMEOUT, || {
+        let rebooting = || machines.iter().filter(|machine| !machine.is_settled()).count();
+        assert!(!within(Duration::from_secs(2), || rebooting() > 1), "two machines reboot at once");
+
+        let is_done = rebooting() == 0 && holds(machines);
+        if !is_done && machines[0].is_settled() && command.0.try_wait().expect("its status").is_some() {
+            command = read_channel();
+        }
+        is_done
+    });
+    assert!(held, "{what}: {:#?}", Vec::from_iter(machines.iter().map(Machine::status)));
+}
+
+#[test]
+fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run() {
+    need!("a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run", no_machines());
+    let site = Site::new();
+    let directory = &site.shared;
+    kit::write_program(directory.join("kubectl"), KUBECTL);
+    kit::write_program(directory.join("k3s"), K3S);
+    kit::write_program(directory.join("trial"), TRIAL);
+    let machines = [1, 2, 3].map(|number| {
+        let plan = k3s_agent(&site, number).settings(&site.channel("0s"));
+        plan.units(TRIAL_UNIT).units(K3S_UNIT).at_boot(CONTAINERD).start()
+    });
+    connected(&machines);
+    let versions = |machines: &[Machine]| machines.iter().map(Machine::version).collect::<Vec<_>>();
+    let says = |text: &'static str| move |machines: &[Machine]| machines[0].status().contains(text);
+
+    // The channel is not trusted.
+    run_until(&machines, "an empty channel", says("upgrade    http://me@203.0.113.100:8080/c: channel.txt: "));
+    // The agent may be running the same command.
+    let read = || machines[0].shell("node-agent upgrade --channel");
+    assert!(within(TIMEOUT, || matches!(read(), (Some(1), _, error) if error.contains("channel.txt"))), "{:?}", read());
+    publish(directory, "2", "touch nopods");
+    run_until(&machines, "an unsigned file", says("new.upgrade: it is not signed"));
+    list(directory, "3");
+    sign(directory);
+    run_until(&machines, "a lying index", says("and channel.txt says otherwise"));
+    assert!(machines.iter().all(|machine| ledger(machine)["attempt"].is_null()));
+
+    // The first machine is Ready with this image, but starts no pod.
+    list(directory, "2");
+    let has_stopped = |machines: &[Machine]| {
+        machines.iter().all(|it| ledger(it)["barred"] == json!(["2"]))
+            && machines.iter().any(|it| it.status().contains("the upgrade to 2 has stopped"))
+    };
+    run_until(&machines, "a rollback", has_stopped);
+    let rebooted = Vec::from_iter(machines.iter().filter(|machine| machine.boots().len() > 1));
+    assert_eq!((rebooted.len(), versions(&machines)), (1, vec!["1".to_owned(); 3]));
+    assert_eq!(rebooted[0].boots(), ["1", "2", "2", "2", "1"]);
+    let status = rebooted[0].status();
+    assert!(status.contains("because 2 did not become good") && status.contains("no new pod started"), "{status}");
+
+    // The coordinator is the last machine, so the result is reported after its reboot.
+    let boots = || machines.each_ref().map(|machine| machine.boots().len());
+    let before = boots();
+    publish(directory, "3", ": good");
+    sign(directory);
+    let is_done =
+        |machines: &[Machine]| machines.iter().any(|it| it.status().contains("the upgrade to 3 is done: 3 of 3"));
+    run_until(&machines, "a rollout", |all| versions(all) == ["3"; 3] && is_done(all));
+    assert_eq!(boots(), before.map(|count| count + 1));
+    for machine in &machines {
+        assert!(!(machine.console() + &machine.status()).contains("secret"));
+        assert!(!machine.path("var/lib/rancher/k3s/agent/pod-manifests/clusteros-probe.json").exists());
+    }
+}

@@ -1,0 +1,172 @@
+//! Tests which release a machine takes from its channel, and what it says about an unusable one.
+
+use std::fs;
+
+use crate::logins::image_of_4d8a198;
+use crate::machine::site::Site;
+use crate::machine::{Machine, Outcome, connected, eventually, no_machines, succeeded};
+use crate::released::no_releases;
+use kit::need;
+
+/// Has the machine read its channel. The agent may be running the same command.
+fn read(machine: &Machine) -> Outcome {
+    let mut outcome = Outcome::default();
+    eventually("the channel is read", || {
+        outcome = machine.shell("node-agent upgrade --channel");
+        !outcome.2.contains("runs already")
+    });
+    outcome
+}
+
+fn assert_refuses(machine: &Machine, cause: &str) {
+    let (code, _, error) = read(machine);
+    assert!(code == Some(1) && error.contains(cause), "{cause}: {code:?} {error}");
+}
+
+fn start(site: &Site, wait: &str) -> Machine {
+    let machine = site.plan(1).settings(&site.channel(wait)).start();
+    machine.settles_on("1");
+    machine
+}
+
+#[test]
+fn each_reading_of_a_channel_checks_its_index_its_file_and_the_signer() {
+    need!("each_reading_of_a_channel_checks_its_index_its_file_and_the_signer", no_machines());
+    let site = Site::new();
+    let machine = start(&site, "3d");
+    let file = |name: &str| site.shared.join(name);
+
+    fs::write(file("channel.txt"), "<p>".repeat(2000)).expect("an index");
+    assert_refuses(&machine, "channel.txt: the server sends something else");
+    let other = if cfg!(target_arch = "x86_64") { "arm64" } else { "amd64" };
+    fs::write(file("channel.txt"), format!("clusteros channel 1\n{other} 2 new.upgrade\n")).expect("an index");
+    assert_refuses(&machine, "channel.txt lists no file for");
+
+    site.release("a", "2", ":");
+    succeeded("a signed release", read(&machine));
+    fs::remove_file(file("new.upgrade")).expect("a release");
+    assert_refuses(&machine, "404");
+
+    site.release("a", "2", ":");
+    eventually("a logs in", || site.ssh("a", &machine, "true").0 == Some(0));
+    succeeded("adding b", site.share("a", &[&machine.address], &site.laptop.login(&["a", "b"])));
+    succeeded("removing a", site.share("b", &[&machine.address], &site.laptop.login(&["b"])));
+    assert_refuses(&machine, "unable to upgrade to new.upgrade");
+    fs::remove_file(file("new.upgrade.sig")).expect("a signature");
+    assert_refuses(&machine, "new.upgrade.sig: unable to download it");
+    site.release("b", "2", ":");
+    succeeded("a new signature", read(&machine));
+}
+
+#[test]
+fn a_replaced_release_makes_room_and_too_many_are_reported() {
+    need!("a_replaced_release_makes_room_and_too_many_are_reported", no_machines());
+    let site = Site::new();
+    let machine = start(&site, "3d");
+    // Above the reserve of 256 MiB there is room for one release.
+    machine.run("mount -o remount,size=$(($(du -sk /var | cut -f 1) + 259 * 1024))k /var");
+
+    for version in ["2", "3", "4", "5"] {
+        assert!(!machine.status().contains("are replaced"), "{}", machine.status());
+        site.release("a", version, &"#".repeat(2 << 20));
+        succeeded("the next release", read(&machine));
+    }
+    assert!(machine.status().contains("releases are replaced before the machines have them"), "{}", machine.status());
+}
+
+/// Tags: long
+#[test]
+fn a_release_that_is_replaced_after_the_last_hourly_reading_is_not_installed() {
+    need!("a_release_that_is_replaced_after_the_last_hourly_reading_is_not_installed", no_machines());
+    let site = Site::new();
+    let machine = start(&site, "20s");
+
+    site.release("a", "2", ": faulty");
+    succeeded("the faulty release", read(&machine));
+    site.release("a", "3", ": fixed");
+    machine.settles_on("3");
+    assert_eq!(machine.boots(), ["1", "3"]);
+}
+
+/// Tags: long
+#[test]
+fn an_image_is_removed_if_the_process_of_its_rollout_dies() {
+    need!("an_image_is_removed_if_the_process_of_its_rollout_dies", no_machines());
+    let site = Site::new();
+    let machine = start(&site, "0s");
+    // This lock holds the rollout between its install and its reboot.
+    let drain = fs::File::create(machine.path("run/cluster-os/upgrade-drain.lock")).expect("a file");
+    drain.lock().expect("the lock");
+
+    site.release("a", "2", ":");
+    eventually("the install", || machine.status().contains("the next start tries 2"));
+    fs::remove_file(site.shared.join("new.upgrade")).expect("a release");
+    machine.run("initctl restart node-agent");
+    eventually("the removal", || !machine.disk.join("esp/EFI/clusteros/2.efi").exists());
+    assert_eq!(machine.boots(), ["1"]);
+}
+
+/// Tags: long
+#[test]
+fn the_owners_command_reads_the_channel_while_a_survey_is_due_and_on_any_machine() {
+    need!("the_owners_command_reads_the_channel_while_a_survey_is_due", no_machines());
+    let site = Site::new();
+    let machines = [1, 2, 3].map(|number| site.plan(number).settings(&site.channel("0s")).start());
+    connected(&machines);
+    site.release("a", "1", ":");
+    for machine in &machines {
+        succeeded("the running release", read(machine));
+    }
+
+    fs::remove_file(site.shared.join("channel.txt")).expect("an index");
+    machines[0].run(r#"sed -i 's/"surveyed_at":[0-9]*,//' /var/lib/cluster-os/upgrade-schedule.json"#);
+    machines.iter().for_each(|machine| assert_refuses(machine, "channel.txt"));
+}
+
+/// Tags: released
+#[test]
+fn an_older_machine_that_cannot_verify_a_release_is_named_before_its_wait() {
+    need!("an_older_machine_that_cannot_verify_a_release_is_named", no_machines().or_else(no_releases));
+    let site = Site::new();
+    site.laptop.run("ssh-keygen -q -t ecdsa -N '' -f nist");
+    let (mut keeper, mut older) = (site.plan(1).settings(&site.channel("3d")), site.plan(2));
+    keeper.login = site.laptop.login(&["a", "nist"]);
+    older.image = image_of_4d8a198();
+    let machines = [keeper.start(), older.start()];
+    connected(&machines);
+
+    site.release("nist", "2", ":");
+    let cause = "the image of n2 verifies only keys of the type ed25519";
+    assert_refuses(&machines[0], cause);
+    assert!(machines[0].status().contains(cause), "{}", machines[0].status());
+
+    site.release("a", "2", ":");
+    succeeded("the same file with another signature", read(&machines[0]));
+}
+
+/// Tags: released
+#[test]
+fn the_first_soak_after_an_older_image_waits_for_peers_that_are_off() {
+    need!("the_first_soak_after_an_older_image_waits_for_peers", no_machines().or_else(no_releases));
+    let site = Site::new();
+    let mut plan = site.plan(1).settings(&site.channel("0s").replace(", soak: 0s", ""));
+    plan.image = image_of_4d8a198();
+    let machines = [plan.start(), site.plan(2).container().start()];
+    let [machine, peer] = &machines;
+    connected(&machines);
+
+    site.release("a", "2", ":");
+    eventually("the release boots", || {
+        machine.shell("node-agent upgrade --channel");
+        machine.version() == "2"
+    });
+    let record = || machine.shell("cat /var/lib/cluster-os/upgrade-soak.json").1;
+    eventually("the first look", || record().contains("running") && !record().contains(r#""secs":0,"#));
+
+    peer.power_off();
+    eventually("the wait", || machine.console().contains("waits for a peer"));
+    let waiting = record();
+    peer.power_on();
+    eventually("the soak goes on", || record() != waiting);
+    assert!(record().contains("running"), "{}", record());
+}

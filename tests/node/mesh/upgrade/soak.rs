@@ -1,0 +1,105 @@
+//! Tests releases that fail after their trial boot, or seem to.
+//!
+//! Tags: long
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use crate::machine::site::Site;
+use crate::machine::{Machine, connected, eventually, no_machines};
+use kit::need;
+
+const SOAK: Duration = Duration::from_secs(90);
+
+/// Starts a cluster with alerts and a short soak.
+fn start<const N: usize>(site: &Site, numbers: [u8; N]) -> [Machine; N] {
+    let channel = site.channel("0s").replace("soak: 0s", &format!("soak: {}s", SOAK.as_secs()));
+    let machines = numbers.map(|number| site.plan(number).settings(&site.alerts()).settings(&channel).start());
+    connected(&machines);
+    machines
+}
+
+/// Publishes a release, and waits until its soak has begun on a machine.
+fn begin_soak<'a>(site: &Site, machines: &'a [Machine], version: &str) -> &'a Machine {
+    site.release("a", version, ":");
+    let first = || machines.iter().find(|machine| machine.version() == version);
+    eventually("the release boots", || {
+        machines[0].shell("node-agent upgrade --channel");
+        first().is_some()
+    });
+
+    let first = first().expect("a machine");
+    eventually("its soak", || first.shell("grep running /var/lib/cluster-os/upgrade-soak.json").0 == Some(0));
+    first
+}
+
+#[test]
+fn a_release_that_loses_gossip_late_is_rolled_back_and_a_good_one_spreads_after_its_soak() {
+    need!("a_release_that_loses_gossip_late_is_rolled_back", no_machines());
+    let site = Site::new();
+    let machines = start(&site, [1, 2]);
+
+    let victim = begin_soak(&site, &machines, "2");
+    victim.shell("rm /usr/bin/gossipd /usr/bin/node-agent; killall -KILL gossipd node-agent");
+    site.receiver.awaits("rolled back from 2 to 1 during its soak");
+    site.receiver.awaits("the upgrade to 2 has stopped");
+    assert_eq!(victim.boots(), ["1", "2", "1"]);
+
+    begin_soak(&site, &machines, "3");
+    let began = Instant::now();
+    eventually("the second machine", || machines.iter().all(|machine| machine.version() == "3"));
+    assert!(began.elapsed() > SOAK * 3 / 4, "{:?}", began.elapsed());
+    site.receiver.awaits("the upgrade to 3 is done: 2 of 2");
+    assert_eq!(machines.iter().flat_map(Machine::boots).filter(|version| version == "2").count(), 1);
+}
+
+#[test]
+fn an_outage_of_the_channel_during_the_soak_does_not_bar_the_release() {
+    need!("an_outage_of_the_channel_during_the_soak_does_not_bar_the_release", no_machines());
+    let site = Site::new();
+    let machines = start(&site, [1]);
+    let machine = begin_soak(&site, &machines, "2");
+
+    fs::remove_file(site.shared.join("channel.txt")).expect("an index");
+    site.receiver.awaits("rolled back from 2 to 1 during its soak");
+    eventually("the comparison", || machine.shell("grep outside /var/lib/cluster-os/upgrade-soak.json").0 == Some(0));
+    assert!(machine.status().contains("2 is held"), "{}", machine.status());
+
+    begin_soak(&site, &machines, "2");
+    assert_eq!(machine.boots(), ["1", "2", "1", "2"]);
+}
+
+#[test]
+fn a_machine_that_keeps_crashing_in_the_soak_rolls_back() {
+    need!("a_machine_that_keeps_crashing_in_the_soak_rolls_back", no_machines());
+    let site = Site::new();
+    let machines = start(&site, [1]);
+    let machine = begin_soak(&site, &machines, "2");
+
+    for boots in [3, 4] {
+        machine.settles_on("2");
+        machine.power_off();
+        machine.power_on();
+        eventually("the next boot", || machine.boots().len() >= boots);
+    }
+    site.receiver.awaits("during its soak: the machine crashed or lost power 2 times");
+    assert_eq!(machine.boots(), ["1", "2", "2", "2", "1"]);
+    assert!(machine.status().contains("lost power 2 times; check the power"), "{}", machine.status());
+}
+
+#[test]
+fn a_held_release_is_barred_when_the_owner_installs_another() {
+    need!("a_held_release_is_barred_when_the_owner_installs_another", no_machines());
+    let site = Site::new();
+    let [machine] = start(&site, [1]);
+    let is_barred = || machine.run("cat /var/lib/cluster-os/upgrade-ledger.json").contains(r#""barred":["2"]"#);
+
+    site.release("a", "3", ":");
+    machine.run("cat /shared/new.upgrade /shared/new.upgrade.sig >/var/signed");
+    site.release("a", "2", "exit 1");
+    site.receiver.awaits("the upgrade to 2 has stopped");
+    assert!(!is_barred());
+
+    machine.run("node-agent upgrade /var/signed");
+    assert!(is_barred());
+}

@@ -1,0 +1,659 @@
+//! A cluster of simulated agents on a simulated network.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clusteros_init::cluster::membership::{Command, Refused, Secret};
+use clusteros_init::cluster::reconciler;
+use clusteros_init::gossip::Name;
+use clusteros_init::gossip::node::Event;
+use clusteros_init::gossip::serf::Status;
+use clusteros_init::gossip::swim::{LAN, Profile};
+use clusteros_init::mesh::record::Tags;
+use clusteros_init::mesh::{Identity, Subnet};
+use clusteros_init::rng::{Rng, SplitMix64};
+use clusteros_init::unit::Time;
+
+use super::agent::{Agent, Disk, START_UNIX_SECS, TURN_INTERVAL, clocks, ring_of};
+use super::direct::InFlight;
+use super::journal::Note;
+use super::member_cache::MemberCache;
+use super::regression::Regression;
+use kit::gossip_world::{Host, World, address, keyring, name};
+
+const MINUTE: Duration = Duration::from_secs(60);
+/// The interval at which each tunnel carries a packet.
+pub const KEEPALIVE: Duration = Duration::from_secs(25);
+/// The timeout of every change: longer than a suspicion among 1,000 nodes, a reconnect and a push/pull.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+/// The cost of a change, over all nodes.
+#[derive(Clone, Copy, Debug)]
+pub struct Cost {
+    /// The time until every device had converged.
+    pub took: Duration,
+    /// Operations on devices until then, and in the ten seconds after.
+    pub operations: usize,
+    pub dropped: usize,
+    pub netlink: usize,
+    /// The bytes that gossip sent until then.
+    pub sent_bytes: u64,
+}
+
+/// The simulated cluster.
+pub struct Cluster {
+    pub(super) world: World,
+    pub(super) agents: Vec<Agent>,
+    /// Whether the node is a member: it has not left, but may have been killed.
+    pub(super) present: Vec<bool>,
+    pub(super) rng: SplitMix64,
+    subnet: Subnet,
+    /// When the tunnels last carried packets.
+    last_handshake: Time,
+    last_full_read: Time,
+    /// Parsed tags, which all agents share.
+    read: HashMap<Vec<u8>, Arc<Tags>>,
+    /// The last membership that each agent got.
+    pub(super) member_caches: Vec<MemberCache>,
+    names: Vec<Name>,
+    /// The node at which the last error was found. It is checked first.
+    suspect: usize,
+    /// Copied disks: the machine with the copy, and the original.
+    copies: Vec<(usize, usize)>,
+    /// The direct requests and responses that are under way.
+    pub(super) in_flight: Vec<InFlight>,
+    /// The events since the oracles' last check; `None` without oracles.
+    pub(super) journal: Option<Vec<Note>>,
+    /// The bug to inject into the agents.
+    pub(super) regression: Option<Regression>,
+    profile: Profile,
+    /// The minimum interval between reconcile passes of the agents.
+    pace: Duration,
+}
+
+/// A fault of a machine.
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    /// The network is cut, and the machine is on the other side.
+    Cut,
+    /// The machine loses its power.
+    Off,
+}
+
+impl Cluster {
+    pub fn new(seed: u64, prefix: u8) -> Cluster {
+        let subnet = format!("10.42.0.0/{prefix}").parse().expect("a subnet");
+        let (world, rng, read) = (World::new(seed), SplitMix64(!seed), HashMap::new());
+        let (agents, present, member_caches, names) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let (last_handshake, last_full_read) = (Time::ZERO, Time::ZERO);
+        let (copies, in_flight, pace, profile) = (Vec::new(), Vec::new(), TURN_INTERVAL, LAN);
+        let suspect = 0;
+        Cluster {
+            world,
+            agents,
+            present,
+            rng,
+            subnet,
+            last_handshake,
+            last_full_read,
+            read,
+            member_caches,
+            names,
+            suspect,
+            copies,
+            in_flight,
+            journal: None,
+            regression: None,
+            pace,
+            profile,
+        }
+    }
+
+    /// Starts `nodes` within a second; each joins one of the first three.
+    pub fn start_all(&mut self, nodes: usize) -> Cost {
+        let mut starts: Vec<_> = (0..nodes).map(|_| Duration::from_secs(1).mul_f64(self.rng.fraction())).collect();
+        starts.sort();
+        let began = self.world.now;
+        for (at, start) in starts.into_iter().enumerate() {
+            self.pass((began + start).since(self.world.now));
+            let identity = self.identity();
+            self.start_new(identity, (at > 0).then(|| at.min(3)));
+        }
+        self.settle(began)
+    }
+
+    /// Starts `count` nodes whose identities have the same mesh address, each alone.
+    pub fn forge(&mut self, count: usize) {
+        let mut found: HashMap<Ipv4Addr, Vec<[u8; 32]>> = HashMap::new();
+        let forged = loop {
+            let seed = self.identity();
+            let identity = Identity::from_seed(&seed);
+            let mesh_address = clusteros_init::mesh::address::address(identity.node_id(), self.subnet, 0);
+            let same = found.entry(mesh_address).or_default();
+            same.push(seed);
+            if same.len() == count {
+                break std::mem::take(same);
+            }
+        };
+        forged.into_iter().for_each(|identity| self.start_new(identity, None));
+        self.pass(MINUTE);
+    }
+
+    /// Connects the nodes that started alone.
+    pub fn meet(&mut self) -> Cost {
+        let began = self.world.now;
+        (1..self.agents.len()).for_each(|at| self.join(at, address(0).ip().to_string()));
+        self.settle(began)
+    }
+
+    /// Kills all nodes, and restarts them at the same time.
+    pub fn restart_all(&mut self) {
+        let all = 0..self.agents.len();
+        all.clone().for_each(|at| self.kill(at));
+        self.pass(MINUTE);
+        let began = self.world.now;
+        let count = self.agents.len();
+        all.for_each(|at| self.start(at, Some(count)));
+        self.settle(began);
+    }
+
+    /// Performs a change, and returns its cost.
+    pub fn change(&mut self, what: &str, act: impl FnOnce(&mut Cluster)) -> Cost {
+        eprintln!("{what}");
+        self.reset_counters();
+        let began = self.world.now;
+        act(self);
+        self.settle(began)
+    }
+
+    /// Starts a new node.
+    pub fn start_one(&mut self, at: usize) {
+        assert_eq!(at, self.agents.len());
+        let identity = self.identity();
+        self.start_new(identity, Some(at));
+    }
+
+    /// Starts a new node with `key` on the side of the node `near`, which is its join target. Returns its number.
+    pub fn add(&mut self, key: &Secret, near: usize, is_older: bool) -> usize {
+        let at = self.agents.len();
+        let mut disk = Disk::new(&name(at), self.identity(), self.subnet, ring_of(key));
+        (disk.join, disk.is_older) = (vec![address(near).ip().to_string()], is_older);
+        self.add_machine(disk, name(at), Vec::new());
+        self.world.side(at, self.world.hosts[near].side);
+        at
+    }
+
+    /// Changes the WireGuard port of a node.
+    pub fn announce(&mut self, at: usize, port: u16) {
+        self.agents[at].disk.own.port = port;
+        self.restart_agent(at);
+    }
+
+    /// Stops a node without a leave.
+    pub fn kill(&mut self, at: usize) {
+        self.stop_gossip(at);
+        self.stop_agent(at);
+    }
+
+    /// Ends the gossip of a node without a leave.
+    pub(super) fn stop_gossip(&mut self, at: usize) {
+        self.world.kill(at);
+        self.world.client_received.retain(|(host, _), _| *host != at);
+        self.agents[at].calls.iter_mut().for_each(|call| call.link = None);
+    }
+
+    /// Restarts a node.
+    pub fn back(&mut self, at: usize) {
+        self.start(at, Some(self.agents.len()));
+    }
+
+    /// Makes the node leave, and ends its process.
+    pub fn leave(&mut self, at: usize) {
+        self.world.handle(at, Event::Leave);
+        let limit = self.world.now + MINUTE;
+        while self.world.hosts[at].exit.is_none() {
+            assert!(self.world.now < limit, "a leave takes seconds");
+            self.pass(TURN_INTERVAL);
+        }
+        self.kill(at);
+        self.present[at] = false;
+    }
+
+    /// Partitions the network in two for the time `span`.
+    pub fn split(&mut self, span: Duration) -> Cost {
+        self.reset_counters();
+        (0..self.agents.len()).for_each(|at| self.world.side(at, at % 2));
+        self.pass(span);
+        let began = self.world.now;
+        (0..self.agents.len()).for_each(|at| self.world.side(at, 0));
+        self.settle(began)
+    }
+
+    /// Lets random events happen to all nodes for the time `span`, while datagrams are lost. Then waits until the
+    /// cluster has converged.
+    pub fn churn(&mut self, span: Duration, loss: f64) {
+        let (end, nodes) = (self.world.now + span, self.agents.len());
+        self.world.loss = (100.0 * loss) as usize;
+        while self.world.now < end {
+            let at = self.rng.below(nodes);
+            let up = self.world.hosts[at].node.is_some();
+            match (self.rng.below(6), up) {
+                (0, true) => self.kill(at),
+                (1, true) => self.world.handle(at, Event::Leave),
+                (2, true) => {
+                    let port = 1024 + self.rng.below(1000) as u16;
+                    self.announce(at, port);
+                }
+                (3, _) => self.world.side(at, 1),
+                (4, _) => self.world.side(at, 0),
+                (_, false) => self.start(at, Some(nodes)),
+                (_, true) => {}
+            }
+            if self.world.hosts[at].exit.is_some() {
+                self.kill(at);
+            }
+            let wait = Duration::from_secs(5).mul_f64(self.rng.fraction());
+            self.pass(wait);
+        }
+        self.world.loss = 0;
+        (0..nodes).for_each(|at| self.world.side(at, 0));
+        // After this time every node that has announced its leave has left.
+        self.pass(MINUTE);
+        for at in 0..nodes {
+            if self.world.hosts[at].exit.is_some() {
+                self.kill(at);
+            }
+            if self.world.hosts[at].node.is_none() {
+                self.start(at, Some(nodes));
+            }
+        }
+        let began = self.world.now;
+        self.settle(began);
+    }
+
+    /// Slows gossip down to one probe in ten seconds, which makes long simulations faster. Push/pull keeps its interval:
+    /// the first node with a new key broadcasts its record while no other can read it, and only push/pull repairs that.
+    pub fn with_slow_gossip(mut self) -> Cluster {
+        self.profile = Profile { probe_interval: Duration::from_secs(10), ..LAN };
+        self
+    }
+
+    /// Simulates `days` days, with a network partition, moved and restarted nodes, copied disks and key rotations on
+    /// each. Returns the longest time until all nodes were connected again after a fault.
+    pub fn simulate_days(&mut self, days: usize) -> Duration {
+        let (nodes, mut longest) = (self.agents.len(), Duration::ZERO);
+        let mut homes: Vec<usize> = (0..nodes).collect();
+        for day in 0..days {
+            // On some days longer than 24 hours: gossip then forgets the lost members.
+            let hours = if day % 3 == 1 { 25 } else { 1 + self.rng.below(12) };
+            let cut = 1 + self.rng.below(nodes - 1);
+            let first = self.rng.below(nodes);
+            let away: Vec<usize> = (first..first + cut).map(|at| at % nodes).collect();
+            let (operator, off) = (homes[self.rng.below(nodes)], homes[self.rng.below(nodes)]);
+            if off != operator {
+                // Changes the key while a node loses its power, and then while the network is cut.
+                let changed = self.rotate_through(operator, Fault::Off, &[off]);
+                self.rest(MINUTE);
+                let began = self.world.now;
+                self.start(off, None);
+                longest = longest.max(self.settle(began).took);
+                eprintln!("day {day}: {off} lost its power during a rotation by {operator}: {changed:?}");
+            }
+            let lost: Vec<usize> = away.iter().map(|at| homes[*at]).collect();
+            let changed = self.rotate_through(operator, Fault::Cut, &lost);
+            eprintln!("day {day}: {lost:?} were cut off during a rotation by {operator}: {changed:?}");
+            self.rest(Duration::from_secs(1800));
+            let copied = self.rng.below(nodes);
+            let copy = (self.rng.below(2) == 0).then(|| self.copy(homes[copied]));
+            if let Some(copy) = copy {
+                // The copy is on the other side of the cut than its original.
+                self.world.side(copy, 1 - self.world.hosts[homes[copied]].side);
+            }
+            self.rest(Duration::from_secs(1800 + 3600 * (hours as u64 - 1)));
+            // One of the nodes that are cut off gets another address, or loses its power.
+            let moved = away[self.rng.below(away.len())];
+            match self.rng.below(3) {
+                0 => homes[moved] = self.relocate(homes[moved]),
+                1 => {
+                    self.kill(homes[moved]);
+                    self.rest(MINUTE);
+                    self.start(homes[moved], None);
+                }
+                _ => {}
+            }
+            let odd = MINUTE.mul_f64(self.rng.fraction());
+            self.rest(5 * MINUTE + odd);
+            eprintln!(
+                "day {day}: {cut} of {nodes} were away for {hours} h, {moved} at {}, copy {copy:?} of {copied}",
+                homes[moved]
+            );
+            let operator = homes[self.rng.below(nodes)];
+            // A node that has restarted in isolation does not know any failed member either.
+            let node = self.world.hosts[operator].node.as_ref().expect("it runs");
+            let forgotten = node.serf().members().all(|member| member.status == Status::Alive);
+            assert!(forgotten || hours < 24, "gossip forgets after a day");
+            let changed = self.rotate(operator);
+            let is_apart = |at: &&usize| self.world.hosts[**at].side != self.world.hosts[operator].side;
+            let has_majority = 2 * homes.iter().filter(is_apart).count() < nodes;
+            assert!(changed.is_ok() || !has_majority, "a few absent nodes are no obstacle: {changed:?}");
+            assert!(matches!(changed, Ok(()) | Err(Refused::Isolated(_))), "{changed:?}");
+            self.pass(MINUTE);
+            let began = self.world.now;
+            (0..self.agents.len()).for_each(|at| self.world.side(at, 0));
+            longest = longest.max(self.settle(began).took);
+            if let Some(copy) = copy {
+                self.world.handle(copy, Event::Leave);
+                self.rest(MINUTE);
+                self.kill(copy);
+                self.copies.clear();
+                self.forget(operator, &name(copy).to_string());
+            }
+            let before = self.keyrings();
+            assert_eq!(self.rotate(operator), Ok(()), "all are there");
+            self.pass(MINUTE);
+            assert!(self.keyrings().len() == 1 && self.keyrings() != before, "all have the new key");
+            self.rest(Duration::from_secs(3600 * (24 - hours.min(23)) as u64));
+            assert_eq!(self.first_error(), None, "and so it stays");
+        }
+        longest
+    }
+
+    /// Has the node `at` record a rotation of the key. Like the command, it asks again for 15 s.
+    pub(super) fn rotate(&mut self, at: usize) -> Result<(), Refused> {
+        let end = self.world.now + Duration::from_secs(15);
+        loop {
+            let rotation = Command::Rotate { serf_agents: Vec::new(), force: false };
+            let outcome = self.command(at, rotation).expect("the agent runs").outcome.map(drop);
+            if outcome != Err(Refused::NotYet) || self.world.now >= end {
+                return outcome;
+            }
+            self.pass(TURN_INTERVAL);
+        }
+    }
+
+    /// Like [`Cluster::rotate`], while `fault` hits the machines `hit` at a random moment of the rotation.
+    fn rotate_through(&mut self, at: usize, fault: Fault, hit: &[usize]) -> Result<(), Refused> {
+        let recorded = self.rotate(at);
+        let delay = Duration::from_secs(1).mul_f64(self.rng.fraction());
+        self.pass(delay);
+        for other in hit {
+            match fault {
+                Fault::Cut => self.world.side(*other, 1),
+                Fault::Off => self.kill(*other),
+            }
+        }
+        recorded
+    }
+
+    /// The different keyrings of the running nodes.
+    pub(super) fn keyrings(&self) -> BTreeSet<String> {
+        let running = self.agents.iter().filter(|agent| agent.is_running);
+        running.map(|agent| agent.reconciler.own().keyring.to_string()).collect()
+    }
+
+    /// Simulates a quiet period, with fewer reconcile passes to save time.
+    pub(super) fn rest(&mut self, span: Duration) {
+        // Each poll of an absent node costs a key exchange, so the agents skip most of them until the last minutes.
+        let coarse_span = span.saturating_sub(10 * MINUTE);
+        for (pace, span) in [(5 * MINUTE, coarse_span), (Duration::from_secs(1), span - coarse_span)] {
+            self.pace = pace;
+            self.pass(span);
+        }
+        self.pace = TURN_INTERVAL;
+    }
+
+    /// Starts a machine with a copy of a running node's disk, under another name.
+    pub(super) fn copy(&mut self, of: usize) -> usize {
+        let at = self.agents.len();
+        let disk = self.agents[of].disk.copy(&name(at));
+        self.add_machine(disk, name(at), Vec::new());
+        self.present[at] = false;
+        self.copies.push((at, of));
+        at
+    }
+
+    /// Stops the node, and restarts it at another address.
+    pub(super) fn relocate(&mut self, from: usize) -> usize {
+        let (at, side, name) = (self.agents.len(), self.world.hosts[from].side, self.names[from].clone());
+        self.kill(from);
+        self.present[from] = false;
+        self.rest(MINUTE);
+        let disk = self.agents[from].disk.copy(&name);
+        self.add_machine(disk, name, Vec::new());
+        self.world.side(at, side);
+        self.copies.iter_mut().filter(|(_, of)| *of == from).for_each(|(_, of)| *of = at);
+        at
+    }
+
+    /// How often agents have moved to another mesh address.
+    pub fn moved(&self) -> usize {
+        self.agents.iter().map(|agent| agent.moves).sum()
+    }
+
+    pub fn addresses(&self) -> Vec<Ipv4Addr> {
+        self.agents.iter().map(Agent::address).collect()
+    }
+
+    /// A random seed for the identity of a new node.
+    fn identity(&mut self) -> [u8; 32] {
+        let mut seed = [0; 32];
+        self.rng.fill(&mut seed);
+        seed
+    }
+
+    /// Starts a new node. It joins one of the first `through` nodes.
+    fn start_new(&mut self, identity: [u8; 32], through: Option<usize>) {
+        let at = self.agents.len();
+        let disk = Disk::new(&name(at), identity, self.subnet, keyring(7));
+        let seeds = self.seeds(at, through);
+        self.add_machine(disk, name(at), seeds);
+    }
+
+    /// Starts an agent on a new machine.
+    fn add_machine(&mut self, disk: Disk, name: Name, seeds: Vec<String>) {
+        let (at, agent) = (self.agents.len(), Agent::new(disk, self.world.now, &mut self.rng));
+        let (tags, ring) = (agent.tags(), agent.disk.ring.clone());
+        self.agents.push(agent);
+        self.present.push(true);
+        self.member_caches.push(MemberCache::default());
+        self.names.push(name.clone());
+        let profile = self.profile;
+        let start_new = self.world.start(|setup| {
+            setup.serf.name = name;
+            setup.serf.tags = tags;
+            setup.seeds = seeds;
+            setup.keyring = Some(ring);
+            setup.profile = profile;
+            setup.serf.encrypted = true;
+        });
+        assert_eq!(start_new, at);
+    }
+
+    /// Restarts a node with the files on its disk.
+    pub(super) fn start(&mut self, at: usize, through: Option<usize>) {
+        self.restart_agent(at);
+        self.present[at] = true;
+        self.start_gossip(at, through);
+    }
+
+    /// Restarts the gossip of a node with the files on its disk.
+    pub(super) fn start_gossip(&mut self, at: usize, through: Option<usize>) {
+        let (tags, seeds, name) = (self.agents[at].tags(), self.seeds(at, through), self.names[at].clone());
+        let (profile, ring) = (self.profile, self.agents[at].disk.ring.clone());
+        self.world.restart(at, |setup| {
+            setup.serf.name = name;
+            setup.serf.tags = tags;
+            setup.seeds = seeds;
+            setup.keyring = Some(ring);
+            setup.profile = profile;
+            setup.serf.encrypted = true;
+        });
+    }
+
+    /// Up to three other nodes among the first `through`. With a single seed that is down, the node would stay isolated
+    /// until its next retry.
+    fn seeds(&mut self, at: usize, through: Option<usize>) -> Vec<String> {
+        let Some(others) = through.filter(|others| *others > 0) else { return Vec::new() };
+        let first = self.rng.below(others);
+        let some = (first..first + others).map(|other| other % others).filter(|other| *other != at);
+        some.take(3).map(|other| address(other).ip().to_string()).collect()
+    }
+
+    /// Simulates the time `span`. Agents react to changes of the membership.
+    pub fn pass(&mut self, span: Duration) {
+        let end = self.world.now + span;
+        while self.world.now < end {
+            self.world.run(self.pace.min(end.since(self.world.now)));
+            self.deliver();
+            // Without a change, an agent reads the membership once a minute.
+            let minute = self.world.now >= self.last_full_read + MINUTE;
+            if minute {
+                self.last_full_read = self.world.now;
+            }
+            for at in 0..self.agents.len() {
+                self.turn(at, minute);
+            }
+            if self.world.now >= self.last_handshake + KEEPALIVE {
+                self.last_handshake = self.world.now;
+                self.handshake();
+            }
+        }
+    }
+
+    /// Passes pending events to the agent `at`. With `reads`, it reads the membership even if that is unchanged.
+    fn turn(&mut self, at: usize, reads: bool) {
+        if !self.runs(at) {
+            return;
+        }
+        match (self.agents[at].is_connected, self.world.hosts[at].node.is_some()) {
+            (false, true) => self.connect(at),
+            (true, false) => {
+                self.agents[at].is_connected = false;
+                self.handle(at, reconciler::Event::GossipLost);
+            }
+            (true, true) | (false, false) => {}
+        }
+        self.collect_answers(at);
+        if std::mem::take(&mut self.agents[at].files_changed) {
+            self.handle(at, reconciler::Event::FilesChanged);
+        }
+        if self.agents[at].is_connected && (std::mem::take(&mut self.world.hosts[at].news) || reads) {
+            self.send_members(at);
+        } else if self.agents[at].reconciler.deadline() <= clocks(self.world.now).boot_ms {
+            self.handle(at, reconciler::Event::Wake);
+        }
+    }
+
+    /// Simulates handshakes: if one end of a tunnel knows the endpoint of the other, both know it afterwards.
+    fn handshake(&mut self) {
+        let now = START_UNIX_SECS + self.world.now.since(Time::ZERO).as_secs();
+        let up = |host: &Host| host.node.is_some().then_some(host.side);
+        let sides: Vec<_> = self.world.hosts.iter().map(up).collect();
+        for one in 0..self.agents.len() {
+            let (before, after) = self.agents.split_at_mut(one);
+            let Some(here) = after.first_mut() else { break };
+            for (other, there) in before.iter_mut().enumerate() {
+                let (a, b) = (here.key, there.key);
+                let ends = here.device.peer(&b).zip(there.device.peer(&a));
+                let mutual = ends.is_some_and(|(one, other)| one.psk == other.psk);
+                let known = here.device.reaches(&b, there.port()) || there.device.reaches(&a, here.port());
+                if sides[one].is_some() && sides[one] == sides[other] && mutual && known {
+                    here.device.receive_packet(&b, there.port(), now);
+                    there.device.receive_packet(&a, here.port(), now);
+                }
+            }
+        }
+    }
+
+    /// Passes the current membership to an agent.
+    fn send_members(&mut self, at: usize) {
+        let Some(node) = &self.world.hosts[at].node else { return };
+        self.member_caches[at].follow(node.serf().members(), &mut self.read);
+        self.handle(at, reconciler::Event::Members(self.member_caches[at].members.clone()));
+    }
+
+    /// Waits until [`Cluster::first_error`] finds no error, and checks that none appears later. The returned cost is
+    /// measured from `began`.
+    fn settle(&mut self, began: Time) -> Cost {
+        let limit = self.world.now + SETTLE_TIMEOUT;
+        while let Some(first_error) = self.first_error() {
+            assert!(self.world.now < limit, "{first_error}");
+            self.pass(TURN_INTERVAL);
+        }
+        let took = self.world.now.since(began);
+        let sent_bytes = self.world.hosts.iter().map(|host| host.sent_bytes).sum();
+        // WireGuard completes a handshake as soon as an endpoint is right. Without that the agent would try the next
+        // endpoint.
+        self.handshake();
+        self.pass(Duration::from_secs(10));
+        assert_eq!(self.first_error(), None, "what is right stays right");
+        let sum = |count: fn(&Agent) -> usize| self.agents.iter().map(count).sum();
+        Cost {
+            took,
+            operations: sum(|agent| agent.device.operations),
+            dropped: sum(|agent| agent.device.dropped),
+            netlink: sum(|agent| agent.device.bytes),
+            sent_bytes,
+        }
+    }
+
+    /// Resets the counters for [`Cost`].
+    fn reset_counters(&mut self) {
+        for agent in &mut self.agents {
+            (agent.device.operations, agent.device.dropped, agent.device.bytes) = (0, 0, 0);
+        }
+        self.world.hosts.iter_mut().for_each(|host| host.sent_bytes = 0);
+    }
+
+    /// The first error, if there is any. Gossip must show the right members, no address may be held twice, and every
+    /// running device must have exactly the nodes that have not left, with their addresses and ports.
+    pub(super) fn first_error(&mut self) -> Option<String> {
+        let mut present: Vec<_> = (0..self.agents.len()).filter(|at| self.present[*at]).collect();
+        let addresses: BTreeSet<_> = present.iter().map(|at| self.agents[*at].address()).collect();
+        if addresses.len() != present.len() {
+            return Some(format!("{} addresses for {} nodes", addresses.len(), present.len()));
+        }
+        for (copy, original) in &self.copies {
+            let up = [copy, original].iter().all(|at| self.world.hosts[**at].node.is_some());
+            if up && !self.agents[*copy].device.seen.peers.is_empty() {
+                return Some(format!("node {copy}, a copy of {original}, has peers"));
+            }
+        }
+        present.sort_by_key(|at| *at != self.suspect);
+        for at in &present {
+            self.suspect = *at;
+            let Some(node) = &self.world.hosts[*at].node else { continue };
+            let device = &self.agents[*at].device;
+            if device.seen.peers.len() != present.len() - 1 {
+                return Some(format!("node {at} has {} peers of {}", device.seen.peers.len(), present.len() - 1));
+            }
+            for other in present.iter().filter(|other| *other != at) {
+                let seen = node.serf().member(&self.names[*other]).map(|member| member.status);
+                // As in Serf, a node counts as alive if it rejoined across a partition that its leave intent never
+                // crossed, and so has never refuted that intent.
+                let right = match self.world.hosts[*other].node {
+                    Some(_) => matches!(seen, Some(Status::Alive | Status::Leaving)),
+                    None => seen == Some(Status::Failed),
+                };
+                if !right {
+                    return Some(format!("node {at} sees {other} as {seen:?}"));
+                }
+                let peer = device.peer(&self.agents[*other].key);
+                let right = peer.is_some_and(|peer| {
+                    peer.allowed == self.agents[*other].networks()
+                        && peer.endpoint.is_some_and(|endpoint| endpoint.port() == self.agents[*other].port())
+                });
+                if !right {
+                    return Some(format!("node {at} has {other} as {peer:?}"));
+                }
+                let back = self.agents[*other].device.peer(&self.agents[*at].key).map(|back| &back.psk);
+                if self.world.hosts[*other].node.is_some() && back != peer.map(|peer| &peer.psk) {
+                    return Some(format!("nodes {at} and {other} have two preshared keys"));
+                }
+            }
+        }
+        None
+    }
+}

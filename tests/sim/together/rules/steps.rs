@@ -1,0 +1,200 @@
+//! The steps of a scenario: the owner's commands, faults, and a thief's attacks.
+
+use clusteros_init::cluster::KeyStep;
+use clusteros_init::cluster::membership::{Command, Configured, Refused, Reply, Secret};
+use clusteros_init::rng::Rng;
+
+use super::scenario::{Newcomer, Outcome, Scenario, Violation};
+use super::thief::Thief;
+use crate::MINUTE;
+use crate::agent::TURN_INTERVAL;
+use crate::client::Purpose;
+use crate::journal::Held;
+use kit::gossip_world::address;
+
+/// Enough rotations for a summary.
+pub const ROTATIONS_PER_SUMMARY: usize = 20;
+
+impl Scenario {
+    /// Gives a command to the agent `at`. `None` if it does not run, or crashes before its reply.
+    fn command(&mut self, at: usize, what: &str, command: Command) -> Outcome<Option<Reply>> {
+        let reply = self.cluster.command(at, command);
+        let outcome = reply.as_ref().map(|reply| reply.outcome.as_ref().map(drop));
+        self.record_step(format!("n{at} {what}: {outcome:?}"));
+        self.observe().map(|()| reply)
+    }
+
+    /// Has `at` rotate the key. Returns whether it has recorded that.
+    pub fn rotate(&mut self, at: usize) -> Outcome<bool> {
+        let reply = self.command(at, "rotates", Command::Rotate { serf_agents: Vec::new(), force: true })?;
+        Ok(reply.is_some_and(|reply| reply.outcome.is_ok()))
+    }
+
+    /// Has `at` rotate the key several times in quick succession.
+    pub fn rotate_often(&mut self, at: usize, times: usize) -> Outcome {
+        (0..times).try_for_each(|_| self.rotate(at).and_then(|_| self.pass(5 * TURN_INTERVAL)))
+    }
+
+    /// Has `at` expel the machine `other`, by its name or by its id. Returns whether it has recorded that.
+    ///
+    /// Rule 6: a keeper knows each of the first nodes, and lists the keepers as receivers, but not the expelled node.
+    pub fn expel(&mut self, at: usize, other: usize) -> Outcome<bool> {
+        let node = if self.cluster.rng.below(2) == 0 { format!("n{other}") } else { self.id(other).to_string() };
+        let Some(reply) = self.command(at, &format!("expels n{other}"), Command::Expel { node, force: true })? else {
+            return Ok(false);
+        };
+        let is_listed = |at: usize| reply.progress.nodes.iter().any(|node| node.node_id == *self.id(at));
+        let is_stolen = self.thieves.iter().any(|thief| thief.machines[0] == other);
+        let is_wrong = match &reply.outcome {
+            Ok(_) => is_listed(other) || self.keepers.iter().any(|one| !is_listed(*one) && !self.may_refuse(at, *one)),
+            Err(refused) => *refused == Refused::Unknown,
+        };
+        if is_wrong && is_stolen && self.keepers.contains(&at) {
+            return Err(Violation::of(6, format!("the expulsion of n{other} gives {reply:?}")));
+        }
+        Ok(reply.outcome.is_ok())
+    }
+
+    /// Expels every identity of a thief that `expel` lists as a member, until a keeper knows that none is left.
+    pub fn cut_off(&mut self, thief: usize) -> Outcome {
+        let (owner, end) = (self.keepers[0], self.cluster.world.now + MINUTE);
+        while !self.keepers.iter().any(|at| self.oracle.knows_cut(*at, thief)) {
+            if self.cluster.world.now >= end {
+                return Err(Violation::of(6, format!("n{owner} is unable to expel a thief")));
+            }
+            let nodes = self.cluster.agents[owner].reconciler.membership().progress().nodes;
+            let is_listed = |at: &&usize| nodes.iter().any(|node| node.node_id == *self.id(**at));
+            let Some(other) = self.thieves[thief].machines.iter().find(is_listed).copied() else {
+                // Concurrent expulsions have each removed only some of the identities. A rotation is ordered after all
+                // of them.
+                self.rotate(owner)?;
+                self.pass(10 * TURN_INTERVAL)?;
+                continue;
+            };
+            if !self.expel(owner, other)? {
+                self.pass(10 * TURN_INTERVAL)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts a new node with the key that `inviter` uses.
+    pub fn invite(&mut self, inviter: usize) -> usize {
+        let key = self.key(inviter);
+        let at = self.cluster.add(&key, inviter, false);
+        self.newcomers.push(Newcomer { at, inviter });
+        self.record_step(format!("n{inviter} invites n{at} with {}", key.fingerprint()));
+        at
+    }
+
+    /// Reboots a machine with another key in its configuration.
+    pub fn configure(&mut self, at: usize, key: &Secret) -> Configured {
+        self.cluster.kill(at);
+        let verdict = self.cluster.configure(at, key);
+        self.record_step(format!("n{at} is configured with {}: {verdict:?}", key.fingerprint()));
+        self.boot(at);
+        verdict
+    }
+
+    /// Rule 7: reboots a keeper with an earlier key of its cluster in the configuration, which must change nothing.
+    pub fn configure_older(&mut self, at: usize) -> Outcome {
+        let Some(stored) = &self.cluster.agents[at].disk.stored else { return Ok(()) };
+        let held = Held::of(&stored.ledger());
+        let earlier = &self.used[..self.used.iter().position(|key| *key == stored.key).unwrap_or(0)];
+        let known: Vec<&Secret> = earlier.iter().filter(|key| **key == self.used[0] || held.names(key)).collect();
+        let Some(key) = known.get(self.cluster.rng.below(known.len())).map(|key| (*key).clone()) else {
+            return Ok(());
+        };
+        match self.configure(at, &key) {
+            Configured::Older => Ok(()),
+            Configured::New | Configured::Back => Err(Violation::of(7, format!("n{at} takes an older key"))),
+        }
+    }
+
+    /// Starts the agent and the gossip of a machine, unless they are running.
+    pub fn boot(&mut self, at: usize) {
+        let (has_agent, has_gossip) = (self.cluster.runs(at), self.cluster.world.hosts[at].node.is_some());
+        if !has_agent {
+            self.cluster.restart_agent(at);
+        }
+        if !has_gossip {
+            self.cluster.start_gossip(at, None);
+        }
+        if !has_agent || !has_gossip {
+            self.record_step(format!("n{at} is up again"));
+        }
+    }
+
+    pub fn power_off(&mut self, at: usize) {
+        self.cluster.kill(at);
+        self.cluster.agents[at].device.seen.peers.clear();
+        self.record_step(format!("n{at} loses its power"));
+    }
+
+    /// Moves these machines to a side of the network. All begin on side 0.
+    pub fn partition(&mut self, machines: &[usize], side: usize) {
+        machines.iter().for_each(|at| self.cluster.world.side(*at, side));
+        self.record_step(format!("{machines:?} are on side {side}"));
+    }
+
+    /// Ends all faults of the network and of the owner's machines.
+    pub fn repair(&mut self) {
+        self.cluster.world.loss = 0;
+        for at in 0..self.cluster.agents.len() {
+            self.cluster.world.side(at, 0);
+            let host = &mut self.cluster.world.hosts[at];
+            (host.disk_full, host.crash_in) = (false, None);
+        }
+        self.record_step("all faults end".to_owned());
+        let owned: Vec<usize> = self.newcomers.iter().map(|one| one.at).chain(self.keepers.clone()).collect();
+        owned.into_iter().for_each(|at| self.boot(at));
+    }
+
+    /// Hands a node to a new thief. `is_deaf`: its agents ignore the statements of its expulsion.
+    pub fn steal(&mut self, at: usize, is_deaf: bool) {
+        self.keepers.retain(|keeper| *keeper != at);
+        self.thieves.push(Thief::new(&self.cluster, at));
+        self.cluster.agents[at].ignores = is_deaf.then(|| self.id(at).to_string());
+        self.record_step(format!("n{at} is stolen; it ignores its expulsion: {is_deaf}"));
+    }
+
+    /// The first thief starts a new identity in the partition of the node `near`, with that node's key if the thief
+    /// knows it.
+    pub fn take_fresh_identity(&mut self, near: usize) -> usize {
+        let (wanted, stolen_keys) = (self.key(near), &self.thieves[0].stolen_keys);
+        let any = stolen_keys.values().nth(self.cluster.rng.below(stolen_keys.len())).expect("the thief has a key");
+        let key = stolen_keys.values().find(|(key, _)| *key == wanted).unwrap_or(any).0.clone();
+        let at = self.cluster.add(&key, near, false);
+        self.cluster.agents[at].ignores = self.cluster.agents[self.thieves[0].machines[0]].ignores.clone();
+        self.thieves[0].machines.push(at);
+        self.record_step(format!("the thief starts n{at} beside n{near} with {}", key.fingerprint()));
+        at
+    }
+
+    /// The machine `at` moves to the side of the node `other`, and joins it.
+    pub fn approach(&mut self, at: usize, other: usize) {
+        self.cluster.world.side(at, self.cluster.world.hosts[other].side);
+        self.cluster.join(at, address(other).to_string());
+        self.record_step(format!("n{at} joins n{other}"));
+    }
+
+    /// The first thief has its machine `at` install a key of its own on all nodes, and returns that key.
+    pub fn install_own_key(&mut self, at: usize) -> Secret {
+        let mut bytes = [0; 32];
+        self.cluster.rng.fill(&mut bytes);
+        let key = Secret::new(&bytes).expect("a key");
+        self.thieves[0].keep(&bytes, "its own choice");
+        self.serf_step(at, KeyStep::Install, &key);
+        key
+    }
+
+    pub fn serf_step(&mut self, at: usize, step: KeyStep, key: &Secret) {
+        self.cluster.broadcast(at, Purpose::Other, step, key);
+        self.record_step(format!("n{at} sends {}-key {}", step.word(), key.fingerprint()));
+    }
+
+    pub fn list_keys(&mut self, at: usize) {
+        self.cluster.call(at, Purpose::Other, "list-keys", &mut []);
+        self.record_step(format!("n{at} sends list-keys"));
+    }
+}

@@ -1,0 +1,209 @@
+//! What a machine can read about itself. The functions of the programs make its findings of that.
+
+use std::collections::BTreeSet;
+
+use clusteros_init::cluster::alerts::message::Health;
+use clusteros_init::cluster::alerts::smart::CHECK_INTERVAL_SECS;
+use clusteros_init::cluster::clocks::{Comparison, Reading, Source};
+use clusteros_init::control::status::{HistoryEntry, UnitStatus};
+use clusteros_init::findings::connection::Connection;
+use clusteros_init::findings::file_system::{FileSystem, STATE_DIRECTORY};
+use clusteros_init::findings::{Finding, Findings, Kind, unit};
+use clusteros_init::logs::line::stamp;
+use clusteros_init::unit::UnitState::{self, Backoff, Done, Failed, Starting, Up};
+use clusteros_init::upkeep::checks::{Check, Results};
+use clusteros_init::upkeep::settings::checked_trial::Examination;
+use clusteros_init::upkeep::upgrade::image_findings;
+
+use crate::calendar::{Defect, HOUR, MINUTE};
+use crate::machine::NAMES;
+use crate::release::Flaw;
+use crate::world::World;
+
+/// A service that crashes runs for this long, and is restarted at once. So it is up at every look.
+pub const RUN_SECS: u64 = 3;
+/// After an event the facts change by themselves for at most this long, and otherwise only at a full hour.
+const SETTLING_SECS: u64 = 5 * MINUTE;
+
+fn unit_status(name: &str, history: impl IntoIterator<Item = (UnitState, u64)>) -> UnitStatus {
+    let entry = |(state, secs): (_, u64)| HistoryEntry { at: secs * 1000, state, pid: None, why: None };
+    let history: Vec<HistoryEntry> = history.into_iter().map(entry).collect();
+    let state = history.last().expect("a state").state;
+    UnitStatus { name: name.to_owned(), state, history, ..UnitStatus::default() }
+}
+
+impl World {
+    /// The list that the alerts, the trial and a rollout read.
+    pub fn findings(&self, at: usize) -> Findings {
+        let (now, machine) = (self.now, &self.machines[at]);
+        let (disk, system) = (&machine.disk, machine.system());
+        let channel = machine.agent.iter().flat_map(|agent| &agent.channel);
+
+        let mut all = Vec::from_iter(self.file_systems(at).iter().flat_map(FileSystem::findings));
+        all.extend(disk.smart.findings());
+        all.extend(disk.boots.findings(&system.boot(now), now, |secs| stamp(secs * 1000).to_string()));
+        all.extend(system.config_view.findings());
+        all.extend(image_findings::findings(&system.version, Some(&system.status), 0, now));
+        all.extend(channel.flat_map(|settings| disk.scheduler.findings(now, settings, &disk.ledger)));
+        all.extend(self.units(at).iter().filter_map(|it| unit::finding(it, now * 1000)));
+        all.extend(disk.certificates.findings(now, disk.renewal.is_some()));
+        all.extend(self.connection(at).findings());
+        all.extend(self.role(at).and_then(|_| self.condition(at).finding()));
+        all.extend(system.binary.problem.clone());
+        all.extend(disk.soak.as_ref().and_then(|soak| soak.finding(&system.version, None, now)));
+        all.extend(self.clocks(at).finding());
+        all.extend(machine.agent.iter().flat_map(|agent| &agent.look).flat_map(|look| look.findings.clone()));
+        all.into_iter().collect()
+    }
+
+    /// Runs all checks of a trial, or `only` these.
+    pub fn run_checks(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Results {
+        let units = self.units(at);
+        let findings = units.iter().filter_map(|it| unit::finding(it, self.now * 1000)).collect();
+        let mut results = Results::of_units(&units, &findings);
+
+        let probes = [
+            (Check::Login, self.runs_ssh(at)),
+            (Check::Peer, self.has_peer(at)),
+            (Check::Channel, self.reads_channel(at)),
+            (Check::Kubernetes, self.is_ready(at)),
+            (Check::PodTraffic, self.is_ready(at) && !self.shows(at, Flaw::PodTraffic)),
+        ];
+        for (check, works) in probes {
+            let result = if works { Ok(()) } else { Err(Finding::error(Kind::Unhealthy, format!("{check:?} fails"))) };
+            results.0.insert(check, result);
+        }
+
+        results.0.retain(|check, _| only.is_none_or(|only| only.contains(check)));
+        results
+    }
+
+    pub fn examine(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Examination {
+        Examination {
+            results: self.run_checks(at, only),
+            k3s_failure: unit::finding(&self.k3s_unit(at), self.now * 1000).map(|finding| finding.text),
+            switch: self.machines[at].system().binary.switch.clone(),
+        }
+    }
+
+    pub fn runs_ssh(&self, at: usize) -> bool {
+        !matches!(self.machines[at].flaw, Some(Flaw::FailedSsh | Flaw::CrashingSsh | Flaw::Logins))
+    }
+
+    pub fn has_peer(&self, at: usize) -> bool {
+        self.others(at).any(|to| self.machines[to].system.is_some() && self.sees(at, to) && self.has_tunnel(at, to))
+    }
+
+    pub fn reads_channel(&self, at: usize) -> bool {
+        self.is_online(at) && !self.shows(at, Flaw::Channel)
+    }
+
+    pub fn is_service_crashing(&self, at: usize) -> bool {
+        self.has(at, Defect::CrashingService) || self.shows(at, Flaw::Service)
+    }
+
+    /// The answer to a poll. A year has five million, so one is repeated for as long as its facts stay.
+    pub fn inspect(&mut self, at: usize) -> Health {
+        if let Some(health) = &self.machines[at].script.health {
+            return health.clone();
+        }
+
+        let is_current = |taken: u64| taken >= self.changed + SETTLING_SECS && taken / HOUR == self.now / HOUR;
+        let known = self.machines[at].agent.as_ref().and_then(|agent| agent.answer.as_ref());
+        if let Some((_, health)) = known.filter(|(taken, _)| is_current(*taken)) {
+            return health.clone();
+        }
+
+        let inspected = self.look_at_workloads(at);
+        let health = Health::new(&self.findings(at), Some(inspected));
+        self.machines[at].parts().2.answer = Some((self.now, health.clone()));
+        self.run_smartctl(at);
+        health
+    }
+
+    /// It runs beside the inspection, so the next one gets its result.
+    fn run_smartctl(&mut self, at: usize) {
+        let (disk, _, agent) = self.machines[at].parts();
+        if agent.smart_checked.is_none_or(|checked| self.now >= checked + CHECK_INTERVAL_SECS) {
+            let output = format!(r#"{{"smart_status": {{"passed": {}}}}}"#, !disk.is_failing);
+            disk.smart = disk.smart.after([("/dev/sda".to_owned(), output)]);
+            (agent.smart_checked, agent.answer) = (Some(self.now), None);
+        }
+    }
+
+    /// The status of PID 1. The owner's units are the service `web` and the job `backup`.
+    pub fn units(&self, at: usize) -> Vec<UnitStatus> {
+        let machine = &self.machines[at];
+        let booted = machine.system().booted;
+        let agent = unit_status("node-agent", [(if machine.agent.is_some() { Up } else { Starting }, booted)]);
+        let ssh = match machine.flaw {
+            Some(Flaw::FailedSsh) => unit_status("ssh", [(Starting, booted), (Failed, booted)]),
+            flaw => self.service(at, "ssh", flaw == Some(Flaw::CrashingSsh)),
+        };
+
+        // The job runs for the first half of each minute.
+        let began = self.now - self.now % MINUTE;
+        let end = if self.has(at, Defect::FailingJob) { Failed } else { Done };
+        let runs = [began - MINUTE, began].into_iter().flat_map(|start| [(Starting, start), (end, start + 30)]);
+        let backup = unit_status("backup", runs.filter(|(_, time)| *time <= self.now));
+        let backup = UnitStatus { schedule: Some("* * * * *".to_owned()), ..backup };
+
+        vec![agent, ssh, self.service(at, "web", self.is_service_crashing(at)), backup, self.k3s_unit(at)]
+    }
+
+    fn k3s_unit(&self, at: usize) -> UnitStatus {
+        let unit = self.service(at, "k3s", self.is_k3s_crashing(at));
+        UnitStatus { state: if self.is_k3s_up(at) { Up } else { Starting }, ..unit }
+    }
+
+    fn service(&self, at: usize, name: &str, crashes: bool) -> UnitStatus {
+        let booted = self.machines[at].system().booted;
+        let restarts = if crashes { (self.now - booted) / RUN_SECS } else { 0 };
+        let starts = (restarts.saturating_sub(2)..=restarts).map(|run| booted + run * RUN_SECS);
+        let history = starts.flat_map(|time| [(Backoff, time), (Starting, time), (Up, time)]).skip(1);
+        UnitStatus { restarts: restarts as u32, ..unit_status(name, history) }
+    }
+
+    fn file_systems(&self, at: usize) -> [FileSystem; 2] {
+        let empty = FileSystem { total_bytes: 100 << 30, total_inodes: 1 << 20, ..FileSystem::default() };
+        let state = FileSystem {
+            point: STATE_DIRECTORY.to_owned(),
+            is_essential: true,
+            is_read_only: self.has(at, Defect::ReadOnlyDisk),
+            used_inodes: if self.has(at, Defect::NoInodes) { 1 << 20 } else { 1 << 19 },
+            ..empty
+        };
+        let used_gib = if self.has(at, Defect::FullDisk) { 90 + self.now / HOUR % 10 } else { 80 };
+        [state, FileSystem { point: "/data".to_owned(), used_bytes: used_gib << 30, ..empty }]
+    }
+
+    fn connection(&self, at: usize) -> Connection {
+        let mut connection = Connection { is_bootstrap: at == 0, ..Connection::default() };
+        for peer in self.others(at) {
+            let name = NAMES[peer].to_owned();
+            if !self.sees(at, peer) {
+                connection.asking.push(format!("192.0.2.{peer}"));
+                connection.missing.push(name);
+                continue;
+            }
+
+            // A tunnel counts as up for about as long as gossip needs to miss a peer.
+            if self.is_blocked(at, peer) {
+                connection.cut_off.push((name.clone(), "no handshake".to_owned()));
+            } else {
+                connection.connected += 1;
+            }
+            connection.alive.push(name);
+        }
+        connection
+    }
+
+    fn clocks(&self, at: usize) -> Comparison {
+        let reading = |of: usize| {
+            let lag = if self.has(of, Defect::WrongClock) { 3 * MINUTE } else { of as u64 };
+            Reading { unix_ms: (self.now - lag) * 1000, source: Source::Server, is_established: true }
+        };
+        let peers = self.all().filter(|peer| *peer != at && self.reaches(at, *peer));
+        Comparison { own: reading(at), peers: peers.map(|peer| (NAMES[peer].to_owned(), reading(peer))).collect() }
+    }
+}

@@ -1,0 +1,163 @@
+//! Performs the steps of the scheduler and of the coordinator, as `node-agent upgrade --channel` does.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clusteros_init::upkeep::lease::{Reason, Urgency};
+use clusteros_init::upkeep::upgrade::channel::Listing;
+use clusteros_init::upkeep::upgrade::coordinator::{Action, Coordinator, Event};
+use clusteros_init::upkeep::upgrade::ledger::Ledger;
+use clusteros_init::upkeep::upgrade::manifest::Claim;
+use clusteros_init::upkeep::upgrade::rollout::{MemberState, RemoteAction, Report};
+use clusteros_init::upkeep::upgrade::scheduler::{KEEPERS, Now, PollError, Settings, Step};
+use clusteros_init::upkeep::upgrade::turn::Survey;
+
+use crate::calendar::{ARCHITECTURES, MINUTE};
+use crate::machine::{NAMES, Rollout, index};
+use crate::world::{Timer, World};
+
+impl World {
+    /// The agent's task for upgrades. It looks each minute; here it skips the looks that would find nothing to do.
+    pub fn follow_channel(&mut self, at: usize) {
+        if self.machines[at].disk.has_untold_rollback {
+            self.machines[at].disk.has_untold_rollback = self.share_with_all(at).len() == 1;
+        }
+        self.end_needless_soak(at);
+        self.gather_evidence(at);
+        if self.machines[at].disk.has_untold_rollback && self.calendar.size > 1 || self.unproven(at).is_some() {
+            self.after(at, Timer::Channel, MINUTE..MINUTE + 1);
+        }
+        loop {
+            let (disk, _, agent) = self.machines[at].parts();
+            agent.answer = None;
+            let Some(settings) = agent.channel.clone().filter(|_| agent.rollout.is_none()) else { return };
+            match disk.scheduler.step(self.now, &settings, &disk.ledger) {
+                Step::Poll => self.poll_channel(at, &settings),
+                Step::Survey => self.survey(at, &settings),
+                Step::Sleep(until) => {
+                    return self.after(at, Timer::Channel, until - self.now..until - self.now + MINUTE);
+                }
+            }
+        }
+    }
+
+    /// A clock is trusted once it has a time server, or has run for ten minutes.
+    fn clock(&self, at: usize) -> Now {
+        let is_trusted = self.is_online(at) || self.now >= self.machines[at].system().booted + 10 * MINUTE;
+        Now { unix: self.now, is_trusted: is_trusted && !self.machines[at].script.doubts_clock }
+    }
+
+    /// Has `to` merge the ledger of `from`.
+    fn share(&mut self, from: usize, to: usize) -> Option<Report> {
+        let offered = self.reaches(from, to).then(|| self.machines[from].disk.ledger.clone())?;
+        let is_busy = self.is_changing(to);
+        let (disk, system, agent) = self.machines[to].parts();
+        let before = disk.ledger.clone();
+        disk.ledger.merge(&offered);
+        let (ledger, version) = (Some(disk.ledger.clone()), Some(system.version.to_string()));
+        let has_channel = agent.channel.is_some();
+        let architecture = self.calendar.architecture(to);
+        let report = Report { ledger, version, architecture, has_channel, is_busy, ..Report::default() };
+        if disk.ledger != before {
+            self.after(to, Timer::Channel, 1..2);
+        }
+        Some(report)
+    }
+
+    fn share_with_all(&mut self, from: usize) -> BTreeMap<String, Report> {
+        self.all().filter_map(|to| Some((NAMES[to].to_owned(), self.share(from, to)?))).collect()
+    }
+
+    fn poll_channel(&mut self, at: usize, settings: &Settings) {
+        let keepers = (0..at).filter_map(|to| self.share(at, to)).filter(|report| report.has_channel);
+        let keepers: Vec<Ledger> = keepers.take(KEEPERS).filter_map(|report| report.ledger).collect();
+        let disk = &mut self.machines[at].disk;
+        if !disk.scheduler.ranked(self.now, settings, keepers.len()) {
+            return keepers.iter().for_each(|other| disk.ledger.merge(other));
+        }
+        let (reports, now, is_online) = (self.share_with_all(at), self.clock(at), self.reads_channel(at));
+        let version =
+            self.machines[at].script.offered.as_ref().or(self.releases.keys().next_back()).expect("a release").clone();
+        let listing = |name: &str| Listing {
+            claim: Claim { architecture: name.into(), version: version.clone() },
+            file: name.into(),
+        };
+        let disk = &mut self.machines[at].disk;
+        disk.scheduler.learn(reports.iter(), &mut disk.ledger);
+        let index = if is_online {
+            Ok(ARCHITECTURES.map(listing).to_vec())
+        } else {
+            Err(PollError::Unavailable("no route".to_owned()))
+        };
+        let wanted = index.and_then(|index| disk.scheduler.wanted(index, &disk.ledger));
+        disk.scheduler.polled(now, &disk.ledger, wanted.map(|all| all.into_iter().map(|it| it.claim).collect()));
+    }
+
+    pub fn member_states(&mut self, at: usize, run: &str) -> Vec<(String, MemberState)> {
+        let members = Vec::from_iter(self.all().filter(|to| !self.machines[*to].script.is_removed));
+        let mut state = |to| match self.ask(at, to, run, RemoteAction::Report) {
+            Some(report) => MemberState::Report(Box::new(report)),
+            None if self.sees(at, to) => MemberState::Silent,
+            None => MemberState::Away("failed"),
+        };
+        members.into_iter().map(|to| (NAMES[to].to_owned(), state(to))).collect()
+    }
+
+    fn survey(&mut self, at: usize, settings: &Settings) {
+        let run = format!("{} {}", NAMES[at], self.now);
+        let mut members = self.member_states(at, &run);
+        for (name, state) in &mut members {
+            let MemberState::Report(report) = state else { continue };
+            let can_count = report.is_server && !self.machines[index(name)].script.cannot_count_etcd;
+            report.is_needed_by_etcd = can_count.then(|| self.is_needed_by_etcd(index(name)));
+            report.ledger = self.share(at, index(name)).and_then(|answer| answer.ledger);
+        }
+
+        let survey = Survey { own: NAMES[at], members: &members, can_drain: self.machines[at].is_server };
+        let (now, disk) = (self.clock(at), &mut self.machines[at].disk);
+        let before = disk.ledger.clone();
+        let turn = disk.scheduler.surveyed(now, settings, survey, &mut disk.ledger);
+        if disk.ledger == before {
+            return;
+        }
+        let answers = self.share_with_all(at);
+        let Some(turn) = turn.filter(|turn| turn.is_granted(&answers)) else { return };
+        if self.take_lease(at, Reason::Image, Urgency::Routine).is_err() {
+            return;
+        }
+
+        self.audit_turn(at, &turn.attempt);
+        let (versions, urls) =
+            turn.files.iter().map(|it| (it.version.to_string(), it.architecture.to_string())).unzip();
+        let (coordinator, action) =
+            Coordinator::start(turn.plan.clone(), versions, urls, turn.excused.clone(), Duration::from_secs(self.now));
+        self.machines[at].parts().2.rollout = Some(Rollout { run, turn, coordinator, action });
+        self.after(at, Timer::Rollout, 1..3);
+    }
+
+    pub fn coordinate(&mut self, at: usize) {
+        let rollout = self.machines[at].parts().2.rollout.as_ref().expect("a rollout");
+        let (run, version) = (rollout.run.clone(), rollout.turn.attempt.version.clone());
+        let answer = match rollout.action.clone() {
+            Action::Ask(name, request) => self.ask(at, index(&name), &run, request),
+            Action::Poll(name) => self.ask(at, index(&name), &run, RemoteAction::Report),
+            Action::UpgradeSelf(_) => return self.begin_install(at, run, version),
+            Action::End(result) => {
+                let cause = rollout.coordinator.cause().unwrap_or_default().to_owned();
+                return self.end_turn(at, result.map_err(|_| cause));
+            }
+            Action::Drain(_) | Action::Uncordon => unreachable!("every machine drains itself"),
+        };
+        let rollout = self.machines[at].parts().2.rollout.as_mut().expect("a rollout");
+        rollout.action = rollout.coordinator.handle(Duration::from_secs(self.now), Event::Answer(answer.map(Box::new)));
+        self.after(at, Timer::Rollout, 2..5);
+    }
+
+    pub fn end_turn(&mut self, at: usize, result: Result<(), String>) {
+        self.log(NAMES[at], format_args!("ends a turn: {result:?}"));
+        let (disk, _, agent) = self.machines[at].parts();
+        disk.scheduler.turn_ended(&agent.rollout.take().expect("a rollout").turn, result);
+        self.release_lease(at, Reason::Image);
+        self.follow_channel(at);
+    }
+}

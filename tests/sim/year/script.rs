@@ -1,0 +1,43 @@
+//! What only a scene does to a machine.
+
+use clusteros_init::cluster::alerts::message::Health;
+use clusteros_init::cluster::alerts::post::Outcome;
+use clusteros_init::cluster::alerts::view::Settings;
+use clusteros_init::upkeep::settings::shared_config::history::Chain;
+use clusteros_init::upkeep::upgrade::Version;
+
+#[derive(Default)]
+pub struct Script {
+    /// These replace its findings, its section `alerts`, the result of its requests, and the release of its channel.
+    pub health: Option<Health>,
+    pub settings: Option<Settings>,
+    pub outcome: Option<Outcome>,
+    pub offered: Option<Version>,
+    /// Whether its posts never end.
+    pub hangs: bool,
+    pub is_removed: bool,
+    pub is_ephemeral: bool,
+    /// Whether it is of a version without alerts, unless it `is_slow`.
+    pub ignores_polls: bool,
+    pub is_slow: bool,
+    /// Whether it is of a version that answers no request at all.
+    pub is_mute: bool,
+    /// Whether its gossip has stopped.
+    pub is_blind: bool,
+    pub doubts_clock: bool,
+    /// Whether it always reports a trial of cluster.yaml.
+    pub seems_busy: bool,
+    /// Whether it is of a version that does not report whether etcd needs it.
+    pub cannot_count_etcd: bool,
+    /// The versions of cluster.yaml that a thief has it offer, and how often a peer has fetched them.
+    pub forged: Option<Chain>,
+    pub forged_fetches: usize,
+    /// What ends its agent between a write of the history and that of the state, and how many writes succeed first.
+    pub tear: Option<(Tear, usize)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Tear {
+    PowerCut,
+    AgentCrash,
+}
