@@ -11,6 +11,7 @@ pub mod golden;
 pub mod gossip_world;
 #[cfg(feature = "gossip")]
 pub mod msgpack_value;
+pub mod node_yaml;
 pub mod notify_service;
 pub mod port;
 pub mod random_source;

@@ -15,10 +15,7 @@ pub fn exec() -> String {
 
 /// The same for a copy of this program.
 pub fn exec_of(copy: &std::path::Path) -> String {
-    format!(
-        "[{:?}, \"--exact\", \"notify_service\", \"--ignored\", \"--nocapture\"]",
-        copy.display().to_string()
-    )
+    format!("[{:?}, \"--exact\", \"notify_service\", \"--ignored\", \"--nocapture\"]", copy.display().to_string())
 }
 
 /// Passes descriptors of connections to PID 1, on the notify socket or on descriptor 3. Closing such a

@@ -41,6 +41,6 @@ fn set(file: &mut Map<String, Value>, section: &str, key: &str, value: Value) {
     file.insert(section.to_owned(), keys.into());
 }
 
-pub(crate) fn text(bytes: &[u8]) -> Result<String, String> {
+pub fn text(bytes: &[u8]) -> Result<String, String> {
     String::from_utf8(bytes.to_vec()).map_err(|_| "it is not in UTF-8".to_owned())
 }

@@ -75,7 +75,7 @@ impl Countdown {
 #[cfg(test)]
 mod tests {
     use super::{Countdown, NodeYaml, Readiness};
-    use upkeep::settings::sample::file;
+    use kit::node_yaml::file;
 
     #[test]
     fn everything_that_is_missing_is_named() {

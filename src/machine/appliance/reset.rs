@@ -44,7 +44,7 @@ mod tests {
     use super::*;
     use config::NodeYaml;
     use k3s_policy::Role;
-    use upkeep::settings::sample::{KEY, OTHER_KEY, SSH_KEY, file};
+    use kit::node_yaml::{KEY, OTHER_KEY, SSH_KEY, file};
 
     fn first_server() -> Vec<u8> {
         file(&format!(

@@ -246,7 +246,7 @@ fn every_suite_that_cargo_test_leaves_out_has_a_job() {
         let job = job.unwrap_or_else(|| panic!("no job runs the suite {suite}; add a row to tests/jobs.txt"));
         // The job `unit` sets LISTED, since other jobs run these suites.
         if std::env::var_os("LISTED").is_none() {
-            kit::skip(suite, format!("it needs root or minutes; run tests/run.sh {}", job.name));
+            kit::skip::skip(suite, format!("it needs root or minutes; run tests/run.sh {}", job.name));
         }
     }
 }

@@ -13,7 +13,6 @@ mod package;
 mod shape;
 mod source;
 
-use kit::skip::skip;
 use source::Finding;
 
 /// Fails if there are findings, and prints one a line.

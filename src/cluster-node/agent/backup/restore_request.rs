@@ -57,15 +57,20 @@ fn cause(failure: Failure) -> String {
 }
 
 /// Stores the intent, and starts the node again. It replaces an intent that has not reached etcd.
-pub(crate) fn place(paths: &Paths, config: &Config, settings: Settings, order: &RestoreRequest) -> Result<(), String> {
+pub(crate) fn place(
+    paths: &Paths,
+    config: &Config,
+    settings: Settings,
+    request: &RestoreRequest,
+) -> Result<(), String> {
     let is_restoring = node_restore::unfinished(paths).is_some_and(|intent| intent.stage < Stage::Etcd);
     let lock = if is_restoring { Lock::take_from_restore(paths)? } else { Lock::take(paths)? };
 
     let earlier = node_restore::unfinished(paths);
     if let Some(intent) = &earlier {
-        let is_same = intent.name == order.name && order.moment.until.is_none() && order.from.is_none();
-        if is_same && (intent.is_new_cluster != order.is_new_cluster || intent.stage == Stage::Etcd) {
-            return amend(paths, config, intent.clone(), order, lock);
+        let is_same = intent.name == request.name && request.moment.until.is_none() && request.from.is_none();
+        if is_same && (intent.is_new_cluster != request.is_new_cluster || intent.stage == Stage::Etcd) {
+            return amend(paths, config, intent.clone(), request, lock);
         }
         if intent.stage == Stage::Etcd {
             return Err(format!("the etcd of {} is being restored; 'initctl status k3s' shows its step", intent.name));
@@ -74,7 +79,7 @@ pub(crate) fn place(paths: &Paths, config: &Config, settings: Settings, order: &
     require_new_node(paths)?;
 
     // The fetched settings have the secrets of another node.
-    let prepared = prepare(paths, config, settings, order, earlier.as_ref(), &lock);
+    let prepared = prepare(paths, config, settings, request, earlier.as_ref(), &lock);
     drop(fs::remove_dir_all(draft(paths)));
     prepared?;
 
@@ -91,14 +96,14 @@ fn open(
     paths: &Paths,
     config: &Config,
     settings: Settings,
-    order: &RestoreRequest,
+    request: &RestoreRequest,
     lock: &Lock,
 ) -> Result<Repository, String> {
     sources::require_destination(paths, config, &settings.backup)?;
-    let repository = Repository::open(paths, Settings { node: order.name.to_owned(), ..settings }, None, Some(lock))?;
+    let repository = Repository::open(paths, Settings { node: request.name.to_owned(), ..settings }, None, Some(lock))?;
 
-    let id = order.from.filter(|from| *from != order.name);
-    match id.map(|id| id.strip_prefix(&format!("{}/", order.name)).unwrap_or(id)) {
+    let id = request.from.filter(|from| *from != request.name);
+    match id.map(|id| id.strip_prefix(&format!("{}/", request.name)).unwrap_or(id)) {
         Some(id) => repository.choose(id),
         None => Ok(repository),
     }
@@ -108,20 +113,20 @@ fn prepare(
     paths: &Paths,
     config: &Config,
     settings: Settings,
-    order: &RestoreRequest,
+    request: &RestoreRequest,
     earlier: Option<&Intent>,
     lock: &Lock,
 ) -> Result<(), String> {
     let own_id = own_id(paths, config);
-    let repository = open(paths, config, settings, order, lock)?;
+    let repository = open(paths, config, settings, request, lock)?;
     let restic = Restic::new(paths, &repository.settings, Some(lock))?;
 
     // A new node with the old name saves its own files in the same repository.
     let mut all = repository.require("check the name, and backup.to")?.to_vec();
     all.retain(|it| Some(&it.node_id) != own_id.as_ref());
     let backups = match &repository.chosen {
-        Some(node_id) => Backups::of(&Line::of(&all, node_id, None), order.moment)?,
-        None => Backups::choose(&all, order.moment)?,
+        Some(node_id) => Backups::of(&Line::of(&all, node_id, None), request.moment)?,
+        None => Backups::choose(&all, request.moment)?,
     };
     let saved = fetch_settings(paths, &restic, &backups)?;
 
@@ -134,7 +139,7 @@ fn prepare(
         manifest: &saved.manifest,
         present: &present,
     };
-    let successor = successor_settings::node_yaml(&files, order.name, is_invited, order.is_new_cluster)
+    let successor = successor_settings::node_yaml(&files, request.name, is_invited, request.is_new_cluster)
         .map_err(|cause| format!("its saved settings cannot be used: {cause}"))?;
     let new = NodeYaml::parse(&successor.content);
 
@@ -146,10 +151,10 @@ fn prepare(
     let Manifest { address, seeds, members, .. } = &saved.manifest;
     let known = if is_invited { seeds::read(paths) } else { Vec::new() };
     let intent = Intent {
-        name: order.name.to_owned(),
+        name: request.name.to_owned(),
         series,
         position,
-        is_new_cluster: order.is_new_cluster,
+        is_new_cluster: request.is_new_cluster,
         was_alone: members.is_empty(),
         addresses: address.iter().chain(seeds).chain(&known).cloned().collect(),
         etcd: backups.etcd().cloned(),
@@ -179,9 +184,9 @@ fn prepare(
     };
     print_text(&plan.text()).map_err(cause)?;
     if let Some(address) = address.as_ref().filter(|address| roll_call::has_stranger(address, &key)) {
-        warn!("a node with another key is at {address}, where {0} was; make sure that {0} is off", order.name);
+        warn!("a node with another key is at {address}, where {0} was; make sure that {0} is off", request.name);
     }
-    if !order.is_confirmed && confirm(&format!("Make this node the successor of {}?", order.name)) == Some(false) {
+    if !request.is_confirmed && confirm(&format!("Make this node the successor of {}?", request.name)) == Some(false) {
         return Err("it is not confirmed".to_owned());
     }
 
@@ -199,9 +204,15 @@ fn prepare(
 }
 
 /// Changes only whether a server is left.
-fn amend(paths: &Paths, config: &Config, mut intent: Intent, order: &RestoreRequest, lock: Lock) -> Result<(), String> {
+fn amend(
+    paths: &Paths,
+    config: &Config,
+    mut intent: Intent,
+    request: &RestoreRequest,
+    lock: Lock,
+) -> Result<(), String> {
     if intent.stage < Stage::Etcd {
-        intent.is_new_cluster = order.is_new_cluster;
+        intent.is_new_cluster = request.is_new_cluster;
         intent.obstacle = None;
         require_etcd(&intent, config)?;
         FILE.write(paths, &intent).map_err(|error| reason(&error))?;

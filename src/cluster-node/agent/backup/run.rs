@@ -170,7 +170,7 @@ impl<'a> Run<'a> {
             if !self.saved.is_empty() {
                 line.unrecorded.clear();
             }
-            maintenance.perform(&line, self.state);
+            housekeeping.perform(&line, self.state);
             store(self.paths, self.state);
         }
         result.map(drop)

@@ -3,7 +3,7 @@
 use super::arguments::RestoreArgs;
 use super::backup::{failure, required};
 use crate::backup::restore_request::{self, RestoreRequest};
-use crate::backup::{cancel, restore};
+use crate::backup::{cancel, volume_restore};
 use node::state::backup::Settings;
 use node::state::config_file;
 use node::{Failure, Paths, clock, print_text};
@@ -19,9 +19,9 @@ pub(super) fn command(paths: &Paths, args: &RestoreArgs) -> Result<(), Failure> 
     let (from, moment) = (args.from.as_deref(), Moment { until: args.at, now: clock::now() });
 
     if args.volume.is_some() {
-        let request = restore::Request { source: name, from, moment };
-        return print_text(&restore::volume(paths, &config, settings, &request).map_err(failed)?);
+        let request = volume_restore::Request { source: name, from, moment };
+        return print_text(&volume_restore::volume(paths, &config, settings, &request).map_err(failed)?);
     }
-    let order = RestoreRequest { name, from, is_new_cluster: args.new_cluster, moment, is_confirmed: args.yes };
-    restore_request::place(paths, &config, settings, &order).map_err(failed)
+    let request = RestoreRequest { name, from, is_new_cluster: args.new_cluster, moment, is_confirmed: args.yes };
+    restore_request::place(paths, &config, settings, &request).map_err(failed)
 }

@@ -86,7 +86,7 @@ async fn listen(mut client: Client, paths: &Paths, own: &Own, mailbox: &Mailbox)
 }
 
 async fn obey(own: &Own, mailbox: &Mailbox, sealed: Vec<u8>) -> Result<(), String> {
-    let Some(Action::AnswerOrder(_, step)) = mailbox.ask(|ticket| Event::RestoreRequest(ticket, sealed)).await else {
+    let Some(Action::AnswerOrder(_, step)) = mailbox.ask(|ticket| Event::Order(ticket, sealed)).await else {
         return Err("node-agent is ending".to_owned());
     };
     let Some((step, key)) = step? else { return Ok(()) };

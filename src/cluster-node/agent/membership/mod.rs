@@ -139,7 +139,7 @@ impl Performer {
             Action::Broadcast(step, key) => {
                 self.spawn(move |own| async move { Some(Event::Broadcast(broadcast(&own, step, &key).await)) })
             }
-            Action::RestoreRequest(name, sealed) => {
+            Action::Order(name, sealed) => {
                 self.spawn(move |own| async move {
                     Some(Event::Ordered(name.clone(), legacy_queries::order(&own, &name, &sealed).await))
                 });

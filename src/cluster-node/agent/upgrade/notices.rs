@@ -11,7 +11,8 @@ use upkeep::upgrade::scheduler::Settings;
 use upkeep::upgrade::soak::Standing;
 
 fn settings(paths: &Paths, config: Option<&Config>) -> Option<Settings> {
-    channel::settings(config?, || node::state::time_zone::local(paths)).filter(|_| paths.appliance_json().exists())
+    channel_settings::settings(config?, || node::state::time_zone::local(paths))
+        .filter(|_| paths.appliance_json().exists())
 }
 
 /// The lines `upgrade` of the status.

@@ -521,7 +521,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::{Effect, NoTrial, Procedure, State, Step};
-    use crate::settings::sample::file;
+    use kit::node_yaml::file;
 
     /// Runs the unit `node-yaml` until it waits. Returns the file that it has activated, and the time that it waits for.
     fn converge(state: &mut State, now: u64) -> (Option<Vec<u8>>, Option<u64>) {

@@ -157,7 +157,7 @@ pub(super) fn tried_keys(old: &[u8], new: &[u8]) -> Vec<String> {
 }
 
 /// The owner writes some sections at the top level, and the node stores them below `roles.capabilities`.
-pub(crate) fn as_written(key: &str) -> &str {
+pub fn as_written(key: &str) -> &str {
     let is_moved = |inner: &&str| inner.split('.').next().is_some_and(|name| MOVED_KEYS.contains(&name));
     key.strip_prefix("roles.capabilities.").filter(is_moved).unwrap_or(key)
 }
@@ -218,7 +218,7 @@ pub(super) fn shown(key: &str, value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::Difference;
-    use crate::settings::sample::{OTHER_KEY, SSH_KEY, file};
+    use kit::node_yaml::{OTHER_KEY, SSH_KEY, file};
 
     #[test]
     fn a_key_is_named_as_the_owner_writes_it() {

@@ -106,7 +106,7 @@ pub fn with_appended_keys(content: &[u8], authorized_keys: &str) -> Option<Vec<u
 #[cfg(test)]
 mod tests {
     use super::{Edit, NodeYaml, of_logins, with_appended_keys};
-    use crate::settings::sample::{SSH_KEY, file};
+    use kit::node_yaml::{SSH_KEY, file};
 
     #[test]
     fn only_an_appended_key_is_stored_and_other_logins_are_reported() {

@@ -93,8 +93,8 @@ pub fn used_name(target: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::{Machine, target, used_name};
-    use crate::settings::sample::{OTHER_KEY, file};
     use config::NodeYaml;
+    use kit::node_yaml::{OTHER_KEY, file};
 
     #[test]
     fn a_repair_needs_the_name_and_the_key_of_the_machine() {

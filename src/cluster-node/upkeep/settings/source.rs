@@ -109,7 +109,7 @@ fn revoked(own: &NodeYaml, last: &NodeYaml) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::{Choice, Listed, choose, select};
-    use crate::settings::sample::{OTHER_KEY, SSH_KEY, file};
+    use kit::node_yaml::{OTHER_KEY, SSH_KEY, file};
 
     #[test]
     fn a_misnamed_file_is_used_only_without_the_right_one() {

@@ -108,7 +108,7 @@ mod tests {
     use super::{
         Encoding, Machine, NodeYaml, Permission, Record, accepts_correction, encoded, settings, without_erase,
     };
-    use crate::settings::sample::{OTHER_KEY, file};
+    use kit::node_yaml::{OTHER_KEY, file};
 
     #[test]
     fn only_the_word_of_the_key_changes_in_any_encoding() {

@@ -177,7 +177,7 @@ mod tests {
         }
         let longest = BootEntry { version: ("1.".repeat(31) + "11").parse().unwrap(), tries_left: Some(3) };
         assert_eq!(Grub.entry_file(&longest, &format!("arguments=clusteros.arguments=110 {:220}\n", "")).1.len(), 512);
-        let script = include_str!("../../../images/appliance/disk/grub.cfg");
+        let script = include_str!("../../../../images/appliance/disk/grub.cfg");
         assert!(script.contains(&format!("if [ \"$tries\" = {BOOT_ATTEMPTS} ]")));
     }
 

@@ -6,7 +6,7 @@
 use crate::upgrade::boot_loader::block;
 
 /// The present script.
-pub(crate) const SCRIPT: &str = include_str!("../../../images/appliance/disk/grub.cfg");
+pub(crate) const SCRIPT: &str = include_str!("../../../../images/appliance/disk/grub.cfg");
 /// The name of its copy among the images.
 pub(crate) const SCRIPT_NAME: &str = "loader.grub";
 /// The name of its entry.

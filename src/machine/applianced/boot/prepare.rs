@@ -69,7 +69,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
 
     let installed = Path::new("/var").join(storage::INSTALLED);
     if let Some(disks) = status.disks.as_ref().filter(|_| status.in_memory.is_none())
-        && let Err(error) = config::reset::restore_install_record(paths, &disks.config, &installed)
+        && let Err(error) = settings::reset::restore_install_record(paths, &disks.config, &installed)
     {
         let text = format!("unable to restore {} after the reset: {}; reboot", installed.display(), reason(&error));
         status.problems.push(Finding::warning(Kind::Install, text));
@@ -83,7 +83,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     let others = storage.facts().disks.iter().filter(|disk| !own(&disk.path));
     let others = others.filter(|disk| disk.partition(CONFIG).is_some_and(|partition| partition.name == "config"));
     let others: Vec<PathBuf> = others.map(|disk| disk.partition_path(CONFIG)).collect();
-    let loaded = config::load_at_boot(paths, status.disks.as_ref(), &others);
+    let loaded = settings::load_at_boot(paths, status.disks.as_ref(), &others);
     let installs = self_install::prepare(paths, &status, &loaded.problems).unwrap_or_else(|finding| {
         status.problems.push(*finding);
         false

@@ -18,10 +18,10 @@ pub(super) fn trusted_keys(paths: &Paths) -> Result<TrustedKeys, String> {
     let image = files::read(&path).map_err(|error| reason(&error));
     let image = image.and_then(|text| TrustedKeys::parse(text.as_deref().map_or("", String::as_str)));
     let image = image.map_err(|cause| format!("{}: {cause}; build the image again", path.display()))?;
-    let trusted = match config::upgrade_keys(paths)? {
+    let trusted = match settings::upgrade_keys(paths)? {
         Some(text) => image.and(
             TrustedKeys::parse(&text)
-                .map_err(|cause| format!("upgrade.pub on the partition config: {cause}; {}", config::EDIT_ADVICE))?,
+                .map_err(|cause| format!("upgrade.pub on the partition config: {cause}; {}", settings::EDIT_ADVICE))?,
         ),
         None => {
             image.or_logins(&config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default().login.keys)

@@ -10,7 +10,6 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 use super::arguments::{ConfigArgs, Query, Request, usage_error};
-use appliance::config::origins;
 use base::logging::reason;
 use base::render::columns::table;
 use config::{NodeYaml, Platform, joined, value};
@@ -19,6 +18,7 @@ use node::state::config_file;
 use node::state::config_summary::{summary, unreadable};
 use node::{Failure, Paths, files, print_text};
 use source::{name_of, open};
+use upkeep::settings::origins;
 
 /// Performs `node-agent config`. With `has_root`, the option `--root` was given, so the files are not this machine's.
 pub(super) fn command(paths: &Paths, args: &ConfigArgs, has_root: bool) -> Result<(), Failure> {

@@ -3,12 +3,6 @@
 use super::{source, ssh_agent};
 use crate::commands::arguments::SharedConfigRequest;
 use crate::commands::nodes::{self, Verifiers};
-use appliance::config::change::{Procedure, State};
-use appliance::config::origins;
-use appliance::config::shared_config::authoring::{self, Draft};
-use appliance::config::shared_config::history::History;
-use appliance::config::shared_config::link::NAMESPACE;
-use appliance::config::way_in::Lockout;
 use config::shared_config::{Layer, effective, mistakes, with_keys};
 use config::{NodeYaml, Platform, common_values};
 use node::files::{self, Location};
@@ -17,8 +11,14 @@ use node::machine::config_state::{self, Lock};
 use node::machine::{appliance_status, shared_config};
 use node::state::{config_file, config_summary, node_restore, time_zone};
 use node::{Failure, Paths, clock, print_text};
-use upgrade::ssh_format::is_ed25519;
-use upgrade::ssh_signature::{self, SshSignature};
+use upkeep::settings::change::{Procedure, State};
+use upkeep::settings::origins;
+use upkeep::settings::shared_config::authoring::{self, Draft};
+use upkeep::settings::shared_config::history::History;
+use upkeep::settings::shared_config::link::NAMESPACE;
+use upkeep::settings::way_in::Lockout;
+use upkeep::upgrade::ssh_format::is_ed25519;
+use upkeep::upgrade::ssh_signature::{self, SshSignature};
 
 /// The result of the last `edit --all`, for another try after a failed signature or a missed confirmation.
 const LAST_EDIT_FILE: &str = "last-edit.yaml";

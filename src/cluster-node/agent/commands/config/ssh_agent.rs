@@ -6,11 +6,11 @@ use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use appliance::config::shared_config::link::{Hex, Key};
 use base::logging::reason;
-use upgrade::ssh_format::encoding::{Decode, Decoder, Encode};
-use upgrade::ssh_format::{is_ed25519, key_of_blob};
-use upgrade::ssh_signature::SshSignature;
+use upkeep::settings::shared_config::link::{Hex, Key};
+use upkeep::upgrade::ssh_format::encoding::{Decode, Decoder, Encode};
+use upkeep::upgrade::ssh_format::{is_ed25519, key_of_blob};
+use upkeep::upgrade::ssh_signature::SshSignature;
 
 const REQUEST_IDENTITIES: u8 = 11;
 const IDENTITIES_ANSWER: u8 = 12;
