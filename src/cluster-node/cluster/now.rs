@@ -1,5 +1,7 @@
 //! The time, as the state machines of this crate receive it.
 
+use base::{Time, UnixTime};
+
 /// A moment on both clocks of the host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
@@ -10,6 +12,14 @@ pub struct Now {
 }
 
 impl Now {
+    pub const fn boot(self) -> Time {
+        Time::from_millis(self.boot_ms)
+    }
+
+    pub const fn unix(self) -> UnixTime {
+        UnixTime::from_millis(self.unix_ms)
+    }
+
     /// Whole seconds since boot.
     pub const fn boot_secs(self) -> u64 {
         self.boot_ms / 1000

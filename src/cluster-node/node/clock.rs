@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::Paths;
 use crate::files::{self, Location};
+use base::{Time, UnixTime};
 use cluster::clocks::{ESTABLISHED_SECS, Reading, Source};
 use cluster::reconciler::{CLOCK_STEP_SECS, Now};
 use mesh::peers::Observed;
@@ -288,6 +289,16 @@ pub fn clocks() -> Now {
         boot_ms: clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| millis(time.into())),
         unix_ms: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis),
     }
+}
+
+/// The wall clock in whole seconds, as files store it. A time before 1970 counts as 1970.
+pub fn unix_time() -> UnixTime {
+    UnixTime::from_secs(now())
+}
+
+/// The time since the boot in whole seconds, as files store it.
+pub fn uptime() -> Time {
+    Time::from_secs(since_boot())
 }
 
 /// Seconds since 1970; 0 if the clock shows an earlier time.

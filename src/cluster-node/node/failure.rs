@@ -1,5 +1,6 @@
 //! The error that ends a command, and the exit codes.
 
+use std::fmt;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -27,9 +28,32 @@ impl Failure {
         Failure { code: EXIT_CONFIG, text: text.into() }
     }
 
+    /// A request that is refused, or that has failed: exit code 1.
+    pub fn failed(text: impl Into<String>) -> Failure {
+        Failure { code: 1, text: text.into() }
+    }
+
+    /// An invalid command line.
+    pub fn usage(text: impl Into<String>) -> Failure {
+        Failure { code: EXIT_USAGE, text: text.into() }
+    }
+
     /// An internal error or a missing resource of the system.
     pub fn internal(text: impl Into<String>) -> Failure {
         Failure { code: EXIT_INTERNAL, text: text.into() }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.text)
+    }
+}
+
+/// Only a command has an exit code.
+impl From<Failure> for base::Error {
+    fn from(failure: Failure) -> base::Error {
+        failure.text.into()
     }
 }
 

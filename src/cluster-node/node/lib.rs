@@ -19,6 +19,7 @@ pub mod failure;
 pub mod files;
 pub mod firewall;
 pub mod health;
+mod host;
 mod host_resources;
 pub mod http;
 pub mod machine;
@@ -46,6 +47,7 @@ mod sample_report;
 extern crate self as node;
 
 pub use failure::{EXIT_CONFIG, EXIT_INTERNAL, EXIT_USAGE, Failure};
+pub use host::Host;
 pub use host_resources::{random, runtime};
 pub use paths::Paths;
 pub use state::local_node::Node;

@@ -1,8 +1,10 @@
-//! What all programs share: text from outside, time, the names of signals, mounts, and output for people. Pure.
+//! What all programs share: text from outside, time, errors, the names of signals, mounts, and output for people.
+//! Pure.
 #![forbid(unsafe_code)]
 
 pub mod drop_in;
 pub mod duration;
+mod error;
 pub mod logging;
 pub mod mounts;
 pub mod render;
@@ -11,9 +13,10 @@ pub mod signal;
 pub mod stop_env;
 pub mod suggest;
 pub mod text;
-mod time;
+pub mod time;
 pub mod url;
 
+pub use error::{Context, Error, Result};
 pub use rng::{Rng, SplitMix64};
 pub use signal::Signal;
-pub use time::Time;
+pub use time::{Time, UnixTime};
