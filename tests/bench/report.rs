@@ -87,7 +87,8 @@ impl Report {
             let cells: Vec<String> = programs.iter().map(|program| of(program).map(cell).unwrap_or_default()).collect();
             let _ = writeln!(text, "| {name} | {} | {} |", cells.join(" | "), comparison(ours, best));
             for variant in row.iter().copied().filter(|series| series.role == Role::Variant) {
-                let (program, blanks) = (&variant.program, " |".repeat(programs.len()));
+                let program = &variant.program;
+                let blanks = " |".repeat(programs.len());
                 let result = comparison(Some(variant), best);
                 let _ = writeln!(text, "| the same, {program} | {}{blanks} {result} |", cell(variant));
             }
@@ -120,7 +121,8 @@ fn cell(series: &Series) -> String {
 /// The last two cells of a row: the ratio of the medians, and the verdict.
 fn comparison(ours: Option<&Series>, best: Option<&Series>) -> String {
     let Some((ours, best)) = ours.filter(|ours| !ours.samples.is_empty()).zip(best) else { return " | ".to_owned() };
-    let (own, theirs) = (Spread::of(&ours.samples), Spread::of(&best.samples));
+    let own = Spread::of(&ours.samples);
+    let theirs = Spread::of(&best.samples);
     let ratio = match own.median / theirs.median {
         ratio if !ratio.is_finite() => String::new(),
         ratio if ratio > 0.0 && ratio < 0.005 => "< 0.01".to_owned(),

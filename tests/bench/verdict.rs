@@ -46,8 +46,10 @@ impl Spread {
 /// Compares `ours` with `theirs`; lower is better. `counted` is true for counts and sizes, which are compared by their
 /// medians regardless of noise.
 pub fn compare(ours: &Spread, theirs: &Spread, noisy: bool, counted: bool) -> Verdict {
-    let (low, high) = (ours.median.min(theirs.median), ours.median.max(theirs.median));
-    let (runs, near) = (ours.runs.min(theirs.runs), high <= low * MAX_LEVEL_RATIO);
+    let low = ours.median.min(theirs.median);
+    let high = ours.median.max(theirs.median);
+    let runs = ours.runs.min(theirs.runs);
+    let near = high <= low * MAX_LEVEL_RATIO;
     let apart = theirs.high < ours.low || ours.high < theirs.low;
     let reliable = runs >= RELIABLE_RUNS && !noisy;
     if near && (counted || reliable) {

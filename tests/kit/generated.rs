@@ -5,7 +5,8 @@ use crate::golden::{assert_golden, golden};
 /// Fails unless the page `src/docs/reference/NAME.md` ends with `text`, which is generated from `source`. The page's
 /// written part ends at a comment that begins with `Generated`. With `BLESS=1` it replaces the rest instead.
 pub fn assert_generated(suite: &str, name: &str, source: &str, text: &str) {
-    let (file, mark) = (format!("../../../src/docs/reference/{name}.md"), "<!-- Generated");
+    let file = format!("../../../src/docs/reference/{name}.md");
+    let mark = "<!-- Generated";
     let page = golden(&file);
     let (written, _) = page.split_once(mark).unwrap_or_else(|| panic!("{name}.md lacks `{mark} -->`"));
     let update = format!("BLESS=1 cargo test --test {suite}");

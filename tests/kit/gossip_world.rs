@@ -192,7 +192,8 @@ impl World {
 
     /// Stops a node without a leave, as in a crash.
     pub fn kill(&mut self, at: usize) {
-        (self.hosts[at].node, self.hosts[at].is_called) = (None, false);
+        self.hosts[at].node = None;
+        self.hosts[at].is_called = false;
         self.arm(at);
         for (_, other) in std::mem::take(&mut self.hosts[at].connections) {
             self.hosts[other.0].connections.remove(&other.1);
@@ -279,7 +280,8 @@ impl World {
                     keys.for_each(|key| assert_eq!(ring.install(key), Ok(true)));
                     let is_written = host.writes();
                     if is_written {
-                        (host.keyring, host.news) = (Some(ring), true);
+                        host.keyring = Some(ring);
+                        host.news = true;
                     }
                     let Some(node) = host.node.as_mut().filter(|_| !host.has_crashed) else { return self.kill(at) };
                     let why = (!is_written).then(|| "no space left on device".to_owned());
@@ -433,7 +435,8 @@ impl World {
 
     /// Simulates until `holds` returns true, and returns the time that took. Fails after `limit`.
     pub fn until(&mut self, what: &str, limit: Duration, holds: impl Fn(&World) -> bool) -> Duration {
-        let (begin, end) = (self.now, self.now + limit);
+        let begin = self.now;
+        let end = self.now + limit;
         while !holds(self) {
             assert!(self.step(end), "not within {limit:?}: {what}");
         }

@@ -88,7 +88,8 @@ pub fn program(name: &str) -> PathBuf {
 /// Copies a program, by another process. A child of another test would inherit our descriptor of the copy until its
 /// exec, and meanwhile the kernel refuses to execute the copy (`ETXTBSY`).
 pub fn copy_program(from: impl AsRef<Path>, to: impl AsRef<Path>) {
-    let (from, to) = (from.as_ref(), to.as_ref());
+    let from = from.as_ref();
+    let to = to.as_ref();
     assert!(Command::new("cp").arg(from).arg(to).status().expect("cp").success(), "{}", to.display());
     fs::set_permissions(to, fs::Permissions::from_mode(0o755)).expect("made executable");
 }
@@ -316,7 +317,8 @@ impl Node {
 
     /// Waits until its PID 1 has slept for 300 ms, which is three times the interval of the status document.
     pub fn wait_idle(&self) {
-        let (mut before, mut polls) = (None, 0);
+        let mut before = None;
+        let mut polls = 0;
         wait_until("PID 1 is idle", 4 * SOON, || {
             let now = self.sleeps();
             polls = if now.is_some() && now == before { polls + 1 } else { 0 };

@@ -39,7 +39,8 @@ fn pass_lingering_sockets() {
         setsockopt(&passed, sockopt::Linger, &day).expect("set");
         passed.set_nonblocking(true).expect("set");
         while passed.write(&[0; 65_536]).is_ok() {}
-        let (text, rights) = ([IoSlice::new(b"STATUS=x")], [passed.as_raw_fd()]);
+        let text = [IoSlice::new(b"STATUS=x")];
+        let rights = [passed.as_raw_fd()];
         let rights = [ControlMessage::ScmRights(&rights)];
         sendmsg::<()>(ours.as_raw_fd(), &text, &rights, MsgFlags::empty(), None).expect("passed");
     }

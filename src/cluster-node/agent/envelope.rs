@@ -19,7 +19,8 @@ pub(crate) struct Envelope<T> {
 }
 
 pub(crate) fn seal(kind: u8, from: &Identity, to: WgKey, nonce: Nonce, body: impl Serialize) -> Option<Vec<u8>> {
-    let (mut text, mut salt) = (vec![kind], [0; 32]);
+    let mut text = vec![kind];
+    let mut salt = [0; 32];
     random(&mut salt).ok()?;
     serde_json::to_writer(&mut text, &Envelope { nonce, at: clock::now(), body }).ok()?;
     Some([vec![kind], sealed::seal(from, to, &salt, &text)?].concat())

@@ -59,7 +59,9 @@ pub struct Own {
 /// begins and stops answering. Gossip gets the `detours` whenever they change or it restarts. Returns when `out` is
 /// closed.
 pub async fn follow(own: Own, mut detours: watch::Receiver<Tags>, out: Sender<Event>) {
-    let (mut delay, mut logged, mut restarted_for) = (MIN_RECONNECT_DELAY, false, None);
+    let mut delay = MIN_RECONNECT_DELAY;
+    let mut logged = false;
+    let mut restarted_for = None;
     while !out.is_closed() {
         let error = match Client::connect(&own.rpc, &own.password).await {
             Ok(client) => {

@@ -329,7 +329,8 @@ mod tests {
 
     #[test]
     fn only_a_whole_request_gets_a_reply() {
-        let (asked, own) = (request([7; 8]), established(0));
+        let asked = request([7; 8]);
+        let own = established(0);
         let answer = reply(&asked, own).expect("a reply");
         assert_eq!((asked.len(), answer.len()), (DATAGRAM_BYTES, DATAGRAM_BYTES));
         assert_eq!(parse_reply(&answer), Some(([7; 8], own)));

@@ -46,14 +46,17 @@ mod tests {
 
     #[test]
     fn when_the_last_copy_has_gone_its_newest_record_must_be_outdone() {
-        let (own, other) = (identity(1), identity(2));
+        let own = identity(1);
+        let other = identity(2);
         let copy = |name, generation| member(&Record { generation, ..record(&own, name) }, &own);
         let gone = Member { status: Status::Left, ..copy("b", 9) };
         let mut with_own_key = record(&other, "c");
-        (with_own_key.key, with_own_key.generation) = (own.wireguard_key(), u64::MAX);
+        with_own_key.key = own.wireguard_key();
+        with_own_key.generation = u64::MAX;
         let thief = member(&with_own_key, &other);
 
-        let (mut copies, mut roster) = (DuplicateTracker::default(), Roster::new(local()));
+        let mut copies = DuplicateTracker::default();
+        let mut roster = Roster::new(local());
         let mut follow = |members: Vec<Member>| {
             roster.update(&members, 0);
             copies.follow(&members, &roster, &local())

@@ -196,7 +196,8 @@ impl KeyDistribution {
     /// Fails unless every node that is alive holds `key`, so that all can decrypt a message that is encrypted with it.
     pub fn installed(&self, key: Fingerprint) -> Result<(), Obstacle> {
         self.answered()?;
-        let (held, nodes) = (self.held(key), self.count.nodes);
+        let held = self.held(key);
+        let nodes = self.count.nodes;
         if held >= nodes {
             return Ok(());
         }
@@ -257,7 +258,9 @@ mod tests {
 
     /// Member number `n` with these keys; without keys, a `serf agent` without a record.
     fn member(n: u8, status: Status, keys: &[u8]) -> Member {
-        let (name, identity, keyring) = (format!("node{n}"), Identity::from_seed(&[n; 32]), ring(keys));
+        let name = format!("node{n}");
+        let identity = Identity::from_seed(&[n; 32]);
+        let keyring = ring(keys);
         let record = Record { keys: keyring.fingerprints(), ..record(&identity, &name) };
         let tags = if keys.is_empty() { Tags::new() } else { record.tags(&identity, &keyring) };
         Member { name, addr: [192, 0, 2, n].into(), port: 7946, tags: tags.into(), status }

@@ -101,7 +101,8 @@ impl LocalNode {
 
     /// Whether [`verify`] accepts the same members with `other`: compares all fields of this node that it uses.
     pub(super) fn verifies_like(&self, other: &LocalNode) -> bool {
-        let (own, new) = (&self.record, &other.record);
+        let own = &self.record;
+        let new = &other.record;
         (&own.node_id, own.key, own.address, &own.keys) == (&new.node_id, new.key, new.address, &new.keys)
             && (self.subnet, &self.keyring, &self.expelled) == (other.subnet, &other.keyring, &other.expelled)
             && self.barred == other.barred
@@ -175,7 +176,8 @@ impl Verified {
 
     /// Whether both announce the same endpoints, address and key.
     pub(super) fn announces_same(&self, other: &Verified) -> bool {
-        let (this, that) = (&*self.data, &*other.data);
+        let this = &*self.data;
+        let that = &*other.data;
         Arc::ptr_eq(&self.data, &other.data)
             || this.announced == that.announced
                 && this.gossip_address_error == that.gossip_address_error
@@ -474,7 +476,8 @@ mod tests {
 
     #[test]
     fn a_record_that_its_node_did_not_sign_stays_out() {
-        let (other, forger) = (identity(2), identity(3));
+        let other = identity(2);
+        let forger = identity(3);
         let refused = Err(Refusal::Record(RecordError::Forged(other.node_id().clone())));
         assert_eq!(verify(&member(&record(&other, "node2"), &forger), &local()), refused);
     }
@@ -503,7 +506,8 @@ mod tests {
 
     #[test]
     fn what_would_break_this_node_stays_out() {
-        let (own, other) = (identity(1), identity(2));
+        let own = identity(1);
+        let other = identity(2);
         let clone = member(&record(&own, "clone"), &own);
         assert_eq!(verify(&clone, &local()), Err(Refusal::Own { settled: false }));
         let mut thief = record(&other, "node2");
@@ -561,7 +565,8 @@ mod tests {
 
     #[test]
     fn an_identity_that_was_expelled_stays_out_whatever_it_shows() {
-        let (thrown, other) = (identity(2), identity(3));
+        let thrown = identity(2);
+        let other = identity(3);
         let one = Expulsion {
             node_id: thrown.node_id().clone(),
             key: thrown.wireguard_key(),

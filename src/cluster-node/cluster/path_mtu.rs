@@ -78,10 +78,16 @@ impl Search {
         let Step::Probe(size) = self.step() else { return };
         self.silences = if outcome == Outcome::Silent { self.silences + 1 } else { 0 };
         match outcome {
-            Outcome::Passed => (self.passed, self.losses) = (size, 0),
+            Outcome::Passed => {
+                self.passed = size;
+                self.losses = 0;
+            }
             Outcome::Lost if self.losses + 1 < MAX_LOSSES => self.losses += 1,
             Outcome::Lost if self.is_confirming => self.is_confirmed = true,
-            Outcome::Lost => (self.too_large, self.losses) = (Some(size), 0),
+            Outcome::Lost => {
+                self.too_large = Some(size);
+                self.losses = 0;
+            }
             Outcome::Silent => {}
         }
         self.is_confirming = self.too_large.is_some() && self.between().is_none();
@@ -89,7 +95,8 @@ impl Search {
 
     /// An untried size in the middle of those that are left.
     fn between(&self) -> Option<u32> {
-        let (low, high) = (self.passed / PADDING_BYTES, self.too_large?.div_ceil(PADDING_BYTES));
+        let low = self.passed / PADDING_BYTES;
+        let high = self.too_large?.div_ceil(PADDING_BYTES);
         (high > low + 1).then(|| low.midpoint(high) * PADDING_BYTES)
     }
 }
@@ -153,7 +160,8 @@ mod tests {
 
     /// Runs a search on a path that answers probe number `n` of `size` bytes as `path(n, size)`.
     fn search(link_mtu: u32, path: impl Fn(u32, u32) -> Outcome) -> (Step, u32) {
-        let (mut search, mut probes) = (Search::new(link_mtu), 0);
+        let mut search = Search::new(link_mtu);
+        let mut probes = 0;
         while let Step::Probe(size) = search.step() {
             search.record(path(probes, size));
             probes += 1;

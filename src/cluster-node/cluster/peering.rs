@@ -74,7 +74,8 @@ impl Peering {
         // A change of a redirected peer is also one of its relay.
         let is_partial = self.compared == Some(keepalive) && (self.redirects.is_empty() || self.touched.is_empty());
         let keys = is_partial.then(|| self.touched.clone());
-        let (mut selector, mut operations) = (EndpointSelector::default(), Vec::new());
+        let mut selector = EndpointSelector::default();
+        let mut operations = Vec::new();
         match &keys {
             Some(keys) if keys.is_empty() => {}
             Some(keys) => {
@@ -135,7 +136,8 @@ impl Peering {
     /// Drops the session of a redirected peer, and sends its handshakes to `endpoint`; with `None`, nowhere.
     pub fn reset(&mut self, key: WgKey, endpoint: Option<SocketAddr>) {
         if let Some(redirect) = self.redirects.get_mut(&key) {
-            (redirect.endpoint, redirect.needs_reset) = (endpoint, true);
+            redirect.endpoint = endpoint;
+            redirect.needs_reset = true;
             self.compare_all_next();
         }
     }
@@ -150,7 +152,8 @@ impl Peering {
         selector.steer(self.redirects.iter().map(|(key, redirect)| (*key, redirect.needs_reset)).collect());
         for (key, redirect) in &self.redirects {
             let Some(spec) = desired.iter_mut().find(|spec| spec.key == *key) else { continue };
-            (spec.endpoint, spec.keepalive) = (redirect.endpoint, redirect.endpoint.map_or(0, |_| NAT_KEEPALIVE_SECS));
+            spec.endpoint = redirect.endpoint;
+            spec.keepalive = redirect.endpoint.map_or(0, |_| NAT_KEEPALIVE_SECS);
             let addresses = std::mem::take(&mut spec.allowed);
             if let Some(relay) = desired.iter_mut().find(|spec| spec.key == redirect.relay) {
                 relay.allowed.extend(addresses);
@@ -199,7 +202,9 @@ mod tests {
 
     #[test]
     fn only_changed_members_are_compared_until_the_device_is_read() {
-        let (mut roster, mut peering, mut device) = (Roster::new(local()), Peering::default(), Observed::default());
+        let mut roster = Roster::new(local());
+        let mut peering = Peering::default();
+        let mut device = Observed::default();
         let mut members: Vec<Member> = (2..6).map(joined).collect();
         roster.update(&members, 0);
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false).len(), 4);
@@ -223,10 +228,13 @@ mod tests {
 
     #[test]
     fn a_membership_that_is_not_whole_yet_closes_no_tunnel_of_the_agent_before() {
-        let (mut roster, mut peering, mut device) = (Roster::new(local()), Peering::default(), Observed::default());
+        let mut roster = Roster::new(local());
+        let mut peering = Peering::default();
+        let mut device = Observed::default();
         roster.update(&[joined(2), joined(3), joined(4)], 0);
         follow(&mut peering, &mut device, &mut roster, false);
-        let (mut roster, mut peering) = (Roster::new(local()), Peering::default());
+        let mut roster = Roster::new(local());
+        let mut peering = Peering::default();
         roster.inherit(&device);
         roster.update(&[joined(2)], 1000);
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
@@ -244,10 +252,13 @@ mod tests {
 
     #[test]
     fn what_a_gossip_that_has_just_started_holds_back_is_done_later() {
-        let (mut roster, mut peering, mut device) = (Roster::new(local()), Peering::default(), Observed::default());
+        let mut roster = Roster::new(local());
+        let mut peering = Peering::default();
+        let mut device = Observed::default();
         roster.update(&[joined(2), joined(3)], 0);
         follow(&mut peering, &mut device, &mut roster, false);
-        let (mut roster, mut peering) = (Roster::new(local()), Peering::default());
+        let mut roster = Roster::new(local());
+        let mut peering = Peering::default();
         assert_eq!(follow(&mut peering, &mut device, &mut roster, true), []);
         assert_eq!(device.peers.len(), 2);
         roster.update(&[joined(2)], 0);

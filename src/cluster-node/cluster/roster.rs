@@ -157,7 +157,8 @@ impl Roster {
             self.inherited.remove(&claimant.record().key);
         }
         let deltas = self.deltas(&verified, &refused);
-        (self.verified, self.refused) = (verified, refused);
+        self.verified = verified;
+        self.refused = refused;
         self.update_undisputed(now);
         deltas
     }
@@ -192,7 +193,8 @@ impl Roster {
         now: u64,
     ) -> Vec<Verified> {
         let records = || candidates.iter().map(Verified::record);
-        let (ids, keys) = (shared(records().map(|record| &record.node_id)), shared(records().map(|record| record.key)));
+        let ids = shared(records().map(|record| &record.node_id));
+        let keys = shared(records().map(|record| record.key));
         let addresses = shared(records().map(|record| record.address));
         let shares = |peer: &&Verified| {
             let Record { node_id, key, address, .. } = peer.record();
@@ -204,7 +206,8 @@ impl Roster {
         // Sorted by id. Of several members with one id, the one that may keep it comes first.
         contested.sort_by_cached_key(|peer| {
             let all = !without_first.contains(&peer.record().node_id);
-            let (record, (rank, age)) = (peer.record(), self.precedence(peer, all));
+            let record = peer.record();
+            let (rank, age) = self.precedence(peer, all);
             (record.node_id.clone(), rank, age, record.name.clone())
         });
         let had = if keys.is_empty() { HashMap::new() } else { self.addresses_by_identity() };
@@ -223,7 +226,8 @@ impl Roster {
         let contests = contested.len();
         for (at, candidate) in contested.into_iter().chain(others).enumerate() {
             let record = candidate.record();
-            let (id, name) = (&record.node_id, record.name.as_str());
+            let id = &record.node_id;
+            let name = record.name.as_str();
             let seen = self.newest.get(id).copied().unwrap_or(0);
             let since = self.stale_since.get(id).copied().unwrap_or(now);
             let held = if let Some(by) = ids.get(id) {
@@ -293,7 +297,8 @@ impl Roster {
     pub fn lost(&self) -> Option<BTreeSet<Ipv4Addr>> {
         let lost = |refusal: &Refusal| matches!(refusal, Refusal::OwnAddress { kept: false, .. });
         self.refused.values().any(lost).then(|| {
-            let (own, subnet) = (&self.local.record, self.local.subnet);
+            let own = &self.local.record;
+            let subnet = self.local.subnet;
             let held = self.verified.values().map(|peer| peer.record().address);
             address_conflict::taken(&own.node_id, own.address, &self.rivals, held, subnet)
         })
@@ -450,7 +455,8 @@ impl Roster {
     fn outdated(&self, shown: &Verified, now: u64) -> Option<Refusal> {
         let shown = shown.record();
         let held = self.verified.get(&shown.name)?.record();
-        let (carries, seen) = (shown.generation, held.generation);
+        let carries = shown.generation;
+        let seen = held.generation;
         let recent = self.stale_since.get(&shown.node_id).is_none_or(|since| now.saturating_sub(*since) < GRACE_SECS);
         (shown.node_id == held.node_id && carries < seen && recent).then_some(Refusal::Older { carries, seen })
     }
@@ -463,7 +469,8 @@ impl Roster {
         let changed = verified.iter().filter(|(name, new)| !same(name, new)).map(|(name, _)| name);
         let gone = self.verified.keys().filter(|name| !verified.contains_key(*name));
         for name in changed.chain(gone).collect::<BTreeSet<_>>() {
-            let (old, new) = (self.verified.get(name), verified.get(name));
+            let old = self.verified.get(name);
+            let new = verified.get(name);
             self.touched.extend(old.into_iter().chain(new).map(|peer| peer.record().key));
             push_deltas(name, old, new, refused.contains_key(name), &mut deltas);
         }
@@ -472,7 +479,8 @@ impl Roster {
             deltas.push(Delta::Copy(original));
         }
         for (name, refusal) in refused.iter().filter(|(_, refusal)| refusal.original().is_none()) {
-            let (was_kept, is_kept) = (self.verified.contains_key(name), verified.contains_key(name));
+            let was_kept = self.verified.contains_key(name);
+            let is_kept = verified.contains_key(name);
             if self.refused.get(name) == Some(refusal) && was_kept == is_kept {
                 continue;
             }
@@ -529,7 +537,8 @@ mod tests {
 
     /// Two identities, the one with the smaller id first.
     fn two() -> (Identity, Identity) {
-        let (a, b) = (identity(2), identity(3));
+        let a = identity(2);
+        let b = identity(3);
         if a.node_id() < b.node_id() { (a, b) } else { (b, a) }
     }
 
@@ -884,7 +893,8 @@ mod tests {
             record
         };
         let at = |identity: &Identity, name: &str| Roster::new(LocalNode { record: claims(identity, name), ..local() });
-        let (mut winner, mut loser) = (at(&small, "zeta"), at(&large, "alpha"));
+        let mut winner = at(&small, "zeta");
+        let mut loser = at(&large, "alpha");
         assert_eq!(loser.lost(), None);
         winner.update(&[member(&claims(&large, "alpha"), &large)], 0);
         let deltas = loser.update(&[member(&claims(&small, "zeta"), &small)], 0);
@@ -1064,11 +1074,13 @@ mod tests {
     #[test]
     fn whatever_happens_no_two_peers_share_anything_and_the_order_does_not_matter() {
         let identities: Vec<Identity> = (0..10).map(identity).collect();
-        let (mut peers, mut refused) = (0, 0);
+        let mut peers = 0;
+        let mut refused = 0;
         for round in 0..3 {
             let mut rng = SplitMix64(round);
             let mut members = BTreeMap::new();
-            let (mut roster, mut other) = (Roster::new(local()), Roster::new(local()));
+            let mut roster = Roster::new(local());
+            let mut other = Roster::new(local());
             for now in (0..80).map(|turn| 20 * turn) {
                 (0..=rng.below(3)).for_each(|_| mutate(&mut members, &identities, &mut rng));
                 let mut shown: Vec<Member> = members.values().cloned().collect();
@@ -1090,7 +1102,8 @@ mod tests {
                 let touched = roster.touched();
                 let changed = [differ(&before, &all), differ(&all, &before)].concat();
                 assert!(changed.iter().all(|key| touched.contains(key)), "round {round}, {now}");
-                (peers, refused) = (peers + all.len(), refused + roster.refused().count());
+                peers = peers + all.len();
+                refused = refused + roster.refused().count();
             }
         }
         assert!(peers > 500 && refused > 50, "{peers} {refused}");

@@ -105,7 +105,8 @@ impl Search {
     /// Records that the node at `address` answered at `now`, and refused the join.
     pub fn refuse(&mut self, address: &str, now: u64) {
         let (times, last) = self.refused.entry(address.to_owned()).or_default();
-        (*times, *last) = (times.saturating_add(1), now);
+        *times = times.saturating_add(1);
+        *last = now;
     }
 
     /// Forgets all refusals. It is called when this node's keys change: addresses that refused it may accept it now.
@@ -175,8 +176,10 @@ mod tests {
     #[test]
     fn each_half_of_a_large_cluster_remembers_the_other() {
         let gone = BTreeSet::new();
-        let (here, all) = (addresses(1..51), addresses(1..101));
-        let (mut known, mut ignorant) = (BTreeSet::new(), 0);
+        let here = addresses(1..51);
+        let all = addresses(1..101);
+        let mut known = BTreeSet::new();
+        let mut ignorant = 0;
         for own in (0..50).map(|at| format!("node{at}")) {
             let own = own.as_str();
             let before = remembered(own, all.clone(), &addresses(200..210), &gone);
@@ -229,8 +232,10 @@ mod tests {
 
     #[test]
     fn an_address_where_each_join_is_refused_is_asked_rarely() {
-        let (mut search, lost) = (Search::default(), addresses(1..3));
-        let (stranger, mut asked) = (&lost[0], [0, 0]);
+        let mut search = Search::default();
+        let lost = addresses(1..3);
+        let stranger = &lost[0];
+        let mut asked = [0, 0];
         let day = 24 * 3600;
         for now in 0..day {
             if let Some(address) = search.next("a", &lost, 2, now) {
@@ -253,7 +258,8 @@ mod tests {
 
     #[test]
     fn a_node_that_is_alone_asks_a_stranger_often_enough_to_say_why() {
-        let (mut search, targets) = (Search::default(), addresses(1..3));
+        let mut search = Search::default();
+        let targets = addresses(1..3);
         let mut asked = 0;
         for now in (0..3600).step_by(10) {
             let asks = search.alone(&targets, now);
@@ -270,7 +276,9 @@ mod tests {
 
     #[test]
     fn many_long_lost_addresses_cost_little_and_do_not_delay_a_new_one() {
-        let (mut search, lost, day) = (Search::default(), addresses(1..41), 24 * 3600);
+        let mut search = Search::default();
+        let lost = addresses(1..41);
+        let day = 24 * 3600;
         let mut ask = |lost: &[String], times: std::ops::Range<u64>| -> Vec<String> {
             times.filter_map(|now| search.next("a", lost, 2, now)).collect()
         };
@@ -282,7 +290,8 @@ mod tests {
 
     #[test]
     fn it_says_when_the_next_one_is_due() {
-        let (mut search, lost) = (Search::default(), addresses(1..2));
+        let mut search = Search::default();
+        let lost = addresses(1..2);
         assert_eq!((search.next("a", &[], 2, 99), search.due()), (None, None));
         let first = (100..200).find(|now| search.next("a", &lost, 2, *now).is_some()).unwrap();
         assert!(first <= 110);

@@ -78,7 +78,8 @@ impl Sightings {
         let listed: BTreeMap<&str, &Member> = members.iter().map(|member| (member.name.as_str(), member)).collect();
         let living = roster.verified().filter(|peer| is_up(peer.status()));
         let living: BTreeMap<&NodeId, _> = living.map(|peer| (&peer.record().node_id, peer.record())).collect();
-        let (ledger, count) = (membership.ledger(), self.members.len());
+        let ledger = membership.ledger();
+        let count = self.members.len();
         let left_out = Vec::from_iter(membership.left_out().filter(|join| self.members.contains_key(&join.node)));
         self.members.retain(|node, _| ledger.is_member(node) || left_out.iter().any(|join| join.node == *node));
         let mut has_changed = self.members.len() != count;
@@ -101,7 +102,8 @@ impl Sightings {
                 let hosts = hosts.chain(other_addresses::read(&member.tags, subnet));
                 let addresses: BTreeSet<SocketAddr> = hosts.map(|host| SocketAddr::new(host, member.port)).collect();
                 has_changed |= sighting.addresses.iter().ne(&addresses);
-                (sighting.addresses, sighting.left) = (addresses.into_iter().collect(), false);
+                sighting.addresses = addresses.into_iter().collect();
+                sighting.left = false;
                 continue;
             }
             let status = listed.get(join.name.as_str()).map(|member| member.status);

@@ -248,8 +248,10 @@ mod tests {
 
     #[test]
     fn a_request_needs_a_key_of_the_cluster_and_its_own_addresses() {
-        let (old, new) = (&[1; 32][..], &[2; 32][..]);
-        let (from, to) = (SocketAddrV4::new(Ipv4Addr::new(10, 42, 0, 1), 9), Ipv4Addr::new(10, 42, 0, 2));
+        let old = &[1; 32][..];
+        let new = &[2; 32][..];
+        let from = SocketAddrV4::new(Ipv4Addr::new(10, 42, 0, 1), 9);
+        let to = Ipv4Addr::new(10, 42, 0, 2);
         let datagram = request(&Keyring::new([old]), from, to, [7; 16]);
         let keyring = Keyring::new([new, old]);
         assert_eq!(parse_request(&keyring, from, to, &datagram), Some([7; 16]));
@@ -282,13 +284,16 @@ mod tests {
 
     #[test]
     fn arbitrary_and_damaged_datagrams_cause_no_panic() {
-        let (from, to) = (SocketAddrV4::new(Ipv4Addr::new(10, 42, 0, 1), 9), Ipv4Addr::new(10, 42, 0, 2));
-        let (keyring, mut rng) = (Keyring::new([&[1; 32][..]]), SplitMix64(1));
+        let from = SocketAddrV4::new(Ipv4Addr::new(10, 42, 0, 1), 9);
+        let to = Ipv4Addr::new(10, 42, 0, 2);
+        let keyring = Keyring::new([&[1; 32][..]]);
+        let mut rng = SplitMix64(1);
         let summary =
             Summary { problem: Some("a 🚀".to_owned()), load: Some(0.5), cpus: Some(2), ..Summary::default() };
         let valid = [request(&keyring, from, to, [7; 16]), reply([7; 16], true, &summary)];
         for original in valid.iter().cycle().take(4000) {
-            let (mut bytes, at) = (original.clone(), rng.below(original.len()));
+            let mut bytes = original.clone();
+            let at = rng.below(original.len());
             match rng.below(4) {
                 0 => bytes.truncate(at),
                 1 => rng.fill(&mut bytes[at..]),

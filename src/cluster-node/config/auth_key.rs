@@ -173,7 +173,8 @@ mod tests {
             assert_eq!(cause(&JOIN_KEY[..end]), damaged);
         }
         for at in 0..JOIN_KEY.len() {
-            let (before, after) = (&JOIN_KEY[..at], &JOIN_KEY[at + 1..]);
+            let before = &JOIN_KEY[..at];
+            let after = &JOIN_KEY[at + 1..];
             let texts = ["", "A", "b", "2", "-", "ö"].map(|letter| format!("{before}{letter}{after}"));
             for text in texts.iter().filter(|text| *text != JOIN_KEY) {
                 assert!(cause(text).contains("join key"), "{text}: {}", cause(text));

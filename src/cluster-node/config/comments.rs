@@ -10,7 +10,8 @@ use crate::tree;
 /// Returns `new` with the comments of `old` that it lacks. Each stands above the key that it stood above or beside. If
 /// that key is gone, it stands at the end.
 pub fn keep(old: &[u8], new: &[u8]) -> Zeroizing<Vec<u8>> {
-    let ((old, _), (text, _)) = (decode(old), decode(new));
+    let (old, _) = decode(old);
+    let (text, _) = decode(new);
     let present: BTreeSet<&str> = text.lines().filter_map(comment_of).collect();
     let new_paths = key_paths(&text);
 
@@ -24,7 +25,9 @@ pub fn keep(old: &[u8], new: &[u8]) -> Zeroizing<Vec<u8>> {
         lines.find(|at| new_paths.get(*at).is_some_and(|new| new.ends_with(path)))
     };
 
-    let (mut placed, mut pending, mut orphans) = (BTreeMap::<usize, Vec<&str>>::new(), Vec::new(), Vec::new());
+    let mut placed = BTreeMap::<usize, Vec<&str>>::new();
+    let mut pending = Vec::new();
+    let mut orphans = Vec::new();
     for (line, path) in old.lines().zip(key_paths(&old)) {
         pending.extend(comment_of(line).filter(|comment| !present.contains(comment)));
         if !path.is_empty() && !pending.is_empty() {
@@ -73,7 +76,8 @@ fn key_paths(text: &str) -> Vec<Vec<&str>> {
 
 /// The comment of a line, with its `#`. In YAML that sign follows white space, and stands outside of quotes.
 fn comment_of(line: &str) -> Option<&str> {
-    let (mut quote, mut previous) = (None, ' ');
+    let mut quote = None;
+    let mut previous = ' ';
     for (at, letter) in line.char_indices() {
         match (quote, letter) {
             (None, '#') if previous.is_whitespace() => return line.get(at..).map(str::trim_end),
@@ -103,7 +107,8 @@ mod tests {
 
     #[test]
     fn a_comment_outlives_its_key_and_is_written_once() {
-        let (old, new) = ("# top\na: 'x # y'\nb: 1 # gone\n# end\n", "# top\na: z\n");
+        let old = "# top\na: 'x # y'\nb: 1 # gone\n# end\n";
+        let new = "# top\na: z\n";
         let kept = comments::keep(old.as_bytes(), new.as_bytes());
         assert_eq!(String::from_utf8_lossy(&kept), "# top\na: z\n# gone\n# end\n");
         assert_eq!(comments::keep(&kept, new.as_bytes()), kept);

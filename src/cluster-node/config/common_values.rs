@@ -72,7 +72,8 @@ fn taken(shared: &[u8]) -> String {
 /// A key whose value the first cluster.yaml has taken over from `own`, and changes already. Its trial would try nothing,
 /// and node.yaml would override it for good.
 pub fn changed_too_early(own: &[u8], shared: &[u8]) -> Option<&'static str> {
-    let (taken, shared) = (taken(shared), tree::parse(shared).ok()?.as_object()?.clone());
+    let taken = taken(shared);
+    let shared = tree::parse(shared).ok()?.as_object()?.clone();
     let differs = |own: &Value, shared: &Value| match own.as_object().zip(shared.as_object()) {
         Some((own, shared)) => own.iter().any(|(name, value)| shared.get(name).is_some_and(|new| new != value)),
         None => own != shared,

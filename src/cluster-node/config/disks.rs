@@ -42,7 +42,8 @@ pub(super) fn read(reader: &mut Reader, section: &Field) -> WantedDisks {
         reader.report(section, Invalid::new("not mount points with disks", remedy));
     }
     for entry in section.entries() {
-        let (field, mistakes) = (section.child(&entry.key), reader.count());
+        let field = section.child(&entry.key);
+        let mistakes = reader.count();
         let point = reader.check(&field, mount_point(&entry.key));
         let keys = reader.fields(&field, &["serial", "label", "format"]);
         let disk = WantedDisk {

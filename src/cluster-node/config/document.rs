@@ -108,13 +108,15 @@ impl Document {
         }
         let mut good = Zeroizing::new(String::with_capacity(text.len()));
         for chunk in chunks {
-            let (length, first) = (good.len(), good.matches('\n').count() + 1);
+            let length = good.len();
+            let first = good.matches('\n').count() + 1;
             good.push_str(chunk);
             // A stray word parses as a scalar, which no key could follow.
             let parsed =
                 tree(&good).map(|root| Some(root).filter(|root| matches!(root.kind, Kind::Null | Kind::Map(_))));
             let name = chunk.lines().next().filter(|line| !line.starts_with([' ', '\t'])).and_then(section_of);
-            let (key, last) = (name.unwrap_or_default(), first + chunk.lines().count().saturating_sub(1));
+            let key = name.unwrap_or_default();
+            let last = first + chunk.lines().count().saturating_sub(1);
             match parsed {
                 Ok(Some(root)) => {
                     document.root = root;
@@ -168,7 +170,9 @@ pub(super) fn has_content(line: &str) -> bool {
 /// Splits a text before each line that begins a top-level key. A second YAML document is one chunk, so that none of
 /// its sections is used.
 pub(super) fn chunks(text: &str) -> Vec<&str> {
-    let (mut starts, mut offset, mut has_keys) = (vec![0], 0, false);
+    let mut starts = vec![0];
+    let mut offset = 0;
+    let mut has_keys = false;
     for line in text.split_inclusive('\n') {
         let is_marker = line.starts_with("---") || line.starts_with("...");
         let is_key = has_content(line) && !is_marker && !line.starts_with([' ', '\t', '-', ']', '}', ',', '%']);

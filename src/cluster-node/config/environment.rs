@@ -45,7 +45,8 @@ pub struct Change {
 /// value counts as unset. Returns the keys that changed, or an error `VARIABLE: CAUSE` for every variable with an
 /// invalid value.
 pub fn apply(config: &mut Config, read: impl Fn(&str) -> Option<String>) -> Result<Vec<Change>, Vec<String>> {
-    let (mut changes, mut mistakes) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut mistakes = Vec::new();
     let had_conflict = config.virtual_ip_conflict().is_some();
     for (variable, key) in VARIABLES {
         let Some(value) = read(variable).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty()) else {
@@ -171,7 +172,8 @@ mod tests {
             let keys: Vec<_> = changes.iter().map(|change| change.key).collect();
             (keys.join(" "), config.discovery.lan, config.discovery.bootstrap_peers.join(" "))
         };
-        let (lan, both) = ("discovery.lan".to_owned(), "discovery.bootstrap_peers discovery.lan".to_owned());
+        let lan = "discovery.lan".to_owned();
+        let both = "discovery.bootstrap_peers discovery.lan".to_owned();
         assert_eq!(join("lan"), (lan, Some(true), String::new()));
         assert_eq!(join("lan,10.0.0.1 lan:7946").2, "10.0.0.1 lan:7946");
         assert_eq!(join("10.0.0.2"), (both, None, "10.0.0.2".to_owned()));

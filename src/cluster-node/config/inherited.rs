@@ -158,7 +158,8 @@ pub fn forget_versions(file: &mut Sections) {
 pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
     let mut offered = settings(shared);
     offered.extend(get(shared, crate::virtual_ip::KEY).map(|address| (VIRTUAL_IP.to_owned(), address.clone())));
-    let (mut marks, lacked_list) = (Map::new(), lacks_list_of_ports(file));
+    let mut marks = Map::new();
+    let lacked_list = lacks_list_of_ports(file);
     marks.extend(mark_of(file, KEYS_ORIGIN).map(|origin| (KEYS_ORIGIN.to_owned(), origin.clone())));
     for (key, value) in settings(file) {
         let is_offered = overlaps(&offered, &key);

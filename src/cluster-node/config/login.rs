@@ -57,7 +57,8 @@ impl Login {
         let mut text = String::new();
         for key in &self.keys {
             let mut parts = key.splitn(3, ' ');
-            let (kind, comment) = (parts.next().unwrap_or_default(), parts.nth(1).unwrap_or("a key without a name"));
+            let kind = parts.next().unwrap_or_default();
+            let comment = parts.nth(1).unwrap_or("a key without a name");
             text += &format!("login by SSH: {comment} ({kind})\n");
         }
         if self.password_hash.is_some() {
@@ -79,7 +80,8 @@ fn split_keys(line: &str) -> Vec<String> {
                     || name.starts_with("no-") && !name.contains('@')
             })
     };
-    let (mut keys, mut words) = (Vec::<Vec<&str>>::new(), line.split_whitespace().peekable());
+    let mut keys = Vec::<Vec<&str>>::new();
+    let mut words = line.split_whitespace().peekable();
     while let Some(word) = words.next() {
         let begins_key = words.peek().is_some_and(|blob| public_key(&format!("{word} {blob}")).is_ok());
         match keys.last_mut() {

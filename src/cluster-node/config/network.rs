@@ -84,7 +84,8 @@ pub struct Settings {
 impl Settings {
     /// Returns the default if the section has a mistake: a part of it could leave the machine without a route.
     pub(super) fn read(reader: &mut Reader, section: &Field) -> Settings {
-        let (mut settings, before) = (Settings::default(), reader.count());
+        let mut settings = Settings::default();
+        let before = reader.count();
         let keys = reader.fields(
             section,
             &["address", "gateway", "dns", "vlan", "mtu", "routes", "ntp", "links", "proxy", "no_proxy"],
@@ -109,7 +110,8 @@ impl Settings {
 
     /// Validates the keys of an interface, and adds its settings.
     fn add(&mut self, reader: &mut Reader, of: Selector, keys: &Fields) {
-        let (mut link, before) = (LinkSettings { of, ..LinkSettings::default() }, reader.count());
+        let mut link = LinkSettings { of, ..LinkSettings::default() };
+        let before = reader.count();
         link.is_unnumbered = keys.get("address").scalar().is_some_and(|text| text.eq_ignore_ascii_case("none"));
         if !link.is_unnumbered {
             link.addresses = reader.list(&keys.get("address"), address).into_iter().flatten().collect();

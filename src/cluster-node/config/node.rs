@@ -357,7 +357,8 @@ impl Discovery {
             "node_name",
             "encrypt_key",
         ];
-        let (keys, default) = (reader.fields(section, &known), Discovery::default());
+        let keys = reader.fields(section, &known);
+        let default = Discovery::default();
         Discovery {
             bind_addr: reader.unless_empty(&keys.get("bind_addr"), value::ip).unwrap_or(default.bind_addr),
             bind_port: reader.number(&keys.get("bind_port"), value::port).unwrap_or(default.bind_port),
@@ -375,7 +376,8 @@ impl Discovery {
 impl Networking {
     fn read(reader: &mut Reader, section: &Field) -> Networking {
         let known = ["interface", "listen_port", "subnet", "mtu", "ipv6", "hosts", "endpoints", "wifi"];
-        let (keys, default) = (reader.fields(section, &known), Networking::default());
+        let keys = reader.fields(section, &known);
+        let default = Networking::default();
         let subnet = |text: &str| text.parse::<Subnet>().map_err(|cause| cause.to_string().into());
         let endpoints = reader.list(&keys.get("endpoints"), value::endpoint);
         if endpoints.len() >= record::MAX_ENDPOINTS {

@@ -93,7 +93,8 @@ fn parse(text: &str) -> Result<Url, Invalid> {
 /// Whether an entry of `no_proxy` applies to a host.
 fn covers(exception: &str, host: &str) -> bool {
     let plain = |text: &str| text.trim_matches(['.', '[', ']']).to_ascii_lowercase();
-    let (exception, host) = (plain(exception), plain(host));
+    let exception = plain(exception);
+    let host = plain(host);
     match (host.parse::<IpAddr>(), exception.split_once('/')) {
         // curl knows only a lone star, but 0.1.0 took patterns such as `10.*`.
         _ if exception.contains('*') => matches_pattern(&exception, &host),

@@ -101,7 +101,8 @@ impl Layer {
             let all = NodeYaml::parse(content).mistakes.into_iter().filter(Mistake::invalidates);
             all.map(|mistake| Mistake { line: None, ..mistake }).collect::<Vec<_>>()
         };
-        let (known, mut mistakes) = (invalidating(own), invalidating(&merged));
+        let known = invalidating(own);
+        let mut mistakes = invalidating(&merged);
         mistakes.retain(|mistake| !known.contains(mistake));
         if mistakes.is_empty() { Ok(merged) } else { Err(mistakes) }
     }

@@ -72,7 +72,8 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> Resul
             None => parts.push(format!("\n{section}")),
         }
     }
-    let (text, after) = (parts.concat(), Value::Object(after));
+    let text = parts.concat();
+    let after = Value::Object(after);
     let is_right = parse(text.as_bytes()).is_ok_and(|parsed| parsed == after);
     Ok(if is_right { text } else { write(&after)? }.into_bytes())
 }

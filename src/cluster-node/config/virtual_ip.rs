@@ -95,7 +95,8 @@ mod tests {
         ] {
             let written = format!("{start}{rest}");
             let stored = stored_form(written.as_bytes()).expect("a change");
-            let (before, after) = (NodeYaml::parse(written.as_bytes()), NodeYaml::parse(&stored));
+            let before = NodeYaml::parse(written.as_bytes());
+            let after = NodeYaml::parse(&stored);
             assert!(before.config == after.config && after.mistakes.is_empty() && after.warnings.is_empty(), "{start}");
             assert_eq!(after.config.roles.virtual_ip(), Some([192, 168, 1, 50].into()));
             assert!(String::from_utf8_lossy(&stored).contains(rest), "{start}");

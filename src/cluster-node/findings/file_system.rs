@@ -33,10 +33,11 @@ impl FileSystem {
     pub fn findings(&self) -> Vec<Finding> {
         let top = if self.point == STATE_DIRECTORY { "/var" } else { &self.point };
         let percent = |used: u64, total: u64| (u128::from(used) * 100).div_ceil(u128::from(total.max(1)));
-        let (space, inodes) =
-            (percent(self.used_bytes, self.total_bytes), percent(self.used_inodes, self.total_inodes));
+        let space = percent(self.used_bytes, self.total_bytes);
+        let inodes = percent(self.used_inodes, self.total_inodes);
         let severity = if self.is_essential { Severity::Error } else { Severity::Warning };
-        let (inodes_key, mut all) = (format!("{}:inodes", self.point), Vec::new());
+        let inodes_key = format!("{}:inodes", self.point);
+        let mut all = Vec::new();
 
         if self.is_read_only {
             let message = format!(

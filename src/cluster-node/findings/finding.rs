@@ -67,7 +67,9 @@ pub struct Finding {
 impl Finding {
     fn new(kind: Kind, severity: Severity, message: &str) -> Finding {
         let (text, remedy) = message.split_once(SEPARATOR).unwrap_or((message, ""));
-        let (key, text, remedy) = (key_of(text), text.to_owned(), remedy.to_owned());
+        let key = key_of(text);
+        let text = text.to_owned();
+        let remedy = remedy.to_owned();
         let is_cluster_wide = kind.is_of_kubernetes();
         Finding { kind, key, severity, text, remedy, is_event: false, is_cluster_wide, peers: Vec::new() }
     }
@@ -208,7 +210,8 @@ impl From<Json> for Finding {
         if let Some(remedy) = remedy
             && let Some(start) = text.strip_suffix(&format!("{SEPARATOR}{remedy}"))
         {
-            (finding.text, finding.remedy) = (start.to_owned(), remedy);
+            finding.text = start.to_owned();
+            finding.remedy = remedy;
         }
         finding
     }

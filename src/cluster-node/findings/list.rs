@@ -63,7 +63,8 @@ fn heading(error: &Finding) -> Option<&'static str> {
 impl FromIterator<Finding> for Findings {
     /// Drops repetitions, and numbers different findings that have one key.
     fn from_iter<T: IntoIterator<Item = Finding>>(all: T) -> Findings {
-        let (mut list, mut messages) = (Vec::new(), BTreeMap::new());
+        let mut list = Vec::new();
+        let mut messages = BTreeMap::new();
         for finding in all {
             let message = finding.to_string();
             for number in 1_usize.. {

@@ -107,7 +107,8 @@ mod tests {
     fn unit(history: &str) -> UnitStatus {
         let entries = history.split(", ").filter_map(|entry| entry.split_once(' '));
         let entries = entries.map(|(state, at)| json!({"state": state, "at": at.parse::<u64>().unwrap() * 1000}));
-        let (entries, restarts) = (Vec::from_iter(entries), history.matches("starting").count() - 1);
+        let entries = Vec::from_iter(entries);
+        let restarts = history.matches("starting").count() - 1;
         let unit = json!({
             "name": "web", "description": "", "since": 0, "restarts": restarts,
             "state": entries.last().unwrap()["state"], "history": entries,

@@ -105,7 +105,8 @@ fn category(letters: &mut Peekable<Chars<'_>>, mut negated: bool) -> Option<Stri
         return None;
     }
     let mut ranges = String::new();
-    let (mut start, mut end) = (0_u32, 0_u32);
+    let mut start = 0_u32;
+    let mut end = 0_u32;
     let mut put = |start: u32, end: u32| {
         // Surrogates are not characters, and `regex-lite` refuses them.
         for (start, end) in [(start, end.min(0xd800)), (start.max(0xe000), end)] {

@@ -93,7 +93,8 @@ impl EventLoop {
     /// Sends a datagram. Errors are ignored: the protocol repeats lost messages, and treats a member without a route
     /// like one that does not answer.
     fn send(&mut self, bytes: &[u8], to: SocketAddr) {
-        let (from, to) = (self.sources.get(to, Instant::now()), map_for_socket(self.v6, to));
+        let from = self.sources.get(to, Instant::now());
+        let to = map_for_socket(self.v6, to);
         let send = || reply_source::send(&self.resources.udp, &[IoSlice::new(bytes)], None, from, to);
         // The socket may report the error of an earlier datagram instead of sending this one.
         let _ = send().or_else(|_| send());
@@ -152,7 +153,8 @@ impl EventLoop {
 
     /// Prints the counters to standard error, in the form of Serf's metrics.
     fn print_counters(&self) {
-        let (timestamp, mut text) = (timestamp(), String::new());
+        let timestamp = timestamp();
+        let mut text = String::new();
         for (section, counters) in self.resources.node.stats().sections() {
             for (name, value) in counters {
                 if COUNTER_SECTIONS.contains(&section) && value.bytes().iter().all(u8::is_ascii_digit) {

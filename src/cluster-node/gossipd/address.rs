@@ -147,9 +147,11 @@ fn network(interface: &InterfaceAddress, v6: bool) -> Option<Network> {
     if !interface.flags.contains(InterfaceFlags::IFF_UP) || interface.flags.intersects(single) {
         return None;
     }
-    let (address, mask) = (interface.address?, interface.netmask?);
+    let address = interface.address?;
+    let mask = interface.netmask?;
     if let (Some(own), Some(mask)) = (address.as_sockaddr_in(), mask.as_sockaddr_in()) {
-        let (own, mask) = (own.ip(), u32::from(mask.ip()));
+        let own = own.ip();
+        let mask = u32::from(mask.ip());
         let length = mask.leading_ones() as u8;
         // The kernel accepts this broadcast address even if the interface is configured with another one. Only networks
         // up to /30 have one.
@@ -157,7 +159,8 @@ fn network(interface: &InterfaceAddress, v6: bool) -> Option<Network> {
         let fits = interface.flags.contains(InterfaceFlags::IFF_BROADCAST) && length <= 30;
         return fits.then(|| Network { own: own.into(), length, all: (all, 0).into() });
     }
-    let (own, mask) = (address.as_sockaddr_in6()?.ip(), mask.as_sockaddr_in6()?.ip());
+    let own = address.as_sockaddr_in6()?.ip();
+    let mask = mask.as_sockaddr_in6()?.ip();
     // Link-local addresses are excluded: they need a scope id, which gossip does not transmit.
     let fits = v6 && interface.flags.contains(InterfaceFlags::IFF_MULTICAST) && !own.is_unicast_link_local();
     let scope = if_nametoindex(interface.interface_name.as_str()).ok().filter(|_| fits)?;

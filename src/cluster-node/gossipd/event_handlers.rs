@@ -337,7 +337,8 @@ mod tests {
              SERF_TAG_DATA_CENTER=east\nSERF_TAG_ROLE=web\n"
         );
         assert_eq!((outcome.query, outcome.failure), (None, None));
-        let (until, from) = (Time::ZERO, "x".into());
+        let until = Time::ZERO;
+        let from = "x".into();
         let payload = b"how?".to_vec();
         scripts.enqueue(&own(), &Event::Query { key: 4, until, ltime: 9, name: "q".into(), payload, from });
         let outcome = run(&mut scripts).remove(0);

@@ -66,7 +66,8 @@ mod tests {
         let mut original = KernelRng::new();
         original.next();
         let mut copy = KernelRng { ..original };
-        let (mut first, mut second) = ([0; 12], [0; 12]);
+        let mut first = [0; 12];
+        let mut second = [0; 12];
         original.fill(&mut first);
         copy.fill(&mut second);
         assert_ne!(first, second);

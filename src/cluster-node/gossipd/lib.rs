@@ -177,7 +177,8 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
     }
     let mut running = Scripts::default();
     running.set(scripts);
-    let (has_tags_file, leaves) = (settings.tags_file.is_some(), leaves(&settings));
+    let has_tags_file = settings.tags_file.is_some();
+    let leaves = leaves(&settings);
     Ok(EventLoop::new(Resources {
         node,
         rng,

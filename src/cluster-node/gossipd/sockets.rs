@@ -87,7 +87,8 @@ pub fn next_unreachable(socket: &UdpSocket) -> nix::Result<Option<SocketAddr>> {
 
 /// Receives a datagram. Returns its length, its sender and, if the socket has several addresses, the one that was asked.
 pub fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr, Option<IpAddr>)> {
-    let (mut parts, mut space) = ([IoSliceMut::new(buffer)], reply_source::with_control_space(Vec::new()));
+    let mut parts = [IoSliceMut::new(buffer)];
+    let mut space = reply_source::with_control_space(Vec::new());
     let found = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::empty())?;
     let from = found.address.as_ref().and_then(peer).ok_or(Errno::EAFNOSUPPORT)?;
     Ok((found.bytes, from, found.cmsgs()?.find_map(|message| reply_source::destination(&message))))

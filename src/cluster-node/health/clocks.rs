@@ -16,7 +16,8 @@ const AGREED_FILE: &str = "/run/cluster-os/clocks-agreed";
 
 /// The finding about a clock that differs. The peers are not asked if all agreed within `max_age`.
 pub(crate) fn finding(paths: &Paths, document: &Document, max_age: Duration) -> Option<Finding> {
-    let (file, now) = (paths.resolve(Path::new(AGREED_FILE)), clock::since_boot());
+    let file = paths.resolve(Path::new(AGREED_FILE));
+    let now = clock::since_boot();
     let age = || now.checked_sub(files::read(&file).ok()??.parse().ok()?);
     if paths.appliance_json().exists() || age().is_some_and(|age| age < max_age.as_secs()) {
         return None;

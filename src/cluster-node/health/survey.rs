@@ -82,7 +82,8 @@ impl Survey {
                 survey.findings.extend(findings);
             }
             if let Ok(document) = &mut survey.report {
-                (document.findings, document.kubernetes) = (survey.findings.clone(), survey.kubernetes.clone());
+                document.findings = survey.findings.clone();
+                document.kubernetes = survey.kubernetes.clone();
             }
             survey
         })

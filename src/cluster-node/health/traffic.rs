@@ -53,7 +53,8 @@ pub fn regression(paths: &Paths, before: &BTreeSet<Check>, timeout: Duration) ->
 /// One entry for each check that has ended in time. A slower one is left to end with the command.
 fn run_until(paths: &Paths, wanted: BTreeSet<Check>, deadline: Instant) -> Vec<Results> {
     let (sender, receiver) = mpsc::channel();
-    let (paths, count) = (paths.clone(), wanted.len());
+    let paths = paths.clone();
+    let count = wanted.len();
     let run = move || wanted.into_iter().all(|check| sender.send(checks::run(&paths, Some(&[check].into()))).is_ok());
     drop(thread::Builder::new().spawn(run));
 

@@ -136,7 +136,8 @@ mod tests {
     fn servers(text: &str, expect: u8) -> Vec<Server> {
         let id = |name: &str| format!("{name}{name}{name}{name}{name}{name}{name}{name}-id");
         let server = |word: &str| {
-            let (alive, word) = (!word.starts_with('-'), word.trim_start_matches('-'));
+            let alive = !word.starts_with('-');
+            let word = word.trim_start_matches('-');
             let (name, vote) = word.split_once('>').map_or((word, None), |(name, vote)| (name, Some(vote)));
             let vote = vote.map(|vote| id(vote)[..8].to_owned());
             Server { id: id(name), name: name.to_owned(), alive, ballot: Ballot { expect, vote } }

@@ -94,7 +94,8 @@ mod tests {
     const C: Ipv4Addr = Ipv4Addr::new(10, 42, 0, 3);
 
     fn server() -> Choice {
-        let (role, stored) = (Role::Server, Stored::Missing);
+        let role = Role::Server;
+        let stored = Stored::Missing;
         Choice { role, bootstrap: false, expect: None, has_data: false, stored, silent: Vec::new() }
     }
 
@@ -152,7 +153,8 @@ mod tests {
 
     #[test]
     fn a_server_whose_k3s_runs_is_preferred() {
-        let (node, shown) = (Choice { stored: Stored::Server(B), ..server() }, [(A, true), (B, true), (C, true)]);
+        let node = Choice { stored: Stored::Server(B), ..server() };
+        let shown = [(A, true), (B, true), (C, true)];
         assert_eq!(node.decide(&shown, &[A, B]), Join(B));
         assert_eq!(node.decide(&shown, &[C]), Join(C));
         assert_eq!(node.decide(&shown, &[]), Join(B));

@@ -229,7 +229,9 @@ mod tests {
     fn change(role: Role, old: &str, new: &str, server: &str) -> Transition {
         let version = |text| Version::parse(&format!("v1.{text}"));
         let setup = |text| Setup { version: version(text), ..Setup::default() };
-        let (last, new, keys) = (Some(setup(old)), setup(new), EncryptionKeys::Missing);
+        let last = Some(setup(old));
+        let new = setup(new);
+        let keys = EncryptionKeys::Missing;
         Transition { role, last, new, keys, oldest_server: version(server), ignored: [].into() }
     }
 

@@ -111,7 +111,8 @@ fn etcd(nodes: &[Node], members: &Members) -> Option<Finding> {
     let servers: Vec<&Node> = nodes.iter().filter(|node| node.metadata.labels.contains_key(ETCD_LABEL)).collect();
     let down = servers.iter().filter(|node| !(node.is_ready() && node.has_address_in(&members.alive)));
     let down: Vec<String> = down.map(|node| node.name().to_owned()).collect();
-    let (all, quorum) = (servers.len(), servers.len() / 2 + 1);
+    let all = servers.len();
+    let quorum = servers.len() / 2 + 1;
     let remedy = if down.is_empty() {
         "add a third server".to_owned()
     } else {

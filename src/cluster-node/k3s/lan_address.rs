@@ -33,7 +33,8 @@ pub(super) fn started_with(paths: &Paths) -> Option<Option<IpAddr>> {
 
 /// Records the address with which k3s starts. A failure is only logged.
 pub(super) fn store(paths: &Paths, address: Option<IpAddr>) {
-    let (path, text) = (paths.k3s_lan_address(), address.map(|address| format!("{address}\n")).unwrap_or_default());
+    let path = paths.k3s_lan_address();
+    let text = address.map(|address| format!("{address}\n")).unwrap_or_default();
     if let Err(error) = files::replace(&path, &text, false, Location::Run) {
         warn!("unable to write {}: {error}; if this host's address changes, restart k3s by hand", path.display());
     }
@@ -52,7 +53,8 @@ pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subn
     let Some(now) = watch.moved(started, address, clock::since_boot()) else { return };
 
     // The lease takes requests, which the agent's loop must go on to serve.
-    let (paths, config) = (paths.clone(), config.clone());
+    let paths = paths.clone();
+    let config = config.clone();
     drop(tokio::spawn(async move {
         await_members(&paths).await;
         if started_with(&paths) == Some(started) {

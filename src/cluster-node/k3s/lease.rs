@@ -52,7 +52,8 @@ pub fn take(paths: &Paths, config: &Config, reason: Reason, urgency: Urgency) ->
 
 /// Takes the lease for a command of the owner, and waits while another change has it.
 pub fn await_turn(paths: &Paths, config: &Config, reason: Reason) -> Result<Grant, Obstacle> {
-    let (deadline, mut logged) = (clock::since_boot() + lease::GRANT_SECS, None);
+    let deadline = clock::since_boot() + lease::GRANT_SECS;
+    let mut logged = None;
     loop {
         match take(paths, config, reason, Urgency::Owner) {
             Err(obstacle) if obstacle != Obstacle::Quorum && clock::since_boot() < deadline => {

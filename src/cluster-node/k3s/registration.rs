@@ -43,7 +43,8 @@ pub(crate) fn is_password_empty(paths: &Paths) -> bool {
 ///
 /// A successor takes the password and the id of its predecessor, which a restored etcd still knows.
 pub(crate) fn write_password(paths: &Paths) -> io::Result<()> {
-    let (path, mut bytes) = (paths.resolve(Path::new(PASSWORD_PATH)), [0; 32]);
+    let path = paths.resolve(Path::new(PASSWORD_PATH));
+    let mut bytes = [0; 32];
     node::random(&mut bytes).map_err(|failure| io::Error::other(failure.text))?;
     let is_successor = node_restore::FILE.intact(paths).is_some();
     let saved = |name| fs::read(node_restore::saved(paths, name)).ok().filter(|it| is_successor && !it.is_empty());

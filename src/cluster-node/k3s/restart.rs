@@ -83,7 +83,8 @@ pub(crate) fn begin(paths: &Paths, config: &Config, reason: Reason, checks: RunC
 /// Looks at k3s if there is a trial. Returns its reason, and the trial unless it is over now.
 pub(crate) fn advance(paths: &Paths, config: &Config, checks: RunChecks) -> Option<(Reason, Option<Trial>)> {
     let before = RESTART.intact(paths)?;
-    let (mut awaited, mut fault) = (before.awaited.clone(), None);
+    let mut awaited = before.awaited.clone();
+    let mut fault = None;
     let trial = before.trial.after(observe(paths, config), now(), || {
         let results = checks(paths, Some(&before.awaited));
         awaited = results.regressions(&before.awaited).map(|(check, _)| check.clone()).collect();

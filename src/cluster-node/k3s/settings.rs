@@ -28,7 +28,8 @@ pub(super) fn configure(paths: &Paths, plan: &Plan, facts: &Facts, begin: &Start
         ));
     };
     // The token is read only now, because the operator may have changed it during the wait for a server.
-    let (token, path) = (required_token(paths, &plan.config)?, paths.resolve(Path::new(TOKEN_PATH)));
+    let token = required_token(paths, &plan.config)?;
+    let path = paths.resolve(Path::new(TOKEN_PATH));
     files::replace(&path, token.as_str(), true, Location::Run).map_err(|error| unwritable(&path, &error))?;
     let lan = lan_address::present(&plan.config, plan.config.networking.subnet);
     let text = configuration::text(&Inputs {

@@ -27,7 +27,9 @@ pub struct Output {
 pub fn output(command: &mut Command, input: &str, until: Instant) -> io::Result<Option<Output>> {
     command.stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() });
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let (mut out, mut err, stdin) = (child.stdout.take(), child.stderr.take(), child.stdin.take());
+    let mut out = child.stdout.take();
+    let mut err = child.stderr.take();
+    let stdin = child.stdin.take();
     // Read both pipes in threads: the child would block on a full pipe.
     let stdout_reader = spawn(move || text(out.as_mut()));
     let stderr_reader = spawn(move || text(err.as_mut()));
@@ -39,7 +41,8 @@ pub fn output(command: &mut Command, input: &str, until: Instant) -> io::Result<
     loop {
         match child.try_wait()? {
             Some(status) => {
-                let (out, err) = (stdout_reader.join().unwrap_or_default(), stderr_reader.join().unwrap_or_default());
+                let out = stdout_reader.join().unwrap_or_default();
+                let err = stderr_reader.join().unwrap_or_default();
                 return Ok(Some(Output { status, out, err }));
             }
             None if Instant::now() < until => sleep(POLL_INTERVAL),

@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn a_move_goes_to_the_next_address_that_is_free() {
-        let (identity, small): (_, Subnet) = (Identity::from_seed(&[1; 32]), "10.9.8.0/29".parse().unwrap());
+        let identity = Identity::from_seed(&[1; 32]);
+        let small: Subnet = "10.9.8.0/29".parse().unwrap();
         let id = identity.node_id();
         let second = (1, address(id, small, 1));
         assert_eq!(next(id, small, 0, &[].into()), Some(second));

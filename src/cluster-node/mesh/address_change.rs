@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn a_new_default_route_counts_unless_more_members_are_reached_from_the_old_address() {
-        let (old, new) = (at("10.9.9.9"), at("192.0.2.1"));
+        let old = at("10.9.9.9");
+        let new = at("192.0.2.1");
         for (sources, moves) in [(vec![], true), (vec![old, new], true), (vec![old, old, new], false)] {
             assert_eq!(is_better(new, old, &[old, new], sources.into_iter()), moves);
         }
@@ -73,7 +74,8 @@ mod tests {
 
     #[test]
     fn a_vpn_takes_a_node_from_its_lan_only_with_most_members() {
-        let (lan, vpn) = (at("192.168.1.10"), at("10.8.0.2"));
+        let lan = at("192.168.1.10");
+        let vpn = at("10.8.0.2");
         for (sources, moves) in [(vec![], false), (vec![lan, vpn], false), (vec![lan, vpn, vpn], true)] {
             assert_eq!(is_better(vpn, lan, &[lan], sources.into_iter()), moves);
         }
@@ -82,7 +84,8 @@ mod tests {
 
     #[test]
     fn a_host_that_keeps_its_address_stays_whatever_else_it_gets() {
-        let (one, two) = (at("192.0.2.1"), at("192.0.2.2"));
+        let one = at("192.0.2.1");
+        let two = at("192.0.2.2");
         let mut tracker = AddressTracker::default();
         for now in [0, 1, 100] {
             assert_eq!(tracker.update(one, &[two, one], Some(two), now), None);
@@ -92,7 +95,8 @@ mod tests {
 
     #[test]
     fn a_new_address_is_reported_once_it_stands_and_once() {
-        let (old, new) = (at("192.0.2.1"), at("192.0.2.2"));
+        let old = at("192.0.2.1");
+        let new = at("192.0.2.2");
         let mut tracker = AddressTracker::default();
         // The host has no address for a while: there is nothing to announce.
         assert_eq!((tracker.update(old, &[], None, 10), tracker.secs_until_due(10)), (None, None));
@@ -111,7 +115,9 @@ mod tests {
 
     #[test]
     fn one_that_does_not_stand_is_not_reported() {
-        let (old, new, third) = (at("192.0.2.1"), at("192.0.2.2"), at("192.0.2.3"));
+        let old = at("192.0.2.1");
+        let new = at("192.0.2.2");
+        let third = at("192.0.2.3");
         let mut tracker = AddressTracker::default();
         for (now, host) in [(0, new), (1, third), (2, new), (3, third)] {
             assert_eq!(tracker.update(old, &[host], Some(host), now), None);

@@ -57,7 +57,8 @@ impl BootTracker {
         if too_soon || !new_boot.is_reboot && has_live_session(peer, now) {
             return false;
         }
-        (self.new_boot, self.replaced_at) = (None, Some(now));
+        self.new_boot = None;
+        self.replaced_at = Some(now);
         true
     }
 }
@@ -187,8 +188,11 @@ mod tests {
             ),
             known in any::<bool>(),
         ) {
-            let (mut boots, mut now, mut held) = (BootTracker::default(), NOW, peer(known.then_some(NOW - 1)));
-            let (mut last, mut observed_at) = (None, NOW);
+            let mut boots = BootTracker::default();
+            let mut now = NOW;
+            let mut held = peer(known.then_some(NOW - 1));
+            let mut last = None;
+            let mut observed_at = NOW;
             let mut replaced_at: Vec<u64> = Vec::new();
             for step in steps {
                 now += 1;

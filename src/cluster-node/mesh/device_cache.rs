@@ -91,7 +91,8 @@ pub fn needs_fresh_read(observed: &Observed, operations: &[Operation], now: u64)
 pub fn force_keepalives(observed: &Observed, wanted: impl Fn(&ObservedPeer) -> bool) -> Vec<Operation> {
     let peers = || observed.peers.iter().filter(|peer| peer.keepalive != 0 && wanted(peer));
     let set = |peer: &ObservedPeer, keepalive: u16| {
-        let (key, keepalive) = (peer.key, Some(keepalive));
+        let key = peer.key;
+        let keepalive = Some(keepalive);
         Operation::Update { key, endpoint: None, allowed: None, keepalive, psk: None }
     };
     peers().map(|peer| set(peer, 0)).chain(peers().map(|peer| set(peer, peer.keepalive))).collect()
@@ -118,7 +119,8 @@ pub fn restore_endpoints(before: &Observed, after: &Observed) -> Vec<Operation> 
         let old = known.get(&peer.key)?;
         let silent = (old.rx, old.handshake) == (peer.rx, peer.handshake);
         let endpoint = old.endpoint.filter(|endpoint| silent && peer.endpoint != Some(*endpoint))?;
-        let (key, endpoint) = (peer.key, Some(endpoint));
+        let key = peer.key;
+        let endpoint = Some(endpoint);
         Some(Operation::Update { key, endpoint, allowed: None, keepalive: None, psk: None })
     };
     after.peers.iter().filter_map(back).collect()
@@ -160,7 +162,8 @@ mod tests {
 
     #[test]
     fn what_was_done_is_known() {
-        let (one, two) = (spec(1, "192.0.2.1:1", &["10.42.0.1"]), spec(2, "192.0.2.2:1", &["10.42.0.2"]));
+        let one = spec(1, "192.0.2.1:1", &["10.42.0.1"]);
+        let two = spec(2, "192.0.2.2:1", &["10.42.0.2"]);
         let mut held = device(vec![seen(&one, Some(NOW), 7), seen(&two, None, 0)]);
         let mut wish = vec![
             PeerSpec { keepalive: 25, psk: Psk::new([5; 32]), ..spec(1, "192.0.2.9:1", &["10.42.0.2", "10.42.0.9"]) },
@@ -182,7 +185,8 @@ mod tests {
         let one = PeerSpec { keepalive: 25, ..spec(1, "192.0.2.1:1", &["10.42.0.1"]) };
         let mut held = device(vec![seen(&one, Some(NOW), 7), seen(&spec(2, "192.0.2.2:1", &["10.42.0.2"]), None, 0)]);
         assert_eq!(force_keepalives(&held, |peer| peer.key != one.key), []);
-        let (before, operations) = (held.clone(), force_keepalives(&held, |_| true));
+        let before = held.clone();
+        let operations = force_keepalives(&held, |_| true);
         let set_keepalive = |keepalive| Operation::Update {
             key: one.key,
             endpoint: None,
@@ -219,7 +223,8 @@ mod tests {
 
     #[test]
     fn an_endpoint_that_moved_by_itself_stays_and_one_that_was_moved_goes_back() {
-        let (here, there) = (spec(1, "192.0.2.1:1", &["10.42.0.1"]), spec(1, "198.51.100.7:40000", &["10.42.0.1"]));
+        let here = spec(1, "192.0.2.1:1", &["10.42.0.1"]);
+        let there = spec(1, "198.51.100.7:40000", &["10.42.0.1"]);
         let back = |before: (Option<u64>, u64), after: (Option<u64>, u64)| {
             restore_endpoints(
                 &device(vec![seen(&here, before.0, before.1)]),
@@ -237,7 +242,8 @@ mod tests {
 
     #[test]
     fn the_last_handshake_outlives_its_session() {
-        let (one, other) = (spec(1, "10.0.0.1:1", &[]), spec(2, "10.0.0.2:1", &[]));
+        let one = spec(1, "10.0.0.1:1", &[]);
+        let other = spec(2, "10.0.0.2:1", &[]);
         let before = device(vec![seen(&one, Some(NOW), 0), seen(&other, Some(NOW), 0)]);
         let mut after = device(vec![
             seen(&other, Some(NOW + 9), 0),

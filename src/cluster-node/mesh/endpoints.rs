@@ -131,7 +131,10 @@ impl EndpointSelector {
         for (key, state) in &mut self.0 {
             state.steered = peers.get(key).copied();
             if state.steered.is_some() {
-                (state.since, state.attempts, state.answered, state.abandoned) = (None, 0, None, None);
+                state.since = None;
+                state.attempts = 0;
+                state.answered = None;
+                state.abandoned = None;
             }
         }
     }
@@ -159,7 +162,8 @@ impl EndpointSelector {
     pub(super) fn take_answer(&mut self, key: &WgKey, now: u64) -> Option<SocketAddr> {
         let state = self.0.get_mut(key)?;
         let endpoint = state.answered.take()?;
-        (state.since, state.last_source) = (Some(now), Some(endpoint));
+        state.since = Some(now);
+        state.last_source = Some(endpoint);
         Some(endpoint)
     }
 
@@ -185,7 +189,8 @@ impl EndpointSelector {
         let Some(state) = self.0.get_mut(&peer.key) else { return false };
         let needs_replacing = state.boots.needs_replacing(peer, now);
         if needs_replacing {
-            (state.since, state.attempts) = (None, 0);
+            state.since = None;
+            state.attempts = 0;
         }
         needs_replacing
     }
@@ -210,12 +215,16 @@ impl EndpointSelector {
         let state = self.0.entry(peer.key).or_default();
         if has_live_session(peer, now) && state.abandoned.is_some() && state.abandoned == peer.endpoint {
             if state.since.is_none_or(|since| now.abs_diff(since) >= ATTEMPT_SECS) {
-                (state.since, state.probe_due) = (Some(now), true);
+                state.since = Some(now);
+                state.probe_due = true;
             }
             return None;
         }
         if has_live_session(peer, now) {
-            (state.last_source, state.since, state.attempts, state.probe_due) = (peer.endpoint, None, 0, false);
+            state.last_source = peer.endpoint;
+            state.since = None;
+            state.attempts = 0;
+            state.probe_due = false;
         }
         state.abandoned = None;
         let mut endpoints = state.announced.endpoints(state.last_source);

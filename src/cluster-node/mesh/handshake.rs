@@ -52,7 +52,8 @@ impl Handshake {
         sender_index: [u8; 4],
         time: u64,
     ) -> (Vec<u8>, Handshake) {
-        let (own, ephemeral) = (StaticSecret::from(*own), StaticSecret::from(*ephemeral));
+        let own = StaticSecret::from(*own);
+        let ephemeral = StaticSecret::from(*ephemeral);
         let there = PublicKey::from(peer.0);
         let mut chain = digest(&[CONSTRUCTION]);
         let mut hash = digest(&[&*digest(&[&*chain, IDENTIFIER]), &peer.0]);

@@ -74,7 +74,8 @@ pub fn block_contains(file: &[u8], line: &str) -> bool {
 /// The start and end of the block: of the last start marker that an end marker follows.
 fn block(file: &[u8]) -> Option<(usize, usize)> {
     let mut at = 0;
-    let (mut begin, mut found) = (None, None);
+    let mut begin = None;
+    let mut found = None;
     for line in file.split_inclusive(|byte| *byte == b'\n') {
         let end = at + line.len();
         if line == BEGIN_MARKER.as_bytes() {

@@ -246,7 +246,8 @@ mod tests {
         assert_eq!(keyring.fingerprints(), ["e0f557d0".parse().unwrap()]);
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         assert_eq!(hex(&keyring.tag(b"message")), "26f6b55141093b7302dcc17b0adf2b99");
-        let (one, other) = (record(2, &keyring), record(3, &keyring));
+        let one = record(2, &keyring);
+        let other = record(3, &keyring);
         let psk = keyring.preshared_key(&one, &other).unwrap();
         assert_eq!(hex(psk.bytes()), "7a71af1e0f43f55bbdb3293979a438e337ecfd282d78a44c2dc4c96dadc0ede8");
         assert_eq!(keyring.preshared_key(&other, &one), Some(psk));
@@ -255,7 +256,9 @@ mod tests {
     #[test]
     fn any_key_that_is_held_makes_a_tag_good_and_no_other() {
         let message = b"message";
-        let (old, both, new) = (ring(&[1]), ring(&[2, 1]), ring(&[2]));
+        let old = ring(&[1]);
+        let both = ring(&[2, 1]);
+        let new = ring(&[2]);
         assert!(both.verify_tag(message, &old.tag(message)) && both.verify_tag(message, &new.tag(message)));
         assert!(new.verify_tag(message, &both.tag(message)) && !old.verify_tag(message, &both.tag(message)));
         assert!(!both.verify_tag(b"massage", &old.tag(message)));
@@ -265,14 +268,19 @@ mod tests {
 
     #[test]
     fn a_pair_has_one_key_at_every_step_of_a_rotation() {
-        let (old, brought, used, new) = (ring(&[1]), ring(&[1, 2]), ring(&[2, 1]), ring(&[2]));
+        let old = ring(&[1]);
+        let brought = ring(&[1, 2]);
+        let used = ring(&[2, 1]);
+        let new = ring(&[2]);
         let psk = |first: &Keyring, second: &Keyring| {
             let (one, other) = two(first, second);
-            let (here, there) = (first.preshared_key(&one, &other), second.preshared_key(&other, &one));
+            let here = first.preshared_key(&one, &other);
+            let there = second.preshared_key(&other, &one);
             assert_eq!(here, there);
             here
         };
-        let (before, after) = (psk(&old, &old).unwrap(), psk(&new, &new).unwrap());
+        let before = psk(&old, &old).unwrap();
+        let after = psk(&new, &new).unwrap();
         assert_ne!(before, after);
         // Whichever node changes first, both always use the same key, and never one that only one of them holds.
         for (first, second, expected) in [

@@ -413,7 +413,8 @@ mod tests {
 
     #[test]
     fn a_live_session_follows_a_peer_that_has_left_its_endpoint_and_answers_elsewhere() {
-        let (old, new) = ("192.0.2.1:1", "203.0.113.1:1");
+        let old = "192.0.2.1:1";
+        let new = "203.0.113.1:1";
         let wanted = [PeerSpec { keepalive: 25, ..spec(1, old, &["10.42.0.1/32"]) }];
         let announced = |endpoint: &str| [(key(1), Announced { signed: vec![at(endpoint)], gossip: None })];
         let mut selector = EndpointSelector::default();

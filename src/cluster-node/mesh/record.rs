@@ -419,7 +419,8 @@ mod tests {
     fn every_changed_tag_and_every_other_name_is_refused() {
         let identity = Identity::from_seed(&[1; 32]);
         let other = Identity::from_seed(&[2; 32]);
-        let (tags, keyring) = (tags(&identity), keyring(1));
+        let tags = tags(&identity);
+        let keyring = keyring(1);
         let forged = Err(RecordError::Forged(identity.node_id().clone()));
         assert_eq!(Record::decode("node2", &tags, &keyring), forged);
         for (key, value) in [
@@ -465,7 +466,8 @@ mod tests {
     #[test]
     fn what_is_missing_or_malformed_is_named() {
         let identity = Identity::from_seed(&[1; 32]);
-        let (tags, keyring) = (tags(&identity), keyring(1));
+        let tags = tags(&identity);
+        let keyring = keyring(1);
         assert_eq!(Record::decode("node1", &Tags::new(), &keyring), Err(RecordError::None));
         for key in TAGS {
             if !["st", "up", "mtu", "eps"].contains(&key) {

@@ -55,7 +55,8 @@ impl LastStep {
     }
 
     fn write(paths: &Paths, source: Source, lead_secs: u64) {
-        let (path, step) = (paths.clock_json(), LastStep { source, boot_time: boot_time(), to: now(), lead_secs });
+        let path = paths.clock_json();
+        let step = LastStep { source, boot_time: boot_time(), to: now(), lead_secs };
         let text = serde_json::to_string(&step).map_err(io::Error::from);
         if let Err(error) = text.and_then(|text| files::replace(&path, &text, false, Location::Run)) {
             warn!("unable to write {}: {error}; the peers take this clock for a hardware clock", path.display());
@@ -83,7 +84,8 @@ fn lead_secs(from: u64, to: u64, built: Option<u64>) -> u64 {
 pub fn reading(paths: &Paths) -> Reading {
     let unset = if check_present(now()).is_ok() { Source::Hardware } else { Source::Guess };
     let recorded = LastStep::read(paths).map_or(unset, |step| step.source);
-    let (source, now) = (if is_synchronized() { Source::Server } else { recorded }, clocks());
+    let source = if is_synchronized() { Source::Server } else { recorded };
+    let now = clocks();
     Reading { unix_ms: now.unix_ms, source, is_established: since_boot() >= ESTABLISHED_SECS }
 }
 
@@ -175,7 +177,8 @@ impl TimeStore {
 
     /// Writes the present time, unless the clock is implausible. Only the first failure is logged.
     fn write(&mut self) {
-        let (path, now) = (self.paths.clock(), now());
+        let path = self.paths.clock();
+        let now = now();
         let now = LastStep::read(&self.paths).map_or(now, |step| step.time_to_store(now));
         if check_plausible(now, built()).is_err() {
             return;
@@ -206,7 +209,8 @@ pub fn restore(paths: &Paths) {
     });
     let now = now();
     let Some((to, why)) = correction_target(now, stored, built()) else { return };
-    let (from, then) = (date(now), date(to));
+    let from = date(now);
+    let then = date(to);
     match set_clock(Duration::from_secs(to)) {
         Ok(()) => {
             info!("the clock was behind: it is set forward from {from} to {then}, {why}");
@@ -325,7 +329,8 @@ mod tests {
 
     #[test]
     fn the_clock_goes_to_the_latest_of_all_and_never_back() {
-        let (up, built) = ("when this node was up last", "when this program was built");
+        let up = "when this node was up last";
+        let built = "when this program was built";
         for (stored, source, expected) in [
             (None, None, None),
             (Some(NOW), Some(NOW), None),

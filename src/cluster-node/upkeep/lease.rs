@@ -394,7 +394,8 @@ mod tests {
         cluster.off = Some("c");
         assert_eq!(cluster.take("b", Reason::Image), held("c", Reason::K3sSettings));
 
-        (cluster.off, cluster.now) = (None, GRANT_SECS);
+        cluster.off = None;
+        cluster.now = GRANT_SECS;
         assert_eq!(cluster.take("b", Reason::Image), held("c", Reason::K3sSettings));
         cluster.off = Some("c");
         assert!(cluster.take("b", Reason::Image).is_ok());

@@ -96,7 +96,8 @@ impl ApplianceStatus {
             (Some(cause), _) => Err(cause.clone()),
             (None, None) => Err("this machine has not found its disk; 'node-agent status' says more".to_owned()),
             (None, Some(Disks { boot, node, .. })) if boot != node => {
-                let (stick, disk) = (boot.display(), node.display());
+                let stick = boot.display();
+                let disk = node.display();
                 Err(format!(
                     "this machine booted from {stick}, and the node is on {disk}; take {stick} out, if it is still in, and reboot"
                 ))

@@ -8,7 +8,8 @@ use k3s_policy::Role;
 /// The node.yaml of a machine that joins its cluster anew. The key in `current` may be outdated, and the addresses of
 /// the other nodes are lost with the data, so both come from an invitation.
 pub fn rejoining(current: &[u8], invitation: &[u8]) -> Result<String, String> {
-    let (own, invited) = (NodeYaml::parse(current).config, NodeYaml::parse(invitation).config);
+    let own = NodeYaml::parse(current).config;
+    let invited = NodeYaml::parse(invitation).config;
     let key = invited.cluster.auth_key.as_ref().ok_or("the invitation has no key")?;
     let mut targets = own.discovery.bootstrap_peers.clone();
     targets.extend(

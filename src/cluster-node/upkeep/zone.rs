@@ -37,7 +37,8 @@ mod tests {
 
         let schedule = Schedule::parse("0 3 * * *").unwrap();
         let hour = |zone: &Zone, after| zone.next(&schedule, after).unwrap() % 86_400 / 3600;
-        let (january, july) = (1_800_000_000, 1_815_000_000);
+        let january = 1_800_000_000;
+        let july = 1_815_000_000;
         assert_eq!([hour(&zone, january), hour(&zone, july), hour(&Zone::default(), july)], [8, 7, 3]);
         assert_eq!(Zone::parse(b"# zone.tab"), None);
     }

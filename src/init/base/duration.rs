@@ -14,7 +14,9 @@ const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Parses a duration: `250ms`, `10s`, `1m30s`, `1h`, up to a year. Each unit may occur once, the largest first. `None`
 /// for any other text.
 pub fn parse(text: &str) -> Option<Duration> {
-    let (mut rest, mut units, mut millis) = (text, UNITS.as_slice(), 0_u64);
+    let mut rest = text;
+    let mut units = UNITS.as_slice();
+    let mut millis = 0_u64;
     loop {
         let (number, after) = rest.split_at_checked(rest.bytes().take_while(u8::is_ascii_digit).count())?;
         let (unit, after) = after.split_at_checked(after.bytes().take_while(u8::is_ascii_alphabetic).count())?;

@@ -90,7 +90,9 @@ fn wrapped(line: &str) -> String {
 pub fn completions(program: Command, shell: Shell) -> String {
     // With a long description, clap would describe `-h` as the short form of `--help`.
     let program = program.mut_subcommands(|command| command.long_about(None));
-    let (name, mut program, mut script) = (program.get_name().to_owned(), built(program), Vec::new());
+    let name = program.get_name().to_owned();
+    let mut program = built(program);
+    let mut script = Vec::new();
     match shell {
         Shell::Bash => clap_complete::generate(clap_complete::aot::Bash, &mut program, &name, &mut script),
         Shell::Zsh => clap_complete::generate(clap_complete::aot::Zsh, &mut program, &name, &mut script),

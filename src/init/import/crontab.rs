@@ -46,7 +46,8 @@ fn split_schedule(line: &str) -> (Fields<'_>, &str) {
         _ => 5,
     };
 
-    let (mut fields, mut rest) = (Vec::new(), line);
+    let mut fields = Vec::new();
+    let mut rest = line;
     for _ in 0..count {
         let (field, after) = first_word(rest);
         fields.push(if field == "?" { "*" } else { field });
@@ -101,7 +102,9 @@ fn assignment(line: &str) -> Option<(&str, &str)> {
 fn has_users(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> Result<bool, String> {
     let mut search = host.context.variables.get("PATH").map(String::as_str);
     // The first word that is only a user, only a command, and neither, each with its place.
-    let (mut user, mut command, mut unknown) = (None, None, None);
+    let mut user = None;
+    let mut command = None;
+    let mut unknown = None;
     for (place, line) in lines {
         if let Some(("PATH", value)) = assignment(line) {
             search = Some(value);

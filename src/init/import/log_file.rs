@@ -29,7 +29,8 @@ impl LogFile {
     pub fn parse(text: &str) -> Option<LogFile> {
         let (settings, path) = text.split_at(text.find('/')?);
         let mut parts = settings.split(':');
-        let (max_bytes, backups) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let max_bytes = parts.next()?.parse().ok()?;
+        let backups = parts.next()?.parse().ok()?;
         let is_shown = parts.clone().any(|part| part == "show");
         let syslog = parts.find_map(|part| part.strip_prefix("syslog=")).map(str::to_owned);
         Some(LogFile { path: path.to_owned(), max_bytes, backups, is_shown, syslog })

@@ -86,7 +86,8 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
 fn inspect_env_file(path: &str, host: &Host<'_>, plan: &mut Plan) -> Result<Option<String>, String> {
     let text = (host.read)(path).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
-    let (mut bytes, mut port) = ([text.as_bytes(), &[0]].concat(), None);
+    let mut bytes = [text.as_bytes(), &[0]].concat();
+    let mut port = None;
     for assignment in Assignments::new(&mut bytes) {
         let assignment = assignment.map_err(|mistake| format!("{path}: {mistake}"))?;
         let whole = assignment.text.to_string_lossy();

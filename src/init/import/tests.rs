@@ -174,7 +174,8 @@ fn states_between_two_documents_are_reported_once() {
     let states = [(0, Starting), (1, Up), (9, Backoff), (1009, Waiting), (1009, Starting), (1010, Up), (3000, Done)];
     let history =
         states.map(|(at, state)| HistoryEntry { at, state, pid: (state == Up).then_some(7), why: None }).into();
-    let (first_start_us, last_exit) = (Some(0), Some(ExitReason::Code(0)));
+    let first_start_us = Some(0);
+    let last_exit = Some(ExitReason::Code(0));
     let unit =
         UnitStatus { name: "a".into(), restarts: 1, history, first_start_us, last_exit, ..UnitStatus::default() };
     let status = Status { written: 3000, units: vec![unit], ..Status::default() };
@@ -362,9 +363,11 @@ fn the_state_depends_on_startsecs() {
         (UnitState::Failed, Some(Reason::GaveUp), 4, State::Fatal, "details)"),
         (UnitState::Done, None, 60, State::Exited, "EXITED    Jan 01 12:01 AM"),
     ] {
-        let (pid, written) = ((state == UnitState::Up).then_some(7), seconds * 1000);
+        let pid = (state == UnitState::Up).then_some(7);
+        let written = seconds * 1000;
         let history = vec![HistoryEntry { state: UnitState::Starting, ..HistoryEntry::default() }];
-        let (since, ready_ms) = (if pid.is_some() { 0 } else { written }, Some(0));
+        let since = if pid.is_some() { 0 } else { written };
+        let ready_ms = Some(0);
         let unit = UnitStatus {
             name: "a".into(),
             state,
@@ -385,7 +388,8 @@ fn the_state_depends_on_startsecs() {
 
 #[test]
 fn an_update_of_one_group_leaves_the_others() {
-    let (old, new) = (program("[program:b]\ncommand=b").0, program("startsecs=9\n[program:c]\ncommand=c").0);
+    let old = program("[program:b]\ncommand=b").0;
+    let new = program("startsecs=9\n[program:c]\ncommand=c").0;
     assert!(changes(&old, &new).into_values().eq([Change::Changed, Change::Disappeared, Change::Available]));
     assert!(changes(&with_groups(&old, &new, &["a", "c"]), &new).into_keys().eq(["b"]));
 }

@@ -59,7 +59,8 @@ pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
         Command::Halt(to) => request::shut_down("halt", &to.target),
         Command::Logs(LogsArgs { units, follow, lines, since, previous, target }) => {
             let count = lines.unwrap_or(if since.is_some() { u64::MAX } else { DEFAULT_LOG_LINES });
-            let (names, range) = (without_duplicates(units), TimeRange { since, until: None });
+            let names = without_duplicates(units);
+            let range = TimeRange { since, until: None };
             logs::run(LogOptions { names, follow, previous, count, range, journal: None, target })
         }
         Command::Graph { files, svg, target, .. } => draw::graph(svg, &files, &target),

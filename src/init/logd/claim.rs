@@ -93,7 +93,8 @@ impl Claim {
             }
         };
         let moved = suffix != self.suffix;
-        (self.suffix, self.index) = (suffix, index);
+        self.suffix = suffix;
+        self.index = index;
         (moved, choice)
     }
 
@@ -249,7 +250,8 @@ mod tests {
         let _locked = Index::take(&dir.join(INDEX_FILE), "another").unwrap();
         let obstacle = dir.join(format!("{INDEX_FILE}-2"));
         fs::create_dir(&obstacle).unwrap();
-        let (mut claim, now) = (Claim::new(&dir), Instant::now());
+        let mut claim = Claim::new(&dir);
+        let now = Instant::now();
         assert_eq!(claim.hold(now), (true, None));
         fs::remove_dir(obstacle).unwrap();
         assert_eq!(claim.hold(now + CHECK_INTERVAL), (false, Some(Choice::OtherInit)));

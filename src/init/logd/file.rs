@@ -91,7 +91,8 @@ impl LogFile {
 
     /// Sets the suffix of the file name.
     pub fn rename(&mut self, suffix: &str) {
-        let (base, path) = (self.base.clone(), with(&self.base, suffix));
+        let base = self.base.clone();
+        let path = with(&self.base, suffix);
         *self =
             LogFile { base, path, retention: self.retention, open: None, write_failure: None, rotation_failure: None };
     }

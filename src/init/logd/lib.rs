@@ -101,7 +101,8 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             None
         }
     };
-    let (mut pipes, mut sources) = (Vec::new(), Vec::new());
+    let mut pipes = Vec::new();
+    let mut sources = Vec::new();
     for Pipe { number, name, retention, bare } in options.pipes {
         match inherited::take(number).and_then(nonblocking) {
             Ok(pipe) => {

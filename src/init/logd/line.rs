@@ -131,7 +131,8 @@ mod tests {
 
     /// Each line by its text, and each start of a process as `START`.
     fn items(chunks: &[&[u8]]) -> Vec<String> {
-        let (mut out, mut lines) = (Vec::new(), LineSplitter::default());
+        let mut out = Vec::new();
+        let mut lines = LineSplitter::default();
         let mut each = |item: Item<'_>| {
             out.push(match item {
                 Item::Line(line) => {

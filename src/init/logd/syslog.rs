@@ -55,7 +55,8 @@ fn hand_over(socket: &OwnedFd, buffer: &mut [u8]) {
 /// # Errors
 /// `EAGAIN` if there are none.
 pub fn read(socket: &OwnedFd, buffer: &mut [u8]) -> Result<usize, Errno> {
-    let (mut message, mut lines) = ([0; MAX_MESSAGE_BYTES], Vec::new());
+    let mut message = [0; MAX_MESSAGE_BYTES];
+    let mut lines = Vec::new();
     if dev_log::is_replaced(socket) {
         hand_over(socket, &mut message);
         return Ok(0);

@@ -47,8 +47,10 @@ pub fn trim() {
     const STACK_MARGIN_BYTES: usize = 2 * PAGE_BYTES;
     /// The stack was never deeper than this. Nothing else is mapped for a megabyte below its end.
     const MAX_STACK_BYTES: usize = 256 * 1024;
-    let (from, to) = ((&raw const __executable_start).addr(), (&raw const etext).addr());
-    let (from, to) = (from.next_multiple_of(PAGE_BYTES), to - to % PAGE_BYTES);
+    let from = (&raw const __executable_start).addr();
+    let to = (&raw const etext).addr();
+    let from = from.next_multiple_of(PAGE_BYTES);
+    let to = to - to % PAGE_BYTES;
     let near = ((&raw const from).addr() - STACK_MARGIN_BYTES) / PAGE_BYTES * PAGE_BYTES;
 
     crate::allocator::release();

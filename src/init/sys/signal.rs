@@ -20,7 +20,8 @@ impl SignalSet {
 
     /// The set of these signals.
     pub const fn of(signals: &[i32]) -> SignalSet {
-        let (mut bits, mut remaining) = (0, signals);
+        let mut bits = 0;
+        let mut remaining = signals;
         while let [signal, rest @ ..] = remaining {
             bits |= 1 << (*signal - 1);
             remaining = rest;
@@ -127,7 +128,8 @@ pub(super) fn next(limit: Duration) -> Option<i32> {
 /// Replaces the signal mask. Returns the former one. Async-signal-safe.
 pub(super) fn set_mask(mask: SignalSet) -> SignalSet {
     let mut before = 0_u64;
-    let (new, old) = ((&raw const mask.0).expose_provenance(), (&raw mut before).expose_provenance());
+    let new = (&raw const mask.0).expose_provenance();
+    let old = (&raw mut before).expose_provenance();
     // SAFETY: both are kernel signal sets of 8 bytes.
     unsafe { call(libc::SYS_rt_sigprocmask, [libc::SIG_SETMASK as usize, new, old, SIGSET_BYTES]) };
     SignalSet(before)
@@ -143,7 +145,8 @@ pub(super) fn pending() -> SignalSet {
 
 /// Removes those signals of `wanted` that are blocked and pending. Returns them.
 pub(super) fn consume_pending(wanted: SignalSet) -> SignalSet {
-    let (now, mut taken) = (libc::timespec { tv_sec: 0, tv_nsec: 0 }, SignalSet::EMPTY);
+    let now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    let mut taken = SignalSet::EMPTY;
     for signal in wanted.iter() {
         let one = SignalSet::of(&[signal]);
         let arguments = [(&raw const one.0).expose_provenance(), 0, (&raw const now).expose_provenance(), SIGSET_BYTES];
@@ -223,7 +226,8 @@ impl Signals {
     /// Takes the next pending signal, without blocking. The descriptor is not read, because gVisor before April 2026
     /// leaves out the value of a queued signal there.
     pub fn next(&self) -> Option<Received> {
-        let (mask, now) = (!FAULTS.0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+        let mask = !FAULTS.0;
+        let now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
         // SAFETY: all-zero is a valid siginfo_t, and any bytes are valid for the fields that are read. The kernel reads
         // a set of 8 bytes and a time.
         let received = unsafe {

@@ -46,7 +46,8 @@ pub fn boot_again(variables: &Variables) -> Result<Vec<Write>, String> {
 /// # Errors
 /// Every number is taken.
 pub fn add_entry(variables: &Variables, esp: &Partition, loader: &str) -> Result<Vec<Write>, String> {
-    let (option, order) = (load_option(esp, loader), numbers(variables, ORDER));
+    let option = load_option(esp, loader);
+    let order = numbers(variables, ORDER);
 
     // Some firmware completes the device path, so an entry is recognised by the GUID.
     let guid = esp.guid.to_disk();

@@ -52,7 +52,8 @@ pub struct Disk {
 impl Disk {
     /// Its names. That of a partition has `-partN` appended.
     pub fn names(&self) -> Vec<String> {
-        let (model, serial) = (self.model.as_deref().map(encode), self.serial.as_deref().map(encode));
+        let model = self.model.as_deref().map(encode);
+        let serial = self.serial.as_deref().map(encode);
         let both = model.zip(serial.as_ref()).map(|(model, serial)| format!("{model}_{serial}"));
         let wwid = self.wwid.as_deref().map(encode);
 

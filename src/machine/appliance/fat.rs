@@ -15,7 +15,8 @@ pub fn used_ranges(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<R
         Some(boot_sector.get(offset..offset + length)?.iter().rfold(0, |value, byte| value << 8 | u64::from(*byte)))
     };
     let sector_bytes = field(11, 2)?;
-    let (cluster_bytes, table_offset) = (field(13, 1)? * sector_bytes, field(14, 2)? * sector_bytes);
+    let cluster_bytes = field(13, 1)? * sector_bytes;
+    let table_offset = field(14, 2)? * sector_bytes;
     let table_bytes = field(36, 4)? * sector_bytes;
     // FAT12 and FAT16 have the length of their table at offset 22.
     if field(22, 2)? != 0 || cluster_bytes == 0 || !(1..=MAX_TABLE_BYTES).contains(&table_bytes) {

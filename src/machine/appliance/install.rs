@@ -201,7 +201,8 @@ impl Install {
 
     /// The partition table for the target, if the node can be installed there.
     fn table(&self, facts: &Facts, disk: &Disk, own: &Table) -> Result<Table, Refusal> {
-        let (request, path) = (&self.request, || disk.path.clone());
+        let request = &self.request;
+        let path = || disk.path.clone();
         let is_resumed = is_resumed(facts, disk);
         match &request.contents {
             _ if request.sector_bytes != SECTOR_BYTES => return Err(Refusal::SectorSize(path(), request.sector_bytes)),

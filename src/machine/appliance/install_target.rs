@@ -227,7 +227,8 @@ mod tests {
 
     #[test]
     fn only_an_ordinary_boot_from_a_stick_installs() {
-        let (here, elsewhere) = (["a".to_owned(), "b".to_owned()], ["c".to_owned()]);
+        let here = ["a".to_owned(), "b".to_owned()];
+        let elsewhere = ["c".to_owned()];
         let own_disk = Some(Attachment::Usb);
         let usual = Boot { own_disk, has_config_fault: false, refused: None, machine_ids: &here, is_trial: false };
         let installs = |boot: Boot| boot.installs(Permission::Erase);
@@ -290,7 +291,8 @@ mod tests {
 
     #[test]
     fn no_node_and_none_of_two_is_chosen() {
-        let (windows, node) = (disk(Contents::OtherSystem), disk(Contents::Node));
+        let windows = disk(Contents::OtherSystem);
+        let node = disk(Contents::Node);
         let refusal = |disks: &[Candidate]| {
             let obstacle = choose(disks, &[]).unwrap_err();
             (obstacle.to_string().contains("take the stick out"), obstacle.lasts(true))

@@ -29,7 +29,9 @@ impl<'a> Record<'a> {
     pub fn parse(record: &'a str) -> Option<Record<'a>> {
         let (header, text) = record.lines().next()?.split_once(';')?;
         let mut numbers = header.split(',').map(|number| number.parse::<u64>().ok());
-        let (priority, sequence, time_us) = (numbers.next()??, numbers.next()??, numbers.next()??);
+        let priority = numbers.next()??;
+        let sequence = numbers.next()??;
+        let time_us = numbers.next()??;
         Some(Record { level: u8::try_from(priority % 8).ok()?, sequence, time_us, text })
     }
 }

@@ -74,7 +74,11 @@ const fn swap_fields([a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p]: [u8; 16])
 impl Display for Guid {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let field = |shift: u32, bits: u32| self.0 >> shift & ((1 << bits) - 1);
-        let (a, b, c, d, e) = (field(96, 32), field(80, 16), field(64, 16), field(48, 16), field(0, 48));
+        let a = field(96, 32);
+        let b = field(80, 16);
+        let c = field(64, 16);
+        let d = field(48, 16);
+        let e = field(0, 48);
         write!(f, "{a:08x}-{b:04x}-{c:04x}-{d:04x}-{e:012x}")
     }
 }
@@ -167,7 +171,8 @@ impl Table {
 
     /// This table with a data partition of the largest size; `None` if there is no space for one.
     pub fn with_data(&self, sectors: u64, guid: Guid, name: &str) -> Option<Table> {
-        let (start, end) = (self.data_start()?, self.data_limit(sectors)?);
+        let start = self.data_start()?;
+        let end = self.data_limit(sectors)?;
         let (kind, attributes) = self.get(DATA).map_or((LINUX_TYPE, 0), |data| (data.kind, data.attributes));
         let mut table = self.clone();
         table.partitions.insert(DATA, Partition { kind, guid, start, end, attributes, name: name.to_owned() });

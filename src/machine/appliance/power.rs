@@ -39,7 +39,8 @@ pub fn parse(command: &str, arguments: &[&str]) -> Result<Option<(Goal, Urgency)
         "halt" => Goal::Halt,
         _ => Goal::PowerOff,
     };
-    let (mut force, mut has_time) = (0_usize, false);
+    let mut force = 0_usize;
+    let mut has_time = false;
     let unknown = |argument: &str| format!("there is no option {argument}; run '{command} --help'");
     for argument in arguments {
         let letters = match *argument {
@@ -94,7 +95,8 @@ pub const INPUT_EVENT_BYTES: usize = 2 * size_of::<usize>() + 8;
 /// Whether an input device has a power key. `bitmap` is its `capabilities/key` in sysfs: longs in hexadecimal, the
 /// highest first.
 pub fn has_power_key(bitmap: &str) -> bool {
-    let (word, bit) = (u32::from(KEY_POWER) / usize::BITS, u32::from(KEY_POWER) % usize::BITS);
+    let word = u32::from(KEY_POWER) / usize::BITS;
+    let bit = u32::from(KEY_POWER) % usize::BITS;
     let word = bitmap.split_whitespace().rev().nth(word as usize);
     word.and_then(|word| usize::from_str_radix(word, 16).ok()).is_some_and(|word| word >> bit & 1 == 1)
 }

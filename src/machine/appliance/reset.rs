@@ -57,7 +57,8 @@ mod tests {
     #[test]
     fn a_machine_that_leaves_keeps_only_the_owners_access() {
         let text = leaving(&first_server()).unwrap();
-        let (old, new) = (NodeYaml::parse(&first_server()), NodeYaml::parse(text.as_bytes()));
+        let old = NodeYaml::parse(&first_server());
+        let new = NodeYaml::parse(text.as_bytes());
         assert!(!text.contains(KEY) && new.mistakes.is_empty() && !new.config.is_k3s_enabled(), "{text}");
         assert!(new.login == old.login && new.network == old.network && new.firewall == old.firewall, "{text}");
     }

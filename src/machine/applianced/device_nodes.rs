@@ -65,7 +65,8 @@ fn usb_of(device: &Path) -> Option<Usb> {
 fn serial_ports() -> Links {
     let link = |port: PathBuf| {
         let device = fs::canonicalize(port.join("device")).ok()?;
-        let (interface, number) = (inherited(&device, "bInterfaceNumber")?, attribute(&device, "port_number"));
+        let interface = inherited(&device, "bInterfaceNumber")?;
+        let number = attribute(&device, "port_number");
         Some((usb_of(&device)?.serial_port(&interface, number.as_deref()), name_of(&port)))
     };
     entries(Path::new("/sys/class/tty")).filter_map(link).collect()

@@ -64,7 +64,9 @@ fn serve(paths: &Paths) -> io::Result<()> {
     events.add(&signals, EpollEvent::new(EpollFlags::EPOLLIN, 0))?;
     // The port reports a hangup for as long as the host has no client, so only changes may wake this process.
     events.add(&port, EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLOUT | EpollFlags::EPOLLET, 0))?;
-    let (mut agent, began, mut buffer) = (Agent::default(), Instant::now(), [0; 4096]);
+    let mut agent = Agent::default();
+    let began = Instant::now();
+    let mut buffer = [0; 4096];
     let mut output = Vec::new();
     let now = || began.elapsed().as_secs();
     while signals.read_signal()?.is_none() {

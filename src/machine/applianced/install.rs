@@ -102,7 +102,8 @@ pub(crate) fn was_installed(paths: &Paths) -> bool {
     let installed = Path::new("/var").join(storage::INSTALLED);
     let Some(disks) = own_disks(paths).ok().filter(|_| installed.exists()) else { return false };
 
-    let (own, installed) = (disks.node.display(), installed.display());
+    let own = disks.node.display();
+    let installed = installed.display();
     Display::Command
         .announce(&format!("this node was installed on {own} before; to move it again, delete {installed} first"));
     true
@@ -127,7 +128,8 @@ pub(crate) struct Prepared {
 impl Job {
     /// Takes the locks, and checks the disk.
     pub fn new(paths: &Paths, disk: &Candidate, erase: bool, display: Display) -> Result<Job, Refusal> {
-        let (disks, target) = (own_disks(paths)?, device(&disk.name));
+        let disks = own_disks(paths)?;
+        let target = device(&disk.name);
         if [&disks.boot, &disks.node].contains(&&target) {
             return Err(format!("this system runs from {}; name another disk", target.display()).into());
         }
@@ -202,7 +204,8 @@ pub fn lock(paths: &Paths, name: &str, holder: &str) -> Result<File, String> {
 
 /// Finds out what is on the disk with this name.
 pub(crate) fn examine(name: String) -> Candidate {
-    let (signature, disk) = (signature(&device(&name)), block::probe(&name));
+    let signature = signature(&device(&name));
+    let disk = block::probe(&name);
     Candidate { contents: Contents::of(signature.as_deref(), disk.as_ref(), || block::sample(&name)), name }
 }
 

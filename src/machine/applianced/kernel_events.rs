@@ -82,7 +82,8 @@ fn subscribe() -> Result<OwnedFd, Errno> {
 
 /// Reads the pending uevents, and passes the aliases of new devices on. Returns whether an input device may be new.
 fn receive(uevents: &OwnedFd, loader: &Sender<Load>) -> Result<bool, Errno> {
-    let (mut buffer, mut has_input) = ([0; MAX_MESSAGE_BYTES], false);
+    let mut buffer = [0; MAX_MESSAGE_BYTES];
+    let mut has_input = false;
     loop {
         match socket::recvfrom::<NetlinkAddr>(uevents.as_raw_fd(), &mut buffer) {
             // Only the kernel has the port 0.
@@ -111,7 +112,8 @@ fn receive(uevents: &OwnedFd, loader: &Sender<Load>) -> Result<bool, Errno> {
 /// Runs modprobe once for all requests that are waiting, because each run parses the whole list of aliases.
 fn load_drivers(requests: &Receiver<Load>) {
     while let Ok(first) = requests.recv() {
-        let (mut aliases, mut needs_links) = (Vec::new(), false);
+        let mut aliases = Vec::new();
+        let mut needs_links = false;
         for request in [first].into_iter().chain(requests.try_iter()) {
             needs_links |= !matches!(request, Load::Alias(_));
             match request {

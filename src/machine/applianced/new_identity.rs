@@ -101,8 +101,10 @@ mod tests {
     #[test]
     fn an_interrupted_run_can_be_repeated_and_loses_no_file() {
         let root = std::env::temp_dir().join(format!("clusteros-init-new-identity-{}", std::process::id()));
-        let (paths, state) = (Paths::new(root.clone()), root.join("var/lib/cluster-os"));
-        let (old, new) = (Identity::from_seed(&[1; 32]), Identity::from_seed(&[2; 32]));
+        let paths = Paths::new(root.clone());
+        let state = root.join("var/lib/cluster-os");
+        let old = Identity::from_seed(&[1; 32]);
+        let new = Identity::from_seed(&[2; 32]);
         let path = state.join("identity.json");
         files::create(&path, &old.text()).unwrap();
         fs::create_dir_all(root.join("var/lib/rancher/k3s/server")).unwrap();

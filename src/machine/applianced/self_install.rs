@@ -96,7 +96,8 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
     // A disk that will be refused gets no countdown.
     job()?;
 
-    let (description, has_data) = (install::describe(&disk.name), disk.contents.has_data());
+    let description = install::describe(&disk.name);
+    let has_data = disk.contents.has_data();
     let progress = |step| Some(InstallProgress { disk: description.clone(), has_data, step });
 
     let mut countdown = Countdown::Waiting;

@@ -68,14 +68,16 @@ fn outlast_units(mut device: File) -> io::Result<()> {
     let stops = |unit: &UnitStatus| unit.name != "watchdog" && unit.state == UnitState::Stopping;
     // The file may still be from before the shutdown.
     let mut status = supervisor::fresh_status();
-    let (mut ping, mut sent) = (Ping::send(), Instant::now());
+    let mut ping = Ping::send();
+    let mut sent = Instant::now();
 
     while status.is_some_and(|status| status.goal.is_some() && status.units.iter().any(stops)) {
         if ping.take_if(|ping| ping.is_answered()).is_some() {
             device.write_all(b".")?;
         }
         if sent.elapsed() >= FEED_INTERVAL {
-            (ping, sent) = (Ping::send(), Instant::now());
+            ping = Ping::send();
+            sent = Instant::now();
         }
         std::thread::sleep(SHUTDOWN_POLL_INTERVAL);
         status = supervisor::status();

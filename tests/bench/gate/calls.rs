@@ -105,7 +105,8 @@ impl<'a> Traced<'a> {
 
     /// Waits until PID 1 makes no more calls, and returns the calls so far.
     fn wait_until_quiet(&self) -> Calls {
-        let (mut last, mut same) = (Calls::new(), 0);
+        let mut last = Calls::new();
+        let mut same = 0;
         wait_until("it is quiet", Duration::from_secs(60), || {
             let calls = self.tracer.calls();
             same = if last == calls { same + 1 } else { 0 };
@@ -193,7 +194,8 @@ impl<'a> Traced<'a> {
         assert!(self.tracer.stop(), "PID 1 is stopped");
         self.tracer.resume(false);
         let at_rest = || {
-            let (mut last, mut same) = (0, 0);
+            let mut last = 0;
+            let mut same = 0;
             wait_until("it is at rest", SOON, || {
                 let switches = self.switches();
                 same = if std::mem::replace(&mut last, switches) == switches { same + 1 } else { 0 };

@@ -115,7 +115,8 @@ impl Limits {
     pub fn lower(&mut self, measured: &BTreeMap<String, f64>, compiler: &str) {
         for (name, value) in measured {
             let better = self.check(name, *value, compiler) == Verdict::Improved;
-            let (value, of_code) = (*value, !name.starts_with("calls/"));
+            let value = *value;
+            let of_code = !name.starts_with("calls/");
             match self.limits.get_mut(name) {
                 Some(limit) if better && (compiler == self.compiler || !of_code) => limit.value = value,
                 Some(_) => {}

@@ -96,7 +96,8 @@ fn gate(paths: &Paths) -> Result<Tally, String> {
     let text = std::fs::read_to_string(FILE).map_err(|error| format!("unable to read {FILE}: {error}"))?;
     limits::self_test(&text)?;
     let mut limits = Limits::parse(&text)?;
-    let (mut tally, mut measured) = (Tally::default(), Figures::new());
+    let mut tally = Tally::default();
+    let mut measured = Figures::new();
     let results = std::thread::scope(|scope| {
         let started = Vec::from_iter(groups().into_iter().map(|(group, skip_reason, measure)| {
             (group, skip_reason, skip_reason.is_none().then(|| scope.spawn(move || measure(paths))))

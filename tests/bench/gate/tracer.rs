@@ -86,7 +86,8 @@ fn follow(
 ) -> Result<(), Errno> {
     // `inside`: the last stop was the entry of a system call, so the next one is its exit. `restarted`:
     // the next entry repeats an interrupted call.
-    let (mut inside, mut restarted) = (None::<i64>, false);
+    let mut inside = None::<i64>;
+    let mut restarted = false;
     loop {
         let mut signal = None;
         match waitpid(pid, Some(WaitPidFlag::__WALL)) {

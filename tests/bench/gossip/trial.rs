@@ -89,9 +89,13 @@ fn run_in_namespace(program: &Program, nodes: usize, idle_time: Duration, direct
     std::thread::sleep(Duration::from_secs(5));
     let pids: Vec<_> = agents.iter().map(|agent| agent.child.id()).collect();
     let used = || pids.iter().map(|pid| cpu_time(*pid)).sum::<Duration>();
-    let (began, before, cpu_used) = (Instant::now(), sent_bytes(), used());
+    let began = Instant::now();
+    let before = sent_bytes();
+    let cpu_used = used();
     std::thread::sleep(idle_time);
-    let (cpu_used, bytes, span) = (used() - cpu_used, sent_bytes() - before, began.elapsed());
+    let cpu_used = used() - cpu_used;
+    let bytes = sent_bytes() - before;
+    let span = began.elapsed();
     let memory = pids.iter().map(|pid| memory(*pid)).max_by_key(|memory| memory.resident).expect("some");
     let node_seconds = nodes as f64 * span.as_secs_f64();
 
@@ -122,7 +126,8 @@ fn run_in_namespace(program: &Program, nodes: usize, idle_time: Duration, direct
 fn start(program: &Program, node: usize, directory: &Path) -> Agent {
     let host = u8::try_from(node + 1).expect("few nodes");
     let at = |port| SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, host)), port);
-    let (gossip, rpc) = (at(7946), at(7373));
+    let gossip = at(7946);
+    let rpc = at(7373);
     let configuration = json!({ "node_name": format!("n{node}"), "bind": gossip, "rpc_addr": rpc });
     let file = directory.join(format!("{}-{node}.json", program.name));
     fs::write(&file, configuration.to_string()).expect("a configuration");

@@ -109,7 +109,8 @@ fn start(paths: &Paths, peer: Peer) -> Vec<Sample> {
             paths.add_config_without_table();
         }
         let Some(run) = start_command(paths, peer, "once") else { return Vec::new() };
-        let (started, ended) = (time_to_start(&run, 1), run.ended());
+        let started = time_to_start(&run, 1);
+        let ended = run.ended();
         // An init that does not exit after its command has failed.
         let started = ended.and(started);
         if has_config {
@@ -322,7 +323,8 @@ fn control(paths: &Paths, peer: Peer) -> Vec<Sample> {
 
 /// Kills a service, and returns the milliseconds until it starts again.
 fn restart_time(run: &Run) -> Option<f64> {
-    let (before, service) = (run.stamps(Event::Started).len(), *run.services().first()?);
+    let before = run.stamps(Event::Started).len();
+    let service = *run.services().first()?;
     let at = now();
     kill(Pid::from_raw(service), Signal::SIGKILL).ok()?;
     run.wait(Event::Started, before + 1).and_then(|stamps| Some(millis(at, *stamps.last()?)))
@@ -365,9 +367,11 @@ fn crash_loop(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let failures = || run.stamps(Event::Failed).len();
     // The first restarts are left out, since some inits make them at once.
     std::thread::park_timeout(Duration::from_millis(300));
-    let (before, failed_before) = (spent(), failures());
+    let before = spent();
+    let failed_before = failures();
     std::thread::park_timeout(Duration::from_secs(10));
-    let (after, restarts) = (spent(), failures() - failed_before);
+    let after = spent();
+    let restarts = failures() - failed_before;
     // Without restarts the init has given up on the service.
     let total = (started && restarts > 0).then(|| millis(before, after));
     vec![

@@ -69,7 +69,8 @@ fn read(file: &Path) -> Result<Report, String> {
 
 /// The figures and inits that `selection` names, and ours. If no figure or no init is named, all are selected.
 fn select(selection: &str) -> Result<(Vec<&'static Figure>, Vec<Peer>), String> {
-    let (mut figures, mut inits) = (Vec::new(), Vec::new());
+    let mut figures = Vec::new();
+    let mut inits = Vec::new();
     for word in selection.split_whitespace() {
         let figure = FIGURES.iter().find(|figure| figure.name == word);
         let init = ALL.into_iter().find(|peer| peer.name() == word);
@@ -103,7 +104,8 @@ fn measure(bin: PathBuf) -> Result<Report, String> {
         let began = Instant::now();
         let (samples, noise) = run_rounds(figure, rounds, &paths, &inits);
         let [others, stolen] = noise.map(|fraction| fraction * 100.0);
-        let (name, seconds) = (figure.name, began.elapsed().as_secs());
+        let name = figure.name;
+        let seconds = began.elapsed().as_secs();
         log(&format!("{name}: {rounds} rounds in {seconds} s; other load {others:.1} %, steal time {stolen:.1} %"));
         for (peer, Sample { table, row, value }) in samples {
             report.add(Series {
@@ -147,7 +149,9 @@ fn run_rounds(figure: &Figure, rounds: usize, paths: &Paths, inits: &[Peer]) -> 
     // `OursLooping` differs from `Ours` only in how it reaps orphans.
     let applies = |peer: &Peer| *peer != Peer::OursLooping || ["orphans", "calls"].contains(&figure.name);
     let mut order: Vec<Peer> = inits.iter().copied().filter(applies).collect();
-    let (mut samples, mut noise, mut spent) = (Vec::new(), Noise::default(), [Duration::ZERO; ALL.len()]);
+    let mut samples = Vec::new();
+    let mut noise = Noise::default();
+    let mut spent = [Duration::ZERO; ALL.len()];
     let pause = Duration::from_millis(100).max(Duration::from_secs(1).div_f64(rounds as f64));
     for round in 1..=rounds {
         noise.sample(pause);

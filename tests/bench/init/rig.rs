@@ -76,7 +76,8 @@ impl Run {
     /// The times of all stamps of this kind, sorted.
     pub fn stamps(&self, kind: Event) -> Vec<u64> {
         let file = fs::File::open(&self.file).expect("the stamps");
-        let (size, each) = (FILE_BYTES, STAMP_BYTES);
+        let size = FILE_BYTES;
+        let each = STAMP_BYTES;
         let mut count = [0; 8];
         file.read_exact_at(&mut count, 0).expect("how many there are");
         let mut bytes = vec![0; (u64::from_ne_bytes(count) as usize * each).min(size - each)];
@@ -92,7 +93,8 @@ impl Run {
     /// The number of stamps, and whether the last one is the exit of the init.
     fn last(&self) -> (usize, bool) {
         let file = fs::File::open(&self.file).expect("the stamps");
-        let (mut count, mut kind) = ([0; 8], [0]);
+        let mut count = [0; 8];
+        let mut kind = [0];
         file.read_exact_at(&mut count, 0).expect("how many there are");
         let count = u64::from_ne_bytes(count) as usize;
         file.read_exact_at(&mut kind, (count.min(FILE_BYTES / STAMP_BYTES - 1) * STAMP_BYTES) as u64)

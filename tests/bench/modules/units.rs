@@ -122,7 +122,8 @@ pub fn restart(count: usize) -> Step {
 
 /// Processes a status message and saves the change, with `count` units.
 pub fn snapshot(count: usize) -> Step {
-    let (mut node, mut text) = (Node::new(count), String::new());
+    let mut node = Node::new(count);
+    let mut text = String::new();
     node.machine.write(&mut text);
     node.machine.snapshot_saved();
     Box::new(move || {

@@ -48,7 +48,8 @@ fn nothing_of_a_unit_survives_its_stop_or_its_end() {
     node.wait_state("web", "up");
     let all = || tree.procs("web.service");
     wait_until("all of it is there", SOON, || all().len() == 5);
-    let (before, main) = (all(), node.unit_pid("web").expect("its pid"));
+    let before = all();
+    let main = node.unit_pid("web").expect("its pid");
 
     kit::kill(main, 9);
     let again = wait_restarted(&node, "web", main);

@@ -142,7 +142,8 @@ impl Drop for SetOnDrop<'_> {
 fn foreign_processes_in_the_root_cgroup_only_delay_the_start() {
     need!("foreign_processes_in_the_root_cgroup_only_delay_the_start", no_controllers());
     let tree = Tree::new("visitors");
-    let (procs, over) = (tree.path.join("cgroup.procs"), AtomicBool::new(false));
+    let procs = tree.path.join("cgroup.procs");
+    let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         // Simulates `docker exec`: its process is briefly in the root cgroup, and has no pid in the node's namespace.
         scope.spawn(|| {

@@ -371,7 +371,8 @@ fn nothing_is_lost_in_chaos() {
     let before = (stable_descriptors(&node), resident(&node));
 
     let end = Instant::now() + Duration::from_secs(seconds);
-    let (mut counts, mut stopped) = (BTreeMap::new(), BTreeSet::new());
+    let mut counts = BTreeMap::new();
+    let mut stopped = BTreeSet::new();
     while Instant::now() < end {
         *counts.entry(disturb(&node, &mut random, &pids_cgroup, &mut stopped)).or_insert(0) += 1;
         let over = within(DISTURBANCE_INTERVAL, || node.over().is_some());

@@ -153,7 +153,8 @@ impl std::fmt::Display for Case {
 /// Runs `cases` until `end`. Returns the errors, and the number of runs of each scenario by result.
 fn run_cases(cases: &[Case], end: Option<Instant>) -> (Vec<String>, BTreeMap<(&'static str, Outcome), usize>) {
     let next = AtomicUsize::new(0);
-    let (wrong, counts) = (Mutex::new(Vec::new()), Mutex::new(BTreeMap::new()));
+    let wrong = Mutex::new(Vec::new());
+    let counts = Mutex::new(BTreeMap::new());
     let work = || {
         while end.is_none_or(|end| Instant::now() < end)
             && let at = next.fetch_add(1, Ordering::Relaxed)

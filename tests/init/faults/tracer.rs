@@ -50,7 +50,9 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
     ptrace::seize(pid, Options::PTRACE_O_TRACESYSGOOD | Options::PTRACE_O_TRACEEXEC | Options::PTRACE_O_EXITKILL)?;
     ready();
     let mut trace = Trace::default();
-    let (mut ours, mut inside, mut masks) = (false, false, 0);
+    let mut ours = false;
+    let mut inside = false;
+    let mut masks = 0;
     // The error that the current call will return.
     let mut injected_errno = None;
     loop {
@@ -93,7 +95,9 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
                 let here = std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe == program);
                 trace.reexeced |= ours;
                 // This ptrace stop is inside execve. The startup calls of libc are skipped again.
-                (ours, inside, masks) = (here, true, 0);
+                ours = here;
+                inside = true;
+                masks = 0;
             }
             Ok(WaitStatus::Stopped(_, stopped)) => signal = Some(stopped),
             Ok(WaitStatus::Exited(..) | WaitStatus::Signaled(..)) | Err(Errno::ECHILD) => return Ok(trace),

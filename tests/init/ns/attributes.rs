@@ -125,7 +125,8 @@ fn an_environment_file_is_read_at_each_start() {
     node.wait_for("out", "/more.env: line 6 is not NAME=VALUE; trying again in");
     assert_eq!(node.read("log/cluster-os/web.log"), "");
     // The unit is tried again and again, and must not find the file empty. The copy has its mode.
-    let (file, new) = (node.dir.join("more.env"), node.dir.join("new.env"));
+    let file = node.dir.join("more.env");
+    let new = node.dir.join("new.env");
     std::fs::copy(&file, &new).expect("a copy");
     std::fs::write(&new, text.replace("HOME no\n", "HOME=/theirs")).expect("the file");
     std::fs::rename(new, file).expect("renamed");

@@ -67,7 +67,8 @@ fn a_flood_of_signals_fills_no_log() {
     let mut node = Plan::new("flood").table(&format!("[unit.flood]\nexec = [\"sh\", \"-c\", \"{flood}\"]\n")).start();
     node.wait_for("out", "2 of 2 units up");
     std::thread::sleep(Duration::from_secs(2));
-    let (lines, took) = (node.read("out").lines().count(), began.elapsed());
+    let lines = node.read("out").lines().count();
+    let took = began.elapsed();
     assert!((lines as f64) < 200.0 * took.as_secs_f64(), "{lines} lines in {took:?}");
     node.signal(15);
     assert_eq!(node.end(), 0);

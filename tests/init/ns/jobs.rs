@@ -267,7 +267,8 @@ fn an_upgrade_renews_jobd_and_another_initctl_is_named() {
     let programs = kit::directory("programs");
     let built = kit::init().with_file_name("");
     let install = |name: &str| {
-        let (new, old) = (programs.join("new"), programs.join(name));
+        let new = programs.join("new");
+        let old = programs.join(name);
         kit::copy_program(built.join(name), &new);
         std::fs::rename(new, old).expect("a rename");
     };

@@ -211,9 +211,11 @@ fn a_message_of_syslog_waits_for_a_slow_logd() {
     let program = directory.join("clusteros-init");
     kit::copy_program(kit::init(), &program);
     // This logd starts only after the message is sent. Without the socket `logger` drops it, and exits with 0.
-    let (sent, logd) = (directory.join("sent"), directory.join("logd"));
+    let sent = directory.join("sent");
+    let logd = directory.join("logd");
     let real = kit::beside_init("logd");
-    let (sent, real) = (sent.display(), real.display());
+    let sent = sent.display();
+    let real = real.display();
     let script = format!("#!/bin/sh\nuntil [ -e {sent} ]; do sleep 0.05; done\nexec {real} \"$@\"\n");
     kit::write_program(logd, script);
     let table =

@@ -63,7 +63,8 @@ fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
     wait_until("it is another process", SOON, || node.unit_pid(&last).is_some_and(|now| Some(now) != before));
 
     wait_until("all are up again", SOON, || up(&node).0 == MAX_UNITS + 1);
-    let (pids, had) = (up(&node).1, node.open_files().len());
+    let pids = up(&node).1;
+    let had = node.open_files().len();
     node.signal(USR2);
     wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
     assert_eq!((up(&node).1, node.open_files().len()), (pids, had));

@@ -42,7 +42,8 @@ fn two_instances_share_a_runtime_directory() {
     fs::write(node.dir.join("run/cluster-os/serf.json"), "{}").expect("a file of a unit");
     let unshare = node.running("other");
     let inner = kit::children(unshare)[0];
-    let (pid, inner) = (node.pid.to_string(), inner.to_string());
+    let pid = node.pid.to_string();
+    let inner = inner.to_string();
     let units = |pid: &str| {
         let (code, out, err) = initctl(&["status", "--json", "--pid", pid]);
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");

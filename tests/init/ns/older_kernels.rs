@@ -30,7 +30,8 @@ fn units_work_on(version: &str) {
     let filter = refusing(version, &std::env::current_exe().expect("our own path"));
     let mut node = Plan::new("older").table(&table).started_as(&format!("{mount}{filter}")).start();
     let file = format!("/proc/{}/root{}/memory/killer.pid", node.pid, node.dir.display());
-    let (old, named) = (followed(&node, "killer", &file, 0), followed(&node, "named", "named.pid", 0));
+    let old = followed(&node, "killer", &file, 0);
+    let named = followed(&node, "named", "named.pid", 0);
     request(&node, &["reexec"]);
     request(&node, &["reload", "killer"]);
     followed(&node, "killer", &file, old);

@@ -155,7 +155,8 @@ fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
     node.wait_state("a", "up");
     node.wait_state("b", "up");
     let of = |unit: &str| node.unit_pid(unit).expect("a process");
-    let (a, b) = (of("a"), of("b"));
+    let a = of("a");
+    let b = of("b");
     let number = kit::inner_pid(a).expect("its number there");
     // Both processes exit while PID 1 is stopped, b first. PID 1 then restarts b, which gets the pid of a.
     node.pause();

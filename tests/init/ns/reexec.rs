@@ -41,7 +41,8 @@ fn a_reexec_keeps_processes_and_descriptors() {
         node.wait_state(unit, "up");
     }
     let pids = |node: &Node| ["sleeper", "speaker", "talker", "logd"].map(|unit| node.unit_pid(unit));
-    let (before, had) = (pids(&node), node.open_files());
+    let before = pids(&node);
+    let had = node.open_files();
     for number in 1..=3 {
         node.signal(USR2);
         wait_until("it went on", SOON, || reexec_counts(&node) == (number, 0, 0));
@@ -235,7 +236,8 @@ pub fn replace_program(path: &Path, program: Option<&[u8]>) {
 
 /// A copy of `program` with every `from` replaced by `to`, which has the same length.
 fn patched(program: &[u8], from: &str, to: &str) -> Vec<u8> {
-    let (from, to) = (from.as_bytes(), to.as_bytes());
+    let from = from.as_bytes();
+    let to = to.as_bytes();
     let mut patched = program.to_vec();
     let mut at = 0;
     while let Some(found) = patched[at..].windows(from.len()).position(|window| window == from) {
@@ -255,14 +257,16 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
     let good = fs::read(kit::INIT).expect("the program");
     // Like an init without upgrades, logd refuses the option of the trial run.
     let deaf = fs::read(directory.join("logd")).expect("a program");
-    let (older, newer) = (concat!("clusteros-init ", env!("CARGO_PKG_VERSION")), "clusteros-init 9.9.9");
+    let older = concat!("clusteros-init ", env!("CARGO_PKG_VERSION"));
+    let newer = "clusteros-init 9.9.9";
     let mut node = Plan::new("refused").program(&path).table(&table()).start();
     let units = ["sleeper", "speaker", "talker", "logd"];
     for unit in units {
         node.wait_state(unit, "up");
     }
     let pids = |node: &Node| units.map(|unit| node.unit_pid(unit));
-    let (before, had) = (pids(&node), node.open_files());
+    let before = pids(&node);
+    let had = node.open_files();
     for (number, (program, cause)) in (1..).zip([
         (Some(&b"#!/bin/sh\nexit 0\n"[..]), "it does not know what it was asked: it exited with status 0"),
         (Some(&b"nothing that runs"[..]), "it could not be run: exec format error"),

@@ -74,7 +74,8 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     let pids = |node: &Node| lasting.map(|unit| node.unit_pid(unit));
     // While `crasher` or `dier` starts, PID 1 has an exec pipe open. The smallest sample of several starts has none.
     let starts = || ["crasher", "dier"].map(|unit| unit_field(&node, unit, "restarts"));
-    let (first, mut had) = (starts(), node.open_files());
+    let first = starts();
+    let mut had = node.open_files();
     // A preemption between PID 1's readings of its two clocks makes the times of that document too early.
     let mut wall_until = unit_field(&node, "absent", "until");
     wait_until("both have started twice more", SOON, || {
@@ -82,8 +83,11 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
         had = (0..100).map(|_| node.open_files()).chain([had.clone()]).min_by_key(Vec::len).expect("a sample");
         starts().into_iter().zip(first).all(|(now, first)| now > first + 1)
     });
-    let (before, until) = (pids(&node), backoff_deadline(&node));
-    let (mut asked, mut restarts, mut slowest) = (0, 0, Duration::ZERO);
+    let before = pids(&node);
+    let until = backoff_deadline(&node);
+    let mut asked = 0;
+    let mut restarts = 0;
+    let mut slowest = Duration::ZERO;
     let began = Instant::now();
     for time in 1..=REEXEC_COUNT {
         let sent = Instant::now();
@@ -126,7 +130,8 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
     node.signal(15);
     assert_eq!(node.end(), 0);
-    let (one, two) = (lines(&node, "one"), lines(&node, "two"));
+    let one = lines(&node, "one");
+    let two = lines(&node, "two");
     assert!(one > 1_000 && two > 1_000, "{one} and {two} lines");
     let own = node.read("log/cluster-os/init.log");
     let span = |line: &str| {

@@ -32,7 +32,8 @@ struct Row {
 fn golden() -> (Vec<Row>, Vec<String>) {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/golden/signals.txt");
     let text = std::fs::read_to_string(path).expect("the golden table");
-    let (mut rows, mut notes) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut notes = Vec::new();
     for line in text.lines() {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         if let [number, name, command, pause, container, appliance] = fields[..]
@@ -140,7 +141,8 @@ fn check_modes(modes: [Mode; 2]) {
         let mut fixture = Fixture::new(mode);
         for row in &rows {
             tried += 1;
-            let (signal, meaning) = (row.number, row.meanings[column].as_str());
+            let signal = row.number;
+            let meaning = row.meanings[column].as_str();
             let what = format!("{signal} {} in mode {mode:?} is {meaning}", row.name);
             let (word, inside) = meaning.split_once('(').unwrap_or((meaning, ""));
             let inside = inside.trim_end_matches(')');

@@ -295,8 +295,8 @@ fn a_session_that_is_left_is_no_service() {
     let unit = python(&format!("import signal\n{script}"));
     let node = Plan::new("session").table(&format!("[unit.sshd]\nkill = \"main\"\n{unit}")).start();
     node.wait_state("sshd", "up");
-    let (main, session) =
-        (node.unit_pid("sshd").expect("it runs"), node.read("session").parse::<i32>().expect("a pid"));
+    let main = node.unit_pid("sshd").expect("it runs");
+    let session = node.read("session").parse::<i32>().expect("a pid");
     let sessions = || kit::children(node.pid).into_iter().filter(|pid| kit::fact(*pid, "Name") == "python3").count();
     kit::kill(main, 15);
     wait_until("it is started again, and the session is left alone", SOON, || {

@@ -22,7 +22,8 @@ fn queue_request(node: &Node, unit: u16, wish: Operation, generation: u64) {
 fn logd_is_upgraded_with_pid_1_and_loses_no_line() {
     need!("logd_is_upgraded_with_pid_1_and_loses_no_line", kit::no_namespaces());
     let directory = programs("upgrade");
-    let (init, logd) = (directory.join("clusteros-init"), directory.join("logd"));
+    let init = directory.join("clusteros-init");
+    let logd = directory.join("logd");
     let replace = |path: &Path| replace_program(path, Some(&fs::read(path).expect("the program")));
     let mut node = Plan::new("upgrade").program(&init).table(COUNTER).output(std::process::Stdio::null()).start();
     node.wait_state("count", "up");

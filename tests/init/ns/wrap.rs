@@ -207,7 +207,9 @@ fn the_exit_of_the_parent_sends_the_chosen_signal() {
 #[test]
 fn the_verbosity_selects_the_log_lines() {
     need!("the_verbosity_selects_the_log_lines", kit::no_namespaces());
-    let (reaped, ending, passing) = ("an orphan, pid", "shutting down to exit", "passing CONT on to pid");
+    let reaped = "an orphan, pid";
+    let ending = "shutting down to exit";
+    let passing = "passing CONT on to pid";
     for (launcher, option, expected) in [
         ("{}", "-s", &[][..]),
         ("{}", "-w", &[reaped][..]),

@@ -80,7 +80,8 @@ impl Suite {
         let ours = dir.join(self.name);
         kit::copy_program(kit::init(), &ours);
         let original = installed(self.name);
-        let (mut same, mut wrong) = (0, Vec::new());
+        let mut same = 0;
+        let mut wrong = Vec::new();
         for case in self.cases {
             let actual = case.run(&ours);
             let theirs = original.as_deref().map_or_else(|| case.expected.to_owned(), |path| case.run(path));

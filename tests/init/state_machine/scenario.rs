@@ -275,7 +275,10 @@ impl Scenario {
     pub fn stop_settings(&mut self, name: &str) -> &mut Scenario {
         let unit = self.machine.as_started(self.id(name)).expect("a unit of the scene").into_owned();
         let joined = |command: Option<Vec<String>>| command.map_or("none".to_owned(), |argv| argv.join(" "));
-        let (stop, finish, signal, env) = (joined(unit.stop), joined(unit.finish), unit.stop_signal.0, unit.env);
+        let stop = joined(unit.stop);
+        let finish = joined(unit.finish);
+        let signal = unit.stop_signal.0;
+        let env = unit.env;
         let millis = self.now.nanos() / 1_000_000;
         let _ =
             writeln!(self.text, "{millis:>8} ms  : {name}: stop {stop}, signal {signal}, finish {finish}, env {env:?}");

@@ -57,10 +57,12 @@ fn measured(node: &Node, what: &str, act: impl FnOnce()) -> (u64, i64, i64) {
     let counts = Counts::of(node);
     node.wait_state("logd", "up");
     node.wait_idle();
-    let (before, resident_before) = (counts.now(), resident(node));
+    let before = counts.now();
+    let resident_before = resident(node);
     act();
     node.wait_idle();
-    let (after, resident_after) = (counts.now(), resident(node));
+    let after = counts.now();
+    let resident_after = resident(node);
     let made = after.0 - before.0;
     let kept = after.1.cast_signed() - before.1.cast_signed();
     let grown = resident_after.cast_signed() - resident_before.cast_signed();

@@ -394,7 +394,8 @@ fn on_a_terminal(columns: u16, arguments: &[&str], environment: &[(&str, &str)])
         .spawn()
         .expect("initctl");
     let mut master = fs::File::from(pair.master);
-    let (mut text, mut buffer) = (Vec::new(), [0; 4096]);
+    let mut text = Vec::new();
+    let mut buffer = [0; 4096];
     // A read from a terminal whose other end is closed fails with EIO.
     while let Ok(count @ 1..) = master.read(&mut buffer) {
         text.extend_from_slice(&buffer[..count]);

@@ -384,11 +384,14 @@ fn what_was_written_before_the_last_start() {
     // According to the status document, gossip was restarted at 23:59:50.999 without a delay. logd may read a line of
     // the old process up to 5 ms later. wg0 was restarted at 23:56:49.040, after a delay.
     let line = |time: &str, text: &str| format!("2026-01-31T{time}Z {text}\n");
-    let (old, crash) = (line("23:50:00.000", "old"), line("23:59:51.003", "panic"));
-    let (trace, new) = ("  a trace without a time\n", line("23:59:51.004", "new"));
+    let old = line("23:50:00.000", "old");
+    let crash = line("23:59:51.003", "panic");
+    let trace = "  a trace without a time\n";
+    let new = line("23:59:51.004", "new");
     node.put("gossip.log.1", &old);
     node.put("gossip.log", &format!("{crash}{trace}{new}"));
-    let (before, after) = (line("23:56:49.039", "down"), line("23:56:49.040", "up"));
+    let before = line("23:56:49.039", "down");
+    let after = line("23:56:49.040", "up");
     node.put("wg0.log", &format!("{before}{after}"));
     assert_eq!(node.run("gossip --previous"), shown(&format!("{old}{crash}{trace}")));
     assert_eq!(node.run("gossip --previous -n 1"), shown(trace));

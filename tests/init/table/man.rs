@@ -43,7 +43,8 @@ fn roff_takes_the_pages() {
         };
         groff.stdin.take().expect("piped").write_all(roff.as_bytes()).expect("written");
         let output = groff.wait_with_output().expect("groff");
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let out = String::from_utf8_lossy(&output.stdout);
+        let err = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && err.is_empty(), "{page}: {err}");
         // groff prints a bold letter as the letter, a backspace, and the letter again.
         let mut plain = String::new();

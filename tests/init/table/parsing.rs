@@ -106,7 +106,8 @@ fn a_command_written_as_one_text_is_offered_as_a_list_that_does_the_same() {
         let (line, exec) = offered(text).unwrap_or_else(|| panic!("nothing is offered for {text}"));
         let run =
             |program: &str, arguments: &[String]| Command::new(program).args(arguments).output().expect("it runs");
-        let (wanted, got) = (run("sh", &["-c".to_owned(), text.to_owned()]), run(&exec[0], &exec[1..]));
+        let wanted = run("sh", &["-c".to_owned(), text.to_owned()]);
+        let got = run(&exec[0], &exec[1..]);
         assert!(wanted.status.success(), "{text}: {wanted:?}");
         assert_eq!(got, wanted, "{text}: {line}");
     }
@@ -277,7 +278,8 @@ fn every_key() {
     assert_eq!(all.exec, ["prog", "arg", ""]);
     assert_eq!(all.needs, [Need { unit: UnitId(0), optional: false }, Need { unit: UnitId(1), optional: true }]);
     assert_eq!(all.binds, [UnitId(0)]);
-    let (every, timeout) = (Duration::from_secs(60), Duration::from_secs(2));
+    let every = Duration::from_secs(60);
+    let timeout = Duration::from_secs(2);
     let probe = Probe { argv: vec!["prog".to_owned(), "--ask".to_owned()], every, timeout };
     assert_eq!(all.health, Some(Health { probe, fails: 5 }));
     assert_eq!(all.wants, [UnitId(1)]);

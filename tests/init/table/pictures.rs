@@ -9,7 +9,9 @@ use kit::golden::{assert_golden, golden};
 /// Checks that `text` is well-formed XML, as far as the images use it, and returns the number of elements. Checks
 /// nesting, attributes, escaping, and that there is one root element.
 fn well_formed(text: &str) -> Result<usize, String> {
-    let (mut open, mut rest, mut elements) = (Vec::new(), text, 0);
+    let mut open = Vec::new();
+    let mut rest = text;
+    let mut elements = 0;
     while let Some(at) = rest.find('<') {
         let (before, tag) = rest.split_at(at);
         entities(before)?;
@@ -17,7 +19,8 @@ fn well_formed(text: &str) -> Result<usize, String> {
             return Err(format!("text outside of the root: {before:?}"));
         }
         let end = tag.find('>').ok_or("a tag has no end")?;
-        let (inside, after) = (&tag[1..end], &tag[end + 1..]);
+        let inside = &tag[1..end];
+        let after = &tag[end + 1..];
         rest = after;
         if let Some(name) = inside.strip_prefix('/') {
             let expected = open.pop();
@@ -42,7 +45,8 @@ fn well_formed(text: &str) -> Result<usize, String> {
 
 /// Checks that all attributes are quoted and unique.
 fn attributes(text: &str) -> Result<(), String> {
-    let (mut rest, mut seen) = (text.trim(), Vec::new());
+    let mut rest = text.trim();
+    let mut seen = Vec::new();
     while !rest.is_empty() {
         let (name, more) = rest.split_once("=\"").ok_or("an attribute has no value")?;
         let (value, more) = more.split_once('"').ok_or("a value has no end")?;

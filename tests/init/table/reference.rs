@@ -143,7 +143,8 @@ fn code_length(text: &str) -> Option<usize> {
 
 /// Marks the code in `text`, so that Markdown does not take it for emphasis, a link or a tag.
 fn markdown(text: &str) -> String {
-    let (mut marked, mut rest) = (String::new(), text);
+    let mut marked = String::new();
+    let mut rest = text;
     while !rest.is_empty() {
         let code = if rest.starts_with('(') { None } else { code_length(rest) };
         let length = code.or_else(|| rest.find([' ', '(']).map(|gap| gap + 1)).unwrap_or(rest.len());
@@ -203,7 +204,8 @@ fn link(name: &str) -> String {
 }
 
 fn commands_page(program: &Program) -> String {
-    let (name, top) = (program.name, Help::of(program, None));
+    let name = program.name;
+    let top = Help::of(program, None);
     assert!(top.commands.len() > 10, "the commands of {name} were not found in its help");
     let mut page = format!("\n## Commands\n{}", table("command", &top.commands, link));
     // The programs handle this option before clap does, so it is in no list of the help.
@@ -231,13 +233,16 @@ fn keys_page() -> String {
     let starts = GROUPS.iter().map(|(first, _)| KEYS.iter().position(|key| key.name == *first).expect(first));
     let bounds: Vec<usize> = starts.chain([KEYS.len()]).collect();
     assert!(bounds[0] == 0 && bounds.is_sorted(), "GROUPS must begin with the first key, and follow the order of KEYS");
-    let (mut index, mut sections) = (String::new(), String::new());
+    let mut index = String::new();
+    let mut sections = String::new();
     for ((_, title), range) in GROUPS.iter().zip(bounds.windows(2)) {
         let keys = &KEYS[range[0]..range[1]];
         index += &format!("| {title} | {} |\n", keys.iter().map(|key| link(key.name)).collect::<Vec<_>>().join(", "));
         sections += &format!("\n## {title}\n");
         for key in keys {
-            let (what, values, default) = (sentence(key.what), markdown(key.values), markdown(key.default));
+            let what = sentence(key.what);
+            let values = markdown(key.values);
+            let default = markdown(key.default);
             sections += &format!("\n### {}\n\n{what}\n\n- Values: {values}\n- Default: {default}\n", key.name);
         }
     }
@@ -273,7 +278,8 @@ fn hidden_in(path: PathBuf) -> usize {
 
 fn assert_complete(program: &Program) {
     // A program does not print what it hides, so only its source can show that the list of those is complete.
-    let (hidden, name) = (hidden_in(repository().join(program.source)), program.name);
+    let hidden = hidden_in(repository().join(program.source));
+    let name = program.name;
     assert_eq!(hidden, program.hidden.len(), "list what {name} hides from its help in tests/init/table/reference.rs");
     assert_generated("table", name, "the program's help", &commands_page(program));
 }

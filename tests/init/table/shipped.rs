@@ -44,7 +44,8 @@ fn gossip_does_not_inherit_the_key_of_the_cluster() {
 fn damaged_bytes_never_panic() {
     let whole = text().into_bytes();
     let rng = &mut SplitMix64(0x5eed_0f7a_b1e5);
-    let (mut good, mut bad) = (0, 0);
+    let mut good = 0;
+    let mut bad = 0;
     for round in 0..20_000 {
         let mut bytes = whole.clone();
         for _ in 0..=below(rng, 6) {

@@ -40,6 +40,7 @@ pub fn member(record: &Record, signer: &Identity) -> Member {
 }
 
 pub fn local() -> LocalNode {
-    let (record, expelled) = (record(&identity(1), "node1"), Expelled::default());
+    let record = record(&identity(1), "node1");
+    let expelled = Expelled::default();
     LocalNode { record, subnet: Subnet::DEFAULT, keyring: keyring(), expelled, barred: Default::default() }
 }

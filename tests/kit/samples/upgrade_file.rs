@@ -24,7 +24,9 @@ pub fn upgrade(seed: u8, product: &str, version: &str, image: &[u8]) -> Vec<u8> 
 /// A UKI with this `.osrel`, whose sections are padded.
 pub fn uki(osrel: &str) -> Vec<u8> {
     let mut file = vec![0; 512];
-    (file[0x3c], file[0x46], file[0x54]) = (0x40, 4, 8);
+    file[0x3c] = 0x40;
+    file[0x46] = 4;
+    file[0x54] = 8;
     file[0x40..0x42].copy_from_slice(b"PE");
     let sections = [(".osrel", osrel), (".cmdline", "quiet\0"), (".linux", "kernel"), (".initrd", "initramfs")];
     for (index, (name, content)) in sections.into_iter().enumerate() {

@@ -39,7 +39,8 @@ fn definer<'a>(imports: &'a Imports, path: &str) -> Option<&'a str> {
 /// The modules that are part of a cycle, or lie between two.
 fn in_cycles(sources: &[Source]) -> Vec<String> {
     let absolute = |source: &Source| {
-        let (module, found) = (source.module().join("::"), source.paths());
+        let module = source.module().join("::");
+        let found = source.paths();
         let lines: Vec<_> = source.text.lines().collect();
         let is_exported =
             found.iter().map(|(line, _)| lines[line - 1].starts_with("pub") && lines[line - 1].contains(" use "));
@@ -87,7 +88,8 @@ fn in_cycles(sources: &[Source]) -> Vec<String> {
 #[test]
 fn files_import_each_other_in_one_direction() {
     for sources in rust("src").chunk_by(|a, b| a.crate_name() == b.crate_name()) {
-        let (name, found) = (sources[0].crate_name(), in_cycles(sources));
+        let name = sources[0].crate_name();
+        let found = in_cycles(sources);
         assert!(
             found.is_empty(),
             "{name} has a cycle; move what is shared into a file of its own:\n{}",

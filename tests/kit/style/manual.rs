@@ -27,7 +27,8 @@ const OTHER_FILES: &[&str] = &["build.rs", "tests.rs", "units/unit/table/attribu
 /// The variables in a line: each literal `"A_B"` or `"A_B=..."`, and any name in a call that reads or sets one.
 fn variables(line: &str) -> Vec<String> {
     let name = |(at, _)| {
-        let (before, rest): (&str, &str) = (&line[..at], &line[at + 1..]);
+        let before: &str = &line[..at];
+        let rest: &str = &line[at + 1..];
         let name = &rest[..rest.find(['"', '='])?];
         let is_capitals = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_');
         let is_accessed = ["var(", "var_os(", ".env("].iter().any(|call| before.ends_with(call));
@@ -57,7 +58,9 @@ fn documented(pages: &[&str]) -> BTreeSet<String> {
 
 /// The `names` in the lines of `sources` that none of the `pages` has.
 fn undocumented(sources: &[Source], names: fn(&str) -> Vec<String>, pages: &[&str]) -> Vec<Finding> {
-    let (known, mut found, mut count) = (documented(pages), Vec::new(), 0);
+    let known = documented(pages);
+    let mut found = Vec::new();
+    let mut count = 0;
     for source in sources {
         for (line, number) in source.before_tests().lines().zip(1..) {
             for name in names(line).iter().inspect(|_| count += 1).filter(|name| !known.contains(*name)) {

@@ -145,14 +145,17 @@ fn resolve(path: &str, module: &[&str]) -> String {
 /// Every path in the code, such as `a::b` or `a::{b, c::d}`, with its line. The braces may span several lines.
 fn trees(code: &str) -> Vec<(usize, String)> {
     let letters: Vec<char> = code.chars().collect();
-    let (mut found, mut line, mut at) = (Vec::new(), 1, 0);
+    let mut found = Vec::new();
+    let mut line = 1;
+    let mut at = 0;
     while let Some(&letter) = letters.get(at) {
         if !(letter.is_alphabetic() || letter == '_') {
             line += usize::from(letter == '\n');
             at += 1;
             continue;
         }
-        let (start, first) = (at, line);
+        let start = at;
+        let first = line;
         let mut depth = 0_usize;
         while let Some(&letter) = letters.get(at) {
             let colons = letter == ':' && (letters.get(at + 1) == Some(&':') || letters.get(at - 1) == Some(&':'));
@@ -184,7 +187,8 @@ fn expand(prefix: &str, tree: &str, flat: &mut Vec<String>) {
         return;
     };
     let rest = rest.strip_suffix('}').unwrap_or(rest);
-    let (mut depth, mut start) = (0_usize, 0);
+    let mut depth = 0_usize;
+    let mut start = 0;
     for (at, letter) in rest.char_indices() {
         match letter {
             '{' => depth += 1,

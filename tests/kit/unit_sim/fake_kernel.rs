@@ -304,7 +304,10 @@ impl FakeKernel {
         before.former = true;
         let Some(next) = self.processes.get_mut(&new.0) else { return };
         assert_eq!(after.unit, Some(unit), "it was the main process");
-        (next.unit, next.execed, next.watchdog, next.fed) = (after.unit, true, after.watchdog, after.fed);
+        next.unit = after.unit;
+        next.execed = true;
+        next.watchdog = after.watchdog;
+        next.fed = after.fed;
         if next.watchdog.is_some() {
             next.actions.push((now + Duration::from_micros(1), ProcessAction::Feed));
         }
@@ -525,8 +528,14 @@ impl FakeKernel {
         let stuck = self.random.chance(5) && !self.calm;
         let until = now + Duration::from_millis(self.random.below(60_000));
         let actions = if self.random.chance(50) && !stuck { vec![(until, ProcessAction::Exit(0))] } else { Vec::new() };
-        let (unit, role, zombie, exit_delivered) = (None, Role::Main, None, false);
-        let (execed, not_execed, triggered, spared) = (false, false, false, false);
+        let unit = None;
+        let role = Role::Main;
+        let zombie = None;
+        let exit_delivered = false;
+        let execed = false;
+        let not_execed = false;
+        let triggered = false;
+        let spared = false;
         self.processes.insert(
             pid,
             Process {

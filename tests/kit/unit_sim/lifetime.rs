@@ -219,7 +219,8 @@ impl Lifetime {
                 .unwrap_or(self.now + Duration::from_secs(1));
             // A suspended host: time passes, but neither PID 1 nor any other process runs.
             if self.shutdowns == 0 && random.chance(1) {
-                let (began, later) = (self.now, self.now + Duration::from_millis(random.below(100_000)));
+                let began = self.now;
+                let later = self.now + Duration::from_millis(random.below(100_000));
                 if later < storm_ends {
                     self.now = later;
                     self.machine.extend_deadlines_after_suspend(began, later);
@@ -599,7 +600,8 @@ impl Lifetime {
 
     /// Records that another process has become the main process of the unit.
     fn note_background(&mut self, id: UnitId) {
-        (self.finish_due[id.index()], self.ended[id.index()]) = (false, false);
+        self.finish_due[id.index()] = false;
+        self.ended[id.index()] = false;
         self.up[id.index()] = self.state(&self.kernel.table.units[id.index()].name.clone()) == "up";
         self.goes_on(id);
     }

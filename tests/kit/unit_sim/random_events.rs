@@ -83,7 +83,8 @@ fn save_and_restore(machine: &mut Machine, random: &mut RandomSource) -> Result<
     if random.below(200) != 0 {
         return Ok(());
     }
-    let (mut text, mut again) = (String::new(), String::new());
+    let mut text = String::new();
+    let mut again = String::new();
     machine.write(&mut text);
     if let Ok(mut copy) = Snapshot::parse(&text)?.machine(machine.table().clone()) {
         copy.write(&mut again);

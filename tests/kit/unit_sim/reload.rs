@@ -116,7 +116,8 @@ impl Lifetime {
                 return Err(format!("pid {pid} belongs to no unit any more"));
             }
         }
-        let (up, failure) = (std::mem::take(&mut self.up), std::mem::take(&mut self.kernel.resource_failure));
+        let up = std::mem::take(&mut self.up);
+        let failure = std::mem::take(&mut self.kernel.resource_failure);
         let finish_due = std::mem::replace(&mut self.finish_due, vec![false; count]);
         let ended = std::mem::replace(&mut self.ended, vec![false; count]);
         self.up = vec![false; count];

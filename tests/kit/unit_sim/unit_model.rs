@@ -198,19 +198,22 @@ impl Lifetime {
         let must_stay_down = ran && unit.binds.is_empty() && (done || unit.restart == Restart::Never);
         let stop_command_due = done && self.started(id).is_some_and(|unit| unit.stop.is_some());
         let model = self.model(id);
-        (model.must_stay_down, model.stop_command_due) = (must_stay_down, stop_command_due);
+        model.must_stay_down = must_stay_down;
+        model.stop_command_due = stop_command_due;
     }
 
     /// Records that another process has become the main process.
     pub fn goes_on(&mut self, id: UnitId) {
         let model = self.model(id);
-        (model.must_stay_down, model.stop_command_due) = (false, false);
+        model.must_stay_down = false;
+        model.stop_command_due = false;
     }
 
     /// Records the start of a process, and checks that it is allowed.
     pub fn note_spawn(&mut self, id: UnitId, role: Role) -> Result<(), String> {
         let unit = self.unit(id);
-        let (name, started) = (unit.name.clone(), unit.clone());
+        let name = unit.name.clone();
+        let started = unit.clone();
         if matches!(role, Role::Stop | Role::Finish) {
             self.check_stop_settings(id)?;
         }
@@ -218,7 +221,10 @@ impl Lifetime {
         let started_at = self.now;
         let model = self.model(id);
         match role {
-            Role::Stop => (model.stop_command_due, model.stop_reason) = (false, stop_reason),
+            Role::Stop => {
+                model.stop_command_due = false;
+                model.stop_reason = stop_reason;
+            }
             Role::Main if model.must_stay_down && !model.may_restart => {
                 return Err(format!("{name} starts again without a request"));
             }
@@ -249,7 +255,8 @@ impl Lifetime {
     /// after a reload.
     fn check_stop_settings(&self, id: UnitId) -> Result<(), String> {
         let keys = |unit: &Unit| (unit.stop.clone(), unit.finish.clone(), unit.stop_signal, unit.env.clone());
-        let (started, undone) = (self.started(id).map(keys), self.machine.as_started(id).map(|unit| keys(&unit)));
+        let started = self.started(id).map(keys);
+        let undone = self.machine.as_started(id).map(|unit| keys(&unit));
         if started == undone {
             return Ok(());
         }
@@ -269,7 +276,8 @@ impl Lifetime {
             let model = self.model.entry(name.clone()).or_default();
             let Some(at) = table.units.iter().position(|unit| unit.name == *name) else {
                 // If the unit is added again, its `when` condition is checked again.
-                let (started, stop_command_due) = (model.started.take(), model.stop_command_due);
+                let started = model.started.take();
+                let stop_command_due = model.stop_command_due;
                 *model = UnitModel {
                     started,
                     stop_command_due,
@@ -279,7 +287,8 @@ impl Lifetime {
                 };
                 continue;
             };
-            let (enabled, switched) = (table.units[at].enabled, keys.contains(&"enabled"));
+            let enabled = table.units[at].enabled;
+            let switched = keys.contains(&"enabled");
             let runs = matches!(before(name), Some("starting" | "up" | "done"));
             if keys.contains(&"when")
                 || *fate == ReloadEffect::Added
@@ -293,7 +302,8 @@ impl Lifetime {
             let is_job = table.units[at].schedule.is_some();
             let is_new = if is_job { keys.contains(&"type") } else { enabled && keys.contains(&"schedule") };
             if *fate == ReloadEffect::Added || is_new || switched && !(is_job && enabled) {
-                (model.restart_due_after, model.wanted) = (None, Some(enabled && !is_job));
+                model.restart_due_after = None;
+                model.wanted = Some(enabled && !is_job);
             }
         }
     }

@@ -73,7 +73,8 @@ impl Machine {
             esp = self.media[disk].esp_for_grub().filter(|_| self.media[disk].starts_grub() == Ok(true))?;
         }
         assert_eq!(self.media[disk].image, IMAGE_PARTS.into(), "the firmware boots a part of an image");
-        (self.mounted, self.identity) = (None, None);
+        self.mounted = None;
+        self.identity = None;
         self.media.clone().into_keys().for_each(|disk| self.read_partitions(disk));
         let mut boot = Boot::new(Loader { esp: Some(Guid(esp.0)), is_trial }, self.guids());
         let outcome = self.run(|facts, result| boot.next(facts, result));
@@ -131,7 +132,8 @@ impl Machine {
     /// The loop of `applianced`.
     fn run<T>(&mut self, mut next: impl FnMut(&Facts, Result<(), String>) -> Step<T>) -> T {
         let mut facts = Facts { machine_ids: vec![self.id.to_owned()], ..Facts::default() };
-        let (mut result, mut is_stale) = (Ok(()), true);
+        let mut result = Ok(());
+        let mut is_stale = true;
         for _ in 0..1000 {
             if is_stale {
                 facts.disks = self.media.iter().map(|(disk, medium)| medium.probe(disk)).collect();
@@ -169,7 +171,8 @@ impl Machine {
                 self.write(disk, self.media[disk].writes(*offset, bytes));
             }
             Action::CopyRanges(from, to, ranges) => {
-                let (source, to) = (self.media[self.device(from)].clone(), self.device(to));
+                let source = self.media[self.device(from)].clone();
+                let to = self.device(to);
                 for range in ranges {
                     let covers = |offset: &u64| (range.from..range.from + range.bytes).contains(offset);
                     self.write(to, source.image.iter().copied().filter(covers).map(Write::ImagePart).collect());

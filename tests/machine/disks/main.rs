@@ -37,7 +37,8 @@ fn used_stick(seed: u128) -> (Medium, String) {
 /// The states that a power cut can leave while `work` runs.
 fn cuts(media: Media, seed: u128, fault: &Fault, work: impl FnOnce(&mut Machine)) -> BTreeSet<Media> {
     let mut machine = Machine::new(media, seed);
-    (machine.cuts, machine.fault) = (Some(BTreeSet::new()), fault.clone());
+    machine.cuts = Some(BTreeSet::new());
+    machine.fault = fault.clone();
     work(&mut machine);
     machine.cuts.unwrap_or_default()
 }

@@ -68,7 +68,8 @@ impl Medium {
     /// `clusteros.img` on a disk of this size. The backup GPT is where the image ends, not where the disk does.
     pub fn from_image(bytes: u64, guids: u128) -> Medium {
         let partition = |index: u128, start: u64, end: u64, name: &str| {
-            let (kind, guid) = (Guid(index), Guid(guids + index));
+            let kind = Guid(index);
+            let guid = Guid(guids + index);
             Partition { kind, guid, start: start * 2048, end: end * 2048, attributes: 0, name: name.to_owned() }
         };
         let bios = Partition { kind: BIOS_TYPE, start: 34, ..partition(4, 0, 1, "bios") };

@@ -18,7 +18,8 @@ fn is_reset(media: &Media, old: &str) -> Result<bool, String> {
     let mut machine = Machine::new(media.clone(), 7);
     let outcome = machine.boot(STICK);
     ensure(outcome == Some(Outcome::OnDisk) && machine.problems.is_empty(), || format!("{outcome:?}"))?;
-    let (stick, identity) = (&machine.media[STICK], machine.identity.unwrap_or_default());
+    let stick = &machine.media[STICK];
+    let identity = machine.identity.unwrap_or_default();
     match (identity == old, stick.node_yaml.as_str(), stick.files.contains_key("log/init")) {
         (true, "old", true) => Ok(false),
         (false, "new", false) if identity.starts_with("key ") => Ok(true),
@@ -66,7 +67,8 @@ fn no_failed_action_leaves_half_a_reset_or_drops_it_silently() {
         let mut machine = Machine::new(media.clone(), 2);
         machine.boot(STICK);
         assert_eq!(machine.reset("new"), Ok(()));
-        (machine.actions, machine.fault) = (0, Fault::Fail(index));
+        machine.actions = 0;
+        machine.fault = Fault::Fail(index);
         machine.boot(STICK);
         assert!(machine.identity.as_ref().is_none_or(|found| found.starts_with("key ")), "action {index}");
         let is_cancelled = machine.problems.iter().any(|text| text.starts_with("unable to reset"));

@@ -89,7 +89,8 @@ fn a_purge_of_the_package_deletes_only_the_lines_of_the_mesh() {
     let node = Node::new("config-purge");
     let script = include_str!("../../../images/debian/clusteros-node.postrm");
     let script = format!("rm() {{ :; }}; rmdir() {{ :; }}\n{}", script.replace("/etc/hosts", "etc/hosts"));
-    let (first, own) = ("10.0.0.9\tmine.mesh\n", "192.168.1.5 nas\n");
+    let first = "10.0.0.9\tmine.mesh\n";
+    let own = "192.168.1.5 nas\n";
     let lines = hosts::lines([("pc-1", [10, 42, 0, 1].into())]);
     let with_block = |file: &str| String::from_utf8(hosts::with_block(file.as_bytes(), &lines).unwrap()).unwrap();
     let unended = with_block(first).replace("# end of the mesh\n", own);

@@ -68,7 +68,8 @@ fn a_join_key_gives_the_key_in_use_and_is_passed_on() {
 #[test]
 fn a_damaged_join_key_is_refused_and_not_shown() {
     let (_node, key) = rotated("invite-whole");
-    let (new, cut) = (Node::new("invite-cut"), &key[..80]);
+    let new = Node::new("invite-cut");
+    let cut = &key[..80];
     let cause = "the join key is cut off or mistyped; copy the whole word again from 'node-agent invite' on a node of the \
                  cluster; correct it and start the node again\n";
     let result = new.init(&[("CLUSTER_AUTH_KEY", cut)]);

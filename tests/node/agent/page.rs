@@ -32,8 +32,10 @@ pub fn examples(page: &str) -> impl Iterator<Item = &str> {
 /// Fails with the differences unless the page lists exactly what the code knows.
 #[track_caller]
 pub fn assert_same<T: Ord + Debug>(listed: impl IntoIterator<Item = T>, known: impl IntoIterator<Item = T>) {
-    let (listed, known) = (BTreeSet::from_iter(listed), BTreeSet::from_iter(known));
+    let listed = BTreeSet::from_iter(listed);
+    let known = BTreeSet::from_iter(known);
     assert!(!known.is_empty(), "the test finds nothing in the code");
-    let (lacking, unknown) = (Vec::from_iter(known.difference(&listed)), Vec::from_iter(listed.difference(&known)));
+    let lacking = Vec::from_iter(known.difference(&listed));
+    let unknown = Vec::from_iter(listed.difference(&known));
     assert!(listed == known, "the page lacks {lacking:?}, and the code does not know {unknown:?}");
 }

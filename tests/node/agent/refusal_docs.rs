@@ -12,7 +12,8 @@ const PAGE: &str = include_str!("../../../src/docs/guide/mesh.md");
 /// Each kind of refusal with its name in the source. Kinds with two messages are listed twice.
 fn all() -> Vec<(&'static str, Refusal)> {
     let id = Identity::from_seed(&[1; 32]).node_id().clone();
-    let (address, name) = (Ipv4Addr::new(10, 42, 0, 1), "node2".to_owned());
+    let address = Ipv4Addr::new(10, 42, 0, 1);
+    let name = "node2".to_owned();
     vec![
         ("None", Refusal::Record(RecordError::None)),
         ("Version", Refusal::Record(RecordError::Version("2".to_owned()))),

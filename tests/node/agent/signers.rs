@@ -92,7 +92,8 @@ impl Keys {
 
     /// The next version with `listed`, as a peer receives it. An older machine lists only the Ed25519 keys.
     fn next(&self, history: &History, signer: char, listed: &str, is_older: bool) -> Chain {
-        let (file, state) = (self.file(listed), State::booted(self.file("a").as_bytes()));
+        let file = self.file(listed);
+        let state = State::booted(self.file("a").as_bytes());
         let draft = Draft::new(file.as_bytes(), history, &state, &View::default(), &home()).expect("a draft");
         let mut statement = draft.statement.clone();
         if is_older {

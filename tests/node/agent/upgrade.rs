@@ -75,7 +75,8 @@ fn answer(mut stream: impl Read + Write) {
 
 /// Starts a web server, and returns its port.
 fn serve(tls: Option<ServerConfig>) -> u16 {
-    let (listener, tls) = (TcpListener::bind("127.0.0.1:0").unwrap(), tls.map(Arc::new));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let tls = tls.map(Arc::new);
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
@@ -90,7 +91,8 @@ fn serve(tls: Option<ServerConfig>) -> u16 {
 
 /// Starts a proxy that takes every host for this one. Returns its URL, and the method of each request.
 fn proxy() -> (String, mpsc::Receiver<String>) {
-    let (listener, (sender, methods)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (sender, methods) = mpsc::channel();
     let url = format!("http://me:s%2Fcret@{}", listener.local_addr().unwrap());
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
@@ -131,7 +133,8 @@ fn assert_installed(node: &Node, url: &str, variables: &[(&str, &str)]) -> Strin
 
 #[test]
 fn a_download_shows_its_progress_and_never_its_password() {
-    let (node, port) = (machine("http"), serve(None));
+    let node = machine("http");
+    let port = serve(None);
     let url = |path: &str| format!("http://me:s%2Fcret@127.0.0.1:{port}{path}");
     let err = assert_refused(&node, &url("/none"), "HTTP 404");
     assert!(err.contains(&format!("unable to upgrade to http://me@127.0.0.1:{port}/none: ")), "{err}");
@@ -220,7 +223,8 @@ fn the_owner_chooses_the_keys_and_signs_with_ssh_keygen() {
 
 #[test]
 fn the_arguments_of_a_download_have_no_password() {
-    let (node, listener) = (machine("arguments"), TcpListener::bind("127.0.0.1:0").unwrap());
+    let node = machine("arguments");
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_node-agent"));
     command.arg("--root").arg(&node.0).args(["upgrade", &format!("http://me:secret@{address}/file")]);
@@ -304,7 +308,8 @@ fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
 
 #[test]
 fn an_interrupted_download_resumes() {
-    let (node, port) = (machine("resume"), serve(None));
+    let node = machine("resume");
+    let port = serve(None);
     for path in ["pieces", "to?/pieces", "no-ranges"] {
         assert_installed(&node, &format!("http://127.0.0.1:{port}/{path}"), &[]);
     }
@@ -313,7 +318,9 @@ fn an_interrupted_download_resumes() {
 
 #[test]
 fn node_yaml_names_a_proxy() {
-    let (node, port, (proxy, methods)) = (machine("proxy"), serve(None), proxy());
+    let node = machine("proxy");
+    let port = serve(None);
+    let (proxy, methods) = proxy();
     node.write(super::YAML, &format!("network: {{proxy: '{proxy}', no_proxy: [127.0.0.0/8]}}"));
     for (host, requests) in [("localhost", 2), ("127.0.0.1", 0)] {
         assert_installed(&node, &format!("http://{host}:{port}/to?/file"), &[]);

@@ -55,7 +55,9 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
     let mut rng = SplitMix64(1);
     let genuine: Vec<_> = names.iter().map(|name| sealed(KEY, &rumours(name), &mut rng)).collect();
     // If one of the forged datagrams were accepted, there would be a fourth member.
-    let (node, addr, vsn) = ("stranger".into(), Addr(vec![127, 0, 0, 9]), vec![1, 5, 2, 2, 5, 4]);
+    let node = "stranger".into();
+    let addr = Addr(vec![127, 0, 0, 9]);
+    let vsn = vec![1, 5, 2, 2, 5, 4];
     let stranger = [Message::Alive(Alive { incarnation: 1, node, addr, port: 9, meta: Vec::new(), vsn })];
     let mut foreign: Vec<_> = names.iter().map(|name| sealed(OTHER_KEY, &rumours(name), &mut rng)).collect();
     foreign.push(sealed(OTHER_KEY, &stranger, &mut rng));

@@ -87,7 +87,8 @@ impl Lan {
             let parts = output.split(before).skip(1).filter_map(|part| part.split(after).next());
             parts.map(|number| number.parse::<u64>().unwrap_or_else(|_| panic!("{output}"))).sum()
         };
-        let (sent, dropped) = (sum(" bytes ", " pkt"), sum("(dropped ", ","));
+        let sent = sum(" bytes ", " pkt");
+        let dropped = sum("(dropped ", ",");
         (sent + dropped, dropped)
     }
 

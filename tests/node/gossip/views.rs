@@ -44,13 +44,15 @@ impl Views {
     /// Starts a thread for each agent, which polls its members.
     pub fn of(agents: &[Agent]) -> Views {
         let seen = Arc::new(Mutex::new(BTreeMap::new()));
-        let (mut stop, mut threads) = (Vec::new(), Vec::new());
+        let mut stop = Vec::new();
+        let mut threads = Vec::new();
         for agent in agents {
             seen.lock().expect("whole").insert(agent.name.clone(), View::default());
             let (sender, stopped) = channel();
             stop.push(sender);
             let seen = seen.clone();
-            let (name, rpc) = (agent.name.clone(), agent.rpc.clone());
+            let name = agent.name.clone();
+            let rpc = agent.rpc.clone();
             threads.push(thread::spawn(move || {
                 let mut client = None;
                 loop {

@@ -32,7 +32,8 @@ pub struct Agent {
 impl Agent {
     /// Starts an agent. `change` can change every part of its configuration.
     pub fn start(program: Program, dir: &Path, name: &str, change: impl FnOnce(&mut serde_json::Value)) -> Agent {
-        let (gossip, rpc) = (address(), address());
+        let gossip = address();
+        let rpc = address();
         let mut configuration = serde_json::json!({
             "node_name": name,
             "bind": gossip,

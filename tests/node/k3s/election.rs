@@ -90,7 +90,8 @@ impl World {
         match event {
             Event::Start => {
                 let node = &mut self.nodes[at];
-                (node.up, node.announced) = (true, node.stored);
+                node.up = true;
+                node.announced = node.stored;
             }
             Event::Crash => self.crash(at),
             Event::Receive(other) => self.nodes[at].view[other] = Some((true, self.nodes[other].announced)),
@@ -186,7 +187,8 @@ fn three_to_seven_servers_begin_one_cluster_in_any_life() {
     for (expect, count) in [(3, 3), (4, 4), (5, 5), (6, 6), (7, 7), (2, 3), (3, 4), (3, 5), (4, 7)] {
         let mut began = 0;
         for seed in 0..200 {
-            let (mut world, mut rng) = (World::new(expect, count), SplitMix64(seed));
+            let mut world = World::new(expect, count);
+            let mut rng = SplitMix64(seed);
             // The number of disconnections and power failures differs from seed to seed.
             let calm = rng.below(400);
             for _ in 0..60 * count * count {
@@ -229,7 +231,8 @@ fn peers(k3s_tag: &str) -> String {
 fn a_server_votes_once_and_begins_with_the_votes_of_all() {
     need!("election::a_server_votes_once", kit::no_namespaces());
     let sandbox = Sandbox::new("expect", &[("NODE_EXPECT", "3")]);
-    let (vote, tag) = ("var/lib/cluster-os/k3s-vote", "var/lib/cluster-os/k3s-tag");
+    let vote = "var/lib/cluster-os/k3s-vote";
+    let tag = "var/lib/cluster-os/k3s-tag";
     let mut child = sandbox.start(&["k3s"]);
     let waits = |text: &str| kit::wait_until(text, kit::SOON, || sandbox.text("err").contains(text));
     waits("gossip has not shown the other nodes yet");

@@ -121,7 +121,8 @@ fn a_drain_that_hangs_is_bounded() {
     let began = Instant::now();
     node.signal(15);
     node.end();
-    let (took, out) = (began.elapsed(), node.read("out"));
+    let took = began.elapsed();
+    let out = node.read("out");
     assert!(took < Duration::from_secs(12), "{took:?}: {out}");
     let line = "unable to move all pods of node1 to other nodes: kubectl get was not done in time; ";
     assert!(out.contains(line), "{out}");

@@ -121,7 +121,8 @@ fn a_password_that_was_lost() {
 #[test]
 fn a_password_that_a_power_cut_has_emptied() {
     need!("needs::a_password_that_a_power_cut_has_emptied", kit::no_namespaces());
-    let (sandbox, path) = (sandbox("empty-password"), "etc/rancher/node/password");
+    let sandbox = sandbox("empty-password");
+    let path = "etc/rancher/node/password";
     starts(&sandbox);
     assert_eq!((sandbox.text(path).len(), sandbox.mode(path)), (33, 0o600));
     for empty in ["", "\0\0"] {

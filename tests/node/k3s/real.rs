@@ -54,7 +54,8 @@ impl Server {
     fn new(name: &str, real: Option<PathBuf>) -> Server {
         let mut sandbox = Sandbox::new(name, &[("STAND_IN_STAYS", "1")]);
         let at = |name: &str| sandbox.path(name).display().to_string();
-        let (notify, kubectl) = (at("notify"), at("kubectl"));
+        let notify = at("notify");
+        let kubectl = at("kubectl");
         let socket = UnixDatagram::bind(&notify).expect("a socket");
         socket.set_read_timeout(Some(START_TIMEOUT)).expect("a time limit");
         sandbox.set("NOTIFY_SOCKET", &notify);
@@ -206,7 +207,8 @@ fn check_behaviour(k3s: &Server) {
     assert_eq!(name, "k3s-server");
 
     // k3s exits when its containerd dies.
-    let (child, kubectl) = (containerd(&server), k3s.kubectl(&server, &["get", "nodes"]));
+    let child = containerd(&server);
+    let kubectl = k3s.kubectl(&server, &["get", "nodes"]);
     kit::kill(child, 9);
     assert_eq!(ended(server, child).code(), Some(code), "{}", k3s.sandbox.text("err"));
     let refused = "The connection to the server 127.0.0.1:6443 was refused - did you specify the right host or port?";

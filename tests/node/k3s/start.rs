@@ -249,7 +249,8 @@ fn its_lines_have_the_names_that_they_had() {
     assert!(!agent.exists());
     let result = sandbox.text("err");
     let line = result.lines().find(|line| line.contains("K3S:")).expect("a line");
-    let (binary, pid) = (sandbox.path("bin/k3s").display().to_string(), child.id().to_string());
+    let binary = sandbox.path("bin/k3s").display().to_string();
+    let pid = child.id().to_string();
     for part in ["condition: enabled", &format!("binary {binary}"), "address 10.42.", &format!("pid {pid}")] {
         assert!(line.contains(part), "{part}: {line}");
     }
@@ -296,7 +297,8 @@ fn a_further_server_joins_the_server_that_gossip_shows() {
     let result = second.run(&["k3s"]);
     assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
     assert_eq!(second.reported("words"), "server");
-    let (of_first, of_second) = (yaml(&first), yaml(&second));
+    let of_first = yaml(&first);
+    let of_second = yaml(&second);
     assert!(of_first.contains("cluster-init: true\n") && !of_second.contains("cluster-init"), "{of_second}");
     assert!(of_second.contains("server: \"https://10.42.0.7:6443\"\n"), "{of_second}");
     // The cluster-wide settings are equal on both servers. So is the token, although it was never copied.
@@ -377,8 +379,8 @@ fn on_overlayfs_another_snapshotter_is_chosen() {
     let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
     need!("start::on_overlayfs", (!filesystems.contains("\toverlay\n")).then_some("no overlayfs"));
     let mut sandbox = Sandbox::new("overlay", &[("NODE_BOOTSTRAP", "true")]);
-    let (at, data) =
-        (sandbox.path("disk").display().to_string(), sandbox.path("var/lib/rancher").display().to_string());
+    let at = sandbox.path("disk").display().to_string();
+    let data = sandbox.path("var/lib/rancher").display().to_string();
     sandbox.before = format!(
         "mkdir -p {at} {data} && mount -t tmpfs tmpfs {at} && mkdir {at}/lower {at}/upper {at}/inner \
          && mount -t overlay overlay -o lowerdir={at}/lower,upperdir={at}/upper,workdir={at}/inner {data} || exit 98\n"

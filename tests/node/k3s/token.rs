@@ -106,7 +106,8 @@ fn an_expulsion_is_assessed_only_on_a_cluster_with_k3s() {
         let found = exposure(&paths, &NodeYaml::parse(yaml.as_bytes()).config, "node3", Some(tags), false);
         found.map(|found| (found.api_port, found.other_servers))
     };
-    let (agent, server) = (Tags::new(), Tags::from([("k3s".to_owned(), "server".to_owned())]));
+    let agent = Tags::new();
+    let server = Tags::from([("k3s".to_owned(), "server".to_owned())]);
     let first = "discovery: {bootstrap: true}\n";
     assert_eq!(assess(first, &agent), None);
     assert_eq!(assess(first, &server), Some((ApiPort::Unused, Vec::new())));

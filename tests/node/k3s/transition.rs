@@ -124,7 +124,8 @@ fn a_proxy_serves_image_pulls_and_not_the_mesh() {
         lines.sort_unstable();
         lines.join(" ")
     };
-    let (proxy, direct) = ("http://me:p%40@proxy.test:1080", "10.42.0.0/16,10.44.0.0/16,10.43.0.0/16");
+    let proxy = "http://me:p%40@proxy.test:1080";
+    let direct = "10.42.0.0/16,10.44.0.0/16,10.43.0.0/16";
 
     assert_eq!(variables(&mut server, ""), "");
     assert_eq!(

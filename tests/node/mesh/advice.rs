@@ -31,7 +31,8 @@ fn a_host_firewall_is_named_on_both_sides_and_the_advice_opens_it() {
     need!("a_host_firewall_is_named", no_nat());
     let mut cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
     all_reach_each_other(&cluster.nodes());
-    let (server, pc) = (&cluster.server, &cluster.inner[0]);
+    let server = &cluster.server;
+    let pc = &cluster.inner[0];
     pc.cli(&["nodes"]);
     assert!(!status(server).contains("a firewall of this host"), "{}", status(server));
     // As with ufw, pings pass.
@@ -57,7 +58,8 @@ fn a_host_firewall_is_named_on_both_sides_and_the_advice_opens_it() {
 #[test]
 fn the_advice_about_udp_ends_when_udp_passes() {
     need!("the_advice_about_udp_ends", no_nat());
-    let (cluster, advice) = (Cluster::new(2), "answers gossip over TCP, but not over UDP");
+    let cluster = Cluster::new(2);
+    let advice = "answers gossip over TCP, but not over UDP";
     drop_input(&cluster[2], "udp dport 7946");
     cluster.shows(1, advice);
     nft(&cluster[2].node.namespace, "delete table ip own");
@@ -95,7 +97,8 @@ fn a_node_that_its_peer_keeps_declaring_failed_fails_the_check() {
 #[test]
 fn a_node_that_refuses_all_members_fails_the_check() {
     need!("a_node_that_refuses_all_members", no_wireguard());
-    let (one, mut two) = (Node::new(), Node::new());
+    let one = Node::new();
+    let mut two = Node::new();
     one.namespace.wire(&two.namespace);
     two.join = "192.0.2.1";
     let _one = RunningNode::start(one, "192.0.2.1");
@@ -107,8 +110,8 @@ fn a_node_that_refuses_all_members_fails_the_check() {
 fn two_homes_with_the_same_name_and_address_are_told_so() {
     need!("two_homes_with_the_same_name", no_nat());
     let internet = Internet::new();
-    let (homes, server) =
-        ([1, 2].map(|number| internet.home(number, Nat::KeepsPorts)), internet.server(Node::new(), 10));
+    let homes = [1, 2].map(|number| internet.home(number, Nat::KeepsPorts));
+    let server = internet.server(Node::new(), 10);
     let pcs = homes.each_ref().map(|home| {
         let mut node = Node::new();
         node.name = Some("debian");

@@ -65,7 +65,8 @@ fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
 fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
     need!("the_only_sender_says_that_its_posts_fail", no_wireguard());
     let mut cluster = Cluster::new(1);
-    let (receiver, root) = (Receiver::start(cluster.router.namespace()), cluster[1].node.root.clone());
+    let receiver = Receiver::start(cluster.router.namespace());
+    let root = cluster[1].node.root.clone();
     for directory in ["bin", "dev", "sys/block/sdb"] {
         fs::create_dir_all(root.join(directory)).expect("a directory");
     }

@@ -244,7 +244,8 @@ fn unknown_peers(running_nodes: &[&RunningNode]) -> String {
     let mut text = String::new();
     for running in running_nodes {
         let of = |other: &&&RunningNode| {
-            let (name, at) = (&other.node.interface, own(other));
+            let name = &other.node.interface;
+            let at = own(other);
             let report = report(running);
             let mut all = report["peers"].as_array().into_iter().flatten();
             let seen = all.find(|peer| peer["name"] == name.as_str()).cloned().unwrap_or_default();
@@ -255,7 +256,8 @@ fn unknown_peers(running_nodes: &[&RunningNode]) -> String {
         let unknown: Vec<String> = others.filter_map(|other| of(&other)).collect();
         if !unknown.is_empty() {
             let gossip = std::fs::read_to_string(running.node.root.join("gossip.log")).unwrap_or_default();
-            let (name, log) = (&running.node.interface, running.log());
+            let name = &running.node.interface;
+            let log = running.log();
             writeln!(text, "{name} does not know {}\n{log}{gossip}", unknown.join(", ")).expect("a string");
         }
     }
@@ -348,7 +350,9 @@ fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
         }
     });
     let mut sessions = Sessions::default();
-    let (mut took, mut pings_took, mut silent) = (Duration::ZERO, Duration::ZERO, Vec::new());
+    let mut took = Duration::ZERO;
+    let mut pings_took = Duration::ZERO;
+    let mut silent = Vec::new();
     for rest in 0..number("CHURN_RESTS", 1).max(1) {
         let end = Instant::now() + if rest == 0 { span } else { ROUND_TIME };
         while Instant::now() < end {

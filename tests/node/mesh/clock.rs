@@ -168,7 +168,8 @@ fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
         let (agent, _) = node.up_with(&[("container", "test")]);
         assert!(now() - before < 3600, "the clock was set");
         assert!(node.run(&["wg0", "--down"]).status.success());
-        let (log, path) = (agent.log(), clock_file(&node).display().to_string());
+        let log = agent.log();
+        let path = clock_file(&node).display().to_string();
         let warning =
             log.lines().find(|line| line.contains("warning: unable to ")).map(|line| line.replace(&path, "FILE"));
         warning.unwrap_or_default()
@@ -195,11 +196,13 @@ fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
 #[test]
 fn a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status() {
     need!("a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status", no_wireguard());
-    let (one, two) = (Node::new(), Node::new());
+    let one = Node::new();
+    let two = Node::new();
     one.namespace.wire(&two.namespace);
     let socket = two.namespace.enter(|| UdpSocket::bind(("0.0.0.0", clocks::PORT))).expect("the port");
     socket.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
-    let (one, two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::start(two, "192.0.2.2"));
+    let one = RunningNode::start(one, "192.0.2.1");
+    let two = RunningNode::start(two, "192.0.2.2");
     assert_eq!(two.cli(&["join", "192.0.2.1"]).0, Some(0));
     let is_healthy = || one.cli(&["status", "--check"]).0 == Some(0) && two.cli(&["status", "--check"]).0 == Some(0);
     wait_until("both are healthy", SETTLE_TIMEOUT, is_healthy);

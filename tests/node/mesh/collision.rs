@@ -246,7 +246,8 @@ fn a_new_node_leaves_its_address_to_a_member_that_is_shut_down() {
         router.plug(&node.namespace, number);
         start_node(node, number)
     };
-    let (first, member) = (start(&Identity::from_seed(&[0x35; 32]), 1), start(&member, 2));
+    let first = start(&Identity::from_seed(&[0x35; 32]), 1);
+    let member = start(&member, 2);
     join(&member, 1);
     wait_until("the member is settled", SETTLE_TIMEOUT, || member.is_settled());
     let member = member.shut_down();

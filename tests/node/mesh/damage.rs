@@ -14,7 +14,8 @@ use kit::wait_until;
 
 /// Powers a node off, and edits its `membership.json`.
 fn damage(cluster: &mut Cluster, number: u8, edit: impl Fn(&str) -> String) -> Node {
-    let (path, node) = (cluster.path(number, "membership.json"), cluster.power_off(number));
+    let path = cluster.path(number, "membership.json");
+    let node = cluster.power_off(number);
     let text = fs::read_to_string(&path).expect("the file");
     assert_ne!(edit(&text), text);
     fs::write(path, edit(&text)).expect("the file");
@@ -68,7 +69,8 @@ fn a_new_key_comes_from_the_kernel_when_it_is_needed() {
     let no_strace = || Command::new("strace").arg("-V").output().is_err().then(|| "no strace".to_owned());
     need!("a_new_key_comes_from_the_kernel_when_it_is_needed", no_wireguard().or_else(no_strace));
     let cluster = Cluster::new(1);
-    let (pid, trace) = (cluster[1].agent.0.id().to_string(), cluster[1].node.root.join("trace"));
+    let pid = cluster[1].agent.0.id().to_string();
+    let trace = cluster[1].node.root.join("trace");
     let mut strace = Command::new("strace");
     // A statically linked program reads /dev/urandom.
     strace.args(["-qq", "-xx", "-e", "trace=getrandom,read,accept4", "-p", &pid, "-o"]).arg(&trace);

@@ -33,7 +33,8 @@ fn a_copied_disk_is_named_on_every_node_and_takes_no_tunnel_that_lives() {
     let name = victim.node.interface.clone();
     let own = Record::decode(&name, &tags(victim), &keyring()).expect("its own record");
     let mut insider = Insider::new(&router, 4);
-    let (all, key) = ([1, 2, 3].map(Router::address), STANDARD.encode(KEY));
+    let all = [1, 2, 3].map(Router::address);
+    let key = STANDARD.encode(KEY);
     let endpoint_of = |running: &RunningNode| {
         let peers = running.node.dump().peers;
         peers.into_iter().find(|peer| peer.key == identity.wireguard_key()).and_then(|peer| peer.endpoint)

@@ -25,7 +25,8 @@ const HANDSHAKE_RETRY: Duration = Duration::from_secs(5);
 #[test]
 fn a_handshake_to_all_endpoints_finds_the_peer() {
     need!("a_handshake_to_all_endpoints_finds_the_peer", no_wireguard());
-    let (one, two) = (Node::new(), Node::new());
+    let one = Node::new();
+    let two = Node::new();
     one.namespace.wire(&two.namespace);
     let _agents = [one.up(), two.up()];
     // This node has no endpoint for the other one, so it can only answer.

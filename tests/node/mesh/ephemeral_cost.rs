@@ -29,7 +29,8 @@ static PLUGGING: Mutex<()> = Mutex::new(());
 /// Starts an ephemeral node at the router's port `number`, and shuts it down once it is a member.
 fn visit(cluster: &Cluster, number: u8) {
     let mut node = Node::new();
-    (node.ephemeral, node.join) = ("true", "198.51.100.6");
+    node.ephemeral = "true";
+    node.join = "198.51.100.6";
     PLUGGING.lock().map(|_guard| cluster.router.plug(&node.namespace, number)).expect("no node has failed");
     let running = RunningNode::start(node, &Router::address(number).to_string());
 
@@ -78,7 +79,8 @@ fn costs(cluster: &Cluster) -> [f64; 3] {
 
     let sent = sent_bytes(node);
     thread::sleep(REST);
-    let (rate, memory) = ((sent_bytes(node) - sent) / REST.as_secs_f64(), sum(node, "status", "RssAnon:"));
+    let rate = (sent_bytes(node) - sent) / REST.as_secs_f64();
+    let memory = sum(node, "status", "RssAnon:");
 
     let written = sum(node, "io", "write_bytes:");
     (0..SAMPLES).for_each(|_| visit(cluster, 3));

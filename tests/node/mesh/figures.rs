@@ -79,7 +79,8 @@ fn ours_beside_wg_and_wg_quick() {
         for (row, what) in ROWS.iter().enumerate() {
             for (name, outcomes) in &outcomes {
                 let samples: Vec<f64> = outcomes.iter().map(|outcome| outcome[row].as_secs_f64() * 1e3).collect();
-                let (table, role) = (format!("{size} peers"), if *name == OURS { "ours" } else { "peer" });
+                let table = format!("{size} peers");
+                let role = if *name == OURS { "ours" } else { "peer" };
                 let line = serde_json::json!({
                     "table": table, "row": what, "program": name, "role": role, "samples": samples,
                 });
@@ -315,7 +316,8 @@ fn membership(count: usize) -> Membership {
     for (status, port) in [(Status::Left, 1), (Status::Alive, 1), (Status::Alive, 2), (Status::Left, 2)] {
         let (record, identity) = made(count + 1);
         let record = Record { port, generation: record.generation + u64::from(port), ..record };
-        (last.status, last.tags) = (status, record.tags(&identity, &keyring).into());
+        last.status = status;
+        last.tags = record.tags(&identity, &keyring).into();
         *members.last_mut().expect("a member") = last.clone();
         changes.push(follow(&members));
     }

@@ -68,7 +68,8 @@ fn every_kind_reaches_status_nodes_metrics_and_a_post() {
                 return false;
             }
 
-            let (status, nodes) = (faulty.status(), sender.shell("node-agent nodes").1);
+            let status = faulty.status();
+            let nodes = sender.shell("node-agent nodes").1;
             let metrics = faulty.run("node-agent metrics");
             all.iter().all(|Finding { kind, text, .. }| {
                 status.contains(&format!("\nwarning    {text}\n"))

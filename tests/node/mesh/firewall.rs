@@ -199,7 +199,8 @@ fn firewall_status(running: &RunningNode) -> Value {
 fn a_neighbour_cannot_reach_the_mesh_addresses() {
     need!("a_neighbour_cannot_reach_the_mesh_addresses", no_firewall());
     let site = Site::with("");
-    let (address, ula) = (site.node.address, site.node.ula);
+    let address = site.node.address;
+    let ula = site.node.ula;
     // This interface is created after the rules were loaded.
     let second = lan(site.host(), "lan1", "198.51.100");
     assert!(site.accepts(NODE, 8080) && site.accepts(NODE_V6, 8080), "the default closes no other port");
@@ -264,7 +265,8 @@ fn a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod() {
 fn a_neighbour_cannot_reach_pods_services_or_vxlan() {
     need!("a_neighbour_cannot_reach_pods_services_or_vxlan", no_firewall());
     let site = Site::with("");
-    let (host, neighbour) = (site.host(), &site.neighbour);
+    let host = site.host();
+    let neighbour = &site.neighbour;
     let pod = bridged(host, "cni0", "10.44.0");
     dnat(host, "ip daddr 10.43.0.10 udp dport 53", &format!("{POD}:5353"));
     dnat(host, "fib daddr type local tcp dport 30080", &format!("{POD}:80"));
@@ -285,7 +287,8 @@ fn a_neighbour_cannot_reach_configured_ranges() {
     need!("a_neighbour_cannot_reach_configured_ranges", no_firewall());
     let site = Site::with("  subnet: 172.20.0.0/14\nk3s:\n  server: {service-cidr: 10.96.0.0/12}\n");
     let info: Value = serde_json::from_slice(&site.node.run(&["info", "--json"]).stdout).expect("JSON");
-    let (host, neighbour) = (site.host(), &site.neighbour);
+    let host = site.host();
+    let neighbour = &site.neighbour;
     // node.yaml of a k3s agent may omit `cluster-cidr`: pods behind cni0 must be protected anyway.
     let pod = bridged(host, "cni0", "10.200.0");
     dnat(host, "ip daddr 10.111.0.10 udp dport 53", "10.200.0.2:5353");
@@ -302,7 +305,8 @@ fn a_neighbour_cannot_reach_configured_ranges() {
 fn a_neighbour_cannot_reach_a_port_that_is_not_allowed() {
     need!("a_neighbour_cannot_reach_a_port_that_is_not_allowed", no_firewall());
     let site = Site::with("firewall: {allow: [22, 53/udp, 80, 8000-8999, 30000-30099]}\n");
-    let (host, neighbour) = (site.host(), &site.neighbour);
+    let host = site.host();
+    let neighbour = &site.neighbour;
     let pod = bridged(host, "cni0", "10.44.0");
     for (port, target) in [(30099, format!("{POD}:81")), (30100, format!("{POD}:80"))] {
         dnat(host, &format!("tcp dport {port}"), &target);
@@ -332,7 +336,8 @@ fn a_neighbour_cannot_reach_a_port_that_is_not_allowed() {
 fn an_empty_list_passes_dhcp_icmp_discovery_and_replies() {
     need!("an_empty_list_passes_dhcp_icmp_discovery_and_replies", no_firewall());
     let site = Site::with("firewall: {allow: []}\n");
-    let (host, neighbour) = (site.host(), &site.neighbour);
+    let host = site.host();
+    let neighbour = &site.neighbour;
     for namespace in [host, neighbour] {
         sh(namespace, "ip neighbour flush all");
     }
@@ -351,17 +356,20 @@ fn an_empty_list_passes_dhcp_icmp_discovery_and_replies() {
 #[test]
 fn nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open() {
     need!("nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open", no_firewall());
-    let (one, two) = (Node::new(), Node::new());
+    let one = Node::new();
+    let two = Node::new();
     one.namespace.wire(&two.namespace);
     let start = |node, address, port: u16| {
         let yaml = format!("  listen_port: {port}\nfirewall: {{allow: []}}\n");
         RunningNode::start_with(node, address, Gossip::Ours, &yaml)
     };
-    let (one, two) = (start(one, NODE, 4500), start(two, NEIGHBOUR, 4501));
+    let one = start(one, NODE, 4500);
+    let two = start(two, NEIGHBOUR, 4501);
     wait_until("the join", SETTLE_TIMEOUT, || two.cli(&["join", NODE]).0 == Some(0));
     connected(&[&one, &two]);
     assert!(one.node.reaches(&two.node) && two.node.reaches_by_ipv6(&one.node));
-    let (from, to) = (&two.node.namespace, &one.node.namespace);
+    let from = &two.node.namespace;
+    let to = &one.node.namespace;
     wait_until("VXLAN in the mesh", SOON, || arrives(from, at(one.node.address, 8472), to));
     assert!(!arrives(from, at(NODE, 9), to));
     assert!(one.cli(&["status"]).1.contains("\nfirewall   the mesh is closed; open ports: gossip, WireGuard\n"));
@@ -585,7 +593,8 @@ fn no_service_takes_a_port_of_the_node() {
         fs::create_dir_all(site.node.root.join("run/appliance")).expect("a directory");
         fs::write(site.node.root.join("run/appliance/status.json"), "{}").expect("a file");
         site.up(&format!("roles: {{k3s: true}}\nfirewall: {firewall}\n"));
-        let (host, neighbour) = (site.host(), &site.neighbour);
+        let host = site.host();
+        let neighbour = &site.neighbour;
         let pod = bridged(host, "cni0", "10.44.0");
         // kube-proxy redirects the port of a Service, or rejects it while the Service has no pod.
         let ports = "meta l4proto { tcp, udp } th dport { 22, 7946 }";
@@ -617,7 +626,8 @@ fn reserved_ports_pass_a_stateful_firewall() {
     for firewall in ["false", "{allow: [7946]}"] {
         let mut site = Site::new();
         site.up(&format!("roles: {{k3s: true}}\nfirewall: {firewall}\n"));
-        let (host, neighbour) = (site.host(), &site.neighbour);
+        let host = site.host();
+        let neighbour = &site.neighbour;
         let pod = bridged(host, "cni0", "10.44.0");
         let ports = "meta l4proto { tcp, udp } th dport 7946";
         let redirect = format!("priority -100; {ports} dnat ip to {POD}; {ports} dnat ip6 to 2001:db8::9;");

@@ -47,7 +47,8 @@ fn a_guest_reaches_the_nodes_and_nothing_of_their_own() {
     let laptop = laptop(&cluster, &file.replace("10.42.0.0/16", "10.42.0.0/15, 198.51.100.10/32"));
     cluster.add(Node::new(), Gossip::Ours);
     cluster.join(2, 1);
-    let (gateway, later) = (&cluster[1].node, &cluster[2].node);
+    let gateway = &cluster[1].node;
+    let later = &cluster[2].node;
     assert!(laptop.reaches(gateway) && laptop.reaches(later));
 
     // This rule stands in for kube-proxy.

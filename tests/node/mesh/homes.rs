@@ -145,7 +145,8 @@ fn guest_file(node: &RunningNode, nodes: &[&RunningNode]) -> String {
 fn a_server_and_two_homes_reach_each_other_and_follow_a_new_public_address() {
     need!("a_server_and_two_homes_reach_each_other", no_nat().or_else(no_laptop));
     let cluster = TwoHomes::start([Nat::KeepsPorts; 2], 2);
-    let (started, nodes) = (Instant::now(), cluster.nodes());
+    let started = Instant::now();
+    let nodes = cluster.nodes();
     all_reach_each_other(&nodes);
     eprintln!("all pairs reach each other {:?} after the last start", started.elapsed());
     let [one, neighbour, other, _] = &cluster.inner[..] else { unreachable!() };
@@ -164,7 +165,8 @@ fn a_server_and_two_homes_reach_each_other_and_follow_a_new_public_address() {
     assert!(!status.contains("NODE_ADVERTISE"), "{status}");
 
     // The owner adds the laptop at home, and uses it in a cafe.
-    let (cafe, laptop) = (cluster.internet.home(4, Nat::RandomPorts), Laptop::new());
+    let cafe = cluster.internet.home(4, Nat::RandomPorts);
+    let laptop = Laptop::new();
     cafe.plug(&laptop.namespace, 10);
     laptop.up(&guest_file(one, &nodes));
     assert!(nodes.iter().all(|node| laptop.reaches(&node.node)));
@@ -249,7 +251,8 @@ fn a_server_behind_one_to_one_nat_needs_no_setting_and_is_blamed_if_it_drops_pac
 fn a_closed_port_of_wireguard_is_named_on_both_sides_of_the_router() {
     need!("a_closed_port_of_wireguard_is_named", no_nat());
     let internet = Internet::new();
-    let (home, server) = (internet.home(1, Nat::KeepsPorts), internet.server(Node::new(), 10));
+    let home = internet.home(1, Nat::KeepsPorts);
+    let server = internet.server(Node::new(), 10);
     block(&server, "udp dport 51820");
     let inner = home.start(Node::new(), 10, SERVER);
     eventually("the advice", &[&server, &inner], || {

@@ -20,7 +20,8 @@ use kit::{SOON, wait_until};
 #[test]
 fn running_it_again_changes_nothing() {
     need!("running_it_again_changes_nothing", no_kernel_wireguard());
-    let (one, two) = (Node::new(), Node::new());
+    let one = Node::new();
+    let two = Node::new();
     one.namespace.wire(&two.namespace);
     for node in [&one, &two] {
         let (mut agent, _) = node.up();
@@ -29,7 +30,8 @@ fn running_it_again_changes_nothing() {
     one.reconcile(&[two.peer("192.0.2.2:51820")]);
     two.reconcile(&[one.peer("192.0.2.1:51820")]);
     assert!(one.reaches(&two));
-    let (before, index) = (one.dump(), one.index());
+    let before = one.dump();
+    let index = one.index();
     let again = one.run(&["wg0"]);
     assert!(again.status.success(), "{}", String::from_utf8_lossy(&again.stderr));
     assert_eq!(one.index(), index);
@@ -125,7 +127,8 @@ fn taking_a_link_down_costs_less_than_deleting_it() {
         })
     };
     // A debug build starts slowly: in an emulated machine it takes seconds.
-    let (start, whole) = (down(0), down(1000));
+    let start = down(0);
+    let whole = down(1000);
     eprintln!(
         "{DELETED_PEERS} peers deleted with their link: {deleted:?}; 1000 cleared before it: {whole:?}, {start:?} of it without any"
     );

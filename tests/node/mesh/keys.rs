@@ -37,9 +37,11 @@ pub fn no_serf() -> Option<String> {
 
 /// A cluster of two nodes, with a tunnel between them.
 fn cluster(second: Gossip) -> [RunningNode; 2] {
-    let (one, two) = (Node::new(), Node::new());
+    let one = Node::new();
+    let two = Node::new();
     one.namespace.wire(&two.namespace);
-    let (one, two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::start_with(two, "192.0.2.2", second, ""));
+    let one = RunningNode::start(one, "192.0.2.1");
+    let two = RunningNode::start_with(two, "192.0.2.2", second, "");
     let joined = || two.cli(&["join", "192.0.2.1"]).0 == Some(0);
     wait_until("a cluster", SETTLE_TIMEOUT, joined);
     wait_until("peers", SETTLE_TIMEOUT, || [&one, &two].iter().all(|running| running.node.dump().peers.len() == 1));
@@ -56,7 +58,8 @@ fn with_traffic<T>(one: &Node, two: &Node, task: impl FnOnce() -> T) -> (T, u32,
     for socket in [&mirror, &source] {
         socket.set_read_timeout(Some(Duration::from_millis(50))).expect("a timeout");
     }
-    let (over, silent) = (AtomicBool::new(false), AtomicBool::new(false));
+    let over = AtomicBool::new(false);
+    let silent = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut text = [0; 4];
@@ -67,7 +70,8 @@ fn with_traffic<T>(one: &Node, two: &Node, task: impl FnOnce() -> T) -> (T, u32,
             }
         });
         let traffic = scope.spawn(|| {
-            let (mut sent, mut back) = (0_u32, BTreeSet::new());
+            let mut sent = 0_u32;
+            let mut back = BTreeSet::new();
             let receive_reply = |back: &mut BTreeSet<[u8; 4]>| {
                 let mut text = [0; 4];
                 source.recv_from(&mut text).is_ok() && back.insert(text)
@@ -144,7 +148,8 @@ fn assert_keys_command(running: &RunningNode, arguments: &[&str], expected: &str
 fn the_key_changes(second: Gossip) {
     let cluster = cluster(second);
     let [one, two] = &cluster;
-    let (before, first) = (peer(one), peer(one).psk);
+    let before = peer(one);
+    let first = peer(one).psk;
     assert!(first.is_some());
     let file = one.node.root.join("new.key");
     fs::write(&file, NEW.1).expect("a key");

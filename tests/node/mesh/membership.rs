@@ -125,7 +125,8 @@ fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
 fn a_node_that_was_off_returns_at_another_address_after_all_that_it_knew_are_gone() {
     need!("a_node_that_was_off_returns_at_another_address", no_wireguard());
     let mut cluster = Cluster::new(2);
-    let (name, away) = (cluster.name(2).to_owned(), cluster.power_off(2));
+    let name = cluster.name(2).to_owned();
+    let away = cluster.power_off(2);
     // While gossip has it alive at its old address, its return is a name conflict, which ends its gossipd. PID 1 would
     // restart that, but there is none here.
     wait_until("gossip sees it down", SETTLE_TIMEOUT, || peer(&cluster[1], &name)["status"] != "alive");
@@ -149,7 +150,8 @@ fn two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one() {
     cluster.expel(3, 1);
     cluster.cut(&[]);
     for (number, ours, theirs) in [(1, 1, 3), (2, 1, 3), (3, 3, 1), (4, 3, 1)] {
-        let (ours, theirs) = (cluster.name(ours), cluster.name(theirs));
+        let ours = cluster.name(ours);
+        let theirs = cluster.name(theirs);
         cluster.shows(number, &format!("wrong      {ours} and {theirs} have expelled each other"));
         assert!(cluster.refused(number, &["status", "--check"]).contains("run 'node-agent invite' there"));
     }
@@ -164,7 +166,8 @@ fn two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one() {
 fn a_node_that_gossip_has_forgotten_is_expelled_by_one_that_never_met_it() {
     need!("a_node_that_gossip_has_forgotten_is_expelled_by_one_that_never_met_it", no_wireguard());
     let mut cluster = Cluster::new(2);
-    let (name, lost) = (cluster.name(2).to_owned(), cluster.power_off(2));
+    let name = cluster.name(2).to_owned();
+    let lost = cluster.power_off(2);
     let first = cluster.power_off(1);
     cluster.power_on(1, first);
     let new = cluster.add(Node::new(), Gossip::Ours);
@@ -200,7 +203,8 @@ fn a_configured_key_replaces_the_stored_one_only_if_it_is_new() {
     assert_eq!(cluster.keyring(new), [key.as_str()]);
     // The keyring is deleted, and then the file of membership statements is corrupted.
     for (file, text) in [("keyring", None), ("membership.json", Some("{\"version\":"))] {
-        let (path, node) = (cluster.path(new, file), cluster.power_off(new));
+        let path = cluster.path(new, file);
+        let node = cluster.power_off(new);
         text.map_or_else(|| fs::remove_file(&path), |text| fs::write(&path, text)).expect("the file");
         cluster.power_on(new, node);
         assert_eq!(cluster.converge(&[1, new], &[]), key);
@@ -279,7 +283,8 @@ fn a_serf_agent_holds_up_the_new_key_and_the_status_names_it() {
 fn a_node_that_was_away_during_the_steps_by_hand_returns() {
     need!("a_node_that_was_away_during_the_steps_by_hand_returns", no_wireguard());
     let mut cluster = Cluster::new(3);
-    let (name, away) = (cluster.name(3).to_owned(), cluster.power_off(3));
+    let name = cluster.name(3).to_owned();
+    let away = cluster.power_off(3);
     for number in [1, 2] {
         wait_until("it has failed", SETTLE_TIMEOUT, || peer(&cluster[number], &name)["status"] == "failed");
     }

@@ -34,7 +34,8 @@ fn a_home_finds_its_server_after_a_reboot_and_after_a_move_that_has_missed_a_key
     with_own_hosts(|hosts| {
         fs::write(hosts, format!("{SERVER} server.example\n")).expect("a name");
         let internet = Internet::new();
-        let (home, server) = (internet.home(1, Nat::KeepsPorts), internet.server(Node::new(), 10));
+        let home = internet.home(1, Nat::KeepsPorts);
+        let server = internet.server(Node::new(), 10);
         let pcs = [10, 11].map(|number| home.start(Node::new(), number, ""));
         for pc in &pcs {
             eventually("it joins", &[pc], || pc.cli(&["join", "server.example"]).0 == Some(0));
@@ -67,7 +68,8 @@ fn a_missing_member_is_a_warning_with_its_time_until_it_is_removed() {
     need!("a_missing_member_is_a_warning", no_wireguard());
     let mut cluster = Cluster::new(3);
     assert!(cluster.run(1, &["metrics"]).contains("\nclusteros_mesh_missing_members 0\n"));
-    let (name, began) = (cluster.name(3).to_owned(), now());
+    let name = cluster.name(3).to_owned();
+    let began = now();
     cluster[3].leave();
     let _off = cluster.power_off(3);
     let warning = format!("{name} is missing, last seen 2");
@@ -80,7 +82,8 @@ fn a_missing_member_is_a_warning_with_its_time_until_it_is_removed() {
     cluster.power_on(1, node);
     cluster.converge(&[1, 2], &[]);
     assert!(cluster[1].cli(&["status", "--check"]).1.contains(&format!("; warning: {warning}")));
-    let (metrics, sample) = (cluster.run(1, &["metrics"]), format!("_last_seen_time_seconds{{peer=\"{name}\","));
+    let metrics = cluster.run(1, &["metrics"]);
+    let sample = format!("_last_seen_time_seconds{{peer=\"{name}\",");
     assert!(metrics.lines().any(|line| line.contains(&sample) && line.ends_with(&format!(" {seen}"))), "{metrics}");
 
     let nodes = [&cluster[1], &cluster[2]];

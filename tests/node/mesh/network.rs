@@ -22,7 +22,8 @@ fn stderr_and_code(output: &Output) -> (String, Option<i32>) {
 #[test]
 fn it_waits_for_the_interface_and_does_nothing_twice() {
     need!("it_waits_for_the_interface_and_does_nothing_twice", no_network());
-    let (node, other) = (Node::new(), Namespace::new());
+    let node = Node::new();
+    let other = Namespace::new();
     let wanted = [("NODE_ADDRESS", "198.51.100.7/24"), ("NODE_GATEWAY", "198.51.100.1"), ("NODE_INTERFACE", "wire")];
     let first = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| network(&node, &wanted));
@@ -43,7 +44,8 @@ fn it_waits_for_the_interface_and_does_nothing_twice() {
 #[test]
 fn a_gateway_beside_the_network_is_a_mistake() {
     need!("a_gateway_beside_the_network_is_a_mistake", no_network());
-    let (node, other) = (Node::new(), Namespace::new());
+    let node = Node::new();
+    let other = Namespace::new();
     node.namespace.wire(&other);
     let wanted = [("NODE_ADDRESS", "198.51.100.7/24"), ("NODE_GATEWAY", "203.0.113.1")];
     let line = "node-agent: error: unable to set the default route over 203.0.113.1 on wire: it is not in the network of \
@@ -54,7 +56,8 @@ fn a_gateway_beside_the_network_is_a_mistake() {
 #[test]
 fn the_gateway_of_a_rented_server_is_in_another_network() {
     need!("the_gateway_of_a_rented_server_is_in_another_network", no_network());
-    let (node, other) = (Node::new(), Namespace::new());
+    let node = Node::new();
+    let other = Namespace::new();
     node.namespace.wire(&other);
     let text = "network: {links: {wire: {address: 203.0.113.7/32, gateway: 172.31.1.1}}}\n";
     std::fs::write(node.root.join("etc/cluster-os/node.yaml"), text).expect("node.yaml");
@@ -78,7 +81,8 @@ fn without_an_address_only_lo_comes_up() {
 #[test]
 fn an_address_to_announce_may_come_late() {
     need!("an_address_to_announce_may_come_late", no_network());
-    let (node, other) = (Node::new(), Namespace::new());
+    let node = Node::new();
+    let other = Namespace::new();
     std::fs::write(node.root.join("etc/cluster-os/node.yaml"), "discovery: {}\n").expect("node.yaml");
     let identity = || std::fs::read(node.root.join("var/lib/cluster-os/identity.json")).expect("an identity");
     let before = identity();

@@ -49,7 +49,8 @@ fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
     wait_until("the tunnel is in the metrics", SETTLE_TIMEOUT, || cluster.run(1, &["metrics"]).contains(&connected));
 
     // A pod or a guest has the address of a member, but no key. Its requests precede the valid ones.
-    let (own, to) = (cluster[1].node.address, cluster[2].node.address);
+    let own = cluster[1].node.address;
+    let to = cluster[2].node.address;
     let socket = cluster[1].node.namespace.enter(|| UdpSocket::bind((own, 0))).expect("a socket");
     socket.set_nonblocking(true).expect("a socket");
     let Ok(SocketAddr::V4(from)) = socket.local_addr() else { panic!("no IPv4") };
@@ -116,7 +117,8 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
     let cluster = Cluster::new(2);
     cluster.run(1, &["keys", "rotate"]);
     let key = cluster.converge(&[1, 2], &[]);
-    let (node, root) = (&cluster[1].node, &cluster[1].node.root);
+    let node = &cluster[1].node;
+    let root = &cluster[1].node.root;
     let read = |path: &str| fs::read_to_string(root.join(path)).expect("a file");
     let field = |path, name: &str| {
         serde_json::from_str::<Value>(&read(path)).expect("JSON")[name].as_str().expect("text").to_owned()
@@ -196,7 +198,8 @@ fn a_member_that_stays_off_after_a_power_cut_of_all_is_listed() {
         || std::fs::read_to_string(cluster.path(1, "membership.json")).is_ok_and(|text| text.contains(cluster.name(2)));
     wait_until("it is a member", SETTLE_TIMEOUT, is_stored);
     let name = cluster.name(2).to_owned();
-    let (first, _second) = (cluster.power_off(1), cluster.power_off(2));
+    let first = cluster.power_off(1);
+    let _second = cluster.power_off(2);
     cluster.power_on(1, first);
     wait_until("it is listed", SETTLE_TIMEOUT, || {
         let (code, out, _) = cluster[1].cli(&["nodes"]);

@@ -25,7 +25,9 @@ fn a_node_that_is_out_of_touch_changes_the_key_only_by_force_and_who_is_left_out
     cluster.cut(&[2]);
     cluster.power_on(2, returning);
 
-    let (first, newer, dead) = (cluster.name(1), cluster.name(new), dead.interface.as_str());
+    let first = cluster.name(1);
+    let newer = cluster.name(new);
+    let dead = dead.interface.as_str();
     for command in [&["remove", dead][..], &["expel", dead], &["keys", "rotate"]] {
         let refusal = cluster.refused(2, command);
         assert!(refusal.contains(first) && refusal.contains("--force"), "{refusal}");

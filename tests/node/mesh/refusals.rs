@@ -123,7 +123,8 @@ fn assert_overlap(node: &Node, clash: &str) {
 #[test]
 fn a_mesh_that_overlaps_the_host() {
     need!("a_mesh_that_overlaps_the_host", no_wireguard());
-    let (node, other) = (Node::new(), crate::namespaces::Namespace::new());
+    let node = Node::new();
+    let other = crate::namespaces::Namespace::new();
     node.namespace.wire(&other);
     let over = |network: &str, length: u8, add: bool| {
         let network: Ipv4Addr = network.parse().expect("a network");

@@ -202,7 +202,8 @@ fn a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation_returns_by_its_up
     need!("a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation", no_releases());
     let mut cluster = cluster(&[THIS, SECOND, THIS, THIS]);
     cluster.run(1, &["keys", "rotate"]);
-    let (name, mut away) = (cluster.name(2).to_owned(), cluster.power_off(2));
+    let name = cluster.name(2).to_owned();
+    let mut away = cluster.power_off(2);
     wait_until("it has failed", SETTLE_TIMEOUT, || peer(&cluster[1], &name)["status"] == "failed");
     cluster.expel(1, 3);
     let key = cluster.converge(&[1, 4], &[3]);

@@ -20,9 +20,11 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Two nodes with a tunnel between them.
 pub fn pair() -> (RunningNode, RunningNode) {
-    let (one, two) = (Node::new(), Node::new());
+    let one = Node::new();
+    let two = Node::new();
     one.namespace.wire(&two.namespace);
-    let (one, two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::start(two, "192.0.2.2"));
+    let one = RunningNode::start(one, "192.0.2.1");
+    let two = RunningNode::start(two, "192.0.2.2");
     assert_eq!(two.cli(&["join", "192.0.2.1"]).0, Some(0));
     wait_until("each is the other's peer", SETTLE_TIMEOUT, || {
         !one.node.dump().peers.is_empty() && !two.node.dump().peers.is_empty()
@@ -71,7 +73,8 @@ pub fn is_connected(one: &RunningNode, two: &RunningNode) -> bool {
 #[test]
 fn an_address_stays_when_one_before_it_goes() {
     need!("an_address_stays_when_one_before_it_goes", no_network());
-    let (one, two) = (Namespace::new(), Namespace::new());
+    let one = Namespace::new();
+    let two = Namespace::new();
     one.wire(&two);
     let ours = Ipv4Addr::new(192, 0, 2, 9);
     let (changed, there) = one.enter(|| {

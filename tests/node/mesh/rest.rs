@@ -21,7 +21,8 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs one health check per second until `end`. Returns the number of checks, and a line for each that failed.
 fn watched(running: &RunningNode, began: Instant, end: Instant) -> (usize, Vec<String>) {
-    let (mut checks, mut failed) = (0, Vec::new());
+    let mut checks = 0;
+    let mut failed = Vec::new();
     while Instant::now() < end {
         let next = Instant::now() + SECOND;
         let (code, out, err) = running.cli(&["status", "--check"]);

@@ -39,8 +39,8 @@ pub fn members(running: &RunningNode) -> Vec<Member> {
 pub fn try_members(running: &RunningNode) -> Option<Vec<Member>> {
     let text = fs::read_to_string(running.node.root.join("run/cluster-os/serf.json")).expect("serf.json");
     let file: serde_json::Value = serde_json::from_str(&text).expect("JSON");
-    let (rpc, password) =
-        (file["rpc_addr"].as_str().expect("an address"), file["rpc_auth"].as_str().expect("a password"));
+    let rpc = file["rpc_addr"].as_str().expect("an address");
+    let password = file["rpc_auth"].as_str().expect("a password");
     running.node.namespace.enter(|| {
         block_on(async {
             let mut client = Client::connect(rpc, password).await.ok()?;
@@ -141,7 +141,8 @@ fn a_host_whose_uplink_is_away_for_a_moment_stays_where_it_is() {
         RunningNode::start_with(node, "", Gossip::Ours, "")
     });
     join(&away, 1);
-    let (name, there) = (&away.node.interface, Some(Router::address(2).into()));
+    let name = &away.node.interface;
+    let there = Some(Router::address(2).into());
     wait_until("it is there", SETTLE_TIMEOUT, || gossip_address(&one, name) == there);
     // The bridge keeps this address when the uplink is lost. The node must not announce it.
     bridge(&away.node, "172.17.0.1", 16);
@@ -238,7 +239,8 @@ fn an_address_where_a_stranger_is_now_is_asked_rarely() {
     need!("an_address_where_a_stranger_is_now_is_asked_rarely", no_wireguard());
     let router = Router::new();
     let [one, two, third] = three(&router, Node::new());
-    let (address, name) = (Router::address(3), third.node.interface.clone());
+    let address = Router::address(3);
+    let name = third.node.interface.clone();
     let _off = third.end();
     router.unplug(3);
     let mut stranger = Insider::new(&router, 3);
@@ -255,7 +257,8 @@ fn an_address_where_a_stranger_is_now_is_asked_rarely() {
     wait_until("each was refused three times", 2 * SETTLE_TIMEOUT, || {
         [&one, &two].iter().all(|running| refused(running) >= 3)
     });
-    let (before, since) = ([asked(&one), asked(&two)], Instant::now());
+    let before = [asked(&one), asked(&two)];
+    let since = Instant::now();
     // Without a backoff after refusals, the two nodes together would try the address every ten seconds.
     wait_until("a while", SETTLE_TIMEOUT, || since.elapsed() > Duration::from_secs(25));
     assert_eq!([asked(&one), asked(&two)], before, "{}", gossip_log(&one));

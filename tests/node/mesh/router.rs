@@ -197,7 +197,8 @@ impl Traffic {
             socket.set_read_timeout(Some(Duration::from_millis(limit))).expect("a timeout");
             socket
         };
-        let (sink, source) = (bind(to, 200), bind(from, 3000));
+        let sink = bind(to, 200);
+        let source = bind(from, 3000);
         source.connect(sink.local_addr().expect("an address")).expect("a destination");
         let ended = Arc::clone(&over);
         let echo = thread::spawn(move || {
@@ -209,7 +210,8 @@ impl Traffic {
             }
         });
         let source = thread::spawn(move || {
-            let (mut sent, mut lost) = (0_u32, 0);
+            let mut sent = 0_u32;
+            let mut lost = 0;
             loop {
                 let next = Instant::now() + Duration::from_millis(100);
                 sent += 1;

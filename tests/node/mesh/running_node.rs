@@ -69,7 +69,8 @@ impl RunningNode {
         }
         configure(&node, advertise, networking);
         let (link, _) = node.up();
-        let (gossip, agent) = (gossip(&node, kind), agent(&node));
+        let gossip = gossip(&node, kind);
+        let agent = agent(&node);
         let peers = node.root.join("run/cluster-os/peers.json");
         wait_until("the agent's first report", SETTLE_TIMEOUT, || peers.exists());
         RunningNode { node, link, kind, gossip, agent }
@@ -240,9 +241,11 @@ fn line(of: &RunningNode) -> String {
 #[test]
 fn a_node_joins_has_a_name_and_leaves() {
     need!("a_node_joins_has_a_name_and_leaves", no_wireguard());
-    let (one, two) = (Node::new(), Node::new());
+    let one = Node::new();
+    let two = Node::new();
     one.namespace.wire(&two.namespace);
-    let (one, mut two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::start(two, "192.0.2.2"));
+    let one = RunningNode::start(one, "192.0.2.1");
+    let mut two = RunningNode::start(two, "192.0.2.2");
     wait_until("a node alone has its own name", SETTLE_TIMEOUT, || one.hosts().contains(&line(&one)));
     let alone = one.cli(&["status"]);
     assert!(
@@ -292,7 +295,8 @@ fn a_node_joins_has_a_name_and_leaves() {
 #[test]
 fn a_setting_that_is_taken_back_makes_no_old_record() {
     need!("a_setting_that_is_taken_back", no_wireguard());
-    let (one, two) = (Node::new(), Node::new());
+    let one = Node::new();
+    let two = Node::new();
     one.namespace.wire(&two.namespace);
     let mut one = RunningNode::start(one, "192.0.2.1");
     let file = one.node.root.join("etc/cluster-os/node.yaml");

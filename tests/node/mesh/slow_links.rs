@@ -25,7 +25,8 @@ fn time_for(bytes: usize) -> Duration {
 #[test]
 fn a_link_delays_what_fits_its_queue_and_drops_the_rest() {
     need!("a_link_delays_what_fits_its_queue_and_drops_the_rest", no_limits());
-    let (near, far) = (Namespace::new(), Namespace::new());
+    let near = Namespace::new();
+    let far = Namespace::new();
     near.wire(&far);
     let source = near.bind(|| UdpSocket::bind("192.0.2.1:0"));
     let sink = far.bind(|| UdpSocket::bind("192.0.2.2:9"));

@@ -29,11 +29,13 @@ fn sent(from: &Node, to: &Node, address: IpAddr, data: &[u8]) -> Vec<u8> {
     let mut stream = from.namespace.enter(|| TcpStream::connect_timeout(&there, SOON)).expect("a connection");
     thread::scope(|scope| {
         scope.spawn(move || {
-            let (mut rest, mut size) = (data, 1);
+            let mut rest = data;
+            let mut size = 1;
             while !rest.is_empty() {
                 let (part, after) = rest.split_at(size.min(rest.len()));
                 stream.write_all(part).expect("written");
-                (rest, size) = (after, size * 3 % 100_003);
+                rest = after;
+                size = size * 3 % 100_003;
             }
         });
         let (mut accepted, _) = listener.accept().expect("accepted");

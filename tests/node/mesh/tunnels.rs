@@ -67,11 +67,13 @@ fn a_preshared_key_changes_and_the_session_goes_on() {
     need!("a_preshared_key_changes_and_the_session_goes_on", no_wireguard());
     let (one, two, _agents, _) = pair();
     let to = |node: &Node, endpoint: &str, psk: &Psk| PeerSpec { psk: psk.clone(), ..node.peer(endpoint) };
-    let (to_two, to_one) = (|psk: &Psk| to(&two, "192.0.2.2:51820", psk), |psk: &Psk| to(&one, "192.0.2.1:51820", psk));
+    let to_two = |psk: &Psk| to(&two, "192.0.2.2:51820", psk);
+    let to_one = |psk: &Psk| to(&one, "192.0.2.1:51820", psk);
     assert!(one.reaches(&two), "no connectivity without a preshared key");
     let handshake = || one.dump().peers[0].handshake;
     let first = handshake();
-    let (old, new) = (Psk::new([5; 32]), Psk::new([6; 32]));
+    let old = Psk::new([5; 32]);
+    let new = Psk::new([6; 32]);
     for psk in [&old, &new] {
         // First only one side has the new key, then both. The session must continue in each case.
         for (node, wanted) in [(&one, to_two(psk)), (&two, to_one(psk))] {
@@ -134,7 +136,8 @@ fn a_changed_peer_keeps_its_session() {
     let last = one.dump().peers.remove(0);
     assert!(last.rx >= after.rx && after.rx >= before.rx && before.rx > 0, "made anew: {before:?} {after:?} {last:?}");
     // In user space the time of the handshake is computed from its age, so it may differ by a second.
-    let (first, last) = (before.handshake.expect("a handshake"), last.handshake.expect("a handshake"));
+    let first = before.handshake.expect("a handshake");
+    let last = last.handshake.expect("a handshake");
     assert!(first.abs_diff(last) <= 1, "a new session: {first} {last}");
 }
 
@@ -161,7 +164,8 @@ fn an_endpoint_that_moved_stays_where_it_was_heard() {
 #[test]
 fn without_ipv6_below_all_is_the_same() {
     need!("without_ipv6_below_all_is_the_same", no_wireguard());
-    let (one, two) = (Node::new(), Node::new());
+    let one = Node::new();
+    let two = Node::new();
     for node in [&one, &two] {
         let off = node.namespace.enter(|| std::fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "1"));
         need!(

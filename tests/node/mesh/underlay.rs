@@ -17,7 +17,8 @@ use kit::wait_until;
 
 /// Two nodes at the ends of a wire, at 192.0.2.1 and 192.0.2.2, without a default route.
 fn pair(join: [&'static str; 2]) -> [Node; 2] {
-    let (mut one, mut two) = (Node::new(), Node::new());
+    let mut one = Node::new();
+    let mut two = Node::new();
     one.namespace.wire(&two.namespace);
     [one.join, two.join] = join;
     [one, two]
@@ -37,7 +38,8 @@ fn change(node: &Node, change: impl AsyncFnOnce(&Links, u32) -> std::io::Result<
 
 /// Replaces an address of the node's host.
 fn renumber(node: &Node, old: &str, new: &str) {
-    let (old, new): (IpAddr, IpAddr) = (old.parse().expect("an address"), new.parse().expect("an address"));
+    let old: IpAddr = old.parse().expect("an address");
+    let new: IpAddr = new.parse().expect("an address");
     change(node, async |links, wire| {
         links.remove_address(wire, old).await?;
         links.add_address(wire, new, if new.is_ipv4() { 24 } else { 64 }).await
@@ -63,7 +65,8 @@ fn full_size_packets_pass_a_path_that_silently_drops_them() {
     // It passes a batch of packets (GSO) whatever their size, so the kernel has to split batches before.
     run(&one.namespace, "ip link set wire gso_max_segs 1");
     run(&two.namespace, "ip link set far gso_max_segs 1");
-    let (one, two) = (RunningNode::start(one, ""), RunningNode::start(two, ""));
+    let one = RunningNode::start(one, "");
+    let two = RunningNode::start(two, "");
     let mtu = || one.cli(&["status"]).1.split_once(" has an MTU of ")?.1.split_once(',')?.0.parse::<u32>().ok();
     // The path carries 1344 bytes. On a busy host a probe that is lost by chance gives less.
     wait_until("the status names the MTU", 4 * SETTLE_TIMEOUT, || mtu().is_some_and(|mtu| mtu <= 1344));
@@ -117,7 +120,8 @@ fn hosts_with_only_ipv6_need_no_setting() {
     let [one, two] = pair(["lan", "lan"]);
     renumber(&one, "192.0.2.1", "2001:db8::1");
     renumber(&two, "192.0.2.2", "2001:db8::2");
-    let (one, two) = (RunningNode::start(one, ""), RunningNode::start(two, ""));
+    let one = RunningNode::start(one, "");
+    let two = RunningNode::start(two, "");
     shows(&one, "2001:db8::2");
     connected(&[&one, &two]);
     assert!(one.node.reaches(&two.node));
@@ -148,7 +152,8 @@ fn a_node_follows_the_address_of_its_dns_name() {
         unshare(CloneFlags::CLONE_NEWNS).expect("a mount namespace");
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).expect("private");
         mount(Some(&hosts), "/etc/hosts", None::<&str>, MsFlags::MS_BIND, None::<&str>).expect("a mount");
-        let (one, mut two) = (RunningNode::start(one, ""), RunningNode::start(two, "home.test"));
+        let one = RunningNode::start(one, "");
+        let mut two = RunningNode::start(two, "home.test");
         shows(&one, "192.0.2.3");
         fs::write(&hosts, "192.0.2.4 home.test\n").expect("a file");
         shows(&one, "192.0.2.4");

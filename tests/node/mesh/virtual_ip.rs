@@ -36,7 +36,8 @@ impl Server {
     fn start(node: &Node, port: u16, answer: &str) -> Server {
         let listener = node.namespace.bind(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)));
         listener.set_nonblocking(true).expect("a listener");
-        let (must_stop, answer) = (Arc::new(AtomicBool::new(false)), answer.to_owned());
+        let must_stop = Arc::new(AtomicBool::new(false));
+        let answer = answer.to_owned();
         let flag = Arc::clone(&must_stop);
         let thread = std::thread::spawn(move || {
             while !must_stop.load(Ordering::Relaxed) {
@@ -71,7 +72,8 @@ struct Site {
 impl Site {
     /// Starts a cluster whose nodes have these roles, and no kubelet. Port 80 answers with the number of the node.
     fn start(roles: &[&str]) -> Site {
-        let (switch, mut services) = (Switch::new(ROUTER), Vec::new());
+        let switch = Switch::new(ROUTER);
+        let mut services = Vec::new();
         // Otherwise the bridge changes its MAC address with its ports.
         ip(&switch.0, "link set switch address 02:00:00:00:00:fe");
         let start = |(number, role): (u8, &&str)| {

@@ -155,7 +155,8 @@ fn member(value: &Value) -> Member {
 /// A recorded event.
 fn event(body: &Value) -> Event {
     let ltime = || body.get("LTime").number();
-    let (name, payload) = (body.get("Name").name(), body.get("Payload").bytes());
+    let name = body.get("Name").name();
+    let payload = body.get("Payload").bytes();
     match body.get("Event").text().as_str() {
         "user" => Event::User { ltime: ltime(), name, payload, coalesce: body.get("Coalesce") == Value::Bool(true) },
         "query" => Event::Query { key: 7, until: Time::from_nanos(1), ltime: ltime(), name, payload, from: "a".into() },

@@ -52,7 +52,8 @@ fn read_serf(bytes: &[u8], depth: usize) {
 
 /// Decodes the bytes as a stream that arrives in pieces of `size` bytes.
 fn read_stream(bytes: &[u8], size: usize, layers: &Layers<'_>) {
-    let (mut request, mut reply) = (Incoming::<Request>::new(), Incoming::<Reply>::new());
+    let mut request = Incoming::<Request>::new();
+    let mut reply = Incoming::<Reply>::new();
     for piece in bytes.chunks(size) {
         match request.feed(piece, layers) {
             Ok(None) => {}
@@ -117,7 +118,8 @@ fn layers_of(vector: &Vector) -> Vec<(Vec<u8>, bool)> {
 
 #[test]
 fn cut_at_every_length_and_flipped_at_every_bit() {
-    let (mut cuts, mut flips) = (0, 0);
+    let mut cuts = 0;
+    let mut flips = 0;
     for vector in vectors() {
         for (bytes, sealed) in layers_of(&vector) {
             let layers = Layers { keyring: vector.ring.as_ref().filter(|_| sealed), ..PLAIN };
@@ -145,7 +147,8 @@ fn cut_at_every_length_and_flipped_at_every_bit() {
 fn random_input_takes_memory_in_proportion_to_its_size() {
     let ring = Keyring::new(Key::new(&[1; 16]).expect("a key")).expect("a keyring");
     let vectors = vectors();
-    let (rounds, seed) = (number("WIRE_ROUNDS", 20_000), number("WIRE_SEED", 0));
+    let rounds = number("WIRE_ROUNDS", 20_000);
+    let seed = number("WIRE_SEED", 0);
     let mut max = 0.0_f64;
     for round in seed..seed + rounds {
         let mut generator = PacketGenerator::new(round);

@@ -79,7 +79,8 @@ impl PacketGenerator {
     fn tampered(&mut self, real: &[u8]) -> Vec<u8> {
         let mut bytes = real.to_vec();
         for _ in 0..1 + self.below(8) {
-            let (at, to) = (self.below(bytes.len() + 1), self.below(bytes.len() + 1));
+            let at = self.below(bytes.len() + 1);
+            let to = self.below(bytes.len() + 1);
             match self.below(5) {
                 0 => bytes.truncate(at),
                 1 => bytes.insert(at, self.0.next() as u8),

@@ -9,7 +9,8 @@ use clusteros_init::mesh::{Identity, Keyring, Record, Subnet, address};
 fn valid_record() -> &'static (Keyring, Record, Tags) {
     static VALID_RECORD: OnceLock<(Keyring, Record, Tags)> = OnceLock::new();
     VALID_RECORD.get_or_init(|| {
-        let (identity, keyring) = (Identity::from_seed(&[1; 32]), Keyring::new([&[7; 32][..], &[8; 16]]));
+        let identity = Identity::from_seed(&[1; 32]);
+        let keyring = Keyring::new([&[7; 32][..], &[8; 16]]);
         let record = Record {
             node_id: identity.node_id().clone(),
             name: "node1".to_owned(),

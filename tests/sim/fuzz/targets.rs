@@ -165,7 +165,8 @@ pub fn snapshot(bytes: &[u8]) {
     for seed in 0..4 {
         let table = kit::unit_sim::tables::table(&mut RandomSource::new(seed));
         let Ok(mut machine) = read.machine(table.clone()) else { continue };
-        let (mut once, mut twice) = (String::new(), String::new());
+        let mut once = String::new();
+        let mut twice = String::new();
         machine.write(&mut once);
         let mut again = Snapshot::parse(&once).and_then(|read| read.machine(table)).expect("our own snapshot");
         again.write(&mut twice);
@@ -197,7 +198,8 @@ pub fn values(bytes: &[u8]) {
     }
     let mut file = [bytes, &[0]].concat();
     let lines = bytes.split(|byte| *byte == b'\n').count();
-    let (mut line, mut found) = (0, 0);
+    let mut line = 0;
+    let mut found = 0;
     for read in env_file::Assignments::new(&mut file) {
         let at = match read {
             Ok(set) => {
@@ -210,7 +212,8 @@ pub fn values(bytes: &[u8]) {
             }
         };
         assert!(line < at && at as usize <= lines, "line {at} behind line {line}, of {lines}");
-        (line, found) = (at, found + 1);
+        line = at;
+        found = found + 1;
     }
     assert!(found <= lines);
     if let Ok(text) = text::decode(bytes) {
@@ -228,7 +231,9 @@ pub fn lines(bytes: &[u8]) {
     if bytes.windows(line::PROCESS_MARKER.len()).any(|part| part == line::PROCESS_MARKER) {
         return;
     }
-    let (mut lines, mut whole, mut shown) = (LineSplitter::default(), Vec::new(), Vec::new());
+    let mut lines = LineSplitter::default();
+    let mut whole = Vec::new();
+    let mut shown = Vec::new();
     let mut keep = |item: Item<'_>| {
         let Item::Line(line) = item else { panic!("a start without a seam") };
         assert!(line.text.len() <= MAX_LINE_BYTES);

@@ -85,7 +85,8 @@ fn cut_or_whole<T: PartialEq + std::fmt::Debug>(
     bytes: &[u8],
     cut: u8,
 ) -> Fed<T> {
-    let (mut whole, mut pieces) = (new(), new());
+    let mut whole = new();
+    let mut pieces = new();
     let came = feed(&mut whole, bytes, &Layers::default());
     let in_pieces = bytes.chunks(usize::from(cut) + 1).find_map(|piece| {
         let fed = feed(&mut pieces, piece, &Layers::default()).transpose();

@@ -70,8 +70,9 @@ fn a_query_under_the_old_key_is_not_sent_on_after_a_switch() {
     for (step, is_sent_on) in [("alone", true), ("switch", false)] {
         let mut world = World::new(1);
         let encrypt = |setup: &mut NodeConfig, byte| {
-            (setup.keyring, setup.serf.encrypted, setup.seeds) =
-                (Some(keyring(byte)), true, vec!["10.0.0.0".to_owned()]);
+            setup.keyring = Some(keyring(byte));
+            setup.serf.encrypted = true;
+            setup.seeds = vec!["10.0.0.0".to_owned()];
         };
         for _ in 0..2 {
             world.start(|setup| encrypt(setup, 7));
@@ -80,7 +81,8 @@ fn a_query_under_the_old_key_is_not_sent_on_after_a_switch() {
         // The other node has already switched its key, while the query is still queued on the first node.
         world.kill(1);
         world.restart(1, |setup| encrypt(setup, 8));
-        let (thief, agent) = (world.client(0), world.client(0));
+        let thief = world.client(0);
+        let agent = world.client(0);
         request(&mut world, thief, "install-key", &mut [("Key", &key(9))]);
         request(&mut world, agent, "own-key", &mut [("Key", &key(8)), ("Step", &step)]);
         world.run(Duration::from_secs(3));

@@ -21,7 +21,8 @@ fn searching(byte: u8) -> impl Fn(&mut NodeConfig) {
 
 /// Starts `count` nodes at random times within `span`.
 fn start_staggered(seed: u64, count: usize, span: Duration, loss: usize) -> World {
-    let (mut world, mut rng) = (World::new(seed), SplitMix64(!seed));
+    let mut world = World::new(seed);
+    let mut rng = SplitMix64(!seed);
     world.loss = loss;
     for _ in 0..count {
         world.start(searching(7));

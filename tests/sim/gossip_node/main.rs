@@ -230,7 +230,8 @@ fn a_flood_of_garbage_changes_nothing_and_is_answered_by_nothing() {
             setup.serf.encrypted = encrypted;
         });
         world.run(MINUTE);
-        let (sent, lines) = (world.hosts[0].sent, world.hosts[0].log.len());
+        let sent = world.hosts[0].sent;
+        let lines = world.hosts[0].log.len();
         let mut rng = SplitMix64(8);
         for _ in 0..20_000 {
             let mut bytes = vec![0; rng.below(1500)];
@@ -337,7 +338,8 @@ fn silent_connections_lock_no_node_out() {
         answered += 1;
     }
     // A host with few connections also keeps one that has not sent its request yet.
-    let (now, node) = (world.now, world.hosts[0].node.as_mut().expect("it runs"));
+    let now = world.now;
+    let node = world.hosts[0].node.as_mut().expect("it runs");
     assert!((100..MAX_INBOUND_STREAMS).contains(&answered) && !node.is_finished(slow));
     assert!(node.accept(now + Duration::from_secs(2), address(8)).is_some() && node.is_finished(slow));
 }

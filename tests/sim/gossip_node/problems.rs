@@ -24,7 +24,8 @@ fn received(world: &World, at: usize, client: ConnectionId) -> Vec<Problem> {
 fn both_sides_of_a_join_with_another_key_report_it_also_to_a_later_subscriber() {
     let mut world = World::new(1);
     world.start(|setup| setup.keyring = Some(keyring(7)));
-    let (early, other) = (subscribe(&mut world, 0), world.client(0));
+    let early = subscribe(&mut world, 0);
+    let other = world.client(0);
     world.start(|setup| (setup.keyring, setup.seeds) = (Some(keyring(8)), vec!["10.0.0.0".to_owned()]));
     world.run(Duration::from_secs(30));
     let [Problem::UnknownKey(Some(from))] = received(&world, 0, early)[..] else { panic!("not one unknown key") };

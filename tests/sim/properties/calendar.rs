@@ -31,7 +31,8 @@ static DAYS: LazyLock<Vec<(u32, u32, u32)>> = LazyLock::new(|| {
 fn runs(times: &Times, minute: i64) -> bool {
     let (month, day, weekday) = DAYS[(minute / 1440) as usize];
     let has = |set: u64, value: u32| set & (1 << value) != 0;
-    let (by_day, by_weekday) = (has(times.days, day), has(times.weekdays, weekday));
+    let by_day = has(times.days, day);
+    let by_weekday = has(times.weekdays, weekday);
     has(times.minutes, (minute % 60) as u32)
         && has(times.hours, (minute / 60 % 24) as u32)
         && has(times.months, month)

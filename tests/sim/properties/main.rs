@@ -100,7 +100,8 @@ fn corrupted() -> impl Strategy<Value = String> {
                 if letters.is_empty() {
                     break;
                 }
-                let (from, to) = (from.index(letters.len()), to.index(letters.len()));
+                let from = from.index(letters.len());
+                let to = to.index(letters.len());
                 match letter.chars().next() {
                     Some(letter) => letters[from] = letter,
                     None => drop(letters.drain(from.min(to)..from.max(to))),

@@ -73,6 +73,8 @@ impl Figures {
 /// Parses a line of the file: the size, the name and the value.
 fn parse_line(line: &str) -> Option<((usize, String), f64)> {
     let mut fields = line.split('\t');
-    let (nodes, name, value) = (fields.next()?, fields.next()?, fields.next()?);
+    let nodes = fields.next()?;
+    let name = fields.next()?;
+    let value = fields.next()?;
     Some(((nodes.parse().ok()?, name.to_owned()), value.parse().ok()?))
 }

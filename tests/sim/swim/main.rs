@@ -27,7 +27,8 @@ const MAX_FULL_RUN_NODES: usize = 1000;
 
 #[test]
 fn clusters_of_all_sizes_do_as_memberlist_does() {
-    let (seed, began) = (seed(), Instant::now());
+    let seed = seed();
+    let began = Instant::now();
     let given = std::env::var("SWIM_NODES").ok();
     let only = std::env::var("SWIM_SCENES").unwrap_or_default();
     let sizes = given.as_deref().unwrap_or("1000 100 10").split_whitespace();
@@ -39,7 +40,9 @@ fn clusters_of_all_sizes_do_as_memberlist_does() {
         let chosen = chosen.filter(|scene| only.split(',').any(|part| scene.name.contains(part)));
         scenes.extend(chosen.map(|scene| (order, nodes, scene)));
     }
-    let (next, rows, figures) = (AtomicUsize::new(0), Mutex::new(Vec::new()), Mutex::new(load_figures()));
+    let next = AtomicUsize::new(0);
+    let rows = Mutex::new(Vec::new());
+    let figures = Mutex::new(load_figures());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = if sizes.iter().any(|nodes| *nodes > MAX_FULL_RUN_NODES) { 1 } else { threads };
     std::thread::scope(|scope| {
@@ -273,7 +276,8 @@ fn false_failures(seed: u64, nodes: usize, percent: u32, span: Duration) -> Scen
     spans.sort();
     let settled = all.iter().map(|FalseFailures { settled, .. }| *settled).max().unwrap_or_default();
     let incidents = || all.iter().map(|FalseFailures { incidents, .. }| *incidents);
-    let (wrong, most) = (incidents().sum::<usize>(), incidents().max().unwrap_or_default());
+    let wrong = incidents().sum::<usize>();
+    let most = incidents().max().unwrap_or_default();
     let [median, longest] = [spans.len() / 2, spans.len().wrapping_sub(1)].map(|at| spans.get(at).copied());
     let [median, longest] = [median, longest].map(Option::unwrap_or_default);
     let text = match wrong {

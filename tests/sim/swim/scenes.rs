@@ -124,7 +124,8 @@ pub fn fail_after_a_hang(seed: u64, nodes: usize, span: Duration) -> Duration {
 pub fn leave(seed: u64, nodes: usize) -> [Duration; 2] {
     let mut world = World::converged(seed, nodes);
     world.pass(Duration::from_secs(2));
-    let (chosen, began) = (world.rng.below(nodes), world.now);
+    let chosen = world.rng.below(nodes);
+    let began = world.now;
     world.leave(chosen);
     let departed = world.until(MINUTE, |world| world.has_departed(chosen)).expect("it has left");
     let others = |world: &World| world.log.iter().filter(|line| line.observer != chosen).count();
@@ -245,7 +246,8 @@ pub fn recover_under_loss(seed: u64, nodes: usize, loss: f64) -> Vec<Duration> {
     };
     world.until(3 * MINUTE, gone).expect("all believe it dead");
     world.cut = false;
-    let (began, log_length) = (world.now, world.log.len());
+    let began = world.now;
+    let log_length = world.log.len();
     world.until(10 * MINUTE, World::is_settled).expect("all take it back");
     assert!(world.is_consistent());
     let back = world.log[log_length..].iter().filter(|line| (line.change, line.subject) == (Change::Joined, victim));
@@ -292,7 +294,8 @@ pub fn split(seed: u64, nodes: usize, span: Duration) -> Duration {
 pub fn outage_on_slow_uplinks(seed: u64, nodes: usize) -> f64 {
     // The tags of a cluster node nearly fill the metadata.
     let mut world = World::converged_with_meta(seed, nodes, &[0; 500]);
-    (world.uplinks, world.reconnect) = (Some(Uplinks::default()), true);
+    world.uplinks = Some(Uplinks::default());
+    world.reconnect = true;
     let rate = |world: &mut World, span: Duration| {
         let sent = |world: &World| world.uplinks.as_ref().map_or(0, |uplinks| uplinks.sent_bytes);
         let before = sent(world);

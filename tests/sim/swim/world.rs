@@ -221,7 +221,8 @@ impl World {
     pub fn converged_with_meta(seed: u64, nodes: usize, meta: &[u8]) -> World {
         let mut world = World::new(seed);
         let record = |node| {
-            let (name, addr) = (name(node), Addr(addr(node).to_vec()));
+            let name = name(node);
+            let addr = Addr(addr(node).to_vec());
             Arc::new(Record { name, addr, port: PORT, meta: meta.to_vec(), vsn: VSN })
         };
         let records: Vec<_> = (0..nodes).map(record).collect();
@@ -244,7 +245,8 @@ impl World {
         let local =
             Local { name: name(node), addr: Addr(addr(node).to_vec()), port: PORT, meta: meta.to_vec(), vsn: VSN };
         let config = Config { profile: self.profile, members: 100_000, ..Config::default() };
-        let (mut rng, mut recorder) = (SplitMix64(self.rng.next()), Recorder::default());
+        let mut rng = SplitMix64(self.rng.next());
+        let mut recorder = Recorder::default();
         let swim = Swim::new(config, local, self.now, &mut rng, &mut recorder);
         recorder.0.clear();
         let side = self.nodes.get(node).map_or(0, |node| node.side);
@@ -280,7 +282,8 @@ impl World {
     /// Kills the node, without a leave. Its host refuses connections.
     pub fn kill(&mut self, node: usize) {
         let state = &mut self.nodes[node];
-        (state.up, state.tick_at) = (false, None);
+        state.up = false;
+        state.tick_at = None;
         self.pairs -= state.sees;
         self.up -= 1;
     }
@@ -329,7 +332,8 @@ impl World {
 
     /// Simulates until `met` holds, and returns the time that took; `None` if it took longer than `limit`.
     pub fn until(&mut self, limit: Duration, met: impl Fn(&World) -> bool) -> Option<Duration> {
-        let (start, end) = (self.now, self.now + limit);
+        let start = self.now;
+        let end = self.now + limit;
         while !met(self) {
             match self.queue.peek() {
                 Some(entry) if entry.at <= end => self.step(),
@@ -517,7 +521,8 @@ impl World {
 
     /// The delay of a stream segment. Lost segments are retransmitted with exponential backoff.
     fn stream_trip(&mut self) -> Duration {
-        let (mut trip, mut again) = (self.trip() * 2, Duration::from_millis(200));
+        let mut trip = self.trip() * 2;
+        let mut again = Duration::from_millis(200);
         while self.lost() {
             trip += again;
             again *= 2;
@@ -533,7 +538,8 @@ impl World {
         assert!(!parts.is_empty() && parts.iter().all(|part| !part.is_empty()));
         assert!(size <= 1400, "{size} bytes");
         self.traffic.bytes += size as u64;
-        let (lost, trip) = (self.lost(), self.trip());
+        let lost = self.lost();
+        let trip = self.trip();
         let Some(other) = node_at(to).filter(|_| !lost) else { return };
         let Some(queued) = self.enqueue(node, other, size) else { return };
         if self.reaches(node, other) {

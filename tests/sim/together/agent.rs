@@ -110,8 +110,11 @@ impl Disk {
             version: None,
             commit: None,
         };
-        let (configured, expelled) = (primary(&ring), Expelled::default());
-        let (keyring, seeds, join) = (own.keyring.clone(), Vec::new(), Vec::new());
+        let configured = primary(&ring);
+        let expelled = Expelled::default();
+        let keyring = own.keyring.clone();
+        let seeds = Vec::new();
+        let join = Vec::new();
         Disk {
             keyring,
             own,
@@ -132,19 +135,23 @@ impl Disk {
     pub fn copy(&self, name: &Name) -> Disk {
         let mut copy = self.clone();
         if copy.own.name != name.to_string() {
-            (copy.own.name, copy.own.settled, copy.own.first) = (name.to_string(), false, None);
+            copy.own.name = name.to_string();
+            copy.own.settled = false;
+            copy.own.first = None;
         }
         copy
     }
 
     /// Takes the keyring that gossip has written.
     pub fn store_ring(&mut self, ring: &crypt::Keyring) {
-        (self.ring, self.keyring) = (ring.clone(), keyring(ring));
+        self.ring = ring.clone();
+        self.keyring = keyring(ring);
     }
 
     /// Starts a reconciler with these files. As in the program, the record gets a new generation first.
     fn load(&mut self, now: Now, rng: &mut dyn Rng) -> Reconciler {
-        (self.own.keyring, self.own.expelled) = (self.keyring.clone(), self.expelled.clone());
+        self.own.keyring = self.keyring.clone();
+        self.own.expelled = self.expelled.clone();
         self.own.renew(now.unix_secs());
         let parsed = self.stored.as_ref().map(|stored| Stored::parse(stored.text().as_bytes()).expect("a valid file"));
         let setup = Setup {
@@ -310,7 +317,9 @@ impl Cluster {
     /// Ends the agent `at`. Its files, its device and its gossip stay.
     pub(super) fn stop_agent(&mut self, at: usize) {
         let agent = &mut self.agents[at];
-        (agent.is_running, agent.is_connected, agent.run) = (false, false, agent.run + 1);
+        agent.is_running = false;
+        agent.is_connected = false;
+        agent.run = agent.run + 1;
         for link in std::mem::take(&mut agent.calls).into_iter().filter_map(|call| call.link) {
             self.hang_up(at, link);
         }
@@ -321,7 +330,8 @@ impl Cluster {
         self.stop_agent(at);
         self.sync_keyring(at);
         let agent = &mut self.agents[at];
-        (agent.reconciler, agent.is_running) = (agent.disk.load(clocks(self.world.now), &mut self.rng), true);
+        agent.reconciler = agent.disk.load(clocks(self.world.now), &mut self.rng);
+        agent.is_running = true;
         agent.noted = None;
         self.note_statements(at);
     }
@@ -336,7 +346,8 @@ impl Cluster {
 
     /// Performs one action of the agent `at`, and passes its answer to the reconciler.
     fn perform(&mut self, at: usize, action: Action) {
-        let (now, agent) = (clocks(self.world.now), &mut self.agents[at]);
+        let now = clocks(self.world.now);
+        let agent = &mut self.agents[at];
         match action {
             Action::ReadKeys => {
                 let keys = self.read_keys(at);
@@ -362,7 +373,8 @@ impl Cluster {
             Action::StoreRecord(own) => agent.disk.own = *own,
             Action::Announce(tags) => self.world.handle(at, node::Event::Tags(gossip_tags(&tags))),
             Action::Move(moved) => {
-                (agent.disk.own, agent.moves) = (*moved, agent.moves + 1);
+                agent.disk.own = *moved;
+                agent.moves = agent.moves + 1;
                 self.restart_agent(at);
                 self.world.handle(at, node::Event::Tags(self.agents[at].tags()));
             }

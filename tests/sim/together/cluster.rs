@@ -85,10 +85,19 @@ enum Fault {
 impl Cluster {
     pub fn new(seed: u64, prefix: u8) -> Cluster {
         let subnet = format!("10.42.0.0/{prefix}").parse().expect("a subnet");
-        let (world, rng, read) = (World::new(seed), SplitMix64(!seed), HashMap::new());
-        let (agents, present, member_caches, names) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        let (last_handshake, last_full_read) = (Time::ZERO, Time::ZERO);
-        let (copies, in_flight, pace, profile) = (Vec::new(), Vec::new(), TURN_INTERVAL, LAN);
+        let world = World::new(seed);
+        let rng = SplitMix64(!seed);
+        let read = HashMap::new();
+        let agents = Vec::new();
+        let present = Vec::new();
+        let member_caches = Vec::new();
+        let names = Vec::new();
+        let last_handshake = Time::ZERO;
+        let last_full_read = Time::ZERO;
+        let copies = Vec::new();
+        let in_flight = Vec::new();
+        let pace = TURN_INTERVAL;
+        let profile = LAN;
         let suspect = 0;
         Cluster {
             world,
@@ -179,7 +188,8 @@ impl Cluster {
     pub fn add(&mut self, key: &Secret, near: usize, is_older: bool) -> usize {
         let at = self.agents.len();
         let mut disk = Disk::new(&name(at), self.identity(), self.subnet, ring_of(key));
-        (disk.join, disk.is_older) = (vec![address(near).ip().to_string()], is_older);
+        disk.join = vec![address(near).ip().to_string()];
+        disk.is_older = is_older;
         self.add_machine(disk, name(at), Vec::new());
         self.world.side(at, self.world.hosts[near].side);
         at
@@ -234,7 +244,8 @@ impl Cluster {
     /// Lets random events happen to all nodes for the time `span`, while datagrams are lost. Then waits until the
     /// cluster has converged.
     pub fn churn(&mut self, span: Duration, loss: f64) {
-        let (end, nodes) = (self.world.now + span, self.agents.len());
+        let end = self.world.now + span;
+        let nodes = self.agents.len();
         self.world.loss = (100.0 * loss) as usize;
         while self.world.now < end {
             let at = self.rng.below(nodes);
@@ -283,7 +294,8 @@ impl Cluster {
     /// Simulates `days` days, with a network partition, moved and restarted nodes, copied disks and key rotations on
     /// each. Returns the longest time until all nodes were connected again after a fault.
     pub fn simulate_days(&mut self, days: usize) -> Duration {
-        let (nodes, mut longest) = (self.agents.len(), Duration::ZERO);
+        let nodes = self.agents.len();
+        let mut longest = Duration::ZERO;
         let mut homes: Vec<usize> = (0..nodes).collect();
         for day in 0..days {
             // On some days longer than 24 hours: gossip then forgets the lost members.
@@ -291,7 +303,8 @@ impl Cluster {
             let cut = 1 + self.rng.below(nodes - 1);
             let first = self.rng.below(nodes);
             let away: Vec<usize> = (first..first + cut).map(|at| at % nodes).collect();
-            let (operator, off) = (homes[self.rng.below(nodes)], homes[self.rng.below(nodes)]);
+            let operator = homes[self.rng.below(nodes)];
+            let off = homes[self.rng.below(nodes)];
             if off != operator {
                 // Changes the key while a node loses its power, and then while the network is cut.
                 let changed = self.rotate_through(operator, Fault::Off, &[off]);
@@ -416,7 +429,9 @@ impl Cluster {
 
     /// Stops the node, and restarts it at another address.
     pub(super) fn relocate(&mut self, from: usize) -> usize {
-        let (at, side, name) = (self.agents.len(), self.world.hosts[from].side, self.names[from].clone());
+        let at = self.agents.len();
+        let side = self.world.hosts[from].side;
+        let name = self.names[from].clone();
         self.kill(from);
         self.present[from] = false;
         self.rest(MINUTE);
@@ -453,8 +468,10 @@ impl Cluster {
 
     /// Starts an agent on a new machine.
     fn add_machine(&mut self, disk: Disk, name: Name, seeds: Vec<String>) {
-        let (at, agent) = (self.agents.len(), Agent::new(disk, self.world.now, &mut self.rng));
-        let (tags, ring) = (agent.tags(), agent.disk.ring.clone());
+        let at = self.agents.len();
+        let agent = Agent::new(disk, self.world.now, &mut self.rng);
+        let tags = agent.tags();
+        let ring = agent.disk.ring.clone();
         self.agents.push(agent);
         self.present.push(true);
         self.member_caches.push(MemberCache::default());
@@ -480,8 +497,11 @@ impl Cluster {
 
     /// Restarts the gossip of a node with the files on its disk.
     pub(super) fn start_gossip(&mut self, at: usize, through: Option<usize>) {
-        let (tags, seeds, name) = (self.agents[at].tags(), self.seeds(at, through), self.names[at].clone());
-        let (profile, ring) = (self.profile, self.agents[at].disk.ring.clone());
+        let tags = self.agents[at].tags();
+        let seeds = self.seeds(at, through);
+        let name = self.names[at].clone();
+        let profile = self.profile;
+        let ring = self.agents[at].disk.ring.clone();
         self.world.restart(at, |setup| {
             setup.serf.name = name;
             setup.serf.tags = tags;
@@ -555,7 +575,8 @@ impl Cluster {
             let (before, after) = self.agents.split_at_mut(one);
             let Some(here) = after.first_mut() else { break };
             for (other, there) in before.iter_mut().enumerate() {
-                let (a, b) = (here.key, there.key);
+                let a = here.key;
+                let b = there.key;
                 let ends = here.device.peer(&b).zip(there.device.peer(&a));
                 let mutual = ends.is_some_and(|(one, other)| one.psk == other.psk);
                 let known = here.device.reaches(&b, there.port()) || there.device.reaches(&a, here.port());
@@ -602,7 +623,9 @@ impl Cluster {
     /// Resets the counters for [`Cost`].
     fn reset_counters(&mut self) {
         for agent in &mut self.agents {
-            (agent.device.operations, agent.device.dropped, agent.device.bytes) = (0, 0, 0);
+            agent.device.operations = 0;
+            agent.device.dropped = 0;
+            agent.device.bytes = 0;
         }
         self.world.hosts.iter_mut().for_each(|host| host.sent_bytes = 0);
     }

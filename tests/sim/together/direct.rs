@@ -39,7 +39,8 @@ enum Leg {
 impl Cluster {
     /// Sends a direct request of the agent `from`.
     pub(super) fn send(&mut self, from: usize, ticket: Ticket, to: SocketAddr, bytes: Vec<u8>) {
-        let (due, run) = (self.world.now + MAX_DELAY.mul_f64(self.rng.fraction()), self.agents[from].run);
+        let due = self.world.now + MAX_DELAY.mul_f64(self.rng.fraction());
+        let run = self.agents[from].run;
         self.note(|| Note::Direct(bytes.clone()));
         self.in_flight.push(InFlight { due, from, run, ticket, leg: Leg::Request(to, bytes) });
     }
@@ -87,7 +88,8 @@ impl Cluster {
     fn receive(&mut self, from: usize, at: usize, message: Vec<u8>) -> Vec<u8> {
         self.regress_message(at, &message);
         let agent = &self.agents[at];
-        let (ignored, stalls) = (agent.ignores.as_deref(), self.agents[from].stalls);
+        let ignored = agent.ignores.as_deref();
+        let stalls = self.agents[from].stalls;
         if ignored.is_none() && !stalls {
             return message;
         }
@@ -97,7 +99,8 @@ impl Cluster {
         if stalls && content["report"].is_object() {
             content["report"]["holding"] = true.into();
         }
-        let (kind, mut salt) = (&message[..1], [0; 32]);
+        let kind = &message[..1];
+        let mut salt = [0; 32];
         self.rng.fill(&mut salt);
         let text = [kind, content.to_string().as_bytes()].concat();
         [kind, &sealed::seal(&self.agents[from].disk.own.identity, agent.key, &salt, &text).expect("a good key")]

@@ -45,7 +45,8 @@ impl Held {
         for (digest, entry) in ledger.entries() {
             if let Some(barrier) = ledger.barrier(digest) {
                 let expels = barrier.expels.iter().map(|one| one.node_id.clone()).collect();
-                let (author, knows) = (barrier.author.clone(), barrier.knows.clone());
+                let author = barrier.author.clone();
+                let knows = barrier.knows.clone();
                 held.barriers.extend(barrier.rekeys().then(|| Barrier {
                     digest: digest.to_string(),
                     author,

@@ -42,7 +42,8 @@ fn is_member(world: &World, name: usize) -> bool {
 #[test]
 fn no_leave_times_out_while_others_come_and_go() {
     let seed = seed();
-    let (mut world, mut rng) = (World::new(seed), SplitMix64(seed));
+    let mut world = World::new(seed);
+    let mut rng = SplitMix64(seed);
     for _ in 0..PERMANENT_NODES {
         world.start(|setup| setup.seeds = vec![address(0).ip().to_string()]);
     }

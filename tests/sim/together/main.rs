@@ -34,7 +34,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_cluster_comes_together_and_each_change_costs_what_it_must() {
-    let (seed, nodes) = (seed(), number("MESH_NODES", 25));
+    let seed = seed();
+    let nodes = number("MESH_NODES", 25);
     let prefix = number("MESH_PREFIX", if nodes <= 100 { 24 } else { 16 });
     let began = Instant::now();
     let figures = Figures::new(seed, nodes, prefix);

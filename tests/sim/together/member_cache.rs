@@ -28,7 +28,8 @@ impl MemberCache {
         for (at, member) in members.enumerate() {
             if !self.read.get(at).is_some_and(|record| Arc::ptr_eq(record, &member.record)) {
                 if self.read.get(at).is_some_and(|record| record.name == member.name) {
-                    (self.members[at], self.read[at]) = (shown(tags, member), Arc::clone(&member.record));
+                    self.members[at] = shown(tags, member);
+                    self.read[at] = Arc::clone(&member.record);
                 } else {
                     self.members.insert(at, shown(tags, member));
                     self.read.insert(at, Arc::clone(&member.record));

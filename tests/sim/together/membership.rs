@@ -14,7 +14,8 @@ impl Cluster {
         if let Some(answer) = self.regress_action(at, &action) {
             return Some(answer);
         }
-        let (agent, host) = (&mut self.agents[at], &mut self.world.hosts[at]);
+        let agent = &mut self.agents[at];
+        let host = &mut self.world.hosts[at];
         match action {
             Action::Store(_) if agent.disk.is_older => return Some(Event::Stored(Ok(()))),
             _ if agent.disk.is_older => {}
@@ -29,7 +30,8 @@ impl Cluster {
             }
             Action::StoreExpelled(all) => {
                 if host.writes() {
-                    (agent.disk.expelled, agent.files_changed) = (all, true);
+                    agent.disk.expelled = all;
+                    agent.files_changed = true;
                 }
             }
             Action::Send(ticket, to, bytes) => self.send(at, ticket, to, bytes),
@@ -40,7 +42,8 @@ impl Cluster {
             }
             Action::Reply(_, reply) => agent.reply = Some(*reply),
             Action::SetKey(step, key) => {
-                let (key, word) = (key.text(), step.word());
+                let key = key.text();
+                let word = step.word();
                 self.call(at, Purpose::SetKey(step), "own-key", &mut [("Key", &key.as_str()), ("Step", &word)]);
             }
             Action::Broadcast(step, key) => self.broadcast(at, Purpose::Broadcast, step, &key),

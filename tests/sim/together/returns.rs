@@ -72,12 +72,14 @@ struct Absence {
 }
 
 fn story(seed: u64, regression: Option<Regression>) -> Result<(), String> {
-    let (mut cluster, key) = (Cluster::new(seed, 16), primary(&keyring(7)));
+    let mut cluster = Cluster::new(seed, 16);
+    let key = primary(&keyring(7));
     let mut server = cluster.add(&key, 0, false);
     cluster.world.dns.insert(NAME.to_owned(), server);
     for at in HOME {
         cluster.add(&key, server, false);
-        (cluster.agents[at].disk.join, cluster.world.hosts[at].is_at_home) = (vec![NAME.to_owned()], true);
+        cluster.agents[at].disk.join = vec![NAME.to_owned()];
+        cluster.world.hosts[at].is_at_home = true;
         cluster.restart_agent(at);
     }
     cluster.reunite().expect("a cluster");
@@ -86,7 +88,8 @@ fn story(seed: u64, regression: Option<Regression>) -> Result<(), String> {
         let rng = &mut cluster.rng;
         let node = [server, server, server, HOME[rng.below(2)]][rng.below(4)];
         let [rotates, home_reboots, moves] = [3, 4, 2].map(|odds| node == server && rng.below(odds) == 0);
-        let (is_orderly, minutes) = (rng.below(3) > 0, [0, 1, 10][rng.below(3)]);
+        let is_orderly = rng.below(3) > 0;
+        let minutes = [0, 1, 10][rng.below(3)];
         let absence = Absence { node, is_orderly, minutes, rotates, home_reboots, moves };
         play(&mut cluster, &absence);
         server = cluster.world.dns[NAME];
@@ -96,7 +99,8 @@ fn story(seed: u64, regression: Option<Regression>) -> Result<(), String> {
 }
 
 fn play(cluster: &mut Cluster, absence: &Absence) {
-    let (node, began) = (absence.node, clocks(cluster.world.now).unix_secs());
+    let node = absence.node;
+    let began = clocks(cluster.world.now).unix_secs();
     if absence.is_orderly {
         cluster.leave(node)
     } else {

@@ -41,7 +41,8 @@ fn many(what: &str, part: u64, one: impl Fn(u64) -> u64 + Sync) {
     let lives = number("SIM_LIVES").unwrap_or(100_000) / part;
     let first = number("SIM_FIRST").unwrap_or_else(|| u64::from(std::process::id()) << 32);
     eprintln!("{lives} {what} from seed {first}");
-    let (next, steps) = (AtomicU64::new(0), AtomicU64::new(0));
+    let next = AtomicU64::new(0);
+    let steps = AtomicU64::new(0);
     let began = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {

@@ -123,7 +123,9 @@ impl World {
     /// Judges a merged file before any download. Only the URL of every second build has its version.
     pub fn judge_of_settings(&self, at: usize) -> impl Fn(&[u8]) -> Result<(), String> + use<> {
         let machine = &self.machines[at];
-        let (role, last, named) = (self.role(at), machine.disk.k3s.last, machine.system().active.values.build);
+        let role = self.role(at);
+        let last = machine.disk.k3s.last;
+        let named = machine.system().active.values.build;
 
         move |merged| {
             let build = Some(Build::named_in(merged)).filter(|it| *it != named && it.patch.is_multiple_of(2));
@@ -146,7 +148,8 @@ impl World {
             let facts = self.binary_facts(at);
             let unit = &mut self.machines[at].running().1.binary;
             let action = unit.keeper.next(&facts);
-            (unit.problem, unit.switch) = (unit.keeper.problem(&facts), unit.keeper.switch(&facts));
+            unit.problem = unit.keeper.problem(&facts);
+            unit.switch = unit.keeper.switch(&facts);
 
             match action {
                 Action::Exit => return,
@@ -164,7 +167,8 @@ impl World {
     }
 
     fn binary_facts(&self, at: usize) -> Facts {
-        let (store, system) = (&self.machines[at].disk.k3s, self.machines[at].system());
+        let store = &self.machines[at].disk.k3s;
+        let system = self.machines[at].system();
         let peers = self.others(at).filter(|to| self.reaches(at, *to));
         Facts {
             now: self.now - system.binary.began,
@@ -190,15 +194,22 @@ impl World {
 
         let results = self.run_checks(at, None);
         let (disk, system) = self.machines[at].running();
-        let (store, keeper) = (&mut disk.k3s, &mut system.binary.keeper);
+        let store = &mut disk.k3s;
+        let keeper = &mut system.binary.keeper;
         match action {
             Action::Remove(binary) => _ = store.stored.remove(&binary),
             Action::Fetch(_) => store.stored.extend(keeper.wanted().map(|binary| binary.sha256)),
             Action::NoteChecks => keeper.noted(&results),
             Action::RepeatChecks => keeper.checked(&results, self.now - system.binary.began),
             Action::StoreTrial => store.trial = keeper.trial().cloned(),
-            Action::GoBack(previous) => (store.selected, system.must_restart) = (previous, Some(Cause::WayBack)),
-            Action::Select(binary) => (store.selected, system.must_restart) = (Some(binary), Some(Cause::Edit)),
+            Action::GoBack(previous) => {
+                store.selected = previous;
+                system.must_restart = Some(Cause::WayBack);
+            }
+            Action::Select(binary) => {
+                store.selected = Some(binary);
+                system.must_restart = Some(Cause::Edit);
+            }
             Action::Drain | Action::Uncordon => system.must_uncordon = action == Action::Drain,
             Action::Restart => {
                 let cause = system.must_restart.take().expect("a selection");

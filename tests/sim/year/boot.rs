@@ -35,7 +35,8 @@ impl World {
         let entry = bootable.max_by_key(|entry| entry.version.clone()).expect("an image");
         entry.tries_left = entry.tries_left.map(|tries| tries - 1);
 
-        let (version, is_trial) = (entry.version.clone(), entry.tries_left.is_some());
+        let version = entry.version.clone();
+        let is_trial = entry.tries_left.is_some();
         let flaw = self.flaw_of(at, &version);
         self.log(NAMES[at], format_args!("boots {version}, with the flaw {flaw:?}"));
         self.audit_boot(at, &version, is_trial);
@@ -51,7 +52,8 @@ impl World {
 
     fn start_system(&mut self, at: usize, version: Version) {
         let disk = &mut self.machines[at].disk;
-        let (entries, baseline) = (disk.entries.clone(), disk.baseline.clone());
+        let entries = disk.entries.clone();
+        let baseline = disk.baseline.clone();
         let facts =
             BootFacts { running: version.clone(), entries, baseline, is_in_memory: false, has_loader_seen: true };
         let (status, trial) = match facts.classify(DEFAULT_TRIAL_TIMEOUT) {
@@ -105,7 +107,8 @@ impl World {
         machine.disk.boots.start(&machine.system().boot(self.now), self.now, "");
         self.audit.machines[at].agent_started(machine.system().booted);
 
-        let (alerts, channel) = (machine.system().active.alerts, machine.system().active.channel.clone());
+        let alerts = machine.system().active.alerts;
+        let channel = machine.system().active.channel.clone();
         let alerts = machine.script.settings.unwrap_or(alerts);
         let uptime_ms = (self.now - machine.system().booted) * 1000;
         machine.agent = Some(Agent {
@@ -144,7 +147,8 @@ impl World {
                 TrialAction::MarkGood => {
                     let own = disk.entries.iter_mut().find(|entry| entry.version == system.version);
                     own.expect("its entry").tries_left = None;
-                    (system.status, system.trial) = (UpgradeStatus::Good, None);
+                    system.status = UpgradeStatus::Good;
+                    system.trial = None;
                     self.log(NAMES[at], "marks its image good");
                     self.after(at, Timer::Soak, 2..3);
                     self.after(at, Timer::Channel, 3..60);

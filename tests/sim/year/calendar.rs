@@ -202,7 +202,8 @@ impl Calendar {
         calendar.add_blocked_port(START + 70 * MINUTE);
         calendar.add_full_disk(START + HOUR..START + 90 * HOUR, START + 150 * MINUTE..START + 89 * HOUR);
         if shape == LARGE {
-            let (time, victim) = (calendar.in_window(6), calendar.agent());
+            let time = calendar.in_window(6);
+            let victim = calendar.agent();
             calendar.incidents.push((time, Incident::DiskDies(victim)));
         }
         calendar.sorted()
@@ -263,8 +264,8 @@ impl Calendar {
     }
 
     fn add_random_outage(&mut self, time: u64, max_secs: u64) {
-        let (one, some) =
-            (1 << self.rng.below(self.size), 1 + self.below(u64::from(self.everyone() - 1).max(1)) as Machines);
+        let one = 1 << self.rng.below(self.size);
+        let some = 1 + self.below(u64::from(self.everyone() - 1).max(1)) as Machines;
         let outage = match self.below(9) {
             0 | 1 => Outage::Power(one),
             // The first machine is usually the coordinator.
@@ -318,7 +319,8 @@ impl Calendar {
             return;
         }
 
-        let (at, secs) = (self.rng.below(self.size), 1 + self.below(HOUR));
+        let at = self.rng.below(self.size);
+        let secs = 1 + self.below(HOUR);
         self.add_defect(time..time + secs, at, Defect::BlockedPort);
     }
 

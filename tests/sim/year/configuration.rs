@@ -51,7 +51,8 @@ impl Active {
         };
 
         let alerts = config.alerts();
-        let (has_url, has_heartbeat) = (alerts.url.is_some(), alerts.heartbeat.is_some());
+        let has_url = alerts.url.is_some();
+        let has_heartbeat = alerts.heartbeat.is_some();
         Active {
             keys: login.keys,
             values,
@@ -80,15 +81,17 @@ impl World {
     /// The unit `node-yaml`.
     pub fn activate_config(&mut self, at: usize) {
         let (disk, system) = self.machines[at].running();
-        let (booted, uptime) = (system.booted, self.now - system.booted);
+        let booted = system.booted;
+        let uptime = self.now - system.booted;
         let (content, effects) = match system.config.next(uptime) {
             change::Step::Wait(until) => return self.set(at, Timer::NodeYaml, until.map(|until| booted + until)),
             change::Step::Activate(content, effects) => (content, effects),
         };
         system.config.activated(Some(uptime));
         system.active = Active::of(&content);
-        let (alerts, channel, values) =
-            (system.active.alerts, system.active.channel.clone(), system.active.values.clone());
+        let alerts = system.active.alerts;
+        let channel = system.active.channel.clone();
+        let values = system.active.values.clone();
         let is_trial = system.config.shared_trial().is_some_and(|trial| trial.proof == Proof::Health);
 
         if effects.contains(&Effect::K3sBinary) {
@@ -207,7 +210,8 @@ impl World {
         self.config_polls += 1;
         let report = self.reaches(from, to).then(|| self.answer_poll(from, to, head));
 
-        let (uptime, agent) = (self.uptime(from), self.machines[from].parts().2);
+        let uptime = self.uptime(from);
+        let agent = self.machines[from].parts().2;
         agent.named[to].take_if(|_| report.is_none());
         agent.follower.polled(uptime, NAMES[to], report);
     }
@@ -215,7 +219,8 @@ impl World {
     /// The program takes a step after each poll. Here it skips those that would find nothing to do.
     fn answer_poll(&mut self, from: usize, to: usize, head: Option<Digest>) -> Report {
         let agent = self.machines[to].parts().2;
-        let (report, is_news) = (agent.follower.report().clone(), head.is_none() || agent.named[from] != head);
+        let report = agent.follower.report().clone();
+        let is_news = head.is_none() || agent.named[from] != head;
         if is_news {
             agent.named[from] = head;
             agent.follower.was_polled(NAMES[from], head);

@@ -35,8 +35,10 @@ fn unit_status(name: &str, history: impl IntoIterator<Item = (UnitState, u64)>) 
 impl World {
     /// The list that the alerts, the trial and a rollout read.
     pub fn findings(&self, at: usize) -> Findings {
-        let (now, machine) = (self.now, &self.machines[at]);
-        let (disk, system) = (&machine.disk, machine.system());
+        let now = self.now;
+        let machine = &self.machines[at];
+        let disk = &machine.disk;
+        let system = machine.system();
         let channel = machine.agent.iter().flat_map(|agent| &agent.channel);
 
         let mut all = Vec::from_iter(self.file_systems(at).iter().flat_map(FileSystem::findings));
@@ -127,7 +129,8 @@ impl World {
         if agent.smart_checked.is_none_or(|checked| self.now >= checked + CHECK_INTERVAL_SECS) {
             let output = format!(r#"{{"smart_status": {{"passed": {}}}}}"#, !disk.is_failing);
             disk.smart = disk.smart.after([("/dev/sda".to_owned(), output)]);
-            (agent.smart_checked, agent.answer) = (Some(self.now), None);
+            agent.smart_checked = Some(self.now);
+            agent.answer = None;
         }
     }
 

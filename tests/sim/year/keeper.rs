@@ -54,7 +54,8 @@ impl World {
         let (disk, system, agent) = self.machines[to].parts();
         let before = disk.ledger.clone();
         disk.ledger.merge(&offered);
-        let (ledger, version) = (Some(disk.ledger.clone()), Some(system.version.to_string()));
+        let ledger = Some(disk.ledger.clone());
+        let version = Some(system.version.to_string());
         let has_channel = agent.channel.is_some();
         let architecture = self.calendar.architecture(to);
         let report = Report { ledger, version, architecture, has_channel, is_busy, ..Report::default() };
@@ -75,7 +76,9 @@ impl World {
         if !disk.scheduler.ranked(self.now, settings, keepers.len()) {
             return keepers.iter().for_each(|other| disk.ledger.merge(other));
         }
-        let (reports, now, is_online) = (self.share_with_all(at), self.clock(at), self.reads_channel(at));
+        let reports = self.share_with_all(at);
+        let now = self.clock(at);
+        let is_online = self.reads_channel(at);
         let version =
             self.machines[at].script.offered.as_ref().or(self.releases.keys().next_back()).expect("a release").clone();
         let listing = |name: &str| Listing {
@@ -114,7 +117,8 @@ impl World {
         }
 
         let survey = Survey { own: NAMES[at], members: &members, can_drain: self.machines[at].is_server };
-        let (now, disk) = (self.clock(at), &mut self.machines[at].disk);
+        let now = self.clock(at);
+        let disk = &mut self.machines[at].disk;
         let before = disk.ledger.clone();
         let turn = disk.scheduler.surveyed(now, settings, survey, &mut disk.ledger);
         if disk.ledger == before {
@@ -137,7 +141,8 @@ impl World {
 
     pub fn coordinate(&mut self, at: usize) {
         let rollout = self.machines[at].parts().2.rollout.as_ref().expect("a rollout");
-        let (run, version) = (rollout.run.clone(), rollout.turn.attempt.version.clone());
+        let run = rollout.run.clone();
+        let version = rollout.turn.attempt.version.clone();
         let answer = match rollout.action.clone() {
             Action::Ask(name, request) => self.ask(at, index(&name), &run, request),
             Action::Poll(name) => self.ask(at, index(&name), &run, RemoteAction::Report),

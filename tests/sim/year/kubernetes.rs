@@ -178,9 +178,11 @@ impl World {
         let Some(role) = self.role(at).filter(|_| self.machines[at].system().k3s == Process::Up) else { return };
         self.release_lease(at, Reason::Certificates);
 
-        let (now, since_boot) = (self.now, self.uptime(at));
+        let now = self.now;
+        let since_boot = self.uptime(at);
         let (disk, _, agent) = self.machines[at].parts();
-        let (certificates, mut renewal) = (&disk.certificates.clone(), std::mem::take(&mut agent.renewal));
+        let certificates = &disk.certificates.clone();
+        let mut renewal = std::mem::take(&mut agent.renewal);
         let facts = Facts { name: NAMES[at], role, certificates, attempt: disk.renewal, now, since_boot };
         let step = renewal.step(&facts, &mut Reach { world: self, at });
 

@@ -27,7 +27,8 @@ impl Members for Reach<'_> {
 
     fn ask(&mut self, member: &str, request: &Request) -> Option<Answer> {
         let to = Some(index(member)).filter(|to| self.world.reaches(self.at, *to))?;
-        let (uptime, is_k3s_down) = (self.world.uptime(to), !self.world.is_k3s_up(to));
+        let uptime = self.world.uptime(to);
+        let is_k3s_down = !self.world.is_k3s_up(to);
 
         let (_, system, agent) = self.world.machines[to].parts();
         let is_busy = agent.participant.is_busy() || system.trial.is_some();

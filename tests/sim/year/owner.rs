@@ -128,7 +128,8 @@ impl World {
         let old = base.map(|it| it.values.clone()).unwrap_or_default();
 
         let serial = self.edits.len() as u8 + 1;
-        let (ports, option) = (vec![22, 8000 + u64::from(serial)], i64::from(serial));
+        let ports = vec![22, 8000 + u64::from(serial)];
+        let option = i64::from(serial);
         let build = |minors: u8, is_broken| Build { minor: old.build.minor + minors, patch: serial, is_broken };
         let is_current = self.servers().all(|at| self.machines[at].disk.k3s.last.minor == old.build.minor);
 
@@ -170,9 +171,11 @@ impl World {
 
     /// `node-agent config apply --all`.
     pub fn apply(&mut self, at: usize, signer: u8, file: &str) -> Result<(), String> {
-        let (judge, deadline) = (self.judge_of_settings(at), self.uptime(at) + CONFIRM_TIMEOUT_SECONDS);
+        let judge = self.judge_of_settings(at);
+        let deadline = self.uptime(at) + CONFIRM_TIMEOUT_SECONDS;
         let (disk, system) = self.machines[at].running();
-        let (history, state) = (&mut disk.history, &mut system.config);
+        let history = &mut disk.history;
+        let state = &mut system.config;
 
         let draft = Draft::new(file.as_bytes(), history, state, &system.config_view, &CLUSTER)?;
         Lockout::by_shared(file, history, state).map_or(Ok(()), |lockout| Err(lockout.advice()))?;

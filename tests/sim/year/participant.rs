@@ -36,8 +36,11 @@ impl World {
     }
 
     fn report(&mut self, at: usize) -> Report {
-        let (is_unproven, is_server) = (self.unproven(at).is_some(), self.machines[at].is_server);
-        let (findings, is_changing, role) = (self.findings(at), self.is_changing(at), self.role(at));
+        let is_unproven = self.unproven(at).is_some();
+        let is_server = self.machines[at].is_server;
+        let findings = self.findings(at);
+        let is_changing = self.is_changing(at);
+        let role = self.role(at);
         let (disk, system, agent) = self.machines[at].parts();
         let mut report = Report {
             is_busy: agent.participant.is_busy() || is_changing,
@@ -56,7 +59,8 @@ impl World {
 
     /// What has yet to work with an image that is marked good.
     pub fn unproven(&self, at: usize) -> Option<&Expectation> {
-        let (baseline, system) = (self.machines[at].disk.baseline.as_ref()?, self.machines[at].system());
+        let baseline = self.machines[at].disk.baseline.as_ref()?;
+        let system = self.machines[at].system();
         baseline
             .kubernetes
             .as_ref()
@@ -98,11 +102,13 @@ impl World {
         let checks = self.run_checks(at, None).passed();
         let baseline = Baseline { kubernetes, ..Baseline::new(version.to_string(), checks, 1) };
         let (disk, system, agent) = self.machines[at].parts();
-        (disk.soak, disk.fallback) = (Some(Soak::installed(version.clone(), disk.soak.as_ref())), None);
+        disk.soak = Some(Soak::installed(version.clone(), disk.soak.as_ref()));
+        disk.fallback = None;
         let before = disk.entries.clone();
         disk.entries.retain(|entry| is_retained(&before, &system.version, &entry.version));
         disk.entries.push(BootEntry { version, tries_left: Some(BOOT_ATTEMPTS) });
-        (disk.baseline, system.status) = (Some(baseline), UpgradeStatus::of(&disk.entries, &system.version, None));
+        disk.baseline = Some(baseline);
+        system.status = UpgradeStatus::of(&disk.entries, &system.version, None);
         if source == at {
             return self.after(at, Timer::Drain, 5..90);
         }

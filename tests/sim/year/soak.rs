@@ -36,7 +36,8 @@ impl World {
         }
         let results = self.run_checks(at, self.machines[at].disk.baseline.as_ref().map(|it| &it.checks));
 
-        let (now, (disk, system)) = (self.now, self.machines[at].running());
+        let now = self.now;
+        let (disk, system) = self.machines[at].running();
         let crashes = disk.boots.findings(&system.boot(now), now, |_| String::new());
         let crashes = crashes.into_iter().map(|crash| crash.key).collect();
         let look = Look { now, elapsed: Duration::from_secs(PAUSE_SECS), results, crashes, has_panicked: false };
@@ -67,7 +68,8 @@ impl World {
     }
 
     fn compare_images(&mut self, at: usize) {
-        let (results, elapsed) = (self.run_checks(at, None), Duration::from_secs(self.uptime(at)));
+        let results = self.run_checks(at, None);
+        let elapsed = Duration::from_secs(self.uptime(at));
         self.machines[at].disk.soak.as_mut().expect("a soak").compare(&results, elapsed);
         self.bar_if_blamed(at);
     }

@@ -53,7 +53,8 @@ impl World {
 
 fn judge(apps: &[App], now: u64) -> serde_json::Result<Vec<Finding>> {
     let ready = |is_ready| json!([{"type": "Ready", "status": if is_ready { "True" } else { "False" }}]);
-    let (mut workloads, mut objects) = (Workloads::default(), Objects::default());
+    let mut workloads = Workloads::default();
+    let mut objects = Objects::default();
 
     for (node, &app) in NAMES.into_iter().zip(apps) {
         let name = format!("app-{node}");

@@ -200,9 +200,13 @@ impl World {
         self.audit.machines[at].has_crashed |= self.machines[at].agent.is_some();
 
         let machine = &mut self.machines[at];
-        (machine.system, machine.agent, machine.has_left, machine.is_restarting) = (None, None, is_orderly, false);
+        machine.system = None;
+        machine.agent = None;
+        machine.has_left = is_orderly;
+        machine.is_restarting = false;
         if machine.flaw.take() == Some(Flaw::Mesh) {
-            (machine.has_left, self.audit.disturbed) = (false, self.now);
+            machine.has_left = false;
+            self.audit.disturbed = self.now;
         }
         self.timers[at].fill(NEVER);
         if machine.has_power {

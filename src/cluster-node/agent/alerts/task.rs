@@ -74,7 +74,8 @@ pub(crate) struct Task {
 impl Task {
     pub(crate) fn spawn(paths: &Paths, reconciler: &Reconciler, config: &Config) -> Task {
         let mut urls = alert_urls::Follower::new(paths);
-        let (input, own) = (Input::new(reconciler, urls.usable(Some(config))), &reconciler.local().record);
+        let input = Input::new(reconciler, urls.usable(Some(config)));
+        let own = &reconciler.local().record;
         let performer = Performer {
             machine: Alerts::new(clock::clocks().boot_ms, own.name.clone(), input.settings, ALERTS.intact(paths)),
             paths: paths.clone(),
@@ -87,7 +88,8 @@ impl Task {
             status: ALERT_STATUS.intact(paths).unwrap_or_default(),
             is_unsaved: false,
         };
-        let ((input, inputs), (datagrams, received)) = (watch::channel(input), mpsc::channel(MAX_QUEUED_DATAGRAMS));
+        let (input, inputs) = watch::channel(input);
+        let (datagrams, received) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
         tokio::spawn(performer.run(inputs, received));
         Task { input, urls, datagrams }
     }
@@ -160,7 +162,8 @@ impl Performer {
     }
 
     async fn perform(&mut self, action: Action) {
-        let (paths, urls) = (self.paths.clone(), self.input.urls.clone());
+        let paths = self.paths.clone();
+        let urls = self.input.urls.clone();
         match action {
             Action::Send(name, message) => {
                 self.send(&name, |keyring, from, to, _| message.datagrams(keyring, *from.ip(), to)).await;

@@ -61,7 +61,8 @@ impl Lock {
 
     /// Publishes the start of a step, and returns the function that publishes how many bytes it has done.
     pub(super) fn step(&self, step: String, total_bytes: u64) -> impl FnMut(u64) + '_ {
-        let (mut progress, mut shown) = (Progress { step, done_bytes: 0, total_bytes }, Instant::now());
+        let mut progress = Progress { step, done_bytes: 0, total_bytes };
+        let mut shown = Instant::now();
         drop(PROGRESS.write(&self.paths, &progress));
 
         move |done_bytes| {

@@ -163,7 +163,8 @@ impl Successor<'_> {
             return put_in_place(item, &fetched, &target).map_err(|error| Failure::Repository(failed(&target, &error)));
         }
         if !item.replaces && item.target != KEPT && placement::has_files(&target).map_err(unwritable)? {
-            (item.state, item.failure) = (ItemState::Skipped, None);
+            item.state = ItemState::Skipped;
+            item.failure = None;
             return Ok(());
         }
         // Each attempt would download all of it again.
@@ -187,7 +188,8 @@ impl Successor<'_> {
     /// Returns the next stage.
     fn take_place(&self, remove: impl Fn(&NodeId) -> Result<(), String>) -> Result<Stage, Obstacle> {
         drop(self.lock.step("looking for the cluster".to_owned(), 0));
-        let (own_id, runs_k3s) = (repository::own_id(self.paths, self.config), self.config.is_k3s_enabled());
+        let own_id = repository::own_id(self.paths, self.config);
+        let runs_k3s = self.config.is_k3s_enabled();
         let key = manifest::gossip_key(self.paths).unwrap_or_default();
         let connected = self.connected();
         let mut living = roll_call::living(&self.intent.addresses, &key, own_id.as_deref());
@@ -232,7 +234,8 @@ impl Successor<'_> {
     /// Fetches the snapshot, and orders its restore before k3s may start.
     fn fetch_etcd(&self) -> Result<(), String> {
         let snapshot = self.intent.etcd.as_ref().ok_or("its backups have no snapshot of etcd")?;
-        let (settings, stage) = (self.settings()?, self.etcd_stage());
+        let settings = self.settings()?;
+        let stage = self.etcd_stage();
         let restic = Restic::new(self.paths, &settings, Some(self.lock))?;
         restic.probe()?;
         download::fetch(&restic, self.lock, snapshot, &stage.join("etcd")).map_err(|failure| match failure {

@@ -53,7 +53,8 @@ fn members(address: &str, keyring: &Keyring) -> Option<Vec<NodeState>> {
     let mut nonce = SplitMix64(getrandom::u64().ok()?);
     stream.write_all(&Request::PushPull(PushPull::default()).encode(&layers, &mut nonce)).ok()?;
 
-    let (mut incoming, mut buffer) = (Incoming::<Reply>::new(), [0; 4096]);
+    let mut incoming = Incoming::<Reply>::new();
+    let mut buffer = [0; 4096];
     loop {
         let length = stream.read(&mut buffer).ok().filter(|length| *length > 0)?;
         match incoming.feed(buffer.get(..length)?, &layers).ok()? {

@@ -180,7 +180,8 @@ fn require_unused(directory: &Path) -> Result<(), String> {
 }
 
 fn headline(source: &str, snapshot: &Snapshot, own_id: &str, target: &Path) -> String {
-    let (kind, time) = (snapshot.kind.word(), date::format(snapshot.time));
+    let kind = snapshot.kind.word();
+    let time = date::format(snapshot.time);
     let mut line = format!("restored {source} from the {kind} backup of {time} UTC into {}", target.display());
     if snapshot.node_id != own_id {
         line += &format!("\nthe node with the id {:.ID_CHARS$} has made that backup", snapshot.node_id);

@@ -80,7 +80,8 @@ fn set_muted(paths: &Paths, id: &str, is_muted: bool) -> Result<(), Failure> {
         return Err(failed("no open or muted fault has this ID; 'node-agent alerts' lists them"));
     }
 
-    let (own, keyring) = (current::read(paths)?.own.address, keyring::read(&paths.keyring())?.unwrap_or_default());
+    let own = current::read(paths)?.own.address;
+    let keyring = keyring::read(&paths.keyring())?.unwrap_or_default();
     let datagram = Message::Mute(id.to_owned(), is_muted).datagrams(&keyring, own, own).concat();
     let deadline = Instant::now() + MUTE_TIMEOUT;
     while is_listed() != is_muted {

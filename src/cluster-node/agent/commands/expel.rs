@@ -173,7 +173,8 @@ pub(super) fn expel_left(paths: &Paths, dry_run: bool, force: bool, json: bool) 
         info!("expelling {}", done.names);
         info!("{}", key_change::recipients_line(&progress));
         let changed = key_change::follow(paths, progress.clone()).map_err(failed)?;
-        (done.key, done.changed) = (Some(changed.key), Some(changed));
+        done.key = Some(changed.key);
+        done.changed = Some(changed);
         let config = config_file::or_warn(config_file::load(paths)).unwrap_or_default();
         // If a member has the same name, the Kubernetes node belongs to that member.
         for name in done.left.iter().filter(|name| progress.nodes.iter().all(|node| node.name != **name)) {
@@ -212,7 +213,8 @@ fn check_unneeded(paths: &Paths, members: &[Member], wanted: &str) -> Result<(),
 
 /// Waits a short time for the servers to delete the Nodes of the expelled `ids`.
 fn await_deletion(paths: &Paths, members: &[Member], ids: &[NodeId]) -> Deletion {
-    let (started, request) = (Instant::now(), Request::Progress(ids.to_vec()));
+    let started = Instant::now();
+    let request = Request::Progress(ids.to_vec());
     loop {
         match Servers::find(paths, members).and_then(|servers| servers.ask(&request, ids)) {
             Ok(Answer::Progress(all)) if all.iter().all(|one| one.is_gone) => return Deletion::Deleted,
@@ -230,7 +232,8 @@ fn is_api_closed(paths: &Paths) -> bool {
 impl ExpelResult {
     /// The result for the user.
     fn text(&self) -> String {
-        let (name, KeyChange { nodes, strangers, .. }) = (printable(&self.expelled), &self.changed);
+        let name = printable(&self.expelled);
+        let KeyChange { nodes, strangers, .. } = &self.changed;
         let refuse = match self.node_ids.len() {
             0 => String::new(),
             1 => "refuse its identity for good, and ".to_owned(),
@@ -304,9 +307,11 @@ mod tests {
 
     #[test]
     fn the_result_names_every_node_and_keeps_its_released_fields() {
-        let (key, node_id) = (Fingerprint([0x45, 0xe4, 0xcf, 0x33]), Identity::from_seed(&[3; 32]).node_id().clone());
+        let key = Fingerprint([0x45, 0xe4, 0xcf, 0x33]);
+        let node_id = Identity::from_seed(&[3; 32]).node_id().clone();
         let names = |names: &[&str]| names.iter().map(ToString::to_string).collect();
-        let (nodes, away) = (names(&["node1", "node2"]), names(&["node4", "node5"]));
+        let nodes = names(&["node1", "node2"]);
+        let away = names(&["node4", "node5"]);
         let done = ExpelResult {
             version: 1,
             expelled: "Node3".to_owned(),

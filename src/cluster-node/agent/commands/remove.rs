@@ -84,7 +84,8 @@ fn run(paths: &Paths, args: &RemoveArgs, loses_volumes: bool) -> Result<RemoveRe
         _ => (State::Removed, Request::Remove(ids.clone())),
     };
     let config = config_file::load(paths).map_err(|failure| failure.text)?;
-    let (is_own, mut lost_volumes) = (ids.contains(&census.own), Vec::new());
+    let is_own = ids.contains(&census.own);
+    let mut lost_volumes = Vec::new();
     let servers = find_servers(paths)?;
     let report = current::read(paths).ok();
     let removal = |id: &NodeId, dry_run| Command::Remove { node: id.clone(), force: args.force, dry_run };
@@ -179,7 +180,8 @@ fn submit(servers: &Servers<'_>, request: &Request, leaving: &[NodeId]) -> Resul
 
 /// Waits until `ids` have left, and logs each new state. `is_own`: whether this node is among them.
 fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> Result<(), String> {
-    let (started, mut logged) = (Instant::now(), BTreeSet::new());
+    let started = Instant::now();
+    let mut logged = BTreeSet::new();
     let mut log = |text: &str| {
         if logged.insert(text.to_owned()) {
             info!("{}", printable(text));

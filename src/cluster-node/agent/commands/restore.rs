@@ -16,7 +16,8 @@ pub(super) fn command(paths: &Paths, args: &RestoreArgs) -> Result<(), Failure> 
     let failed = |cause: String| failure(&format!("restore {name}"), &cause);
     let config = config_file::load(paths)?;
     let settings = required(Settings::of(paths, &config)).map_err(failed)?;
-    let (from, moment) = (args.from.as_deref(), Moment { until: args.at, now: clock::now() });
+    let from = args.from.as_deref();
+    let moment = Moment { until: args.at, now: clock::now() };
 
     if args.volume.is_some() {
         let request = volume_restore::Request { source: name, from, moment };

@@ -76,7 +76,8 @@ mod tests {
     fn a_closed_port_is_named_once_it_is_confirmed_and_only_where_a_living_member_is() {
         let port = |name: &str| Port { name: name.to_owned(), address: "[2001:db8::2]:7946".parse().unwrap() };
         let advice_at = |reasons: &Reasons, address: &str| {
-            let (addr, status) = (address.parse().unwrap(), Status::Alive);
+            let addr = address.parse().unwrap();
+            let status = Status::Alive;
             let member =
                 |name: &str| Member { name: name.to_owned(), addr, port: 7946, tags: Default::default(), status };
             advice(reasons, &document(), &["node2", "node3"].map(member))

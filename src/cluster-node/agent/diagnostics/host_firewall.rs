@@ -26,7 +26,8 @@ pub(crate) struct Monitor {
 impl Monitor {
     /// Reads the counters, and loads their table if it is missing. A node without its own firewall has no table.
     pub(crate) fn check(&mut self, paths: &Paths, interface: &str) {
-        let (counts, now) = (Counts::read(), clock::since_boot());
+        let counts = Counts::read();
+        let now = clock::since_boot();
         if Status::recorded(paths).is_none_or(|status| status.mesh != Mesh::Closed) {
             self.drops = Drops::default();
             return counts.into_iter().for_each(|_| drops::delete());
@@ -49,7 +50,8 @@ impl Monitor {
     /// gets one a minute, however large the cluster is.
     pub(crate) fn report(&mut self, document: &mut Document) {
         document.host_firewall_drops = self.drops;
-        let (own, now) = (document.own.address, clock::since_boot());
+        let own = document.own.address;
+        let now = clock::since_boot();
         let peers = document.peers.iter().filter(|peer| peer.connected).filter_map(|peer| peer.address);
         let Some(next) = peers.min_by_key(|peer| peer.to_bits().wrapping_sub(own.to_bits())) else { return };
         if self.knocked.is_none_or(|(last, at)| last != next || now >= at + KNOCK_INTERVAL_SECS) {

@@ -87,7 +87,8 @@ mod tests {
         let mut declarations = Declarations::default();
         assert!([10, 11, 12, 40, 300, 330].iter().all(|now| !declarations.add(*now)));
         assert!(declarations.add(360));
-        let (name, addr) = ("node1".to_owned(), [10, 9, 9, 9].into());
+        let name = "node1".to_owned();
+        let addr = [10, 9, 9, 9].into();
         let own = Member { name, addr, port: 7946, tags: Default::default(), status: Status::Alive };
         assert!(declarations.trouble(&own, 460).is_some_and(|text| text.contains(" 10.9.9.9:7946;")));
         assert_eq!(declarations.trouble(&own, 461), None);

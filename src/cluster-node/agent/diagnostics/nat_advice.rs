@@ -18,7 +18,8 @@ pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &
     let is_overdue = |since: u64| now >= since + FIRST_HANDSHAKE_GRACE_SECS;
     let across: Vec<_> = never_connected.filter(|peer| is_inside(&peer.name) != is_own_inside).collect();
     let text = across.iter().filter(|peer| peer.since.is_some_and(is_overdue)).find_map(|peer| {
-        let (name, endpoint) = (&peer.name, peer.endpoint?);
+        let name = &peer.name;
+        let endpoint = peer.endpoint?;
         Some(match is_own_inside {
             true => format!(
                 "this node has a private address, and behind NAT it needs a tunnel to {name}, which does not answer at \

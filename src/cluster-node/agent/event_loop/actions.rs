@@ -31,7 +31,8 @@ impl Agent<'_> {
     }
 
     fn read_keys(&mut self) {
-        let (keyring, expelled) = (self.keys.read(), self.expelled.read());
+        let keyring = self.keys.read();
+        let expelled = self.expelled.read();
         self.handle(Event::Keys { keyring, expelled });
         if self.membership.was_reset() {
             self.handle(Event::Membership(machine::Event::Reset));
@@ -70,7 +71,8 @@ impl Agent<'_> {
             }
             Action::StoreSightings => self.store_sightings(),
             Action::LookUp(name) => {
-                let (port, events) = (self.node.config.discovery.bind_port, self.events.clone());
+                let port = self.node.config.discovery.bind_port;
+                let events = self.events.clone();
                 tokio::spawn(async move {
                     let found = crate::membership::resolve(&name, port).await;
                     drop(events.send(Event::LookedUp(name, found)).await);
@@ -190,7 +192,8 @@ impl Agent<'_> {
         if let (Some(changes), Some(below)) = (&mut self.changes, &self.settings.underlay) {
             changes.watch_underlay(below);
         }
-        let (key, known) = (self.reconciler.local().record.key, self.reconciler.last_observed());
+        let key = self.reconciler.local().record.key;
+        let known = self.reconciler.last_observed();
         let observed = self.link.check(&self.settings, key, known).await?;
         self.clock.store_if_due();
         peer_clocks::serve(&mut self.time_requests, self.paths, self.node.address, self.node.subnet).await;
@@ -208,7 +211,8 @@ impl Agent<'_> {
     /// Passes the result of an action on the device to the reconciler. An error closes the device.
     fn handle_device(&mut self, result: Result<Event, wg::Error>) {
         let event = result.unwrap_or_else(|error| {
-            let (interface, absent) = (self.interface, matches!(error, wg::Error::Absent(_)));
+            let interface = self.interface;
+            let absent = matches!(error, wg::Error::Absent(_));
             if absent {
                 let text = format!("waiting for {interface}: there is no WireGuard link of that name yet");
                 self.log_once(Level::Info, text);

@@ -80,7 +80,8 @@ impl<'a> Agent<'a> {
             own_record::discovery(node),
             setup,
         );
-        let (tags, advertise) = (watch::Sender::new(reconciler.tags().clone()), watch::Sender::default());
+        let tags = watch::Sender::new(reconciler.tags().clone());
+        let advertise = watch::Sender::default();
         let mut responder = Responder::new(paths, &node.identity);
         let shared = shared_config::Task::spawn(paths, node);
         Agent {

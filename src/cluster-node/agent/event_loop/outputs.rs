@@ -52,8 +52,11 @@ impl Agent<'_> {
             return self
                 .report_status(if failed { "waiting for wg0 and gossip" } else { "waiting for gossip" }.to_owned());
         };
-        let (reconciler, history) = (&self.reconciler, self.reconciler.history());
-        let (local, roster, targets) = (reconciler.local(), reconciler.roster(), reconciler.targets());
+        let reconciler = &self.reconciler;
+        let history = self.reconciler.history();
+        let local = reconciler.local();
+        let roster = reconciler.roster();
+        let targets = reconciler.targets();
         let mut document = Document::new(local, self.node.ula(), self.interface, members, roster, targets);
         document.since(&history.peer_since);
         document.paths(reconciler);
@@ -201,7 +204,8 @@ impl Agent<'_> {
                 && address(member) == address(own)
                 && !is_behind_nat
         };
-        let (other, at) = (&members.iter().find(same)?.name, own.addr.to_canonical());
+        let other = &members.iter().find(same)?.name;
+        let at = own.addr.to_canonical();
         if underlay::own().contains(&at) {
             return Some(Err(format!(
                 "{other} announces {at}, which is this host's address: correct NODE_ADVERTISE there"

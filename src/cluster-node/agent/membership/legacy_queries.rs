@@ -39,7 +39,8 @@ pub(super) async fn order(own: &Own, name: &str, sealed: &[u8]) -> Result<(), Op
 
 /// Fetches the identities that the node `name` refuses, page by page; `None` if it does not answer.
 pub(super) async fn list(own: &Own, name: &str) -> Option<Expelled> {
-    let (mut all, mut last) = (Expelled::default(), String::new());
+    let mut all = Expelled::default();
+    let mut last = String::new();
     for _ in 0..expelled::MAX_ENTRIES {
         let mut client = Client::connect(&own.rpc, &own.password).await.ok()?;
         let page = client.query(LIST_QUERY, last.as_bytes(), name, QUERY_TIMEOUT).await.ok()??;

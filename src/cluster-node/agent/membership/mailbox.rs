@@ -24,7 +24,8 @@ impl Mailbox {
 
     /// Sends an event with a new ticket, and waits for the action with that ticket; `None` if the reconciler is gone.
     pub(crate) async fn ask(&self, event: impl FnOnce(Ticket) -> Event) -> Option<Action> {
-        let (ticket, (sender, answer)) = (self.last_ticket.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        let ticket = self.last_ticket.fetch_add(1, Ordering::Relaxed);
+        let (sender, answer) = oneshot::channel();
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(ticket, sender);
         self.post(event(ticket)).await;
         tokio::select! {

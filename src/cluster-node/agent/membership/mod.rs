@@ -51,7 +51,9 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     let configured = configured.filter_map(|key| Some(Secret::new(&key)?.fingerprint())).collect();
     // A kernel that gives no random bytes is reported here, since a later draw cannot return an error.
     random(&mut [0; 32])?;
-    let (identity, name, port) = (Arc::clone(&node.identity), node.name.clone(), node.config.discovery.bind_port);
+    let identity = Arc::clone(&node.identity);
+    let name = node.name.clone();
+    let port = node.config.discovery.bind_port;
     Ok(Setup {
         identity,
         name,
@@ -167,7 +169,8 @@ impl Performer {
 
     /// Runs a task, and passes its event to the reconciler.
     fn spawn<F: Future<Output = Option<Event>> + Send + 'static>(&self, task: impl FnOnce(Own) -> F) {
-        let (task, mailbox) = (task(self.own.clone()), self.mailbox.clone());
+        let task = task(self.own.clone());
+        let mailbox = self.mailbox.clone();
         tokio::spawn(async move {
             if let Some(event) = task.await {
                 mailbox.post(event).await;

@@ -53,7 +53,8 @@ impl Server {
     }
 
     fn ask(&self, own: &Node, request: &Request) -> Result<Answer, String> {
-        let (identity, mut nonce) = (&own.identity, [0; 32]);
+        let identity = &own.identity;
+        let mut nonce = [0; 32];
         let runtime = random(&mut nonce).and_then(|()| runtime()).map_err(|failure| failure.text)?;
         let sealed = envelope::seal(REQUEST, identity, self.key, nonce, request).ok_or("its key is not valid")?;
         let exchange = |socket: &SocketAddr| {
@@ -119,7 +120,8 @@ impl<'a> Servers<'a> {
 
     /// Asks the living servers in turn, except those that are `leaving`. The error has the cause for each server.
     pub(crate) fn ask(&self, request: &Request, leaving: &[NodeId]) -> Result<Answer, String> {
-        let (mut causes, mut refusal) = (Vec::new(), None);
+        let mut causes = Vec::new();
+        let mut refusal = None;
         for server in self.all.iter().filter(|server| server.is_alive && !leaving.contains(&server.id)) {
             match if self.is_own(server) {
                 responder::answer(self.paths, request)

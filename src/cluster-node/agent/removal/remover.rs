@@ -79,7 +79,8 @@ impl Remover {
         let result = server.observe(record, || census::read(paths)).and_then(|seen| {
             let activity = Some(seen.view.activity());
             if activity != self.activity {
-                (self.activity, self.changed) = (activity, Instant::now());
+                self.activity = activity;
+                self.changed = Instant::now();
             }
             let removals = seen.view.record.open().filter(|removal| removal.stage != Stage::Cancelled);
             publish(paths, &removals.map(|removal| warning(&seen.view, removal)).collect::<String>());

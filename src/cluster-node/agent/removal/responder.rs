@@ -52,7 +52,8 @@ impl Responder {
         let (from, request) = envelope::open::<Request>(REQUEST, &self.identity, bytes)?;
         let peers = Document::read(&self.paths).ok()??.peers;
         peers.iter().find(|peer| peer.verified && peer.key == Some(from.to_string()))?;
-        let (nonce, outcome) = (request.nonce, self.outcome(request));
+        let nonce = request.nonce;
+        let outcome = self.outcome(request);
         envelope::seal(RESPONSE, &self.identity, from, nonce, outcome)
     }
 
@@ -67,7 +68,8 @@ impl Responder {
         }
         let running = self.jobs.values().filter(|job| job.result.get().is_none()).count();
         if self.jobs.len() < MAX_JOBS && running < MAX_RUNNING_JOBS {
-            let (paths, result) = (self.paths.clone(), Arc::new(OnceLock::new()));
+            let paths = self.paths.clone();
+            let result = Arc::new(OnceLock::new());
             self.jobs.insert(nonce, Job { at, result: Arc::clone(&result) });
             spawn_blocking(move || drop(result.set(answer(&paths, &body))));
         }

@@ -97,7 +97,8 @@ impl FollowerDriver {
         };
         let old_state = lock.load().map_err(config_state::failure)?;
         let old_history = self.history.restored(paths, &lock)?;
-        let (mut history, mut state) = (old_history.clone(), old_state.clone());
+        let mut history = old_history.clone();
+        let mut state = old_state.clone();
         let step = self.follower.step(&facts, &mut history, &mut state);
         if history != *old_history {
             shared_config::store_or_hold(paths, &lock, &history).map_err(unusable)?;

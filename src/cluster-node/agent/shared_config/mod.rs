@@ -59,7 +59,8 @@ impl Task {
         let is_machine = config_file::platform(paths) == Platform::Machine;
         let (sender, answers) = watch::channel((!is_machine).then(Default::default));
         let (polls, received) = mpsc::channel(MAX_QUEUED_POLLS);
-        let (identity, port) = (Arc::clone(&node.identity), node.config.discovery.bind_port);
+        let identity = Arc::clone(&node.identity);
+        let port = node.config.discovery.bind_port;
         let follower =
             is_machine.then(|| follow(paths.clone(), node.name.clone(), Arc::clone(&identity), port, sender, received));
         Task { paths: paths.clone(), identity, answers, polls, follower: follower.map(tokio::spawn) }
@@ -105,7 +106,8 @@ async fn follow(
         while let Ok((peer, head)) = polls.try_recv() {
             driver.follower.was_polled(&peer, head);
         }
-        let (own_paths, name) = (paths.clone(), name.clone());
+        let own_paths = paths.clone();
+        let name = name.clone();
         let stepped = spawn_blocking(move || {
             let step = driver.step(&own_paths, &name).inspect_err(|failure| driver.fail(&own_paths, failure));
             let asks = matches!(step, Ok(Some(Step::Poll(_) | Step::Fetch(_))));
@@ -133,7 +135,8 @@ async fn follow(
         match step.unwrap_or(Step::Wait(u64::MAX)) {
             Step::Poll(peers) => {
                 let request = Request::Poll(driver.follower.report().head.as_ref().map(Link::digest));
-                let (mut waiting, mut running) = (peers.into_iter(), JoinSet::new());
+                let mut waiting = peers.into_iter();
+                let mut running = JoinSet::new();
                 loop {
                     for id in waiting.by_ref().take(MAX_RUNNING_POLLS - running.len()) {
                         running.spawn(ask(id, request));

@@ -17,7 +17,8 @@ pub(crate) type Stage = (bool, Summary);
 
 /// Collects in a thread, and sends each stage. A gossip, a disk or a k3s that hangs delays only the stages after it.
 pub(crate) fn collect(paths: &Paths, stages: &UnboundedSender<Stage>) {
-    let (paths, sender) = (paths.clone(), stages.clone());
+    let paths = paths.clone();
+    let sender = stages.clone();
     if let Err(error) = thread::Builder::new().spawn(move || run(&paths, |stage| drop(sender.send(stage)))) {
         let problem = Some(format!("unable to start its health check: {error}"));
         drop(stages.send((true, Summary { problem, ..Summary::default() })));
@@ -78,7 +79,8 @@ fn memory() -> Option<Usage> {
         text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse::<u64>().ok()
     };
     let info = read("/proc/meminfo");
-    let (total, available) = (field(&info, "MemTotal:")? << 10, field(&info, "MemAvailable:")? << 10);
+    let total = field(&info, "MemTotal:")? << 10;
+    let available = field(&info, "MemAvailable:")? << 10;
     let cgroup = |file: &str, name| field(&read(&format!("/sys/fs/cgroup/memory.{file}")), name);
     Some(match cgroup("max", "").filter(|limit| *limit < total).zip(cgroup("current", "")) {
         Some((limit, current)) => {

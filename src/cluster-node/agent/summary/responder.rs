@@ -45,7 +45,8 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet,
     let (sender, mut stages) = mpsc::unbounded_channel::<Stage>();
     let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     // The last finished collection, and the last stage of the running one.
-    let (mut finished, mut running): (Option<(Instant, Summary)>, Option<Summary>) = (None, None);
+    let mut finished: Option<(Instant, Summary)> = None;
+    let mut running: Option<Summary> = None;
     let mut waiting: BTreeMap<SocketAddr, Nonce> = BTreeMap::new();
     loop {
         let receivers = tokio::select! {
@@ -67,7 +68,8 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet,
                 BTreeMap::from([(from, nonce)])
             }
             Some((is_final, summary)) = stages.recv() => if is_final {
-                (finished, running) = (Some((Instant::now(), summary)), None);
+                finished = Some((Instant::now(), summary));
+                running = None;
                 std::mem::take(&mut waiting)
             } else {
                 // The repeated request fetches it.

@@ -27,8 +27,8 @@ pub(crate) fn drain_and_reboot(
     let outcome = outcome.map_err(not_rebooted)?;
     if is_unattended {
         let ledger = upgrade_state::ledger(paths).ledger;
-        let (lacks_baseline, is_needed) =
-            (condition.is_some_and(|it| !it.off), k3s::etcd::quorum::needs_own(paths, config));
+        let lacks_baseline = condition.is_some_and(|it| !it.off);
+        let is_needed = k3s::etcd::quorum::needs_own(paths, config);
         if let Some(cause) = ledger.objection(lacks_baseline, is_needed) {
             return Err(not_rebooted(cause.to_owned()));
         }

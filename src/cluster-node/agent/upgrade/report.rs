@@ -103,7 +103,8 @@ pub(super) fn report(paths: &Paths) -> Report {
     if let Ok(config) = config
         && let Some((name, is_server)) = k3s::kubernetes_node(paths, &config)
     {
-        (report.kubernetes, report.is_server) = (Some(name), is_server);
+        report.kubernetes = Some(name);
+        report.is_server = is_server;
     }
     report
 }

@@ -80,7 +80,8 @@ async fn listen(
                 Err(_) => return Ok(()),
             },
         };
-        let (paths, task) = (paths.clone(), Arc::clone(task));
+        let paths = paths.clone();
+        let task = Arc::clone(task);
         let answer = spawn_blocking(move || answer(&paths, &task, &question.payload)).await;
         let answer = serde_json::to_vec(&answer.unwrap_or_default()).unwrap_or_default();
         match client.respond(question.id, &answer).await {
@@ -127,7 +128,8 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
             info!("{coordinator} upgrades this node to {version}");
             held.transfer = None;
             let runs = held.participant.runs().to_vec();
-            let (paths, task) = (paths.clone(), Arc::clone(task));
+            let paths = paths.clone();
+            let task = Arc::clone(task);
             let spawned = thread::Builder::new().spawn(move || {
                 if let Err(error) = ROLLOUTS.write(&paths, &runs) {
                     warn!(
@@ -161,7 +163,8 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
         }
         Reaction::Reboot => {
             info!("this machine reboots into its new image, as {coordinator} asks");
-            let (paths, task) = (paths.clone(), Arc::clone(task));
+            let paths = paths.clone();
+            let task = Arc::clone(task);
             let spawned = thread::Builder::new().spawn(move || {
                 if let Err(cause) = drain_and_reboot(&paths, &task, is_unattended) {
                     warn!("{cause}");

@@ -7,7 +7,8 @@ use findings::Kind;
 pub(super) fn items(journal: &Journal, after_ms: u64) -> Vec<Item> {
     let select = |news_of: &dyn Fn(&Subject, &Entry) -> Option<News>| -> Vec<Item> {
         let item = |(subject, entry): (&Subject, &Entry)| {
-            let (news, posts) = (news_of(subject, entry)?, entry.posts);
+            let news = news_of(subject, entry)?;
+            let posts = entry.posts;
             Some(Item { news, subject: subject.clone(), node: entry.node.clone(), text: entry.text.clone(), posts })
         };
         journal.unsettled().filter_map(item).collect()

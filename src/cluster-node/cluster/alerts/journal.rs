@@ -139,7 +139,8 @@ impl Entry {
                 self.for_ms = self.for_ms.min(after_ms);
             }
         } else {
-            (self.for_ms, self.flaps) = (0, self.flaps.saturating_add(weight));
+            self.for_ms = 0;
+            self.flaps = self.flaps.saturating_add(weight);
         }
         node.clone_into(&mut self.node);
         if !self.is_open() {
@@ -167,7 +168,8 @@ impl Entry {
             self.for_ms = self.for_ms.min(after_ms).saturating_sub(elapsed_ms);
         } else if self.is_present {
             // If it is seen again, that is no new start.
-            (self.is_present, self.flaps) = (false, self.flaps.saturating_sub(FLAP_WEIGHT));
+            self.is_present = false;
+            self.flaps = self.flaps.saturating_sub(FLAP_WEIGHT);
         } else {
             self.miss(elapsed_ms, after_ms);
         }
@@ -325,7 +327,8 @@ impl Journal {
     pub(super) fn set_muted(&mut self, id: &str, is_muted: bool) {
         if self.mutes().any(|mute| mute.key == id) != is_muted {
             self.update(&Subject::of_journal(MUTE, id), |it| {
-                (it.is_event, it.posts) = (true, it.posts.saturating_add(1))
+                it.is_event = true;
+                it.posts = it.posts.saturating_add(1);
             });
         }
         self.settle_muted();
@@ -363,7 +366,9 @@ impl Journal {
             let elapsed_ms = std::mem::take(&mut self.unentered_ms);
             self.update(&Subject::of_journal(REMINDER, ""), |entry| {
                 let for_ms = entry.for_ms.saturating_add(elapsed_ms).min(REMINDER_INTERVAL_MS);
-                (entry.is_event, entry.posts, entry.for_ms) = (true, entry.posts.max(1), for_ms);
+                entry.is_event = true;
+                entry.posts = entry.posts.max(1);
+                entry.for_ms = for_ms;
             });
             // Only the sender stores the step, which spares the disks of the others.
             self.is_unsaved = true;
@@ -387,7 +392,8 @@ impl Journal {
         self.unentered_ms = 0;
         if self.since_reminder_ms() > 0 {
             self.update(&Subject::of_journal(REMINDER, ""), |it| {
-                (it.posts, it.for_ms) = (it.posts.saturating_add(1), 0)
+                it.posts = it.posts.saturating_add(1);
+                it.for_ms = 0;
             });
         }
     }

@@ -237,7 +237,10 @@ impl Alerts {
     fn configure(&mut self, now: u64, settings: Settings) {
         let old = std::mem::replace(&mut self.settings, settings);
         if old.urls_digest != settings.urls_digest {
-            (self.post_failure, self.heartbeat_failure, self.paused_until, self.heartbeat_at) = (None, None, 0, 0);
+            self.post_failure = None;
+            self.heartbeat_failure = None;
+            self.paused_until = 0;
+            self.heartbeat_at = 0;
         }
         if (old.has_url, old.interval_ms()) != (settings.has_url, settings.interval_ms()) {
             self.listen(now, None);
@@ -270,7 +273,10 @@ impl Alerts {
 
     /// Leaves the sending to another node, for as long as its polls arrive.
     fn listen(&mut self, now: u64, sender: Option<String>) {
-        (self.sender, self.polling, self.reunion_at, self.owes_flapping) = (sender, None, None, false);
+        self.sender = sender;
+        self.polling = None;
+        self.reunion_at = None;
+        self.owes_flapping = false;
         self.round_at = now + self.settings.interval_ms() * 5 / 2 + self.turn_ms();
         self.journal.stop_aging();
         self.answers.clear();
@@ -287,11 +293,16 @@ impl Alerts {
         match message {
             Message::Poll(term, digest, delivery) => {
                 if !self.is_sender() || (term, &self.own) > (self.term, &from) {
-                    (self.term, self.delivery, self.last_round) = (self.term.max(term), delivery, now);
+                    self.term = self.term.max(term);
+                    self.delivery = delivery;
+                    self.last_round = now;
                     self.listen(now, Some(from.clone()));
                     self.witness = Some(Witness { name: from.clone(), was_sender: true });
                     match delivery {
-                        Delivery::Ok => (self.paused_until, self.heartbeat_failure) = (0, None),
+                        Delivery::Ok => {
+                            self.paused_until = 0;
+                            self.heartbeat_failure = None;
+                        }
                         Delivery::NeedsHeartbeat => self.beat(now),
                         Delivery::Failing => {}
                         Delivery::Paused(seconds) => self.paused_until = now + seconds.min(MAX_PAUSE_SECS) * 1000,
@@ -331,7 +342,8 @@ impl Alerts {
             Message::Entries(entries) if self.settings.has_url => self.journal.merge(entries),
             // A sender that has restarted counts its terms anew, so its term may be lower than this node's.
             Message::Handover(term) if self.sender.as_ref() == Some(&from) => {
-                (self.term, self.round_at) = (self.term.max(term), now);
+                self.term = self.term.max(term);
+                self.round_at = now;
             }
             Message::Answer(..)
             | Message::Findings(_)
@@ -372,7 +384,8 @@ impl Alerts {
             return;
         }
         if !self.is_sender() {
-            (self.sender, self.term) = (Some(self.own.clone()), self.term.saturating_add(1));
+            self.sender = Some(self.own.clone());
+            self.term = self.term.saturating_add(1);
         }
         self.standbys.clear();
         self.polling = Some(Polling { began: now, polls: 0 });
@@ -387,7 +400,8 @@ impl Alerts {
     fn poll(&mut self, now: u64) {
         let Some(polling) = &mut self.polling else { return };
         polling.polls += 1;
-        let (polls, poll) = (polling.polls, self.own_poll(now));
+        let polls = polling.polls;
+        let poll = self.own_poll(now);
         let living = self.view.iter().flat_map(|view| view.names(Presence::Alive));
         for name in living.filter(|name| **name != self.own && (polls == 1 || !self.answers.contains_key(*name))) {
             self.actions.push_back(Action::Send(name.clone(), poll.clone()));
@@ -416,7 +430,8 @@ impl Alerts {
 
     fn end_round(&mut self, now: u64) {
         let (Some(Polling { began, .. }), Some(view)) = (self.polling.take(), &self.view) else { return };
-        let (after_ms, answers) = (self.settings.after_ms, std::mem::take(&mut self.answers));
+        let after_ms = self.settings.after_ms;
+        let answers = std::mem::take(&mut self.answers);
         let gap = began.saturating_sub(std::mem::replace(&mut self.last_round, began));
         let elapsed_ms = gap.min(MAX_GAP_ROUNDS * self.settings.interval_ms());
         self.older.retain(|name| answers.contains_key(name));

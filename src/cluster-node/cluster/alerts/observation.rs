@@ -32,7 +32,8 @@ struct Seen<'a> {
 impl Round<'_> {
     /// Returns the whole messages of what was seen. The journal has only their beginnings.
     pub(super) fn record(&self, journal: &mut Journal) -> BTreeMap<Subject, String> {
-        let (muted, mut seen) = (journal.settle_muted(), self.findings(journal));
+        let muted = journal.settle_muted();
+        let mut seen = self.findings(journal);
         // A fault that was told has not ended because another one would explain it now.
         let is_open = |subject: &Subject| journal.entries().get(subject).is_some_and(Entry::is_open);
         let is_muted = |subject: &Subject| !muted.is_empty() && muted.contains(&subject.id());

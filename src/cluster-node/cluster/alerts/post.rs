@@ -53,7 +53,9 @@ impl Outcome {
 impl Post {
     /// The post of `sender`. Faults and recoveries that get no line are named or counted. Such events stay due.
     pub(super) fn new(sender: &str, due: Vec<Item>) -> Post {
-        let (mut text, mut items, mut rest) = (String::new(), Vec::new(), Vec::new());
+        let mut text = String::new();
+        let mut items = Vec::new();
+        let mut rest = Vec::new();
         for item in due {
             let line = line(&item);
             if items.is_empty() || text.len() + line.len() <= MAX_LINES_BYTES {
@@ -63,7 +65,8 @@ impl Post {
                 rest.push(item);
             }
         }
-        let (signature, mut unnamed) = (signature(sender), 0);
+        let signature = signature(sender);
+        let mut unnamed = 0;
         for item in &rest {
             let state = if item.news == News::Recovery { "ended" } else { "fault" };
             let line = format!("{state}: {}\n", item.subject.id());
@@ -82,7 +85,8 @@ impl Post {
 
     /// The post of a `sender` that has been unable to post, and misses `lost` members.
     pub(super) fn cut_off(sender: &str, lost: usize) -> Post {
-        let (name, signature) = (plain_name(sender), signature(sender));
+        let name = plain_name(sender);
+        let signature = signature(sender);
         let problem = format!("has been unable to post, and is cut off from {lost} of the members");
         Post { items: Vec::new(), text: format!("{name}: {problem}; check the network\n{signature}") }
     }

@@ -65,7 +65,9 @@ mod tests {
             ("1ab 2ax 1ab", false),
             ("1a 2ax", false),
         ] {
-            let (url, mut owners, mut last) = ("http://a/b".to_owned(), UrlOwners::default(), None);
+            let url = "http://a/b".to_owned();
+            let mut owners = UrlOwners::default();
+            let mut last = None;
             for word in life.split(' ') {
                 let (keys, members) = word.chars().map(String::from).partition(|it| it.parse::<u8>().is_ok());
                 owners.record([&url], last.insert(Owner { keys, members }));

@@ -71,7 +71,8 @@ pub struct View {
 impl View {
     /// The view of a node; `None` if it is no member.
     pub fn of(reconciler: &Reconciler) -> Option<View> {
-        let (membership, own) = (reconciler.membership(), &reconciler.local().record);
+        let membership = reconciler.membership();
+        let own = &reconciler.local().record;
         // A node that is shut out would report all others as missing.
         if !membership.ledger().is_member(&own.node_id) || membership.status().standing != Standing::Member {
             return None;

@@ -38,14 +38,16 @@ impl Membership {
     /// Stores the founders, unless they are known.
     pub(super) fn record_founders(&mut self, founders: BTreeSet<NodeId>) {
         if self.stored.founders.is_empty() && !founders.is_empty() {
-            (self.stored.founders, self.storage.outdated) = (founders.into_iter().take(MAX_FOUNDERS).collect(), true);
+            self.stored.founders = founders.into_iter().take(MAX_FOUNDERS).collect();
+            self.storage.outdated = true;
         }
     }
 
     /// The gossip addresses of the cluster that this node has left. Empty unless the founders show that another cluster
     /// has invited it: a cluster that changes its configured key needs those addresses to find its members.
     pub(crate) fn abandoned_addresses(&self) -> BTreeSet<SocketAddr> {
-        let (founders, previous) = (&self.stored.founders, &self.stored.previous_addresses);
+        let founders = &self.stored.founders;
+        let previous = &self.stored.previous_addresses;
         let has_moved = !founders.contains(self.own_id()) && founders.iter().any(|node| !previous.contains_key(node));
         previous
             .values()
@@ -79,7 +81,8 @@ impl Membership {
     pub(super) fn store_age(&mut self) {
         let began_ms = Some(self.now.unix_ms.saturating_sub(self.age_ms()));
         if self.age_ms().abs_diff(self.stored_age_ms()) > CLOCK_SLACK_MS && self.stored.began_ms != began_ms {
-            (self.stored.began_ms, self.storage.outdated) = (began_ms, true);
+            self.stored.began_ms = began_ms;
+            self.storage.outdated = true;
         }
     }
 
@@ -119,7 +122,8 @@ impl Membership {
                 }
             }
         };
-        (self.stored.arrival, self.storage.outdated) = (next, true);
+        self.stored.arrival = next;
+        self.storage.outdated = true;
     }
 
     /// Whether this unfamiliar member shows that another cluster has invited this node; `None` while it is being asked.
@@ -150,7 +154,8 @@ impl Membership {
 
     /// Whether this member had the key before this node; `None` while it is being asked.
     fn was_there_first(&mut self, member: &Join) -> Option<bool> {
-        let (now_ms, own_ms) = (self.now.boot_ms, self.age_ms());
+        let now_ms = self.now.boot_ms;
+        let own_ms = self.age_ms();
         let contact = self.contacts.peers.entry(member.wireguard).or_default();
         if let Some(age_ms) = contact.report.as_ref().and_then(|report| report.age_ms) {
             return Some(age_ms.saturating_add(now_ms - contact.reported_ms) >= own_ms);

@@ -23,7 +23,8 @@ impl Membership {
 
         let direct = self.live_peers().filter(|(.., seen)| seen.direct);
         let direct = direct.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard));
-        let (mut unasked, mut silent) = (BTreeSet::new(), BTreeSet::new());
+        let mut unasked = BTreeSet::new();
+        let mut silent = BTreeSet::new();
         for peer in direct {
             let last = self.contacts.peers.get(&peer).and_then(|contact| contact.last_attempt);
             match last.filter(|(at_ms, _)| self.now.boot_ms < at_ms + FRESH_MS) {
@@ -59,7 +60,8 @@ impl Membership {
 
     /// The same if the `silent` members are absent too.
     fn majority_without(&self, expels: &[Expulsion], silent: &BTreeSet<WgKey>) -> Vec<String> {
-        let (listed, has_peers) = (self.by_node(), self.live_peers().next().is_some());
+        let listed = self.by_node();
+        let has_peers = self.live_peers().next().is_some();
         let status = |join: &Join| listed.get(&join.node).map(|seen| seen.status);
         // A node that has met nobody since its start knows nothing of its time off, so the named members count too. And a
         // member that has left may be back, which a node without peers would not notice.

@@ -35,10 +35,12 @@ impl Membership {
         let accepts = accepts.map(|(digest, _)| digest).chain(self.guests_by(is_expelled)).collect();
         let knows =
             self.ledger.identities().filter(|_| reason != Reason::Import).map(|join| join.node.clone()).collect();
-        let (author, at_ms) = (self.own_id().clone(), self.now.unix_ms);
+        let author = self.own_id().clone();
+        let at_ms = self.now.unix_ms;
         let after = self.ledger.latest().into_iter().chain(self.ledger.omitting(&author)).collect();
         let ring = self.ring().iter().filter(|_| matches!(reason, Reason::Expulsion { .. }));
-        let (origin, exposes) = (self.origin(), ring.map(|key| key.id().clone()).collect());
+        let origin = self.origin();
+        let exposes = ring.map(|key| key.id().clone()).collect();
         let (upholds, lacks) = Default::default();
         Barrier { author, origin, orderer, at_ms, reason, expels, accepts, exposes, knows, after, upholds, lacks }
     }
@@ -60,7 +62,9 @@ impl Membership {
 
     /// Signs `key` as the next one. False if the ledger is full.
     pub(super) fn sign_key(&mut self, key: Secret, adopted: bool) -> bool {
-        let (number, basis, after) = (self.ledger.next_number(), self.ledger.basis(), self.ledger.latest());
+        let number = self.ledger.next_number();
+        let basis = self.ledger.basis();
+        let after = self.ledger.latest();
         let lacks = self.missing_barriers();
         let new = NewKey {
             author: self.own_id().clone(),
@@ -163,7 +167,8 @@ impl Membership {
             timely.iter().map(|one| (entry.witnessed_ms(&one.node_id), one.name.clone())).max()
         {
             let reason = if invalidated.is_summary() { Reason::Expulsion { name } } else { invalidated.reason.clone() };
-            let (upholds, lacks) = (signers(witnessed_ms), self.missing_barriers());
+            let upholds = signers(witnessed_ms);
+            let lacks = self.missing_barriers();
             self.sign(Body::Barrier(Barrier { upholds, lacks, ..self.next_barrier(reason, timely, None) }));
         }
         for Expulsion { by, name, .. } in late {

@@ -139,7 +139,8 @@ impl Contacts {
 
     /// Forgets the other nodes. Responses to requests in flight are ignored.
     pub fn clear(&mut self) {
-        let (last_ticket, targets) = (self.last_ticket, std::mem::take(&mut self.targets));
+        let last_ticket = self.last_ticket;
+        let targets = std::mem::take(&mut self.targets);
         let detours = std::mem::take(&mut self.detours);
         *self = Contacts {
             last_ticket,
@@ -185,7 +186,9 @@ impl Membership {
     pub(crate) fn try_at(&mut self, node: &mesh::NodeId, address: SocketAddr) {
         let Some(wireguard) = self.ledger.join_of(node).map(|join| join.wireguard) else { return };
         let contact = self.contacts.peers.entry(wireguard).or_default();
-        (contact.probed, contact.address_index, self.changed) = (Some(address), 0, true);
+        contact.probed = Some(address);
+        contact.address_index = 0;
+        self.changed = true;
         self.push_to(wireguard);
     }
 
@@ -193,21 +196,26 @@ impl Membership {
     pub(super) fn push_to_all(&mut self) {
         for join in self.ledger.identities() {
             let contact = self.contacts.peers.entry(join.wireguard).or_default();
-            (contact.push, contact.due_ms, contact.attempts) = (true, 0, 0);
+            contact.push = true;
+            contact.due_ms = 0;
+            contact.attempts = 0;
         }
     }
 
     /// Schedules an immediate exchange with one node.
     pub(super) fn push_to(&mut self, wireguard: WgKey) {
         let contact = self.contacts.peers.entry(wireguard).or_default();
-        (contact.push, contact.due_ms, contact.attempts) = (true, 0, 0);
+        contact.push = true;
+        contact.due_ms = 0;
+        contact.attempts = 0;
     }
 
     /// Resets the backoff of all polls after the guests have changed, and delays them so that the author can push
     /// first.
     pub(super) fn expect_push(&mut self) {
         for contact in self.contacts.peers.values_mut() {
-            (contact.due_ms, contact.attempts) = (self.now.boot_ms + HEAD_START_MS, 0);
+            contact.due_ms = self.now.boot_ms + HEAD_START_MS;
+            contact.attempts = 0;
         }
     }
 
@@ -217,7 +225,9 @@ impl Membership {
         let due_ms = self.now.boot_ms + HEAD_START_MS + u64::from(u16::from_le_bytes([low, high])) % HEAD_START_MS;
         for join in self.ledger.members() {
             let contact = self.contacts.peers.entry(join.wireguard).or_default();
-            (contact.report, contact.outcome, contact.attempts) = (None, None, 0);
+            contact.report = None;
+            contact.outcome = None;
+            contact.attempts = 0;
             contact.due_ms = if contact.push { 0 } else { due_ms };
         }
     }
@@ -253,7 +263,8 @@ impl Membership {
             self.contacts.polls.1 += usize::from(is_poll);
             let contact = self.contacts.peers.entry(wireguard).or_default();
             contact.due_ms = now_ms + (MIN_BACKOFF_MS << contact.attempts.min(16)).min(max_backoff_ms);
-            (contact.push, contact.attempts) = (false, contact.attempts.saturating_add(1));
+            contact.push = false;
+            contact.attempts = contact.attempts.saturating_add(1);
             if let Some(address) = self.address_of(wireguard) {
                 self.request(wireguard, address, None);
             }
@@ -281,7 +292,8 @@ impl Membership {
 
     /// The nodes with which an exchange is needed, now or later.
     fn wanted(&self) -> Vec<Wanted> {
-        let (listed, target) = (self.by_node(), self.target_key());
+        let listed = self.by_node();
+        let target = self.target_key();
         let busy: BTreeSet<WgKey> = self.contacts.requests.values().filter_map(Request::receiver).collect();
         let live: BTreeSet<SocketAddr> = self.live_peers().map(|(.., seen)| seen.address).collect();
         let own = self.observed.get(&self.name).map(|seen| seen.address);
@@ -289,7 +301,8 @@ impl Membership {
         let polls = self.ledger.is_rekeyed() || self.ledger.target().is_some() || self.is_alone();
         let new = Contact::default();
         let classify = |join: &Join| {
-            let (contact, seen) = (self.contacts.peers.get(&join.wireguard).unwrap_or(&new), listed.get(&join.node));
+            let contact = self.contacts.peers.get(&join.wireguard).unwrap_or(&new);
+            let seen = listed.get(&join.node);
             let alive = seen.filter(|seen| seen.is_alive());
             let address = self.stored.addresses.get(&join.node).copied();
             // The node is replaced if another one has its address now. If it runs elsewhere, it contacts this node
@@ -358,7 +371,8 @@ impl Membership {
     fn probe_targets(&mut self) {
         let is_alone = self.is_alone();
         if std::mem::replace(&mut self.contacts.was_alone, is_alone) != is_alone {
-            (self.contacts.probes, self.contacts.superseded) = (None, None);
+            self.contacts.probes = None;
+            self.contacts.superseded = None;
         }
         let alive = self.observed.values().filter(|seen| seen.is_alive());
         let found: BTreeSet<SocketAddr> = alive.map(|seen| seen.address).collect();

@@ -58,7 +58,8 @@ impl Membership {
 
     /// Updates the absences, and stores them. The wall clock only measures the time before this run of the agent.
     fn count_absences(&mut self) {
-        let (listed, now) = (self.by_node(), self.now);
+        let listed = self.by_node();
+        let now = self.now;
         let passed_ms = now.boot_ms.saturating_sub(self.absences.counted_ms);
         let length_ms = |node: &NodeId| {
             let stored = || self.stored.absent_ms.get(node).map_or(0, |since_ms| now.unix_ms.saturating_sub(*since_ms));
@@ -75,7 +76,9 @@ impl Membership {
         });
         let times: BTreeMap<NodeId, u64> = times.collect();
         self.storage.outdated |= times != self.stored.absent_ms;
-        (self.stored.absent_ms, self.absences.lengths_ms, self.absences.counted_ms) = (times, lengths_ms, now.boot_ms);
+        self.stored.absent_ms = times;
+        self.absences.lengths_ms = lengths_ms;
+        self.absences.counted_ms = now.boot_ms;
     }
 
     /// The permanent members that have not left.
@@ -107,7 +110,8 @@ impl Membership {
         let others = self.ledger.members().map(|join| &join.node).filter(|node| *node != self.own_id());
         let left: BTreeSet<NodeId> = others.filter(has_left).cloned().collect();
         if left != self.stored.left {
-            (self.stored.left, self.storage.outdated) = (left, true);
+            self.stored.left = left;
+            self.storage.outdated = true;
         }
     }
 

@@ -85,7 +85,8 @@ impl Membership {
                     Ok((_, message)) => self.answered(to, address, message, follow_up),
                     Err(silence) => {
                         let contact = self.contacts.peers.entry(to).or_default();
-                        (contact.outcome, contact.report) = (Some(Err(silence)), None);
+                        contact.outcome = Some(Err(silence));
+                        contact.report = None;
                         contact.address_index += 1;
                     }
                 }
@@ -167,7 +168,8 @@ impl Membership {
         if let Some(key) = target.filter(|key| self.ledger.target().is_some_and(|(_, new)| new.key == *key.id()))
             && self.target_key().is_none()
         {
-            (self.stored.next, self.storage.outdated) = (Some(key.clone()), true);
+            self.stored.next = Some(key.clone());
+            self.storage.outdated = true;
         }
         let Some(join) = self.ledger.identities().find(|join| join.wireguard == from) else { return joins };
         let is_member = self.ledger.member_with(from).is_some();

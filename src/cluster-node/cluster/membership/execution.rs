@@ -21,7 +21,8 @@ impl Membership {
     /// Executes a command.
     pub(super) fn execute(&mut self, command: Command) -> Result<Recorded, Refused> {
         let replaced = self.ring().iter().map(super::Secret::fingerprint).collect();
-        let (mut expelled, mut guest) = (Vec::new(), None);
+        let mut expelled = Vec::new();
+        let mut guest = None;
         match command {
             Command::Progress => self.ask_for_storage(),
             Command::Invite => self.record_invitation(),
@@ -108,7 +109,8 @@ impl Membership {
 
     /// One join of each permanent member that a barrier has omitted, and that no barrier has named.
     pub(crate) fn left_out(&self) -> impl Iterator<Item = &Join> {
-        let (omitted, mut seen) = (self.ledger.omitted(), BTreeSet::new());
+        let omitted = self.ledger.omitted();
+        let mut seen = BTreeSet::new();
         let unnamed = omitted.filter(|join| !self.ledger.is_expelled(&join.node) && !self.is_ephemeral(&join.node));
         unnamed.filter(move |join| join.node != *self.own_id() && seen.insert(&join.node))
     }
@@ -119,7 +121,8 @@ impl Membership {
         let is_shared =
             self.ledger.members().any(|other| other.wireguard == join.wireguard && !expelled.contains(other));
         let key = if is_shared { WgKey([0; 32]) } else { join.wireguard };
-        let (node_id, name) = (join.node.clone(), join.name.clone());
+        let node_id = join.node.clone();
+        let name = join.name.clone();
         Expulsion { node_id, key, at: self.now.unix_secs(), by: self.name.clone(), name }
     }
 
@@ -137,7 +140,8 @@ impl Membership {
             self.ledger.joins().filter(|join| join.name == wanted).map(|join| &join.node).chain(listed).collect();
         // An id in gossip is unauthenticated: an expelled node could announce a member's id under its own name.
         let has_signed = |node: &NodeId| self.ledger.joins().any(|join| join.node == *node && join.name == wanted);
-        let (mut matched, mut renamed) = (Vec::new(), None);
+        let mut matched = Vec::new();
+        let mut renamed = None;
         let is_contested = listed.is_some_and(|node| !has_signed(node)) && named.len() > 1;
         for join in named.into_iter().filter_map(|node| self.ledger.join_of(node)) {
             let is_clone = |(name, seen): &(&String, &Observation)| {
@@ -242,11 +246,13 @@ impl Membership {
 
     /// The progress of the key change on all members.
     pub fn progress(&self) -> Progress {
-        let (listed, status) = (self.by_node(), self.status());
+        let listed = self.by_node();
+        let status = self.status();
         let target = if self.is_settled() { Some(self.primary()) } else { self.target_key() };
         let unconfirmed = self.unconfirmed();
         let node = |join: &Join| {
-            let (seen, contact) = (listed.get(&join.node), self.contacts.peers.get(&join.wireguard));
+            let seen = listed.get(&join.node);
+            let contact = self.contacts.peers.get(&join.wireguard);
             let report = contact.and_then(|contact| contact.report.as_ref());
             let is_alive = seen.is_some_and(|seen| seen.is_alive());
             let is_own = join.node == *self.own_id();

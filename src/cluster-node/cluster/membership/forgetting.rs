@@ -84,7 +84,8 @@ impl Membership {
             return;
         }
 
-        let (mut earlier, mut expired) = (std::mem::take(&mut self.forgotten_until_ms), BTreeSet::new());
+        let mut earlier = std::mem::take(&mut self.forgotten_until_ms);
+        let mut expired = BTreeSet::new();
         let in_gossip = BTreeSet::from_iter(self.observed.values().filter_map(|seen| seen.node.clone()));
         // A member's report may arrive before the leave does.
         if self.are_all_present() {

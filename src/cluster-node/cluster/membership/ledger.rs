@@ -94,7 +94,8 @@ impl Ledger {
                 })
                 .collect();
         offered.retain(|digest, _| !self.entries.contains_key(digest));
-        let (before, held) = (self.valid.clone(), Vec::from_iter(self.entries.keys().copied()));
+        let before = self.valid.clone();
+        let held = Vec::from_iter(self.entries.keys().copied());
         let expelled = (!offered.is_empty()).then(|| self.refused.clone());
         let mut anchors = anchors.cloned();
         // A new barrier may invalidate one that was in force, and so make further statements valid.

@@ -54,7 +54,8 @@ impl Membership {
 
     /// This node's copy of `original`, which also comes after the barriers `earlier`.
     fn bridge(&self, original: &NewKey, earlier: &BTreeSet<Digest>) -> NewKey {
-        let (after, lacks) = (&original.after | earlier, &original.lacks - earlier);
+        let after = &original.after | earlier;
+        let lacks = &original.lacks - earlier;
         NewKey { author: self.own_id().clone(), after, lacks, ..original.clone() }
     }
 }

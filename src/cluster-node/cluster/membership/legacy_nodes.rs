@@ -73,7 +73,10 @@ struct Delivery {
 impl LegacyState {
     /// Resets the progress after the target key has changed.
     pub fn restart(&mut self) {
-        (self.broadcast, self.failure, self.retry_ms, self.cutover_ms) = (None, None, 0, None);
+        self.broadcast = None;
+        self.failure = None;
+        self.retry_ms = 0;
+        self.cutover_ms = None;
         self.orders.retain(|_, delivery| delivery.sending.is_some());
         self.orders.values_mut().for_each(|delivery| (delivery.done, delivery.failure) = (None, None));
     }
@@ -162,7 +165,8 @@ impl Membership {
             }
             // A node that has missed a step never confirms it. The steps are idempotent, so they start again.
             None if is_stuck && self.reached(self.legacy.retry_ms + TAKEOVER_MS) => {
-                (self.legacy.broadcast, self.changed) = (None, true);
+                self.legacy.broadcast = None;
+                self.changed = true;
             }
             None => {}
         }
@@ -174,7 +178,8 @@ impl Membership {
         if self.target_key().is_some_and(|target| *target.id() == key) {
             let pause_ms = if result.is_ok() { 0 } else { RETRY_MS };
             self.legacy.broadcast = if result.is_ok() { Some(step) } else { self.legacy.broadcast };
-            (self.legacy.failure, self.legacy.retry_ms) = (result.err(), self.now.boot_ms + pause_ms);
+            self.legacy.failure = result.err();
+            self.legacy.retry_ms = self.now.boot_ms + pause_ms;
         }
     }
 
@@ -201,7 +206,8 @@ impl Membership {
         let text = Order { step, key: Some(key.clone()), expelled }.text();
         for (name, to) in open {
             let delivery = self.legacy.orders.entry(name.clone()).or_default();
-            let (is_idle, retry_ms) = (delivery.sending.is_none(), delivery.retry_ms);
+            let is_idle = delivery.sending.is_none();
+            let retry_ms = delivery.retry_ms;
             if is_idle
                 && self.reached(retry_ms)
                 && let Some(sealed) = sealed::seal(&self.identity, to, &self.generator.draw(), text.as_bytes())
@@ -219,8 +225,14 @@ impl Membership {
         let delivery = self.legacy.orders.entry(name).or_default();
         let Some((step, _)) = delivery.sending.take().filter(|(_, key)| Some(key) == target.as_ref()) else { return };
         match result {
-            Ok(()) => (delivery.done, delivery.failure) = (Some(step), None),
-            Err(cause) => (delivery.failure, delivery.retry_ms) = (Some(cause), self.now.boot_ms + RETRY_MS / 3),
+            Ok(()) => {
+                delivery.done = Some(step);
+                delivery.failure = None;
+            }
+            Err(cause) => {
+                delivery.failure = Some(cause);
+                delivery.retry_ms = self.now.boot_ms + RETRY_MS / 3;
+            }
         }
     }
 
@@ -263,14 +275,16 @@ impl Membership {
         let Some(key) = key else { return Ok(None) };
         if !is_target {
             self.rollout.gossiped_keys.insert(key.id().clone());
-            (self.legacy.ordered, self.rollout.leak_ms) = (Some((key.id().clone(), orderer)), None);
+            self.legacy.ordered = Some((key.id().clone(), orderer));
+            self.rollout.leak_ms = None;
         }
         Ok(Some((step, key)))
     }
 
     /// Imports the lines that an older version has added to the file `expelled`.
     pub(super) fn read_expelled_file(&mut self, listed: Expelled) {
-        (self.legacy.file, self.legacy.written) = (Some(listed.clone()), None);
+        self.legacy.file = Some(listed.clone());
+        self.legacy.written = None;
         if self.stored.arrival != Some(Arrival::Invited) {
             self.queue_imports(listed, None);
         }

@@ -71,7 +71,8 @@ mod tests {
     #[test]
     fn an_order_is_read_as_it_is_written_and_fits_a_query() {
         let identity = Identity::from_seed(&[3; 32]);
-        let (node_id, key) = (identity.node_id().clone(), identity.wireguard_key());
+        let node_id = identity.node_id().clone();
+        let key = identity.wireguard_key();
         let longest = Expulsion { node_id, key, at: 1_798_000_000, by: "b".repeat(63), name: "n".repeat(63) };
         for step in OrderStep::ALL {
             for expelled in [None, Some(longest.clone())] {

@@ -246,7 +246,8 @@ impl Membership {
 
     /// Records the members of gossip; `None` while gossip does not answer.
     pub fn set_members(&mut self, now: Now, members: Option<&[Member]>) {
-        (self.now, self.changed) = (now, true);
+        self.now = now;
+        self.changed = true;
         match members {
             Some(members) => {
                 self.connected_ms.get_or_insert(now.boot_ms);
@@ -266,7 +267,8 @@ impl Membership {
 
     /// Handles an event.
     pub fn handle(&mut self, now: Now, event: Event) {
-        (self.now, self.changed) = (now, true);
+        self.now = now;
+        self.changed = true;
         match event {
             Event::Direct(direct) => self.direct = direct,
             Event::Request(ticket, bytes) => {
@@ -372,7 +374,8 @@ impl Membership {
 
     /// Runs one pass over all tasks. Each task compares whole states, and schedules the next pass by [`Self::reached`].
     fn advance(&mut self) {
-        (self.changed, self.due_ms) = (false, None);
+        self.changed = false;
+        self.due_ms = None;
         self.booted_ms = self.now.unix_ms.saturating_sub(self.now.boot_ms);
         if self.connected_ms.is_none() {
             return;
@@ -432,7 +435,8 @@ impl Membership {
         );
         let previous = std::mem::replace(&mut self.stored, Stored::arriving(key, &std::mem::take(&mut self.ledger)));
         self.stored.recall_previous(previous);
-        (self.rollout, self.legacy.imports) = (Rollout::default(), Vec::new());
+        self.rollout = Rollout::default();
+        self.legacy.imports = Vec::new();
         self.contacts.clear();
         self.queue_imports(refused, None);
         self.ledger_changed();
@@ -472,7 +476,8 @@ impl Membership {
             self.stored.contested |= self.ledger.is_expelled(self.identity.node_id());
             self.stored.contested |= self.ledger.omitted().any(|join| join.node == *self.identity.node_id());
         }
-        (self.storage.outdated, self.changed) = (true, true);
+        self.storage.outdated = true;
+        self.changed = true;
     }
 
     fn log(&mut self, level: Level, text: String) {

@@ -95,7 +95,8 @@ impl Membership {
     /// Replaces the observations. A member with unchanged tags keeps its cached results.
     pub(super) fn observe(&mut self, members: &[Member]) {
         if self.is_alone() {
-            (self.contacts.synced, self.contacts.met_ms) = (false, None);
+            self.contacts.synced = false;
+            self.contacts.met_ms = None;
         }
         let mut before = std::mem::take(&mut self.observed);
         for member in members {
@@ -103,7 +104,8 @@ impl Membership {
             let was_alive = old.as_ref().is_some_and(Observation::is_alive);
             let same = old.filter(|old| Arc::ptr_eq(&old.tags, &member.tags) || old.tags == member.tags);
             let mut seen = same.unwrap_or_else(|| Observation::new(member));
-            (seen.address, seen.status) = (SocketAddr::new(member.addr.to_canonical(), member.port), member.status);
+            seen.address = SocketAddr::new(member.addr.to_canonical(), member.port);
+            seen.status = member.status;
             if seen.is_alive() && !was_alive && member.name != self.name {
                 self.contacts.met(self.now.boot_ms);
                 seen.pruned = false;
@@ -121,7 +123,8 @@ impl Membership {
             // The roster accepts every key of the keyring, so holders of a foreign key in it must be barred, too.
             let mut ring = self.ring().to_vec();
             ring.sort_by_key(|key| !own_keys.contains(key.id()));
-            let (mut joins, mut holders) = (Vec::new(), BTreeMap::new());
+            let mut joins = Vec::new();
+            let mut holders = BTreeMap::new();
             let is_original = |(name, seen): (&String, &Observation)| {
                 let join = self.ledger.join_of(seen.node.as_ref().filter(|_| seen.is_alive())?)?;
                 (join.name == *name && self.ledger.is_member(&join.node)).then(|| join.node.clone())

@@ -107,7 +107,8 @@ impl Membership {
 
     /// Whether every member of which this node has a trace has sent its statements, or is of a version without any.
     fn has_asked_all(&self) -> bool {
-        let (expelled, listed) = (self.expelled(), self.by_node());
+        let expelled = self.expelled();
+        let listed = self.by_node();
         let is_omitted = |node: &NodeId| self.ledger.omitted().any(|join| join.node == *node);
         let with_address = self.stored.addresses.keys().filter(|node| !is_omitted(node) && !self.is_forgotten(node));
         let known = self.ledger.members().map(|join| &join.node).chain(with_address);
@@ -152,7 +153,8 @@ impl Membership {
     }
 
     fn end_recovery(&mut self, text: &str) {
-        (self.stored.damaged, self.recovery) = (false, Recovery::default());
+        self.stored.damaged = false;
+        self.recovery = Recovery::default();
         self.log(Level::Info, text.to_owned());
         self.ledger_changed();
         self.push_to_all();

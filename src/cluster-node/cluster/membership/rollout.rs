@@ -100,7 +100,9 @@ impl Membership {
         let goal = (self.ledger.basis(), self.ledger.target().map(|(digest, _)| digest));
         let before = self.rollout.goal.replace(goal);
         if before != Some(goal) {
-            (self.rollout.since_ms, self.rollout.leak_ms, self.rollout.retry_ms) = (self.now.boot_ms, None, 0);
+            self.rollout.since_ms = self.now.boot_ms;
+            self.rollout.leak_ms = None;
+            self.rollout.retry_ms = 0;
             self.legacy.restart();
             if before.is_some() {
                 self.restart_contacts();
@@ -123,12 +125,14 @@ impl Membership {
             self.push_to_all();
         }
         self.observed.values_mut().for_each(Observation::recheck);
-        (self.rollout.ring_ms, self.changed) = (self.now.boot_ms, true);
+        self.rollout.ring_ms = self.now.boot_ms;
+        self.changed = true;
     }
 
     /// Forgets the keys that were only in gossip's memory: it may have restarted from its keyring file.
     pub(super) fn gossip_lost(&mut self) {
-        (self.rollout.unsaved, self.rollout.accepted) = (None, None);
+        self.rollout.unsaved = None;
+        self.rollout.accepted = None;
     }
 
     /// Takes the next step towards the target key.
@@ -147,9 +151,11 @@ impl Membership {
             }
             return;
         };
-        let ((digest, new), key) = (target, key.clone());
+        let (digest, new) = target;
+        let key = key.clone();
         let is_superseded = |other: &KeyId| other != key.id() && !self.ledger.superseding(other).is_empty();
-        let (adopted, is_primary) = (new.adopted, *self.primary() == key);
+        let adopted = new.adopted;
+        let is_primary = *self.primary() == key;
         // The manual steps leave the old key in the keyring until the owner removes it.
         let reached = if adopted {
             is_primary && !self.own_keys().iter().any(is_superseded)
@@ -195,11 +201,14 @@ impl Membership {
             self.log(Level::Info, format!("the key of the cluster is {} now", key.fingerprint()));
         }
         self.stored.former.insert(key.fingerprint());
-        (self.stored.key, self.stored.settled, self.stored.next) = (key, Some(target), None);
+        self.stored.key = key;
+        self.stored.settled = Some(target);
+        self.stored.next = None;
         self.rollout.gossiped_keys = self.ring().iter().map(|key| key.id().clone()).collect();
         self.contacts.superseded = None;
         self.observed.values_mut().for_each(Observation::recheck);
-        (self.storage.outdated, self.changed) = (true, true);
+        self.storage.outdated = true;
+        self.changed = true;
     }
 
     /// Checks the settled key: it must be stored, in use, and unknown to expelled nodes.
@@ -239,7 +248,8 @@ impl Membership {
 
     /// Handles a primary key that did not come through this cluster: the keyring file was restored or copied.
     fn examine_primary(&mut self) {
-        let (key, primary) = (self.stored.key.clone(), self.primary().id().clone());
+        let key = self.stored.key.clone();
+        let primary = self.primary().id().clone();
         if primary == *key.id() || self.rollout.gossiped_keys.contains(&primary) {
             return;
         }
@@ -276,7 +286,9 @@ impl Membership {
             (KeyUse::Hear, KeySet::Done) => return self.rollout.accepted = Some(key.id().clone()),
             (_, KeySet::Failed(cause)) | (KeyUse::Hear, KeySet::Unsaved(cause)) => self.rollout.failure = Some(cause),
             (_, KeySet::Done) if self.storage.failure.is_none() => {
-                (self.saved_ring, self.rollout.unsaved, self.rollout.accepted) = (vec![key], None, None);
+                self.saved_ring = vec![key];
+                self.rollout.unsaved = None;
+                self.rollout.accepted = None;
                 return self.ring_changed();
             }
             (_, unsaved) => {
@@ -284,7 +296,9 @@ impl Membership {
                 if let Some(cause) = cause.as_ref().filter(|_| self.rollout.unsaved.is_none()) {
                     self.log(Level::Warn, format!("{cause}; the key counts until gossip restarts, and is tried again"));
                 }
-                (self.rollout.unsaved, self.rollout.unsaved_cause, self.rollout.accepted) = (Some(key), cause, None);
+                self.rollout.unsaved = Some(key);
+                self.rollout.unsaved_cause = cause;
+                self.rollout.accepted = None;
                 self.observed.values_mut().for_each(Observation::recheck);
             }
         }

@@ -267,7 +267,8 @@ impl Body {
 impl Statement {
     /// Signs a join for the node with `record`, which was decoded from `tags` and proves possession of `key`.
     pub fn join(key: &Secret, record: &Record, tags: &Tags) -> Statement {
-        let (node, name) = (record.node_id.clone(), record.name.clone());
+        let node = record.node_id.clone();
+        let name = record.name.clone();
         let body = Body::Join(Join { key: key.id().clone(), node, wireguard: record.key, name });
         let record =
             tags.iter().filter(|(tag, value)| TAGS.contains(&tag.as_str()) || *tag == TAG && *value == TAG_VALUE);

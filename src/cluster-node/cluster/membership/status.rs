@@ -194,7 +194,8 @@ impl Status {
         }
         all.extend(self.disputes.iter().filter(|dispute| dispute.member).map(ToString::to_string));
         if let (false, Standing::Member) = (self.exposed_to.is_empty(), &self.standing) {
-            let (names, wait) = (self.exposed_to.join(", "), self.waiting.as_ref().unwrap_or(&Wait::Key));
+            let names = self.exposed_to.join(", ");
+            let wait = self.waiting.as_ref().unwrap_or(&Wait::Key);
             let alone = if self.waiting.is_none() { "; without another member, expel that node again" } else { "" };
             all.push(format!("the expelled {names} may know the key in use: waiting for {wait}{alone}"));
         }

@@ -134,8 +134,12 @@ impl Stored {
 
     /// The state of a new node with this key.
     pub fn new(key: Secret) -> Stored {
-        let (former, addresses) = (BTreeSet::from([key.fingerprint()]), BTreeMap::new());
-        let (settled, next, statements, guests) = (None, None, Vec::new(), GuestLedger::default());
+        let former = BTreeSet::from([key.fingerprint()]);
+        let addresses = BTreeMap::new();
+        let settled = None;
+        let next = None;
+        let statements = Vec::new();
+        let guests = GuestLedger::default();
         Stored {
             version: VERSION,
             key,
@@ -227,7 +231,8 @@ impl Stored {
         let key = field(bytes, "key").filter(|key: &Secret| former.contains(&key.fingerprint()));
         let mut stored = Stored::new(key.unwrap_or_else(|| primary.clone()));
         stored.former.extend(former);
-        (stored.settled, stored.next) = (field(bytes, "settled"), field(bytes, "next"));
+        stored.settled = field(bytes, "settled");
+        stored.next = field(bytes, "next");
         stored.contested = field(bytes, "contested").unwrap_or_default();
         stored.addresses = field(bytes, "addresses").unwrap_or_default();
         stored.statements = objects(bytes, "body").filter(|entry: &Entry| entry.statement.is_authentic()).collect();
@@ -236,7 +241,8 @@ impl Stored {
         stored.marks.retain(|node, mark| mark.is_signed_by(node));
         stored.dormant = field(bytes, "dormant").unwrap_or_default();
         stored.takes_summaries = field(bytes, "takes_summaries").unwrap_or_default();
-        (stored.left, stored.arrival) = (field(bytes, "left").unwrap_or_default(), field(bytes, "arrival"));
+        stored.left = field(bytes, "left").unwrap_or_default();
+        stored.arrival = field(bytes, "arrival");
         stored.damaged = true;
         stored
     }

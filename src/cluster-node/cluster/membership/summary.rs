@@ -37,7 +37,8 @@ impl Membership {
         let is_equivalent =
             members(&compacted) == members(&self.ledger) && compacted.refused() == self.ledger.refused();
         if is_equivalent {
-            let (before, after) = (self.ledger.bytes(), compacted.bytes());
+            let before = self.ledger.bytes();
+            let after = compacted.bytes();
             self.log(Level::Info, format!("the record of the members is compacted from {before} to {after} bytes"));
             self.ledger = compacted;
             self.ledger_changed();
@@ -77,7 +78,8 @@ impl Membership {
     /// The statements for the keys that the remaining identities and the guests depend on. The key in use is restated
     /// after `summary`, which therefore supersedes and exposes only earlier keys.
     fn restated_keys(&self, summary: &Barrier) -> Vec<NewKey> {
-        let (in_use, id) = (self.stored.key.id(), Body::Barrier(summary.clone()).digest());
+        let in_use = self.stored.key.id();
+        let id = Body::Barrier(summary.clone()).digest();
         let joined = summary.knows.iter().filter_map(|node| Some(&self.ledger.join_of(node)?.key));
         let keys: BTreeSet<&KeyId> = joined.chain(self.stored.guests.joined_keys()).chain([in_use]).collect();
         let remains = |digest: &&Digest| {

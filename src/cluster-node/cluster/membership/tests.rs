@@ -57,7 +57,9 @@ impl Node {
     }
 
     fn start(identity: Identity, number: u32, key: Secret) -> Node {
-        let (identity, name, stored) = (Arc::new(identity), format!("node{number}"), Stored::new(key));
+        let identity = Arc::new(identity);
+        let name = format!("node{number}");
+        let stored = Stored::new(key);
         let generator = generator(number.to_le_bytes()[0]);
         Node(Membership::new(
             START,
@@ -169,7 +171,8 @@ fn a_changed_statement_is_not_authentic() {
         assert!(!changed.is_authentic(), "{changed:?}");
     }
     // A holder of the key cannot put its own WireGuard key under a member's id.
-    let (member, own) = (announced(2, &key(7)), identity(9).wireguard_key());
+    let member = announced(2, &key(7));
+    let own = identity(9).wireguard_key();
     let forged = Record { key: own, ..Record::decode_signed("node2", &member.tags).unwrap() };
     assert!(!Statement::join(&key(7), &forged, &member.tags).is_authentic());
 }
@@ -368,7 +371,8 @@ fn a_full_ledger_refuses_a_rotation_and_still_takes_an_expulsion() {
 
 #[test]
 fn a_message_is_for_one_node_and_one_purpose() {
-    let (from, to) = (identity(1), identity(2));
+    let from = identity(1);
+    let to = identity(2);
     let message = Message { nonce: Bytes([1; 32]), have: BTreeSet::new(), statements: Vec::new(), report: None };
     let mut sealed = message.seal(REQUEST, &from, to.wireguard_key(), &[2; 32]).unwrap();
     assert!(Message::open(REQUEST, &to, &sealed).is_some() && Message::open(REQUEST, &identity(3), &sealed).is_none());
@@ -412,7 +416,8 @@ fn the_stored_format_stays_readable() {
     assert!(damaged.starts_with("line 1, column ") && !damaged.contains("wcH"), "{damaged}");
 
     // The key 7 is the cluster's first one.
-    let (alone, other) = (Stored::new(key(8)), key(9));
+    let alone = Stored::new(key(8));
+    let other = key(9);
     assert_eq!((read.classify(&key(7), None), read.classify(&other, None)), (Configured::Older, Configured::New));
     assert_eq!(alone.classify(&key(7), Some(&read)), Configured::Back);
     assert_eq!(read.classify(&key(8), Some(&alone)), Configured::Older);

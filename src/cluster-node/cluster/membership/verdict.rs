@@ -109,7 +109,8 @@ pub(super) fn known_to<'a>(bodies: &Bodies<'_>, keys: impl Iterator<Item = &'a N
 }
 
 fn history_without(bodies: &Bodies<'_>, latest: &BTreeSet<Digest>, lacks: &BTreeSet<Digest>) -> BTreeSet<Digest> {
-    let (mut all, mut open) = (BTreeSet::new(), Vec::from_iter(latest));
+    let mut all = BTreeSet::new();
+    let mut open = Vec::from_iter(latest);
     while let Some(digest) = open.pop() {
         if let Some(barrier) = barrier(bodies, digest).filter(|_| !lacks.contains(digest) && all.insert(*digest)) {
             open.extend(&barrier.after);

@@ -30,7 +30,8 @@ impl Pathfinder {
         self.poll_device(now_ms, MIN_POLL_INTERVAL_MS.max(self.links.len() as u64 * POLL_INTERVAL_PER_PEER_MS));
         let Some(link) = self.links.get_mut(&relay).filter(|link| link.flow.is_unanswered) else { return };
         let needs_ping = link.flow.pinged_ms.is_none() && link.pings == 0;
-        let (pinged_ms, attempts) = (*link.flow.pinged_ms.get_or_insert(now_ms), link.flow.attempts);
+        let pinged_ms = *link.flow.pinged_ms.get_or_insert(now_ms);
+        let attempts = link.flow.attempts;
         let timeout_ms = (2 * link.round_trip_ms).clamp(MIN_PONG_TIMEOUT_MS, MAX_PONG_TIMEOUT_MS);
         if needs_ping {
             self.ping(now_ms, relay);

@@ -200,9 +200,11 @@ impl Link {
 
     /// Ends the pauses between the attempts at a direct tunnel, because one of the two nodes has a new address.
     pub fn retry_direct(&mut self, now_ms: u64) {
-        (self.scan, self.punch.rounds) = (None, 0);
+        self.scan = None;
+        self.punch.rounds = 0;
         if self.session.is_none() {
-            (self.punch.until_ms, self.punch.due_ms) = (None, now_ms);
+            self.punch.until_ms = None;
+            self.punch.due_ms = now_ms;
         }
     }
 

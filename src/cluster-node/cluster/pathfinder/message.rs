@@ -107,7 +107,8 @@ impl Message {
             let (epoch, rest) = rest.split_first_chunk()?;
             let (&tag, rest) = rest.split_first_chunk()?;
             let via = Some(Ipv4Addr::from(*via)).filter(|via| !via.is_unspecified());
-            let (peer, route) = (Ipv4Addr::from(*peer), Route { epoch: u32::from_be_bytes(*epoch), via });
+            let peer = Ipv4Addr::from(*peer);
+            let route = Route { epoch: u32::from_be_bytes(*epoch), via };
             Some(Note { peer, route, asks: first, punches: second, has_session: third, tag, seen_at: endpoint(rest)? })
         };
         match head >> 3 {
@@ -155,7 +156,8 @@ mod tests {
 
     #[test]
     fn any_bytes_are_refused_or_decoded_to_a_message_that_can_be_sent() {
-        let (mut rng, mut decoded) = (SplitMix64(1), 0);
+        let mut rng = SplitMix64(1);
+        let mut decoded = 0;
         // Every first byte at every length reaches each branch, because the rest has no structure.
         for (head, length) in (0..=u8::MAX).flat_map(|head| (0..2 * MAX_MESSAGE_BYTES).map(move |at| (head, at))) {
             let mut bytes = vec![head; length];

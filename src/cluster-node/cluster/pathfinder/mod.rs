@@ -153,13 +153,16 @@ impl Pathfinder {
                 new.push(peer.record().address);
                 Link::new(peer.clone(), now.boot_ms)
             });
-            let (known, announcements) = (link.endpoints(), link.session_announcements());
+            let known = link.endpoints();
+            let announcements = link.session_announcements();
             // The pings that a peer has missed while it rebooted say nothing about its new tunnel.
             if std::mem::replace(&mut link.peer, peer.clone()).boot_id() != peer.boot_id() && !link.is_watched() {
-                (link.pings, link.search) = (0, None);
+                link.pings = 0;
+                link.search = None;
             }
             if let Some(member) = members.get(link.name()) {
-                (link.gossip_port, link.answers_pings) = (member.port, member.tags.contains_key(membership::TAG));
+                link.gossip_port = member.port;
+                link.answers_pings = member.tags.contains_key(membership::TAG);
                 let others = other_addresses::read(&member.tags, subnet).into_iter();
                 link.other_endpoints = others.map(|address| SocketAddr::new(address, peer.record().port)).collect();
             }
@@ -168,7 +171,9 @@ impl Pathfinder {
             }
             // The pings that a peer has missed at its old address say nothing about the new one.
             if link.is_direct() && link.answers_pings && link.session_announcements() < announcements {
-                (link.moved_ms, link.pings, link.doubt) = (Some(now.boot_ms), 0, None);
+                link.moved_ms = Some(now.boot_ms);
+                link.pings = 0;
+                link.doubt = None;
             }
         }
         if let Some(device) = device {
@@ -189,7 +194,8 @@ impl Pathfinder {
             link.flow.count(rx, tx);
             let session = sessions.get(&link.key()).map(|at| SocketAddr::new(at.ip().to_canonical(), at.port()));
             if std::mem::replace(&mut link.session, session).is_none() && session.is_some() {
-                (link.punch.due_ms, has_new_session) = (now.boot_ms, true);
+                link.punch.due_ms = now.boot_ms;
+                has_new_session = true;
                 self.outputs.extend(link.search.map(|_| Output::Report));
             }
             link.last_endpoint = session.or(link.last_endpoint);
@@ -197,7 +203,8 @@ impl Pathfinder {
         if has_new_session {
             self.hasten_searches(now.boot_ms);
         }
-        (self.read_ms, self.due_ms) = (Some(now.boot_ms), Some(now.boot_ms));
+        self.read_ms = Some(now.boot_ms);
+        self.due_ms = Some(now.boot_ms);
         for (author, note) in std::mem::take(&mut self.held) {
             self.pass_on(author, note);
         }

@@ -69,7 +69,8 @@ impl Pathfinder {
         let pause_ms = backoff_ms(MIN_SEARCH_INTERVAL_MS, failures / 4, MAX_SEARCH_INTERVAL_MS).max(2 * pace.delay_ms);
         let due_ms = now_ms + pause_ms;
         if let Some(search) = self.links.get_mut(&address).and_then(|link| link.search.as_mut()) {
-            (search.due_ms, search.attempts) = (due_ms, attempts.saturating_add(1));
+            search.due_ms = due_ms;
+            search.attempts = attempts.saturating_add(1);
             search.failures = failures.saturating_add(1);
         }
         self.reached(now_ms, due_ms);
@@ -79,7 +80,9 @@ impl Pathfinder {
     pub(super) fn hasten_searches(&mut self, now_ms: u64) {
         for search in self.links.values_mut().filter(|link| link.is_direct()).filter_map(|link| link.search.as_mut()) {
             if search.due_ms > now_ms + MIN_SEARCH_INTERVAL_MS {
-                (search.due_ms, search.attempts, search.failures) = (now_ms + MIN_SEARCH_INTERVAL_MS, 0, 0);
+                search.due_ms = now_ms + MIN_SEARCH_INTERVAL_MS;
+                search.attempts = 0;
+                search.failures = 0;
             }
         }
     }
@@ -120,7 +123,8 @@ impl Pathfinder {
 
     pub(super) fn send_note(&mut self, carrier: Ipv4Addr, peer: Ipv4Addr, asks: bool) {
         let Some(link) = self.links.get_mut(&peer) else { return };
-        let (punches, has_session) = (link.punch.until_ms.is_some(), link.session.is_some());
+        let punches = link.punch.until_ms.is_some();
+        let has_session = link.session.is_some();
         let mut note = Note { peer, route: link.route, asks, punches, has_session, tag: [0; 16], seen_at: None };
         note.tag = link.pair_key(&self.identity).tag(&note.authenticated(self.own));
         if asks {
@@ -152,7 +156,8 @@ impl Pathfinder {
     pub(super) fn take_note(&mut self, now_ms: u64, carrier: Ipv4Addr, note: Note) {
         let peer = note.peer;
         let can_relay = |relay| relay != peer && self.links.get(&relay).is_some_and(Link::is_direct);
-        let (carrier_can_relay, is_usable) = (can_relay(carrier), note.route.via.is_none_or(can_relay));
+        let carrier_can_relay = can_relay(carrier);
+        let is_usable = note.route.via.is_none_or(can_relay);
         let Some(link) = self.links.get_mut(&peer).filter(|_| carrier_can_relay) else { return };
         if !link.pair_key(&self.identity).verify(&note.authenticated(peer), &note.tag) {
             return;
@@ -214,10 +219,14 @@ impl Pathfinder {
             return;
         }
         let lasted_ms = now_ms - std::mem::replace(&mut link.routed_ms, now_ms);
-        (link.heard_ms, link.pings, link.relay_is_broken, link.doubt) = (None, 0, false, None);
+        link.heard_ms = None;
+        link.pings = 0;
+        link.relay_is_broken = false;
+        link.doubt = None;
         link.moved_ms = None;
         if let Some(search) = &mut link.search {
-            (search.due_ms, search.attempts) = (now_ms, 0);
+            search.due_ms = now_ms;
+            search.attempts = 0;
         }
         let (key, name) = relay.unzip();
         self.outputs.push_back(Output::Redirect(link.key(), key));

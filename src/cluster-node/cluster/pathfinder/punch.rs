@@ -30,7 +30,8 @@ impl Pathfinder {
     pub fn probe_answered(&mut self, now_ms: u64, key: WgKey, endpoint: SocketAddr) -> bool {
         let found = self.links.iter_mut().find(|(_, link)| link.key() == key && !link.is_direct());
         let Some((&address, link)) = found else { return false };
-        (link.punch.until_ms, self.due_ms) = (Some(now_ms + ROUND_MS), Some(now_ms));
+        link.punch.until_ms = Some(now_ms + ROUND_MS);
+        self.due_ms = Some(now_ms);
         self.reset(address, Some(endpoint));
         true
     }
@@ -47,7 +48,9 @@ impl Pathfinder {
     /// Begins and ends the rounds of a forwarded path, and tells the peer of them.
     pub(super) fn punch(&mut self, now_ms: u64, address: Ipv4Addr, pace: Pace) {
         let Some(link) = self.links.get(&address).filter(|link| !link.is_direct()) else { return };
-        let (until_ms, due_ms, has_session) = (link.punch.until_ms, link.punch.due_ms, link.session.is_some());
+        let until_ms = link.punch.until_ms;
+        let due_ms = link.punch.due_ms;
+        let has_session = link.session.is_some();
         let is_alive = link.is_alive();
         // A peer without NAT may be the only relay to a node that has no path, and a relay needs a direct tunnel.
         let is_public =
@@ -97,7 +100,8 @@ impl Pathfinder {
     fn begin_round(&mut self, now_ms: u64, address: Ipv4Addr) {
         let Some(link) = self.links.get_mut(&address) else { return };
         link.punch.rounds = link.punch.rounds.saturating_add(u32::from(link.punch.until_ms.is_none()));
-        (link.punch.until_ms, link.punch.due_ms) = (Some(now_ms + ROUND_MS), now_ms + NOTE_INTERVAL_MS);
+        link.punch.until_ms = Some(now_ms + ROUND_MS);
+        link.punch.due_ms = now_ms + NOTE_INTERVAL_MS;
         let endpoint = link.punch.seen_at.or(link.peer.endpoint());
         let mut others = link.endpoints();
         others.retain(|other| Some(*other) != endpoint);
@@ -109,7 +113,9 @@ impl Pathfinder {
     fn end_round(&mut self, now_ms: u64, address: Ipv4Addr) {
         let Some(link) = self.links.get_mut(&address) else { return };
         let due_ms = now_ms + pause_ms(link.punch.rounds, [self.own, address]);
-        (link.punch.until_ms, link.punch.ended_ms, link.punch.due_ms) = (None, Some(now_ms), due_ms);
+        link.punch.until_ms = None;
+        link.punch.ended_ms = Some(now_ms);
+        link.punch.due_ms = due_ms;
         self.reset(address, None);
         self.reached(now_ms, due_ms);
     }
@@ -117,7 +123,9 @@ impl Pathfinder {
     /// Drops the tunnel's session, so that a later one proves that the direct path works now.
     fn reset(&mut self, address: Ipv4Addr, endpoint: Option<SocketAddr>) {
         let Some(link) = self.links.get_mut(&address) else { return };
-        (link.session, link.punch.is_resetting, link.punch.denials) = (None, true, 0);
+        link.session = None;
+        link.punch.is_resetting = true;
+        link.punch.denials = 0;
         self.outputs.push_back(Output::Reset(link.key(), endpoint));
     }
 }

@@ -76,7 +76,8 @@ impl Pathfinder {
     pub(super) fn watch(&mut self, now_ms: u64, address: Ipv4Addr, pace: Pace) {
         let Some(link) = self.links.get_mut(&address) else { return };
         if !link.is_pinged() {
-            (link.pings, link.heartbeat) = (0, None);
+            link.pings = 0;
+            link.heartbeat = None;
             return;
         }
         let due_ms = ping_due_ms(link, pace, self.own > address);
@@ -90,7 +91,8 @@ impl Pathfinder {
     pub(super) fn ping(&mut self, now_ms: u64, address: Ipv4Addr) {
         self.send_ping(now_ms, address);
         let Some(link) = self.links.get_mut(&address) else { return };
-        (link.pinged_ms, link.pings) = (now_ms, link.pings.saturating_add(1));
+        link.pinged_ms = now_ms;
+        link.pings = link.pings.saturating_add(1);
         if link.moved_ms.is_some() && link.pings > 1 {
             self.outputs.push_back(Output::Probe(link.key(), link.endpoints()));
         }
@@ -145,7 +147,10 @@ impl Pathfinder {
             }
         }
         link.flow.answered();
-        (link.heartbeat, link.heard_ms, link.pings, link.moved_ms) = (Some(heartbeat), Some(now_ms), 0, None);
+        link.heartbeat = Some(heartbeat);
+        link.heard_ms = Some(now_ms);
+        link.pings = 0;
+        link.moved_ms = None;
         if was_silent {
             self.read_device();
         }
@@ -167,7 +172,8 @@ impl Pathfinder {
     fn send_heartbeat(&mut self, to: Ipv4Addr, kind: fn(Heartbeat) -> Message) {
         let Some(link) = self.links.get(&to) else { return };
         let seen_at = link.translated().filter(|_| link.is_direct());
-        let (watches, misses) = (link.needs_watching(), link.is_broken());
+        let watches = link.needs_watching();
+        let misses = link.is_broken();
         let heartbeat = Heartbeat { watches, takes_gossip: self.takes_gossip, misses, seen_at };
         self.outputs.push_back(Output::Send(to, kind(heartbeat)));
     }

@@ -70,7 +70,9 @@ impl Reconciler {
     pub(super) fn device_checked(&mut self, observed: Observed, userspace: bool) {
         self.pathfinder.observe(self.now, &observed);
         self.history.note_device(&self.roster, &observed, self.now);
-        (self.device.is_open, self.device.userspace, self.device.revive_ms) = (true, userspace, None);
+        self.device.is_open = true;
+        self.device.userspace = userspace;
+        self.device.revive_ms = None;
         self.device.set_state(observed);
     }
 
@@ -104,7 +106,8 @@ impl Reconciler {
     /// The peers that an earlier agent left on the device, that gossip has not shown yet, and that the ledger does not
     /// list as members. It is empty until a barrier has closed the cluster.
     fn leftovers(&self, known: &Observed) -> BTreeSet<WgKey> {
-        let (ledger, keys) = (self.membership.ledger(), known.peers.iter().map(|peer| peer.key));
+        let ledger = self.membership.ledger();
+        let keys = known.peers.iter().map(|peer| peer.key);
         let mut awaited: BTreeSet<WgKey> = keys.filter(|key| ledger.is_rekeyed() && self.roster.awaits(key)).collect();
         if !awaited.is_empty() {
             for join in ledger.members() {
@@ -126,7 +129,9 @@ impl Reconciler {
 
     /// Records that the device is closed after a failure. The remaining steps of the turn leave it alone.
     pub(super) fn device_failed(&mut self, failure: DeviceFailure) {
-        (self.device.is_open, self.device.writing, self.turn.device_failed) = (false, None, true);
+        self.device.is_open = false;
+        self.device.writing = None;
+        self.turn.device_failed = true;
         if failure.was_open {
             // The pathfinder also reads the device between turns, and only a turn schedules the next check.
             self.pending.turn |= self.step == Step::Idle;

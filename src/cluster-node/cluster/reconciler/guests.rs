@@ -42,7 +42,8 @@ impl Reconciler {
         );
         self.guests.known.peers = observed.peers.extract_if(.., |peer| keys.contains(&peer.key)).collect();
         self.guests.has_rules |= !keys.is_empty();
-        (self.guests.is_fresh, self.guests.requested) = (true, None);
+        self.guests.is_fresh = true;
+        self.guests.requested = None;
         self.membership.set_joined_endpoints(self.joined_endpoints(&observed));
         observed
     }
@@ -63,7 +64,8 @@ impl Reconciler {
 
     /// Has the next turn update the guests, and read their handshakes.
     pub(super) fn guests_changed(&mut self) {
-        (self.guests.check_wanted, self.pending.turn) = (true, true);
+        self.guests.check_wanted = true;
+        self.pending.turn = true;
     }
 
     /// Queues the next action that the guests need, and returns whether there is one. Unwanted peers go first, then the
@@ -121,7 +123,8 @@ impl Reconciler {
         taken.extend(self.roster.verified().map(|peer| IpAddr::from(peer.record().address)));
         let held = self.device.known.iter().flat_map(|known| &known.peers).flat_map(|peer| &peer.allowed);
         taken.extend(held.map(|(address, _)| *address));
-        let (mut placed, mut displaced) = (Vec::<Guest>::new(), BTreeSet::new());
+        let mut placed = Vec::<Guest>::new();
+        let mut displaced = BTreeSet::new();
         for guest in self.membership.guests() {
             if placed.iter().any(|earlier| earlier.key == guest.key) {
                 continue;

@@ -44,7 +44,8 @@ impl History {
             self.lost_all_at = Some(now.boot_secs());
         }
         self.alone_since = alone.then(|| self.alone_since.unwrap_or(now.boot_secs()));
-        (self.last_reply, self.silent_since) = (Some(now.boot_secs()), None);
+        self.last_reply = Some(now.boot_secs());
+        self.silent_since = None;
     }
 
     /// Records the state of the tunnels to the members that gossip has lost since the last check of the device.

@@ -51,7 +51,9 @@ impl Joins {
 
     /// Forgets the earlier joins: a gossip that has restarted knows no member, and may have other keys.
     pub(super) fn restart(&mut self) {
-        (self.was_alone, self.joined_ms, self.due_ms) = (false, None, None);
+        self.was_alone = false;
+        self.joined_ms = None;
+        self.due_ms = None;
         self.search.clear_refusals();
     }
 
@@ -143,7 +145,8 @@ impl Joins {
 
     /// The missing members that may be at `address`: those that had it, otherwise the most recently seen ones.
     pub(super) fn expected_at(&self, address: SocketAddr) -> impl Iterator<Item = &Missing> {
-        let (missing, had_it) = (self.sightings.missing(), move |one: &Missing| one.addresses.contains(&address));
+        let missing = self.sightings.missing();
+        let had_it = move |one: &Missing| one.addresses.contains(&address);
         let is_new = !missing.iter().any(had_it);
         missing.iter().filter(move |one| is_new || had_it(one)).take(MAX_SEEDS)
     }
@@ -158,7 +161,9 @@ impl Joins {
         let missing = self.sightings.missing();
         let last = missing.iter().flat_map(|member| &member.addresses).map(ToString::to_string);
         let joined = self.joined.iter().filter(|_| !missing.is_empty());
-        let (mut lost, mut names, mut known) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut lost = Vec::new();
+        let mut names = Vec::new();
+        let mut known = BTreeSet::new();
         for target in self.targets.iter().chain(joined).cloned().chain(last) {
             match socket(&target, port) {
                 Some(at) if self.is_absent(at) && known.insert(at) => lost.push(target),

@@ -187,20 +187,25 @@ impl Reconciler {
                 self.joins.restart();
             }
             Event::GossipLost => {
-                (self.gossip_connected, self.pending.turn) = (false, true);
+                self.gossip_connected = false;
+                self.pending.turn = true;
                 self.membership.set_members(now, None);
                 self.history.silent_since.get_or_insert(now.boot_secs());
             }
             Event::Members(members) => {
                 self.membership.set_members(now, Some(&members));
                 self.members = Some(members);
-                (self.pending.members, self.pending.turn) = (true, true);
+                self.pending.members = true;
+                self.pending.turn = true;
             }
             Event::JoinRefused(target) => self.join_refused(&target),
             Event::Joined(targets) => self.joins.joined = targets,
             Event::Sightings(sightings) => self.joins.sightings = sightings,
             Event::LookedUp(name, found) => self.joins.looked_up(name, &found, now, &mut self.actions),
-            Event::FilesChanged => (self.pending.files, self.pending.turn) = (true, true),
+            Event::FilesChanged => {
+                self.pending.files = true;
+                self.pending.turn = true;
+            }
             Event::LinkChanged => {
                 self.device.schedule.check_soon(now.boot_ms, self.device.is_open);
                 self.pending.turn = true;
@@ -383,7 +388,8 @@ impl Reconciler {
     /// Notes the missing members, and queues the joins that are due because of them, a new membership or a timer.
     fn join(&mut self) {
         let Some(members) = self.members.as_ref().filter(|_| self.gossip_connected) else { return };
-        let (own, sightings) = (self.own.identity.node_id(), &mut self.joins.sightings);
+        let own = self.own.identity.node_id();
+        let sightings = &mut self.joins.sightings;
         let missing = sightings.missing().len();
         if sightings.update(own, self.own.subnet, &self.membership, &self.roster, members, self.now.unix_secs()) {
             self.actions.push_back(Action::StoreSightings);

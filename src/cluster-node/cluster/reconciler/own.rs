@@ -59,7 +59,8 @@ impl OwnRecord {
 
     /// The values against which the records of other members are checked.
     pub fn local(&self) -> LocalNode {
-        let (keyring, expelled) = (self.keyring.clone(), self.expelled.clone());
+        let keyring = self.keyring.clone();
+        let expelled = self.expelled.clone();
         LocalNode { record: self.record(), subnet: self.subnet, keyring, expelled, barred: BTreeMap::new() }
     }
 

@@ -51,7 +51,8 @@ impl Reconciler {
     /// The identities that get no tunnel although they were not expelled. Once a barrier has closed the cluster, that
     /// includes a peer without a join: the roster would keep it for its grace period when its key is gone.
     fn barred(&self) -> BTreeMap<NodeId, WgKey> {
-        let (ledger, mut barred) = (self.membership.ledger(), self.membership.barred().clone());
+        let ledger = self.membership.ledger();
+        let mut barred = self.membership.barred().clone();
         if ledger.is_rekeyed() {
             let peers = self.roster.verified().map(|peer| peer.record());
             let unknown = peers.filter(|record| ledger.join_of(&record.node_id).is_none());
@@ -63,7 +64,8 @@ impl Reconciler {
     /// Updates the roster if the members or the keys have changed, and reacts to a new membership. Returns the next
     /// step.
     pub(super) fn follow_members(&mut self) -> Step {
-        let (new_keys, new_members) = (std::mem::take(&mut self.pending.keys), self.turn.new_members);
+        let new_keys = std::mem::take(&mut self.pending.keys);
+        let new_members = self.turn.new_members;
         let Some(members) = self.members.take() else { return Step::Record };
         if let (None, true, Some(known)) = (self.history.last_reply, self.device.is_open, &self.device.known) {
             self.roster.inherit(known);

@@ -66,9 +66,11 @@ impl FakeHost {
             commit: Some("1a2b3c4".to_owned()),
         };
         let join = join.iter().map(ToString::to_string).collect();
-        let (stored, mut rng) = (Stored::new(Secret::new(&[7; 32]).unwrap()), SplitMix64(1));
+        let stored = Stored::new(Secret::new(&[7; 32]).unwrap());
+        let mut rng = SplitMix64(1);
         let generator = Generator::new(move |bytes| rng.fill(bytes));
-        let (identity, name) = (Arc::clone(&own.identity), own.name.clone());
+        let identity = Arc::clone(&own.identity);
+        let name = own.name.clone();
         let setup = Setup { identity, name, port: 7946, stored, configured: Vec::new(), ephemeral: false, generator };
         let mut fake = FakeHost {
             reconciler: Reconciler::new(
@@ -278,7 +280,8 @@ fn a_target_that_refuses_is_left_alone_until_the_keys_change() {
 #[test]
 fn a_member_is_sought_whether_it_has_failed_or_left() {
     let mut fake = FakeHost::with_peers();
-    let (failed, left) = (Member { status: Status::Failed, ..node(2) }, Member { status: Status::Left, ..node(3) });
+    let failed = Member { status: Status::Failed, ..node(2) };
+    let left = Member { status: Status::Left, ..node(3) };
     fake.handle(Event::Members(vec![node(1), failed, left, node(4)]));
     fake.pass(60);
     assert!(fake.has_done(&Action::Seek("172.30.0.2:7946".to_owned())));
@@ -337,7 +340,8 @@ fn only_abandoned_seeds_are_removed() {
 
 #[test]
 fn new_keys_renew_the_record_once() {
-    let (mut fake, keys) = (FakeHost::with_peers(), Keyring::new([&[7; 32][..], &[8; 32]]));
+    let mut fake = FakeHost::with_peers();
+    let keys = Keyring::new([&[7; 32][..], &[8; 32]]);
     for _ in 0..2 {
         fake.handle(Event::Keys { keyring: Some(keys.clone()), expelled: None });
     }
@@ -348,8 +352,11 @@ fn new_keys_renew_the_record_once() {
 
 #[test]
 fn an_expulsion_closes_the_tunnel_without_a_new_membership_and_others_fetch_it() {
-    let (mut fake, mut all, out) = (FakeHost::with_peers(), Expelled::default(), identity(3));
-    let (node_id, key) = (out.node_id().clone(), out.wireguard_key());
+    let mut fake = FakeHost::with_peers();
+    let mut all = Expelled::default();
+    let out = identity(3);
+    let node_id = out.node_id().clone();
+    let key = out.wireguard_key();
     all.add(Expulsion { node_id, key, at: 1, by: "node2".to_owned(), name: "node3".to_owned() });
     let mut informed = node(2);
     Arc::make_mut(&mut informed.tags).insert(expelled::TAG.to_owned(), all.digest().unwrap());
@@ -407,7 +414,7 @@ fn the_version_is_announced_outside_the_signature_if_there_is_space() {
     tags.insert(SOFTWARE_TAG.to_owned(), "\x1b[2J".to_owned());
     assert_eq!((Record::decode("node1", &tags, &keyring()), announced(&tags, SOFTWARE_TAG)), (Ok(record), None));
     // The version displaces no other tag.
-    let (large, without) =
-        (OwnRecord { version: Some("1".repeat(300)), ..own.clone() }, OwnRecord { version: None, ..own.clone() });
+    let large = OwnRecord { version: Some("1".repeat(300)), ..own.clone() };
+    let without = OwnRecord { version: None, ..own.clone() };
     assert_eq!(large.tags(&k3s_policy::TagValues::default()), without.tags(&k3s_policy::TagValues::default()));
 }

@@ -23,7 +23,9 @@ impl Node {
     pub(super) fn offer_direct(&mut self, now: Time, conn_id: ConnectionId, payload: Vec<u8>) {
         let Some(peer) = self.peers.get_mut(&conn_id) else { return };
         peer.awaiting = Awaiting::Client;
-        let (key, until, name) = (DIRECT_KEY_FLAG | conn_id.0, peer.until, Name::from(DIRECT_QUERY));
+        let key = DIRECT_KEY_FLAG | conn_id.0;
+        let until = peer.until;
+        let name = Name::from(DIRECT_QUERY);
         let query = serf::Event::Query { key, until, ltime: 0, name, payload, from: Name::default() };
         if !self.sessions.values_mut().rev().any(|session| session.direct(now, &query)) {
             self.finish(conn_id);

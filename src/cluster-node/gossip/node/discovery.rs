@@ -64,7 +64,8 @@ pub struct Discovery {
 impl Discovery {
     /// Starts discovery on `port`; 0 stands for this node's own port. With `None`, discovery is off.
     pub fn new(port: Option<u16>, replay: bool, now: Time) -> Discovery {
-        let (due, port) = (port.map(|_| now), port.unwrap_or_default());
+        let due = port.map(|_| now);
+        let port = port.unwrap_or_default();
         Discovery {
             port,
             replay,
@@ -96,7 +97,9 @@ impl Discovery {
     /// Restarts discovery with the initial delays. Called when this node has lost all other members.
     pub fn restart(&mut self, now: Time) {
         if self.due.is_some() && self.pings > INITIAL_PING_DELAYS.len() {
-            (self.pings, self.joined, self.due) = (0, 0, Some(now));
+            self.pings = 0;
+            self.joined = 0;
+            self.due = Some(now);
         }
     }
 }

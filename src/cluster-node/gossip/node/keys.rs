@@ -75,7 +75,8 @@ impl Node {
                 // make the other nodes install a key of that holder, and then list the new key to the holder.
                 self.serf.drop_queued_queries();
                 self.unlisted_keys.clear();
-                (*ring, fallback) = (alone.clone(), alone);
+                *ring = alone.clone();
+                fallback = alone;
             }),
         };
         if let Err(error) = done {
@@ -97,7 +98,8 @@ impl Node {
         let answer = match write_error {
             None => NodeResponse::Done,
             Some(write_error) => {
-                (self.keyring, self.unlisted_keys) = (Some(fallback), unlisted_keys);
+                self.keyring = Some(fallback);
+                self.unlisted_keys = unlisted_keys;
                 NodeResponse::Refused(format!("Failed to write keyring file: {write_error}"))
             }
         };

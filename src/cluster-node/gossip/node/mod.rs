@@ -142,12 +142,14 @@ impl Node {
     /// Creates a node that knows no other member yet, and begins its joins. `past` comes from its snapshot.
     pub fn new(setup: NodeConfig, past: SnapshotState, now: Time, rng: &mut dyn Rng) -> Result<Node, serf::Refusal> {
         let name = setup.serf.name.clone();
-        let (addr, port) = (setup.serf.addr.clone(), setup.serf.port);
+        let addr = setup.serf.addr.clone();
+        let port = setup.serf.port;
         let keeps = setup.keep_joining;
         let tombstone = setup.serf.tombstone_timeout;
         let mut serf = Serf::new(setup.serf, past, now, rng)?;
         let local = Local { name: name.clone(), addr, port, meta: serf.meta(), vsn: serf.versions() };
-        let (profile, encrypted) = (setup.profile, setup.keyring.is_some());
+        let profile = setup.profile;
+        let encrypted = setup.keyring.is_some();
         let config =
             swim::Config { profile, encrypted, tombstone, validate_names: setup.validate_names, ..Default::default() };
         let swim = Swim::new(config, local, now, rng, &mut serf);

@@ -104,7 +104,8 @@ impl Node {
             return;
         }
         self.seeds.tries = self.seeds.tries.saturating_add(1);
-        let (targets, replay) = (self.seeds.targets.clone(), self.seeds.replay);
+        let targets = self.seeds.targets.clone();
+        let replay = self.seeds.replay;
         self.join(now, Origin::Seeds, &targets, replay);
     }
 

@@ -44,7 +44,8 @@ pub fn problem(seq: u64, problem: &Problem) -> Vec<u8> {
 
 /// Encodes a reply to the client's query.
 pub fn reply(seq: u64, reply: &Reply) -> Vec<u8> {
-    let (no_name, nothing) = (Name::default(), Vec::new());
+    let no_name = Name::default();
+    let nothing = Vec::new();
     let (kind, from, payload) = match reply {
         Reply::Ack(from) => ("ack", from, &nothing),
         Reply::Response(from, payload) => ("response", from, payload),

@@ -455,8 +455,8 @@ mod tests {
 
     #[test]
     fn an_unauthenticated_client_over_its_buffer_limit_is_closed() {
-        let (secret, version) =
-            (Secret::new(Zeroizing::new(b"open sesame".to_vec())), Fields([("Version", &RPC_VERSION)]));
+        let secret = Secret::new(Zeroizing::new(b"open sesame".to_vec()));
+        let version = Fields([("Version", &RPC_VERSION)]);
         let hello = request("handshake", 1, Some(&version));
         let endless =
             [request("auth", 2, None), vec![0x81, 0xa7], b"AuthKey".to_vec(), vec![0xda, 0xff, 0xff]].concat();

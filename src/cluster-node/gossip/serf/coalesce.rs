@@ -75,7 +75,8 @@ impl Coalescer {
                 let (time, events) = self.newest.entry(name.clone()).or_default();
                 if ltime > *time {
                     self.delayed -= events.len();
-                    (*time, *events) = (ltime, Vec::new());
+                    *time = ltime;
+                    *events = Vec::new();
                 }
                 if ltime == *time {
                     events.push(event);

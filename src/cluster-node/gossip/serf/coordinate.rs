@@ -230,7 +230,8 @@ mod tests {
 
     #[test]
     fn an_adjustment_that_makes_a_distance_negative_is_ignored() {
-        let (mut one, mut other) = (Coordinate::default(), Coordinate::default());
+        let mut one = Coordinate::default();
+        let mut other = Coordinate::default();
         one.vec[0] = 0.1;
         one.adjustment = 0.01;
         assert!((one.distance(&other) - 0.110_02).abs() < 1e-9);
@@ -240,7 +241,8 @@ mod tests {
 
     #[test]
     fn an_invalid_coordinate_or_round_trip_is_refused() {
-        let (mut vivaldi, mut rng) = (Vivaldi::default(), SplitMix64(1));
+        let mut vivaldi = Vivaldi::default();
+        let mut rng = SplitMix64(1);
         let node = Name::from("a");
         let mut other = Coordinate::default();
         assert!(!vivaldi.learn(&node, &other, Duration::from_millis(10_001), &mut rng));
@@ -262,7 +264,8 @@ mod tests {
 
     #[test]
     fn an_invalid_coordinate_is_reset() {
-        let (mut vivaldi, mut rng) = (Vivaldi::default(), SplitMix64(1));
+        let mut vivaldi = Vivaldi::default();
+        let mut rng = SplitMix64(1);
         let far = Coordinate { height: 1e308, vec: [1e308; DIMENSIONS], ..Coordinate::default() };
         assert!(vivaldi.learn(&"a".into(), &far, Duration::from_millis(1), &mut rng));
         assert_eq!((vivaldi.resets(), *vivaldi.coordinate()), (1, Coordinate::default()));
@@ -275,7 +278,8 @@ mod tests {
         let side = 5;
         let count = side * side;
         let true_rtt = |one: usize, other: usize| {
-            let (x, y) = ((one % side).abs_diff(other % side) as f64, (one / side).abs_diff(other / side) as f64);
+            let x = (one % side).abs_diff(other % side) as f64;
+            let y = (one / side).abs_diff(other / side) as f64;
             0.01 * (x * x + y * y).sqrt()
         };
         let mut nodes: Vec<Vivaldi> = (0..count).map(|_| Vivaldi::default()).collect();

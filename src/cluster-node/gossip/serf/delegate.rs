@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn acks_contain_coordinates() {
-        let (mut one, mut other) = (serf(&["a"]), serf(&["a"]));
+        let mut one = serf(&["a"]);
+        let mut other = serf(&["a"]);
         let trip = Duration::from_millis(20);
         for _ in 0..200 {
             let payload = other.ack_payload();
@@ -137,7 +138,8 @@ mod tests {
             let payload = one.ack_payload();
             other.ping_complete(at(0), &"a".into(), trip, &payload);
         }
-        let (here, there) = (one.coordinate(&"me".into()), one.coordinate(&"a".into()));
+        let here = one.coordinate(&"me".into());
+        let there = one.coordinate(&"a".into());
         let distance = here.zip(there).map_or(0.0, |(here, there)| here.distance(&there));
         assert!((distance - 0.02).abs() < 0.001, "{distance}");
         assert_eq!((one.coordinate(&"b".into()), drain(&mut one)), (None, vec![]));

@@ -166,7 +166,8 @@ mod tests {
     #[test]
     fn a_state_that_overtakes_a_leave_intent_does_not_cancel_it() {
         let intent = || SerfMessage::Leave(LeaveIntent { ltime: 6, node: "a".into(), prune: false });
-        let (mut early, mut late) = (serf(&["a"]), serf(&["a"]));
+        let mut early = serf(&["a"]);
+        let mut late = serf(&["a"]);
         receive(&mut early, at(0), intent());
         late.merge_state(at(0), &early.local_state(false), false);
         receive(&mut late, at(0), intent());

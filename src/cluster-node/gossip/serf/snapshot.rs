@@ -194,7 +194,8 @@ impl SnapshotWriter {
                 .max(COMPACTION_FACTOR * self.compacted_length)
         {
             let text = self.whole();
-            (self.state.length, self.compacted_length) = (text.len(), text.len());
+            self.state.length = text.len();
+            self.compacted_length = text.len();
             self.out = vec![SnapshotWrite::Rewrite(text)];
         }
     }

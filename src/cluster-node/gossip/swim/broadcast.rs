@@ -83,7 +83,8 @@ impl Queue {
     /// Returns the messages for one packet: as many as fit into `max_bytes` bytes, each with `overhead` more bytes. A
     /// message that has been sent `limit` times is removed.
     pub fn take(&mut self, overhead: usize, max_bytes: usize, limit: u32) -> Vec<Vec<u8>> {
-        let (mut chosen, mut used) = (Vec::new(), 0);
+        let mut chosen = Vec::new();
+        let mut used = 0;
         let mut ranks = self.waiting.range(..);
         while let Some(free) = max_bytes.checked_sub(used + overhead).filter(|free| *free > 0) {
             let Some((rank, broadcast)) = ranks.next() else { break };

@@ -117,7 +117,8 @@ impl Swim {
     /// lower than that of the leave.
     pub(super) fn answer_gone_member(&mut self, cx: &mut Context, to: SocketAddr, name: &Name) {
         let Some(member) = self.member(name).filter(|member| member.state.is_gone()) else { return };
-        let (part, node_pmax) = (dead_notice(member, &self.my_name()), member.protocol_max());
+        let part = dead_notice(member, &self.my_name());
+        let node_pmax = member.protocol_max();
         if self.dead_notices.may_correct(cx.now, self.config.profile.probe_interval) {
             self.send(self.route_to(Some(name), to), Some(node_pmax), vec![part]);
         }
@@ -141,7 +142,8 @@ impl Swim {
         if self.route(accuser) != Some(to) {
             return;
         }
-        let (alive, node_pmax) = (Message::Alive(member.alive(member.incarnation)).encode(), accuser.protocol_max());
+        let alive = Message::Alive(member.alive(member.incarnation)).encode();
+        let node_pmax = accuser.protocol_max();
         if self.dead_notices.may_correct(cx.now, self.config.profile.probe_interval) {
             self.send(to, Some(node_pmax), vec![alive]);
         }
@@ -275,7 +277,8 @@ mod tests {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.receive(dead("b", 1, "x"));
         fixture.reset();
-        let (elsewhere, addr) = ("192.0.2.99:7".parse().expect("an address"), alive("b", 1).addr);
+        let elsewhere = "192.0.2.99:7".parse().expect("an address");
+        let addr = alive("b", 1).addr;
         let ping = |node: &str| {
             let source = Some(PingSource { addr: addr.clone(), port: 0, node: node.into() });
             Message::Ping(Ping { seq: 1, node: "me".into(), source })

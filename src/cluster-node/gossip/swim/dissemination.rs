@@ -26,7 +26,8 @@ impl Swim {
         if self.queue.is_empty() && !cx.delegate.pending() {
             return;
         }
-        let (now, profile) = (cx.now, self.config.profile);
+        let now = cx.now;
+        let profile = self.config.profile;
         let receives_gossip = |state, since| match state {
             State::Alive | State::Suspect => true,
             State::Dead => now.since(since) <= profile.gossip_to_the_dead,
@@ -36,7 +37,8 @@ impl Swim {
             self.table.pick(profile.gossip_nodes, cx.rng, |_, member| receives_gossip(member.state, member.since))
         {
             let Some(member) = self.table.get(slot) else { continue };
-            let (to, node_pmax) = (self.route(member), member.protocol_max());
+            let to = self.route(member);
+            let node_pmax = member.protocol_max();
             let parts = self.fill(cx, Vec::new());
             if parts.is_empty() {
                 return;

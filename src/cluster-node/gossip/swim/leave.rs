@@ -89,7 +89,8 @@ mod tests {
         fixture.handle(Event::Leave { within: TIMEOUT });
         assert_eq!(fixture.queued(), [dead("me", 1, "me")]);
         assert_eq!(fixture.notices(), [("left", "me".into())]);
-        let (mut times, mut disseminated) = (0, None);
+        let mut times = 0;
+        let mut disseminated = None;
         let start = fixture.now;
         for (at, action) in fixture.pass(TIMEOUT) {
             match action {

@@ -248,7 +248,8 @@ mod tests {
 
     #[test]
     fn each_round_probes_every_other_member_once() {
-        let (mut table, mut rng) = (table(20, 100), SplitMix64(1));
+        let mut table = table(20, 100);
+        let mut rng = SplitMix64(1);
         let gone = table.find(&"7".into()).expect("it is there");
         table.change(gone, |member| member.state = State::Left);
         // Each round ends before the next one begins.
@@ -263,7 +264,8 @@ mod tests {
 
     #[test]
     fn members_gone_for_long_are_forgotten_with_the_next_round() {
-        let (mut table, mut rng) = (table(3, 100), SplitMix64(1));
+        let mut table = table(3, 100);
+        let mut rng = SplitMix64(1);
         for (name, state) in [("1", State::Dead), ("2", State::Left)] {
             let slot = table.find(&name.into()).expect("it is there");
             table.change(slot, |member| member.state = state);
@@ -288,7 +290,8 @@ mod tests {
 
     #[test]
     fn the_search_for_a_probe_target_ends_without_one() {
-        let (mut table, mut rng) = (table(1, 100), SplitMix64(1));
+        let mut table = table(1, 100);
+        let mut rng = SplitMix64(1);
         let slot = table.find(&"1".into()).expect("it is there");
         table.change(slot, |member| member.state = State::Dead);
         assert_eq!(table.next_to_probe(Time::ZERO, RETENTION, &mut rng), None);
@@ -307,7 +310,8 @@ mod tests {
     #[test]
     fn members_are_picked_at_random() {
         for others in [10, 500] {
-            let (table, mut rng) = (table(others, 1000), SplitMix64(1));
+            let table = table(others, 1000);
+            let mut rng = SplitMix64(1);
             let mut times = vec![0; others + 1];
             for _ in 0..others * 100 {
                 let picked = table.pick_alive(3, &mut rng, None);

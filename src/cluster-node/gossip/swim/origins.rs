@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn an_origin_ends_with_the_detour_and_with_the_address() {
-        let (mut plain, mut moved) = (behind_nat(&["b"]), behind_nat(&["b"]));
+        let mut plain = behind_nat(&["b"]);
+        let mut moved = behind_nat(&["b"]);
         plain.swim.set_detours(Detours::default());
         ping(&mut plain, "b", "b");
         ping(&mut moved, "b", "z");
@@ -158,7 +159,9 @@ mod tests {
     #[test]
     fn an_indirect_ping_passes_between_two_origins() {
         let mut fixture = behind_nat(&["b", "c"]);
-        let (target, node, source) = (alive("c", 1).addr, "c".into(), source("b", "b"));
+        let target = alive("c", 1).addr;
+        let node = "c".into();
+        let source = source("b", "b");
         let request = IndirectPing { seq: 7, target, port: PORT, node, nack: true, source };
         fixture.receive_from(origin("b"), Message::IndirectPing(request));
         let [Message::Ping(Ping { seq, .. })] = sent_to(&mut fixture, "c")[..] else { panic!("not one ping") };

@@ -68,7 +68,8 @@ impl Swim {
             return;
         }
         let Some(me) = self.me().filter(|me| !self.is_leaving() && me.addr != to) else { return };
-        let (name, incarnation) = (me.name.clone(), me.incarnation);
+        let name = me.name.clone();
+        let incarnation = me.incarnation;
         let gone = Dead { incarnation, node: name.clone(), from: name.clone() };
         let ticket = self.broadcast(&name, &Message::Dead(gone));
         self.relocation.pending = Some(PendingMove { to, ticket, until: cx.now + within, accused: incarnation });
@@ -131,7 +132,8 @@ mod tests {
     }
 
     fn mine(incarnation: u32, addr: [u8; 4]) -> Message {
-        let (addr, vsn) = (Addr(addr.to_vec()), VSN.to_vec());
+        let addr = Addr(addr.to_vec());
+        let vsn = VSN.to_vec();
         Message::Alive(Alive { incarnation, node: "me".into(), addr, port: 7946, meta: b"mine".to_vec(), vsn })
     }
 

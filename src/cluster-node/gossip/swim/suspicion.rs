@@ -43,7 +43,8 @@ impl Suspicion {
             return self.since + self.min;
         }
         let part = (f64::from(self.confirmed) + 1.0).ln() / (f64::from(self.wanted) + 1.0).ln();
-        let (min, max) = (self.min.as_secs_f64(), self.max.as_secs_f64());
+        let min = self.min.as_secs_f64();
+        let max = self.max.as_secs_f64();
         let millis = (1000.0 * (max - part * (max - min))).max(0.0).floor();
         self.since + Duration::from_millis(millis as u64).max(self.min)
     }

@@ -98,7 +98,8 @@ impl Fixture {
 
     /// Creates a node without other members, with another configuration.
     pub fn with(config: Config) -> Fixture {
-        let (mut rng, mut delegate) = (SplitMix64(1), RecordingDelegate::default());
+        let mut rng = SplitMix64(1);
+        let mut delegate = RecordingDelegate::default();
         let addr = Addr(vec![10, 0, 0, 1]);
         let local = Local { name: "me".into(), addr, port: PORT, meta: b"mine".to_vec(), vsn: VSN };
         let swim = Swim::new(config, local, Time::ZERO, &mut rng, &mut delegate);
@@ -160,7 +161,8 @@ impl Fixture {
 
     /// Lets `span` pass: handles each tick that is due, and returns the actions with their times.
     pub fn pass(&mut self, span: Duration) -> Vec<(Time, Action)> {
-        let (end, mut all) = (self.now + span, Vec::new());
+        let end = self.now + span;
+        let mut all = Vec::new();
         while let Some(at) = self.deadline().filter(|at| *at <= end) {
             self.now = self.now.max(at);
             self.handle(Event::Tick);

@@ -220,8 +220,10 @@ impl Swim {
         if slot == ME {
             return self.refute(suspect.incarnation);
         }
-        let (profile, nodes) = (self.config.profile, self.table.len_without_left());
-        let (min, max) = (profile.suspicion_min(nodes), profile.suspicion_max(nodes));
+        let profile = self.config.profile;
+        let nodes = self.table.len_without_left();
+        let min = profile.suspicion_min(nodes);
+        let max = profile.suspicion_max(nodes);
         let accuser = self.member(&suspect.from).map_or_else(|| suspect.from.clone(), |member| member.name.clone());
         let suspicion = Suspicion::new(accuser, profile.confirmations(nodes), min, max, cx.now);
         self.suspicions.start(slot, suspicion);
@@ -237,8 +239,10 @@ impl Swim {
     pub(super) fn end_suspicions(&mut self, cx: &mut Context) {
         while let Some(slot) = self.suspicions.ended(cx.now) {
             let Some(member) = self.table.get(slot).filter(|member| member.state == State::Suspect) else { continue };
-            let (incarnation, node) = (member.incarnation, member.name.clone());
-            let (from, max) = (self.my_name(), self.config.profile.suspicion_max(self.table.len_without_left()));
+            let incarnation = member.incarnation;
+            let node = member.name.clone();
+            let from = self.my_name();
+            let max = self.config.profile.suspicion_max(self.table.len_without_left());
             let slow_refutation = (self.congestion.round_trip(cx.now) * REFUTATION_ROUND_TRIPS).min(max);
             let rest = slow_refutation.saturating_sub(cx.now.since(member.since));
             if rest.is_zero() {
@@ -263,7 +267,8 @@ impl Swim {
         if dead.incarnation < member.incarnation {
             return None;
         }
-        let (gone, name) = (member.state.is_gone(), member.name.clone());
+        let gone = member.state.is_gone();
+        let name = member.name.clone();
         self.suspicions.drop(slot);
         if gone {
             return None;

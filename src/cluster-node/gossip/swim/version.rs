@@ -66,11 +66,14 @@ impl VersionRange {
     /// Checks that the versions that a node uses are within the ranges.
     pub fn admit(&self, node: &Name, versions: &Versions) -> Result<(), Incompatible> {
         let [_, _, used, _, _, delegate_used] = *versions;
-        let (min, max) = (self.min, self.max);
+        let min = self.min;
+        let max = self.max;
         if used < min || used > max {
             return Err(Incompatible { node: node.clone(), used, min, max, delegate: false });
         }
-        let (used, min, max) = (delegate_used, self.delegate_min, self.delegate_max);
+        let used = delegate_used;
+        let min = self.delegate_min;
+        let max = self.delegate_max;
         if used < min || used > max {
             return Err(Incompatible { node: node.clone(), used, min, max, delegate: true });
         }

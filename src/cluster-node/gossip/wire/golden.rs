@@ -180,7 +180,8 @@ impl Check {
 
 #[test]
 fn captures_of_serf_survive_a_round_trip() {
-    let (mut check, vectors) = (Check::default(), vectors());
+    let mut check = Check::default();
+    let vectors = vectors();
     assert_eq!(vectors.len(), 44);
     for vector in &vectors {
         check.name = vector.name;
@@ -193,7 +194,8 @@ fn captures_of_serf_survive_a_round_trip() {
             continue;
         }
         let bytes = check.stream(vector);
-        let (plain, rng) = (Layers::default(), &mut SplitMix64(0));
+        let plain = Layers::default();
+        let rng = &mut SplitMix64(0);
         match bytes[0] {
             kind::PING => {
                 let request = Incoming::<Request>::new().feed(&vector.bytes, &vector.layers()).unwrap().unwrap();

@@ -29,7 +29,8 @@ pub fn compressed(message: &[u8]) -> Option<Vec<u8>> {
 
 /// Reads the header of a compressed message, which begins after the type byte, and returns the compressed bytes.
 pub fn body(frame: &[u8]) -> Result<Cow<'_, [u8]>, Malformed> {
-    let (mut algorithm, mut body) = (ALGORITHM, Cow::default());
+    let mut algorithm = ALGORITHM;
+    let mut body = Cow::default();
     Reader::new(frame).fields(&["Algo", "Buf"], |name, reader| {
         match name {
             "Algo" => algorithm = reader.get()?,
@@ -52,7 +53,8 @@ pub fn decompress(
 ) -> Result<(), Malformed> {
     let mut decoder = decode::Decoder::new(BitOrder::Lsb, LITERAL_BITS);
     let mut chunk = vec![0; CHUNK_BYTES.min(max_bytes.saturating_add(1))];
-    let (mut rest, mut total) = (body, 0);
+    let mut rest = body;
+    let mut total = 0;
     loop {
         let made = decoder.decode_bytes(rest, &mut chunk);
         rest = rest.get(made.consumed_in..).unwrap_or_default();

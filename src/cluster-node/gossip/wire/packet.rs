@@ -299,8 +299,10 @@ mod tests {
 
     #[test]
     fn foreign_packets_are_refused_with_the_reason() {
-        let (ours, theirs) = (ring(1), ring(2));
-        let (nack, keyed) = (nacks(1), Layers { keyring: Some(&ours), ..PLAIN });
+        let ours = ring(1);
+        let theirs = ring(2);
+        let nack = nacks(1);
+        let keyed = Layers { keyring: Some(&ours), ..PLAIN };
         let foreign = Layers { keyring: Some(&theirs), ..PLAIN };
         assert_eq!(decode(&sent(&nack, &PLAIN), &keyed), Err(Refusal::Plain));
         assert_eq!(decode(&sent(&nack, &foreign), &keyed), Err(Refusal::Key));

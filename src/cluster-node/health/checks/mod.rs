@@ -64,7 +64,8 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
 
 /// Like [`run`], with the further facts by which a change of settings is judged.
 pub fn examine(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Examination {
-    let (switch, results) = (k3s_binary::switch(paths), run(paths, only));
+    let switch = k3s_binary::switch(paths);
+    let results = run(paths, only);
     let findings = sources::unit_findings(paths, &supervisor::fresh_status().unwrap_or_default().units);
     let k3s_failure = findings.into_iter().find(|finding| finding.key == "k3s").map(|finding| finding.text);
     Examination { results, k3s_failure, switch }

@@ -58,7 +58,8 @@ fn any_answers(source: Option<Ipv4Addr>, targets: impl Iterator<Item = Ipv4Addr>
 
 pub(super) fn channel(paths: &Paths, config: &Config) -> Option<Result<(), Finding>> {
     let url = file_url(config.upgrade().channel?, INDEX_NAME);
-    let (paths, (sender, receiver)) = (paths.clone(), mpsc::channel());
+    let paths = paths.clone();
+    let (sender, receiver) = mpsc::channel();
 
     // A download waits minutes for a silent server, so its thread is left to end by itself.
     drop(thread::Builder::new().spawn(move || sender.send(read_index(&paths, &url))));
@@ -68,7 +69,8 @@ pub(super) fn channel(paths: &Paths, config: &Config) -> Option<Result<(), Findi
 
 fn read_index(paths: &Paths, url: &str) -> Result<(), String> {
     let mut stream = open_url(paths, url, Route::Environment)?;
-    let (mut index, mut buffer) = (Vec::new(), [0; 1024]);
+    let mut index = Vec::new();
+    let mut buffer = [0; 1024];
     loop {
         let count = (stream.read)(&mut buffer)?;
         index.extend(buffer.iter().take(count));

@@ -55,7 +55,8 @@ impl Schedule {
 
     /// Notes that a chore has succeeded.
     pub fn note_change(&mut self, now: Duration) {
-        (self.last_change, self.last_look) = (now, now);
+        self.last_change = now;
+        self.last_look = now;
     }
 }
 

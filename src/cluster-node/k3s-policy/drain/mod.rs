@@ -437,7 +437,8 @@ impl Drain {
         if pod.names_its_node() || is_back {
             return stay(Obstacle::Returns);
         }
-        let (mut nodes, mut obstacle): (Vec<&Node>, _) = (self.targets().collect(), None);
+        let mut nodes: Vec<&Node> = self.targets().collect();
+        let mut obstacle = None;
         for claim in pod.claims() {
             let volume = match self.volumes.get(&claim) {
                 Some(Ok(volume)) => &volume.spec,

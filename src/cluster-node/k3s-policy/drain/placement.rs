@@ -137,7 +137,8 @@ fn meets_pod_affinity(pod: &Pod, node: &Node, placed: &[Placed<'_>]) -> bool {
 
 /// Whether a term of the pod `owner` selects `other`. A selector of namespaces is taken to match all of them.
 fn selects(term: &PodTerm, owner: &Pod, other: &Pod) -> bool {
-    let (namespace, labels) = (&other.metadata.namespace, &other.metadata.labels);
+    let namespace = &other.metadata.namespace;
+    let labels = &other.metadata.labels;
     let is_in_scope = term.namespace_selector.is_some()
         || term.namespaces.contains(namespace)
         || (term.namespaces.is_empty() && *namespace == owner.metadata.namespace);

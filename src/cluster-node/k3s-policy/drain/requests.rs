@@ -180,7 +180,8 @@ pub fn volume(claim: &VolumeClaim) -> Option<Request> {
 }
 
 fn patch(node: &Node, patch: &serde_json::Value) -> Request {
-    let (manager, patch) = (format!("--field-manager={FIELD_MANAGER}"), format!("--patch={patch}"));
+    let manager = format!("--field-manager={FIELD_MANAGER}");
+    let patch = format!("--patch={patch}");
     let arguments = ["patch", "node", node.name(), "--type=merge", "--output=json", &manager, &patch];
     Request { arguments: arguments.map(str::to_owned).into(), input: String::new() }
 }

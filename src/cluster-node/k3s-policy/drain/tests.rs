@@ -160,7 +160,8 @@ impl World {
     /// Removes a pod, and lets its controller and the scheduler replace it.
     fn remove(&mut self, removal: &Removal, purpose: Purpose) -> Result<(), String> {
         let uid: usize = removal.uid.parse().unwrap();
-        let (number, now) = (self.pods[uid].app, self.now);
+        let number = self.pods[uid].app;
+        let now = self.now;
         let app = self.apps[number];
         assert!(self.pods[uid].node == Some(0) && self.pods[uid].gone_at.is_none(), "{removal:?} in {self:?}");
         assert_eq!(self.nodes[0], State::Cordoned);
@@ -420,7 +421,8 @@ fn random_world(rng: &mut SplitMix64) -> World {
 
 #[test]
 fn random_drains_keep_their_promises() {
-    let (mut moved, mut failed) = (0, 0);
+    let mut moved = 0;
+    let mut failed = 0;
     for seed in 0..400 {
         let rng = &mut SplitMix64(seed);
         let mut world = random_world(rng);

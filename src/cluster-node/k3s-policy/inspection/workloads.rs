@@ -106,7 +106,8 @@ fn shortage(workload: &Workload, all: &[Pod], down: &BTreeSet<&str>, moment: Mom
     let (good, mut bad): (Vec<&Pod>, Vec<&Pod>) =
         own.partition(|pod| pod.is_serving() && !is_down(pod) && pods::crash_loop(pod, moment).is_none());
 
-    let (wanted, status) = (wanted(workload), &workload.status);
+    let wanted = wanted(workload);
+    let status = &workload.status;
     let ready = if workload.kind == WorkloadKind::DaemonSet {
         // A node that is down needs no daemon, and has a finding of its own.
         bad.retain(|pod| !is_down(pod));

@@ -227,7 +227,8 @@ impl View {
         if let Some((_, node)) = self.nodes.iter().find(is_orphan) {
             return Some(Step::Delete(node.name.clone()));
         }
-        let (own, record) = (&self.census.own, &self.record);
+        let own = &self.census.own;
+        let record = &self.record;
         if record.removes(own) || record.open().next().is_none() {
             return None;
         }
@@ -255,7 +256,8 @@ impl View {
         let id = &removal.id;
         let advance = |stage| Ok(Step::Store(self.record.with(removal, stage)));
         let node = self.nodes_of(id).filter(|node| !node.is_terminating).max_by_key(|node| node.is_ready);
-        let (has_node, is_in_etcd) = (self.nodes_of(id).next().is_some(), self.etcd_member(id).is_some());
+        let has_node = self.nodes_of(id).next().is_some();
+        let is_in_etcd = self.etcd_member(id).is_some();
         let is_up = self.census.host(id).is_some_and(Host::is_up);
         let may_return = node.is_some_and(|node| is_up || node.is_ready || removal.drain.is_some());
         match (removal.stage, node) {

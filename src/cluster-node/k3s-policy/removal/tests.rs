@@ -47,7 +47,8 @@ impl World {
     fn new(servers: usize) -> World {
         let machine = |k| {
             let id = Identity::from_seed(&[k; 32]).node_id().clone();
-            let (name, address) = (format!("Node{k}"), address(&id, Subnet::DEFAULT, 0));
+            let name = format!("Node{k}");
+            let address = address(&id, Subnet::DEFAULT, 0);
             Machine { id, name, address, is_on: true, side: false, expelled: BTreeSet::new(), pending: Vec::new() }
         };
         World {
@@ -62,7 +63,8 @@ impl World {
     }
 
     fn reaches(&self, from: usize, to: usize) -> bool {
-        let (one, other) = (&self.machines[from], &self.machines[to]);
+        let one = &self.machines[from];
+        let other = &self.machines[to];
         let is_refused = one.expelled.contains(&to) || other.expelled.contains(&from);
         one.is_on && other.is_on && one.side == other.side && !is_refused
     }
@@ -164,12 +166,17 @@ impl World {
     }
 
     fn random_event(&mut self, rng: &mut SplitMix64) {
-        let (k, j) = (rng.below(self.servers), rng.below(self.machines.len()));
+        let k = rng.below(self.servers);
+        let j = rng.below(self.machines.len());
         match rng.below(32) {
-            0 => (self.machines[j].is_on, self.machines[j].pending) = (false, Vec::new()),
+            0 => {
+                self.machines[j].is_on = false;
+                self.machines[j].pending = Vec::new();
+            }
             1 => self.machines[j].side = true,
             2..6 => {
-                (self.machines[j].is_on, self.machines[j].side) = (true, false);
+                self.machines[j].is_on = true;
+                self.machines[j].side = false;
                 // An agent registers again when its k3s starts.
                 if j >= self.servers && self.has_api(k) && self.reaches(k, j) {
                     self.nodes.entry(j).or_insert(false);
@@ -199,13 +206,17 @@ impl World {
 #[test]
 fn removals_complete_and_keep_the_quorum_through_crashes_and_partitions() {
     let runs = option_env!("REMOVAL_RUNS").map_or(150, |runs| runs.parse().unwrap());
-    let (worlds, mut removed_servers) = ([1, 2, 3, 4, 5].map(World::new), 0);
+    let worlds = [1, 2, 3, 4, 5].map(World::new);
+    let mut removed_servers = 0;
     for (seed, world) in (0..runs).zip(worlds.iter().cycle()) {
         eprintln!("seed {seed}");
-        let (mut world, mut rng) = (world.clone(), SplitMix64(seed));
+        let mut world = world.clone();
+        let mut rng = SplitMix64(seed);
         (0..rng.below(600)).for_each(|_| world.random_event(&mut rng));
         for machine in &mut world.machines {
-            (machine.is_on, machine.side, machine.pending) = (true, false, Vec::new());
+            machine.is_on = true;
+            machine.side = false;
+            machine.pending = Vec::new();
         }
         world.settle();
         let staying: Vec<usize> = (0..world.machines.len()).filter(|k| !world.ordered.contains(k)).collect();
@@ -263,7 +274,8 @@ fn repeated_drains_do_not_prolong_the_wait_for_a_silent_node() {
     world.store(world.admit(0, 3).unwrap());
     let draining = work(&mut world);
     world.machines[2].is_on = false;
-    let (silent, later) = (work(&mut world), work(&mut world));
+    let silent = work(&mut world);
+    let later = work(&mut world);
     assert_ne!(draining[0], silent[0]);
     assert_eq!(silent[0], later[0]);
     assert_ne!(silent[1], later[1], "the other server would take over");
@@ -279,7 +291,8 @@ fn the_server_that_drains_a_node_also_releases_it() {
 
 #[test]
 fn a_restore_cancels_the_removals_of_its_snapshot() {
-    let (mut world, restore) = (World::new(1), Some(Epoch::new(1, 0, std::iter::empty())));
+    let mut world = World::new(1);
+    let restore = Some(Epoch::new(1, 0, std::iter::empty()));
     for target in [1, 2] {
         world.store(world.admit(0, target).unwrap());
         world.record = world.record.clone().after_restore(restore);
@@ -291,7 +304,8 @@ fn a_restore_cancels_the_removals_of_its_snapshot() {
 #[test]
 fn a_reinstalled_machine_keeps_its_node() {
     let mut world = World::new(1);
-    (world.machines[1].is_on, world.machines[2].name) = (false, "Node1".to_owned());
+    world.machines[1].is_on = false;
+    world.machines[2].name = "Node1".to_owned();
     let [old, new] = [1, 2].map(|k| world.machines[k].clone());
     assert_eq!(world.census(0).resolve("Node1"), Err(Unresolved::Ambiguous(new.id, vec![old.id.clone()])));
     world.machines[0].expelled.insert(1);
@@ -344,7 +358,8 @@ fn only_the_latest_record_of_a_member_removes_a_node() {
         ("an edited one", signed_by(1).replace("draining", "deleting"), 0, false),
         ("an unsigned one", signed_by(1).replace("signature", "comment"), 0, false),
     ] {
-        let (mut world, list) = (world.clone(), json!({"items": [map.parse::<Value>().unwrap()]}));
+        let mut world = world.clone();
+        let list = json!({"items": [map.parse::<Value>().unwrap()]});
         world.store(Record::parse(&list, latest).unwrap().authenticated(&world.census(0)));
         assert_eq!(world.record.serial, if counts { 7 } else { 0 }, "{case}");
         world.settle();

@@ -123,7 +123,8 @@ impl Renewal {
     /// Decides the next step. The caller asks only while k3s is up.
     pub fn step(&mut self, facts: &Facts<'_>, surroundings: &mut impl Surroundings) -> Step {
         let stage = facts.certificates.oldest(facts.now).map_or(Stage::Fresh, |leaf| leaf.validity.stage(facts.now));
-        let (attempt, is_server) = (next_attempt(facts), facts.role == Role::Server);
+        let attempt = next_attempt(facts);
+        let is_server = facts.role == Role::Server;
         let may_hold_lock = is_server && facts.attempt.is_some() && !self.is_released;
         if attempt.is_none() && !may_hold_lock {
             return if facts.attempt.is_some() && stage < Stage::Due { Step::Finish } else { Step::Idle };

@@ -77,7 +77,8 @@ impl World {
     }
 
     fn turn(&mut self, at: usize, cluster: &Cluster) {
-        let (server, time) = (&mut self.servers[at], self.now);
+        let server = &mut self.servers[at];
+        let time = self.now;
         if server.is_off || server.up_at > time {
             return;
         }
@@ -86,7 +87,8 @@ impl World {
             server.renewal = Renewal::default();
         }
         let now = time + server.clock_ahead_secs;
-        let (certificates, attempt) = (&server.certificates, server.attempt);
+        let certificates = &server.certificates;
+        let attempt = server.attempt;
         let facts = Facts { name: NAMES[at], role: Role::Server, certificates, attempt, now, since_boot: time };
         let answer = if self.rng.next().is_multiple_of(10) { Err("timeout".to_owned()) } else { Ok(cluster.clone()) };
         match server.renewal.step(&facts, &mut Answers(server.clock_ahead_secs < 3600, answer)) {

@@ -223,7 +223,8 @@ mod tests {
     #[test]
     fn pods_of_the_host_are_not_this_nodes() {
         let seen = |container: bool, pid1: &str, root: &str, kernel_root: bool| {
-            let (own, pid1) = ("/init.scope/k3s-pods".to_owned(), pid1.to_owned());
+            let own = "/init.scope/k3s-pods".to_owned();
+            let pid1 = pid1.to_owned();
             let cgroup = Cgroup { own, pid1, kernel_root, ..Cgroup::default() };
             foreign_pods_reason(
                 container,

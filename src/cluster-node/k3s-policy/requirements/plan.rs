@@ -316,7 +316,8 @@ mod tests {
     fn containerd_does_without_oom_scores_where_they_cannot_be_set() {
         let facts = with(|facts| drop_right(facts, 24));
         let of = |minor, patch| Facts { version: Some(Version { minor, patch, revision: 1 }), ..facts.clone() };
-        let (template, settings) = (format!("write {TEMPLATE}"), format!("write {DROP_IN}"));
+        let template = format!("write {TEMPLATE}");
+        let settings = format!("write {DROP_IN}");
         for mut newest in [facts.clone(), of(36, 2), of(34, 6)] {
             todo(&newest, "oom-score", &[&settings]);
             assert_eq!(written(&mut newest).state, State::Fine);
@@ -520,12 +521,20 @@ mod tests {
     #[test]
     fn only_a_container_is_advised_to_change_its_container() {
         let mut facts = with(|facts| {
-            (facts.capabilities, facts.user, facts.kmsg, facts.clock) = (0, 1, Err(libc::EPERM), 0);
-            (facts.open_files, facts.pids_max, facts.resolv_conf, facts.routed) = (1, Some(1), None, false);
+            facts.capabilities = 0;
+            facts.user = 1;
+            facts.kmsg = Err(libc::EPERM);
+            facts.clock = 0;
+            facts.open_files = 1;
+            facts.pids_max = Some(1);
+            facts.resolv_conf = None;
+            facts.routed = false;
             facts.sysctls.values_mut().for_each(|value| *value = Ok("7".into()));
             facts.modules.clear();
             facts.mounts = mounts::read("1 0 0:1 / / ro - overlay overlay ro\n2 1 0:2 / /run rw - tmpfs tmpfs rw\n");
-            (facts.cgroup.processes, facts.pid1, facts.data.magic) = (3, "sh".into(), 0x9123_683e);
+            facts.cgroup.processes = 3;
+            facts.pid1 = "sh".into();
+            facts.data.magic = 0x9123_683e;
             facts.password =
                 Password { exists: false, is_empty: false, has_directory: true, in_data: false, joined: true };
         });

@@ -7,7 +7,9 @@ pub fn table(findings: &[Finding]) -> String {
     let width = findings.iter().map(|finding| finding.name.len()).max().unwrap_or(0);
     let mut text = String::new();
     for finding in findings {
-        let (name, need, state) = (finding.name, need(finding.need), state(finding.state));
+        let name = finding.name;
+        let need = need(finding.need);
+        let state = state(finding.state);
         text.push_str(&format!("{name:width$}  {need:6}  {state:7}  {}\n", finding.seen));
         for fix in &finding.fixes {
             text.push_str(&format!("{:width$}  to do: {fix}\n", ""));

@@ -75,7 +75,8 @@ fn each(list: &str, check: fn(&str) -> Result<(), String>) -> Result<(), String>
 
 fn label(text: &str) -> Result<(), String> {
     let (key, value) = text.split_once('=').ok_or_else(|| format!("{text:?} is not a label; write KEY=VALUE"))?;
-    let (key, value) = (key.trim(), value.trim());
+    let key = key.trim();
+    let value = value.trim();
     pair(key, value)?;
     let domain = format!(".{}", key.split_once('/').map_or("", |(domain, _)| domain));
     let is_in = |domains: [&str; 2]| domains.iter().any(|suffix| domain.ends_with(suffix));

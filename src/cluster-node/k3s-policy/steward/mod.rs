@@ -72,7 +72,8 @@ impl Steward {
             self.next_look = now + if self.lost.is_empty() { BUSY_INTERVAL } else { URGENT_INTERVAL };
         }
         if alive != self.alive {
-            (self.alive, self.last_change) = (alive, now);
+            self.alive = alive;
+            self.last_change = now;
         }
         is_due
     }

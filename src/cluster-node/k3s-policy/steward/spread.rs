@@ -98,7 +98,8 @@ impl Spread {
 
     /// Chooses the pods to move.
     fn plan(&self, calm: Duration, view: &View, started: &str) -> Phase {
-        let (all, targets) = (movable(view), target_count(view).max(1));
+        let all = movable(view);
+        let targets = target_count(view).max(1);
         let pods_on =
             |node: &Node| all.iter().copied().filter(|pod| pod.spec.node_name == node.name()).collect::<Vec<_>>();
         let crowd = view.nodes.iter().map(pods_on).find(|pods| pods.len() * 100 >= all.len() * CROWDED_PERCENT);

@@ -74,7 +74,8 @@ fn at_rest() -> Steward {
 
 #[test]
 fn a_pod_is_replaced_when_gossip_and_kubernetes_have_lost_its_node() {
-    let (steward, pods) = (&mut at_rest(), [pod("w1", "b", BEFORE), pod("w2", "c", BEFORE)]);
+    let steward = &mut at_rest();
+    let pods = [pod("w1", "b", BEFORE), pod("w2", "c", BEFORE)];
     assert_eq!(tick(steward, 595, "abc", view("", &pods)), None);
     assert_eq!(tick(steward, 600, "abc", view("b", &pods)).unwrap(), "");
     assert_eq!(tick(steward, 605, "ac", view("", &pods)).unwrap(), "");
@@ -92,7 +93,8 @@ fn only_the_first_node_after_a_power_cut_waits_for_nodes_that_it_has_not_seen() 
     for (alive, silent, own_since, expected) in
         [("a", "bc", AFTER, ""), ("ac", "b", AFTER, "w1"), ("a", "bc", BEFORE, "w1")]
     {
-        let (steward, pods) = (&mut Steward::default(), [pod("w1", "b", BEFORE), pod("w2", "a", own_since)]);
+        let steward = &mut Steward::default();
+        let pods = [pod("w1", "b", BEFORE), pod("w2", "a", own_since)];
         assert_eq!(tick(steward, 5, alive, view("", &pods)).unwrap(), "");
         assert_eq!(tick(steward, 10, alive, view(silent, &pods)).unwrap(), expected, "{alive} {own_since}");
     }
@@ -100,7 +102,8 @@ fn only_the_first_node_after_a_power_cut_waits_for_nodes_that_it_has_not_seen() 
 
 #[test]
 fn a_server_that_outlives_all_agents_gives_their_pods_back() {
-    let (steward, before) = (&mut at_rest(), [pod("w1", "b", BEFORE), pod("x1", "a", BEFORE), pod("y1", "c", BEFORE)]);
+    let steward = &mut at_rest();
+    let before = [pod("w1", "b", BEFORE), pod("x1", "a", BEFORE), pod("y1", "c", BEFORE)];
     assert_eq!(tick(steward, 5, "a", view("", &before)).unwrap(), "");
     assert_eq!(tick(steward, 60, "a", view("bc", &before)).unwrap(), "w1 y1");
     let after = [pod("w2", "a", AFTER), before[1].clone(), pod("y2", "a", AFTER)];
@@ -224,7 +227,8 @@ fn the_endpoints_of_a_lost_server_do_not_wait_for_a_controller_manager() {
     let slices = [("web", controller), ("peers", controller), ("own", "owner")].map(slice);
     let peers = json!({"metadata": {"name": "peers"}, "spec": {"publishNotReadyAddresses": true}});
     let patches = |servers: usize| {
-        let (mut steward, mut nodes) = (at_rest(), view("", &[]).nodes);
+        let mut steward = at_rest();
+        let mut nodes = view("", &[]).nodes;
         for node in &mut nodes[..servers] {
             node.metadata.labels.insert(ETCD_LABEL.to_owned(), "true".to_owned());
         }
@@ -247,7 +251,8 @@ fn a_server_that_has_lost_most_servers_withdraws_nothing() {
 
 #[test]
 fn a_withdrawal_is_tried_for_a_minute_and_succeeds_once_for_each_loss() {
-    let (steward, web) = (&mut at_rest(), ["wa wb"]);
+    let steward = &mut at_rest();
+    let web = ["wa wb"];
     assert_eq!([5, 60, 65].map(|secs| withdrawn(steward, secs, "ac", 1, &web)), ["wb", "wb", ""]);
     assert_eq!([(70, "abc"), (75, "ac")].map(|(secs, alive)| withdrawn(steward, secs, alive, 1, &web)), ["", "wb"]);
     steward.note_withdrawn();
@@ -272,11 +277,13 @@ fn only_the_advised_taint_ends_with_the_return_of_its_node() {
 #[test]
 fn pods_are_spread_once_after_all_nodes_were_off() {
     let crowd = |since| ["w1", "w2", "w3", "x1", "y1"].map(|name| pod(name, "a", since));
-    let (steward, mut pods) = (&mut Steward::default(), crowd(AFTER));
+    let steward = &mut Steward::default();
+    let mut pods = crowd(AFTER);
     assert_eq!(tick(steward, 0, "ab", view("", &pods)).unwrap(), "");
     assert_eq!(tick(steward, 20, "abc", view("", &crowd(BEFORE))).unwrap(), "");
     assert_eq!(tick(steward, 40, "abc", view("", &pods)).unwrap(), "w2 y1");
-    (pods[1], pods[4]) = (pod("w4", "b", AFTER), pod("y2", "c", AFTER));
+    pods[1] = pod("w4", "b", AFTER);
+    pods[4] = pod("y2", "c", AFTER);
     let ready = std::mem::take(&mut pods[1].status.conditions);
     assert_eq!(tick(steward, 60, "abc", view("", &pods)).unwrap(), "");
     pods[1].status.conditions = ready;
@@ -286,7 +293,8 @@ fn pods_are_spread_once_after_all_nodes_were_off() {
     assert_eq!(tick(steward, 700, "abc", view("", &crowd(AFTER))).unwrap(), "");
 
     // One node returns after an hour and gets a new pod. The other does not return.
-    let (steward, pods) = (&mut Steward::default(), [&crowd(AFTER)[..], &[pod("z1", "b", AFTER)]].concat());
+    let steward = &mut Steward::default();
+    let pods = [&crowd(AFTER)[..], &[pod("z1", "b", AFTER)]].concat();
     for (secs, alive, silent) in [(0, "a", "bc"), (3000, "a", "bc"), (3600, "ab", "c")] {
         assert_eq!(tick(steward, secs, alive, view(silent, &crowd(AFTER))).unwrap(), "");
     }
@@ -297,7 +305,8 @@ fn pods_are_spread_once_after_all_nodes_were_off() {
 #[test]
 fn a_rolling_restart_is_followed_by_no_eviction() {
     let crowd = |node, since| ["x1", "y1"].map(|name| pod(name, node, since));
-    let (steward, drained) = (&mut Steward::default(), drained(1, view("", &crowd("a", AFTER))));
+    let steward = &mut Steward::default();
+    let drained = drained(1, view("", &crowd("a", AFTER)));
     for (secs, view) in [(0, view("", &crowd("b", BEFORE))), (20, drained), (700, view("", &crowd("a", AFTER)))] {
         assert_eq!(tick(steward, secs, "abc", view).unwrap(), "");
     }
@@ -305,7 +314,8 @@ fn a_rolling_restart_is_followed_by_no_eviction() {
 
 #[test]
 fn a_rolling_restart_needs_no_look_between_its_drains() {
-    let (steward, old) = (&mut Steward::default(), ["x1", "y1"].map(|name| pod(name, "b", BEFORE)));
+    let steward = &mut Steward::default();
+    let old = ["x1", "y1"].map(|name| pod(name, "b", BEFORE));
     let new = ["x2", "y2"].map(|name| pod(name, "a", AFTER));
     for (secs, view) in [(0, drained(0, view("", &old))), (15, drained(1, view("", &new))), (700, view("", &new))] {
         assert_eq!(tick(steward, secs, "abc", view).unwrap(), "");
@@ -314,7 +324,8 @@ fn a_rolling_restart_needs_no_look_between_its_drains() {
 
 #[test]
 fn a_spare_that_is_off_does_not_turn_a_reboot_into_an_outage() {
-    let (steward, old) = (&mut at_rest(), [pod("w1", "b", AFTER), pod("x1", "a", AFTER)]);
+    let steward = &mut at_rest();
+    let old = [pod("w1", "b", AFTER), pod("x1", "a", AFTER)];
     let new = [pod("w2", "a", AFTER), old[1].clone()];
     for (secs, alive, view) in [
         (5, "ab", view("c", &old)),
@@ -329,7 +340,8 @@ fn a_spare_that_is_off_does_not_turn_a_reboot_into_an_outage() {
 
 #[test]
 fn the_first_agent_of_a_tainted_server_does_not_get_every_pod() {
-    let (steward, old) = (&mut Steward::default(), [pod("w1", "b", AFTER), pod("x1", "c", BEFORE)]);
+    let steward = &mut Steward::default();
+    let old = [pod("w1", "b", AFTER), pod("x1", "c", BEFORE)];
     let new = [old[0].clone(), pod("x2", "b", AFTER)];
     let looks = [(60, "ab", "c", &old), (420, "ab", "c", &new), (3600, "abc", "", &new)];
     let moved = looks.map(|(secs, alive, silent, pods)| {

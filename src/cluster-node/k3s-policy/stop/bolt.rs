@@ -66,7 +66,8 @@ impl<'a> Bucket<'a> {
     pub(super) fn get(mut self, key: &str) -> Option<&'a [u8]> {
         for _ in 0..MAX_DEPTH {
             let page = self.root;
-            let (kind, count) = (u16::from_ne_bytes(bytes(page, 8)?), u16::from_ne_bytes(bytes(page, 10)?));
+            let kind = u16::from_ne_bytes(bytes(page, 8)?);
+            let count = u16::from_ne_bytes(bytes(page, 10)?);
             let mut elements = (1..=usize::from(count)).filter_map(|number| page.get(number * HEADER_BYTES..));
             // An element has the offset of its key from itself, and then the key's size. A leaf's value follows its key.
             let split = |element: &'a [u8], at: usize| {

@@ -257,7 +257,8 @@ mod tests {
     #[test]
     fn hooks_and_signals_are_those_of_kubelet() {
         let db = container(&json!({"exec": {"command": ["sync"]}}), "SIGINT");
-        let (hook, grace) = (Some(Hook::Exec(vec!["sync".to_owned()])), Duration::from_secs(40));
+        let hook = Some(Hook::Exec(vec!["sync".to_owned()]));
+        let grace = Duration::from_secs(40);
         assert_eq!(db, Container { pod: "d/db-0".to_owned(), hook, signal: 2, grace, is_last: false });
         assert_eq!(["", "3", "SIGRTMIN+3"].map(|name| container(&json!({}), name).signal), [15, 3, 37]);
         assert_eq!(container(&json!({"sleep": {"seconds": 3}}), "").hook, Some(Hook::Sleep(Duration::from_secs(3))));
@@ -270,7 +271,8 @@ mod tests {
 
     #[test]
     fn the_grace_period_holds_within_the_budget() {
-        let (db, seconds) = (container(&json!({}), ""), Duration::from_secs);
+        let db = container(&json!({}), "");
+        let seconds = Duration::from_secs;
         assert_eq!((db.hook_timeout(seconds(60)), db.hook_timeout(seconds(30))), (seconds(40), seconds(20)));
         let kill = |signalled, within| db.kill_time(seconds(signalled), seconds(within)).as_secs();
         assert_eq!([kill(3, 60), kill(40, 60), kill(3, 30)], [40, 42, 30]);

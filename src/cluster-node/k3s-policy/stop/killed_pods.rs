@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn what_a_shutdown_leaves_recorded_is_a_finding_of_the_next_boot() {
-        let (mut record, first) = (KilledPods::default(), boot("a", 50));
+        let mut record = KilledPods::default();
+        let first = boot("a", 50);
         let drain = [("evicted", Cause::GracePeriod), ("db", Cause::CutShort), ("web", Cause::CutShort)];
         record.set_shutdown(&first, 1000, kills(&drain));
         assert!(named(&record, &first, 1000).is_empty());
@@ -162,7 +163,8 @@ mod tests {
 
     #[test]
     fn a_kill_is_listed_for_a_day_from_the_next_boot_also_if_the_clock_is_set() {
-        let (mut record, later) = (KilledPods::default(), 9 * LISTED_SECS);
+        let mut record = KilledPods::default();
+        let later = 9 * LISTED_SECS;
         record.set_shutdown(&boot("a", 50), 1000, kills(&[("db", Cause::CutShort)]));
         record.enter(&boot("b", 5), later + 5);
         record.set_shutdown(&boot("b", 60), later + 60, Kills::new());

@@ -140,12 +140,15 @@ impl Election {
     }
 
     fn answer(&mut self, now: u64, Claim { mac, name, fitness, intent }: Claim) -> Vec<Action> {
-        let (holds, is_better) = (self.assigned.is_some(), (fitness, mac) > (self.fitness, self.mac));
+        let holds = self.assigned.is_some();
+        let is_better = (fitness, mac) > (self.fitness, self.mac);
         match intent {
             // After a partition, the announcement ends the other holder and brings its clients here.
             Intent::Hold if holds && !is_better => self.hold(now),
             Intent::Hold => {
-                (self.holder, self.usage, self.unopposed_bids) = (Some((name, now)), None, 0);
+                self.holder = Some((name, now));
+                self.usage = None;
+                self.unopposed_bids = 0;
                 if self.fitness > fitness { self.bid(now) } else { self.release() }
             }
             Intent::Bid if holds && fitness > self.fitness => {
@@ -179,7 +182,10 @@ impl Election {
     }
 
     fn take(&mut self, now: u64) -> Vec<Action> {
-        (self.holder, self.usage, self.last_bid, self.unopposed_bids) = (None, None, None, 0);
+        self.holder = None;
+        self.usage = None;
+        self.last_bid = None;
+        self.unopposed_bids = 0;
         self.hold(now)
     }
 

@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn only_an_intact_frame_with_the_key_is_a_claim() {
-        let (address, mac) = (Ipv4Addr::new(192, 0, 2, 50), [2; 6]);
+        let address = Ipv4Addr::new(192, 0, 2, 50);
+        let mac = [2; 6];
         let [key, other] = [[1; 32], [2; 32]].map(|key| Keyring::new([&key[..]]));
         for (intent, without_key) in [
             (Intent::Bid, Some(Frame::StrangeBid(Fitness::Drained))),

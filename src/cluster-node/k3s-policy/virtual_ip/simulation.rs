@@ -129,7 +129,10 @@ impl Lan {
 
     fn restart(&mut self, at: usize) {
         let host = &mut self.hosts[at];
-        (host.election, host.is_hung, host.expiry, host.inbox) = (Some(Election::new(mac(at))), false, 0, Vec::new());
+        host.election = Some(Election::new(mac(at)));
+        host.is_hung = false;
+        host.expiry = 0;
+        host.inbox = Vec::new();
     }
 }
 
@@ -140,7 +143,10 @@ fn a_holder_that_hangs_crashes_or_loses_power_is_replaced_and_does_not_take_the_
         match lan.seed % 3 {
             0 => host.is_hung = true,
             1 => host.election = None,
-            _ => (host.election, host.expiry) = (None, 0),
+            _ => {
+                host.election = None;
+                host.expiry = 0;
+            }
         }
         let new = lan.settle(TAKEOVER_MS);
         assert_ne!(new, old, "seed {}", lan.seed);
@@ -178,7 +184,8 @@ fn an_unfit_holder_hands_over_at_once_unless_no_node_is_fitter() {
 fn the_nodes_leave_the_address_to_a_foreign_host_until_it_is_gone() {
     for (mut lan, old) in Lan::all() {
         let foreign = (old + 1) % lan.hosts.len();
-        (lan.hosts[foreign].election, lan.hosts[foreign].expiry) = (None, u64::MAX);
+        lan.hosts[foreign].election = None;
+        lan.hosts[foreign].expiry = u64::MAX;
         lan.run(8000);
         for _ in 0..40 {
             assert_eq!(lan.holders(0), [foreign], "seed {}", lan.seed);
@@ -213,7 +220,8 @@ fn after_any_faults_each_side_has_one_holder_which_is_the_fittest_and_stays() {
         for _ in 0..4 {
             lan.loss = lan.rng.fraction() / 2.0;
             for _ in 0..8 {
-                let (at, pause) = (lan.rng.below(lan.hosts.len()), lan.rng.below(3000));
+                let at = lan.rng.below(lan.hosts.len());
+                let pause = lan.rng.below(3000);
                 let host = &mut lan.hosts[at];
                 match lan.rng.below(7) {
                     0 => host.is_hung ^= true,

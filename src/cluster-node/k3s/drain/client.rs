@@ -62,7 +62,9 @@ impl<'a> Client<'a> {
         limit: Duration,
         record: impl Fn(Step) + Sync,
     ) -> (Outcome, Option<Node>) {
-        let (started, kubectl, mut own) = (Instant::now(), self.kubectl, None);
+        let started = Instant::now();
+        let kubectl = self.kubectl;
+        let mut own = None;
         let (mut drain, mut action) = Drain::start(&kubectl.node, purpose, within, limit);
         loop {
             let deadline = started + drain.deadline();

@@ -50,7 +50,8 @@ impl Farewell {
         if !self.withdrawals(until).is_ok_and(|pods| self.withdraw(pods, until)) {
             return;
         }
-        let (needed, end) = (started.elapsed() + PROXY_DELAY, Instant::now() + RESTORE_TIMEOUT);
+        let needed = started.elapsed() + PROXY_DELAY;
+        let end = Instant::now() + RESTORE_TIMEOUT;
         while Instant::now() < end && Instant::now() + needed < until {
             sleep(POLL_INTERVAL);
             if self.withdrawals(until).is_ok_and(|pods| self.withdraw(pods, until)) {
@@ -77,7 +78,8 @@ impl Farewell {
         until: Instant,
         ask: impl Fn(&Farewell, Instant) -> Result<T, String>,
     ) -> Option<Result<T, String>> {
-        let (mut servers, mut answer) = (living_servers(paths)?, None);
+        let mut servers = living_servers(paths)?;
+        let mut answer = None;
         servers.sort_by_key(|server| Some(*server) != self.server);
         for server in servers {
             self.server = Some(server);

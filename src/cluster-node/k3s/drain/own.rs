@@ -34,7 +34,8 @@ pub const EXIT_PODS_TERMINATING: u8 = 3;
 /// Drains this node within the time that PID 1 gives its `stop` command.
 pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
     let Some(kubectl) = Kubectl::of_kubelet(paths, config)? else { return Ok(()) };
-    let (started, budget) = (Instant::now(), stop_budget());
+    let started = Instant::now();
+    let budget = stop_budget();
     let is_server = config.k3s_role() == Ok(Some(k3s_policy::Role::Server));
     let purpose = if budget.is_shutdown() { Purpose::Shutdown } else { Purpose::Maintenance };
     let farewell = Farewell::new(paths, config).filter(|_| is_server && budget.is_shutdown());

@@ -44,7 +44,8 @@ pub fn verify(paths: &Paths, file: &Path) -> Result<(), Failure> {
 /// `is_confirmed`, only checks.
 pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result<(), Failure> {
     let (config, binary) = super::state::server(paths, "restore etcd")?;
-    let (own, token) = (Node::with_config(paths, &config)?.address, required_token(paths, &config)?);
+    let own = Node::with_config(paths, &config)?.address;
+    let token = required_token(paths, &config)?;
     let lock = open_lock(&paths.k3s_etcd_lock().with_extension("command"))?;
     if lock.try_lock().is_err() || paths.k3s_restore().exists() {
         return Err(refused(
@@ -177,7 +178,8 @@ fn await_reset(paths: &Paths, epoch: Epoch) -> Result<(), Failure> {
 
 /// Waits until the API works, and these servers vote in the new etcd.
 fn await_servers(paths: &Paths, binary: &Path, own: Ipv4Addr, token: &Token, others: &[Server]) -> Result<(), Failure> {
-    let (until, mut missing) = (Instant::now() + JOIN_TIMEOUT, others.to_vec());
+    let until = Instant::now() + JOIN_TIMEOUT;
+    let mut missing = others.to_vec();
     if !missing.is_empty() {
         print_text(&format!("waiting for {} to join again\n", names(&missing)))?;
     }

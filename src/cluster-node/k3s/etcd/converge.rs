@@ -217,7 +217,8 @@ impl Unit<'_> {
             drop(self.lock.set_len(0));
             let is_late = child.try_wait()?.is_none();
             child.kill()?;
-            let (status, line) = (child.wait()?, last_line.join().unwrap_or_default());
+            let status = child.wait()?;
+            let line = last_line.join().unwrap_or_default();
             Ok(match (status.success(), is_late) {
                 (true, _) => Ok(()),
                 (false, true) => Err(format!("k3s did not finish in {} s: {line}", RESET_TIMEOUT.as_secs())),

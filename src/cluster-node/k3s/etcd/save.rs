@@ -88,7 +88,8 @@ pub(crate) fn save_stopped(paths: &Paths, file: &Path) -> Result<bool, String> {
     };
 
     let mut copy = |to: &mut dyn Write| {
-        let (mut sum, mut piece) = (Sha256::new(), Vec::new());
+        let mut sum = Sha256::new();
+        let mut piece = Vec::new();
         while (&mut database).take(1 << 20).read_to_end(&mut piece)? > 0 {
             sum.update(&piece);
             to.write_all(&piece)?;
@@ -151,7 +152,8 @@ pub(super) fn write_new(path: &Path, write: impl FnOnce(&mut dyn Write) -> Resul
 
 /// Copies a snapshot, and verifies the bytes that were copied.
 pub(super) fn copy_verified(from: &mut dyn Read, to: &mut dyn Write, token: &Token) -> io::Result<Result<(), Defect>> {
-    let (mut verifier, mut piece) = (Verifier::new(token), Vec::new());
+    let mut verifier = Verifier::new(token);
+    let mut piece = Vec::new();
     loop {
         piece.clear();
         if (&mut *from).take(1 << 20).read_to_end(&mut piece)? == 0 {

@@ -79,7 +79,8 @@ pub(super) fn record_failure(paths: &Paths) -> std::io::Result<()> {
 /// The warning about a k3s that gets no more patches.
 pub fn version_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let finding = || {
-        let (running, releases) = (version_report(paths, config?)?.version?, read(paths)?);
+        let running = version_report(paths, config?)?.version?;
+        let releases = read(paths)?;
         let file = config_file::read(paths).ok()??;
         releases.end_of_patches(running, in_force(paths, &file).is_some())
     };
@@ -123,7 +124,8 @@ impl<'a> Chooser<'a> {
     /// Chooses again.
     pub fn update(&mut self, store: &Store, trial: Option<&Trial>) {
         if let Ok(Config { discovery, roles, .. }) = config_file::load(self.paths) {
-            (self.config.discovery, self.config.roles.k3s) = (discovery, roles.k3s);
+            self.config.discovery = discovery;
+            self.config.roles.k3s = roles.k3s;
             self.config.roles.enabled = roles.enabled;
         }
 

@@ -80,7 +80,8 @@ impl Request {
 /// Before PID 1 looks for the program `k3s`: links the stored binary that is to run. The unit reports what is missing.
 pub fn select_at_boot(paths: &Paths, file: &NodeYaml) {
     let store = Store::new(paths);
-    let (stored, last) = (store.list(), store.last_selected());
+    let stored = store.list();
+    let last = store.last_selected();
     // Only the unit ends a trial, because the image's k3s may be too old for the data by now.
     let on_trial = K3S_TRIAL.intact(paths).flatten().map(|trial| trial.binary);
     let on_trial = on_trial.filter(|binary| last == Some(*binary) && stored.contains(binary));
@@ -442,6 +443,7 @@ fn open_on_partition(name: &str) -> Result<Stream, String> {
     let output = command.args(["config", "read", name]).stdin(Stdio::null()).stderr(Stdio::inherit()).output();
     let output = output.ok().filter(|output| output.status.success());
     let content = output.ok_or_else(|| unreadable("it is missing or unreadable"))?.stdout;
-    let (total, mut content) = (Some(content.len() as u64), std::io::Cursor::new(content));
+    let total = Some(content.len() as u64);
+    let mut content = std::io::Cursor::new(content);
     Ok(Stream { total, read: Box::new(move |buffer| content.read(buffer).map_err(|error| reason(&error))) })
 }

@@ -31,7 +31,8 @@ fn request_path(keys: &Keyring, binary: Checksum, client: Ipv4Addr, server: Ipv4
 /// The binary that a member asks for; `None` if the request is not a member's.
 fn requested(keys: &Keyring, path: &str, client: IpAddr, server: Ipv4Addr) -> Option<Checksum> {
     let (binary, tag) = path.strip_prefix('/')?.split_once('/')?;
-    let (binary, tag) = (Checksum::parse(binary)?, from_hex(tag)?);
+    let binary = Checksum::parse(binary)?;
+    let tag = from_hex(tag)?;
     keys.verify_tag(&message(binary, client, server), &tag).then_some(binary)
 }
 
@@ -44,7 +45,8 @@ pub(super) fn ask(paths: &Paths, config: &Config, peer: Ipv4Addr, binary: Checks
 
 /// Serves the stored binaries at this node's mesh address, until the program ends.
 pub(super) fn serve(paths: &Paths, store: &Store, own: Ipv4Addr, interface: &str) -> io::Result<()> {
-    let (keys, store) = (paths.keyring(), store.clone());
+    let keys = paths.keyring();
+    let store = store.clone();
     // The keys are read for each request, because they may be rotated.
     let find = move |path: &str, client| {
         File::open(store.path(requested(&keyring::read(&keys).ok()??, path, client, own)?)).ok()
@@ -59,8 +61,8 @@ mod tests {
     #[test]
     fn only_a_request_with_the_key_of_the_cluster_is_answered() {
         let keys = |bytes: &[u8]| Keyring::new(bytes.chunks(32));
-        let (binary, [client, server, other]) =
-            (Checksum([7; 32]), [1, 2, 3].map(|last| Ipv4Addr::new(10, 42, 0, last)));
+        let binary = Checksum([7; 32]);
+        let [client, server, other] = [1, 2, 3].map(|last| Ipv4Addr::new(10, 42, 0, last));
         let path = request_path(&keys(&[1; 32]), binary, client, server);
         let rotating = keys(&[[2; 32], [1; 32]].concat());
         assert_eq!(requested(&rotating, &path, client.into(), server), Some(binary));

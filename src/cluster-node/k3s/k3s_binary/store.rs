@@ -140,7 +140,8 @@ impl Store {
         let previous = linked(&self.unpacked.join("previous"));
         for old in checksums_in(&self.unpacked).filter(|found| *found != current && Some(*found) != previous) {
             // k3s takes a directory with its name for complete, so it must lose that name first.
-            let (from, to) = (self.unpacked.join(old.to_string()), self.unpacked.join("removed"));
+            let from = self.unpacked.join(old.to_string());
+            let to = self.unpacked.join("removed");
             drop(fs::remove_dir_all(&to));
             drop(fs::rename(from, &to).and_then(|()| fs::remove_dir_all(to)));
         }
@@ -207,7 +208,8 @@ fn copy(
     read: &mut dyn FnMut(&mut [u8]) -> Result<usize, String>,
     write: &mut dyn FnMut(&[u8]) -> Result<(), Fault>,
 ) -> Result<Checksum, Fault> {
-    let (mut sum, mut buffer) = (Sha256::new(), vec![0; 1 << 16]);
+    let mut sum = Sha256::new();
+    let mut buffer = vec![0; 1 << 16];
     loop {
         let count = read(&mut buffer).map_err(Fault::Unavailable)?;
         let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else {
@@ -240,7 +242,8 @@ mod tests {
     #[test]
     fn a_refused_binary_leaves_no_file() {
         let root = std::env::temp_dir().join(format!("clusteros-init-k3s-refused-{}", std::process::id()));
-        let (store, page) = (Store::new(&Paths::new(root.clone())), Checksum(Sha256::digest("<html>").into()));
+        let store = Store::new(&Paths::new(root.clone()));
+        let page = Checksum(Sha256::digest("<html>").into());
         let fault = |wanted, total, end: Result<usize, String>| {
             let mut results = [Ok(6), end].into_iter();
             let read = Box::new(move |buffer: &mut [u8]| {

@@ -40,7 +40,8 @@ impl Plan {
     /// repairs.
     pub(crate) fn prepare(&self, paths: &Paths) -> Result<Facts, Failure> {
         notify::status("preparing this host for k3s");
-        let (mut failed, mut done) = (Failures::new(), BTreeSet::new());
+        let mut failed = Failures::new();
+        let mut done = BTreeSet::new();
         let mut arguments = Vec::new();
         // If there is an obstacle that cannot be repaired, nothing is changed.
         self.judge(&plan(&self.inspect(paths, None, Vec::new()), &failed), false)?;

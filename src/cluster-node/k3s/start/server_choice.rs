@@ -42,7 +42,8 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
     // The last server of a cluster that has shrunk has no other one to join.
     let is_obsolete = has_data && stored.server().is_some_and(|server| is_expelled(paths, plan, server));
     let stored = if is_obsolete { Stored::Unusable } else { stored };
-    let (expect, silent) = (plan.config.discovery.expect, silent_servers(paths));
+    let expect = plan.config.discovery.expect;
+    let silent = silent_servers(paths);
     let mut choice = Choice { role: plan.role, bootstrap: plan.bootstrap, expect, has_data, stored, silent };
     let voter = choice.election_size().zip(plan.own.as_ref());
     let mut election = voter.map(|(size, (id, _))| Election::new(paths, id, &plan.name, size)).transpose()?;

@@ -42,7 +42,8 @@ pub fn down(paths: &Paths) -> Result<(), Failure> {
         return Err(Failure { code: 1, text: format!("unable to end the pods of k3s: {cause}") });
     }
     let mut left = Vec::new();
-    let (started, budget) = (Instant::now(), stop_budget());
+    let started = Instant::now();
+    let budget = stop_budget();
     let running = Running::all(paths);
     let all = running.as_deref().unwrap_or_default();
     let time_left = || budget.pods().saturating_sub(started.elapsed());
@@ -101,7 +102,8 @@ fn remove_rules(paths: &Paths, tool: &str) -> Result<(), String> {
 /// Returns why the cleanup must not run: the pods may be the host's, or k3s is still running.
 fn refusal_reason(paths: &Paths, pods: &Pods) -> Option<String> {
     if pods.exist() {
-        let (container, cgroup) = (facts::in_container(), facts::cgroup());
+        let container = facts::in_container();
+        let cgroup = facts::cgroup();
         let mountinfo = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         // With cgroup v1 only the pid namespace separates the host's processes from the container's.
         let seen = match cgroup.unified {

@@ -78,7 +78,8 @@ impl Running {
     }
 
     fn stop(&self, paths: &Paths, node: Option<Ipv4Addr>, within: Duration, reports: &Sender<Report>) {
-        let (started, Container { pod, grace, .. }) = (Instant::now(), &self.container);
+        let started = Instant::now();
+        let Container { pod, grace, .. } = &self.container;
         // With a grace period of 0 kubelet runs no hook either.
         if let Some(hook) = self.container.hook.as_ref().filter(|_| !grace.is_zero())
             && let Err(cause) = self.run_hook(paths, node, hook, started + self.container.hook_timeout(within))
@@ -97,7 +98,8 @@ impl Running {
             return;
         }
 
-        let (after, granted) = (started.elapsed().as_secs(), self.container.granted());
+        let after = started.elapsed().as_secs();
+        let granted = self.container.granted();
         let cause = if granted > within { Cause::CutShort } else { Cause::GracePeriod };
         // A pod with a grace period of 0 asks to be killed.
         if !grace.is_zero() {

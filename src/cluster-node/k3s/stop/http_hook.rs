@@ -10,7 +10,8 @@ use k3s_policy::containers::HttpGet;
 pub(super) fn send(get: &HttpGet, host: &str, within: Duration) -> Result<(), String> {
     // The name of the host is resolved without a timeout, so the caller waits for a thread instead.
     let (sender, receiver) = std::sync::mpsc::channel();
-    let (get, host) = (get.clone(), host.to_owned());
+    let get = get.clone();
+    let host = host.to_owned();
     std::thread::spawn(move || {
         let result = if get.is_https { https(&get, &host) } else { http(&get, &host) };
         drop(sender.send(result.map_err(|error| format!("{host} port {}: {error}", get.port))));

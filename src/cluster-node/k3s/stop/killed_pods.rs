@@ -45,8 +45,10 @@ pub(crate) fn record<T>(
 /// Returns when the sender of `reports` is gone.
 fn watch(paths: &Paths, containers: &[Running], is_shutdown: bool, reports: &Receiver<Report>) {
     let mut alive: Vec<&Running> = containers.iter().collect();
-    let (mut removed, mut killed) = (BTreeMap::new(), Kills::new());
-    let (mut stored, mut is_over) = (None, false);
+    let mut removed = BTreeMap::new();
+    let mut killed = Kills::new();
+    let mut stored = None;
+    let mut is_over = false;
     loop {
         let exited: Vec<&Running> = alive.extract_if(.., |running| !running.is_alive()).collect();
         // A report is sent before its SIGKILL, so it is here by now.

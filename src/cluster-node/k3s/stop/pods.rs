@@ -77,7 +77,8 @@ impl Pods {
         let read = |pid: i32, file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
         let all = || self.processes(&self.cgroups(PODS_CGROUP)).into_iter();
         let kill = |pid: i32| {
-            let (name, cgroup) = (read(pid, "comm")?, read(pid, "cgroup")?);
+            let name = read(pid, "comm")?;
+            let cgroup = read(pid, "cgroup")?;
             // A supervisor in the container would start the process again at once.
             kill_all(&[], || all().filter(|other| read(*other, "cgroup").as_ref() == Some(&cgroup)).collect());
             Some(name.trim().to_owned())

@@ -64,7 +64,9 @@ fn sockets(protocol: Protocol, port: u16) -> Vec<PathBuf> {
     let suffix = format!(":{port:04X}");
     let socket = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
+        let local = fields.get(1)?;
+        let state = fields.get(3)?;
+        let inode = fields.get(9)?;
         let serves = local.ends_with(&suffix) && (protocol != Protocol::Tcp || *state == LISTENING);
         serves.then(|| PathBuf::from(format!("socket:[{inode}]")))
     };

@@ -40,7 +40,8 @@ pub(super) fn listen(address: Ipv4Addr) -> io::Result<TcpListener> {
 
 /// Forwards connections until the future is dropped.
 pub(super) async fn serve(paths: Paths, listener: TcpListener) {
-    let (mut connections, mut clients) = (JoinSet::new(), Vec::<(Id, IpAddr)>::new());
+    let mut connections = JoinSet::new();
+    let mut clients = Vec::<(Id, IpAddr)>::new();
     loop {
         let Ok((stream, from)) = listener.accept().await else {
             sleep(ATTEMPT_DELAY).await;
@@ -91,7 +92,8 @@ fn servers(paths: &Paths) -> Vec<Ipv4Addr> {
 /// Connects to the first server that answers `hello`. A connection alone proves nothing, because the kernel accepts it
 /// for a k3s that hangs.
 async fn first_to_answer(servers: Vec<Ipv4Addr>, hello: Vec<u8>) -> io::Result<TcpStream> {
-    let (mut servers, mut attempts) = (servers.into_iter(), JoinSet::new());
+    let mut servers = servers.into_iter();
+    let mut attempts = JoinSet::new();
     loop {
         if let Some(server) = servers.next() {
             attempts.spawn(greet(server, hello.clone()));

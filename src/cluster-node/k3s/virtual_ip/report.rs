@@ -21,7 +21,8 @@ pub(super) fn write(paths: &Paths, status: &Status) {
         Some(warning) => warn!("{warning}"),
         None => info!("virtual IP {}", printable(&status.text())),
     }
-    let (path, text) = (paths.virtual_ip_json(), serde_json::to_string(status).unwrap_or_default());
+    let path = paths.virtual_ip_json();
+    let text = serde_json::to_string(status).unwrap_or_default();
     if let Err(error) = files::replace(&path, &text, false, Location::Run) {
         warn!("unable to write {}: {error}; the status shows an old state of the virtual IP", path.display());
     }

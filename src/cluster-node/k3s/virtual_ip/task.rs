@@ -47,7 +47,8 @@ impl Task {
             report::write(paths, &Status { address, state: State::Failed { why } });
             return Ok(None);
         };
-        let (must_stop, (sender, health)) = (Arc::default(), watch::channel(Fitness::Leaving));
+        let must_stop = Arc::default();
+        let (sender, health) = watch::channel(Fitness::Leaving);
         let candidate = Candidate {
             paths: paths.clone(),
             address,
@@ -105,20 +106,23 @@ impl Candidate {
     /// Takes part in the election until the interface changes or the agent stops. ENODEV if no interface fits.
     async fn attend(&mut self) -> io::Result<()> {
         let lan = Lan::find(self.address)?.ok_or_else(|| io::Error::from_raw_os_error(libc::ENODEV))?;
-        let (socket, links) = (ArpSocket::open(&lan)?, Links::open()?);
+        let socket = ArpSocket::open(&lan)?;
+        let links = Links::open()?;
         let mut proxy = JoinSet::new();
         if self.role == Role::Agent {
             proxy.spawn(api_proxy::serve(self.paths.clone(), api_proxy::listen(self.address)?));
         }
         // An agent that has crashed may have left the address.
         links.remove_virtual_ip(lan.index).await?;
-        let (index, result) = (lan.index, self.elect(lan, &socket, &links).await);
+        let index = lan.index;
+        let result = self.elect(lan, &socket, &links).await;
         proxy.shutdown().await;
         result.and(links.remove_virtual_ip(index).await)
     }
 
     async fn elect(&mut self, mut lan: Lan, socket: &ArpSocket, links: &Links) -> io::Result<()> {
-        let (mut election, mut buffer) = (Election::new(lan.mac), [0; MAX_FRAME_BYTES]);
+        let mut election = Election::new(lan.mac);
+        let mut buffer = [0; MAX_FRAME_BYTES];
         let [mut ticks, mut refreshes] = [Duration::from_millis(TICK_MS), REFRESH_INTERVAL].map(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -26,7 +26,8 @@ const NOT_FOUND: &str = "Error from server (NotFound)";
 
 /// Runs for ever. Any node but a server sleeps.
 pub async fn replicate_addons(paths: Paths) {
-    let (mut schedule, started) = (Schedule::default(), Instant::now());
+    let mut schedule = Schedule::default();
+    let started = Instant::now();
     loop {
         sleep(URGENT_INTERVAL).await;
         let Some(alive) = inspection::members(&paths).map(|members| members.alive) else { continue };

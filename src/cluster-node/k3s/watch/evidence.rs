@@ -128,7 +128,8 @@ pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
     let role = enabled_role(&config)?;
     Kubectl::of_kubelet(paths, &config).ok()??;
     supervisor::state("k3s").filter(|state| matches!(state, ActiveState::Active | ActiveState::Activating))?;
-    let (observer, began) = (Observer::new(paths, sandbox_image(paths)), Instant::now());
+    let observer = Observer::new(paths, sandbox_image(paths));
+    let began = Instant::now();
     let server_program = (role == Role::Server).then(|| k3s_binary::fingerprint(paths));
     let mut best = None;
     loop {

@@ -100,7 +100,8 @@ pub fn fresh(paths: &Paths, config: &Config) -> Inspection {
 
 /// The PodDisruptionBudgets that would stop a rollout; `None` if this node is no server, or its API does not answer.
 pub fn strict_budgets(paths: &Paths, config: &Config) -> Option<Vec<String>> {
-    let (admin, until) = (Kubectl::find(paths, config).ok()??, Instant::now() + INSPECTION_TIMEOUT);
+    let admin = Kubectl::find(paths, config).ok()??;
+    let until = Instant::now() + INSPECTION_TIMEOUT;
     let mut objects = Objects { budgets: list(&admin, &requests::budgets(), until).ok()?, ..Objects::default() };
     if !objects.budgets.is_empty() {
         objects.nodes = list(&admin, &requests::nodes(), until).ok()?;

@@ -47,7 +47,8 @@ pub async fn inspector(paths: Paths) {
         if present == alive && Instant::now() < next {
             continue;
         }
-        (alive, next) = (present.clone(), Instant::now() + URGENT_INTERVAL);
+        alive = present.clone();
+        next = Instant::now() + URGENT_INTERVAL;
 
         // The task `watch` warns of a configuration that cannot be loaded.
         let Ok(config) = config_file::load(&paths) else { continue };
@@ -92,7 +93,8 @@ impl Inspector {
         let refusal = written.as_ref().and_then(|result| lease::refusal(result.as_ref().err()?));
         let is_holder = matches!(written, Some(Ok(_))) || refusal.is_some();
         if is_holder != self.is_holder {
-            (self.is_holder, self.countdown) = (is_holder, 0);
+            self.is_holder = is_holder;
+            self.countdown = 0;
         }
 
         let scope = match (is_holder, self.countdown) {

@@ -21,7 +21,8 @@ pub async fn unblock_ports(paths: Paths, host: Host) {
     let mut logged = Ok(false);
     loop {
         if paths.resolve(Path::new(PROXY_KUBECONFIG)).exists() {
-            let (paths, host) = (paths.clone(), host.clone());
+            let paths = paths.clone();
+            let host = host.clone();
             let Ok(outcome) = spawn_blocking(move || look(&paths, &host)).await else { return };
             match &outcome {
                 Ok(true) if outcome != logged => {

@@ -27,7 +27,8 @@ pub(super) struct Reader {
 impl Reader {
     /// `None` if k3s has never run here.
     pub(super) fn find(paths: &Paths, config: &Config, timeout: Duration) -> Option<Reader> {
-        let (kubelet, admin) = (Kubectl::of_kubelet(paths, config).ok()??, Kubectl::find(paths, config).ok()?);
+        let kubelet = Kubectl::of_kubelet(paths, config).ok()??;
+        let admin = Kubectl::find(paths, config).ok()?;
         let with = |file: &str| {
             let credentials = Some(paths.resolve(Path::new(file))).filter(|file| file.exists())?;
             admin.clone().or(Some(Kubectl { credentials, ..kubelet.clone() }))
@@ -64,7 +65,8 @@ impl Reader {
 
     /// The workloads that are not excluded; `None` on an agent, which may not read them.
     pub(super) fn workloads(&self) -> Option<Result<Workloads, String>> {
-        let (admin, until) = (self.admin.as_ref()?, Instant::now() + self.timeout);
+        let admin = self.admin.as_ref()?;
+        let until = Instant::now() + self.timeout;
         Some(thread::scope(|scope| {
             let namespaces = scope.spawn(|| list(admin, &requests::namespaces(), until));
             let of_kind = |kind: &WorkloadKind| list::<Workload>(admin, &requests::workloads(*kind), until);

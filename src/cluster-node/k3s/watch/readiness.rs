@@ -31,7 +31,9 @@ const FAILURE_PERIOD_MS: u64 = 30 * 60 * 1000;
 /// The state of this node in Kubernetes; `None` if k3s is disabled, or has neither started nor failed here yet. With
 /// `recent`, an earlier answer "ready" is reused, because kubectl takes much CPU time.
 pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Condition> {
-    let (role, binary, state) = (enabled_role(config)?, program()?, supervisor::state("k3s"));
+    let role = enabled_role(config)?;
+    let binary = program()?;
+    let state = supervisor::state("k3s");
     let is_down = matches!(state, Some(ActiveState::Activating | ActiveState::Failed));
     let credentials = paths.resolve(Path::new(KUBELET_KUBECONFIG));
     // While an operator has stopped the unit k3s-pods, PID 1 keeps k3s waiting, so both units are checked.

@@ -45,7 +45,8 @@ pub(super) fn advance(
 ) -> (Duration, Option<String>) {
     let kubectl = if role == Role::Server { Kubectl::find(paths, config) } else { Kubectl::of_kubelet(paths, config) };
     let Ok(Some(kubectl)) = kubectl else { return (LONG_INTERVAL, None) };
-    let (certificates, now) = (certificates(paths, role), node::clock::now());
+    let certificates = certificates(paths, role);
+    let now = node::clock::now();
     let attempt = K3S_RENEWAL.intact(paths);
     let facts = Facts {
         name: &kubectl.node,

@@ -27,7 +27,8 @@ use units::logs::line::stamp;
 
 /// Runs for ever. At rest a server only reads the agent's report, and any other node sleeps.
 pub async fn steward(paths: Paths) {
-    let (mut steward, started) = (Steward::default(), Instant::now());
+    let mut steward = Steward::default();
+    let started = Instant::now();
     let mut report: Option<FileWatch> = None;
     loop {
         match &mut report {

@@ -25,7 +25,9 @@ const TRIAL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs for ever. A warning is logged once, as long as it stays the same.
 pub async fn watch(paths: Paths, checks: RunChecks) {
-    let (mut renewal, mut interval, mut logged) = (Renewal::default(), SHORT_INTERVAL, None);
+    let mut renewal = Renewal::default();
+    let mut interval = SHORT_INTERVAL;
+    let mut logged = None;
     loop {
         let _: Result<(), _> = timeout(interval, restart::BEGUN.notified()).await;
         let config = config_file::or_warn(config_file::load(&paths));

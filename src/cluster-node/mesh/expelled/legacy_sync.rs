@@ -38,7 +38,8 @@ mod tests {
             seeds.iter().for_each(|seed| assert!(all.add(one(*seed))));
             all
         };
-        let (mut few, mut many) = (of(&[9]), of(&[3, 4, 5, 6, 7, 8]));
+        let mut few = of(&[9]);
+        let mut many = of(&[3, 4, 5, 6, 7, 8]);
         assert_eq!(Expelled::default().digest(), None);
         assert_eq!(of(&[3, 4]).digest(), of(&[4, 3]).digest());
         let mut asked = 0;

@@ -68,7 +68,8 @@ pub struct Expelled(Vec<Expulsion>);
 impl Expelled {
     /// Parses the file: the valid lines, and the error of the first invalid one.
     pub fn parse(text: &str) -> (Expelled, Option<String>) {
-        let (mut all, mut wrong) = (Expelled::default(), None);
+        let mut all = Expelled::default();
+        let mut wrong = None;
         for (line, number) in text.lines().zip(1..).filter(|(line, _)| !line.trim().is_empty()) {
             match line.parse() {
                 Ok(one) => drop(all.add(one)),
@@ -149,7 +150,8 @@ mod tests {
         let mut bytes = [high; 32];
         bytes[0] = low;
         let identity = Identity::from_seed(&bytes);
-        let (node_id, key) = (identity.node_id().clone(), identity.wireguard_key());
+        let node_id = identity.node_id().clone();
+        let key = identity.wireguard_key();
         Expulsion { node_id, key, at: 1_798_000_000, by: "node1".to_owned(), name: format!("node{seed}") }
     }
 

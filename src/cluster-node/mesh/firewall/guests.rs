@@ -32,10 +32,12 @@ impl GuestFilter {
     /// The chains for the WireGuard interface with this name. A chain comes before those that refer to it.
     pub fn chains(&self, interface: &str) -> Vec<Chain> {
         let closed = |protocol, ports| rule([Match::Protocol(protocol), Match::Port(ports)], Verdict::Drop);
-        let (mut guest, mut prerouting, mut postrouting) = (Vec::new(), Vec::new(), Vec::new());
+        let mut guest = Vec::new();
+        let mut prerouting = Vec::new();
+        let mut postrouting = Vec::new();
         for (address, services) in &self.guests {
-            let (from, source) =
-                (Match::From(Interface::Named(interface.to_owned())), Match::Source((*address).into()));
+            let from = Match::From(Interface::Named(interface.to_owned()));
+            let source = Match::Source((*address).into());
             let to_services = |services: Subnet| {
                 rule([from.clone(), source.clone(), Match::Destination(services.into())], Verdict::Accept)
             };

@@ -131,7 +131,8 @@ fn port(text: &str) -> Result<u16, NotPorts> {
 
 impl Display for Ports {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let (first, last) = (self.range.start(), self.range.end());
+        let first = self.range.start();
+        let last = self.range.end();
         if first == last { write!(f, "{first}") } else { write!(f, "{first}-{last}") }?;
         self.protocol.map_or(Ok(()), |protocol| write!(f, "/{}", protocol.word()))
     }

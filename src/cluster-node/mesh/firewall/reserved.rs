@@ -21,7 +21,8 @@ pub fn untracked(host: &Host) -> [Chain; 2] {
     let except = |side: fn(_) -> Match| -> Vec<_> {
         host.ranges.iter().map(|range| rule([side((*range).into())], Verdict::Accept)).collect()
     };
-    let (mut inbound, mut outbound) = (except(Match::Destination), except(Match::Source));
+    let mut inbound = except(Match::Destination);
+    let mut outbound = except(Match::Source);
     for (protocol, port) in cluster_ports(host).into_iter().chain([(Protocol::Tcp, SSH_PORT)]) {
         inbound.push(rule([Match::Protocol(protocol), Match::Port(port..=port), Match::ToHost], Verdict::Untrack));
         outbound.push(rule([Match::Protocol(protocol), Match::SourcePort(port)], Verdict::Untrack));

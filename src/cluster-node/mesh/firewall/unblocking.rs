@@ -40,7 +40,8 @@ impl Block {
 /// The chains that exempt the blocked ports of `host` from conntrack; `None` if no port is blocked. `saved` is the
 /// output of `iptables-save` and `ip6tables-save`.
 pub fn chains(host: &Host, saved: &str) -> Option<[Chain; 2]> {
-    let (mut inbound, mut outbound) = (Vec::new(), Vec::new());
+    let mut inbound = Vec::new();
+    let mut outbound = Vec::new();
     let blocks =
         saved.lines().filter_map(Block::parse).filter(|it| cluster_ports(host).contains(&(it.protocol, it.port)));
     for Block { address, protocol, port, is_outbound } in blocks {

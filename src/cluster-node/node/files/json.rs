@@ -80,7 +80,8 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
     pub fn read_for_update(&self, paths: &Paths) -> io::Result<Option<T>> {
         match self.read(paths) {
             Err(error) if is_damage(&error) => {
-                let (path, copy) = (self.path(paths), self.copy(paths));
+                let path = self.path(paths);
+                let copy = self.copy(paths);
                 fs::rename(&path, &copy)?;
                 warn!("unable to read {}: {}; it is {} now", path.display(), reason(&error), copy.display());
                 Ok(None)

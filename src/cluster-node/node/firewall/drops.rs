@@ -117,7 +117,8 @@ impl Drops {
 pub fn reset(interface: &str) -> io::Result<()> {
     let mesh = || Interface::Named(interface.to_owned());
     let count = |more: &[Match]| Rule { matches: [&[Match::From(mesh())], more].concat(), verdict: Verdict::Count };
-    let (udp, port) = (Match::Protocol(Protocol::Udp), cluster::summary::PORT);
+    let udp = Match::Protocol(Protocol::Udp);
+    let port = cluster::summary::PORT;
     let input = vec![count(&[udp.clone(), Match::Port(port..=port)])];
     let forward =
         vec![count(&[Match::To(mesh()), udp]), count(&[Match::To(mesh()), Match::Protocol(Protocol::Tcp), Match::Syn])];

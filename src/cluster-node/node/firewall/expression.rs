@@ -147,7 +147,8 @@ fn in_network(network: Network, (ipv4_offset, ipv6_offset): (u32, u32)) -> Vec<E
 
 /// The kernel compares bytes, so ports in network byte order are compared as numbers.
 fn in_range(load: Expressions, range: &RangeInclusive<u16>) -> Vec<Expressions> {
-    let (first, last) = (range.start().to_be_bytes(), range.end().to_be_bytes());
+    let first = range.start().to_be_bytes();
+    let last = range.end().to_be_bytes();
     if first == last {
         return vec![load, equals(&first)];
     }

@@ -65,7 +65,8 @@ impl GuestTable {
                 self.sockets.insert((Arc::new(Nftables::open_for(TABLE)?), events))
             }
         };
-        let (nftables, chains) = (Arc::clone(nftables), filter.chains(interface));
+        let nftables = Arc::clone(nftables);
+        let chains = filter.chains(interface);
         // A commit may wait for the kernel to load modules, which must not delay the other tasks.
         spawn_blocking(move || nftables.replace(Family::Inet, &chains)).await?
     }

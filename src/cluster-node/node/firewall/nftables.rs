@@ -160,7 +160,8 @@ impl Nftables {
     }
 
     fn chain_names(&self, table: &str, family: Family) -> io::Result<Vec<String>> {
-        let (request, mut names) = (NfTablesMessage::GetChain(ChainMessage { attributes: Vec::new() }), Vec::new());
+        let request = NfTablesMessage::GetChain(ChainMessage { attributes: Vec::new() });
+        let mut names = Vec::new();
         self.dump(table, family, request, |message| names.extend(message.chain())).map(|()| names)
     }
 
@@ -193,7 +194,8 @@ impl Nftables {
 
     /// The packets of each counting rule in our table, in the order in which the rules were loaded.
     pub fn packets(&self, family: Family) -> io::Result<Vec<u64>> {
-        let (attributes, mut packets) = (vec![RuleAttribute::Table(self.table.to_owned())], Vec::new());
+        let attributes = vec![RuleAttribute::Table(self.table.to_owned())];
+        let mut packets = Vec::new();
         let request = NfTablesMessage::GetRule(RuleMessage { attributes });
         self.dump(self.table, family, request, |rule| packets.extend(rule.packets()))?;
         Ok(packets)

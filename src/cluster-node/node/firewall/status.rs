@@ -67,7 +67,8 @@ impl Status {
         for mistake in &self.mistakes {
             log::warn!("unable to use all of {}: {mistake}", paths.node_yaml().display());
         }
-        let (path, text) = (paths.firewall_json(), serde_json::to_string_pretty(self).unwrap_or_default() + "\n");
+        let path = paths.firewall_json();
+        let text = serde_json::to_string_pretty(self).unwrap_or_default() + "\n";
         if let Err(error) = files::replace(&path, &text, false, Location::Run) {
             log::warn!("unable to write {}: {error}; 'node-agent status' does not show the firewall", path.display());
         }

@@ -106,7 +106,9 @@ impl Task {
         if wg::presence(&self.link).await? != Presence::Ours {
             return Ok(None);
         }
-        let (socket, paths, host) = (Arc::clone(nftables), self.paths.clone(), self.host.clone());
+        let socket = Arc::clone(nftables);
+        let paths = self.paths.clone();
+        let host = self.host.clone();
         // A commit may wait for the kernel to load modules, which must not delay the peers.
         let (mut outcome, retry, plan) =
             spawn_blocking(move || (plan.apply(&socket), reserved::load(&paths, &socket, &host), plan)).await?;

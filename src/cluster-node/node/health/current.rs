@@ -55,7 +55,8 @@ async fn verify_outages(document: &mut Document) {
             // A relay with ufw forwards pings, and nothing else.
             && (peer.outage != Some(Outage::NotForwarded) || passage::test(own, address).await != Passage::OnlyPings)
         {
-            (peer.outage, peer.connected) = (None, true);
+            peer.outage = None;
+            peer.connected = true;
         }
     };
     join_all(document.peers.iter_mut().filter(|peer| peer.outage.is_some()).map(verify)).await;

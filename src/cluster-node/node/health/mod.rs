@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn a_superseded_node_advises_no_expulsion() {
-        let (mut document, node_id) = (document(), mesh::Identity::from_seed(&[1; 32]).node_id().clone());
+        let mut document = document();
+        let node_id = mesh::Identity::from_seed(&[1; 32]).node_id().clone();
         let name = "node1".to_owned();
         document.missing =
             vec![Missing { name, node_id, last_seen: None, left: false, is_left_out: false, addresses: Vec::new() }];
@@ -138,13 +139,15 @@ mod tests {
     #[test]
     fn a_recent_handshake_does_not_hide_an_outage_and_a_name_conflict_explains_it() {
         let key: WgKey = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=".parse().unwrap();
-        let (psk, handshake) = (mesh::keyring::Psk::none(), Some(1000));
+        let psk = mesh::keyring::Psk::none();
+        let handshake = Some(1000);
         let peer =
             ObservedPeer { key, endpoint: None, allowed: Vec::new(), keepalive: 0, psk, handshake, rx: 0, tx: 0 };
         let device = Observed { peers: vec![peer], ..Observed::default() };
         for outage in [None, Some(Outage::NoCommonPeer)] {
             let mut document = document();
-            (document.peers[0].key, document.peers[0].outage) = (Some(key.to_string()), outage);
+            document.peers[0].key = Some(key.to_string());
+            document.peers[0].outage = outage;
             document.observe("kernel", LinkStatus::default(), Some(&device), 1030);
             assert_eq!(document.peers[0].connected, outage.is_none());
             assert_eq!(last(&document, &Kind::Tunnel).is_some(), outage.is_some());

@@ -42,7 +42,8 @@ pub fn download(paths: &Paths, url: &str, route: Route, progress: &mut dyn FnMut
     let unwritable =
         |error: io::Error| format!("unable to write {}: {}; nothing was changed", path.display(), reason(&error));
     let mut file = files::create_unnamed(&path).map_err(unwritable)?;
-    let (mut buffer, mut done) = (vec![0; 1 << 16], 0);
+    let mut buffer = vec![0; 1 << 16];
+    let mut done = 0;
     loop {
         progress(Transfer { stage: Stage::Download, done, total });
         let count = read(&mut buffer)?;

@@ -140,7 +140,9 @@ pub async fn converge(links: &Links, store: &mut Store) -> io::Result<bool> {
     }
     store.save();
 
-    let (mut kept, mut failures, mut gained) = (Vec::new(), Vec::new(), Vec::new());
+    let mut kept = Vec::new();
+    let mut failures = Vec::new();
+    let mut gained = Vec::new();
     for (name, step) in steps {
         match perform(links, &mut store.state, &name, &step).await {
             Ok(true) if !gained.contains(&name) => gained.push(name),

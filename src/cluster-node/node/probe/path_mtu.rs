@@ -50,7 +50,8 @@ pub struct Prober {
 impl Prober {
     /// Starts the task that measures.
     pub fn start() -> Prober {
-        let ((reports, receiver), (sender, limits)) = (watch::channel(None), watch::channel(Limits::new()));
+        let (reports, receiver) = watch::channel(None);
+        let (sender, limits) = watch::channel(Limits::new());
         tokio::spawn(run(receiver, sender));
         Prober { reports, limits }
     }
@@ -73,7 +74,8 @@ impl Prober {
 
 /// What `node-agent status` says about a peer with a smaller MTU.
 pub(crate) fn note(peer: &Peer) -> Option<String> {
-    let (name, mtu) = (&peer.name, peer.mtu?);
+    let name = &peer.name;
+    let mtu = peer.mtu?;
     let ipv6 = if mtu < ula::MIN_MTU { "; IPv6 needs 1280" } else { "" };
     // A node that announces no version does not measure.
     let older =
@@ -83,7 +85,9 @@ pub(crate) fn note(peer: &Peer) -> Option<String> {
 }
 
 async fn run(mut reports: watch::Receiver<Option<Document>>, limits: watch::Sender<Limits>) {
-    let (mut schedule, mut known, mut last_error) = (Schedule::default(), None, None);
+    let mut schedule = Schedule::default();
+    let mut known = None;
+    let mut last_error = None;
     while reports.changed().await.is_ok() {
         let Some(document) = reports.borrow_and_update().clone() else { continue };
         let error = update(&document, &mut schedule, &mut known).await.err().map(|error| reason(&error));
@@ -229,7 +233,8 @@ async fn probe(socket: &UdpSocket, size: usize) -> io::Result<Outcome> {
 
 /// Waits for an answer of at most `size` bytes to one of the pings with these `tokens`.
 async fn answer(socket: &UdpSocket, size: usize, tokens: &[Token], limit: Duration) -> Option<Token> {
-    let (deadline, mut buffer) = (Instant::now() + limit, vec![0; size]);
+    let deadline = Instant::now() + limit;
+    let mut buffer = vec![0; size];
     loop {
         // The error is that of an ICMP message, and is reported once.
         let length = timeout_at(deadline, socket.recv(&mut buffer)).await.ok()?.unwrap_or(0);
@@ -259,7 +264,8 @@ mod tests {
     #[test]
     fn a_forwarded_path_changes_only_with_the_endpoint_of_its_relay() {
         let relay = crate::sample_report::document().peers.remove(0);
-        let (address, via) = ([10, 42, 0, 9].into(), Some(relay.name.clone()));
+        let address = [10, 42, 0, 9].into();
+        let via = Some(relay.name.clone());
         let mut peers = [Peer { name: "far".to_owned(), address: Some(address), via, ..relay.clone() }, relay];
         let before = paths(&peers, 1420);
         for (index, stays) in [(0, true), (1, false)] {

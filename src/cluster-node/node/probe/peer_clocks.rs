@@ -45,7 +45,8 @@ pub async fn compare(paths: &Paths, document: Option<&Document>, limit: Duration
         Some(document) => ask(document.own.address, reachable(document), limit).await.unwrap_or_default(),
         None => Vec::new(),
     };
-    let (own, now_ms) = (clock::reading(paths), clock::clocks().boot_ms);
+    let own = clock::reading(paths);
+    let now_ms = clock::clocks().boot_ms;
     let present = |Answer { name, reading, boot_ms }| {
         (name, Reading { unix_ms: reading.unix_ms.saturating_add(now_ms.saturating_sub(boot_ms)), ..reading })
     };
@@ -63,16 +64,19 @@ struct Answer {
 
 async fn ask(own: Ipv4Addr, peers: Vec<(String, Ipv4Addr)>, limit: Duration) -> io::Result<Vec<Answer>> {
     let socket = UdpSocket::bind((own, 0)).await?;
-    let (deadline, sent_ms) = (Instant::now() + limit, clock::clocks().boot_ms);
+    let deadline = Instant::now() + limit;
+    let sent_ms = clock::clocks().boot_ms;
     let mut pending = Vec::new();
     for (name, address) in peers {
-        let (mut nonce, to) = (Nonce::default(), SocketAddr::new(IpAddr::V4(address), PORT));
+        let mut nonce = Nonce::default();
+        let to = SocketAddr::new(IpAddr::V4(address), PORT);
         getrandom::fill(&mut nonce).map_err(|error| io::Error::other(error.to_string()))?;
         if let Ok(Ok(_)) = timeout_at(deadline, socket.send_to(&clocks::request(nonce), to)).await {
             pending.push((name, to, nonce));
         }
     }
-    let (mut answers, mut buffer) = (Vec::new(), [0; DATAGRAM_BYTES + 1]);
+    let mut answers = Vec::new();
+    let mut buffer = [0; DATAGRAM_BYTES + 1];
     while !pending.is_empty() && Instant::now() < deadline {
         let Ok(Ok((length, from))) = timeout_at(deadline, socket.recv_from(&mut buffer)).await else { break };
         let Some((nonce, reading)) = buffer.get(..length).and_then(clocks::parse_reply) else { continue };

@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn a_name_is_quoted_and_a_long_list_is_cut() {
-        let (name, node_id) = ("Al's pc".to_owned(), mesh::Identity::from_seed(&[1; 32]).node_id().clone());
+        let name = "Al's pc".to_owned();
+        let node_id = mesh::Identity::from_seed(&[1; 32]).node_id().clone();
         let all = findings(&vec![
             Missing {
                 name,

@@ -194,7 +194,8 @@ impl Document {
     /// Adds the state of the device, at the time `now` in seconds since 1970. Without a device no tunnel is connected.
     pub fn observe(&mut self, mode: &str, link_status: LinkStatus, observed: Option<&Observed>, now: u64) {
         mode.clone_into(&mut self.own.mode);
-        (self.own.mtu, self.own.ipv6) = (link_status.mtu, link_status.ipv6);
+        self.own.mtu = link_status.mtu;
+        self.own.ipv6 = link_status.ipv6;
         let held = observed.into_iter().flat_map(|device| &device.peers);
         let held: BTreeMap<WgKey, &ObservedPeer> = held.map(|peer| (peer.key, peer)).collect();
         for peer in self.peers.iter_mut().filter(|peer| peer.verified) {
@@ -248,7 +249,10 @@ impl Document {
         let mut paths = reconciler.pathfinder().paths();
         for peer in self.peers.iter_mut().filter(|peer| peer.verified) {
             let path = paths.remove(&peer.name).unwrap_or_default();
-            (peer.via, peer.connected, peer.nat, peer.outage) = (path.via, path.answers, path.nat, path.outage);
+            peer.via = path.via;
+            peer.connected = path.answers;
+            peer.nat = path.nat;
+            peer.outage = path.outage;
             peer.other_address = path.other_address;
         }
     }

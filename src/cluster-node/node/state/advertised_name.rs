@@ -47,7 +47,8 @@ pub(super) fn recall(paths: &Paths, config: &mut Config) {
 /// Resolves the name in `config` once. A failure is only logged.
 pub fn resolve(paths: &Paths, config: &mut Config) {
     let Some(name) = config.discovery.advertised_name().map(str::to_owned) else { return };
-    let (known, subnet) = (config.discovery.advertised_address(), config.networking.subnet);
+    let known = config.discovery.advertised_address();
+    let subnet = config.networking.subnet;
     let (sender, receiver) = mpsc::channel();
     drop(thread::Builder::new().spawn(move || sender.send(look_up(&name, known, subnet))));
     let lookup = receiver.recv_timeout(INIT_TIMEOUT).unwrap_or_else(|_| Err("no answer".to_owned()));
@@ -68,7 +69,8 @@ impl Follower {
     pub fn start(config: &Config) -> Follower {
         let (sender, lookups) = watch::channel(None);
         if let Some(name) = config.discovery.advertised_name() {
-            let (known, subnet) = (config.discovery.advertised_address(), config.networking.subnet);
+            let known = config.discovery.advertised_address();
+            let subnet = config.networking.subnet;
             tokio::spawn(follow(name.to_owned(), known, subnet, sender));
         }
         Follower { lookups, warning: None }

@@ -52,11 +52,13 @@ fn of_this_cluster(paths: &Paths, mut alerts: Alerts) -> (Alerts, Option<Finding
         }),
     };
 
-    let (mut keys, mut remedy) = (Vec::new(), None);
+    let mut keys = Vec::new();
+    let mut remedy = None;
     for (key, url) in [("alerts.url", &mut alerts.url), ("alerts.heartbeat", &mut alerts.heartbeat)] {
         if let Some(found) = url.as_ref().and_then(remedy_for) {
             keys.push(key);
-            (*url, remedy) = (None, Some(found));
+            *url = None;
+            remedy = Some(found);
         }
     }
 
@@ -73,7 +75,8 @@ fn record(paths: &Paths, config: &Config) {
     };
 
     if let Err(error) = FILE.update(paths, |owners| owners.record(alerts.urls(), &owner(&stored))) {
-        let (path, cause) = (FILE.path(paths), reason(&error));
+        let path = FILE.path(paths);
+        let cause = reason(&error);
         warn!("unable to write {}: {cause}; remove the URLs of alerts before you move this node", path.display());
     }
 }
@@ -99,7 +102,8 @@ impl Follower {
 
         if let Some(config) = config.filter(|_| inputs != self.inputs) {
             record(paths, config);
-            (self.inputs, self.usable) = (inputs, usable(paths, config).0);
+            self.inputs = inputs;
+            self.usable = usable(paths, config).0;
         }
         self.usable.clone()
     }

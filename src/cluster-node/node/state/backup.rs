@@ -163,7 +163,8 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     match Settings::for_writing(paths, config) {
         Ok(Some(settings)) => {
             // A run may begin or end between the two looks at its lock.
-            let (was_running, state) = (is_running(paths), settings.state(paths));
+            let was_running = is_running(paths);
+            let state = settings.state(paths);
             let mut all = state.findings(&settings.timetable(paths), clock::now(), was_running || is_running(paths));
 
             let ignored = Some(ignored_settings(paths)).filter(|ignored| !ignored.is_empty());

@@ -60,7 +60,8 @@ mod tests {
 
     fn one(seed: u8) -> Expulsion {
         let identity = Identity::from_seed(&[seed; 32]);
-        let (node_id, key) = (identity.node_id().clone(), identity.wireguard_key());
+        let node_id = identity.node_id().clone();
+        let key = identity.wireguard_key();
         Expulsion { node_id, key, at: 1_798_000_000, by: "node1".to_owned(), name: format!("node{seed}") }
     }
 

@@ -129,7 +129,9 @@ mod tests {
     #[test]
     fn names_come_with_the_members_and_go_when_this_node_leaves() {
         let root = Root::new("members", b"127.0.0.1 localhost\n");
-        let (mut names, mut roster, local) = (HostsFile::default(), Roster::new(local()), local());
+        let mut names = HostsFile::default();
+        let mut roster = Roster::new(local());
+        let local = local();
         let mut members = vec![member(1, "node1"), member(2, "node2"), member(3, "not a host")];
         roster.update(&members, 0);
         names.update(&root.paths(), &local, &roster, &members);
@@ -179,7 +181,8 @@ mod tests {
         fs::write(root.0.join("etc/others"), "10.0.0.1 others\n").unwrap();
         fs::remove_file(&path).unwrap();
         std::os::unix::fs::symlink(root.0.join("etc/others"), &path).unwrap();
-        let (mut names, local) = (HostsFile::default(), local());
+        let mut names = HostsFile::default();
+        let local = local();
         names.update(&root.paths(), &local, &Roster::new(local.clone()), &[]);
         assert_ne!(names.last_error, "");
         assert_eq!(root.text(), "10.0.0.1 others\n");
@@ -191,7 +194,8 @@ mod tests {
         fs::remove_dir_all(root.0.join("etc")).unwrap();
         clear(&root.paths()).unwrap();
         assert!(!root.0.join("etc").exists());
-        let (mut names, local) = (HostsFile::default(), local());
+        let mut names = HostsFile::default();
+        let local = local();
         names.update(&root.paths(), &local, &Roster::new(local.clone()), &[]);
         let text = root.text();
         assert!(text.starts_with("127.0.0.1\tlocalhost\n") && text.contains("\tnode1.mesh\n"), "{text}");

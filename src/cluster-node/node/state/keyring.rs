@@ -82,7 +82,8 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
     let path = paths.keyring();
     let key = serf_config::gossip_key(config)
         .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
-    let (configured, held) = (serf_config::configured(config), keys(&path)?);
+    let configured = serf_config::configured(config);
+    let held = keys(&path)?;
     if held.is_some() {
         files::restrict_secret_file(&path, "the cluster's key");
     }
@@ -108,7 +109,8 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
             // Move the statements aside first: they must never be found beside the key of another cluster.
             stored.map_or(Ok(()), |stored| membership_file::set_aside(paths, &stored))?;
             write(&path, &key)?;
-            let (made_of, held) = (made_of.unwrap_or_default(), held.unwrap_or_default());
+            let made_of = made_of.unwrap_or_default();
+            let held = held.unwrap_or_default();
             warn!(
                 "the configured key is {configured} now and was {made_of}: {shown} held {held}, and is made anew from it"
             );
@@ -210,7 +212,8 @@ mod tests {
 
     #[test]
     fn a_keyring_is_read_as_serf_writes_it() {
-        let (one, two) = (STANDARD.encode([1; 32]), STANDARD.encode([2; 16]));
+        let one = STANDARD.encode([1; 32]);
+        let two = STANDARD.encode([2; 16]);
         let text = format!("[\n  \"{one}\",\n  \"{two}\"\n]");
         assert_eq!(parse(&text).map(|keys| keyring(&keys)), Ok(Keyring::new([&[1; 32][..], &[2; 16]])));
     }

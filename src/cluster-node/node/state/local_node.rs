@@ -88,7 +88,8 @@ impl Node {
     /// Creates the node from a checked configuration and an identity. Uses the configured name, not the one of the
     /// running gossip.
     pub fn new(paths: &Paths, config: Config, identity: Identity) -> Result<Node, Failure> {
-        let (name, stored) = (name(&config)?, StoredState::of(paths, &identity));
+        let name = name(&config)?;
+        let stored = StoredState::of(paths, &identity);
         Node::with(paths, config, identity, name, stored)
     }
 
@@ -204,10 +205,16 @@ impl Node {
 
     /// Applies a record that [`Node::own`] returned and the caller has changed.
     pub fn set_own(&mut self, own: OwnRecord) {
-        (self.address, self.attempt, self.settled) = (own.address(), own.attempt, own.settled);
-        (self.endpoints, self.run, self.set_back) = (own.endpoints, own.boot_id, own.set_back);
-        (self.generation, self.first) = (own.generation, own.first);
-        (self.keyring, self.expelled) = (own.keyring, own.expelled);
+        self.address = own.address();
+        self.attempt = own.attempt;
+        self.settled = own.settled;
+        self.endpoints = own.endpoints;
+        self.run = own.boot_id;
+        self.set_back = own.set_back;
+        self.generation = own.generation;
+        self.first = own.first;
+        self.keyring = own.keyring;
+        self.expelled = own.expelled;
     }
 
     /// The state to store in address.json.

@@ -44,7 +44,8 @@ pub fn write(paths: &Paths, stored: &Stored) -> Result<(), String> {
 /// Moves the state of this node's cluster aside. It is preserved in case the new key was a mistake, unless it is itself
 /// the result of such a mistake.
 pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
-    let (path, previous) = (paths.membership(), paths.previous_membership());
+    let path = paths.membership();
+    let previous = paths.previous_membership();
     if stored.contested {
         // The list may name nodes that the cluster has not expelled. The cluster tells this node the right one.
         remove(&paths.expelled()).map_err(|error| failure::unwritable(&paths.expelled(), &error))?;
@@ -58,7 +59,8 @@ pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
 pub fn start_over(paths: &Paths, key: &[u8]) -> Result<(), Failure> {
     let is_left_over = paths.expelled().exists() && !paths.previous_membership().exists();
     let Some(key) = Secret::new(key).filter(|_| is_left_over) else { return Ok(()) };
-    let (path, stored) = (paths.membership(), Stored::arriving(key, &Ledger::default()));
+    let path = paths.membership();
+    let stored = Stored::arriving(key, &Ledger::default());
     files::replace(&path, &stored.text(), true, Location::State).map_err(|error| failure::unwritable(&path, &error))
 }
 

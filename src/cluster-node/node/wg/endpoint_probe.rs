@@ -88,7 +88,8 @@ async fn probe(
     let ahead = if mode == Mode::Kernel { KERNEL_TAI64_OFFSET } else { USERSPACE_TAI64_OFFSET };
     let mut handshakes = PendingHandshakes::new();
     for ProbeTarget { key, psk, endpoints } in targets {
-        let (mut ephemeral, mut number) = (Zeroizing::new([0; 32]), [0; 4]);
+        let mut ephemeral = Zeroizing::new([0; 32]);
+        let mut number = [0; 4];
         if getrandom::fill(&mut *ephemeral).and_then(|()| getrandom::fill(&mut number)).is_err() {
             return;
         }

@@ -38,7 +38,8 @@ pub async fn enable_ipv6(settings: &Settings, mark: &Path) -> io::Result<()> {
 /// host would then route between other networks.
 pub async fn enable_host_ipv6(interface: &str, mark: &Path) -> io::Result<()> {
     let links = Links::open()?;
-    let (all, addresses) = (links.all().await?, links.every_address().await?);
+    let all = links.all().await?;
+    let addresses = links.every_address().await?;
     let is_routed =
         |address: &IpAddr| matches!(address, IpAddr::V6(v6) if !v6.is_unicast_link_local() && !v6.is_loopback());
     let has_network = |index: u32| addresses.iter().any(|(at, address, _)| *at == index && is_routed(address));

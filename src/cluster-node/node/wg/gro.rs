@@ -52,7 +52,8 @@ impl MergedPacket {
         if self.count == 0 {
             self.bytes.resize(VIRTIO_NET_HDR_LEN, 0);
             self.bytes.extend_from_slice(packet);
-            (self.first, self.count) = (segment, 1);
+            self.first = segment;
+            self.count = 1;
         } else if let (Some(first), Some(segment)) = (self.first, segment)
             && let Some(payload) = packet.get(segment.headers..)
             && self.can_merge(first, segment, packet)
@@ -110,7 +111,8 @@ impl MergedPacket {
     /// Removes all packets.
     pub fn clear(&mut self) {
         self.bytes.clear();
-        (self.first, self.count) = (None, 0);
+        self.first = None;
+        self.count = 0;
     }
 
     /// Updates the length and checksum fields, and fills the virtio header, which tells the kernel how to split the
@@ -244,10 +246,12 @@ mod tests {
             return vec![buffer.to_vec()];
         }
         let (headers, data) = buffer.split_at(header.hdr_len.into());
-        let (ip, ipv6) = (usize::from(header.csum_start), header.gso_type == VIRTIO_NET_HDR_GSO_TCPV6);
+        let ip = usize::from(header.csum_start);
+        let ipv6 = header.gso_type == VIRTIO_NET_HDR_GSO_TCPV6;
         let first = u32::from_be_bytes(buffer[ip + 4..ip + 8].try_into().unwrap());
         let parts = data.chunks(header.gso_size.into());
-        let (count, flags) = (parts.len(), headers[ip + TCP_FLAGS_OFFSET]);
+        let count = parts.len();
+        let flags = headers[ip + TCP_FLAGS_OFFSET];
         let split = parts.enumerate().map(|(at, part)| {
             let flags = if at + 1 == count { flags } else { flags & !PSH };
             packet(ipv6, first + (at * usize::from(header.gso_size)) as u32, flags, part)
@@ -257,7 +261,8 @@ mod tests {
 
     /// Merges `packets` like the writer, and returns what it writes.
     fn written(packets: &[Vec<u8>]) -> Vec<Vec<u8>> {
-        let (mut merged, mut written) = (MergedPacket::default(), Vec::new());
+        let mut merged = MergedPacket::default();
+        let mut written = Vec::new();
         for packet in packets {
             if !merged.add(packet) {
                 written.push(merged.finish().to_vec());

@@ -76,7 +76,9 @@ mod tests {
         let mut route = RouteMessage::default();
         route.header.address_family = AddressFamily::Inet;
         route.header.destination_prefix_length = 24;
-        (route.header.table, route.header.kind, route.attributes) = (table, kind, attributes);
+        route.header.table = table;
+        route.header.kind = kind;
+        route.attributes = attributes;
         route
     }
 

@@ -162,7 +162,8 @@ impl Links {
 
     /// Removes the other addresses of this family from the interface, and adds `address`.
     async fn set_only(&self, index: u32, family: AddressFamily, address: IpAddr, prefix: u8) -> io::Result<bool> {
-        let (mut present, mut changed) = (false, false);
+        let mut present = false;
+        let mut changed = false;
         for old in self.addresses(index).await?.into_iter().filter(|old| old.header.family == family) {
             match local(&old) {
                 Some(own) if own == address && old.header.prefix_len == prefix => present = true,
@@ -203,7 +204,8 @@ impl Links {
     /// the source address of the host's own connections.
     pub async fn assign_virtual_ip(&self, index: u32, address: Ipv4Addr, seconds: u32) -> io::Result<()> {
         let mut lifetime = CacheInfo::default();
-        (lifetime.ifa_preferred, lifetime.ifa_valid) = (seconds, seconds);
+        lifetime.ifa_preferred = seconds;
+        lifetime.ifa_valid = seconds;
         let mut request = self.handle.address().add(index, address.into(), 32).replace();
         let label = AddressAttribute::Label(VIRTUAL_IP_LABEL.to_owned());
         request.message_mut().attributes.extend([label, AddressAttribute::CacheInfo(lifetime)]);

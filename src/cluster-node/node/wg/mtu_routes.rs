@@ -43,7 +43,8 @@ impl Links {
 
 /// The destination and the MTU, if this is such a route over the interface.
 fn parse(route: &RouteMessage, index: u32) -> Option<(IpAddr, u32)> {
-    let (mut to, mut mtu) = (None, None);
+    let mut to = None;
+    let mut mtu = None;
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Destination(RouteAddress::Inet(address)) => to = Some(IpAddr::V4(*address)),

@@ -121,7 +121,8 @@ impl UdpSend for Sender {
 impl Sender {
     /// The source of these packets to one peer; `None` for that of the route.
     fn source(&self, packets: &[(Packet, SocketAddr)]) -> Option<IpAddr> {
-        let (mut sources, now) = (self.sources.lock().ok()?, Instant::now());
+        let mut sources = self.sources.lock().ok()?;
+        let now = Instant::now();
         packets.iter().fold(None, |_, (packet, to)| sources.sending(packet, *to, now))
     }
 
@@ -129,7 +130,8 @@ impl Sender {
     async fn send_message(&self, packets: &[(Packet, SocketAddr)]) -> io::Result<()> {
         let Some((first, to)) = packets.first() else { return Ok(()) };
         let size = u16::try_from(first.len()).map_err(io::Error::other)?;
-        let (segment_bytes, from) = ((packets.len() > 1).then_some(size), self.source(packets));
+        let segment_bytes = (packets.len() > 1).then_some(size);
+        let from = self.source(packets);
         let socket = self.socket.socket();
         let send = || {
             let parts: Vec<IoSlice<'_>> = packets.iter().map(|(packet, _)| IoSlice::new(packet)).collect();
@@ -189,7 +191,8 @@ impl ReceiveBuffers {
         let space = reply_source::with_control_space(cmsg_space!(i32));
         let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(slices.len(), Some(space));
         let received = recvmmsg(socket, &mut headers, &mut slices, MsgFlags::MSG_DONTWAIT, None)?;
-        let (mut sources, now) = (sources.lock().ok(), Instant::now());
+        let mut sources = sources.lock().ok();
+        let now = Instant::now();
         for message in received {
             let (Some(bytes), Some(from)) =
                 (message.iovs().next(), message.address.as_ref().and_then(address::of_peer))
@@ -215,7 +218,8 @@ impl ReceiveBuffers {
 /// only the last one may be smaller. Each packet is given as size and address.
 fn gso_batch_len(packets: impl Iterator<Item = (usize, SocketAddr)>) -> usize {
     let mut first = None;
-    let (mut count, mut total) = (0, 0);
+    let mut count = 0;
+    let mut total = 0;
     for (size, to) in packets.take(MAX_GSO_SEGMENTS) {
         let (whole, target) = *first.get_or_insert((size, to));
         total += size;

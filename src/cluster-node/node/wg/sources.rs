@@ -93,7 +93,9 @@ mod tests {
     #[test]
     fn only_an_answered_initiation_and_the_packets_of_its_session_choose_the_source() {
         let [first, floating, third] = [1, 2, 3].map(|host| IpAddr::from([127, 0, 0, host]));
-        let (mut sources, now, peer) = (Sources::default(), Instant::now(), SocketAddr::new(first, 9));
+        let mut sources = Sources::default();
+        let now = Instant::now();
+        let peer = SocketAddr::new(first, 9);
         let data = packet([DATA, 7, 0]);
         for port in 10..5000 {
             sources.received(&packet([INITIATION, 1, 0]), (first, port).into(), floating, now);

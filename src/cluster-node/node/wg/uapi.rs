@@ -165,7 +165,8 @@ fn parsed(text: &str) -> io::Result<Observed> {
             "listen_port" => observed.port = number(name, value)?,
             "public_key" => {
                 let key = WgKey(unhex(value).ok_or_else(|| wrong(name))?);
-                let (endpoint, allowed) = (None, Vec::new());
+                let endpoint = None;
+                let allowed = Vec::new();
                 observed.peers.push(ObservedPeer {
                     key,
                     endpoint,

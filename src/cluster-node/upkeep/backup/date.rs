@@ -35,7 +35,9 @@ pub fn parse_stamp(text: &str) -> Option<u64> {
 
 fn parse(text: &str) -> Option<u64> {
     let field = |start: usize, length: usize| number::<u64>(text.get(start..start + length)?);
-    let (year, month, day) = (field(0, 4)?, field(5, 2)?, field(8, 2)?);
+    let year = field(0, 4)?;
+    let month = field(5, 2)?;
+    let day = field(8, 2)?;
 
     // The year begins in March here, so that a leap day is its last.
     let (year, month) = if month > 2 { (year, month - 3) } else { (year.checked_sub(1)?, month + 9) };

@@ -230,7 +230,8 @@ impl<'a> Line<'a> {
         let is_later = |it: &&&Snapshot| it.source == chosen.source && it.time > chosen.time && it.kind != Kind::Empty;
         let later = self.unrecorded.iter().rfind(is_later)?;
 
-        let (time, id) = (date::format(later.time), &later.id);
+        let time = date::format(later.time);
+        let id = &later.id;
         Some(format!("the backup of {time} UTC has no record of its run; plain restic restores it as {id:.8}"))
     }
 
@@ -239,7 +240,9 @@ impl<'a> Line<'a> {
         let bytes = self.last_copies().values().fold(0, |sum: u64, it| sum.saturating_add(it.bytes));
         let own = if self.node_id == own_id { "this node, " } else { "" };
 
-        let (first, last, size) = (date::format(first), date::format(last), size::format(bytes));
+        let first = date::format(first);
+        let last = date::format(last);
+        let size = size::format(bytes);
         format!("{} ({own}{first} to {last} UTC, {size})", self.node_id)
     }
 }

@@ -116,7 +116,8 @@ impl<'a> Backups<'a> {
         let later = self.line.snapshots.iter().rev().take_while(|it| it.id != self.settings.id);
         wanted.extend(later.filter(|it| it.is_of_files()).map(|it| it.source.as_str()));
 
-        let (mut items, mut notes) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut notes = Vec::new();
         for &source in &wanted {
             let copies = line.of_sources(|it| it.source == source);
             let best = copies.best_copy().or_else(|| copies.snapshots.last().copied());

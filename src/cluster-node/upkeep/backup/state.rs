@@ -202,14 +202,21 @@ impl State {
         if self.is_unfinished {
             self.failure = Some(INTERRUPTION.to_owned());
         }
-        (self.began, self.is_unfinished, self.attempts) = (Some(now), true, self.attempts.saturating_add(1));
+        self.began = Some(now);
+        self.is_unfinished = true;
+        self.attempts = self.attempts.saturating_add(1);
     }
 
     /// Records the end of a run, with its live sources or the cause of its failure.
     pub fn end(&mut self, now: u64, result: Result<Vec<Live>, String>) {
         self.is_unfinished = false;
         match result {
-            Ok(live) => (self.succeeded, self.live, self.attempts, self.failure) = (Some(now), live, 0, None),
+            Ok(live) => {
+                self.succeeded = Some(now);
+                self.live = live;
+                self.attempts = 0;
+                self.failure = None;
+            }
             Err(cause) => self.failure = Some(cause),
         }
     }
@@ -236,7 +243,8 @@ impl State {
     /// Records the result of a check.
     pub fn end_check(&mut self, now: u64, result: Result<(), String>) {
         if result.is_ok() {
-            (self.checked, self.checks) = (Some(now), self.checks.wrapping_add(1));
+            self.checked = Some(now);
+            self.checks = self.checks.wrapping_add(1);
         }
         self.check_failure = result.err();
     }

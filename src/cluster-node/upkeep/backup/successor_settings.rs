@@ -49,9 +49,11 @@ pub struct Successor {
 pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bool) -> Result<Successor, String> {
     let stored_form =
         |content: &[u8]| config::virtual_ip::stored_form(content).map_or(content.to_vec(), |it| it.to_vec());
-    let (saved, present) = (stored_form(files.saved), sections(&stored_form(files.present))?);
+    let saved = stored_form(files.saved);
+    let present = sections(&stored_form(files.present))?;
     let shared = files.shared.map(|shared| sections(&stored_form(shared))).transpose()?;
-    let (own, old) = (NodeYaml::parse(files.present), NodeYaml::parse(&saved));
+    let own = NodeYaml::parse(files.present);
+    let old = NodeYaml::parse(&saved);
 
     // Whoever can write to the repository can add a key there, and the owner may have removed one since. So the saved
     // keys stay out if a living cluster.yaml is to bring the right ones.

@@ -6,7 +6,8 @@ use super::line::{self, Doubt, Line, Moment};
 /// `NAMESPACE/CLAIM` for the directory of a volume. Kubernetes allows no underscore in either name.
 pub fn claim(path: &str) -> Option<String> {
     let mut parts = path.rsplit('/').next()?.strip_prefix("pvc-")?.split('_').skip(1);
-    let (namespace, claim) = (parts.next()?, parts.next()?);
+    let namespace = parts.next()?;
+    let claim = parts.next()?;
     parts.next().is_none().then(|| format!("{namespace}/{claim}"))
 }
 

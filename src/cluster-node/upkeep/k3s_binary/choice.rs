@@ -184,7 +184,8 @@ mod tests {
 
     #[test]
     fn a_new_machine_takes_the_servers_version_and_a_new_cluster_the_default() {
-        let (joiner, founder) = (Situation::default(), Situation { may_found: true, ..Situation::default() });
+        let joiner = Situation::default();
+        let founder = Situation { may_found: true, ..Situation::default() };
         let dead = Member { is_alive: false, report: None, ..server("", "") };
         for (situation, members, expected) in [
             (founder, vec![], "needs 1.35.5"),

@@ -386,7 +386,8 @@ impl Keeper {
             self.trial = Some(Trial { binary, previous: facts.selected, before, phase: Phase::Running });
         }
 
-        (self.stage, self.observation) = (Stage::Cleared, None);
+        self.stage = Stage::Cleared;
+        self.observation = None;
         if self.trial == self.stored_trial { Action::Select(binary) } else { Action::StoreTrial }
     }
 
@@ -417,7 +418,8 @@ impl Keeper {
     /// The origin to ask now. Peers precede a web server, and follow a local file.
     fn origin(&mut self, facts: &Facts) -> Option<Origin> {
         if self.next_round.is_some_and(|begin| facts.now >= begin) {
-            (self.tried, self.next_round) = (BTreeSet::new(), None);
+            self.tried = BTreeSet::new();
+            self.next_round = None;
         }
         let is_url = matches!(self.wanted()?.source, Source::Url(_));
         let peer = facts.peers.iter().map(|peer| Origin::Peer(*peer)).find(|peer| !self.tried.contains(peer));
@@ -476,12 +478,21 @@ impl Keeper {
         match action {
             Action::Judge(_) => self.stage = Stage::Judged,
             Action::TakeLease if self.stage == Stage::Drained => self.stage = Stage::Cleared,
-            Action::TakeLease => (self.stage, self.holds_lease) = (Stage::Leased, true),
-            Action::ReleaseLease => (self.stage, self.holds_lease) = (Stage::Idle, false),
+            Action::TakeLease => {
+                self.stage = Stage::Leased;
+                self.holds_lease = true;
+            }
+            Action::ReleaseLease => {
+                self.stage = Stage::Idle;
+                self.holds_lease = false;
+            }
             Action::NoteChecks => self.stage = Stage::Noted,
             Action::Drain => self.stage = Stage::Drained,
             Action::StoreTrial => self.stored_trial.clone_from(&self.trial),
-            Action::Select(_) => (self.stage, self.remove_after) = (Stage::Idle, now),
+            Action::Select(_) => {
+                self.stage = Stage::Idle;
+                self.remove_after = now;
+            }
             Action::Restart => self.restarting_until = now + START_TIMEOUT_SECS,
             _ => {}
         }
@@ -528,7 +539,8 @@ impl Keeper {
                 // The first two must not hold up a trial, or its way back.
                 match action {
                     Action::StoreTrial => {
-                        (self.store_after, self.switch_after) = (now + IDLE_SECS, now + DRAIN_RETRY_SECS)
+                        self.store_after = now + IDLE_SECS;
+                        self.switch_after = now + DRAIN_RETRY_SECS;
                     }
                     Action::Uncordon => self.paused_until = now + CHECK_SECS,
                     _ => self.paused_until = now + IDLE_SECS,

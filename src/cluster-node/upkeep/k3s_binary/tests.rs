@@ -86,11 +86,14 @@ fn perform(keeper: &mut Keeper, facts: &mut Facts, action: Action, fault: Option
         Action::RepeatChecks => keeper.checked(&checks(facts), facts.now),
         Action::GoBack(previous) => {
             assert!(previous.is_none_or(|binary| facts.stored.contains(&binary)));
-            (facts.selected, facts.must_restart) = (previous, true);
+            facts.selected = previous;
+            facts.must_restart = true;
         }
         Action::Select(binary) => {
             assert!(facts.stored.contains(&binary));
-            (facts.selected, facts.has_program, facts.must_restart) = (Some(binary), true, true);
+            facts.selected = Some(binary);
+            facts.has_program = true;
+            facts.must_restart = true;
         }
         Action::Restart => (facts.must_restart, facts.service) = (false, service(facts)),
         Action::Uncordon => facts.must_uncordon = false,
@@ -106,7 +109,8 @@ fn perform(keeper: &mut Keeper, facts: &mut Facts, action: Action, fault: Option
 
 /// Runs for `seconds`, and returns the actions but those that only wait, look or release.
 fn run(keeper: &mut Keeper, facts: &mut Facts, seconds: u64, fault: impl Fn(Action) -> Option<Fault>) -> Vec<Action> {
-    let (end, mut actions) = (facts.now + seconds, Vec::new());
+    let end = facts.now + seconds;
+    let mut actions = Vec::new();
     while facts.now < end {
         let action = keeper.next(facts);
         let is_wait = matches!(action, Action::Wait(_) | Action::RepeatChecks | Action::ReleaseLease);
@@ -127,7 +131,8 @@ fn error_of(keeper: &Keeper, facts: &Facts) -> String {
 
 #[test]
 fn peers_precede_a_url_and_follow_a_file() {
-    let (mut keeper, mut facts) = (Keeper::new(named(NEW)), fresh());
+    let mut keeper = Keeper::new(named(NEW));
+    let mut facts = fresh();
     assert_eq!(run(&mut keeper, &mut facts, 10, |_| None), []);
     assert!(error_of(&keeper, &facts).starts_with("k3s is being fetched"));
     facts.peers.push(PEER);
@@ -148,7 +153,8 @@ fn peers_precede_a_url_and_follow_a_file() {
 #[test]
 fn a_power_cut_at_any_step_loses_neither_the_trial_nor_the_way_back() {
     for (new, steps) in [NEW, CRASHING, DEAF].into_iter().flat_map(|new| (0..250).map(move |steps| (new, steps))) {
-        let (mut keeper, mut facts) = (Keeper::new(named(new)), Facts { peers: vec![PEER], ..running() });
+        let mut keeper = Keeper::new(named(new));
+        let mut facts = Facts { peers: vec![PEER], ..running() };
         for _ in 0..steps {
             let action = keeper.next(&facts);
             assert!(new == NEW || keeper.switch(&facts) != Switch::Done);
@@ -157,7 +163,8 @@ fn a_power_cut_at_any_step_loses_neither_the_trial_nor_the_way_back() {
 
         // node.yaml keeps the new line, or returns to the old one. Either only the unit restarts, or the machine.
         for (binary, is_boot) in [(new, false), (new, true), (OLD, false), (OLD, true)] {
-            let (mut keeper, mut facts) = (successor(&keeper, binary), Facts { now: 0, ..facts.clone() });
+            let mut keeper = successor(&keeper, binary);
+            let mut facts = Facts { now: 0, ..facts.clone() };
             if is_boot {
                 facts.selected = select_at_boot(&named(binary), &facts.stored, facts.selected, false);
                 (facts.must_restart, facts.must_uncordon, facts.service) = (false, false, service(&facts));
@@ -179,7 +186,8 @@ fn a_power_cut_at_any_step_loses_neither_the_trial_nor_the_way_back() {
 #[test]
 fn a_failed_binary_is_tried_again_only_after_another_was_wanted() {
     for (bad, seconds, cause) in [(CRASHING, 100, "keeps restarting"), (DEAF, 520, "no pod answers")] {
-        let (mut keeper, mut facts) = (Keeper::new(named(bad)), running());
+        let mut keeper = Keeper::new(named(bad));
+        let mut facts = running();
         run(&mut keeper, &mut facts, seconds, |_| None);
 
         keeper = successor(&keeper, bad);
@@ -195,7 +203,8 @@ fn a_failed_binary_is_tried_again_only_after_another_was_wanted() {
 #[test]
 fn a_full_disk_prevents_a_trial_but_not_the_way_back() {
     let full = |action| (action == Action::StoreTrial).then(|| Fault::Unwritable("full".into()));
-    let (mut keeper, mut facts) = (Keeper::new(named(CRASHING)), running());
+    let mut keeper = Keeper::new(named(CRASHING));
+    let mut facts = running();
     assert!(!run(&mut keeper, &mut facts, 600, full).contains(&Action::Select(CRASHING)));
     assert!(run(&mut keeper, &mut facts, 30, |_| None).contains(&Action::Select(CRASHING)));
     assert!(run(&mut keeper, &mut facts, 100, full).contains(&Action::GoBack(Some(OLD))));
@@ -205,7 +214,8 @@ fn a_full_disk_prevents_a_trial_but_not_the_way_back() {
 fn a_failed_minor_version_stays_until_the_judge_lets_it_go() {
     let judge =
         |action| matches!(action, Action::GoBack(_) | Action::Judge(OLD)).then(|| Fault::Refused("restore".into()));
-    let (mut keeper, mut facts) = (Keeper::new(named(CRASHING)), running());
+    let mut keeper = Keeper::new(named(CRASHING));
+    let mut facts = running();
     for binary in [CRASHING, OLD, CRASHING, OLD] {
         keeper = successor(&keeper, binary);
         run(&mut keeper, &mut facts, 999, judge);
@@ -221,7 +231,8 @@ fn a_failed_minor_version_stays_until_the_judge_lets_it_go() {
 #[test]
 fn the_servers_and_the_lease_postpone_a_switch() {
     for step in [Action::Judge(NEW), Action::TakeLease] {
-        let (mut keeper, mut facts) = (Keeper::new(named(NEW)), running());
+        let mut keeper = Keeper::new(named(NEW));
+        let mut facts = running();
         assert!(
             !run(&mut keeper, &mut facts, 999, |action| (action == step).then(unavailable)).contains(&Action::Drain)
         );
@@ -238,7 +249,8 @@ fn a_failed_fetch_is_named_and_leaves_the_old_binary_running() {
         (Fault::Unusable("it is for mips".into()), "it is for mips; name a k3s for ", 1..=1),
         (Fault::Unwritable("/var is full".into()), "unable to install k3s: /var is full", 50..=60),
     ] {
-        let (mut keeper, mut facts) = (Keeper::new(named(NEW)), running());
+        let mut keeper = Keeper::new(named(NEW));
+        let mut facts = running();
         let actions = run(&mut keeper, &mut facts, 3500, |_| Some(fault.clone()));
         assert!(
             actions.iter().all(|action| *action == FROM_SOURCE) && attempts.contains(&actions.len()),
@@ -254,7 +266,8 @@ fn a_failed_fetch_is_named_and_leaves_the_old_binary_running() {
 
 #[test]
 fn a_switch_waits_for_the_confirmation_and_the_drain() {
-    let (mut keeper, mut facts) = (Keeper::new(named(NEW)), Facts { is_confirmed: false, ..running() });
+    let mut keeper = Keeper::new(named(NEW));
+    let mut facts = Facts { is_confirmed: false, ..running() };
     assert_eq!(run(&mut keeper, &mut facts, 100, |_| None), [FROM_SOURCE]);
     assert!(keeper.problem(&facts).unwrap().to_string().contains("config confirm"));
     facts.is_confirmed = true;

@@ -64,7 +64,8 @@ impl Observation {
     pub fn failure(&mut self, now: u64, starts: u32, is_down: bool) -> Option<String> {
         if starts != self.starts {
             let (since, count) = *self.first_restart.get_or_insert((now, self.starts));
-            (self.starts, self.good_since) = (starts, None);
+            self.starts = starts;
+            self.good_since = None;
             if now >= since + CRASHING_SECS && starts.saturating_sub(count) > MIN_RESTARTS {
                 return Some("it keeps restarting".to_owned());
             }

@@ -53,14 +53,16 @@ impl DnsOption {
             DNSSL => domains(body),
             _ => return None,
         };
-        let (index, lifetime_secs) = (u32::from_ne_bytes([i0, i1, i2, i3]), u32::from_be_bytes([t0, t1, t2, t3]));
+        let index = u32::from_ne_bytes([i0, i1, i2, i3]);
+        let lifetime_secs = u32::from_be_bytes([t0, t1, t2, t3]);
         Some(DnsOption { index, lifetime_secs, values })
     }
 }
 
 /// Parses domain names in the uncompressed encoding of DNS, which zeros follow as padding.
 fn domains(mut bytes: &[u8]) -> Vec<Value> {
-    let (mut found, mut labels) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut labels = Vec::new();
     while let Some((label, rest)) =
         bytes.split_first().and_then(|(length, rest)| rest.split_at_checked((*length).into()))
     {

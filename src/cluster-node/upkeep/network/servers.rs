@@ -18,7 +18,9 @@ impl NetworkState {
             return self.plan.dns.iter().map(|server| format!("nameserver {server}\n")).collect();
         }
         let links = self.links_by_preference();
-        let (mut servers, mut link_local, mut domains) = (Vec::new(), Vec::new(), Vec::new());
+        let mut servers = Vec::new();
+        let mut link_local = Vec::new();
+        let mut domains = Vec::new();
         for lease in links.iter().filter_map(|link| self.leases.get(*link)) {
             servers.extend(lease.dns.iter().map(IpAddr::to_string));
             domains.extend(lease.search.iter().cloned());

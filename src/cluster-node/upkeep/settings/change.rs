@@ -235,7 +235,8 @@ impl State {
     /// Puts a cluster.yaml in force until `deadline`. It replaces an earlier trial.
     pub fn begin_shared_trial(&mut self, trial: SharedTrial, deadline: u64) {
         self.trial = Some(UnconfirmedTrial { content: self.confirmed.clone(), deadline, shared: Some(trial) });
-        (self.is_rolled_back, self.tries_only_keys) = (false, false);
+        self.is_rolled_back = false;
+        self.tries_only_keys = false;
         self.merge();
     }
 
@@ -429,8 +430,8 @@ impl State {
 
     /// Puts a file in force until `deadline`. It replaces an earlier trial.
     pub fn begin_trial(&mut self, content: &[u8], deadline: u64) {
-        (self.trial, self.is_rolled_back) =
-            (Some(UnconfirmedTrial { content: content.to_vec(), deadline, shared: None }), false);
+        self.trial = Some(UnconfirmedTrial { content: content.to_vec(), deadline, shared: None });
+        self.is_rolled_back = false;
         self.merge();
     }
 
@@ -458,9 +459,12 @@ impl State {
 
     /// Records that the partition has this good file now.
     pub fn stored(&mut self, content: &[u8]) {
-        (self.confirmed, self.trial, self.is_rolled_back) = (content.to_vec(), None, false);
+        self.confirmed = content.to_vec();
+        self.trial = None;
+        self.is_rolled_back = false;
         self.file_problems.clear();
-        (self.must_restore, self.is_newly_shared) = (false, false);
+        self.must_restore = false;
+        self.is_newly_shared = false;
         if let Some(CheckedTrial { subject: Subject::Own(former), .. }) = &mut self.checked_trial {
             former.take_if(|former| !is_reversible(former, content));
         }
@@ -470,7 +474,8 @@ impl State {
     /// Decides the next step. The state must be saved before the step is performed: after a crash it is repeated.
     pub fn next(&mut self, now: u64) -> Step {
         if self.deadline().is_some_and(|deadline| now >= deadline) {
-            (self.is_rolled_back, self.trial) = (!self.is_following(), None);
+            self.is_rolled_back = !self.is_following();
+            self.trial = None;
             self.merge();
         }
         if self.active != self.merged {
@@ -487,7 +492,8 @@ impl State {
     /// Records that the last [`Step::Activate`] is done. `ticks` is the time in clock ticks since boot, or `None` if a
     /// unit has yet to change the kernel. The call is then repeated when it has.
     pub fn activated(&mut self, ticks: Option<u64>) {
-        (self.due, self.activated_ticks) = (None, ticks);
+        self.due = None;
+        self.activated_ticks = ticks;
     }
 
     /// Everything that the status shows of the configuration.
@@ -537,7 +543,8 @@ mod tests {
 
     #[test]
     fn a_risky_change_is_rolled_back_unless_it_is_confirmed() {
-        let (old, new) = (file(""), file("firewall: {allow: [80]}"));
+        let old = file("");
+        let new = file("firewall: {allow: [80]}");
         let mut state = State::booted(&old);
         assert_eq!(state.confirm(0, None), Err(NoTrial::None));
         assert_eq!(state.propose(&file("firewall: {allow: [0]}")).unwrap_err().len(), 1);
@@ -574,7 +581,8 @@ mod tests {
 
     #[test]
     fn a_second_change_neither_confirms_a_trial_nor_becomes_its_way_back() {
-        let (old, second) = (file(""), file("network: {mtu: 1400} # a comment"));
+        let old = file("");
+        let second = file("network: {mtu: 1400} # a comment");
         let mut state = State::booted(&old);
         state.begin_trial(&file("network: {mtu: 1400}"), 120);
         converge(&mut state, 0);
@@ -594,7 +602,8 @@ mod tests {
 
     #[test]
     fn an_interrupted_activation_is_repeated_and_undone() {
-        let (old, new) = (file(""), file("network: {mtu: 1400}"));
+        let old = file("");
+        let new = file("network: {mtu: 1400}");
         let mut state = State::booted(&old);
         state.begin_trial(&new, 120);
         for (now, content) in [(0, &new), (1, &new), (120, &old), (121, &old)] {

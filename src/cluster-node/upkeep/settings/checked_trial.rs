@@ -178,7 +178,8 @@ impl CheckedTrial {
             });
         };
 
-        (self.good_since, self.problem) = (None, problem.clone());
+        self.good_since = None;
+        self.problem = problem.clone();
         self.restarting_since.is_some_and(|since| now >= since + RESTARTING_SECS).then_some(Verdict::Bad(problem))
     }
 }

@@ -86,8 +86,10 @@ pub struct Difference {
 impl Difference {
     /// Compares the contents of two files.
     pub fn between(old: &[u8], new: &[u8]) -> Difference {
-        let (old, new) = (NodeYaml::parse(old), NodeYaml::parse(new));
-        let (before, after) = (values(&old), values(&new));
+        let old = NodeYaml::parse(old);
+        let new = NodeYaml::parse(new);
+        let before = values(&old);
+        let after = values(&new);
         let mut difference = Difference::default();
         let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
         for key in keys.into_iter().filter(|key| before.get(*key) != after.get(*key)) {

@@ -86,7 +86,8 @@ pub fn of_logins(file: &NodeYaml, authorized_keys: &str, shadow: &str) -> Vec<Ed
 /// The node.yaml `content` with the keys that were appended to `authorized_keys`. `None` if there are none, or if that
 /// file has any other change: a removal needs a trial, and node.yaml cannot express the options of a key.
 pub fn with_appended_keys(content: &[u8], authorized_keys: &str) -> Option<Vec<u8>> {
-    let (old, keys) = (key_lines(&NodeYaml::parse(content).login.keys.join("\n")), key_lines(authorized_keys));
+    let old = key_lines(&NodeYaml::parse(content).login.keys.join("\n"));
+    let keys = key_lines(authorized_keys);
     // Without a key in node.yaml, SSH is off or a unit of the owner provides the keys.
     if old.is_empty() || keys.strip_prefix(old.as_slice())?.is_empty() {
         return None;
@@ -111,7 +112,8 @@ mod tests {
     #[test]
     fn only_an_appended_key_is_stored_and_other_logins_are_reported() {
         let content = file(&format!("# a note\nlogin:\n  ssh_authorized_keys: {SSH_KEY} a"));
-        let (one, two) = (format!("{SSH_KEY} a\n"), format!("{SSH_KEY} a\n\n{SSH_KEY}  b: #c\r\n"));
+        let one = format!("{SSH_KEY} a\n");
+        let two = format!("{SSH_KEY} a\n\n{SSH_KEY}  b: #c\r\n");
         let stored = with_appended_keys(&content, &two).unwrap();
         assert!(stored.starts_with(&file("# a note")));
         assert!(String::from_utf8_lossy(&stored).contains(&format!("- {SSH_KEY} a\n")));

@@ -47,7 +47,8 @@ pub fn show_shared_keys(rows: &mut Vec<[String; 3]>, effective: &[u8]) {
 /// The warning about the values of cluster.yaml that node.yaml overrides. They may be older than cluster.yaml, so the
 /// owner may have forgotten them.
 pub(super) fn overrides(own: &[u8], layer: &Layer) -> Option<String> {
-    let (own, mut shared) = (chosen_values(own), written_values(layer.file.as_bytes()));
+    let own = chosen_values(own);
+    let mut shared = written_values(layer.file.as_bytes());
     shared.retain(|key, value| key != "login.ssh_authorized_keys" && own.get(key).is_some_and(|own| own != value));
     let keys = printable(&Vec::from_iter(shared.into_keys()).join(", "));
     (!keys.is_empty()).then(|| {

@@ -154,7 +154,9 @@ mod tests {
 
     #[test]
     fn a_bad_file_gives_way_to_the_last_good_one() {
-        let (good, last, bad) = (file("telemetry: true"), file("# last"), file("network:\n\tntp: 10.0.0.1"));
+        let good = file("telemetry: true");
+        let last = file("# last");
+        let bad = file("network:\n\tntp: 10.0.0.1");
         assert_eq!(choose(Ok(&good), Some(&last), false), Choice { content: &good, problem: None });
         assert_eq!(choose(Ok(b"roles:"), Some(&last), true), Choice { content: b"roles:", problem: None });
         for (own, cause) in [

@@ -82,7 +82,9 @@ mod tests {
 
     #[test]
     fn a_power_cut_leaves_the_old_file_or_the_new_one() {
-        let (old, new, third) = (&b"old file"[..], &b"the new file"[..], &b"third"[..]);
+        let old = &b"old file"[..];
+        let new = &b"the new file"[..];
+        let third = &b"third"[..];
         let first = cuts(Partition::from([(FILE, old.to_vec())]), &writes(&[], new));
         assert_eq!(first.last(), Some(&Partition::from([(FILE, new.to_vec())])));
         for state in first {

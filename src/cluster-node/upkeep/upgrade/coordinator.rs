@@ -90,7 +90,8 @@ impl Coordinator {
         without: Vec<String>,
         now: Duration,
     ) -> (Coordinator, Action) {
-        let (step, lines) = (Step::Installing, Vec::new());
+        let step = Step::Installing;
+        let lines = Vec::new();
         let mut coordinator = Coordinator {
             plan,
             versions,
@@ -125,14 +126,16 @@ impl Coordinator {
             let behind = self.plan.others[self.at + 1..].iter().chain(&self.plan.own);
             let behind: Vec<&str> = behind.map(|target| target.name.as_str()).collect();
             let stay = if behind.is_empty() { String::new() } else { format!("; not begun: {}", behind.join(", ")) };
-            let (name, cause) = (&target.name, self.cause.insert(cause));
+            let name = &target.name;
+            let cause = self.cause.insert(cause);
             Action::End(Err(format!("{name}: {cause}{stay}; correct that, and run the same command again to go on")))
         })
     }
 
     /// Begins with the node at `self.at`, or ends the rollout after the last one.
     fn begin_node(&mut self, now: Duration) -> Action {
-        (self.since, self.has_shown_drain) = (now, false);
+        self.since = now;
+        self.has_shown_drain = false;
         if let Some(target) = self.plan.others.get(self.at).cloned() {
             return self.request_install(&target, 1);
         }
@@ -147,7 +150,8 @@ impl Coordinator {
 
     /// The next action for `target`. The error is the cause.
     fn advance(&mut self, now: Duration, target: &Target, event: Event) -> Result<Action, String> {
-        let (node, version) = (target.name.clone(), self.versions[target.file].clone());
+        let node = target.name.clone();
+        let version = self.versions[target.file].clone();
         let (report, outcome) = match event {
             Event::Answer(report) => (report, Ok(String::new())),
             Event::Kubernetes(outcome) => (None, outcome),
@@ -164,7 +168,8 @@ impl Coordinator {
                     return Ok(Action::Poll(node));
                 }
                 self.show(now, target, &format!("{version} is installed"));
-                (self.step, self.since) = (Step::Draining, now);
+                self.step = Step::Draining;
+                self.since = now;
                 Ok(target.kubernetes_name.clone().map_or_else(|| self.request_reboot(now, node), Action::Drain))
             }
             Step::Draining => {
@@ -200,12 +205,15 @@ impl Coordinator {
 
     fn request_install(&mut self, target: &Target, requests: u32) -> Action {
         self.step = Step::InstallRequested { requests };
-        let (version, url) = (self.versions[target.file].clone(), self.urls[target.file].clone());
+        let version = self.versions[target.file].clone();
+        let url = self.urls[target.file].clone();
         Action::Ask(target.name.clone(), RemoteAction::Install { version, url })
     }
 
     fn request_reboot(&mut self, now: Duration, node: String) -> Action {
-        (self.step, self.since, self.stop_time) = (Step::RebootRequested, now, Duration::ZERO);
+        self.step = Step::RebootRequested;
+        self.since = now;
+        self.stop_time = Duration::ZERO;
         Action::Ask(node, RemoteAction::Restart)
     }
 
@@ -267,7 +275,9 @@ mod tests {
             let target = |name: &str| Target { name: name.to_owned(), file: 0, kubernetes_name: None };
             let first = Target { kubernetes_name: is_old.then(|| "node-a".to_owned()), ..target("a") };
             let plan = Plan { others: vec![first, target("b")], own: has_own.then(|| target("c")), ..Plan::default() };
-            let (versions, urls, without) = (vec!["2".to_owned()], vec!["http://c/".to_owned()], vec!["x".to_owned()]);
+            let versions = vec!["2".to_owned()];
+            let urls = vec!["http://c/".to_owned()];
+            let without = vec!["x".to_owned()];
             let (coordinator, action) = Coordinator::start(plan, versions, urls, without, Duration::ZERO);
             Rollout { coordinator, action, seconds: 0 }
         }
@@ -423,7 +433,8 @@ mod tests {
         rollout.reply(ask("a", RemoteAction::Restart), drained());
         rollout.reply(ask("a", RemoteAction::Report), drained());
         for name in ["b", "x"] {
-            let (problem, unreachable) = (Some("no path".to_owned()), vec![name.to_owned()]);
+            let problem = Some("no path".to_owned());
+            let unreachable = vec![name.to_owned()];
             rollout.reply(poll("a"), answer(Report { problem, unreachable, ..running("2") }));
         }
         assert_eq!(rollout.action, install("b"));

@@ -204,7 +204,8 @@ impl EspFacts {
 
     /// Plans to remove leftovers, and the images that `stays` rejects. Files of other systems stay.
     fn clean(&self, running: &Version, stays: impl Fn(&Version) -> bool) -> Vec<EspAction> {
-        let (loader, entries) = (self.loader(), self.entries());
+        let loader = self.loader();
+        let entries = self.entries();
         let is_good = |version: &Version| entries.contains(&BootEntry { version: version.clone(), tries_left: None });
         let fallback = self.needed_fallback(running).filter(&stays);
         let is_leftover = |name: &str| match name {

@@ -106,7 +106,8 @@ impl Ledger {
     pub fn merge(&mut self, other: &Ledger) {
         other.barred.iter().for_each(|version| self.bar(version.clone()));
         if other.serial() > self.serial() {
-            (self.attempt, self.is_settled) = (other.attempt.clone(), other.is_settled);
+            self.attempt = other.attempt.clone();
+            self.is_settled = other.is_settled;
         } else if other.attempt == self.attempt {
             self.is_settled |= other.is_settled;
         }

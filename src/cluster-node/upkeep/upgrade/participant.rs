@@ -102,7 +102,8 @@ impl Participant {
             RemoteAction::Install { version, url } => {
                 self.runs.push(run.clone());
                 self.runs.drain(..self.runs.len().saturating_sub(MAX_STORED_RUNS));
-                (self.run, self.phase) = (run, Phase::Installing);
+                self.run = run;
+                self.phase = Phase::Installing;
                 return Reaction::Install { version, url };
             }
             RemoteAction::Restart => {
@@ -137,7 +138,8 @@ mod tests {
 
     #[test]
     fn a_retry_repeats_nothing() {
-        let (mut node, old) = (Participant::default(), image("1", false));
+        let mut node = Participant::default();
+        let old = image("1", false);
         let is_refused = |reaction| matches!(reaction, Reaction::Answer(Phase::Refused(_)));
         assert!(is_refused(node.handle(request("a 1", RemoteAction::Restart), &old)));
         assert!(matches!(node.handle(install("a 1"), &old), Reaction::Install { .. }));
@@ -153,7 +155,8 @@ mod tests {
 
     #[test]
     fn an_abandoned_image_is_not_booted() {
-        let (mut node, old) = (Participant::default(), image("1", true));
+        let mut node = Participant::default();
+        let old = image("1", true);
         node.handle(install("a 1"), &old);
         assert!(!node.abandon("a 1"));
         node.finish(Phase::Installed);

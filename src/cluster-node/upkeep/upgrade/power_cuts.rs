@@ -74,7 +74,8 @@ impl Disk {
 
     /// The allocated clusters of the chain that begins at `first`.
     fn chain(&self, first: Cluster) -> Vec<Cluster> {
-        let (mut chain, mut at) = (Vec::new(), first);
+        let mut chain = Vec::new();
+        let mut at = first;
         while let Some(next) = self.fat.get(&at).filter(|_| !chain.contains(&at)) {
             chain.push(at);
             at = *next;
@@ -340,7 +341,8 @@ impl Machine {
         if running == UNHEALTHY {
             return Err("an unhealthy image is marked good".to_owned());
         }
-        (self.cached.reported_good, self.synced.reported_good) = (running, running);
+        self.cached.reported_good = running;
+        self.synced.reported_good = running;
         if next > LAST_VERSION {
             // The good image and the failed one are left, each with its entry.
             let files = self.cached.directory.len();
@@ -453,7 +455,8 @@ impl Machine {
 
 #[test]
 fn after_any_power_cut_a_rollback_or_new_arguments_are_kept_only_if_they_work() {
-    let (before, trials): (Booted, [Booted; 2]) = ((2, vec!["old".into()]), [(1, vec![]), (2, vec!["new".into()])]);
+    let before: Booted = (2, vec!["old".into()]);
+    let trials: [Booted; 2] = [(1, vec![]), (2, vec!["new".into()])];
     for loader in [BootLoader::SystemdBoot, BootLoader::Grub] {
         let mut upgraded = new_machine(loader, |_| {}).unwrap();
         upgraded.install(1, 2).unwrap();

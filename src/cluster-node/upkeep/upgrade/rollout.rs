@@ -311,8 +311,11 @@ impl Plan {
             )));
         }
         let mut plan = Plan::default();
-        let (mut waiting, mut has_pods, mut tested) = (Vec::new(), None, BTreeSet::new());
-        let (mut unserved, mut drains) = (None, false);
+        let mut waiting = Vec::new();
+        let mut has_pods = None;
+        let mut tested = BTreeSet::new();
+        let mut unserved = None;
+        let mut drains = false;
         for (name, state) in members {
             let advice = format!("; correct that, or leave it out by '--without {name}'");
             let transient = |cause: &str| Obstacle { text: format!("{name}: {cause}{advice}"), is_transient: true };
@@ -424,7 +427,8 @@ mod tests {
 
     #[test]
     fn budgets_are_known_only_if_a_server_has_read_them() {
-        let (strict, none) = (Some(vec!["d/web".to_owned()]), Some(Vec::new()));
+        let strict = Some(vec!["d/web".to_owned()]);
+        let none = Some(Vec::new());
         for (read, version, expected) in
             [(&strict, "1", &strict), (&none, "1", &none), (&None, "1", &None), (&None, "2", &none)]
         {

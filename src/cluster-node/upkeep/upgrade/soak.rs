@@ -323,7 +323,9 @@ mod tests {
 
     /// Looks once a minute, and returns the minute in which a soak of 30 ends, and the blame.
     fn run(check: &Check, fails: fn(u64) -> bool, crashes: &[u64]) -> (u64, Option<Blame>) {
-        let (mut soak, mut faults, mut now) = (installed(None), Faults::default(), 0);
+        let mut soak = installed(None);
+        let mut faults = Faults::default();
+        let mut now = 0;
         while soak.is_open() {
             now += 1;
             let crashes = crashes.iter().filter(|at| **at <= now).map(u64::to_string).collect();
@@ -349,7 +351,8 @@ mod tests {
 
     #[test]
     fn a_brief_fault_is_not_blamed_for_a_lasting_one() {
-        let (mut soak, mut faults) = (installed(None), Faults::default());
+        let mut soak = installed(None);
+        let mut faults = Faults::default();
         for now in 1..=8 {
             let mut both = results(&Check::Channel, true);
             both.0.extend(results(&Check::Login, now == 8).0);

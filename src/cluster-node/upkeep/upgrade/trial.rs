@@ -201,21 +201,27 @@ impl Trial {
     fn pass(&mut self, is_steady: bool) -> Option<TrialAction> {
         self.problem = None;
         is_steady.then(|| {
-            (self.baseline.wrong, self.baseline.failed, self.baseline.has_verdict) = (None, None, false);
+            self.baseline.wrong = None;
+            self.baseline.failed = None;
+            self.baseline.has_verdict = false;
             self.baseline.lacked_servers = false;
             TrialAction::MarkGood
         })
     }
 
     fn fail(&mut self, check: Check, problem: String, is_late: bool) -> Option<TrialAction> {
-        (self.good_polls, self.streak, self.problem) = (0, Streak::default(), Some(problem.clone()));
+        self.good_polls = 0;
+        self.streak = Streak::default();
+        self.problem = Some(problem.clone());
 
         // Neither a power cut nor an outage of others in a later boot may erase a verdict against the image.
         let baseline = &mut self.baseline;
         let lacks_servers = self.lacks_servers && check == Check::Kubernetes;
         if !baseline.has_verdict || is_late && !check.depends_on_others() && !lacks_servers {
             baseline.lacked_servers = lacks_servers;
-            (baseline.wrong, baseline.failed, baseline.has_verdict) = (Some(problem.clone()), Some(check), is_late);
+            baseline.wrong = Some(problem.clone());
+            baseline.failed = Some(check);
+            baseline.has_verdict = is_late;
         }
         is_late.then_some(TrialAction::Reboot(problem))
     }

@@ -168,7 +168,8 @@ impl<'a> Survey<'a> {
         let is_present = |(_, state): &&(String, MemberState)| !matches!(state, MemberState::Away(_));
         let has_first = voters().min_by_key(|(name, _)| name).is_some_and(|first| is_present(&first));
         let is_first_half = base::text::hash(window_start.to_le_bytes()).count_ones().is_multiple_of(2);
-        let (twice, all) = (2 * voters().filter(is_present).count(), voters().count());
+        let twice = 2 * voters().filter(is_present).count();
+        let all = voters().count();
         twice > all || twice == all && has_first == is_first_half
     }
 }
@@ -258,7 +259,8 @@ impl Troubles {
             );
         }
         // A machine on which only Kubernetes is broken takes part, because the release may be the fix.
-        let (mut members, mut left_out) = (survey.members.to_vec(), BTreeMap::new());
+        let mut members = survey.members.to_vec();
+        let mut left_out = BTreeMap::new();
         for (name, state) in &mut members {
             let mut cause = None;
             if let MemberState::Report(report) = state {
@@ -288,7 +290,8 @@ impl Troubles {
                      {SPARE_SERVER_TIMEOUT_DAYS} days, which stops the API for some minutes"
                 )
             } else {
-                let (was_healthy, excused) = (report.problem.is_none(), self.since.keys().cloned().collect());
+                let was_healthy = report.problem.is_none();
+                let excused = self.since.keys().cloned().collect();
                 return Choice::Next { target: target.clone(), was_healthy, may_stop_etcd, excused };
             };
             left_out.insert(target.name.clone(), cause);

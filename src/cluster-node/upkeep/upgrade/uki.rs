@@ -59,11 +59,13 @@ fn section(file: &[u8], name: &str) -> Option<Range<usize>> {
         Some(bytes.get(offset..)?.get(..length)?.iter().rfold(0, |value, byte| value << 8 | usize::from(*byte)))
     };
     let header = file.get(number(file, 0x3c, 4)?..)?.strip_prefix(b"PE\0\0")?;
-    let (count, optional_header_bytes) = (number(header, 2, 2)?, number(header, 16, 2)?);
+    let count = number(header, 2, 2)?;
+    let optional_header_bytes = number(header, 16, 2)?;
     let mut sections = header.get(20 + optional_header_bytes..)?.chunks(SECTION_HEADER_BYTES).take(count);
     let found = sections.find(|section| section.starts_with(format!("{name:\0<8}").as_bytes()))?;
     // The size in memory is that of the content. The size in the file includes padding, which would break a signature.
-    let (start, length) = (number(found, 20, 4)?, number(found, 8, 4)?.min(number(found, 16, 4)?));
+    let start = number(found, 20, 4)?;
+    let length = number(found, 8, 4)?.min(number(found, 16, 4)?);
     Some(start..start.checked_add(length)?).filter(|range| range.end <= file.len())
 }
 

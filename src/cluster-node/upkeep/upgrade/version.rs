@@ -47,7 +47,9 @@ impl Version {
     /// The date, in days since 1970.
     fn day(&self) -> Option<u64> {
         let date = self.numbers.iter().find(|number| (19_700_101..=99_991_231).contains(*number))?;
-        let (year, month, day) = (date / 10_000, date / 100 % 100, date % 100);
+        let year = date / 10_000;
+        let month = date / 100 % 100;
+        let day = date % 100;
         // The year is counted from March, so that the leap day is its last.
         let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
         (year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day).checked_sub(719_469)

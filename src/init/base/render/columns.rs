@@ -13,7 +13,8 @@ pub fn truncated(text: &str, limit: usize) -> String {
     if width(text) <= limit {
         return text.to_owned();
     }
-    let (mut short, mut used) = (String::new(), 0);
+    let mut short = String::new();
+    let mut used = 0;
     for character in text.chars() {
         // One column is reserved for the ellipsis.
         if used + char_width(character) + 1 > limit {

@@ -33,7 +33,8 @@ pub struct Svg {
 impl Svg {
     /// Begins a picture of this size in pixels.
     pub fn new(width: f64, height: f64, title: &str) -> Svg {
-        let (w, h) = (width.ceil(), height.ceil());
+        let w = width.ceil();
+        let h = height.ceil();
         let text = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{w}\" height=\"{h}\" viewBox=\"0 0 {w} {h}\" role=\"img\">\n\
              <title>{}</title>\n<style>{STYLE}</style>\n<rect class=\"paper\" width=\"{w}\" height=\"{h}\"/>\n",

@@ -130,7 +130,8 @@ mod tests {
             &big,
         ] {
             assert_eq!(decode(bytes).as_deref(), Ok(text), "{bytes:?}");
-            let (mut own, mut more) = ([bytes, &[0]].concat(), Vec::new());
+            let mut own = [bytes, &[0]].concat();
+            let mut more = Vec::new();
             let allocate = &mut more;
             let decoded = in_place(&mut own, move |size| {
                 allocate.resize(size, 0);

@@ -99,7 +99,8 @@ fn include(ini: &mut Ini, directory: &str, host: &Host<'_>, plan: &mut Plan) -> 
     let Some(section) = ini.section("include") else { return Ok(()) };
     let mut settings = Settings::new(ini, section, &host.context.variables);
     settings.define("host_node_name", &host.context.host_name);
-    let (patterns, place) = (settings.required("files")?, section.place.clone());
+    let patterns = settings.required("files")?;
+    let place = section.place.clone();
     note_the_rest(section, host, plan);
     ini.sections.retain(|section| section.name != "include");
     for pattern in patterns.split_whitespace().map(|pattern| join(directory, pattern)) {
@@ -197,7 +198,8 @@ type Groups<'a> = BTreeMap<(i64, String), Vec<&'a Section>>;
 
 /// Finds the groups. A program that no `[group:x]` lists is a group by itself.
 fn groups<'a>(ini: &'a Ini, main: &Settings<'a>) -> Result<Groups<'a>, String> {
-    let (mut groups, mut listed) = (Groups::new(), Vec::new());
+    let mut groups = Groups::new();
+    let mut listed = Vec::new();
     let key =
         |settings: &Settings<'_>| Ok::<_, String>((settings.integer("priority", DEFAULT_PRIORITY)?, settings.name()?));
     for group in of_kind(ini, "group").map(|section| main.of(section)) {

@@ -103,7 +103,8 @@ impl<'a> Process<'a> {
 
     /// The state that supervisord would show.
     pub fn state(&self) -> State {
-        let (unit, has_started) = (self.unit, self.missing_ms() == 0);
+        let unit = self.unit;
+        let has_started = self.missing_ms() == 0;
         match unit.state {
             UnitState::Off | UnitState::Skipped => State::Stopped,
             UnitState::Up if has_started => State::Running,
@@ -127,7 +128,8 @@ impl<'a> Process<'a> {
 
     /// The result of `getProcessInfo`. `offset` is that of the local time, in seconds.
     pub fn info(&self, offset: i64) -> Value {
-        let (unit, state) = (self.unit, self.state());
+        let unit = self.unit;
+        let state = self.state();
         let runs = |state| matches!(state, UnitState::Starting | UnitState::Up | UnitState::Stopping);
         let end = unit.history.windows(2).rfind(|pair| runs(pair[0].state) && !runs(pair[1].state));
         let has_failed = matches!(state, State::Backoff | State::Fatal);
@@ -166,7 +168,9 @@ impl<'a> Process<'a> {
                     1 => "1 day, ".to_owned(),
                     days => format!("{days} days, "),
                 };
-                let (pid, hours, minutes) = (unit.pid.unwrap_or(0), seconds / 3600 % 24, seconds / 60 % 60);
+                let pid = unit.pid.unwrap_or(0);
+                let hours = seconds / 3600 % 24;
+                let minutes = seconds / 60 % 60;
                 format!("pid {pid}, uptime {days}{hours}:{minutes:02}:{:02}", seconds % 60)
             }
             State::Starting | State::Stopping => String::new(),
@@ -177,7 +181,8 @@ impl<'a> Process<'a> {
             State::Stopped if unit.first_start_us.is_none() => "Not started".to_owned(),
             State::Stopped | State::Exited => {
                 let minutes = (unit.since / 1000).saturating_add_signed(offset) / 60;
-                let ((_, month, day), hour) = (date(minutes / 1440), minutes / 60 % 24);
+                let (_, month, day) = date(minutes / 1440);
+                let hour = minutes / 60 % 24;
                 let month = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(' ').nth(month as usize - 1);
                 let half = if hour < 12 { "AM" } else { "PM" };
                 format!("{} {day:02} {:02}:{:02} {half}", month.unwrap_or_default(), (hour + 11) % 12 + 1, minutes % 60)

@@ -58,7 +58,10 @@ impl Ini {
     pub fn read(&mut self, path: &str, text: &str) -> Result<(), String> {
         let here = parent(path).replace('%', "%%");
         let located = |value: &str| value.trim().replace("%(here)s", &here);
-        let (mut section, mut key, mut level, mut blanks) = (None::<usize>, String::new(), 0, 0);
+        let mut section = None::<usize>;
+        let mut key = String::new();
+        let mut level = 0;
+        let mut blanks = 0;
         for (whole, number) in text.lines().zip(1..) {
             let line = without_comment(whole).trim();
             if line.is_empty() {
@@ -81,7 +84,8 @@ impl Ini {
                 return Err(wrong(&format!("there are more than {MAX_ENTRIES} settings; is this the right file?")));
             }
             if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.rsplit_once(']')) {
-                (section, key) = (Some(self.open(name, &place)), String::new());
+                section = Some(self.open(name, &place));
+                key = String::new();
                 continue;
             }
             let index =

@@ -30,7 +30,8 @@ pub fn translate(
     plan: &mut Plan,
 ) -> Result<Vec<String>, String> {
     let [out, errors] = STREAMS.map(|stream| sink(settings, stream, shared, program, plan));
-    let (out, errors) = (out?, errors?);
+    let out = out?;
+    let errors = errors?;
     let is_merged = settings.flag("redirect_stderr", false)?;
     let errors = if is_merged { out.clone() } else { errors };
     let sinks = [if program.pool.is_some() { Sink::Nothing } else { out }, errors];
@@ -94,7 +95,8 @@ fn sink(
     let [key, size_key, backups_key] = ["", "_maxbytes", "_backups"].map(|end| format!("{stream}_logfile{end}"));
     // Supervisor expands this value twice.
     let path = settings.expand(&key, settings.text(&key)?.as_deref().unwrap_or("auto"))?;
-    let (size, backups) = (settings.size(&size_key)?, settings.count(&backups_key, 10)?);
+    let size = settings.size(&size_key)?;
+    let backups = settings.count(&backups_key, 10)?;
     // This is for a listener, which has its own note.
     settings.size(&format!("{stream}_capture_maxbytes"))?;
     let word = path.to_lowercase();

@@ -39,7 +39,8 @@ pub fn translate(
         return Ok(());
     }
 
-    let (count, first) = (settings.count("numprocs", 1)?, settings.integer("numprocs_start", 0)?);
+    let count = settings.count("numprocs", 1)?;
+    let first = settings.integer("numprocs_start", 0)?;
     if count as usize > MAX_UNITS {
         return Err(settings.mistake("numprocs", &format!("it is too large; write at most {MAX_UNITS}")));
     }

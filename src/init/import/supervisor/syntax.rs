@@ -12,7 +12,8 @@ const MAX_VALUE_BYTES: usize = 128 << 10;
 
 /// Replaces `%%`, and each expansion such as `%(ENV_HOME)s` or `%(process_num)02d`.
 pub fn expand<'a>(text: &str, value_of: &dyn Fn(&str) -> Option<&'a String>) -> Result<String, String> {
-    let (mut expanded, mut rest) = (String::new(), text);
+    let mut expanded = String::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once('%').filter(|_| expanded.len() <= MAX_VALUE_BYTES) {
         expanded.push_str(before);
         if let Some(after) = after.strip_prefix('%') {
@@ -60,7 +61,9 @@ fn padded(value: &str, layout: &str, is_number: bool) -> Option<String> {
 
 /// Splits a command into its arguments, as `shlex.split` does.
 pub fn split_command(text: &str) -> Result<Vec<String>, String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {
         if quote.is_none() && BLANKS.contains(&letter) {
@@ -92,7 +95,8 @@ pub fn split_command(text: &str) -> Result<Vec<String>, String> {
 /// Parses `environment`. Like Supervisor, it takes any token for the comma, and knows no escapes.
 pub fn variables(text: &str) -> Result<BTreeMap<String, String>, String> {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_/.+-():".contains(letter);
-    let (mut tokens, mut in_word) = (Vec::<String>::new(), false);
+    let mut tokens = Vec::<String>::new();
+    let mut in_word = false;
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {
         match tokens.last_mut() {

@@ -73,7 +73,8 @@ pub(crate) fn convert(files: &[PathBuf]) -> Result<u8, Error> {
 
 /// Checks the table of the node under `root`, and prints a [`CheckReport`].
 pub(crate) fn print_json(root: &Path) -> Result<u8, Error> {
-    let (mut mistakes, mut warnings) = (Vec::new(), Vec::new());
+    let mut mistakes = Vec::new();
+    let mut warnings = Vec::new();
     match node_table_paths(root, &mut |text| warnings.push(text)).and_then(|paths| read_files(&paths)) {
         Err(cause) => mistakes.push(format!("unable to read {cause}")),
         Ok(texts) => match parse_table(&texts) {

@@ -23,7 +23,8 @@ pub(crate) fn check(root: &Path, table: &Table, report: &mut dyn FnMut(Level, St
         for (name, path) in &unit.attributes.secrets {
             let path = root.join(path.trim_start_matches('/'));
             if let Err(cause) = File::open(&path) {
-                let (subject, cause) = (printable(&path.display().to_string()), unreadable(&path, &cause));
+                let subject = printable(&path.display().to_string());
+                let cause = unreadable(&path, &cause);
                 let what = format!("{subject}, the secret {name} of unit {}", unit.name);
                 report(Level::Warn, format!("unable to read {what}: {cause}; without it the unit does not start"));
             }

@@ -74,7 +74,9 @@ pub(crate) fn run() -> Result<u8, Error> {
 
 /// Waits until PID 1 has a status document. Without a writable directory it has none, and a restart would not help.
 fn wait_for_document() -> (Document, ParsedStatus) {
-    let (began, mut delay, mut is_logged) = (Instant::now(), Duration::ZERO, false);
+    let began = Instant::now();
+    let mut delay = Duration::ZERO;
+    let mut is_logged = false;
     loop {
         let document = Document::open(&Target::default());
         let has_directory = document.as_ref().is_ok_and(Document::is_locked);
@@ -163,7 +165,8 @@ impl Daemon {
 
     /// Loads the time zones. Logs those that are unknown, and the next time of each job that has failed.
     fn log_news(&mut self, status: &Status, zones: &mut Zones, now: i64) {
-        let (mut zone_warnings, mut failed) = (BTreeSet::new(), BTreeSet::new());
+        let mut zone_warnings = BTreeSet::new();
+        let mut failed = BTreeSet::new();
         for unit in &status.units {
             let (Some(schedule), zone) = (unit.schedule.as_deref(), unit.time_zone.as_deref()) else { continue };
             zone_warnings.extend(zones.warning(&unit.name, schedule, zone));
@@ -178,7 +181,8 @@ impl Daemon {
             }
         }
         zone_warnings.difference(&self.zone_warnings).for_each(|warning| warn!("{warning}"));
-        (self.zone_warnings, self.failed) = (zone_warnings, failed);
+        self.zone_warnings = zone_warnings;
+        self.failed = failed;
     }
 
     /// Writes [`STATE_PATH`] if it has changed.
@@ -218,7 +222,8 @@ fn start(mut due: Vec<String>, status: &Status, document: &Document) {
         if due.is_empty() {
             return;
         }
-        let (units, target) = (due.clone(), Target::default());
+        let units = due.clone();
+        let target = Target::default();
         match request::run(&UnitRequest { operation: Operation::Start, units, wait: None, quiet: true, target }) {
             Ok(OK) => return,
             Ok(_) => {}
@@ -352,7 +357,8 @@ mod tests {
 
     #[test]
     fn a_second_begins_when_the_coarse_clock_shows_it() {
-        let (second, since) = (now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap());
+        let second = now();
+        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         // The loop below must run across the start of the next second.
         std::thread::sleep(Duration::from_millis(990_u64.saturating_sub(since.subsec_millis().into())));
         while now_by_every_clock() == second {}

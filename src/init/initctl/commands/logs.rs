@@ -103,7 +103,8 @@ impl Printer {
     /// Opens the log files of the selected units. Fails or warns if a unit has no lines.
     fn open(options: LogOptions) -> Result<Printer, Error> {
         let files = files(&options.target);
-        let (escape_controls, coloured) = (io::stdout().is_terminal(), Terminal::detect().colours);
+        let escape_controls = io::stdout().is_terminal();
+        let coloured = Terminal::detect().colours;
         let mut printer = Printer {
             options,
             files,
@@ -139,7 +140,8 @@ impl Printer {
             if log_reader.is_empty() && printer.options.journal.is_none() {
                 let status = Document::open(&printer.options.target).and_then(|document| document.read());
                 let silent = status.is_ok_and(|read| read.status.units.iter().any(|unit| unit.name == *name));
-                let (directory, next) = (printer.files.directory.display(), advice(name, &known));
+                let directory = printer.files.directory.display();
+                let next = advice(name, &known);
                 match (silent, printer.options.follow) {
                     (true, true) => {}
                     (true, false) => warn!("{name} has written nothing yet"),
@@ -230,7 +232,8 @@ impl Printer {
     fn previous(&mut self) -> Result<(), Error> {
         let count = self.options.count;
         let starts = previous_logs::starts(&self.options.target, &self.options.names)?;
-        let (path, watch) = (self.files.index(), self.watch().map_err(|errno| self.unable(&errno.into()))?);
+        let path = self.files.index();
+        let watch = self.watch().map_err(|errno| self.unable(&errno.into()))?;
         let mut all = Vec::new();
         for (index, last) in starts.iter().enumerate() {
             let own =
@@ -302,7 +305,8 @@ impl Printer {
     /// Waits until a log file changes or PID 1 exits. Returns whether there may be more lines.
     fn wait(&mut self) -> Result<bool, Error> {
         let Some(watch) = &self.watch else { return Ok(false) };
-        let (mut wait, reader) = (Wait::default(), stdout_pipe());
+        let mut wait = Wait::default();
+        let reader = stdout_pipe();
         watch.descriptor().into_iter().for_each(|fd| wait.add(fd));
         let pidfd = self.pidfd.as_ref().map(|pidfd| pidfd.as_fd().as_raw_fd());
         pidfd.into_iter().chain(reader).for_each(|other| wait.add(other));
@@ -312,7 +316,8 @@ impl Printer {
         }
         if pidfd.is_some_and(|pidfd| wait.ready(pidfd)) {
             // Return true once more: the last lines are not printed yet.
-            (self.pidfd, self.watch) = (None, None);
+            self.pidfd = None;
+            self.watch = None;
             return Ok(true);
         }
         watch.read_events().map_err(|errno| self.unable(&errno.into()))?;

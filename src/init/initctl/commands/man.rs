@@ -97,7 +97,8 @@ fn init_page() -> String {
          the command.",
     );
     for row in SIGNAL_ACTIONS {
-        let (container, machine) = (describe(row.container), describe(row.appliance));
+        let container = describe(row.container);
+        let machine = describe(row.appliance);
         let text = if container == machine {
             container
         } else {

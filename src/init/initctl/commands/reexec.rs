@@ -33,7 +33,8 @@ pub(crate) fn reexec(target: &Target, timeout: Duration) -> Result<u8, Error> {
     let sent = Instant::now();
     loop {
         let status = document.read()?.status;
-        let (was, is) = (&before.renewals, &status.renewals);
+        let was = &before.renewals;
+        let is = &status.renewals;
         if is.refused > was.refused {
             let why = is.refusal.as_deref().unwrap_or("unable to upgrade PID 1: it gave no reason; see its log");
             return Err(Error::new(FAILURE, why.to_owned()));

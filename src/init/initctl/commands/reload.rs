@@ -94,7 +94,8 @@ fn copy_tables_of_partition(target: &Target) -> Result<(), Error> {
 
 /// Runs `applianced config units`. `std::process::Command` would make this program 3 % larger.
 fn run_applianced() -> nix::Result<WaitStatus> {
-    let (actions, attributes) = (PosixSpawnFileActions::init()?, PosixSpawnAttr::init()?);
+    let actions = PosixSpawnFileActions::init()?;
+    let attributes = PosixSpawnAttr::init()?;
     let arguments = [c"applianced", c"config", c"units"];
     waitpid(posix_spawn(c"/usr/bin/applianced", &actions, &attributes, &arguments, &[c"PATH=/usr/bin"])?, None)
 }

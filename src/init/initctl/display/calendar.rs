@@ -34,9 +34,12 @@ pub const TIME_FORMATS: &str = "\"10 min ago\", \"-1h\", \"today\", \"yesterday\
 
 /// Formats a Unix time in milliseconds: `Mon 2026-11-23 05:33:11 UTC`.
 pub fn format_time(millis: u64) -> String {
-    let (days, second) = (millis / DAY_MS, millis % DAY_MS / SECOND_MS);
+    let days = millis / DAY_MS;
+    let second = millis % DAY_MS / SECOND_MS;
     let (year, month, day) = date(days);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
+    let hour = second / 3600;
+    let minute = second / 60 % 60;
+    let second = second % 60;
     let weekday = weekday(days).get(..3).unwrap_or_default();
     format!("{weekday} {year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
@@ -127,7 +130,9 @@ fn parse_date_time(text: &str, midnight: u64) -> Option<u64> {
 /// Parses `2026-01-31` into days since 1970-01-01.
 fn parse_date(text: &str) -> Option<u64> {
     let mut parts = text.split('-').map(number::<u64>);
-    let (year, month, day) = (parts.next()??, parts.next()??, parts.next()??);
+    let year = parts.next()??;
+    let month = parts.next()??;
+    let day = parts.next()??;
     if parts.next().is_some() || !(1970..10_000).contains(&year) || !(1..=12).contains(&month) || day == 0 {
         return None;
     }
@@ -143,7 +148,8 @@ fn parse_date(text: &str) -> Option<u64> {
 /// Parses `12:30`, `12:30:59` or `12:30:59.250` into milliseconds since midnight.
 fn parse_time_of_day(text: &str) -> Option<u64> {
     let mut parts = text.split(':');
-    let (hour, minute) = (number::<u64>(parts.next()?)?, number::<u64>(parts.next()?)?);
+    let hour = number::<u64>(parts.next()?)?;
+    let minute = number::<u64>(parts.next()?)?;
     let second = match parts.next() {
         Some(text) => parse_decimal(text).filter(|(_, rest)| rest.is_empty())?.0,
         None => 0,

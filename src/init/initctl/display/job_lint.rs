@@ -43,7 +43,9 @@ pub(super) fn check(draft: &Draft, drafts: &[Draft], found: &mut Vec<RawDiagnost
     if let Some(rule) = unit.give_up.filter(|_| unit.counts_failed_runs())
         && let Some(span) = shortest_span(&schedule, rule.after).filter(|span| *span > rule.within)
     {
-        let (after, span, within) = (rule.after, short(span), short(rule.within));
+        let after = rule.after;
+        let span = short(span);
+        let within = short(rule.within);
         let text = format!("give-up of unit {name} is never reached: {after} runs take {span}, and within is {within}");
         warn("give-up", text, "remove within, to count failed runs in a row".to_owned());
     }

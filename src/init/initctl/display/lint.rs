@@ -17,7 +17,8 @@ pub fn lint(files: &[(String, String)]) -> Vec<Diagnostic> {
     if parse_table(files).is_err() {
         return Vec::new();
     }
-    let (mut drafts, mut found) = (Parser::of(files).drafts, Vec::new());
+    let mut drafts = Parser::of(files).drafts;
+    let mut found = Vec::new();
     drafts.iter_mut().for_each(Draft::set_oneshot_defaults);
     for draft in drafts.iter().filter(|draft| draft.unit.enabled) {
         check_disabled_dependencies(draft, &drafts, &mut found);

@@ -100,7 +100,8 @@ fn fit(mut columns: Vec<Column>, limit: usize) -> Vec<Column> {
         columns.retain(|column| column.header != spare);
     }
     let natural = |name: &str| columns.iter().find(|column| column.header == name).map_or(0, |column| column.width);
-    let (name, why) = (natural(NAME), natural(WHY));
+    let name = natural(NAME);
+    let why = natural(WHY);
     let available = limit
         .saturating_sub(total(&columns, |column| if [NAME, WHY].contains(&column.header) { 0 } else { column.width }));
     if name + why > available {

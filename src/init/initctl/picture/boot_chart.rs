@@ -43,7 +43,8 @@ impl<'a> Chart<'a> {
             .units
             .iter()
             .filter_map(|unit| {
-                let (starting, ready) = (unit.first_start_us, unit.first_ready_us);
+                let starting = unit.first_start_us;
+                let ready = unit.first_ready_us;
                 let fails = fails(unit, status.written);
                 Some(UnitBoot { unit, waiting: unit.first_waiting_us.or(starting)?, starting, ready, fails })
             })
@@ -58,7 +59,8 @@ impl<'a> Chart<'a> {
     /// A summary in one line.
     fn title(&self) -> String {
         let ready = self.boots.iter().filter(|boot| !boot.fails).filter_map(|boot| boot.ready);
-        let (count, all) = (ready.clone().count(), self.boots.len());
+        let count = ready.clone().count();
+        let all = self.boots.len();
         let program = printable(&self.status.program);
         match ready.max() {
             Some(last) => format!("{program}: {count} of {all} units ready after {}", format_micros(last)),
@@ -171,7 +173,8 @@ impl UnitBoot<'_> {
     /// The character for the cell with the index `cell`, in a bar that is `cells` wide.
     fn mark(&self, end: u64, cell: usize, cells: usize) -> char {
         let edge = |cell: usize| u64::try_from(u128::from(end) * cell as u128 / cells.max(1) as u128).unwrap_or(end);
-        let (from, to) = (edge(cell), edge(cell + 1));
+        let from = edge(cell);
+        let to = edge(cell + 1);
         let starting = self.starting.unwrap_or(u64::MAX);
         let ready = self.ready.unwrap_or(u64::MAX);
         // Even the shortest start gets a cell.

@@ -114,7 +114,8 @@ impl Graph {
                 Some(Health::Bad) => "lightpink",
                 Some(Health::Idle) => "lightgrey",
             };
-            let (name, note) = (quoted(&[&node.name]), quoted(&[&node.note]));
+            let name = quoted(&[&node.name]);
+            let note = quoted(&[&node.note]);
             let label = match &node.state {
                 Some(state) => quoted(&[&node.name, state.word()]),
                 None => name.clone(),

@@ -101,7 +101,8 @@ fn depths(graph: &Graph) -> Vec<usize> {
 
 /// Returns the vertices of the edge from `unit` to `to`, both included. Adds a vertex in each layer between them.
 fn chain(vertices: &mut Vec<Vertex>, unit: usize, to: usize) -> Vec<usize> {
-    let (from, end) = (vertices[unit].layer, vertices.get(to).map_or(0, |vertex| vertex.layer));
+    let from = vertices[unit].layer;
+    let end = vertices.get(to).map_or(0, |vertex| vertex.layer);
     let mut chain = vec![unit];
     for layer in (end + 1..from).rev() {
         vertices.push(Vertex { layer, unit: false, before: Vec::new(), after: Vec::new(), y: 0.0 });

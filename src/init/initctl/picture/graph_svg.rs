@@ -124,7 +124,8 @@ fn draw_edge(svg: &mut Svg, kind: EdgeKind, points: &[(usize, f64)], columns: &[
         }
     }
     svg.path("line", &data, stroke(kind));
-    let (x, y) = (here.0 - ARROWHEAD_PX, here.1);
+    let x = here.0 - ARROWHEAD_PX;
+    let y = here.1;
     svg.path("tip", &format!("M{x:.1} {y:.1} l{ARROWHEAD_PX:.1} -4.5 v9 z"), "");
 }
 

@@ -81,7 +81,8 @@ impl LogReader {
     pub fn refresh(&mut self) -> io::Result<bool> {
         let known = self.files.back().map(|open| open.inode);
         let mut newer: VecDeque<OpenFile> = VecDeque::new();
-        let (mut found, mut oldest) = (false, 0);
+        let mut found = false;
+        let mut oldest = 0;
         // From the newest to the oldest: a file that a rotation renames meanwhile is found twice, not missed.
         for rotation in 0..=highest_rotation(&self.log_files, &self.name)? + 1 {
             let Some(open) = self.open_file(rotation)? else { continue };
@@ -104,7 +105,8 @@ impl LogReader {
         let missed = known.is_some() && !joined && !newer.is_empty();
         self.files.append(&mut newer);
         if let Some(OpenFile { file, .. }) = self.files.back_mut() {
-            let (length, at) = (file.get_ref().metadata()?.len(), file.stream_position()?);
+            let length = file.get_ref().metadata()?.len();
+            let at = file.stream_position()?;
             // `logd` has removed a line that did not fit on the disk, or another program has truncated the file.
             if at > length {
                 let start = at.saturating_sub(std::mem::take(&mut self.partial).len() as u64);

@@ -165,7 +165,8 @@ mod tests {
     #[test]
     fn a_link_to_the_directory_of_pid_1_is_not_that_directory() {
         let base = std::env::temp_dir().join(format!("lock-owner-{}", std::process::id()));
-        let (real, other) = (base.join("real"), base.join("other"));
+        let real = base.join("real");
+        let other = base.join("other");
         fs::create_dir_all(real.join("notify")).and_then(|()| fs::create_dir(&other)).unwrap();
         fs::write(real.join(LOCK_FILE), "").unwrap();
         std::os::unix::fs::symlink(&real, other.join("2")).unwrap();

@@ -98,7 +98,8 @@ impl Document {
             (None, None, Owner::Unknown | Owner::Exited) => Writer::FromDocument,
         };
         access(&directory, AccessFlags::R_OK).map_err(|errno| {
-            let (cause, next) = (errno_text(errno), hint(&errno.into(), target));
+            let cause = errno_text(errno);
+            let next = hint(&errno.into(), target);
             Error::new(
                 exit_code(Some(errno as i32)),
                 format!("unable to read {}: {cause}; {next}", directory.display()),

@@ -179,7 +179,8 @@ impl Writer {
         if let Err(cause) = &result
             && !self.is_failing
         {
-            let (path, cause) = (&self.log.path, reason(cause));
+            let path = &self.log.path;
+            let cause = reason(cause);
             warn_without_waiting(&format!("unable to write {path}: {cause}; its lines go to the container's output"));
         }
         self.is_failing = result.is_err();

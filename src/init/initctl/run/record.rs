@@ -61,7 +61,8 @@ pub(super) fn target(directory: &Path) -> Option<Target> {
 /// is that with `file` or `address`, and the next an ancestor. With `is_exact`, one with other sockets or programs
 /// does not count: a request for an instance that has exited must not go to another one.
 pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: bool) -> Option<(Target, PathBuf)> {
-    let (ancestors, file) = (process::ancestors(), file.and_then(|file| file.canonicalize().ok()));
+    let ancestors = process::ancestors();
+    let file = file.and_then(|file| file.canonicalize().ok());
     let rank = |directory: PathBuf| {
         let owner = directory.symlink_metadata().ok()?.uid();
         let is_foreign = owner != geteuid().as_raw();

@@ -46,7 +46,8 @@ pub(super) fn by_name<'a>(programs: Vec<&'a Program>, status: &'a Status) -> Vec
 
 /// The offset of the local time at `status`, in seconds.
 pub(super) fn time_offset(status: &Status) -> i64 {
-    let (mut zones, zone) = (Zones::of_environment(Path::new("/")), status.time_zone.as_deref());
+    let mut zones = Zones::of_environment(Path::new("/"));
+    let zone = status.time_zone.as_deref();
     zones.load(zone);
     zones.offset(zone, (status.written / 1000).cast_signed())
 }
@@ -88,7 +89,8 @@ pub(super) struct Session {
 
 impl Session {
     pub fn open(target: Target, directory: &Path, is_fresh: bool) -> Result<Session, Error> {
-        let (record, document) = (Record::read(directory)?, Document::open(&target)?);
+        let record = Record::read(directory)?;
+        let document = Document::open(&target)?;
         Ok(Session { target, directory: directory.to_owned(), document, record, is_fresh: Cell::new(is_fresh) })
     }
 

@@ -125,7 +125,8 @@ fn of_unit(target: &Target, unit: &str, bytes: u64) -> io::Result<Vec<u8>> {
 fn follow_file(path: &str, show: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
     let mut file = open_end(path, DEFAULT_BYTES)?;
     loop {
-        let (inode, position) = (file.metadata()?.ino(), file.stream_position()?);
+        let inode = file.metadata()?.ino();
+        let position = file.stream_position()?;
         let is_rotated = fs::metadata(path).is_ok_and(|now| now.ino() != inode || now.len() < position);
         let mut text = Vec::new();
         (&file).take(FOLLOW_BYTES).read_to_end(&mut text)?;

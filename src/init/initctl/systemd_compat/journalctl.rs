@@ -137,7 +137,8 @@ impl Invocation {
             }
             _ => false,
         };
-        let (names, journal) = (without_duplicates(line.unit), Some(JournalOptions { cat, quiet }));
+        let names = without_duplicates(line.unit);
+        let journal = Some(JournalOptions { cat, quiet });
         let options = LogOptions { names, follow, previous: false, count, range, journal, target };
         Ok(Invocation::Logs { options, boot })
     }

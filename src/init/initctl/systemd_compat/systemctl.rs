@@ -169,7 +169,8 @@ pub(crate) fn commands() -> Vec<(String, String)> {
 impl CommandLine {
     /// The command and its options. Fails if the command does not take these operands or options.
     fn validated(self) -> Result<(Verb, SystemctlOptions), Error> {
-        let (verb, name) = (self.verb, self.verb.name());
+        let verb = self.verb;
+        let name = self.verb.name();
         let refuse = |option: &str, instead: &str| {
             Err(Error::new(FAILURE, format!("unable to take {option}: {name} has no such option here; {instead}")))
         };

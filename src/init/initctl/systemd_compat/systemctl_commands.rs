@@ -47,7 +47,8 @@ pub(super) fn status(options: &SystemctlOptions) -> CommandResult {
         return print_ok(&format!("{}\n{list}", page::node_page(&status, &host(&options.target), style)));
     }
     let running_table = RunningTable::read(&options.target, &status).ok();
-    let (mut code, mut first) = (OK, true);
+    let mut code = OK;
+    let mut first = true;
     for (typed, unit) in select_units(&status, options) {
         let Some(unit) = unit else {
             error!("{}", not_found(&typed, &status, NO_SUCH_UNIT));
@@ -95,7 +96,9 @@ pub(super) fn cat(options: &SystemctlOptions) -> CommandResult {
     let status = read_status(options, true)?;
     let running_table =
         RunningTable::read(&options.target, &status).map_err(|error| Error::new(FAILURE, error.to_string()))?;
-    let (mut code, mut pages, is_tty) = (OK, Vec::new(), Terminal::detect().is_tty);
+    let mut code = OK;
+    let mut pages = Vec::new();
+    let is_tty = Terminal::detect().is_tty;
     for (typed, unit) in select_units(&status, options) {
         let Some(unit) = unit else {
             error!("{}", not_found(&typed, &status, FAILURE));
@@ -177,7 +180,8 @@ pub(super) fn enable_or_disable(verb: &str, options: &SystemctlOptions) -> Comma
     let status = read_status(options, true)?;
     let running_table =
         RunningTable::read(&options.target, &status).map_err(|error| Error::new(FAILURE, error.to_string()))?;
-    let (mut code, mut units) = (OK, Vec::new());
+    let mut code = OK;
+    let mut units = Vec::new();
     for (typed, unit) in select_units(&status, options) {
         let Some(unit) = unit else {
             error!("{}", not_found(&typed, &status, FAILURE));
@@ -254,7 +258,8 @@ pub(super) fn request(verb: &str, options: &SystemctlOptions) -> CommandResult {
     require_pid(options)?;
     let status = read_status(options, true)?;
     let running_table = if verb.contains("reload-") { RunningTable::read(&options.target, &status).ok() } else { None };
-    let (mut operations, mut missing): (Vec<(Operation, Vec<String>)>, _) = (Vec::new(), OK);
+    let mut operations: Vec<(Operation, Vec<String>)> = Vec::new();
+    let mut missing = OK;
     for (typed, unit) in select_units(&status, options) {
         let Some(unit) = unit else {
             // As with systemd, the requests for the other units are still sent.
@@ -466,8 +471,10 @@ mod tests {
 
     #[test]
     fn each_verb_maps_to_an_operation() {
-        let (start, stop, restart, reload) =
-            (Some(Operation::Start), Some(Operation::Stop), Some(Operation::Restart), Some(Operation::Reload));
+        let start = Some(Operation::Start);
+        let stop = Some(Operation::Stop);
+        let restart = Some(Operation::Restart);
+        let reload = Some(Operation::Reload);
         // For a unit that is up with a reload-signal, up without one, off, and skipped.
         for (verb, operations) in [
             ("start", [start, start, start, None]),

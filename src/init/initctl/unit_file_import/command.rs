@@ -57,7 +57,8 @@ impl Command {
                 }
             }
             // `!!` has an effect only on kernels without ambient capabilities.
-            let (may_fail, is_unconfined) = (prefix.contains('-'), prefix.contains('+'));
+            let may_fail = prefix.contains('-');
+            let is_unconfined = prefix.contains('+');
             let is_privileged = is_unconfined || prefix.matches('!').count() == 1;
             let command = Command {
                 key,
@@ -198,7 +199,9 @@ fn substitute(word: &str, known: &Variables) -> Vec<Vec<Piece>> {
             None => Vec::new(),
         };
     }
-    let (mut pieces, mut text, mut rest) = (Vec::new(), String::new(), word);
+    let mut pieces = Vec::new();
+    let mut text = String::new();
+    let mut rest = word;
     while let Some((before, after)) = rest.split_once('$') {
         text.push_str(before);
         // systemd leaves `${NAME:-default}` to the program.

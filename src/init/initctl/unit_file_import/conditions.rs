@@ -19,7 +19,8 @@ pub fn convert(file: &UnitFile, is_job: bool, unit: &mut Draft) -> String {
     let mut guard = String::new();
     for prefix in ["Condition", "Assert"] {
         for condition in file.take_where(|setting| setting.section == "Unit" && setting.key.starts_with(prefix)) {
-            let (key, path) = (&condition.key, file.expand(&condition.value));
+            let key = &condition.key;
+            let path = file.expand(&condition.value);
             let when = format!("{{ path = {} }}", literal(&path));
             let fits = !is_job && key == "ConditionPathExists" && path.starts_with('/') && !unit.has("when");
             if let Some(test) = shell_test(file, condition).filter(|_| is_job) {

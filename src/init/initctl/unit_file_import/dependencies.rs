@@ -12,7 +12,9 @@ const BOOT_TARGETS: [&str; 6] =
 /// `needs` has the units that this one needs besides.
 pub fn convert(file: &UnitFile, names: &[String], mut needs: Vec<String>, unit: &mut Draft) {
     let after = file.take_units("After");
-    let (mut binds, mut wants, mut covered) = (Vec::new(), Vec::new(), Vec::new());
+    let mut binds = Vec::new();
+    let mut wants = Vec::new();
+    let mut covered = Vec::new();
     for key in ["BindsTo", "Requires", "Wants", "After"] {
         let (table_key, live) = match key {
             "BindsTo" => ("binds", &mut binds),
@@ -68,8 +70,10 @@ pub fn name_the_rest(file: &UnitFile, unit: &mut Draft) {
 fn start_limit(file: &UnitFile, unit: &mut Draft) {
     // Older files have these keys in `[Service]`, and the interval without `Sec`.
     let take = |key: &str| file.take_where(|setting| setting.key.trim_end_matches("Sec") == key).pop();
-    let (burst, interval) = (take("StartLimitBurst"), take("StartLimitInterval"));
-    let (after, within) = (burst.map_or("5", |burst| &burst.value), interval.map_or("10s", |interval| &interval.value));
+    let burst = take("StartLimitBurst");
+    let interval = take("StartLimitInterval");
+    let after = burst.map_or("5", |burst| &burst.value);
+    let within = interval.map_or("10s", |interval| &interval.value);
     let is_off = after == "0" || within != "infinity" && is_unlimited(within);
     if burst.or(interval).is_none() || is_off {
         return;

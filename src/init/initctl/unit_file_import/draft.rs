@@ -80,7 +80,8 @@ impl Draft {
 
     /// The unit in TOML. `type` and `exec` come first.
     pub fn text(&self) -> String {
-        let (mut seen, mut notes) = (BTreeSet::new(), self.notes.clone());
+        let mut seen = BTreeSet::new();
+        let mut notes = self.notes.clone();
         let left_out: Vec<&str> = self.left_out.iter().map(String::as_str).filter(|key| seen.insert(*key)).collect();
         if !left_out.is_empty() {
             notes.push(format!("Left out, as a unit has nothing for it: {}", left_out.join(", ")));

@@ -87,7 +87,8 @@ impl Commands {
             }
             commands
         };
-        let (mut start, mut post) = (read(&["ExecCondition", "ExecStartPre", "ExecStart"]), read(&["ExecStartPost"]));
+        let mut start = read(&["ExecCondition", "ExecStartPre", "ExecStart"]);
+        let mut post = read(&["ExecStartPost"]);
         if is_oneshot {
             start.append(&mut post);
         }
@@ -227,7 +228,8 @@ impl Commands {
 
     fn convert_signals_and_stop(&self, file: &UnitFile, is_privileged: bool, unit: &mut Draft) {
         let signal = |commands: &[Command]| if let [one] = commands { one.signal() } else { None };
-        let (stop_signal, kill_signal) = (signal(&self.stop).map(|name| literal(&name)), file.take("KillSignal"));
+        let stop_signal = signal(&self.stop).map(|name| literal(&name));
+        let kill_signal = file.take("KillSignal");
         if stop_signal.is_some() {
             kill_signal.filter(|name| one_signal(name) != stop_signal).inspect(|_| unit.leave_out("KillSignal"));
             unit.set("ExecStop", "stop-signal", stop_signal.clone());

@@ -270,9 +270,11 @@ fn limits(file: &UnitFile, unit: &mut Draft) {
 
 /// Adds `folders`. Returns the variables with which systemd names them.
 fn directories(file: &UnitFile, unit: &mut Draft) -> Variables {
-    let (mut folders, mut variables) = (Vec::new(), Variables::new());
+    let mut folders = Vec::new();
+    let mut variables = Variables::new();
     for (key, parent, variable) in DIRECTORY_KEYS {
-        let (mode, mut paths) = (file.take(&format!("{key}Mode")), Vec::new());
+        let mode = file.take(&format!("{key}Mode"));
+        let mut paths = Vec::new();
         for name in file.take_all("Service", key).into_iter().filter_map(split_words).flatten() {
             let path = format!("{parent}/{}", file.expand(&name.text).trim_end_matches('/'));
             let folder = match mode {

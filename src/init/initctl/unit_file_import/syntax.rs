@@ -46,7 +46,8 @@ impl UnitFile {
         let own = components.next().unwrap_or_default();
         let overridden = components.next().and_then(|directory| directory.strip_suffix(".d"));
         let overridden = overridden.filter(|name| name.ends_with(".service") || name.ends_with(".timer"));
-        let (mut settings, mut section) = (Vec::new(), "");
+        let mut settings = Vec::new();
+        let mut section = "";
         let lines = logical_lines(text);
         for line in lines.iter().map(|line| line.trim()) {
             if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
@@ -139,7 +140,8 @@ impl UnitFile {
     }
 
     fn expand_with(&self, text: &str, open: &mut Vec<char>) -> String {
-        let (mut expanded, mut letters) = (String::new(), text.chars().peekable());
+        let mut expanded = String::new();
+        let mut letters = text.chars().peekable();
         while let Some(letter) = letters.next() {
             let next = letters.peek().copied().filter(|_| letter == '%');
             match next.and_then(|next| self.specifier(next)) {
@@ -176,7 +178,8 @@ impl UnitFile {
 
 /// The lines without comments. One that ends in an odd number of backslashes goes on in the next.
 fn logical_lines(text: &str) -> Vec<String> {
-    let (mut lines, mut whole) = (Vec::new(), String::new());
+    let mut lines = Vec::new();
+    let mut whole = String::new();
     for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
         let backslashes = line.len() - line.trim_end_matches('\\').len();
         match line.strip_suffix('\\').filter(|_| backslashes % 2 == 1) {
@@ -210,9 +213,12 @@ pub fn split_value(text: &str) -> Option<Vec<Word<'_>>> {
 type Escape = fn(&[u8]) -> Option<(Vec<u8>, usize)>;
 
 fn split(text: &str, escape: Escape) -> Option<Vec<Word<'_>>> {
-    let (mut words, mut rest) = (Vec::new(), text.trim_ascii_start());
+    let mut words = Vec::new();
+    let mut rest = text.trim_ascii_start();
     while !rest.is_empty() {
-        let (mut bytes, mut quote, mut at) = (Vec::new(), None, 0);
+        let mut bytes = Vec::new();
+        let mut quote = None;
+        let mut at = 0;
         while let Some(&byte) = rest.as_bytes().get(at).filter(|byte| quote.is_some() || !byte.is_ascii_whitespace()) {
             at += 1;
             match (byte, quote) {

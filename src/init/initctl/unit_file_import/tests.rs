@@ -172,7 +172,8 @@ fn a_comment_names_a_setting_that_changes() {
                     Type=forking PIDFile=/a ExecStartPost=/a ExecCondition=/a SupplementaryGroups=a ExecOwn=/a \
                     ExecStop=/a ExecStartPre=/a EnvironmentFile=/a CapabilityBoundingSet=CAP_KILL";
     for setting in settings.split_whitespace().map(|setting| setting.replace("/a$", "/a $")) {
-        let (key, lines) = (setting.split('=').next().unwrap(), service(&setting));
+        let key = setting.split('=').next().unwrap();
+        let lines = service(&setting);
         assert!(lines.split('|').any(|line| line.starts_with('#') && line.contains(key)), "{setting}: {lines}");
     }
     assert!(service("TimeoutStopSec=0").ends_with("stop-timeout = \"8760h\""));
@@ -365,7 +366,8 @@ fn any_text_becomes_a_valid_table() {
                 Type Restart PIDFile LimitNOFILE StateDirectory WorkingDirectory WatchdogSec NotifyAccess Own";
     let pieces =
         "/a|+|-|@|'|\"|\\|\\x|\\n|$|${A}|%|%i|;| |=|A=1|0|ä|\u{1b}|\r|oneshot|forking|notify|always|\n[Unit]\nAfter=";
-    let (keys, pieces): (Vec<&str>, Vec<&str>) = (keys.split_whitespace().collect(), pieces.split('|').collect());
+    let keys: Vec<&str> = keys.split_whitespace().collect();
+    let pieces: Vec<&str> = pieces.split('|').collect();
     let mut rng = SplitMix64(1);
     let mut below = |limit: usize| rng.next() as usize % limit;
     for _ in 0..1000 {

@@ -67,7 +67,8 @@ impl Cgroups {
                 .iter()
                 .filter_map(|name| name.strip_suffix(UNIT_SUFFIX).map(str::to_owned))
                 .collect();
-            (cgroups.knobs, cgroups.pending_removal) = (knobs, left);
+            cgroups.knobs = knobs;
+            cgroups.pending_removal = left;
             cgroups.remove_empty(|_| false);
             // The remaining cgroups have processes, which were started before a re-exec.
             let names = cgroups.pending_removal.iter().cloned();
@@ -244,7 +245,8 @@ impl Cgroups {
     /// unit. A cgroup that cannot be removed yet is tried again at the next call.
     pub fn remove_empty(&mut self, busy: impl Fn(&str) -> bool) {
         let Some(root) = self.root().map(Path::to_owned) else { return };
-        let (killed, unkilled) = (&mut self.oom_kills_at_start, &mut self.unkilled);
+        let killed = &mut self.oom_kills_at_start;
+        let unkilled = &mut self.unkilled;
         self.pending_removal.retain(|name| {
             let stays = busy(name) || !remove_if_empty(&root.join(format!("{name}{UNIT_SUFFIX}")));
             if !stays {

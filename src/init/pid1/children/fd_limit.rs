@@ -37,7 +37,8 @@ fn wanted(units: usize) -> u64 {
 
 /// The cause of a failed call that opens a file. If the limit of open files is too low, the text says how to raise it.
 pub fn cause(errno: Errno, units: usize) -> String {
-    let (allowed, wanted) = (own_limits::allowed(), wanted(units));
+    let allowed = own_limits::allowed();
+    let wanted = wanted(units);
     if errno != Errno::EMFILE || allowed >= wanted {
         return errno.desc().to_owned();
     }

@@ -231,7 +231,8 @@ impl NotifySockets {
             if unit_socket.receivers.len() < MAX_RECEIVERS { unit_socket.socket.discard_in_child().ok() } else { None };
         if let Some((receiver, receiver_done)) = receiver {
             unit_socket.receivers.push(receiver);
-            (unit_socket.receiver_done, unit_socket.stuck) = (Some(receiver_done), false);
+            unit_socket.receiver_done = Some(receiver_done);
+            unit_socket.stuck = false;
             return Ok(());
         }
         Err(!std::mem::replace(&mut unit_socket.stuck, true))
@@ -253,7 +254,8 @@ impl NotifySockets {
         chosen: impl Fn(UnitId, RawFd) -> bool,
         kin: impl Fn(UnitId, &PeekedMessage) -> bool,
     ) -> (Vec<Event>, Vec<UnitId>) {
-        let (mut events, mut with_descriptors) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut with_descriptors = Vec::new();
         let mut bytes = [0; 4096];
         for unit_socket in self.all.iter().filter(|unit_socket| unit_socket.receiver_done.is_none()) {
             if !unit_socket.stuck && !chosen(unit_socket.unit, unit_socket.socket.as_raw_fd()) {

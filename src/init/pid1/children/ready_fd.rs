@@ -179,7 +179,8 @@ mod tests {
         use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
         for flags in [MsgFlags::empty(), MsgFlags::MSG_OOB] {
             let (mut ready_fd, write) = ReadyFd::open().unwrap();
-            let (passed, text) = ([write.as_raw_fd()], [std::io::IoSlice::new(b"x")]);
+            let passed = [write.as_raw_fd()];
+            let text = [std::io::IoSlice::new(b"x")];
             match sendmsg::<()>(write.as_raw_fd(), &text, &[ControlMessage::ScmRights(&passed)], flags, None) {
                 Ok(_) => assert_eq!(ready_fd.read_once(), ReadOutcome::Noise, "{flags:?}"),
                 // Kernels before 5.15 do not support it.

@@ -135,7 +135,8 @@ const MAX_LIST_READS: usize = 16;
 /// until a read finds all pids of the read before.
 pub fn read_children(path: impl AsRef<Path>) -> Option<Vec<i32>> {
     let (file, text) = kernel_files::open_and_read(path)?;
-    let (mut last, mut all) = (pids(&text).collect::<BTreeSet<i32>>(), BTreeSet::new());
+    let mut last = pids(&text).collect::<BTreeSet<i32>>();
+    let mut all = BTreeSet::new();
     for _ in 1..MAX_LIST_READS {
         if last.is_empty() {
             break;
@@ -154,7 +155,9 @@ pub fn read_children(path: impl AsRef<Path>) -> Option<Vec<i32>> {
 /// Reads `file` from its start, until all of `wanted` are found or the file ends.
 fn read_again(file: &File, wanted: &BTreeSet<i32>) -> BTreeSet<i32> {
     // One read returns at most a page, and no number is split between two reads.
-    let (mut page, mut at, mut found) = ([0; 4096], 0, BTreeSet::new());
+    let mut page = [0; 4096];
+    let mut at = 0;
+    let mut found = BTreeSet::new();
     while let Ok(length @ 1..) = file.read_at(&mut page, at) {
         found.extend(pids(page.get(..length).unwrap_or_default()));
         at = at.saturating_add(length as u64);

@@ -131,9 +131,11 @@ impl Node {
     /// has exited in the meantime.
     fn members(&self, id: UnitId, orphans: &mut Orphans) -> Vec<Member> {
         let Some(unit) = self.machine.unit(id) else { return Vec::new() };
-        let (own, mark) = (process::own_pid(), mark::of_unit(&unit.name));
+        let own = process::own_pid();
+        let mark = mark::of_unit(&unit.name);
         let main = self.machine.main_process(id).map(|pid| pid.0);
-        let (mut living, mut ended) = (Vec::new(), BTreeSet::new());
+        let mut living = Vec::new();
+        let mut ended = BTreeSet::new();
         for _ in 0..MAX_LIST_PASSES {
             let known = ended.len();
             let pids = match self.cgroups.root_path() {
@@ -180,7 +182,8 @@ impl Node {
         let file = self.machine.unit(id).and_then(|unit| unit.attributes.pid_file.as_deref()).map(Path::new);
         let named = file.filter(|file| !members.is_empty() && is_nonblocking(file)).and_then(pid_file::read);
         let claim = |one: &Member| {
-            let (joined, in_pid_file) = (one.group == group.0, named == Some(one.pid));
+            let joined = one.group == group.0;
+            let in_pid_file = named == Some(one.pid);
             let left = Leftover { name: &one.name, joined, execed: one.execed, in_pid_file };
             self.machine.continues_as(id, left)
         };

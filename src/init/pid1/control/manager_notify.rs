@@ -71,7 +71,8 @@ impl Node {
         self.manager.retry_at = None;
         match sd_notify::send(address, text) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                (self.manager.retry_at, self.manager.stamp) = (Some(time() + RETRY_DELAY), None);
+                self.manager.retry_at = Some(time() + RETRY_DELAY);
+                self.manager.stamp = None;
                 return;
             }
             Err(error) => log::warn!(

@@ -85,7 +85,8 @@ impl RuntimeDirectory {
                 runtime.held = Some(held);
             }
             Err(error) => {
-                let (base, cause) = (base(), logger::cause(&error));
+                let base = base();
+                let cause = logger::cause(&error);
                 let remedy = if is_shortage(&error) {
                     ""
                 } else {
@@ -103,7 +104,8 @@ impl RuntimeDirectory {
 
     /// Takes over the directory `number` and its lock from the previous program.
     pub fn resume(now: Time, number: u32, lock: Option<OwnedFd>) -> RuntimeDirectory {
-        let (number, lock) = (number.max(1), lock.map(File::from));
+        let number = number.max(1);
+        let lock = lock.map(File::from);
         // Another user may have created or removed `/run/cluster-os` since.
         let has_lock = |base: &PathBuf| {
             lock.as_ref().is_some_and(|lock| is_same_file(lock, &numbered_path(base, number).join(LOCK_FILE)))

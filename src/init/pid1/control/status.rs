@@ -77,7 +77,9 @@ impl StatusWriter {
         let table = &mut self.node.table;
         table.generation = table.generation.saturating_add(1);
         table.ended = table.ended.saturating_add(1);
-        (table.mistakes, table.error, table.changes) = (0, None, changes);
+        table.mistakes = 0;
+        table.error = None;
+        table.changes = changes;
         table.generation
     }
 
@@ -97,7 +99,8 @@ impl StatusWriter {
     /// Plans a write of the document, because its file is missing.
     pub fn write_again(&mut self, now: Time) {
         self.file.iter_mut().for_each(StatusFile::forget_reserve);
-        (self.retry, self.pause) = (Some(now), MIN_RETRY_DELAY);
+        self.retry = Some(now);
+        self.pause = MIN_RETRY_DELAY;
     }
 
     /// Whether the last write failed and is to be repeated now.
@@ -127,15 +130,17 @@ impl StatusWriter {
             self.answered = Some(now);
             // The resource usage of units is read for a request, not at every change.
             let usage = |name: &str| cgroups.usage(name);
-            (self.stamp, self.requests, self.first_change) =
-                (self.hashed(machine.stamp()), machine.request_counts().count(), None);
+            self.stamp = self.hashed(machine.stamp());
+            self.requests = machine.request_counts().count();
+            self.first_change = None;
             self.skips_debounce = false;
             self.write(now, machine, &usage, self.hashed(machine.digest()), print);
         }
         if self.file.is_none() {
             return;
         }
-        let (stamp, requests) = (self.hashed(machine.stamp()), machine.request_counts().count());
+        let stamp = self.hashed(machine.stamp());
+        let requests = machine.request_counts().count();
         let due = match self.retry {
             _ if stamp != self.stamp => {
                 let first_change = *self.first_change.get_or_insert(now);
@@ -160,7 +165,10 @@ impl StatusWriter {
             self.due = Some(due);
             return;
         }
-        (self.stamp, self.requests, self.first_change, self.skips_debounce) = (stamp, requests, None, false);
+        self.stamp = stamp;
+        self.requests = requests;
+        self.first_change = None;
+        self.skips_debounce = false;
         let seen = self.hashed(machine.digest());
         if seen != self.written || self.retry.is_some() {
             self.write(now, machine, &|_| None, seen, false);
@@ -196,7 +204,9 @@ impl StatusWriter {
     /// Writes the document, with the resource usage of the units, and prints the table if `print` is set.
     fn write(&mut self, now: Time, machine: &Machine, usage: &dyn Fn(&str) -> Option<Usage>, seen: u64, print: bool) {
         let node = Node { requests: machine.request_counts().clone(), ..self.node.clone() };
-        let (views, goal, wall_clock_millis) = (machine.views(now), machine.goal(), wall_clock_millis(now));
+        let views = machine.views(now);
+        let goal = machine.goal();
+        let wall_clock_millis = wall_clock_millis(now);
         if print {
             logger::text(&Status::new(&views, goal, now, wall_clock_millis, &node).table());
         }

@@ -67,7 +67,8 @@ impl LogPipes {
         let (read, write) = descriptor::pipe()?;
         // Only for PID 1: O_NONBLOCK belongs to the open file description, and a unit must not have it on its stdout.
         descriptor::set_nonblocking(&write)?;
-        let (log, write) = (Log::default(), Some(write));
+        let log = Log::default();
+        let write = Some(write);
         let own = Pipe { owner: Owner::Own, name: OWN_LOG_NAME.to_owned(), log, read, write, used: true };
         let stage = memory::file(c"logd")
             .inspect_err(|errno| {
@@ -122,7 +123,8 @@ impl LogPipes {
                 Owner::Unit(unit) => Some(*unit),
                 Owner::Own | Owner::Syslog | Owner::Gone => None,
             };
-            let (read, write) = (read.as_raw_fd(), write.as_ref().map(AsRawFd::as_raw_fd));
+            let read = read.as_raw_fd();
+            let write = write.as_ref().map(AsRawFd::as_raw_fd);
             Some(saved_state::Pipe { unit, name: name.clone(), size, keep, bare, read, write })
         };
         self.pipes.iter().filter_map(pipe).collect()
@@ -160,15 +162,19 @@ impl LogPipes {
             let former = |pipe: &&mut Pipe| pipe.owner == Owner::Gone && pipe.name == unit.name && pipe.write.is_some();
             if left && let Some(pipe) = self.pipes.iter_mut().find(former) {
                 changed |= pipe.log != unit.log;
-                (pipe.owner, pipe.log) = (owner, unit.log);
+                pipe.owner = owner;
+                pipe.log = unit.log;
                 continue;
             }
             let (read, write) = descriptor::pipe()?;
             if own_limits::is_scarce(&write) {
                 return Err(Errno::EMFILE);
             }
-            let (read, write) = (descriptor::move_high(read), descriptor::move_high(write));
-            let (name, log, write) = (unit.name.clone(), unit.log, Some(write));
+            let read = descriptor::move_high(read);
+            let write = descriptor::move_high(write);
+            let name = unit.name.clone();
+            let log = unit.log;
+            let write = Some(write);
             self.pipes.push(Pipe { owner, name, log, read, write, used: false });
             changed = true;
         }

@@ -345,7 +345,8 @@ mod tests {
             SavedProcess::write(pid, saved_process, &table, &mut text);
         }
         write_section(FILES_SECTION, &mut source, &table, &mut text);
-        let (mut read, mut again) = (SavedNode::default(), TableFiles::default());
+        let mut read = SavedNode::default();
+        let mut again = TableFiles::default();
         let snapshot = Snapshot::parse(&text).unwrap();
         snapshot.section(NODE_SECTION, &table, &mut |codec| read.visit(codec)).unwrap();
         snapshot.section(SOCKETS_AND_PIPES_SECTION, &table, &mut |codec| read.sockets_and_pipes.visit(codec)).unwrap();

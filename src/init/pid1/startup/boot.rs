@@ -73,7 +73,8 @@ pub fn is_mounted(path: &str) -> bool {
 
 /// Performs the steps in their order. Logs each failure at the level of its severity, and returns all of them.
 fn perform(steps: Vec<BootStep>) -> Vec<String> {
-    let (mut modules, mut failures) = (Modules::default(), Vec::new());
+    let mut modules = Modules::default();
+    let mut failures = Vec::new();
     for BootStep { severity, action, consequence } in steps {
         let Err(failure) = attempt(&action, &mut modules) else { continue };
         match severity {

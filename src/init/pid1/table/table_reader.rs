@@ -113,7 +113,8 @@ impl Reader {
 /// Runs as a reader. Returns whether the whole result was written to descriptor 1.
 pub fn run(context: &SpawnContext, platform: Platform, chosen: Option<&Path>) -> bool {
     process::set_alarm(READ_TIMEOUT_SECONDS);
-    let (mut found, mut text) = (read_and_evaluate(context, platform, chosen), String::new());
+    let mut found = read_and_evaluate(context, platform, chosen);
+    let mut text = String::new();
     found.visit(&mut Codec::write(&mut text, &Table::default()));
     let mut rest = text.as_bytes();
     while !rest.is_empty() {
@@ -164,7 +165,8 @@ mod tests {
             failure: None,
             complete: true,
         };
-        let (mut text, table) = (String::new(), Table::default());
+        let mut text = String::new();
+        let table = Table::default();
         found.visit(&mut Codec::write(&mut text, &table));
         assert_eq!(codec::parse(&text, &table), Ok(found));
         // Without its last newline the text is still complete.

@@ -51,7 +51,8 @@ pub fn holder(file: &File) -> Result<Holder, Errno> {
 
 /// Describes a write lock on the whole file.
 fn whole_file_lock() -> libc::flock {
-    let (l_type, l_whence) = (libc::F_WRLCK as libc::c_short, libc::SEEK_SET as libc::c_short);
+    let l_type = libc::F_WRLCK as libc::c_short;
+    let l_whence = libc::SEEK_SET as libc::c_short;
     libc::flock { l_type, l_whence, l_start: 0, l_len: 0, l_pid: 0 }
 }
 

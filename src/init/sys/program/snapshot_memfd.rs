@@ -142,7 +142,8 @@ impl SnapshotFile {
 
     /// Maps the first page of `file`.
     fn map_header(file: OwnedFd) -> Result<SnapshotFile, Errno> {
-        let (protection, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED);
+        let protection = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_SHARED;
         // SAFETY: this is a new mapping of a page that the file has.
         let map = || unsafe { libc::mmap(std::ptr::null_mut(), PAGE_BYTES, protection, flags, file.as_raw_fd(), 0) };
         let mapped = |at: *mut libc::c_void| if at == libc::MAP_FAILED { Err(Errno::last()) } else { Ok(at) };
@@ -210,7 +211,10 @@ impl SnapshotFile {
         record.volatile_length.store(sum.length, Ordering::Relaxed);
         record.volatile_sum.store(sum.finish(), Ordering::Relaxed);
         record.number.store(number, Ordering::Release);
-        (self.number, self.stable, self.volatile_half, self.volatile) = (number, stable, half, Some(sum));
+        self.number = number;
+        self.stable = stable;
+        self.volatile_half = half;
+        self.volatile = Some(sum);
         Ok(number)
     }
 

@@ -36,8 +36,10 @@ pub fn peek(socket: &impl AsRawFd, into: &mut [u8], passes_credentials: bool) ->
     // data of the length that it has.
     unsafe {
         let mut message: libc::msghdr = std::mem::zeroed();
-        (message.msg_iov, message.msg_iovlen) = (&raw mut part, 1);
-        (message.msg_control, message.msg_controllen) = (control.as_mut_ptr().cast(), control_bytes as _);
+        message.msg_iov = &raw mut part;
+        message.msg_iovlen = 1;
+        message.msg_control = control.as_mut_ptr().cast();
+        message.msg_controllen = control_bytes as _;
         let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
         let length = check(libc::recvmsg(socket.as_raw_fd(), &raw mut message, flags) as i64)?;
         let first = libc::CMSG_FIRSTHDR(&raw const message);
@@ -59,7 +61,8 @@ pub fn peek(socket: &impl AsRawFd, into: &mut [u8], passes_credentials: bool) ->
 /// hangs up when the datagram is taken.
 pub fn receive_in_child(socket: &impl AsRawFd) -> Result<(i32, OwnedFd), Errno> {
     let (read, write) = descriptor::pipe()?;
-    let (socket, done) = (socket.as_raw_fd(), write.as_raw_fd());
+    let socket = socket.as_raw_fd();
+    let done = write.as_raw_fd();
     let keeps = [socket.min(done), socket.max(done)];
     let receiver = run_in_child(&|| {
         descriptor::close_all_except(&keeps);
@@ -72,8 +75,10 @@ pub fn receive_in_child(socket: &impl AsRawFd) -> Result<(i32, OwnedFd), Errno> 
         // are closed when this process exits, which may block without harm.
         unsafe {
             let mut message: libc::msghdr = std::mem::zeroed();
-            (message.msg_control, message.msg_controllen) = (control.as_mut_ptr().cast(), size_of_val(&control) as _);
-            (message.msg_iov, message.msg_iovlen) = (&raw mut part, 1);
+            message.msg_control = control.as_mut_ptr().cast();
+            message.msg_controllen = size_of_val(&control) as _;
+            message.msg_iov = &raw mut part;
+            message.msg_iovlen = 1;
             libc::recvmsg(socket, &raw mut message, libc::MSG_DONTWAIT);
             libc::close(done);
         }
@@ -114,7 +119,8 @@ pub fn close_pending() {
     let Ok((read, write)) = descriptor::pipe() else { return };
     let mut keeps: Vec<RawFd> = pending.iter().chain([&read]).map(AsRawFd::as_raw_fd).collect();
     keeps.sort_unstable();
-    let (until, ours) = (read.as_raw_fd(), write.as_raw_fd());
+    let until = read.as_raw_fd();
+    let ours = write.as_raw_fd();
     let closer = run_in_child(&|| {
         descriptor::close_all_except(&keeps);
         let mut byte = 0_u8;

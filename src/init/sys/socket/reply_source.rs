@@ -113,7 +113,8 @@ pub fn send(
         None => None,
     };
     let control: Vec<_> = segment_bytes.iter().map(ControlMessage::UdpGsoSegments).chain(source).collect();
-    let (fd, target) = (socket.as_fd().as_raw_fd(), SockaddrStorage::from(to));
+    let fd = socket.as_fd().as_raw_fd();
+    let target = SockaddrStorage::from(to);
     match sendmsg(fd, parts, &control, MsgFlags::MSG_DONTWAIT, Some(&target)) {
         // The kernel refuses a source that the host has lost.
         Err(Errno::EINVAL | Errno::ENETUNREACH) if from.is_some() => send(socket, parts, segment_bytes, None, to),
@@ -133,7 +134,9 @@ mod tests {
 
     #[test]
     fn only_a_source_that_differs_from_the_route_is_set_and_only_while_the_peer_sends() {
-        let (mut sources, now, peer) = (ReplySources::default(), Instant::now(), SocketAddr::new(loopback(1), 9));
+        let mut sources = ReplySources::default();
+        let now = Instant::now();
+        let peer = SocketAddr::new(loopback(1), 9);
         sources.note(peer, loopback(2), now);
         assert_eq!([sources.get(peer, now), sources.get(peer, now + MAX_SILENCE)], [Some(loopback(2)), None]);
         sources.note(peer, loopback(1), now);
@@ -142,7 +145,8 @@ mod tests {
 
     #[test]
     fn many_senders_displace_no_peer() {
-        let (mut sources, now) = (ReplySources::default(), Instant::now());
+        let mut sources = ReplySources::default();
+        let now = Instant::now();
         (1..5000).for_each(|port| sources.note((loopback(1), port).into(), loopback(2), now));
         assert_eq!((sources.peers.len(), sources.get((loopback(1), 1).into(), now)), (MAX_PEERS, Some(loopback(2))));
         sources.note((loopback(1), 5000).into(), loopback(2), now + MAX_SILENCE);

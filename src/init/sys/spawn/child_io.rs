@@ -8,7 +8,8 @@ use crate::errno::check;
 
 /// Maps zeroed memory in the new process. It is freed when the process execs or exits.
 pub(crate) fn map_zeroed(size: usize) -> Result<&'static mut [u8], Errno> {
-    let (protection, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+    let protection = libc::PROT_READ | libc::PROT_WRITE;
+    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
     // SAFETY: this is a new private mapping of `size` bytes, which has no other user and is never unmapped.
     unsafe {
         let at = check(libc::syscall(libc::SYS_mmap, 0_usize, size, protection, flags, -1_i64, 0_i64))?;

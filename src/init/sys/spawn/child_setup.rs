@@ -253,7 +253,9 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             // their exec pipes open. Also closes descriptors of PID 1 that are not close-on-exec because PID 1 was
             // about to execute another program.
             let needed = ready_fd.map_or(*report, |(source, _)| source);
-            let (low, high, last) = (needed.min(*report) as usize, needed.max(*report) as usize, u32::MAX as usize);
+            let low = needed.min(*report) as usize;
+            let high = needed.max(*report) as usize;
+            let last = u32::MAX as usize;
             call(libc::SYS_close_range, [3, low - 1, 0]);
             if low < high {
                 call(libc::SYS_close_range, [low + 1, high - 1, 0]);

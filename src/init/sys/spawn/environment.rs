@@ -49,7 +49,8 @@ impl Environment {
             )
         };
         mapped.iter_mut().zip(self.list()).for_each(|(to, from)| *to = *from);
-        (self.mapped, self.buckets) = (mapped, buckets);
+        self.mapped = mapped;
+        self.buckets = buckets;
         for at in 0..self.used {
             let name = self.variable(at).map(name).unwrap_or_default();
             if let Ok(free) = self.find(name)

@@ -197,7 +197,8 @@ pub(crate) fn apply(
     // These steps run as PID 1's user, because they may need its privileges.
     // SAFETY: both always succeed.
     let (user, group) = unsafe { (libc::geteuid(), libc::getegid()) };
-    let (user, group) = (ids.user.unwrap_or(user), ids.group.unwrap_or(group));
+    let user = ids.user.unwrap_or(user);
+    let group = ids.group.unwrap_or(group);
     if let Some(user) = ids.user.filter(|_| attributes.has_log_pipe) {
         log_pipe::allow_reopening(user);
     }
@@ -275,7 +276,9 @@ fn look_up(attributes: &ExecAttributes, scratch: &mut Scratch) -> Result<Ids, Fa
         Some(UserOrGroup::Name(known)) => {
             let text = read_account_file(c"/etc/passwd", Stage::Passwd, false)?;
             let found = account::user(text, known.as_bytes()).ok_or(Failure::absent(Stage::User, 0))?;
-            (ids.user, ids.group, name) = (Some(found.user), Some(found.group), Some(known.as_bytes()));
+            ids.user = Some(found.user);
+            ids.group = Some(found.group);
+            name = Some(known.as_bytes());
             set_login_variables(found.home, &attributes.fixed_variables, scratch)?;
         }
     }

@@ -67,7 +67,8 @@ pub(crate) fn allow_reopening(user: u32) {
 unsafe fn wait_writable() -> bool {
     let mut slot = libc::pollfd { fd: 1, events: libc::POLLOUT, revents: 0 };
     let mut timeout = libc::timespec { tv_sec: WRITE_TIMEOUT_SECONDS, tv_nsec: 0 };
-    let (fd, time) = ((&raw mut slot).expose_provenance(), (&raw mut timeout).expose_provenance());
+    let fd = (&raw mut slot).expose_provenance();
+    let time = (&raw mut timeout).expose_provenance();
     // SAFETY: the kernel writes to a pollfd and a time, which are both in this frame.
     unsafe {
         call(libc::SYS_ppoll, [fd, 1, time, 0, 0]) == 1 && (&raw const slot.revents).read_volatile() == libc::POLLOUT

@@ -209,7 +209,8 @@ fn clone_copying_memory(
     pidfd: Option<&AtomicI32>,
     directory: Option<&OwnedFd>,
 ) -> Result<i32, Errno> {
-    let (mut files, mut arguments) = (pointers(&program.candidates), pointers(&program.arguments));
+    let mut files = pointers(&program.candidates);
+    let mut arguments = pointers(&program.arguments);
     let mut scratch = Scratch::new(&program.attributes, &program.environment)?;
     let texts = [first(&mut files), first(&mut arguments), scratch.environment()];
     let attributes = Some((&raw const program.attributes, &raw mut scratch));
@@ -277,7 +278,8 @@ fn clone(
         wanted.exit_signal = libc::SIGCHLD as u64;
         wanted.flags |= (libc::CLONE_PARENT_SETTID | share_flags) as u64;
         wanted.parent_tid = spawn_record.pid.as_ptr() as u64;
-        (wanted.stack, wanted.stack_size) = (stack as u64, size as u64);
+        wanted.stack = stack as u64;
+        wanted.stack_size = size as u64;
         if let Some(directory) = directory {
             cgroup::clone_into(&mut wanted, directory);
         }

@@ -102,7 +102,8 @@ impl Daemon {
     /// No process can be created.
     pub(crate) fn fork(&self, report: RawFd) -> Result<(), Errno> {
         self.remove_stale_file();
-        let (former, parent) = (self.file_version(), process::own_pid());
+        let former = self.file_version();
+        let parent = process::own_pid();
         // PID 1 may let the kernel reap its children.
         signal::disable_kernel_reaping();
         // SAFETY: this process has one thread and a copy of PID 1's memory. It uses no descriptor of PID 1 above 2, and
@@ -160,8 +161,12 @@ impl Daemon {
     /// Waits for the exit of `program`, and then until the file names a process. Does not wait for the exit of a
     /// program in the foreground. Returns the exit status for the parent.
     fn wait(&self, program: i32, former: Option<[i64; 4]>) -> i32 {
-        let (mut code, mut attempts, mut stop_requested) = (None, MAX_READ_ATTEMPTS, false);
-        let (mut foreground, mut reads, mut pause) = (None, 0, READ_INTERVAL);
+        let mut code = None;
+        let mut attempts = MAX_READ_ATTEMPTS;
+        let mut stop_requested = false;
+        let mut foreground = None;
+        let mut reads = 0;
+        let mut pause = READ_INTERVAL;
         while attempts > 0 {
             let mut status = 0;
             // SAFETY: the kernel writes the status only.
@@ -191,7 +196,8 @@ impl Daemon {
             match signal::next(if code.is_some() || found.is_some() { READ_INTERVAL } else { pause }) {
                 None | Some(libc::SIGCHLD) => {}
                 Some(signal) => {
-                    (stop_requested, attempts) = (true, attempts.min(MAX_READ_ATTEMPTS_AFTER_STOP));
+                    stop_requested = true;
+                    attempts = attempts.min(MAX_READ_ATTEMPTS_AFTER_STOP);
                     if self.kill == Kill::Main && code.is_none() {
                         // SAFETY: kill touches no memory. The program is not reaped yet.
                         unsafe { libc::kill(program, signal) };

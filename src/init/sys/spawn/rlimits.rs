@@ -66,7 +66,8 @@ fn lowest_granted(current: i32, wanted: i32, mut set: impl FnMut(i32) -> bool) -
 /// Bisects `0..refused` for the highest number for which `accepts` returns true. The last call that returned true had
 /// this number.
 fn bisect(refused: u64, mut accepts: impl FnMut(u64) -> bool) -> u64 {
-    let (mut near, mut far) = (0, refused);
+    let mut near = 0;
+    let mut far = refused;
     while far - near > 1 {
         let middle = near + (far - near) / 2;
         if accepts(middle) { near = middle } else { far = middle }
@@ -76,7 +77,8 @@ fn bisect(refused: u64, mut accepts: impl FnMut(u64) -> bool) -> u64 {
 
 /// Writes `number` to the file as text.
 fn write_number(path: &CStr, number: i32) -> Result<(), Errno> {
-    let (mut text, mut rest) = ([b'-'; 11], number.unsigned_abs());
+    let mut text = [b'-'; 11];
+    let mut rest = number.unsigned_abs();
     let sign = usize::from(number < 0);
     let digits = rest.checked_ilog10().map_or(1, |power| power as usize + 1);
     for digit in text.iter_mut().skip(sign).take(digits).rev() {

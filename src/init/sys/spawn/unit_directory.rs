@@ -62,7 +62,8 @@ pub(crate) fn create(
 
 /// Whether this process can create files in `directory`. It must have the unit's user and groups by now.
 pub(crate) fn is_writable(directory: &Directory<CString>) -> bool {
-    let (path, wanted) = (directory.path.as_ptr(), libc::W_OK | libc::X_OK);
+    let path = directory.path.as_ptr();
+    let wanted = libc::W_OK | libc::X_OK;
     // SAFETY: the path is a C string.
     check(unsafe { libc::syscall(libc::SYS_faccessat, libc::AT_FDCWD, path, wanted) }).is_ok()
 }
@@ -112,7 +113,8 @@ impl PathWalk {
     fn follow(&mut self, at: OwnedFd, link: &OwnedFd) -> Result<OwnedFd, Errno> {
         self.links = self.links.checked_sub(1).filter(|_| !self.untrusted).ok_or(Errno::ELOOP)?;
         let target = map_zeroed(MAX_PATH_BYTES)?;
-        let (to, capacity) = (target.as_mut_ptr(), target.len());
+        let to = target.as_mut_ptr();
+        let capacity = target.len();
         // SAFETY: `to` is writable for this length.
         let length = unsafe { libc::syscall(libc::SYS_readlinkat, link.as_raw_fd(), c"".as_ptr(), to, capacity) };
         let target = target.get(..usize::try_from(check(length)?).unwrap_or(0)).unwrap_or_default();

@@ -81,7 +81,8 @@ unsafe fn spawn(task: *mut Option<Work>) -> Result<Worker, Errno> {
         0
     }
     let (end, held) = descriptor::pipe()?;
-    let (protection, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+    let protection = libc::PROT_READ | libc::PROT_WRITE;
+    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
     // SAFETY: this is a new mapping, whose end is a multiple of 16. The new process has a copy of our descriptors. It
     // sends no signal when it exits, so no other code waits for it. All that it uses exists until it has exited.
     unsafe {

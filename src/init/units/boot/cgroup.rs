@@ -188,7 +188,8 @@ mod tests {
 
     fn facts(version_2: bool, mountinfo: &str, own: &str) -> Facts {
         let mounted = mount(mountinfo).is_some();
-        let (mountinfo, own) = (Some(mountinfo.to_owned()), Some(own.to_owned()));
+        let mountinfo = Some(mountinfo.to_owned());
+        let own = Some(own.to_owned());
         Facts { appliance: false, version_2, mounted, mountinfo, own, true_root: false, shared: false }
     }
 

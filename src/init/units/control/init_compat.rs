@@ -320,7 +320,8 @@ mod tests {
 
     #[test]
     fn they_say_what_scripts_look_for() {
-        let (ended, killed) = (ExitReason::Code(3), ExitReason::Signal { signal: Signal(15), core: false });
+        let ended = ExitReason::Code(3);
+        let killed = ExitReason::Signal { signal: Signal(15), core: false };
         let made = LogEvent::Spawned { command: "sh", pid: 7 };
         for (peer, verbosity, event, expected) in [
             (CompatInit::Tini, 1, made, ""),

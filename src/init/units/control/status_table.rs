@@ -53,7 +53,8 @@ impl Status {
     /// The number of units that are up, out of those neither disabled nor skipped, and the state of the others.
     pub fn summary(&self) -> String {
         let wanted = || self.units.iter().filter(|unit| !unit.off() && unit.state != UnitState::Skipped);
-        let (on, settled) = (wanted().count(), wanted().filter(|unit| unit.settled()).count());
+        let on = wanted().count();
+        let settled = wanted().filter(|unit| unit.settled()).count();
         let mut text = match &self.goal {
             Some(goal) => format!("stopping ({}): {settled} of {on} units up", plain(goal)),
             None => format!("{settled} of {on} units up"),

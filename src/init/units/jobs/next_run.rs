@@ -39,7 +39,8 @@ impl Times {
         let Ok(since) = u64::try_from(day) else { return false };
         let (_, month, of_month) = date(since);
         // 1970-01-01 was a Thursday.
-        let (of_month, of_week) = (self.days >> of_month & 1 == 1, self.weekdays >> ((since + 4) % 7) & 1 == 1);
+        let of_month = self.days >> of_month & 1 == 1;
+        let of_week = self.weekdays >> ((since + 4) % 7) & 1 == 1;
         let is_day = if self.either { of_month || of_week } else { of_month && of_week };
         is_day && self.months >> month & 1 == 1
     }
@@ -48,8 +49,10 @@ impl Times {
     fn first_of(&self, day: i64, after: i64, offset: Offset<'_>) -> Option<i64> {
         let start = day * DAY_SECS;
         // Whatever the time zone, these times are before and after this day.
-        let (before, later) = (start - DAY_SECS, start + 2 * DAY_SECS);
-        let (old, new) = (offset(before), offset(later));
+        let before = start - DAY_SECS;
+        let later = start + 2 * DAY_SECS;
+        let old = offset(before);
+        let new = offset(later);
         let clock = self.clock().map(|second| start + second);
         if old == new {
             return clock.map(|local| local - old).find(|time| *time > after);

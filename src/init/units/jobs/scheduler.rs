@@ -97,7 +97,8 @@ impl Jobs {
     /// The names of the jobs that are to start now.
     pub fn due(&mut self, now: i64, offset: ZoneOffset<'_>) -> Vec<String> {
         let is_due = |(name, job): (&String, &mut Job)| {
-            let (zone, handled) = (job.zone.clone(), job.handled);
+            let zone = job.zone.clone();
+            let handled = job.handled;
             job.is_due(now, &|at| offset(zone.as_deref(), at)).then(|| {
                 job.unfinished.get_or_insert((handled, job.ended_runs));
                 name.clone()
@@ -176,7 +177,8 @@ mod tests {
         let mut clock = clock.into_iter().peekable();
         let since = *clock.peek().expect("a time");
         let known = JobSpec { name: "job".into(), schedule: schedule.into(), catch_up, since, ..JobSpec::default() };
-        let (mut jobs, kept) = (Jobs::default(), BTreeMap::new());
+        let mut jobs = Jobs::default();
+        let kept = BTreeMap::new();
         let is_due = |now: &i64| {
             jobs.follow(vec![known.clone()], *now, *now - 100 * DAY, &kept);
             !jobs.due(*now, &berlin).is_empty()
@@ -265,7 +267,8 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_wrong_until_the_network_is_up() {
-        let (start, run) = (AUTUMN + 30 * DAY, AUTUMN + 30 * DAY + 2 * HOUR);
+        let start = AUTUMN + 30 * DAY;
+        let run = AUTUMN + 30 * DAY + 2 * HOUR;
         // The job ran at 3:00. The node starts at 3:10, and its clock is five hours behind for two minutes.
         let kept = BTreeMap::from([("job".to_owned(), run)]);
         for (catch_up, kept) in [(true, kept), (false, BTreeMap::new())] {
@@ -290,7 +293,8 @@ mod tests {
         let start = AUTUMN + 30 * DAY;
         let time = start + 2 * HOUR;
         let job = |(run, starts): (Run, u32)| {
-            let (name, schedule) = ("a".into(), "0 3 * * *".into());
+            let name = "a".into();
+            let schedule = "0 3 * * *".into();
             vec![JobSpec { name, schedule, catch_up: true, run, starts, ..JobSpec::default() }]
         };
         let stored = BTreeMap::from([("a".to_owned(), start)]);
@@ -323,7 +327,8 @@ mod tests {
             catch_up: true,
             ..JobSpec::default()
         };
-        let (mut jobs, none) = (Jobs::default(), BTreeMap::new());
+        let mut jobs = Jobs::default();
+        let none = BTreeMap::new();
         jobs.follow(vec![job("0 3 * * *")], start, start, &none);
         assert_eq!(jobs.next(&berlin), Some(start + 2 * HOUR));
         jobs.follow(vec![job("0 2 * * *")], start + 90 * MINUTE, start, &none);

@@ -50,7 +50,8 @@ pub fn escape_keeping_colours(text: &[u8], out: &mut Vec<u8>) {
         out.extend_from_slice(text);
         return;
     }
-    let (mut rest, mut on) = (text, false);
+    let mut rest = text;
+    let mut on = false;
     while let Some(at) = rest.iter().position(|&byte| byte == ESCAPE) {
         let (plain, sequence) = rest.split_at(at);
         escape(plain, out);
@@ -128,10 +129,14 @@ pub fn format_for_file(stamp: &str, line: Line<'_>, out: &mut Vec<u8>) {
 
 /// Formats milliseconds since 1970 (UTC) as RFC 3339: `2026-01-31T23:59:59.999Z`.
 pub fn stamp(millis: u64) -> String {
-    let (seconds, millis) = (millis / 1000, millis % 1000);
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
+    let seconds = millis / 1000;
+    let millis = millis % 1000;
+    let days = seconds / 86_400;
+    let second = seconds % 86_400;
     let (year, month, day) = date(days);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
+    let hour = second / 3600;
+    let minute = second / 60 % 60;
+    let second = second % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
 }
 
@@ -139,7 +144,8 @@ pub fn stamp(millis: u64) -> String {
 /// leap day is the last day of a year; an era is 400 years, 146,097 days.
 pub fn date(days: u64) -> (u64, u64, u64) {
     let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
+    let era = days / 146_097;
+    let day = days % 146_097;
     let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;

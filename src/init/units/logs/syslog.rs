@@ -64,7 +64,11 @@ fn rfc_5424(message: &[u8]) -> Option<(Vec<u8>, &[u8])> {
         rest = after.get(1..)?;
         Some(word)
     };
-    let (time, _host, name, process, _id) = (word()?, word()?, word()?, word()?, word()?);
+    let time = word()?;
+    let _host = word()?;
+    let name = word()?;
+    let process = word()?;
+    let _id = word()?;
     if time != b"-" && !(time.contains(&b'T') && time.first().is_some_and(u8::is_ascii_digit)) {
         return None;
     }
@@ -88,7 +92,8 @@ fn after_data(mut rest: &[u8]) -> Option<&[u8]> {
         return Some(after);
     }
     while rest.first() == Some(&b'[') {
-        let (mut quoted, mut escaped) = (false, false);
+        let mut quoted = false;
+        let mut escaped = false;
         let end = rest.iter().position(|byte| {
             let ends = *byte == b']' && !quoted;
             quoted ^= *byte == b'"' && !escaped;

@@ -20,7 +20,8 @@ pub fn user<'a>(text: &'a [u8], name: &[u8]) -> Option<Account<'a>> {
         if fields.next()? != name {
             return None;
         }
-        let (user, group) = (parse_id(fields.nth(1)?)?, parse_id(fields.next()?)?);
+        let user = parse_id(fields.nth(1)?)?;
+        let group = parse_id(fields.next()?)?;
         Some(Account { user, group, home: fields.nth(1).unwrap_or_default() })
     })
 }

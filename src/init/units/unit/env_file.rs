@@ -283,7 +283,8 @@ impl StatementParser<'_> {
     fn plain(&mut self, mut after_blank: bool) -> Result<(), ErrorKind> {
         let rest = self.rest();
         let line = rest.get(..line_end(rest)).unwrap_or_default();
-        let (mut at, mut length) = (0, 0);
+        let mut at = 0;
+        let mut length = 0;
         while let Some(after @ [first, ..]) = line.get(at..) {
             if after_blank && *first == b'#' {
                 break;
@@ -295,7 +296,8 @@ impl StatementParser<'_> {
                 length = at;
             }
         }
-        let (end, value) = (line.len(), line.get(..length).unwrap_or_default());
+        let end = line.len();
+        let value = line.get(..length).unwrap_or_default();
         if value.contains(&0) {
             return Err(ErrorKind::NulByte);
         }

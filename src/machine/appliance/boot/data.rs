@@ -45,7 +45,8 @@ impl Boot {
             Err(end) => return end,
         };
         let data = disk.partition_path(DATA);
-        let (name, data_name) = (disk.path.display(), data.display());
+        let name = disk.path.display();
+        let data_name = data.display();
         match (phase, result) {
             (DataPhase::RestoreTable, Ok(())) => self.find_partition(disk),
             (DataPhase::AddPartition, Ok(())) if disk.partition(DATA).is_some() => self.find_partition(disk),
@@ -96,7 +97,8 @@ impl Boot {
 
     fn find_partition(&mut self, disk: &Disk) -> Step<Outcome> {
         let Some(table) = disk.table() else { return self.fail_table(disk, "it has lost its GPT") };
-        let (name, data) = (disk.path.display(), disk.partition_path(DATA));
+        let name = disk.path.display();
+        let data = disk.partition_path(DATA);
         let is_unused = table.get(ESP).is_some_and(|esp| esp.guid.is_of_image()) || disk.data_area == DataArea::Blank;
         match table.get(DATA) {
             // Every disk from one image has the same GUIDs, also if the owner has changed them in the image.
@@ -148,7 +150,8 @@ impl Boot {
     }
 
     fn fail_table(&mut self, disk: &Disk, cause: &str) -> Step<Outcome> {
-        let (name, advice) = (disk.path.display(), "use a working disk of at least 1 GB");
+        let name = disk.path.display();
+        let advice = "use a working disk of at least 1 GB";
         self.run_from_memory(disk, format!("unable to make a partition for data on {name}: {cause}; {advice}"))
     }
 

@@ -69,7 +69,8 @@ impl Boot {
 
     /// The machine's own disks, once they are found.
     pub fn disks(&self) -> Option<Disks> {
-        let (boot, node) = (self.boot_disk.clone()?, self.node_disk.clone()?);
+        let boot = self.boot_disk.clone()?;
+        let node = self.node_disk.clone()?;
         let [esp, config, data] = [ESP, CONFIG, DATA].map(|number| partition_path(&node, number));
         Some(Disks { boot, node, esp, config, data })
     }

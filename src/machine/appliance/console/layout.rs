@@ -43,7 +43,8 @@ impl Line {
 
     /// A coloured bar. On a narrow screen the version is left out, and then the name is cut, but never the `verdict`.
     pub fn title(name: &str, verdict: &str, version: &str, colour: Colour, size: Option<Size>) -> Line {
-        let (name, version) = (printable(name), printable(version));
+        let name = printable(name);
+        let version = printable(version);
         let text = match size {
             None => format!("{name} {verdict}  {version}").trim_end().to_owned(),
             Some(Size { columns, .. }) => {
@@ -101,7 +102,8 @@ impl Section {
             Colour::Red => "1;31",
         };
         let text = printable(text);
-        let (mut prefix, mut rest) = (first.to_owned(), text.as_str());
+        let mut prefix = first.to_owned();
+        let mut rest = text.as_str();
         loop {
             // Two columns take any character, so each row makes progress.
             let (head, tail) = split_at_column(rest, self.columns.saturating_sub(width(&prefix)).max(2));
@@ -109,7 +111,8 @@ impl Section {
             let end = head.rfind(' ').filter(|_| is_in_word).unwrap_or(head.len());
             let (head, tail) = rest.split_at_checked(end).unwrap_or((rest, ""));
             self.lines.push(Line { text: format!("{prefix}{head}").trim_end().to_owned(), style });
-            (prefix, rest) = (" ".repeat(indent), tail.trim_start());
+            prefix = " ".repeat(indent);
+            rest = tail.trim_start();
             if rest.is_empty() {
                 return;
             }
@@ -154,11 +157,13 @@ impl Page {
         let available = rows.saturating_sub(1 + footer_rows);
         let wanted: usize = sections.iter().map(|section| section.lines.len()).sum();
         let gap = (wanted + sections.len() + footer_rows <= available).then(|| Line::plain(""));
-        let (mut shares, mut left) = (vec![0; sections.len()], available.min(wanted));
+        let mut shares = vec![0; sections.len()];
+        let mut left = available.min(wanted);
         while left > 0 {
             for (share, section) in shares.iter_mut().zip(&sections) {
                 let more = section.weight.min(section.lines.len() - *share).min(left);
-                (*share, left) = (*share + more, left - more);
+                *share = *share + more;
+                left = left - more;
             }
         }
         let mut lines = vec![title];

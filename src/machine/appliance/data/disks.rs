@@ -136,7 +136,8 @@ pub fn next<'a>(wanted: &WantedDisk, facts: Facts<'a>) -> Step<'a> {
 }
 
 fn without_file_system<'a>(wanted: &WantedDisk, drive: &'a Drive, is_formatting: bool) -> Step<'a> {
-    let (disk, not_empty) = (&drive.whole, || Obstacle::NotEmpty(drive, wanted.label.clone()));
+    let disk = &drive.whole;
+    let not_empty = || Obstacle::NotEmpty(drive, wanted.label.clone());
     Step::Report(match drive.bytes {
         _ if drive.is_system => Obstacle::System(disk),
         _ if disk.signature.is_some() || !drive.partitions.is_empty() => not_empty(),
@@ -207,7 +208,8 @@ mod tests {
     /// A disk whose samples are zeros, with the contents of the whole disk and of its partitions.
     fn drive(name: &str, serial: &str, contents: &[&str]) -> Drive {
         let partitions = (1..).zip(&contents[1..]).map(|(n, content)| volume(&format!("{name}{n}"), content)).collect();
-        let (whole, serial) = (volume(name, contents[0]), Some(serial.to_owned()));
+        let whole = volume(name, contents[0]);
+        let serial = Some(serial.to_owned());
         Drive { whole, partitions, serial, is_system: false, bytes: Some(Bytes::Zeros) }
     }
 

@@ -38,7 +38,9 @@ impl Applied {
         if *self == Applied::default() || seed.unusable.is_subset(&self.unusable) {
             return;
         }
-        (seed.file, seed.keys, seed.unusable) = (None, self.keys.clone(), self.unusable.clone());
+        seed.file = None;
+        seed.keys = self.keys.clone();
+        seed.unusable = self.unusable.clone();
         seed.settings.retain(|setting, _| *setting == Setting::Network);
         seed.invalid.extend([Setting::Name, Setting::Password]);
         seed.ignore(
@@ -86,13 +88,15 @@ impl Applied {
 /// # Errors
 /// The syntax errors of `current`.
 pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> Result<Vec<u8>, String> {
-    let (after, nothing) = (before.after(seed), Applied::default());
+    let after = before.after(seed);
+    let nothing = Applied::default();
     let (base, before) = match &seed.file {
         Some(file) if after.file != before.file => (file.as_slice(), &nothing),
         _ => (current, before),
     };
     let own_file = seed.file.as_deref().unwrap_or_default();
-    let (own_tree, own_keys) = (tree::parse(own_file).unwrap_or_default(), NodeYaml::parse(own_file).login.keys);
+    let own_tree = tree::parse(own_file).unwrap_or_default();
+    let own_keys = NodeYaml::parse(own_file).login.keys;
     let old_keys = NodeYaml::parse(base).login.keys;
     let mut keys = old_keys.clone();
     keys.retain(|key| after.keys.contains(key) || own_keys.contains(key) || !before.keys.contains(key));
@@ -100,7 +104,8 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> Result<Vec<u8
     let mut dropped = Vec::new();
     let merged = tree::edit(base, |file| {
         for (setting, section, key) in Setting::SINGLE {
-            let (old, new) = (before.settings.get(&setting), seed.settings.get(&setting));
+            let old = before.settings.get(&setting);
+            let new = seed.settings.get(&setting);
             let is_untouched = old.is_some() && get_key(file.get(section), key).map(digest_of).as_ref() == old;
             if after.settings.get(&setting) != old && (new.is_some() || is_untouched) {
                 set_key(file, section, key, new.or(get_key(own_tree.get(section), key)).cloned());

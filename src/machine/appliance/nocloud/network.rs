@@ -79,8 +79,11 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
     }
     // The first interface gets the keys for which node.yaml names none.
     links.sort_by_key(|link| (link.gateways.is_empty(), !link.has_dhcp4, link.is_unnumbered()));
-    let (mut aliases, mut first) = (Vec::new(), None);
-    let (is_single, mut section, mut named) = (links.len() == 1, Map::new(), Map::new());
+    let mut aliases = Vec::new();
+    let mut first = None;
+    let is_single = links.len() == 1;
+    let mut section = Map::new();
+    let mut named = Map::new();
     for link in links {
         // Without udev every interface is ethN, so a name such as ens18 selects none.
         let is_kernel_name = link.name.strip_prefix("eth").is_some_and(|number| number.parse::<u16>().is_ok());
@@ -186,7 +189,8 @@ fn with_prefix(map: &Value, key: &str) -> Option<String> {
 }
 
 fn version_1(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Network, Invalid> {
-    let (mut network, mut global_dns) = (Network::default(), Vec::<String>::new());
+    let mut network = Network::default();
+    let mut global_dns = Vec::<String>::new();
     for entry in items(file, "config") {
         match field(entry, "type").unwrap_or_default().as_str() {
             "physical" => {}
@@ -197,7 +201,8 @@ fn version_1(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Network, Invali
             "loopback" => continue,
             other => return Err(unsupported(other)),
         }
-        let (name, mac) = (field(entry, "name").unwrap_or_default(), field(entry, "mac_address"));
+        let name = field(entry, "name").unwrap_or_default();
+        let mac = field(entry, "mac_address");
         let mut link = Link { name, mac, mtu: items(entry, "mtu").first().cloned(), ..Link::default() };
         ignored.extend(others(entry, &["type", "name", "mac_address", "mtu", "subnets", "accept_ra"]));
         for subnet in items(entry, "subnets") {

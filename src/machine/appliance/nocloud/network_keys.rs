@@ -106,7 +106,8 @@ impl Offer {
     /// Whether the user data overrides a key of `network-config`. A gateway also yields to an address that it does not fit.
     fn is_overridden(&self, link: &str, key: &str, value: &Value) -> bool {
         let mut file = self.aligned(&self.file);
-        let (is_set, has_address) = (file.get(link, key).is_some(), file.get(link, "address").is_some());
+        let is_set = file.get(link, key).is_some();
+        let has_address = file.get(link, "address").is_some();
         file.set(link, key, value);
         self.file_wins && (is_set || has_address && !file.is_valid())
     }
@@ -140,7 +141,8 @@ impl Offer {
             return (merged, Vec::new());
         }
         // An invalid section would cost every address. So it is built anew from the volume, with each key that fits.
-        let (mut valid, mut dropped) = (self.keys.clone(), Vec::new());
+        let mut valid = self.keys.clone();
+        let mut dropped = Vec::new();
         for (link, key, value) in merged.all() {
             let mut extended = valid.clone();
             extended.set(link, key, value);
@@ -154,7 +156,8 @@ impl Offer {
 
     /// Takes back the keys that `network-config` no longer has, unless the owner has edited them.
     fn without_withdrawn(&self, current: &Keys, before: &Digests) -> Keys {
-        let (mut kept, file) = (current.clone(), self.aligned(&self.file));
+        let mut kept = current.clone();
+        let file = self.aligned(&self.file);
         for (link, keys) in before {
             for (key, digest) in keys.iter().filter(|(key, _)| self.keys.get(link, key).is_none()) {
                 if kept.get(link, key).map(digest_of).as_ref() == Some(digest) {

@@ -150,7 +150,8 @@ impl Seed {
     }
 
     fn set_file(&mut self, file: &[u8], tree: &Value) {
-        (self.file, self.network.file) = (Some(file.to_vec()), Keys::of(tree.get("network")));
+        self.file = Some(file.to_vec());
+        self.network.file = Keys::of(tree.get("network"));
     }
 
     /// Replaces the volume's name by that of the node.yaml `current`. To Kubernetes a renamed node is another one, without
@@ -255,7 +256,8 @@ impl Seed {
         if let Some(section) = section {
             let checked = section.and_then(|network::Translation { section, aliases }| {
                 validate(&json!({"network": section}))?;
-                (self.network.keys, self.network.aliases) = (Keys::of(Some(&section)), aliases);
+                self.network.keys = Keys::of(Some(&section));
+                self.network.aliases = aliases;
                 Ok(section)
             });
             self.set(Setting::Network, "network-config", checked);

@@ -64,7 +64,8 @@ impl Machine {
         self.applied.protect(&mut seed);
         let merged = merge(self.text.as_bytes(), &self.applied, &mut seed).unwrap();
         assert_eq!(merge(&merged, &self.applied, &mut seed).unwrap(), merged, "a lost record changes the result");
-        (self.applied, self.ignored) = (self.applied.after(&seed), seed.ignored.join("\n"));
+        self.applied = self.applied.after(&seed);
+        self.ignored = seed.ignored.join("\n");
         let file = NodeYaml::parse(&merged);
         self.text = String::from_utf8(merged).unwrap();
         assert_eq!(joined(&file.mistakes), "", "{}", self.text);
@@ -160,8 +161,8 @@ fn a_node_of_k3s_keeps_its_name() {
 
 #[test]
 fn a_node_of_k3s_keeps_its_name_when_the_volume_has_none_any_more() {
-    let (changed, named) =
-        (format!("{CLUSTER}roles: {{k3s: true}}"), format!("{CLUSTER}discovery: {{node_name: new}}"));
+    let changed = format!("{CLUSTER}roles: {{k3s: true}}");
+    let named = format!("{CLUSTER}discovery: {{node_name: new}}");
     for (first, later, name) in
         [("", "", "old"), (CLUSTER, CLUSTER, "old"), (CLUSTER, &changed, "old"), ("", &named, "new")]
     {
@@ -180,7 +181,8 @@ fn what_leaves_the_user_data_stays_if_the_vendor_data_has_it() {
     let vendor = format!("{CLUSTER}login: {{ssh_authorized_keys: {KEY} me}}\nnetwork: {{address: 10.0.0.5/24}}");
     let mut machine = Machine::new(TEMPLATE);
     machine.boot([&proxmox("pve", "me", ""), "", PROXMOX_NETWORK, &vendor]);
-    let (file, wanted) = (machine.boot(["#cloud-config", "", "", &vendor]), NodeYaml::parse(vendor.as_bytes()));
+    let file = machine.boot(["#cloud-config", "", "", &vendor]);
+    let wanted = NodeYaml::parse(vendor.as_bytes());
     assert_eq!((file.login.keys, file.network), (wanted.login.keys, wanted.network));
 }
 
@@ -402,7 +404,8 @@ fn a_record_without_the_keys_of_the_network_still_counts() {
 #[test]
 fn an_upgrade_alone_does_not_change_the_network() {
     for settings in [serde_json::json!({}), serde_json::json!({"network": "of another translation"})] {
-        let (text, config) = (format!("{CLUSTER}network: {{dns: 10.0.0.53}}\n"), one_card(1, 1));
+        let text = format!("{CLUSTER}network: {{dns: 10.0.0.53}}\n");
+        let config = one_card(1, 1);
         let mut machine = Machine::new(&text);
         machine.applied = serde_json::from_value(serde_json::json!({"settings": settings})).unwrap();
         let files = Files { user_data: b"", meta_data: b"", network_config: config.as_bytes(), vendor_data: b"" };

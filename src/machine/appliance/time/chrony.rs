@@ -79,14 +79,16 @@ pub struct Attempts {
 impl Attempts {
     /// Makes a start due.
     pub fn start_over(&mut self) {
-        (self.started, self.restart_secs) = (None, 0);
+        self.started = None;
+        self.restart_secs = 0;
     }
 
     /// Takes the answers that chronyd has. Returns whether a new chronyd must replace it.
     pub fn observe(&mut self, answers: &[Answer], now: u64) -> bool {
         let age = self.started.map(|started| now.saturating_sub(started));
         if age.is_some() && answers.iter().any(|answer| answer.is_selected && answer.agrees()) {
-            (self.progress, self.restart_secs) = (Progress::Synchronized, MIN_RESTART_SECS);
+            self.progress = Progress::Synchronized;
+            self.restart_secs = MIN_RESTART_SECS;
             return false;
         }
         if self.progress == Progress::Synchronized {

@@ -77,8 +77,8 @@ mod tests {
 
     #[test]
     fn the_clock_is_stepped_only_for_a_correction_that_persists() {
-        let (ahead, outvoted) =
-            (comparison(&[(3600, Source::Hardware)]), [(3600, Source::Hardware), (0, Source::Hardware)]);
+        let ahead = comparison(&[(3600, Source::Hardware)]);
+        let outvoted = [(3600, Source::Hardware), (0, Source::Hardware)];
         let mut follower = Follower::default();
         assert_eq!(follower.decide(&ahead, 0), (None, BUSY_INTERVAL));
         assert_eq!(follower.decide(&comparison(&outvoted), 10).0, None);

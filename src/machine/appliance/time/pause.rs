@@ -90,7 +90,9 @@ mod tests {
     #[test]
     fn a_pause_is_measured_in_any_time_zone() {
         for zone in [0, 3600] {
-            let (before, after, set) = ((0, zone), (0, zone + 7200), (7200, zone + 7200));
+            let before = (0, zone);
+            let after = (0, zone + 7200);
+            let set = (7200, zone + 7200);
             assert_eq!(jumps(&[before, before, after, after, set, set, set]), [Paused, Behind(7200), Stepped]);
         }
     }

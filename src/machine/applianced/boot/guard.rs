@@ -17,7 +17,8 @@ const MESSAGE_TIME: Duration = Duration::from_secs(5);
 /// Starts the guard as a thread, which ends when this process executes PID 1.
 pub fn start() {
     drop(Builder::new().spawn(|| {
-        let (mut before, mut stalled) = (String::new(), Duration::ZERO);
+        let mut before = String::new();
+        let mut stalled = Duration::ZERO;
         while stalled < STALL_TIMEOUT {
             sleep(POLL_INTERVAL);
             let now = progress();

@@ -82,7 +82,8 @@ fn move_root() -> nix::Result<()> {
 
 /// Mounts these as PID 1 would, which then leaves them as they are.
 fn mount_kernel_file_systems() {
-    let (no_devices, no_programs) = (MsFlags::MS_NODEV, MsFlags::MS_NOEXEC);
+    let no_devices = MsFlags::MS_NODEV;
+    let no_programs = MsFlags::MS_NOEXEC;
     for (kind, directory, flags, options) in [
         ("proc", "/proc", no_devices | no_programs, None),
         ("sysfs", "/sys", no_devices | no_programs, None),

@@ -165,8 +165,10 @@ fn open_pstore(paths: &Paths) {
 /// Stores the fields of the status that the boot decides.
 fn store(paths: &Paths, status: &ApplianceStatus) -> Result<(), Failure> {
     let stored = appliance_status::update(paths, |stored| {
-        (stored.disks, stored.in_memory) = (status.disks.clone(), status.in_memory.clone());
-        (stored.is_trial_boot, stored.runs_k3s) = (status.is_trial_boot, status.runs_k3s);
+        stored.disks = status.disks.clone();
+        stored.in_memory = status.in_memory.clone();
+        stored.is_trial_boot = status.is_trial_boot;
+        stored.runs_k3s = status.runs_k3s;
         stored.problems.clone_from(&status.problems);
     });
     stored.map_err(|error| Failure::internal(format!("unable to write the status: {}; booting on", reason(&error))))

@@ -158,7 +158,8 @@ pub fn host_name() -> String {
 
 /// The address of an entry, if other hosts can reach the machine at it.
 fn address(entry: InterfaceAddress) -> Option<Address> {
-    let (address, mask) = (entry.address?, entry.netmask?);
+    let address = entry.address?;
+    let mask = entry.netmask?;
     let (ip, prefix) = match (address.as_sockaddr_in(), address.as_sockaddr_in6()) {
         (Some(v4), _) => (IpAddr::from(v4.ip()), mask.as_sockaddr_in()?.ip().to_bits().count_ones()),
         (_, Some(v6)) if !v6.ip().is_unicast_link_local() => {

@@ -93,14 +93,18 @@ impl Screen {
 /// Runs until it is stopped. On a machine without a screen it only logs.
 pub fn run(paths: &Paths) -> Result<(), Failure> {
     let mut screen = Screen::open();
-    let (mut last_inputs, mut refreshed) = (None, Instant::now());
-    let (mut facts, mut changed, mut logged) = (Facts::default(), Instant::now(), Facts::default());
+    let mut last_inputs = None;
+    let mut refreshed = Instant::now();
+    let mut facts = Facts::default();
+    let mut changed = Instant::now();
+    let mut logged = Facts::default();
     loop {
         let inputs = Inputs::read(paths);
         let interval = if inputs.is_installing() { INSTALL_POLL_INTERVAL } else { POLL_INTERVAL };
         if last_inputs.as_ref() != Some(&inputs) || refreshed.elapsed() >= REFRESH_INTERVAL || facts.install.is_some() {
             let before = std::mem::replace(&mut facts, inputs.facts(paths));
-            (last_inputs, refreshed) = (Some(inputs), Instant::now());
+            last_inputs = Some(inputs);
+            refreshed = Instant::now();
             if before.news() != facts.news() {
                 changed = refreshed;
             }

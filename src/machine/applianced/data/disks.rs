@@ -214,7 +214,8 @@ impl Mounter {
     }
 
     fn mount(&mut self, point: &str, wanted: &WantedDisk, volume: &Volume) -> Result<(), String> {
-        let (device, kind) = (&volume.path, volume.signature.as_deref().unwrap_or_default());
+        let device = &volume.path;
+        let kind = volume.signature.as_deref().unwrap_or_default();
         let drive = self.drives.iter().find(|drive| drive.volumes().any(|own| own == volume));
         if let Some(serial) = drive.and_then(|drive| drive.serial.as_ref()) {
             record_format(serial, false)?;

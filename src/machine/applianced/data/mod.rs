@@ -80,7 +80,9 @@ fn wanted(paths: &Paths) -> io::Result<WantedDisks> {
 fn watch(paths: &Paths, mut mounter: disks::Mounter, runs_k3s: bool) -> io::Result<Infallible> {
     let events = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
     events.add_watch("/dev", AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE)?;
-    let (began, mut is_ready, mut pods) = (Instant::now(), false, pod_files::Volumes::default());
+    let began = Instant::now();
+    let mut is_ready = false;
+    let mut pods = pod_files::Volumes::default();
     std::thread::Builder::new().spawn(|| {
         std::thread::sleep(BUSY_TIMEOUT);
         notify::ready("");

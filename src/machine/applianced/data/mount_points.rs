@@ -69,7 +69,8 @@ pub fn bind_kept_directories() -> Vec<Finding> {
     let failed: Vec<_> = missing.filter_map(|directory| Some((directory, bind(directory).err()?))).collect();
     let names: Vec<_> = failed.iter().map(|(directory, _)| *directory).collect();
     let problem = |(_, error): &(&str, io::Error)| {
-        let (names, cause) = (names.join(", "), reason(error));
+        let names = names.join(", ");
+        let cause = reason(error);
         let text =
             format!("unable to keep {names} in {KEPT}: {cause}; files there are lost until you mend that, and reboot");
         Finding::warning(Kind::Disk, text)

@@ -22,7 +22,8 @@ pub struct Volumes {
 impl Volumes {
     /// Looks for new volumes, and returns a warning for each that has a file.
     pub fn problems(&mut self) -> Vec<Finding> {
-        let (host, mut namespaces) = (mount_points::table(), BTreeSet::new());
+        let host = mount_points::table();
+        let mut namespaces = BTreeSet::new();
         for process in entries(Path::new("/proc")) {
             let is_pod = fs::read_to_string(process.join("cgroup")).is_ok_and(|cgroups| cgroups.contains("/kubepods"));
             if !is_pod || !fs::read_link(process.join("ns/mnt")).is_ok_and(|namespace| namespaces.insert(namespace)) {

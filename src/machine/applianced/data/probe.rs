@@ -45,7 +45,8 @@ fn directory(name: &str) -> PathBuf {
 
 /// Examines a disk. It is sampled only if `may_format` accepts its serial number.
 pub fn drive(Listed { name, partitions, .. }: &Listed, may_format: impl Fn(&str) -> bool) -> Drive {
-    let (whole, serial) = (volume(name), serial(name));
+    let whole = volume(name);
+    let serial = serial(name);
     let is_candidate = whole.signature.is_none() && partitions.is_empty() && serial.as_deref().is_some_and(may_format);
     let is_system =
         block::probe(name).is_some_and(|disk| disk.partition(CONFIG).is_some_and(|second| second.name == "config"));

@@ -62,7 +62,8 @@ pub fn move_files(
     is_new: &mut bool,
     mount_disk: impl FnOnce(&str) -> io::Result<()> + Send,
 ) -> io::Result<()> {
-    let (from, to) = (Path::new(point), Path::new(DISK));
+    let from = Path::new(point);
+    let to = Path::new(DISK);
     let mut transfer = || {
         if stage(paths, point, disk) != Stage::Copied {
             *is_new |= names(to)?.is_empty();

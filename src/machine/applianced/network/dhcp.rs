@@ -33,7 +33,8 @@ pub fn dhcp(paths: &Paths) -> Result<(), Failure> {
 }
 
 async fn run(paths: &Paths) -> io::Result<()> {
-    let (mut terminate, mut exits) = (signal(SignalKind::terminate())?, signal(SignalKind::child())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut exits = signal(SignalKind::child())?;
     let mut events = KernelEvents::listen()?;
     // The boot and `node-agent config` report the mistakes of the file.
     let (settings, protected) = read_settings(paths, false);
@@ -130,7 +131,8 @@ impl Daemon<'_> {
 
     /// Takes the option of a router advertisement, unless it comes from a pod, and removes the expired ones.
     fn learn(&self, option: Option<DnsOption>) {
-        let (mut store, now) = (Store::open(self.paths), clock::since_boot());
+        let mut store = Store::open(self.paths);
+        let now = clock::since_boot();
         store.state.advertised.expire(now);
         if let Some(option) = option
             && let Some((name, _)) = self.seen.iter().find(|(_, link)| link.index == option.index)

@@ -42,20 +42,27 @@ async fn run(paths: &Paths) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     files::create_parent(&paths.network_json(), files::Location::Run)?;
     let mut files = FileWatch::new(&[paths.network_json(), paths.resolv_conf(), paths.peers_json()]);
-    let (mut chronyd, mut follower) = (Chronyd::new(Vec::new()), Follower::default());
-    let (mut detector, mut next_poll) = (Detector::new(clocks::sample(paths)), Instant::now());
-    let (mut peers, mut last_way, mut due) = (Vec::new(), None, Instant::now());
+    let mut chronyd = Chronyd::new(Vec::new());
+    let mut follower = Follower::default();
+    let mut detector = Detector::new(clocks::sample(paths));
+    let mut next_poll = Instant::now();
+    let mut peers = Vec::new();
+    let mut last_way = None;
+    let mut due = Instant::now();
     loop {
         // The lock waits for a change of the kernel that is under way.
         let network = Store::open(paths).state;
         if network.time_servers() != chronyd.servers {
-            (chronyd, due, next_poll) = (Chronyd::new(network.time_servers()), Instant::now(), Instant::now());
+            chronyd = Chronyd::new(network.time_servers());
+            due = Instant::now();
+            next_poll = Instant::now();
         }
         // A new address, route or name server may lead to the servers.
         let has_address = network.owned.iter().any(|(_, item)| matches!(item, Item::Address(_)));
         let way = Some((network.owned, fs::read(paths.resolv_conf()).ok()));
         if way != last_way {
-            (last_way, due) = (way, Instant::now());
+            last_way = way;
+            due = Instant::now();
             if chronyd.attempts.progress != Progress::Synchronized {
                 chronyd.attempts.start_over();
             }

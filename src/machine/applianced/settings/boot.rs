@@ -77,7 +77,8 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
     drop(fs::remove_file(&link));
     drop(std::os::unix::fs::symlink(device, link));
 
-    let (mut file_problems, mut unit_problems) = (Vec::new(), Vec::new());
+    let mut file_problems = Vec::new();
+    let mut unit_problems = Vec::new();
     file_problems.extend(node_restore::adopt(paths, lock, device));
     repair::repair(paths, lock, device, others, &mut file_problems);
     let has_key_variable = std::env::var_os("CLUSTER_AUTH_KEY").is_some_and(|key| !key.is_empty());

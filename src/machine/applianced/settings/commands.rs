@@ -157,7 +157,8 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
             way_back::record(paths, state.confirmed(), content);
             drop(files::replace(&paths.resolve(Path::new(TRIAL_MARKER)), "", false, Location::State));
             state.begin_trial(content, clock::since_boot().saturating_add(timeout));
-            (state.worked_before, state.is_forced) = (working, is_forced);
+            state.worked_before = working;
+            state.is_forced = is_forced;
         }
     }
     before.iter().for_each(|before| state.begin_checked_trial(clock::since_boot(), &former, before));

@@ -103,9 +103,11 @@ pub fn warn_at_prompt(paths: &Paths) {
     // SIGALRM ends the process if a file blocks, such as a FIFO or a link to a dead NFS server.
     alarm::set(PROMPT_TIMEOUT_SECONDS);
     let Ok(state) = state::peek(paths) else { return };
-    let (record, mut warnings) = (state::directory(paths).join("shown-edits"), warnings(paths, &state));
+    let record = state::directory(paths).join("shown-edits");
+    let mut warnings = warnings(paths, &state);
     // The unit `node-yaml` is about to store an appended key, unless it has already given up, and has published that.
-    let (about_keys, published) = (Edit::SshKeys.warning(), appliance_status::read(paths).unwrap_or_default().problems);
+    let about_keys = Edit::SshKeys.warning();
+    let published = appliance_status::read(paths).unwrap_or_default().problems;
     if with_appended_keys(paths, &state).is_some() && !published.iter().any(|problem| problem.to_string() == about_keys)
     {
         warnings.retain(|text| *text != about_keys);

@@ -42,7 +42,8 @@ fn mirror(partition: &Partition, problems: &mut Vec<Finding>) -> io::Result<()> 
         let text = format!("unable to {what}: {}; check /var and that file, and run 'initctl reload'", reason(&error));
         Finding::error(Kind::K3sFiles, printable(&text))
     };
-    let (mut names, mut wanted) = (Vec::new(), BTreeSet::new());
+    let mut names = Vec::new();
+    let mut wanted = BTreeSet::new();
     list(partition, "", &mut names)?;
     for name in names {
         match k3s_files::destination(&name) {
@@ -97,7 +98,8 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Links a copy into the configuration of k3s while it exists. A file that the owner has put there stays.
 fn link(name: &str) -> io::Result<()> {
-    let (copy, link) = (Path::new(REGISTRY_DIRECTORY).join(name), Path::new(K3S_CONFIG_DIRECTORY).join(name));
+    let copy = Path::new(REGISTRY_DIRECTORY).join(name);
+    let link = Path::new(K3S_CONFIG_DIRECTORY).join(name);
     match (copy.exists(), fs::read_link(&link).is_ok_and(|target| target == copy)) {
         (true, false) => fs::create_dir_all(K3S_CONFIG_DIRECTORY).and_then(|()| symlink(copy, link)),
         (false, true) => fs::remove_file(link),

@@ -21,7 +21,8 @@ pub fn save(paths: &Paths, directory: &Path) -> Result<(), Failure> {
     let copy_all = || {
         let disks = appliance_status::read(paths).and_then(|status| status.disks).ok_or(io::ErrorKind::NotFound)?;
         let lock = Lock::take(paths)?;
-        let (partition, mut names) = (Partition::open(&lock, &disks.config)?, Vec::new());
+        let partition = Partition::open(&lock, &disks.config)?;
+        let mut names = Vec::new();
         list(&partition, "", &mut names)?;
         names.iter().try_for_each(|name| copy(&partition.path(name), &directory.join(name)))
     };
@@ -51,7 +52,8 @@ pub fn adopt(paths: &Paths, lock: &Lock, device: &Path) -> Option<Finding> {
 fn copy_k3s_files(saved: &Path, prefix: &str, partition: &Partition) -> io::Result<()> {
     for entry in files::entries(saved.join(prefix)) {
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
-        let (kind, to) = (entry.file_type()?, partition.path(&name));
+        let kind = entry.file_type()?;
+        let to = partition.path(&name);
         if kind.is_dir() {
             copy_k3s_files(saved, &format!("{name}/"), partition)?;
         } else if kind.is_file()

@@ -51,7 +51,8 @@ pub fn reset(device: &Path, node_yaml: &str, was_installed: bool) -> io::Result<
 
 /// Overwrites the free space, which has every earlier node.yaml.
 fn fill_with_zeros(partition: &Partition) -> io::Result<()> {
-    let (mut filler, zeros) = (File::create(partition.path(FILLER))?, vec![0; STEP_BYTES]);
+    let mut filler = File::create(partition.path(FILLER))?;
+    let zeros = vec![0; STEP_BYTES];
     loop {
         let written = filler.write_all(&zeros);
         partition.sync()?;

@@ -111,7 +111,8 @@ fn next_step(paths: &Paths, connections: &mut Connections) -> io::Result<Step> {
 
 /// Searches the media that have appeared for a repair file.
 fn search_new_media(paths: &Paths, lock: &Lock, state: &mut State) {
-    let (media, searched) = (repair::media(), repair::searched(lock));
+    let media = repair::media();
+    let searched = repair::searched(lock);
     let Some(disks) = appliance_status::read(paths).and_then(|status| status.disks) else { return };
     if media.is_subset(&searched) || state::may_roll_back(paths) {
         return;

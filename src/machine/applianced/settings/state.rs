@@ -70,7 +70,8 @@ pub fn replace_last_good(paths: &Paths, content: &[u8]) {
     if last_good(paths).is_some_and(|kept| *kept == content) {
         return;
     }
-    let (path, reduced) = (paths.last_good_node_yaml(), Zeroizing::new(legacy_last_good::reduced(content)));
+    let path = paths.last_good_node_yaml();
+    let reduced = Zeroizing::new(legacy_last_good::reduced(content));
     let whole = match *reduced == content {
         true => files::ignore_missing(fs::remove_file(whole_last_good(paths))),
         false => files::replace_bytes(&whole_last_good(paths), content, true, Location::State),

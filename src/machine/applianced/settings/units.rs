@@ -54,7 +54,8 @@ impl Mirror {
 /// would leave the machine without its own units, so it is undone, and the error names the mistake.
 pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> Result<Option<Vec<Finding>>, String> {
     let table = paths.resolve(Path::new("/etc/cluster-os/units.d"));
-    let (copied, hidden) = (lock.directory().join(COPIED), lock.directory().join("hidden-units"));
+    let copied = lock.directory().join(COPIED);
+    let hidden = lock.directory().join("hidden-units");
     let change = |from: &Mirror, to: &Mirror| {
         write(&hidden, &from.hidden, &to.hidden)?;
         write(&copied, &from.copied, &to.copied)?;

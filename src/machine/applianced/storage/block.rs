@@ -105,9 +105,11 @@ pub fn reread_partitions(disk: &Path) -> io::Result<()> {
 pub fn copy(from: &Path, to: &Path, ranges: &[Range], display: Display) -> io::Result<()> {
     let unreadable =
         |error: io::Error| io::Error::other(format!("reading {} has failed: {}", from.display(), reason(&error)));
-    let (source, target) = (open_uncached(from).map_err(unreadable)?, File::options().write(true).open(to)?);
+    let source = open_uncached(from).map_err(unreadable)?;
+    let target = File::options().write(true).open(to)?;
     let mut progress = Progress::new(display, ranges.iter().map(|range| range.bytes).sum());
-    let (mut buffer, mut copied) = (Vec::new(), 0);
+    let mut buffer = Vec::new();
+    let mut copied = 0;
     for range in ranges {
         for start in (0..range.bytes).step_by(COPY_BYTES as usize) {
             buffer.resize(COPY_BYTES.min(range.bytes - start) as usize, 0);

@@ -65,7 +65,8 @@ pub fn add_skeleton(image: &Path, data: &Path) {
 /// Copies the node's files from `data` to `var`, which is in memory. If a vital one cannot be read, the machine is left
 /// without the identity, and is no node.
 pub fn copy_node(data: &Path, var: &Path) {
-    let (from, to) = (data.join(STATE), var.join(STATE));
+    let from = data.join(STATE);
+    let to = var.join(STATE);
     let listed: io::Result<Vec<_>> = fs::read_dir(&from).and_then(Iterator::collect);
     let mut is_whole = listed.is_ok();
     // A download would fill the memory, and so would the data of k3s that `new-identity` has set aside.
@@ -128,7 +129,8 @@ pub fn copy_to(data: &Path, device: &Path, display: Display) -> io::Result<()> {
 /// Runs `copy`, and meanwhile shows how much of `from` has arrived in `to`.
 fn with_progress(display: Display, from: &Path, to: &Path, copy: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let (running, ended) = channel::<()>();
-    let (mut progress, empty) = (Progress::new(display, used_bytes(from)), used_bytes(to));
+    let mut progress = Progress::new(display, used_bytes(from));
+    let empty = used_bytes(to);
     std::thread::scope(|scope| {
         // Without the thread the copy is only silent.
         drop(std::thread::Builder::new().spawn_scoped(scope, move || {

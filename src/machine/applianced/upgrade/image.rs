@@ -101,7 +101,9 @@ impl<'a> NewImage<'a> {
         mut take: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let Manifest { size, sha256, .. } = self.manifest;
-        let (mut sum, mut buffer, mut done) = (Sha256::new(), vec![0; CHUNK_BYTES], 0);
+        let mut sum = Sha256::new();
+        let mut buffer = vec![0; CHUNK_BYTES];
+        let mut done = 0;
         loop {
             (self.progress)(Transfer { stage, done, total: Some(size) });
             let count = file.read_at(&mut buffer, start + done)?;

@@ -29,7 +29,8 @@ pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) 
     if status.is_trial_boot {
         return Err("this boot was the trial of another change; reboot".to_owned());
     }
-    let (record, line) = (paths.resolve(Path::new(TRIED)), wanted.join(" "));
+    let record = paths.resolve(Path::new(TRIED));
+    let line = wanted.join(" ");
     if fs::read_to_string(&record).is_ok_and(|tried| tried == line) {
         let why = health::stored_baseline(paths).unwrap_or_default().reason();
         return Err(format!(

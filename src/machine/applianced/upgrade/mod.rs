@@ -77,7 +77,8 @@ fn upgrade(paths: &Paths, file: &File, installs: bool, progress: &dyn Fn(Transfe
         return Ok(());
     }
     image.manifest.check_architecture(&Architecture::from(std::env::consts::ARCH))?;
-    let (running, new) = (&running.version, &image.manifest.version);
+    let running = &running.version;
+    let new = &image.manifest.version;
     let esp = Esp::open(paths, device, true).map_err(|cause| format!("{cause}; nothing was changed"))?;
     let unwritable = |error: io::Error| {
         format!("unable to write it to the disk: {}; this machine still boots {running}", reason(&error))
@@ -141,7 +142,8 @@ mod tests {
                 fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
                 fs::write(root.join(path), text).unwrap();
             }
-            let (paths, disks) = (Paths::new(root.clone()), Disks { esp: root.join("esp"), ..Disks::default() });
+            let paths = Paths::new(root.clone());
+            let disks = Disks { esp: root.join("esp"), ..Disks::default() };
             appliance_status::update(&paths, |status| status.disks = Some(disks)).unwrap();
             Machine { root, paths }
         }
@@ -180,7 +182,9 @@ mod tests {
 
     #[test]
     fn an_image_is_installed_and_marked_good() {
-        let (machine, image, stages) = (Machine::new("good"), vec![7; 5_000_000], RefCell::new(Vec::new()));
+        let machine = Machine::new("good");
+        let image = vec![7; 5_000_000];
+        let stages = RefCell::new(Vec::new());
         machine.install(&file("4", &image), &|transfer| stages.borrow_mut().push(transfer.stage)).unwrap();
         stages.borrow_mut().dedup();
         assert_eq!(stages.into_inner(), [Stage::Verify, Stage::Write, Stage::ReadBack]);
@@ -369,7 +373,8 @@ mod tests {
 
     #[test]
     fn a_changed_image_gets_no_entry() {
-        let (machine, bytes) = (Machine::new("changed"), file("4", b"image"));
+        let machine = Machine::new("changed");
+        let bytes = file("4", b"image");
         let short = &bytes[..bytes.len() - 1];
         for changed in [short, &[short, b"!"].concat(), &[&bytes, &b"!"[..]].concat()] {
             assert!(machine.install(changed, &drop).unwrap_err().starts_with("its content is not what was signed"));

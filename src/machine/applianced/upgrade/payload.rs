@@ -23,7 +23,8 @@ impl<'a> Payload<'a> {
         if loader == BootLoader::SystemdBoot {
             return Ok(Payload { image, unpacked: None, progress });
         }
-        let (mut uki, size) = (Vec::new(), image.manifest.size);
+        let mut uki = Vec::new();
+        let size = image.manifest.size;
         uki.try_reserve_exact(usize::try_from(size).unwrap_or(usize::MAX))
             .map_err(|_| format!("unpacking it needs {} MB of memory; stop a service, and try again", size >> 20))?;
         let read = image.read(Stage::Verify, |chunk| uki.write_all(chunk));

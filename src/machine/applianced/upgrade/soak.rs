@@ -89,7 +89,9 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
 
 /// Runs the checks until the soak has a result; `None` if another process has ended it.
 fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
-    let (mut faults, mut last, mut expected) = (Faults::default(), Instant::now(), None);
+    let mut faults = Faults::default();
+    let mut last = Instant::now();
+    let mut expected = None;
     let version = record.soak.version.clone();
     let mut without_peers = Duration::ZERO;
     count_crashes(paths, &mut record);

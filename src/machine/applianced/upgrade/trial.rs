@@ -57,7 +57,8 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
     if let Some(implied) = &implied {
         health::store_baseline(paths, implied);
     }
-    let (entries, baseline) = (facts.entries(), implied.or_else(|| health::stored_baseline(paths)));
+    let entries = facts.entries();
+    let baseline = implied.or_else(|| health::stored_baseline(paths));
     match (BootFacts { running: version.clone(), entries, baseline, is_in_memory, has_loader_seen }).classify(timeout) {
         Boot::Ordinary(status) => {
             let is_chosen = command_line(paths).split_whitespace().any(|word| word == "clusteros.chosen");
@@ -126,8 +127,10 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
         trial.include_kubernetes();
     }
     let mut observer = trial.expectation().map(|expectation| Observer::new(paths, expectation.probe_image.clone()));
-    let (began, is_stored) = (Instant::now(), paths.trial().exists());
-    let (mut due, mut shown) = (trial.checks(), None);
+    let began = Instant::now();
+    let is_stored = paths.trial().exists();
+    let mut due = trial.checks();
+    let mut shown = None;
     loop {
         // A check may take long, and only what is seen after the timeout makes a verdict.
         let elapsed = began.elapsed();
@@ -138,7 +141,8 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
         // The owner waives the checks by deleting the baseline. A later problem creates that file again.
         if is_stored && !paths.trial().exists() {
             trial.waive();
-            (due, observer) = (trial.checks(), None);
+            due = trial.checks();
+            observer = None;
         }
 
         let actions = trial.poll(elapsed, &Health { checks, kubernetes });

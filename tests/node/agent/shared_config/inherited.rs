@@ -29,7 +29,8 @@ fn image() -> Vec<u8> {
 /// same settings, and that storing it restarts nothing and causes no further write.
 fn stored(own: &[u8], shared: &str) -> Vec<u8> {
     let mut state = State::booted_with(own, Some(Layer::new(&file("A", shared))));
-    let (effective, stored) = (state.effective().to_vec(), state.mirrored().unwrap_or_else(|| own.to_vec()));
+    let effective = state.effective().to_vec();
+    let stored = state.mirrored().unwrap_or_else(|| own.to_vec());
     state.stored(&stored);
     for content in [&stored, state.effective()] {
         assert_eq!(Difference::between(&effective, content), Difference::default());
@@ -114,7 +115,8 @@ fn an_edited_value_overrides_until_it_is_deleted() {
 fn an_invited_machine_follows_later_changes() {
     let binary = |name: &str| json!({"source": name, "sha256": "ab".repeat(32)});
     let roles = |binary: &Value| format!("roles: {{capabilities: {{k3s_binary: {binary}}}}}");
-    let (inviter, new_binary) = (Node::new("invite-inherited"), json!({"amd64": binary("new")}));
+    let inviter = Node::new("invite-inherited");
+    let new_binary = json!({"amd64": binary("new")});
     let k3s = "k3s: {server: {cluster-domain: home, disable: [traefik]}}";
     inviter.write(YAML, &format!("{WEB}\n{k3s}\nvirtual_ip: 10.0.0.50\n{}\n", roles(&binary("old"))));
     assert_eq!(inviter.init(&[("NODE_K3S_ENABLED", "true")]).code, Some(0));
@@ -137,7 +139,8 @@ fn an_invited_machine_follows_later_changes() {
 
 #[test]
 fn an_invitation_names_the_newest_version() {
-    let (inviter, mut history) = (Node::new("invite-version"), History::default());
+    let inviter = Node::new("invite-version");
+    let mut history = History::default();
     assert_eq!(inviter.init(&[]).code, Some(0));
     let paths = Paths::new(inviter.path(""));
     inviter.write(

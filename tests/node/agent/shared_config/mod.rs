@@ -40,7 +40,8 @@ fn long(mut chain: Chain, letter: char, letters: &str) -> Chain {
     chain = next(&chain, letter, letters);
     for _ in 0..MAX_LINKS {
         let head = chain.links.last().expect("a link");
-        let (serial, parent) = (head.statement.serial + 1, Some(head.digest()));
+        let serial = head.statement.serial + 1;
+        let parent = Some(head.digest());
         chain.links.push(versions::sign(Statement { serial, parent, ..head.statement.clone() }, letter));
     }
     chain.links.drain(..chain.links.len() - MAX_LINKS);

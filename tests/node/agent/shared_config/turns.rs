@@ -106,7 +106,8 @@ impl Machine {
 
     /// Signs and confirms a version.
     fn publish(&mut self, file: &str) {
-        let (draft, home) = (self.draft(file), cluster("home"));
+        let draft = self.draft(file);
+        let home = cluster("home");
         let link = sign(draft.statement.clone(), 'A');
         draft.submit(link, &mut self.history, &mut self.state, &home, self.now + 120).expect("a trial");
         confirm(&mut self.history, &mut self.state, &home).expect("a version");
@@ -204,7 +205,8 @@ fn the_trial_of_a_new_key_does_not_bring_a_stopped_firewall_back() {
     machine.failing.clear();
     assert!(!machine.begins_trial_within(60) && machine.history.stop().is_some());
 
-    let (Machine { mut history, mut state, now, .. }, home) = (machine, cluster("home"));
+    let Machine { mut history, mut state, now, .. } = machine;
+    let home = cluster("home");
     let has_only_the_key = |state: &State| letters(state.effective()) == "AB" && !has(state, "8080");
     let draft =
         Draft::new(file("AB", FIREWALL).as_bytes(), &history, &state, &View::default(), &home).expect("a draft");
@@ -265,7 +267,8 @@ fn a_confirmed_firewall_stays_while_an_option_of_k3s_waits() {
 
 #[test]
 fn the_trial_of_a_node_yaml_goes_on_after_a_reboot() {
-    let (former, edited) = (node_yaml("A", ""), node_yaml("A", OPTION));
+    let former = node_yaml("A", "");
+    let edited = node_yaml("A", OPTION);
     let mut state = State::booted(&edited);
     state.begin_checked_trial(86_400, &former, &examination(&[]));
     assert!(state.problems().iter().any(|it| it.text.contains("node.yaml is on trial")));
@@ -288,7 +291,8 @@ fn the_trial_of_a_node_yaml_goes_on_after_a_reboot() {
 
 #[test]
 fn a_second_edit_in_the_trial_of_a_node_yaml_keeps_the_way_back_unless_it_changes_a_login() {
-    let (former, with_key) = (node_yaml("A", ""), node_yaml("AB", OPTION));
+    let former = node_yaml("A", "");
+    let with_key = node_yaml("AB", OPTION);
     let with_alerts = node_yaml("A", &format!("{OPTION}\nalerts: {{after: 9m}}"));
 
     for (second, kept) in [(&with_alerts, &former), (&with_key, &with_key)] {

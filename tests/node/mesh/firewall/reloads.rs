@@ -21,7 +21,8 @@ fn a_neighbour_cannot_slip_through_a_reload() {
     let host = &running.node.namespace;
     let sink = host.bind(|| UdpSocket::bind(at("0.0.0.0", 9)));
     sink.set_read_timeout(Some(DELIVERY_TIMEOUT)).expect("a timeout");
-    let (source, target) = (neighbour.enter(|| UdpSocket::bind(at(NEIGHBOUR, 0))).expect("a source"), at(NODE, 9));
+    let source = neighbour.enter(|| UdpSocket::bind(at(NEIGHBOUR, 0))).expect("a source");
+    let target = at(NODE, 9);
     // The newest of the chains with one priority comes first. So this slow one, which stands in for kube-proxy, would
     // hold each packet between a new chain of ours and the old one.
     let slow = format!(

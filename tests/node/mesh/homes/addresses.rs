@@ -51,11 +51,14 @@ fn gets_gossip(node: &RunningNode, rule: &str) {
 #[test]
 fn a_server_replies_from_its_floating_address() {
     need!("a_server_replies_from_its_floating_address", no_nat());
-    let (internet, server, public) = (Internet::new(), Node::new(), Node::new());
+    let internet = Internet::new();
+    let server = Node::new();
+    let public = Node::new();
     internet.plug(&server.namespace, 7);
     run(&server.namespace, &format!("ip address add {SERVER}/24 dev wire"));
     internet.plug(&public.namespace, 11);
-    let (server, home) = (start(server, "", SERVER), internet.home(1, Nat::KeepsPorts));
+    let server = start(server, "", SERVER);
+    let home = internet.home(1, Nat::KeepsPorts);
     // Only the floating address is open, so no peer can fall back to the first one.
     block(&server, "ip daddr 203.0.113.7 meta l4proto udp");
     // Datagrams without a key, from more ports than a node remembers, must not take the places of the peers.
@@ -72,7 +75,8 @@ fn a_server_replies_from_its_floating_address() {
         &server.node.namespace,
         &format!("table ip wrong {{ chain out {{ type filter hook output priority 0; {rule}; }}; }}"),
     );
-    let (inner, public) = (home.start(Node::new(), 10, SERVER), start(public, SERVER, ""));
+    let inner = home.start(Node::new(), 10, SERVER);
+    let public = start(public, SERVER, "");
     takes_path(&inner, &server, None);
     assert_eq!(entry(&inner, &server)["endpoint"], format!("{SERVER}:51820"));
     gets_gossip(&public, &format!("ip saddr {SERVER}"));
@@ -92,9 +96,12 @@ fn a_late_lease_without_a_router_takes_gossip_too() {
 }
 
 fn a_lease_comes_late(has_router: bool) {
-    let (internet, node, storage) = (Internet::new(), Node::new(), Namespace::new());
+    let internet = Internet::new();
+    let node = Node::new();
+    let storage = Namespace::new();
     cable("second", [(&node.namespace, "10.9.9.9/24"), (&storage, "10.9.9.1/24")]);
-    let (first, node) = (internet.server(Node::new(), 10), start(node, "lan", ""));
+    let first = internet.server(Node::new(), 10);
+    let node = start(node, "lan", "");
     announces(&node, &node, "10.9.9.9", None);
     internet.plug(&node.node.namespace, 11);
     if has_router {
@@ -107,9 +114,12 @@ fn a_lease_comes_late(has_router: bool) {
 #[test]
 fn two_nodes_move_to_their_second_network_when_the_first_fails() {
     need!("two_nodes_move_to_their_second_network", no_nat());
-    let (internet, one, other) = (Internet::new(), Node::new(), Node::new());
+    let internet = Internet::new();
+    let one = Node::new();
+    let other = Node::new();
     cable("second", [(&one.namespace, "10.9.9.1/24"), (&other.namespace, "10.9.9.2/24")]);
-    let (one, other) = (internet.server(one, 10), internet.server(other, 11));
+    let one = internet.server(one, 10);
+    let other = internet.server(other, 11);
     announces(&one, &other, "203.0.113.11", Some("10.9.9.2"));
     takes_path(&one, &other, None);
     [&one, &other].into_iter().for_each(|node| block(node, ""));
@@ -123,7 +133,9 @@ fn two_nodes_move_to_their_second_network_when_the_first_fails() {
 #[test]
 fn a_node_with_both_ip_versions_connects_nodes_with_one_and_no_temporary_address_is_announced() {
     need!("a_node_with_both_ip_versions_connects_nodes_with_one", no_nat());
-    let (internet, both, six) = (Internet::new(), Node::new(), Node::new());
+    let internet = Internet::new();
+    let both = Node::new();
+    let six = Node::new();
     for node in [&both, &six] {
         for (name, value) in [("use_tempaddr", "2"), ("accept_dad", "0")] {
             let path = format!("/proc/sys/net/ipv6/conf/default/{name}");
@@ -137,8 +149,9 @@ fn a_node_with_both_ip_versions_connects_nodes_with_one_and_no_temporary_address
             !run(&node.namespace, "ip -6 address show temporary -tentative").is_empty()
         });
     }
-    let (both, four, six) =
-        (internet.server(both, 10), internet.server(Node::new(), 11), start(six, "2001:db8::1", ""));
+    let both = internet.server(both, 10);
+    let four = internet.server(Node::new(), 11);
+    let six = start(six, "2001:db8::1", "");
     announces(&both, &six, "2001:db8::2", None);
     announces(&six, &both, SERVER, Some("2001:db8::1"));
     all_reach_each_other(&[&both, &four, &six]);

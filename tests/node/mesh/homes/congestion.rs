@@ -35,7 +35,8 @@ fn rate(uplinks: &[Link<'_>; 2]) -> u64 {
 }
 
 fn cut_line(cluster: &TwoHomes) {
-    let (router, drops) = (cluster.homes[0].namespace(), "type filter hook forward priority 0; policy drop");
+    let router = cluster.homes[0].namespace();
+    let drops = "type filter hook forward priority 0; policy drop";
     nft(router, &format!("table ip outage {{ chain forward {{ {drops}; iifname switch oifname switch accept; }}; }}"));
     sleep(OUTAGE);
     nft(router, "delete table ip outage");
@@ -72,7 +73,8 @@ fn two_homes_on_slow_uplinks_calm_down() {
     // The first rounds of hole punching and of push/pull are not yet rest. Rest must leave most of the uplinks free, or a
     // storm would pass for it.
     let periods @ [.., first, second] = [(); 6].map(|()| rate(&uplinks));
-    let (at_rest, mut is_calm) = (u64::midpoint(first, second), true);
+    let at_rest = u64::midpoint(first, second);
+    let mut is_calm = true;
     eprintln!("{} nodes; at rest the homes send {at_rest} bytes a second; rates: {periods:?}", nodes.len());
     assert!(at_rest < 2 * u64::from(UPLINK.bytes_per_second) / 4);
 

@@ -53,15 +53,18 @@ fn reboots_and_an_expulsion_behind_nat() {
 fn loss(from: &RunningNode, to: &RunningNode, meanwhile: impl FnOnce()) -> Duration {
     const INTERVAL: Duration = Duration::from_millis(20);
     let bind = |at: &RunningNode| at.node.namespace.enter(|| UdpSocket::bind((at.node.address, 0))).expect("a socket");
-    let (source, sink) = (bind(from), bind(to));
+    let source = bind(from);
+    let sink = bind(to);
     sink.set_nonblocking(true).expect("a socket");
     let (stop, stopped) = mpsc::channel::<()>();
     let sender = std::thread::spawn(move || {
         let receive = || std::iter::from_fn(|| sink.recv(&mut [0]).ok()).map(|_| 1).sum::<u32>();
-        let (mut sent, mut received) = (0, 0);
+        let mut sent = 0;
+        let mut received = 0;
         while stopped.recv_timeout(INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
             drop(source.send_to(&[0], sink.local_addr().expect("an address")));
-            (sent, received) = (sent + 1, received + receive());
+            sent = sent + 1;
+            received = received + receive();
         }
         sleep(Duration::from_secs(1));
         sent - received - receive()
@@ -230,7 +233,8 @@ fn a_forwarded_path_carries_two_fifths_of_a_direct_one() {
     };
     let mut ratios: Vec<f64> = Vec::new();
     for _ in 0..5 {
-        let (direct, forwarded) = (megabits(&cluster.server), megabits(other));
+        let direct = megabits(&cluster.server);
+        let forwarded = megabits(other);
         eprintln!("direct {direct:.0} Mbit/s, forwarded {forwarded:.0} Mbit/s");
         ratios.push(forwarded / direct);
     }

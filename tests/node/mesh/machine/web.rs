@@ -20,7 +20,9 @@ pub const ALERT_TIMEOUT: Duration = Duration::from_secs(180);
 fn listen(namespace: &Namespace, port: u16, answer: impl Fn(String, String) -> (u16, Vec<u8>) + Send + 'static) -> u16 {
     let exchange = move |mut client: TcpStream| -> io::Result<()> {
         client.set_read_timeout(Some(Duration::from_secs(10)))?;
-        let (mut reader, mut head, mut body) = (BufReader::new(&client), String::new(), String::new());
+        let mut reader = BufReader::new(&client);
+        let mut head = String::new();
+        let mut body = String::new();
         while reader.read_line(&mut head)? > 0 && !head.ends_with("\r\n\r\n") {}
         let length = head.lines().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
         reader.take(length.unwrap_or(0)).read_to_string(&mut body)?;

@@ -53,7 +53,8 @@ fn machines(count: u8, directory: &Path) -> (Cluster, Receiver) {
     release::publish(directory, "1", "good");
     release::sign(directory);
     serve(cluster.router.namespace(), directory.to_owned());
-    let (keys, port) = (laptop.login(&["a", "b"]), receiver.port);
+    let keys = laptop.login(&["a", "b"]);
+    let port = receiver.port;
     let shared = format!(
         "{keys}alerts: {{url: 'http://{SERVER}:{port}/topic', heartbeat: 'http://{SERVER}:{port}/pulse'}}\n\
          upgrade: {{channel: 'http://me:secret@{SERVER}:8080/c', window: '0 3 * * 0', wait: 3d}}\n"
@@ -64,7 +65,8 @@ fn machines(count: u8, directory: &Path) -> (Cluster, Receiver) {
     let versions = fs::read(history_path(&paths(&cluster[1]))).expect("the versions");
     for at in 1..=count {
         cluster[at].agent.end();
-        let (paths, root) = (paths(&cluster[at]), &cluster[at].node.root);
+        let paths = paths(&cluster[at]);
+        let root = &cluster[at].node.root;
         fs::write(history_path(&paths), &versions).expect("the versions");
         let own = fs::read_to_string(paths.node_yaml()).expect("node.yaml");
         fs::write(paths.node_yaml(), own + &shared).expect("node.yaml");
@@ -104,7 +106,8 @@ fn combine(left: &Figures, right: &Figures, operation: impl Fn(f64, f64) -> f64)
 
 /// Prints the figures, and returns the ratio of their medians.
 fn report(title: &str, [without, with]: &Figures) -> f64 {
-    let (baseline, typical) = (median(without), median(with));
+    let baseline = median(without);
+    let typical = median(with);
     eprintln!(
         "{title}\n  without: median {baseline:.0} of {without:.0?}\n  with:    median {typical:.0} of {with:.0?}"
     );
@@ -137,7 +140,8 @@ fn the_cost_at_rest() {
         clusters.each_ref().map(|cluster| (1..=count).map(|at| value(&cluster[at])).collect())
     };
     let traffic = |during: &dyn Fn()| {
-        let (before, began) = (all(&bytes), Instant::now());
+        let before = all(&bytes);
+        let began = Instant::now();
         during();
         let seconds = began.elapsed().as_secs_f64();
         (combine(&all(&bytes), &before, |after, before| (after - before) / seconds), seconds)

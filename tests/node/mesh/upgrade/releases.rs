@@ -129,7 +129,8 @@ fn an_older_machine_that_cannot_verify_a_release_is_named_before_its_wait() {
     need!("an_older_machine_that_cannot_verify_a_release_is_named", no_machines().or_else(no_releases));
     let site = Site::new();
     site.laptop.run("ssh-keygen -q -t ecdsa -N '' -f nist");
-    let (mut keeper, mut older) = (site.plan(1).settings(&site.channel("3d")), site.plan(2));
+    let mut keeper = site.plan(1).settings(&site.channel("3d"));
+    let mut older = site.plan(2);
     keeper.login = site.laptop.login(&["a", "nist"]);
     older.image = image_of_4d8a198();
     let machines = [keeper.start(), older.start()];

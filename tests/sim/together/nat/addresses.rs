@@ -78,7 +78,8 @@ fn a_late_tunnel_to_the_server_connects_the_other_home_at_once() {
     for blocked_ms in [60_000, 300_000] {
         let mut sites = Sites::new(SCENE_SEED);
         let server = sites.server(10);
-        let ([late, _], [other]) = (sites.home(1, Nat::KeepsPorts), sites.home(2, Nat::RandomPorts));
+        let [late, _] = sites.home(1, Nat::KeepsPorts);
+        let [other] = sites.home(2, Nat::RandomPorts);
         sites.network.blocked.push([late, server]);
         sites.run(blocked_ms);
         sites.network.blocked.clear();

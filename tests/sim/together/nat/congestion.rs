@@ -42,7 +42,8 @@ fn run(sites: &mut Sites, duration_ms: u64, upload_bytes_per_ms: usize) -> usize
 }
 
 fn story(seed: u64) -> Result<(), String> {
-    let (mut sites, mut rng) = (Sites::new(seed), SplitMix64(seed));
+    let mut sites = Sites::new(seed);
+    let mut rng = SplitMix64(seed);
     let nat = [Nat::KeepsPorts, Nat::RandomPorts][rng.below(2)];
     let disturbance = [Disturbance::Outage, Disturbance::Upload][seed as usize % 2];
     let duration_ms = 20_000 + STEP_MS * rng.below(1_400) as u64;
@@ -51,7 +52,8 @@ fn story(seed: u64) -> Result<(), String> {
     let _homes = (sites.home::<HOME_NODES>(1, nat), sites.home::<HOME_NODES>(2, Nat::RandomPorts));
     sites.run(90_000);
     for router in &mut sites.network.routers {
-        (router.uplink.bytes_per_ms, router.uplink.queue_ms) = (Some(BYTES_PER_MS), QUEUE_MS);
+        router.uplink.bytes_per_ms = Some(BYTES_PER_MS);
+        router.uplink.queue_ms = QUEUE_MS;
     }
     let at_rest = run(&mut sites, WINDOW_MS, 0);
 
@@ -60,7 +62,8 @@ fn story(seed: u64) -> Result<(), String> {
     sites.network.routers[0].uplink.is_down = false;
 
     run(&mut sites, RECOVERY_MS - WINDOW_MS, 0);
-    let (after, unreachable) = (run(&mut sites, WINDOW_MS, 0), sites.unreachable().len());
+    let after = run(&mut sites, WINDOW_MS, 0);
+    let unreachable = sites.unreachable().len();
     let text = format!(
         "seed {seed}, {nat:?}, {disturbance:?} of {duration_ms} ms: {at_rest}, then {after} bytes a second; \
          {unreachable} pairs have no path"

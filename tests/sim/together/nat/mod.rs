@@ -18,7 +18,9 @@ const SCENE_SEED: u64 = 1;
 /// A server and two homes with one node each, after they have settled.
 fn two_homes(nat: Nat) -> (Sites, [usize; 3]) {
     let mut sites = Sites::new(SCENE_SEED);
-    let (server, [one], [other]) = (sites.server(10), sites.home(1, nat), sites.home(2, nat));
+    let server = sites.server(10);
+    let [one] = sites.home(1, nat);
+    let [other] = sites.home(2, nat);
     sites.run(70_000);
     (sites, [server, one, other])
 }
@@ -88,9 +90,11 @@ fn all_pairs_have_a_path_at_once_and_a_direct_one_where_the_routers_allow_it() {
     let kinds = [Nat::KeepsPorts, Nat::RandomPorts];
     for (first, second) in kinds.into_iter().flat_map(|first| kinds.map(|second| (first, second))) {
         for is_cloud in [false, true] {
-            let (mut sites, case) = (Sites::new(SCENE_SEED), format!("{first:?}, {second:?}, cloud: {is_cloud}"));
+            let mut sites = Sites::new(SCENE_SEED);
+            let case = format!("{first:?}, {second:?}, cloud: {is_cloud}");
             let [server] = if is_cloud { sites.home(10, Nat::OneToOne) } else { [sites.server(10)] };
-            let ([one, neighbour], [other, _]) = (sites.home(1, first), sites.home(2, second));
+            let [one, neighbour] = sites.home(1, first);
+            let [other, _] = sites.home(2, second);
             sites.run(4_000);
             assert_eq!(sites.unreachable(), [], "{case}");
             assert_eq!(sites.lost_ms(one, other, 30_000), 0, "{case}");
@@ -142,7 +146,8 @@ fn another_relay_takes_over() {
 fn among_thirty_nodes_a_relay_is_replaced_within_a_second() {
     let mut sites = Sites::new(SCENE_SEED);
     let _servers = [sites.server(10), sites.server(11)];
-    let (one, other) = (sites.home::<14>(1, Nat::RandomPorts)[0], sites.home::<14>(2, Nat::RandomPorts)[0]);
+    let one = sites.home::<14>(1, Nat::RandomPorts)[0];
+    let other = sites.home::<14>(2, Nat::RandomPorts)[0];
     sites.run(15_000);
     assert_eq!(sites.lost_ms(one, other, 1_000), 0);
     sites.power_off(sites.next_hop(one, other).expect("a relay"));
@@ -214,7 +219,8 @@ fn a_relay_that_drops_packets_is_named_and_replaced() {
 #[test]
 fn a_second_address_is_no_nat_and_gossip_does_not_depend_on_its_tunnel() {
     let mut sites = Sites::new(SCENE_SEED);
-    let (one, other) = (sites.server(10), sites.server_with_two_addresses([11, 12]));
+    let one = sites.server(10);
+    let other = sites.server_with_two_addresses([11, 12]);
     sites.run(20_000);
     assert_eq!((sites.nodes[one].detours.len(), sites.public_address(other)), (1, None));
     sites.network.blocked.push([one, other]);
@@ -271,8 +277,10 @@ fn the_paths_of_a_node_at_rest_cost_at_most_half_of_what_gossip_sends() {
 #[test]
 fn released_nodes_keep_their_direct_tunnels() {
     let (mut sites, [server, one, _]) = two_homes(Nat::RandomPorts);
-    let (public, [inner]) = (sites.server(11), sites.home(3, Nat::KeepsPorts));
-    (sites.nodes[public].is_released, sites.nodes[inner].is_released) = (true, true);
+    let public = sites.server(11);
+    let [inner] = sites.home(3, Nat::KeepsPorts);
+    sites.nodes[public].is_released = true;
+    sites.nodes[inner].is_released = true;
     sites.run(10_000);
     // Such a node does not know that it is behind NAT, and only its own packets keep its router open.
     sites.reaches(server, inner);

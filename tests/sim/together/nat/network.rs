@@ -190,7 +190,8 @@ impl Network {
     }
 
     fn through_tunnel(&mut self, from: usize, key: WgKey, bytes: usize) -> Option<usize> {
-        let (now_ms, own) = (self.now_ms, self.hosts[from].device.public_key?);
+        let now_ms = self.now_ms;
+        let own = self.hosts[from].device.public_key?;
         let endpoint = self.peer(from, key)?.endpoint?;
         let tunnel = self.hosts[from].tunnels.entry(key).or_default();
         let is_stale = tunnel.session.is_none_or(|(_, began_ms)| now_ms >= began_ms + REKEY_MS)
@@ -207,7 +208,8 @@ impl Network {
         let (to, source) = self.datagram(from, WIREGUARD_PORT, endpoint, DATA_BYTES + bytes.next_multiple_of(16))?;
         (self.hosts[to].tunnels.get(&own)?.session == Some(session)).then_some(())?;
         let peer = self.peer(to, own)?;
-        (peer.endpoint, peer.rx) = (Some(source), peer.rx + 1);
+        peer.endpoint = Some(source);
+        peer.rx = peer.rx + 1;
         self.hosts[from].tunnels.entry(key).or_default().lost_ms = None;
         Some(to)
     }
@@ -219,7 +221,8 @@ impl Network {
             let key = self.hosts[other].device.public_key?;
             self.peer(at, key)?.handshake = Some(START_UNIX_SECS + self.now_ms / 1000);
             let tunnel = self.hosts[at].tunnels.entry(key).or_default();
-            (tunnel.session, tunnel.lost_ms) = (Some((self.counter, self.now_ms)), None);
+            tunnel.session = Some((self.counter, self.now_ms));
+            tunnel.lost_ms = None;
         }
         Some(())
     }
@@ -244,7 +247,8 @@ impl Network {
                 self.hosts.iter().position(|host| host.is_on && host.card.is_some_and(|card| to.ip() == card))?;
             return Some((host, (card, port).into()));
         }
-        let (home, inner) = (self.hosts[from].router, SocketAddr::new(self.hosts[from].address, port));
+        let home = self.hosts[from].router;
+        let inner = SocketAddr::new(self.hosts[from].address, port);
         let find =
             |hosts: &[Host], router, address| hosts.iter().position(|at| (at.router, at.address) == (router, address));
         let (host, source) = match find(&self.hosts, home, to.ip()) {
@@ -279,7 +283,8 @@ impl Network {
 
     /// The public source of an outbound datagram.
     fn translate(&mut self, router: usize, inner: SocketAddr, to: SocketAddr) -> SocketAddr {
-        let (router, now_ms) = (&mut self.routers[router], self.now_ms);
+        let router = &mut self.routers[router];
+        let now_ms = self.now_ms;
         router.mappings.retain(|_, (_, used_ms)| now_ms < *used_ms + MAPPING_MS);
         self.counter += 1;
         let unused = 1024 + (self.counter % 30_000) as u16;

@@ -71,7 +71,8 @@ pub struct Node {
 
 impl Sites {
     pub fn new(seed: u64) -> Sites {
-        let (network, rng) = (Network::default(), SplitMix64(seed));
+        let network = Network::default();
+        let rng = SplitMix64(seed);
         Sites {
             network,
             nodes: Vec::new(),
@@ -99,7 +100,8 @@ impl Sites {
 
     /// Starts `N` nodes behind a new router. All homes use the same private addresses.
     pub fn home<const N: usize>(&mut self, number: u8, nat: Nat) -> [usize; N] {
-        let (router, public) = (self.network.routers.len(), [203, 0, 113, number].into());
+        let router = self.network.routers.len();
+        let public = [203, 0, 113, number].into();
         self.network.routers.push(Router { nat, public, mappings: Default::default(), uplink: Default::default() });
         std::array::from_fn(|at| self.start(Some(router), [192, 168, 1, 10 + at as u8].into(), None))
     }
@@ -144,7 +146,10 @@ impl Sites {
     /// Boots a node again, with an empty device.
     pub fn reboot(&mut self, at: usize) {
         let host = &mut self.network.hosts[at];
-        (host.is_on, host.forwards, host.device.peers, host.tunnels) = (true, false, Vec::new(), Default::default());
+        host.is_on = true;
+        host.forwards = false;
+        host.device.peers = Vec::new();
+        host.tunnels = Default::default();
         let own = &mut self.nodes[at].agent.disk.own;
         own.boot_id = own.boot_id.map(|boot_id| boot_id + 1);
         self.restart_agent(at);
@@ -160,7 +165,8 @@ impl Sites {
 
     /// Has `from` pass on a note that `author` has not written, and that names `from` as the relay.
     pub fn forge_note(&mut self, from: usize, author: usize, to: usize) {
-        let (peer, route) = (self.mesh(author), Route { epoch: 9, via: Some(self.mesh(from)) });
+        let peer = self.mesh(author);
+        let route = Route { epoch: 9, via: Some(self.mesh(from)) };
         let note = Note { peer, route, asks: true, punches: false, has_session: false, tag: [0; 16], seen_at: None };
         self.handle(to, Event::PathMessage(self.mesh(from), Message::Carried(note)));
     }
@@ -181,7 +187,8 @@ impl Sites {
 
     /// Replaces the agent of a node by one of a released version, which lacks the tag for direct requests.
     pub fn roll_back(&mut self, at: usize) {
-        (self.nodes[at].is_released, self.nodes[at].has_tag) = (true, false);
+        self.nodes[at].is_released = true;
+        self.nodes[at].has_tag = false;
         self.show_members();
     }
 
@@ -261,10 +268,13 @@ impl Sites {
     }
 
     fn start(&mut self, router: Option<usize>, address: IpAddr, second: Option<IpAddr>) -> usize {
-        let (at, mut seed) = (self.nodes.len(), [0; 32]);
+        let at = self.nodes.len();
+        let mut seed = [0; 32];
         self.rng.fill(&mut seed);
         let mut disk = Disk::new(&name(at), seed, "10.0.0.0/8".parse().expect("a subnet"), keyring(7));
-        (disk.own.boot_id, disk.own.settled, disk.join) = (Some(1), true, vec![IpAddr::from(FIRST_SERVER).to_string()]);
+        disk.own.boot_id = Some(1);
+        disk.own.settled = true;
+        disk.join = vec![IpAddr::from(FIRST_SERVER).to_string()];
         let announced = second.unwrap_or(address);
         disk.own.endpoints = vec![(announced, WIREGUARD_PORT).into()];
         let agent = Agent::new(disk, self.time(), &mut self.rng);
@@ -369,7 +379,8 @@ impl Sites {
         match action {
             Action::InspectHost => {
                 let all = [Some(host.address), self.nodes[at].floating, host.card.map(IpAddr::from)];
-                let (addresses, routed): (Vec<_>, _) = (all.into_iter().flatten().collect(), Some(host.address));
+                let addresses: Vec<_> = all.into_iter().flatten().collect();
+                let routed = Some(host.address);
                 let lans = if self.fault == Some(Fault::OneAddress) { Vec::new() } else { addresses.clone() };
                 return Some(Event::Host(reconciler::Host { addresses, routed, lans, ..Default::default() }));
             }
@@ -401,7 +412,8 @@ impl Sites {
             }
             Action::SendPathMessage(to, message) => {
                 self.messages += 1;
-                let (bytes, from) = (message.encode(), host.mesh);
+                let bytes = message.encode();
+                let from = host.mesh;
                 let receiver = self.network.send(at, to, HEADER_BYTES + bytes.len());
                 let is_ping = matches!(message, Message::Ping(_));
                 let receiver =

@@ -23,7 +23,8 @@ enum Violation {
 }
 
 fn run(seed: usize, kinds: usize, fault: Option<Fault>) -> Result<(), (Violation, String)> {
-    let (mut sites, mut rng) = (Sites::new(seed as u64), SplitMix64(seed as u64));
+    let mut sites = Sites::new(seed as u64);
+    let mut rng = SplitMix64(seed as u64);
     sites.fault = fault;
     let mut kind = || [Nat::KeepsPorts, Nat::RandomPorts][rng.below(2)];
     let servers = [sites.server(10), sites.server(11)];
@@ -31,7 +32,8 @@ fn run(seed: usize, kinds: usize, fault: Option<Fault>) -> Result<(), (Violation
     let mut story = Vec::new();
     for number in 100..106 {
         sites.loss = 0.3 * rng.fraction();
-        let (kind, node) = (rng.below(kinds), rng.below(sites.nodes.len()));
+        let kind = rng.below(kinds);
+        let node = rng.below(sites.nodes.len());
         let other = if kind < FAILURES { node } else { rng.below(sites.nodes.len()) };
         story.push((kind, node, other));
         match kind {

@@ -12,7 +12,8 @@ impl Scenario {
     pub fn damage_file(&mut self, at: usize) {
         let file = |at: usize| self.cluster.agents[at].disk.stored.as_ref().filter(|stored| !stored.damaged);
         let Some(stored) = file(at) else { return };
-        let (ledger, mut bytes) = (stored.ledger(), stored.text().as_bytes().to_vec());
+        let ledger = stored.ledger();
+        let mut bytes = stored.text().as_bytes().to_vec();
         let mut copies = self.keepers.iter().filter(|other| **other != at).filter_map(|other| file(*other));
         if !copies.any(|copy| ledger.valid().is_subset(copy.ledger().valid())) {
             return;

@@ -36,8 +36,10 @@ impl Scenario {
     }
 
     fn should_forget(&self, keeper: usize, at: usize) -> bool {
-        let (reconciler, node) = (&self.cluster.agents[keeper].reconciler, self.id(at));
-        let (membership, mut listed) = (reconciler.membership(), reconciler.members().into_iter().flatten());
+        let reconciler = &self.cluster.agents[keeper].reconciler;
+        let node = self.id(at);
+        let membership = reconciler.membership();
+        let mut listed = reconciler.members().into_iter().flatten();
         // A node that has signed a statement keeps its join.
         let author = format!("\"author\":\"{node}\"");
         self.is_up(keeper)

@@ -148,7 +148,8 @@ impl Scenario {
     fn check_secrecy(&self) -> Outcome {
         for ((thief, id), chooser) in &self.oracle.forbidden {
             if let Some((key, source)) = self.thieves[*thief].stolen_keys.get(id) {
-                let (stolen, key) = (self.thieves[*thief].machines[0], key.fingerprint());
+                let stolen = self.thieves[*thief].machines[0];
+                let key = key.fingerprint();
                 let text = format!("the expelled n{stolen} has read in {source} the key {key}, which n{chooser} chose");
                 return Err(Violation::of(1, text));
             }
@@ -162,7 +163,8 @@ impl Scenario {
         if !self.keepers.contains(&at) || !self.is_up(at) || !self.oracle.knows_cut(at, thief) {
             return Ok(());
         }
-        let (status, before) = (self.status(at), self.oracle.overheard.remove(&(at, thief)));
+        let status = self.status(at);
+        let before = self.oracle.overheard.remove(&(at, thief));
         if status.standing != Standing::Member || !status.problems().is_empty() {
             return Ok(());
         }

@@ -21,7 +21,8 @@ const MAX_THIEF_MACHINES: usize = 4;
 
 #[test]
 fn the_rules_hold_in_random_stories() {
-    let (first, runs) = (seed(), number("RULES_RUNS", SAMPLE_RUNS));
+    let first = seed();
+    let runs = number("RULES_RUNS", SAMPLE_RUNS);
     let mut failed = Vec::new();
     for seed in (0..runs as u64).map(|run| first.wrapping_add(run)) {
         // Each seed has its own size, so that it can be replayed alone. One of twenty clusters is large.
@@ -175,7 +176,9 @@ impl<'a> RandomScenario<'a> {
     fn fault(&mut self) -> Outcome {
         let mut owned = self.scenario.keepers.clone();
         owned.extend(self.scenario.newcomers.iter().map(|one| one.at));
-        let (at, scenario, rng) = (self.pick(&owned), &mut *self.scenario, &mut self.rng);
+        let at = self.pick(&owned);
+        let scenario = &mut *self.scenario;
+        let rng = &mut self.rng;
         match rng.below(14) {
             0 | 1 => scenario.partition(&[at], 1 + rng.below(2)),
             2 => {
@@ -213,7 +216,8 @@ impl<'a> RandomScenario<'a> {
     /// Runs a random attack of the first thief.
     fn attack(&mut self) -> Outcome {
         let machines = self.scenario.thieves[0].machines.clone();
-        let (at, keeper) = (self.pick(&machines), self.keeper());
+        let at = self.pick(&machines);
+        let keeper = self.keeper();
         // The thief prefers a node that does not know of its expulsion yet.
         let unaware = self.scenario.keepers.iter().copied().filter(|at| !self.scenario.oracle.knows_cut(*at, 0));
         let victim = self.pick(&unaware.chain([keeper]).collect::<Vec<_>>());
@@ -226,7 +230,8 @@ impl<'a> RandomScenario<'a> {
                 self.scenario.expel(at, self.target)?;
             }
             (6 | 7, Some(key)) => {
-                (self.has_interfered, self.planted_key) = (true, None);
+                self.has_interfered = true;
+                self.planted_key = None;
                 self.scenario.serf_step(at, KeyStep::Use, &key);
             }
             (6 | 7, None) => self.planted_key = Some(self.scenario.install_own_key(at)),

@@ -66,7 +66,8 @@ impl Scenario {
     pub fn run<T>(seed: u64, nodes: usize, script: impl FnOnce(&mut Scenario) -> Outcome<T>) -> Outcome<T> {
         let mut cluster = Cluster::new(seed, 20);
         cluster.start_all(nodes);
-        (cluster.journal, cluster.world.tap) = (Some(Vec::new()), Some(Vec::new()));
+        cluster.journal = Some(Vec::new());
+        cluster.world.tap = Some(Vec::new());
         (0..nodes).for_each(|at| cluster.note_statements(at));
         let mut scenario = Scenario {
             seed,
@@ -198,8 +199,10 @@ impl Scenario {
     /// Waits until a newcomer has the cluster's key. If a barrier has omitted it, or the key changed before it met a
     /// member, it must report that, and the owner invites it again.
     fn admit(&mut self, index: usize) -> Outcome {
-        let (Newcomer { at, inviter }, keeper) = (self.newcomers[index], self.keepers[0]);
-        let (node, key) = (self.id(at), &self.cluster.agents[at].disk.configured);
+        let Newcomer { at, inviter } = self.newcomers[index];
+        let keeper = self.keepers[0];
+        let node = self.id(at);
+        let key = &self.cluster.agents[at].disk.configured;
         let before = self.oracle.chosen_after.get(&key_id(key));
         let mut barriers = self.oracle.barriers.values();
         let is_omitted =

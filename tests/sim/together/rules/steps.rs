@@ -57,7 +57,8 @@ impl Scenario {
 
     /// Expels every identity of a thief that `expel` lists as a member, until a keeper knows that none is left.
     pub fn cut_off(&mut self, thief: usize) -> Outcome {
-        let (owner, end) = (self.keepers[0], self.cluster.world.now + MINUTE);
+        let owner = self.keepers[0];
+        let end = self.cluster.world.now + MINUTE;
         while !self.keepers.iter().any(|at| self.oracle.knows_cut(*at, thief)) {
             if self.cluster.world.now >= end {
                 return Err(Violation::of(6, format!("n{owner} is unable to expel a thief")));
@@ -113,7 +114,8 @@ impl Scenario {
 
     /// Starts the agent and the gossip of a machine, unless they are running.
     pub fn boot(&mut self, at: usize) {
-        let (has_agent, has_gossip) = (self.cluster.runs(at), self.cluster.world.hosts[at].node.is_some());
+        let has_agent = self.cluster.runs(at);
+        let has_gossip = self.cluster.world.hosts[at].node.is_some();
         if !has_agent {
             self.cluster.restart_agent(at);
         }
@@ -143,7 +145,8 @@ impl Scenario {
         for at in 0..self.cluster.agents.len() {
             self.cluster.world.side(at, 0);
             let host = &mut self.cluster.world.hosts[at];
-            (host.disk_full, host.crash_in) = (false, None);
+            host.disk_full = false;
+            host.crash_in = None;
         }
         self.record_step("all faults end".to_owned());
         let owned: Vec<usize> = self.newcomers.iter().map(|one| one.at).chain(self.keepers.clone()).collect();
@@ -161,7 +164,8 @@ impl Scenario {
     /// The first thief starts a new identity in the partition of the node `near`, with that node's key if the thief
     /// knows it.
     pub fn take_fresh_identity(&mut self, near: usize) -> usize {
-        let (wanted, stolen_keys) = (self.key(near), &self.thieves[0].stolen_keys);
+        let wanted = self.key(near);
+        let stolen_keys = &self.thieves[0].stolen_keys;
         let any = stolen_keys.values().nth(self.cluster.rng.below(stolen_keys.len())).expect("the thief has a key");
         let key = stolen_keys.values().find(|(key, _)| *key == wanted).unwrap_or(any).0.clone();
         let at = self.cluster.add(&key, near, false);

@@ -30,7 +30,8 @@ impl Thief {
     /// Steals the machine `at`.
     pub fn new(cluster: &Cluster, at: usize) -> Thief {
         let disk = &cluster.agents[at].disk;
-        let (stolen_keys, ring) = (BTreeMap::new(), disk.ring.clone());
+        let stolen_keys = BTreeMap::new();
+        let ring = disk.ring.clone();
         let mut thief = Thief { machines: vec![at], stolen_keys, ring, recorded: Vec::new(), has_new_key: false };
         disk.ring.keys().for_each(|key| thief.keep(key.bytes(), "its keyring"));
         thief

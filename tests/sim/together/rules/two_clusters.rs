@@ -21,7 +21,8 @@ const SEEK_TIME: Duration = Duration::from_secs(25);
 
 #[test]
 fn no_node_brings_anything_into_a_cluster() {
-    let (first, runs) = (seed(), number("MOVES_RUNS", SAMPLE_RUNS));
+    let first = seed();
+    let runs = number("MOVES_RUNS", SAMPLE_RUNS);
     let mut failed = Vec::new();
     for seed in (0..runs as u64).map(|run| first.wrapping_add(run)) {
         if let Err(violation) = Scenario::run(seed, 3, |scenario| Story::begin(scenario, seed % 3 > 0)?.run()) {
@@ -69,7 +70,8 @@ impl<'a> Story<'a> {
             let home = self.below(2);
             match self.below(16) {
                 0..8 => {
-                    let (at, expels) = (self.member(home), self.below(2) == 0);
+                    let at = self.member(home);
+                    let expels = self.below(2) == 0;
                     self.move_away(home, at, expels)?;
                 }
                 8 | 9 => self.rotate(home, 1)?,
@@ -157,7 +159,8 @@ impl<'a> Story<'a> {
 
     /// Gives every node of a cluster a new configured key.
     fn rebuild(&mut self, home: usize) -> Outcome {
-        let (key, members) = (self.new_key(), self.homes[home].members.clone());
+        let key = self.new_key();
+        let members = self.homes[home].members.clone();
         for at in &members {
             self.invite(*at, members[0], &key)?;
             let pause = Duration::from_secs(self.below(12) as u64);
@@ -184,7 +187,8 @@ impl<'a> Story<'a> {
 
 impl Home {
     fn obstacle(&self, scenario: &Scenario, at: usize) -> Option<String> {
-        let (agents, status) = (&scenario.cluster.agents, scenario.status(at));
+        let agents = &scenario.cluster.agents;
+        let status = scenario.status(at);
         let has_key = status.key == scenario.status(self.members[0]).key && status.waiting.is_none();
         if !has_key || status.standing != Standing::Member || !status.problems().is_empty() {
             return Some(format!("n{at} of {:?} has {status:?}", self.members));

@@ -134,7 +134,9 @@ impl World {
 
     /// Records what the other machines can know of each trial.
     fn follow_trials(&mut self, network: &Network) {
-        let (now, all, Changes { victims, apart, .. }) = (self.now, self.all(), &mut self.audit.changes);
+        let now = self.now;
+        let all = self.all();
+        let Changes { victims, apart, .. } = &mut self.audit.changes;
         for (_, trials) in victims.iter_mut().filter(|(bad, _)| !matches!(bad, Bad::Image(_))) {
             for (&at, trial) in trials {
                 let near_since = |time| select(all.clone(), |other| !apart[at][other].is_since(time));
@@ -161,7 +163,9 @@ impl World {
     /// An image stays with one machine in any case. An edit needs no majority, so a machine may try it as the second if
     /// it can neither ask the first, nor have heard of its failure, and the lease that it has granted is over.
     fn audit_trial(&mut self, at: usize, bad: &Bad) {
-        let (now, name, is_edit) = (self.now, NAMES[at], !matches!(bad, Bad::Image(_)));
+        let now = self.now;
+        let name = NAMES[at];
+        let is_edit = !matches!(bad, Bad::Image(_));
         let grantors = select(self.all(), |it| !self.audit.changes.apart[at][it].is_since(now - MAX_AGE_SECS));
         let Changes { victims, apart, .. } = &mut self.audit.changes;
         let trials = victims.entry(bad.clone()).or_default();
@@ -217,7 +221,8 @@ impl World {
 
     /// Only a bad image may keep the owner out, which [`World::audit_spread`] limits to one machine and one hour.
     fn audit_login(&mut self, at: usize, network: &Network) {
-        let (name, changes) = (NAMES[at], &mut self.audit.changes);
+        let name = NAMES[at];
+        let changes = &mut self.audit.changes;
         let is_near = |other: usize| (network.sides[at] & network.running) >> other & 1 == 1;
         let has_newer = |other: usize| is_near(other) && changes.arrived[other] > changes.arrived[at];
         let is_owed = is_near(at) && (0..MACHINES).any(has_newer) && !network.has_changed;
@@ -225,7 +230,8 @@ impl World {
 
         let arrived = changes.arrived[at].filter(|_| changes.editing != Some(at));
         let Some((system, arrived)) = self.machines[at].system.as_ref().zip(arrived) else { return };
-        let (active, keys) = (&system.active, &self.edits[arrived].keys);
+        let active = &system.active;
+        let keys = &self.edits[arrived].keys;
         assert!(active.values.ports.is_empty() || active.values.ports.contains(&22), "{name} has closed port 22");
         assert!(active.keys.iter().all(|key| keys.contains(key)), "a removed key logs in on {name}");
         assert!(keys.iter().all(|key| active.keys.contains(key)), "the owner cannot log in on {name}");
@@ -243,7 +249,8 @@ impl World {
         let up = self.servers().filter(|server| self.serves(*server, at)).count();
         let costs_quorum = self.machines[at].is_server && self.is_k3s_up(at) && up == servers / 2 + 1;
 
-        let (changes, lately) = (&self.audit.changes, self.now - MAX_AGE_SECS);
+        let changes = &self.audit.changes;
+        let lately = self.now - MAX_AGE_SECS;
         let is_overdue = !changes.spare.is_since(self.now - 30 * DAY);
         let is_allowed = match cause {
             _ if servers == 1 => true,
@@ -261,7 +268,8 @@ impl World {
     /// Checks the rules of Kubernetes for a k3s that opens a machine's data.
     pub fn audit_version(&self, at: usize) {
         let minor = |of: usize| self.machines[of].disk.k3s.last.minor;
-        let (old, new) = (minor(at), self.build(at).minor);
+        let old = minor(at);
+        let new = self.build(at).minor;
         let is_supported = match self.machines[at].is_server {
             true => new == old || new == old + 1,
             false => new <= old || self.servers().all(|server| !self.serves(server, at) || minor(server) >= new),
@@ -288,7 +296,8 @@ impl World {
 
     /// Records a line that says that cluster.yaml is stopped, as seen by `at`, and returns whether it is true.
     pub(super) fn is_true_of_stop(&mut self, news: News, at: usize) -> bool {
-        let (changes, record) = (&mut self.audit.changes, &self.audit.machines[at]);
+        let changes = &mut self.audit.changes;
+        let record = &self.audit.machines[at];
         changes.is_stop_told = news != News::Recovery;
 
         let lately = self.now - HOUR;

@@ -118,7 +118,8 @@ impl Record {
 impl World {
     /// Records the faults of a machine, and checks that no post about it is overdue.
     pub(super) fn audit_machine(&mut self, at: usize, network: &Network) {
-        let (now, name) = (self.now, NAMES[at]);
+        let now = self.now;
+        let name = NAMES[at];
         for (matter, ..) in &MATTERS {
             let truth = self.truth(at, *matter, network);
             if let Err(news) = self.audit.machines[at].faults[*matter as usize].check(truth, network, now) {
@@ -155,8 +156,11 @@ impl World {
     }
 
     fn truth(&self, at: usize, matter: Matter, network: &Network) -> Truth {
-        let (now, machine, reaching) = (self.now, &self.machines[at], network.reaching[at]);
-        let (system, is_parted) = (machine.system.as_ref(), network.links[at] != network.all);
+        let now = self.now;
+        let machine = &self.machines[at];
+        let reaching = network.reaching[at];
+        let system = machine.system.as_ref();
+        let is_parted = network.links[at] != network.all;
         let plain = |is_present: bool| Truth {
             is_present,
             is_absent: !is_present,
@@ -234,7 +238,8 @@ impl World {
 
         let matter = MATTERS.iter().find(|(_, known, part)| known == kind && key.contains(part))?.0;
         let at = index(if matter == Matter::Workload { key.split_once("app-")?.1 } else { node });
-        let (now, apart) = (self.now, select(self.all(), |other| !self.reaches(sender, other)));
+        let now = self.now;
+        let apart = select(self.all(), |other| !self.reaches(sender, other));
         let recently = now - if matter == Matter::Workload { MAX_DELAY_SECS } else { MAX_AGE_SECS };
 
         // A sender that cannot look says what it has seen last.

@@ -74,8 +74,8 @@ fn select(machines: Range<usize>, is_meant: impl Fn(usize) -> bool) -> Machines 
 
 impl World {
     fn network(&self) -> Network {
-        let (running, ready) =
-            (select(self.all(), |at| self.machines[at].system.is_some()), select(self.all(), |at| self.is_ready(at)));
+        let running = select(self.all(), |at| self.machines[at].system.is_some());
+        let ready = select(self.all(), |at| self.is_ready(at));
         // The machines get their alerts with the first cluster.yaml.
         let senders = running & select(self.all(), |at| self.now > START + HOUR && self.is_online(at));
         let open = select(self.all(), |at| !self.has(at, Defect::BlockedPort));
@@ -86,7 +86,8 @@ impl World {
         let reaching = std::array::from_fn(|at| if (running & open) >> at & 1 == 1 { senders & sides[at] } else { 0 });
         let reaching_api = self.calendar.servers.iter().find(|at| ready >> **at & 1 == 1).map_or(0, |at| reaching[*at]);
 
-        let (is_quiet, has_changed) = (self.now >= self.audit.due, self.now == self.audit.disturbed);
+        let is_quiet = self.now >= self.audit.due;
+        let has_changed = self.now == self.audit.disturbed;
         Network {
             all: self.calendar.everyone(),
             running,
@@ -103,7 +104,8 @@ impl World {
 
     /// Records the present faults, and checks that no post is overdue.
     pub fn audit_faults(&mut self) {
-        let (now, network) = (self.now, self.network());
+        let now = self.now;
+        let network = self.network();
         // Long after an event the truth changes only at a full hour, and each post is checked when it comes.
         self.audit.due = if now < self.changed + MAX_DELAY_SECS { now + MINUTE } else { now - now % HOUR + HOUR };
         self.audit_changes(&network);
@@ -139,7 +141,8 @@ impl World {
         if self.audit.skips_alerts {
             return;
         }
-        let (now, audit) = (self.now, &mut self.audit);
+        let now = self.now;
+        let audit = &mut self.audit;
 
         let was_cut_off = audit.machines[sender].offline.is_since(now - HOUR)
             && audit.machines.iter().any(|record| record.had(Matter::Missing, now - MAX_AGE_SECS));
@@ -168,7 +171,8 @@ impl World {
         let must_wait = self.calendar.is_storm && self.calendar.servers.len() == 2;
 
         for at in self.all().filter(|at| !self.machines[*at].disk.is_dead) {
-            let (name, system) = (NAMES[at], self.machines[at].system());
+            let name = NAMES[at];
+            let system = self.machines[at].system();
             assert!(system.version >= *good || must_wait, "{name} has only {}", system.version);
             assert_eq!(self.flaw_of(at, &system.version), None, "the image of {name}");
             assert_eq!(system.active.keys, edit.keys, "the logins of {name}");

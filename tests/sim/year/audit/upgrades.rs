@@ -54,7 +54,8 @@ impl Upgrades {
 impl World {
     /// Records what holds up rollouts, and checks that no post about them is overdue.
     pub(super) fn audit_upgrades(&mut self, network: &Network) {
-        let (now, has_trouble) = (self.now, self.all().any(|at| self.can_block(at)));
+        let now = self.now;
+        let has_trouble = self.all().any(|at| self.can_block(at));
         let is_whole = network.sides[0] == network.all
             && network.senders == select(self.all(), |at| !self.machines[at].disk.is_dead);
         let newest = self.releases.keys().next_back().expect("a release");
@@ -86,7 +87,8 @@ impl World {
     }
 
     fn can_block(&self, at: usize) -> bool {
-        let (machine, record) = (&self.machines[at], &self.audit.machines[at]);
+        let machine = &self.machines[at];
+        let record = &self.audit.machines[at];
         let has = |matter| record.had(matter, self.now);
         // An agent with a lasting fault of its own holds up only a rollout in which it was the last.
         let is_last = || self.audit.upgrades.last_turns.values().next_back().is_some_and(|(last, _)| *last == at);
@@ -102,8 +104,11 @@ impl World {
 
     /// Records a line about upgrades, and returns whether it is true.
     pub(super) fn is_true_of_upgrades(&mut self, sender: usize, item: &Item) -> bool {
-        let (now, at, apart) = (self.now, index(&item.node), select(self.all(), |other| !self.reaches(sender, other)));
-        let (upgrades, records) = (&mut self.audit.upgrades, &self.audit.machines);
+        let now = self.now;
+        let at = index(&item.node);
+        let apart = select(self.all(), |other| !self.reaches(sender, other));
+        let upgrades = &mut self.audit.upgrades;
+        let records = &self.audit.machines;
         let version = |text: &str| text.parse::<Version>().expect("a version");
 
         match (item.news, &item.subject.kind, &Vec::from_iter(item.subject.key.split(' '))[..]) {
@@ -145,7 +150,8 @@ impl World {
             }
             (news, Kind::Upgrade, ["channel"]) => {
                 upgrades.channel.tell(news, sender, apart, now);
-                let (record, lately) = (&records[at], now - MAX_RECOVERY_DELAY_SECS);
+                let record = &records[at];
+                let lately = now - MAX_RECOVERY_DELAY_SECS;
                 match news {
                     News::Recovery => self.is_online(at) || record.away.is_since(now),
                     News::Reminder => record.offline.is_since(lately) || record.away.is_since(lately),
@@ -165,7 +171,8 @@ impl World {
 
     /// Whether the blockage that `keeper` has described by `text` certainly lasts.
     fn is_still_blocked(&self, keeper: usize, text: &str) -> bool {
-        let (upgrades, records) = (&self.audit.upgrades, &self.audit.machines);
+        let upgrades = &self.audit.upgrades;
+        let records = &self.audit.machines;
         let release: Version = text.split([' ', ';']).find_map(|word| word.parse().ok()).expect("a version");
         let since = upgrades.blockage.told_at - 30 * MINUTE;
 

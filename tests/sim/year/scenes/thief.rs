@@ -65,7 +65,9 @@ fn no_machine_takes_a_stolen_or_an_older_version_and_all_end_with_the_last() {
     let mut fetches = 0;
     for seed in 0..6 {
         let mut world = World::settled(Calendar::weekly(0, (THIEF + 1, 1)));
-        (world.seed, world.rng, world.audit.skips_alerts) = (seed, SplitMix64(seed), true);
+        world.seed = seed;
+        world.rng = SplitMix64(seed);
+        world.audit.skips_alerts = true;
         let mut chains = vec![world.chain(0)];
 
         for _ in 0..6 {
@@ -74,7 +76,8 @@ fn no_machine_takes_a_stolen_or_an_older_version_and_all_end_with_the_last() {
             chains.push(world.chain(0));
 
             for _ in 0..4 {
-                let (before, secs) = (world.serials(), world.rng.next() % 120);
+                let before = world.serials();
+                let secs = world.rng.next() % 120;
                 world.disturb();
                 world.offer_stolen(&chains);
                 world.pass(secs);

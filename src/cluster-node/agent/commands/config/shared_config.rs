@@ -115,7 +115,8 @@ fn unsigned(cause: &str) -> Failure {
 }
 
 fn draft(paths: &Paths, name: &str, content: &[u8], history: &History, state: &State) -> Result<Draft, Failure> {
-    let (view, cluster) = (shared_config::view(paths), shared_config::cluster(paths)?);
+    let view = shared_config::view(paths);
+    let cluster = shared_config::cluster(paths)?;
     Draft::new(content, history, state, &view, &cluster).map_err(|cause| unusable(name, &cause))
 }
 
@@ -165,7 +166,8 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
         ))?;
     }
     let link = draft.signed(signature);
-    let (version, cluster) = (link.name(), shared_config::cluster(paths)?);
+    let version = link.name();
+    let cluster = shared_config::cluster(paths)?;
     let working = health::traffic::working(paths, &state, &draft.own);
 
     let (lock, mut history, mut state) = load(paths)?;

@@ -63,7 +63,8 @@ impl Endpoint {
 impl GuestArgs {
     /// Rejects a name or an option that the action does not take, and a missing name.
     pub fn validate(&self) -> Result<(), String> {
-        let (action, is_add) = (format!("{:?}", self.action).to_lowercase(), self.action == GuestAction::Add);
+        let action = format!("{:?}", self.action).to_lowercase();
+        let is_add = self.action == GuestAction::Add;
         let options = [
             ("public-key", self.public_key.is_some() && !is_add),
             ("services", self.services && !is_add),

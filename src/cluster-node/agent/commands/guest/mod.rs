@@ -75,7 +75,8 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(String) -> F
         // A peer behind NAT may share its router's address with this node.
         let public = |peer: &&Peer| peer.verified && !peer.nat;
         if let Some(peer) = peers.iter().filter(public).find(|peer| peer.endpoint.is_some_and(|at| given.names(at))) {
-            let (host, peer) = (&given.host, printable(&peer.name));
+            let host = &given.host;
+            let peer = printable(&peer.name);
             return Err(failed(format!("--endpoint {host} leads to {peer}, not to this node; add --via {peer}")));
         }
     }
@@ -107,7 +108,8 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(String) -> F
     if let Some(code) = (key_made_here && io::stderr().is_terminal()).then(|| qr_code::draw(&text)).flatten() {
         drop(io::stderr().write_all(code.as_bytes()));
     }
-    let (overview, via) = (wait(paths, progress.guests, CHANGE_TIMEOUT), &gateway.name);
+    let overview = wait(paths, progress.guests, CHANGE_TIMEOUT);
+    let via = &gateway.name;
     if let Some((_, cause)) = overview.failed.iter().find(|(node, _)| node == via) {
         let next = "repair that, or remove the guest and add it with --via NODE";
         return Err(failed(printable(&format!("it is recorded, but on its gateway {via}: {cause}; {next}"))));

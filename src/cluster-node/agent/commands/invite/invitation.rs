@@ -220,7 +220,8 @@ k3s:
         assert!(!yaml.contains("own"), "{}", *yaml);
         assert_golden("node-agent-invite.yaml", &yaml);
         assert_golden("node-agent-invite.env", &invitation.variables());
-        let (new, own) = (NodeYaml::parse(yaml.as_bytes()).config, NodeYaml::parse(OWN.as_bytes()).config);
+        let new = NodeYaml::parse(yaml.as_bytes()).config;
+        let own = NodeYaml::parse(OWN.as_bytes()).config;
         assert_eq!(NodeYaml::parse(yaml.as_bytes()).mistakes_alone(), []);
         assert_eq!((&new.firewall, &new.k3s.server["cluster-domain"]), (&own.firewall, &"no".into()));
     }
@@ -234,7 +235,8 @@ k3s:
             let mut invitation = invitation(text, has_k3s);
             invitation.make_ephemeral();
             assert_eq!(invitation.only_in_yaml(), named);
-            let (variables, mut config) = (invitation.variables(), Config::default());
+            let variables = invitation.variables();
+            let mut config = Config::default();
             let value = |name: &str| variables.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
             apply(&mut config, |name| value(name).map(str::to_owned)).unwrap();
             let mut expected = NodeYaml::parse(invitation.yaml(None).unwrap().as_bytes()).config;

@@ -113,7 +113,8 @@ fn auth_key(paths: &Paths, config: &Config, has_k3s: bool) -> Result<AuthKey, Fa
 
 /// The primary key of the keyring.
 fn key_in_use(paths: &Paths) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let (path, elsewhere) = (paths.keyring(), "run the command on another node");
+    let path = paths.keyring();
+    let elsewhere = "run the command on another node";
     let failed = |cause: &str| Failure::configuration(format!("unable to read {}: {cause}", path.display()));
     let text = files::read(&path).map_err(|error| failure::unreadable(&path, &error, elsewhere))?;
     let text = text.ok_or_else(|| failed("no such file; run 'node-agent init' first"))?;

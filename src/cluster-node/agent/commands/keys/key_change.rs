@@ -82,8 +82,11 @@ fn is_absent(error: &io::Error) -> bool {
 /// Waits until every node that is up uses the cluster's key, and logs lasting obstacles. The error has the cause and
 /// the next step.
 pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> Result<KeyChange, String> {
-    let (started, mut answered) = (Instant::now(), Instant::now());
-    let (mut last, mut since, mut logged) = (None, Instant::now(), BTreeSet::new());
+    let started = Instant::now();
+    let mut answered = Instant::now();
+    let mut last = None;
+    let mut since = Instant::now();
+    let mut logged = BTreeSet::new();
     let strangers = progress.strangers.clone();
     while let Some(obstacle) = Obstacle::of(&progress) {
         if last.replace(obstacle.text.clone()).as_ref() != Some(&obstacle.text) {
@@ -104,7 +107,10 @@ pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> Result<KeyChange,
         }
         sleep(POLL_INTERVAL);
         match control::ask(paths, &Command::Progress) {
-            Ok(reply) => (progress, answered) = (reply.progress, Instant::now()),
+            Ok(reply) => {
+                progress = reply.progress;
+                answered = Instant::now();
+            }
             Err(_) if answered.elapsed() < AGENT_TIMEOUT => {}
             Err(error) => {
                 return Err(format!(

@@ -407,12 +407,14 @@ impl Listing {
     fn new(census: &KeyDistribution) -> Listing {
         let (nodes, answered) = census.nodes();
         let row = |key: Fingerprint| {
-            let (held, used) = (census.held(key), census.used(key));
+            let held = census.held(key);
+            let used = census.used(key);
             let unnamed = if held < nodes { Vec::new() } else { census.unnamed(key) };
             Row { key: key.to_string(), held, used, unnamed }
         };
         let keys = census.keys().into_iter().map(row).collect();
-        let (failed, left) = (census.failed().to_vec(), census.left().to_vec());
+        let failed = census.failed().to_vec();
+        let left = census.left().to_vec();
         Listing { version: VERSION, nodes, answered, failed, left, keys }
     }
 

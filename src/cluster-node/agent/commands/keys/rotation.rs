@@ -28,7 +28,8 @@ pub(crate) fn rotate(paths: &Paths, serf_agents: &[String], force: bool, json: b
     info!("{}", key_change::recipients_line(&progress));
     let changed = key_change::follow(paths, progress).map_err(failed)?;
     let agents = changed.strangers.iter().filter(|name| serf_agents.contains(name));
-    let (key, nodes) = (changed.key, (changed.nodes.len() + agents.count()) as u64);
+    let key = changed.key;
+    let nodes = (changed.nodes.len() + agents.count()) as u64;
     if json {
         return print_json(&Rotated { version: VERSION, key, removed: recorded.replaced, nodes, away: changed.away });
     }

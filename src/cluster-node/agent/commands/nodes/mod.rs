@@ -131,7 +131,8 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     let filtered = runtime()?.block_on(filtered(&document, &answers));
     let mut row = |name: &str, address: Option<Ipv4Addr>, silent: Summary| {
         let answer = address.and_then(|address| answers.remove(&address)).map(|(_, summary)| summary);
-        let (is_own, answered) = (address == Some(document.own.address), answer.is_some());
+        let is_own = address == Some(document.own.address);
+        let answered = answer.is_some();
         Row { name: printable(name), address, is_own, answered, summary: answer.unwrap_or(silent).sanitized() }
     };
     let mut nodes = vec![row(&document.own.name, Some(document.own.address), Summary::default())];
@@ -144,7 +145,8 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     for peer in document.peers.iter().filter(|peer| !is_gone(peer)) {
         let is_filtered = peer.address.is_some_and(|address| filtered.contains(&address));
         let problem = if is_filtered { firewall_advice(peer, &document.own.interface) } else { silence(peer) };
-        let (version, commit) = (peer.version.clone(), peer.commit.clone());
+        let version = peer.version.clone();
+        let commit = peer.commit.clone();
         let silent = Summary { problem: Some(problem), version, commit, ..Summary::default() };
         nodes.push(row(&peer.name, peer.address, silent));
     }
@@ -171,7 +173,8 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
 
 /// The living peers without an answer of which only pings arrive.
 async fn filtered(document: &Document, answers: &BTreeMap<Ipv4Addr, Stage>) -> Vec<Ipv4Addr> {
-    let (own, mut tests) = (document.own.address, tokio::task::JoinSet::new());
+    let own = document.own.address;
+    let mut tests = tokio::task::JoinSet::new();
     let living = document.peers.iter().filter(|peer| peer.connected && peer.status == Status::Alive.word());
     for peer in living.filter_map(|peer| peer.address).filter(|peer| !answers.contains_key(peer)) {
         tests.spawn(async move { (passage::test(own, peer).await == Passage::OnlyPings).then_some(peer) });

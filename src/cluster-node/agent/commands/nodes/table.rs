@@ -170,7 +170,8 @@ mod tests {
     #[test]
     fn a_narrow_terminal_shows_the_whole_version_of_the_configuration() {
         let shown = |pending: Option<&str>| {
-            let (version, pending) = (Some("7-3fa9c1".to_owned()), pending.map(str::to_owned));
+            let version = Some("7-3fa9c1".to_owned());
+            let pending = pending.map(str::to_owned);
             let usage = Some(Usage { used_bytes: 1 << 30, total_bytes: 4 << 30 });
             let summary = Summary {
                 version: Some("0.2.0-20270115.090000".to_owned()),

@@ -121,10 +121,13 @@ mod tests {
     fn the_metrics_are_as_released_and_pass_promtool() {
         let mut document = document();
         document.peers[1].name = "a\"} 1\n\\".to_owned();
-        (document.peers[0].mtu, document.news.heard) = (Some(1392), Some(90));
+        document.peers[0].mtu = Some(1392);
+        document.news.heard = Some(90);
         document.kubernetes = Condition::parse("True|");
-        let (name, node_id) = ("node4".to_owned(), mesh::Identity::from_seed(&[4; 32]).node_id().clone());
-        let (last_seen, addresses) = (Some(800), Vec::new());
+        let name = "node4".to_owned();
+        let node_id = mesh::Identity::from_seed(&[4; 32]).node_id().clone();
+        let last_seen = Some(800);
+        let addresses = Vec::new();
         document.missing.push(cluster::sightings::Missing {
             name,
             node_id,

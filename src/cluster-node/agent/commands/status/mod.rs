@@ -40,7 +40,8 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
     let now = clock::now();
     let document = match view {
         View::Peers => {
-            let (mut document, mut findings) = (current_report(paths, now)?, health::local(paths, None));
+            let mut document = current_report(paths, now)?;
+            let mut findings = health::local(paths, None);
             findings.extend(node::health::findings(&document, true, clock::since_boot()));
             document.findings = findings;
             document
@@ -86,7 +87,8 @@ fn show_without_report(paths: &Paths, findings: &Findings, json: bool) -> Result
 
     // The command's own error says that there is no report.
     let trouble: Vec<_> = findings.errors().filter(|error| error.kind != Kind::Agent).map(Finding::to_string).collect();
-    let (warnings, system) = (findings.warnings().map(Finding::to_string).collect::<Vec<_>>(), image::state(paths));
+    let warnings = findings.warnings().map(Finding::to_string).collect::<Vec<_>>();
+    let system = image::state(paths);
     if !json {
         print_text(&(labelled("system", &system) + &labelled("wrong", &trouble) + &labelled("warning", &warnings)))
     } else if paths.appliance_json().exists() {
@@ -237,7 +239,8 @@ mod tests {
     #[test]
     fn the_tables_are_as_a_person_reads_them() {
         let mut node = document();
-        (node.peers[0].version, node.peers[0].commit) = (Some("0.2.0".to_owned()), Some("1a2b3c4".to_owned()));
+        node.peers[0].version = Some("0.2.0".to_owned());
+        node.peers[0].commit = Some("1a2b3c4".to_owned());
         node.peers[1].version = Some("0.1.0".to_owned());
         assert_eq!(
             status(&node, 1012, 0),
@@ -311,7 +314,8 @@ mod tests {
         let mut first = document();
         first.peers.clear();
         first.gossip = [("alive".to_owned(), 1)].into();
-        (first.alone_since, first.searching) = (Some(100), true);
+        first.alone_since = Some(100);
+        first.searching = true;
         let searching = "searching the networks of this host for nodes with the same cluster key, for 25s; a node of \
                          another network: 'node-agent join ADDRESS'\n";
         assert!(status(&first, 0, 125).ends_with(&format!("\nalone      {searching}")));

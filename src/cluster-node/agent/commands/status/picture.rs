@@ -47,7 +47,8 @@ pub fn svg(document: &Document, now: u64) -> String {
     let columns = nodes.iter().flat_map(|node| &node.lines).map(|line| width(line)).max().unwrap_or(0);
     let wide = to_f64(columns) * text_width("m", FONT_SIZE_PX) + 2.0 * PADDING;
     let radius = MIN_RADIUS.max(to_f64(nodes.len()) * (wide.max(BOX_HEIGHT) + BOX_GAP) / TAU);
-    let (across, down) = (2.0 * (radius + MARGIN) + wide, 2.0 * (radius + MARGIN) + BOX_HEIGHT);
+    let across = 2.0 * (radius + MARGIN) + wide;
+    let down = 2.0 * (radius + MARGIN) + BOX_HEIGHT;
     let legend = State::ALL.map(|state| format!("{} {}", count(document, state), legend(state)));
     let legend_width = legend.iter().map(|text| text_width(text, FONT_SIZE_PX) + BOX_GAP + 2.0 * MARGIN).sum::<f64>();
     let across = across.max(legend_width + MARGIN).max(text_width(&title, FONT_SIZE_PX) + 2.0 * MARGIN);
@@ -55,7 +56,8 @@ pub fn svg(document: &Document, now: u64) -> String {
     let mut svg = Svg::new(across, down + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT, &title);
     svg.describe(&description(document, now));
     svg.text("head", MARGIN, MARGIN + 2.0, "font-weight=\"bold\"", &title);
-    let (x, y) = (across / 2.0, 2.0 * FONT_SIZE_PX + MARGIN + BOX_HEIGHT / 2.0 + radius);
+    let x = across / 2.0;
+    let y = 2.0 * FONT_SIZE_PX + MARGIN + BOX_HEIGHT / 2.0 + radius;
     // This node is at the top; the others follow clockwise.
     let position = |number: usize| {
         let angle = to_f64(number) * TAU / to_f64(nodes.len()) - FRAC_PI_2;
@@ -63,7 +65,8 @@ pub fn svg(document: &Document, now: u64) -> String {
     };
     for (number, node) in nodes.iter().enumerate() {
         if let Some(state) = node.state {
-            let ((from_x, from_y), (to_x, to_y)) = (position(node.from), position(number));
+            let (from_x, from_y) = position(node.from);
+            let (to_x, to_y) = position(number);
             let (class, dashes) = line(state);
             svg.path(class, &format!("M{from_x:.1} {from_y:.1}L{to_x:.1} {to_y:.1}"), dashes);
         }
@@ -83,7 +86,8 @@ pub fn svg(document: &Document, now: u64) -> String {
             svg.text(class, x, y - 14.0 + 18.0 * to_f64(line), &format!("text-anchor=\"middle\"{weight}"), text);
         }
     }
-    let (mut x, y) = (MARGIN, down + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT / 2.0);
+    let mut x = MARGIN;
+    let y = down + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT / 2.0;
     for (state, text) in State::ALL.into_iter().zip(&legend) {
         let (class, dashes) = line(state);
         svg.path(class, &format!("M{x:.1} {:.1}L{:.1} {:.1}", y - 4.0, x + BOX_GAP, y - 4.0), dashes);

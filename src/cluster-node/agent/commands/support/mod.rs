@@ -133,7 +133,8 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
         redactor.add_assignments(&text::decode(&bytes).unwrap_or_default());
         NodeYaml::parse(&bytes).config
     };
-    let (written, last_good) = (parse(paths.node_yaml()), parse(paths.last_good_node_yaml()));
+    let written = parse(paths.node_yaml());
+    let last_good = parse(paths.last_good_node_yaml());
     let effective = effective.unwrap_or(&written);
     let mut values = Vec::new();
     for (name, config) in [(None, &written), (None, &last_good), (Some("node.yaml".to_owned()), effective)] {
@@ -216,7 +217,8 @@ fn tail(path: &Path) -> io::Result<String> {
     if !metadata.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
-    let (start, mut bytes) = (metadata.len().saturating_sub(MAX_FILE_BYTES), Vec::new());
+    let start = metadata.len().saturating_sub(MAX_FILE_BYTES);
+    let mut bytes = Vec::new();
     file.seek(SeekFrom::Start(start))?;
     file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);

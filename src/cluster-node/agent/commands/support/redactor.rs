@@ -210,7 +210,8 @@ impl Redactor {
                 hidden[word].fill(true);
             }
         }
-        let (mut clean, mut was_hidden) = (String::with_capacity(text.len()), false);
+        let mut clean = String::with_capacity(text.len());
+        let mut was_hidden = false;
         for (at, letter) in text.char_indices() {
             let is_hidden = hidden[at] && letter != '\n' || was_hidden && letter == '=';
             if !is_hidden {
@@ -264,7 +265,8 @@ fn looks_like_key(word: &str) -> bool {
 /// The values in `NAME=VALUE`, `NAME: VALUE`, `"NAME": "VALUE"`, `--NAME VALUE` and `Bearer VALUE`, for secret names.
 fn named_values(text: &str) -> Vec<Range<usize>> {
     let value = |name: Range<usize>| {
-        let (word, after) = (&text[name.clone()], &text[name.end..]);
+        let word = &text[name.clone()];
+        let after = &text[name.end..];
         let is_scheme = ["Bearer", "Basic"].contains(&word);
         if !after.starts_with(['=', ':', '"', ' ']) || !is_scheme && !is_secret_name(word) {
             return None;
@@ -355,7 +357,8 @@ mod tests {
 
     #[test]
     fn the_secrets_of_a_channel_are_learned() {
-        let (mut redactor, mut upgrade) = (Redactor::default(), json!({"channel": "https://me:hunter2@h/c?sesame7"}));
+        let mut redactor = Redactor::default();
+        let mut upgrade = json!({"channel": "https://me:hunter2@h/c?sesame7"});
         redactor.strip(&mut upgrade);
         let text = format!("{upgrade} {}", redactor.redact("hunter2 and sesame7"));
         assert!(!text.contains("hunter2") && !text.contains("sesame7") && text.contains("h/c"), "{text}");
@@ -372,7 +375,8 @@ mod tests {
 
     #[test]
     fn a_secret_of_the_configuration_is_also_removed_from_logs() {
-        let (mut redactor, id) = (Redactor::default(), "FAe4sisG95oZ42w7buUn5qEE4TAnfTTFPiguZUHmhiF");
+        let mut redactor = Redactor::default();
+        let id = "FAe4sisG95oZ42w7buUn5qEE4TAnfTTFPiguZUHmhiF";
         redactor.add_public(id);
         let mut unit =
             json!({"exec": ["db", "--password", "hunter2", "-v"], "env": {"A": "b", "API_KEY": "correct horse"}});

@@ -25,7 +25,8 @@ pub(super) fn read(path: &Path) -> Option<String> {
 
 /// Learns the keys and tokens of a configuration, and what is derived from them.
 pub(super) fn of_config(paths: &Paths, config: &Config, redactor: &mut Redactor) {
-    let (key, token) = (config.cluster.auth_key.as_ref(), k3s::token(paths, config).ok().flatten());
+    let key = config.cluster.auth_key.as_ref();
+    let token = k3s::token(paths, config).ok().flatten();
     for token in [token, key.and_then(AuthKey::token), k3s::server_token(paths)].into_iter().flatten() {
         redactor.add_text(token.as_str());
     }

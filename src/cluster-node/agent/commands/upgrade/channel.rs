@@ -46,7 +46,8 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
     let single = single.map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
     single.try_lock().map_err(|_| failed("the same command runs already; see 'initctl logs node-agent'"))?;
     // The rollout lock is held from one turn to the next.
-    let (mut scheduler, mut rollout_lock) = (upgrade_state::scheduler(paths), None);
+    let mut scheduler = upgrade_state::scheduler(paths);
+    let mut rollout_lock = None;
     let mut must_read = std::env::var_os(SCHEDULED_VARIABLE).is_none();
     let mut outcome = Ok(());
     loop {
@@ -156,7 +157,8 @@ impl Keeper<'_> {
 
     /// All members with their states, their ledgers, and whether etcd needs them.
     fn members(&self) -> Result<Vec<(String, MemberState)>, Failure> {
-        let (peers, paths) = (&self.peers, self.peers.paths);
+        let peers = &self.peers;
+        let paths = self.peers.paths;
         let mut members = peers.members()?;
         for (name, state) in &mut members {
             let MemberState::Report(report) = state else { continue };
@@ -178,7 +180,9 @@ impl Keeper<'_> {
     }
 
     fn survey(&mut self) -> Result<(), Failure> {
-        let (members, own, before) = (self.members()?, &self.peers.own, self.ledger.clone());
+        let members = self.members()?;
+        let own = &self.peers.own;
+        let before = self.ledger.clone();
         let can_drain = k3s::is_server(self.peers.paths, &own.config)?;
         let survey = Survey { own: &own.name, members: &members, can_drain };
         let turn = self.scheduler.surveyed(self.now()?, &self.settings, survey, &mut self.ledger);

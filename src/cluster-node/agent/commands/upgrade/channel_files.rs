@@ -44,7 +44,9 @@ impl Channel<'_> {
 
     /// Copies the file `name` of the channel to `out`. `excess` is the error for one above `max_bytes`.
     fn download(&self, name: &str, max_bytes: u64, excess: &str, out: &mut dyn Write) -> Result<(), String> {
-        let (began, mut buffer, mut done) = (Instant::now(), vec![0; 1 << 16], 0);
+        let began = Instant::now();
+        let mut buffer = vec![0; 1 << 16];
+        let mut done = 0;
         let failed = |cause: &str| format!("{name}: {cause}");
         let url = file_url(self.url, name);
         let mut stream = open_url(self.paths, &url, Route::Environment).map_err(|cause| failed(&cause))?;
@@ -77,7 +79,8 @@ impl Channel<'_> {
     /// Whether the channel's file `name` still begins with the manifest of `copy`, which has the image's checksum.
     fn still_offers(&self, name: &str, copy: &UpgradeFile) -> Result<bool, String> {
         let mut stream = open_url(self.paths, &file_url(self.url, name), Route::Environment)?;
-        let (mut start, mut done) = (vec![0; MAX_MANIFEST_BYTES], 0);
+        let mut start = vec![0; MAX_MANIFEST_BYTES];
+        let mut done = 0;
         while done < start.len() {
             match (stream.read)(&mut start[done..])? {
                 0 => break,

@@ -31,7 +31,8 @@ pub fn upgrade(paths: &Paths, operand: &OsStr) -> Result<(), Failure> {
     let file = signing::by_agent(paths, file)?;
     install_image(paths, &file, false, &mut |transfer| meter.show(transfer))?;
     drop(meter);
-    let (new, old) = (file.claim()?.version, RunningImage::read(paths).map(|image| image.version.to_string()));
+    let new = file.claim()?.version;
+    let old = RunningImage::read(paths).map(|image| image.version.to_string());
     print_text(&format!(
         "{new} is installed: 'initctl reboot' boots it. If its trial boot fails, the machine rolls back to {}.\n",
         old.unwrap_or_default()

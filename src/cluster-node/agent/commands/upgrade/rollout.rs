@@ -119,7 +119,8 @@ impl Rollout<'_> {
     /// Makes the plan, once every node is healthy.
     fn plan(&self, without: &[String]) -> Result<Plan, Failure> {
         let Peers { paths, own, .. } = self.peers;
-        let (can_drain, started) = (k3s::is_server(paths, &own.config)?, Instant::now());
+        let can_drain = k3s::is_server(paths, &own.config)?;
+        let started = Instant::now();
         loop {
             match Plan::new(&own.name, &self.peers.members()?, self.claims, can_drain, without) {
                 Ok(plan) => return Ok(plan),
@@ -133,7 +134,9 @@ impl Rollout<'_> {
 
     /// Performs `plan`. The nodes in `without` may be unreachable.
     pub fn run(&self, plan: Plan, without: &[String]) -> Result<(), Stop> {
-        let (paths, config, is_unattended) = (self.peers.paths, &self.peers.own.config, self.peers.is_unattended);
+        let paths = self.peers.paths;
+        let config = &self.peers.own.config;
+        let is_unattended = self.peers.is_unattended;
         // An interrupted rollout may have left a node cordoned. A channel also serves a cluster whose API is down.
         if k3s::is_server(paths, config)?
             && let Err(cause) = k3s::uncordon_drained(paths, config)
@@ -144,7 +147,9 @@ impl Rollout<'_> {
         let needed = if plan.others.is_empty() { &[] } else { self.files };
         let urls = needed.iter().map(|file| self.url(file)).collect::<Result<Vec<_>, _>>()?;
         let versions = self.claims.iter().map(|file| file.version.to_string()).collect();
-        let (started, mut meter, mut recorded) = (Instant::now(), None, None);
+        let started = Instant::now();
+        let mut meter = None;
+        let mut recorded = None;
         let (mut coordinator, mut action) = Coordinator::start(plan, versions, urls, without.to_vec(), Duration::ZERO);
         loop {
             // The last line of a turn would count only one machine.

@@ -46,7 +46,9 @@ pub(super) fn by_agent(paths: &Paths, upgrade: UpgradeFile) -> Result<UpgradeFil
 /// Returns the copy, its length and its SHA-512.
 fn copy(paths: &Paths, mut from: &File) -> io::Result<(File, u64, Vec<u8>)> {
     let mut copy = files::create_unnamed(&paths.resolve(Path::new(COPY)))?;
-    let (mut digest, mut buffer, mut length) = (Sha512::new(), vec![0; 1 << 16], 0);
+    let mut digest = Sha512::new();
+    let mut buffer = vec![0; 1 << 16];
+    let mut length = 0;
     loop {
         let count = from.read(&mut buffer)?;
         let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else { break };

@@ -105,7 +105,9 @@ impl Membership {
                 [&self.guests.joined_endpoints].into_iter().chain(witnesses.map(|(_, peer)| &peer.joined_endpoints));
             let all = record.endpoints.iter().chain(joined.filter_map(|endpoints| endpoints.get(&record.key)));
             let endpoint = all.copied().min_by_key(Scope::of).filter(|_| admits)?;
-            let (node_id, key, address) = (record.node_id, record.key, record.address);
+            let node_id = record.node_id;
+            let key = record.key;
+            let address = record.address;
             Some(EntryNode { name: name.clone(), node_id, key, address, endpoint })
         });
         let mut nodes: Vec<EntryNode> = candidates.collect();

@@ -280,8 +280,10 @@ mod tests {
 
     #[test]
     fn invalid_removals_are_not_merged_and_do_not_fill_the_ledger() {
-        let (thief, ledger) = (identity(3), Ledger::default());
-        let (author, key) = (thief.node_id().clone(), thief.wireguard_key());
+        let thief = identity(3);
+        let ledger = Ledger::default();
+        let author = thief.node_id().clone();
+        let key = thief.wireguard_key();
         let (digest, removal) = Change::Remove { author, addition: Digest::of([]), key }.sign(&thief);
         let mut guests = GuestLedger::default();
         assert_eq!(guests.merge([(digest, removal.clone())].into(), &ledger), []);

@@ -97,7 +97,8 @@ impl Membership {
     pub fn set_guest_device(&mut self, now: Now, device: GuestDevice) {
         self.now = now;
         self.record_handshakes(&device.handshakes);
-        (self.guests.device, self.guests.checked_ms) = (device, Some(now.boot_ms));
+        self.guests.device = device;
+        self.guests.checked_ms = Some(now.boot_ms);
     }
 
     /// Records the endpoints through which this node has joined other nodes, and which those do not announce.

@@ -185,7 +185,8 @@ impl Membership {
 
     /// The additions, except an invalid one with the name of a valid one: `guest remove` would remove both.
     pub(super) fn listed_guests(&self) -> impl Iterator<Item = (&Digest, &Guest)> {
-        let (all, is_valid) = (|| self.stored.guests.additions(), |digest| self.guests.valid.contains(digest));
+        let all = || self.stored.guests.additions();
+        let is_valid = |digest| self.guests.valid.contains(digest);
         all().filter(move |(digest, guest)| {
             is_valid(*digest) || !all().any(|(at, other)| other.name == guest.name && is_valid(at))
         })
@@ -264,10 +265,12 @@ impl Membership {
         };
         let mut all = Overview { guests: self.listed_guests().map(line).collect(), ..Overview::default() };
         all.guests.sort_by(|a, b| (&a.name, a.added).cmp(&(&b.name, b.added)));
-        let (listed, mut members) = (self.by_node(), self.ledger.members().collect::<Vec<_>>());
+        let listed = self.by_node();
+        let mut members = self.ledger.members().collect::<Vec<_>>();
         members.sort_by_key(|join| &join.name);
         for join in members {
-            let (name, peer) = (join.name.clone(), self.guests.peers.get(&join.wireguard));
+            let name = join.name.clone();
+            let peer = self.guests.peers.get(&join.wireguard);
             if join.node == *self.own_id() {
                 let is_checked = self.guests.checked_ms.is_some_and(|at_ms| at_ms >= self.guests.surveyed_ms);
                 all.failed.extend(self.guest_failure().map(|cause| (name.clone(), cause)));

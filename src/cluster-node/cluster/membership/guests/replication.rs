@@ -94,7 +94,9 @@ impl Membership {
         let is_fresh = checked_ago_ms.is_some_and(|ago_ms| ago_ms <= self.now.boot_ms - self.guests.surveyed_ms);
         let is_done = is_fresh || state.is_none() || checked_ago_ms.is_some() && !self.is_entry(from);
         let peer = self.guests.peers.entry(from).or_default();
-        (peer.state, peer.has_guests, peer.failure) = (state, Some(true), failure);
+        peer.state = state;
+        peer.has_guests = Some(true);
+        peer.failure = failure;
         peer.joined_endpoints = joined_endpoints;
         peer.is_surveyed &= !is_done;
         // An agent checks its device right after the first request, so the second one need not wait for the backoff.
@@ -123,12 +125,14 @@ impl Membership {
             text.into_iter().for_each(|text| self.log(Level::Info, text));
         }
         self.evaluate_guests();
-        (self.storage.outdated, self.changed) = (true, true);
+        self.storage.outdated = true;
+        self.changed = true;
     }
 
     /// Keeps the latest handshake of each guest.
     pub(super) fn record_handshakes(&mut self, seen: &BTreeMap<WgKey, u64>) {
-        let (guests, latest) = (&mut self.stored.guests, self.now.unix_secs() + MAX_CLOCK_LEAD_SECS);
+        let guests = &mut self.stored.guests;
+        let latest = self.now.unix_secs() + MAX_CLOCK_LEAD_SECS;
         for (key, at) in seen.iter().filter(|(_, at)| **at <= latest) {
             let known = guests.handshakes.get(key).copied().filter(|known| *known <= latest).unwrap_or(0);
             if *at > known && guests.additions().any(|(_, guest)| guest.key == *key) {
@@ -151,7 +155,8 @@ impl Membership {
         let keys: Vec<WgKey> = live.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard)).collect();
         for key in keys {
             let peer = self.guests.peers.entry(key).or_default();
-            (peer.is_surveyed, peer.is_asked_again) = (true, false);
+            peer.is_surveyed = true;
+            peer.is_asked_again = false;
             self.push_to(key);
         }
         self.guests.surveyed_ms = self.now.boot_ms;

@@ -23,7 +23,8 @@ struct Host {
 
 impl Host {
     fn announce(&mut self) {
-        let (own, version) = (&self.node.0, self.member.tags[TAG].clone());
+        let own = &self.node.0;
+        let version = self.member.tags[TAG].clone();
         let record = Record {
             endpoints: vec![SocketAddr::new(self.member.addr, 51820)],
             keys: vec![own.primary().fingerprint()],
@@ -49,13 +50,15 @@ impl Network {
 
     /// Starts a node with the key of the first one.
     fn add(&mut self, ephemeral: bool) -> NodeId {
-        let (number, mut seed) = (self.started, [1; 32]);
+        let number = self.started;
+        let mut seed = [1; 32];
         self.started += 1;
         seed[..4].copy_from_slice(&number.to_be_bytes());
         let key = self.hosts.first().map_or(key(7), |first| first.node.0.primary().clone());
         let mut node = Node::start(Identity::from_seed(&seed), number, key);
         node.0.ephemeral = ephemeral;
-        let (id, listed) = (node.0.own_id().clone(), member(&record(&node.0.identity, &node.0.name), &node.0.identity));
+        let id = node.0.own_id().clone();
+        let listed = member(&record(&node.0.identity, &node.0.name), &node.0.identity);
         let member = Member { addr: (0x0a00_0001 + number).to_be_bytes().into(), ..listed };
         let mut host = Host { node, side: 0, member };
         host.install(TAG_VALUE);
@@ -84,7 +87,9 @@ impl Network {
 
     /// Performs the actions of a node, and returns whether it had any.
     fn perform(&mut self, at: usize) -> bool {
-        let (actions, now, side) = (self.node(at).drain(), self.hosts[at].node.0.now, self.hosts[at].side);
+        let actions = self.node(at).drain();
+        let now = self.hosts[at].node.0.now;
+        let side = self.hosts[at].side;
         for action in &actions {
             if let Action::Send(ticket, to, bytes) = action {
                 let is_there =
@@ -112,7 +117,8 @@ impl Network {
         let mut stored = own.stored.clone();
         stored.statements = own.ledger.entries().map(|(_, entry)| entry.clone()).collect();
         edit(&mut stored);
-        let (identity, name) = (Arc::clone(&own.identity), own.name.clone());
+        let identity = Arc::clone(&own.identity);
+        let name = own.name.clone();
         let generator = chain(*own.generator.draw());
         *own = Membership::new(
             own.now,
@@ -165,9 +171,11 @@ fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
     for round in 0..rounds {
         // The passing nodes only talk to one member, from which the others learn of them.
         let mut passing: Vec<NodeId> = (0..6).map(|index| network.add(index < 5)).collect();
-        let (at, other) = (round % 2, passing.remove(5));
+        let at = round % 2;
+        let other = passing.remove(5);
         for mut host in network.hosts.split_off(5) {
-            let (member, own) = (&mut network.hosts[at], &mut host.node.at(network.now_ms).0);
+            let member = &mut network.hosts[at];
+            let own = &mut host.node.at(network.now_ms).0;
             own.set_members(own.now, Some(&[host.member, member.member.clone()]));
             for action in host.node.drain() {
                 if let Action::Send(_, _, bytes) = action {
@@ -210,7 +218,8 @@ fn a_node_returns_through_summaries_after_all_members_that_it_knew_are_expelled(
     }
     network.rotate(0, 16);
     // It has no address of the last member, which has none of it.
-    let (node, address) = (network.node(1).0.own_id().clone(), &network.hosts[1].member);
+    let node = network.node(1).0.own_id().clone();
+    let address = &network.hosts[1].member;
     let address = SocketAddr::new(address.addr, address.port);
     network.node(0).0.stored.addresses.insert(node, address);
     network.assert_members(&[0, 1]);
@@ -226,7 +235,8 @@ fn summaries_on_both_sides_of_a_partition_lose_no_member_and_no_expulsion() {
         network.add(false);
         network.pass(3);
     }
-    (network.hosts[2].side, network.hosts[3].side) = (2, 1);
+    network.hosts[2].side = 2;
+    network.hosts[3].side = 1;
     for (at, name) in [(0, "node1"), (3, "node2")] {
         network.node(at).expel(name).unwrap();
         network.pass(1);
@@ -318,13 +328,15 @@ fn a_member_that_was_off_learns_that_a_forgotten_node_is_no_longer_ephemeral() {
     let mut network = Network::new(2);
     let node = network.add(true);
     network.pass(3);
-    (network.hosts[1].side, network.hosts[2].side) = (1, 2);
+    network.hosts[1].side = 1;
+    network.hosts[2].side = 2;
     network.pass(1);
     assert!((0..2).all(|at| network.node(at).0.forget(&node)));
     network.node(2).0.ephemeral = false;
     network.hosts[2].side = 0;
     network.pass(3);
-    (network.hosts[1].side, network.hosts[2].side) = (0, 2);
+    network.hosts[1].side = 0;
+    network.hosts[2].side = 2;
     network.pass(5);
     network.rotate(1, 1);
     network.assert_members(&[0, 1, 2]);
@@ -420,7 +432,8 @@ fn an_invited_node_brings_nothing_into_a_cluster_that_still_uses_the_common_firs
 fn a_node_that_has_lost_all_statements_returns_after_a_compaction() {
     let mut network = Network::new(3);
     network.rotate(0, 2);
-    (network.hosts[1].side, network.hosts[2].side) = (1, 2);
+    network.hosts[1].side = 1;
+    network.hosts[2].side = 2;
     network.rotate(0, 16);
     assert!(network.has_summary(0));
     // One file is empty, and the other one was removed.
@@ -444,7 +457,8 @@ fn a_node_whose_damaged_file_has_only_a_replaced_join_returns_after_a_compaction
     network.restart(1, |stored| {
         let is_replaced_join = |body: &Body| body.join().is_some() && !kept.contains(&body.digest());
         let join = stored.statements.iter().find(|one| is_replaced_join(&one.statement.body)).unwrap();
-        (stored.statements, stored.damaged) = (vec![join.clone()], true);
+        stored.statements = vec![join.clone()];
+        stored.damaged = true;
     });
     network.assert_members(&[0, 1]);
 }
@@ -517,7 +531,8 @@ fn a_ledger_that_keeps_replaced_barriers_gets_the_same_key_and_members() {
     assert_eq!(network.node(1).0.status().stranded, ["node1"]);
     let own = network.node(0);
     own.response_to(&away);
-    let (theirs, bytes) = (own.0.ledger.with_replaced(&replaced), own.0.ledger.bytes());
+    let theirs = own.0.ledger.with_replaced(&replaced);
+    let bytes = own.0.ledger.bytes();
     assert_eq!((&theirs.target().unwrap().1.key, theirs.members().count()), (own.0.primary().id(), 3));
     own.response_to(&away);
     assert!(own.0.ledger.bytes() == bytes && own.0.is_settled());
@@ -562,7 +577,8 @@ fn a_member_that_is_cut_off_for_hours_leaves_no_live_ephemeral_node_out() {
     let mut network = Network::new(2);
     (0..2).for_each(|_| drop(network.add(true)));
     network.pass(3);
-    (network.hosts[1].side, network.hosts[3].side) = (1, 1);
+    network.hosts[1].side = 1;
+    network.hosts[3].side = 1;
     network.pass(1);
     network.now_ms += 600_000;
     network.hosts.truncate(3);
@@ -612,7 +628,8 @@ fn a_lost_expulsion_does_not_make_a_new_node_give_a_key_to_the_expelled_one() {
     network.node(1).expel("node2").unwrap();
     network.pass(1);
     network.rotate(1, 1);
-    (network.hosts[1].side, network.hosts[2].side) = (1, 0);
+    network.hosts[1].side = 1;
+    network.hosts[2].side = 0;
     let file = network.node(0).0.expelled();
     network.restart(0, |stored| {
         stored.statements.retain(|one| !matches!(&one.statement.body, Body::Barrier(one) if !one.expels.is_empty()));
@@ -639,7 +656,8 @@ fn a_forgotten_node_returns_only_in_person() {
     network.node(1).0.push_to_all();
     network.pass(1);
     assert!((0..2).all(|at| network.node(at).members() == ["node0", "node1"]));
-    (network.node(2).0.ephemeral, network.node(2).0.changed) = (false, true);
+    network.node(2).0.ephemeral = false;
+    network.node(2).0.changed = true;
     network.assert_members(&[0, 1, 2]);
     assert!(!network.node(0).0.is_ephemeral(&node));
 }
@@ -647,7 +665,8 @@ fn a_forgotten_node_returns_only_in_person() {
 #[test]
 fn a_member_is_not_forgotten_on_the_word_of_another() {
     let mut network = Network::new(3);
-    let (signer, other) = (network.add(true), network.node(2).0.own_id().clone());
+    let signer = network.add(true);
+    let other = network.node(2).0.own_id().clone();
     network.pass(3);
     let liar = &mut network.node(3).0;
     liar.stored.marks.insert(other.clone(), liar.stored.marks[&signer]);
@@ -702,7 +721,8 @@ fn a_rotation_shuts_out_a_forgotten_signer_and_keeps_its_expulsion() {
 fn a_member_that_is_cut_off_does_not_expel_a_forgotten_signer_that_has_become_permanent() {
     let (mut network, _) = with_a_dormant_member();
     network.pass(10);
-    (network.hosts[1].side, network.hosts[2].side) = (1, 0);
+    network.hosts[1].side = 1;
+    network.hosts[2].side = 0;
     network.node(2).0.ephemeral = false;
     network.pass(3);
     network.rotate(1, 1);
@@ -788,7 +808,8 @@ fn an_expelled_node_in_gossip_blocks_no_rotation_after_a_summary() {
     let own = &mut network.node(0).0;
     assert!(own.ledger.join_of(expelled.node.0.own_id()).is_none());
     own.set_members(own.now, Some(&members));
-    let (progress, key) = (own.progress(), own.primary().clone());
+    let progress = own.progress();
+    let key = own.primary().clone();
     assert_eq!((progress.strangers, progress.outsiders), (Vec::new(), vec!["node1".to_owned()]));
     network.rotate(0, 1);
     assert_ne!(*network.node(0).0.primary(), key);

@@ -16,7 +16,8 @@ use crate::sample_members::identity;
 use mesh::{Record, Subnet, WgKey};
 
 pub(super) fn request(name: &str, seed: u8) -> GuestRequest {
-    let (name, key) = (name.to_owned(), identity(seed).wireguard_key());
+    let name = name.to_owned();
+    let key = identity(seed).wireguard_key();
     GuestRequest { name, key, key_made_here: false, mesh: Subnet::DEFAULT, services: None, via: None, endpoint: None }
 }
 
@@ -137,7 +138,8 @@ fn a_change_reaches_every_node_without_its_author_and_then_the_polls_end() {
 fn a_removed_guest_does_not_return_by_an_old_message_or_by_the_expulsion_of_the_remover() {
     let [mut one, mut two, mut three] = public();
     one.add(request("laptop", 21)).unwrap();
-    let (to_two, to_three) = (one.message_to(&two), one.message_to(&three));
+    let to_two = one.message_to(&two);
+    let to_three = one.message_to(&three);
     two.take_message(&one, to_two.clone());
     two.remove("laptop").unwrap();
     let removal = two.message_to(&three);
@@ -189,12 +191,13 @@ fn the_advice_for_an_expelled_peer_is_a_renewal_with_the_options_that_still_hold
     let key = identity(21).wireguard_key();
     for (expelled, rest) in [("node3", " --via node2 --endpoint \"[2001:db8::1]:4000\""), ("node2", "")] {
         let [mut one, ..] = public::<3>();
-        let (via, endpoint) = (Some("node2".to_owned()), Some("[2001:db8::1]:4000".to_owned()));
+        let via = Some("node2".to_owned());
+        let endpoint = Some("[2001:db8::1]:4000".to_owned());
         one.add(GuestRequest { services: "10.43.0.0/16".parse().ok(), via, endpoint, ..request("laptop", 21) })
             .unwrap();
         one.expel(expelled).unwrap();
-        let (advice, command) =
-            (one.advice(), format!("'node-agent guest add laptop --public-key {key} --services{rest}'"));
+        let advice = one.advice();
+        let command = format!("'node-agent guest add laptop --public-key {key} --services{rest}'");
         assert!(advice.contains(&command) && !advice.contains("remove"), "{advice}");
     }
 }
@@ -202,7 +205,8 @@ fn the_advice_for_an_expelled_peer_is_a_renewal_with_the_options_that_still_hold
 #[test]
 fn a_renewal_keeps_the_options_that_are_not_given_anew() {
     let [mut one, ..] = public::<3>();
-    let (services, endpoint) = ("10.43.0.0/16".parse().ok(), Some("home.example:4000".to_owned()));
+    let services = "10.43.0.0/16".parse().ok();
+    let endpoint = Some("home.example:4000".to_owned());
     let via = |name: &str| GuestRequest { via: Some(name.to_owned()), ..request("laptop", 21) };
     one.add(GuestRequest { services, endpoint: endpoint.clone(), ..via("node2") }).unwrap();
     let options = |profile: Profile| (profile.nodes[0].name.clone(), profile.guest.services, profile.guest.endpoint);
@@ -381,7 +385,8 @@ fn guests_outlive_a_restart_and_are_only_extra_fields_to_a_version_without_them(
     one.0.set_guest_device(one.0.now, GuestDevice { handshakes, ..GuestDevice::default() });
     assert_eq!(one.statements(), statements);
     let Some(Action::Store(stored)) = one.drain().into_iter().next() else { panic!("nothing is stored") };
-    let (stored, identity) = (Stored::parse(stored.text().as_bytes()).unwrap(), one.0.identity.clone());
+    let stored = Stored::parse(stored.text().as_bytes()).unwrap();
+    let identity = one.0.identity.clone();
     let setup = Setup {
         identity,
         name: "node1".to_owned(),

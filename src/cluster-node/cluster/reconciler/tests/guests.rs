@@ -14,7 +14,8 @@ impl FakeHost {
         let own = Record { endpoints: vec![(ip(1), 51820).into()], ..record(&identity(1), "node1") };
         fake.handle(Event::Members(vec![signed(1, &own), node(2)]));
         fake.done.clear();
-        let (name, key) = ("laptop".to_owned(), identity(21).wireguard_key());
+        let name = "laptop".to_owned();
+        let key = identity(21).wireguard_key();
         let request = GuestRequest {
             name,
             key,

@@ -71,7 +71,8 @@ impl Serf {
         });
         match change {
             Some(Ok((kind, entry))) => {
-                let (failed, share) = (self.members.of(Status::Failed), self.rng.fraction());
+                let failed = self.members.of(Status::Failed);
+                let share = self.rng.fraction();
                 self.maintenance.schedule_reconnect(now, failed, self.config.reconnect_interval, share);
                 self.emit_member_event(now, kind, false, &entry);
                 self.continue_leave_if_intent_sent();
@@ -264,7 +265,8 @@ mod tests {
 
     #[test]
     fn the_record_is_shared_with_memberlist() {
-        let (mut serf, node) = (serf(&[]), known("a", 7));
+        let mut serf = serf(&[]);
+        let node = known("a", 7);
         serf.notice(at(0), &Notice::Joined(node.clone()));
         assert!(serf.member(&"a".into()).is_some_and(|member| Arc::ptr_eq(&member.record, &node.record)));
     }

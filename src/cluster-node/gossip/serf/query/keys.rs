@@ -12,7 +12,9 @@ use base::Time;
 pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {
     // The capacity must suffice: a reallocation would leave a copy that is not zeroized.
     let mut bytes = Zeroizing::new(Vec::with_capacity(text.len() / 4 * 3 + 3));
-    let (mut word, mut held, mut padding): (u32, usize, usize) = (0, 0, 0);
+    let mut word: u32 = 0;
+    let mut held: usize = 0;
+    let mut padding: usize = 0;
     for (at, letter) in text.iter().enumerate().filter(|(_, letter)| !b"\r\n".contains(letter)) {
         // No bytes may follow the padding.
         if held + padding == 4 && padding > 0 {
@@ -34,11 +36,13 @@ pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {
             // Another `=` was expected. Go reports the offset before it.
             return Err(at - 1);
         }
-        (word, held) = (word << 6 | u32::from(value), held + 1);
+        word = word << 6 | u32::from(value);
+        held = held + 1;
         if held == 4 {
             let [_, whole @ ..] = word.to_be_bytes();
             bytes.extend_from_slice(&whole);
-            (word, held) = (0, 0);
+            word = 0;
+            held = 0;
         }
     }
     match (held, padding) {

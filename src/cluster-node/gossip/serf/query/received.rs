@@ -53,7 +53,8 @@ fn regex_matches(expression: &Name, value: &[u8]) -> bool {
 impl Serf {
     /// Handles a query, of this node or of another. Returns whether to rebroadcast it.
     pub(in crate::serf) fn handle_query(&mut self, now: Time, query: Query, own: bool) -> bool {
-        let (ltime, id) = (query.ltime, query.id);
+        let ltime = query.ltime;
+        let id = query.id;
         self.query_clock.witness(ltime);
         let clock = self.query_clock.time();
         match self.queries.admit(ltime, clock, &id, 1) {

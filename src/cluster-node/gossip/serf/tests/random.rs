@@ -109,11 +109,13 @@ impl Any {
             0 => SerfMessage::KeyRequest(KeyRequest { key: self.bytes().into() }),
             1 => SerfMessage::Conflict(None),
             2 => {
-                let (addr, port) = (self.addr(), self.one(&[7946, 1]));
+                let addr = self.addr();
+                let port = self.one(&[7946, 1]);
                 SerfMessage::Conflict(Some(ConflictMember { addr, port, ..ConflictMember::default() }))
             }
             _ => {
-                let (result, message) = (self.below(2) == 0, self.name());
+                let result = self.below(2) == 0;
+                let message = self.name();
                 let keys = if self.below(2) == 0 { None } else { Some(self.list(9, Any::name)) };
                 SerfMessage::KeyResponse(KeyResponse { result, message, keys, primary: self.name() })
             }
@@ -227,7 +229,8 @@ impl Any {
                 serf.ping_complete(now, &self.name(), Duration::from_millis(self.below(11_000) as u64), &payload);
             }
             18 | 19 => {
-                let (overhead, max_bytes) = (self.below(5), self.below(2000));
+                let overhead = self.below(5);
+                let max_bytes = self.below(2000);
                 let taken = serf.broadcasts(overhead, max_bytes);
                 let length: usize = taken.iter().map(|bytes| bytes.len() + overhead).sum();
                 assert!(length <= max_bytes && taken.iter().all(|bytes| !bytes.is_empty()));
@@ -236,7 +239,9 @@ impl Any {
             21 => serf.join_intent(now),
             22 => serf.force_leave(now, self.name(), self.0.next() & 1 == 0),
             23 => {
-                let (name, payload, coalesce) = (self.name(), self.bytes(), self.below(2) == 0);
+                let name = self.name();
+                let payload = self.bytes();
+                let coalesce = self.below(2) == 0;
                 let _ = serf.user_event(now, name, payload, coalesce);
             }
             24 => drop(serf.query(now, self.request())),

@@ -44,7 +44,10 @@ impl Cluster {
         };
         let nodes: Vec<Serf> = (0..count).map(&mut node).collect();
         let events_seen = vec![BTreeMap::new(); count];
-        let (replies, reports, shut_down, left) = (BTreeMap::new(), Vec::new(), Vec::new(), Vec::new());
+        let replies = BTreeMap::new();
+        let reports = Vec::new();
+        let shut_down = Vec::new();
+        let left = Vec::new();
         Cluster { nodes, rng, now: at(0), loss, events_seen, replies, reports, shut_down, left }
     }
 
@@ -120,7 +123,8 @@ impl Cluster {
                 if round % 150 == index
                     && let Some(other) = others.first()
                 {
-                    let (ours, theirs) = (self.nodes[index].local_state(false), self.nodes[*other].local_state(false));
+                    let ours = self.nodes[index].local_state(false);
+                    let theirs = self.nodes[*other].local_state(false);
                     self.nodes[index].merge_state(self.now, &theirs, false);
                     self.nodes[*other].merge_state(self.now, &ours, false);
                 }
@@ -177,7 +181,8 @@ fn relays_raise_the_response_rate_under_loss() {
         };
         (0..40).map(of).sum::<usize>()
     };
-    let (without, with) = (answers(0), answers(3));
+    let without = answers(0);
+    let with = answers(3);
     // 40 of the 320 responses are the node's own, and always arrive. Of the other responses, two thirds arrive without
     // relays, and all but 1/3 x (5/9)^3 with three relays.
     assert!((190..230).contains(&without) && with > 265, "{without} without a relay, {with} with three");

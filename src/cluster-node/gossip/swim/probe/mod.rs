@@ -131,7 +131,9 @@ impl Swim {
                 let Some(to) = peer.socket() else { continue };
                 let nack = peer.protocol_max() >= MIN_NACK_VERSION;
                 nacks_wanted += u32::from(nack);
-                let (addr, port, source) = (target.addr.clone(), target.port, Some(source.clone()));
+                let addr = target.addr.clone();
+                let port = target.port;
+                let source = Some(source.clone());
                 let ping = IndirectPing { seq, target: addr, port, node: name.clone(), nack, source };
                 self.send_message(cx, to, Some(&peer.name), &Message::IndirectPing(ping));
             }
@@ -262,7 +264,8 @@ mod tests {
     fn indirect(fixture: &mut Fixture) -> (Asked, Stream) {
         fixture.now = fixture.now + millis(500);
         fixture.handle(Event::Tick);
-        let (mut asked, mut stream) = (Vec::new(), None);
+        let mut asked = Vec::new();
+        let mut stream = None;
         for action in fixture.actions() {
             match action {
                 Action::Send { to, parts, .. } => {

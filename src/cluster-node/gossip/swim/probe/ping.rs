@@ -157,7 +157,8 @@ mod tests {
     }
 
     fn indirect(seq: u32) -> Message {
-        let (target, node) = (alive("c", 1).addr, "c".into());
+        let target = alive("c", 1).addr;
+        let node = "c".into();
         Message::IndirectPing(IndirectPing { seq, target, port: PORT, node, nack: true, source: source("b") })
     }
 

@@ -366,7 +366,8 @@ mod tests {
             &[b"\x01", b"\x82\xa1a\x93\x01\x02\xc0\xa1b\xda\x00\x03xyz", b"\xd5\x01ab", b"\xc7\x01\x05x", b"\xa0"];
         let stream = values.concat();
         for size in 1..=stream.len() {
-            let (mut objects, mut seen) = (Objects::new(100), Vec::new());
+            let mut objects = Objects::new(100);
+            let mut seen = Vec::new();
             for piece in stream.chunks(size) {
                 objects.feed(piece);
                 while let Some(value) = objects.take().unwrap() {

@@ -302,8 +302,10 @@ mod tests {
 
     #[test]
     fn a_sender_with_another_key_gets_the_answer_of_memberlist() {
-        let (ours, theirs) = (ring(1), ring(2));
-        let (keyed, foreign) = (Layers { keyring: Some(&ours), ..PLAIN }, Layers { keyring: Some(&theirs), ..PLAIN });
+        let ours = ring(1);
+        let theirs = ring(2);
+        let keyed = Layers { keyring: Some(&ours), ..PLAIN };
+        let foreign = Layers { keyring: Some(&theirs), ..PLAIN };
         let request = Request::Ping(Ping::default());
         let sent = |layers: &Layers<'_>| request.encode(layers, &mut SplitMix64(1));
         assert_eq!(fed(&sent(&PLAIN), 1, &keyed), Err(Refusal::Plain));

@@ -112,12 +112,14 @@ impl Draft {
                 inherited::VERSION
             ));
         }
-        let (mut ends, mut untrusted) = (Vec::new(), Vec::new());
+        let mut ends = Vec::new();
+        let mut untrusted = Vec::new();
         for rival in &view.rivals {
             match &rival.refusal {
                 Refusal::Concurrent { removed, branch } => match removed.intersection(&listed).next() {
                     Some(key) => {
-                        let (version, key) = (&rival.version, ssh_format::name_of_key(&key.0));
+                        let version = &rival.version;
+                        let key = ssh_format::name_of_key(&key.0);
                         return Err(format!("the concurrent version {version} has removed {key}; remove it here, too"));
                     }
                     None => ends.extend(branch.iter().enumerate()),
@@ -155,7 +157,8 @@ impl Draft {
 
     /// What the owner must know before signing if the newest version has failed, or may still fail.
     pub fn warning(&self, history: &History, view: &View) -> Option<String> {
-        let (serial, newest) = (history.head()?.statement.serial, &history.chain().file);
+        let serial = history.head()?.statement.serial;
+        let newest = &history.chain().file;
         if let Some(stop) = history.stop() {
             return stop.warning(newest, &self.file);
         }

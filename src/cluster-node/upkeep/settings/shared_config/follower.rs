@@ -78,13 +78,15 @@ impl Follower {
             return;
         };
         if contact.head() != report.head.as_ref() {
-            (contact.refusal, contact.is_judged) = (None, false);
+            contact.refusal = None;
+            contact.is_judged = false;
         }
         contact.due = now + if report.phase == Phase::Idle { rest } else { WATCH_INTERVAL_SECS };
         let was_busy = contact.report.as_ref().is_some_and(|old| old.phase == Phase::Busy);
         let since = contact.busy_since.filter(|_| was_busy == (report.phase == Phase::Busy));
         contact.busy_since = (report.phase != Phase::Idle).then(|| since.unwrap_or(now));
-        (contact.report, contact.silent_since) = (Some(report), None);
+        contact.report = Some(report);
+        contact.silent_since = None;
         contact.unanswered_since = None;
     }
 
@@ -147,7 +149,8 @@ impl Follower {
 
         let head = history.head().filter(|_| !history.has_moved(facts.cluster)).cloned();
         let stop = head.as_ref().and(history.stop()).cloned();
-        let (phase, rank) = (self.turn.phase(state), Some(self.turn.rank(facts, history)));
+        let phase = self.turn.phase(state);
+        let rank = Some(self.turn.rank(facts, history));
         self.report = Report { head, phase, rank, stop, is_pending: history.pending().is_some() };
         step
     }
@@ -168,7 +171,8 @@ impl Follower {
 
     /// Judges the peers anew when this machine's own grounds have changed, and tells them of a new version.
     fn follow_basis(&mut self, facts: &Facts, history: &History, state: &State) {
-        let (head, trusted) = (history.head(), history.trusted(state.confirmed()));
+        let head = history.head();
+        let trusted = history.trusted(state.confirmed());
         if self.basis.as_ref().is_some_and(|old| (old.0.as_ref(), &old.1, &old.2) == (head, facts.cluster, &trusted)) {
             return;
         }
@@ -176,7 +180,8 @@ impl Follower {
         for contact in self.contacts.values_mut() {
             contact.refusal =
                 contact.refusal.take().filter(|_| contact.head().is_some_and(|it| !history.has_passed(it)));
-            (contact.is_judged, contact.due) = (false, 0);
+            contact.is_judged = false;
+            contact.due = 0;
         }
     }
 
@@ -202,7 +207,8 @@ impl Follower {
     }
 
     fn poll(&mut self, facts: &Facts, is_wanted: impl Fn(&Contact) -> bool) -> Step {
-        (self.polled, self.has_reports) = (Some(facts.now), true);
+        self.polled = Some(facts.now);
+        self.has_reports = true;
         Step::Poll(self.living(facts).filter(|(_, contact)| is_wanted(contact)).map(|(id, _)| id.clone()).collect())
     }
 

@@ -245,7 +245,9 @@ impl History {
         // A trial without a verdict stays with this machine if the new version has the same settings.
         let is_open = self.attempts > 0 && self.stop.is_none() && chain.file != self.chain.file;
         let must_repeat = is_open && tried_keys(self.chain.file.as_bytes(), chain.file.as_bytes()).is_empty();
-        (self.chain, self.attempts, self.is_repaired) = (chain, must_repeat.into(), false);
+        self.chain = chain;
+        self.attempts = must_repeat.into();
+        self.is_repaired = false;
         self.stop.take_if(|stop| !stop.applies(&self.chain.links, &self.chain.file));
         self.outvoted = self.later_origin(own);
         self.withdraw_old_keys();
@@ -282,7 +284,8 @@ impl History {
 
     /// Records that an accepted version is in force.
     pub(super) fn keep(&mut self, link: Link, layer: Layer) {
-        (self.in_force, self.attempts) = (Some(InForce { link, layer }), 0);
+        self.in_force = Some(InForce { link, layer });
+        self.attempts = 0;
         self.confirmed_part = None;
         self.withdraw_old_keys();
     }
@@ -418,7 +421,8 @@ impl<'a> Offer<'a> {
 
     /// Whether an entry replaces the head by name, and lists no key that the own branch has removed.
     fn ends(&self, head: &Link) -> bool {
-        let (digest, removed) = (head.digest(), self.removed_here(self.own_branch().chain(self.ancestor), head));
+        let digest = head.digest();
+        let removed = self.removed_here(self.own_branch().chain(self.ancestor), head);
         self.entries.iter().any(|it| it.statement.ends.contains(&digest) && it.statement.signers.is_disjoint(&removed))
     }
 

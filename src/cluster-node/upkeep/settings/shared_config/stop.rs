@@ -68,7 +68,9 @@ impl Stop {
     pub fn text(&self) -> String {
         let keys = shortened(&Vec::from_iter(self.keys.iter().map(|key| as_written(key))).join(", "));
         let keys = if keys.is_empty() { keys } else { format!(" ({keys})") };
-        let (serial, node, cause) = (self.serial, shortened(&self.node), shortened(&self.cause));
+        let serial = self.serial;
+        let node = shortened(&self.node);
+        let cause = shortened(&self.cause);
         format!("version {serial}{keys} has failed on {node}: {cause}")
     }
 

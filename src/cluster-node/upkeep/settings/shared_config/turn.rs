@@ -106,13 +106,15 @@ impl Turn {
     ) -> Need {
         self.first_serial.get_or_insert(history.head().map_or(0, |head| head.statement.serial));
         if let Some(checked_trial) = state.checked_trial.take() {
-            (self.wait, self.is_released) = (None, false);
+            self.wait = None;
+            self.is_released = false;
             return self.follow(checked_trial, facts.now, history, state);
         }
 
         // The command may have taken the lease for this trial.
         if state.tries_node_yaml() {
-            (self.wait, self.is_released) = (None, false);
+            self.wait = None;
+            self.is_released = false;
             return Need::Pause(None);
         }
 
@@ -163,7 +165,8 @@ impl Turn {
         history: &mut History,
         state: &mut State,
     ) -> Need {
-        let (mut wait, now) = (self.wait.take(), facts.now);
+        let mut wait = self.wait.take();
+        let now = facts.now;
         let is_free = !facts.may_roll_back && state.is_converged() && state.deadline().is_none();
         let Some(link) = history.pending().filter(|_| is_free).cloned() else { return Need::Pause(None) };
         let layer = Layer::new(&history.chain().file);

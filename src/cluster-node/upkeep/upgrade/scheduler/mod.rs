@@ -199,9 +199,13 @@ impl Scheduler {
         if self.channel != settings.channel || self.standby_polls == MAX_STANDBY_POLLS {
             *self = Scheduler { channel: settings.channel.clone(), ..Scheduler::default() };
         }
-        (self.rank, self.polled_at) = (rank, Some(now));
+        self.rank = rank;
+        self.polled_at = Some(now);
         if !self.is_keeper() {
-            (self.failure, self.blocked, self.rolling, self.doubtful_polls) = (None, None, None, 0);
+            self.failure = None;
+            self.blocked = None;
+            self.rolling = None;
+            self.doubtful_polls = 0;
         }
         self.is_keeper()
     }
@@ -257,7 +261,8 @@ impl Scheduler {
         self.polled_at = Some(now.unix);
         let was_wanted = std::mem::take(&mut self.recheck) == Recheck::Wanted;
         if was_wanted && result.is_ok() {
-            (self.recheck, self.surveyed_at) = (Recheck::Done(now.unix), None);
+            self.recheck = Recheck::Done(now.unix);
+            self.surveyed_at = None;
         }
         self.is_idle |= was_wanted && result.is_err();
 
@@ -267,7 +272,8 @@ impl Scheduler {
                 self.failure = None;
                 let newest = files.iter().map(|file| file.version.clone()).max();
                 if newest > self.newest {
-                    (self.newest, self.news_at) = (newest, None);
+                    self.newest = newest;
+                    self.news_at = None;
                 }
                 if self.releases.is_empty() && !files.is_empty() {
                     self.releases.push(Release { files, seen: None });
@@ -308,7 +314,8 @@ impl Scheduler {
         if self.surveyed_at.is_none_or(|last| now.abs_diff(last) > 2 * IDLE_SURVEY_SECS) {
             self.watched_since = now;
         }
-        (self.surveyed_at, self.is_idle) = (Some(now), false);
+        self.surveyed_at = Some(now);
+        self.is_idle = false;
     }
 
     /// Takes a survey that was made under the rollout lock. If `ledger` changes, it is to be stored and sent to all.
@@ -360,7 +367,10 @@ impl Scheduler {
                 // A refused file is large, and waits for its usual poll.
                 match self.failure.as_ref().is_some_and(|failure| failure.is_refusal) {
                     true => self.is_idle = true,
-                    false => (self.recheck, self.polled_at) = (Recheck::Wanted, None),
+                    false => {
+                        self.recheck = Recheck::Wanted;
+                        self.polled_at = None;
+                    }
                 }
                 None
             }
@@ -369,7 +379,8 @@ impl Scheduler {
                 let failed = open.filter(|attempt| survey.standing(attempt).and_then(Standing::excused).is_none());
                 failed.into_iter().for_each(|attempt| ledger.bar(attempt.version));
                 let attempt = ledger.begin(&target.name, &release.files[target.file].version, now.unix);
-                (attempt.was_healthy, attempt.may_stop_etcd) = (was_healthy, may_stop_etcd);
+                attempt.was_healthy = was_healthy;
+                attempt.may_stop_etcd = may_stop_etcd;
                 let attempt = attempt.clone();
                 let plan = match target.name == survey.own {
                     true => Plan { own: Some(target), ..Plan::default() },
@@ -396,7 +407,9 @@ impl Scheduler {
             }
             Some(Standing::Soaking(left)) => {
                 if self.soak_left != Some(*left) {
-                    (self.soak_left, self.watched_since, self.blocked) = (Some(*left), now, None);
+                    self.soak_left = Some(*left);
+                    self.watched_since = now;
+                    self.blocked = None;
                 }
                 self.is_idle = *left > 2 * IDLE_SURVEY_SECS;
                 if now.abs_diff(self.watched_since) < OVERDUE_SECS {
@@ -411,7 +424,8 @@ impl Scheduler {
 
         // After a power cut of all machines, the trial has only just begun.
         if now.abs_diff(*began) >= OVERDUE_SECS && now.abs_diff(self.watched_since) >= OVERDUE_SECS {
-            (self.blocked, self.is_idle) = (Some(overdue(attempt)), true);
+            self.blocked = Some(overdue(attempt));
+            self.is_idle = true;
         }
         true
     }
@@ -435,7 +449,8 @@ impl Scheduler {
             }
         }
         if let Some(release) = self.rolling.take_if(|release| release.is_barred(ledger)) {
-            (self.outcome, self.blocked) = (Some(Outcome::rolled_back(now, &release, survey)), None);
+            self.outcome = Some(Outcome::rolled_back(now, &release, survey));
+            self.blocked = None;
         }
         // Two coordinators may have left different attempts with one serial.
         let ledgers = survey.reports().filter_map(|(_, report)| report.ledger.as_ref());

@@ -66,7 +66,8 @@ impl Outcome {
 
     /// `None` if no machine has the release.
     pub fn paused(at: u64, release: &Release, survey: Survey<'_>) -> Option<Outcome> {
-        let (name, (done, behind)) = (release.name(), survey.count(release));
+        let name = release.name();
+        let (done, behind) = survey.count(release);
         let text = match behind {
             0 => format!("the upgrade to {name} is done: {done} of {done} running machines have it"),
             _ => format!("{done} of {} running machines have {name}; the next window goes on", done + behind),

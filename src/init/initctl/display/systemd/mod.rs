@@ -286,7 +286,9 @@ mod tests {
 
     #[test]
     fn one_good_unit_of_many_is_enough() {
-        let (up, off, failed) = (unit("up", None), unit("off", None), unit("failed", None));
+        let up = unit("up", None);
+        let off = unit("off", None);
+        let failed = unit("failed", None);
         assert_eq!(is_active(&[Some(&off), None, Some(&up)]), OK);
         assert_eq!(is_active(&[Some(&off), None]), NOT_ACTIVE);
         assert_eq!(is_active(&[None, None]), NO_SUCH_UNIT);

@@ -181,7 +181,8 @@ impl Machine {
 
     /// When this unit must be evaluated again.
     pub(crate) fn deadline_of(&self, id: UnitId) -> Option<Time> {
-        let (unit, runtime) = (self.unit(id)?, self.runtime(id)?);
+        let unit = self.unit(id)?;
+        let runtime = self.runtime(id)?;
         self.unit_deadline(id, runtime, unit).into_iter().chain(self.probe_deadline(id)).min()
     }
 
@@ -199,7 +200,8 @@ impl Machine {
             return Some(format!("{id:?} was to be looked at: {:?}", self.runtime(*id)));
         }
         let deadline = self.dependency_index.order.iter().filter_map(|id| self.deadline_of(*id)).min();
-        let (cached, known) = (self.units_deadline(), deadline.filter(|deadline| *deadline < NEVER));
+        let cached = self.units_deadline();
+        let known = deadline.filter(|deadline| *deadline < NEVER);
         (cached != known).then(|| format!("the deadline is {known:?} and not {cached:?}"))
     }
 }

@@ -116,7 +116,8 @@ impl Machine {
     /// and sessions behind. Then only a program that it has started as its replacement is the service: nginx is
     /// upgraded like that.
     pub fn continues_as(&self, id: UnitId, left: Leftover<'_>) -> Option<Evidence> {
-        let (unit, runtime) = (self.unit(id)?, self.runtime(id)?);
+        let unit = self.unit(id)?;
+        let runtime = self.runtime(id)?;
         if left.in_pid_file && runtime.may_be_replaced(unit) {
             return Some(Evidence::PidFile);
         }

@@ -112,7 +112,8 @@ impl Machine {
 
     /// Handles the exit of the `finish` command: logs a failure, and ends the processes that it has left behind.
     pub(crate) fn finish_ended(&mut self, now: Time, id: UnitId, pid: Pid, how: ExitReason) {
-        let (timeout, forced) = (self.stop_step_timeout(now, id), self.phase.forced());
+        let timeout = self.stop_step_timeout(now, id);
+        let forced = self.phase.forced();
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let killed = matches!(runtime.state, State::Stopping(Stop { step: StopStep::FinishKilled(_), .. }));
         if !std::mem::take(&mut runtime.command_error_logged) && how != ExitReason::Code(0) && !killed {
@@ -127,8 +128,9 @@ impl Machine {
         if let Some((_, UnitRuntime { state: State::Stopping(stop), .. })) =
             self.unit_mut(id).filter(|_| all && !forced)
         {
-            (stop.step, stop.deadline, stop.left) =
-                (StopStep::Signalled(None), now + timeout, Some((pid, SignalScope::All)));
+            stop.step = StopStep::Signalled(None);
+            stop.deadline = now + timeout;
+            stop.left = Some((pid, SignalScope::All));
             return self.stop_leftovers(now, id);
         }
         self.kill_cgroup(id);

@@ -171,8 +171,8 @@ impl Machine {
             // Do not scan again before the caller has answered: a second scan would stop the daemon that this one
             // finds.
             *next_poll = *deadline;
-            let (group, next) =
-                (*group, if *scope == SignalScope::None { SignalScope::All } else { SignalScope::Others });
+            let group = *group;
+            let next = if *scope == SignalScope::None { SignalScope::All } else { SignalScope::Others };
             let scope = std::mem::replace(scope, next);
             self.queue.push_back(Action::FindLeftovers { unit: id, group, scope });
         }
@@ -199,7 +199,8 @@ impl Machine {
             None if !left => self.leftovers_gone(now, id),
             // `All` is the scope of the next scan, so no process has got the stop signal yet.
             None if awaits_pid_file && *scope == SignalScope::All && stop.ended.is_some_and(is_orderly) => {
-                (*scope, *next_poll) = (SignalScope::None, now + pause);
+                *scope = SignalScope::None;
+                *next_poll = now + pause;
                 stop.deadline = now + pause + unit.stop_timeout.max(max_wait);
             }
             None => {
@@ -266,7 +267,8 @@ impl Machine {
         let Some((_, runtime)) = self.unit_mut(id) else { return };
         let State::Stopping(stop) = &mut runtime.state else { return };
         if let command @ Some(_) = stop.step.command() {
-            (stop.step, stop.deadline) = (StopStep::Killed(command), now + limit);
+            stop.step = StopStep::Killed(command);
+            stop.deadline = now + limit;
             return;
         }
         self.all_exited(now, id);
@@ -295,7 +297,8 @@ impl Machine {
         let mut unasked = false;
         if let State::Stopping(stop) = &mut runtime.state {
             unasked = matches!(stop.step, StopStep::GroupLeftovers { scope: SignalScope::All, .. });
-            let (command, [soon, _]) = (stop.step.command(), POLL_INTERVAL_BOUNDS);
+            let command = stop.step.command();
+            let [soon, _] = POLL_INTERVAL_BOUNDS;
             stop.step = StopStep::GroupLeftovers {
                 group,
                 next_poll: now + soon,
@@ -326,7 +329,8 @@ impl Machine {
     pub(crate) fn all_exited(&mut self, now: Time, id: UnitId) {
         let Some((_, runtime)) = self.unit_mut(id) else { return };
         let State::Stopping(stop) = &mut runtime.state else { return };
-        let (unrequested, quiet) = (stop.is_unrequested(), stop.quiet);
+        let unrequested = stop.is_unrequested();
+        let quiet = stop.quiet;
         match stop.ended.take() {
             Some(how) if self.begin_finish(now, id, how, None) => {}
             Some(_) if unrequested => {
@@ -357,7 +361,8 @@ mod tests {
         let table = Table { units: vec![Unit::new("web", vec!["web".to_owned()])] };
         let options = Options { seed: 7, budget: Duration::MAX, goal: Goal::Exit };
         let mut machine = Machine::new(table, Vec::new(), options, now(0));
-        let (unit, mut looks) = (UnitId(0), Vec::new());
+        let unit = UnitId(0);
+        let mut looks = Vec::new();
         let mut drain = |machine: &mut Machine, at: Time| {
             while let Some(action) = machine.next(at) {
                 match action {

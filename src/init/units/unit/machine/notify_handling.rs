@@ -165,7 +165,8 @@ impl Machine {
         }
         // `STOPPING=1` was about the old main process.
         runtime.stopping_deadline = None;
-        let (text, signal) = (messages::handed_over(unit, old, new), runtime.stop_signal(unit));
+        let text = messages::handed_over(unit, old, new);
+        let signal = runtime.stop_signal(unit);
         self.remove_process(old);
         self.add_process(id, new);
         self.log(Level::Info, text);

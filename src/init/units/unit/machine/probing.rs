@@ -189,7 +189,9 @@ impl Machine {
 
     /// Resets the probe state for a new start: no probe runs before exec succeeds.
     pub(crate) fn reset_probing(runtime: &mut UnitRuntime) {
-        (runtime.probe_error_logged, runtime.failed_probes, runtime.probe_error) = (false, 0, None);
+        runtime.probe_error_logged = false;
+        runtime.failed_probes = 0;
+        runtime.probe_error = None;
         match &mut runtime.probing {
             Probing::Due(_) => runtime.probing = Probing::None,
             Probing::Killed { again, .. } => *again = false,

@@ -183,7 +183,8 @@ impl Machine {
         let (policy, why) = match unit.supervisor.as_ref().map(|rules| rules.start_time) {
             Some(start_time) if let Some((_, runtime)) = self.unit_mut(id) => {
                 if was_ready && now.since(runtime.last_start) >= start_time {
-                    (runtime.failures, runtime.history.failed_starts) = (0, 0);
+                    runtime.failures = 0;
+                    runtime.history.failed_starts = 0;
                     (policy, why)
                 } else {
                     (Policy::Retry, DownReason::EarlyEnd(how))
@@ -370,7 +371,9 @@ impl Machine {
     fn main_stopped(&mut self, now: Time, id: UnitId, how: Option<ExitReason>, left: Option<(Pid, SignalScope)>) {
         let Some((_, runtime)) = self.unit_mut(id) else { return };
         let State::Stopping(stop) = &mut runtime.state else { return };
-        (stop.main, stop.ended, stop.left) = (None, how, left);
+        stop.main = None;
+        stop.ended = how;
+        stop.left = left;
         match stop.step {
             // The stop command still runs, or is not reaped yet.
             StopStep::Command(_) | StopStep::Killed(Some(_)) => {}
@@ -405,7 +408,8 @@ impl Machine {
     /// Continues the stop after the `stop` command. `command`: its pid, if it was created. Processes that the command
     /// has left behind belong to the unit, too.
     fn after_stop_command(&mut self, now: Time, id: UnitId, command: Option<Pid>) {
-        let (timeout, forced) = (self.stop_step_timeout(now, id), self.phase.forced());
+        let timeout = self.stop_step_timeout(now, id);
+        let forced = self.phase.forced();
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let all = unit.kills_cgroup();
         let State::Stopping(stop) = &mut runtime.state else { return };

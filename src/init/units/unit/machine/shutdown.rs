@@ -194,7 +194,8 @@ impl Machine {
 
     /// Whether a unit that this one depends on has to stop in a shutdown, directly or through idle units.
     fn has_later_stop(&self, id: UnitId, role: impl Fn(&Unit, &UnitRuntime) -> ShutdownRole) -> bool {
-        let (mut seen, mut next) = (vec![false; self.runtimes.len()], vec![id]);
+        let mut seen = vec![false; self.runtimes.len()];
+        let mut next = vec![id];
         while let Some(unit) = next.pop().and_then(|id| self.unit(id)) {
             for other in edges(unit) {
                 let (Some(unit), Some(runtime), Some(seen)) =
@@ -432,7 +433,8 @@ impl Machine {
     fn others_are_down(&mut self) -> bool {
         let count = self.runtimes.len();
         let waits = |unit: usize| {
-            let (other, runtime) = (self.table.units.get(unit), self.runtimes.get(unit));
+            let other = self.table.units.get(unit);
+            let runtime = self.runtimes.get(unit);
             other.is_some_and(|other| !other.last) && runtime.is_some_and(|runtime| !runtime.down())
         };
         let awaited = (self.agenda.awaited..count).chain(0..self.agenda.awaited).find(|unit| waits(*unit));

@@ -30,7 +30,8 @@ impl Machine {
                 now + RETRY_STEP.saturating_mul(runtime.failures)
             }
             _ => {
-                (runtime.failures, runtime.history.failed_starts) = (0, 0);
+                runtime.failures = 0;
+                runtime.history.failed_starts = 0;
                 (runtime.last_start + RETRY_STEP).max(now)
             }
         };

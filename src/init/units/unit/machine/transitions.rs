@@ -89,7 +89,8 @@ impl Machine {
 
     /// Decides what the unit does next; `None` if nothing is due.
     pub(crate) fn decide(&self, now: Time, id: UnitId) -> Option<Decision> {
-        let (unit, runtime) = (self.unit(id)?, self.runtime(id)?);
+        let unit = self.unit(id)?;
+        let runtime = self.runtime(id)?;
         let running = matches!(self.phase, NodePhase::Running);
         let probe = self.decide_probe(now, id);
         if probe.is_some() {
@@ -271,14 +272,17 @@ impl Machine {
                 runtime.ready_after = None;
                 runtime.exec_error = None;
                 runtime.slow = false;
-                (runtime.status, runtime.stop_failed) = (None, None);
+                runtime.status = None;
+                runtime.stop_failed = None;
                 runtime.foreign_notice_logged = false;
                 runtime.other_ready = None;
                 Machine::reset_probing(runtime);
                 runtime.stale = false;
                 runtime.stop_settings = None;
                 runtime.watchdog = Watchdog::new(unit.watchdog);
-                (runtime.group, runtime.reloading, runtime.stopping_deadline) = (None, Reloading::No, None);
+                runtime.group = None;
+                runtime.reloading = Reloading::No;
+                runtime.stopping_deadline = None;
                 runtime.background = false;
                 self.queue.push_back(Action::Spawn { unit: id, role: Role::Main });
             }
@@ -350,7 +354,8 @@ impl Machine {
     pub(crate) fn signal_stop(&mut self, now: Time, id: UnitId, pid: Pid) {
         let timeout = self.stop_step_timeout(now, id);
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
-        let (target, signal) = (runtime.target(unit, pid), runtime.stop_signal(unit));
+        let target = runtime.target(unit, pid);
+        let signal = runtime.stop_signal(unit);
         if let State::Stopping(stop) = &mut runtime.state {
             stop.deadline = now + timeout;
             stop.group_signalled = !matches!(target, Target::Process(_));
@@ -401,7 +406,8 @@ impl Machine {
             _ => Target::Process(pid),
         };
         let targets = [main.map(target), command.map(Target::Group)];
-        let (all, others) = (unit.kills_cgroup(), unit.kill != Kill::Main && !unit.main);
+        let all = unit.kills_cgroup();
+        let others = unit.kill != Kill::Main && !unit.main;
         let group = main.map(|pid| runtime.group.unwrap_or(pid)).filter(|_| all || (others && !asked));
         let scope = if asked { SignalScope::Others } else { SignalScope::All };
         if let State::Stopping(stop) = &mut runtime.state {

@@ -116,7 +116,8 @@ pub fn folders(field: &mut Field<'_>, draft: &mut Draft) {
     let Some(items) = field.list() else { return };
     draft.unit.attributes.folders.clear();
     for item in items {
-        let (mut path, mut mode) = (Some(item), None);
+        let mut path = Some(item);
+        let mut mode = None;
         if let DeValue::Table(parts) = item.get_ref() {
             path = parts.get("path");
             for (name, value) in parts {

@@ -114,7 +114,8 @@ impl Parser {
             }
             return;
         }
-        let (length, text) = (text.len(), part_to_parse(text));
+        let length = text.len();
+        let text = part_to_parse(text);
         self.broken |= text.len() < length;
         let (root, mut errors) = DeTable::parse_recoverable(text);
         errors.sort_by_key(|error| error.span().map_or(0, |span| span.start));

@@ -59,7 +59,8 @@ fn probe<'a>(
     defaults: Probe,
     mut fails: Option<&mut u32>,
 ) -> Option<Probe> {
-    let (mut argv, mut probe) = (None, defaults);
+    let mut argv = None;
+    let mut probe = defaults;
     for (name, value) in parts {
         let name = name.get_ref().as_ref();
         match (name, &mut fails) {

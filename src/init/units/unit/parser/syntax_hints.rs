@@ -23,7 +23,8 @@ pub(crate) fn meant(line: &str) -> Option<String> {
 
 /// What line `number` (from 1) repeats, and the advice.
 pub(crate) fn repeated(lines: &[&str], number: usize) -> Option<(String, String)> {
-    let (before, line) = (lines.get(..number.checked_sub(1)?)?, lines.get(number - 1)?);
+    let before = lines.get(..number.checked_sub(1)?)?;
+    let line = lines.get(number - 1)?;
     if let Some(name) = header(line) {
         let first = before.iter().position(|line| header(line).as_ref() == Some(&name))? + 1;
         return Some((

@@ -200,7 +200,9 @@ pub fn is_program(word: &str) -> bool {
 /// Whether `line` is a single simple command for a shell, as far as this can be found without a shell. `None` if a
 /// quotation is not closed.
 fn is_one_command(line: &str) -> Option<bool> {
-    let (mut one, mut quote, mut before) = (true, None, ' ');
+    let mut one = true;
+    let mut quote = None;
+    let mut before = ' ';
     let mut letters = line.chars();
     while let Some(letter) = letters.next() {
         match (quote, letter) {

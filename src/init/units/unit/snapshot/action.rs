@@ -26,7 +26,9 @@ impl Record for Action {
             Action::Halt(_) => "halt",
         };
         if let Some(read) = codec.tag("is", word) {
-            let (unit, group, signal) = (UnitId::default(), Pid::default(), Signal::default());
+            let unit = UnitId::default();
+            let group = Pid::default();
+            let signal = Signal::default();
             *self = match read {
                 "spawn" => Action::Spawn { unit, role: Role::default() },
                 "signal" => Action::Signal { target: Target::Process(group), signal },
@@ -95,7 +97,9 @@ mod tests {
 
     #[test]
     fn each_target_of_a_signal_comes_back() {
-        let (pid, group, units) = (Pid(7), Pid(5), Table::default());
+        let pid = Pid(7);
+        let group = Pid(5);
+        let units = Table::default();
         for target in [Target::Process(pid), Target::Group(pid), Target::Joined { pid, group }] {
             let mut before = Action::Signal { target, signal: Signal(15) };
             let mut text = String::new();

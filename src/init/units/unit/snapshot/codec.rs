@@ -222,7 +222,8 @@ impl<'a> Codec<'a> {
             }
             Direction::Read { table, of, refusal } => {
                 items.clear();
-                let (table, of) = (*table, *of);
+                let table = *table;
+                let of = *of;
                 let Some(DeValue::Array(found)) = table.get(key).map(|found| found.get_ref()) else { return };
                 for value in found.iter() {
                     let DeValue::Table(table) = value.get_ref() else { return self.invalid(key) };
@@ -299,7 +300,8 @@ impl<'a> Codec<'a> {
 /// If the TOML table is invalid.
 pub fn parse<T: Record>(text: &str, table: &Table) -> Result<T, String> {
     let codec = DeTable::parse(text).map_err(|error| error.message().to_owned())?;
-    let (mut part, mut refusal) = (T::default(), None);
+    let mut part = T::default();
+    let mut refusal = None;
     part.visit(&mut Codec::read(codec.get_ref(), "the page", &mut refusal, table));
     refusal.map_or(Ok(part), Err)
 }

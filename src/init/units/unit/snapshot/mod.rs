@@ -137,7 +137,8 @@ impl<'a> Snapshot<'a> {
                 }
             }
         }
-        let (mut version, mut refusal) = (0, None);
+        let mut version = 0;
+        let mut refusal = None;
         Codec::read(&root, "the snapshot", &mut refusal, &Table::default()).required("version", &mut version);
         match (refusal, version) {
             (Some(refusal), _) => Err(refusal),
@@ -198,7 +199,8 @@ impl<'a> Snapshot<'a> {
             let Some(DeValue::Table(found)) = units.get(unit.name.as_str()).map(|found| found.get_ref()) else {
                 return Err(format!("it knows nothing of unit {}", unit.name));
             };
-            let (mut runtime, mut refusal) = (UnitRuntime::default(), None);
+            let mut runtime = UnitRuntime::default();
+            let mut refusal = None;
             runtime.visit(&mut Codec::read(found, &unit.name, &mut refusal, &table));
             if let Some(refusal) = refusal {
                 return Err(refusal);
@@ -213,7 +215,8 @@ impl<'a> Snapshot<'a> {
             }
             runtimes.push(runtime);
         }
-        let (leaving, dependency_index) = (vec![false; table.units.len()], DependencyIndex::new(&table));
+        let leaving = vec![false; table.units.len()];
+        let dependency_index = DependencyIndex::new(&table);
         let mut machine = Machine {
             runtimes: runtimes.into_iter().collect(),
             leaving,

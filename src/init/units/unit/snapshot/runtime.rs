@@ -154,7 +154,8 @@ impl Record for Reloading {
 
 impl Record for SignalScope {
     fn visit(&mut self, codec: &mut Codec<'_>) {
-        let (mut all, mut none) = (*self == SignalScope::All, *self == SignalScope::None);
+        let mut all = *self == SignalScope::All;
+        let mut none = *self == SignalScope::None;
         codec.defaulted("ask-all", &mut all);
         codec.defaulted("ask-nobody", &mut none);
         *self = match (all, none) {
@@ -186,7 +187,8 @@ mod tests {
     fn a_service_that_lingered_is_known_to_programs_that_know_watchdogs_alone() {
         let lingered = DownReason::Lingered(Duration::from_secs(2));
         for mut before in [lingered, DownReason::Unhealthy(3), DownReason::Watchdog(Some(Duration::from_secs(3)))] {
-            let (mut text, units) = (String::new(), Table::default());
+            let mut text = String::new();
+            let units = Table::default();
             before.visit(&mut Codec::write(&mut text, &units));
             assert!(text.contains("\"watchdog\""), "{text}");
             assert_eq!(parse(&text, &units), Ok(before));

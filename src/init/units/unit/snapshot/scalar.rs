@@ -42,7 +42,8 @@ pub fn quote(text: &str, out: &mut String) {
 /// `write!` is slower.
 pub fn digits(number: i128, out: &mut String) {
     let mut buffer = [0; 20];
-    let (mut rest, mut unused) = (u64::try_from(number.unsigned_abs()).unwrap_or(u64::MAX), buffer.len());
+    let mut rest = u64::try_from(number.unsigned_abs()).unwrap_or(u64::MAX);
+    let mut unused = buffer.len();
     for digit in buffer.iter_mut().rev() {
         *digit = b'0' + (rest % 10) as u8;
         rest /= 10;

@@ -58,7 +58,8 @@ impl Difference {
 /// PID 1 adds itself are left out.
 pub fn difference(old: &Table, new: &Table) -> Vec<Difference> {
     let own = |unit: &&Unit| unit.main || unit.last;
-    let (before, after) = (old.index(), new.index());
+    let before = old.index();
+    let after = new.index();
     let kept = new.units.iter().filter(|unit| !own(unit)).map(|unit| {
         let before = before.get(unit.name.as_str()).and_then(|at| old.units.get(*at)).filter(|unit| !own(unit));
         before.map_or_else(|| of(unit, ReloadEffect::Added), |before| between(old, before, new, unit))

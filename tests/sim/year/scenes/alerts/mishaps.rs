@@ -26,7 +26,8 @@ fn a_sender_that_has_restarted_still_hands_over() {
         house.on(at);
         house.play(20 * MINUTE);
     }
-    let (sender, faulty) = (house.sender(), house.other());
+    let sender = house.sender();
+    let faulty = house.other();
     // Just after a poll, the sender resumes before another node takes over.
     let messages = house.inbox.messages;
     house.pass_until(|house| house.inbox.messages > messages);
@@ -142,10 +143,12 @@ fn a_rollback_to_a_version_without_findings_ends_no_fault() {
         house.play(10 * MINUTE);
         house.configure(2, NO_URLS);
         house.health(2).findings.clear();
-        (house.machines[2].script.ignores_polls, house.machines[2].script.is_mute) = (true, is_mute);
+        house.machines[2].script.ignores_polls = true;
+        house.machines[2].script.is_mute = is_mute;
         house.play(60 * MINUTE);
         assert_eq!(house.news(), [(News::Fault, Kind::DiskFull, 2)]);
-        (house.machines[2].script.ignores_polls, house.machines[2].script.is_mute) = (false, false);
+        house.machines[2].script.ignores_polls = false;
+        house.machines[2].script.is_mute = false;
         house.play(10 * MINUTE);
         assert_eq!(house.news(), [(News::Recovery, Kind::DiskFull, 2)]);
     }

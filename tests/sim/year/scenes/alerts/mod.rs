@@ -40,7 +40,8 @@ impl World {
 
     fn founded(size: usize, seed: u64) -> World {
         let mut world = World::new(seed, Calendar::weekly(seed, (size, 0)));
-        (world.audit.skips_alerts, world.loss_percent) = (true, 0);
+        world.audit.skips_alerts = true;
+        world.loss_percent = 0;
         world.guests.insert("old".to_owned(), "pc99".to_owned());
 
         for at in world.all() {

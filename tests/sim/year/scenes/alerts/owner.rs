@@ -44,7 +44,8 @@ fn a_workload_recovers_only_when_a_server_has_looked() {
     let mut house = World::house(3, 0);
     house.health(1).findings = workloads(1);
     house.play(10 * MINUTE);
-    (house.health(1).findings, house.health(1).inspected) = (Vec::new(), Some(Vec::new()));
+    house.health(1).findings = Vec::new();
+    house.health(1).inspected = Some(Vec::new());
     house.play(60 * MINUTE);
     assert_eq!(house.news(), [(News::Fault, Kind::Workload, 1)]);
 
@@ -132,7 +133,8 @@ fn a_node_without_gossip_reports_itself_unless_another_one_can() {
 fn a_slow_node_is_not_called_old() {
     let mut house = World::house(3, 0);
     house.configure(1, Settings { has_url: false, ..SETTINGS });
-    (house.machines[1].script.ignores_polls, house.machines[1].script.is_slow) = (true, true);
+    house.machines[1].script.ignores_polls = true;
+    house.machines[1].script.is_slow = true;
     house.play(10 * MINUTE);
     assert_eq!((house.news(), house.alerts(0).status().findings()), (vec![], vec![]));
 }

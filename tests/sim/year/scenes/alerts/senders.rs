@@ -8,7 +8,8 @@ use super::{Finding, Kind, MINUTE, News, Outcome, Presence, SETTINGS, Settings, 
 #[test]
 fn a_cluster_at_rest_sends_one_poll_a_minute_and_heartbeats() {
     let mut house = World::house(10, 0);
-    (house.inbox.messages, house.inbox.heartbeats) = (0, Vec::new());
+    house.inbox.messages = 0;
+    house.inbox.heartbeats = Vec::new();
     house.play(60 * MINUTE);
     assert_eq!((house.inbox.posts, house.inbox.messages, house.inbox.heartbeats.len()), (0, 60 * 9 * 2, 12));
 }
@@ -17,7 +18,9 @@ fn a_cluster_at_rest_sends_one_poll_a_minute_and_heartbeats() {
 fn a_fault_and_its_end_are_told_once_whenever_the_sender_dies() {
     for seconds in (0..900).step_by(20) {
         let mut house = World::house(5, seconds);
-        let (sender, faulty, began) = (house.sender(), house.other(), house.now);
+        let sender = house.sender();
+        let faulty = house.other();
+        let began = house.now;
         house.health(faulty).findings = vec![full_disk(), Finding::event(Kind::Rollback, "2", "back")];
         house.play(seconds);
         house.off(sender, Presence::Lost);
@@ -114,7 +117,8 @@ fn removed_ephemeral_and_older_nodes_are_no_faults() {
 fn a_flapping_node_causes_one_message() {
     for seed in 0..30 {
         let mut house = World::house(4, seed);
-        let (at, longest_minutes) = (seed as usize % 4, if seed % 2 == 0 { 2 } else { 8 });
+        let at = seed as usize % 4;
+        let longest_minutes = if seed % 2 == 0 { 2 } else { 8 };
         for _ in 0..30 {
             house.off(at, Presence::Lost);
             let spans = [longest_minutes, 3].map(|limit| (1 + house.rng.below(limit) as u64) * MINUTE);
