@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Builds and boots a QEMU guest that runs tests. A suite's machine.sh sources this file. The guest has Debian's cloud
+# Builds and boots a QEMU guest that runs tests. A suite's machine.sh sources it. The guest has Debian's cloud
 # kernel, which images/appliance/build keeps in target/appliance.
 
 # The guest's files must be readable by users other than root.

@@ -1,6 +1,6 @@
 //! Checks the rules for crates that the compiler cannot: what a pure crate may use, and that each forbids `unsafe`.
 
-use super::source::{Finding, Source, files, finding, rust};
+use super::source::{Finding, PRODUCTS, Source, files, finding, rust};
 
 /// The crates without I/O.
 const PURE: &[&str] = &[
@@ -96,6 +96,26 @@ fn pure_crates_do_no_io() {
     assert_eq!(manifests.len(), PURE.len() + WITH_IO.len());
     super::none(&manifests.iter().flat_map(io_in_manifest).collect::<Vec<_>>());
     super::none(&rust("src").iter().flat_map(io_in_pure_code).collect::<Vec<_>>());
+}
+
+/// Finds the dependencies of a crate on one of a later product.
+fn upward_dependencies(manifest: &Source, all: &[Source]) -> Vec<Finding> {
+    let rank = |file: &Source| PRODUCTS.iter().position(|product| file.path.starts_with(&format!("src/{product}/")));
+    let later: Vec<_> = all.iter().filter(|other| rank(other) > rank(manifest)).map(Source::crate_name).collect();
+
+    let lines = manifest.text.lines().zip(1..);
+    let found = lines.filter(|(line, _)| line.split(['.', ' ']).next().is_some_and(|name| later.contains(&name)));
+    found.map(|(_, number)| finding(manifest, number, "a crate of a later product")).collect()
+}
+
+#[test]
+fn a_product_uses_no_later_one() {
+    let manifests: Vec<_> = files("src").into_iter().filter(|file| file.path.ends_with("/Cargo.toml")).collect();
+    super::none(&manifests.iter().flat_map(|manifest| upward_dependencies(manifest, &manifests)).collect::<Vec<_>>());
+
+    let planted =
+        Source::planted("src/cluster-node/k3s/Cargo.toml", "appliance.workspace = true\nsys.workspace = true");
+    assert_eq!(upward_dependencies(&planted, &manifests).len(), 1);
 }
 
 #[test]

@@ -306,7 +306,7 @@ fn planted_scripts_without_a_job_are_found() {
 #[test]
 fn planted_tests_without_a_job_are_found() {
     let jobs = jobs(
-        "a ci 1 1 - tests/suite.sh a host\nb ci 1 1 - tests/a/machine.sh guest\nc - 1 build - tests --test c\n\
+        "a ci 1 1 - tests/suite.sh a host\nb ci 1 1 - tests/node/a/machine.sh guest\nc - 1 build - tests --test c\n\
          d ci 1 1 - tests --test d --test e filter\n",
     );
     let is_run = |suite| jobs.iter().any(|job| job.runs_suite(suite));
@@ -321,7 +321,7 @@ fn planted_tests_without_a_job_are_found() {
         ("// Tags: guest\n#[test]\n", 1),
         ("#[test]\n#[ignore]\n", 1),
     ] {
-        assert_eq!(tests_without_job(&jobs, &Source::planted("tests/a/b.rs", text)).len(), count, "{text}");
+        assert_eq!(tests_without_job(&jobs, &Source::planted("tests/node/a/b.rs", text)).len(), count, "{text}");
     }
 
     let manifest =
