@@ -30,6 +30,7 @@ pub mod reconciler;
 mod roster;
 pub mod search;
 pub mod sightings;
+mod span;
 pub mod summary;
 
 #[cfg(test)]

@@ -20,6 +20,11 @@ impl Now {
         UnixTime::from_millis(self.unix_ms)
     }
 
+    /// The same moment, rounded down to whole seconds on both clocks, as files store it.
+    pub const fn whole_seconds(self) -> Now {
+        Now { boot_ms: self.boot_secs() * 1000, unix_ms: self.unix_secs() * 1000 }
+    }
+
     /// Whole seconds since boot.
     pub const fn boot_secs(self) -> u64 {
         self.boot_ms / 1000

@@ -121,8 +121,8 @@ fn boolean(value: &str) -> Result<bool, Invalid> {
     }
 }
 
-fn port(value: &str) -> Result<u16, String> {
-    value.parse().ok().filter(|port| *port != 0).ok_or_else(|| format!("{value:?} is not a port (1 to 65535)"))
+fn port(value: &str) -> Result<u16, Invalid> {
+    value.parse().ok().filter(|port| *port != 0).ok_or_else(|| format!("{value:?} is not a port (1 to 65535)").into())
 }
 
 #[cfg(test)]

@@ -77,7 +77,7 @@ impl Source {
 ///
 /// # Errors
 /// `content` has a syntax error.
-pub fn invited(content: &[u8], former: &[u8], version: Option<&str>) -> Result<Vec<u8>, String> {
+pub fn invited(content: &[u8], former: &[u8], version: Option<&str>) -> base::Result<Vec<u8>> {
     let chosen = settings(&chosen(former));
     tree::edit(content, |file| {
         let mut marks = get(file, KEY).and_then(Value::as_object).cloned().unwrap_or_default();

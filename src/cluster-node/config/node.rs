@@ -306,8 +306,8 @@ impl Config {
     }
 
     /// Serializes the configuration as node.yaml, with a header comment.
-    pub fn text(&self) -> Result<Zeroizing<String>, String> {
-        let body = Zeroizing::new(serde_saphyr::to_string(self).map_err(|error| error.to_string())?);
+    pub fn text(&self) -> base::Result<Zeroizing<String>> {
+        let body = Zeroizing::new(serde_saphyr::to_string(self).map_err(base::Error::new)?);
         Ok(Zeroizing::new(format!("{HEADER}{}", body.as_str())))
     }
 }

@@ -96,7 +96,7 @@ impl Layer {
             self.copy_into(sections, own, &shared);
             inherited::remove(sections, inherited::KEY);
         });
-        let merged = merged.map_err(|cause| vec![Mistake::new(None, "", cause.into())])?;
+        let merged = merged.map_err(|cause| vec![Mistake::new(None, "", cause.to_string().into())])?;
         let invalidating = |content: &[u8]| {
             let all = NodeYaml::parse(content).mistakes.into_iter().filter(Mistake::invalidates);
             all.map(|mistake| Mistake { line: None, ..mistake }).collect::<Vec<_>>()

@@ -45,7 +45,7 @@ fn as_written(node: &Node, section: Option<&str>) -> Value {
 ///
 /// # Errors
 /// The file has a syntax error.
-pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> Result<Vec<u8>, String> {
+pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base::Result<Vec<u8>> {
     let before = parse(bytes).map_err(|mistakes| joined(&mistakes))?.as_object().cloned().unwrap_or_default();
     let mut after = before.clone();
     change(&mut after);
@@ -54,8 +54,7 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> Resul
     }
     // A block scalar would spread an SSH key over three lines.
     let options = || serde_saphyr::ser_options! { prefer_block_scalars: false };
-    let write =
-        |value: &Value| serde_saphyr::to_string_with_options(value, options()).map_err(|error| error.to_string());
+    let write = |value: &Value| serde_saphyr::to_string_with_options(value, options()).map_err(base::Error::new);
     let (old, _) = decode(bytes);
     let mut parts: Vec<String> = chunks(&old).into_iter().map(|chunk| chunk.to_owned()).collect();
     let removed = before.keys().filter(|name| !after.contains_key(*name));

@@ -90,9 +90,9 @@ pub fn reading(paths: &Paths) -> Reading {
 }
 
 /// Rejects a time that cannot be the present one for this program.
-fn check_present(time: u64) -> Result<(), String> {
+fn check_present(time: u64) -> base::Result<()> {
     if time < built().unwrap_or(MIN_UNIX_SECONDS) {
-        return Err("that is before this program was built".to_owned());
+        return Err("that is before this program was built".into());
     }
     check_plausible(time, built())
 }
@@ -202,7 +202,7 @@ pub fn restore(paths: &Paths) {
         return;
     }
     let path = paths.clock();
-    let stored = files::read(&path).map_err(|error| error.to_string());
+    let stored = files::read(&path).map_err(base::Error::new);
     let stored = stored.and_then(|text| text.map(|text| read(&text, built())).transpose()).unwrap_or_else(|cause| {
         warn!("unable to use the time in {}: {cause}; it is ignored, and written again", path.display());
         None
@@ -231,7 +231,7 @@ fn correction_target(now: u64, stored: Option<u64>, built: Option<u64>) -> Optio
 }
 
 /// Parses a stored time. Fails if it is damaged or implausible.
-pub fn read(text: &str, built: Option<u64>) -> Result<u64, String> {
+pub fn read(text: &str, built: Option<u64>) -> base::Result<u64> {
     let digits = text.strip_suffix('\n').filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
     let time =
         digits.and_then(|digits| digits.parse().ok()).ok_or("it is damaged: not a number of seconds since 1970")?;
@@ -244,10 +244,10 @@ fn text(time: u64) -> String {
 }
 
 /// Rejects a time more than ten years after the build: a clock that was once wrong must not set this one forever.
-fn check_plausible(time: u64, built: Option<u64>) -> Result<(), String> {
+fn check_plausible(time: u64, built: Option<u64>) -> base::Result<()> {
     let built = built.unwrap_or(MIN_UNIX_SECONDS).max(MIN_UNIX_SECONDS);
     if time > built.saturating_add(MAX_SECS_AFTER_BUILD) {
-        return Err(format!("{time} seconds since 1970 are more than ten years after this program was built"));
+        base::bail!("{time} seconds since 1970 are more than ten years after this program was built");
     }
     Ok(())
 }
@@ -399,7 +399,7 @@ mod tests {
     fn what_is_written_is_read_and_what_is_damaged_is_refused() {
         assert_eq!(read(&text(NOW), None), Ok(NOW));
         assert_eq!(read("0\n", None), Ok(0));
-        let damaged = Err("it is damaged: not a number of seconds since 1970".to_owned());
+        let damaged = Err("it is damaged: not a number of seconds since 1970".into());
         for text in
             ["", "\n", "1800000000", "1800000000\n\n", "18000x0000\n", "-1\n", "+1\n", " 1\n", "99999999999999999999\n"]
         {
@@ -415,7 +415,7 @@ mod tests {
         }
         assert_eq!(check_plausible(NOW + MAX_SECS_AFTER_BUILD, Some(NOW)), Ok(()));
         let message = "4294967295 seconds since 1970 are more than ten years after this program was built";
-        assert_eq!(read("4294967295\n", Some(NOW)), Err(message.to_owned()));
+        assert_eq!(read("4294967295\n", Some(NOW)), Err(message.into()));
         assert!(read(&text(u64::MAX), Some(NOW)).is_err());
     }
 }

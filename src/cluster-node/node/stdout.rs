@@ -13,7 +13,7 @@ pub fn print_text(text: &str) -> Result<(), Failure> {
     // The text may come from another node, so control characters are replaced.
     match out.write_all(text::lines(text).as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(Failure { code: 1, text: format!("unable to write to stdout: {error}; nothing was changed") })
+            Err(Failure::failed(format!("unable to write to stdout: {error}; nothing was changed")))
         }
         _ => Ok(()),
     }

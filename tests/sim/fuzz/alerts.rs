@@ -1,7 +1,9 @@
 //! The target that sends arbitrary messages about alerts to a node, with a valid MAC.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
+use base::Time;
 use clusteros_init::cluster::alerts::machine::{Action, Alerts, Event};
 use clusteros_init::cluster::alerts::message::{Health, Message, PREFIX};
 use clusteros_init::cluster::alerts::post::{MAX_TEXT_BYTES, Outcome};
@@ -11,7 +13,8 @@ use clusteros_init::mesh::Keyring;
 
 const OWN: Ipv4Addr = Ipv4Addr::new(10, 42, 0, 1);
 const PEER: Ipv4Addr = Ipv4Addr::new(10, 42, 0, 2);
-const SETTINGS: Settings = Settings { has_url: true, has_heartbeat: true, after_ms: 10_000, urls_digest: 0 };
+const SETTINGS: Settings =
+    Settings { has_url: true, has_heartbeat: true, after: Duration::from_secs(10), urls_digest: 0 };
 const MAX_MESSAGES: usize = 16;
 const MAX_ACTIONS: usize = 100;
 
@@ -35,7 +38,7 @@ pub fn messages(bytes: &[u8]) {
         return;
     }
 
-    let mut node = Node { alerts: Alerts::new(0, "own".to_owned(), SETTINGS, None), keyring, now: 0 };
+    let mut node = Node { alerts: Alerts::new(Time::ZERO, "own".to_owned(), SETTINGS, None), keyring, now: Time::ZERO };
     let member = |id: &str| Member { id: id.to_owned(), presence: Presence::Alive, is_ephemeral: false };
     let members = ["own", "peer"].map(|name| (name.to_owned(), member(name))).into();
     node.handle(Event::View(Some(View { members, ..View::default() })));
@@ -44,7 +47,7 @@ pub fn messages(bytes: &[u8]) {
         node.handle(Event::Message("peer".to_owned(), message));
     }
 
-    let end = node.now + 2 * SETTINGS.after_ms;
+    let end = node.now + 2 * SETTINGS.after;
     while node.now < end {
         node.wake();
     }
@@ -54,14 +57,14 @@ pub fn messages(bytes: &[u8]) {
 struct Node {
     alerts: Alerts,
     keyring: Keyring,
-    now: u64,
+    now: Time,
 }
 
 impl Node {
     fn wake(&mut self) {
         let deadline = self.alerts.deadline().expect("a node with a URL has a deadline");
-        assert!(deadline <= self.now + SETTINGS.after_ms, "the node sleeps until {deadline}");
-        self.now = deadline.max(self.now + 1);
+        assert!(deadline <= self.now + SETTINGS.after, "the node sleeps until {deadline:?}");
+        self.now = deadline.max(self.now + Duration::from_millis(1));
         self.handle(Event::Wake);
     }
 

@@ -37,7 +37,7 @@ impl Purpose {
             Purpose::Broadcast => {
                 let body = body.expect("the answer about keys has a body");
                 let [nodes, answered, failed] = ["NumNodes", "NumResp", "NumErr"].map(|name| body.get(name).number());
-                Some(Event::Broadcast(if nodes > 0 && answered - failed == nodes { Ok(()) } else { Err(error) }))
+                Some(Event::Broadcast(if nodes > 0 && answered - failed == nodes { Ok(()) } else { Err(error.into()) }))
             }
             Purpose::Other => None,
         }
@@ -48,7 +48,7 @@ impl Purpose {
         let cause = "connection refused".to_owned();
         match self {
             Purpose::SetKey(_) => Some(Event::KeySet(KeySet::Failed(cause))),
-            Purpose::Broadcast => Some(Event::Broadcast(Err(cause))),
+            Purpose::Broadcast => Some(Event::Broadcast(Err(cause.into()))),
             Purpose::Other => None,
         }
     }

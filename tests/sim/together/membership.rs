@@ -22,7 +22,7 @@ impl Cluster {
             Action::Log(_, text) => self.note(|| Note::Log(at, text)),
             Action::Store(stored) => {
                 if !host.writes() {
-                    return Some(Event::Stored(Err("no space left on device".to_owned())));
+                    return Some(Event::Stored(Err("no space left on device".into())));
                 }
                 agent.disk.stored = Some((*stored).clone());
                 self.note(|| Note::Wrote(at, stored));

@@ -13,6 +13,7 @@ use clusteros_init::rng::Rng;
 use crate::calendar::MACHINES;
 use crate::machine::{NAMES, index};
 use crate::world::{Timer, World};
+use base::Time;
 
 /// A line that the owner has read.
 pub struct Told {
@@ -62,8 +63,8 @@ impl World {
         let mut events = VecDeque::from([(at, event)]);
         while let Some((at, event)) = events.pop_front() {
             let (_, system, agent) = self.machines[at].parts();
-            agent.alerts.handle((self.now - system.booted) * 1000, event);
-            let deadline = agent.alerts.deadline().map(|ms| system.booted + ms.div_ceil(1000));
+            agent.alerts.handle(Time::from_secs(self.now - system.booted), event);
+            let deadline = agent.alerts.deadline().map(|at| system.booted + at.millis().div_ceil(1000));
             self.set(at, Timer::Alerts, deadline);
             while let Some(action) = self.machines[at].parts().2.alerts.next_action() {
                 events.extend(self.perform(at, action));

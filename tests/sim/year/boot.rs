@@ -23,6 +23,7 @@ use crate::kubernetes::Process;
 use crate::machine::{Agent, Machine, NAMES, System};
 use crate::release::Flaw;
 use crate::world::{Timer, World};
+use base::Time;
 
 impl World {
     /// The boot loader.
@@ -110,9 +111,9 @@ impl World {
         let alerts = machine.system().active.alerts;
         let channel = machine.system().active.channel.clone();
         let alerts = machine.script.settings.unwrap_or(alerts);
-        let uptime_ms = (self.now - machine.system().booted) * 1000;
+        let uptime = Time::from_secs(self.now - machine.system().booted);
         machine.agent = Some(Agent {
-            alerts: Alerts::new(uptime_ms, NAMES[at].to_owned(), alerts, machine.disk.journal.clone()),
+            alerts: Alerts::new(uptime, NAMES[at].to_owned(), alerts, machine.disk.journal.clone()),
             answer: None,
             look: None,
             smart_checked: None,

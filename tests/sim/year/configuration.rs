@@ -57,12 +57,7 @@ impl Active {
             keys: login.keys,
             values,
             binary: k3s_binary,
-            alerts: view::Settings {
-                has_url,
-                has_heartbeat,
-                after_ms: alerts.after.as_millis() as u64,
-                urls_digest: 0,
-            },
+            alerts: view::Settings { has_url, has_heartbeat, after: alerts.after, urls_digest: 0 },
             channel: channel::settings(&config, Default::default),
             soak: Duration::from_secs(config.upgrade().soak_secs),
         }

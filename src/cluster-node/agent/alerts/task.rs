@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::time::Duration;
 
 use log::{info, warn};
 use tokio::net::UdpSocket;
@@ -52,7 +51,7 @@ impl Input {
             settings: Settings {
                 has_url: alerts.url.is_some(),
                 has_heartbeat: alerts.heartbeat.is_some(),
-                after_ms: alerts.after.as_millis() as u64,
+                after: alerts.after,
                 urls_digest: BuildHasherDefault::<DefaultHasher>::default().hash_one((&alerts.url, &alerts.heartbeat)),
             },
             view: View::of(reconciler),
@@ -77,7 +76,7 @@ impl Task {
         let input = Input::new(reconciler, urls.usable(Some(config)));
         let own = &reconciler.local().record;
         let performer = Performer {
-            machine: Alerts::new(clock::clocks().boot_ms, own.name.clone(), input.settings, ALERTS.intact(paths)),
+            machine: Alerts::new(clock::clocks().boot(), own.name.clone(), input.settings, ALERTS.intact(paths)),
             paths: paths.clone(),
             address: own.address,
             input: input.clone(),
@@ -120,14 +119,14 @@ impl Performer {
     async fn run(mut self, mut inputs: watch::Receiver<Input>, mut datagrams: mpsc::Receiver<Datagram>) {
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         loop {
-            let left = self.machine.deadline().map(|deadline| deadline.saturating_sub(clock::clocks().boot_ms));
+            let left = self.machine.deadline().map(|deadline| deadline.since(clock::clocks().boot()));
             let event = tokio::select! {
                 changed = inputs.changed() => {
                     if changed.is_err() {
                         return;
                     }
                     self.input = inputs.borrow_and_update().clone();
-                    self.machine.handle(clock::clocks().boot_ms, Event::Settings(self.input.settings));
+                    self.machine.handle(clock::clocks().boot(), Event::Settings(self.input.settings));
                     Some(Event::View(self.input.view.clone()))
                 }
                 Some((from, datagram)) = datagrams.recv() => {
@@ -138,11 +137,11 @@ impl Performer {
                     self.summary(from, &buffer[..length])
                 }
                 Some(done) = self.jobs.join_next() => done.ok(),
-                () = sleep(Duration::from_millis(left.unwrap_or_default())), if left.is_some() => Some(Event::Wake),
+                () = sleep(left.unwrap_or_default()), if left.is_some() => Some(Event::Wake),
             };
             let Some(event) = event else { continue };
             self.smart.check_if_due(&self.paths);
-            self.machine.handle(clock::clocks().boot_ms, event);
+            self.machine.handle(clock::clocks().boot(), event);
             while let Some(action) = self.machine.next_action() {
                 self.perform(action).await;
             }

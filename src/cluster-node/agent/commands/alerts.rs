@@ -15,7 +15,7 @@ use node::health::current;
 use node::report::Document;
 use node::state::stored::ALERT_STATUS;
 use node::state::{alert_urls, config_file, keyring};
-use node::{EXIT_USAGE, Failure, Paths, print_json, print_text};
+use node::{Failure, Paths, print_json, print_text};
 
 /// How long `mute` waits for the agent, and how often it asks.
 const MUTE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,7 +45,7 @@ pub(super) fn command(paths: &Paths, action: Option<Action>, id: Option<&str>) -
         }
         _ => {
             let text = "unable to use the ID: only 'mute' and 'unmute' take one; leave it out".to_owned();
-            Err(Failure { code: EXIT_USAGE, text })
+            Err(Failure::usage(text))
         }
     }
 }
@@ -68,7 +68,7 @@ fn show(paths: &Paths) -> Result<(), Failure> {
 /// Has the agent of this node change its journal. The other nodes with a URL get the change in the next round.
 fn set_muted(paths: &Paths, id: &str, is_muted: bool) -> Result<(), Failure> {
     let verb = if is_muted { "mute" } else { "unmute" };
-    let failed = |cause: &str| Failure { code: 1, text: printable(&format!("unable to {verb} {id}: {cause}")) };
+    let failed = |cause: &str| Failure::failed(printable(&format!("unable to {verb} {id}: {cause}")));
     let status = || ALERT_STATUS.intact(paths).unwrap_or_default();
     let is_listed = || status().muted.iter().any(|muted| muted == id);
 
@@ -100,7 +100,7 @@ fn test(paths: &Paths) -> Result<(), Failure> {
     let config = config_file::load(paths)?;
     let (alerts, withheld) = alert_urls::usable(paths, &config);
     if let Some(finding) = withheld {
-        return Err(Failure { code: 1, text: format!("unable to send a test alert: {finding}") });
+        return Err(Failure::failed(format!("unable to send a test alert: {finding}")));
     }
 
     let running = Document::read(paths).ok().flatten();
@@ -111,7 +111,7 @@ fn test(paths: &Paths) -> Result<(), Failure> {
     let heartbeat = alerts.heartbeat.map(|url| ("a heartbeat", Request { url: Some(url), text: None }));
     for (what, request) in post.into_iter().chain(heartbeat) {
         if let Some(cause) = delivery::send(paths, &request).cause() {
-            return Err(Failure { code: 1, text: format!("unable to send {what}: {cause}") });
+            return Err(Failure::failed(format!("unable to send {what}: {cause}")));
         }
         print_text(&format!("sent {what}\n"))?;
     }

@@ -442,15 +442,14 @@ pub(super) enum EtcdAction {
 
 impl EtcdArgs {
     /// Rejects an option that the action does not take, and a restore without a source.
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> base::Result<()> {
         match self.action {
-            EtcdAction::Save if self.own_data || self.yes => Err("etcd save has no options".to_owned()),
+            EtcdAction::Save if self.own_data || self.yes => Err("etcd save has no options".into()),
             EtcdAction::Verify if self.file.is_none() || self.yes => {
-                Err("etcd verify needs a snapshot, or '-' to read it from standard input, and has no options"
-                    .to_owned())
+                Err("etcd verify needs a snapshot, or '-' to read it from standard input, and has no options".into())
             }
             EtcdAction::Restore if self.file.is_none() && !self.own_data => {
-                Err("etcd restore needs a snapshot, '-' to read it from standard input, or --own-data".to_owned())
+                Err("etcd restore needs a snapshot, '-' to read it from standard input, or --own-data".into())
             }
             EtcdAction::Save | EtcdAction::Verify | EtcdAction::Restore => Ok(()),
         }
@@ -567,19 +566,19 @@ pub(super) enum KeysAction {
 
 impl KeysArgs {
     /// Rejects a key or an option that the action does not take, and a missing key.
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> base::Result<()> {
         let action = format!("{:?}", self.action).to_lowercase();
         let takes_key = !matches!(self.action, KeysAction::List | KeysAction::Rotate);
         if self.file.is_some() && !takes_key {
-            Err(format!("keys {action} has no option --file"))
+            Err(format!("keys {action} has no option --file").into())
         } else if !self.serf_agents.is_empty() && matches!(self.action, KeysAction::List | KeysAction::Remove) {
-            Err(format!("keys {action} has no option --serf-agent"))
+            Err(format!("keys {action} has no option --serf-agent").into())
         } else if self.force && !matches!(self.action, KeysAction::Rotate | KeysAction::Remove) {
-            Err(format!("keys {action} has no option --force"))
+            Err(format!("keys {action} has no option --force").into())
         } else if self.key.is_some() && !takes_key {
-            Err("one argument too many after keys".to_owned())
+            Err("one argument too many after keys".into())
         } else if self.key.is_none() && self.file.is_none() && takes_key {
-            Err(format!("keys {action} needs a key, '-' to read it from standard input, or --file FILE"))
+            Err(format!("keys {action} needs a key, '-' to read it from standard input, or --file FILE").into())
         } else {
             Ok(())
         }
@@ -621,7 +620,7 @@ pub(super) const EXIT_CODES: ExitCodes = &[
 ];
 
 /// Parses the `arguments` after the program's name. The error says what is wrong with them.
-pub(super) fn parse(arguments: Vec<OsString>) -> Result<Invocation<CommandLine>, String> {
+pub(super) fn parse(arguments: Vec<OsString>) -> base::Result<Invocation<CommandLine>> {
     let invocation = cli::parse::<CommandLine>(arguments)?;
     match &invocation {
         Invocation::Run(CommandLine { command: Command::Etcd(etcd), .. }) => etcd.validate()?,
@@ -647,8 +646,8 @@ fn address(text: &str) -> Result<String, String> {
 }
 
 /// The error for an invalid command line.
-pub(crate) fn usage_error(mistake: String) -> Failure {
-    Failure { code: EXIT_USAGE, text: format!("unable to read the command line: {mistake}; run 'node-agent help'") }
+pub(crate) fn usage_error(mistake: base::Error) -> Failure {
+    Failure::usage(format!("unable to read the command line: {mistake}; run 'node-agent help'"))
 }
 
 /// The meaning of a command line.
@@ -684,24 +683,24 @@ pub(super) enum SharedConfigRequest<'a> {
 
 impl Request<'_> {
     /// Interprets the operands. Fails if they do not go with the options.
-    pub(super) fn parse(args: &ConfigArgs) -> Result<Request<'_>, String> {
+    pub(super) fn parse(args: &ConfigArgs) -> base::Result<Request<'_>> {
         let timeout = args.timeout.unwrap_or(CONFIRM_TIMEOUT_SECONDS);
         let word = args.operands.first().map(|word| word.to_string_lossy()).unwrap_or_default();
         let request = match (&*word, args.operands.as_slice()) {
             ("apply" | "statement", [_]) => {
-                return Err(format!("config {word} needs a file, or '-' for standard input"));
+                base::bail!("config {word} needs a file, or '-' for standard input");
             }
             ("apply", [_, file]) if args.all => Request::SharedConfig(SharedConfigRequest::Apply(file, timeout)),
             ("edit", [_]) if args.all => Request::SharedConfig(SharedConfigRequest::Edit(timeout)),
             ("statement", [_, file]) => Request::SharedConfig(SharedConfigRequest::Statement(file)),
             ("export", [_]) => Request::SharedConfig(SharedConfigRequest::Export),
-            _ if args.all => return Err("--all is for config apply FILE and config edit".to_owned()),
+            _ if args.all => return Err("--all is for config apply FILE and config edit".into()),
             ("show", [_]) => Request::Show,
             ("apply", [_, file]) => Request::Apply(file, timeout),
             ("edit", [_]) => Request::Edit(timeout),
             ("confirm", [_]) => Request::Confirm,
             (_, [] | [_]) => Request::Check(args.operands.first().map(AsRef::as_ref)),
-            _ => return Err("one argument too many after config".to_owned()),
+            _ => return Err("one argument too many after config".into()),
         };
         let queries = [
             (args.name, "--name", Query::Name),
@@ -711,13 +710,13 @@ impl Request<'_> {
         ];
         match (request, queries.into_iter().find(|(is_given, ..)| *is_given)) {
             _ if args.timeout.is_some() && !matches!(&*word, "apply" | "edit") => {
-                Err("--timeout is for config apply and config edit".to_owned())
+                Err("--timeout is for config apply and config edit".into())
             }
             _ if args.force && !matches!(&*word, "apply" | "edit" | "confirm" | "statement") => {
-                Err("--force is for config apply, config edit and config confirm".to_owned())
+                Err("--force is for config apply, config edit and config confirm".into())
             }
             (Request::Check(file), Some((.., query))) => Ok(Request::Print(query, file)),
-            (_, Some((_, option, _))) => Err(format!("{option} does not go with config {word}")),
+            (_, Some((_, option, _))) => Err(format!("{option} does not go with config {word}").into()),
             (request, None) => Ok(request),
         }
     }

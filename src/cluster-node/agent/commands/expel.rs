@@ -101,7 +101,7 @@ struct LeftResult {
 
 /// Expels the node with this name or node id, waits for the cluster, and prints the result, as JSON if `json`.
 pub(super) fn expel(paths: &Paths, wanted: &str, force: bool, json: bool) -> Result<(), Failure> {
-    let failed = |cause: String| Failure { code: 1, text: format!("unable to expel {}: {cause}", printable(wanted)) };
+    let failed = |cause: base::Error| Failure::failed(format!("unable to expel {}: {cause}", printable(wanted)));
     let members = members(paths).unwrap_or_default();
     if !force {
         check_unneeded(paths, &members, wanted).map_err(failed)?;
@@ -156,13 +156,13 @@ pub(super) fn expel(paths: &Paths, wanted: &str, force: bool, json: bool) -> Res
     if json { print_json(&done) } else { print_text(&done.text()) }?;
     result.map_err(|cause| {
         let text = format!("unable to take {node} out of Kubernetes: {cause}; type: k3s kubectl delete node {node}");
-        Failure { code: 1, text: printable(&text) }
+        Failure::failed(printable(&text))
     })
 }
 
 /// Expels all members that have left, waits for the cluster, and prints the result. `dry_run` only lists them.
 pub(super) fn expel_left(paths: &Paths, dry_run: bool, force: bool, json: bool) -> Result<(), Failure> {
-    let failed = |cause: String| Failure { code: 1, text: format!("unable to expel the nodes that left: {cause}") };
+    let failed = |cause: base::Error| Failure::failed(format!("unable to expel the nodes that left: {cause}"));
     let members = members(paths).unwrap_or_default();
     let (recorded, progress) = key_change::record(paths, &Command::ExpelLeft { dry_run, force }).map_err(failed)?;
     let (left, node_ids) = recorded.expelled.into_iter().map(|one| (one.name, one.node_id)).unzip();
@@ -190,7 +190,7 @@ pub(super) fn expel_left(paths: &Paths, dry_run: bool, force: bool, json: bool) 
 }
 
 /// Fails if `wanted` is a living server without which Kubernetes stops.
-fn check_unneeded(paths: &Paths, members: &[Member], wanted: &str) -> Result<(), String> {
+fn check_unneeded(paths: &Paths, members: &[Member], wanted: &str) -> base::Result<()> {
     // A node whose files are unusable must still be able to expel a thief.
     let Ok(servers) = Servers::find(paths, members) else { return Ok(()) };
     let is_wanted = |server: &&Server| server.name == wanted || server.id.as_str() == wanted;
@@ -208,7 +208,7 @@ fn check_unneeded(paths: &Paths, members: &[Member], wanted: &str) -> Result<(),
         let Some(shortfall) = Shortfall::after_expulsion(&etcd, target.address) else { return Ok(()) };
         format!("{shortfall}; to retire it, use 'node-agent remove', which first takes it out of etcd")
     };
-    Err(format!("Kubernetes would stop, because {cause}; if it was stolen, add --force (nothing was changed)"))
+    Err(format!("Kubernetes would stop, because {cause}; if it was stolen, add --force (nothing was changed)").into())
 }
 
 /// Waits a short time for the servers to delete the Nodes of the expelled `ids`.

@@ -126,7 +126,7 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
     let written = config.text().and_then(|text| {
         let old = files::read_bytes(&path).ok().flatten().unwrap_or_default();
         let content = config::comments::keep(&old, text.as_bytes());
-        files::replace_bytes(&path, &content, true, Location::Configuration).map_err(|error| error.to_string())
+        files::replace_bytes(&path, &content, true, Location::Configuration).map_err(base::Error::new)
     });
     match written {
         Ok(()) if exists => {

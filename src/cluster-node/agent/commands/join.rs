@@ -45,8 +45,7 @@ struct Joined {
 /// Tells gossip to join through `targets`, and prints how many answered, as JSON if `json`. Exit code 1 if none did.
 pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure> {
     let all = targets.join(", ");
-    let failed =
-        |cause: String, next: &str| Failure { code: 1, text: format!("unable to join {all}: {cause}; {next}") };
+    let failed = |cause: String, next: &str| Failure::failed(format!("unable to join {all}: {cause}; {next}"));
     let running = "is the unit gossip up?";
     let own = "that is this node itself";
     let port = config_file::or_warn(config_file::load(paths)).map_or(GOSSIP_PORT, |config| config.discovery.bind_port);
@@ -63,7 +62,7 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
     if others.is_empty() {
         return Err(failed(own.to_owned(), OWN_ADDRESS_ADVICE));
     }
-    let gossip = Gossip::read(paths).map_err(|cause| failed(cause, running))?;
+    let gossip = Gossip::read(paths).map_err(|cause| failed(cause.to_string(), running))?;
     let asked = async {
         let mut client = Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?;
         let started = Instant::now();

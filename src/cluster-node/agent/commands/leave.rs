@@ -8,6 +8,7 @@ use log::{info, warn};
 use serde::Serialize;
 use tokio::time::timeout;
 
+use base::Context;
 use base::stop_env::{REASON_VARIABLE, Reason, TIMEOUT_VARIABLE};
 use node::rpc::{Client, Error};
 use node::state::serf_config::Gossip;
@@ -31,15 +32,17 @@ pub fn leave(paths: &Paths, json: bool) -> Result<(), Failure> {
         boots::stop(paths);
     }
 
-    let failed = |cause: String| Failure {
-        code: 1,
-        text: format!("unable to leave the cluster: {cause}; the others see this node as failed until it is back"),
+    let failed = |cause: base::Error| {
+        Failure::failed(format!(
+            "unable to leave the cluster: {cause}; the others see this node as failed until it is back"
+        ))
     };
     let gossip = Gossip::read(paths).map_err(failed)?;
     let asked = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.leave(LEAVE_TIMEOUT).await };
     runtime()?
         .block_on(async { timeout(leave_timeout(span.as_deref()), asked).await.unwrap_or(Err(Error::Timeout)) })
-        .map_err(|error| failed(format!("gossip at {}: {error}", gossip.rpc_addr)))?;
+        .with_context(|| format!("gossip at {}", gossip.rpc_addr))
+        .map_err(failed)?;
     info!("left the cluster");
     // A member that only shuts down keeps its claims, and an etcd is registered under the address for good.
     if (by_hand || config_file::load(paths).is_ok_and(|config| config.roles.is_ephemeral()))

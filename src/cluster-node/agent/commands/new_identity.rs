@@ -12,7 +12,7 @@ pub fn new_identity(paths: &Paths) -> Result<(), Failure> {
     if !paths.appliance_json().exists() || paths.resolve(Path::new("/")) != Path::new("/") {
         let text = "unable to make a new identity: this node did not boot from a disk with clusteros.img; on a copy, \
                     'node-agent status' says what to type";
-        return Err(Failure { code: 1, text: text.to_owned() });
+        return Err(Failure::failed(text.to_owned()));
     }
     let error = Command::new("/usr/bin/applianced").arg("new-identity").exec();
     Err(Failure::internal(format!("unable to execute /usr/bin/applianced: {error}; nothing was changed")))
@@ -28,7 +28,7 @@ mod tests {
     #[test]
     fn the_advice_for_a_copy_is_that_of_its_kind_of_node() {
         let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-copy-{}", std::process::id())));
-        let advice = || crate::event_loop::outputs::advice(&paths, "/identity.json".as_ref());
+        let advice = || crate::event_loop::report::advice(&paths, "/identity.json".as_ref());
         assert!(advice().ends_with("/identity.json.copied && initctl restart identity wg0 gossip node-agent"));
         appliance_status::update(&paths, |status| status.runs_k3s = true).unwrap();
         assert_eq!(advice(), "node-agent new-identity");

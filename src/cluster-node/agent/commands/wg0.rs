@@ -76,7 +76,7 @@ fn check_overlap(node: &Node) -> Result<(), Failure> {
     }
     if node.settled {
         let text = format!("unable to bring up {interface}: {cause}; take that away; trying again");
-        return Err(Failure { code: 1, text });
+        return Err(Failure::failed(text));
     }
     Err(Failure::configuration(format!(
         "unable to bring up {interface}: {cause}; choose another range for the mesh with NODE_SUBNET, the same on every node"

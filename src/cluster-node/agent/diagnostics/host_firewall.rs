@@ -1,33 +1,35 @@
 //! Follows the counters of [`node::firewall::drops`], and gives those of one other node a packet to count.
 
 use std::net::{Ipv4Addr, UdpSocket};
+use std::time::Duration;
 
 use log::warn;
 
+use base::Time;
 use node::firewall::drops::{self, Counts, Drops};
 use node::firewall::{Mesh, Status};
 use node::report::Document;
 use node::{Paths, clock};
 
 /// The minimum interval between two test packets to one peer. The agent reports at least once a minute.
-const KNOCK_INTERVAL_SECS: u64 = 50;
+const KNOCK_INTERVAL: Duration = Duration::from_secs(50);
 /// A finding ends this long after the last dropped packet, even if none has passed since.
-const FINDING_LIFETIME_SECS: u64 = 3600;
+const FINDING_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// What the counters have shown. All times are seconds since boot.
+/// What the counters have shown.
 #[derive(Default)]
 pub(crate) struct Monitor {
     drops: Drops,
-    dropped_at: u64,
+    dropped_at: Time,
     /// The receiver and the time of the last test packet.
-    knocked: Option<(Ipv4Addr, u64)>,
+    knocked: Option<(Ipv4Addr, Time)>,
 }
 
 impl Monitor {
     /// Reads the counters, and loads their table if it is missing. A node without its own firewall has no table.
     pub(crate) fn check(&mut self, paths: &Paths, interface: &str) {
         let counts = Counts::read();
-        let now = clock::since_boot();
+        let now = clock::uptime();
         if Status::recorded(paths).is_none_or(|status| status.mesh != Mesh::Closed) {
             self.drops = Drops::default();
             return counts.into_iter().for_each(|_| drops::delete());
@@ -37,7 +39,7 @@ impl Monitor {
             // A kernel without counters only loses this advice.
             drop(drops::reset(interface));
         }
-        let recent = counts.filter(|_| now < self.dropped_at + FINDING_LIFETIME_SECS);
+        let recent = counts.filter(|_| now < self.dropped_at + FINDING_LIFETIME);
         let found = recent.map(|counts| self.drops.after(counts)).unwrap_or_default();
         if std::mem::replace(&mut self.drops, found) != found
             && let Some(warning) = found.warning(interface)
@@ -51,10 +53,10 @@ impl Monitor {
     pub(crate) fn report(&mut self, document: &mut Document) {
         document.host_firewall_drops = self.drops;
         let own = document.own.address;
-        let now = clock::since_boot();
+        let now = clock::uptime();
         let peers = document.peers.iter().filter(|peer| peer.connected).filter_map(|peer| peer.address);
         let Some(next) = peers.min_by_key(|peer| peer.to_bits().wrapping_sub(own.to_bits())) else { return };
-        if self.knocked.is_none_or(|(last, at)| last != next || now >= at + KNOCK_INTERVAL_SECS) {
+        if self.knocked.is_none_or(|(last, at)| last != next || now >= at + KNOCK_INTERVAL) {
             self.knocked = Some((next, now));
             drop(UdpSocket::bind((own, 0)).and_then(|socket| socket.send_to(&[], (next, cluster::summary::PORT))));
         }

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use base::Time;
 use cluster::{Member, Refusal, Roster, Status};
 use mesh::record::RecordError;
 use node::report::Peer;
@@ -17,23 +19,23 @@ pub(crate) const LOSING_EACH_OTHER: &str =
 /// A reboot, a partition or a change of the key causes one or two declarations.
 const MIN_DECLARATIONS: u32 = 3;
 /// Declarations within this time have one cause, and count once.
-const MIN_GAP_SECS: u64 = 15;
+const MIN_GAP: Duration = Duration::from_secs(15);
 /// The series ends after this time without one. A node that gets no packets learns of them every 30 s, by push/pull.
-const MAX_GAP_SECS: u64 = 100;
+const MAX_GAP: Duration = Duration::from_secs(100);
 
-/// The present series of declarations that this node has failed. All times are seconds since boot.
+/// The present series of declarations that this node has failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Declarations {
     count: u32,
-    last: u64,
+    last: Time,
 }
 
 impl Declarations {
     /// Counts a declaration. Returns whether there are too many.
-    pub(super) fn add(&mut self, now: u64) -> bool {
-        if self.count == 0 || now > self.last + MAX_GAP_SECS {
+    pub(super) fn add(&mut self, now: Time) -> bool {
+        if self.count == 0 || now > self.last + MAX_GAP {
             *self = Declarations { count: 1, last: now };
-        } else if now >= self.last + MIN_GAP_SECS {
+        } else if now >= self.last + MIN_GAP {
             *self = Declarations { count: self.count.saturating_add(1), last: now };
         }
         self.count >= MIN_DECLARATIONS
@@ -41,15 +43,15 @@ impl Declarations {
 
     /// Whether one failing link at the other end explains the series: this node has lost all its `peers` too, last at
     /// `alone_at`, and its tunnels lead to one host or one NAT router.
-    pub(crate) fn may_be_remote(self, alone_at: Option<u64>, peers: &[Peer]) -> bool {
+    pub(crate) fn may_be_remote(self, alone_at: Option<Time>, peers: &[Peer]) -> bool {
         let direct = peers.iter().filter(|peer| peer.status == Status::Alive.word() && peer.via.is_none());
         let hosts: BTreeSet<_> = direct.filter_map(|peer| Some(peer.endpoint?.ip())).collect();
-        hosts.len() <= 1 && alone_at.is_some_and(|alone_at| self.last <= alone_at + MAX_GAP_SECS)
+        hosts.len() <= 1 && alone_at.is_some_and(|alone_at| self.last <= alone_at + MAX_GAP)
     }
 
     /// The problem of this node, which gossip shows as `own`, while there are too many.
-    pub(crate) fn trouble(self, own: &Member, now: u64) -> Option<String> {
-        (self.count >= MIN_DECLARATIONS && now <= self.last + MAX_GAP_SECS).then(|| {
+    pub(crate) fn trouble(self, own: &Member, now: Time) -> Option<String> {
+        (self.count >= MIN_DECLARATIONS && now <= self.last + MAX_GAP).then(|| {
             format!(
                 "{DECLARED_FAILED}: they get no answer at {}; is that an address which they \
                  reach (NODE_ADVERTISE), and is the port open for UDP and TCP?",
@@ -80,29 +82,30 @@ pub(crate) fn refuses_all(roster: &Roster, members: &[Member]) -> Option<String>
 
 #[cfg(test)]
 mod tests {
-    use super::{Declarations, Member, Status};
+    use super::{Declarations, Member, Status, Time};
 
     #[test]
     fn only_a_series_of_declarations_is_a_problem_and_it_ends() {
         let mut declarations = Declarations::default();
-        assert!([10, 11, 12, 40, 300, 330].iter().all(|now| !declarations.add(*now)));
-        assert!(declarations.add(360));
+        assert!([10, 11, 12, 40, 300, 330].iter().all(|now| !declarations.add(Time::from_secs(*now))));
+        assert!(declarations.add(Time::from_secs(360)));
         let name = "node1".to_owned();
         let addr = [10, 9, 9, 9].into();
         let own = Member { name, addr, port: 7946, tags: Default::default(), status: Status::Alive };
-        assert!(declarations.trouble(&own, 460).is_some_and(|text| text.contains(" 10.9.9.9:7946;")));
-        assert_eq!(declarations.trouble(&own, 461), None);
+        assert!(declarations.trouble(&own, Time::from_secs(460)).is_some_and(|text| text.contains(" 10.9.9.9:7946;")));
+        assert_eq!(declarations.trouble(&own, Time::from_secs(461)), None);
     }
 
     #[test]
     fn a_node_is_not_blamed_for_losing_its_only_site() {
-        let declarations = Declarations { count: 3, last: 360 };
+        let declarations = Declarations { count: 3, last: Time::from_secs(360) };
         let mut peers = vec![crate::sample_report::document().peers.remove(0); 2];
-        let verdicts = [Some(350), Some(200), None].map(|alone_at| declarations.may_be_remote(alone_at, &peers));
+        let verdicts = [Some(Time::from_secs(350)), Some(Time::from_secs(200)), None]
+            .map(|alone_at| declarations.may_be_remote(alone_at, &peers));
         assert_eq!(verdicts, [true, false, false]);
         peers[1].endpoint = Some(([203, 0, 113, 2], 51820).into());
-        assert!(!declarations.may_be_remote(Some(350), &peers));
+        assert!(!declarations.may_be_remote(Some(Time::from_secs(350)), &peers));
         peers[1].via = Some("node2".to_owned());
-        assert!(declarations.may_be_remote(Some(350), &peers));
+        assert!(declarations.may_be_remote(Some(Time::from_secs(350)), &peers));
     }
 }

@@ -17,7 +17,7 @@ use mesh::NodeId;
 use namesake::Namesake;
 use node::clock;
 use node::rpc::Problems;
-pub use reasons::{REASON_LIFETIME_SECS, Reason, ReasonKind, Reasons, cause_text};
+pub use reasons::{REASON_LIFETIME, Reason, ReasonKind, Reasons, cause_text};
 
 /// Follows gossip's problems, also after each restart of gossip, until `reasons` has no receiver any more.
 pub async fn follow(own: Own, id: NodeId, reasons: watch::Sender<Reasons>) {
@@ -28,11 +28,11 @@ pub async fn follow(own: Own, id: NodeId, reasons: watch::Sender<Reasons>) {
             reasons.send_if_modified(|reasons| std::mem::take(&mut reasons.declarations) != reasons.declarations);
             while let Ok(problems) = subscription.receive().await {
                 for problem in problems {
-                    reasons.send_if_modified(|reasons| reasons.add(&problem, clock::since_boot()));
+                    reasons.send_if_modified(|reasons| reasons.add(&problem, clock::uptime()));
                     closed_ports::follow(&problem, &reasons);
                     if let Problem::OtherTags(tags) = &problem
                         && let Some(reason) = namesake.check(&own.name, tags, clock::now())
-                        && reasons.send_if_modified(|reasons| reasons.insert(reason.clone(), clock::since_boot()))
+                        && reasons.send_if_modified(|reasons| reasons.insert(reason.clone(), clock::uptime()))
                     {
                         log::warn!("{}", reason.text);
                     }

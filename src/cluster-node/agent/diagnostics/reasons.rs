@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use super::isolation::Declarations;
+use base::Time;
 use base::text::printable;
 use gossip::problem::{Cause, JoinFailure, Problem};
 
-/// A reason is valid for this many seconds: gossip repeats a lasting problem once a minute.
-pub const REASON_LIFETIME_SECS: u64 = 130;
+/// A reason is valid for this long: gossip repeats a lasting problem once a minute.
+pub const REASON_LIFETIME: Duration = Duration::from_secs(130);
 /// Maximum number of reasons of one kind: any node with the cluster's key can make gossip report many.
 pub(super) const MAX_REASONS_PER_KIND: usize = 16;
 
@@ -59,8 +61,8 @@ pub(super) struct Port {
 /// What gossip has reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reasons {
-    /// The reasons, each with the time of its last report, in seconds since boot.
-    reported: BTreeMap<Reason, u64>,
+    /// The reasons, each with the time of its last report.
+    reported: BTreeMap<Reason, Time>,
     /// The ports that are being tested, and whether each has proved to be closed.
     pub(super) ports: BTreeMap<Port, bool>,
     /// How often other nodes have declared this one failed.
@@ -69,8 +71,8 @@ pub struct Reasons {
 
 impl Reasons {
     /// Records a problem. Returns whether the report changes.
-    pub(super) fn add(&mut self, problem: &Problem, now: u64) -> bool {
-        self.reported.retain(|_, reported_at| now.saturating_sub(*reported_at) < REASON_LIFETIME_SECS);
+    pub(super) fn add(&mut self, problem: &Problem, now: Time) -> bool {
+        self.reported.retain(|_, reported_at| now.since(*reported_at) < REASON_LIFETIME);
         match problem {
             Problem::DeclaredFailed => self.declarations.add(now),
             Problem::UdpRestored(member) => {
@@ -82,16 +84,16 @@ impl Reasons {
     }
 
     /// Records a reason. Returns whether it is new.
-    pub(super) fn insert(&mut self, reason: Reason, now: u64) -> bool {
+    pub(super) fn insert(&mut self, reason: Reason, now: Time) -> bool {
         let alike = self.reported.keys().filter(|other| other.kind == reason.kind).count();
         (alike < MAX_REASONS_PER_KIND || self.reported.contains_key(&reason))
             && self.reported.insert(reason, now).is_none()
     }
 
     /// The reasons that are valid at `now`, sorted. Failed joins are included only while this node is `alone`.
-    pub fn current(&self, alone: bool, now: u64) -> Vec<Reason> {
-        let stands = |(reason, reported_at): &(&Reason, &u64)| {
-            now.saturating_sub(**reported_at) < REASON_LIFETIME_SECS && (alone || reason.kind != ReasonKind::Unanswered)
+    pub fn current(&self, alone: bool, now: Time) -> Vec<Reason> {
+        let stands = |(reason, reported_at): &(&Reason, &Time)| {
+            now.since(**reported_at) < REASON_LIFETIME && (alone || reason.kind != ReasonKind::Unanswered)
         };
         self.reported.iter().filter(stands).map(|(reason, _)| reason.clone()).collect()
     }
@@ -152,7 +154,9 @@ pub fn cause_text(cause: &Cause) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::{Cause, JoinFailure, MAX_REASONS_PER_KIND, Problem, REASON_LIFETIME_SECS, ReasonKind, Reasons, reason};
+    use super::{
+        Cause, JoinFailure, MAX_REASONS_PER_KIND, Problem, REASON_LIFETIME, ReasonKind, Reasons, Time, reason,
+    };
 
     fn unknown_key(host: u8) -> Problem {
         Problem::UnknownKey(Some(([10, 0, 0, host], 40522).into()))
@@ -191,26 +195,29 @@ mod tests {
     #[test]
     fn a_reason_stands_for_as_long_as_it_is_reported() {
         let mut reasons = Reasons::default();
-        assert!(reasons.add(&unknown_key(3), 1000) && !reasons.add(&unknown_key(3), 1060));
-        assert!(reasons.add(&failed_join(Cause::TimedOut), 1060));
-        assert_eq!([true, false].map(|alone| reasons.current(alone, 1060).len()), [2, 1]);
-        assert_eq!(reasons.current(true, 1060 + REASON_LIFETIME_SECS), []);
+        assert!(
+            reasons.add(&unknown_key(3), Time::from_secs(1000)) && !reasons.add(&unknown_key(3), Time::from_secs(1060))
+        );
+        assert!(reasons.add(&failed_join(Cause::TimedOut), Time::from_secs(1060)));
+        assert_eq!([true, false].map(|alone| reasons.current(alone, Time::from_secs(1060)).len()), [2, 1]);
+        assert_eq!(reasons.current(true, Time::from_secs(1060) + REASON_LIFETIME), []);
         for host in 0..100 {
-            reasons.add(&unknown_key(host), 1200);
+            reasons.add(&unknown_key(host), Time::from_secs(1200));
         }
-        assert_eq!(reasons.current(true, 1200).len(), MAX_REASONS_PER_KIND);
+        assert_eq!(reasons.current(true, Time::from_secs(1200)).len(), MAX_REASONS_PER_KIND);
         // Many reasons of one kind do not displace a reason of another kind.
-        assert!(reasons.add(&name_conflict(), 1200));
-        assert_eq!(reasons.current(true, 1200)[0].kind, ReasonKind::Name);
+        assert!(reasons.add(&name_conflict(), Time::from_secs(1200)));
+        assert_eq!(reasons.current(true, Time::from_secs(1200))[0].kind, ReasonKind::Name);
     }
 
     #[test]
     fn a_cause_comes_before_what_follows_from_it() {
         let mut reasons = Reasons::default();
         for problem in [failed_join(Cause::Closed), Problem::NoUdp("node2".into()), unknown_key(1), name_conflict()] {
-            assert!(reasons.add(&problem, 1000), "{problem:?}");
+            assert!(reasons.add(&problem, Time::from_secs(1000)), "{problem:?}");
         }
-        let kinds: Vec<ReasonKind> = reasons.current(true, 1000).into_iter().map(|reason| reason.kind).collect();
+        let kinds: Vec<ReasonKind> =
+            reasons.current(true, Time::from_secs(1000)).into_iter().map(|reason| reason.kind).collect();
         assert_eq!(kinds, [ReasonKind::Name, ReasonKind::Key, ReasonKind::Udp, ReasonKind::Unanswered]);
     }
 }

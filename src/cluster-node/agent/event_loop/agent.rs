@@ -10,6 +10,7 @@ use crate::diagnostics::{Reasons, host_firewall};
 use crate::membership::Performer;
 use crate::removal::responder::Responder;
 use crate::{alerts, gossip_client, own_record, shared_config};
+use base::Time;
 use cluster::Reconciler;
 use cluster::membership::Setup;
 use cluster::reconciler::{Event, OwnRecord};
@@ -154,11 +155,11 @@ pub(super) struct Outputs {
     pub hosts_are_current: bool,
     /// An address or route of this host that overlaps the mesh.
     pub overlap: Option<Overlap>,
-    /// The key in the last report, and when it last changed, in seconds since boot.
+    /// The key in the last report, and when it last changed.
     pub key: Option<Fingerprint>,
-    pub key_changed: Option<u64>,
-    /// When the hosts with another key were last probed, in seconds since boot.
-    pub probed: Option<u64>,
+    pub key_changed: Option<Time>,
+    /// When the hosts with another key were last probed.
+    pub probed: Option<Time>,
     pub restores: k3s::etcd::Follower,
     pub lan: LanWatch,
     /// Whether the last write of `last-seen.json` has failed.

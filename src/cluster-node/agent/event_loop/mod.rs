@@ -5,8 +5,9 @@
 mod actions;
 mod agent;
 mod interface;
-pub(crate) mod outputs;
+mod outputs;
 mod path_io;
+pub(crate) mod report;
 
 use std::ops::ControlFlow;
 use std::time::Duration;

@@ -1,23 +1,22 @@
 //! The outputs of the main loop: `/etc/hosts`, peers.json, the supervisor's status text and the log.
 
 use std::net::IpAddr;
-use std::path::Path;
+use std::time::Duration;
 
 use log::{Level, info, log, warn};
 
 use super::agent::Agent;
-use crate::diagnostics::{REASON_LIFETIME_SECS, Reason, ReasonKind, closed_ports, isolation, nat_advice};
-use cluster::{Member, Original, Status};
+use crate::diagnostics::Reason;
 use findings::{Finding, Kind};
+use mesh::keyring::Fingerprint;
 use mesh::overlap::Overlap;
 use node::files::{self, Location};
-use node::report::staleness::Freshness;
-use node::report::{Document, missing};
+use node::report::Document;
 use node::wg::{self, Mode};
-use node::{Paths, clock, notify, underlay};
+use node::{Paths, clock, notify};
 
 /// Minimum interval between probes of the hosts that call this node with another key.
-const PROBE_INTERVAL_SECS: u64 = 30;
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Agent<'_> {
     /// Updates all outputs at the end of an iteration of the event loop.
@@ -27,7 +26,29 @@ impl Agent<'_> {
         }
         self.outputs.hosts_are_current &= !new_members;
         self.update_hosts(!device_failed);
-        self.report(device_failed).await;
+
+        let Some(mut draft) = self.draft_report() else {
+            let status = if device_failed { "waiting for wg0 and gossip" } else { "waiting for gossip" };
+            return self.report_status(status.to_owned());
+        };
+        self.note_key(draft.document.membership.key);
+        self.probe_callers(&draft.reasons);
+
+        self.drop_misleading_reasons(&mut draft.reasons);
+        self.diagnose_conflicts(&mut draft);
+
+        self.follow_restores(&mut draft.document);
+        draft.document.findings.extend(self.unresolved_name());
+        self.follow_lan_address();
+        self.probe_tunnels(&mut draft.document).await;
+
+        let document = self.finish_report(draft);
+        self.write_report(&document);
+        if device_failed {
+            self.report_status(format!("waiting for {}", self.interface));
+        } else {
+            self.report_peers(&document);
+        }
     }
 
     /// Updates the mesh names in `/etc/hosts` while the interface exists (`there`). The command that removes the
@@ -46,75 +67,35 @@ impl Agent<'_> {
         }
     }
 
-    /// Writes peers.json, and reports the status to the supervisor.
-    async fn report(&mut self, failed: bool) {
-        let Some(members) = self.reconciler.members() else {
-            return self
-                .report_status(if failed { "waiting for wg0 and gossip" } else { "waiting for gossip" }.to_owned());
-        };
-        let reconciler = &self.reconciler;
-        let history = self.reconciler.history();
-        let local = reconciler.local();
-        let roster = reconciler.roster();
-        let targets = reconciler.targets();
-        let mut document = Document::new(local, self.node.ula(), self.interface, members, roster, targets);
-        document.since(&history.peer_since);
-        document.paths(reconciler);
-        document.missing = reconciler.sightings().missing().to_vec();
-        document.missing.retain(|member| !reconciler.membership().is_ephemeral(&member.node_id));
-        document.news = Freshness { heard: history.last_reply, silent: history.silent_since };
-        document.overlap.clone_from(&self.outputs.overlap);
-        document.findings.extend(self.copied_disk());
-        document.membership = reconciler.membership().status();
-        document.findings.extend(document.membership.problems().iter().map(|it| Finding::error(Kind::Membership, it)));
-        let shared = self.shares_address(members);
-        document.alone_since = history.alone_since;
-        document.searching = history.alone_since.is_some() && self.node.config.discovery.lan == Some(true);
-        let mut reasons = self.reasons.borrow().current(history.alone_since.is_some(), clock::since_boot());
-        // Gossip mistakes the packets that are lost during a key change for a closed UDP port.
-        let key = document.membership.key;
-        if std::mem::replace(&mut self.outputs.key, key).is_some_and(|before| Some(before) != key) {
-            self.outputs.key_changed = Some(clock::since_boot());
+    /// Records when the cluster's key changes.
+    fn note_key(&mut self, key: Option<Fingerprint>) {
+        let before = std::mem::replace(&mut self.outputs.key, key);
+        if before.is_some() && before != key {
+            self.outputs.key_changed = Some(clock::uptime());
         }
-        if self.outputs.key_changed.is_some_and(|at| clock::since_boot() < at + 2 * REASON_LIFETIME_SECS) {
-            reasons.retain(|reason| reason.kind != ReasonKind::Udp);
-        }
-        // A bootstrap node with an empty disk has no join target to probe, but its old cluster keeps contacting it.
+    }
+
+    /// Probes the hosts that call this node with another key, while it is alone. A bootstrap node with an empty disk
+    /// has no join target to probe, but its old cluster keeps contacting it.
+    fn probe_callers(&mut self, reasons: &[Reason]) {
         let callers: Vec<IpAddr> = reasons.iter().filter_map(|reason| reason.host).collect();
-        let is_due = self.outputs.probed.is_none_or(|at| clock::since_boot() >= at + PROBE_INTERVAL_SECS);
-        if history.alone_since.is_some() && !callers.is_empty() && is_due {
-            self.outputs.probed = Some(clock::since_boot());
+        let is_alone = self.reconciler.history().alone_since.is_some();
+        let is_due = self.outputs.probed.is_none_or(|at| clock::uptime() >= at + PROBE_INTERVAL);
+
+        if is_alone && !callers.is_empty() && is_due {
+            self.outputs.probed = Some(clock::uptime());
             callers.iter().for_each(|host| self.membership.resolve(host.to_string()));
         }
-        if !callers.is_empty() {
-            // Do not report known hosts: a member fetches a missed key by itself, and an expelled node is meant to have
-            // another key.
-            let mut known = reconciler.membership().known_hosts();
-            known.extend(reconciler.pathfinder().translated_addresses());
-            known.extend(roster.verified().map(|peer| IpAddr::V4(peer.record().address)));
-            reasons.retain(|reason| {
-                reason.kind != ReasonKind::Key || reason.host.is_none_or(|host| !known.contains(&host))
-            });
-        }
-        document.lost(&history.lost);
-        match shared {
-            Some(Ok(message)) => document.findings.push(Finding::error(Kind::Mesh, message).with_key("address")),
-            Some(Err(text)) => reasons.push(Reason::new(ReasonKind::Address, text)),
-            None => {}
-        }
-        document.name_conflict = reasons.iter().find(|one| one.kind == ReasonKind::Name).map(|one| one.text.clone());
-        // A copy of a machine's disk also has its name, so the roster cannot recognise it.
-        if document.name_conflict.is_some() && self.paths.appliance_json().exists() {
-            document.findings.push(Finding::warning(Kind::Mesh, SAME_NAME_ADVICE).with_key("name"));
-        }
-        let predecessors = reconciler.sightings().predecessors();
-        if !predecessors.is_empty() && self.config.get(self.paths).is_some_and(|config| config.is_k3s_enabled()) {
-            document.findings.extend(predecessors.iter().map(missing::predecessor));
-        }
-        let restore = self.outputs.restores.follow(self.paths, &self.config, &document);
+    }
+
+    /// Follows a restore of etcd on another server, and adds its warning.
+    fn follow_restores(&mut self, document: &mut Document) {
+        let restore = self.outputs.restores.follow(self.paths, &self.config, document);
         document.findings.extend(restore.map(|message| Finding::warning(Kind::K3s, message).with_key("restore")));
-        let unresolved = self.advertised_name.warning.iter();
-        document.findings.extend(unresolved.map(|message| Finding::warning(Kind::Mesh, message).with_key("advertise")));
+    }
+
+    /// Restarts k3s if the host's LAN address has changed.
+    fn follow_lan_address(&mut self) {
         k3s::lan_address::follow(
             &mut self.outputs.lan,
             self.paths,
@@ -122,55 +103,46 @@ impl Agent<'_> {
             self.node.subnet,
             health::checks::run,
         );
+    }
+
+    /// Adds the state of the interface and its tunnels, and sends the test packets that are due.
+    async fn probe_tunnels(&mut self, document: &mut Document) {
         let link_status = wg::link_status(self.interface, self.node.ula()).await;
-        document.observe(Mode::word(self.link.mode()), link_status, reconciler.observed(), clock::now());
-        self.path_mtu.follow(&mut document);
-        self.host_firewall.report(&mut document);
-        nat_advice::correct(&mut reasons, &document, members, local.record.port, clock::now());
-        reasons.extend(closed_ports::advice(&self.reasons.borrow(), &document, members));
-        reasons.sort();
-        let refusal = isolation::refuses_all(roster, members);
-        document.findings.extend(refusal.map(|message| Finding::error(Kind::Mesh, message).with_key("refusal")));
-        let own = members.iter().find(|member| member.name == self.node.name).filter(|_| self.link.mode().is_some());
-        let declarations = self.reasons.borrow().declarations;
-        if let Some(effect) = own.and_then(|own| declarations.trouble(own, clock::since_boot())) {
-            let cause = reasons.iter().find(|reason| matches!(reason.kind, ReasonKind::Name | ReasonKind::Address));
-            let behind_nat = reasons.iter().find(|reason| reason.kind == ReasonKind::Udp && reason.member.is_none());
-            let explained = |reason: &Reason| format!("{}: {}", isolation::DECLARED_FAILED, reason.text);
-            match cause.or(behind_nat) {
-                None if declarations.may_be_remote(history.lost_all_at, &document.peers) => {
-                    document
-                        .findings
-                        .push(Finding::warning(Kind::Mesh, isolation::LOSING_EACH_OTHER).with_key("gossip"));
-                }
-                cause => document
-                    .findings
-                    .push(Finding::error(Kind::Mesh, cause.map_or(effect, explained)).with_key("gossip")),
-            }
+        document.observe(Mode::word(self.link.mode()), link_status, self.reconciler.observed(), clock::now());
+
+        self.path_mtu.follow(document);
+        self.host_firewall.report(document);
+    }
+
+    /// Writes peers.json, if it has changed.
+    fn write_report(&mut self, document: &Document) {
+        let text = serde_json::to_string_pretty(document).unwrap_or_default() + "\n";
+        if text == self.outputs.peers_json {
+            return;
         }
-        document.reasons = reasons.into_iter().map(|reason| reason.text).collect();
-        let (peers, connected) = document.counts();
+
         let path = self.paths.peers_json();
-        let text = serde_json::to_string_pretty(&document).unwrap_or_default() + "\n";
-        if text != self.outputs.peers_json {
-            match files::replace(&path, &text, false, Location::Run) {
-                Ok(()) => self.outputs.peers_json = text,
-                Err(error) => warn!("unable to write {}: {error}; 'node-agent peers' shows what was", path.display()),
-            }
+        match files::replace(&path, &text, false, Location::Run) {
+            Ok(()) => self.outputs.peers_json = text,
+            Err(error) => warn!("unable to write {}: {error}; 'node-agent peers' shows what was", path.display()),
         }
-        if failed {
-            return self.report_status(format!("waiting for {}", self.interface));
-        }
-        let status = if history.silent_since.is_some() {
+    }
+
+    /// Tells the supervisor the number of peers. The first call also reports readiness.
+    fn report_peers(&mut self, document: &Document) {
+        let (peers, connected) = document.counts();
+        let status = if self.reconciler.history().silent_since.is_some() {
             "waiting for gossip".to_owned()
         } else {
             format!("{peers} peers, {connected} connected")
         };
-        if !std::mem::replace(&mut self.outputs.ready, true) {
-            self.outputs.status.clone_from(&status);
-            return notify::ready(&status);
+
+        if self.outputs.ready {
+            return self.report_status(status);
         }
-        self.report_status(status);
+        self.outputs.ready = true;
+        notify::ready(&status);
+        self.outputs.status = status;
     }
 
     /// Checks whether an address or route of this host overlaps the mesh, and logs a change.
@@ -189,43 +161,6 @@ impl Agent<'_> {
         self.outputs.overlap = found;
     }
 
-    /// Checks whether another live node announces the same address and port. `Ok`: this host does not have that
-    /// address, so this node is misconfigured. `Err`: the other node is misconfigured, which explains why it fails
-    /// repeatedly.
-    fn shares_address(&self, members: &[Member]) -> Option<Result<String, String>> {
-        let own = members.iter().find(|member| member.name == self.node.name)?;
-        let address = |member: &Member| (member.addr.to_canonical(), member.port);
-        // Nodes behind different routers may have the same private address.
-        let is_behind_nat =
-            self.reconciler.public_address().is_some() && underlay::own().contains(&own.addr.to_canonical());
-        let same = |member: &&Member| {
-            member.name != own.name
-                && member.status == Status::Alive
-                && address(member) == address(own)
-                && !is_behind_nat
-        };
-        let other = &members.iter().find(same)?.name;
-        let at = own.addr.to_canonical();
-        if underlay::own().contains(&at) {
-            return Some(Err(format!(
-                "{other} announces {at}, which is this host's address: correct NODE_ADVERTISE there"
-            )));
-        }
-        Some(Ok(format!(
-            "this node announces {at}, which is the address of {other}, so the others do not reach it: set NODE_ADVERTISE to an address of \
-             this host, or take it away, then type: initctl restart identity gossip node-agent"
-        )))
-    }
-
-    /// The error if this node's disk is a copy of another's.
-    fn copied_disk(&self) -> Option<Finding> {
-        let Original { name, addr } = self.reconciler.roster().original()?;
-        let text =
-            format!("this node has the identity of {name}, which is up at {addr}: its disk is a copy of that one");
-        let remedy = format!("type here: {}", advice(self.paths, &self.node.config.identity.path));
-        Some(Finding::error(Kind::Mesh, text).with_key("copy").with_remedy(remedy))
-    }
-
     /// Reports the status to the supervisor, if it has changed.
     fn report_status(&mut self, status: String) {
         if status != self.outputs.status {
@@ -241,19 +176,6 @@ impl Agent<'_> {
             self.outputs.last_message = text;
         }
     }
-}
-
-/// The warning on both machines that have one name.
-pub const SAME_NAME_ADVICE: &str = "two machines have this name; if one is a copy of the other's disk, type on the copy: \
-                                    node-agent new-identity; otherwise change discovery.node_name on one";
-
-/// The command line that gives a copy of a disk its own identity. `identity` is the path of identity.json.
-pub fn advice(paths: &Paths, identity: &Path) -> String {
-    if paths.appliance_json().exists() {
-        return "node-agent new-identity".to_owned();
-    }
-    let identity = paths.resolve(identity);
-    format!("mv {0} {0}.copied && initctl restart identity wg0 gossip node-agent", identity.display())
 }
 
 /// Stores which jobs have failed, for the next boot. A disk that takes no writes is a finding of its own.

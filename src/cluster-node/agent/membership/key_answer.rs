@@ -3,9 +3,9 @@
 use node::rpc::codec::KeyAnswer;
 
 /// The number of nodes if the step succeeded on all, otherwise an error that names the others.
-pub(crate) fn all_done(answer: &KeyAnswer) -> Result<u64, String> {
+pub(crate) fn all_done(answer: &KeyAnswer) -> base::Result<u64> {
     let done = answer.answered.saturating_sub(answer.failed);
-    if done == answer.nodes { Ok(done) } else { Err(partial_failure(answer)) }
+    if done == answer.nodes { Ok(done) } else { Err(partial_failure(answer).into()) }
 }
 
 /// The error for a step that failed on some nodes: their number, and their messages.

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use super::direct::RECONNECT_DELAY;
 use super::mailbox::Mailbox;
 use crate::gossip_client::Own;
+use base::Context;
 use base::text::printable;
 use cluster::membership::{Action, Event};
 use mesh::{Expelled, expelled};
@@ -80,18 +81,19 @@ async fn listen(mut client: Client, paths: &Paths, own: &Own, mailbox: &Mailbox)
             let refusal = obey(own, mailbox, question.payload).await.err();
             let refusal =
                 refusal.inspect(|cause| warn!("unable to take an order to expel a node: {cause}; nothing was changed"));
-            refusal.map_or_else(|| DONE.to_owned(), |cause| cause.chars().take(MAX_ANSWER_BYTES / 4).collect())
+            refusal
+                .map_or_else(|| DONE.to_owned(), |cause| cause.to_string().chars().take(MAX_ANSWER_BYTES / 4).collect())
         };
         client.respond(question.id, answer.as_bytes()).await?;
     }
 }
 
-async fn obey(own: &Own, mailbox: &Mailbox, sealed: Vec<u8>) -> Result<(), String> {
+async fn obey(own: &Own, mailbox: &Mailbox, sealed: Vec<u8>) -> base::Result<()> {
     let Some(Action::AnswerOrder(_, step)) = mailbox.ask(|ticket| Event::Order(ticket, sealed)).await else {
-        return Err("node-agent is ending".to_owned());
+        return Err("node-agent is ending".into());
     };
     let Some((step, key)) = step? else { return Ok(()) };
     // A serf agent closes the connection at this request, and the answer must still be sent on the first one.
     let done = async { Client::connect(&own.rpc, &own.password).await?.own_key(step.word(), &key.text()).await };
-    done.await.map_err(|error| format!("its gossip does not take the key: {error}"))
+    done.await.context("its gossip does not take the key")
 }

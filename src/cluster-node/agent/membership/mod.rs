@@ -25,7 +25,7 @@ use node::{Failure, Node, Paths, random};
 /// Loads the initial state of this node's membership state machine.
 pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     let Some(primary) = node.keyring.keys().find_map(Secret::new) else {
-        let cause = serf_config::gossip_key(&node.config).err().unwrap_or_default();
+        let cause = serf_config::gossip_key(&node.config).err().map(String::from).unwrap_or_default();
         return Err(Failure::configuration(format!("unable to start: {cause}")));
     };
     let lost = || {
@@ -192,7 +192,7 @@ async fn set_key(own: &Own, step: KeyUse, key: &Secret, keyring: &std::path::Pat
     }
 }
 
-async fn broadcast(own: &Own, step: KeyStep, key: &Secret) -> Result<(), String> {
+async fn broadcast(own: &Own, step: KeyStep, key: &Secret) -> base::Result<()> {
     let asked = async { Client::connect(&own.rpc, &own.password).await?.keys(Some(step), &key.text()).await };
-    key_answer::all_done(&asked.await.map_err(|error| error.to_string())?).map(drop)
+    key_answer::all_done(&asked.await.map_err(base::Error::new)?).map(drop)
 }

@@ -82,7 +82,7 @@ impl Source {
     /// Opens the file, or downloads the URL.
     pub fn open(self, paths: &Paths, route: Route, progress: &mut dyn FnMut(Transfer)) -> Result<UpgradeFile, Failure> {
         let file = match self.url() {
-            Some(url) => download(paths, url, route, progress),
+            Some(url) => download(paths, url, route, progress).map_err(String::from),
             None => File::open(&self.whole).map_err(|error| unreadable(&error)),
         };
         let upgrade = UpgradeFile { file: file.map_err(|cause| refused(&self.name, cause))?, source: self };

@@ -7,6 +7,7 @@
 //! of 0.2.0 replicate them, and post nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -24,13 +25,13 @@ pub(super) const FLAP_WEIGHT: u8 = 2;
 const FLAPPING_WEIGHT: u8 = 4 * FLAP_WEIGHT;
 /// In multiples of `after`: how long a fault has to be absent until its returns are forgotten, and until one that has
 /// returned counts as ended.
-const CALM_FACTOR: u64 = 3;
-const RELAPSE_FACTOR: u64 = 6;
+const CALM_FACTOR: u32 = 3;
+const RELAPSE_FACTOR: u32 = 6;
 /// Nodes of 0.2.0 cut the text of an entry here. A longer one would make the journals differ for ever.
 const MAX_TEXT_CHARS: usize = 300;
 /// The open faults are listed again after this time, which is entered in steps.
-const REMINDER_INTERVAL_MS: u64 = 24 * 3_600_000;
-const REMINDER_STEP_MS: u64 = 15 * 60_000;
+const REMINDER_INTERVAL: Duration = Duration::from_hours(24);
+const REMINDER_STEP: Duration = Duration::from_mins(15);
 /// The kinds of the entries that are no findings.
 const MUTE: &str = "mute";
 const REMINDER: &str = "reminder";
@@ -75,7 +76,8 @@ pub struct Entry {
     /// Whether the fault was there in the last round.
     pub(super) is_present: bool,
     /// How long it has been there, or absent. It stops growing when that no longer matters.
-    pub(super) for_ms: u64,
+    #[serde(rename = "for_ms", with = "base::time::millis")]
+    pub(super) lasted: Duration,
     /// The weights of its recent starts.
     pub(super) flaps: u8,
     /// The node that has it.
@@ -128,18 +130,18 @@ impl Entry {
     }
 
     /// The fault is there. `weight` counts if it has just begun.
-    pub(super) fn see(&mut self, node: &str, text: &str, weight: u8, elapsed_ms: u64, after_ms: u64) {
+    pub(super) fn see(&mut self, node: &str, text: &str, weight: u8, elapsed: Duration, after: Duration) {
         if std::mem::replace(&mut self.is_present, true) {
-            self.for_ms = self.for_ms.saturating_add(elapsed_ms);
+            self.lasted = self.lasted.saturating_add(elapsed);
             // A fault that has become permanent no longer flaps.
-            if self.for_ms >= RELAPSE_FACTOR * after_ms {
+            if self.lasted >= after.saturating_mul(RELAPSE_FACTOR) {
                 self.flaps = self.flaps.min(FLAP_WEIGHT);
             }
             if self.flaps <= FLAP_WEIGHT {
-                self.for_ms = self.for_ms.min(after_ms);
+                self.lasted = self.lasted.min(after);
             }
         } else {
-            self.for_ms = 0;
+            self.lasted = Duration::ZERO;
             self.flaps = self.flaps.saturating_add(weight);
         }
         node.clone_into(&mut self.node);
@@ -149,29 +151,32 @@ impl Entry {
     }
 
     /// The fault is not there.
-    pub(super) fn miss(&mut self, elapsed_ms: u64, after_ms: u64) {
+    pub(super) fn miss(&mut self, elapsed: Duration, after: Duration) {
         let was_present = std::mem::take(&mut self.is_present);
-        self.for_ms =
-            if was_present { 0 } else { self.for_ms.saturating_add(elapsed_ms).min(RELAPSE_FACTOR * after_ms) };
-        if !self.is_open() && self.for_ms >= CALM_FACTOR * after_ms {
+        self.lasted = if was_present {
+            Duration::ZERO
+        } else {
+            self.lasted.saturating_add(elapsed).min(after.saturating_mul(RELAPSE_FACTOR))
+        };
+        if !self.is_open() && self.lasted >= after.saturating_mul(CALM_FACTOR) {
             self.close();
         }
     }
 
     /// No node was able to look for the fault. One that is untold loses that time, so that no stale one is posted.
-    pub(super) fn doubt(&mut self, elapsed_ms: u64, after_ms: u64) {
+    pub(super) fn doubt(&mut self, elapsed: Duration, after: Duration) {
         if self.is_open() {
             return;
         }
 
-        if self.is_present && self.for_ms > 0 {
-            self.for_ms = self.for_ms.min(after_ms).saturating_sub(elapsed_ms);
+        if self.is_present && !self.lasted.is_zero() {
+            self.lasted = self.lasted.min(after).saturating_sub(elapsed);
         } else if self.is_present {
             // If it is seen again, that is no new start.
             self.is_present = false;
             self.flaps = self.flaps.saturating_sub(FLAP_WEIGHT);
         } else {
-            self.miss(elapsed_ms, after_ms);
+            self.miss(elapsed, after);
         }
     }
 
@@ -184,19 +189,19 @@ impl Entry {
     /// Whether the change from `old` is worth a write. Of the times only that of an untold fault is.
     fn must_be_stored(&self, old: Option<&Entry>) -> bool {
         self.is_present && !self.is_open()
-            || old.is_none_or(|old| *self != Entry { version: self.version, for_ms: self.for_ms, ..old.clone() })
+            || old.is_none_or(|old| *self != Entry { version: self.version, lasted: self.lasted, ..old.clone() })
     }
 
-    /// What the owner has to be told if faults count after `after_ms`.
-    pub(super) fn news(&self, subject: &Subject, after_ms: u64) -> Option<News> {
-        let hold_ms = if self.flaps > FLAP_WEIGHT { RELAPSE_FACTOR * after_ms } else { after_ms };
+    /// What the owner has to be told if faults count after `after`.
+    pub(super) fn news(&self, subject: &Subject, after: Duration) -> Option<News> {
+        let hold = if self.flaps > FLAP_WEIGHT { after.saturating_mul(RELAPSE_FACTOR) } else { after };
         // The pause between two checks of a disk has delayed its fault already.
         let is_urgent = subject.kind == Kind::Smart;
         match (self.is_open(), self.is_present) {
             _ if self.is_event => (self.posts == 0).then_some(News::Event),
-            (false, true) if self.for_ms >= after_ms || is_urgent => Some(News::Fault),
+            (false, true) if self.lasted >= after || is_urgent => Some(News::Fault),
             (false, true) if self.flaps >= FLAPPING_WEIGHT => Some(News::Flapping),
-            (true, false) if self.for_ms >= hold_ms => Some(News::Recovery),
+            (true, false) if self.lasted >= hold => Some(News::Recovery),
             _ => None,
         }
     }
@@ -227,7 +232,7 @@ pub(super) struct Journal {
     /// The sum of the digests of the entries.
     digest: u32,
     /// The time that the reminder's entry lacks. Each change of that costs a datagram to every node with a URL.
-    unentered_ms: u64,
+    unentered: Duration,
     pub(super) is_unsaved: bool,
 }
 
@@ -355,20 +360,20 @@ impl Journal {
     }
 
     /// Counts the time for which a fault has been open without a reminder.
-    pub(super) fn age(&mut self, elapsed_ms: u64) {
+    pub(super) fn age(&mut self, elapsed: Duration) {
         if !self.faults().any(|(_, entry)| entry.is_open()) {
             return self.restart_reminder();
         }
 
-        self.unentered_ms += elapsed_ms;
-        let lacking_ms = REMINDER_INTERVAL_MS.saturating_sub(self.since_reminder_ms());
-        if self.unentered_ms >= REMINDER_STEP_MS.min(lacking_ms) {
-            let elapsed_ms = std::mem::take(&mut self.unentered_ms);
+        self.unentered = self.unentered.saturating_add(elapsed);
+        let lacking = REMINDER_INTERVAL.saturating_sub(self.since_reminder());
+        if self.unentered >= REMINDER_STEP.min(lacking) {
+            let elapsed = std::mem::take(&mut self.unentered);
             self.update(&Subject::of_journal(REMINDER, ""), |entry| {
-                let for_ms = entry.for_ms.saturating_add(elapsed_ms).min(REMINDER_INTERVAL_MS);
+                let lasted = entry.lasted.saturating_add(elapsed).min(REMINDER_INTERVAL);
                 entry.is_event = true;
                 entry.posts = entry.posts.max(1);
-                entry.for_ms = for_ms;
+                entry.lasted = lasted;
             });
             // Only the sender stores the step, which spares the disks of the others.
             self.is_unsaved = true;
@@ -377,23 +382,23 @@ impl Journal {
 
     /// Another node counts the time from now on.
     pub(super) fn stop_aging(&mut self) {
-        self.unentered_ms = 0;
+        self.unentered = Duration::ZERO;
     }
 
-    fn since_reminder_ms(&self) -> u64 {
-        self.entries.get(&Subject::of_journal(REMINDER, "")).map_or(0, |entry| entry.for_ms)
+    fn since_reminder(&self) -> Duration {
+        self.entries.get(&Subject::of_journal(REMINDER, "")).map_or(Duration::ZERO, |entry| entry.lasted)
     }
 
     pub(super) fn is_reminder_due(&self) -> bool {
-        self.since_reminder_ms() >= REMINDER_INTERVAL_MS
+        self.since_reminder() >= REMINDER_INTERVAL
     }
 
     fn restart_reminder(&mut self) {
-        self.unentered_ms = 0;
-        if self.since_reminder_ms() > 0 {
+        self.unentered = Duration::ZERO;
+        if !self.since_reminder().is_zero() {
             self.update(&Subject::of_journal(REMINDER, ""), |it| {
                 it.posts = it.posts.saturating_add(1);
-                it.for_ms = 0;
+                it.lasted = Duration::ZERO;
             });
         }
     }

@@ -13,6 +13,7 @@ pub mod machine;
 pub mod message;
 mod observation;
 pub mod post;
+mod requests;
 pub mod smart;
 pub mod status;
 pub mod url_owners;

@@ -1,6 +1,7 @@
 //! Enters the result of a round into the journal, and decides which node is to blame.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::health::Health;
 use super::journal::{Entry, FLAP_WEIGHT, Journal, MAX_ENTRIES, Subject};
@@ -15,8 +16,8 @@ pub(super) struct Round<'a> {
     /// The answers, by the names of their nodes.
     pub answers: &'a BTreeMap<String, Health>,
     /// The time since the previous round of any sender.
-    pub elapsed_ms: u64,
-    pub after_ms: u64,
+    pub elapsed: Duration,
+    pub after: Duration,
 }
 
 /// A finding and its node.
@@ -50,13 +51,13 @@ impl Round<'_> {
         for (subject, Seen { node, finding, weight, .. }) in seen.into_iter().take(MAX_ENTRIES / 2) {
             let message = if finding.is_error() { format!("{ERROR_PREFIX}{finding}") } else { finding.to_string() };
             if !finding.is_event {
-                journal.update(&subject, |entry| entry.see(node, &message, weight, self.elapsed_ms, self.after_ms));
+                journal.update(&subject, |entry| entry.see(node, &message, weight, self.elapsed, self.after));
             } else if !journal.entries().contains_key(&subject) {
                 journal.update(&subject, |entry| *entry = Entry::event(node, &message));
             }
             messages.insert(subject, message);
         }
-        journal.age(self.elapsed_ms);
+        journal.age(self.elapsed);
 
         if journal.entries().len() > MAX_ENTRIES {
             // An event that is dropped while it is still seen would be reported again.
@@ -76,9 +77,9 @@ impl Round<'_> {
     fn miss(&self, subject: &Subject, entry: &mut Entry) {
         if subject.kind.is_of_kubernetes() {
             if self.has_inspected(&subject.kind) {
-                entry.miss(self.elapsed_ms, self.after_ms);
+                entry.miss(self.elapsed, self.after);
             } else {
-                entry.doubt(self.elapsed_ms, self.after_ms);
+                entry.doubt(self.elapsed, self.after);
             }
             return;
         }
@@ -99,15 +100,15 @@ impl Round<'_> {
             Kind::K3s if subject.node.is_empty() && self.has_inspected(&Kind::Kubernetes) => true,
             // A node that still runs no pods has not recovered because the cause is another one now.
             Kind::K3s if entry.is_open() && answer.is_some_and(Health::runs_no_pods) => {
-                entry.for_ms = 0;
+                entry.lasted = Duration::ZERO;
                 false
             }
             _ => answer.is_some_and(|health| !health.is_partial),
         };
         if has_ended || matches!(member.presence, Presence::Left | Presence::Lost) && !entry.is_open() {
-            entry.miss(self.elapsed_ms, self.after_ms);
+            entry.miss(self.elapsed, self.after);
         } else {
-            entry.doubt(self.elapsed_ms, self.after_ms);
+            entry.doubt(self.elapsed, self.after);
         }
     }
 

@@ -1,13 +1,15 @@
 //! What a node knows of the cluster and of its own configuration, as far as alerts depend on it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::membership::Standing;
+use crate::span::divided;
 use crate::{Reconciler, Status};
 use mesh::record::{self, SOFTWARE_TAG};
 
 /// The longest interval of the rounds.
-const MAX_INTERVAL_MS: u64 = 60_000;
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// A fault is seen in at least this many rounds before it is reported.
 const MIN_ROUNDS: u64 = 5;
 
@@ -19,15 +21,15 @@ pub struct Settings {
     /// Whether it has a URL for heartbeats.
     pub has_heartbeat: bool,
     /// How long a fault lasts before it is reported.
-    pub after_ms: u64,
+    pub after: Duration,
     /// Changes with the URLs. The failures of the previous ones are then forgotten.
     pub urls_digest: u64,
 }
 
 impl Settings {
     /// The interval of the rounds.
-    pub fn interval_ms(&self) -> u64 {
-        (self.after_ms / MIN_ROUNDS).clamp(1, MAX_INTERVAL_MS)
+    pub fn interval(&self) -> Duration {
+        divided(self.after, MIN_ROUNDS).clamp(Duration::from_millis(1), MAX_INTERVAL)
     }
 }
 

@@ -285,7 +285,8 @@ impl Membership {
         self.contacts.sync_due_ms = Some(self.now.boot_ms + pause_ms);
         self.reached(self.now.boot_ms + pause_ms);
         if let Some(key) = keys.get(index) {
-            (self.contacts.sync_started_ms, self.contacts.syncs) = (Some(self.now.boot_ms), self.contacts.syncs + 1);
+            self.contacts.sync_started_ms = Some(self.now.boot_ms);
+            self.contacts.syncs += 1;
             self.contacts.peers.entry(*key).or_default().push = true;
         }
     }

@@ -26,13 +26,13 @@ pub enum Event {
     /// A command of the owner. [`Action::Reply`] answers it.
     Command(Ticket, Command),
     /// The answer to [`Action::Store`], which the caller passes before it asks for the next action.
-    Stored(Result<(), String>),
+    Stored(base::Result<()>),
     /// The stored state was removed, because the node was given the key of another cluster.
     Reset,
     /// The answer to [`Action::SetKey`].
     KeySet(KeySet),
     /// The answer to [`Action::Broadcast`]. The error is the message that names the nodes on which the step failed.
-    Broadcast(Result<(), String>),
+    Broadcast(base::Result<()>),
     /// The answer to [`Action::Order`] from the node with this name. The error is its cause; `None` for no answer.
     Ordered(String, Result<(), Option<String>>),
     /// A sealed order from `node-agent expel` of version 7fafa6c. [`Action::AnswerOrder`] answers it.
@@ -67,7 +67,7 @@ pub enum Action {
     Order(String, Vec<u8>),
     /// Answer an order. With `Ok`, first take the step in this node's gossip, if there is one. `Err` has the reason for
     /// a refusal.
-    AnswerOrder(Ticket, Result<Option<(OrderStep, Secret)>, String>),
+    AnswerOrder(Ticket, base::Result<Option<(OrderStep, Secret)>>),
     /// Have gossip join this address, which has the same key now.
     Join(SocketAddr),
     /// Have gossip show the failed member with this name as left.

@@ -1,5 +1,8 @@
-//! Tells a member that its record is older than one that was seen. After a restore from a backup or a snapshot, neither
-//! its files nor its clock say which generation it has reached.
+//! Tells a member that its record has a lower generation than one that it published before.
+//!
+//! A node that is restored from a backup or a snapshot has lost its last generation, and its clock may be behind. Its
+//! peers refuse its record as outdated. They report the highest generation that they have seen, so that the node can
+//! sign a record with a higher one.
 
 use std::collections::BTreeMap;
 
@@ -7,20 +10,22 @@ use super::Membership;
 use super::message::Report;
 use mesh::{NodeId, WgKey};
 
-/// No clock yields a higher generation. A longer number from a hostile member would push other tags out of the record.
+/// A reported generation above this limit is ignored. Generations derive from the clock, and stay below it. The size of
+/// the gossip tags is limited, so a number with more digits would displace other tags.
 const MAX_GENERATION: u64 = 9_000_000_000;
 
-/// The generations that records have to exceed.
+/// The highest generations seen. The next record of each node needs a higher one to be accepted.
 #[derive(Debug, Default)]
 pub(super) struct Generations {
-    /// For each member whose record this node refuses as an old one.
+    /// By member, for the members whose current record this node refuses as outdated.
     others: BTreeMap<NodeId, u64>,
-    /// For this node, as its peers have reported it.
+    /// The highest generation of this node that a peer has reported.
     own: Option<u64>,
 }
 
 impl Membership {
-    /// Takes the newest known generations of the members with an old record, and tells those that are new among them.
+    /// Sets the members with an outdated record, each with its highest generation seen. Schedules a report to each
+    /// member that was not outdated before.
     pub(crate) fn set_outdated(&mut self, outdated: BTreeMap<NodeId, u64>) {
         let new = outdated.keys().filter(|node| !self.generations.others.contains_key(node));
         for wireguard in Vec::from_iter(new.filter_map(|node| Some(self.ledger.join_of(node)?.wireguard))) {
@@ -30,7 +35,8 @@ impl Membership {
         self.generations.others = outdated;
     }
 
-    /// Asks the members, because no tunnel works. They may refuse this node's record, and be unable to call it through NAT.
+    /// Starts an exchange with the members. Call it when no tunnel works: they may be refusing this node's record as
+    /// outdated, and NAT may keep them from connecting to this node to report that.
     pub(crate) fn ask_peers(&mut self) {
         self.contacts.resync(self.now.boot_ms);
         self.changed = true;

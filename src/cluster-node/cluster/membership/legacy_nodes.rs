@@ -42,7 +42,7 @@ pub(super) struct LegacyState {
     /// The last of Serf's steps that every node has taken for the target.
     broadcast: Option<KeyStep>,
     /// Why the last broadcast has failed.
-    failure: Option<String>,
+    failure: Option<base::Error>,
     /// No further broadcast begins before this time.
     retry_ms: u64,
     /// The orders for the target, by the name of their receiver.
@@ -173,7 +173,7 @@ impl Membership {
     }
 
     /// Handles the result of a broadcast.
-    pub(super) fn broadcast_ended(&mut self, result: Result<(), String>) {
+    pub(super) fn broadcast_ended(&mut self, result: base::Result<()>) {
         let Some((step, key)) = self.legacy.broadcasting.take() else { return };
         if self.target_key().is_some_and(|target| *target.id() == key) {
             let pause_ms = if result.is_ok() { 0 } else { RETRY_MS };
@@ -244,7 +244,7 @@ impl Membership {
             let strangers = self.eavesdroppers();
             return Some(match &self.legacy.failure {
                 _ if !strangers.is_empty() && self.primary() != key => Wait::Strangers { nodes: strangers },
-                Some(cause) => Wait::Refusal { cause: cause.clone() },
+                Some(cause) => Wait::Refusal { cause: cause.to_string() },
                 None => {
                     Wait::Older { nodes: nodes.into_iter().chain(self.serf_agents().into_iter().cloned()).collect() }
                 }
@@ -260,13 +260,13 @@ impl Membership {
     }
 
     /// Validates an order of a legacy node, and records its expulsion. Returns the step for this node's gossip.
-    pub(super) fn handle_order(&mut self, bytes: &[u8]) -> Result<Option<(OrderStep, Secret)>, String> {
+    pub(super) fn handle_order(&mut self, bytes: &[u8]) -> base::Result<Option<(OrderStep, Secret)>> {
         let (from, text) = sealed::open(&self.identity, bytes).ok_or("it is not for this node, or was changed")?;
         let orderer = self.ledger.member_with(from).ok_or("it comes from no node of the cluster")?.node.clone();
         let Order { step, key, expelled } = Order::parse(&text).ok_or("it cannot be read")?;
         let is_target = key.is_some() && key.as_ref() == self.target_key();
         if key.is_some() && !is_target && !self.is_settled() {
-            return Err("another change of the key is under way, and ends by itself".to_owned());
+            return Err("another change of the key is under way, and ends by itself".into());
         }
         if let Some(expulsion) = expelled.filter(|one| !self.ledger.is_expelled(&one.node_id)) {
             self.legacy.imports.push(Import { expulsion, source: Some(orderer.clone()) });

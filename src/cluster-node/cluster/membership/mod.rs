@@ -412,7 +412,7 @@ impl Membership {
         reached
     }
 
-    fn written(&mut self, result: Result<(), String>) {
+    fn written(&mut self, result: base::Result<()>) {
         match (result, self.storage.failure.take()) {
             (Ok(()), None) => {}
             (Ok(()), Some(_)) => self.log(Level::Info, "the state of the cluster is stored again".to_owned()),
@@ -420,7 +420,7 @@ impl Membership {
                 if before.is_none() {
                     self.log(Level::Warn, format!("{cause}; it counts until this node restarts, and is tried again"));
                 }
-                self.storage = Storage { outdated: true, failure: Some((cause, self.now.boot_ms)) };
+                self.storage = Storage { outdated: true, failure: Some((cause.to_string(), self.now.boot_ms)) };
             }
         }
     }

@@ -194,19 +194,19 @@ impl Stored {
     }
 
     /// Parses the file. The error never contains a value, which may be a key.
-    pub fn parse(bytes: &[u8]) -> Result<Stored, String> {
+    pub fn parse(bytes: &[u8]) -> base::Result<Stored> {
         let stored: Stored = serde_json::from_slice(bytes)
             .map_err(|error| format!("line {}, column {}: not the state of a cluster", error.line(), error.column()))?;
         if stored.version != VERSION {
-            return Err(format!("it is of version {}, not {VERSION}", stored.version));
+            base::bail!("it is of version {}, not {VERSION}", stored.version);
         }
         let summed = positions(bytes, CHECKSUM).next_back().and_then(|at| bytes.split_at_checked(at));
         if summed.is_some_and(|(content, rest)| field(rest, "checksum") != Some(Digest::of([content]))) {
-            return Err("its checksum is wrong".to_owned());
+            return Err("its checksum is wrong".into());
         }
         // A file of version 0.1.0 has no checksum, but it has the fingerprint of its key.
         if !stored.former.contains(&stored.key.fingerprint()) {
-            return Err("its key does not match the stored fingerprint".to_owned());
+            return Err("its key does not match the stored fingerprint".into());
         }
         Ok(stored)
     }
@@ -220,7 +220,7 @@ impl Stored {
         let cause = match Stored::parse(bytes) {
             Ok(stored) if is_authentic(&stored) => return (stored, None),
             Ok(_) => "a statement does not match its signature".to_owned(),
-            Err(cause) => cause,
+            Err(cause) => cause.to_string(),
         };
         (Stored::salvage(bytes, primary), Some(cause))
     }

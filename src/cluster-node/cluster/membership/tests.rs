@@ -412,7 +412,7 @@ fn the_stored_format_stays_readable() {
     );
     let (released, _) = text.split_once(",\"checksum\"").unwrap();
     assert_eq!(Stored::load(format!("{released}}}").as_bytes(), &key(7)), (read.clone(), None));
-    let damaged = Stored::parse(text.replace("\"key\":\"Bw", "\"key\":\"!w").as_bytes()).unwrap_err();
+    let damaged = Stored::parse(text.replace("\"key\":\"Bw", "\"key\":\"!w").as_bytes()).unwrap_err().to_string();
     assert!(damaged.starts_with("line 1, column ") && !damaged.contains("wcH"), "{damaged}");
 
     // The key 7 is the cluster's first one.

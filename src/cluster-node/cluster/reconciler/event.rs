@@ -71,7 +71,7 @@ pub enum Event {
     /// An action on the device has failed, and the caller has closed the device.
     DeviceFailed(DeviceFailure),
     /// The answer to [`Action::FilterGuests`]. The error has the cause and the remedy.
-    GuestsFiltered(Result<(), String>),
+    GuestsFiltered(base::Result<()>),
     /// The answer to [`Action::Report`].
     Reported,
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Now;
 use crate::{Roster, Status};
+use base::Time;
 use mesh::WgKey;
 use mesh::peers::Observed;
 
@@ -18,8 +19,8 @@ pub struct History {
     pub silent_since: Option<u64>,
     /// Since when no other node has answered, in seconds since boot; `None` if one answers.
     pub alone_since: Option<u64>,
-    /// When this node last had failed peers and no living one, in seconds since boot.
-    pub lost_all_at: Option<u64>,
+    /// When this node last had failed peers and no living one.
+    pub lost_all_at: Option<Time>,
     /// When each member became a peer, by name, in seconds since 1970.
     pub peer_since: BTreeMap<String, u64>,
     /// The state of the tunnels to members that gossip has lost, by name.
@@ -41,7 +42,7 @@ impl History {
         let since = |name: &String| (name.clone(), self.peer_since.get(name).copied().unwrap_or(now.unix_secs()));
         self.peer_since = roster.verified().map(|peer| since(&peer.record().name)).collect();
         if alone && roster.verified().any(|peer| peer.status() == Status::Failed) {
-            self.lost_all_at = Some(now.boot_secs());
+            self.lost_all_at = Some(now.whole_seconds().boot());
         }
         self.alone_since = alone.then(|| self.alone_since.unwrap_or(now.boot_secs()));
         self.last_reply = Some(now.boot_secs());

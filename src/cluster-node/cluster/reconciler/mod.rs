@@ -242,7 +242,7 @@ impl Reconciler {
                 self.pathfinder.observe(now, &observed);
                 self.device.set_state(observed);
             }
-            Event::GuestsFiltered(result) => self.guests.failure = result.err(),
+            Event::GuestsFiltered(result) => self.guests.failure = result.err().map(String::from),
             Event::DeviceWritten => self.device_written(),
             Event::DeviceFailed(failure) => self.device_failed(failure),
             // This event only advances `now`, so that the time of the report counts as part of the check.

@@ -27,7 +27,7 @@ struct FakeHost {
     /// `None` while the interface is missing.
     device: Option<Observed>,
     /// The answer to the rules for guests.
-    filtered: Result<(), String>,
+    filtered: base::Result<()>,
     /// The actions since the last call of [`FakeHost::take`], with their times in milliseconds since the start.
     done: Vec<(u64, Action)>,
 }

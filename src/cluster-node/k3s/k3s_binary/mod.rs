@@ -402,7 +402,9 @@ impl Host<'_> {
             (Origin::Peer(peer), _) => {
                 (format!("the peer {peer}"), sharing::ask(self.paths, &self.config()?, peer, wanted.sha256))
             }
-            (_, source @ Source::Url(url)) => (source.to_string(), http::open_url(self.paths, url, Route::Environment)),
+            (_, source @ Source::Url(url)) => {
+                (source.to_string(), http::open_url(self.paths, url, Route::Environment).map_err(String::from))
+            }
             (_, source @ Source::File(path)) => (source.to_string(), open_file(&self.path(path))),
             (_, source @ Source::Partition(name)) => (source.to_string(), open_on_partition(name)),
         };
@@ -434,7 +436,7 @@ fn open_file(path: &Path) -> Result<Stream, String> {
     let metadata = fs::metadata(path).map_err(failed)?;
     let mut file =
         if metadata.is_file() { File::open(path).map_err(failed)? } else { Err(unreadable("it is no file"))? };
-    Ok(Stream { total: Some(metadata.len()), read: Box::new(move |buffer| file.read(buffer).map_err(failed)) })
+    Ok(Stream { total: Some(metadata.len()), read: Box::new(move |buffer| Ok(file.read(buffer).map_err(failed)?)) })
 }
 
 /// Reads a file of the partition `config`, which only `applianced` mounts. That partition is small.
@@ -445,5 +447,5 @@ fn open_on_partition(name: &str) -> Result<Stream, String> {
     let content = output.ok_or_else(|| unreadable("it is missing or unreadable"))?.stdout;
     let total = Some(content.len() as u64);
     let mut content = std::io::Cursor::new(content);
-    Ok(Stream { total, read: Box::new(move |buffer| content.read(buffer).map_err(|error| reason(&error))) })
+    Ok(Stream { total, read: Box::new(move |buffer| content.read(buffer).map_err(|error| reason(&error).into())) })
 }

@@ -40,7 +40,7 @@ fn requested(keys: &Keyring, path: &str, client: IpAddr, server: Ipv4Addr) -> Op
 pub(super) fn ask(paths: &Paths, config: &Config, peer: Ipv4Addr, binary: Checksum) -> Result<Stream, String> {
     let node = Node::with_config(paths, config).map_err(|failure| failure.text)?;
     let path = request_path(&node.keyring, binary, node.address, peer);
-    http::open_url(paths, &format!("http://{peer}:{PORT}{path}"), Route::Peer)
+    http::open_url(paths, &format!("http://{peer}:{PORT}{path}"), Route::Peer).map_err(String::from)
 }
 
 /// Serves the stored binaries at this node's mesh address, until the program ends.

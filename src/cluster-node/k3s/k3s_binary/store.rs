@@ -205,13 +205,13 @@ fn linked(link: &Path) -> Option<Checksum> {
 
 /// Passes all that `read` returns to `write`. Returns its checksum.
 fn copy(
-    read: &mut dyn FnMut(&mut [u8]) -> Result<usize, String>,
+    read: &mut dyn FnMut(&mut [u8]) -> base::Result<usize>,
     write: &mut dyn FnMut(&[u8]) -> Result<(), Fault>,
 ) -> Result<Checksum, Fault> {
     let mut sum = Sha256::new();
     let mut buffer = vec![0; 1 << 16];
     loop {
-        let count = read(&mut buffer).map_err(Fault::Unavailable)?;
+        let count = read(&mut buffer).map_err(|error| Fault::Unavailable(error.into()))?;
         let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else {
             return Ok(Checksum(sum.finalize().into()));
         };

@@ -44,5 +44,5 @@ pub async fn unblock_ports(paths: Paths, host: Host) {
 fn look(paths: &Paths, host: &Host) -> Result<bool, String> {
     let [ipv4, ipv6] = iptables::TOOLS.map(|tool| iptables::run(paths, tool, "save", &["-t", "filter"], ""));
     // The kernel may lack IPv6.
-    firewall::unblock(host, &(ipv4? + &ipv6.unwrap_or_default()))
+    firewall::unblock(host, &(ipv4? + &ipv6.unwrap_or_default())).map_err(String::from)
 }

@@ -30,7 +30,7 @@ pub struct GuestTable {
 impl GuestTable {
     /// Gives the kernel these rules for the interface, and lets that forward. Without a guest the table is deleted. The
     /// error has the cause and the remedy.
-    pub async fn load(&mut self, link: &Settings, filter: GuestFilter) -> Result<(), String> {
+    pub async fn load(&mut self, link: &Settings, filter: GuestFilter) -> base::Result<()> {
         let interface = &link.interface;
         // A recreated interface has lost the setting, although the table has stayed.
         if !filter.guests.is_empty()

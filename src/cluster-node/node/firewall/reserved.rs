@@ -38,13 +38,13 @@ pub(super) fn load(paths: &Paths, nftables: &Nftables, host: &Host) -> bool {
 
 /// Gets the node's ports past the rules of kube-proxy in `saved`, the output of `iptables-save`. Returns whether those
 /// rules block a port.
-pub fn unblock(host: &Host, saved: &str) -> Result<bool, String> {
+pub fn unblock(host: &Host, saved: &str) -> base::Result<bool> {
     let Some(chains) = unblocking::chains(host, saved) else {
         delete_table(UNBLOCKING_TABLE);
         return Ok(false);
     };
     let loaded = Nftables::open_for(UNBLOCKING_TABLE).and_then(|nftables| nftables.replace(Family::Inet, &chains));
-    loaded.map(|()| true).map_err(|error| cause(&error, "nft_ct or nft_fib_inet"))
+    loaded.map(|()| true).map_err(|error| cause(&error, "nft_ct or nft_fib_inet").into())
 }
 
 /// Deletes both tables.

@@ -116,7 +116,7 @@ pub fn read(paths: &Paths) -> Result<Document, Failure> {
             if is_machine { "the node is not up: 'initctl status' says why" } else { "is 'node-agent start' running?" }
                 .to_owned()
         });
-        Failure { code: 1, text: format!("unable to read {}: {cause}; {next}", path.display()) }
+        Failure::failed(format!("unable to read {}: {cause}; {next}", path.display()))
     };
     let document = Document::read(paths).map_err(|error| failed(error.to_string()))?;
     let document = document.ok_or_else(|| failed("no such file".to_owned()))?;

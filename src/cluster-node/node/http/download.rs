@@ -36,7 +36,7 @@ const OWN_CERTIFICATES: &str = "/var/lib/cluster-os/upgrade-ca.pem";
 const DOWNLOAD: &str = "/var/lib/cluster-os/upgrade.part";
 
 /// Downloads `url` into a file without a name. The error has cause and remedy.
-pub fn download(paths: &Paths, url: &str, route: Route, progress: &mut dyn FnMut(Transfer)) -> Result<File, String> {
+pub fn download(paths: &Paths, url: &str, route: Route, progress: &mut dyn FnMut(Transfer)) -> base::Result<File> {
     let Stream { total, mut read } = open_url(paths, url, route)?;
     let path = paths.resolve(Path::new(DOWNLOAD));
     let unwritable =
@@ -54,18 +54,18 @@ pub fn download(paths: &Paths, url: &str, route: Route, progress: &mut dyn FnMut
 }
 
 /// Requests `url`. The error has cause and remedy.
-pub fn open_url(paths: &Paths, url: &str, route: Route) -> Result<Stream, String> {
+pub fn open_url(paths: &Paths, url: &str, route: Route) -> base::Result<Stream> {
     let url = Url::parse(url)?;
     let failed = |broken| match broken {
         Broken::Transfer(error) => format!("unable to download it: {}", explain(error)),
         Broken::Changed => "unable to download it: the file on the server has changed meanwhile; try again".to_owned(),
     };
     let mut download = Download::start(agent(paths, url.is_https, route)?, url, route).map_err(failed)?;
-    Ok(Stream { total: download.total, read: Box::new(move |buffer| download.read(buffer).map_err(failed)) })
+    Ok(Stream { total: download.total, read: Box::new(move |buffer| Ok(download.read(buffer).map_err(failed)?)) })
 }
 
 /// A client with this node's CA certificates and proxies.
-pub(super) fn agent(paths: &Paths, is_https: bool, route: Route) -> Result<Agent, String> {
+pub(super) fn agent(paths: &Paths, is_https: bool, route: Route) -> base::Result<Agent> {
     #[expect(
         deprecated,
         reason = "ring lacks post-quantum key exchange, but the file is verified by its signature or checksum"
@@ -105,7 +105,7 @@ fn proxies(paths: &Paths) -> Proxies {
 }
 
 /// The CA certificates of the image, of the owner, and of `SSL_CERT_FILE`.
-fn certificates(paths: &Paths) -> Result<Vec<Certificate<'static>>, String> {
+fn certificates(paths: &Paths) -> base::Result<Vec<Certificate<'static>>> {
     let fixed = [SYSTEM_CERTIFICATES, OWN_CERTIFICATES].map(|path| paths.resolve(Path::new(path)));
     let named = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()).map(PathBuf::from);
     let mut all = Vec::new();
@@ -119,7 +119,7 @@ fn certificates(paths: &Paths) -> Result<Vec<Certificate<'static>>, String> {
             _ => None,
         }));
         if all.len() == before && !pem.is_empty() {
-            return Err(unusable("it has no certificate in PEM format"));
+            return Err(unusable("it has no certificate in PEM format").into());
         }
     }
     Ok(all)

@@ -22,10 +22,10 @@ const MAX_ANSWER_BYTES: u64 = 4096;
 
 /// Posts `text` in the form that the service at `url` takes. Without a text it is a GET.
 pub fn notify(paths: &Paths, url: &str, text: Option<&str>) -> Outcome {
-    request(paths, url, text).unwrap_or_else(Outcome::Failed)
+    request(paths, url, text).unwrap_or_else(|error| Outcome::Failed(error.to_string()))
 }
 
-fn request(paths: &Paths, url: &str, text: Option<&str>) -> Result<Outcome, String> {
+fn request(paths: &Paths, url: &str, text: Option<&str>) -> base::Result<Outcome> {
     let url = Url::parse(url)?;
     let agent = agent(paths, url.is_https, Route::Environment)?;
     let mut request = Request::builder().uri(&url.location);
@@ -58,24 +58,25 @@ fn request(paths: &Paths, url: &str, text: Option<&str>) -> Result<Outcome, Stri
         code @ (400 | 415 | 422) if is_plain_text => Err(format!(
             "the service has not understood the post (HTTP {code}), which was plain text; use a topic of ntfy, or a \
              webhook of Slack or Discord"
-        )),
-        code @ 300..400 => Err(format!("the server redirects (HTTP {code}); write the URL that it leads to")),
+        )
+        .into()),
+        code @ 300..400 => Err(format!("the server redirects (HTTP {code}); write the URL that it leads to").into()),
         429 => {
             let header = response.headers().get("Retry-After").and_then(|value| value.to_str().ok());
             let seconds = header.and_then(|text| text.trim().parse::<f64>().ok());
             Ok(Outcome::Limited(seconds.map_or(DEFAULT_PAUSE_SECS, |seconds| seconds.ceil() as u64)))
         }
-        code => Err(explain(Error::StatusCode(code))),
+        code => Err(explain(Error::StatusCode(code)).into()),
     }
 }
 
 /// Some services refuse with HTTP 200. The texts are those of healthchecks.io.
-fn judge_answer(answer: &[u8]) -> Result<Outcome, String> {
+fn judge_answer(answer: &[u8]) -> base::Result<Outcome> {
     match answer {
-        b"OK (not found)" => Err("the service has no such check (\"not found\"); copy its URL again".to_owned()),
+        b"OK (not found)" => Err("the service has no such check (\"not found\"); copy its URL again".into()),
         b"OK (rate limited)" => Ok(Outcome::Limited(DEFAULT_PAUSE_SECS)),
         _ if serde_json::from_slice::<serde_json::Value>(answer).is_ok_and(|json| json["ok"] == false) => {
-            Err("the service refuses it (\"ok\": false); copy its URL again".to_owned())
+            Err("the service refuses it (\"ok\": false); copy its URL again".into())
         }
         _ => Ok(Outcome::Delivered),
     }

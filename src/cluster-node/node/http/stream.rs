@@ -12,7 +12,7 @@ pub enum Route {
 }
 
 /// Reads the next bytes of a file, and returns their number, which is 0 at its end. The error has cause and remedy.
-type ReadChunk = dyn FnMut(&mut [u8]) -> Result<usize, String>;
+type ReadChunk = dyn FnMut(&mut [u8]) -> base::Result<usize>;
 
 /// A file that is being read or downloaded.
 pub struct Stream {

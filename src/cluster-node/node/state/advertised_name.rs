@@ -36,7 +36,7 @@ pub(super) struct Stored {
 }
 
 /// The address of the name, or why it has none.
-type Lookup = Result<IpAddr, String>;
+type Lookup = base::Result<IpAddr>;
 
 /// Gives the name in `config` its stored address.
 pub(super) fn recall(paths: &Paths, config: &mut Config) {
@@ -51,7 +51,7 @@ pub fn resolve(paths: &Paths, config: &mut Config) {
     let subnet = config.networking.subnet;
     let (sender, receiver) = mpsc::channel();
     drop(thread::Builder::new().spawn(move || sender.send(look_up(&name, known, subnet))));
-    let lookup = receiver.recv_timeout(INIT_TIMEOUT).unwrap_or_else(|_| Err("no answer".to_owned()));
+    let lookup = receiver.recv_timeout(INIT_TIMEOUT).unwrap_or_else(|_| Err("no answer".into()));
     if let Some(warning) = apply(paths, config, lookup) {
         warn!("{warning}");
     }
@@ -135,8 +135,8 @@ fn choose(found: &[IpAddr], known: Option<IpAddr>, has_ipv4: bool, subnet: Subne
     let usable = found.iter().copied().filter(|address| underlay::reachable(address) && !subnet.contains(*address));
     let best = usable.min_by_key(|address| (address.is_ipv4() != has_ipv4, Some(*address) != known, *address));
     best.ok_or_else(|| match found.first() {
-        Some(address) => format!("other nodes cannot reach its address {address}"),
-        None => "it has no address".to_owned(),
+        Some(address) => format!("other nodes cannot reach its address {address}").into(),
+        None => "it has no address".into(),
     })
 }
 
@@ -148,7 +148,7 @@ mod tests {
     fn a_usable_address_is_chosen_and_kept() {
         let chosen = |found: &[&str], known: &str, has_ipv4| {
             let found: Vec<_> = found.iter().map(|address| address.parse().unwrap()).collect();
-            choose(&found, known.parse().ok(), has_ipv4, Subnet::DEFAULT).map_or_else(|why| why, |at| at.to_string())
+            choose(&found, known.parse().ok(), has_ipv4, Subnet::DEFAULT).map_or_else(String::from, |at| at.to_string())
         };
         let all = ["127.0.1.1", "10.42.0.1", "2001:db8::1", "192.0.2.2", "192.0.2.1"];
         assert_eq!(chosen(&all, "", true), "192.0.2.1");

@@ -59,7 +59,7 @@ fn read_whole(path: &Path) -> std::io::Result<Option<Zeroizing<String>>> {
 }
 
 /// Parses the content of the file. The error never contains a value, which may be a key.
-fn parse(text: &str) -> Result<Vec<Zeroizing<Vec<u8>>>, String> {
+fn parse(text: &str) -> base::Result<Vec<Zeroizing<Vec<u8>>>> {
     let kind = |error: serde_json::Error| match (text.trim().is_empty(), error.line(), error.column()) {
         (true, ..) => "the file is empty".to_owned(),
         (false, line, column) => format!("line {line}, column {column}: not a list of keys in base64"),
@@ -70,7 +70,7 @@ fn parse(text: &str) -> Result<Vec<Zeroizing<Vec<u8>>>, String> {
     };
     let keys: Vec<Zeroizing<Vec<u8>>> = texts.iter().enumerate().map(key).collect::<Result<_, _>>()?;
     if keys.is_empty() {
-        return Err("it holds no key".to_owned());
+        return Err("it holds no key".into());
     }
     Ok(keys)
 }

@@ -35,7 +35,7 @@ fn content(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>, Failure> {
 }
 
 /// Replaces the file. The error is the start of a log line.
-pub fn write(paths: &Paths, stored: &Stored) -> Result<(), String> {
+pub fn write(paths: &Paths, stored: &Stored) -> base::Result<()> {
     let path = paths.membership();
     files::replace(&path, &stored.text(), true, Location::State)
         .map_err(|error| format!("unable to write {}: {error}", path.display()))

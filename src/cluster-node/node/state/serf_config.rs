@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::{Paths, files};
+use base::Context;
 use config::Config;
 use config::value::KEY_ADVICE;
 use mesh::Keyring;
@@ -26,7 +27,7 @@ pub fn text(
     (bind, advertise): (IpAddr, IpAddr),
     join: &[String],
     tags: &Tags,
-) -> Result<Zeroizing<String>, String> {
+) -> base::Result<Zeroizing<String>> {
     let port = config.discovery.bind_port;
     let password = rpc_password(config)?;
     let file = File {
@@ -42,7 +43,7 @@ pub fn text(
         profile: "lan",
         log_level: "info",
     };
-    let text = serde_json::to_string_pretty(&file).map_err(|error| error.to_string())?;
+    let text = serde_json::to_string_pretty(&file).map_err(base::Error::new)?;
     Ok(Zeroizing::new(text + "\n"))
 }
 
@@ -58,8 +59,8 @@ pub(super) fn name(paths: &Paths) -> Option<String> {
 }
 
 /// The gossip key of [`Config::gossip_key`]. The error names the missing key.
-pub fn gossip_key(config: &Config) -> Result<Zeroizing<Vec<u8>>, String> {
-    config.gossip_key().ok_or_else(|| format!("CLUSTER_AUTH_KEY is not set; {KEY_ADVICE}"))
+pub fn gossip_key(config: &Config) -> base::Result<Zeroizing<Vec<u8>>> {
+    config.gossip_key().ok_or_else(|| format!("CLUSTER_AUTH_KEY is not set; {KEY_ADVICE}").into())
 }
 
 /// A keyring with the configured key only; empty if there is none.
@@ -78,7 +79,7 @@ const RPC_LABEL: &[u8] = b"clusteros-init serf rpc 1";
 /// The password of gossip's RPC: HKDF-SHA256 of the gossip key without a salt, as 64 hexadecimal digits. Without a
 /// password every process on this host could read the keys and change the membership through the RPC. The error is that
 /// of [`gossip_key`].
-pub fn rpc_password(config: &Config) -> Result<Zeroizing<String>, String> {
+pub fn rpc_password(config: &Config) -> base::Result<Zeroizing<String>> {
     Ok(derive_hex(&gossip_key(config)?, RPC_LABEL))
 }
 
@@ -109,11 +110,11 @@ pub struct Gossip {
 impl Gossip {
     /// Reads serf.json, as gossip does. The password cannot be derived from the cluster key here: this command may run
     /// without the node's environment.
-    pub fn read(paths: &Paths) -> Result<Gossip, String> {
+    pub fn read(paths: &Paths) -> base::Result<Gossip> {
         let path = paths.serf_json();
-        let text = files::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+        let text = files::read(&path).context(path.display())?;
         let text = text.map(Zeroizing::new).ok_or_else(|| format!("there is no {}", path.display()))?;
-        serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))
+        serde_json::from_str(&text).context(path.display())
     }
 }
 
@@ -142,7 +143,7 @@ mod tests {
         own.discovery.encrypt_key = Some(vec![9; 16].into());
         assert_eq!(gossip_key(&own).unwrap().as_slice(), [9; 16]);
         assert_eq!(
-            gossip_key(&Config::default()).unwrap_err(),
+            gossip_key(&Config::default()).unwrap_err().to_string(),
             "CLUSTER_AUTH_KEY is not set; make one with 'head -c 32 /dev/urandom | base64' and give every node of the cluster \
              the same"
         );

@@ -46,10 +46,10 @@ fn unknown(paths: &Paths, config: &Config) -> Option<String> {
 }
 
 /// Fails with the cause and the remedy if this node.yaml changes the zone to one that the image lacks.
-pub fn judge(paths: &Paths, merged_node_yaml: &[u8]) -> Result<(), String> {
+pub fn judge(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()> {
     let new = NodeYaml::parse(merged_node_yaml).config;
     let is_new = config_file::load(paths).ok().and_then(|active| active.time_zone()) != new.time_zone();
-    unknown(paths, &new).filter(|_| is_new).map_or(Ok(()), Err)
+    unknown(paths, &new).filter(|_| is_new).map_or(Ok(()), |cause| Err(cause.into()))
 }
 
 /// The warning of a machine that runs by UTC against its settings.

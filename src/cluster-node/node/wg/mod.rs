@@ -91,18 +91,18 @@ pub async fn presence(settings: &Settings) -> io::Result<Presence> {
 
 /// Adds the IPv6 address to the interface. Returns false if it already has it. The error is the reason why it cannot
 /// have one.
-async fn set_ula(links: &Links, link: &Link, ula: Ipv6Addr) -> Result<bool, String> {
+async fn set_ula(links: &Links, link: &Link, ula: Ipv6Addr) -> base::Result<bool> {
     if link.mtu.is_some_and(|mtu| mtu < ula::MIN_MTU) {
-        return Err(format!("its packets are smaller than the {} bytes of IPv6", ula::MIN_MTU));
+        base::bail!("its packets are smaller than the {} bytes of IPv6", ula::MIN_MTU);
     }
     let switch = format!("/proc/sys/net/ipv6/conf/{}/disable_ipv6", link.name);
     match std::fs::read_to_string(switch) {
-        Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Err("this kernel has no IPv6".to_owned()),
-        Ok(text) if text.trim() == "1" => return Err("IPv6 is switched off here (disable_ipv6=1)".to_owned()),
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Err("this kernel has no IPv6".into()),
+        Ok(text) if text.trim() == "1" => return Err("IPv6 is switched off here (disable_ipv6=1)".into()),
         // If the file cannot be read, the attempt to add the address shows the cause.
         _ => {}
     }
-    links.set_ula(link.index, ula, ula::PREFIX_LENGTH).await.map_err(|cause| cause.to_string())
+    links.set_ula(link.index, ula, ula::PREFIX_LENGTH).await.map_err(base::Error::new)
 }
 
 /// The result of [`configure_link`].
@@ -112,7 +112,7 @@ struct Configured {
     /// The settings that had to be changed.
     changed: Vec<&'static str>,
     /// Why the interface has no IPv6 address although one is configured.
-    lacks_ipv6: Option<String>,
+    lacks_ipv6: Option<base::Error>,
 }
 
 /// Sets the alias, addresses, MTU and routes of the interface, and brings it up. Used for both implementations. Changes

@@ -82,9 +82,9 @@ pub fn without_erase(content: &[u8]) -> Result<Option<Vec<u8>>, String> {
         |edited: &Vec<u8>| permission(edited) == Some(Permission::IfEmpty) && settings(edited) == settings(content);
     match (0..content.len()).filter_map(replaced_at).find(is_right) {
         Some(edited) => Ok(Some(edited)),
-        None => {
-            tree::edit(content, |file| drop(file.insert(KEY.to_owned(), Permission::IfEmpty.word().into()))).map(Some)
-        }
+        None => tree::edit(content, |file| drop(file.insert(KEY.to_owned(), Permission::IfEmpty.word().into())))
+            .map(Some)
+            .map_err(String::from),
     }
 }
 

@@ -116,8 +116,8 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
         })
     };
     let procedure = propose(&state)?;
-    let refused_k3s = || k3s::judge_settings(paths, &state.effective_with(content)).err();
-    let refused_zone = || node::state::time_zone::judge(paths, &state.effective_with(content)).err();
+    let refused_k3s = || k3s::judge_settings(paths, &state.effective_with(content)).err().map(String::from);
+    let refused_zone = || node::state::time_zone::judge(paths, &state.effective_with(content)).err().map(String::from);
     if let Some(cause) = refused_rename(paths, &state, content).or_else(refused_k3s).or_else(refused_zone) {
         let cause = Platform::Machine.advice(&cause);
         return Err(Failure::configuration(format!("unable to use {name}: {cause}; nothing was changed")));

@@ -1,5 +1,7 @@
 //! The files of `node-agent` and `gossipd`.
 
+use std::time::Duration;
+
 use clusteros_init::cluster::alerts::machine::{self as alerts, Alerts};
 use clusteros_init::cluster::alerts::message::{Delivery, Message};
 use clusteros_init::cluster::alerts::view::Settings;
@@ -12,6 +14,7 @@ use serde_json::Value;
 
 use super::{Release, assert_keeps};
 use crate::{ADDRESS, IDENTITY, KEYRING, Node, YAML};
+use base::Time;
 
 #[test]
 fn a_node_keeps_its_identity_address_and_key() {
@@ -160,9 +163,9 @@ fn a_missing_member_keeps_its_time_and_its_alert() {
         assert_keeps(&stored::LAST_SEEN.read(&release.paths()).unwrap(), &release.json("last-seen.json"));
 
         // A node sends its whole journal to a sender that has another.
-        let settings = Settings { has_url: true, has_heartbeat: false, after_ms: 10_000, urls_digest: 0 };
-        let mut node = Alerts::new(0, "node1".to_owned(), settings, stored::ALERTS.intact(&release.paths()));
-        node.handle(0, alerts::Event::Message("node2".to_owned(), Message::Poll(1, 0, Delivery::Ok)));
+        let settings = Settings { has_url: true, has_heartbeat: false, after: Duration::from_secs(10), urls_digest: 0 };
+        let mut node = Alerts::new(Time::ZERO, "node1".to_owned(), settings, stored::ALERTS.intact(&release.paths()));
+        node.handle(Time::ZERO, alerts::Event::Message("node2".to_owned(), Message::Poll(1, 0, Delivery::Ok)));
         let Some(alerts::Action::Send(_, Message::Entries(entries))) = node.next_action() else { panic!("no journal") };
         assert_keeps(&entries, &release.json("alerts.json")["entries"]);
     }

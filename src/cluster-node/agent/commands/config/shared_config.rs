@@ -145,7 +145,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
     check(&state)?;
     let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
     k3s::judge_settings(paths, &merged)
-        .and_then(|()| time_zone::judge(paths, &merged))
+        .and_then(|()| time_zone::judge(paths, &merged).map_err(String::from))
         .map_err(|cause| unusable(name, &cause))?;
     print_text(&preview(&draft, &state))?;
     k3s::ignored_taints(paths, &merged).map_or(Ok(()), |text| print_text(&format!("{text}\n")))?;

@@ -62,7 +62,7 @@ impl Endpoint {
 
 impl GuestArgs {
     /// Rejects a name or an option that the action does not take, and a missing name.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> base::Result<()> {
         let action = format!("{:?}", self.action).to_lowercase();
         let is_add = self.action == GuestAction::Add;
         let options = [
@@ -75,9 +75,9 @@ impl GuestArgs {
         ];
         match (options.iter().find(|(_, is_wrong)| *is_wrong), is_add || self.action == GuestAction::Remove, &self.name)
         {
-            (Some((option, _)), ..) => Err(format!("guest {action} has no option --{option}")),
-            (None, true, None) => Err(format!("guest {action} needs the name of the guest")),
-            (None, false, Some(_)) => Err(format!("one argument too many after guest {action}")),
+            (Some((option, _)), ..) => Err(format!("guest {action} has no option --{option}").into()),
+            (None, true, None) => Err(format!("guest {action} needs the name of the guest").into()),
+            (None, false, Some(_)) => Err(format!("one argument too many after guest {action}").into()),
             (None, ..) => Ok(()),
         }
     }

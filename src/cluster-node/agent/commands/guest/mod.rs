@@ -45,7 +45,7 @@ struct Document<'a> {
 /// Performs `node-agent guest`.
 pub(super) fn command(paths: &Paths, args: &GuestArgs) -> Result<(), Failure> {
     let name = args.name.as_deref().unwrap_or_default();
-    let failed = |task: String| move |cause: String| Failure { code: 1, text: format!("unable to {task}: {cause}") };
+    let failed = |task: String| move |cause: base::Error| Failure::failed(format!("unable to {task}: {cause}"));
     match args.action {
         GuestAction::Add => add(paths, name, args, failed(format!("add the guest {name}"))),
         GuestAction::Remove => remove(paths, name, args.json, failed(format!("remove the guest {name}"))),
@@ -62,13 +62,15 @@ pub(super) fn command(paths: &Paths, args: &GuestArgs) -> Result<(), Failure> {
     }
 }
 
-fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(String) -> Failure) -> Result<(), Failure> {
+fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error) -> Failure) -> Result<(), Failure> {
     // The survey shows which nodes can be the gateway.
     survey(paths, true).map_err(&failed)?;
     let node = Node::load(paths)?;
     let address = args.endpoint.as_ref().and_then(|given| given.host.parse().ok());
     if let Some(address) = address.filter(|address| node.subnet.is_host_address(*address)) {
-        return Err(failed(format!("--endpoint {address} is inside the mesh; give the gateway's outer address")));
+        return Err(failed(
+            format!("--endpoint {address} is inside the mesh; give the gateway's outer address").into(),
+        ));
     }
     if let Some(given) = args.endpoint.as_ref().filter(|_| args.via.is_none()) {
         let peers = current::read(paths).map(|document| document.peers).unwrap_or_default();
@@ -77,7 +79,9 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(String) -> F
         if let Some(peer) = peers.iter().filter(public).find(|peer| peer.endpoint.is_some_and(|at| given.names(at))) {
             let host = &given.host;
             let peer = printable(&peer.name);
-            return Err(failed(format!("--endpoint {host} leads to {peer}, not to this node; add --via {peer}")));
+            return Err(failed(
+                format!("--endpoint {host} leads to {peer}, not to this node; add --via {peer}").into(),
+            ));
         }
     }
     let (key, private_key) = match args.public_key {
@@ -94,7 +98,8 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(String) -> F
     let request =
         GuestRequest { name: name.to_owned(), key, key_made_here, mesh: node.subnet, services, via, endpoint };
     let (recorded, progress) = key_change::record(paths, &Command::AddGuest { request }).map_err(&failed)?;
-    let lost = |cause: String| failed(format!("{cause}; run 'node-agent guest remove {name}', and add it again"));
+    let lost =
+        |cause: String| failed(format!("{cause}; run 'node-agent guest remove {name}', and add it again").into());
     let profile: Profile = recorded.guest.ok_or_else(|| lost("node-agent returns no file".to_owned()))?;
     let gateway = profile.nodes.first().ok_or_else(|| lost("node-agent names no gateway".to_owned()))?;
     let port = gateway.endpoint.port();
@@ -112,7 +117,7 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(String) -> F
     let via = &gateway.name;
     if let Some((_, cause)) = overview.failed.iter().find(|(node, _)| node == via) {
         let next = "repair that, or remove the guest and add it with --via NODE";
-        return Err(failed(printable(&format!("it is recorded, but on its gateway {via}: {cause}; {next}"))));
+        return Err(failed(printable(&format!("it is recorded, but on its gateway {via}: {cause}; {next}")).into()));
     }
     warn_of_failures(&overview);
     if overview.waiting.contains(via) {
@@ -135,7 +140,7 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(String) -> F
     Ok(())
 }
 
-fn remove(paths: &Paths, name: &str, json: bool, failed: impl Fn(String) -> Failure) -> Result<(), Failure> {
+fn remove(paths: &Paths, name: &str, json: bool, failed: impl Fn(base::Error) -> Failure) -> Result<(), Failure> {
     // Another node may have added the guest a moment ago.
     survey(paths, true).map_err(&failed)?;
     let (_, progress) = key_change::record(paths, &Command::RemoveGuest { name: name.to_owned() }).map_err(&failed)?;
@@ -144,7 +149,7 @@ fn remove(paths: &Paths, name: &str, json: bool, failed: impl Fn(String) -> Fail
         return Err(failed(format!(
             "it is recorded, and goes on by itself, but {} may still admit the guest; check that node-agent runs there",
             overview.waiting.join(", ")
-        )));
+        ).into()));
     }
     warn_of_failures(&overview);
     if json {
@@ -170,13 +175,14 @@ fn new_key() -> Result<(WgKey, Zeroizing<String>), Failure> {
     let mut bytes = Zeroizing::new([0; 32]);
     random(&mut bytes)?;
     // It is clamped as by `wg genkey`.
-    (bytes[0], bytes[31]) = (bytes[0] & 248, bytes[31] & 127 | 64);
+    bytes[0] &= 248;
+    bytes[31] = bytes[31] & 127 | 64;
     let key = WgKey(PublicKey::from(&StaticSecret::from(*bytes)).to_bytes());
     Ok((key, Zeroizing::new(STANDARD.encode(bytes.as_slice()))))
 }
 
 /// Has the agent ask all living members for their guests, and returns the result.
-fn survey(paths: &Paths, before_change: bool) -> Result<Overview, String> {
+fn survey(paths: &Paths, before_change: bool) -> base::Result<Overview> {
     let (_, progress) = key_change::record(paths, &Command::SurveyGuests { before_change })?;
     Ok(wait(paths, progress.guests, SURVEY_TIMEOUT))
 }

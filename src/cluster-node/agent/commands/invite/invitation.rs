@@ -122,12 +122,12 @@ impl Invitation {
     }
 
     /// The text of node.yaml, whose values yield to cluster.yaml. `version` names this machine's version of that.
-    pub(super) fn yaml(&self, version: Option<&str>) -> Result<Zeroizing<String>, String> {
+    pub(super) fn yaml(&self, version: Option<&str>) -> base::Result<Zeroizing<String>> {
         // By default a join key would go on a line of its own, and an operator who copies the line `auth_key:` would
         // miss it.
         let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
         let body = serde_saphyr::to_string_with_options(self, options);
-        let body = Zeroizing::new(body.map_err(|error| error.to_string())?);
+        let body = Zeroizing::new(body.map_err(base::Error::new)?);
         let body = Zeroizing::new(inherited::invited(body.as_bytes(), b"", version)?);
         let body = String::from_utf8_lossy(&body);
         let virtual_ip_note = self.virtual_ip().map_or("", |_| VIRTUAL_IP_NOTE);

@@ -90,7 +90,7 @@ fn ensure_key_is_current(paths: &Paths, report: Option<&Document>) -> Result<(),
 
 /// The error for a state of this node in which it cannot invite. `why` has the cause and the next step.
 fn refusal(why: &str) -> Failure {
-    Failure { code: 1, text: format!("unable to invite a node: {why}") }
+    Failure::failed(format!("unable to invite a node: {why}"))
 }
 
 /// Returns `cluster.auth_key` for the invitation, which is its only secret.

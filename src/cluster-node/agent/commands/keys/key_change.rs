@@ -49,7 +49,7 @@ pub(crate) struct KeyChange {
 }
 
 /// Sends a command, and repeats it while the agent is not ready for it. The error has the cause and the next step.
-pub(crate) fn record(paths: &Paths, command: &Command) -> Result<(Recorded, Progress), String> {
+pub(crate) fn record(paths: &Paths, command: &Command) -> base::Result<(Recorded, Progress)> {
     let started = Instant::now();
     loop {
         match control::ask(paths, command) {
@@ -57,17 +57,17 @@ pub(crate) fn record(paths: &Paths, command: &Command) -> Result<(Recorded, Prog
             Ok(Reply { outcome: Err(Refused::NotYet | Refused::Damaged), .. }) if started.elapsed() < AGENT_TIMEOUT => {
             }
             Ok(Reply { outcome: Err(refused), .. }) => {
-                return Err(printable(&format!("{refused} (nothing was changed)")));
+                return Err(printable(&format!("{refused} (nothing was changed)")).into());
             }
             Err(error) if is_absent(&error) && started.elapsed() < START_TIMEOUT => {}
             Err(error) if is_absent(&error) => {
-                return Err("node-agent does not run; start the unit node-agent (nothing was changed)".to_owned());
+                return Err("node-agent does not run; start the unit node-agent (nothing was changed)".into());
             }
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                return Err(format!("{}: {error}; run as root (nothing was changed)", paths.agent_socket().display()));
+                base::bail!("{}: {error}; run as root (nothing was changed)", paths.agent_socket().display());
             }
             Err(error) => {
-                return Err(format!("node-agent does not answer: {error}; look at its unit, and run this again"));
+                base::bail!("node-agent does not answer: {error}; look at its unit, and run this again");
             }
         }
         sleep(POLL_INTERVAL);
@@ -81,7 +81,7 @@ fn is_absent(error: &io::Error) -> bool {
 
 /// Waits until every node that is up uses the cluster's key, and logs lasting obstacles. The error has the cause and
 /// the next step.
-pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> Result<KeyChange, String> {
+pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> base::Result<KeyChange> {
     let started = Instant::now();
     let mut answered = Instant::now();
     let mut last = None;
@@ -96,9 +96,9 @@ pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> Result<KeyChange,
         if obstacle.kind == ObstacleKind::Fatal || since.elapsed() >= timeout || started.elapsed() >= CHANGE_TIMEOUT {
             match obstacle.kind {
                 ObstacleKind::Cosmetic => break,
-                ObstacleKind::Fatal => return Err(obstacle.text),
+                ObstacleKind::Fatal => return Err(obstacle.text.into()),
                 ObstacleKind::Transient | ObstacleKind::Persistent => {
-                    return Err(format!("it is recorded, and goes on by itself, but waits for {}", obstacle.text));
+                    base::bail!("it is recorded, and goes on by itself, but waits for {}", obstacle.text);
                 }
             }
         }
@@ -113,9 +113,7 @@ pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> Result<KeyChange,
             }
             Err(_) if answered.elapsed() < AGENT_TIMEOUT => {}
             Err(error) => {
-                return Err(format!(
-                    "it is recorded, but node-agent does not answer any more: {error}; start its unit"
-                ));
+                base::bail!("it is recorded, but node-agent does not answer any more: {error}; start its unit");
             }
         }
     }

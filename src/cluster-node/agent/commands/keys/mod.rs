@@ -5,6 +5,7 @@ pub(crate) mod key_change;
 pub(crate) mod rotation;
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -18,6 +19,7 @@ use zeroize::Zeroizing;
 
 use crate::membership::control;
 use crate::membership::key_answer::all_done;
+use base::Context;
 use base::text::printable;
 pub(super) use cluster::KeyStep as Step;
 use cluster::member::claimed_id;
@@ -113,8 +115,7 @@ impl Origin<'_> {
             Origin::Typed(text) => ("the key".to_owned(), Ok(Some(Zeroizing::new(text.to_owned())))),
             Origin::File(path) => (path.display().to_string(), files::read(path)),
         };
-        let failed =
-            |cause: &str| Failure { code: 1, text: format!("unable to read {label}: {cause}; nothing was changed") };
+        let failed = |cause: &str| Failure::failed(format!("unable to read {label}: {cause}; nothing was changed"));
         let text = text.map_err(|error| failed(&error.to_string()))?.ok_or_else(|| failed("no such file"))?;
         KeyArgument::parse(&text).map_err(failed)
     }
@@ -132,17 +133,17 @@ struct Session {
 impl Session {
     /// Connects to this node's gossip for the operation `what`, a verb phrase that follows "unable to".
     fn open(paths: &Paths, what: String) -> Result<Session, Failure> {
-        let failed = |cause: String| failure(&what, &cause, "is the unit gossip up?");
+        let failed = |cause: base::Error| failure(&what, cause, "is the unit gossip up?");
         let gossip = Gossip::read(paths).map_err(failed)?;
         let runtime = runtime()?;
         let label = format!("gossip at {}", gossip.rpc_addr);
         let client = runtime.block_on(Client::connect(&gossip.rpc_addr, &gossip.rpc_auth));
-        let client = client.map_err(|error| failed(format!("{label}: {error}")))?;
+        let client = client.context(&label).map_err(failed)?;
         Ok(Session { runtime, client, label, what, paths: paths.clone() })
     }
 
     /// The error for a failed operation: cause and next step.
-    fn failed(&self, cause: &str, next: &str) -> Failure {
+    fn failed(&self, cause: impl Display, next: &str) -> Failure {
         failure(&self.what, cause, next)
     }
 
@@ -153,7 +154,7 @@ impl Session {
 
     /// The error if gossip does not answer.
     fn silent(&self, error: &Error) -> Failure {
-        self.failed(&format!("{}: {error}", self.label), "'node-agent keys list' shows the present state")
+        self.failed(format!("{}: {error}", self.label), "'node-agent keys list' shows the present state")
     }
 
     /// Requests the keys of every node, and compares them with the records of the members.
@@ -170,8 +171,7 @@ impl Session {
         }
         let path = self.paths.keyring();
         let own = keyring::read(&path)?;
-        let own =
-            own.ok_or_else(|| self.failed(&format!("there is no {}", path.display()), "run 'node-agent init'"))?;
+        let own = own.ok_or_else(|| self.failed(format!("there is no {}", path.display()), "run 'node-agent init'"))?;
         let mut members = self.runtime.block_on(self.client.members()).map_err(|error| self.silent(&error))?;
         // Gossip lists an expelled or forgotten node as failed or left until it has pruned it. Such a node misses no key.
         let expelled = expelled::Reader::new(&self.paths).read().unwrap_or_default();
@@ -186,7 +186,7 @@ impl Session {
     }
 
     /// Waits until `ready` accepts the state of the cluster. The error is the reason why it did not in time.
-    fn wait(&mut self, ready: impl Fn(&KeyDistribution) -> Result<(), Obstacle>) -> Result<(), String> {
+    fn wait(&mut self, ready: impl Fn(&KeyDistribution) -> base::Result<(), Obstacle>) -> Result<()> {
         let started = Instant::now();
         loop {
             let (cause, timeout) = match self.census().map(|(census, _)| ready(&census)) {
@@ -195,7 +195,7 @@ impl Session {
                 Err(failure) => (failure.text, GOSSIP_TIMEOUT),
             };
             if started.elapsed() >= timeout {
-                return Err(cause);
+                return Err(cause.into());
             }
             self.runtime.block_on(async { tokio::time::sleep(POLL_INTERVAL).await });
         }
@@ -203,8 +203,8 @@ impl Session {
 
     /// Performs the step on every node. Returns the number of nodes if all have succeeded, otherwise an error that
     /// names the others.
-    fn step(&mut self, step: Step, key: &Key) -> Result<u64, String> {
-        all_done(&self.ask(Some(step), &key.text).map_err(|error| format!("{}: {error}", self.label))?)
+    fn step(&mut self, step: Step, key: &Key) -> base::Result<u64> {
+        all_done(&self.ask(Some(step), &key.text).context(&self.label)?)
     }
 }
 
@@ -226,12 +226,12 @@ fn await_settled(paths: &Paths) -> Option<Progress> {
 /// Fails if a step could disclose `key` to an expelled node, or make the cluster use a key that such a node has. Serf's
 /// key operations are encrypted with the key in use. `progress` comes from the running agent, which may be ahead of its
 /// file.
-fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progress>) -> Result<(), String> {
-    let stored = membership_file::read(&paths.membership()).map_err(|failure| failure.text)?;
+fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progress>) -> base::Result<()> {
+    let stored = membership_file::read(&paths.membership())?;
     let ledger = stored.as_ref().map(Stored::ledger).unwrap_or_default();
     let known = ledger.keys();
     let exposure = |key: &Secret| if known.contains(key.id()) { ledger.exposed_to(key.id()) } else { BTreeSet::new() };
-    let ring = keyring::read(&paths.keyring()).map_err(|failure| failure.text)?.unwrap_or_default();
+    let ring = keyring::read(&paths.keyring())?.unwrap_or_default();
     let listed = |names: BTreeSet<&str>| names.into_iter().collect::<Vec<_>>().join(", ");
     let readers = match progress {
         Some(progress) => progress.status.exposed_to.iter().map(String::as_str).collect(),
@@ -245,16 +245,16 @@ fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progres
     let holders = Secret::parse(&key.text).map(|key| exposure(&key)).unwrap_or_default();
     match progress.and_then(|progress| progress.status.waiting.as_ref()) {
         _ if step == Step::Remove => Ok(()),
-        _ if !readers.is_empty() => Err(format!("the expelled {} could read it on its way", listed(readers))),
-        _ if !holders.is_empty() => Err(format!("the expelled {} may know it", listed(holders))),
-        Some(wait) => Err(format!("another change of the key waits for {wait}")),
+        _ if !readers.is_empty() => Err(format!("the expelled {} could read it on its way", listed(readers)).into()),
+        _ if !holders.is_empty() => Err(format!("the expelled {} may know it", listed(holders)).into()),
+        Some(wait) => Err(format!("another change of the key waits for {wait}").into()),
         None => Ok(()),
     }
 }
 
 /// The error "unable to `what`", with the cause and the next step.
-fn failure(what: &str, cause: &str, next: &str) -> Failure {
-    Failure { code: 1, text: format!("unable to {what}: {cause}; {next}") }
+fn failure(what: &str, cause: impl Display, next: &str) -> Failure {
+    Failure::failed(format!("unable to {what}: {cause}; {next}"))
 }
 
 /// The result of one step, as printed by `--json`.
@@ -292,8 +292,8 @@ pub(super) fn change(
         })?,
     };
     check_secrecy(paths, step, &key, progress.as_ref())
-        .map_err(|cause| session.failed(&cause, "see 'node-agent status' (nothing was changed)"))?;
-    check_step(step, name, &census, serf_agents).map_err(|(cause, next)| session.failed(&cause, &next))?;
+        .map_err(|cause| session.failed(cause, "see 'node-agent status' (nothing was changed)"))?;
+    check_step(step, name, &census, serf_agents).map_err(|(cause, next)| session.failed(cause, &next))?;
     // The removal of the last earlier key signs a barrier.
     let absent_majority = progress.map(|progress| progress.absent_majority).unwrap_or_default();
     if step == Step::Remove && !force && !absent_majority.is_empty() {
@@ -303,14 +303,14 @@ pub(super) fn change(
         // A node with a full disk or an older gossip has the key only in memory, and its record does not name it.
         session
             .wait(|census| census.announced(name))
-            .map_err(|cause| session.failed(&cause, &missing_key_advice(name)))?;
+            .map_err(|cause| session.failed(cause, &missing_key_advice(name)))?;
     }
     for member in census.away() {
         warn!("{member}: {}", absent(step));
     }
     let nodes = session.step(step, &key).map_err(|cause| {
         session.failed(
-            &cause,
+            cause,
             "running the same command again does no harm, and 'node-agent keys list' shows the present state",
         )
     })?;
@@ -459,6 +459,7 @@ mod tests {
     use mesh::keyring::Fingerprint;
     use node::rpc::codec::KeyAnswer;
     use std::collections::BTreeMap;
+    use std::fmt::Display;
 
     fn key(n: u8) -> Fingerprint {
         Key::of(&[n; 32]).unwrap().name

@@ -22,7 +22,7 @@ struct Rotated {
 /// Records a rotation, and waits until the nodes that are up have the new key. Members of gossip without a record get
 /// it only if they are listed in `serf_agents`.
 pub(crate) fn rotate(paths: &Paths, serf_agents: &[String], force: bool, json: bool) -> Result<(), Failure> {
-    let failed = |cause: String| Failure { code: 1, text: format!("unable to change the cluster's key: {cause}") };
+    let failed = |cause: base::Error| Failure::failed(format!("unable to change the cluster's key: {cause}"));
     let command = Command::Rotate { serf_agents: serf_agents.to_vec(), force };
     let (recorded, progress) = key_change::record(paths, &command).map_err(failed)?;
     info!("{}", key_change::recipients_line(&progress));

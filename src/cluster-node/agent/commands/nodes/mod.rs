@@ -46,7 +46,7 @@ pub(super) fn show(paths: &Paths, json: bool) -> Result<(), Failure> {
         names if names.is_empty() => Ok(()),
         names => {
             let text = format!("unable to confirm the health of {names}; run 'node-agent status' on those that are on");
-            Err(Failure { code: 1, text })
+            Err(Failure::failed(text))
         }
     }
 }

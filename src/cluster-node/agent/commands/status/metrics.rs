@@ -90,7 +90,8 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, sin
 
 /// A metric with its help and type; nothing if it has no sample.
 fn family(name: &str, help: &str, samples: impl IntoIterator<Item = (String, f64)>) -> String {
-    let (name, kind) = (format!("clusteros_mesh_{name}"), if name.ends_with("_total") { "counter" } else { "gauge" });
+    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+    let name = format!("clusteros_mesh_{name}");
     let lines: String = samples.into_iter().map(|(labels, value)| format!("{name}{labels} {value}\n")).collect();
     if lines.is_empty() { lines } else { format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{lines}") }
 }

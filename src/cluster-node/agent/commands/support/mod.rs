@@ -67,10 +67,8 @@ type Entry = (String, String);
 pub(super) fn write(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
     let now = clock::now();
     let path = file.map_or_else(|| PathBuf::from(format!("{DIRECTORY}-{now}.tar")), Path::to_owned);
-    let failed = |cause: &str, next: &str| Failure {
-        code: 1,
-        text: format!("unable to write {}: {cause}; {next}", path.display()),
-    };
+    let failed =
+        |cause: &str, next: &str| Failure::failed(format!("unable to write {}: {cause}; {next}", path.display()));
     // A user who cannot read the secrets could not have them removed from the logs.
     let is_denied = |path: PathBuf| File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     if [paths.node_yaml(), paths.keyring()].into_iter().any(is_denied) {

@@ -49,9 +49,9 @@ impl Channel<'_> {
         let mut done = 0;
         let failed = |cause: &str| format!("{name}: {cause}");
         let url = file_url(self.url, name);
-        let mut stream = open_url(self.paths, &url, Route::Environment).map_err(|cause| failed(&cause))?;
+        let mut stream = open_url(self.paths, &url, Route::Environment).map_err(|cause| failed(&cause.to_string()))?;
         loop {
-            let count = (stream.read)(&mut buffer).map_err(|cause| failed(&cause))?;
+            let count = (stream.read)(&mut buffer).map_err(|cause| failed(&cause.to_string()))?;
             done += count as u64;
             if done.max(stream.total.unwrap_or_default()) > max_bytes {
                 return Err(failed(excess));

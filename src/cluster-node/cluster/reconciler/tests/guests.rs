@@ -9,7 +9,7 @@ use mesh::{Record, Subnet};
 
 impl FakeHost {
     /// A running node with the peer `node2`, which is told to add a guest.
-    fn with_guest(filtered: Result<(), String>) -> FakeHost {
+    fn with_guest(filtered: base::Result<()>) -> FakeHost {
         let mut fake = FakeHost { filtered, ..FakeHost::start(&[], Default::default()) };
         let own = Record { endpoints: vec![(ip(1), 51820).into()], ..record(&identity(1), "node1") };
         fake.handle(Event::Members(vec![signed(1, &own), node(2)]));
@@ -59,12 +59,9 @@ fn a_guest_is_on_the_device_only_while_its_rules_are() {
 
 #[test]
 fn a_kernel_that_refuses_the_rules_admits_no_guest() {
-    let mut fake = FakeHost::with_guest(Err("no nft_masq".to_owned()));
-    assert_eq!(
-        (fake.peers(), fake.reconciler.membership().status().guests_refused),
-        (1, Some("no nft_masq".to_owned()))
-    );
-    for (filtered, peers) in [(Ok(()), 2), (Err("no memory".to_owned()), 1)] {
+    let mut fake = FakeHost::with_guest(Err("no nft_masq".into()));
+    assert_eq!((fake.peers(), fake.reconciler.membership().status().guests_refused), (1, Some("no nft_masq".into())));
+    for (filtered, peers) in [(Ok(()), 2), (Err("no memory".into()), 1)] {
         fake.filtered = filtered;
         fake.pass(60);
         assert_eq!(fake.peers(), peers);

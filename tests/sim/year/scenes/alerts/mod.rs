@@ -5,6 +5,8 @@ mod overlaps;
 mod owner;
 mod senders;
 
+use std::time::Duration;
+
 use clusteros_init::cluster::alerts::journal::News;
 use clusteros_init::cluster::alerts::machine::{Alerts, Event};
 use clusteros_init::cluster::alerts::message::Health;
@@ -16,7 +18,8 @@ use crate::calendar::{Calendar, Defect, Incident, MINUTE, Outage};
 use crate::machine::{NAMES, index};
 use crate::world::{Timer, World};
 
-const SETTINGS: Settings = Settings { has_url: true, has_heartbeat: true, after_ms: 300_000, urls_digest: 0 };
+const SETTINGS: Settings =
+    Settings { has_url: true, has_heartbeat: true, after: Duration::from_secs(300), urls_digest: 0 };
 
 fn name(at: usize) -> String {
     NAMES[at].to_owned()

@@ -1,0 +1,200 @@
+//! Builds the content of peers.json, with the findings about the mesh. Everything here only reads: the actions between
+//! the steps are in `outputs.rs`.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use super::agent::Agent;
+use crate::diagnostics::{REASON_LIFETIME, Reason, ReasonKind, closed_ports, isolation, nat_advice};
+use cluster::{Member, Original, Status};
+use findings::{Finding, Kind};
+use node::report::staleness::Freshness;
+use node::report::{Document, missing};
+use node::{Paths, clock, underlay};
+
+/// For this long after a key change, gossip's reports of a closed UDP port are ignored.
+const KEY_CHANGE_GRACE: Duration = REASON_LIFETIME.saturating_mul(2);
+
+/// A report whose reasons are not final yet.
+pub(super) struct Draft {
+    pub document: Document,
+    pub reasons: Vec<Reason>,
+}
+
+/// Another live node announces the same address and port as this one.
+enum SharedAddress {
+    /// This host does not have the address, so this node is misconfigured.
+    OwnMistake(String),
+    /// The other node is misconfigured, which explains why it fails repeatedly.
+    PeerMistake(String),
+}
+
+impl Agent<'_> {
+    /// What the reconciler and gossip know; `None` until gossip has sent the members.
+    pub(super) fn draft_report(&self) -> Option<Draft> {
+        let reconciler = &self.reconciler;
+        let members = reconciler.members()?;
+        let history = reconciler.history();
+        let is_alone = history.alone_since.is_some();
+
+        let local = reconciler.local();
+        let roster = reconciler.roster();
+        let mut document = Document::new(local, self.node.ula(), self.interface, members, roster, reconciler.targets());
+        document.since(&history.peer_since);
+        document.paths(reconciler);
+        document.lost(&history.lost);
+        document.missing = reconciler.sightings().missing().to_vec();
+        document.missing.retain(|member| !reconciler.membership().is_ephemeral(&member.node_id));
+        document.news = Freshness { heard: history.last_reply, silent: history.silent_since };
+        document.overlap.clone_from(&self.outputs.overlap);
+        document.membership = reconciler.membership().status();
+        document.alone_since = history.alone_since;
+        document.searching = is_alone && self.node.config.discovery.lan == Some(true);
+
+        document.findings.extend(self.copied_disk());
+        document.findings.extend(document.membership.problems().iter().map(|it| Finding::error(Kind::Membership, it)));
+
+        let reasons = self.reasons.borrow().current(is_alone, clock::uptime());
+        Some(Draft { document, reasons })
+    }
+
+    pub(super) fn drop_misleading_reasons(&self, reasons: &mut Vec<Reason>) {
+        // Gossip mistakes the packets that are lost during a key change for a closed UDP port.
+        if self.outputs.key_changed.is_some_and(|at| clock::uptime() < at + KEY_CHANGE_GRACE) {
+            reasons.retain(|reason| reason.kind != ReasonKind::Udp);
+        }
+
+        // Do not report known hosts: a member fetches a missed key by itself, and an expelled node is meant to have
+        // another key.
+        if reasons.iter().any(|reason| reason.host.is_some()) {
+            let mut known = self.reconciler.membership().known_hosts();
+            known.extend(self.reconciler.pathfinder().translated_addresses());
+            known.extend(self.reconciler.roster().verified().map(|peer| IpAddr::V4(peer.record().address)));
+            reasons.retain(|reason| {
+                reason.kind != ReasonKind::Key || reason.host.is_none_or(|host| !known.contains(&host))
+            });
+        }
+    }
+
+    /// Adds the findings about other nodes that have, or had, the address or the name of a member.
+    pub(super) fn diagnose_conflicts(&self, Draft { document, reasons }: &mut Draft) {
+        match self.shared_address() {
+            Some(SharedAddress::OwnMistake(message)) => {
+                document.findings.push(Finding::error(Kind::Mesh, message).with_key("address"));
+            }
+            Some(SharedAddress::PeerMistake(text)) => reasons.push(Reason::new(ReasonKind::Address, text)),
+            None => {}
+        }
+
+        document.name_conflict = reasons.iter().find(|one| one.kind == ReasonKind::Name).map(|one| one.text.clone());
+        // A copy of a machine's disk also has its name, so the roster cannot recognise it.
+        if document.name_conflict.is_some() && self.paths.appliance_json().exists() {
+            document.findings.push(Finding::warning(Kind::Mesh, SAME_NAME_ADVICE).with_key("name"));
+        }
+
+        let predecessors = self.reconciler.sightings().predecessors();
+        if !predecessors.is_empty() && self.config.get(self.paths).is_some_and(|config| config.is_k3s_enabled()) {
+            document.findings.extend(predecessors.iter().map(missing::predecessor));
+        }
+    }
+
+    /// The warning if the advertised name has no address.
+    pub(super) fn unresolved_name(&self) -> Option<Finding> {
+        let message = self.advertised_name.warning.as_ref()?;
+        Some(Finding::warning(Kind::Mesh, message).with_key("advertise"))
+    }
+
+    /// Corrects the reasons by the state of the tunnels, which the draft must have, and adds the findings of a node
+    /// that is isolated.
+    pub(super) fn finish_report(&self, Draft { mut document, mut reasons }: Draft) -> Document {
+        let members = self.members();
+        nat_advice::correct(&mut reasons, &document, members, self.reconciler.local().record.port, clock::now());
+        reasons.extend(closed_ports::advice(&self.reasons.borrow(), &document, members));
+        reasons.sort();
+
+        let refusal = isolation::refuses_all(self.reconciler.roster(), members);
+        document.findings.extend(refusal.map(|message| Finding::error(Kind::Mesh, message).with_key("refusal")));
+        let declared_failed = self.declared_failed(&document, &reasons);
+        document.findings.extend(declared_failed);
+
+        document.reasons = reasons.into_iter().map(|reason| reason.text).collect();
+        document
+    }
+
+    fn members(&self) -> &[Member] {
+        self.reconciler.members().unwrap_or_default()
+    }
+
+    /// This node, as gossip shows it.
+    fn own_member(&self) -> Option<&Member> {
+        self.members().iter().find(|member| member.name == self.node.name)
+    }
+
+    /// The finding if the other nodes keep declaring this one failed. It names the cause, if `reasons` has one.
+    fn declared_failed(&self, document: &Document, reasons: &[Reason]) -> Option<Finding> {
+        let own = self.own_member().filter(|_| self.link.mode().is_some())?;
+        let declarations = self.reasons.borrow().declarations;
+        let effect = declarations.trouble(own, clock::uptime())?;
+
+        let conflict = reasons.iter().find(|reason| matches!(reason.kind, ReasonKind::Name | ReasonKind::Address));
+        let behind_nat = reasons.iter().find(|reason| reason.kind == ReasonKind::Udp && reason.member.is_none());
+        let cause = conflict.or(behind_nat);
+
+        let lost_all_at = self.reconciler.history().lost_all_at;
+        if cause.is_none() && declarations.may_be_remote(lost_all_at, &document.peers) {
+            return Some(Finding::warning(Kind::Mesh, isolation::LOSING_EACH_OTHER).with_key("gossip"));
+        }
+        let explained = |reason: &Reason| format!("{}: {}", isolation::DECLARED_FAILED, reason.text);
+        Some(Finding::error(Kind::Mesh, cause.map_or(effect, explained)).with_key("gossip"))
+    }
+
+    fn shared_address(&self) -> Option<SharedAddress> {
+        let own = self.own_member()?;
+        let at = own.addr.to_canonical();
+        let same = |member: &&Member| {
+            member.name != own.name
+                && member.status == Status::Alive
+                && member.addr.to_canonical() == at
+                && member.port == own.port
+        };
+        let other = &self.members().iter().find(same)?.name;
+
+        if !underlay::own().contains(&at) {
+            return Some(SharedAddress::OwnMistake(format!(
+                "this node announces {at}, which is the address of {other}, so the others do not reach it: set \
+                 NODE_ADVERTISE to an address of this host, or take it away, then type: initctl restart identity \
+                 gossip node-agent"
+            )));
+        }
+        // Nodes behind different routers may have the same private address.
+        if self.reconciler.public_address().is_some() {
+            return None;
+        }
+        Some(SharedAddress::PeerMistake(format!(
+            "{other} announces {at}, which is this host's address: correct NODE_ADVERTISE there"
+        )))
+    }
+
+    /// The error if this node's disk is a copy of another's.
+    fn copied_disk(&self) -> Option<Finding> {
+        let Original { name, addr } = self.reconciler.roster().original()?;
+        let text =
+            format!("this node has the identity of {name}, which is up at {addr}: its disk is a copy of that one");
+        let remedy = format!("type here: {}", advice(self.paths, &self.node.config.identity.path));
+        Some(Finding::error(Kind::Mesh, text).with_key("copy").with_remedy(remedy))
+    }
+}
+
+/// The warning on both machines that have one name.
+const SAME_NAME_ADVICE: &str = "two machines have this name; if one is a copy of the other's disk, type on the copy: \
+                                node-agent new-identity; otherwise change discovery.node_name on one";
+
+/// The command line that gives a copy of a disk its own identity. `identity` is the path of identity.json.
+pub fn advice(paths: &Paths, identity: &Path) -> String {
+    if paths.appliance_json().exists() {
+        return "node-agent new-identity".to_owned();
+    }
+    let identity = paths.resolve(identity);
+    format!("mv {0} {0}.copied && initctl restart identity wg0 gossip node-agent", identity.display())
+}
