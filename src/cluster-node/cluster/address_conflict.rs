@@ -44,6 +44,7 @@ mod tests {
 
     use crate::sample_members::{keyring, local, member};
     use crate::{LocalNode, Roster};
+    use base::Time;
     use mesh::address::{address, next};
     use mesh::{Identity, Record, Subnet};
 
@@ -77,7 +78,7 @@ mod tests {
         let members: Vec<_> = nodes.iter().map(|node| member(&node.record, &node.identity)).collect();
         let mut moved = false;
         for node in nodes {
-            node.roster.update(&members, 0);
+            node.roster.update(&members, Time::ZERO);
             let Some(taken) = node.roster.lost() else { continue };
             moved = true;
             let free = next(&node.record.node_id, subnet, node.attempt, &taken);

@@ -1,14 +1,17 @@
 //! The changes between two updates of the roster, as lines for the log.
 
 use std::fmt::{self, Display, Formatter};
+use std::time::Duration;
 
 use crate::member::{Original, Refusal, Status, Verified};
 use mesh::NodeId;
 use mesh::record::RecordError;
 
-/// A peer that gossip no longer shows, or shows with an invalid record, is kept for this many seconds. A restarted
+/// A peer that gossip no longer shows, or shows with an invalid record, is kept for this long. A restarted
 /// gossip daemon knows no member at first, and a tag may arrive incomplete: neither is a reason to close a tunnel.
-pub const GRACE_SECS: u64 = 600;
+pub const GRACE: Duration = Duration::from_secs(600);
+/// The same, for messages.
+const GRACE_SECS: u64 = GRACE.as_secs();
 
 /// A change since the last update. Each is reported once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +26,7 @@ pub enum Delta {
     Returned(String),
     /// A member is not a peer, for this reason.
     Refused(String, Refusal),
-    /// A peer announces an invalid record. It stays a peer, with its last valid one, for [`GRACE_SECS`] seconds.
+    /// A peer announces an invalid record. It stays a peer, with its last valid one, for [`GRACE`].
     InvalidRecord(String, Refusal),
     /// Another node has the name of a peer, and replaces it: the id of the old peer, and the new one.
     Replaced(NodeId, Verified),
@@ -31,7 +34,7 @@ pub enum Delta {
     Copy(Original),
     /// A peer left: it is not a peer any more.
     Left(String),
-    /// Gossip has not shown a peer for [`GRACE_SECS`] seconds: it is not a peer any more.
+    /// Gossip has not shown a peer for [`GRACE`]: it is not a peer any more.
     Forgotten(String),
 }
 

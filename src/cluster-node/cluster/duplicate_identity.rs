@@ -41,6 +41,7 @@ mod tests {
     use super::*;
     use crate::sample_members::{identity, local, member, record};
     use crate::{DuplicateTracker, Roster};
+    use base::Time;
     use mesh::Psk;
     use mesh::peers::{Observed, ObservedPeer};
 
@@ -58,7 +59,7 @@ mod tests {
         let mut copies = DuplicateTracker::default();
         let mut roster = Roster::new(local());
         let mut follow = |members: Vec<Member>| {
-            roster.update(&members, 0);
+            roster.update(&members, Time::ZERO);
             copies.follow(&members, &roster, &local())
         };
         assert_eq!(follow(vec![]), None);
@@ -82,7 +83,7 @@ mod tests {
             let local = LocalNode { record: node, ..local() };
             let mut roster = Roster::new(local.clone());
             let members = [copy];
-            roster.update(&members, 0);
+            roster.update(&members, Time::ZERO);
             assert_eq!(DuplicateTracker::default().follow(&members, &roster, &local), outdone, "{local:?}");
         }
     }
@@ -106,7 +107,7 @@ mod tests {
             twin.add_first(&mut tags);
             member.tags = tags.into();
             let mut roster = Roster::new(local);
-            roster.update(&[member], 1);
+            roster.update(&[member], Time::from_secs(1));
             assert_eq!(roster.original().is_some(), is_copy, "{node:?} {twin:?}");
         }
     }
@@ -129,7 +130,7 @@ mod tests {
         let mut roster = Roster::new(LocalNode { record: of("b", 20, false), ..local() });
         roster.inherit(&Observed { peers: vec![peer], ..Observed::default() });
         assert!(roster.awaits(&other.key));
-        roster.update(&[member(&of("a", 10, true), &own)], 1);
+        roster.update(&[member(&of("a", 10, true), &own)], Time::from_secs(1));
         assert!(roster.original().is_some() && !roster.awaits(&other.key));
     }
 
@@ -150,17 +151,18 @@ mod tests {
             let mut roster = Roster::new(LocalNode { record: node.clone(), ..local() });
             let mut members = vec![other.clone()];
             members.push(member(&twin, &own));
-            let messages: Vec<String> = roster.update(&members, 1).iter().map(ToString::to_string).collect();
+            let messages: Vec<String> =
+                roster.update(&members, Time::from_secs(1)).iter().map(ToString::to_string).collect();
             assert_eq!(roster.original().map(|original| &*original.name), is_copy.then_some(&*twin.name), "{node:?}");
             assert_eq!(roster.desired(25).len(), usize::from(!is_copy), "{node:?}");
             assert_eq!(
                 messages.iter().any(|line| line.starts_with("unable to have tunnels: this node has the identity of a")),
                 is_copy
             );
-            assert_eq!(roster.update(&members, 2), []);
+            assert_eq!(roster.update(&members, Time::from_secs(2)), []);
             // The original has left, or has another name.
             members[1].status = Status::Left;
-            roster.update(&members, 3);
+            roster.update(&members, Time::from_secs(3));
             assert_eq!((roster.original(), roster.desired(25).len()), (None, 1));
         }
     }

@@ -20,6 +20,11 @@ impl Now {
         UnixTime::from_millis(self.unix_ms)
     }
 
+    /// When the host booted, according to the wall clock. It changes when that clock is set.
+    pub fn booted(self) -> UnixTime {
+        self.unix() - self.boot().since(Time::ZERO)
+    }
+
     /// The same moment, rounded down to whole seconds on both clocks, as files store it.
     pub const fn whole_seconds(self) -> Now {
         Now { boot_ms: self.boot_secs() * 1000, unix_ms: self.unix_secs() * 1000 }

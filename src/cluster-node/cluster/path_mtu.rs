@@ -3,6 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use base::Time;
 
 /// Every IPv4 host accepts packets of this size (RFC 791).
 const MIN_MTU: u32 = 576;
@@ -13,9 +16,9 @@ const MAX_LOSSES: u32 = 4;
 /// A search is abandoned once this many small packets in a row were lost, too.
 const MAX_SILENCES: u32 = 3;
 /// The shortest interval between repeated measurements, of all peers together.
-const REPEAT_INTERVAL_SECS: u64 = 30;
+const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// A measurement of this age is repeated before those of busier peers.
-const MAX_AGE_SECS: u64 = 1800;
+const MAX_AGE: Duration = Duration::from_secs(1800);
 
 /// What has become of a probe, and of the small packet that followed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,8 +120,8 @@ pub struct Path {
 #[derive(Debug, Default)]
 pub struct Schedule {
     measured: BTreeMap<Ipv4Addr, Measured>,
-    /// When the next measurement may be repeated, in seconds since boot.
-    repeat_secs: u64,
+    /// When the next measurement may be repeated.
+    repeat_at: Time,
 }
 
 /// The state of a peer at its last measurement.
@@ -126,26 +129,26 @@ pub struct Schedule {
 struct Measured {
     path: Path,
     tx: u64,
-    at_secs: u64,
+    at: Time,
 }
 
 impl Schedule {
     /// The peers to measure now. `connected` has the path of each connected peer, and the bytes sent to it.
-    pub fn due(&mut self, connected: &BTreeMap<Ipv4Addr, (Path, u64)>, boot_secs: u64) -> Vec<Ipv4Addr> {
+    pub fn due(&mut self, connected: &BTreeMap<Ipv4Addr, (Path, u64)>, now: Time) -> Vec<Ipv4Addr> {
         self.measured.retain(|address, last| connected.get(address).is_some_and(|(path, _)| *path == last.path));
         let mut due: Vec<_> = connected.keys().copied().filter(|peer| !self.measured.contains_key(peer)).collect();
-        if due.is_empty() && boot_secs >= self.repeat_secs {
+        if due.is_empty() && now >= self.repeat_at {
             // The busiest peer loses most if its path has changed unnoticed.
             let urgency = |(address, last): &(&Ipv4Addr, &Measured)| {
-                let age = boot_secs.saturating_sub(last.at_secs);
+                let age = now.since(last.at);
                 let sent = connected.get(address).map_or(0, |(_, tx)| tx.saturating_sub(last.tx));
-                (if age >= MAX_AGE_SECS { age } else { 0 }, sent, age)
+                (if age >= MAX_AGE { age } else { Duration::ZERO }, sent, age)
             };
             due.extend(self.measured.iter().max_by_key(urgency).map(|(address, _)| *address));
         }
         for (address, (path, tx)) in due.iter().filter_map(|address| connected.get_key_value(address)) {
-            self.measured.insert(*address, Measured { path: path.clone(), tx: *tx, at_secs: boot_secs });
-            self.repeat_secs = boot_secs + REPEAT_INTERVAL_SECS;
+            self.measured.insert(*address, Measured { path: path.clone(), tx: *tx, at: now });
+            self.repeat_at = now + REPEAT_INTERVAL;
         }
         due
     }
@@ -156,7 +159,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::net::Ipv4Addr;
 
-    use super::{MAX_AGE_SECS, MAX_LOSSES, Outcome, Path, Schedule, Search, Step};
+    use super::{MAX_AGE, MAX_LOSSES, Outcome, Path, Schedule, Search, Step, Time};
 
     /// Runs a search on a path that answers probe number `n` of `size` bytes as `path(n, size)`.
     fn search(link_mtu: u32, path: impl Fn(u32, u32) -> Outcome) -> (Step, u32) {
@@ -200,14 +203,14 @@ mod tests {
         let path = Path { endpoint: None, via: None, link_mtu: 1420 };
         let mut peers = BTreeMap::from([a, b, c].map(|peer| (peer, (path.clone(), 0))));
         let mut schedule = Schedule::default();
-        assert_eq!(schedule.due(&peers, 100), [a, b, c]);
-        assert!(schedule.due(&peers, 101).is_empty());
+        assert_eq!(schedule.due(&peers, Time::from_secs(100)), [a, b, c]);
+        assert!(schedule.due(&peers, Time::from_secs(101)).is_empty());
         peers.insert(c, (Path { via: Some("server".to_owned()), ..path.clone() }, 0));
-        assert_eq!(schedule.due(&peers, 102), [c]);
-        for (now, expected) in [(160, b), (220, b), (100 + MAX_AGE_SECS, a)] {
+        assert_eq!(schedule.due(&peers, Time::from_secs(102)), [c]);
+        for (now, expected) in [(160, b), (220, b), (100 + MAX_AGE.as_secs(), a)] {
             peers.insert(b, (path.clone(), now * 1000));
-            assert_eq!(schedule.due(&peers, now), [expected]);
-            assert!(schedule.due(&peers, now + 1).is_empty());
+            assert_eq!(schedule.due(&peers, Time::from_secs(now)), [expected]);
+            assert!(schedule.due(&peers, Time::from_secs(now + 1)).is_empty());
         }
     }
 }

@@ -178,9 +178,10 @@ fn added(operation: &Operation) -> Option<WgKey> {
 #[cfg(test)]
 mod tests {
     use super::Peering;
-    use crate::delta::GRACE_SECS;
+    use crate::delta::GRACE;
     use crate::sample_members::{identity, local, member, record};
     use crate::{Member, Roster, Status};
+    use base::Time;
     use mesh::device_cache::apply_operations;
     use mesh::peers::{Observed, Operation};
 
@@ -206,7 +207,7 @@ mod tests {
         let mut peering = Peering::default();
         let mut device = Observed::default();
         let mut members: Vec<Member> = (2..6).map(joined).collect();
-        roster.update(&members, 0);
+        roster.update(&members, Time::ZERO);
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false).len(), 4);
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
         // Another program removes two of the peers.
@@ -214,7 +215,7 @@ mod tests {
         device.peers.retain(|peer| peer.key != key(3) && peer.key != key(4));
         members[2].addr = "172.30.0.77".parse().unwrap();
         members[3].status = Status::Left;
-        roster.update(&members, 0);
+        roster.update(&members, Time::ZERO);
         let operations = follow(&mut peering, &mut device, &mut roster, false);
         assert!(matches!(&operations[..], [Operation::Remove(gone), Operation::Add(spec)]
             if *gone == key(5) && spec.key == key(4) && spec.endpoint == "172.30.0.77:51820".parse().ok()));
@@ -231,21 +232,21 @@ mod tests {
         let mut roster = Roster::new(local());
         let mut peering = Peering::default();
         let mut device = Observed::default();
-        roster.update(&[joined(2), joined(3), joined(4)], 0);
+        roster.update(&[joined(2), joined(3), joined(4)], Time::ZERO);
         follow(&mut peering, &mut device, &mut roster, false);
         let mut roster = Roster::new(local());
         let mut peering = Peering::default();
         roster.inherit(&device);
-        roster.update(&[joined(2)], 1000);
+        roster.update(&[joined(2)], Time::from_secs(1000));
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
-        roster.update(&[joined(2), joined(3)], 1001);
+        roster.update(&[joined(2), joined(3)], Time::from_secs(1001));
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
         // A peer that gossip has shown is closed when it leaves.
         let left = Member { status: Status::Left, ..joined(3) };
-        roster.update(&[joined(2), left.clone()], 1002);
+        roster.update(&[joined(2), left.clone()], Time::from_secs(1002));
         let gone = |seed: u8| Operation::Remove(identity(seed).wireguard_key());
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), [gone(3)]);
-        roster.update(&[joined(2), left], 1000 + GRACE_SECS);
+        roster.update(&[joined(2), left], Time::from_secs(1000 + GRACE.as_secs()));
         peering.compare_all_next();
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), [gone(4)]);
     }
@@ -255,13 +256,13 @@ mod tests {
         let mut roster = Roster::new(local());
         let mut peering = Peering::default();
         let mut device = Observed::default();
-        roster.update(&[joined(2), joined(3)], 0);
+        roster.update(&[joined(2), joined(3)], Time::ZERO);
         follow(&mut peering, &mut device, &mut roster, false);
         let mut roster = Roster::new(local());
         let mut peering = Peering::default();
         assert_eq!(follow(&mut peering, &mut device, &mut roster, true), []);
         assert_eq!(device.peers.len(), 2);
-        roster.update(&[joined(2)], 0);
+        roster.update(&[joined(2)], Time::ZERO);
         assert_eq!(
             follow(&mut peering, &mut device, &mut roster, false),
             [Operation::Remove(identity(3).wireguard_key())]

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use crate::address_conflict::{self, Rival};
-use crate::delta::{Delta, GRACE_SECS, push_deltas};
+use crate::delta::{Delta, GRACE, push_deltas};
 use crate::membership::EPHEMERAL_TAG;
 use crate::{LocalNode, Member, Original, Refusal, Status, Verified, duplicate_identity, verify};
+use base::Time;
 use mesh::endpoints::Announced;
 use mesh::peers::{Observed, PeerSpec, WgKey};
 use mesh::record::RecordError;
@@ -16,9 +18,9 @@ use mesh::{Keyring, NodeId, Record};
 /// Maximum number of node ids whose newest generation is remembered. Beyond it, the nodes that are gone are forgotten.
 const MAX_GENERATIONS: usize = 4096;
 
-/// A node is settled after this many seconds with other members if none of them disputes its address. By then it has
+/// A node is settled after this time with other members if none of them disputes its address. By then it has
 /// learned of every node with a better claim.
-pub const SETTLE_SECS: u64 = 10;
+pub const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// The peers and the refused members, and the history that decides conflicts between members.
 #[derive(Clone, Debug)]
@@ -27,24 +29,24 @@ pub struct Roster {
     verified: BTreeMap<String, Verified>,
     refused: BTreeMap<String, Refusal>,
     newest: HashMap<NodeId, u64>,
-    /// For each node whose record in gossip is older than one that was seen: since when, in seconds.
-    stale_since: BTreeMap<NodeId, u64>,
+    /// For each node whose record in gossip is older than one that was seen: since when.
+    stale_since: BTreeMap<NodeId, Time>,
     /// The members that were valid at their last check, as gossip showed them then. This cache saves the check of their
     /// signatures, which costs more than all other work.
     cached: HashMap<String, (Member, Verified)>,
     /// The addresses of peers that were on the device before this roster was created, by key. An entry is removed when
-    /// gossip shows the peer, and all are removed after [`GRACE_SECS`] seconds.
+    /// gossip shows the peer, and all are removed after [`GRACE`].
     inherited: BTreeMap<WgKey, Ipv4Addr>,
-    /// The time of the first update with another member, in seconds.
-    began: Option<u64>,
+    /// The time of the first update with another member.
+    began: Option<Time>,
     /// The node whose identity this node has copied, while that node is up.
     original: Option<Original>,
     /// Other members that claim this node's address.
     rivals: Vec<Rival>,
-    /// Since when other members are alive and none disputes this node's address, in seconds.
-    undisputed_since: Option<u64>,
-    /// For each peer that gossip no longer shows, or shows with an invalid record: since when, in seconds.
-    missing: BTreeMap<String, u64>,
+    /// Since when other members are alive and none disputes this node's address.
+    undisputed_since: Option<Time>,
+    /// For each peer that gossip no longer shows, or shows with an invalid record: since when.
+    missing: BTreeMap<String, Time>,
     /// The keys of peers that have changed since the last call of [`Roster::touched`].
     touched: BTreeSet<WgKey>,
 }
@@ -83,10 +85,9 @@ impl Roster {
             .collect();
     }
 
-    /// Whether this node is to become settled now: no member has disputed its address for [`SETTLE_SECS`] seconds.
-    pub fn settles(&self, now: u64) -> bool {
-        !self.local.record.settled
-            && self.undisputed_since.is_some_and(|since| now.saturating_sub(since) >= SETTLE_SECS)
+    /// Whether this node is to become settled now: no member has disputed its address for [`SETTLE_TIME`].
+    pub fn settles(&self, now: Time) -> bool {
+        !self.local.record.settled && self.undisputed_since.is_some_and(|since| now.since(since) >= SETTLE_TIME)
     }
 
     /// Replaces this node's record and keys. If verification depends on the change, the next [`Roster::update`] checks
@@ -98,7 +99,7 @@ impl Roster {
         self.local = local;
     }
 
-    /// Compares all members that gossip shows, and returns the changes. `now` is in seconds of any clock.
+    /// Compares all members that gossip shows, and returns the changes.
     ///
     /// If two members claim the same value, one of them is refused:
     ///
@@ -108,12 +109,12 @@ impl Roster {
     ///   decide: a key is easy to copy, and an attacker can search for a small id.
     /// - An address: the peer that had it before keeps it, otherwise the settled one, otherwise the smaller node id.
     ///
-    /// A record that is older than one that was seen is accepted after [`GRACE_SECS`] seconds: the disk may have been
+    /// A record that is older than one that was seen is accepted after [`GRACE`]: the disk may have been
     /// restored, and a node of an earlier version cannot be told to renew its record.
-    pub fn update(&mut self, members: &[Member], now: u64) -> Vec<Delta> {
+    pub fn update(&mut self, members: &[Member], now: Time) -> Vec<Delta> {
         // The grace period begins with the first other member: before that, gossip has not found the cluster.
         let others = members.iter().any(|member| member.name != self.local.record.name);
-        if others && now.saturating_sub(*self.began.get_or_insert(now)) >= GRACE_SECS {
+        if others && now.since(*self.began.get_or_insert(now)) >= GRACE {
             self.inherited.clear();
         }
         self.forget_reaped_ephemerals(members);
@@ -175,7 +176,7 @@ impl Roster {
 
     /// Updates the time since which no member disputes this node's address. It restarts after a dispute, and when no
     /// peer is alive.
-    fn update_undisputed(&mut self, now: u64) {
+    fn update_undisputed(&mut self, now: Time) {
         let alone = !self.verified.values().any(|peer| peer.status() == Status::Alive);
         let disputed = self
             .refused
@@ -190,7 +191,7 @@ impl Roster {
         &mut self,
         candidates: Vec<Verified>,
         refused: &mut BTreeMap<String, Refusal>,
-        now: u64,
+        now: Time,
     ) -> Vec<Verified> {
         let records = || candidates.iter().map(Verified::record);
         let ids = shared(records().map(|record| &record.node_id));
@@ -213,7 +214,7 @@ impl Roster {
         let had = if keys.is_empty() { HashMap::new() } else { self.addresses_by_identity() };
         let holders = contested.iter().filter(|peer| had.contains_key(&identity(peer)));
         let holders: HashMap<WgKey, &Record> = holders.map(|peer| (peer.record().key, peer.record())).collect();
-        let mut stale_since: BTreeMap<NodeId, u64> = BTreeMap::new();
+        let mut stale_since: BTreeMap<NodeId, Time> = BTreeMap::new();
         for (name, refusal) in &*refused {
             if let (Refusal::Older { .. }, Some(peer)) = (refusal, self.verified.get(name)) {
                 let id = &peer.record().node_id;
@@ -232,7 +233,7 @@ impl Roster {
             let since = self.stale_since.get(id).copied().unwrap_or(now);
             let held = if let Some(by) = ids.get(id) {
                 Some(Refusal::IdHeld(String::from(*by)))
-            } else if record.generation < seen && now.saturating_sub(since) < GRACE_SECS {
+            } else if record.generation < seen && now.since(since) < GRACE {
                 stale_since.insert(id.clone(), since);
                 Some(Refusal::Older { carries: record.generation, seen })
             } else if let Some(holder) = holders.get(&record.key).filter(|holder| holder.node_id != *id) {
@@ -348,14 +349,14 @@ impl Roster {
         self.original.as_ref()
     }
 
-    /// The peers to keep although gossip no longer shows them, or shows them with an invalid record: for [`GRACE_SECS`]
-    /// seconds. A peer that shows an outdated record is kept until that record is accepted.
+    /// The peers to keep although gossip no longer shows them, or shows them with an invalid record: for [`GRACE`].
+    /// A peer that shows an outdated record is kept until that record is accepted.
     fn kept(
         &mut self,
         members: &[Member],
         candidates: &[Verified],
         refused: &BTreeMap<String, Refusal>,
-        now: u64,
+        now: Time,
     ) -> Vec<Verified> {
         let proven: HashSet<&str> = candidates.iter().map(|peer| peer.record().name.as_str()).collect();
         if self.missing.is_empty() && self.verified.keys().all(|name| proven.contains(name.as_str())) {
@@ -375,8 +376,7 @@ impl Roster {
         let is_stale = |name: &str| matches!(refused.get(name), Some(Refusal::Older { .. }));
         self.missing.retain(|name, _| lost(name).is_some() && !is_stale(name) && self.verified.contains_key(name));
         let lost = self.verified.iter().filter_map(|(name, peer)| Some((name, peer, lost(name)?)));
-        let mut within =
-            |name: &str| now.saturating_sub(*self.missing.entry(name.to_owned()).or_insert(now)) < GRACE_SECS;
+        let mut within = |name: &str| now.since(*self.missing.entry(name.to_owned()).or_insert(now)) < GRACE;
         lost.filter(|(name, ..)| is_stale(name) || within(name))
             .map(|(_, peer, status)| peer.with_status(status))
             .collect()
@@ -411,7 +411,7 @@ impl Roster {
     }
 
     /// Checks each member on its own. Returns the valid ones, and the reasons against the others by name.
-    fn verify_each(&mut self, members: &[Member], now: u64) -> (Vec<Verified>, BTreeMap<String, Refusal>) {
+    fn verify_each(&mut self, members: &[Member], now: Time) -> (Vec<Verified>, BTreeMap<String, Refusal>) {
         let mut candidates = Vec::new();
         let mut refused = BTreeMap::new();
         let present = |member: &&Member| member.name != self.local.record.name && member.is_present();
@@ -451,13 +451,13 @@ impl Roster {
     }
 
     /// The refusal of a record that is older than the one by which the node became a peer. `None` if it is not older,
-    /// or has been shown for [`GRACE_SECS`] seconds.
-    fn outdated(&self, shown: &Verified, now: u64) -> Option<Refusal> {
+    /// or has been shown for [`GRACE`].
+    fn outdated(&self, shown: &Verified, now: Time) -> Option<Refusal> {
         let shown = shown.record();
         let held = self.verified.get(&shown.name)?.record();
         let carries = shown.generation;
         let seen = held.generation;
-        let recent = self.stale_since.get(&shown.node_id).is_none_or(|since| now.saturating_sub(*since) < GRACE_SECS);
+        let recent = self.stale_since.get(&shown.node_id).is_none_or(|since| now.since(*since) < GRACE);
         (shown.node_id == held.node_id && carries < seen && recent).then_some(Refusal::Older { carries, seen })
     }
 
@@ -521,6 +521,7 @@ mod tests {
     use super::{Delta, Roster};
     use crate::sample_members::{identity, local, member, record};
     use crate::{LocalNode, Member, Refusal, Status, Verified};
+    use base::Time;
     use base::rng::{Rng, SplitMix64};
     use mesh::endpoints::Announced;
     use mesh::peers::{Observed, ObservedPeer};
@@ -546,7 +547,7 @@ mod tests {
     fn a_member_comes_in_once_and_is_reported_once() {
         let mut roster = Roster::new(local());
         let members = [joined(1, "node1"), joined(2, "node2")];
-        let deltas = roster.update(&members, 0);
+        let deltas = roster.update(&members, Time::ZERO);
         assert_eq!(
             deltas.iter().map(ToString::to_string).collect::<Vec<_>>(),
             [format!(
@@ -555,7 +556,7 @@ mod tests {
                 record(&identity(2), "").address
             )]
         );
-        assert_eq!(roster.update(&members, 0), []);
+        assert_eq!(roster.update(&members, Time::ZERO), []);
         assert_eq!(roster.desired(25).len(), 1);
     }
 
@@ -563,19 +564,19 @@ mod tests {
     fn a_peer_stays_while_failed_and_goes_when_it_left() {
         let mut roster = Roster::new(local());
         let mut members = [joined(2, "node2")];
-        roster.update(&members, 0);
+        roster.update(&members, Time::ZERO);
         members[0].status = Status::Failed;
-        assert_eq!(roster.update(&members, 0), [Delta::Failed("node2".to_owned())]);
+        assert_eq!(roster.update(&members, Time::ZERO), [Delta::Failed("node2".to_owned())]);
         assert_eq!(roster.desired(25).len(), 1);
         members[0].status = Status::Alive;
-        assert_eq!(roster.update(&members, 0), [Delta::Returned("node2".to_owned())]);
+        assert_eq!(roster.update(&members, Time::ZERO), [Delta::Returned("node2".to_owned())]);
         members[0].status = Status::Leaving;
-        assert_eq!(roster.update(&members, 0), []);
+        assert_eq!(roster.update(&members, Time::ZERO), []);
         members[0].status = Status::Left;
-        assert_eq!(roster.update(&members, 0), [Delta::Left("node2".to_owned())]);
+        assert_eq!(roster.update(&members, Time::ZERO), [Delta::Left("node2".to_owned())]);
         assert_eq!(roster.desired(25), []);
         members[0].status = Status::Alive;
-        assert!(matches!(roster.update(&members, 0)[..], [Delta::Added(_)]));
+        assert!(matches!(roster.update(&members, Time::ZERO)[..], [Delta::Added(_)]));
     }
 
     #[test]
@@ -586,7 +587,7 @@ mod tests {
             member(&Record { generation, boot_id, ..record(&other, "node2") }, &other)
         };
         let mut runs = |member: Member| {
-            roster.update(&[joined(1, "node1"), member], 0);
+            roster.update(&[joined(1, "node1"), member], Time::ZERO);
             roster.verified().filter_map(Verified::boot_id).collect::<Vec<_>>()
         };
         let is = |boot_id: u32| vec![(other.wireguard_key(), boot_id)];
@@ -606,19 +607,25 @@ mod tests {
     fn a_gossip_that_forgot_everyone_closes_no_tunnel_at_once() {
         let mut roster = Roster::new(local());
         let members = [joined(1, "node1"), joined(2, "node2")];
-        roster.update(&members, 0);
-        assert_eq!(roster.update(&members[..1], 100), []);
+        roster.update(&members, Time::ZERO);
+        assert_eq!(roster.update(&members[..1], Time::from_secs(100)), []);
         assert_eq!((roster.desired(25).len(), roster.verified().next().unwrap().status()), (1, Status::Unknown));
-        assert_eq!(roster.update(&members, 200), []);
-        assert_eq!(roster.update(&members[..1], 300), []);
-        assert_eq!(roster.update(&members[..1], 300 + super::GRACE_SECS - 1), []);
-        assert_eq!(roster.update(&members[..1], 300 + super::GRACE_SECS), [Delta::Forgotten("node2".to_owned())]);
+        assert_eq!(roster.update(&members, Time::from_secs(200)), []);
+        assert_eq!(roster.update(&members[..1], Time::from_secs(300)), []);
+        assert_eq!(roster.update(&members[..1], Time::from_secs(300 + super::GRACE.as_secs() - 1)), []);
+        assert_eq!(
+            roster.update(&members[..1], Time::from_secs(300 + super::GRACE.as_secs())),
+            [Delta::Forgotten("node2".to_owned())]
+        );
         assert_eq!(roster.desired(25), []);
         // A peer that failed before gossip forgot it.
         let failed = [joined(1, "node1"), Member { status: Status::Failed, ..joined(2, "node2") }];
-        roster.update(&failed, 2000);
-        assert_eq!(roster.update(&failed[..1], 2001), []);
-        assert_eq!(roster.update(&failed[..1], 2001 + super::GRACE_SECS), [Delta::Forgotten("node2".to_owned())]);
+        roster.update(&failed, Time::from_secs(2000));
+        assert_eq!(roster.update(&failed[..1], Time::from_secs(2001)), []);
+        assert_eq!(
+            roster.update(&failed[..1], Time::from_secs(2001 + super::GRACE.as_secs())),
+            [Delta::Forgotten("node2".to_owned())]
+        );
     }
 
     #[test]
@@ -632,19 +639,28 @@ mod tests {
         let port = |roster: &Roster| roster.desired(25)[0].endpoint.unwrap().port();
         // The generation goes back if the clock was ahead, after a restore from a backup, or if an old record is
         // replayed.
-        roster.update(&made(50_000), 0);
+        roster.update(&made(50_000), Time::ZERO);
         let older = Refusal::Older { carries: 10, seen: 50_000 };
-        assert_eq!(roster.update(&made(10), 100), [Delta::InvalidRecord("node2".to_owned(), older)]);
+        assert_eq!(roster.update(&made(10), Time::from_secs(100)), [Delta::InvalidRecord("node2".to_owned(), older)]);
         // A gap in gossip closes no tunnel either.
-        assert_eq!(roster.update(&made(10)[..1], 200), []);
-        assert!(matches!(roster.update(&made(10), 300)[..], [Delta::InvalidRecord(..)]));
-        assert_eq!(roster.update(&made(10), 300 + super::GRACE_SECS - 1), []);
+        assert_eq!(roster.update(&made(10)[..1], Time::from_secs(200)), []);
+        assert!(matches!(roster.update(&made(10), Time::from_secs(300))[..], [Delta::InvalidRecord(..)]));
+        assert_eq!(roster.update(&made(10), Time::from_secs(300 + super::GRACE.as_secs() - 1)), []);
         assert_eq!(port(&roster), 50_000);
-        assert!(matches!(roster.update(&made(10), 300 + super::GRACE_SECS)[..], [Delta::Changed(_)]));
+        assert!(matches!(
+            roster.update(&made(10), Time::from_secs(300 + super::GRACE.as_secs()))[..],
+            [Delta::Changed(_)]
+        ));
         assert_eq!((port(&roster), roster.refused().count()), (10, 0));
-        assert_eq!(roster.update(&made(10), 301 + super::GRACE_SECS), []);
-        assert!(matches!(roster.update(&made(9), 400 + super::GRACE_SECS)[..], [Delta::InvalidRecord(..)]));
-        assert!(matches!(roster.update(&made(11), 401 + super::GRACE_SECS)[..], [Delta::Changed(_)]));
+        assert_eq!(roster.update(&made(10), Time::from_secs(301 + super::GRACE.as_secs())), []);
+        assert!(matches!(
+            roster.update(&made(9), Time::from_secs(400 + super::GRACE.as_secs()))[..],
+            [Delta::InvalidRecord(..)]
+        ));
+        assert!(matches!(
+            roster.update(&made(11), Time::from_secs(401 + super::GRACE.as_secs()))[..],
+            [Delta::Changed(_)]
+        ));
         assert_eq!(port(&roster), 11);
     }
 
@@ -653,29 +669,32 @@ mod tests {
         let mut roster = Roster::new(local());
         let other = identity(2);
         let made = |generation: u64| [member(&Record { generation, ..record(&other, "node2") }, &other)];
-        roster.update(&made(50_000), 0);
-        roster.update(&[Member { status: Status::Left, ..made(50_000)[0].clone() }], 50);
-        assert!(matches!(roster.update(&made(10), 100)[..], [Delta::Refused(..)]));
-        assert_eq!(roster.update(&made(10), 99 + super::GRACE_SECS), []);
-        assert!(matches!(roster.update(&made(10), 100 + super::GRACE_SECS)[..], [Delta::Added(_)]));
+        roster.update(&made(50_000), Time::ZERO);
+        roster.update(&[Member { status: Status::Left, ..made(50_000)[0].clone() }], Time::from_secs(50));
+        assert!(matches!(roster.update(&made(10), Time::from_secs(100))[..], [Delta::Refused(..)]));
+        assert_eq!(roster.update(&made(10), Time::from_secs(99 + super::GRACE.as_secs())), []);
+        assert!(matches!(
+            roster.update(&made(10), Time::from_secs(100 + super::GRACE.as_secs()))[..],
+            [Delta::Added(_)]
+        ));
     }
 
     #[test]
     fn what_was_judged_is_judged_anew_once_it_shows_something_else() {
         let mut roster = Roster::new(local());
         let mut members = [joined(2, "node2")];
-        roster.update(&members, 0);
+        roster.update(&members, Time::ZERO);
         let good = members[0].clone();
         Arc::make_mut(&mut members[0].tags).insert("ip".to_owned(), "10.42.9.9".to_owned());
-        assert!(matches!(roster.update(&members, 0)[..], [Delta::InvalidRecord(..)]));
+        assert!(matches!(roster.update(&members, Time::ZERO)[..], [Delta::InvalidRecord(..)]));
         members[0] = good.clone();
-        roster.update(&members, 0);
+        roster.update(&members, Time::ZERO);
         members[0].name = "node3".to_owned();
-        roster.update(&members, 0);
+        roster.update(&members, Time::ZERO);
         assert!(roster.refused().any(|(name, _)| name == "node3"));
         members[0] = good;
         members[0].addr = "10.42.0.7".parse().unwrap();
-        assert!(matches!(roster.update(&members, 0)[..], [.., Delta::Refused(..)]));
+        assert!(matches!(roster.update(&members, Time::ZERO)[..], [.., Delta::Refused(..)]));
     }
 
     #[test]
@@ -685,7 +704,7 @@ mod tests {
         let mut checked = |local: LocalNode| {
             let before = roster.verified.get("node2").cloned();
             roster.renew(local);
-            roster.update(&members, 0);
+            roster.update(&members, Time::ZERO);
             !before.is_some_and(|before| std::ptr::eq(before.record(), roster.verified["node2"].record()))
         };
         let base = local().record;
@@ -709,7 +728,7 @@ mod tests {
         let mut impostor = joined(2, "node2");
         impostor.name = "node9".to_owned();
         let members = [impostor, joined(2, "node2")];
-        let deltas = roster.update(&members, 0);
+        let deltas = roster.update(&members, Time::ZERO);
         assert_eq!(
             deltas[1].to_string(),
             "unable to let member node9 in: it carries the record of node2: the name differs from the signed name (an \
@@ -717,7 +736,7 @@ mod tests {
         );
         assert!(deltas[1].is_warning());
         assert_eq!(names(&roster), ["node2"]);
-        assert_eq!(roster.update(&members, 0), []);
+        assert_eq!(roster.update(&members, Time::ZERO), []);
     }
 
     #[test]
@@ -726,7 +745,7 @@ mod tests {
         let own = joined(1, "node1");
         let mut impostor = own.clone();
         impostor.name = "node9".to_owned();
-        let deltas = roster.update(&[own, impostor], 0);
+        let deltas = roster.update(&[own, impostor], Time::ZERO);
         let copied = Refusal::Copied { signed_for: "node1".to_owned() };
         assert_eq!(deltas, [Delta::Refused("node9".to_owned(), copied)]);
     }
@@ -738,7 +757,7 @@ mod tests {
         let mut same_address = record(&large, "alpha");
         same_address.address = record(&small, "").address;
         let mut roster = Roster::new(local());
-        roster.update(&[member(&same_address, &large), kept.clone()], 0);
+        roster.update(&[member(&same_address, &large), kept.clone()], Time::ZERO);
         assert_eq!(names(&roster), ["zeta"]);
         let refused: Vec<_> = roster.refused().map(|(name, refusal)| (name.to_owned(), refusal.clone())).collect();
         assert_eq!(refused, [("alpha".to_owned(), Refusal::AddressHeld(same_address.address, "zeta".to_owned()))]);
@@ -746,7 +765,7 @@ mod tests {
         let mut same_key = record(&large, "alpha");
         same_key.key = small.wireguard_key();
         let mut roster = Roster::new(local());
-        roster.update(&[member(&same_key, &large), kept], 0);
+        roster.update(&[member(&same_key, &large), kept], Time::ZERO);
         assert_eq!(roster.refused().next(), Some(("alpha", &Refusal::KeyHeld("zeta".to_owned()))));
     }
 
@@ -758,15 +777,15 @@ mod tests {
         copied.key = large.wireguard_key();
         let impostor = member(&copied, &small);
         let mut roster = Roster::new(local());
-        roster.update(std::slice::from_ref(&holder), 0);
+        roster.update(std::slice::from_ref(&holder), Time::ZERO);
         for _ in 0..2 {
-            roster.update(&[impostor.clone(), holder.clone()], 1);
+            roster.update(&[impostor.clone(), holder.clone()], Time::from_secs(1));
             assert_eq!(names(&roster), ["holder"]);
             assert_eq!(roster.refused().next(), Some(("impostor", &Refusal::KeyHeld("holder".to_owned()))));
         }
         let mut left = holder;
         left.status = Status::Left;
-        roster.update(&[impostor, left], 2);
+        roster.update(&[impostor, left], Time::from_secs(2));
         assert_eq!(names(&roster), ["impostor"]);
     }
 
@@ -792,8 +811,8 @@ mod tests {
         let now = Record { address: before.address, ..record(&large, "now") };
         let mut roster = Roster::new(local());
         roster.inherit(&device(&before));
-        roster.update(&[member(&now, &large)], 0);
-        roster.update(&[member(&before, &small), member(&now, &large)], 0);
+        roster.update(&[member(&now, &large)], Time::ZERO);
+        roster.update(&[member(&before, &small), member(&now, &large)], Time::ZERO);
         assert_eq!(names(&roster), ["now"]);
     }
 
@@ -808,20 +827,20 @@ mod tests {
         let thief = member(&thief, &small);
         let held = Refusal::AddressHeld(other.address, "alpha".to_owned());
         let mut roster = Roster::new(local());
-        roster.update(std::slice::from_ref(&holder), 0);
+        roster.update(std::slice::from_ref(&holder), Time::ZERO);
         for _ in 0..2 {
-            roster.update(&[holder.clone(), thief.clone()], 0);
+            roster.update(&[holder.clone(), thief.clone()], Time::ZERO);
             assert_eq!((names(&roster), roster.refused().next()), (vec!["alpha"], Some(("zeta", &held))));
         }
         // After a restart of the agent, the device shows which node had the address.
         let mut again = Roster::new(local());
         again.inherit(&device(&other));
-        again.update(&[holder, thief.clone()], 0);
+        again.update(&[holder, thief.clone()], Time::ZERO);
         assert_eq!(names(&again), ["alpha"]);
         // A peer that moves to another address gives up the old one.
         let mut moved = other;
         moved.address = "10.42.9.9".parse().unwrap();
-        roster.update(&[member(&moved, &large), thief], 0);
+        roster.update(&[member(&moved, &large), thief], Time::ZERO);
         assert_eq!(names(&roster), ["alpha", "zeta"]);
     }
 
@@ -834,7 +853,7 @@ mod tests {
         let members = [member(&settled, &large), member(&record(&small, "zeta"), &small)];
         for members in [members.clone(), members.into_iter().rev().collect::<Vec<_>>().try_into().unwrap()] {
             let mut roster = Roster::new(local());
-            roster.update(&members, 0);
+            roster.update(&members, Time::ZERO);
             assert_eq!(names(&roster), ["alpha"]);
         }
     }
@@ -852,7 +871,7 @@ mod tests {
                         ..record(identity, name)
                     };
                     let mut roster = Roster::new(LocalNode { record: claims(mine, "own", own), ..local() });
-                    roster.update(&[member(&claims(theirs, "other", other), theirs)], 0);
+                    roster.update(&[member(&claims(theirs, "other", other), theirs)], Time::ZERO);
                     let stays = match (own, other) {
                         (true, _) => true,
                         (false, true) => false,
@@ -870,17 +889,23 @@ mod tests {
         let mut roster = Roster::new(local());
         let mut failed = joined(2, "node2");
         failed.status = Status::Failed;
-        roster.update(&[failed], 0);
-        assert!(!roster.settles(1000));
-        roster.update(&[joined(2, "node2")], 1000);
-        assert!(!roster.settles(1000 + super::SETTLE_SECS - 1) && roster.settles(1000 + super::SETTLE_SECS));
+        roster.update(&[failed], Time::ZERO);
+        assert!(!roster.settles(Time::from_secs(1000)));
+        roster.update(&[joined(2, "node2")], Time::from_secs(1000));
+        assert!(
+            !roster.settles(Time::from_secs(1000 + super::SETTLE_TIME.as_secs() - 1))
+                && roster.settles(Time::from_secs(1000 + super::SETTLE_TIME.as_secs()))
+        );
         let mut disputing = record(&identity(3), "node3");
         disputing.address = local().record.address;
-        roster.update(&[joined(2, "node2"), member(&disputing, &identity(3))], 1003);
-        roster.update(&[joined(2, "node2")], 1005);
-        assert!(!roster.settles(1000 + super::SETTLE_SECS) && roster.settles(1005 + super::SETTLE_SECS));
+        roster.update(&[joined(2, "node2"), member(&disputing, &identity(3))], Time::from_secs(1003));
+        roster.update(&[joined(2, "node2")], Time::from_secs(1005));
+        assert!(
+            !roster.settles(Time::from_secs(1000 + super::SETTLE_TIME.as_secs()))
+                && roster.settles(Time::from_secs(1005 + super::SETTLE_TIME.as_secs()))
+        );
         roster.renew(LocalNode { record: Record { settled: true, ..local().record }, ..local() });
-        assert!(!roster.settles(5000));
+        assert!(!roster.settles(Time::from_secs(5000)));
     }
 
     #[test]
@@ -896,8 +921,8 @@ mod tests {
         let mut winner = at(&small, "zeta");
         let mut loser = at(&large, "alpha");
         assert_eq!(loser.lost(), None);
-        winner.update(&[member(&claims(&large, "alpha"), &large)], 0);
-        let deltas = loser.update(&[member(&claims(&small, "zeta"), &small)], 0);
+        winner.update(&[member(&claims(&large, "alpha"), &large)], Time::ZERO);
+        let deltas = loser.update(&[member(&claims(&small, "zeta"), &small)], Time::ZERO);
         assert_eq!((winner.lost(), loser.lost()), (None, Some([shared].into())));
         assert_eq!(
             deltas[0].to_string(),
@@ -920,28 +945,28 @@ mod tests {
             let old = |status: Status| made("node2", 10, settled, status);
             let copy = made("copy", 11, false, Status::Alive);
             let mut roster = Roster::new(local());
-            roster.update(&[old(Status::Alive)], 0);
+            roster.update(&[old(Status::Alive)], Time::ZERO);
             for _ in 0..2 {
-                roster.update(&[copy.clone(), old(Status::Alive)], 1);
+                roster.update(&[copy.clone(), old(Status::Alive)], Time::from_secs(1));
                 assert_eq!((names(&roster), roster.refused().next()), (vec!["node2"], Some(("copy", &held))));
             }
             // A new roster comes to the same result.
             let mut anew = Roster::new(local());
-            anew.update(&[copy.clone(), old(Status::Alive)], 1);
+            anew.update(&[copy.clone(), old(Status::Alive)], Time::from_secs(1));
             assert_eq!(names(&anew), ["node2"]);
             // The host was renamed: its old name has failed, and later has left.
             for gone in [Status::Failed, Status::Left] {
                 let mut roster = roster.clone();
-                roster.update(&[copy.clone(), old(gone)], 2);
+                roster.update(&[copy.clone(), old(gone)], Time::from_secs(2));
                 assert_eq!(names(&roster), ["copy"], "{gone:?}");
             }
         }
         // A node that was down gets its id back as soon as its record is the newest.
         let mut roster = Roster::new(local());
         let copy = made("copy", 11, false, Status::Alive);
-        roster.update(&[copy.clone(), made("node2", 10, true, Status::Failed)], 0);
+        roster.update(&[copy.clone(), made("node2", 10, true, Status::Failed)], Time::ZERO);
         assert_eq!(names(&roster), ["copy"]);
-        roster.update(&[copy, made("node2", 12, true, Status::Alive)], 1);
+        roster.update(&[copy, made("node2", 12, true, Status::Alive)], Time::from_secs(1));
         assert_eq!(names(&roster), ["node2"]);
     }
 
@@ -949,9 +974,9 @@ mod tests {
     fn an_announced_change_is_reported_and_followed() {
         let mut roster = Roster::new(local());
         let mut members = [joined(2, "node2")];
-        roster.update(&members, 0);
+        roster.update(&members, Time::ZERO);
         members[0].addr = "172.30.0.77".parse().unwrap();
-        assert!(matches!(roster.update(&members, 0)[..], [Delta::Changed(_)]));
+        assert!(matches!(roster.update(&members, Time::ZERO)[..], [Delta::Changed(_)]));
         let (_, announced) = roster.announced().next().unwrap();
         assert_eq!(announced, Announced { signed: Vec::new(), gossip: "172.30.0.77:51820".parse().ok() });
     }
@@ -963,9 +988,9 @@ mod tests {
         let mut announced = record(&other, "node2");
         announced.endpoints = vec!["192.0.2.1:51820".parse().unwrap()];
         let mut members = [member(&announced, &other)];
-        roster.update(&members, 0);
+        roster.update(&members, Time::ZERO);
         members[0].addr = "10.42.0.9".parse().unwrap();
-        let deltas = roster.update(&members, 0);
+        let deltas = roster.update(&members, Time::ZERO);
         assert!(deltas[0].is_warning());
         assert_eq!(
             deltas[0].to_string(),
@@ -976,14 +1001,14 @@ mod tests {
                 announced.address
             )
         );
-        assert_eq!(roster.update(&members, 0), []);
+        assert_eq!(roster.update(&members, Time::ZERO), []);
     }
 
     #[test]
     fn another_node_under_a_known_name_is_reported_with_both_ids() {
         let mut roster = Roster::new(local());
-        roster.update(&[joined(2, "node2")], 0);
-        let deltas = roster.update(&[joined(3, "node2")], 0);
+        roster.update(&[joined(2, "node2")], Time::ZERO);
+        let deltas = roster.update(&[joined(3, "node2")], Time::ZERO);
         let [delta] = &deltas[..] else { panic!("{deltas:?}") };
         assert!(delta.is_warning());
         assert_eq!(
@@ -1004,8 +1029,8 @@ mod tests {
         let good = joined(2, "node2");
         let mut bad = good.clone();
         Arc::make_mut(&mut bad.tags).remove("sig");
-        roster.update(std::slice::from_ref(&good), 0);
-        let deltas = roster.update(std::slice::from_ref(&bad), 100);
+        roster.update(std::slice::from_ref(&good), Time::ZERO);
+        let deltas = roster.update(std::slice::from_ref(&bad), Time::from_secs(100));
         assert_eq!(
             deltas.iter().map(ToString::to_string).collect::<Vec<_>>(),
             [
@@ -1013,20 +1038,23 @@ mod tests {
             ]
         );
         assert_eq!((names(&roster), roster.refused().count()), (vec!["node2"], 0));
-        assert_eq!(roster.update(std::slice::from_ref(&bad), 100), []);
-        assert_eq!(roster.update(std::slice::from_ref(&good), 200), []);
-        assert!(matches!(roster.update(std::slice::from_ref(&bad), 300)[..], [Delta::InvalidRecord(..)]));
-        assert_eq!(roster.update(std::slice::from_ref(&bad), 300 + super::GRACE_SECS - 1), []);
-        let deltas = roster.update(std::slice::from_ref(&bad), 300 + super::GRACE_SECS);
+        assert_eq!(roster.update(std::slice::from_ref(&bad), Time::from_secs(100)), []);
+        assert_eq!(roster.update(std::slice::from_ref(&good), Time::from_secs(200)), []);
+        assert!(matches!(
+            roster.update(std::slice::from_ref(&bad), Time::from_secs(300))[..],
+            [Delta::InvalidRecord(..)]
+        ));
+        assert_eq!(roster.update(std::slice::from_ref(&bad), Time::from_secs(300 + super::GRACE.as_secs() - 1)), []);
+        let deltas = roster.update(std::slice::from_ref(&bad), Time::from_secs(300 + super::GRACE.as_secs()));
         assert!(matches!(deltas[..], [Delta::Refused(..)]), "{deltas:?}");
         assert_eq!(roster.desired(25), []);
-        assert_eq!(roster.update(&[bad], 300 + super::GRACE_SECS), []);
+        assert_eq!(roster.update(&[bad], Time::from_secs(300 + super::GRACE.as_secs())), []);
         // A member that leaves is removed at once, even if its last record is invalid.
-        roster.update(std::slice::from_ref(&good), 1000);
+        roster.update(std::slice::from_ref(&good), Time::from_secs(1000));
         let mut left = good;
         Arc::make_mut(&mut left.tags).remove("sig");
         left.status = Status::Left;
-        assert_eq!(roster.update(&[left], 1001), [Delta::Left("node2".to_owned())]);
+        assert_eq!(roster.update(&[left], Time::from_secs(1001)), [Delta::Left("node2".to_owned())]);
     }
 
     /// Changes one thing in a membership, usually something that happens in practice.
@@ -1085,10 +1113,10 @@ mod tests {
                 (0..=rng.below(3)).for_each(|_| mutate(&mut members, &identities, &mut rng));
                 let mut shown: Vec<Member> = members.values().cloned().collect();
                 let before: Vec<Verified> = roster.verified().cloned().collect();
-                let deltas = roster.update(&shown, now);
+                let deltas = roster.update(&shown, Time::from_secs(now));
                 shown.reverse();
-                assert_eq!(other.update(&shown, now), deltas, "round {round}, {now}");
-                assert_eq!(roster.update(&shown, now), [], "round {round}, {now}");
+                assert_eq!(other.update(&shown, Time::from_secs(now)), deltas, "round {round}, {now}");
+                assert_eq!(roster.update(&shown, Time::from_secs(now)), [], "round {round}, {now}");
                 let all: Vec<Verified> = roster.verified().cloned().collect();
                 let holds =
                     |of: fn(&Record) -> String| all.iter().map(|peer| of(peer.record())).collect::<BTreeSet<_>>();

@@ -5,8 +5,10 @@
 //! they try one address every few seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use base::text;
+use crate::span::times;
+use base::{Time, text};
 
 /// Maximum number of remembered addresses (seeds). One that answers is enough to find all other nodes.
 pub const MAX_SEEDS: usize = 16;
@@ -15,11 +17,11 @@ pub const MAX_SEEDS: usize = 16;
 const RESERVED_LOST_SEEDS: usize = 8;
 
 /// Interval between two join attempts of the whole cluster: each node's own interval is this times the number of nodes.
-const CLUSTER_JOIN_INTERVAL_SECS: u64 = 5;
+const CLUSTER_JOIN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Up to this many nodes each try all of their lost addresses within [`ROUND_SECS`] seconds. More nodes share the work.
+/// Up to this many nodes each try all of their lost addresses within [`ROUND`]. More nodes share the work.
 const SMALL_CLUSTER_NODES: usize = 8;
-const ROUND_SECS: u64 = 50;
+const ROUND: Duration = Duration::from_secs(50);
 
 /// The addresses that the node `own` remembers: of the members that are `alive`, and of those that it has `known`
 /// before and that are lost. Members that are `gone` have left, and are forgotten.
@@ -45,39 +47,41 @@ fn hash(own: &str, address: &str) -> u64 {
 const REFUSALS_BEFORE_BACKOFF: u32 = 3;
 
 /// The first backoff of an address that refuses joins. It doubles after each further refusal, up to the maximum.
-const MIN_BACKOFF_SECS: u64 = 60;
-const MAX_BACKOFF_SECS: u64 = 3600;
+const MIN_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_BACKOFF: Duration = Duration::from_secs(3600);
 
 /// The maximum backoff if this node is alone: its status shows the reason only for two minutes after each try.
-const MAX_BACKOFF_ALONE_SECS: u64 = 60;
+const MAX_BACKOFF_ALONE: Duration = Duration::from_secs(60);
 
 /// The pause between two tries of an address is the time for which it has been tried, divided by this.
 const AGE_PER_PAUSE: u64 = 20;
 /// The limit of that pause, unless many addresses are lost. A healed partition has to end within a minute.
-const MAX_PAUSE_SECS: u64 = 30;
+const MAX_PAUSE: Duration = Duration::from_secs(30);
 
 /// When each lost address was tried.
 #[derive(Clone, Debug, Default)]
 pub struct Search {
     /// The times of the first and of the last try.
-    asked: BTreeMap<String, (u64, u64)>,
+    asked: BTreeMap<String, (Time, Time)>,
     /// Addresses at which a node answers but refuses every join, as one of another cluster does: the number of
     /// refusals, and the time of the last one.
-    refused: BTreeMap<String, (u32, u64)>,
+    refused: BTreeMap<String, (u32, Time)>,
     /// When the next address is due; `None` if none is lost.
-    due: Option<u64>,
+    due: Option<Time>,
 }
 
 impl Search {
     /// The address that the node `own` has to try at `now`: the one that was tried longest ago. `None` if it is too
     /// early, or if none is `lost`. `nodes` is the number of nodes that see each other, with this one. `now` is in
-    /// seconds of any clock.
-    pub fn next(&mut self, own: &str, lost: &[String], nodes: usize, now: u64) -> Option<String> {
+    /// whole seconds.
+    pub fn next(&mut self, own: &str, lost: &[String], nodes: usize, now: Time) -> Option<String> {
         self.asked.retain(|address, _| lost.contains(address));
-        let max_pause = MAX_PAUSE_SECS.max(CLUSTER_JOIN_INTERVAL_SECS * lost.len() as u64);
-        let pause_end = |(first, last): &(u64, u64)| last + ((last - first) / AGE_PER_PAUSE).min(max_pause);
+        let max_pause = MAX_PAUSE.max(times(CLUSTER_JOIN_INTERVAL, lost.len() as u64));
+        let pause_end = |&(first, last): &(Time, Time)| {
+            last + Duration::from_secs(last.since(first).as_secs() / AGE_PER_PAUSE).min(max_pause)
+        };
         let ready_at = |address: &String| {
-            self.backoff_end(address, MAX_BACKOFF_SECS).max(self.asked.get(address).map_or(0, pause_end))
+            self.backoff_end(address, MAX_BACKOFF).max(self.asked.get(address).map_or(Time::ZERO, pause_end))
         };
         let Some(first) = lost.iter().map(ready_at).min() else {
             self.due = None;
@@ -90,7 +94,10 @@ impl Search {
         let interval = interval(nodes, lost.iter().filter(|address| self.may_try(address, now)).count());
         let lost: Vec<&String> = lost.iter().filter(|address| ready_at(address) <= now).collect();
         // All nodes lose the same members at the same moment, so each node adds its own jitter to the first attempt.
-        let due = self.due.unwrap_or_else(|| now + hash(own, "") % interval).min(now + interval);
+        let due = self
+            .due
+            .unwrap_or_else(|| now + Duration::from_secs(hash(own, "") % interval.as_secs()))
+            .min(now + interval);
         self.due = Some(due);
         if now < due {
             return None;
@@ -103,7 +110,7 @@ impl Search {
     }
 
     /// Records that the node at `address` answered at `now`, and refused the join.
-    pub fn refuse(&mut self, address: &str, now: u64) {
+    pub fn refuse(&mut self, address: &str, now: Time) {
         let (times, last) = self.refused.entry(address.to_owned()).or_default();
         *times = times.saturating_add(1);
         *last = now;
@@ -121,36 +128,37 @@ impl Search {
     }
 
     /// Whether the refusals of `address` allow another try at `now`.
-    pub fn may_try(&self, address: &str, now: u64) -> bool {
-        self.backoff_end(address, MAX_BACKOFF_SECS) <= now
+    pub fn may_try(&self, address: &str, now: Time) -> bool {
+        self.backoff_end(address, MAX_BACKOFF) <= now
     }
 
     /// The addresses among `targets` that a node without any other has to try at `now`.
-    pub fn alone(&self, targets: &[String], now: u64) -> Vec<String> {
-        targets.iter().filter(|address| self.backoff_end(address, MAX_BACKOFF_ALONE_SECS) <= now).cloned().collect()
+    pub fn alone(&self, targets: &[String], now: Time) -> Vec<String> {
+        targets.iter().filter(|address| self.backoff_end(address, MAX_BACKOFF_ALONE) <= now).cloned().collect()
     }
 
-    /// When the backoff of an address ends; 0 if it has none. The backoff is at most `max_secs` long.
-    fn backoff_end(&self, address: &str, max_secs: u64) -> u64 {
+    /// When the backoff of an address ends; zero if it has none. The backoff is at most `max` long.
+    fn backoff_end(&self, address: &str, max: Duration) -> Time {
         match self.refused.get(address) {
-            Some((times, last)) if *times >= REFUSALS_BEFORE_BACKOFF => {
-                let doubled = 1_u64.checked_shl(times - REFUSALS_BEFORE_BACKOFF).unwrap_or(u64::MAX);
-                last + MIN_BACKOFF_SECS.saturating_mul(doubled).min(max_secs)
+            Some((refusals, last)) if *refusals >= REFUSALS_BEFORE_BACKOFF => {
+                let doubled = 1_u64.checked_shl(refusals - REFUSALS_BEFORE_BACKOFF).unwrap_or(u64::MAX);
+                *last + times(MIN_BACKOFF, doubled).min(max)
             }
-            _ => 0,
+            _ => Time::ZERO,
         }
     }
 
-    /// When the next address is due, by the same clock; `None` if none is lost.
-    pub fn due(&self) -> Option<u64> {
+    /// When the next address is due; `None` if none is lost.
+    pub fn due(&self) -> Option<Time> {
         self.due
     }
 }
 
-/// The interval in seconds between two join attempts of one node.
-fn interval(nodes: usize, lost: usize) -> u64 {
-    let shared = CLUSTER_JOIN_INTERVAL_SECS.saturating_mul(nodes as u64);
-    if nodes <= SMALL_CLUSTER_NODES { shared.min(ROUND_SECS / lost.max(1) as u64).max(1) } else { shared }
+/// The interval between two join attempts of one node. It is a whole number of seconds, and at least one.
+fn interval(nodes: usize, lost: usize) -> Duration {
+    let shared = times(CLUSTER_JOIN_INTERVAL, nodes as u64);
+    let per_address = Duration::from_secs(ROUND.as_secs() / lost.max(1) as u64);
+    if nodes <= SMALL_CLUSTER_NODES { shared.min(per_address).max(Duration::from_secs(1)) } else { shared }
 }
 
 #[cfg(test)]
@@ -205,7 +213,9 @@ mod tests {
         let mut asked = Vec::new();
         for now in 1000..1060 {
             for (at, search) in searches.iter_mut().enumerate() {
-                asked.extend(search.next(&format!("node{at}"), lost, nodes, now).map(|address| (at, address)));
+                asked.extend(
+                    search.next(&format!("node{at}"), lost, nodes, Time::from_secs(now)).map(|address| (at, address)),
+                );
             }
         }
         asked
@@ -238,22 +248,22 @@ mod tests {
         let mut asked = [0, 0];
         let day = 24 * 3600;
         for now in 0..day {
-            if let Some(address) = search.next("a", &lost, 2, now) {
+            if let Some(address) = search.next("a", &lost, 2, Time::from_secs(now)) {
                 asked[usize::from(address != *stranger)] += 1;
                 if address == *stranger {
-                    search.refuse(&address, now);
+                    search.refuse(&address, Time::from_secs(now));
                 }
             }
         }
         assert!((24..40).contains(&asked[0]), "{asked:?}");
         // The other address is tried every half minute.
         assert!((2800..3000).contains(&asked[1]), "{asked:?}");
-        assert_eq!(search.next("a", &lost[..1], 2, day), None);
-        assert!(search.due().is_some_and(|due| due > day && due <= day + 3600));
+        assert_eq!(search.next("a", &lost[..1], 2, Time::from_secs(day)), None);
+        assert!(search.due().map(Time::secs).is_some_and(|due| due > day && due <= day + 3600));
         // The address is that of a member again, and then it is lost once more.
         search.retain_refusals(|_| false);
-        assert_eq!(search.next("a", &[], 2, day), None);
-        assert!((day..day + 11).any(|now| search.next("a", &lost[..1], 2, now).is_some()));
+        assert_eq!(search.next("a", &[], 2, Time::from_secs(day)), None);
+        assert!((day..day + 11).any(|now| search.next("a", &lost[..1], 2, Time::from_secs(now)).is_some()));
     }
 
     #[test]
@@ -262,16 +272,16 @@ mod tests {
         let targets = addresses(1..3);
         let mut asked = 0;
         for now in (0..3600).step_by(10) {
-            let asks = search.alone(&targets, now);
+            let asks = search.alone(&targets, Time::from_secs(now));
             assert!(asks.contains(&targets[1]));
             if asks.contains(&targets[0]) {
                 asked += 1;
-                search.refuse(&targets[0], now);
+                search.refuse(&targets[0], Time::from_secs(now));
             }
         }
         assert!((60..65).contains(&asked), "{asked}");
         search.clear_refusals();
-        assert_eq!(search.alone(&targets, 3590), targets);
+        assert_eq!(search.alone(&targets, Time::from_secs(3590)), targets);
     }
 
     #[test]
@@ -280,7 +290,7 @@ mod tests {
         let lost = addresses(1..41);
         let day = 24 * 3600;
         let mut ask = |lost: &[String], times: std::ops::Range<u64>| -> Vec<String> {
-            times.filter_map(|now| search.next("a", lost, 2, now)).collect()
+            times.filter_map(|now| search.next("a", lost, 2, Time::from_secs(now))).collect()
         };
         ask(&lost, 0..100);
         let late = ask(&lost, day..day + 1000);
@@ -292,16 +302,19 @@ mod tests {
     fn it_says_when_the_next_one_is_due() {
         let mut search = Search::default();
         let lost = addresses(1..2);
-        assert_eq!((search.next("a", &[], 2, 99), search.due()), (None, None));
-        let first = (100..200).find(|now| search.next("a", &lost, 2, *now).is_some()).unwrap();
+        assert_eq!((search.next("a", &[], 2, Time::from_secs(99)), search.due().map(Time::secs)), (None, None));
+        let first = (100..200).find(|now| search.next("a", &lost, 2, Time::from_secs(*now)).is_some()).unwrap();
         assert!(first <= 110);
-        assert_eq!(search.due(), Some(first + 10));
-        assert_eq!(search.next("a", &lost, 2, first + 9), None);
-        assert_eq!(search.next("a", &lost, 2, first + 10), Some(lost[0].clone()));
+        assert_eq!(search.due().map(Time::secs), Some(first + 10));
+        assert_eq!(search.next("a", &lost, 2, Time::from_secs(first + 9)), None);
+        assert_eq!(search.next("a", &lost, 2, Time::from_secs(first + 10)), Some(lost[0].clone()));
         // If only few nodes of a large cluster still see each other, the delay is shorter.
-        assert_eq!(search.next("a", &lost, 500, first + 11), None);
-        assert!(search.next("a", &lost, 500, first + 20).is_some() && search.next("a", &lost, 1, first + 21).is_none());
-        assert_eq!(search.due(), Some(first + 26));
-        assert_eq!((search.next("a", &[], 2, first + 22), search.due()), (None, None));
+        assert_eq!(search.next("a", &lost, 500, Time::from_secs(first + 11)), None);
+        assert!(
+            search.next("a", &lost, 500, Time::from_secs(first + 20)).is_some()
+                && search.next("a", &lost, 1, Time::from_secs(first + 21)).is_none()
+        );
+        assert_eq!(search.due().map(Time::secs), Some(first + 26));
+        assert_eq!((search.next("a", &[], 2, Time::from_secs(first + 22)), search.due().map(Time::secs)), (None, None));
     }
 }

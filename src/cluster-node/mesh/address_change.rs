@@ -1,10 +1,13 @@
 //! Tracks the address at which other members reach this host, since it may change while the host runs.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
-/// A new address must stay for this many seconds before it is announced. The renewal of a lease removes the old address
+use base::Time;
+
+/// A new address must stay for this long before it is announced. The renewal of a lease removes the old address
 /// first, and an interface that comes back up may get the same one again.
-pub const STABLE_SECS: u64 = 2;
+pub const STABLE_TIME: Duration = Duration::from_secs(2);
 
 /// Whether a host that has both addresses moves from `shown` to `preferred`, which it would choose at a start.
 /// `sources` are the source addresses of its routes to the other members. A new default route, such as that of a VPN,
@@ -19,17 +22,17 @@ pub fn is_better(preferred: IpAddr, shown: IpAddr, lans: &[IpAddr], sources: imp
 /// Debounces changes of the host's address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AddressTracker {
-    /// The new address that was found, and since when, in seconds.
-    candidate: Option<(IpAddr, u64)>,
+    /// The new address that was found, and since when.
+    candidate: Option<(IpAddr, Time)>,
     /// The last address that was returned.
     announced: Option<IpAddr>,
 }
 
 impl AddressTracker {
     /// Checks whether this node has to announce another address. `seen_at` is the address that other members use, `own`
-    /// are the host's addresses, and `found` is the one at which they could reach it now. `now` is in seconds of any
-    /// monotonic clock. Returns a new address once; never while the host still has `seen_at`.
-    pub fn update(&mut self, seen_at: IpAddr, own: &[IpAddr], found: Option<IpAddr>, now: u64) -> Option<IpAddr> {
+    /// are the host's addresses, and `found` is the one at which they could reach it now. Returns a new address
+    /// once; never while the host still has `seen_at`.
+    pub fn update(&mut self, seen_at: IpAddr, own: &[IpAddr], found: Option<IpAddr>, now: Time) -> Option<IpAddr> {
         let Some(found) = found.filter(|_| !own.contains(&seen_at)) else {
             *self = AddressTracker::default();
             return None;
@@ -39,23 +42,23 @@ impl AddressTracker {
             self.candidate = Some((found, now));
             return None;
         }
-        if now.saturating_sub(since) < STABLE_SECS || self.announced == Some(found) {
+        if now.since(since) < STABLE_TIME || self.announced == Some(found) {
             return None;
         }
         self.announced = Some(found);
         Some(found)
     }
 
-    /// Seconds until the next check is due; `None` if no change is pending.
-    pub fn secs_until_due(&self, now: u64) -> Option<u64> {
+    /// The time until the next check is due; `None` if no change is pending.
+    pub fn until_due(&self, now: Time) -> Option<Duration> {
         let (address, since) = self.candidate?;
-        (self.announced != Some(address)).then(|| (since + STABLE_SECS).saturating_sub(now))
+        (self.announced != Some(address)).then(|| (since + STABLE_TIME).since(now))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{AddressTracker, STABLE_SECS, is_better};
+    use super::{AddressTracker, Duration, STABLE_TIME, Time, is_better};
     use std::net::IpAddr;
 
     fn at(text: &str) -> IpAddr {
@@ -88,8 +91,8 @@ mod tests {
         let two = at("192.0.2.2");
         let mut tracker = AddressTracker::default();
         for now in [0, 1, 100] {
-            assert_eq!(tracker.update(one, &[two, one], Some(two), now), None);
-            assert_eq!(tracker.secs_until_due(now), None);
+            assert_eq!(tracker.update(one, &[two, one], Some(two), Time::from_secs(now)), None);
+            assert_eq!(tracker.until_due(Time::from_secs(now)), None);
         }
     }
 
@@ -99,18 +102,27 @@ mod tests {
         let new = at("192.0.2.2");
         let mut tracker = AddressTracker::default();
         // The host has no address for a while: there is nothing to announce.
-        assert_eq!((tracker.update(old, &[], None, 10), tracker.secs_until_due(10)), (None, None));
-        assert_eq!((tracker.update(old, &[new], Some(new), 20), tracker.secs_until_due(20)), (None, Some(STABLE_SECS)));
         assert_eq!(
-            (tracker.update(old, &[new], Some(new), 21), tracker.secs_until_due(21)),
-            (None, Some(STABLE_SECS - 1))
+            (tracker.update(old, &[], None, Time::from_secs(10)), tracker.until_due(Time::from_secs(10))),
+            (None, None)
         );
-        assert_eq!(tracker.update(old, &[new], Some(new), 20 + STABLE_SECS), Some(new));
-        assert_eq!((tracker.update(old, &[new], Some(new), 30), tracker.secs_until_due(30)), (None, None));
+        assert_eq!(
+            (tracker.update(old, &[new], Some(new), Time::from_secs(20)), tracker.until_due(Time::from_secs(20))),
+            (None, Some(STABLE_TIME))
+        );
+        assert_eq!(
+            (tracker.update(old, &[new], Some(new), Time::from_secs(21)), tracker.until_due(Time::from_secs(21))),
+            (None, Some(STABLE_TIME - Duration::from_secs(1)))
+        );
+        assert_eq!(tracker.update(old, &[new], Some(new), Time::from_secs(20 + STABLE_TIME.as_secs())), Some(new));
+        assert_eq!(
+            (tracker.update(old, &[new], Some(new), Time::from_secs(30)), tracker.until_due(Time::from_secs(30))),
+            (None, None)
+        );
         // The other members now use the new address; then the host gets the old one again.
-        assert_eq!(tracker.update(new, &[new], Some(new), 31), None);
-        assert_eq!(tracker.update(new, &[old], Some(old), 40), None);
-        assert_eq!(tracker.update(new, &[old], Some(old), 40 + STABLE_SECS), Some(old));
+        assert_eq!(tracker.update(new, &[new], Some(new), Time::from_secs(31)), None);
+        assert_eq!(tracker.update(new, &[old], Some(old), Time::from_secs(40)), None);
+        assert_eq!(tracker.update(new, &[old], Some(old), Time::from_secs(40 + STABLE_TIME.as_secs())), Some(old));
     }
 
     #[test]
@@ -120,13 +132,13 @@ mod tests {
         let third = at("192.0.2.3");
         let mut tracker = AddressTracker::default();
         for (now, host) in [(0, new), (1, third), (2, new), (3, third)] {
-            assert_eq!(tracker.update(old, &[host], Some(host), now), None);
+            assert_eq!(tracker.update(old, &[host], Some(host), Time::from_secs(now)), None);
         }
-        assert_eq!(tracker.update(old, &[third], Some(third), 3 + STABLE_SECS), Some(third));
+        assert_eq!(tracker.update(old, &[third], Some(third), Time::from_secs(3 + STABLE_TIME.as_secs())), Some(third));
         // The old address returns before another one was announced.
         let mut tracker = AddressTracker::default();
-        assert_eq!(tracker.update(old, &[new], Some(new), 0), None);
-        assert_eq!(tracker.update(old, &[old], Some(old), 1), None);
-        assert_eq!(tracker.update(old, &[new], Some(new), 9), None);
+        assert_eq!(tracker.update(old, &[new], Some(new), Time::ZERO), None);
+        assert_eq!(tracker.update(old, &[old], Some(old), Time::from_secs(1)), None);
+        assert_eq!(tracker.update(old, &[new], Some(new), Time::from_secs(9)), None);
     }
 }

@@ -300,7 +300,7 @@ fn membership(count: usize) -> Membership {
     let mut peering = Peering::default();
     let mut follow = |members: &[Member]| {
         let started = Instant::now();
-        roster.update(members, 0);
+        roster.update(members, base::Time::ZERO);
         peering.update(&mut roster, 0);
         let difference = peering.difference(&known, &roster, IDLE_KEEPALIVE_SECS, false, 0);
         let bytes = wg::weight(&difference.operations);

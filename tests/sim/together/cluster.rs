@@ -561,7 +561,7 @@ impl Cluster {
         }
         if self.agents[at].is_connected && (std::mem::take(&mut self.world.hosts[at].news) || reads) {
             self.send_members(at);
-        } else if self.agents[at].reconciler.deadline() <= clocks(self.world.now).boot_ms {
+        } else if self.agents[at].reconciler.deadline() <= clocks(self.world.now).boot() {
             self.handle(at, reconciler::Event::Wake);
         }
     }

@@ -10,7 +10,6 @@ mod path_io;
 pub(crate) mod report;
 
 use std::ops::ControlFlow;
-use std::time::Duration;
 
 use log::info;
 use tokio::signal::unix::{SignalKind, signal};
@@ -105,7 +104,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
                 sys::memory::trim();
             }
         }
-        let left = Duration::from_millis(agent.reconciler.deadline().saturating_sub(clock::clocks().boot_ms));
+        let left = agent.reconciler.deadline().since(clock::clocks().boot());
         let event = tokio::select! {
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,

@@ -11,6 +11,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::sleep;
 
 use crate::membership;
+use base::Time;
 use base::logging::reason;
 use cluster::pathfinder::{MAX_MESSAGE_BYTES, Message, PORT};
 use cluster::reconciler::Event;
@@ -62,11 +63,11 @@ impl PathIo {
         }
     }
 
-    /// Waits for a message, or until `deadline_ms` since boot. Cancel-safe.
-    pub(super) async fn next_event(&self, deadline_ms: Option<u64>) -> Event {
+    /// Waits for a message, or until `deadline`. Cancel-safe.
+    pub(super) async fn next_event(&self, deadline: Option<Time>) -> Event {
         let timer = async {
-            let Some(deadline_ms) = deadline_ms else { return pending().await };
-            sleep(Duration::from_millis(deadline_ms.saturating_sub(clock::clocks().boot_ms))).await;
+            let Some(deadline) = deadline else { return pending().await };
+            sleep(deadline.since(clock::clocks().boot())).await;
         };
         tokio::select! {
             // An answer that waits in the socket must not count as lost.

@@ -10,19 +10,21 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use log::Level;
 
 use super::statement::{Body, Join, Statement};
 use super::status::Standing;
 use super::stored::Arrival;
-use super::{CLOCK_SLACK_MS, Membership};
+use super::{CLOCK_SLACK, Membership};
+use base::UnixTime;
 use mesh::{Expelled, NodeId};
 
 /// How long an unfamiliar member has to report its age. Version 0.1.0 reports none.
-const REPORT_WAIT_MS: u64 = 8_000;
+const REPORT_WAIT: Duration = Duration::from_secs(8);
 /// A member without an age was there first if it appeared within this time of the first other node.
-const FIRST_CONTACT_MS: u64 = 60_000;
+const FIRST_CONTACT_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of founders that are recorded. Every report lists them.
 const MAX_FOUNDERS: usize = 32;
 
@@ -66,30 +68,30 @@ impl Membership {
         founders.iter().any(|node| self.ledger.is_member(node)) && !founders.iter().any(is_named)
     }
 
-    /// For how long this node has had its ledger, in milliseconds. Unlike a time, it compares across wrong clocks.
-    pub(super) fn age_ms(&self) -> u64 {
+    /// For how long this node has had its ledger. Unlike a time, it compares across wrong clocks.
+    pub(super) fn age(&self) -> Duration {
         // The wall clock of a machine without a battery jumps soon after its start.
-        self.empty_ms.map_or_else(|| self.stored_age_ms(), |since_ms| self.now.boot_ms.saturating_sub(since_ms))
+        self.empty_since.map_or_else(|| self.stored_age(), |since| self.now.boot().since(since))
     }
 
-    fn stored_age_ms(&self) -> u64 {
-        let since_ms = self.stored.began_ms.or_else(|| self.first_join_ms(|_| true));
-        since_ms.map_or(0, |since_ms| self.now.unix_ms.saturating_sub(since_ms))
+    fn stored_age(&self) -> Duration {
+        let since = self.stored.began.or_else(|| self.first_join(|_| true));
+        since.map_or(Duration::ZERO, |since| self.now.unix().since(since))
     }
 
     /// Corrects the stored age after the clock was set, so that the next run of the agent has the right age.
     pub(super) fn store_age(&mut self) {
-        let began_ms = Some(self.now.unix_ms.saturating_sub(self.age_ms()));
-        if self.age_ms().abs_diff(self.stored_age_ms()) > CLOCK_SLACK_MS && self.stored.began_ms != began_ms {
-            self.stored.began_ms = began_ms;
+        let began = Some(self.now.unix() - self.age());
+        if self.age().abs_diff(self.stored_age()) > CLOCK_SLACK && self.stored.began != began {
+            self.stored.began = began;
             self.storage.outdated = true;
         }
     }
 
     /// When this node first accepted one of the selected joins.
-    fn first_join_ms(&self, select: impl Fn(&Join) -> bool) -> Option<u64> {
+    fn first_join(&self, select: impl Fn(&Join) -> bool) -> Option<UnixTime> {
         let joins = self.ledger.entries().filter(|(_, entry)| entry.statement.body.join().is_some_and(&select));
-        joins.map(|(_, entry)| entry.accepted_ms).min()
+        joins.map(|(_, entry)| entry.accepted()).min()
     }
 
     /// Releases or discards the expulsions of the former cluster, once there is evidence.
@@ -147,21 +149,21 @@ impl Membership {
     /// Schedules one exchange with this member, and returns whether the time for its answer is over.
     fn has_waited_for(&mut self, member: &Join) -> bool {
         let contact = self.contacts.peers.entry(member.wireguard).or_default();
-        contact.push |= contact.age_asked_ms.is_none();
-        let asked_ms = *contact.age_asked_ms.get_or_insert(self.now.boot_ms);
-        self.reached(asked_ms + REPORT_WAIT_MS)
+        contact.push |= contact.age_asked_at.is_none();
+        let asked_at = *contact.age_asked_at.get_or_insert(self.now.boot());
+        self.reached(asked_at + REPORT_WAIT)
     }
 
     /// Whether this member had the key before this node; `None` while it is being asked.
     fn was_there_first(&mut self, member: &Join) -> Option<bool> {
-        let now_ms = self.now.boot_ms;
-        let own_ms = self.age_ms();
+        let now = self.now.boot();
+        let own_age = self.age();
         let contact = self.contacts.peers.entry(member.wireguard).or_default();
-        if let Some(age_ms) = contact.report.as_ref().and_then(|report| report.age_ms) {
-            return Some(age_ms.saturating_add(now_ms - contact.reported_ms) >= own_ms);
+        if let Some(age) = contact.report.as_ref().and_then(|report| report.age_ms).map(Duration::from_millis) {
+            return Some(age.saturating_add(now.since(contact.reported_at)) >= own_age);
         }
-        let first_ms = self.first_join_ms(|join| join.node != *self.own_id())?;
-        let met_ms = self.first_join_ms(|join| join.node == member.node)?;
-        self.has_waited_for(member).then_some(met_ms <= first_ms.saturating_add(FIRST_CONTACT_MS))
+        let first = self.first_join(|join| join.node != *self.own_id())?;
+        let met = self.first_join(|join| join.node == member.node)?;
+        self.has_waited_for(member).then_some(met <= first + FIRST_CONTACT_WINDOW)
     }
 }

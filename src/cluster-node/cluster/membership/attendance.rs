@@ -2,16 +2,17 @@
 //! know, and nodes may have joined through the members that this node does not reach.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::Membership;
 use super::command::Refused;
-use super::departures::REJOIN_MS;
+use super::departures::REJOIN_GRACE;
 use super::statement::Join;
 use crate::Status;
 use mesh::{Expulsion, WgKey};
 
 /// The result of an exchange counts for this long. After a pause of this node, gossip's list may be weeks old.
-const FRESH_MS: u64 = 10_000;
+const MAX_ATTEMPT_AGE: Duration = Duration::from_secs(10);
 
 impl Membership {
     /// Fails unless most of the permanent members that stay after `expels` have just answered, or the owner insists.
@@ -27,7 +28,7 @@ impl Membership {
         let mut silent = BTreeSet::new();
         for peer in direct {
             let last = self.contacts.peers.get(&peer).and_then(|contact| contact.last_attempt);
-            match last.filter(|(at_ms, _)| self.now.boot_ms < at_ms + FRESH_MS) {
+            match last.filter(|(at, _)| self.now.boot() < *at + MAX_ATTEMPT_AGE) {
                 Some((_, true)) => {}
                 Some((_, false)) => drop(silent.insert(peer)),
                 None => drop(unasked.insert(peer)),
@@ -36,7 +37,7 @@ impl Membership {
 
         let absent = self.majority_without(expels, &silent);
         if !absent.is_empty() {
-            let is_early = self.connected_ms.is_none_or(|since_ms| self.now.boot_ms < since_ms + REJOIN_MS);
+            let is_early = self.connected_since.is_none_or(|since| self.now.boot() < since + REJOIN_GRACE);
             return Err(if is_early { Refused::NotYet } else { Refused::Isolated(absent) });
         }
         if self.majority_without(expels, &(&silent | &unasked)).is_empty() {

@@ -81,7 +81,7 @@ impl Membership {
             // A new node has only this key. This join lets it trust the author, and through the author's statements all
             // earlier keys.
             let join = self.ledger.statement_of(self.own_id()).and_then(|join| join.with_key(&key));
-            self.ledger.merge(join.into_iter().collect(), None, self.now.unix_ms);
+            self.ledger.merge(join.into_iter().collect(), None, self.now.unix());
             self.stored.next = Some(key);
         }
         signed
@@ -89,7 +89,7 @@ impl Membership {
 
     /// Signs a statement, and returns whether the ledger has taken it.
     pub(super) fn sign(&mut self, body: Body) -> bool {
-        let merged = self.ledger.merge(vec![Statement::sign(&self.identity, body)], None, self.now.unix_ms);
+        let merged = self.ledger.merge(vec![Statement::sign(&self.identity, body)], None, self.now.unix());
         if merged.changed {
             self.log_expulsions(&merged);
             self.ledger_changed();
@@ -105,7 +105,7 @@ impl Membership {
         if !statements.iter().all(is_authentic) || self.is_unrelated(&statements, anchors) {
             return Vec::new();
         }
-        let merged = self.ledger.merge(statements, anchors, self.now.unix_ms);
+        let merged = self.ledger.merge(statements, anchors, self.now.unix());
         if merged.changed {
             self.log_expulsions(&merged);
             self.ledger_changed();
@@ -137,7 +137,7 @@ impl Membership {
         // merge tells the two cases apart.
         let is_member_with = |statements: Vec<Statement>| {
             let mut trial = self.ledger.clone();
-            trial.merge(statements, anchors, self.now.unix_ms);
+            trial.merge(statements, anchors, self.now.unix());
             trial.join_of(self.own_id()).is_some()
         };
         !is_member_with(statements.to_vec())

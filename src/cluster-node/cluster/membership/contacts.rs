@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use super::event::{NoResponse, Ticket};
 use super::message::{Probe, Report};
@@ -11,30 +12,32 @@ use super::status::Dispute;
 use super::{Action, Membership};
 use crate::Status;
 use crate::reconciler::socket;
+use crate::span::{divided, millis};
+use base::{Time, UnixTime};
 use mesh::WgKey;
 
 /// Maximum number of requests in flight.
 const MAX_PARALLEL_REQUESTS: usize = 32;
 /// The limits of the exponential backoff between two exchanges with one node.
-const MIN_BACKOFF_MS: u64 = 400;
-const MAX_BACKOFF_MS: u64 = 20_000;
+const MIN_BACKOFF: Duration = Duration::from_millis(400);
+const MAX_BACKOFF: Duration = Duration::from_secs(20);
 /// The author of a statement pushes it to every node. The other nodes wait this long, plus a jitter of up to the same
 /// time, before they begin exchanges of their own.
-const HEAD_START_MS: u64 = 1_500;
+const HEAD_START: Duration = Duration::from_millis(1500);
 /// Rate limit of polls: exchanges that push no new statement.
 const MAX_POLLS_PER_PERIOD: usize = 3;
-const POLL_PERIOD_MS: u64 = 1_000;
+const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// Interval between anti-entropy exchanges, each with one live member: at rest, and while members join.
-const IDLE_SYNC_MS: u64 = 300_000;
-const BUSY_SYNC_MS: u64 = 2_000;
+const IDLE_SYNC_INTERVAL: Duration = Duration::from_secs(300);
+const BUSY_SYNC_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a member's report that it keeps the old key stays valid. The member is polled again well before that.
-const HOLD_MS: u64 = 15_000;
+const HOLD_LIFETIME: Duration = Duration::from_secs(15);
 /// After a day, an expelled node that has not answered is tried only once an hour.
-const DAY_MS: u64 = 86_400_000;
-const HOUR_MS: u64 = 3_600_000;
+const DAY: Duration = Duration::from_hours(24);
+const HOUR: Duration = Duration::from_hours(1);
 /// The limits of the exponential backoff for probing the seeds that gossip has not joined.
-const FIRST_PROBE_MS: u64 = 3_000;
-const MAX_PROBE_INTERVAL_MS: u64 = 40_000;
+const FIRST_PROBE_INTERVAL: Duration = Duration::from_secs(3);
+const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(40);
 
 /// The state of the exchanges with all other nodes.
 #[derive(Debug, Default)]
@@ -44,15 +47,15 @@ pub(super) struct Contacts {
     pub requests: BTreeMap<Ticket, Request>,
     last_ticket: Ticket,
     /// The start of the present period of polls, and their number in it.
-    polls: (u64, usize),
+    polls: (Time, usize),
     /// When the next anti-entropy exchange is due, when the last one began, and how many there were.
-    sync_due_ms: Option<u64>,
-    sync_started_ms: Option<u64>,
+    sync_due: Option<Time>,
+    sync_started: Option<Time>,
     syncs: usize,
     /// Whether any member has answered since this node was last alone.
     pub synced: bool,
     /// When gossip listed another node as alive after that.
-    pub met_ms: Option<u64>,
+    pub met_at: Option<Time>,
     /// Whether gossip has listed another node as alive since the start.
     pub has_met_any: bool,
     /// Whether the log says that a node of a former cluster is ignored.
@@ -62,11 +65,11 @@ pub(super) struct Contacts {
     /// The mesh addresses of the nodes that are reachable only through their tunnels, by WireGuard key.
     detours: BTreeMap<WgKey, Ipv4Addr>,
     /// While there are targets to probe: the time of the next probes, and the interval before them.
-    probes: Option<(u64, u64)>,
+    probes: Option<(Time, Duration)>,
     /// Whether this node was alone at the last pass.
     was_alone: bool,
     /// The seed that has reported this node's key as superseded, and when.
-    pub superseded: Option<(String, u64)>,
+    pub superseded: Option<(String, Time)>,
 }
 
 /// The state of the exchanges with one node.
@@ -74,7 +77,7 @@ pub(super) struct Contacts {
 pub(super) struct Contact {
     /// Whether this node has new statements to push to it.
     pub push: bool,
-    due_ms: u64,
+    due: Time,
     /// Number of exchanges since the ledger's target last changed or this node signed a statement.
     attempts: u32,
     /// Which of its addresses to try.
@@ -83,17 +86,17 @@ pub(super) struct Contact {
     pub probed: Option<SocketAddr>,
     /// Its last report since the ledger's target last changed, and the time of that report.
     pub report: Option<Report>,
-    pub reported_ms: u64,
+    pub reported_at: Time,
     /// The outcome of the last exchange since the ledger's target last changed.
     pub outcome: Option<Result<(), NoResponse>>,
     /// When the last exchange ended, and whether it has reached the node, or at least its gossip.
-    pub last_attempt: Option<(u64, bool)>,
+    pub last_attempt: Option<(Time, bool)>,
     /// The dispute that the last merge of its statements detected, and when.
-    pub dispute: Option<(Dispute, u64)>,
+    pub dispute: Option<(Dispute, Time)>,
     /// Whether an exchange was scheduled to give it this node's mark.
     pub was_sent_mark: bool,
     /// When an exchange was scheduled to learn its age.
-    pub age_asked_ms: Option<u64>,
+    pub age_asked_at: Option<Time>,
     /// Whether it refuses this node because of a replaced barrier. Only an earlier member can sign that bridge.
     pub needs_bridge: bool,
 }
@@ -117,24 +120,24 @@ pub(super) enum Request {
 
 impl Contacts {
     /// Schedules an exchange because a node has become alive in gossip: it may know statements that this node lacks.
-    pub fn met(&mut self, now_ms: u64) {
-        self.met_ms.get_or_insert(now_ms);
+    pub fn met(&mut self, now: Time) {
+        self.met_at.get_or_insert(now);
         self.has_met_any = true;
-        let due_ms = self.sync_started_ms.map_or(now_ms, |started_ms| started_ms + BUSY_SYNC_MS);
-        self.sync_due_ms = Some(self.sync_due_ms.map_or(due_ms, |earlier| earlier.min(due_ms)));
+        let due = self.sync_started.map_or(now, |started| started + BUSY_SYNC_INTERVAL);
+        self.sync_due = Some(self.sync_due.map_or(due, |earlier| earlier.min(due)));
     }
 
     /// Exchanges with one live member after the other, until one answers.
-    pub fn resync(&mut self, now_ms: u64) {
+    pub fn resync(&mut self, now: Time) {
         self.synced = false;
-        self.met(now_ms);
+        self.met(now);
     }
 
     /// Until when a member is known to keep the old key for legacy nodes; `None` if no member reports that.
-    pub fn held_until_ms(&self) -> Option<u64> {
+    pub fn held_until(&self) -> Option<Time> {
         let holding =
             self.peers.values().filter(|contact| contact.report.as_ref().is_some_and(|report| report.holding));
-        holding.map(|contact| contact.reported_ms + HOLD_MS).max()
+        holding.map(|contact| contact.reported_at + HOLD_LIFETIME).max()
     }
 
     /// Forgets the other nodes. Responses to requests in flight are ignored.
@@ -146,9 +149,9 @@ impl Contacts {
             last_ticket,
             targets,
             detours,
-            met_ms: self.met_ms,
+            met_at: self.met_at,
             has_met_any: self.has_met_any,
-            sync_due_ms: Some(0),
+            sync_due: Some(Time::ZERO),
             ..Contacts::default()
         };
     }
@@ -197,7 +200,7 @@ impl Membership {
         for join in self.ledger.identities() {
             let contact = self.contacts.peers.entry(join.wireguard).or_default();
             contact.push = true;
-            contact.due_ms = 0;
+            contact.due = Time::ZERO;
             contact.attempts = 0;
         }
     }
@@ -206,7 +209,7 @@ impl Membership {
     pub(super) fn push_to(&mut self, wireguard: WgKey) {
         let contact = self.contacts.peers.entry(wireguard).or_default();
         contact.push = true;
-        contact.due_ms = 0;
+        contact.due = Time::ZERO;
         contact.attempts = 0;
     }
 
@@ -214,7 +217,7 @@ impl Membership {
     /// first.
     pub(super) fn expect_push(&mut self) {
         for contact in self.contacts.peers.values_mut() {
-            contact.due_ms = self.now.boot_ms + HEAD_START_MS;
+            contact.due = self.now.boot() + HEAD_START;
             contact.attempts = 0;
         }
     }
@@ -222,13 +225,14 @@ impl Membership {
     /// Discards the reports of all members after the target key has changed, and schedules new exchanges.
     pub(super) fn restart_contacts(&mut self) {
         let [low, high, ..] = *self.generator.draw();
-        let due_ms = self.now.boot_ms + HEAD_START_MS + u64::from(u16::from_le_bytes([low, high])) % HEAD_START_MS;
+        let jitter = Duration::from_millis(u64::from(u16::from_le_bytes([low, high])) % millis(HEAD_START));
+        let due = self.now.boot() + HEAD_START + jitter;
         for join in self.ledger.members() {
             let contact = self.contacts.peers.entry(join.wireguard).or_default();
             contact.report = None;
             contact.outcome = None;
             contact.attempts = 0;
-            contact.due_ms = if contact.push { 0 } else { due_ms };
+            contact.due = if contact.push { Time::ZERO } else { due };
         }
     }
 
@@ -245,24 +249,23 @@ impl Membership {
 
     /// Starts the exchanges and probes that are due.
     pub(super) fn contact(&mut self) {
-        let now_ms = self.now.boot_ms;
-        if now_ms >= self.contacts.polls.0 + POLL_PERIOD_MS {
-            self.contacts.polls = (now_ms, 0);
+        let now = self.now.boot();
+        if now >= self.contacts.polls.0 + POLL_PERIOD {
+            self.contacts.polls = (now, 0);
         }
         self.sync();
         let mut wanted = self.wanted();
-        wanted.sort_unstable_by_key(|wanted| (wanted.rank, wanted.due_ms));
-        for Wanted { rank, due_ms, wireguard, max_backoff_ms } in wanted {
+        wanted.sort_unstable_by_key(|wanted| (wanted.rank, wanted.due));
+        for Wanted { rank, due, wireguard, max_backoff } in wanted {
             let is_poll = rank >= Rank::Behind;
-            let (period_ms, polls) = self.contacts.polls;
-            let due_ms =
-                if is_poll && polls >= MAX_POLLS_PER_PERIOD { due_ms.max(period_ms + POLL_PERIOD_MS) } else { due_ms };
-            if self.contacts.requests.len() >= MAX_PARALLEL_REQUESTS || !self.reached(due_ms) {
+            let (period_start, polls) = self.contacts.polls;
+            let due = if is_poll && polls >= MAX_POLLS_PER_PERIOD { due.max(period_start + POLL_PERIOD) } else { due };
+            if self.contacts.requests.len() >= MAX_PARALLEL_REQUESTS || !self.reached(due) {
                 continue;
             }
             self.contacts.polls.1 += usize::from(is_poll);
             let contact = self.contacts.peers.entry(wireguard).or_default();
-            contact.due_ms = now_ms + (MIN_BACKOFF_MS << contact.attempts.min(16)).min(max_backoff_ms);
+            contact.due = now + MIN_BACKOFF.saturating_mul(1 << contact.attempts.min(16)).min(max_backoff);
             contact.push = false;
             contact.attempts = contact.attempts.saturating_add(1);
             if let Some(address) = self.address_of(wireguard) {
@@ -274,18 +277,18 @@ impl Membership {
 
     /// Picks the next live member for an anti-entropy exchange, if one is due.
     fn sync(&mut self) {
-        if self.contacts.sync_due_ms.is_none_or(|due_ms| !self.reached(due_ms)) {
+        if self.contacts.sync_due.is_none_or(|due| !self.reached(due)) {
             return;
         }
         let direct = self.live_peers().filter(|(.., seen)| seen.direct);
         let keys: Vec<WgKey> = direct.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard)).collect();
         // Each node starts at another offset, which spreads the load.
         let index = (usize::from(self.wireguard.0[0]) + self.contacts.syncs) % keys.len().max(1);
-        let pause_ms = if self.contacts.synced || keys.is_empty() { IDLE_SYNC_MS } else { BUSY_SYNC_MS };
-        self.contacts.sync_due_ms = Some(self.now.boot_ms + pause_ms);
-        self.reached(self.now.boot_ms + pause_ms);
+        let pause = if self.contacts.synced || keys.is_empty() { IDLE_SYNC_INTERVAL } else { BUSY_SYNC_INTERVAL };
+        self.contacts.sync_due = Some(self.now.boot() + pause);
+        self.reached(self.now.boot() + pause);
         if let Some(key) = keys.get(index) {
-            self.contacts.sync_started_ms = Some(self.now.boot_ms);
+            self.contacts.sync_started = Some(self.now.boot());
             self.contacts.syncs += 1;
             self.contacts.peers.entry(*key).or_default().push = true;
         }
@@ -309,13 +312,11 @@ impl Membership {
             // The node is replaced if another one has its address now. If it runs elsewhere, it contacts this node
             // itself.
             let replaced = alive.is_none() && address.is_some_and(|at| live.contains(&at) || Some(at) == own);
-            let mut max_backoff_ms = MAX_BACKOFF_MS;
+            let mut max_backoff = MAX_BACKOFF;
             let rank = if let Some(expelled) = self.ledger.expelled().of(&join.node) {
                 let notified = contact.outcome == Some(Ok(())) && contact.dispute.is_none();
-                if self.now.unix_ms > expelled.at.saturating_mul(1000).saturating_add(DAY_MS)
-                    && contact.dispute.is_none()
-                {
-                    max_backoff_ms = HOUR_MS;
+                if self.now.unix() > UnixTime::from_secs(expelled.at) + DAY && contact.dispute.is_none() {
+                    max_backoff = HOUR;
                 }
                 (!notified && !replaced).then_some(if contact.push { Rank::PushToAbsent } else { Rank::Absent })?
             } else if let Some(seen) = alive {
@@ -330,12 +331,12 @@ impl Membership {
                 (!replaced && !has_left && (polls || contact.attempts == 0)).then_some(Rank::Absent)?
             };
             let holds = contact.report.as_ref().is_some_and(|report| report.holding) && !self.is_settled();
-            let due_ms = match rank {
-                Rank::Push | Rank::PushToAbsent => 0,
-                _ if holds => contact.due_ms.min(contact.reported_ms + HOLD_MS / 3),
-                Rank::Behind | Rank::Absent => contact.due_ms,
+            let due = match rank {
+                Rank::Push | Rank::PushToAbsent => Time::ZERO,
+                _ if holds => contact.due.min(contact.reported_at + divided(HOLD_LIFETIME, 3)),
+                Rank::Behind | Rank::Absent => contact.due,
             };
-            Some(Wanted { rank, due_ms, wireguard: join.wireguard, max_backoff_ms })
+            Some(Wanted { rank, due, wireguard: join.wireguard, max_backoff })
         };
         let others = self.ledger.identities().filter(|join| join.wireguard != self.wireguard);
         let sought = others.filter(|join| !self.stored.dormant.contains(&join.node));
@@ -384,12 +385,12 @@ impl Membership {
             self.contacts.probes = None;
             return;
         }
-        let first = (self.now.boot_ms + FIRST_PROBE_MS, FIRST_PROBE_MS);
-        let (due_ms, pause_ms) = *self.contacts.probes.get_or_insert(first);
-        if self.reached(due_ms) {
-            let pause_ms = (pause_ms * 2).min(MAX_PROBE_INTERVAL_MS);
-            self.contacts.probes = Some((self.now.boot_ms + pause_ms, pause_ms));
-            self.reached(self.now.boot_ms + pause_ms);
+        let first = (self.now.boot() + FIRST_PROBE_INTERVAL, FIRST_PROBE_INTERVAL);
+        let (due, pause) = *self.contacts.probes.get_or_insert(first);
+        if self.reached(due) {
+            let pause = pause.saturating_mul(2).min(MAX_PROBE_INTERVAL);
+            self.contacts.probes = Some((self.now.boot() + pause, pause));
+            self.reached(self.now.boot() + pause);
             self.actions.extend(lost.into_iter().map(Action::Resolve));
         }
     }
@@ -404,9 +405,9 @@ impl Request {
 /// A node with which an exchange is needed.
 struct Wanted {
     rank: Rank,
-    due_ms: u64,
+    due: Time,
     wireguard: WgKey,
-    max_backoff_ms: u64,
+    max_backoff: Duration,
 }
 
 /// The reasons for an exchange, the most urgent first.

@@ -16,6 +16,7 @@ use super::statement::{Barrier, Body, Bytes, Digest, Statement};
 use super::status::Dispute;
 use super::verdict::Anchors;
 use super::{Action, Membership};
+use crate::span::millis;
 use mesh::WgKey;
 
 /// Maximum number of addresses of one target that are probed.
@@ -80,7 +81,7 @@ impl Membership {
                         .ok_or(NoResponse::Unreachable)
                 });
                 let is_reached = !matches!(opened, Err(NoResponse::Unreachable));
-                self.contacts.peers.entry(to).or_default().last_attempt = Some((self.now.boot_ms, is_reached));
+                self.contacts.peers.entry(to).or_default().last_attempt = Some((self.now.boot(), is_reached));
                 match opened {
                     Ok((_, message)) => self.answered(to, address, message, follow_up),
                     Err(silence) => {
@@ -97,7 +98,7 @@ impl Membership {
                     // Any former holder of the key can answer a probe. So only a node that is alone concludes that its
                     // key is superseded; other nodes wait for signed statements.
                     if self.is_alone() {
-                        self.contacts.superseded = Some((target, self.now.boot_ms));
+                        self.contacts.superseded = Some((target, self.now.boot()));
                     }
                     if self.ledger.member_with(wireguard).is_some() {
                         self.contacts.peers.entry(wireguard).or_default().probed = Some(address);
@@ -177,9 +178,9 @@ impl Membership {
         let has_moved = refused.iter().any(|one| one.omits(&join.node) || !self.ledger.keys().contains(&one.origin));
         let dispute =
             refused.iter().filter(|_| !has_moved).find_map(|theirs| self.dispute(theirs, &join.name, is_member));
-        let now_ms = self.now.boot_ms;
+        let now = self.now.boot();
         let contact = self.contacts.peers.entry(from).or_default();
-        contact.reported_ms = now_ms;
+        contact.reported_at = now;
         contact.needs_bridge &= report.is_none();
         contact.report = report.filter(|_| is_member).map(|report| Report { target: None, ..report });
         contact.dispute.take_if(|(known, _)| {
@@ -188,7 +189,7 @@ impl Membership {
                 && contact.report.as_ref().is_some_and(|report| report.uses == *self.stored.key.id())
         });
         if let Some(dispute) = dispute
-            && contact.dispute.replace((dispute.clone(), now_ms)).is_none()
+            && contact.dispute.replace((dispute.clone(), now)).is_none()
         {
             self.log(Level::Warn, dispute.to_string());
         }
@@ -225,7 +226,7 @@ impl Membership {
             holding: self.is_holding(),
             unsaved: self.unsaved_cause().map(str::to_owned),
             guests: Some(self.guest_report(to)),
-            age_ms: Some(self.age_ms()),
+            age_ms: Some(millis(self.age())),
             marks: self.member_marks(),
             forgotten: Marks::new(),
             damaged: self.stored.damaged,

@@ -2,6 +2,7 @@
 //! caller exits.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::command::{Command, NodeProgress, Progress, Reach, Recorded, Refused};
 use super::contacts::Contact;
@@ -15,7 +16,7 @@ use mesh::{Expulsion, NodeId, WgKey, keyring};
 
 /// A node that was alone waits at most this long for a member's statements before it accepts commands. A barrier
 /// excludes every identity that its author does not know.
-const FIRST_SYNC_TIMEOUT_MS: u64 = 8_000;
+const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Membership {
     /// Executes a command.
@@ -55,11 +56,11 @@ impl Membership {
             return Err(Refused::Damaged);
         }
         let has_peers = self.live_peers().any(|(.., seen)| seen.direct);
-        let is_new = self.contacts.met_ms.is_none_or(|met_ms| self.now.boot_ms < met_ms + FIRST_SYNC_TIMEOUT_MS);
+        let is_new = self.contacts.met_at.is_none_or(|met_at| self.now.boot() < met_at + FIRST_SYNC_TIMEOUT);
         let is_synced = self.contacts.synced || !has_peers || !is_new;
         let primary = self.primary().id();
         let is_foreign = !self.own_keys().contains(primary) && !self.rollout.gossiped_keys.contains(primary);
-        let is_ready = self.connected_ms.is_some() && self.is_member() && is_synced && !is_foreign;
+        let is_ready = self.connected_since.is_some() && self.is_member() && is_synced && !is_foreign;
         if is_ready { Ok(()) } else { Err(Refused::NotYet) }
     }
 

@@ -4,6 +4,7 @@
 //! nodes, and tells them to forget it, too. A forgotten node that is alive in gossip with the present key joins again.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use log::Level;
 
@@ -12,11 +13,12 @@ use super::message::Report;
 use super::statement::{Body, Statement};
 use super::{Action, Membership};
 use crate::Status;
+use base::Time;
 use mesh::NodeId;
 
 /// A node remembers a forgotten identity for this long, which outlasts the hour that the other members count. If all of
 /// them have seen it leave, it does so only while gossip lists it.
-const FORGOTTEN_MS: u64 = 2 * 3_600_000;
+const FORGOTTEN_LIFETIME: Duration = Duration::from_hours(2);
 /// It remembers at most this many, and those that gossip still lists. An earlier one that a returning member brings back
 /// is forgotten a second time.
 const MAX_FORGOTTEN: usize = 256;
@@ -68,7 +70,8 @@ impl Membership {
         }
         self.ledger.remove_joins(node);
         self.stored.forgotten.push(node.clone());
-        self.forgotten_until_ms.insert(node.clone(), self.now.boot_ms + if is_witnessed { 0 } else { FORGOTTEN_MS });
+        self.forgotten_until
+            .insert(node.clone(), self.now.boot() + if is_witnessed { Duration::ZERO } else { FORGOTTEN_LIFETIME });
         let in_gossip: BTreeSet<&NodeId> = self.observed.values().filter_map(|seen| seen.node.as_ref()).collect();
         let excess = self.stored.forgotten.len().saturating_sub(MAX_FORGOTTEN);
         let held = if self.has_older_member() { excess.min(MAX_HELD_BY_OLDER) } else { 0 };
@@ -84,20 +87,20 @@ impl Membership {
             return;
         }
 
-        let mut earlier = std::mem::take(&mut self.forgotten_until_ms);
+        let mut earlier = std::mem::take(&mut self.forgotten_until);
         let mut expired = BTreeSet::new();
         let in_gossip = BTreeSet::from_iter(self.observed.values().filter_map(|seen| seen.node.clone()));
         // A member's report may arrive before the leave does.
         if self.are_all_present() {
             let left = self.observed.values().filter(|seen| seen.status == Status::Left);
-            earlier.extend(left.filter_map(|seen| Some((seen.node.clone()?, 0))));
+            earlier.extend(left.filter_map(|seen| Some((seen.node.clone()?, Time::ZERO))));
         }
         for node in self.stored.forgotten.clone() {
-            let until_ms = earlier.remove(&node).unwrap_or(self.now.boot_ms + FORGOTTEN_MS);
-            if self.reached(until_ms) && !in_gossip.contains(&node) {
+            let until = earlier.remove(&node).unwrap_or(self.now.boot() + FORGOTTEN_LIFETIME);
+            if self.reached(until) && !in_gossip.contains(&node) {
                 expired.insert(node);
             } else {
-                self.forgotten_until_ms.insert(node, until_ms);
+                self.forgotten_until.insert(node, until);
             }
         }
 
@@ -181,7 +184,7 @@ impl Membership {
         self.stored.addresses.retain(|node, _| nodes.contains(node));
         self.stored.takes_summaries.retain(|node, _| nodes.contains(node));
         self.stored.forgotten.retain(|node| !nodes.contains(node));
-        self.forgotten_until_ms.retain(|node, _| self.stored.forgotten.contains(node));
+        self.forgotten_until.retain(|node, _| self.stored.forgotten.contains(node));
         nodes.extend(self.stored.forgotten.iter().chain([self.identity.node_id()]));
         self.stored.marks.retain(|node, _| nodes.contains(node));
     }

@@ -5,12 +5,15 @@
 //! is told from a member that was only off in two ways: the barriers are older than its ledger, or they do not know the
 //! nodes that it has met first. The second needs no clock.
 
+use std::time::Duration;
+
 use log::Level;
 
 use super::message::Report;
 use super::statement::{Body, Statement};
 use super::verdict::Anchors;
-use super::{CLOCK_SLACK_MS, Membership};
+use super::{CLOCK_SLACK, Membership};
+use base::UnixTime;
 use mesh::{NodeId, WgKey};
 
 impl Membership {
@@ -34,20 +37,22 @@ impl Membership {
             return report.is_some_and(|report| self.ring().iter().all(|key| *key.id() != report.uses));
         }
 
-        let listed_ms = statements.iter().filter_map(|one| match &one.body {
-            Body::Barrier(barrier) if barrier.knows.contains(self.own_id()) => Some(barrier.at_ms),
+        let listed_at = statements.iter().filter_map(|one| match &one.body {
+            Body::Barrier(barrier) if barrier.knows.contains(self.own_id()) => {
+                Some(UnixTime::from_millis(barrier.at_ms))
+            }
             Body::Barrier(_) | Body::Join(_) | Body::Key(_) => None,
         });
-        let Some(listed_ms) = listed_ms.min() else { return false };
-        let is_older = listed_ms.saturating_add(self.age_ms() + CLOCK_SLACK_MS) < self.now.unix_ms;
-        let protected = self.met_within(if is_older { u64::MAX } else { CLOCK_SLACK_MS });
+        let Some(listed_at) = listed_at.min() else { return false };
+        let is_older = listed_at + self.age() + CLOCK_SLACK < self.now.unix();
+        let protected = self.met_within(if is_older { Duration::MAX } else { CLOCK_SLACK });
         if protected.is_empty() {
             // Gossip may be about to show the members behind the configured seeds.
             return !self.has_started();
         }
 
         let mut trial = self.ledger.clone();
-        trial.merge(statements.iter().filter(|one| one.is_authentic()).cloned().collect(), anchors, self.now.unix_ms);
+        trial.merge(statements.iter().filter(|one| one.is_authentic()).cloned().collect(), anchors, self.now.unix());
         let Some(omitted) = protected.iter().find(|it| trial.join_of(it).is_none() && !trial.is_expelled(it)) else {
             return false;
         };
@@ -61,12 +66,12 @@ impl Membership {
         true
     }
 
-    /// The permanent members whose joins this node has accepted within `span_ms` of the first.
-    fn met_within(&self, span_ms: u64) -> Vec<NodeId> {
-        let joins = self.ledger.entries().filter_map(|(_, it)| Some((it.accepted_ms, &it.statement.body.join()?.node)));
+    /// The permanent members whose joins this node has accepted within `span` of the first.
+    fn met_within(&self, span: Duration) -> Vec<NodeId> {
+        let joins = self.ledger.entries().filter_map(|(_, it)| Some((it.accepted(), &it.statement.body.join()?.node)));
         let others = Vec::from_iter(joins.filter(|(_, node)| *node != self.own_id() && !self.is_ephemeral(node)));
 
-        let first_ms = others.iter().map(|(at_ms, _)| *at_ms).min().unwrap_or_default();
-        others.into_iter().filter(|(at_ms, _)| at_ms - first_ms <= span_ms).map(|(_, it)| it.clone()).collect()
+        let first = others.iter().map(|(at, _)| *at).min().unwrap_or_default();
+        others.into_iter().filter(|(at, _)| at.since(first) <= span).map(|(_, it)| it.clone()).collect()
     }
 }

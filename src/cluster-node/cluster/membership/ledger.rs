@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::secret::KeyId;
 use super::statement::{Barrier, Body, Digest, Join, NewKey, Statement};
 use super::verdict::{self, Anchors, Bodies};
+use base::UnixTime;
 use mesh::record::Tags;
 use mesh::{Expelled, Expulsion, NodeId, WgKey};
 
@@ -22,7 +23,7 @@ pub struct Entry {
     /// The statement.
     #[serde(flatten)]
     pub statement: Statement,
-    /// Milliseconds since 1970, by this node's clock.
+    /// Milliseconds since 1970, by this node's clock. It stays a number, because barriers sign it and compare with it.
     pub accepted_ms: u64,
     /// For a summary: when this node accepted each expulsion in the barriers that it has replaced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -30,6 +31,10 @@ pub struct Entry {
 }
 
 impl Entry {
+    pub(super) fn accepted(&self) -> UnixTime {
+        UnixTime::from_millis(self.accepted_ms)
+    }
+
     /// When this node first accepted that the author of this barrier expels `node`.
     pub(super) fn witnessed_ms(&self, node: &NodeId) -> u64 {
         self.witnessed_ms.get(node).copied().unwrap_or(self.accepted_ms)
@@ -83,7 +88,7 @@ impl Ledger {
 
     /// Adds the valid statements among `offered`. The caller has verified their signatures. `anchors` is `None` for
     /// statements that this node has signed, or whose sender has proved that it is of this cluster.
-    pub fn merge(&mut self, offered: Vec<Statement>, anchors: Option<&Anchors>, now_ms: u64) -> Merged {
+    pub fn merge(&mut self, offered: Vec<Statement>, anchors: Option<&Anchors>, now: UnixTime) -> Merged {
         let mut offered: BTreeMap<Digest, Statement> =
             offered.into_iter().map(|one| (one.body.digest(), one)).collect();
         let barriers: Vec<(Digest, Barrier)> =
@@ -113,7 +118,7 @@ impl Ledger {
             }
             let admitted: Vec<(Digest, Statement)> =
                 offered.extract_if(.., |digest, _| admitted.contains(digest)).collect();
-            if !self.insert(admitted, now_ms) {
+            if !self.insert(admitted, now.millis()) {
                 break;
             }
             self.drop_replaced();

@@ -5,6 +5,7 @@
 //! which every member of gossip can read. Otherwise each gets it in a sealed order, which only 7fafa6c understands.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use log::Level;
 
@@ -15,17 +16,19 @@ use super::secret::{KeyId, Secret};
 use super::statement::{Reason, is_name};
 use super::status::Wait;
 use super::stored::Arrival;
-use super::{Action, Membership, RETRY_MS};
+use super::{Action, Membership, RETRY_INTERVAL};
 use crate::KeyStep;
+use crate::span::divided;
+use base::Time;
 use mesh::{Expelled, Expulsion, NodeId, WgKey, sealed};
 
 /// The node that chose the key delivers it to the legacy nodes. Another node takes over after this time.
-const TAKEOVER_MS: u64 = 10_000;
+const TAKEOVER_DELAY: Duration = Duration::from_secs(10);
 /// The first node that has only the new key is cut off from the others. This node switches after this time at the
 /// latest, even if some orders are unanswered.
-const STRAGGLER_MS: u64 = 8_000;
+const STRAGGLER_WAIT: Duration = Duration::from_secs(8);
 /// Imported expulsions wait this long for the statements of a member, which may have them already.
-const IMPORT_DELAY_MS: u64 = 8_000;
+const IMPORT_DELAY: Duration = Duration::from_secs(8);
 
 /// The state of the key delivery to legacy nodes, and of the imports from them.
 #[derive(Debug, Default)]
@@ -44,11 +47,11 @@ pub(super) struct LegacyState {
     /// Why the last broadcast has failed.
     failure: Option<base::Error>,
     /// No further broadcast begins before this time.
-    retry_ms: u64,
+    retry_at: Time,
     /// The orders for the target, by the name of their receiver.
     orders: BTreeMap<String, Delivery>,
     /// When the first node was ordered to drop the old key.
-    cutover_ms: Option<u64>,
+    cutover_at: Option<Time>,
 }
 
 /// An expulsion by a legacy node.
@@ -67,7 +70,7 @@ struct Delivery {
     done: Option<OrderStep>,
     /// Why the last order has failed; the inner `None` for no answer.
     failure: Option<Option<String>>,
-    retry_ms: u64,
+    retry_at: Time,
 }
 
 impl LegacyState {
@@ -75,8 +78,8 @@ impl LegacyState {
     pub fn restart(&mut self) {
         self.broadcast = None;
         self.failure = None;
-        self.retry_ms = 0;
-        self.cutover_ms = None;
+        self.retry_at = Time::ZERO;
+        self.cutover_at = None;
         self.orders.retain(|_, delivery| delivery.sending.is_some());
         self.orders.values_mut().for_each(|delivery| (delivery.done, delivery.failure) = (None, None));
     }
@@ -117,7 +120,7 @@ impl Membership {
             return false;
         }
         let is_author = self.ledger.target().is_some_and(|(_, new)| new.author == *self.own_id());
-        let leads = is_author || self.is_turn(self.rollout.since_ms + TAKEOVER_MS);
+        let leads = is_author || self.is_turn(self.rollout.since + TAKEOVER_DELAY);
         if self.exposure().is_empty() {
             if leads {
                 self.broadcast(key);
@@ -142,7 +145,7 @@ impl Membership {
 
     /// Takes the next of Serf's steps, once the records of the legacy nodes confirm the previous one.
     fn broadcast(&mut self, key: &Secret) {
-        if self.legacy.broadcasting.is_some() || !self.reached(self.legacy.retry_ms) {
+        if self.legacy.broadcasting.is_some() || !self.reached(self.legacy.retry_at) {
             return;
         }
         let lagging = self.lagging(key);
@@ -164,7 +167,7 @@ impl Membership {
                 self.actions.push_back(Action::Broadcast(step, subject));
             }
             // A node that has missed a step never confirms it. The steps are idempotent, so they start again.
-            None if is_stuck && self.reached(self.legacy.retry_ms + TAKEOVER_MS) => {
+            None if is_stuck && self.reached(self.legacy.retry_at + TAKEOVER_DELAY) => {
                 self.legacy.broadcast = None;
                 self.changed = true;
             }
@@ -176,10 +179,10 @@ impl Membership {
     pub(super) fn broadcast_ended(&mut self, result: base::Result<()>) {
         let Some((step, key)) = self.legacy.broadcasting.take() else { return };
         if self.target_key().is_some_and(|target| *target.id() == key) {
-            let pause_ms = if result.is_ok() { 0 } else { RETRY_MS };
+            let pause = if result.is_ok() { Duration::ZERO } else { RETRY_INTERVAL };
             self.legacy.broadcast = if result.is_ok() { Some(step) } else { self.legacy.broadcast };
             self.legacy.failure = result.err();
-            self.legacy.retry_ms = self.now.boot_ms + pause_ms;
+            self.legacy.retry_at = self.now.boot() + pause;
         }
     }
 
@@ -193,12 +196,12 @@ impl Membership {
         let lagging = self.lagging(key).into_iter().filter_map(|(name, seen)| Some((name.clone(), wireguard(seen)?)));
         let lagging: Vec<(String, WgKey)> = lagging.filter(|(_, to)| self.ledger.member_with(*to).is_some()).collect();
         let done = |name: &String| self.legacy.orders.get(name).and_then(|delivery| delivery.done);
-        let all_accept = self.legacy.cutover_ms.is_some() || lagging.iter().all(|(name, _)| done(name).is_some());
+        let all_accept = self.legacy.cutover_at.is_some() || lagging.iter().all(|(name, _)| done(name).is_some());
         let step = if all_accept { OrderStep::Alone } else { OrderStep::Hear };
         let open: Vec<_> = lagging.into_iter().filter(|(name, _)| done(name) != Some(step)).collect();
         if all_accept {
-            let cutover_ms = *self.legacy.cutover_ms.get_or_insert(self.now.boot_ms);
-            if open.is_empty() || self.reached(cutover_ms + STRAGGLER_MS) {
+            let cutover_at = *self.legacy.cutover_at.get_or_insert(self.now.boot());
+            if open.is_empty() || self.reached(cutover_at + STRAGGLER_WAIT) {
                 return false;
             }
         }
@@ -207,9 +210,9 @@ impl Membership {
         for (name, to) in open {
             let delivery = self.legacy.orders.entry(name.clone()).or_default();
             let is_idle = delivery.sending.is_none();
-            let retry_ms = delivery.retry_ms;
+            let retry_at = delivery.retry_at;
             if is_idle
-                && self.reached(retry_ms)
+                && self.reached(retry_at)
                 && let Some(sealed) = sealed::seal(&self.identity, to, &self.generator.draw(), text.as_bytes())
             {
                 self.legacy.orders.entry(name.clone()).or_default().sending = Some((step, key.id().clone()));
@@ -231,7 +234,7 @@ impl Membership {
             }
             Err(cause) => {
                 delivery.failure = Some(cause);
-                delivery.retry_ms = self.now.boot_ms + RETRY_MS / 3;
+                delivery.retry_at = self.now.boot() + divided(RETRY_INTERVAL, 3);
             }
         }
     }
@@ -276,7 +279,7 @@ impl Membership {
         if !is_target {
             self.rollout.gossiped_keys.insert(key.id().clone());
             self.legacy.ordered = Some((key.id().clone(), orderer));
-            self.rollout.leak_ms = None;
+            self.rollout.leaked_at = None;
         }
         Ok(Some((step, key)))
     }
@@ -327,8 +330,8 @@ impl Membership {
 
     /// Signs the queued imports once they are due, and keeps the file `expelled` up to date.
     pub(super) fn import(&mut self) {
-        let since_ms = self.connected_ms.unwrap_or(0);
-        if !self.legacy.imports.is_empty() && (self.contacts.synced || self.reached(since_ms + IMPORT_DELAY_MS)) {
+        let since = self.connected_since.unwrap_or(Time::ZERO);
+        if !self.legacy.imports.is_empty() && (self.contacts.synced || self.reached(since + IMPORT_DELAY)) {
             self.sign_imports();
         }
         let Some(file) = &self.legacy.file else { return };

@@ -77,11 +77,13 @@ mod verdict;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::{self, Debug, Formatter};
 use std::sync::Arc;
+use std::time::Duration;
 
 use log::Level;
 
 use crate::Member;
 use crate::now::Now;
+use base::{Time, UnixTime};
 pub use command::{Command, NodeProgress, Progress, Reach, Recorded, Refused, Reply};
 use contacts::Contacts;
 use departures::Absences;
@@ -107,9 +109,9 @@ pub use status::{Dispute, Standing, Status, Wait};
 pub use stored::{Configured, Stored};
 
 /// Interval between attempts after a write or a request to gossip has failed.
-const RETRY_MS: u64 = 3_000;
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// A stored time is corrected if the wall clock was set by more than this.
-const CLOCK_SLACK_MS: u64 = 2_000;
+const CLOCK_SLACK: Duration = Duration::from_secs(2);
 
 /// The initial state of [`Membership`].
 #[derive(Debug)]
@@ -150,9 +152,9 @@ pub struct Membership {
     ephemeral: bool,
     absences: Absences,
     /// Since when gossip's RPC has been answering without interruption.
-    connected_ms: Option<u64>,
+    connected_since: Option<Time>,
     /// When the ledger was last empty, if that was during this run of the agent.
-    empty_ms: Option<u64>,
+    empty_since: Option<Time>,
     /// The members of gossip, by name.
     observed: BTreeMap<String, Observation>,
     /// The identities that are excluded because they have only a superseded key.
@@ -160,7 +162,7 @@ pub struct Membership {
     contacts: Contacts,
     generations: Generations,
     /// When each entry of `stored.forgotten` may be dropped. An entry from the file has none yet.
-    forgotten_until_ms: BTreeMap<NodeId, u64>,
+    forgotten_until: BTreeMap<NodeId, Time>,
     guests: Guests,
     recovery: Recovery,
     rollout: Rollout,
@@ -168,9 +170,9 @@ pub struct Membership {
     /// Whether anything has changed since the last pass over all tasks.
     changed: bool,
     /// The time of the boot by the wall clock, at the last pass.
-    booted_ms: u64,
+    booted: UnixTime,
     /// When the next pass is due without a change.
-    due_ms: Option<u64>,
+    due: Option<Time>,
     actions: VecDeque<Action>,
 }
 
@@ -180,7 +182,7 @@ struct Storage {
     /// Whether the file is older than the state in memory.
     outdated: bool,
     /// Why the last write failed, and when.
-    failure: Option<(String, u64)>,
+    failure: Option<(String, Time)>,
 }
 
 impl Membership {
@@ -203,20 +205,20 @@ impl Membership {
             direct: true,
             ephemeral,
             absences: Absences::default(),
-            connected_ms: None,
-            empty_ms: None,
+            connected_since: None,
+            empty_since: None,
             observed: BTreeMap::new(),
             barred: BTreeMap::new(),
             contacts: Contacts::default(),
             generations: Generations::default(),
-            forgotten_until_ms: BTreeMap::new(),
+            forgotten_until: BTreeMap::new(),
             guests: Guests::default(),
             recovery: Recovery::default(),
             rollout: Rollout::default(),
             legacy: LegacyState::default(),
             changed: true,
-            booted_ms: 0,
-            due_ms: None,
+            booted: UnixTime::EPOCH,
+            due: None,
             actions: VecDeque::new(),
         };
         membership.rollout.gossiped_keys.extend(membership.stored.inherited.take());
@@ -250,11 +252,11 @@ impl Membership {
         self.changed = true;
         match members {
             Some(members) => {
-                self.connected_ms.get_or_insert(now.boot_ms);
+                self.connected_since.get_or_insert(now.boot());
                 self.observe(members);
             }
             None => {
-                self.connected_ms = None;
+                self.connected_since = None;
                 self.gossip_lost();
             }
         }
@@ -298,10 +300,10 @@ impl Membership {
     /// The next action; `None` when nothing is left to do before the next event or the deadline.
     pub fn next(&mut self, now: Now) -> Option<Action> {
         self.now = now;
-        self.changed |= now.unix_ms.saturating_sub(now.boot_ms).abs_diff(self.booted_ms) > CLOCK_SLACK_MS;
+        self.changed |= now.booted().abs_diff(self.booted) > CLOCK_SLACK;
         loop {
             // A statement is on the disk before any other node receives it, and before gossip saves its key.
-            let may_retry = self.storage.failure.as_ref().is_none_or(|(_, at_ms)| now.boot_ms >= at_ms + RETRY_MS);
+            let may_retry = self.storage.failure.as_ref().is_none_or(|(_, at)| now.boot() >= *at + RETRY_INTERVAL);
             if self.storage.outdated && may_retry {
                 self.storage.outdated = false;
                 let statements = self.ledger.entries().map(|(_, entry)| entry.clone()).collect();
@@ -317,16 +319,16 @@ impl Membership {
                 }
                 Some(Action::StoreExpelled(_)) if self.storage.failure.is_some() => self.legacy.written = None,
                 Some(action) => return Some(action),
-                None if self.changed || self.due_ms.is_some_and(|due_ms| due_ms <= now.boot_ms) => self.advance(),
+                None if self.changed || self.due.is_some_and(|due| due <= now.boot()) => self.advance(),
                 None => return None,
             }
         }
     }
 
-    /// When [`Membership::next`] has to be called at the latest, in milliseconds since boot.
-    pub fn deadline(&self) -> Option<u64> {
-        let retry_ms = self.storage.failure.as_ref().map(|(_, at_ms)| at_ms + RETRY_MS);
-        self.due_ms.into_iter().chain(retry_ms).min()
+    /// When [`Membership::next`] has to be called at the latest.
+    pub fn deadline(&self) -> Option<Time> {
+        let retry_at = self.storage.failure.as_ref().map(|(_, at)| *at + RETRY_INTERVAL);
+        self.due.into_iter().chain(retry_at).min()
     }
 
     /// The statements of this node.
@@ -375,13 +377,13 @@ impl Membership {
     /// Runs one pass over all tasks. Each task compares whole states, and schedules the next pass by [`Self::reached`].
     fn advance(&mut self) {
         self.changed = false;
-        self.due_ms = None;
-        self.booted_ms = self.now.unix_ms.saturating_sub(self.now.boot_ms);
-        if self.connected_ms.is_none() {
+        self.due = None;
+        self.booted = self.now.booted();
+        if self.connected_since.is_none() {
             return;
         }
         if self.ledger.bytes() == 0 {
-            self.empty_ms = Some(self.now.boot_ms);
+            self.empty_since = Some(self.now.boot());
         }
         self.record_joins();
         self.recover();
@@ -403,11 +405,11 @@ impl Membership {
         self.prune_excluded();
     }
 
-    /// Whether the time `due_ms` has come. If not, a pass is scheduled for it.
-    fn reached(&mut self, due_ms: u64) -> bool {
-        let reached = due_ms <= self.now.boot_ms;
+    /// Whether the time `due` has come. If not, a pass is scheduled for it.
+    fn reached(&mut self, due: Time) -> bool {
+        let reached = due <= self.now.boot();
         if !reached {
-            self.due_ms = Some(self.due_ms.map_or(due_ms, |earlier| earlier.min(due_ms)));
+            self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
         }
         reached
     }
@@ -420,7 +422,7 @@ impl Membership {
                 if before.is_none() {
                     self.log(Level::Warn, format!("{cause}; it counts until this node restarts, and is tried again"));
                 }
-                self.storage = Storage { outdated: true, failure: Some((cause.to_string(), self.now.boot_ms)) };
+                self.storage = Storage { outdated: true, failure: Some((cause.to_string(), self.now.boot())) };
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::secret::Secret;
 use super::statement::{Statement, is_name, takes_summaries};
@@ -15,7 +16,7 @@ use mesh::{NodeId, Record};
 
 /// An excluded member is pruned from gossip only after the target has been stable for this long. A node that was
 /// offline may briefly apply an invalid expulsion, and gossip can lose a pruned live member permanently.
-const PRUNE_DELAY_MS: u64 = 5_000;
+const PRUNE_DELAY: Duration = Duration::from_secs(5);
 
 /// A member as gossip lists it. Any holder of the gossip key can forge these values, so they only decide which nodes to
 /// wait for, never which nodes get a key.
@@ -96,7 +97,7 @@ impl Membership {
     pub(super) fn observe(&mut self, members: &[Member]) {
         if self.is_alone() {
             self.contacts.synced = false;
-            self.contacts.met_ms = None;
+            self.contacts.met_at = None;
         }
         let mut before = std::mem::take(&mut self.observed);
         for member in members {
@@ -107,7 +108,7 @@ impl Membership {
             seen.address = SocketAddr::new(member.addr.to_canonical(), member.port);
             seen.status = member.status;
             if seen.is_alive() && !was_alive && member.name != self.name {
-                self.contacts.met(self.now.boot_ms);
+                self.contacts.met(self.now.boot());
                 seen.pruned = false;
                 seen.checked &= !seen.node.as_ref().is_some_and(|node| self.stored.is_forgotten(node));
             }
@@ -153,7 +154,7 @@ impl Membership {
                 seen.checked = true;
             }
             let is_renewed = joins.iter().filter(|join| self.ledger.renew_join(join)).count() > 0;
-            if self.ledger.merge(joins, None, self.now.unix_ms).changed || is_renewed {
+            if self.ledger.merge(joins, None, self.now.unix()).changed || is_renewed {
                 self.ledger_changed();
             }
             holders.extend(self.ledger.omitted().map(|join| (join.node.clone(), join.wireguard)));
@@ -182,7 +183,7 @@ impl Membership {
 
     /// Prunes from gossip each failed member that is excluded. Gossip would otherwise list it for a day.
     pub(super) fn prune_excluded(&mut self) {
-        if !self.is_member() || !self.reached(self.rollout.since_ms + PRUNE_DELAY_MS) {
+        if !self.is_member() || !self.reached(self.rollout.since + PRUNE_DELAY) {
             return;
         }
         for (name, seen) in &mut self.observed {

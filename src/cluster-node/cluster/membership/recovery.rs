@@ -9,16 +9,18 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use log::Level;
 
 use super::Membership;
 use super::secret::{KeyId, Secret, derive};
 use super::statement::{Body, Digest, Reason};
+use base::Time;
 use mesh::{NodeId, WgKey};
 
 /// Interval between two rounds of requests to the live members.
-const ROUND_MS: u64 = 3_000;
+const ROUND_INTERVAL: Duration = Duration::from_secs(3);
 
 const RECEIPT_LABEL: &[u8] = b"clusteros-init key receipt 1";
 
@@ -26,7 +28,7 @@ const RECEIPT_LABEL: &[u8] = b"clusteros-init key receipt 1";
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
     /// When the next round of requests is due.
-    round_ms: u64,
+    round_due: Time,
     /// The members that have sent all their statements.
     answered: BTreeSet<WgKey>,
     /// The keys in use on those of them whose own ledger is intact.
@@ -80,9 +82,9 @@ impl Membership {
             }
             return;
         }
-        if self.reached(self.recovery.round_ms) {
-            self.recovery.round_ms = self.now.boot_ms + ROUND_MS;
-            self.reached(self.recovery.round_ms);
+        if self.reached(self.recovery.round_due) {
+            self.recovery.round_due = self.now.boot() + ROUND_INTERVAL;
+            self.reached(self.recovery.round_due);
             // The peers come from gossip, because their joins may be among the lost statements.
             let live = self.observed.iter().filter(|(_, seen)| seen.is_alive() && seen.direct);
             let peers = live.filter_map(|(name, seen)| Some((seen.signed_record(name)?.key, seen.address)));

@@ -5,6 +5,7 @@
 //! in which the nodes have different keys.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use log::Level;
 
@@ -12,35 +13,37 @@ use super::event::{KeySet, KeyUse};
 use super::observation::Observation;
 use super::secret::{KeyId, Secret};
 use super::statement::{Digest, Reason};
-use super::{Action, Membership, RETRY_MS};
+use super::{Action, Membership, RETRY_INTERVAL};
+use crate::span::times;
+use base::Time;
 use mesh::{Expulsion, NodeId};
 
 /// After gossip has started, a node waits this long for its members before it signs a missing statement.
-const STARTUP_WAIT_MS: u64 = 3_000;
+const STARTUP_WAIT: Duration = Duration::from_secs(3);
 /// Any node can sign a missing statement, so the nodes take turns in the order of their ids. The first waits
-/// `FIRST_TURN_MS`, and each further one `TURN_MS` longer, up to `LAST_RANK`.
-const FIRST_TURN_MS: u64 = 700;
-const TURN_MS: u64 = 3_000;
+/// `FIRST_TURN_DELAY`, and each further one `TURN_INTERVAL` longer, up to `LAST_RANK`.
+const FIRST_TURN_DELAY: Duration = Duration::from_millis(700);
+const TURN_INTERVAL: Duration = Duration::from_secs(3);
 const LAST_RANK: usize = 5;
 /// Timeout for receiving the target key from another node. Then this node generates a new one.
-const KEY_WAIT_MS: u64 = 8_000;
+const KEY_WAIT: Duration = Duration::from_secs(8);
 /// Timeout for the next step of a key change by Serf's steps. Then this node takes the step itself.
-const SERF_STEP_MS: u64 = 4_000;
+const SERF_STEP_WAIT: Duration = Duration::from_secs(4);
 /// Timeout for a member to supply the statement for an unknown primary key.
-const UNKNOWN_KEY_MS: u64 = 10_000;
+const UNKNOWN_KEY_WAIT: Duration = Duration::from_secs(10);
 /// Timeout for a legacy node to complete its expulsion with a key of its own.
-const LEGACY_EXPULSION_MS: u64 = 20_000;
+const LEGACY_EXPULSION_WAIT: Duration = Duration::from_secs(20);
 
 /// The progress of this node towards the target key.
 #[derive(Debug, Default)]
 pub(super) struct Rollout {
     /// The basis and the target of the ledger at the last pass, and when they last changed.
     goal: Option<(Digest, Option<Digest>)>,
-    pub since_ms: u64,
+    pub since: Time,
     /// When the keyring last changed.
-    ring_ms: u64,
+    ring_changed_at: Time,
     /// Since when an expelled identity is known to hold the settled key. An order of a legacy node resets it.
-    pub leak_ms: Option<u64>,
+    pub leaked_at: Option<Time>,
     /// The keys that came through this cluster's gossip: each was in the keyring together with the settled key, or with
     /// another key of this set.
     pub gossiped_keys: BTreeSet<KeyId>,
@@ -50,7 +53,7 @@ pub(super) struct Rollout {
     /// The request to gossip in flight.
     setting: Option<(KeyUse, Secret)>,
     /// No further request is made before this time.
-    retry_ms: u64,
+    retry_at: Time,
     /// Why the last request has failed.
     pub failure: Option<String>,
     /// The key that gossip accepts for decryption besides its own.
@@ -100,9 +103,9 @@ impl Membership {
         let goal = (self.ledger.basis(), self.ledger.target().map(|(digest, _)| digest));
         let before = self.rollout.goal.replace(goal);
         if before != Some(goal) {
-            self.rollout.since_ms = self.now.boot_ms;
-            self.rollout.leak_ms = None;
-            self.rollout.retry_ms = 0;
+            self.rollout.since = self.now.boot();
+            self.rollout.leaked_at = None;
+            self.rollout.retry_at = Time::ZERO;
             self.legacy.restart();
             if before.is_some() {
                 self.restart_contacts();
@@ -125,7 +128,7 @@ impl Membership {
             self.push_to_all();
         }
         self.observed.values_mut().for_each(Observation::recheck);
-        self.rollout.ring_ms = self.now.boot_ms;
+        self.rollout.ring_changed_at = self.now.boot();
         self.changed = true;
     }
 
@@ -145,8 +148,8 @@ impl Membership {
             return self.keep_settled();
         }
         let Some((target, key)) = self.ledger.target().zip(self.target_key()) else {
-            let wait_ms = if self.ledger.target().is_some() { KEY_WAIT_MS } else { 0 };
-            if self.is_turn(self.rollout.since_ms + wait_ms) {
+            let wait = if self.ledger.target().is_some() { KEY_WAIT } else { Duration::ZERO };
+            if self.is_turn(self.rollout.since + wait) {
                 self.sign_new_key();
             }
             return;
@@ -165,8 +168,8 @@ impl Membership {
         if reached {
             self.settle(digest, key);
         } else if adopted {
-            let wait_ms = if self.ring().contains(&key) { SERF_STEP_MS } else { 0 };
-            if self.reached(self.rollout.since_ms + wait_ms) {
+            let wait = if self.ring().contains(&key) { SERF_STEP_WAIT } else { Duration::ZERO };
+            if self.reached(self.rollout.since + wait) {
                 self.set_key(KeyUse::Switch, &key);
             }
         } else if !self.serve_legacy(&key) && !self.is_held() {
@@ -176,23 +179,23 @@ impl Membership {
 
     /// Whether the switch must wait: another member keeps the old key for legacy nodes, or no member has reported yet.
     fn is_held(&mut self) -> bool {
-        let holds = self.contacts.held_until_ms().is_some_and(|until_ms| !self.reached(until_ms));
+        let holds = self.contacts.held_until().is_some_and(|until| !self.reached(until));
         let is_author = self.ledger.target().is_some_and(|(_, new)| new.author == *self.own_id());
         let is_synced = self.contacts.synced || self.contacts.peers.values().any(|contact| contact.report.is_some());
         holds || !(is_synced || is_author && !self.is_alone() || self.has_started())
     }
 
     pub(super) fn has_started(&mut self) -> bool {
-        self.connected_ms.is_some_and(|connected_ms| self.reached(connected_ms + STARTUP_WAIT_MS))
+        self.connected_since.is_some_and(|connected_since| self.reached(connected_since + STARTUP_WAIT))
     }
 
-    /// Whether it is this node's turn to perform a task that any member could, and that arose at `since_ms`.
-    pub(super) fn is_turn(&mut self, since_ms: u64) -> bool {
+    /// Whether it is this node's turn to perform a task that any member could, and that arose at `since`.
+    pub(super) fn is_turn(&mut self, since: Time) -> bool {
         // An ephemeral node comes last, because its join stays in the ledger once it has signed.
         let place = |node| (self.is_ephemeral(node), node);
         let before = self.live_peers().filter(|(_, node, seen)| seen.direct && place(*node) < place(self.own_id()));
         let rank = before.take(LAST_RANK).count() as u64;
-        self.has_started() && self.reached(since_ms + FIRST_TURN_MS + rank * TURN_MS)
+        self.has_started() && self.reached(since + FIRST_TURN_DELAY + times(TURN_INTERVAL, rank))
     }
 
     fn settle(&mut self, target: Digest, key: Secret) {
@@ -216,13 +219,13 @@ impl Membership {
         let key = self.stored.key.clone();
         let is_ordered = self.legacy.ordered.as_ref().is_some_and(|(ordered, _)| ordered == self.primary().id());
         if self.ledger.leaks(key.id()).next().is_some() {
-            let leak_ms = *self.rollout.leak_ms.get_or_insert(self.now.boot_ms);
+            let leaked_at = *self.rollout.leaked_at.get_or_insert(self.now.boot());
             if is_ordered && *self.primary() != key {
-                if self.is_turn(self.rollout.ring_ms) {
+                if self.is_turn(self.rollout.ring_changed_at) {
                     let orderer = self.legacy.ordered.take().map(|(_, orderer)| orderer);
                     let _ = self.expel_again(orderer) && self.sign_key(self.primary().clone(), true);
                 }
-            } else if self.live_peers().next().is_some() && self.is_turn(leak_ms + LEGACY_EXPULSION_MS) {
+            } else if self.live_peers().next().is_some() && self.is_turn(leaked_at + LEGACY_EXPULSION_WAIT) {
                 // An isolated node may have a stale ledger, and its barrier would omit the newer members.
                 let _ = self.expel_again(None) && self.sign_new_key();
             }
@@ -230,7 +233,7 @@ impl Membership {
             self.set_key(KeyUse::Switch, &key);
         } else if *self.primary() != key && self.rollout.gossiped_keys.contains(self.primary().id()) {
             // A node that a legacy node has expelled is a member until the import, and would be sent the key.
-            if self.legacy.imports.is_empty() && self.is_turn(self.rollout.ring_ms + SERF_STEP_MS) {
+            if self.legacy.imports.is_empty() && self.is_turn(self.rollout.ring_changed_at + SERF_STEP_WAIT) {
                 self.sign_key(self.primary().clone(), true);
             }
         } else {
@@ -257,8 +260,8 @@ impl Membership {
         if is_earlier && !self.ledger.superseding(&primary).is_empty() {
             return self.set_key(KeyUse::Switch, &key);
         }
-        let since_ms = self.connected_ms.unwrap_or(0).max(self.rollout.ring_ms);
-        if !self.reached(since_ms + UNKNOWN_KEY_MS) {
+        let since = self.connected_since.unwrap_or(Time::ZERO).max(self.rollout.ring_changed_at);
+        if !self.reached(since + UNKNOWN_KEY_WAIT) {
             return;
         }
         let is_used = |report: &super::message::Report| report.uses == *key.id();
@@ -272,7 +275,7 @@ impl Membership {
 
     /// Asks gossip to accept or to use `key`, unless a request is in flight or has just failed.
     pub(super) fn set_key(&mut self, step: KeyUse, key: &Secret) {
-        if self.direct && self.rollout.setting.is_none() && self.reached(self.rollout.retry_ms) {
+        if self.direct && self.rollout.setting.is_none() && self.reached(self.rollout.retry_at) {
             self.rollout.setting = Some((step, key.clone()));
             self.actions.push_back(Action::SetKey(step, key.clone()));
         }
@@ -302,6 +305,6 @@ impl Membership {
                 self.observed.values_mut().for_each(Observation::recheck);
             }
         }
-        self.rollout.retry_ms = self.now.boot_ms + RETRY_MS;
+        self.rollout.retry_at = self.now.boot() + RETRY_INTERVAL;
     }
 }

@@ -3,18 +3,20 @@
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::Membership;
 use super::guests::Review;
 use super::ledger::MAX_ROUTINE_BYTES;
+use base::Time;
 use mesh::keyring::Fingerprint;
 
 /// How long a dispute or a probe's answer stays valid. The other node is asked again well before that.
-const PEER_INFO_TTL_MS: u64 = 120_000;
+const PEER_INFO_TTL: Duration = Duration::from_secs(120);
 /// How long `status` reports an invalidated expulsion.
-const INVALID_EXPULSION_TTL_MS: u64 = 86_400_000;
+const INVALID_EXPULSION_TTL: Duration = Duration::from_hours(24);
 /// The ledger is reported as full when less than this is left for joins and rotations.
 const RESERVE_BYTES: usize = 64 << 10;
 
@@ -233,22 +235,21 @@ impl Status {
 impl Membership {
     /// The state of this node's membership and key.
     pub fn status(&self) -> Status {
-        let is_fresh = |at_ms: &u64| self.now.boot_ms < at_ms + PEER_INFO_TTL_MS;
+        let is_fresh = |at: &Time| self.now.boot() < *at + PEER_INFO_TTL;
         let disputes = self.contacts.peers.values().filter_map(|contact| contact.dispute.as_ref());
-        let mut disputes: Vec<Dispute> =
-            disputes.filter(|(_, at_ms)| is_fresh(at_ms)).map(|(one, _)| one.clone()).collect();
+        let mut disputes: Vec<Dispute> = disputes.filter(|(_, at)| is_fresh(at)).map(|(one, _)| one.clone()).collect();
         disputes
             .sort_by(|a, b| (&a.ours, &a.theirs, !a.member, &a.peer).cmp(&(&b.ours, &b.theirs, !b.member, &b.peer)));
         // The owner has set up a new node under the name of the expelled one.
         disputes.retain(|dispute| dispute.member || !self.live_peers().any(|(name, ..)| *name == dispute.peer));
         disputes.dedup_by(|a, b| (&a.ours, &a.theirs) == (&b.ours, &b.theirs));
         let recent =
-            self.ledger.entries().filter(|(_, entry)| self.now.unix_ms < entry.accepted_ms + INVALID_EXPULSION_TTL_MS);
+            self.ledger.entries().filter(|(_, entry)| self.now.unix() < entry.accepted() + INVALID_EXPULSION_TTL);
         let invalid = recent
             .filter(|(digest, _)| !self.ledger.is_valid(digest))
             .filter_map(|(digest, _)| self.ledger.barrier(digest));
         let invalid = invalid.flat_map(|barrier| &barrier.expels).filter(|one| self.ledger.is_member(&one.node_id));
-        let superseded = self.contacts.superseded.as_ref().filter(|(_, at_ms)| is_fresh(at_ms) && self.is_settled());
+        let superseded = self.contacts.superseded.as_ref().filter(|(_, at)| is_fresh(at) && self.is_settled());
         let own = self.own_id();
         let standing = if let Some(expulsion) = self.expelled().of(own) {
             Standing::Expelled { by: expulsion.by.clone() }
@@ -291,9 +292,10 @@ impl Membership {
         if self.target_key().is_none() {
             return Some(Wait::Key);
         }
-        let is_held = self.contacts.held_until_ms().is_some_and(|until_ms| self.now.boot_ms < until_ms);
-        let cause =
-            self.connected_ms.map_or_else(|| Some("it does not answer".to_owned()), |_| self.rollout.failure.clone());
+        let is_held = self.contacts.held_until().is_some_and(|until| self.now.boot() < until);
+        let cause = self
+            .connected_since
+            .map_or_else(|| Some("it does not answer".to_owned()), |_| self.rollout.failure.clone());
         let own = if is_held && cause.is_none() { Wait::Older { nodes: Vec::new() } } else { Wait::Gossip { cause } };
         Some(self.legacy_wait().unwrap_or(own))
     }

@@ -13,6 +13,7 @@ use super::legacy_past::LegacyPast;
 use super::mark::Marks;
 use super::secret::{KeyId, Secret};
 use super::statement::Digest;
+use base::UnixTime;
 use mesh::NodeId;
 use mesh::keyring::Fingerprint;
 
@@ -73,15 +74,17 @@ pub struct Stored {
     /// The members at the time of the cluster's first invitation; empty before that.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) founders: BTreeSet<NodeId>,
-    /// When the ledger began, in milliseconds since 1970. It is stored only if the clock was set afterwards.
+    /// When the ledger began. It is stored only if the clock was set afterwards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) began_ms: Option<u64>,
+    #[serde(rename = "began_ms", with = "base::time::millis")]
+    pub(super) began: Option<UnixTime>,
     /// The receipts of the former keys that an absent member may still have.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) receipts: BTreeSet<Digest>,
-    /// Since when each member has been absent, in milliseconds since 1970. Empty unless a member is ephemeral.
+    /// Since when each member has been absent. Empty unless a member is ephemeral.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) absent_ms: BTreeMap<NodeId, u64>,
+    #[serde(rename = "absent_ms", with = "base::time::millis")]
+    pub(super) absent_since: BTreeMap<NodeId, UnixTime>,
 }
 
 /// What a node that has started over knows about its new cluster.
@@ -161,9 +164,9 @@ impl Stored {
             takes_summaries: BTreeMap::new(),
             arrival: None,
             founders: BTreeSet::new(),
-            began_ms: None,
+            began: None,
             receipts: BTreeSet::new(),
-            absent_ms: BTreeMap::new(),
+            absent_since: BTreeMap::new(),
         }
     }
 

@@ -32,7 +32,7 @@ impl Membership {
         let Some(summary) = self.next_summary() else { return false };
         let bodies = self.restated_keys(&summary).into_iter().map(Body::Key).chain([Body::Barrier(summary)]);
         let mut compacted = self.ledger.clone();
-        compacted.merge(bodies.map(|body| Statement::sign(&self.identity, body)).collect(), None, self.now.unix_ms);
+        compacted.merge(bodies.map(|body| Statement::sign(&self.identity, body)).collect(), None, self.now.unix());
         let members = |ledger: &Ledger| ledger.members().map(|join| join.node.clone()).collect::<Vec<_>>();
         let is_equivalent =
             members(&compacted) == members(&self.ledger) && compacted.refused() == self.ledger.refused();

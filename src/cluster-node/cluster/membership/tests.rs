@@ -235,7 +235,7 @@ fn a_cycle_of_expulsions_ends_the_same_in_every_order() {
         let mut ledger = Ledger::default();
         // Nodes offer their statements again and again.
         for index in order.repeat(3) {
-            ledger.merge(parts[index].clone(), None, 0);
+            ledger.merge(parts[index].clone(), None, base::UnixTime::EPOCH);
         }
         ledger.expelled().iter().map(|one| one.name.clone()).collect::<Vec<_>>()
     });

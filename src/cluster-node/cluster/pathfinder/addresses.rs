@@ -2,39 +2,41 @@
 //! has lost the peer, because gossip knows only one of the addresses.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use super::link::Scan;
-use super::{Output, Pathfinder, backoff_ms};
+use super::{Output, Pathfinder, backoff};
+use base::Time;
 use mesh::WgKey;
 
 /// The limits of the interval between two attempts. It doubles after every second one.
-const MIN_INTERVAL_MS: u64 = 1_000;
-const MAX_INTERVAL_MS: u64 = 20_000;
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(20);
 /// A peer that has moved is sought at its new address for this long, before a relay ends the session of its tunnel.
-const MOVE_GRACE_MS: u64 = 4_000;
+const MOVE_GRACE: Duration = Duration::from_secs(4);
 
 impl Pathfinder {
     /// Ends the wait for a peer that has moved, if the time is up.
-    pub(super) fn await_move(&mut self, now_ms: u64, address: Ipv4Addr) {
-        let moved_ms = self.links.get(&address).and_then(|link| link.moved_ms);
-        if moved_ms.is_some_and(|moved_ms| self.reached(now_ms, moved_ms + MOVE_GRACE_MS)) {
-            self.links.entry(address).and_modify(|link| link.moved_ms = None);
+    pub(super) fn await_move(&mut self, now: Time, address: Ipv4Addr) {
+        let moved_at = self.links.get(&address).and_then(|link| link.moved_at);
+        if moved_at.is_some_and(|moved_at| self.reached(now, moved_at + MOVE_GRACE)) {
+            self.links.entry(address).and_modify(|link| link.moved_at = None);
         }
     }
 
     /// Probes all addresses of a peer while its direct tunnel is down.
-    pub(super) fn scan(&mut self, now_ms: u64, address: Ipv4Addr) {
+    pub(super) fn scan(&mut self, now: Time, address: Ipv4Addr) {
         let Some(link) = self.links.get_mut(&address) else { return };
-        if link.other_endpoints.is_empty() || !link.is_direct() || !link.is_down(now_ms) {
+        if link.other_endpoints.is_empty() || !link.is_direct() || !link.is_down(now) {
             link.scan = None;
             return;
         }
         let received = link.flow.received();
-        let scan = *link.scan.get_or_insert(Scan { due_ms: now_ms + MIN_INTERVAL_MS, attempts: 0, received });
-        if !self.reached(now_ms, scan.due_ms) {
+        let scan = *link.scan.get_or_insert(Scan { due: now + MIN_INTERVAL, attempts: 0, received });
+        if !self.reached(now, scan.due) {
             return;
         }
-        if self.read_ms.is_none_or(|read_ms| read_ms < scan.due_ms) {
+        if self.read_at.is_none_or(|read_at| read_at < scan.due) {
             return self.read_device();
         }
         let Some(link) = self.links.get_mut(&address) else { return };
@@ -42,19 +44,19 @@ impl Pathfinder {
         if link.session.is_none() || received == scan.received {
             self.outputs.push_back(Output::Probe(link.key(), link.endpoints()));
         }
-        let due_ms = now_ms + backoff_ms(MIN_INTERVAL_MS, scan.attempts / 2, MAX_INTERVAL_MS);
-        link.scan = Some(Scan { due_ms, attempts: scan.attempts.saturating_add(1), received });
-        self.reached(now_ms, due_ms);
+        let due = now + backoff(MIN_INTERVAL, scan.attempts / 2, MAX_INTERVAL);
+        link.scan = Some(Scan { due, attempts: scan.attempts.saturating_add(1), received });
+        self.reached(now, due);
     }
 
     /// Whether the peer with this key is being probed at all its addresses.
     pub fn is_scanning(&self, key: WgKey) -> bool {
-        self.links.values().any(|link| link.key() == key && (link.scan.is_some() || link.moved_ms.is_some()))
+        self.links.values().any(|link| link.key() == key && (link.scan.is_some() || link.moved_at.is_some()))
     }
 
     /// Records that this host has gained an address, which may be on the LAN of a peer.
-    pub fn host_moved(&mut self, now_ms: u64) {
-        self.links.values_mut().for_each(|link| link.retry_direct(now_ms));
-        self.due_ms = Some(now_ms);
+    pub fn host_moved(&mut self, now: Time) {
+        self.links.values_mut().for_each(|link| link.retry_direct(now));
+        self.due = Some(now);
     }
 }

@@ -3,11 +3,14 @@
 //! path that has answered is free: its interval grows with the cluster already.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use super::Pathfinder;
+use crate::span::times;
+use base::Time;
 
 /// In the long run a node sends one message in this time.
-const MESSAGE_INTERVAL_MS: u64 = 250;
+const MESSAGE_INTERVAL: Duration = Duration::from_millis(250);
 /// The messages that it may send at once. They suffice to give every path another relay.
 const MIN_BURST: u64 = 24;
 const BURST_PER_PEER: u64 = 3;
@@ -17,43 +20,44 @@ const RESERVE: u64 = 16;
 /// A token bucket.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    /// The time that it takes to earn the sent messages back, from `counted_ms` on.
-    debt_ms: u64,
-    counted_ms: u64,
+    /// The time that it takes to earn the sent messages back, from `counted_at` on.
+    debt: Duration,
+    counted_at: Time,
     /// The first peer whose message has had to wait in the last tick. The next tick begins there.
     pub first_waiting: Option<Ipv4Addr>,
 }
 
 impl Budget {
-    pub fn refill(&mut self, now_ms: u64) {
-        let passed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.counted_ms, now_ms));
-        self.debt_ms = self.debt_ms.saturating_sub(passed_ms);
+    pub fn refill(&mut self, now: Time) {
+        let passed = now.since(self.counted_at);
+        self.debt = self.debt.saturating_sub(passed);
+        self.counted_at = now;
     }
 
     pub fn count_message(&mut self) {
-        self.debt_ms += MESSAGE_INTERVAL_MS;
+        self.debt = self.debt.saturating_add(MESSAGE_INTERVAL);
     }
 }
 
 impl Pathfinder {
     /// Whether messages for the path to `peer` may be sent now. If not, a tick is scheduled for them.
-    pub(super) fn may_send(&mut self, now_ms: u64, peer: Ipv4Addr) -> bool {
-        self.is_within_budget(now_ms, peer, 0)
+    pub(super) fn may_send(&mut self, now: Time, peer: Ipv4Addr) -> bool {
+        self.is_within_budget(now, peer, 0)
     }
 
     /// The same for a ping, which may use the reserve.
-    pub(super) fn may_ping(&mut self, now_ms: u64, peer: Ipv4Addr) -> bool {
+    pub(super) fn may_ping(&mut self, now: Time, peer: Ipv4Addr) -> bool {
         let Some(link) = self.links.get(&peer).filter(|link| !link.has_answered()) else { return true };
         let has_tunnel = link.is_direct() && link.session.is_some();
-        self.is_within_budget(now_ms, peer, if has_tunnel { RESERVE } else { 0 })
+        self.is_within_budget(now, peer, if has_tunnel { RESERVE } else { 0 })
     }
 
-    fn is_within_budget(&mut self, now_ms: u64, peer: Ipv4Addr, reserve: u64) -> bool {
+    fn is_within_budget(&mut self, now: Time, peer: Ipv4Addr, reserve: u64) -> bool {
         let burst = MIN_BURST + BURST_PER_PEER * self.links.len() as u64 + reserve;
-        let excess_ms = self.budget.debt_ms.saturating_sub(burst * MESSAGE_INTERVAL_MS);
-        if excess_ms > 0 {
+        let excess = self.budget.debt.saturating_sub(times(MESSAGE_INTERVAL, burst));
+        if !excess.is_zero() {
             self.budget.first_waiting.get_or_insert(peer);
         }
-        self.reached(now_ms, now_ms + excess_ms)
+        self.reached(now, now + excess)
     }
 }

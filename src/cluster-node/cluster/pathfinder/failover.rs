@@ -5,57 +5,60 @@
 //! the first standby that brings an answer from the other end. A stall has no other effect, so a wrong one is cheap.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use super::Pathfinder;
 use super::link::Link;
 use super::notes::CARRIERS_PER_ATTEMPT;
+use crate::span::times;
+use base::Time;
 
 /// The interval between the reads of the device. A read costs more with more peers.
-const MIN_POLL_INTERVAL_MS: u64 = 200;
-const POLL_INTERVAL_PER_PEER_MS: u64 = 5;
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL_PER_PEER: Duration = Duration::from_millis(5);
 /// The limits of the wait for the relay's pong, which is twice the last round-trip time.
-const MIN_PONG_TIMEOUT_MS: u64 = 150;
-const MAX_PONG_TIMEOUT_MS: u64 = 750;
+const MIN_PONG_TIMEOUT: Duration = Duration::from_millis(150);
+const MAX_PONG_TIMEOUT: Duration = Duration::from_millis(750);
 /// The standbys are asked this often, at this interval. After that the relay's path is broken, and searches take over.
 const MAX_ATTEMPTS: u32 = 3;
-const ATTEMPT_INTERVAL_MS: u64 = 300;
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(300);
 
 impl Pathfinder {
     /// Follows the tunnel to a relay, and asks the standbys if it has stalled.
-    pub(super) fn watch_relay(&mut self, now_ms: u64, relay: Ipv4Addr) {
-        let standbys = self.standbys(now_ms, relay);
+    pub(super) fn watch_relay(&mut self, now: Time, relay: Ipv4Addr) {
+        let standbys = self.standbys(now, relay);
         if standbys.is_empty() {
             return self.links.get_mut(&relay).into_iter().for_each(|link| link.flow.answered());
         }
-        self.poll_device(now_ms, MIN_POLL_INTERVAL_MS.max(self.links.len() as u64 * POLL_INTERVAL_PER_PEER_MS));
+        self.poll_device(now, MIN_POLL_INTERVAL.max(times(POLL_INTERVAL_PER_PEER, self.links.len() as u64)));
         let Some(link) = self.links.get_mut(&relay).filter(|link| link.flow.is_unanswered) else { return };
-        let needs_ping = link.flow.pinged_ms.is_none() && link.pings == 0;
-        let pinged_ms = *link.flow.pinged_ms.get_or_insert(now_ms);
+        let needs_ping = link.flow.pinged_at.is_none() && link.pings == 0;
+        let pinged_at = *link.flow.pinged_at.get_or_insert(now);
         let attempts = link.flow.attempts;
-        let timeout_ms = (2 * link.round_trip_ms).clamp(MIN_PONG_TIMEOUT_MS, MAX_PONG_TIMEOUT_MS);
+        let timeout = link.round_trip.saturating_mul(2).clamp(MIN_PONG_TIMEOUT, MAX_PONG_TIMEOUT);
         if needs_ping {
-            self.ping(now_ms, relay);
+            self.ping(now, relay);
         }
-        let due_ms = pinged_ms + timeout_ms + u64::from(attempts) * ATTEMPT_INTERVAL_MS;
-        if attempts >= MAX_ATTEMPTS || !self.reached(now_ms, due_ms) || !self.may_send(now_ms, relay) {
+        let due = pinged_at + timeout + ATTEMPT_INTERVAL.saturating_mul(attempts);
+        if attempts >= MAX_ATTEMPTS || !self.reached(now, due) || !self.may_send(now, relay) {
             return;
         }
         self.links.entry(relay).and_modify(|link| link.flow.attempts += 1);
         // If only the first ping was lost, this pong ends the stall before any note is answered.
-        self.send_ping(now_ms, relay);
+        self.send_ping(now, relay);
         let forwarded = self.links.iter().filter(|(_, link)| link.route.via == Some(relay) && link.is_alive());
         let carriers = standbys.chunks(CARRIERS_PER_ATTEMPT).cycle().nth(attempts as usize).unwrap_or_default();
         for peer in forwarded.map(|(peer, _)| *peer).collect::<Vec<_>>() {
             carriers.iter().for_each(|carrier| self.send_note(*carrier, peer, true));
         }
-        self.reached(now_ms, now_ms + ATTEMPT_INTERVAL_MS);
+        self.reached(now, now + ATTEMPT_INTERVAL);
     }
 
     /// The peers that might replace `relay`, those without NAT first; none if it is no relay. A node of this node's
     /// own home cannot replace one outside of it.
-    fn standbys(&self, now_ms: u64, relay: Ipv4Addr) -> Vec<Ipv4Addr> {
+    fn standbys(&self, now: Time, relay: Ipv4Addr) -> Vec<Ipv4Addr> {
         let Some(present) = self.links.get(&relay).filter(|link| link.is_relay) else { return Vec::new() };
-        let is_able = |link: &Link| link.can_carry(now_ms) && (link.is_outside() || !present.is_outside());
+        let is_able = |link: &Link| link.can_carry(now) && (link.is_outside() || !present.is_outside());
         let mut able: Vec<_> = self.links.iter().filter(|(at, link)| **at != relay && is_able(link)).collect();
         able.sort_by_key(|(_, link)| link.translated().is_some());
         able.into_iter().map(|(address, _)| *address).collect()

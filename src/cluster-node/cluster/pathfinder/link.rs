@@ -1,17 +1,19 @@
-//! What this node knows of its path to one peer. All times are milliseconds since boot.
+//! What this node knows of its path to one peer.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use super::message::{Heartbeat, Route};
 use crate::{Status, Verified};
+use base::Time;
 use mesh::sealed::PairKey;
 use mesh::{Identity, WgKey};
 
 /// A path is broken when this many pings in a row are unanswered.
 const MAX_MISSED_PINGS: u32 = 4;
 /// A heartbeat counts as proof of a direct tunnel for this long, even if the last read of the device showed no session.
-const HEARD_MS: u64 = 10_000;
+const HEARTBEAT_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The state of the path to one peer.
 #[derive(Debug)]
@@ -35,23 +37,23 @@ pub(super) struct Link {
     /// The peer's last heartbeat; `None` if there was none since the path is pinged, as with an older version.
     pub heartbeat: Option<Heartbeat>,
     /// When the last heartbeat arrived on the present route.
-    pub heard_ms: Option<u64>,
+    pub heard_at: Option<Time>,
     /// When the last ping was sent, and how many were sent since the last heartbeat.
-    pub pinged_ms: u64,
+    pub pinged_at: Time,
     pub pings: u32,
     /// The time that the last pong took.
-    pub round_trip_ms: u64,
+    pub round_trip: Duration,
     /// When a ping of any kind was last sent.
-    pub asked_ms: u64,
+    pub asked_at: Time,
     /// The time from that ping to the last pong. A lost ping does not add to it, but a queue does.
-    pub delay_ms: u64,
+    pub delay: Duration,
     /// The same for the tunnel to its relay.
-    pub relay_delay_ms: u64,
+    pub relay_delay: Duration,
     pub flow: Flow,
     /// The test of the direct tunnel that a note of the peer has caused; `None` after a pong.
     pub doubt: Option<Doubt>,
     /// When the route was last changed.
-    pub routed_ms: u64,
+    pub routed_at: Time,
     /// Whether this node sends through this peer to others.
     pub is_relay: bool,
     /// Whether the path to the node that forwards for this one is broken.
@@ -61,28 +63,28 @@ pub(super) struct Link {
     /// The probes of all its endpoints; `None` while the direct tunnel works.
     pub scan: Option<Scan>,
     /// When the peer gave up the endpoint of its tunnel; `None` once it is heard again, or the wait for that is over.
-    pub moved_ms: Option<u64>,
+    pub moved_at: Option<Time>,
     /// Common peers that did not forward, and until when they are avoided.
-    pub shunned: Vec<(Ipv4Addr, u64)>,
+    pub shunned: Vec<(Ipv4Addr, Time)>,
     pub punch: Punch,
     /// When gossip is next asked to join the peer, if it needs that.
-    pub rejoin_ms: u64,
+    pub rejoin_at: Time,
 }
 
 /// The test of a direct tunnel that seems to work, although the peer says that it does not.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Doubt {
     /// When the next ping is due, and how many were due so far.
-    pub due_ms: u64,
+    pub due: Time,
     pub pings: u32,
 }
 
 /// The search for a path to a living peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Search {
-    pub since_ms: u64,
+    pub since: Time,
     /// When the next common peers are asked, and how often some were.
-    pub due_ms: u64,
+    pub due: Time,
     pub attempts: u32,
     /// The attempts that set the pause. Unlike `attempts`, they count on when a late answer changes the route.
     pub failures: u32,
@@ -91,9 +93,9 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// A search that begins now, and makes its first attempt at `due_ms`.
-    pub fn new(now_ms: u64, due_ms: u64) -> Search {
-        Search { since_ms: now_ms, due_ms, attempts: 0, failures: 0, is_overdue: false }
+    /// A search that begins now, and makes its first attempt at `due`.
+    pub fn new(now: Time, due: Time) -> Search {
+        Search { since: now, due, attempts: 0, failures: 0, is_overdue: false }
     }
 }
 
@@ -101,7 +103,7 @@ impl Search {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scan {
     /// When the next attempt is due, and how many there were.
-    pub due_ms: u64,
+    pub due: Time,
     pub attempts: u32,
     /// The bytes that the tunnel had received at the last attempt.
     pub received: u64,
@@ -114,11 +116,11 @@ pub(super) struct Punch {
     /// The peer's endpoint as a common peer last saw it.
     pub seen_at: Option<SocketAddr>,
     /// When the running round ends; `None` between rounds.
-    pub until_ms: Option<u64>,
+    pub until: Option<Time>,
     /// When the last round ended.
-    pub ended_ms: Option<u64>,
+    pub ended_at: Option<Time>,
     /// When the next round begins or, within a round, when the next note is sent.
-    pub due_ms: u64,
+    pub due: Time,
     /// The number of rounds since a direct tunnel has lasted.
     pub rounds: u32,
     /// The number of notes without a session since this node has had one.
@@ -129,7 +131,7 @@ pub(super) struct Punch {
 
 impl Link {
     /// The path to a new peer.
-    pub fn new(peer: Verified, now_ms: u64) -> Link {
+    pub fn new(peer: Verified, now: Time) -> Link {
         Link {
             peer,
             gossip_port: 0,
@@ -141,24 +143,24 @@ impl Link {
             session: None,
             last_endpoint: None,
             heartbeat: None,
-            heard_ms: None,
-            pinged_ms: 0,
+            heard_at: None,
+            pinged_at: Time::ZERO,
             pings: 0,
-            round_trip_ms: 0,
-            asked_ms: 0,
-            delay_ms: 0,
-            relay_delay_ms: 0,
+            round_trip: Duration::ZERO,
+            asked_at: Time::ZERO,
+            delay: Duration::ZERO,
+            relay_delay: Duration::ZERO,
             flow: Flow::default(),
             doubt: None,
-            routed_ms: now_ms,
+            routed_at: now,
             is_relay: false,
             relay_is_broken: false,
             search: None,
             scan: None,
-            moved_ms: None,
+            moved_at: None,
             shunned: Vec::new(),
             punch: Punch::default(),
-            rejoin_ms: 0,
+            rejoin_at: Time::ZERO,
         }
     }
 
@@ -199,12 +201,12 @@ impl Link {
     }
 
     /// Ends the pauses between the attempts at a direct tunnel, because one of the two nodes has a new address.
-    pub fn retry_direct(&mut self, now_ms: u64) {
+    pub fn retry_direct(&mut self, now: Time) {
         self.scan = None;
         self.punch.rounds = 0;
         if self.session.is_none() {
-            self.punch.until_ms = None;
-            self.punch.due_ms = now_ms;
+            self.punch.until = None;
+            self.punch.due = now;
         }
     }
 
@@ -253,7 +255,7 @@ impl Link {
 
     /// Whether the last ping on the present route was answered.
     pub fn has_answered(&self) -> bool {
-        self.pings == 0 && self.heard_ms.is_some()
+        self.pings == 0 && self.heard_at.is_some()
     }
 
     /// Whether the last pings were not answered. The latest one may still be under way.
@@ -267,14 +269,14 @@ impl Link {
     }
 
     /// Whether another path is wanted.
-    pub fn is_down(&self, now_ms: u64) -> bool {
-        let was_heard = self.heard_ms.is_some_and(|heard_ms| now_ms < heard_ms + HEARD_MS);
+    pub fn is_down(&self, now: Time) -> bool {
+        let was_heard = self.heard_at.is_some_and(|heard_at| now < heard_at + HEARTBEAT_LIFETIME);
         self.is_broken() || self.is_direct() && self.session.is_none() && !was_heard
     }
 
     /// Whether the peer can be asked to carry a note.
-    pub fn can_carry(&self, now_ms: u64) -> bool {
-        self.is_direct() && !self.is_down(now_ms)
+    pub fn can_carry(&self, now: Time) -> bool {
+        self.is_direct() && !self.is_down(now)
     }
 
     /// Whether gossip has to reach the peer at its mesh address. While the pings do not get through, gossip falls
@@ -301,7 +303,7 @@ pub(super) struct Flow {
     /// Whether it has sent since the last read at which it had received.
     pub is_unanswered: bool,
     /// When the relay was pinged for that reason.
-    pub pinged_ms: Option<u64>,
+    pub pinged_at: Option<Time>,
     /// How often the standbys were asked since.
     pub attempts: u32,
 }

@@ -18,11 +18,13 @@ mod watch;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::now::Now;
 use crate::{Member, Roster, membership};
+use base::Time;
 use budget::Budget;
 use link::Link;
 pub use link::is_private;
@@ -96,18 +98,18 @@ pub struct Pathfinder {
     links: BTreeMap<Ipv4Addr, Link>,
     /// The addresses of the configured join targets, and when they were last looked up.
     join_addresses: Vec<IpAddr>,
-    resolved_ms: Option<u64>,
+    resolved_at: Option<Time>,
     /// No join is requested before this time.
-    rejoin_ms: u64,
+    rejoin_at: Time,
     /// When the device was last read.
-    read_ms: Option<u64>,
+    read_at: Option<Time>,
     /// Notes that wait for a read of the device, with their authors.
     held: Vec<(Ipv4Addr, Note)>,
     /// The last detours and paths that the caller was told of.
     detours: BTreeMap<String, (WgKey, Ipv4Addr)>,
     reported: BTreeMap<String, Path>,
     budget: Budget,
-    due_ms: Option<u64>,
+    due: Option<Time>,
     outputs: VecDeque<Output>,
 }
 
@@ -120,14 +122,14 @@ impl Pathfinder {
             takes_gossip,
             links: BTreeMap::new(),
             join_addresses: Vec::new(),
-            resolved_ms: None,
-            rejoin_ms: 0,
-            read_ms: None,
+            resolved_at: None,
+            rejoin_at: Time::ZERO,
+            read_at: None,
             held: Vec::new(),
             detours: BTreeMap::new(),
             reported: BTreeMap::new(),
             budget: Budget::default(),
-            due_ms: None,
+            due: None,
             outputs: VecDeque::new(),
         }
     }
@@ -151,7 +153,7 @@ impl Pathfinder {
         for peer in roster.verified() {
             let link = self.links.entry(peer.record().address).or_insert_with(|| {
                 new.push(peer.record().address);
-                Link::new(peer.clone(), now.boot_ms)
+                Link::new(peer.clone(), now.boot())
             });
             let known = link.endpoints();
             let announcements = link.session_announcements();
@@ -167,11 +169,11 @@ impl Pathfinder {
                 link.other_endpoints = others.map(|address| SocketAddr::new(address, peer.record().port)).collect();
             }
             if link.endpoints().iter().any(|endpoint| !known.contains(endpoint)) {
-                link.retry_direct(now.boot_ms);
+                link.retry_direct(now.boot());
             }
             // The pings that a peer has missed at its old address say nothing about the new one.
             if link.is_direct() && link.answers_pings && link.session_announcements() < announcements {
-                link.moved_ms = Some(now.boot_ms);
+                link.moved_at = Some(now.boot());
                 link.pings = 0;
                 link.doubt = None;
             }
@@ -179,8 +181,8 @@ impl Pathfinder {
         if let Some(device) = device {
             self.inherit(now, &new, device);
         }
-        self.drop_lost_relays(now.boot_ms);
-        self.due_ms = Some(now.boot_ms);
+        self.drop_lost_relays(now.boot());
+        self.due = Some(now.boot());
     }
 
     /// Takes the state of the device, which was just read.
@@ -194,17 +196,17 @@ impl Pathfinder {
             link.flow.count(rx, tx);
             let session = sessions.get(&link.key()).map(|at| SocketAddr::new(at.ip().to_canonical(), at.port()));
             if std::mem::replace(&mut link.session, session).is_none() && session.is_some() {
-                link.punch.due_ms = now.boot_ms;
+                link.punch.due = now.boot();
                 has_new_session = true;
                 self.outputs.extend(link.search.map(|_| Output::Report));
             }
             link.last_endpoint = session.or(link.last_endpoint);
         }
         if has_new_session {
-            self.hasten_searches(now.boot_ms);
+            self.hasten_searches(now.boot());
         }
-        self.read_ms = Some(now.boot_ms);
-        self.due_ms = Some(now.boot_ms);
+        self.read_at = Some(now.boot());
+        self.due = Some(now.boot());
         for (author, note) in std::mem::take(&mut self.held) {
             self.pass_on(author, note);
         }
@@ -230,33 +232,33 @@ impl Pathfinder {
         if !self.links.contains_key(&from) {
             return;
         }
-        self.budget.refill(now.boot_ms);
+        self.budget.refill(now.boot());
         match message {
-            Message::Ping(heartbeat) => self.hear(now.boot_ms, from, heartbeat, true),
-            Message::Pong(heartbeat) => self.hear(now.boot_ms, from, heartbeat, false),
-            Message::Carry(note) => self.carry(now.boot_ms, from, note),
-            Message::Carried(note) => self.take_note(now.boot_ms, from, note),
+            Message::Ping(heartbeat) => self.hear(now.boot(), from, heartbeat, true),
+            Message::Pong(heartbeat) => self.hear(now.boot(), from, heartbeat, false),
+            Message::Carry(note) => self.carry(now.boot(), from, note),
+            Message::Carried(note) => self.take_note(now.boot(), from, note),
         }
-        self.due_ms = Some(now.boot_ms);
+        self.due = Some(now.boot());
     }
 
     /// Does all work that is due.
     pub fn tick(&mut self, now: Now) {
-        let now_ms = now.boot_ms;
-        self.due_ms = None;
+        let now = now.boot();
+        self.due = None;
         self.mark_relays();
         let pace = self.pace();
-        self.budget.refill(now_ms);
+        self.budget.refill(now);
         let first = self.budget.first_waiting.take().unwrap_or(Ipv4Addr::UNSPECIFIED);
         let in_turn = self.links.range(first..).chain(self.links.range(..first));
         for address in Vec::from_iter(in_turn.map(|(address, _)| *address)) {
-            self.await_move(now_ms, address);
-            self.watch(now_ms, address, pace);
-            self.watch_relay(now_ms, address);
-            self.verify(now_ms, address);
-            self.scan(now_ms, address);
-            self.search(now_ms, address, pace);
-            self.punch(now_ms, address, pace);
+            self.await_move(now, address);
+            self.watch(now, address, pace);
+            self.watch_relay(now, address);
+            self.verify(now, address);
+            self.scan(now, address);
+            self.search(now, address, pace);
+            self.punch(now, address, pace);
         }
         let detoured = self.links.iter().filter(|(_, link)| self.takes_gossip && link.needs_detour());
         let detours = detoured.map(|(address, link)| (link.name().to_owned(), (link.key(), *address))).collect();
@@ -276,9 +278,9 @@ impl Pathfinder {
         self.outputs.pop_front()
     }
 
-    /// When [`Pathfinder::tick`] is due, in milliseconds since boot.
-    pub fn deadline(&self) -> Option<u64> {
-        self.due_ms
+    /// When [`Pathfinder::tick`] is due.
+    pub fn deadline(&self) -> Option<Time> {
+        self.due
     }
 
     /// The paths that are not plain direct tunnels, by the name of the peer.
@@ -289,7 +291,7 @@ impl Pathfinder {
             let is_mute = link.is_direct() && link.session.is_some() && link.heartbeat.is_none();
             let path = Path {
                 via: link.route.via.and_then(|via| Some(self.links.get(&via)?.name().to_owned())),
-                answers: !link.is_direct() && link.heard_ms.is_some() && !link.is_broken(),
+                answers: !link.is_direct() && link.heard_at.is_some() && !link.is_broken(),
                 nat: link.translated().is_some(),
                 other_address: link.is_direct() && link.diverted() != link.translated(),
                 outage: link.search.filter(|search| search.is_overdue && !is_mute).map(|_| outage),
@@ -302,18 +304,18 @@ impl Pathfinder {
     /// The address from which peers get this node's packets, unless it announces that address or its host has
     /// it among the addresses `own`.
     pub fn public_address(&self, own: &[IpAddr]) -> Option<IpAddr> {
-        let heard = self.links.values().filter_map(|link| Some((link.heard_ms?, link.heartbeat?.seen_at?.ip())));
+        let heard = self.links.values().filter_map(|link| Some((link.heard_at?, link.heartbeat?.seen_at?.ip())));
         heard.filter(|(_, address)| !own.contains(address)).max().map(|(_, address)| address)
     }
 
     /// The living peers to which this node has no direct tunnel. It is among them itself if it seems to accept none:
     /// it sees no NAT, although it needs a relay for a peer with a private address.
-    pub fn unreached(&self, now_ms: u64) -> BTreeSet<WgKey> {
+    pub fn unreached(&self, now: Time) -> BTreeSet<WgKey> {
         let living = || self.links.values().filter(|link| link.is_alive());
         let sees_nat = living().any(|link| link.is_direct() && (link.is_outside() || link.translated().is_some()));
         let is_inside = |link: &Link| link.announced().all(|endpoint| is_private(endpoint.ip()));
         let is_closed = !sees_nat && living().any(|link| !link.is_direct() && is_inside(link));
-        let peers = living().filter(|link| !link.can_carry(now_ms)).map(Link::key);
+        let peers = living().filter(|link| !link.can_carry(now)).map(Link::key);
         peers.chain(is_closed.then(|| self.identity.wireguard_key())).collect()
     }
 
@@ -334,17 +336,17 @@ impl Pathfinder {
         for relay in device.peers.iter().filter(|peer| peer.allowed.len() > 2) {
             let Some((&via, _)) = self.links.iter().find(|(_, link)| link.key() == relay.key) else { continue };
             for address in new.iter().filter(|new| **new != via && relay.allowed.contains(&((**new).into(), 32))) {
-                self.set_route(now.boot_ms, *address, Route { epoch: 0, via: Some(via) });
+                self.set_route(now.boot(), *address, Route { epoch: 0, via: Some(via) });
             }
         }
     }
 
-    /// Whether `due_ms` has come. If not, the next tick is no later than that.
-    fn reached(&mut self, now_ms: u64, due_ms: u64) -> bool {
-        if now_ms < due_ms {
-            self.due_ms = Some(self.due_ms.map_or(due_ms, |earlier| earlier.min(due_ms)));
+    /// Whether `due` has come. If not, the next tick is no later than that.
+    fn reached(&mut self, now: Time, due: Time) -> bool {
+        if now < due {
+            self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
         }
-        now_ms >= due_ms
+        now >= due
     }
 
     /// Asks for a read of the device, unless one is queued.
@@ -354,15 +356,15 @@ impl Pathfinder {
         }
     }
 
-    /// Keeps the known state of the device at most `max_age_ms` old.
-    fn poll_device(&mut self, now_ms: u64, max_age_ms: u64) {
-        if self.reached(now_ms, self.read_ms.map_or(0, |read_ms| read_ms + max_age_ms)) {
+    /// Keeps the known state of the device at most `max_age` old.
+    fn poll_device(&mut self, now: Time, max_age: Duration) {
+        if self.reached(now, self.read_at.map_or(Time::ZERO, |read_at| read_at + max_age)) {
             self.read_device();
         }
     }
 }
 
 /// A delay that doubles with each attempt, up to a limit.
-fn backoff_ms(first_ms: u64, attempts: u32, max_ms: u64) -> u64 {
-    (first_ms << attempts.min(16)).min(max_ms)
+fn backoff(first: Duration, attempts: u32, max: Duration) -> Duration {
+    first.saturating_mul(1 << attempts.min(16)).min(max)
 }

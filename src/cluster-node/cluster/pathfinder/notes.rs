@@ -1,86 +1,88 @@
 //! Finds a common peer for a path that is down, and agrees on the route with the node at the other end.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use super::link::{Link, Search};
 use super::message::{Message, Note, Route};
 use super::watch::Pace;
-use super::{Output, Pathfinder, backoff_ms};
+use super::{Output, Pathfinder, backoff};
+use base::Time;
 
 /// How long a new tunnel may take before a relay is sought: with NAT in the cluster, and without. The second covers one
 /// lost handshake.
-const NAT_GRACE_MS: u64 = 500;
-const PLAIN_GRACE_MS: u64 = 7_000;
+const NAT_GRACE: Duration = Duration::from_millis(500);
+const PLAIN_GRACE: Duration = Duration::from_secs(7);
 /// The limits of the interval between the attempts of a search. It doubles after every fourth attempt.
-const MIN_SEARCH_INTERVAL_MS: u64 = 500;
-const MAX_SEARCH_INTERVAL_MS: u64 = 30_000;
+const MIN_SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of peers that are asked in one attempt.
 pub(super) const CARRIERS_PER_ATTEMPT: usize = 3;
 /// For this long after a path went down, the device is read at the interval below.
-const POLL_DURATION_MS: u64 = 12_000;
-const POLL_INTERVAL_MS: u64 = 1_000;
+const POLL_DURATION: Duration = Duration::from_secs(12);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A path that is down for this long is reported.
-const OUTAGE_MS: u64 = 20_000;
+const OUTAGE_DELAY: Duration = Duration::from_secs(20);
 /// A relay that does not forward is avoided for this long.
-const SHUN_MS: u64 = 120_000;
+const SHUN_DURATION: Duration = Duration::from_secs(120);
 /// It is tried again all the same if this many attempts have found no other.
 const PATIENT_ATTEMPTS: u32 = 4;
 /// The endpoint in a carried note is at most this old.
-const MAX_ENDPOINT_AGE_MS: u64 = 250;
+const MAX_ENDPOINT_AGE: Duration = Duration::from_millis(250);
 /// Maximum number of notes that wait for a read of the device.
 const MAX_HELD_NOTES: usize = 256;
 /// The minimum interval between two lookups of the join targets.
-const RESOLVE_INTERVAL_MS: u64 = 30_000;
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Pathfinder {
     /// Begins, continues or ends the search for a path to a living peer.
-    pub(super) fn search(&mut self, now_ms: u64, address: Ipv4Addr, pace: Pace) {
-        let Some(link) = self.links.get_mut(&address).filter(|link| link.moved_ms.is_none()) else { return };
-        if !link.is_alive() || !link.is_down(now_ms) {
+    pub(super) fn search(&mut self, now: Time, address: Ipv4Addr, pace: Pace) {
+        let Some(link) = self.links.get_mut(&address).filter(|link| link.moved_at.is_none()) else { return };
+        if !link.is_alive() || !link.is_down(now) {
             // A new route has yet to answer. If it does not, the search goes on, and the outage has lasted.
-            if !link.is_alive() || link.heard_ms.is_some() || link.session.is_some() {
+            if !link.is_alive() || link.heard_at.is_some() || link.session.is_some() {
                 link.search = None;
             }
             return;
         }
-        let first_ms = if link.is_broken() { now_ms } else { now_ms + NAT_GRACE_MS };
-        let search = link.search.get_or_insert(Search::new(now_ms, first_ms));
-        search.is_overdue = now_ms >= search.since_ms + OUTAGE_MS;
-        let Search { since_ms, due_ms, attempts, failures, .. } = *search;
+        let first_due = if link.is_broken() { now } else { now + NAT_GRACE };
+        let search = link.search.get_or_insert(Search::new(now, first_due));
+        search.is_overdue = now >= search.since + OUTAGE_DELAY;
+        let Search { since, due, attempts, failures, .. } = *search;
         let lacks_tunnel = link.is_direct() && link.session.is_none();
-        self.reached(now_ms, since_ms + OUTAGE_MS);
-        if lacks_tunnel && now_ms < since_ms + POLL_DURATION_MS && self.reached(now_ms, since_ms + NAT_GRACE_MS) {
-            self.poll_device(now_ms, POLL_INTERVAL_MS);
+        self.reached(now, since + OUTAGE_DELAY);
+        if lacks_tunnel && now < since + POLL_DURATION && self.reached(now, since + NAT_GRACE) {
+            self.poll_device(now, POLL_INTERVAL);
         }
-        if !self.reached(now_ms, due_ms) || !self.may_send(now_ms, address) {
+        if !self.reached(now, due) || !self.may_send(now, address) {
             return;
         }
         if lacks_tunnel {
-            self.probe_join_addresses(now_ms, address);
+            self.probe_join_addresses(now, address);
         }
-        if pace.is_watching || now_ms >= since_ms + PLAIN_GRACE_MS {
+        if pace.is_watching || now >= since + PLAIN_GRACE {
             // If the present path works after all, the pong arrives before any note.
-            self.send_ping(now_ms, address);
-            for carrier in self.carriers(now_ms, address, attempts) {
+            self.send_ping(now, address);
+            for carrier in self.carriers(now, address, attempts) {
                 self.send_note(carrier, address, true);
             }
         }
         // A note and its answer pass two tunnels each.
-        let pause_ms = backoff_ms(MIN_SEARCH_INTERVAL_MS, failures / 4, MAX_SEARCH_INTERVAL_MS).max(2 * pace.delay_ms);
-        let due_ms = now_ms + pause_ms;
+        let pause = backoff(MIN_SEARCH_INTERVAL, failures / 4, MAX_SEARCH_INTERVAL).max(pace.delay.saturating_mul(2));
+        let due = now + pause;
         if let Some(search) = self.links.get_mut(&address).and_then(|link| link.search.as_mut()) {
-            search.due_ms = due_ms;
+            search.due = due;
             search.attempts = attempts.saturating_add(1);
             search.failures = failures.saturating_add(1);
         }
-        self.reached(now_ms, due_ms);
+        self.reached(now, due);
     }
 
     /// Ends the long pauses in the searches for a first relay, because a further peer may now carry notes.
-    pub(super) fn hasten_searches(&mut self, now_ms: u64) {
+    pub(super) fn hasten_searches(&mut self, now: Time) {
         for search in self.links.values_mut().filter(|link| link.is_direct()).filter_map(|link| link.search.as_mut()) {
-            if search.due_ms > now_ms + MIN_SEARCH_INTERVAL_MS {
-                search.due_ms = now_ms + MIN_SEARCH_INTERVAL_MS;
+            if search.due > now + MIN_SEARCH_INTERVAL {
+                search.due = now + MIN_SEARCH_INTERVAL;
                 search.attempts = 0;
                 search.failures = 0;
             }
@@ -89,9 +91,9 @@ impl Pathfinder {
 
     /// Probes a peer at the addresses of the join targets that belong to no known peer. A node behind one-to-one NAT
     /// announces its private address, and only `NODE_JOIN` has the public one.
-    fn probe_join_addresses(&mut self, now_ms: u64, address: Ipv4Addr) {
-        if self.resolved_ms.is_none_or(|resolved_ms| now_ms >= resolved_ms + RESOLVE_INTERVAL_MS) {
-            self.resolved_ms = Some(now_ms);
+    fn probe_join_addresses(&mut self, now: Time, address: Ipv4Addr) {
+        if self.resolved_at.is_none_or(|resolved_at| now >= resolved_at + RESOLVE_INTERVAL) {
+            self.resolved_at = Some(now);
             self.outputs.push_back(Output::ResolveJoinTargets);
         }
         let Some(link) = self.links.get(&address) else { return };
@@ -105,8 +107,8 @@ impl Pathfinder {
 
     /// The peers to ask in this attempt. Relays and peers without NAT come first. Every attempt asks the very first,
     /// because a round through a large home takes minutes. The others take turns.
-    fn carriers(&self, now_ms: u64, to: Ipv4Addr, attempts: u32) -> Vec<Ipv4Addr> {
-        let mut able: Vec<_> = self.links.iter().filter(|(at, link)| **at != to && link.can_carry(now_ms)).collect();
+    fn carriers(&self, now: Time, to: Ipv4Addr, attempts: u32) -> Vec<Ipv4Addr> {
+        let mut able: Vec<_> = self.links.iter().filter(|(at, link)| **at != to && link.can_carry(now)).collect();
         able.sort_by_key(|(_, link)| (!link.is_relay, link.translated().is_some(), !link.is_outside()));
         let Some((first, others)) = able.split_first() else { return Vec::new() };
         let mut turns = others.chunks(CARRIERS_PER_ATTEMPT - 1);
@@ -123,7 +125,7 @@ impl Pathfinder {
 
     pub(super) fn send_note(&mut self, carrier: Ipv4Addr, peer: Ipv4Addr, asks: bool) {
         let Some(link) = self.links.get_mut(&peer) else { return };
-        let punches = link.punch.until_ms.is_some();
+        let punches = link.punch.until.is_some();
         let has_session = link.session.is_some();
         let mut note = Note { peer, route: link.route, asks, punches, has_session, tag: [0; 16], seen_at: None };
         note.tag = link.pair_key(&self.identity).tag(&note.authenticated(self.own));
@@ -134,8 +136,8 @@ impl Pathfinder {
     }
 
     /// Handles a note for another node. It waits for the author's present endpoint, which may just have changed.
-    pub(super) fn carry(&mut self, now_ms: u64, author: Ipv4Addr, note: Note) {
-        if self.read_ms.is_some_and(|read_ms| now_ms < read_ms + MAX_ENDPOINT_AGE_MS) {
+    pub(super) fn carry(&mut self, now: Time, author: Ipv4Addr, note: Note) {
+        if self.read_at.is_some_and(|read_at| now < read_at + MAX_ENDPOINT_AGE) {
             self.pass_on(author, note);
         } else if self.held.len() < MAX_HELD_NOTES {
             self.held.push((author, note));
@@ -153,7 +155,7 @@ impl Pathfinder {
     }
 
     /// Handles a note that `carrier` has brought.
-    pub(super) fn take_note(&mut self, now_ms: u64, carrier: Ipv4Addr, note: Note) {
+    pub(super) fn take_note(&mut self, now: Time, carrier: Ipv4Addr, note: Note) {
         let peer = note.peer;
         let can_relay = |relay| relay != peer && self.links.get(&relay).is_some_and(Link::is_direct);
         let carrier_can_relay = can_relay(carrier);
@@ -164,7 +166,7 @@ impl Pathfinder {
         }
         // A note may be a replay, or come from a peer that is only slow. So none ends a direct tunnel that works.
         let wants_relay = if note.route.via.is_some() { note.route > link.route } else { note.asks };
-        if link.is_direct() && wants_relay && !self.confirms_failure(now_ms, peer) {
+        if link.is_direct() && wants_relay && !self.confirms_failure(now, peer) {
             return;
         }
         let Some(link) = self.links.get_mut(&peer) else { return };
@@ -176,27 +178,27 @@ impl Pathfinder {
         }
         if note.route > link.route {
             let other = Route { epoch: note.route.epoch.saturating_add(1), via: Some(carrier) };
-            self.set_route(now_ms, peer, if is_usable { note.route } else { other });
+            self.set_route(now, peer, if is_usable { note.route } else { other });
         }
         let relay = self.links.get(&peer).and_then(|link| link.route.via).filter(|via| *via != carrier);
         let is_stalled = relay.and_then(|via| self.links.get(&via)).is_some_and(|relay| relay.flow.is_stalled());
         let Some(link) = self.links.get_mut(&peer) else { return };
-        link.shunned.retain(|(_, until_ms)| now_ms < *until_ms);
+        link.shunned.retain(|(_, until)| now < *until);
         // A relay that has failed before is still better than none, or than one that does not even carry notes.
         let is_last_resort =
             !link.is_relay_shunned() && link.search.is_some_and(|search| search.attempts > PATIENT_ATTEMPTS);
         let is_shunned = link.shunned.iter().any(|(relay, _)| *relay == carrier) && !is_last_resort;
         // The end of the tunnel to a relay ends all routes through it, so a few lost pings do not suffice.
         let is_overdue = link.search.is_some_and(|search| !link.is_relay || search.attempts > PATIENT_ATTEMPTS);
-        let is_sought = !note.asks && (is_stalled || is_overdue && link.is_down(now_ms));
+        let is_sought = !note.asks && (is_stalled || is_overdue && link.is_down(now));
         if !link.is_direct() && note.route == link.route && note.has_session && link.session.is_some() {
-            self.propose(now_ms, peer, None);
+            self.propose(now, peer, None);
         } else if is_sought && !is_shunned && link.route.via == Some(carrier) {
-            link.shunned.push((carrier, now_ms + SHUN_MS));
+            link.shunned.push((carrier, now + SHUN_DURATION));
         } else if is_sought && !is_shunned {
-            self.propose(now_ms, peer, Some(carrier));
+            self.propose(now, peer, Some(carrier));
         }
-        self.follow_punch(now_ms, &note, is_moved);
+        self.follow_punch(now, &note, is_moved);
         let has_news = self.links.get(&peer).is_some_and(|link| link.route != note.route);
         if note.asks || has_news {
             self.send_note(carrier, peer, false);
@@ -204,49 +206,50 @@ impl Pathfinder {
     }
 
     /// Changes the route of this node's own accord. The caller sees to it that the peer is told.
-    pub(super) fn propose(&mut self, now_ms: u64, peer: Ipv4Addr, via: Option<Ipv4Addr>) {
+    pub(super) fn propose(&mut self, now: Time, peer: Ipv4Addr, via: Option<Ipv4Addr>) {
         if let Some(link) = self.links.get(&peer) {
-            self.set_route(now_ms, peer, Route { epoch: link.route.epoch.saturating_add(1), via });
+            self.set_route(now, peer, Route { epoch: link.route.epoch.saturating_add(1), via });
         }
     }
 
     /// Makes `route` that of the path to `peer`.
-    pub(super) fn set_route(&mut self, now_ms: u64, peer: Ipv4Addr, route: Route) {
+    pub(super) fn set_route(&mut self, now: Time, peer: Ipv4Addr, route: Route) {
         let relay = route.via.and_then(|via| self.links.get(&via)).map(|link| (link.key(), link.name().to_owned()));
         let Some(link) = self.links.get_mut(&peer) else { return };
         let before = std::mem::replace(&mut link.route, route);
         if before.via == route.via {
             return;
         }
-        let lasted_ms = now_ms - std::mem::replace(&mut link.routed_ms, now_ms);
-        link.heard_ms = None;
+        let lasted = now.since(link.routed_at);
+        link.routed_at = now;
+        link.heard_at = None;
         link.pings = 0;
         link.relay_is_broken = false;
         link.doubt = None;
-        link.moved_ms = None;
+        link.moved_at = None;
         if let Some(search) = &mut link.search {
-            search.due_ms = now_ms;
+            search.due = now;
             search.attempts = 0;
         }
         let (key, name) = relay.unzip();
         self.outputs.push_back(Output::Redirect(link.key(), key));
         self.outputs.push_back(Output::Changed(link.name().to_owned(), name));
         if route.via.is_none() {
-            link.punch.until_ms = None;
+            link.punch.until = None;
         } else if before.via.is_none() {
-            self.begin_punching(now_ms, peer, lasted_ms);
-            self.drop_lost_relays(now_ms);
+            self.begin_punching(now, peer, lasted);
+            self.drop_lost_relays(now);
         }
     }
 
     /// Ends the routes through nodes that are gone, or that have no direct tunnel any more.
-    pub(super) fn drop_lost_relays(&mut self, now_ms: u64) {
+    pub(super) fn drop_lost_relays(&mut self, now: Time) {
         let is_lost = |via| !self.links.get(&via).is_some_and(Link::is_direct);
         let lost = self.links.iter().filter(|(_, link)| link.route.via.is_some_and(is_lost));
         for peer in lost.map(|(peer, _)| *peer).collect::<Vec<_>>() {
-            self.propose(now_ms, peer, None);
+            self.propose(now, peer, None);
             if let Some(link) = self.links.get_mut(&peer) {
-                link.search.get_or_insert(Search::new(now_ms, now_ms));
+                link.search.get_or_insert(Search::new(now, now));
             }
         }
     }

@@ -2,16 +2,18 @@
 //! of the device, which is read again only when a check is due or when an operation depends on a session being dead.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use super::schedule::{MAX_ATTEMPT_INTERVAL_MS, MAX_INTERVAL_MS, MAX_RETRY_MS, Schedule};
+use super::schedule::{MAX_ATTEMPT_INTERVAL, MAX_INTERVAL, MAX_RETRY_INTERVAL, Schedule};
 use super::{Action, DeviceFailure, Notice, Probe, Reconciler, Step};
 use crate::{Difference, Peering, Roster};
+use base::Time;
 use mesh::WgKey;
 use mesh::device_cache::{apply_operations, needs_fresh_read};
 use mesh::peers::{IDLE_KEEPALIVE_SECS, NAT_KEEPALIVE_SECS, Observed, Operation};
 
 /// An interface that is missing for this long has been deleted: a restart of its unit recreates it sooner.
-const LINK_GRACE_MS: u64 = 2000;
+const LINK_GRACE: Duration = Duration::from_secs(2);
 
 /// What the reconciler knows of the device.
 #[derive(Debug)]
@@ -23,22 +25,22 @@ pub(super) struct Device {
     pub(super) peering: Peering,
     /// The difference whose operations the caller is applying.
     writing: Option<Difference>,
-    /// When the missing interface is to be recreated, in milliseconds since boot.
-    revive_ms: Option<u64>,
+    /// When the missing interface is to be recreated.
+    revive_at: Option<Time>,
     pub(super) schedule: Schedule,
 }
 
 impl Device {
     /// A device that has not been opened.
-    pub(super) fn new(now_ms: u64) -> Device {
+    pub(super) fn new(now: Time) -> Device {
         Device {
             known: None,
             is_open: false,
             userspace: false,
             peering: Peering::default(),
             writing: None,
-            revive_ms: None,
-            schedule: Schedule::new(now_ms),
+            revive_at: None,
+            schedule: Schedule::new(now),
         }
     }
 
@@ -52,15 +54,14 @@ impl Device {
 impl Reconciler {
     /// Queues a check of the device, if one is due or the device is closed.
     pub(super) fn check_device(&mut self) {
-        let now_ms = self.now.boot_ms;
-        if !std::mem::take(&mut self.guests.check_wanted) && now_ms < self.device.schedule.due_ms && self.device.is_open
-        {
+        let now = self.now.boot();
+        if !std::mem::take(&mut self.guests.check_wanted) && now < self.device.schedule.due && self.device.is_open {
             return;
         }
-        self.turn.check_started_ms = Some(now_ms);
+        self.turn.check_started = Some(now);
         // k3s may have joined its cluster since the last check.
         self.actions.push_back(Action::ReadK3sTag);
-        if self.device.revive_ms.take_if(|due_ms| *due_ms <= now_ms).is_some() {
+        if self.device.revive_at.take_if(|due| *due <= now).is_some() {
             self.actions.push_back(Action::ReviveLink);
         }
         self.actions.push_back(Action::CheckDevice);
@@ -72,7 +73,7 @@ impl Reconciler {
         self.history.note_device(&self.roster, &observed, self.now);
         self.device.is_open = true;
         self.device.userspace = userspace;
-        self.device.revive_ms = None;
+        self.device.revive_at = None;
         self.device.set_state(observed);
     }
 
@@ -138,26 +139,26 @@ impl Reconciler {
             self.device.schedule.shorten(false);
         }
         if failure.link_deleted {
-            self.device.revive_ms = Some(self.now.boot_ms + LINK_GRACE_MS);
+            self.device.revive_at = Some(self.now.boot() + LINK_GRACE);
         }
     }
 
     /// Schedules the next check at the end of a turn.
     pub(super) fn schedule_check(&mut self) {
-        let Device { schedule, peering, revive_ms, .. } = &mut self.device;
-        match self.turn.check_started_ms {
-            Some(started_ms) => {
-                let max_interval_ms = match self.turn.device_failed {
-                    true => MAX_RETRY_MS,
-                    false if peering.has_pending_attempts() => MAX_ATTEMPT_INTERVAL_MS,
-                    false => MAX_INTERVAL_MS,
+        let Device { schedule, peering, revive_at, .. } = &mut self.device;
+        match self.turn.check_started {
+            Some(started) => {
+                let max_interval = match self.turn.device_failed {
+                    true => MAX_RETRY_INTERVAL,
+                    false if peering.has_pending_attempts() => MAX_ATTEMPT_INTERVAL,
+                    false => MAX_INTERVAL,
                 };
-                schedule.after_check(started_ms, self.now.boot_ms, max_interval_ms);
+                schedule.after_check(started, self.now.boot(), max_interval);
             }
-            None => schedule.after_update(self.now.boot_ms),
+            None => schedule.after_update(self.now.boot()),
         }
-        let others = revive_ms.iter().copied().chain(self.roaming.due_ms(self.now));
-        schedule.due_ms = others.fold(schedule.due_ms, u64::min);
+        let others = revive_at.iter().copied().chain(self.roaming.due(self.now));
+        schedule.due = others.fold(schedule.due, Time::min);
     }
 
     /// Records that the device matches the roster, and queues the probes of the silent peers.

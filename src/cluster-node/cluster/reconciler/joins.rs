@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use super::discovery::{Discovery, socket};
 use super::{Action, Notice, Now};
@@ -9,10 +10,11 @@ use crate::membership::{EPHEMERAL_TAG, Membership};
 use crate::search::{MAX_SEEDS, remembered};
 use crate::sightings::{Missing, Sightings};
 use crate::{Member, Refusal, Roster, Search, Status};
+use base::Time;
 use mesh::{Subnet, other_addresses};
 
 /// A node that is alone joins its targets at this interval.
-const ALONE_INTERVAL_MS: u64 = 10_000;
+const ALONE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The seeds, the join targets, and the state of the search.
 #[derive(Debug, Default)]
@@ -33,10 +35,10 @@ pub(super) struct Joins {
     /// The addresses of the living members.
     present: BTreeSet<SocketAddr>,
     was_alone: bool,
-    /// When this node last joined all targets, in milliseconds since boot.
-    joined_ms: Option<u64>,
-    /// When the next join is due, in milliseconds since boot.
-    pub(super) due_ms: Option<u64>,
+    /// When this node last joined all targets.
+    joined_at: Option<Time>,
+    /// When the next join is due.
+    pub(super) due: Option<Time>,
 }
 
 impl Joins {
@@ -52,8 +54,8 @@ impl Joins {
     /// Forgets the earlier joins: a gossip that has restarted knows no member, and may have other keys.
     pub(super) fn restart(&mut self) {
         self.was_alone = false;
-        self.joined_ms = None;
-        self.due_ms = None;
+        self.joined_at = None;
+        self.due = None;
         self.search.clear_refusals();
     }
 
@@ -128,18 +130,20 @@ impl Joins {
         if alone {
             lost.retain(|address| !self.targets.contains(address));
         }
-        out.extend(self.search.next(own, &lost, alive().count(), now.boot_secs()).map(Action::Seek));
-        out.extend(self.lookups.next(own, &names, alive().count(), now.boot_secs()).map(Action::LookUp));
-        let all_ms = (alone && !self.targets.is_empty()).then(|| self.join_all(was_alone, now, out)).flatten();
+        out.extend(self.search.next(own, &lost, alive().count(), now.whole_seconds().boot()).map(Action::Seek));
+        out.extend(self.lookups.next(own, &names, alive().count(), now.whole_seconds().boot()).map(Action::LookUp));
+        let all_due = (alone && !self.targets.is_empty()).then(|| self.join_all(was_alone, now, out)).flatten();
         let due = [self.search.due(), self.lookups.due()].into_iter().flatten();
-        self.due_ms = due.map(|secs| secs.saturating_mul(1000)).chain(all_ms).min();
+        self.due = due.chain(all_due).min();
     }
 
     /// Takes the present addresses of a name, and seeks those without a living member.
     pub(super) fn looked_up(&mut self, name: String, found: &[SocketAddr], now: Now, out: &mut VecDeque<Action>) {
         let absent = found.iter().filter(|at| self.is_absent(**at)).take(MAX_SEEDS);
         let absent: Vec<String> = absent.map(ToString::to_string).collect();
-        out.extend(absent.iter().filter(|at| self.search.may_try(at, now.boot_secs())).cloned().map(Action::Seek));
+        out.extend(
+            absent.iter().filter(|at| self.search.may_try(at, now.whole_seconds().boot())).cloned().map(Action::Seek),
+        );
         self.resolved.insert(name, absent);
     }
 
@@ -175,16 +179,16 @@ impl Joins {
     }
 
     /// Joins all targets if that is due. Returns when it is due next.
-    fn join_all(&mut self, was_alone: bool, now: Now, out: &mut VecDeque<Action>) -> Option<u64> {
+    fn join_all(&mut self, was_alone: bool, now: Now, out: &mut VecDeque<Action>) -> Option<Time> {
         if !was_alone {
             out.push_back(Action::Log(Notice::Alone(self.targets.clone())));
         }
-        if self.joined_ms.is_none_or(|last| now.boot_ms >= last + ALONE_INTERVAL_MS) {
-            self.joined_ms = Some(now.boot_ms);
-            let targets = self.search.alone(&self.targets, now.boot_secs());
+        if self.joined_at.is_none_or(|last| now.boot() >= last + ALONE_INTERVAL) {
+            self.joined_at = Some(now.boot());
+            let targets = self.search.alone(&self.targets, now.whole_seconds().boot());
             out.extend((!targets.is_empty()).then_some(Action::Join(targets)));
         }
-        self.joined_ms.map(|last| last + ALONE_INTERVAL_MS)
+        self.joined_at.map(|last| last + ALONE_INTERVAL)
     }
 }
 

@@ -1,18 +1,20 @@
 //! Fetches the lists of expelled identities from members of version 7fafa6c, which exchange no statements.
 
+use std::time::Duration;
+
 use super::{Action, Reconciler};
 use crate::{Member, Status, membership};
 use mesh::expelled;
 
 /// Interval at which an unchanged list of a legacy member is fetched again. The digests may differ for good, because
 /// this node may refuse some entries.
-const REFETCH_MS: u64 = 60_000;
+const REFETCH_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Reconciler {
     /// Asks a live, verified legacy member for the identities that it refuses and this node does not.
     pub(super) fn fetch_expelled(&mut self, members: &[Member]) {
-        let now_ms = self.now.boot_ms;
-        self.fetched.retain(|_, (_, at_ms)| now_ms < *at_ms + REFETCH_MS);
+        let now = self.now.boot();
+        self.fetched.retain(|_, (_, at)| now < *at + REFETCH_INTERVAL);
         let is_legacy = |member: &&Member| member.status == Status::Alive && !member.tags.contains_key(membership::TAG);
         let mut digests =
             members.iter().filter(is_legacy).filter_map(|one| Some((&one.name, one.tags.get(expelled::TAG)?)));
@@ -20,7 +22,7 @@ impl Reconciler {
             self.own.expelled.should_fetch(digest) && self.fetched.values().all(|(old, _)| old != digest)
         };
         if let Some((name, digest)) = digests.find(|(name, digest)| is_new(digest) && self.roster.is_verified(name)) {
-            self.fetched.insert(name.clone(), (digest.clone(), now_ms));
+            self.fetched.insert(name.clone(), (digest.clone(), now));
             self.actions.push_back(Action::FetchExpelled(name.clone()));
         }
     }

@@ -31,6 +31,7 @@ pub use crate::now::Now;
 use crate::pathfinder::Pathfinder;
 use crate::sightings::Sightings;
 use crate::{DuplicateTracker, LocalNode, Member, Peering, Roster};
+use base::Time;
 use device::Device;
 pub use discovery::{Discovery, socket};
 pub use event::{Action, DeviceFailure, Event, Host, Probe};
@@ -63,7 +64,7 @@ pub struct Reconciler {
     /// The status of `membership` in the last report.
     reported: membership::Status,
     /// For each legacy member whose list of expelled identities was fetched: the digest of the list, and the time.
-    fetched: BTreeMap<String, (String, u64)>,
+    fetched: BTreeMap<String, (String, Time)>,
     roster: Roster,
     copies: DuplicateTracker,
     joins: Joins,
@@ -112,8 +113,8 @@ struct Pending {
 #[derive(Debug, Default)]
 struct Turn {
     new_members: bool,
-    /// When the check of the device began, in milliseconds since boot; `None` if this turn has none.
-    check_started_ms: Option<u64>,
+    /// When the check of the device began; `None` if this turn has none.
+    check_started: Option<Time>,
     device_failed: bool,
 }
 
@@ -150,7 +151,7 @@ impl Reconciler {
             copies: DuplicateTracker::default(),
             joins: Joins::default(),
             roaming: Roaming::default(),
-            device: Device::new(now.boot_ms),
+            device: Device::new(now.boot()),
             guests: GuestPeers::default(),
             history: History::default(),
             pending: Pending { turn: true, membership: true, ..Pending::default() },
@@ -177,7 +178,7 @@ impl Reconciler {
         match event {
             Event::Membership(event) => {
                 if matches!(event, membership::Event::Command(..)) {
-                    self.membership.set_unreached(self.pathfinder.unreached(now.boot_ms));
+                    self.membership.set_unreached(self.pathfinder.unreached(now.boot()));
                 }
                 self.membership.handle(now, event);
             }
@@ -207,11 +208,11 @@ impl Reconciler {
                 self.pending.turn = true;
             }
             Event::LinkChanged => {
-                self.device.schedule.check_soon(now.boot_ms, self.device.is_open);
+                self.device.schedule.check_soon(now.boot(), self.device.is_open);
                 self.pending.turn = true;
             }
             Event::ProbeAnswered(key, endpoint) => {
-                if !self.pathfinder.probe_answered(now.boot_ms, key, endpoint) {
+                if !self.pathfinder.probe_answered(now.boot(), key, endpoint) {
                     self.device.peering.record_answer(key, endpoint, self.pathfinder.is_scanning(key));
                 }
                 self.pending.turn = true;
@@ -307,10 +308,10 @@ impl Reconciler {
         }
     }
 
-    /// When the caller passes [`Event::Wake`] at the latest, in milliseconds since boot.
-    pub fn deadline(&self) -> u64 {
-        let join_ms = self.joins.due_ms.filter(|_| self.gossip_connected);
-        join_ms.into_iter().chain(self.membership.deadline()).fold(self.device.schedule.due_ms, u64::min)
+    /// When the caller passes [`Event::Wake`] at the latest.
+    pub fn deadline(&self) -> Time {
+        let join_due = self.joins.due.filter(|_| self.gossip_connected);
+        join_due.into_iter().chain(self.membership.deadline()).fold(self.device.schedule.due, Time::min)
     }
 
     /// The state from which this node makes its record.
@@ -395,7 +396,7 @@ impl Reconciler {
             self.actions.push_back(Action::StoreSightings);
         }
         let has_changed = self.turn.new_members || sightings.missing().len() != missing;
-        if has_changed || self.joins.due_ms.is_some_and(|due_ms| due_ms <= self.now.boot_ms) {
+        if has_changed || self.joins.due.is_some_and(|due| due <= self.now.boot()) {
             self.joins.translated = self.pathfinder.translated_addresses().collect();
             self.joins.plan(&self.own.name, self.own.subnet, members, self.discovery.port, self.now, &mut self.actions);
         }
@@ -404,7 +405,7 @@ impl Reconciler {
     /// The node at `target` has another key. It may be a member that has missed a change of the key, and that cannot
     /// ask for it through NAT.
     fn join_refused(&mut self, target: &str) {
-        self.joins.search.refuse(target, self.now.boot_secs());
+        self.joins.search.refuse(target, self.now.whole_seconds().boot());
         let Some(address) = socket(target, self.discovery.port) else { return };
         for member in self.joins.expected_at(address) {
             self.membership.try_at(&member.node_id, address);

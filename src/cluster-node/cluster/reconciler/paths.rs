@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Action, Host, Notice, Probe, Reconciler};
 use crate::pathfinder::{Output, Pathfinder};
+use base::Time;
 use mesh::other_addresses;
 
 impl Reconciler {
@@ -19,8 +20,8 @@ impl Reconciler {
         self.pathfinder.public_address(&self.host.addresses)
     }
 
-    /// When the caller passes [`super::Event::PathTimer`] at the latest, in milliseconds since boot.
-    pub fn path_deadline(&self) -> Option<u64> {
+    /// When the caller passes [`super::Event::PathTimer`] at the latest.
+    pub fn path_deadline(&self) -> Option<Time> {
         self.pathfinder.deadline().filter(|_| self.device.is_open)
     }
 
@@ -28,7 +29,7 @@ impl Reconciler {
     pub(super) fn set_host(&mut self, host: Host) {
         let before = std::mem::replace(&mut self.host, host).lans;
         if self.host.lans.iter().any(|address| !before.contains(address)) {
-            self.pathfinder.host_moved(self.now.boot_ms);
+            self.pathfinder.host_moved(self.now.boot());
         }
     }
 
@@ -38,7 +39,7 @@ impl Reconciler {
         let mut tags = self.tags.clone();
         tags.remove(other_addresses::TAG);
         other_addresses::add(&mut tags, &self.other_addresses());
-        if tags != self.tags && self.roaming.due_ms(self.now).is_none() {
+        if tags != self.tags && self.roaming.due(self.now).is_none() {
             self.announce();
         }
     }

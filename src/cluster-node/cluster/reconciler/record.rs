@@ -117,7 +117,7 @@ impl Reconciler {
             // This node is a copy of another one, and the other one keeps the address.
             false
         } else {
-            self.own.settled || self.host.has_etcd || self.roster.settles(self.now.boot_secs())
+            self.own.settled || self.host.has_etcd || self.roster.settles(self.now.whole_seconds().boot())
         };
         if settled == self.own.settled {
             return;
@@ -154,7 +154,7 @@ impl Reconciler {
         if self.own.generation != generation {
             self.publish_record();
             self.actions.push_back(Action::WakePeers);
-            self.device.schedule.check_soon(self.now.boot_ms, self.device.is_open);
+            self.device.schedule.check_soon(self.now.boot(), self.device.is_open);
         }
     }
 
@@ -187,7 +187,7 @@ impl Reconciler {
     }
 
     fn update_roster(&mut self, members: &[Member]) {
-        for delta in self.roster.update(members, self.now.boot_secs()) {
+        for delta in self.roster.update(members, self.now.whole_seconds().boot()) {
             self.device.schedule.shorten(self.device.is_open);
             self.log(Notice::Roster(delta));
         }

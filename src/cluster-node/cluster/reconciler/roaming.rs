@@ -2,8 +2,10 @@
 //! adapt without this module; the record and gossip do not.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use super::{Discovery, Host, Now};
+use base::{Time, UnixTime};
 use mesh::address_change::AddressTracker;
 
 /// If the clock is set back by at least this many seconds, peers reject new handshakes as replays: WireGuard starts one
@@ -16,8 +18,8 @@ pub(super) struct Roaming {
     tracker: AddressTracker,
     /// Whether the host had the address that the configuration names.
     had_pinned: bool,
-    /// The boot time according to the clock, in seconds since 1970.
-    booted: Option<u64>,
+    /// The boot time according to the clock.
+    booted: Option<UnixTime>,
 }
 
 /// A change of the host's address.
@@ -31,14 +33,15 @@ pub(super) enum AddressChange {
 impl Roaming {
     /// Whether the clock was set back since the last call.
     pub(super) fn clock_went_back(&mut self, now: Now) -> bool {
-        let booted = now.unix_secs().saturating_sub(now.boot_secs());
-        self.booted.replace(booted).is_some_and(|before| booted + CLOCK_STEP_SECS <= before)
+        let booted = now.whole_seconds().booted();
+        self.booted.replace(booted).is_some_and(|before| booted + Duration::from_secs(CLOCK_STEP_SECS) <= before)
     }
 
     /// Compares the host with the address `shown` in gossip. Returns each change once.
     pub(super) fn follow(&mut self, shown: IpAddr, host: &Host, setup: &Discovery, now: Now) -> Option<AddressChange> {
+        let now = now.whole_seconds().boot();
         if let Some(named) = host.named {
-            return self.tracker.update(shown, &[named], Some(named), now.boot_secs()).map(AddressChange::To);
+            return self.tracker.update(shown, &[named], Some(named), now).map(AddressChange::To);
         }
         // A router advertisement may arrive before the DHCP lease, and other nodes may have only IPv4.
         let prefers_ipv4 = !setup.has_ipv6 && !setup.is_pinned && host.routed.is_some_and(|routed| routed.is_ipv4());
@@ -49,14 +52,14 @@ impl Roaming {
             return (std::mem::replace(&mut self.had_pinned, has) && !has).then_some(AddressChange::PinnedLost);
         }
         if let Some(better) = host.better {
-            return self.tracker.update(shown, &[better], Some(better), now.boot_secs()).map(AddressChange::To);
+            return self.tracker.update(shown, &[better], Some(better), now).map(AddressChange::To);
         }
-        self.tracker.update(shown, &own, host.routed, now.boot_secs()).map(AddressChange::To)
+        self.tracker.update(shown, &own, host.routed, now).map(AddressChange::To)
     }
 
-    /// When a new address will have lasted long enough to be announced, in milliseconds since boot.
-    pub(super) fn due_ms(&self, now: Now) -> Option<u64> {
-        self.tracker.secs_until_due(now.boot_secs()).map(|secs| now.boot_ms + secs * 1000)
+    /// When a new address will have lasted long enough to be announced.
+    pub(super) fn due(&self, now: Now) -> Option<Time> {
+        self.tracker.until_due(now.whole_seconds().boot()).map(|left| now.boot() + left)
     }
 }
 

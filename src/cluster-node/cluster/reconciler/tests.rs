@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{Action, DeviceFailure, Discovery, Event, Host, Notice, Now, OwnRecord, Reconciler};
 use crate::membership::{Generator, Secret, Setup, Stored};
-use crate::roster::SETTLE_SECS;
+use crate::roster::SETTLE_TIME;
 use crate::sample_members::{identity, keyring, member, record};
 use crate::{Member, Status};
 use base::rng::{Rng, SplitMix64};
@@ -142,14 +142,14 @@ impl FakeHost {
     fn pass(&mut self, secs: u64) {
         let end_ms = self.now.boot_ms + secs * 1000;
         loop {
-            let due_ms = self.reconciler.deadline();
+            let due_ms = self.reconciler.deadline().millis();
             let step_ms = due_ms.min(end_ms).saturating_sub(self.now.boot_ms);
             self.now = Now { boot_ms: self.now.boot_ms + step_ms, unix_ms: self.now.unix_ms + step_ms };
             if due_ms > end_ms {
                 return;
             }
             self.handle(Event::Wake);
-            assert!(step_ms > 0 || self.reconciler.deadline() > due_ms, "the loop must not spin");
+            assert!(step_ms > 0 || self.reconciler.deadline().millis() > due_ms, "the loop must not spin");
         }
     }
 
@@ -219,9 +219,9 @@ fn a_deleted_link_is_revived_once_and_gets_its_peers_back() {
 #[test]
 fn a_node_settles_after_an_undisputed_time_and_stores_that_before_it_announces_it() {
     let mut fake = FakeHost::with_peers();
-    fake.pass(SETTLE_SECS - 1);
+    fake.pass(SETTLE_TIME.as_secs() - 1);
     assert!(!fake.reconciler.own().settled);
-    fake.pass(SETTLE_SECS);
+    fake.pass(SETTLE_TIME.as_secs());
     let stored = fake.position(|action| matches!(action, Action::StoreRecord(own) if own.settled));
     let announced = fake.position(|action| matches!(action, Action::Announce(tags) if tags.contains_key("st")));
     assert!(stored.is_some() && stored < announced, "{:?}", fake.done);

@@ -75,7 +75,7 @@ impl Store {
     /// The checksum of the program `k3s`, if that is the image's own.
     pub fn built_in(&self) -> Option<Checksum> {
         let mut file = File::open(&self.program).ok().filter(|_| self.selected().is_none())?;
-        copy(&mut |buffer| file.read(buffer).map_err(|error| reason(&error)), &mut |_| Ok(())).ok()
+        copy(&mut |buffer| file.read(buffer).map_err(|error| reason(&error).into()), &mut |_| Ok(())).ok()
     }
 
     /// The binary that was last selected, perhaps in an earlier boot.
@@ -128,7 +128,7 @@ impl Store {
         let Some((binary, mut file)) = binary.and_then(|it| Some((it, File::open(self.path(it)).ok()?))) else {
             return;
         };
-        if copy(&mut |buffer| file.read(buffer).map_err(|error| reason(&error)), &mut |_| Ok(())) != Ok(binary) {
+        if copy(&mut |buffer| file.read(buffer).map_err(|error| reason(&error).into()), &mut |_| Ok(())) != Ok(binary) {
             drop(fs::remove_file(self.path(binary)));
         }
     }
@@ -245,7 +245,7 @@ mod tests {
         let store = Store::new(&Paths::new(root.clone()));
         let page = Checksum(Sha256::digest("<html>").into());
         let fault = |wanted, total, end: Result<usize, String>| {
-            let mut results = [Ok(6), end].into_iter();
+            let mut results = [Ok(6), end.map_err(base::Error::from)].into_iter();
             let read = Box::new(move |buffer: &mut [u8]| {
                 buffer[..6].copy_from_slice(b"<html>");
                 results.next().unwrap()

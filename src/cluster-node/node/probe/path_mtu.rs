@@ -104,7 +104,7 @@ async fn run(mut reports: watch::Receiver<Option<Document>>, limits: watch::Send
 /// earlier agent have been read.
 async fn update(document: &Document, schedule: &mut Schedule, known: &mut Option<Limits>) -> io::Result<()> {
     let Some(link_mtu) = document.own.mtu else { return Ok(()) };
-    let due = schedule.due(&paths(&document.peers, link_mtu), clock::since_boot());
+    let due = schedule.due(&paths(&document.peers, link_mtu), clock::uptime());
     if due.is_empty() && known.as_ref().is_some_and(Limits::is_empty) {
         return Ok(());
     }

@@ -133,7 +133,7 @@ mod tests {
         let mut roster = Roster::new(local());
         let local = local();
         let mut members = vec![member(1, "node1"), member(2, "node2"), member(3, "not a host")];
-        roster.update(&members, 0);
+        roster.update(&members, base::Time::ZERO);
         names.update(&root.paths(), &local, &roster, &members);
         let line = |seed, name: &str| format!("{}\t{name}.mesh\n", address(seed));
         let all = format!(
@@ -147,12 +147,12 @@ mod tests {
         names.update(&root.paths(), &local, &Roster::new(local.clone()), &members[..1]);
         assert_eq!(root.text(), all);
         members[1].status = Status::Failed;
-        roster.update(&members, 0);
+        roster.update(&members, base::Time::ZERO);
         names.update(&root.paths(), &local, &roster, &members);
         assert_eq!(root.text(), all);
 
         members[1].status = Status::Left;
-        roster.update(&members, 0);
+        roster.update(&members, base::Time::ZERO);
         names.update(&root.paths(), &local, &roster, &members);
         assert_eq!(root.text(), all.replace(&line(2, "node2"), ""));
         members[0].status = Status::Leaving;
@@ -165,7 +165,7 @@ mod tests {
     fn this_node_has_its_name_before_all_others_and_small_letters_before_large_ones() {
         let mut roster = Roster::new(local());
         let members = [member(2, "NODE1"), member(3, "NODE4"), member(4, "node4"), member(5, "Node4")];
-        roster.update(&members, 0);
+        roster.update(&members, base::Time::ZERO);
         let local = local();
         let first: Vec<_> = claims(&local, &roster).map(|(name, _)| name).take(2).collect();
         assert_eq!(first, ["node1", "node4"]);

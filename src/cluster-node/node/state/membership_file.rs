@@ -9,6 +9,7 @@ use zeroize::Zeroizing;
 
 use crate::files::{self, Location};
 use crate::{Failure, Paths, failure};
+use base::Context;
 use cluster::membership::{Ledger, Secret, Stored};
 
 /// Reads the file at `path`; `None` if there is none. A damaged file counts as none, and is left for [`load`].
@@ -38,7 +39,7 @@ fn content(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>, Failure> {
 pub fn write(paths: &Paths, stored: &Stored) -> base::Result<()> {
     let path = paths.membership();
     files::replace(&path, &stored.text(), true, Location::State)
-        .map_err(|error| format!("unable to write {}: {error}", path.display()))
+        .with_context(|| format!("unable to write {}", path.display()))
 }
 
 /// Moves the state of this node's cluster aside. It is preserved in case the new key was a mistake, unless it is itself

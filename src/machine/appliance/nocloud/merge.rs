@@ -125,7 +125,7 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> Result<Vec<u8
     for key in dropped {
         seed.ignore(&format!("{key} in node.yaml"), "it does not fit the addresses of network-config; correct it");
     }
-    merged
+    merged.map_err(String::from)
 }
 
 /// Merges a changed `network-config` into a file, and returns the keys that the file has lost.

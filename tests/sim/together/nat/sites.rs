@@ -133,7 +133,8 @@ impl Sites {
     }
 
     pub fn power_off(&mut self, at: usize) {
-        (self.network.hosts[at].is_on, self.nodes[at].off_ms) = (false, self.network.now_ms);
+        self.network.hosts[at].is_on = false;
+        self.nodes[at].off_ms = self.network.now_ms;
     }
 
     /// Shuts a node down, which tells gossip.
@@ -194,7 +195,7 @@ impl Sites {
 
     /// The nodes that `at` would not make the gateway of a guest.
     pub fn unreached(&self, at: usize) -> Vec<usize> {
-        let keys = self.nodes[at].agent.reconciler.pathfinder().unreached(self.network.now_ms);
+        let keys = self.nodes[at].agent.reconciler.pathfinder().unreached(Time::from_millis(self.network.now_ms));
         (0..self.nodes.len()).filter(|other| keys.contains(&self.nodes[*other].agent.key)).collect()
     }
 
@@ -322,11 +323,12 @@ impl Sites {
                 }
                 continue;
             }
-            if node.agent.reconciler.deadline() <= now_ms {
+            if node.agent.reconciler.deadline().millis() <= now_ms {
                 self.handle(at, Event::Wake);
             }
-            let is_due =
-                |node: &Node| !node.is_released && node.agent.reconciler.path_deadline().is_some_and(|ms| ms <= now_ms);
+            let is_due = |node: &Node| {
+                !node.is_released && node.agent.reconciler.path_deadline().is_some_and(|at| at.millis() <= now_ms)
+            };
             for ticks in 0.. {
                 if !is_due(&self.nodes[at]) {
                     break;

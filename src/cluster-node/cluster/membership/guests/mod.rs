@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use super::Membership;
 use super::statement::Digest;
 use crate::now::Now;
+use base::Time;
 pub use entries::{EntryNode, Profile};
 pub(super) use ledger::GuestLedger;
 pub use ledger::{Guest, is_guest_name};
@@ -38,14 +39,14 @@ pub(super) struct Guests {
     joined_endpoints: BTreeMap<WgKey, SocketAddr>,
     /// The nodes whose WireGuard port seems closed.
     unreached: BTreeSet<WgKey>,
-    /// When the owner last asked for the state of all nodes, in milliseconds since boot.
-    surveyed_ms: u64,
+    /// When the owner last asked for the state of all nodes.
+    surveyed_at: Time,
     /// Whether the device has to be read and updated.
     check_wanted: bool,
-    /// The result of the last such check, and its time in milliseconds since boot; `None` if the guests have changed
+    /// The result of the last such check, and its time; `None` if the guests have changed
     /// since.
     device: GuestDevice,
-    checked_ms: Option<u64>,
+    checked_at: Option<Time>,
 }
 
 impl Guests {
@@ -98,7 +99,7 @@ impl Membership {
         self.now = now;
         self.record_handshakes(&device.handshakes);
         self.guests.device = device;
-        self.guests.checked_ms = Some(now.boot_ms);
+        self.guests.checked_at = Some(now.boot());
     }
 
     /// Records the endpoints through which this node has joined other nodes, and which those do not announce.
@@ -125,7 +126,7 @@ impl Membership {
         let changed = std::mem::replace(&mut self.guests.state, state) != state;
         self.guests.check_wanted |= changed || state.is_some();
         if changed {
-            self.guests.checked_ms = None;
+            self.guests.checked_at = None;
             self.expect_push();
         }
     }

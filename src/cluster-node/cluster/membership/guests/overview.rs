@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Display, Formatter};
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use crate::membership::statement::Digest;
 use mesh::{NodeId, Subnet, WgKey};
 
 /// After gossip has started, a member that it does not list counts as down only after this time.
-const DISCOVERY_MS: u64 = 30_000;
+const DISCOVERY_WAIT: Duration = Duration::from_secs(30);
 
 /// All guests, and the members that differ from this node, each list by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -206,7 +207,7 @@ impl Membership {
     }
 
     fn is_down(&self, node: &NodeId) -> bool {
-        let has_waited = self.connected_ms.is_some_and(|since_ms| self.now.boot_ms >= since_ms + DISCOVERY_MS);
+        let has_waited = self.connected_since.is_some_and(|since| self.now.boot() >= since + DISCOVERY_WAIT);
         self.by_node().get(node).map_or(has_waited, |seen| !seen.is_alive())
     }
 
@@ -272,7 +273,7 @@ impl Membership {
             let name = join.name.clone();
             let peer = self.guests.peers.get(&join.wireguard);
             if join.node == *self.own_id() {
-                let is_checked = self.guests.checked_ms.is_some_and(|at_ms| at_ms >= self.guests.surveyed_ms);
+                let is_checked = self.guests.checked_at.is_some_and(|at| at >= self.guests.surveyed_at);
                 all.failed.extend(self.guest_failure().map(|cause| (name.clone(), cause)));
                 all.waiting.extend((!is_checked && !self.stored.guests.is_empty()).then_some(name));
                 continue;

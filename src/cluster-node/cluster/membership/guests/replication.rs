@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::ledger::{Change, Signed, state_of};
 use crate::membership::Membership;
 use crate::membership::statement::Digest;
+use crate::span::millis;
 use mesh::{NodeId, WgKey};
 
 /// A handshake this far in the future comes from a wrong clock, and would hide all later ones.
@@ -65,7 +66,7 @@ impl Membership {
             handshakes: guests.handshakes.clone(),
             joined_endpoints: self.guests.joined_endpoints.clone(),
             survey: self.guests.peers.get(&to).is_some_and(|peer| peer.is_surveyed),
-            checked_ago_ms: self.guests.checked_ms.map(|at_ms| self.now.boot_ms.saturating_sub(at_ms)),
+            checked_ago_ms: self.guests.checked_at.map(|at| millis(self.now.boot().since(at))),
             failure: self.guest_failure(),
         }
     }
@@ -91,7 +92,8 @@ impl Membership {
         }
         self.record_handshakes(&handshakes);
         self.guests.check_wanted |= survey && !self.stored.guests.is_empty();
-        let is_fresh = checked_ago_ms.is_some_and(|ago_ms| ago_ms <= self.now.boot_ms - self.guests.surveyed_ms);
+        let is_fresh =
+            checked_ago_ms.is_some_and(|ago_ms| ago_ms <= millis(self.now.boot().since(self.guests.surveyed_at)));
         let is_done = is_fresh || state.is_none() || checked_ago_ms.is_some() && !self.is_entry(from);
         let peer = self.guests.peers.entry(from).or_default();
         peer.state = state;
@@ -159,7 +161,7 @@ impl Membership {
             peer.is_asked_again = false;
             self.push_to(key);
         }
-        self.guests.surveyed_ms = self.now.boot_ms;
+        self.guests.surveyed_at = self.now.boot();
         self.guests.check_wanted |= !self.stored.guests.is_empty();
     }
 

@@ -401,7 +401,7 @@ fn an_invited_node_brings_no_expulsion_after_a_whole_boot_with_an_unset_clock() 
     network.pass(5);
     network.configure(0, key(9));
     let file = network.node(0).0.expelled();
-    network.restart(0, |stored| stored.began_ms = Some(0));
+    network.restart(0, |stored| stored.began = Some(base::UnixTime::EPOCH));
     let own = &mut network.node(0).0;
     own.set_expelled_file(own.now, file);
     network.assert_members(&[0, 1, 2]);
