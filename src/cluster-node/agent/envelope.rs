@@ -1,8 +1,13 @@
 //! Seals the requests to a peer, and its answers. They are direct requests of gossip, like the exchange of statements.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::membership::direct;
+use cluster::Member;
+use cluster::membership::NoResponse;
 use mesh::{Identity, WgKey, sealed};
 use node::{clock, random};
 
@@ -30,4 +35,37 @@ pub(crate) fn seal(kind: u8, from: &Identity, to: WgKey, nonce: Nonce, body: imp
 pub(crate) fn open<T: DeserializeOwned>(kind: u8, to: &Identity, bytes: &[u8]) -> Option<(WgKey, Envelope<T>)> {
     let (from, text) = sealed::open(to, bytes.strip_prefix(&[kind])?)?;
     Some((from, serde_json::from_slice(text.strip_prefix(&[kind])?).ok()?))
+}
+
+/// The sockets on which the gossip of the peer `name` may listen, in the order to try. `port` is for a peer that is not
+/// among the `members`.
+pub(crate) fn sockets(name: &str, tunnel: Option<Ipv4Addr>, members: &[Member], port: u16) -> Vec<SocketAddr> {
+    let member = members.iter().find(|member| member.name == name);
+    let port = member.map_or(port, |member| member.port);
+
+    // The tunnel also passes NAT, but gossip may be bound to one outer address.
+    let hosts = tunnel.map(IpAddr::from).into_iter().chain(member.map(|member| member.addr));
+    hosts.map(|host| SocketAddr::new(host, port)).collect()
+}
+
+/// A request that is sealed for one peer. The peer recognises a repetition by its nonce.
+pub(crate) struct Question<'a> {
+    own: &'a Identity,
+    peer: WgKey,
+    nonce: Nonce,
+    sealed: Vec<u8>,
+}
+
+impl<'a> Question<'a> {
+    pub(crate) fn new(kind: u8, own: &'a Identity, peer: WgKey, nonce: Nonce, body: impl Serialize) -> Option<Self> {
+        Some(Question { own, peer, nonce, sealed: seal(kind, own, peer, nonce, body)? })
+    }
+
+    /// Sends the request, and waits for a response of the given `kind`. `None` is a response that is not the peer's
+    /// answer to this request.
+    pub(crate) async fn ask<T: DeserializeOwned>(&self, socket: SocketAddr, kind: u8) -> Result<Option<T>, NoResponse> {
+        let bytes = direct::send(socket, &self.sealed).await?;
+        let answer = open(kind, self.own, &bytes).filter(|(from, it)| *from == self.peer && it.nonce == self.nonce);
+        Ok(answer.map(|(_, envelope)| envelope.body))
+    }
 }

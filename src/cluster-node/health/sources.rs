@@ -53,7 +53,7 @@ fn stored_files(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 }
 
 fn units(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
-    unit_findings(paths, &supervisor::status().unwrap_or_default().units)
+    unit_findings(paths, &supervisor::units())
 }
 
 pub(crate) fn unit_findings(paths: &Paths, units: &[UnitStatus]) -> Vec<Finding> {

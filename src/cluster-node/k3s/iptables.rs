@@ -5,10 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::subprocess;
 use k3s_policy::environment;
 use k3s_policy::facts::DATA_DIR;
-use node::Paths;
+use node::{Paths, run};
 
 /// Each of these tools has a `-save` and a `-restore` command.
 pub(crate) const TOOLS: [&str; 2] = ["iptables", "ip6tables"];
@@ -22,7 +21,7 @@ pub(crate) fn run(paths: &Paths, tool: &str, name: &str, arguments: &[&str], inp
     let path = format!("{}:{}", environment::path(&std::env::var("PATH").unwrap_or_default()), own.display());
     let failed = |cause: &str| format!("the rules of {tool}: {name}: {cause}");
     let mut command = Command::new(format!("{tool}-{name}"));
-    match subprocess::output(command.args(arguments).env("PATH", &path), input, Instant::now() + TIMEOUT) {
+    match run::output(command.args(arguments).env("PATH", &path), input, Instant::now() + TIMEOUT) {
         Ok(Some(output)) if output.status.success() => Ok(output.out),
         Ok(Some(output)) => Err(failed(output.err.lines().last().unwrap_or("it failed"))),
         Ok(None) => Err(failed("it was not done in time")),

@@ -12,7 +12,7 @@ use crate::{lan_address, settings, subprocess, virtual_ip};
 use base::text::printable;
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::kubeconfig::{ARGUMENTS, for_address};
-use node::{Failure, Node, Paths, firewall, print_text};
+use node::{Failure, Node, Paths, firewall, print_text, run};
 
 const KUBECTL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -35,7 +35,7 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     let mut command = Command::new(&binary);
     command.arg("kubectl").args(ARGUMENTS).env("KUBECONFIG", &source);
     subprocess::prepare_environment(&mut command);
-    let output = subprocess::output(&mut command, "", Instant::now() + KUBECTL_TIMEOUT).ok().flatten();
+    let output = run::output(&mut command, "", Instant::now() + KUBECTL_TIMEOUT).ok().flatten();
     let output = output.ok_or_else(|| failed("'k3s kubectl config view' does not answer; try again".to_owned()))?;
     let text = for_address(&output.out, address, API_PORT).ok_or_else(|| {
         let cause = printable(output.err.lines().last().unwrap_or("it has no client certificate"));

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 
 use crate::installation::{extra, name_suffix, program};
-use crate::subprocess::{self, Output};
+use crate::subprocess;
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::drain::requests::Request;
-use node::{Failure, Node, Paths};
+use node::run::Output;
+use node::{Failure, Node, Paths, run};
 
 /// The admin kubeconfig, which exists only on a server.
 pub(super) const ADMIN_KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
@@ -74,8 +75,8 @@ impl Kubectl {
         let mut command = Command::new(&self.binary);
         command.arg("kubectl").args(arguments).env("KUBECONFIG", &self.credentials);
         subprocess::prepare_environment(&mut command);
-        let output = subprocess::output(&mut command, input, until)
-            .map_err(|error| format!("{}: {error}", self.binary.display()))?;
+        let output =
+            run::output(&mut command, input, until).map_err(|error| format!("{}: {error}", self.binary.display()))?;
         let Some(Output { status, out, err }) = output else {
             return Err(format!("kubectl {} was not done in time", arguments[0]));
         };

@@ -1,7 +1,6 @@
 //! Takes and releases the maintenance lease, and answers the other members about it. [`upkeep::lease`] decides. Each
 //! call blocks.
 
-use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,12 +10,11 @@ use crate::etcd::quorum;
 use crate::restart;
 use config::Config;
 use node::files::json::JsonFile;
-use node::files::{self, Location};
 use node::machine::{appliance_status, upgrade_state};
 use node::report::Document;
 use node::supervisor::{self, ActiveState};
 use node::upgrade_queries::Queries;
-use node::{Node, Paths, clock};
+use node::{Node, Paths, clock, lock};
 use upkeep::lease::{self, Answer, Grant, Members, Obstacle, Quorum, Reason, Register, Request, Urgency};
 use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::rollout::{self, RemoteAction, Report};
@@ -106,8 +104,7 @@ pub fn answer(paths: &Paths, request: &Request, is_upgrading: bool) -> Option<An
 /// If the register cannot be stored, the grants of the other members still exclude a rival.
 fn with_register<T>(paths: &Paths, change: impl FnOnce(&mut Register, u64) -> T) -> T {
     let path = register_path(paths);
-    let lock = files::create_parent(&path, Location::Run).and_then(|()| File::create(path.with_extension("lock")));
-    let lock = lock.and_then(|file| file.lock().map(|()| file));
+    let lock = lock::take(&path.with_extension("lock"));
 
     let before = REGISTER.intact(paths).unwrap_or_default();
     let mut register = before.clone();

@@ -46,7 +46,7 @@ fn now() -> Duration {
 
 /// `is_ready` is called only if the unit is up.
 fn state(is_ready: impl FnOnce() -> bool) -> State {
-    let units = supervisor::status().unwrap_or_default().units;
+    let units = supervisor::units();
     let Some(unit) = units.iter().find(|unit| unit.name == "k3s") else { return State::Starting };
     match (unit.state, unit.pid) {
         (UnitState::Off | UnitState::Skipped, _) => State::Off,

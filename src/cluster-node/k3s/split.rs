@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::installation::{enabled_role, has_data, living_servers, program};
-use crate::subprocess::{self, prepare_environment};
+use crate::subprocess::prepare_environment;
 use base::text::printable;
 use config::Config;
 use findings::Finding;
@@ -16,9 +16,9 @@ use k3s_policy::Role;
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::facts::DATA_DIR;
 use k3s_policy::split::{self, Authority};
-use node::Paths;
 use node::files::json::JsonFile;
 use node::report::Document;
+use node::{Paths, run};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const FINDING: JsonFile<Option<Finding>> =
@@ -35,7 +35,7 @@ pub(crate) fn request(binary: &Path, server: Ipv4Addr) -> Command {
 }
 
 fn ask(server: Ipv4Addr) -> Option<Authority> {
-    let output = subprocess::output(&mut request(&program()?, server), "", Instant::now() + REQUEST_TIMEOUT);
+    let output = run::output(&mut request(&program()?, server), "", Instant::now() + REQUEST_TIMEOUT);
     Authority::parse(&output.ok()??.out)
 }
 

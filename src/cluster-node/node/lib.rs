@@ -5,12 +5,13 @@
 //! | modules | contents |
 //! |---|---|
 //! | [`Failure`], [`paths`], [`files`], [`clock`] | the error of a command; where files are; atomic writes; the time |
+//! | [`lock`], [`run`], [`task`] | file locks; programs with a timeout; repeated tasks |
 //! | [`supervisor`], [`notify`], [`rpc`], [`http`] | the clients of PID 1 and of gossip; downloads |
 //! | [`machine`], [`state`] | the status of a machine; the configuration, identity and keys, combined in [`Node`] |
 //! | [`wg`], [`firewall`], [`netconf`] | WireGuard, nftables, and the addresses of a machine, all by netlink |
 //! | [`report`], [`probe`], [`health`] | what the main loop publishes; measurements through the tunnels; the verdict |
 //!
-//! A command loads the configuration once, and passes it on. A loop does that once for each iteration.
+//! A command makes one [`Host`], and passes it on. A loop does that once for each iteration.
 #![forbid(unsafe_code)]
 
 pub mod clock;
@@ -22,6 +23,7 @@ pub mod health;
 mod host;
 mod host_resources;
 pub mod http;
+pub mod lock;
 pub mod machine;
 pub mod netconf;
 pub mod notify;
@@ -29,9 +31,11 @@ pub mod paths;
 pub mod probe;
 pub mod report;
 pub mod rpc;
+pub mod run;
 pub mod state;
 mod stdout;
 pub mod supervisor;
+pub mod task;
 pub mod underlay;
 pub mod upgrade_queries;
 pub mod wg;

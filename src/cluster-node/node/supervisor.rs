@@ -11,7 +11,7 @@ use crate::clock;
 use crate::files::{FileStamp, stamp};
 use units::control::signal::QUIET_STATUS;
 use units::control::status::RUNTIME_DIR;
-use units::control::{CheckReport, Status};
+use units::control::{CheckReport, Status, UnitStatus};
 use units::unit::ExitReason;
 
 const INITCTL: &str = "initctl";
@@ -71,6 +71,11 @@ fn parse_state(is_active: &Output) -> Option<ActiveState> {
     })
 }
 
+/// Whether a unit is [`ActiveState::Active`].
+pub fn is_active(unit: &str) -> bool {
+    state(unit) == Some(ActiveState::Active)
+}
+
 /// Whether a unit is [`ActiveState::Inactive`].
 pub fn is_inactive(unit: &str) -> bool {
     state(unit) == Some(ActiveState::Inactive)
@@ -85,6 +90,11 @@ pub fn is_disabled(unit: &str) -> Option<bool> {
 /// The status that the PID 1 of a machine has last written. It writes each change within 100 ms.
 pub fn status() -> Option<Status> {
     serde_json::from_slice(&fs::read(status_path()).ok()?).ok()
+}
+
+/// The units of [`status`]; empty if there is no status.
+pub fn units() -> Vec<UnitStatus> {
+    status().unwrap_or_default().units
 }
 
 /// The status that PID 1 writes on request.

@@ -1,10 +1,11 @@
 //! `node-agent install`: lists the disks, or prepares one and reboots. [`appliance::install`] decides.
 
 use std::fmt::{self, Formatter};
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use log::warn;
 
@@ -19,7 +20,7 @@ use appliance::layout::SECTOR_BYTES;
 use base::logging::reason;
 use findings::{Finding, Kind};
 use node::machine::appliance_status;
-use node::{Failure, Paths, print_text, supervisor};
+use node::{Failure, Paths, lock, print_text, supervisor};
 use upkeep::machine_status::Disks;
 
 /// Why a disk was not prepared.
@@ -192,12 +193,8 @@ pub fn lock(paths: &Paths, name: &str, holder: &str) -> Result<File, String> {
     let failed = |error: std::io::Error| format!("{}: {}", path.display(), reason(&error));
     let file = File::create(&path).map_err(failed)?;
     // The unit `upgrade` has the lock of the ESP for a moment after each boot.
-    for _ in 0..100 {
-        match file.try_lock() {
-            Ok(()) => return Ok(file),
-            Err(TryLockError::WouldBlock) => std::thread::sleep(std::time::Duration::from_millis(100)),
-            Err(TryLockError::Error(error)) => return Err(failed(error)),
-        }
+    if lock::take_within(&file, Duration::from_secs(10)).map_err(failed)? {
+        return Ok(file);
     }
     Err(format!("{holder} is running; try again when it has ended"))
 }

@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use base::logging::reason;
 use cluster::alerts::post::Outcome;
-use k3s::subprocess;
-use node::{Paths, http};
+use node::{Paths, http, run};
 
 /// Timeout for the child, which ends its request earlier by itself.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,7 +36,7 @@ pub(super) fn send_in_child(paths: &Paths, request: &Request) -> Outcome {
     command.arg("--root").arg(paths.resolve(Path::new("/"))).args(["alerts", "send"]).env_remove("NOTIFY_SOCKET");
 
     let input = serde_json::to_string(request).unwrap_or_default();
-    let cause = match subprocess::output(&mut command, &input, Instant::now() + CHILD_TIMEOUT) {
+    let cause = match run::output(&mut command, &input, Instant::now() + CHILD_TIMEOUT) {
         Ok(Some(output)) => match serde_json::from_str(&output.out) {
             Ok(outcome) => return outcome,
             Err(_) => output.status.to_string(),

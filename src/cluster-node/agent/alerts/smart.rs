@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 use log::warn;
 
 use cluster::alerts::smart::{CHECK_INTERVAL_SECS, OPTIONS, is_virtual};
-use k3s::subprocess;
 use node::state::stored::{SMART, SMART_STATUS};
-use node::{Paths, files};
+use node::{Paths, files, run};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(CHECK_INTERVAL_SECS);
 const SMARTCTL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,7 +38,7 @@ fn check(paths: &Paths) {
     // A container sees the host's disks in /sys, and usually has no device for them.
     for device in devices.filter(|device| paths.resolve(Path::new(device)).exists()) {
         let mut command = Command::new("smartctl");
-        match subprocess::output(command.args(OPTIONS).arg(&device), "", Instant::now() + SMARTCTL_TIMEOUT) {
+        match run::output(command.args(OPTIONS).arg(&device), "", Instant::now() + SMARTCTL_TIMEOUT) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             output => outputs.push((device, output.ok().flatten().map(|output| output.out).unwrap_or_default())),
         }

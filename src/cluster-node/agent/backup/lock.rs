@@ -1,8 +1,7 @@
 //! The lock that keeps runs and restores apart, and the progress that its holder publishes.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, IsTerminal};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,7 +12,7 @@ use base::logging::reason;
 use base::render::size;
 use node::files::{self, Location};
 use node::state::backup::{PROGRESS, Progress, lock_path};
-use node::{Paths, supervisor};
+use node::{Paths, lock, supervisor};
 
 /// How often a terminal gets a line of progress.
 const SHOWN_INTERVAL: Duration = Duration::from_secs(10);
@@ -30,7 +29,7 @@ impl Lock {
         let path = lock_path(paths);
         let open = || {
             files::create_parent(&path, Location::Run)?;
-            let file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(&path)?;
+            let file = lock::open_private(&path)?;
             if file.try_lock().is_err() {
                 info!("waiting for the backup or restore that is under way; 'node-agent backup status' shows it");
                 file.lock()?;

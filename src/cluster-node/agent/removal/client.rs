@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use super::responder;
 use super::{Outcome, REQUEST, RESPONSE};
-use crate::envelope;
+use crate::envelope::{self, Question};
 use crate::gossip_client;
-use crate::membership::direct;
 use base::text::printable;
 use cluster::{Member, Status};
 use k3s_policy::Role;
@@ -38,16 +37,12 @@ pub(crate) struct Server {
 impl Server {
     fn of(peer: Peer, members: &[Member], node: &Node) -> Option<Server> {
         let address = peer.address.filter(|_| peer.verified)?;
-        let member = members.iter().find(|member| member.name == peer.name);
-        let port = member.map_or(node.config.discovery.bind_port, |member| member.port);
-        // The tunnel also passes NAT, but gossip may be bound to one outer address.
-        let hosts = [address.into()].into_iter().chain(member.map(|member| member.addr));
         Some(Server {
             id: peer.node_id?.parse().ok()?,
             address,
             is_alive: peer.status == Status::Alive.word(),
             key: peer.key?.parse().ok()?,
-            sockets: hosts.map(|host| SocketAddr::new(host, port)).collect(),
+            sockets: envelope::sockets(&peer.name, Some(address), members, node.config.discovery.bind_port),
             name: peer.name,
         })
     }
@@ -56,12 +51,10 @@ impl Server {
         let identity = &own.identity;
         let mut nonce = [0; 32];
         let runtime = random(&mut nonce).and_then(|()| runtime()).map_err(|failure| failure.text)?;
-        let sealed = envelope::seal(REQUEST, identity, self.key, nonce, request).ok_or("its key is not valid")?;
-        let exchange = |socket: &SocketAddr| {
-            let bytes = runtime.block_on(direct::send(*socket, &sealed)).ok()?;
-            let (from, response) = envelope::open::<Outcome>(RESPONSE, identity, &bytes)?;
-            (from == self.key && response.nonce == nonce).then_some(response.body)
-        };
+        let question = Question::new(REQUEST, identity, self.key, nonce, request).ok_or("its key is not valid")?;
+        let exchange =
+            |socket: &SocketAddr| runtime.block_on(question.ask::<Outcome>(*socket, RESPONSE)).ok().flatten();
+
         let started = Instant::now();
         while started.elapsed() < ANSWER_TIMEOUT {
             let outcome = self.sockets.iter().find_map(exchange);
@@ -107,7 +100,7 @@ impl<'a> Servers<'a> {
         let mut all: Vec<Server> = others.filter_map(|peer| Server::of(peer, members, &node)).collect();
         if let Some(own) = own {
             // A k3s that is still joining lets each request time out.
-            let is_up = supervisor::state("k3s") == Some(supervisor::ActiveState::Active);
+            let is_up = supervisor::is_active("k3s");
             all.insert(if is_up { 0 } else { all.len() }, own);
         }
         Ok(Servers { paths, node, all })

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use crate::envelope::{self, Nonce};
-use crate::membership::direct;
+use crate::envelope::{self, Nonce, Question};
 use base::text::printable;
 use cluster::{Member, Status};
 use mesh::{Identity, WgKey};
@@ -36,13 +35,10 @@ pub(super) struct Route {
 impl Route {
     /// The route to a peer. The `members` of gossip have the ports; `port` is this node's.
     pub(super) fn to(peer: &report::Peer, members: &[Member], port: u16) -> Option<Route> {
-        let member = members.iter().find(|member| member.name == peer.name);
-        let port = member.map_or(port, |member| member.port);
-        // The tunnel also passes NAT, but gossip may be bound to one outer address.
-        let hosts = peer.address.filter(|_| peer.connected).map(Into::into).into_iter().chain(member.map(|it| it.addr));
+        let tunnel = peer.address.filter(|_| peer.connected);
         Some(Route {
             key: peer.key.as_ref()?.parse().ok()?,
-            sockets: hosts.map(|it| SocketAddr::new(it, port)).collect(),
+            sockets: envelope::sockets(&peer.name, tunnel, members, port),
         })
     }
 
@@ -50,11 +46,12 @@ impl Route {
     pub(super) async fn ask(&self, own: &Identity, request: Request) -> Option<Response> {
         let mut nonce = Nonce::default();
         random(&mut nonce).ok()?;
-        let sealed = envelope::seal(REQUEST, own, self.key, nonce, request)?;
+        let question = Question::new(REQUEST, own, self.key, nonce, request)?;
+
         for socket in &self.sockets {
-            let Ok(bytes) = direct::send(*socket, &sealed).await else { continue };
-            let (from, response) = envelope::open(RESPONSE, own, &bytes)?;
-            return (from == self.key && response.nonce == nonce).then_some(response.body);
+            if let Ok(response) = question.ask(*socket, RESPONSE).await {
+                return response;
+            }
         }
         None
     }

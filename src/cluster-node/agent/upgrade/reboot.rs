@@ -5,9 +5,8 @@ use std::fs::{self, File};
 use log::warn;
 
 use config::Config;
-use node::files::{self, Location};
 use node::machine::upgrade_state;
-use node::{Paths, supervisor};
+use node::{Paths, lock, supervisor};
 use upkeep::upgrade::coordinator::{DRAIN_TIMEOUT, not_rebooted};
 
 /// Drains this node, passes the outcome to `announce`, and reboots. The error is the cause.
@@ -41,8 +40,7 @@ pub(crate) fn drain_and_reboot(
 
 /// Creates the file by which [`undo_drain`] recognises a drain whose process has ended.
 fn mark(paths: &Paths) -> Option<File> {
-    files::create_parent(&paths.rollout_drain(), Location::Run).ok()?;
-    let create = || File::create(paths.rollout_drain()).ok().filter(|file| file.lock().is_ok());
+    let create = || lock::take(&paths.rollout_drain()).ok();
     // The former holder of the lock may have removed the file.
     create().filter(|_| paths.rollout_drain().exists()).or_else(create)
 }

@@ -1,8 +1,5 @@
 //! Collects the state of this node for a rollout's coordinator.
 
-use std::fs::{File, TryLockError};
-use std::io;
-
 use log::warn;
 
 use findings::Kind;
@@ -10,7 +7,7 @@ use health::{Depth, Survey};
 use node::machine::image::RunningImage;
 use node::machine::{appliance_status, config_state, soak_state, upgrade_state};
 use node::state::config_file;
-use node::{Paths, clock};
+use node::{Paths, clock, lock};
 use upkeep::lease::Reason;
 use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::rollout::Report;
@@ -73,7 +70,7 @@ pub(super) fn running_image(paths: &Paths) -> Option<(Version, Option<UpgradeSta
 
 /// The state of this node.
 pub(super) fn report(paths: &Paths) -> Report {
-    let mut report = Report { is_coordinator: is_locked(paths).unwrap_or(false), ..Report::default() };
+    let mut report = Report { is_coordinator: lock::is_held(&paths.rollout_lock()), ..Report::default() };
     let config = config_file::load(paths);
     let budgets = || k3s::inspection::strict_budgets(paths, config.as_ref().ok()?).map(first_names);
     // A server that gets no image still knows the budgets that stop the drains of the machines.
@@ -127,9 +124,4 @@ fn first_names(names: Vec<String>) -> Vec<String> {
         bytes <= MAX_CAUSE_CHARS
     };
     names.into_iter().map(|name| truncated(&name, MAX_CAUSE_CHARS / 2)).take_while(fits).collect()
-}
-
-/// Whether a command on this node holds the rollout lock.
-fn is_locked(paths: &Paths) -> io::Result<bool> {
-    Ok(matches!(File::open(paths.rollout_lock())?.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }

@@ -7,7 +7,6 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use log::{info, warn};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::install::discard;
@@ -17,8 +16,7 @@ use super::report::{has_disk, running_image, unproven};
 use k3s::evidence::Observer;
 use node::files::watch::FileWatch;
 use node::machine::{soak_state, upgrade_state};
-use node::state::config_file;
-use node::{Paths, clock, supervisor};
+use node::{Host, Paths, clock, supervisor, task};
 use upkeep::upgrade::pod_evidence::{STEADY_TIME, Streak, Verdict};
 use upkeep::upgrade::scheduler::Step;
 use upkeep::upgrade::soak::{Stage, Standing};
@@ -45,31 +43,43 @@ pub(crate) async fn run(paths: Paths) {
     if !paths.appliance_json().exists() {
         return;
     }
-    // After the owner's rollback only seconds are left to tell the other nodes.
-    let mut ledger = FileWatch::new(&[paths.upgrade_ledger()]);
-    let mut task = Task::default();
-    loop {
-        drop(timeout(INTERVAL, ledger.changed()).await);
-        let paths = paths.clone();
-        let Ok(returned) = spawn_blocking(move || task.look(&paths)).await else { return };
-        task = returned;
+
+    let ledger = FileWatch::new(&[paths.upgrade_ledger()]);
+    task::repeat(paths, Watch { ledger, task: Task::default() }).await;
+}
+
+struct Watch {
+    /// After the owner's rollback only seconds are left to tell the other nodes.
+    ledger: FileWatch,
+    task: Task,
+}
+
+impl task::Task for Watch {
+    async fn wait(&mut self, paths: &Paths) -> Host {
+        drop(timeout(INTERVAL, self.ledger.changed()).await);
+        Host::new(paths)
+    }
+
+    fn look(&mut self, host: &Host) {
+        self.task.look(host);
     }
 }
 
 impl Task {
-    fn look(mut self, paths: &Paths) -> Task {
+    fn look(&mut self, host: &Host) {
+        let paths = &host.paths;
         tell_rollback(paths);
         discard_orphan(paths);
         self.end_needless_soak(paths);
         self.gather_evidence(paths);
         self.command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
-        let Ok(config) = config_file::load(paths) else { return self };
-        undo_drain(paths, &config);
+        let Some(config) = host.config_or_warn() else { return };
+        undo_drain(paths, config);
         let Some(settings) =
-            upkeep::upgrade::channel_settings::settings(&config, || node::state::time_zone::local(paths))
+            upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths))
         else {
             drop(std::fs::remove_dir_all(paths.channel_files()));
-            return self;
+            return;
         };
         let step = upgrade_state::scheduler(paths).step(clock::now(), &settings, &upgrade_state::ledger(paths).ledger);
         // A machine that runs without its disk would download into its memory.
@@ -79,7 +89,6 @@ impl Task {
             let spawned = command.arg0("node-agent").env(SCHEDULED_VARIABLE, "1").spawn();
             self.command = spawned.inspect_err(|error| warn!("unable to read the channel: {error}; trying again")).ok();
         }
-        self
     }
 
     /// Ends the soak if another machine has done it.

@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 use super::state::present_view;
 use crate::address_change::has_etcd;
 use crate::kubectl::ADMIN_KUBECONFIG;
-use crate::subprocess::{self, prepare_environment};
+use crate::subprocess::prepare_environment;
 use config::Config;
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::removal::quorum::EtcdMember;
 use k3s_policy::restore::Members;
 use k3s_policy::token::Token;
-use node::Paths;
 use node::files::{self, Location};
+use node::{Paths, run};
 
 /// The token as credentials for kubectl, which keeps it out of the command line.
 const TOKEN_KUBECONFIG: &str = "/run/cluster-os/k3s-token.kubeconfig";
@@ -100,6 +100,6 @@ fn get(binary: &Path, server: Ipv4Addr, port: u16, path: &str, kubeconfig: &Path
         command.env("DISABLE_HTTP2", "1");
     }
     prepare_environment(&mut command);
-    let output = subprocess::output(&mut command, "", Instant::now() + KUBECTL_TIMEOUT).ok()??;
+    let output = run::output(&mut command, "", Instant::now() + KUBECTL_TIMEOUT).ok()??;
     output.status.success().then_some(output.out)
 }

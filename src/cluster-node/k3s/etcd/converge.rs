@@ -27,7 +27,7 @@ use k3s_policy::role::Start;
 use node::failure::unwritable;
 use node::files::{self, Location};
 use node::state::stored::K3S_SETUP;
-use node::{Failure, Paths, notify};
+use node::{Failure, Paths, notify, run};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the other servers may take to stop their k3s. The owner has to stop those of older versions.
@@ -210,10 +210,7 @@ impl Unit<'_> {
             drop(self.lock.write_all_at(child.id().to_string().as_bytes(), 0));
             let log = child.stderr.take();
             let last_line = spawn(move || log.map(copy_log).unwrap_or_default());
-            let until = Instant::now() + RESET_TIMEOUT;
-            while child.try_wait()?.is_none() && Instant::now() < until {
-                sleep(POLL_INTERVAL / 5);
-            }
+            run::wait(&mut child, Instant::now() + RESET_TIMEOUT)?;
             drop(self.lock.set_len(0));
             let is_late = child.try_wait()?.is_none();
             child.kill()?;

@@ -11,7 +11,7 @@ use k3s_policy::removal::quorum::{EtcdMember, is_needed};
 use node::Paths;
 use node::report::{Document, Peer};
 use node::state::config_file;
-use node::supervisor::{self, ActiveState};
+use node::supervisor;
 use upkeep::lease::Quorum;
 
 /// What a stop of this node's k3s means for etcd. The members in `down` do not count as up. If etcd names no members,
@@ -20,7 +20,7 @@ pub fn without_own(paths: &Paths, config: &Config, down: &[String]) -> Quorum {
     let has_etcd = enabled_role(config) == Some(Role::Server) && !config.k3s.server.contains_key("datastore-endpoint");
     let Some(report) = Document::read(paths).ok().flatten().filter(|_| has_etcd) else { return Quorum::default() };
     let own = report.own.address;
-    if supervisor::state("k3s") != Some(ActiveState::Active) && !listens(own) {
+    if !supervisor::is_active("k3s") && !listens(own) {
         return Quorum::default();
     }
 

@@ -16,7 +16,7 @@ use base::text::printable;
 use config::Config;
 use k3s_policy::snapshot::{Defect, Verifier};
 use k3s_policy::token::Token;
-use node::{Failure, Paths, clock, files, print_text};
+use node::{Failure, Paths, clock, files, print_text, run};
 
 const SNAPSHOT_DIR: &str = "/var/lib/rancher/k3s/server/db/snapshots";
 const DATABASE: &str = "/var/lib/rancher/k3s/server/db/etcd/member/snap/db";
@@ -125,7 +125,7 @@ fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> Result<PathBuf, Str
     }
     prepare_environment(&mut command);
     let advice = "k3s must be running: see 'initctl status k3s'";
-    let output = subprocess::output(&mut command, "", Instant::now() + SAVE_TIMEOUT)
+    let output = run::output(&mut command, "", Instant::now() + SAVE_TIMEOUT)
         .map_err(|error| format!("{}: {}", binary.display(), reason(&error)))?
         .ok_or_else(|| format!("k3s did not finish in {} s; {advice}", SAVE_TIMEOUT.as_secs()))?;
     let mut entries = files::entries(&directory);

@@ -1,6 +1,6 @@
 //! Reads and writes the state of restores on this node.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ use node::failure::unwritable;
 use node::files::{self, Location};
 use node::report::Document;
 use node::state::stored::K3S_ETCD;
-use node::{Failure, Paths};
+use node::{Failure, Paths, lock};
 
 const CA_CERTIFICATE: &str = "/var/lib/rancher/k3s/server/tls/server-ca.crt";
 
@@ -66,13 +66,12 @@ pub(super) fn store_history(paths: &Paths, history: &History) -> Result<(), Fail
 
 /// Opens a lock file.
 pub(super) fn open_lock(path: &Path) -> Result<File, Failure> {
-    let open = || File::options().read(true).write(true).create(true).truncate(false).open(path);
-    files::create_parent(path, Location::Run).and_then(|()| open()).map_err(|error| unwritable(path, &error))
+    lock::open_with_content(path).map_err(|error| unwritable(path, &error))
 }
 
 /// Whether the unit k3s is in [`super::converge()`], where it sees each change by itself.
 pub(super) fn is_converging(paths: &Paths) -> bool {
-    File::open(paths.k3s_etcd_lock()).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    lock::is_held(&paths.k3s_etcd_lock())
 }
 
 /// Whether a node with this configuration and role is a member of the embedded etcd.

@@ -18,7 +18,7 @@ use node::machine::{appliance_status, config_state, soak_state};
 use node::report::Document;
 use node::state::stored::{K3S_FAILED, K3S_TRIAL};
 use node::state::{config_file, node_restore};
-use node::supervisor::{self, ActiveState};
+use node::supervisor;
 use node::{Paths, clock};
 use upkeep::k3s_binary::ARCHITECTURE;
 use upkeep::k3s_binary::choice::{self, Choice, Member, Situation};
@@ -89,7 +89,7 @@ pub fn version_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> 
 
 /// A k3s that is down would be replaced without a trial.
 fn is_k3s_up() -> bool {
-    supervisor::state("k3s") == Some(ActiveState::Active)
+    supervisor::is_active("k3s")
 }
 
 /// Makes the choices of one run of the unit.

@@ -275,7 +275,7 @@ impl Host<'_> {
     }
 
     fn facts(&self, document: Option<&Document>) -> Facts {
-        let units = supervisor::status().unwrap_or_default().units;
+        let units = supervisor::units();
         Facts {
             now: self.began.elapsed().as_secs(),
             stored: self.store.list(),

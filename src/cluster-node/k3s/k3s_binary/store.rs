@@ -15,9 +15,9 @@ use crate::subprocess;
 use base::logging::reason;
 use config::k3s_binary::Checksum;
 use k3s_policy::version::Version;
-use node::Paths;
 use node::files::{self, Location};
 use node::http::Stream;
+use node::{Paths, run};
 use upkeep::k3s_binary::{ARCHITECTURE, Fault, program};
 
 /// The store is outside of `/var/lib/cluster-os`, which a machine with a failing disk copies to memory.
@@ -224,7 +224,7 @@ fn copy(
 fn version(binary: &Path) -> Result<Version, Fault> {
     let mut command = Command::new(binary);
     subprocess::prepare_environment(command.arg("--version"));
-    match subprocess::output(&mut command, "", Instant::now() + VERSION_TIMEOUT) {
+    match run::output(&mut command, "", Instant::now() + VERSION_TIMEOUT) {
         Ok(Some(output)) => Version::parse(&output.out)
             .ok_or_else(|| Fault::Unusable(format!("--version prints no version of k3s ({})", output.status))),
         Ok(None) => Err(Fault::Unusable("--version does not end".to_owned())),

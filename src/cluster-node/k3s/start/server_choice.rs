@@ -14,14 +14,14 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use super::election::Election;
 use super::founding::Founding;
 use crate::plan::Plan;
-use crate::{split, subprocess};
+use crate::split;
 use k3s_policy::Role;
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::role::Start;
 use k3s_policy::server_choice::{Choice, Decision, Stored, to_probe};
 use node::files::{self, Location};
 use node::report::Document;
-use node::{Failure, Node, Paths, notify};
+use node::{Failure, Node, Paths, notify, run};
 
 /// Timeout for a connection to k3s on a server. A running k3s accepts it sooner.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -124,7 +124,7 @@ pub(super) fn wait_for(binary: &Path, server: Ipv4Addr) {
     let mut logged = false;
     while Instant::now() < until {
         // Without an answer in time, or if it cannot be executed, k3s itself reports the cause.
-        let Ok(Some(output)) = subprocess::output(&mut split::request(binary, server), "", until) else { return };
+        let Ok(Some(output)) = run::output(&mut split::request(binary, server), "", until) else { return };
         if output.status.success() {
             return;
         }

@@ -16,13 +16,12 @@ use nix::sched::{CloneFlags, setns};
 use super::http_hook;
 use super::killed_pods::Report;
 use super::running::{DATABASE, Running};
-use crate::subprocess;
 use k3s_policy::containers::{Container, Hook, first_share};
 use k3s_policy::drain::outcome::names;
 use k3s_policy::environment;
 use k3s_policy::killed_pods::Cause;
 use node::state::config_file;
-use node::{Node, Paths};
+use node::{Node, Paths, run};
 use sys::signal;
 use units::boot::proc_stat::ProcStat;
 
@@ -142,7 +141,7 @@ impl Running {
         let mut command = Command::new(runtime);
         command.env_clear().env("PATH", path).arg("--root").arg(paths.resolve(Path::new(RUNC_ROOT)));
         command.args(["exec", &self.id]).args(arguments);
-        match subprocess::output(&mut command, "", until).map_err(|error| format!("{runtime}: {error}"))? {
+        match run::output(&mut command, "", until).map_err(|error| format!("{runtime}: {error}"))? {
             Some(output) if output.status.success() || !self.is_alive() => Ok(()),
             Some(output) => Err(output.err.lines().last().map_or_else(|| output.status.to_string(), str::to_owned)),
             None => Err("it was not done in time".to_owned()),

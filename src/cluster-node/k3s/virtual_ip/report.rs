@@ -4,12 +4,14 @@ use log::{info, warn};
 
 use base::text::printable;
 use k3s_policy::virtual_ip::status::{State, Status};
-use node::files::{self, Location};
+use node::files::json::JsonFile;
 use node::{Paths, underlay};
+
+const FILE: JsonFile<Status> = JsonFile::volatile(Paths::virtual_ip_json).written_by(serde_json::to_string);
 
 /// The last state; `None` if the node has no virtual IP.
 pub fn read(paths: &Paths) -> Option<Status> {
-    let status: Status = serde_json::from_str(&files::read(&paths.virtual_ip_json()).ok()??).ok()?;
+    let status = FILE.intact(paths)?;
     // An agent that hangs has lost the address without a report.
     let has_lapsed = status.is_held() && underlay::virtual_ip().is_none();
     Some(if has_lapsed { Status { state: State::Vacant, ..status } } else { status })
@@ -22,8 +24,7 @@ pub(super) fn write(paths: &Paths, status: &Status) {
         None => info!("virtual IP {}", printable(&status.text())),
     }
     let path = paths.virtual_ip_json();
-    let text = serde_json::to_string(status).unwrap_or_default();
-    if let Err(error) = files::replace(&path, &text, false, Location::Run) {
+    if let Err(error) = FILE.write(paths, status) {
         warn!("unable to write {}: {error}; the status shows an old state of the virtual IP", path.display());
     }
 }

@@ -5,47 +5,54 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use log::debug;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::inspection;
 use super::reader::list;
-use super::steward::{admin, perform, until};
-use crate::installation::enabled_role;
+use super::steward::{admin, perform, server_or_rest, until};
 use crate::kubectl::Kubectl;
-use k3s_policy::Role;
 use k3s_policy::addons::{self, Addons, Schedule};
 use k3s_policy::drain::objects::HelmObject;
 use k3s_policy::drain::requests::{self, Chore, Request};
-use k3s_policy::steward::{REST_INTERVAL, URGENT_INTERVAL};
-use node::Paths;
-use node::state::config_file;
+use k3s_policy::steward::URGENT_INTERVAL;
+use node::task::{self, Task};
+use node::{Host, Paths};
 
 /// How kubectl begins the error for HTTP status 404.
 const NOT_FOUND: &str = "Error from server (NotFound)";
 
 /// Runs for ever. Any node but a server sleeps.
 pub async fn replicate_addons(paths: Paths) {
-    let mut schedule = Schedule::default();
-    let started = Instant::now();
-    loop {
-        sleep(URGENT_INTERVAL).await;
-        let Some(alive) = inspection::members(&paths).map(|members| members.alive) else { continue };
-        let Some(calm) = schedule.due(started.elapsed(), &alive) else { continue };
+    task::repeat(paths, Replicator { schedule: Schedule::default(), started: Instant::now(), due: None }).await;
+}
 
-        // The task `watch` warns of a configuration that cannot be loaded.
-        let Ok(config) = config_file::load(&paths) else { continue };
-        if enabled_role(&config) != Some(Role::Server) {
-            sleep(REST_INTERVAL).await;
-            continue;
+struct Replicator {
+    schedule: Schedule,
+    started: Instant,
+    /// For the next look: the living members, and how long they have been the same.
+    due: Option<(BTreeSet<String>, Duration)>,
+}
+
+impl Task for Replicator {
+    async fn wait(&mut self, paths: &Paths) -> Host {
+        loop {
+            sleep(URGENT_INTERVAL).await;
+            let Some(alive) = inspection::members(paths).map(|members| members.alive) else { continue };
+            let Some(calm) = self.schedule.due(self.started.elapsed(), &alive) else { continue };
+
+            if let Some(host) = server_or_rest(paths).await {
+                self.due = Some((alive, calm));
+                return host;
+            }
         }
+    }
 
-        // kubectl may take many seconds, and the agent's loop shares this thread.
-        let paths = paths.clone();
-        let looked = spawn_blocking(move || admin(&paths, &config).is_some_and(|kubectl| look(&kubectl, &alive, calm)));
-        let Ok(has_changed) = looked.await else { return };
-        if has_changed {
-            schedule.note_change(started.elapsed());
+    fn look(&mut self, host: &Host) {
+        let Some((alive, calm)) = self.due.take() else { return };
+        let Some(config) = host.config_or_warn() else { return };
+
+        if admin(&host.paths, config).is_some_and(|kubectl| look(&kubectl, &alive, calm)) {
+            self.schedule.note_change(self.started.elapsed());
         }
     }
 }

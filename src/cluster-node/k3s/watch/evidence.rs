@@ -63,7 +63,7 @@ impl Observer {
     }
 
     fn pods(&self, config: &Config) -> Result<Pods, String> {
-        if supervisor::state("k3s") != Some(ActiveState::Active) {
+        if !supervisor::is_active("k3s") {
             return Err("k3s was not up".to_owned());
         }
         let kubectl = Kubectl::of_kubelet(&self.paths, config).map_err(|failure| failure.text)?;

@@ -4,24 +4,22 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use log::debug;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::inspection::{self, Scope};
 use super::reader::{Reader, list};
-use crate::installation::enabled_role;
+use super::steward::server_or_rest;
 use crate::kubectl::KUBECTL_TIMEOUT;
 use crate::leaks;
 use crate::split::SplitWatch;
 use config::Config;
-use k3s_policy::Role;
 use k3s_policy::inspection::lease::{self, Candidate};
 use k3s_policy::inspection::{interval, validity};
-use k3s_policy::steward::{REST_INTERVAL, URGENT_INTERVAL};
+use k3s_policy::steward::URGENT_INTERVAL;
 use node::report::Document;
-use node::state::config_file;
 use node::supervisor::{self, ActiveState};
-use node::{Paths, clock};
+use node::task::{self, Task};
+use node::{Host, Paths, clock};
 use units::logs::line::stamp;
 
 /// One of this many looks reads all pods.
@@ -38,37 +36,44 @@ struct Inspector {
 
 /// Runs for ever. Any node but a server sleeps.
 pub async fn inspector(paths: Paths) {
-    let mut inspector = Inspector::default();
-    let mut alive = BTreeSet::new();
-    let mut next = Instant::now() + URGENT_INTERVAL;
-    loop {
-        sleep(next.saturating_duration_since(Instant::now()).clamp(Duration::from_secs(1), URGENT_INTERVAL)).await;
-        let present = inspection::members(&paths).unwrap_or_default().alive;
-        if present == alive && Instant::now() < next {
-            continue;
-        }
-        alive = present.clone();
-        next = Instant::now() + URGENT_INTERVAL;
+    let next = Instant::now() + URGENT_INTERVAL;
+    task::repeat(paths, Rounds { inspector: Inspector::default(), alive: BTreeSet::new(), next }).await;
+}
 
-        // The task `watch` warns of a configuration that cannot be loaded.
-        let Ok(config) = config_file::load(&paths) else { continue };
-        if enabled_role(&config) != Some(Role::Server) {
-            sleep(REST_INTERVAL).await;
-            continue;
-        }
-        next = Instant::now() + interval(config.alerts().after);
+/// A look is due at `next`, or as soon as the living members differ from `alive`.
+struct Rounds {
+    inspector: Inspector,
+    alive: BTreeSet<String>,
+    next: Instant,
+}
 
-        // kubectl may take many seconds, and the agent's loop shares this thread.
-        let paths = paths.clone();
-        let looked = spawn_blocking(move || {
-            if let Err(cause) = inspector.look(&paths, &config, &present) {
-                debug!("unable to check the Kubernetes cluster: {cause}");
+impl Task for Rounds {
+    async fn wait(&mut self, paths: &Paths) -> Host {
+        loop {
+            let time_left = self.next.saturating_duration_since(Instant::now());
+            sleep(time_left.clamp(Duration::from_secs(1), URGENT_INTERVAL)).await;
+
+            let present = inspection::members(paths).unwrap_or_default().alive;
+            if present == self.alive && Instant::now() < self.next {
+                continue;
             }
-            inspector.split.look(&paths);
-            inspector
-        });
-        let Ok(looked) = looked.await else { return };
-        inspector = looked;
+            self.alive = present;
+            self.next = Instant::now() + URGENT_INTERVAL;
+
+            if let Some(host) = server_or_rest(paths).await {
+                return host;
+            }
+        }
+    }
+
+    fn look(&mut self, host: &Host) {
+        let Some(config) = host.config_or_warn() else { return };
+        self.next = Instant::now() + interval(config.alerts().after);
+
+        if let Err(cause) = self.inspector.look(&host.paths, config, &self.alive) {
+            debug!("unable to check the Kubernetes cluster: {cause}");
+        }
+        self.inspector.split.look(&host.paths);
     }
 }
 

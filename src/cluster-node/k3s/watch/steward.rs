@@ -4,7 +4,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use log::{info, warn};
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::inspection;
@@ -20,43 +19,62 @@ use k3s_policy::drain::objects::{Pod, ReplicaSet};
 use k3s_policy::drain::requests::{self, Chore};
 use k3s_policy::steward::{Lookup, REST_INTERVAL, Steward, URGENT_INTERVAL};
 use node::files::watch::FileWatch;
-use node::state::config_file;
 use node::supervisor::{self, ActiveState};
-use node::{Paths, clock};
+use node::task::{self, Task};
+use node::{Host, Paths, clock};
 use units::logs::line::stamp;
 
 /// Runs for ever. At rest a server only reads the agent's report, and any other node sleeps.
 pub async fn steward(paths: Paths) {
-    let mut steward = Steward::default();
-    let started = Instant::now();
-    let mut report: Option<FileWatch> = None;
-    loop {
-        match &mut report {
-            Some(report) => drop(timeout(URGENT_INTERVAL, report.changed()).await),
-            None => sleep(URGENT_INTERVAL).await,
-        }
-        let now = started.elapsed();
-        if !inspection::members(&paths).is_some_and(|members| steward.is_due(now, members.alive)) {
-            continue;
-        }
-        // The task `watch` warns of a configuration that cannot be loaded.
-        let Ok(config) = config_file::load(&paths) else { continue };
-        if enabled_role(&config) != Some(Role::Server) {
-            sleep(REST_INTERVAL).await;
-            continue;
-        }
-        // Requests are lost until a server has acted on a failure, so it wakes when the report changes.
-        report.get_or_insert_with(|| FileWatch::new(&[paths.peers_json()]));
+    let task =
+        Stewardship { steward: Steward::default(), started: Instant::now(), due_at: Duration::ZERO, report: None };
+    task::repeat(paths, task).await;
+}
 
-        // kubectl may take many seconds, and the agent's loop shares this thread.
-        let paths = paths.clone();
-        let looked = spawn_blocking(move || {
-            look(&paths, &config, &mut steward, now);
-            steward
-        });
-        let Ok(looked) = looked.await else { return };
-        steward = looked;
+struct Stewardship {
+    steward: Steward,
+    started: Instant,
+    /// When the present look became due, since `started`.
+    due_at: Duration,
+    report: Option<FileWatch>,
+}
+
+impl Task for Stewardship {
+    async fn wait(&mut self, paths: &Paths) -> Host {
+        loop {
+            match &mut self.report {
+                Some(report) => drop(timeout(URGENT_INTERVAL, report.changed()).await),
+                None => sleep(URGENT_INTERVAL).await,
+            }
+
+            self.due_at = self.started.elapsed();
+            if inspection::members(paths).is_some_and(|members| self.steward.is_due(self.due_at, members.alive))
+                && let Some(host) = server_or_rest(paths).await
+            {
+                // Requests are lost until a server has acted on a failure, so it wakes when the report changes.
+                self.report.get_or_insert_with(|| FileWatch::new(&[paths.peers_json()]));
+                return host;
+            }
+        }
     }
+
+    fn look(&mut self, host: &Host) {
+        if let Some(config) = host.config_or_warn() {
+            look(&host.paths, config, &mut self.steward, self.due_at);
+        }
+    }
+}
+
+/// The host, if it is a server. An agent, or a node without k3s, first sleeps for a long interval.
+pub(super) async fn server_or_rest(paths: &Paths) -> Option<Host> {
+    let host = Host::new(paths);
+    if enabled_role(host.config_or_warn()?) == Some(Role::Server) {
+        return Some(host);
+    }
+
+    drop(host);
+    sleep(REST_INTERVAL).await;
+    None
 }
 
 fn look(paths: &Paths, config: &Config, steward: &mut Steward, now: Duration) {

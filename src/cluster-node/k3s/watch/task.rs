@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use log::warn;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::clock;
@@ -14,9 +13,9 @@ use crate::{RunChecks, lease, legacy_starts, restart, transition};
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::renewal::Renewal;
-use node::state::config_file;
 use node::supervisor::ActiveState;
-use node::{Paths, supervisor};
+use node::task::{self, Task};
+use node::{Host, Paths, supervisor};
 
 /// The interval between looks while k3s is stopped or has failed.
 const STOPPED_INTERVAL: Duration = Duration::from_secs(60);
@@ -25,28 +24,41 @@ const TRIAL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs for ever. A warning is logged once, as long as it stays the same.
 pub async fn watch(paths: Paths, checks: RunChecks) {
-    let mut renewal = Renewal::default();
-    let mut interval = SHORT_INTERVAL;
-    let mut logged = None;
-    loop {
-        let _: Result<(), _> = timeout(interval, restart::BEGUN.notified()).await;
-        let config = config_file::or_warn(config_file::load(&paths));
-        let Some((role, config)) = config.as_ref().and_then(enabled_role).zip(config) else {
-            interval = LONG_INTERVAL;
-            continue;
-        };
-        // kubectl may take many seconds, and the agent's loop shares this thread.
-        let paths = paths.clone();
-        let Ok(looked) = spawn_blocking(move || (look(&paths, &config, role, &mut renewal, checks), renewal)).await
-        else {
-            return;
-        };
-        let warning;
-        ((interval, warning), renewal) = looked;
-        if let Some(text) = warning.as_ref().filter(|_| warning != logged) {
+    task::repeat(paths, Watch { checks, renewal: Renewal::default(), interval: SHORT_INTERVAL, logged: None }).await;
+}
+
+struct Watch {
+    checks: RunChecks,
+    renewal: Renewal,
+    /// The time until the next look.
+    interval: Duration,
+    /// The warning of the last look.
+    logged: Option<String>,
+}
+
+impl Task for Watch {
+    async fn wait(&mut self, paths: &Paths) -> Host {
+        loop {
+            let _: Result<(), _> = timeout(self.interval, restart::BEGUN.notified()).await;
+
+            let host = Host::new(paths);
+            if host.config_or_warn().and_then(enabled_role).is_some() {
+                return host;
+            }
+            self.interval = LONG_INTERVAL;
+        }
+    }
+
+    fn look(&mut self, host: &Host) {
+        let Some(config) = host.config_or_warn() else { return };
+        let Some(role) = enabled_role(config) else { return };
+        let (interval, warning) = look(&host.paths, config, role, &mut self.renewal, self.checks);
+
+        if let Some(text) = warning.as_ref().filter(|_| warning != self.logged) {
             warn!("{text}");
         }
-        logged = warning;
+        self.interval = interval;
+        self.logged = warning;
     }
 }
 

@@ -23,13 +23,21 @@ pub struct JsonFile<T> {
     location: Location,
     is_secret: bool,
     is_valid: fn(&T) -> bool,
+    to_text: fn(&T) -> serde_json::Result<String>,
     loss: &'static str,
 }
 
 impl<T: DeserializeOwned + Serialize> JsonFile<T> {
     /// A file below `/var`. `loss` tells the owner what follows from its damage.
     pub const fn new(path: fn(&Paths) -> PathBuf, loss: &'static str) -> Self {
-        JsonFile { path, location: Location::State, is_secret: false, is_valid: |_| true, loss }
+        JsonFile {
+            path,
+            location: Location::State,
+            is_secret: false,
+            is_valid: |_| true,
+            to_text: |value| Ok(serde_json::to_string(value)? + "\n"),
+            loss,
+        }
     }
 
     /// A file below `/run`. Its writer has the value in memory, so it is never set aside.
@@ -47,6 +55,12 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
     #[must_use]
     pub const fn valid_if(self, is_valid: fn(&T) -> bool) -> Self {
         JsonFile { is_valid, ..self }
+    }
+
+    /// Sets the layout of the text, for a file that is not one line with its line feed.
+    #[must_use]
+    pub const fn written_by(self, to_text: fn(&T) -> serde_json::Result<String>) -> Self {
+        JsonFile { to_text, ..self }
     }
 
     /// Where the file is.
@@ -96,7 +110,7 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
             self.read_for_update(paths)?;
         }
 
-        let text = Zeroizing::new(serde_json::to_string(value)? + "\n");
+        let text = Zeroizing::new((self.to_text)(value)?);
         files::replace(&self.path(paths), &text, self.is_secret, self.location)
     }
 

@@ -6,8 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::nftables::Nftables;
 use crate::Paths;
-use crate::files::{self, Location};
+use crate::files;
+use crate::files::json::JsonFile;
 use mesh::firewall::ports::{Ports, Protocol};
+
+const FILE: JsonFile<Status> = JsonFile::<Status>::volatile(Paths::firewall_json)
+    .written_by(|status| Ok(serde_json::to_string_pretty(status)? + "\n"));
 
 /// The state of the firewall.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -41,7 +45,7 @@ pub enum Mesh {
 impl Status {
     /// The status that was written last; `None` if the tables were not loaded, or were removed with the interface.
     pub fn recorded(paths: &Paths) -> Option<Status> {
-        serde_json::from_str(&files::read(&paths.firewall_json()).ok()??).ok()
+        FILE.intact(paths)
     }
 
     /// The recorded status, checked against the kernel if this process may read the tables.
@@ -68,8 +72,7 @@ impl Status {
             log::warn!("unable to use all of {}: {mistake}", paths.node_yaml().display());
         }
         let path = paths.firewall_json();
-        let text = serde_json::to_string_pretty(self).unwrap_or_default() + "\n";
-        if let Err(error) = files::replace(&path, &text, false, Location::Run) {
+        if let Err(error) = FILE.write(paths, self) {
             log::warn!("unable to write {}: {error}; 'node-agent status' does not show the firewall", path.display());
         }
     }

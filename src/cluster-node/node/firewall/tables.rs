@@ -1,14 +1,13 @@
 //! Loads and removes all tables, for `node-agent wg0`.
 
 use std::fs::File;
-use std::os::unix::fs::OpenOptionsExt;
 
 use super::host::host;
 use super::nftables::Nftables;
 use super::plan::{Plan, delete, section};
 use super::status::{Mesh, Status};
 use super::{guests, reserved};
-use crate::{Node, Paths, wg};
+use crate::{Node, Paths, lock, wg};
 use base::logging::reason;
 use config::NodeYaml;
 use mesh::firewall::Host;
@@ -33,9 +32,7 @@ pub fn load(paths: &Paths, node: &Node, file: &NodeYaml) {
 /// Takes the lock that orders the agent's loads and [`remove`]. If that fails, the caller goes on without it: at worst
 /// the tables then outlive the interface.
 pub(super) fn lock(paths: &Paths) -> Option<File> {
-    let path = paths.firewall_json().with_extension("lock");
-    // A user who could open the file could hold the lock.
-    let file = File::options().append(true).create(true).mode(0o600).open(path).ok()?;
+    let file = lock::open_private(&paths.firewall_json().with_extension("lock")).ok()?;
     file.lock().is_ok().then_some(file)
 }
 

@@ -1,32 +1,32 @@
 //! Reads and updates the status document of a machine, which several processes write.
 
-use std::fs::File;
 use std::io;
 
-use crate::Paths;
-use crate::files::{self, Location};
+use crate::files::json::JsonFile;
+use crate::{Paths, lock};
 use base::logging::reason;
 use findings::{Finding, Kind};
 use upkeep::machine_status::ApplianceStatus;
 
+const FILE: JsonFile<ApplianceStatus> =
+    JsonFile::volatile(Paths::appliance_json).written_by(serde_json::to_string_pretty);
+
 /// The document; `None` if this node is not a disk appliance.
 pub fn read(paths: &Paths) -> Option<ApplianceStatus> {
-    serde_json::from_str(&files::read(&paths.appliance_json()).ok()??).ok()
+    FILE.intact(paths)
 }
 
 /// Changes the document under a lock, and creates it if it is missing. An unchanged document is not written.
 pub fn update(paths: &Paths, change: impl FnOnce(&mut ApplianceStatus)) -> io::Result<()> {
-    let path = paths.appliance_json();
-    files::create_parent(&path, Location::Run)?;
-    let lock = File::create(path.with_extension("lock"))?;
-    lock.lock()?;
+    let _lock = lock::take(&FILE.path(paths).with_extension("lock"))?;
+
     let before = read(paths);
     let mut status = before.clone().unwrap_or_default();
     change(&mut status);
     if before.as_ref() == Some(&status) {
         return Ok(());
     }
-    files::replace(&path, &serde_json::to_string_pretty(&status)?, false, Location::Run)
+    FILE.write(paths, &status)
 }
 
 /// Replaces the problems of a kind in the status, and logs the new ones.

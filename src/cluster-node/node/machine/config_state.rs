@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::appliance_status;
 use crate::files::{self, Location};
-use crate::{Failure, Paths};
+use crate::{Failure, Paths, lock};
 use base::logging::reason;
 use findings::Kind;
 use upkeep::settings::change::State;
@@ -29,8 +29,7 @@ impl Lock {
         let directory = directory(paths);
         files::create_parent(&directory, Location::Run)?;
         DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-        let file = File::create(directory.join("lock"))?;
-        file.lock()?;
+        let file = lock::take(&directory.join("lock"))?;
         Ok(Lock { directory, _file: file })
     }
 

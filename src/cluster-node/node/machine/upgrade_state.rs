@@ -1,15 +1,13 @@
 //! Reads and writes what a node stores about upgrades: the baseline of a trial, the ledger, and the schedule.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
 use log::warn;
 use serde::{Deserialize, Serialize};
 
-use crate::Paths;
 use crate::files::json::JsonFile;
-use crate::files::{self, Location};
+use crate::{Paths, lock};
 use findings::Finding;
 use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::scheduler::Scheduler;
@@ -64,10 +62,8 @@ pub fn lost_ledger(paths: &Paths) -> Option<Finding> {
 
 /// Changes the ledger under a lock, and returns the result. An unchanged ledger is not written.
 pub fn update_ledger(paths: &Paths, change: impl FnOnce(&mut OwnLedger)) -> io::Result<Ledger> {
-    let lock = paths.rollout_lock().with_file_name("upgrade-ledger.lock");
-    files::create_parent(&lock, Location::Run)?;
-    let lock = File::create(lock)?;
-    lock.lock()?;
+    let _lock = lock::take(&paths.rollout_lock().with_file_name("upgrade-ledger.lock"))?;
+
     let before = LEDGER.read_for_update(paths)?.map(|stored| stored.state).unwrap_or_default();
     let mut own = before.clone();
     change(&mut own);

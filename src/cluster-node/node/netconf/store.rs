@@ -1,43 +1,36 @@
 //! Reads and writes `/run/cluster-os/network.json` under a lock, which also serialises the changes of the kernel.
 
 use std::fs::File;
-use std::io;
-use std::path::PathBuf;
 
 use log::warn;
 
-use crate::Paths;
-use crate::files::{self, Location};
+use crate::files::json::JsonFile;
+use crate::{Paths, lock};
 use base::logging::reason;
 use upkeep::network::NetworkState;
+
+const FILE: JsonFile<NetworkState> = JsonFile::volatile(Paths::network_json).written_by(serde_json::to_string_pretty);
 
 /// The locked state. No error of the file is fatal: a machine with a full `/run` must still get its address.
 pub struct Store {
     /// The state, with the caller's changes.
     pub state: NetworkState,
     stored: NetworkState,
-    path: PathBuf,
+    paths: Paths,
     _lock: Option<File>,
 }
 
 impl Store {
     /// Waits for the lock, and reads the state.
     pub fn open(paths: &Paths) -> Store {
-        let path = paths.network_json();
-        let lock = || -> io::Result<File> {
-            files::create_parent(&path, Location::Run)?;
-            let file = File::create(path.with_extension("lock"))?;
-            file.lock().map(|()| file)
-        };
-        let lock = lock().ok();
+        let lock = lock::take(&FILE.path(paths).with_extension("lock")).ok();
         let state = Store::read(paths);
-        Store { stored: state.clone(), state, path, _lock: lock }
+        Store { stored: state.clone(), state, paths: paths.clone(), _lock: lock }
     }
 
     /// Reads the state without the lock.
     pub fn read(paths: &Paths) -> NetworkState {
-        let text = files::read(&paths.network_json()).ok().flatten();
-        text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+        FILE.intact(paths).unwrap_or_default()
     }
 
     /// Writes the state if it has changed.
@@ -45,12 +38,11 @@ impl Store {
         if self.state == self.stored {
             return;
         }
-        let text = serde_json::to_string_pretty(&self.state).map_err(io::Error::from);
-        match text.and_then(|text| files::replace(&self.path, &text, false, Location::Run)) {
+        match FILE.write(&self.paths, &self.state) {
             Ok(()) => self.stored.clone_from(&self.state),
             Err(error) => warn!(
                 "unable to write {}: {}; addresses that are no longer wanted stay until a reboot",
-                self.path.display(),
+                FILE.path(&self.paths).display(),
                 reason(&error)
             ),
         }

@@ -1,6 +1,5 @@
 //! The settings, the state and the lock of this node's backups, and the directories of its volumes.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -8,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{config_file, expelled, local_node, node_restore, time_zone};
 use crate::files::{self, json::JsonFile};
 use crate::machine::shared_config;
-use crate::{Paths, clock};
+use crate::{Paths, clock, lock};
 use base::url::redacted;
 use config::backup::Backup;
 use config::disks::LOCAL_PATH_DIRECTORY;
@@ -124,7 +123,7 @@ pub fn lock_path(paths: &Paths) -> PathBuf {
 
 /// Whether a run or a restore is under way.
 pub fn is_running(paths: &Paths) -> bool {
-    File::open(lock_path(paths)).is_ok_and(|lock| lock.try_lock_shared().is_err())
+    lock::is_held(&lock_path(paths))
 }
 
 /// The directory in which k3s creates local volumes.

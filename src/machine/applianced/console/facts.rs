@@ -45,7 +45,7 @@ pub struct Inputs {
 
 impl Inputs {
     pub fn read(paths: &Paths) -> Inputs {
-        let units = supervisor::status().map(|status| status.units).unwrap_or_default().into_iter().map(|unit| {
+        let units = supervisor::units().into_iter().map(|unit| {
             let has_exited = matches!(unit.state, UnitState::Failed | UnitState::Backoff) && unit.last_exit.is_some();
             let last_line = has_exited.then(|| last_log_line(&unit.name)).flatten();
             Unit { name: unit.name, state: unit.state, why: unit.why, last_line }

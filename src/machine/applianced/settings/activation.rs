@@ -89,7 +89,7 @@ impl Awaited {
 pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, awaited: &mut Awaited) -> io::Result<()> {
     let file = NodeYaml::parse(content);
     // A request would also start a unit that the owner's table disables.
-    let table = supervisor::status().map(|status| status.units).unwrap_or_default();
+    let table = supervisor::units();
     let is_disabled =
         |name: &str| table.iter().any(|unit| unit.name == name && unit.reason() == Some(Reason::Disabled));
     let units = |chosen: &[Effect]| -> Vec<&str> {

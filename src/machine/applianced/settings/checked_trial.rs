@@ -17,7 +17,7 @@ use k3s::lease;
 use node::files::{self, Location};
 use node::machine::appliance_status;
 use node::state::config_file;
-use node::supervisor::{self, ActiveState};
+use node::supervisor;
 use node::{Paths, clock};
 use upkeep::checks::Check;
 use upkeep::lease::{Obstacle, Reason, Urgency};
@@ -71,7 +71,7 @@ pub fn prepare(paths: &Paths, state: &State, content: &[u8], is_forced: bool) ->
         && Difference::between(state.effective(), &state.effective_with(content)).effects.contains(&Effect::K3s);
     let Some(config) = config_file::load(paths).ok().filter(|_| restarts_k3s) else { return Ok(None) };
 
-    if is_forced || supervisor::state("k3s") != Some(ActiveState::Active) {
+    if is_forced || !supervisor::is_active("k3s") {
         drop(lease::take(paths, &config, Reason::K3sSettings, Urgency::Overdue));
     } else if lease::await_turn(paths, &config, Reason::K3sSettings)?.stops_api {
         warn!("{}", lease::API_OUTAGE);

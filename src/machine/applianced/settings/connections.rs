@@ -63,7 +63,7 @@ impl Connections {
 
 /// The processes of the connections: dropbear has a child for each.
 fn begun_until(ticks: u64) -> Vec<i32> {
-    let units = supervisor::status().map(|status| status.units).unwrap_or_default();
+    let units = supervisor::units();
     let server = units.iter().find(|unit| unit.name == "ssh").and_then(|unit| unit.pid);
 
     let is_connection = |pid: &i32| {

@@ -12,7 +12,7 @@ use nix::unistd::syncfs;
 
 use super::payload::Payload;
 use base::logging::reason;
-use node::Paths;
+use node::{Paths, lock};
 use upkeep::upgrade::boot_loader::BootLoader;
 use upkeep::upgrade::esp::{ENTRY_DIRECTORY, EspAction, EspFacts, IMAGE_DIRECTORY};
 use upkeep::upgrade::{Version, kernel_arguments, legacy_grub, uki};
@@ -46,8 +46,7 @@ impl Esp {
         let open = || -> io::Result<Esp> {
             let root = paths.resolve(Path::new("/run/cluster-os/esp"));
             fs::create_dir_all(&root)?;
-            let lock = File::create(root.with_extension("lock"))?;
-            lock.lock()?;
+            let lock = lock::take(&root.with_extension("lock"))?;
             let arguments = kernel_arguments::added(&command_line(paths));
             if device.is_dir() {
                 return Ok(Esp { root: device.to_owned(), is_mounted: false, arguments, _lock: lock });

@@ -19,7 +19,7 @@ use config::backup::Destination;
 use config::placeholders;
 use k3s::subprocess;
 use node::state::backup::{self, Settings};
-use node::{Paths, clock, files};
+use node::{Paths, clock, files, run};
 use process::{Ending, MIN_VERSION, OPEN_TIMEOUT, Timeout};
 pub(crate) use process::{Error, Restic};
 use upkeep::backup::copy::{Kind, Snapshot};
@@ -276,7 +276,7 @@ fn dropbearkey(arguments: &[&str], key: &Path) -> Option<String> {
     let mut command = Command::new("dropbearkey");
     command.args(arguments).args([OsStr::new("-f"), key.as_os_str()]);
 
-    let output = subprocess::output(&mut command, "", Instant::now() + OPEN_TIMEOUT);
+    let output = run::output(&mut command, "", Instant::now() + OPEN_TIMEOUT);
     let output = output.inspect_err(|error| warn!("unable to run dropbearkey: {}", reason(error))).ok()??;
     output.status.success().then_some(output.out)
 }

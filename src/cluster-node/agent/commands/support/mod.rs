@@ -20,9 +20,8 @@ use base::logging::reason;
 use base::render::size;
 use base::text;
 use config::{Config, NodeYaml};
-use k3s::subprocess;
 use node::state::config_file;
-use node::{Failure, Paths, clock, files, print_text, underlay};
+use node::{Failure, Paths, clock, files, print_text, run, underlay};
 use redactor::Redactor;
 use secrets::COMMAND_TIMEOUT;
 
@@ -176,7 +175,7 @@ fn commands(paths: &Paths, runs_k3s: bool) -> Vec<Entry> {
         if is_own && root != Path::new("/") {
             command.arg("--root").arg(&root);
         }
-        let content = match subprocess::output(command.args(arguments), "", Instant::now() + COMMAND_TIMEOUT) {
+        let content = match run::output(command.args(arguments), "", Instant::now() + COMMAND_TIMEOUT) {
             Ok(Some(output)) if output.status.success() => output.out + &output.err,
             Ok(Some(output)) => format!("{}{}{}\n", output.out, output.err, output.status),
             Ok(None) => format!("no answer within {} s\n", COMMAND_TIMEOUT.as_secs()),

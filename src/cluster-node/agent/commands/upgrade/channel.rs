@@ -14,13 +14,12 @@ use crate::upgrade::task::SCHEDULED_VARIABLE;
 use base::logging::reason;
 use cluster::clocks::Source;
 use k3s::lease;
-use node::files::{self, Location};
 use node::machine::image::NOT_AN_APPLIANCE;
 use node::machine::upgrade_state;
 use node::probe::peer_clocks;
 use node::report::Document;
 use node::state::config_file;
-use node::{Failure, Paths, clock, runtime};
+use node::{Failure, Paths, clock, lock, runtime};
 use upkeep::lease::{Reason, Urgency};
 use upkeep::upgrade::channel::Listing;
 use upkeep::upgrade::ledger::Ledger;
@@ -42,8 +41,7 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
         return Err(failed(NOT_AN_APPLIANCE));
     }
     let path = paths.rollout_lock().with_file_name("upgrade-channel.lock");
-    let single = files::create_parent(&path, Location::Run).and_then(|()| File::create(&path));
-    let single = single.map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
+    let single = lock::open(&path).map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
     single.try_lock().map_err(|_| failed("the same command runs already; see 'initctl logs node-agent'"))?;
     // The rollout lock is held from one turn to the next.
     let mut scheduler = upgrade_state::scheduler(paths);

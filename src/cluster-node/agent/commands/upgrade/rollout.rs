@@ -2,7 +2,7 @@
 //! [`upkeep::upgrade::rollout`] decides the order, and [`Coordinator`] each step. A channel uses the same [`Rollout`].
 
 use std::ffi::OsString;
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -13,10 +13,9 @@ use crate::upgrade::reboot::drain_and_reboot;
 use crate::upgrade::source::{Source, UpgradeFile};
 use base::logging::reason;
 use k3s::lease;
-use node::files::{self, Location};
 use node::http::{Route, is_proxied, server};
 use node::machine::{appliance_status, upgrade_state};
-use node::{Failure, Paths, clock, print_text};
+use node::{Failure, Paths, clock, lock, print_text};
 use upkeep::lease::{Obstacle, Quorum, Reason, Urgency};
 use upkeep::upgrade::Version;
 use upkeep::upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, MAX_STOP_TIME};
@@ -66,19 +65,13 @@ fn print_line(text: &str) -> Result<(), Failure> {
 /// Takes the rollout lock, which is held until the file is closed. Other nodes see it in this node's report.
 pub(super) fn lock(paths: &Paths) -> Result<File, Failure> {
     let path = paths.rollout_lock();
-    let file = files::create_parent(&path, Location::Run).and_then(|()| File::create(&path));
-    let file = file.map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
-    let started = Instant::now();
-    loop {
-        match file.try_lock() {
-            Ok(()) => return Ok(file),
-            // The agent holds a shared lock for a moment while it answers another node's query.
-            Err(TryLockError::WouldBlock) if started.elapsed() < Duration::from_secs(1) => {
-                sleep(Duration::from_millis(50));
-            }
-            Err(TryLockError::WouldBlock) => return Err(failed("the same command runs on this node already")),
-            Err(TryLockError::Error(error)) => return Err(failed(&reason(&error))),
-        }
+    let file = lock::open(&path).map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
+
+    // The agent holds a shared lock for a moment while it answers another node's query.
+    match lock::take_within(&file, Duration::from_secs(1)) {
+        Ok(true) => Ok(file),
+        Ok(false) => Err(failed("the same command runs on this node already")),
+        Err(error) => Err(failed(&reason(&error))),
     }
 }
 

@@ -1,0 +1,27 @@
+//! Repeats the blocking work of a task of `node-agent start`.
+
+use tokio::task::spawn_blocking;
+
+use crate::{Host, Paths};
+
+/// A task that waits on the thread of the agent's loop, and works on another one. At rest it has no thread.
+pub trait Task: Send + 'static {
+    /// Waits until the next look is due, and makes the [`Host`] for it. It must not block.
+    fn wait(&mut self, paths: &Paths) -> impl Future<Output = Host> + Send;
+
+    /// Does the work. It may block for many seconds, as kubectl does.
+    fn look(&mut self, host: &Host);
+}
+
+/// Runs the task for ever, or until the runtime shuts down.
+pub async fn repeat(paths: Paths, mut task: impl Task) {
+    loop {
+        let host = task.wait(&paths).await;
+        let looked = spawn_blocking(move || {
+            task.look(&host);
+            task
+        });
+        let Ok(looked) = looked.await else { return };
+        task = looked;
+    }
+}
