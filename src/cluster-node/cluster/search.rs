@@ -72,7 +72,7 @@ pub struct Search {
 
 impl Search {
     /// The address that the node `own` has to try at `now`: the one that was tried longest ago. `None` if it is too
-    /// early, or if none is `lost`. `nodes` is the number of nodes that see each other, with this one. `now` is in
+    /// early, or if none is `lost`. `nodes` is the number of nodes that see each other, with this one. `now` has
     /// whole seconds.
     pub fn next(&mut self, own: &str, lost: &[String], nodes: usize, now: Time) -> Option<String> {
         self.asked.retain(|address, _| lost.contains(address));

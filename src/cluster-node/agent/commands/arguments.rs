@@ -10,7 +10,7 @@ use super::groups::GROUPS;
 use super::guest::GuestArgs;
 use cli::help::{self, ExitCodes, Shell};
 use cli::{Invocation, lossy_text, seconds_or};
-use node::{EXIT_USAGE, Failure};
+use node::{Failure};
 use upkeep::settings::change::CONFIRM_TIMEOUT_SECONDS;
 use upkeep::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
 
@@ -757,7 +757,7 @@ mod tests {
 
     #[test]
     fn released_command_lines_keep_their_meaning() {
-        let table = kit::command_line::meanings(&golden("command-lines/node-agent.txt"), |line| parse(words(line)));
+        let table = kit::command_line::meanings(&golden("command-lines/node-agent.txt"), |line| parse(words(line)).map_err(String::from));
         assert_golden("command-lines/node-agent.txt", &table);
     }
 }

@@ -253,7 +253,7 @@ mod tests {
             ("[\"c2VjcmV0\"]", "key 1: 6 bytes, not 16, 24 or 32"),
             (&format!("[\"{key}\", \"!\"]"), "key 2: not base64"),
         ] {
-            assert_eq!(parse(text), Err(message.to_owned()), "{text}");
+            assert_eq!(parse(text), Err(message.into()), "{text}");
         }
     }
 }

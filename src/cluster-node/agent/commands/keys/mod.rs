@@ -186,7 +186,7 @@ impl Session {
     }
 
     /// Waits until `ready` accepts the state of the cluster. The error is the reason why it did not in time.
-    fn wait(&mut self, ready: impl Fn(&KeyDistribution) -> base::Result<(), Obstacle>) -> Result<()> {
+    fn wait(&mut self, ready: impl Fn(&KeyDistribution) -> Result<(), Obstacle>) -> base::Result<()> {
         let started = Instant::now();
         loop {
             let (cause, timeout) = match self.census().map(|(census, _)| ready(&census)) {
