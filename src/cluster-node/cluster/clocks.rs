@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 /// The UDP port on which a node answers, on its mesh address. Nodes of older versions do not answer, and do not count.
 pub const PORT: u16 = 7123;
@@ -174,7 +174,7 @@ impl Comparison {
             let difference = difference(self.own, best);
             let message =
                 format!("the clock of this node is {difference} that of {name}; check this host's time server");
-            return Some(Finding::warning(Kind::Clock, message).with_key("offset"));
+            return Some(Finding::from_message(Severity::Warning, Kind::Clock, "offset", message));
         }
         let others: Vec<_> = self.peers.iter().filter(|(_, reading)| differs(reading)).collect();
         let ((name, reading), rest) = others.split_first()?;
@@ -184,7 +184,7 @@ impl Comparison {
         let difference = difference(*reading, self.own);
         let message =
             format!("the clock of {name} is {difference} that of this node; check the time server there{more}");
-        Some(Finding::note(Kind::Clock, message).with_key("peers"))
+        Some(Finding::from_message(Severity::Note, Kind::Clock, "peers", message))
     }
 }
 

@@ -77,8 +77,8 @@ impl Boots {
                 lines => (format!("its kernel crashed: {}", lines.join(" | ")), "test its memory, and upgrade it"),
             };
             let text = format!("this node booted at {} without a shutdown: {cause}", date(at));
-            let event = Finding::event(Kind::Crash, &crash.next_boot, text);
-            (now.abs_diff(at) <= LISTED_SECS).then(|| event.with_remedy(format!("if that happens again, {remedy}")))
+            let remedy = format!("if that happens again, {remedy}");
+            (now.abs_diff(at) <= LISTED_SECS).then(|| Finding::event(Kind::Crash, &crash.next_boot, text, remedy))
         };
         self.crashes.iter().filter_map(finding).collect()
     }

@@ -1,6 +1,6 @@
 //! Judges whether a node reaches its peers.
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Severity};
 use crate::kind::Kind;
 
 /// What a node with an interface knows of the other members, by their names.
@@ -31,8 +31,8 @@ impl Connection {
     fn without_tunnels(&self) -> Option<Finding> {
         (!self.alive.is_empty() && self.connected == 0).then(|| {
             let why = self.reason.as_deref().unwrap_or("is udp open between the nodes?");
-            let message = format!("no tunnel to any of {} peers; {why}", self.alive.len());
-            Finding::error(Kind::Tunnel, message).with_key("").with_peers(self.alive.clone())
+            let text = format!("no tunnel to any of {} peers", self.alive.len());
+            Finding::error(Kind::Tunnel, "", text, format!("{why}")).with_peers(self.alive.clone())
         })
     }
 
@@ -45,7 +45,7 @@ impl Connection {
                     self.asking.join(", ")
                 ),
             };
-            Finding::error(Kind::Mesh, message).with_key("alone").with_peers(self.missing.clone())
+            Finding::from_message(Severity::Error, Kind::Mesh, "alone", message).with_peers(self.missing.clone())
         })
     }
 
@@ -53,6 +53,6 @@ impl Connection {
         let (_, why) = self.cut_off.first()?;
         let names: Vec<String> = self.cut_off.iter().map(|(name, _)| name.clone()).collect();
         let message = format!("no path to {}: {why}", names.join(", "));
-        Some(Finding::error(Kind::Tunnel, message).with_key("paths").with_peers(names))
+        Some(Finding::from_message(Severity::Error, Kind::Tunnel, "paths", message).with_peers(names))
     }
 }

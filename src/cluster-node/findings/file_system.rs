@@ -40,30 +40,26 @@ impl FileSystem {
         let mut all = Vec::new();
 
         if self.is_read_only {
-            let message = format!(
-                "{} is read-only; 'dmesg' on the host shows errors of its disk: repair that, and mount it writable again",
-                self.point
-            );
-            all.push(Finding { severity, ..Finding::warning(Kind::Storage, message).with_key(&self.point) });
+            let text = format!("{} is read-only", self.point);
+            let remedy = "'dmesg' on the host shows errors of its disk: repair that, and mount it writable again";
+            all.push(Finding::new(severity, Kind::Storage, &self.point, text, remedy));
         }
         if self.total_inodes > 0 && self.used_inodes >= self.total_inodes {
-            let message = format!("the disk of {top} has no inodes left, so no file can be made; delete files there");
-            all.push(Finding { severity, ..Finding::warning(Kind::Storage, message).with_key(&inodes_key) });
+            let text = format!("the disk of {top} has no inodes left, so no file can be made");
+            all.push(Finding::new(severity, Kind::Storage, &inodes_key, text, "delete files there"));
         }
 
         if inodes > MAX_USED_PERCENT {
-            let message = format!(
-                "the disk of {top} uses {inodes} % of its inodes; delete files there: 'find {top} -xdev -type d -size +64k' \
-                 shows the directories with many"
-            );
-            all.push(Finding::warning(Kind::DiskFull, message).with_key(inodes_key));
+            let text = format!("the disk of {top} uses {inodes} % of its inodes");
+            let remedy =
+                format!("delete files there: 'find {top} -xdev -type d -size +64k' shows the directories with many");
+            all.push(Finding::warning(Kind::DiskFull, inodes_key, text, remedy));
         }
         if space > MAX_USED_PERCENT {
             let total = size::format(self.total_bytes);
-            let message = format!(
-                "the disk of {top} is {space} % full, of {total}; delete files there: 'du -xh -d 3 {top}' shows the large ones"
-            );
-            all.push(Finding::warning(Kind::DiskFull, message).with_key(&self.point));
+            let text = format!("the disk of {top} is {space} % full, of {total}");
+            let remedy = format!("delete files there: 'du -xh -d 3 {top}' shows the large ones");
+            all.push(Finding::warning(Kind::DiskFull, &self.point, text, remedy));
         }
         all
     }

@@ -1,11 +1,12 @@
 //! One finding, and its JSON.
 
-use std::fmt;
+use std::fmt::{self, Display};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::kind::Kind;
+use crate::legacy_key;
 use base::text::printable;
 
 /// The length limit of a key. Nodes of 0.2.0 cut a longer one.
@@ -65,45 +66,52 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn new(kind: Kind, severity: Severity, message: &str) -> Finding {
-        let (text, remedy) = message.split_once(SEPARATOR).unwrap_or((message, ""));
-        let key = key_of(text);
-        let text = text.to_owned();
-        let remedy = remedy.to_owned();
-        let is_cluster_wide = kind.is_of_kubernetes();
-        Finding { kind, key, severity, text, remedy, is_event: false, is_cluster_wide, peers: Vec::new() }
+    /// Mutes and alerts are stored by `kind` and `key`, so a released key never changes. `remedy` may be empty.
+    pub fn new(
+        severity: Severity,
+        kind: Kind,
+        key: impl AsRef<str>,
+        text: impl Display,
+        remedy: impl Display,
+    ) -> Finding {
+        Finding {
+            is_cluster_wide: kind.is_of_kubernetes(),
+            kind,
+            key: short_key(key.as_ref()),
+            severity,
+            text: text.to_string(),
+            remedy: remedy.to_string(),
+            is_event: false,
+            peers: Vec::new(),
+        }
     }
 
-    /// A [`Severity::Error`] with the message `TEXT; REMEDY`. Its key is the start of the text, without numbers.
-    pub fn error(kind: Kind, message: impl AsRef<str>) -> Finding {
-        Finding::new(kind, Severity::Error, message.as_ref())
+    /// A [`Severity::Error`].
+    pub fn error(kind: Kind, key: impl AsRef<str>, text: impl Display, remedy: impl Display) -> Finding {
+        Finding::new(Severity::Error, kind, key, text, remedy)
     }
 
-    /// The same for a [`Severity::Warning`].
-    pub fn warning(kind: Kind, message: impl AsRef<str>) -> Finding {
-        Finding::new(kind, Severity::Warning, message.as_ref())
+    /// A [`Severity::Warning`].
+    pub fn warning(kind: Kind, key: impl AsRef<str>, text: impl Display, remedy: impl Display) -> Finding {
+        Finding::new(Severity::Warning, kind, key, text, remedy)
     }
 
-    /// The same for a [`Severity::Note`].
-    pub fn note(kind: Kind, message: impl AsRef<str>) -> Finding {
-        Finding::new(kind, Severity::Note, message.as_ref())
+    /// A [`Severity::Note`].
+    pub fn note(kind: Kind, key: impl AsRef<str>, text: impl Display, remedy: impl Display) -> Finding {
+        Finding::new(Severity::Note, kind, key, text, remedy)
     }
 
     /// An event, which the node lists for a day or longer, also after a reboot. Each occurrence needs its own key.
-    pub fn event(kind: Kind, key: impl AsRef<str>, message: impl AsRef<str>) -> Finding {
-        Finding { is_event: true, ..Finding::warning(kind, message).with_key(key) }
+    pub fn event(kind: Kind, key: impl AsRef<str>, text: impl Display, remedy: impl Display) -> Finding {
+        Finding { is_event: true, ..Finding::warning(kind, key, text, remedy) }
     }
 
-    /// Sets the key.
-    #[must_use]
-    pub fn with_key(self, key: impl AsRef<str>) -> Finding {
-        Finding { key: short_key(key.as_ref()), ..self }
-    }
-
-    /// Makes the whole message the text, and adds a remedy. This suits a text that quotes another program.
-    #[must_use]
-    pub fn with_remedy(self, remedy: impl Into<String>) -> Finding {
-        Finding { text: self.to_string(), remedy: remedy.into(), ..self }
+    /// For a message that is worded elsewhere, or that quotes an error which may bring its own remedy. The remedy is
+    /// what follows the first `"; "`.
+    pub fn from_message(severity: Severity, kind: Kind, key: impl AsRef<str>, message: impl Display) -> Finding {
+        let message = message.to_string();
+        let (text, remedy) = split(&message);
+        Finding::new(severity, kind, key, text, remedy)
     }
 
     /// Sets [`Finding::peers`].
@@ -139,19 +147,16 @@ impl Finding {
     }
 }
 
-impl fmt::Display for Finding {
+impl Display for Finding {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let separator = if self.remedy.is_empty() { "" } else { SEPARATOR };
         write!(out, "{}{separator}{}", self.text, self.remedy)
     }
 }
 
-/// What follows a colon is a cause, which may change while the fault stays. So may a count or a duration.
-fn key_of(text: &str) -> String {
-    let start = text.split(": ").next().unwrap_or_default();
-    let words =
-        start.split([' ', ',', '(', ')', '\'']).filter(|word| word.starts_with(|it: char| !it.is_ascii_digit()));
-    short_key(&words.collect::<Vec<_>>().join("-"))
+/// The text and the remedy of a message.
+pub(crate) fn split(message: &str) -> (&str, &str) {
+    message.split_once(SEPARATOR).unwrap_or((message, ""))
 }
 
 /// `key` within [`MAX_KEY_CHARS`]. A longer one ends in a digest, so that different keys stay different.
@@ -204,7 +209,7 @@ impl From<Finding> for Json {
 
 impl From<Json> for Finding {
     fn from(Json { kind, key, severity, is_event, is_cluster_wide, text, remedy, peers }: Json) -> Finding {
-        let mut finding = Finding { is_event, is_cluster_wide, peers, ..Finding::new(kind, severity, &text) };
+        let mut finding = Finding { is_event, is_cluster_wide, peers, ..legacy_key::finding(severity, kind, &text) };
         finding.key = key.unwrap_or(finding.key);
 
         if let Some(remedy) = remedy
@@ -219,33 +224,23 @@ impl From<Json> for Finding {
 
 #[cfg(test)]
 mod tests {
-    use super::{Finding, Kind, MAX_KEY_CHARS, MAX_MESSAGE_BYTES};
-
-    #[test]
-    fn a_key_outlasts_a_change_of_the_cause_and_tells_two_subjects_apart() {
-        let key = |message: &str| Finding::warning(Kind::DataDisks, message).key;
-        assert_eq!(key("/data1 is gone for 20s: EIO; wait"), key("/data1 is gone for 3m: ENODEV; look"));
-        assert_ne!(key("/data1 is gone"), key("/data2 is gone"));
-
-        let [one, other] = ["a", "b"].map(|end| key(&("x".repeat(300) + end)));
-        assert!(one != other && one.len() == MAX_KEY_CHARS);
-    }
+    use super::{Finding, Kind, MAX_MESSAGE_BYTES};
 
     #[test]
     fn a_long_text_leaves_the_remedy_whole() {
-        let finding = Finding::error(Kind::Unit, "🚀; \n".repeat(999)).with_remedy("see its log").sanitized();
+        let finding = Finding::error(Kind::Unit, "web", "🚀; \n".repeat(999), "see its log").sanitized();
         assert!(finding.text.len() < MAX_MESSAGE_BYTES && finding.to_string().ends_with("...; see its log"));
         assert_eq!(finding.clone().sanitized(), finding);
     }
 
     #[test]
     fn the_json_has_the_whole_message_as_its_text() {
-        let finding = Finding::error(Kind::Unit, "a; b").with_remedy("c");
+        let finding = Finding::error(Kind::Unit, "a", "a; b", "c");
         let json = serde_json::to_value(&finding).unwrap();
         assert_eq!((json["text"].as_str(), json["remedy"].as_str()), (Some("a; b; c"), Some("c")));
         assert_eq!(serde_json::from_value::<Finding>(json).unwrap(), finding);
 
         let released = serde_json::from_str::<Finding>(r#"{"kind": "disk_full", "key": "/var", "text": "a; b"}"#);
-        assert_eq!(released.unwrap(), Finding::warning(Kind::DiskFull, "a; b").with_key("/var"));
+        assert_eq!(released.unwrap(), Finding::warning(Kind::DiskFull, "/var", "a", "b"));
     }
 }

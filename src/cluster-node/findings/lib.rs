@@ -11,6 +11,7 @@ pub mod connection;
 pub mod file_system;
 mod finding;
 mod kind;
+pub mod legacy_key;
 mod list;
 pub mod unit;
 

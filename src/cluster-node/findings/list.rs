@@ -5,8 +5,9 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-use crate::finding::{Finding, short_key};
+use crate::finding::{Finding, Severity, short_key};
 use crate::kind::Kind;
+use crate::legacy_key;
 
 /// The findings of one node: the errors, and then the others. Kind and key identify each.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -126,8 +127,10 @@ impl From<Json> for Findings {
             return Findings(findings);
         }
 
-        let errors = trouble.iter().map(|message| Finding::error(Kind::Mesh, message));
-        errors.chain(warnings.iter().map(|message| Finding::warning(Kind::Mesh, message))).collect()
+        let errors = trouble.iter().map(|message| legacy_key::finding(Severity::Error, Kind::Mesh, message));
+        errors
+            .chain(warnings.iter().map(|message| legacy_key::finding(Severity::Warning, Kind::Mesh, message)))
+            .collect()
     }
 }
 
@@ -137,15 +140,15 @@ mod tests {
 
     #[test]
     fn only_errors_fail_the_check_and_no_finding_hides_another() {
-        let mut all = Findings::from_iter([Finding::warning(Kind::Workload, "down")]);
+        let mut all = Findings::from_iter([Finding::warning(Kind::Workload, "down", "down", "")]);
         assert_eq!(all.problem(), None);
 
-        all.extend(["a: tab", "a: colon", "a: tab"].map(|message| Finding::error(Kind::Config, message)));
-        all.push(Finding::error(Kind::Mesh, "no wg0"));
+        all.extend(["a: tab", "a: colon", "a: tab"].map(|message| Finding::error(Kind::Config, "a", message, "")));
+        all.push(Finding::error(Kind::Mesh, "no-wg0", "no wg0", ""));
         assert_eq!(all.problem().unwrap(), "this machine is not healthy: a: tab; also: a: colon");
         assert_eq!(all.iter().map(|it| it.key.as_str()).collect::<Vec<_>>(), ["a", "a-2", "no-wg0", "down"]);
 
-        all.extend(["a: colon", "a: quote"].map(|message| Finding::error(Kind::Config, message)));
+        all.extend(["a: colon", "a: quote"].map(|message| Finding::error(Kind::Config, "a", message, "")));
         assert_eq!(all.errors().map(|it| it.key.as_str()).collect::<Vec<_>>(), ["a", "a-2", "no-wg0", "a-3"]);
     }
 

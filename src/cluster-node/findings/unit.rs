@@ -37,7 +37,7 @@ pub fn finding(unit: &UnitStatus, now_ms: u64) -> Option<Finding> {
 
 fn fault(kind: Kind, name: &str, text: String, why: Option<&str>) -> Finding {
     let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-    Finding::warning(kind, text + &why).with_key(name).with_remedy(format!("see 'initctl logs {name}'"))
+    Finding::warning(kind, name, text + &why, format!("see 'initctl logs {name}'"))
 }
 
 /// The content of `failed-jobs.json`: the cause of each failure, by the name of the job. PID 1 forgets it at a reboot.

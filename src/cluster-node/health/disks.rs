@@ -10,7 +10,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 
 use config::Config;
 use findings::file_system::{FileSystem, STATE_DIRECTORY};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use node::Paths;
 use node::machine::disk_facts;
 use node::state::stored::{SMART, SMART_STATUS};
@@ -69,7 +69,7 @@ pub(crate) fn file_systems(paths: &Paths, config: Option<&Config>) -> Vec<Findin
     // A machine knows more about its data partition.
     if let Some(message) = disk_facts::trouble(paths) {
         all.retain(|finding| finding.kind != Kind::Storage || finding.key != STATE_DIRECTORY);
-        all.insert(0, Finding::error(Kind::Storage, message).with_key(STATE_DIRECTORY));
+        all.insert(0, Finding::from_message(Severity::Error, Kind::Storage, STATE_DIRECTORY, message));
     }
     all
 }

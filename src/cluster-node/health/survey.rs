@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::{clocks, sources};
 use base::text::printable;
 use config::Config;
-use findings::{Finding, Findings, Kind};
+use findings::{Finding, Findings, Kind, Severity};
 use k3s::inspection::{self, Inspection};
 use k3s_policy::condition::Condition;
 use node::health::current::current_report;
@@ -92,7 +92,7 @@ impl Survey {
     pub(crate) fn without_kubernetes(paths: &Paths, config: Result<&Config, &Failure>) -> Survey {
         let mut findings = sources::local(paths, config.ok());
         let mut report = current_report(paths, clock::now());
-        let failed = |kind, failure: &Failure| Finding::error(kind, &failure.text).with_key("");
+        let failed = |kind, failure: &Failure| Finding::from_message(Severity::Error, kind, "", &failure.text);
         findings.extend(report.as_ref().err().map(|failure| failed(Kind::Agent, failure)));
         findings.extend(config.err().map(|failure| failed(Kind::InvalidConfig, failure)));
 
@@ -120,7 +120,8 @@ impl Survey {
 
         if depth == Depth::Status || self.findings.iter().any(|finding| finding.kind == Kind::Clock) {
             let obstacle = config.and_then(|config| k3s::clock_obstacle(paths, config));
-            self.findings.extend(obstacle.map(|message| Finding::error(Kind::K3s, message).with_key("clock")));
+            self.findings
+                .extend(obstacle.map(|message| Finding::from_message(Severity::Error, Kind::K3s, "clock", message)));
         }
     }
 
@@ -165,12 +166,12 @@ mod tests {
         let add = |finding| appliance_status::update(&paths, |status| status.problems.push(finding)).unwrap();
         let check = || Survey::take(&paths, Ok(&Config::default()), Depth::Check).check().unwrap_err();
 
-        add(Finding::warning(Kind::Clock, "late"));
+        add(Finding::warning(Kind::Clock, "late", "late", ""));
         let text = check().text;
         assert!(text.ends_with("the node is not up: 'initctl status' says why; warning: late"), "{text}");
 
-        add(Finding::error(Kind::Config, "a tab"));
-        add(Finding::error(Kind::Network, "no route"));
+        add(Finding::error(Kind::Config, "a-tab", "a tab", ""));
+        add(Finding::error(Kind::Network, "no-route", "no route", ""));
         let expected = "this machine is not healthy: a tab; also: no route; warning: late";
         assert_eq!((check().code, &*check().text), (1, expected));
         fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();

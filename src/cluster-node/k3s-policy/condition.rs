@@ -101,8 +101,8 @@ impl Condition {
     /// The same as a finding. All agents share the one about their servers.
     pub fn finding(&self) -> Option<Finding> {
         let text = format!("in Kubernetes this node is {}", self.problem()?);
-        let finding = Finding::error(Kind::K3s, text).with_remedy("see 'initctl logs k3s'");
-        Some(if self.lacks_api { finding.with_key("servers").cluster_wide() } else { finding.with_key("") })
+        let finding = |key| Finding::error(Kind::K3s, key, &text, "see 'initctl logs k3s'");
+        Some(if self.lacks_api { finding("servers").cluster_wide() } else { finding("") })
     }
 
     /// The state for `node-agent status`.

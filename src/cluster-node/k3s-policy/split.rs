@@ -56,8 +56,7 @@ pub fn finding((name, own): (&str, &Authority), (other, theirs): (&str, &Authori
     let remedy = "give up one of them, usually the newer; on each of its servers, type: initctl stop k3s-pods --wait \
                   && cd /var/lib/rancher/k3s && mv server/db server/tls server/cred agent/server-ca.crt \
                   $(mktemp -d -p .); then on each: initctl start k3s-pods";
-    (!own.is_same(theirs))
-        .then(|| Finding::warning(Kind::K3s, text).with_key("split").with_remedy(remedy).cluster_wide())
+    (!own.is_same(theirs)).then(|| Finding::warning(Kind::K3s, "split", text, remedy).cluster_wide())
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use super::drain::placement::matches;
 use super::inspection::focus::{Focus, Selection};
 use super::rename::split_id;
 use super::steward::{OUT_OF_SERVICE, UNTIL_READY};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 /// The label of the pods that ServiceLB creates for a Service.
 const SERVICE_LB_LABEL: &str = "svccontroller.k3s.cattle.io/svcname";
@@ -63,7 +63,9 @@ pub struct OwnPort {
 pub fn of(objects: &Objects, members: &Members, ports: &[OwnPort]) -> Vec<Finding> {
     let mut all = Vec::from_iter(etcd(&objects.nodes, members));
     let mut add = |topic: &str, name: &str, message: Option<String>| {
-        all.extend(message.map(|it| Finding::warning(Kind::Kubernetes, it).with_key(format!("{topic}/{name}"))));
+        all.extend(
+            message.map(|it| Finding::from_message(Severity::Warning, Kind::Kubernetes, format!("{topic}/{name}"), it)),
+        );
     };
 
     for node in &objects.nodes {
@@ -123,7 +125,7 @@ fn etcd(nodes: &[Node], members: &Members) -> Option<Finding> {
         let text = format!("one more failure stops Kubernetes: etcd needs {quorum} of its {all} servers, and has {up}");
         // In a rolling reboot some server is always down, but none for long.
         let key = down.iter().fold("spare".to_owned(), |key, name| format!("{key}/{name}"));
-        Finding::warning(Kind::Etcd, text).with_key(key).with_remedy(remedy)
+        Finding::warning(Kind::Etcd, key, text, remedy)
     })
 }
 

@@ -9,7 +9,7 @@ use crate::k3s_binary;
 use crate::plan::Plan;
 use base::logging::reason;
 use config::{Config, Platform};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use k3s_policy::Role;
 use node::files::{self, Location};
 use node::state::config_file;
@@ -28,7 +28,17 @@ pub fn enable(paths: &Paths, config: &Config) {
     }
 
     let cause = check(paths, config, role).and_then(|()| switch_on(paths)).err();
-    publish(paths, cause.map(|cause| Finding::warning(Kind::K3s, format!("roles.k3s has no effect: {cause}"))));
+    publish(
+        paths,
+        cause.map(|cause| {
+            Finding::from_message(
+                Severity::Warning,
+                Kind::K3s,
+                "roles.k3s-has-no-effect",
+                format!("roles.k3s has no effect: {cause}"),
+            )
+        }),
+    );
 }
 
 /// Fails with the cause and the remedy if k3s cannot run here.

@@ -120,5 +120,5 @@ pub fn restart_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> 
         }
         None => format!("k3s does not work since its restart for {purpose}, so the other nodes postpone theirs"),
     };
-    vec![Finding::warning(Kind::K3s, text).with_key("restart").with_remedy("see 'initctl logs k3s'")]
+    vec![Finding::warning(Kind::K3s, "restart", text, "see 'initctl logs k3s'")]
 }

@@ -153,18 +153,18 @@ pub fn setup_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let mut found = Vec::new();
 
     if UNCHECKED.intact(paths) == Some(true) {
-        let text =
-            "k3s has started unchecked, because its data had no record of the version that last ran; it has one now";
-        found.push(Finding::note(Kind::K3sBinary, text).with_key("unchecked"));
+        let text = "k3s has started unchecked, because its data had no record of the version that last ran";
+        found.push(Finding::note(Kind::K3sBinary, "unchecked", text, "it has one now"));
     }
     if let Some((own, server)) = skew(paths) {
-        let text = format!("k3s {own} is too new for a server that runs {server}; upgrade each server");
-        found.push(Finding::warning(Kind::K3sBinary, text).with_key("skew"));
+        let text = format!("k3s {own} is too new for a server that runs {server}");
+        found.push(Finding::warning(Kind::K3sBinary, "skew", text, "upgrade each server"));
     }
     if Setup::new(None, extra(config, role)).flannel_external_ip && !plan::ignored(config).contains(FLANNEL_EXTERNAL_IP)
     {
-        let text = format!("k3s.server.{FLANNEL_EXTERNAL_IP} {FLANNEL_HARM}; remove it, or add it to k3s.ignore");
-        found.push(Finding::warning(Kind::Config, text).with_key(FLANNEL_EXTERNAL_IP));
+        let text = format!("k3s.server.{FLANNEL_EXTERNAL_IP} {FLANNEL_HARM}");
+        let remedy = "remove it, or add it to k3s.ignore";
+        found.push(Finding::warning(Kind::Config, FLANNEL_EXTERNAL_IP, text, remedy));
     }
     found
 }

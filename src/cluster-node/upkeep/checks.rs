@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use findings::{Finding, Findings, Kind};
+use findings::{Finding, Findings, Kind, Severity};
 use units::control::status::UnitStatus;
 use units::unit::UnitState::{self, Backoff, Done, Off, Skipped, Up, Waiting};
 
@@ -97,17 +97,15 @@ fn unit_result(unit: &UnitStatus, findings: &Findings) -> Result<(), Finding> {
     let text = |why: Option<&str>| {
         format!("the unit {name} is {}{}", describe(unit.state), why.map(|why| format!(": {why}")).unwrap_or_default())
     };
-    let finding = match unit.state {
+    let (severity, text) = match unit.state {
         Up | Done => return Ok(()),
         // Another unit has the fault.
-        Waiting => {
-            Finding::note(Kind::Unit, format!("the unit {name} is {}", unit.why.as_deref().unwrap_or("waiting")))
-        }
+        Waiting => (Severity::Note, format!("the unit {name} is {}", unit.why.as_deref().unwrap_or("waiting"))),
         // The unit's own text has a countdown, and a trial would store each new text.
-        Backoff => Finding::warning(Kind::Unit, text(unit.history.last().and_then(|entry| entry.why.as_deref()))),
-        _ => Finding::warning(Kind::Unit, text(unit.why.as_deref())),
+        Backoff => (Severity::Warning, text(unit.history.last().and_then(|entry| entry.why.as_deref()))),
+        _ => (Severity::Warning, text(unit.why.as_deref())),
     };
-    Err(finding.with_key(name).with_remedy(format!("see 'initctl logs {name}'")))
+    Err(Finding::new(severity, Kind::Unit, name, text, format!("see 'initctl logs {name}'")))
 }
 
 /// The units that wait, directly or not, for a stopped unit, for the end of the trial, or for k3s, which has its own check.

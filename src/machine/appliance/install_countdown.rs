@@ -3,7 +3,7 @@
 
 use config::NodeYaml;
 use config::warnings::is_placeholder;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use upkeep::settings::difference::as_written;
 
 /// How long the screen counts down.
@@ -45,7 +45,7 @@ impl Readiness<'_> {
 
         let (needs, remedies): (Vec<_>, Vec<_>) = missing.into_iter().unzip();
         let text = format!("the install on {disk} waits for {}; {}", needs.join(", and for "), remedies.join("; "));
-        (!needs.is_empty()).then(|| Finding::warning(Kind::Install, text).with_key(WAITING_KEY))
+        (!needs.is_empty()).then(|| Finding::from_message(Severity::Warning, Kind::Install, WAITING_KEY, text))
     }
 }
 

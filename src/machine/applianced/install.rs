@@ -17,7 +17,7 @@ use appliance::install::{self, Install, Request};
 use appliance::install_target::{Candidate, Obstacle, PciDevice};
 use appliance::layout::SECTOR_BYTES;
 use base::logging::reason;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use node::machine::appliance_status;
 use node::{Failure, Paths, print_text, supervisor};
 use upkeep::machine_status::Disks;
@@ -61,7 +61,7 @@ pub(crate) fn report(paths: &Paths, cause: &str) -> Failure {
     let text = format!("unable to install: {cause}");
     // The messages of a unit would reach only its log.
     if std::os::unix::process::parent_id() == 1 && !std::io::stderr().is_terminal() {
-        let problem = Finding::warning(Kind::Install, text.clone());
+        let problem = Finding::from_message(Severity::Warning, Kind::Install, "unable-to-install", text.clone());
         drop(appliance_status::update(paths, |status| {
             if !status.problems.contains(&problem) {
                 status.problems.push(problem);

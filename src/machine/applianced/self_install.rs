@@ -16,7 +16,7 @@ use appliance::install_target::{self, Attachment, Boot, Candidate};
 use base::logging::reason;
 use config::NodeYaml;
 use config::install::Permission;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use node::files::{self, Location};
 use node::machine::{appliance_status, config_state};
 use node::state::config_file;
@@ -45,7 +45,14 @@ pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Findi
         is_trial: status.is_trial_boot,
     };
 
-    let ignored = |cause| Box::new(Finding::warning(Kind::Install, format!("install has no effect: {cause}")));
+    let ignored = |cause| {
+        Box::new(Finding::from_message(
+            Severity::Warning,
+            Kind::Install,
+            "install-has-no-effect",
+            format!("install has no effect: {cause}"),
+        ))
+    };
     Ok(boot.installs(permission).map_err(ignored)? && fs::write(WANTED, "").is_ok())
 }
 

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use log::{info, warn};
 
 use base::logging::reason;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use mesh::firewall::ports::Protocol;
 use mesh::firewall::reserved::SSH_PORT;
 use node::machine::appliance_status;
@@ -36,7 +36,11 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
                 reason(&error)
             );
             warn!("{text}");
-            (VOLATILE_HOST_KEY, fingerprint, Some(Finding::warning(Kind::Ssh, text).with_key("host-key")))
+            (
+                VOLATILE_HOST_KEY,
+                fingerprint,
+                Some(Finding::from_message(Severity::Warning, Kind::Ssh, "host-key", text)),
+            )
         }
     };
     info!("the key of this machine is {fingerprint}");

@@ -2,7 +2,7 @@
 
 use clusteros_init::agent::machine::appliance_status;
 use clusteros_init::agent::paths::Paths;
-use clusteros_init::findings::{Finding, Kind};
+use clusteros_init::findings::{Finding, Kind, Severity};
 
 use crate::internet::nft;
 use crate::machine::site::Site;
@@ -57,8 +57,12 @@ fn every_kind_reaches_status_nodes_metrics_and_a_post() {
     };
     // One reply to `nodes` has room for a part of the kinds.
     for kinds in Kind::ALL.chunks(Kind::ALL.len().div_ceil(2)) {
-        let new = |kind: &Kind| if why_not_posted(kind).is_some() { Finding::note } else { Finding::warning };
-        let all = Vec::from_iter(kinds.iter().map(|kind| new(kind)(kind.clone(), format!("<{}>", kind.word()))));
+        let finding = |kind: &Kind| {
+            let severity = if why_not_posted(kind).is_some() { Severity::Note } else { Severity::Warning };
+            let text = format!("<{}>", kind.word());
+            Finding::new(severity, kind.clone(), &text, &text, "")
+        };
+        let all = Vec::from_iter(kinds.iter().map(finding));
 
         eventually("all are shown", || {
             // The machine's units withdraw what they did not find.

@@ -8,7 +8,7 @@ use clusteros_init::cluster::clocks::{Comparison, Reading, Source};
 use clusteros_init::control::status::{HistoryEntry, UnitStatus};
 use clusteros_init::findings::connection::Connection;
 use clusteros_init::findings::file_system::{FileSystem, STATE_DIRECTORY};
-use clusteros_init::findings::{Finding, Findings, Kind, unit};
+use clusteros_init::findings::{Findings, Kind, Severity, legacy_key, unit};
 use clusteros_init::logs::line::stamp;
 use clusteros_init::unit::UnitState::{self, Backoff, Done, Failed, Starting, Up};
 use clusteros_init::upkeep::checks::{Check, Results};
@@ -72,7 +72,11 @@ impl World {
             (Check::PodTraffic, self.is_ready(at) && !self.shows(at, Flaw::PodTraffic)),
         ];
         for (check, works) in probes {
-            let result = if works { Ok(()) } else { Err(Finding::error(Kind::Unhealthy, format!("{check:?} fails"))) };
+            let result = if works {
+                Ok(())
+            } else {
+                Err(legacy_key::finding(Severity::Error, Kind::Unhealthy, format!("{check:?} fails")))
+            };
             results.0.insert(check, result);
         }
 

@@ -8,7 +8,7 @@ use log::{Level, info, log, warn};
 use super::agent::Agent;
 use crate::diagnostics::{REASON_LIFETIME_SECS, Reason, ReasonKind, closed_ports, isolation, nat_advice};
 use cluster::{Member, Original, Status};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, legacy_key};
 use mesh::overlap::Overlap;
 use node::files::{self, Location};
 use node::report::staleness::Freshness;
@@ -66,7 +66,9 @@ impl Agent<'_> {
         document.overlap.clone_from(&self.outputs.overlap);
         document.findings.extend(self.copied_disk());
         document.membership = reconciler.membership().status();
-        document.findings.extend(document.membership.problems().iter().map(|it| Finding::error(Kind::Membership, it)));
+        document.findings.extend(
+            document.membership.problems().iter().map(|it| legacy_key::finding(Severity::Error, Kind::Membership, it)),
+        );
         let shared = self.shares_address(members);
         document.alone_since = history.alone_since;
         document.searching = history.alone_since.is_some() && self.node.config.discovery.lan == Some(true);
@@ -98,23 +100,29 @@ impl Agent<'_> {
         }
         document.lost(&history.lost);
         match shared {
-            Some(Ok(message)) => document.findings.push(Finding::error(Kind::Mesh, message).with_key("address")),
+            Some(Ok(message)) => {
+                document.findings.push(Finding::from_message(Severity::Error, Kind::Mesh, "address", message))
+            }
             Some(Err(text)) => reasons.push(Reason::new(ReasonKind::Address, text)),
             None => {}
         }
         document.name_conflict = reasons.iter().find(|one| one.kind == ReasonKind::Name).map(|one| one.text.clone());
         // A copy of a machine's disk also has its name, so the roster cannot recognise it.
         if document.name_conflict.is_some() && self.paths.appliance_json().exists() {
-            document.findings.push(Finding::warning(Kind::Mesh, SAME_NAME_ADVICE).with_key("name"));
+            document.findings.push(Finding::from_message(Severity::Warning, Kind::Mesh, "name", SAME_NAME_ADVICE));
         }
         let predecessors = reconciler.sightings().predecessors();
         if !predecessors.is_empty() && self.config.get(self.paths).is_some_and(|config| config.is_k3s_enabled()) {
             document.findings.extend(predecessors.iter().map(missing::predecessor));
         }
         let restore = self.outputs.restores.follow(self.paths, &self.config, &document);
-        document.findings.extend(restore.map(|message| Finding::warning(Kind::K3s, message).with_key("restore")));
+        document
+            .findings
+            .extend(restore.map(|message| Finding::from_message(Severity::Warning, Kind::K3s, "restore", message)));
         let unresolved = self.advertised_name.warning.iter();
-        document.findings.extend(unresolved.map(|message| Finding::warning(Kind::Mesh, message).with_key("advertise")));
+        document.findings.extend(
+            unresolved.map(|message| Finding::from_message(Severity::Warning, Kind::Mesh, "advertise", message)),
+        );
         k3s::lan_address::follow(
             &mut self.outputs.lan,
             self.paths,
@@ -130,7 +138,9 @@ impl Agent<'_> {
         reasons.extend(closed_ports::advice(&self.reasons.borrow(), &document, members));
         reasons.sort();
         let refusal = isolation::refuses_all(roster, members);
-        document.findings.extend(refusal.map(|message| Finding::error(Kind::Mesh, message).with_key("refusal")));
+        document
+            .findings
+            .extend(refusal.map(|message| Finding::from_message(Severity::Error, Kind::Mesh, "refusal", message)));
         let own = members.iter().find(|member| member.name == self.node.name).filter(|_| self.link.mode().is_some());
         let declarations = self.reasons.borrow().declarations;
         if let Some(effect) = own.and_then(|own| declarations.trouble(own, clock::since_boot())) {
@@ -139,13 +149,19 @@ impl Agent<'_> {
             let explained = |reason: &Reason| format!("{}: {}", isolation::DECLARED_FAILED, reason.text);
             match cause.or(behind_nat) {
                 None if declarations.may_be_remote(history.lost_all_at, &document.peers) => {
-                    document
-                        .findings
-                        .push(Finding::warning(Kind::Mesh, isolation::LOSING_EACH_OTHER).with_key("gossip"));
+                    document.findings.push(Finding::from_message(
+                        Severity::Warning,
+                        Kind::Mesh,
+                        "gossip",
+                        isolation::LOSING_EACH_OTHER,
+                    ));
                 }
-                cause => document
-                    .findings
-                    .push(Finding::error(Kind::Mesh, cause.map_or(effect, explained)).with_key("gossip")),
+                cause => document.findings.push(Finding::from_message(
+                    Severity::Error,
+                    Kind::Mesh,
+                    "gossip",
+                    cause.map_or(effect, explained),
+                )),
             }
         }
         document.reasons = reasons.into_iter().map(|reason| reason.text).collect();
@@ -223,7 +239,7 @@ impl Agent<'_> {
         let text =
             format!("this node has the identity of {name}, which is up at {addr}: its disk is a copy of that one");
         let remedy = format!("type here: {}", advice(self.paths, &self.node.config.identity.path));
-        Some(Finding::error(Kind::Mesh, text).with_key("copy").with_remedy(remedy))
+        Some(Finding::error(Kind::Mesh, "copy", text, remedy))
     }
 
     /// Reports the status to the supervisor, if it has changed.

@@ -6,7 +6,7 @@ use std::path::Path;
 use log::{info, warn};
 
 use super::exchange;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use k3s::lease;
 use node::files::{FileStamp, stamp};
 use node::machine::config_state::{self, Lock};
@@ -156,8 +156,13 @@ impl FollowerDriver {
     /// Shows why a step has failed, and forgets what that step may have left half done.
     pub(super) fn fail(&mut self, paths: &Paths, failure: &Failure) {
         *self = FollowerDriver::default();
+        let key = "this-machine-does-not-follow-cluster.yaml";
         let message = format!("this machine does not follow cluster.yaml: {}", failure.text);
-        appliance_status::publish(paths, &Kind::SharedConfig, vec![Finding::warning(Kind::SharedConfig, message)]);
+        appliance_status::publish(
+            paths,
+            &Kind::SharedConfig,
+            vec![Finding::from_message(Severity::Warning, Kind::SharedConfig, key, message)],
+        );
     }
 }
 

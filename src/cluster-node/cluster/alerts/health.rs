@@ -63,8 +63,8 @@ impl Health {
     /// Its findings, with one for the problem of an older node.
     pub(super) fn all(&self) -> impl Iterator<Item = Finding> {
         let problem = self.problem.iter().filter(|_| !self.findings.iter().any(Finding::is_error));
-        let legacy = |problem| Finding::error(Kind::Unhealthy, problem).with_remedy("run 'node-agent status' there");
-        problem.map(move |it| legacy(it).with_key("")).chain(self.findings.iter().cloned()).map(Finding::sanitized)
+        let legacy = |problem| Finding::error(Kind::Unhealthy, "", problem, "run 'node-agent status' there");
+        problem.map(legacy).chain(self.findings.iter().cloned()).map(Finding::sanitized)
     }
 }
 

@@ -294,7 +294,7 @@ impl Journal {
     pub(super) fn merge(&mut self, mut offered: Vec<(Subject, Entry)>) {
         offered.retain(|(subject, entry)| self.entries.get(subject) != Some(entry));
         for (Subject { kind, node, key }, entry) in offered {
-            let Finding { kind, key, .. } = Finding::note(kind, "").with_key(key).sanitized();
+            let Finding { kind, key, .. } = Finding::note(kind, key, "", "").sanitized();
             let subject = Subject { kind, node: short(&node, MAX_KEY_CHARS), key };
             let entry =
                 Entry { node: short(&entry.node, MAX_KEY_CHARS), text: short(&entry.text, MAX_TEXT_CHARS), ..entry };

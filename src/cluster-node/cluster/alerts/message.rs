@@ -130,13 +130,13 @@ mod tests {
             assert!(datagrams.iter().all(|datagram| datagram.len() <= MAX_DATAGRAM_BYTES));
             datagrams.iter().map(|datagram| Message::parse(&keyring, ONE, OTHER, datagram).unwrap()).collect()
         };
-        let finding = Finding::warning(Kind::Smart, "🚀".repeat(999)).sanitized();
+        let finding = Finding::warning(Kind::Smart, "🚀".repeat(999), "🚀".repeat(999), "").sanitized();
         let subject = Subject { kind: Kind::Smart, node: finding.key.clone(), key: finding.key.clone() };
         let entry = Entry { text: finding.text.clone(), ..Entry::default() };
         let entries = |count| Message::Entries(vec![(subject.clone(), entry.clone()); count]);
         assert_eq!(received(entries(9)), [2, 2, 2, 1, 2].map(entries));
 
-        let findings = (0..30).map(|key| finding.clone().with_key(key.to_string())).collect();
+        let findings = (0..30).map(|key: u32| Finding { key: key.to_string(), ..finding.clone() }).collect();
         let mut parts = received(Message::Answer(Health { findings, ..Health::default() }, None));
         let Some(Message::Answer(health, _)) = parts.pop() else { panic!("the answer is not the last") };
         let whole = |parts: &[Message]| {

@@ -149,27 +149,27 @@ impl Round<'_> {
 
     /// The finding that a node cannot report by itself: that it is gone, or silent.
     fn outage(&self, node: &str, presence: Presence) -> Option<Finding> {
-        let missing = |what| format!("{what}; if it is gone for good: node-agent remove {}", plain_name(node));
-        let (kind, message) = match presence {
-            Presence::Mute | Presence::Unknown => return None,
-            Presence::Left => (Kind::Missing, missing("missing since it was shut down; switch it on")),
-            Presence::Lost => (Kind::Missing, missing("missing; check its power and its network")),
-            Presence::Alive if self.is_deaf() => {
-                let message = "gets no answer from any other member; check that its UDP port for WireGuard is open, \
-                               and run 'node-agent nodes' there";
-                (Kind::Unhealthy, (node == self.own).then(|| message.to_owned())?)
-            }
-            Presence::Alive if self.answers.contains_key(node) => return None,
-            Presence::Alive if self.unreachable_from(self.own).any(|peers| peers.iter().any(|peer| peer == node)) => {
-                let message = "alive, but its tunnel is down; check that its UDP port for WireGuard is open, and run \
-                               'node-agent status' there";
-                (Kind::Unhealthy, message.to_owned())
-            }
-            Presence::Alive => {
-                (Kind::Unhealthy, "alive, but its node-agent does not answer; run 'node-agent status' there".to_owned())
-            }
+        let missing = |text: &str, step: &str| {
+            let remedy = format!("{step}; if it is gone for good: node-agent remove {}", plain_name(node));
+            Some(Finding::warning(Kind::Missing, "", text, remedy))
         };
-        Some(Finding::warning(kind, message).with_key(""))
+        let unhealthy = |text: &str, remedy: &str| Some(Finding::warning(Kind::Unhealthy, "", text, remedy));
+
+        match presence {
+            Presence::Mute | Presence::Unknown => None,
+            Presence::Left => missing("missing since it was shut down", "switch it on"),
+            Presence::Lost => missing("missing", "check its power and its network"),
+            Presence::Alive if self.is_deaf() => {
+                let remedy = "check that its UDP port for WireGuard is open, and run 'node-agent nodes' there";
+                unhealthy("gets no answer from any other member", remedy).filter(|_| node == self.own)
+            }
+            Presence::Alive if self.answers.contains_key(node) => None,
+            Presence::Alive if self.unreachable_from(self.own).any(|peers| peers.iter().any(|peer| peer == node)) => {
+                let remedy = "check that its UDP port for WireGuard is open, and run 'node-agent status' there";
+                unhealthy("alive, but its tunnel is down", remedy)
+            }
+            Presence::Alive => unhealthy("alive, but its node-agent does not answer", "run 'node-agent status' there"),
+        }
     }
 
     /// The peers in each finding of `node` about its tunnels.
@@ -208,15 +208,14 @@ impl Round<'_> {
             if is_baseline || !knows_members && kind == Kind::NewMember && node == self.own {
                 journal.update(&subject, told);
             }
-            let text = match kind {
-                _ if journal.entries().contains_key(&subject) => String::new(),
-                Kind::NewMember => format!("a new member; if it is not yours: node-agent expel {}", plain_name(node)),
-                _ => format!("a new guest; if it is not yours: node-agent guest remove {}", plain_name(node)),
+            let name = plain_name(node);
+            let (text, remedy) = match kind {
+                _ if journal.entries().contains_key(&subject) => ("", String::new()),
+                Kind::NewMember => ("a new member", format!("if it is not yours: node-agent expel {name}")),
+                _ => ("a new guest", format!("if it is not yours: node-agent guest remove {name}")),
             };
-            seen.insert(
-                subject,
-                Seen { node, finding: Finding::event(kind, "", text), weight: 0, is_explained: false },
-            );
+            let finding = Finding::event(kind, "", text, remedy);
+            seen.insert(subject, Seen { node, finding, weight: 0, is_explained: false });
         }
     }
 }

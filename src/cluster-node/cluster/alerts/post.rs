@@ -169,7 +169,7 @@ mod tests {
             news,
             subject,
             node: node.to_owned(),
-            text: Finding::warning(Kind::Smart, text).sanitized().to_string(),
+            text: Finding::from_message(findings::Severity::Warning, Kind::Smart, "", text).sanitized().to_string(),
             posts: 0,
         }
     }

@@ -79,7 +79,7 @@ impl FailingDisks {
                 "the disk {device} ({label}) fails its SMART check; save its data and replace it; 'smartctl -a {device}' \
                  has the details"
             );
-            Finding::warning(Kind::Smart, text).with_key(label)
+            Finding::from_message(Severity::Warning, Kind::Smart, label, text)
         };
         let warm = |(device, (label, degrees)): (&String, &(String, Option<i64>))| {
             let (state, remedy) = match degrees {
@@ -88,11 +88,11 @@ impl FailingDisks {
             };
             let degrees = degrees.map(|degrees| format!(": {degrees} C")).unwrap_or_default();
             let text = format!("the disk {device} ({label}) is too {state}{degrees}");
-            Finding::warning(Kind::WarmDisk, text).with_key(label).with_remedy(remedy)
+            Finding::warning(Kind::WarmDisk, label, text, remedy)
         };
         let unchecked = |device: &String| {
             let text = format!("the disk {device} gives no SMART verdict; 'smartctl -H {device}' says why");
-            Finding::note(Kind::Smart, text).with_key(device)
+            Finding::from_message(Severity::Note, Kind::Smart, device, text)
         };
 
         let faults = self.disks.iter().map(failing).chain(self.warm.iter().map(warm));

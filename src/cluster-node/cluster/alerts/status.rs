@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 
 /// The state of alerts on one node. It has no URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -29,17 +29,24 @@ pub struct Status {
 impl Status {
     /// The findings about alerts. They are notes, because the end of the heartbeat tells the owner when alerts fail.
     pub fn findings(&self) -> Vec<Finding> {
-        let mut warnings = Vec::new();
+        let mut notes = Vec::new();
         if let Some(cause) = &self.post_failure {
-            warnings.push(format!("posts of alerts from this node fail: {cause}; 'node-agent alerts test' tries one"));
+            let key = "posts-of-alerts-from-this-node-fail";
+            let message = format!("posts of alerts from this node fail: {cause}; 'node-agent alerts test' tries one");
+            notes.push(Finding::from_message(Severity::Note, Kind::Alerts, key, message));
         } else if let Some(sender) = self.sender.as_ref().filter(|_| self.is_failing) {
-            warnings.push(format!("posts of alerts fail on {sender}; 'node-agent status' there says why"));
+            let message = format!("posts of alerts fail on {sender}; 'node-agent status' there says why");
+            notes.push(legacy_key::finding(Severity::Note, Kind::Alerts, message));
         }
-        warnings.extend(self.heartbeat_failure.iter().map(|cause| format!("heartbeats from this node fail: {cause}")));
+        if let Some(cause) = &self.heartbeat_failure {
+            let message = format!("heartbeats from this node fail: {cause}");
+            notes.push(Finding::from_message(Severity::Note, Kind::Alerts, "heartbeats-from-this-node-fail", message));
+        }
         if !self.older.is_empty() {
             let names = self.older.join(", ");
-            warnings.push(format!("alerts do not cover the disks, certificates and images of {names}; upgrade them"));
+            let message = format!("alerts do not cover the disks, certificates and images of {names}; upgrade them");
+            notes.push(legacy_key::finding(Severity::Note, Kind::Alerts, message));
         }
-        warnings.iter().map(|message| Finding::note(Kind::Alerts, message)).collect()
+        notes
     }
 }

@@ -54,8 +54,10 @@ pub(super) fn check(paths: &Paths, units: &[UnitStatus]) -> Option<Result<(), Fi
             .map_err(|error| format!("port {SSH_PORT} does not answer: {}", reason(&error)))
             .and_then(|()| log_in_beside(pid).map_err(|error| printable(&reason(&error)))),
     };
-    let finding = |cause| Finding::error(Kind::Ssh, format!("a login by SSH fails: {cause}"));
-    Some(result.map_err(|cause| finding(cause).with_remedy("see 'initctl logs ssh'")))
+    Some(result.map_err(|cause| {
+        let text = format!("a login by SSH fails: {cause}");
+        Finding::error(Kind::Ssh, "a-login-by-SSH-fails", text, "see 'initctl logs ssh'")
+    }))
 }
 
 fn await_greeting() -> io::Result<()> {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::{Survey, sources};
 use config::Config;
-use findings::{Finding, Findings, Kind};
+use findings::{Finding, Findings, Kind, Severity, legacy_key};
 use k3s::k3s_binary;
 use node::state::config_file;
 use node::{Paths, supervisor};
@@ -32,7 +32,8 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
     let mut results = Results::of_units(&units, &findings);
     results.0.retain(|check, _| is_wanted(check));
     if units.is_empty() {
-        let silence = Finding::error(Kind::Unit, "PID 1 does not answer; see 'initctl status'");
+        let silence =
+            Finding::error(Kind::Unit, "PID-does-not-answer", "PID 1 does not answer", "see 'initctl status'");
         let expected = only.into_iter().flatten().filter(|check| matches!(check, Check::Unit(_)));
         results.0.extend(expected.map(|check| (check.clone(), Err(silence.clone()))));
     }
@@ -40,7 +41,7 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
     // Settings that do not load have not turned a feature off.
     let with_config = |check: &dyn Fn(&Config) -> Outcome| match &config {
         Ok(config) => check(config),
-        Err(failure) => Some(Err(Finding::error(Kind::InvalidConfig, &failure.text).with_key(""))),
+        Err(failure) => Some(Err(Finding::from_message(Severity::Error, Kind::InvalidConfig, "", &failure.text))),
     };
     let mesh_fault = || {
         let findings = Survey::without_kubernetes(paths, config.as_ref()).findings;
@@ -75,7 +76,7 @@ fn k3s_supply(paths: &Paths) -> Outcome {
     let lack =
         paths.appliance_json().exists().then(|| k3s_binary::supply(paths).shortfall(k3s_binary::demand(paths)))?;
     let lack = lack.or_else(|| k3s::built_in_refusal(paths));
-    Some(lack.map_or(Ok(()), |message| Err(Finding::error(Kind::K3sBinary, message))))
+    Some(lack.map_or(Ok(()), |message| Err(legacy_key::finding(Severity::Error, Kind::K3sBinary, message))))
 }
 
 fn kubernetes(paths: &Paths, config: &Config, unit: &UnitStatus) -> Outcome {
@@ -84,8 +85,11 @@ fn kubernetes(paths: &Paths, config: &Config, unit: &UnitStatus) -> Outcome {
         Some(condition) if condition.off => None,
         Some(condition) if condition.ready == Some(true) && unit.state == UnitState::Up => Some(Ok(())),
         _ => {
-            let text = format!("k3s is {}, and this node is not Ready; see 'initctl logs k3s'", describe(unit.state));
-            Some(Err(condition.and_then(|it| it.finding()).unwrap_or_else(|| Finding::error(Kind::K3s, text))))
+            let state = describe(unit.state);
+            let key = format!("k3s-is-{}-and-this-node-is-not-Ready", state.replace(' ', "-"));
+            let text = format!("k3s is {state}, and this node is not Ready");
+            let not_ready = || Finding::error(Kind::K3s, key, text, "see 'initctl logs k3s'");
+            Some(Err(condition.and_then(|it| it.finding()).unwrap_or_else(not_ready)))
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cluster::Status;
 use config::Config;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use node::Paths;
 use node::health::current;
 use node::http::{Route, open_url};
@@ -27,7 +27,12 @@ pub(super) fn address() -> Result<(), Finding> {
     if addresses().iter().any(|(name, address)| name != "lo" && !is_local(address)) {
         return Ok(());
     }
-    Err(Finding::error(Kind::Network, "it has no address; check the cable, the DHCP server and the card's driver"))
+    Err(Finding::error(
+        Kind::Network,
+        "it-has-no-address",
+        "it has no address",
+        "check the cable, the DHCP server and the card's driver",
+    ))
 }
 
 /// A node without peers fails too: after a boot without a network it may know of none.
@@ -37,19 +42,28 @@ pub(super) fn peer(paths: &Paths) -> Result<(), Finding> {
         let living = document.peers.iter().filter(|peer| peer.status == Status::Alive.word());
         any_answers(Some(document.own.address), living.filter_map(|peer| peer.address))
     });
-    let silence = || Finding::error(Kind::Tunnel, "no peer answers through the mesh; see 'node-agent status'");
+    let silence = || {
+        Finding::error(
+            Kind::Tunnel,
+            "no-peer-answers-through-the-mesh",
+            "no peer answers through the mesh",
+            "see 'node-agent status'",
+        )
+    };
     answers.then_some(()).ok_or_else(silence)
 }
 
 /// It does not apply to a node without a ready pod in the pod network.
 pub(super) fn pods(paths: &Paths, config: &Config) -> Option<Result<(), Finding>> {
-    let text = match config.is_k3s_enabled().then(|| k3s::evidence::pod_addresses(paths, config))? {
+    let (key, text) = match config.is_k3s_enabled().then(|| k3s::evidence::pod_addresses(paths, config))? {
         Ok(pods) if pods.is_empty() => return None,
         Ok(pods) if any_answers(None, pods.iter().copied()) => return Some(Ok(())),
-        Ok(_) => "no pod of this node answers a ping".to_owned(),
-        Err(cause) => format!("unable to list the pods of this node: {cause}"),
+        Ok(_) => ("no-pod-of-this-node-answers-a-ping", "no pod of this node answers a ping".to_owned()),
+        Err(cause) => {
+            ("unable-to-list-the-pods-of-this-node", format!("unable to list the pods of this node: {cause}"))
+        }
     };
-    Some(Err(Finding::error(Kind::K3s, text).with_remedy("see 'initctl logs k3s'")))
+    Some(Err(Finding::error(Kind::K3s, key, text, "see 'initctl logs k3s'")))
 }
 
 fn any_answers(source: Option<Ipv4Addr>, targets: impl Iterator<Item = Ipv4Addr>) -> bool {
@@ -64,7 +78,14 @@ pub(super) fn channel(paths: &Paths, config: &Config) -> Option<Result<(), Findi
     // A download waits minutes for a silent server, so its thread is left to end by itself.
     drop(thread::Builder::new().spawn(move || sender.send(read_index(&paths, &url))));
     let read = receiver.recv_timeout(CHANNEL_TIMEOUT).unwrap_or_else(|_| Err("no answer; check its server".to_owned()));
-    Some(read.map_err(|cause| Finding::warning(Kind::Upgrade, format!("unable to read the channel: {cause}"))))
+    Some(read.map_err(|cause| {
+        Finding::from_message(
+            Severity::Warning,
+            Kind::Upgrade,
+            "unable-to-read-the-channel",
+            format!("unable to read the channel: {cause}"),
+        )
+    }))
 }
 
 fn read_index(paths: &Paths, url: &str) -> Result<(), String> {

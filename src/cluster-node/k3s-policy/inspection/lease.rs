@@ -61,14 +61,12 @@ pub fn refusal(error: &str) -> Option<Finding> {
         return None;
     }
 
-    let finding = if error.contains(NO_SPACE) {
-        Finding::warning(Kind::Etcd, "etcd takes no writes: its database is full (NOSPACE)").with_remedy(
-            "run 'initctl restart k3s --wait' on each server in turn, which defragments it; if it stays full, raise \
-             quota-backend-bytes in k3s.server.etcd-arg",
-        )
+    Some(if error.contains(NO_SPACE) {
+        let remedy = "run 'initctl restart k3s --wait' on each server in turn, which defragments it; if it stays full, \
+                      raise quota-backend-bytes in k3s.server.etcd-arg";
+        Finding::warning(Kind::Etcd, "writes", "etcd takes no writes: its database is full (NOSPACE)", remedy)
     } else {
-        Finding::warning(Kind::Etcd, format!("Kubernetes takes no writes: {error}"))
-            .with_remedy("see 'initctl logs k3s' on a server")
-    };
-    Some(finding.with_key("writes"))
+        let text = format!("Kubernetes takes no writes: {error}");
+        Finding::warning(Kind::Etcd, "writes", text, "see 'initctl logs k3s' on a server")
+    })
 }

@@ -64,12 +64,9 @@ impl Workloads {
         findings.sort_by_key(|finding| finding.severity == Severity::Note);
         let rest = findings.split_off(findings.len().min(MAX_FINDINGS));
         if let Some(first) = rest.first() {
-            let message = format!(
-                "{} more workloads have faults; on a server: k3s kubectl get deploy,sts,ds,jobs -A",
-                rest.len()
-            );
-            let count = Finding::warning(Kind::Workload, message).with_key("more");
-            findings.push(Finding { severity: first.severity, ..count });
+            let text = format!("{} more workloads have faults", rest.len());
+            let remedy = "on a server: k3s kubectl get deploy,sts,ds,jobs -A";
+            findings.push(Finding::new(first.severity, Kind::Workload, "more", text, remedy));
         }
         (findings, focus)
     }
@@ -141,7 +138,7 @@ fn uncreated(Workload { kind, metadata, status, .. }: &Workload) -> Cause {
 
 fn finding(Workload { kind, metadata, .. }: &Workload, state: &str, cause: &Cause) -> Finding {
     let name = metadata.qualified_name();
-    Finding::warning(Kind::Workload, format!("the {kind:?} {name} {state}: {}", cause.text))
-        .with_key(format!("{}/{name}", kind.word()))
-        .with_remedy(format!("on a server: k3s kubectl -n {} {}", metadata.namespace, cause.command))
+    let text = format!("the {kind:?} {name} {state}: {}", cause.text);
+    let remedy = format!("on a server: k3s kubectl -n {} {}", metadata.namespace, cause.command);
+    Finding::warning(Kind::Workload, format!("{}/{name}", kind.word()), text, remedy)
 }

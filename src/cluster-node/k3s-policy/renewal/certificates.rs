@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::role::Role;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 /// The seconds of a day.
 pub const DAY_SECS: u64 = 86_400;
@@ -207,7 +207,7 @@ impl Certificates {
                 early.file,
                 span(early.validity.not_before - now)
             );
-            findings.push(Finding::warning(Kind::Certificates, message).with_key("early"));
+            findings.push(Finding::from_message(Severity::Warning, Kind::Certificates, "early", message));
         }
         if let Some(leaf) = self.oldest(now).filter(|leaf| leaf.validity.stage(now) > Stage::Fresh) {
             let next = match leaf.validity.start_of(Stage::Due).checked_sub(now) {
@@ -218,11 +218,12 @@ impl Certificates {
             let message =
                 format!("the k3s certificate {}; {next}; to renew it now: 'initctl restart k3s'", leaf.expiry(now));
             // Until then the node renews it by itself.
-            let finding = if leaf.validity.stage(now) >= Stage::Urgent { Finding::warning } else { Finding::note };
-            findings.push(finding(Kind::Certificates, message).with_key("leaf"));
+            let severity = if leaf.validity.stage(now) >= Stage::Urgent { Severity::Warning } else { Severity::Note };
+            findings.push(Finding::from_message(severity, Kind::Certificates, "leaf", message));
         }
-        let authority = self.authority_warning(now).map(|message| Finding::warning(Kind::Certificates, message));
-        findings.extend(authority.map(|finding| finding.with_key("ca").cluster_wide()));
+        if let Some(message) = self.authority_warning(now) {
+            findings.push(Finding::from_message(Severity::Warning, Kind::Certificates, "ca", message).cluster_wide());
+        }
         findings
     }
 

@@ -113,7 +113,7 @@ impl Stop {
 
         let key = format!("{}-{}-{word}", self.boot, self.age_secs);
         let text = format!("before {date}, a stop of this node {text}: {}", names(&pods));
-        (!pods.is_empty()).then(|| Finding::event(Kind::PodStop, key, text).with_remedy(remedy))
+        (!pods.is_empty()).then(|| Finding::event(Kind::PodStop, key, text, remedy))
     }
 }
 

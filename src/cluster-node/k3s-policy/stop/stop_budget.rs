@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::drain::outcome::names;
 use base::duration::{self, short};
 use base::stop_env::Reason;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 /// The longest grace period that a planned stop gives a pod.
 pub const MAX_GRACE_PERIOD: Duration = Duration::from_secs(10 * 60);
@@ -118,7 +118,7 @@ impl ContainerLimit {
             short(FULL_BUDGET),
             FULL_BUDGET.as_secs() + 5,
         );
-        (!pods.is_empty()).then(|| Finding::note(Kind::PodStop, text).with_key("budget"))
+        (!pods.is_empty()).then(|| Finding::from_message(Severity::Note, Kind::PodStop, "budget", text))
     }
 }
 

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 /// The virtual IP in `node-agent status`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -85,6 +85,6 @@ impl Status {
             _ => return None,
         };
         let is_cluster_wide = matches!(self.state, State::Foreign { .. });
-        Some(Finding { is_cluster_wide, ..Finding::warning(Kind::VirtualIp, message).with_key(key) })
+        Some(Finding { is_cluster_wide, ..Finding::from_message(Severity::Warning, Kind::VirtualIp, key, message) })
     }
 }

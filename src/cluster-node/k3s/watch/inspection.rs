@@ -94,7 +94,12 @@ pub fn fresh(paths: &Paths, config: &Config) -> Inspection {
 
     look(paths, config, &reader, Scope::Everything, refusal).unwrap_or_else(|cause| Inspection {
         kinds: Vec::new(),
-        findings: vec![Finding::note(Kind::Kubernetes, format!("unable to check the Kubernetes cluster: {cause}"))],
+        findings: vec![Finding::from_message(
+            Severity::Note,
+            Kind::Kubernetes,
+            "unable-to-check-the-Kubernetes-cluster",
+            format!("unable to check the Kubernetes cluster: {cause}"),
+        )],
     })
 }
 
@@ -158,8 +163,9 @@ pub(super) fn look(
             focus.extend(pods);
         }
         Some(Err(cause)) => {
-            let finding = Finding::warning(Kind::Kubernetes, format!("unable to check the workloads: {cause}"));
-            inspection.findings.push(finding.with_key("workloads").with_remedy("see 'initctl logs k3s' on a server"));
+            let text = format!("unable to check the workloads: {cause}");
+            let remedy = "see 'initctl logs k3s' on a server";
+            inspection.findings.push(Finding::warning(Kind::Kubernetes, "workloads", text, remedy));
         }
         None => {}
     }

@@ -132,9 +132,9 @@ pub(crate) fn set_aside(path: &Path, loss: &str) -> Option<Finding> {
 }
 
 fn damage(path: &Path, damaged: &Path, state: &str) -> Option<Finding> {
-    let finding = Finding::warning(Kind::StoredFile, format!("{} {state}", path.display()));
+    let text = format!("{} {state}", path.display());
     let remedy = format!("check the disk, and then type: rm -r {}", damaged.display());
-    Some(finding.with_key(path.file_name()?.to_string_lossy()).with_remedy(remedy))
+    Some(Finding::warning(Kind::StoredFile, path.file_name()?.to_string_lossy(), text, remedy))
 }
 
 /// Whether the error is the fault of the file, and not of this process.

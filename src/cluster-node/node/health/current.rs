@@ -19,7 +19,7 @@ use crate::wg::{self, Device, LinkStatus, Mode};
 use crate::{Failure, Paths, runtime};
 use cluster::Status;
 use cluster::pathfinder::Outage;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 
 /// Timeout for a query to the device or to gossip. On a busy host an answer can take a few seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,12 +36,14 @@ pub fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
         Ok(()) | Err(wg::Error::Absent(_)) => {}
         Err(wg::Error::Refused(_, error)) if error.kind() == ErrorKind::TimedOut => {
             let message = format!("{} does not answer; look at the unit wg0", document.own.interface);
-            document.findings.push(Finding::error(Kind::Mesh, message));
+            document.findings.push(legacy_key::finding(Severity::Error, Kind::Mesh, message));
         }
         Err(error) => warn!("unable to look at {}: {error}; this is what was seen last", document.own.interface),
     }
     if document.own.mode == Mode::word(None) {
-        document.findings.extend(Step::Interface.failure(paths).map(|message| Finding::error(Kind::Mesh, message)));
+        document.findings.extend(
+            Step::Interface.failure(paths).map(|message| legacy_key::finding(Severity::Error, Kind::Mesh, message)),
+        );
     }
     Ok(document)
 }
@@ -69,7 +71,12 @@ async fn ask_gossip(paths: &Paths, document: &mut Document) {
     match timeout(QUERY_TIMEOUT, Client::connect(&gossip.rpc_addr, &gossip.rpc_auth)).await {
         Ok(Ok(client)) => drop(timeout(QUERY_TIMEOUT, round_trips(client, document)).await),
         Ok(Err(rpc::Error::Timeout)) | Err(_) => {
-            document.findings.push(Finding::error(Kind::Mesh, "gossip does not answer; look at the unit gossip"));
+            document.findings.push(Finding::error(
+                Kind::Mesh,
+                "gossip-does-not-answer",
+                "gossip does not answer",
+                "look at the unit gossip",
+            ));
         }
         Ok(Err(_)) => {}
     }

@@ -9,17 +9,20 @@ use crate::wg::Mode;
 use cluster::Status;
 use cluster::membership::Standing;
 use findings::connection::Connection;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 /// The findings in `document`, causes before their effects. `since_boot` is in seconds.
 pub fn findings(document: &Document, is_bootstrap: bool, since_boot: u64) -> Vec<Finding> {
-    let error = |key, message: String| Finding::error(Kind::Mesh, message).with_key(key);
+    let error = |key, message: String| Finding::from_message(Severity::Error, Kind::Mesh, key, message);
     let Own { interface, mode, .. } = &document.own;
     let has_interface = mode != Mode::word(None);
 
     let mut all = Vec::from_iter(document.news.stale(since_boot).map(|why| error("stale", why)));
     all.extend(
-        document.expelled_by.iter().map(|by| Finding::error(Kind::Membership, expelled(by)).with_key("expelled")),
+        document
+            .expelled_by
+            .iter()
+            .map(|by| Finding::from_message(Severity::Error, Kind::Membership, "expelled", expelled(by))),
     );
     all.extend(document.findings.iter().cloned());
     all.extend((!has_interface).then(|| error("interface", format!("{interface} is not there; look at the unit wg0"))));
@@ -33,18 +36,20 @@ pub fn findings(document: &Document, is_bootstrap: bool, since_boot: u64) -> Vec
     }
 
     let drops = document.host_firewall_drops.warning(interface);
-    all.extend(drops.map(|message| Finding::warning(Kind::Firewall, message).with_key("host")));
+    all.extend(drops.map(|message| Finding::from_message(Severity::Warning, Kind::Firewall, "host", message)));
     all.extend(document.firewall.iter().flat_map(of_firewall));
     all
 }
 
 fn of_firewall(status: &firewall::Status) -> Vec<Finding> {
     let open = if status.is_unhealthy() {
-        Some(Finding::error(Kind::Firewall, status.text()).with_key("ports"))
+        Some(Finding::from_message(Severity::Error, Kind::Firewall, "ports", status.text()))
     } else {
-        (status.mesh == firewall::Mesh::Open).then(|| Finding::warning(Kind::Firewall, status.text()).with_key("mesh"))
+        (status.mesh == firewall::Mesh::Open)
+            .then(|| Finding::from_message(Severity::Warning, Kind::Firewall, "mesh", status.text()))
     };
-    let mistake = |mistake| Finding::warning(Kind::Firewall, format!("node.yaml, {mistake}")).with_key("mistake");
+    let mistake =
+        |mistake| Finding::from_message(Severity::Warning, Kind::Firewall, "mistake", format!("node.yaml, {mistake}"));
     open.into_iter().chain(status.mistakes.iter().map(mistake)).collect()
 }
 

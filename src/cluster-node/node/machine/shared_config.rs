@@ -91,8 +91,8 @@ pub fn store_held(paths: &Paths, lock: &Lock) {
 /// The finding while the versions are only in memory.
 pub(crate) fn unstored(paths: &Paths) -> Option<Finding> {
     let text = "cluster.yaml is only in memory, because /var is full or cannot be written";
-    let finding = Finding::warning(Kind::StoredFile, text).with_key("unstored-versions");
-    UNSTORED.path(paths).exists().then(|| finding.with_remedy("free space and inodes there, or check the disk"))
+    let remedy = "free space and inodes there, or check the disk";
+    UNSTORED.path(paths).exists().then(|| Finding::warning(Kind::StoredFile, "unstored-versions", text, remedy))
 }
 
 /// The state of a machine that boots with the node.yaml `content`.

@@ -13,7 +13,7 @@ use crate::{Failure, Paths, firewall, print_text};
 use base::logging::reason;
 use config::Part;
 use config::network::{Selector, Settings};
-use findings::{Finding, Kind, Severity};
+use findings::{Finding, Kind, Severity, legacy_key};
 use upkeep::network::NetworkState;
 use upkeep::network::assignment::Interface;
 use upkeep::network::kernel_state::{Item, Route};
@@ -215,7 +215,7 @@ async fn perform(links: &Links, state: &mut NetworkState, name: &str, step: &Ste
 
 /// The problem for a step that the kernel has refused. Only a missing address makes the node unhealthy.
 fn failure(name: &str, step: &Step, cause: io::Error) -> Finding {
-    let text = match cause.raw_os_error() {
+    let message = match cause.raw_os_error() {
         Some(libc::EPERM | libc::EACCES) => format!("unable to {}: {}", step.describe(name), refused(cause)),
         _ => format!(
             "unable to {}: {}; correct network: in node.yaml, or the DHCP server",
@@ -223,10 +223,11 @@ fn failure(name: &str, step: &Step, cause: io::Error) -> Finding {
             reason(&cause)
         ),
     };
-    match step {
-        Step::Set(Item::Vlan(_) | Item::Address(_)) => Finding::error(Kind::Network, text),
-        _ => Finding::warning(Kind::Network, text),
-    }
+    let severity = match step {
+        Step::Set(Item::Vlan(_) | Item::Address(_)) => Severity::Error,
+        _ => Severity::Warning,
+    };
+    legacy_key::finding(severity, Kind::Network, message)
 }
 
 /// Logs the addresses of an interface that has gained one.

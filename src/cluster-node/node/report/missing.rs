@@ -2,7 +2,7 @@
 
 use crate::clock;
 use cluster::sightings::Missing;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use mesh::NodeId;
 
 /// Further members are only counted, so that the console and the line of the health check stay readable.
@@ -22,25 +22,21 @@ pub fn findings(missing: &[Missing]) -> Vec<Finding> {
         let cause = if *is_left_out { LEFT_OUT } else { "" };
         let message =
             format!("{name} is missing, {seen}; {cause}if it is gone for good: node-agent remove {}", shell_word(name));
-        Finding::note(Kind::Missing, message).with_key(name)
+        Finding::from_message(Severity::Note, Kind::Missing, name, message)
     };
     let more = missing.len().checked_sub(MAX_NAMED).filter(|more| *more > 0);
-    let more = more.map(|more| format!("further missing members: {more}; 'node-agent nodes' lists all"));
-    missing
-        .iter()
-        .take(MAX_NAMED)
-        .map(warning)
-        .chain(more.map(|message| Finding::note(Kind::Missing, message)))
-        .collect()
+    let more = more.map(|more| {
+        let text = format!("further missing members: {more}");
+        Finding::note(Kind::Missing, "further-missing-members", text, "'node-agent nodes' lists all")
+    });
+    missing.iter().take(MAX_NAMED).map(warning).chain(more).collect()
 }
 
 /// The warning on a node with k3s, while the earlier identity `id` with its name is a member.
 pub fn predecessor(id: &NodeId) -> Finding {
-    let message = format!(
-        "an earlier node with this name is still a member, and k3s accepts only one node per name; if this node \
-         replaces it, type: node-agent remove {id}"
-    );
-    Finding::warning(Kind::Membership, message).with_key(id.as_str())
+    let text = "an earlier node with this name is still a member, and k3s accepts only one node per name";
+    let remedy = format!("if this node replaces it, type: node-agent remove {id}");
+    Finding::warning(Kind::Membership, id.as_str(), text, remedy)
 }
 
 /// Whether this finding is that of [`predecessor`]. All others about the membership are errors.

@@ -32,8 +32,10 @@ fn owner(stored: &Stored) -> Owner {
 /// The settings without the URLs of a former cluster, and the finding if there is such a URL.
 pub fn usable(paths: &Paths, config: &Config) -> (Alerts, Option<Finding>) {
     let (alerts, finding) = of_this_cluster(paths, config.alerts());
-    let text = "no alert is sent, because alerts.url has the placeholder of the example; write your own URL";
-    let placeholder = config.has_placeholder_for_alerts().then(|| Finding::warning(Kind::Alerts, text));
+    let key = "no-alert-is-sent-because-alerts.url-has-the-placeholder-of-the-example";
+    let text = "no alert is sent, because alerts.url has the placeholder of the example";
+    let placeholder =
+        config.has_placeholder_for_alerts().then(|| Finding::warning(Kind::Alerts, key, text, "write your own URL"));
     (alerts, finding.or(placeholder))
 }
 
@@ -63,7 +65,7 @@ fn of_this_cluster(paths: &Paths, mut alerts: Alerts) -> (Alerts, Option<Finding
     }
 
     let text = format!("this node sends nothing to {} of its former cluster", keys.join(" and "));
-    (alerts, remedy.map(|remedy| Finding::warning(Kind::Alerts, text).with_key("former-cluster").with_remedy(remedy)))
+    (alerts, remedy.map(|remedy| Finding::warning(Kind::Alerts, "former-cluster", text, remedy)))
 }
 
 fn record(paths: &Paths, config: &Config) {

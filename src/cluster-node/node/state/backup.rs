@@ -13,7 +13,7 @@ use base::url::redacted;
 use config::backup::Backup;
 use config::disks::LOCAL_PATH_DIRECTORY;
 use config::{Config, Mistake, NodeYaml, joined, placeholders};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use upkeep::backup::state::{self, State, Timetable};
 use upkeep::backup::volume;
 
@@ -170,13 +170,18 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
             let ignored = Some(ignored_settings(paths)).filter(|ignored| !ignored.is_empty());
             let text = ignored
                 .map(|ignored| format!("no old backup is removed until this is corrected: {}", joined(&ignored)));
-            all.extend(text.map(|text| Finding::warning(Kind::Backup, text).with_key("settings")));
+            all.extend(text.map(|text| Finding::from_message(Severity::Warning, Kind::Backup, "settings", text)));
             all
         }
         Ok(None) => {
             let names = Vec::from_iter(volumes(paths, config).iter().map(|it| volume::name(&it.to_string_lossy())));
             Vec::from_iter(state::unsaved(&names, volume_directory(config), config_file::platform(paths)))
         }
-        Err(cause) => vec![Finding::warning(Kind::Backup, format!("no backup is made: {cause}")).with_key("settings")],
+        Err(cause) => vec![Finding::from_message(
+            Severity::Warning,
+            Kind::Backup,
+            "settings",
+            format!("no backup is made: {cause}"),
+        )],
     }
 }

@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 
 use crate::Paths;
 use crate::files::{self, json::JsonFile};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use upkeep::backup::node_restore::{Intent, Stage};
 
 /// The last restore.
@@ -56,9 +56,14 @@ pub fn adopt(paths: &Paths, store: impl FnOnce(&[u8]) -> io::Result<()>) -> io::
 /// The finding while a restore is under way. During a download, the obstacle is that of an earlier attempt.
 pub fn finding(paths: &Paths, is_downloading: bool) -> Option<Finding> {
     let Intent { name, obstacle, .. } = unfinished(paths)?;
-    let finding = |text| Finding::warning(Kind::Backup, text).with_key("restore");
     Some(match obstacle.filter(|_| !is_downloading) {
-        Some(obstacle) => finding(format!("the restore of {name} waits: {obstacle}")),
-        None => finding(format!("{name} is being restored")).with_remedy("see 'node-agent backup status'"),
+        Some(obstacle) => {
+            let message = format!("the restore of {name} waits: {obstacle}");
+            Finding::from_message(Severity::Warning, Kind::Backup, "restore", message)
+        }
+        None => {
+            let text = format!("{name} is being restored");
+            Finding::warning(Kind::Backup, "restore", text, "see 'node-agent backup status'")
+        }
     })
 }

@@ -8,7 +8,7 @@ use super::config_file;
 use crate::Paths;
 use config::time_zone::KEY;
 use config::{Config, NodeYaml, Platform};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use upkeep::zone::Zone;
 
 const LOCAL_TIME: &str = "/etc/localtime";
@@ -56,5 +56,5 @@ pub fn judge(paths: &Paths, merged_node_yaml: &[u8]) -> Result<(), String> {
 pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let config = config.filter(|_| config_file::platform(paths) == Platform::Machine);
     let text = config.and_then(|config| unknown(paths, config));
-    Vec::from_iter(text.map(|text| Finding::warning(Kind::Config, text).with_key(KEY)))
+    Vec::from_iter(text.map(|text| Finding::from_message(Severity::Warning, Kind::Config, KEY, text)))
 }

@@ -111,8 +111,8 @@ pub struct Omissions {
 impl Omissions {
     /// The owner may intend the first two, so they are posted only once.
     fn findings(&self) -> Vec<Finding> {
-        let event = |key: &str, names: &[String], text: String| {
-            Finding::event(Kind::Backup, format!("{key} {}", names.join(" ")), text)
+        let event = |key: &str, names: &[String], text: String, remedy: &str| {
+            Finding::event(Kind::Backup, format!("{key} {}", names.join(" ")), text, remedy)
         };
         let mut all = Vec::new();
 
@@ -120,19 +120,19 @@ impl Omissions {
             let text = format!("no backup has {}", listed(&self.left_out));
             let remedy = "add a disk to backup.disks; for volumes in another directory, give this node the servers' \
                           k3s.server.default-local-storage-path; save a network volume in another way";
-            all.push(event("left-out", &self.left_out, text).with_remedy(remedy));
+            all.push(event("left-out", &self.left_out, text, remedy));
         }
 
         if !self.vanished.is_empty() {
             let text = format!("{} had files, and had none at the last backup", listed(&self.vanished));
             let remedy = "unless you have deleted them, mount their disk, or run 'node-agent restore --volume'";
-            all.push(event("vanished", &self.vanished, text).with_remedy(remedy));
+            all.push(event("vanished", &self.vanished, text, remedy));
         }
 
         if !self.beside_the_backups.is_empty() {
             let text = format!("backup.to is on the file system of {}", listed(&self.beside_the_backups));
             let remedy = "one failure would take both: mount the disk or the share of backup.to";
-            all.push(Finding::warning(Kind::Backup, text).with_key("destination").with_remedy(remedy));
+            all.push(Finding::warning(Kind::Backup, "destination", text, remedy));
         }
         all
     }
@@ -169,7 +169,7 @@ impl LiveCause {
         };
         let text =
             format!("files in {} changed during the backup{cause}, so a database may be saved corrupt", listed(names));
-        Finding::event(Kind::Backup, key, text).with_remedy(remedy)
+        Finding::event(Kind::Backup, key, text, remedy)
     }
 }
 
@@ -251,9 +251,7 @@ impl State {
 
     /// The findings of a node that has the settings. None is an error: the node does its job without backups.
     pub fn findings(&self, timetable: &Timetable, now: u64, is_running: bool) -> Vec<Finding> {
-        let warning = |key: &str, text: String, remedy: &str| {
-            Finding::warning(Kind::Backup, text).with_key(key).with_remedy(remedy)
-        };
+        let warning = |key: &str, text: String, remedy: &str| Finding::warning(Kind::Backup, key, text, remedy);
         let mut all = Vec::new();
 
         let interruption = (self.is_unfinished && !is_running).then_some(INTERRUPTION);
@@ -274,11 +272,11 @@ impl State {
         }
 
         if let Some(lost) = self.lost.filter(|lost| now < lost + 7 * DAY_SECS) {
-            let message = format!(
-                "the repository with the earlier backups was gone at {} UTC, and a new one was made; check its server",
+            let text = format!(
+                "the repository with the earlier backups was gone at {} UTC, and a new one was made",
                 date::format(lost)
             );
-            all.push(Finding::event(Kind::Backup, format!("lost-{lost}"), message));
+            all.push(Finding::event(Kind::Backup, format!("lost-{lost}"), text, "check its server"));
         }
 
         if let Some(rival) = self.rival.as_ref().filter(|rival| rival.seen.abs_diff(now) < MAX_AGE_SECS) {
@@ -313,7 +311,7 @@ pub fn unsaved(volumes: &[String], directory: &str, platform: Platform) -> Optio
         Platform::Machine => "set backup.to and backup.password in cluster.yaml or node.yaml".to_owned(),
         Platform::Container => format!("have the host save {directory}, /etc/cluster-os and /var/lib/cluster-os"),
     };
-    (!volumes.is_empty()).then(|| Finding::event(Kind::Backup, "none", text).with_remedy(remedy))
+    (!volumes.is_empty()).then(|| Finding::event(Kind::Backup, "none", text, remedy))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::checks::{Check, Results};
 use choice::Choice;
 use config::k3s_binary::{Binary, Checksum, K3sBinary, KEY, Source};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 use trial::{Observation, Phase, Trial};
 
 /// The architecture of this program, as node.yaml names it.
@@ -586,20 +586,22 @@ impl Keeper {
 
     /// Like [`Keeper::problem`], for a binary from the list. A machine that lacks only a patch release is healthy.
     pub fn listed_problem(&self, facts: &Facts, choice: &Choice) -> Option<Finding> {
-        let note = |text: String| Some(Finding::note(Kind::K3sBinary, text));
         match (choice, &self.failure) {
             (Choice::Lacking(text), _) if facts.has_run && !facts.has_program => {
-                Some(Finding::error(Kind::K3sBinary, text))
+                Some(legacy_key::finding(Severity::Error, Kind::K3sBinary, text))
             }
-            (Choice::Lacking(text), _) => Some(Finding::warning(Kind::K3sBinary, text)),
+            (Choice::Lacking(text), _) => Some(legacy_key::finding(Severity::Warning, Kind::K3sBinary, text)),
             _ if self.trial.is_some() => self.problem(facts),
-            (Choice::Held(cause), _) => note(format!("the new k3s waits: {cause}")),
+            (Choice::Held(cause), _) => {
+                let message = format!("the new k3s waits: {cause}");
+                Some(Finding::from_message(Severity::Note, Kind::K3sBinary, "the-new-k3s-waits", message))
+            }
             (Choice::Stay, None) => None,
             (Choice::Patch(_), Some((Action::Judge(_) | Action::TakeLease, Switch::Postponed(text)))) => {
-                note(text.clone())
+                Some(legacy_key::finding(Severity::Note, Kind::K3sBinary, text))
             }
             (Choice::Patch(_), Some((_, Switch::Postponed(text) | Switch::Failed(text)))) => {
-                Some(Finding::warning(Kind::K3sBinary, text))
+                Some(legacy_key::finding(Severity::Warning, Kind::K3sBinary, text))
             }
             _ => self.problem(facts),
         }
@@ -607,11 +609,16 @@ impl Keeper {
 
     /// The problem that the status shows. Without a program `k3s` a machine is unhealthy, which stops a rollout.
     pub fn problem(&self, facts: &Facts) -> Option<Finding> {
-        let error = |text: String| Some(Finding::error(Kind::K3sBinary, text));
-        let warning = |text: String| Some(Finding::warning(Kind::K3sBinary, text));
-        let progress =
-            |text: String| if facts.has_program { Some(Finding::note(Kind::K3sBinary, text)) } else { error(text) };
-        let unnamed = || format!("node.yaml names no k3s for {ARCHITECTURE}; add {KEY} with 'node-agent config edit'");
+        let error = |text: String| Some(legacy_key::finding(Severity::Error, Kind::K3sBinary, text));
+        let warning = |text: String| Some(legacy_key::finding(Severity::Warning, Kind::K3sBinary, text));
+        let progress = if facts.has_program { Severity::Note } else { Severity::Error };
+        let step = |key: &str, text: &str| Some(Finding::new(progress, Kind::K3sBinary, key, text, ""));
+        let unnamed = |severity| {
+            let key = format!("node.yaml-names-no-k3s-for-{ARCHITECTURE}");
+            let text = format!("node.yaml names no k3s for {ARCHITECTURE}");
+            let remedy = format!("add {KEY} with 'node-agent config edit'");
+            Some(Finding::new(severity, Kind::K3sBinary, key, text, remedy))
+        };
 
         // A machine that still runs its previous k3s does its job.
         let is_stuck = self.selected_trial(facts).is_some();
@@ -623,24 +630,34 @@ impl Keeper {
             }
             (Some((_, Switch::Postponed(text) | Switch::Failed(text))), _) => return error(text.clone()),
             (_, Some(text)) => return if is_stuck { error(text) } else { warning(text) },
-            _ if self.is_trying(facts) => return progress("the new k3s is on trial".into()),
+            _ if self.is_trying(facts) => return step("the-new-k3s-is-on-trial", "the new k3s is on trial"),
             _ => {}
         }
 
         match (self.wanted(), self.named == K3sBinary::Unnamed) {
             (None, true) if facts.has_program && facts.selected.is_none() => None,
             _ if !facts.has_tools => {
-                let text = "this image lacks the tools for k3s; upgrade to a release, or to a build with --k3s-tools";
-                if facts.has_run || self.wanted().is_some() { error(text.into()) } else { warning(text.into()) }
+                let severity =
+                    if facts.has_run || self.wanted().is_some() { Severity::Error } else { Severity::Warning };
+                let text = "this image lacks the tools for k3s";
+                let remedy = "upgrade to a release, or to a build with --k3s-tools";
+                Some(Finding::new(severity, Kind::K3sBinary, "this-image-lacks-the-tools-for-k3s", text, remedy))
             }
-            (None, true) if facts.has_program || !facts.has_run => warning(unnamed()),
-            (None, _) => error(unnamed()),
+            (None, true) if facts.has_program || !facts.has_run => unnamed(Severity::Warning),
+            (None, _) => unnamed(Severity::Error),
             (Some(wanted), _) if facts.selected == Some(wanted.sha256) => None,
             (Some(wanted), _) if !facts.stored.contains(&wanted.sha256) => {
-                progress(format!("k3s is being fetched from a peer, or from {}", wanted.source))
+                let message = format!("k3s is being fetched from a peer, or from {}", wanted.source);
+                Some(legacy_key::finding(progress, Kind::K3sBinary, message))
             }
-            (Some(_), _) if !facts.is_confirmed => progress("the new k3s waits for 'node-agent config confirm'".into()),
-            (Some(_), _) => progress("the new k3s is verified, and starts after the drain of this node".into()),
+            (Some(_), _) if !facts.is_confirmed => step(
+                "the-new-k3s-waits-for-node-agent-config-confirm",
+                "the new k3s waits for 'node-agent config confirm'",
+            ),
+            (Some(_), _) => step(
+                "the-new-k3s-is-verified-and-starts-after-the-drain-of-this-node",
+                "the new k3s is verified, and starts after the drain of this node",
+            ),
         }
     }
 }

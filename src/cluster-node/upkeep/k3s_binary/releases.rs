@@ -94,6 +94,6 @@ impl Releases {
         };
 
         let text = format!("k3s 1.{} gets no more security fixes", running.minor);
-        Some(Finding::warning(Kind::K3sBinary, text).with_key("unsupported").with_remedy(remedy))
+        Some(Finding::warning(Kind::K3sBinary, "unsupported", text, remedy))
     }
 }

@@ -54,7 +54,7 @@ fn unavailable() -> Fault {
 
 /// The channel has never worked.
 fn checks(facts: &Facts) -> Results {
-    let failed = |text| Finding::error(Kind::K3s, text);
+    let failed = |text: &str| Finding::error(Kind::K3s, text.replace(' ', "-"), text, "");
     let traffic = if facts.selected == Some(DEAF) { Err(failed("no pod answers")) } else { Ok(()) };
     Results([(Check::PodTraffic, traffic), (Check::Channel, Err(failed("no channel")))].into())
 }

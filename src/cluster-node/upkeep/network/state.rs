@@ -8,7 +8,7 @@ use super::advertisement::Advertised;
 use super::kernel_state::KernelState;
 use super::lease::Lease;
 use super::plan::Plan;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 
 /// The content of `/run/cluster-os/network.json`. Links are identified by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -70,6 +70,10 @@ impl NetworkState {
             ))
         });
         let warnings = self.plan.missing.iter().cloned().chain(silent).chain(diverting);
-        self.failures.iter().cloned().chain(warnings.map(|text| Finding::warning(Kind::Network, text))).collect()
+        self.failures
+            .iter()
+            .cloned()
+            .chain(warnings.map(|text| legacy_key::finding(Severity::Warning, Kind::Network, text)))
+            .collect()
     }
 }

@@ -18,7 +18,7 @@ use crate::checks::Check;
 use crate::machine_status::ApplianceStatus;
 use config::shared_config::{self, Layer};
 use config::{Mistake, NodeYaml, common_values};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 
 /// The seconds after which an unconfirmed change is rolled back.
 pub const CONFIRM_TIMEOUT_SECONDS: u64 = 120;
@@ -367,7 +367,7 @@ impl State {
 
         let text = format!("a change of node.yaml was rolled back: {cause}");
         let remedy = "make it anew with 'node-agent config edit'; failed.yaml on the partition config has it";
-        self.file_problems.push(Finding::warning(Kind::Config, text).with_key("rolled back").with_remedy(remedy));
+        self.file_problems.push(Finding::warning(Kind::Config, "rolled back", text, remedy));
     }
 
     /// Whether the units have the wanted file, and have changed the kernel for it.
@@ -499,27 +499,38 @@ impl State {
     /// Everything that the status shows of the configuration.
     pub fn problems(&self) -> Vec<Finding> {
         let subject = self.checked_trial.as_ref().map(|checked_trial| &checked_trial.subject);
-        let note = match self.trial {
+        let note = |key: &str, text: &str, remedy: &str| Finding::note(Kind::Config, key, text, remedy);
+        let confirm = "keep it with 'node-agent config confirm'";
+        let trial = match self.trial {
             Some(_) if self.is_following() => None,
             Some(UnconfirmedTrial { shared: Some(_), .. }) => {
-                Some("a change of cluster.yaml is on trial; keep it with 'node-agent config confirm'")
+                Some(note("a-change-of-cluster.yaml-is-on-trial", "a change of cluster.yaml is on trial", confirm))
             }
-            Some(_) => Some("a change of node.yaml is on trial; keep it with 'node-agent config confirm'"),
+            Some(_) => Some(note("a-change-of-node.yaml-is-on-trial", "a change of node.yaml is on trial", confirm)),
             None if matches!(subject, Some(Subject::Own(Some(_)))) => {
-                Some("a change of node.yaml is on trial: the machine keeps it if its checks pass")
+                let text = "a change of node.yaml is on trial: the machine keeps it if its checks pass";
+                Some(note("a-change-of-node.yaml-is-on-trial", text, ""))
             }
             None if matches!(subject, Some(Subject::Own(None))) => {
-                Some("the machine checks a change of node.yaml, and other changes wait for that")
+                let key = "the-machine-checks-a-change-of-node.yaml-and-other-changes-wait-for-that";
+                Some(note(key, "the machine checks a change of node.yaml, and other changes wait for that", ""))
             }
-            None => self.is_rolled_back.then_some(
-                "a change of the settings was rolled back, because it was not confirmed in time; correct it, and apply it again",
-            ),
+            None => self.is_rolled_back.then(|| {
+                let key = "a-change-of-the-settings-was-rolled-back-because-it-was-not-confirmed-in-time";
+                let text = "a change of the settings was rolled back, because it was not confirmed in time";
+                note(key, text, "correct it, and apply it again")
+            }),
         };
+
         let overrides = self.wanted_shared().and_then(|layer| origins::overrides(self.wanted(), layer));
-        let ignored =
-            NodeYaml::parse(&self.merged).ignored_keys().into_iter().map(|it| Finding::warning(Kind::Config, it));
+        let ignored = NodeYaml::parse(&self.merged)
+            .ignored_keys()
+            .into_iter()
+            .map(|it| legacy_key::finding(Severity::Warning, Kind::Config, it));
         // The owner has chosen these, or has seen them at the terminal.
-        let notes = note.map(str::to_owned).into_iter().chain(overrides).map(|text| Finding::note(Kind::Config, text));
+        let notes = trial
+            .into_iter()
+            .chain(overrides.into_iter().map(|it| legacy_key::finding(Severity::Note, Kind::Config, it)));
         self.file_problems.iter().chain(&self.unit_problems).cloned().chain(ignored).chain(notes).collect()
     }
 }

@@ -75,7 +75,7 @@ pub fn leaked_key(config: &Config, membership: &Stored) -> Option<Finding> {
         format!("this machine accepts a repair stick with a key that the expelled {}{others} knew", names.first()?);
     let also = if config.discovery.encrypt_key.is_some() { ", and remove encrypt_key" } else { "" };
     let remedy = format!("with 'node-agent config edit', set the auth_key that 'node-agent invite' prints{also}");
-    Some(Finding::warning(Kind::LeakedSecret, text).with_key("repair").with_remedy(remedy))
+    Some(Finding::warning(Kind::LeakedSecret, "repair", text, remedy))
 }
 
 /// The machine that a file is for, in lower case; `None` if it is no repair file.

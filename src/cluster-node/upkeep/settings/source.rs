@@ -3,7 +3,7 @@
 use super::store::FILE;
 use base::text::printable;
 use config::{Mistake, NodeYaml, Platform, joined, tree, value};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 
 /// A file in the top directory of a partition `config`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub fn select(files: &[Listed]) -> (Option<&str>, Option<Finding>) {
         )),
         _ => None,
     };
-    let warning = warning.map(|text| Finding::warning(Kind::Config, printable(&text)));
+    let warning = warning.map(|text| legacy_key::finding(Severity::Warning, Kind::Config, printable(&text)));
     (exact.or(newest).map(|file| file.name.as_str()), warning)
 }
 
@@ -82,7 +82,7 @@ pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_
         }
         None => (own.unwrap_or_default(), fault),
     };
-    Choice { content, problem: Some(Finding::error(Kind::Config, text)) }
+    Choice { content, problem: Some(legacy_key::finding(Severity::Error, Kind::Config, text)) }
 }
 
 /// Whether `own` lacks a section of `last` that decides who reaches the machine.

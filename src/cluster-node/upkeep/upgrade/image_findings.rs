@@ -1,19 +1,17 @@
 //! The findings about a machine's image.
 
 use crate::upgrade::{UpgradeStatus, Version};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 /// The age of the image `running` at the time `now`, and its rollback. `trial` tells two trials of one version apart.
 pub fn findings(running: &Version, status: Option<&UpgradeStatus>, trial: u64, now: u64) -> Vec<Finding> {
     let old = running.age_warning(now);
-    let old = old.map(|text| Finding::warning(Kind::OldImage, text).with_key(running.to_string()).cluster_wide());
+    let old = old
+        .map(|text| Finding::from_message(Severity::Warning, Kind::OldImage, running.to_string(), text).cluster_wide());
     let rollback = match status {
         Some(UpgradeStatus::RolledBack(other, why) | UpgradeStatus::Skipped(other, why)) => {
             let text = format!("rolled back from {other} to {running}: {why}");
-            Some(
-                Finding::event(Kind::Rollback, format!("{other} {trial}"), text)
-                    .with_remedy("install a corrected release"),
-            )
+            Some(Finding::event(Kind::Rollback, format!("{other} {trial}"), text, "install a corrected release"))
         }
         _ => None,
     };

@@ -289,11 +289,12 @@ impl Soak {
         if running == version {
             let text = format!("{version} has failed its soak: {fault}");
             let remedy = obstacle.unwrap_or("this machine rolls back as soon as the cluster can spare it");
-            return Some(Finding::warning(Kind::Upgrade, text).with_key("soak").with_remedy(remedy));
+            return Some(Finding::warning(Kind::Upgrade, "soak", text, remedy));
         }
         let text = format!("rolled back from {version} to {running} during its soak: {fault}");
-        let event = Finding::event(Kind::Rollback, format!("{version} {at}"), text);
-        (running < version && now.abs_diff(*at) < LISTED_SECS).then(|| event.with_remedy(self.remedy()))
+        let key = format!("{version} {at}");
+        (running < version && now.abs_diff(*at) < LISTED_SECS)
+            .then(|| Finding::event(Kind::Rollback, key, text, self.remedy()))
     }
 
     /// What the owner is to do after the rollback.
@@ -318,7 +319,10 @@ mod tests {
     }
 
     fn results(check: &Check, fails: bool) -> Results {
-        Results([(check.clone(), if fails { Err(Finding::error(Kind::Unit, "broken")) } else { Ok(()) })].into())
+        Results(
+            [(check.clone(), if fails { Err(Finding::error(Kind::Unit, "broken", "broken", "")) } else { Ok(()) })]
+                .into(),
+        )
     }
 
     /// Looks once a minute, and returns the minute in which a soak of 30 ends, and the blame.

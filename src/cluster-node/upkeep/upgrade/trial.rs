@@ -269,7 +269,8 @@ pub(super) mod tests {
     }
 
     fn failing(checks: &[Check]) -> Health {
-        let results = checks.iter().map(|check| (check.clone(), Err(Finding::error(Kind::Mesh, "broken"))));
+        let results =
+            checks.iter().map(|check| (check.clone(), Err(Finding::error(Kind::Mesh, "broken", "broken", ""))));
         Health { checks: Results(results.collect()), kubernetes: None }
     }
 

@@ -5,7 +5,7 @@ use crate::action::{Action, Step, write_table};
 use crate::facts::{DataArea, Disk, Facts};
 use crate::gpt::Copy;
 use crate::layout::{DATA, DATA_NAME, ESP, Table, UNFORMATTED_NAME};
-use findings::{Finding, Kind};
+use findings::{Kind, Severity, legacy_key};
 
 /// The partition grows if the disk has more unused sectors than these behind it.
 const MIN_GROWTH_SECTORS: u64 = 4096;
@@ -92,7 +92,7 @@ impl Boot {
     }
 
     fn warn(&mut self, text: String) {
-        self.problems.push(Finding::warning(Kind::Disk, text));
+        self.problems.push(legacy_key::finding(Severity::Warning, Kind::Disk, text));
     }
 
     fn find_partition(&mut self, disk: &Disk) -> Step<Outcome> {

@@ -10,7 +10,7 @@ use super::state::{Boot, Outcome, RelocationPhase};
 use crate::action::{Action, Range, Step};
 use crate::facts::{Disk, Facts, Marker};
 use crate::layout::{CONFIG, DATA, ESP, SECTOR_BYTES, partition_path};
-use findings::{Finding, Kind};
+use findings::{Kind, Severity, legacy_key};
 
 /// How often the boot waits 100 ms for the other disk, which may need another driver.
 const MAX_TARGET_WAITS: u32 = 150;
@@ -92,7 +92,7 @@ impl Boot {
     }
 
     fn notify(&mut self, text: String) {
-        self.problems.push(Finding::warning(Kind::Install, text));
+        self.problems.push(legacy_key::finding(Severity::Warning, Kind::Install, text));
     }
 
     fn find_target(&mut self, facts: &Facts, waits: u32) -> Step<Outcome> {

@@ -7,7 +7,7 @@ use super::state::{Boot, Outcome, Phase, WipePhase};
 use crate::action::{Action, Step, write_table};
 use crate::facts::{Disk, Facts, Marker};
 use crate::layout::{CONFIG, DATA, UNFORMATTED_NAME};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 impl Boot {
     /// Makes the mounted data partition `/var`, unless it is to be wiped.
@@ -45,8 +45,9 @@ impl Boot {
             (WipePhase::Marker, Ok(())) => self.use_mounted_data(facts),
             (WipePhase::Secrets, result) => {
                 if let Err(cause) = result {
+                    let key = "the-reset-could-not-overwrite-the-old-keys";
                     let text = format!("the reset could not overwrite the old keys: {cause}; expel the old node");
-                    self.problems.push(Finding::warning(Kind::Disk, text));
+                    self.problems.push(Finding::from_message(Severity::Warning, Kind::Disk, key, text));
                 }
                 self.name_unformatted(disk)
             }
@@ -70,7 +71,7 @@ impl Boot {
     /// Keeps the node, whose data is still whole and has its last good node.yaml.
     fn cancel_reset(&mut self, cause: &str) -> Step<Outcome> {
         let text = format!("unable to reset this machine: {cause}; it keeps its data: repeat 'node-agent reset'");
-        self.problems.push(Finding::error(Kind::Disk, text));
+        self.problems.push(Finding::from_message(Severity::Error, Kind::Disk, "unable-to-reset-this-machine", text));
         self.perform(Phase::Wipe(WipePhase::Marker), vec![Action::RemoveMarker(Marker::Reset), Action::Sync])
     }
 

@@ -55,7 +55,7 @@ pub fn problems(servers: &[String], progress: Progress, comparison: &Comparison)
     } else {
         None
     };
-    let source = source.map(|text| Finding::warning(Kind::Clock, text).with_key("server"));
+    let source = source.map(|text| Finding::from_message(Severity::Warning, Kind::Clock, "server", text));
     comparison.finding().into_iter().chain(source).collect()
 }
 

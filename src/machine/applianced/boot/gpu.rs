@@ -21,13 +21,13 @@ pub(super) fn prepare() -> Option<Finding> {
         return None;
     }
     if files.is_empty() {
-        let text = "gpu of node.yaml has no effect: this image has no driver for a GPU; remove the key";
-        return Some(Finding::warning(Kind::KernelArguments, text).with_key("gpu"));
+        let text = "gpu of node.yaml has no effect: this image has no driver for a GPU";
+        return Some(Finding::warning(Kind::KernelArguments, "gpu", text, "remove the key"));
     }
 
     // The image blacklists these modules, so only a modprobe without -b loads them.
     let loaded = Command::new("/usr/bin/modprobe").args(["-a", "-q"]).args(MODULES).stdin(Stdio::null()).status();
-    let text = "gpu of node.yaml has no effect: the driver does not load; 'dmesg' may say why";
+    let text = "gpu of node.yaml has no effect: the driver does not load";
     (!loaded.is_ok_and(|status| status.success()))
-        .then(|| Finding::warning(Kind::KernelArguments, text).with_key("gpu"))
+        .then(|| Finding::warning(Kind::KernelArguments, "gpu", text, "'dmesg' may say why"))
 }

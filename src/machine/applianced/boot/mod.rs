@@ -40,7 +40,12 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
 
     let console_level = watchdog::ConsoleLevel::read();
     if !run_child(&["boot"]) && !run_child(&["boot", "--after-crash"]) {
-        let problem = Finding::error(Kind::Disk, "the boot has crashed twice, and the serial port shows why; reboot");
+        let problem = Finding::error(
+            Kind::Disk,
+            "the-boot-has-crashed-twice-and-the-serial-port-shows-why",
+            "the boot has crashed twice, and the serial port shows why",
+            "reboot",
+        );
         drop(appliance_status::update(paths, |status| status.problems.push(problem)));
     }
     console_level.restore();

@@ -72,7 +72,8 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         && let Err(error) = settings::reset::restore_install_record(paths, &disks.config, &installed)
     {
         let text = format!("unable to restore {} after the reset: {}; reboot", installed.display(), reason(&error));
-        status.problems.push(Finding::warning(Kind::Install, text));
+        let key = format!("unable-to-restore-{}-after-the-reset", installed.display());
+        status.problems.push(Finding::from_message(Severity::Warning, Kind::Install, key, text));
     }
 
     if !is_after_crash {
@@ -136,7 +137,7 @@ fn add_boot_entry(status: &ApplianceStatus, facts: &Facts) -> Option<Finding> {
     let text = format!(
         "the firmware refuses the boot entry {DESCRIPTION}: {cause}; in its setup, put {disk} first in the boot order"
     );
-    Some(Finding::warning(Kind::Install, text))
+    Some(Finding::from_message(Severity::Warning, Kind::Install, "the-firmware-refuses-the-boot-entry-ClusterOS", text))
 }
 
 /// Reboots into a trial if node.yaml has new kernel arguments. No unit has started yet, so the reboot stops nothing.
@@ -151,7 +152,12 @@ fn try_kernel_arguments(paths: &Paths, status: &ApplianceStatus, wanted: &[Strin
         }
         Err(cause) => cause,
     };
-    Some(Finding::warning(Kind::KernelArguments, format!("kernel_arguments of node.yaml is not in force: {cause}")))
+    Some(Finding::from_message(
+        Severity::Warning,
+        Kind::KernelArguments,
+        "kernel_arguments-of-node.yaml-is-not-in-force",
+        format!("kernel_arguments of node.yaml is not in force: {cause}"),
+    ))
 }
 
 /// Lets a panic leave its log in EFI's variables, and takes out that of the last one. A BIOS has no such store.
@@ -201,11 +207,15 @@ fn reboot_after(error: &str) -> Failure {
 }
 
 fn memory_warning() -> Finding {
-    let text = match Path::new("/var/lib/cluster-os/identity.json").exists() {
-        true => "this node runs from memory, without k3s: it forgets all changes at shutdown",
-        false => "this machine runs from memory, and is no node: it has no identity, and makes no new one",
-    };
-    Finding::warning(Kind::Disk, text)
+    if Path::new("/var/lib/cluster-os/identity.json").exists() {
+        let key = "this-node-runs-from-memory-without-k3s";
+        let text = "this node runs from memory, without k3s: it forgets all changes at shutdown";
+        Finding::warning(Kind::Disk, key, text, "")
+    } else {
+        let key = "this-machine-runs-from-memory-and-is-no-node";
+        let text = "this machine runs from memory, and is no node: it has no identity, and makes no new one";
+        Finding::warning(Kind::Disk, key, text, "")
+    }
 }
 
 /// The name that this machine has without `node_name`. Machines of one image need different ones.

@@ -17,7 +17,7 @@ use appliance::data::disks::{self, Drive, Facts, Obstacle, Step, Volume};
 use base::logging::reason;
 use base::text::printable;
 use config::disks::{WantedDisk, WantedDisks};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::appliance_status::publish;
@@ -73,8 +73,10 @@ impl Mounter {
         let mut outcome = Outcome::default();
         for point in mount_points::guarded().iter().rev().filter(|point| !self.wanted.contains_key(*point)) {
             if let Err(errno) = release(point) {
-                let text = format!("unable to unmount {point}: {}; stop what uses it, or reboot", errno.desc());
-                outcome.problems.push(Finding::warning(Kind::DataDisks, text));
+                let key = format!("unable-to-unmount-{point}");
+                let text = format!("unable to unmount {point}: {}", errno.desc());
+                let remedy = "stop what uses it, or reboot";
+                outcome.problems.push(Finding::warning(Kind::DataDisks, key, text, remedy));
             }
         }
         if self.wanted.is_empty() {
@@ -96,9 +98,11 @@ impl Mounter {
             let result = self.converge_entry(&point, &wanted, &mut outcome.is_missing);
             let name = printable(&disks::name(&wanted));
             outcome.problems.extend(match result {
-                Err(_) if outcome.is_missing && is_early => {
-                    Some(Finding::warning(Kind::DataDisks, format!("waiting for the disk of {point} ({name})")))
-                }
+                Err(_) if outcome.is_missing && is_early => Some(legacy_key::finding(
+                    Severity::Warning,
+                    Kind::DataDisks,
+                    format!("waiting for the disk of {point} ({name})"),
+                )),
                 // The files of a disk that cannot take them go back into use.
                 Err(_) if self.lift_guard(&point, &wanted) => Some(self.unused_disk(&point, &wanted)),
                 Err(cause) => {
@@ -106,7 +110,7 @@ impl Mounter {
                         Some(disk) => format!("the disk of {point} ({name}), mounted from {}", disk.source),
                         None => format!("unable to mount {point} ({name})"),
                     };
-                    Some(Finding::error(Kind::DataDisks, format!("{what}: {cause}")))
+                    Some(legacy_key::finding(Severity::Error, Kind::DataDisks, format!("{what}: {cause}")))
                 }
                 Ok(()) => {
                     self.record(&point, &wanted, Stage::Established);
@@ -150,7 +154,8 @@ impl Mounter {
         };
         let name = printable(&disks::name(wanted));
         let text = format!("the disk of {point} ({name}) is unused, and the files there stay on the system disk");
-        Finding::warning(Kind::DataDisks, text).with_remedy(remedy)
+        // Only the key is derived: the name of the disk is free text.
+        Finding { text: text.clone(), remedy, ..legacy_key::finding(Severity::Warning, Kind::DataDisks, text) }
     }
 
     fn read_drives(&mut self) {
@@ -232,7 +237,11 @@ impl Mounter {
 
         let stage = takeover::stage(&self.paths, point, wanted);
         if stage == Stage::Copied || stage.may_be_new() && mount_points::hiding_marker(point).exists() {
-            let note = Finding::note(Kind::DataDisks, format!("moving the files in {point} to {device}"));
+            let note = legacy_key::finding(
+                Severity::Note,
+                Kind::DataDisks,
+                format!("moving the files in {point} to {device}"),
+            );
             publish(&self.paths, &Kind::DataDisks, vec![note]);
 
             let mut is_new = self.is_new(point, wanted);
@@ -268,16 +277,18 @@ fn release(point: &str) -> Result<(), Errno> {
 fn hidden_files(point: &str) -> Option<Finding> {
     // No other path leads to the files below a mount in /var.
     if point.starts_with("/var/") {
-        let text = format!(
-            "the disk of {point} hides the files that were there; give it another mount point with 'node-agent config \
-             edit', move them to it, and change it back"
-        );
-        return mount_points::hiding_marker(point).exists().then(|| Finding::warning(Kind::DataDisks, text));
+        let key = format!("the-disk-of-{point}-hides-the-files-that-were-there");
+        let text = format!("the disk of {point} hides the files that were there");
+        let remedy = "give it another mount point with 'node-agent config edit', move them to it, and change it back";
+        return mount_points::hiding_marker(point)
+            .exists()
+            .then(|| Finding::warning(Kind::DataDisks, key, text, remedy));
     }
     let kept = mount_points::kept(point);
     entries(&kept).next()?;
-    let text = format!("the disk of {point} hides the files in {}; move or delete them", kept.display());
-    Some(Finding::warning(Kind::DataDisks, text))
+    let key = format!("the-disk-of-{point}-hides-the-files-in-{}", kept.display());
+    let text = format!("the disk of {point} hides the files in {}", kept.display());
+    Some(Finding::warning(Kind::DataDisks, key, text, "move or delete them"))
 }
 
 fn format(wanted: &WantedDisk, disk: &Volume) -> Result<(), String> {

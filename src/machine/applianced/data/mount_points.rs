@@ -13,7 +13,7 @@ use nix::mount::{MsFlags, mount};
 use base::logging::reason;
 use base::mounts::{self, Mount};
 use config::disks::{KEPT_DIRECTORIES, mount_point};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 /// The path of the kept directories on the data partition.
 const KEPT: &str = "/var/kept";
@@ -69,11 +69,12 @@ pub fn bind_kept_directories() -> Vec<Finding> {
     let failed: Vec<_> = missing.filter_map(|directory| Some((directory, bind(directory).err()?))).collect();
     let names: Vec<_> = failed.iter().map(|(directory, _)| *directory).collect();
     let problem = |(_, error): &(&str, io::Error)| {
+        let key = format!("unable-to-keep-{}-in-{KEPT}", names.join("-"));
         let names = names.join(", ");
         let cause = reason(error);
         let text =
             format!("unable to keep {names} in {KEPT}: {cause}; files there are lost until you mend that, and reboot");
-        Finding::warning(Kind::Disk, text)
+        Finding::from_message(Severity::Warning, Kind::Disk, key, text)
     };
     failed.first().map(problem).into_iter().collect()
 }

@@ -8,7 +8,7 @@ use super::state::{self, Lock, TRIAL_MARKER};
 use super::{activation, edits, nocloud, node_restore, repair, units};
 use base::logging::reason;
 use config::NodeYaml;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use node::Paths;
 use node::machine::shared_config;
 use upkeep::machine_status::Disks;
@@ -32,8 +32,14 @@ pub struct Loaded {
 /// Puts the configuration in force, as far as it can. `/var` must be mounted, or be in memory for good.
 /// `other_config_partitions` are searched for a repair file.
 pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partitions: &[PathBuf]) -> Loaded {
-    let unwritable =
-        |error| Finding::error(Kind::Config, format!("unable to apply the configuration: {}; reboot", reason(&error)));
+    let unwritable = |error| {
+        Finding::from_message(
+            Severity::Error,
+            Kind::Config,
+            "unable-to-apply-the-configuration",
+            format!("unable to apply the configuration: {}; reboot", reason(&error)),
+        )
+    };
     let lock = match Lock::take(paths) {
         Ok(lock) => lock,
         Err(error) => return Loaded { problems: vec![unwritable(error)], ..Loaded::default() },
@@ -52,8 +58,9 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
     repair::save_searched(&lock, &media);
 
     if fs::remove_file(paths.resolve(Path::new(TRIAL_MARKER))).is_ok() {
+        let key = "a-change-of-node.yaml-was-rolled-back-because-it-was-not-confirmed-before-the-reboot";
         let text = "a change of node.yaml was rolled back, because it was not confirmed before the reboot";
-        state.file_problems.push(Finding::warning(Kind::Config, text));
+        state.file_problems.push(Finding::warning(Kind::Config, key, text, ""));
     }
     let file = NodeYaml::parse(state.effective());
     let written = [remembered, activation::write_files(paths, state.effective(), &file), lock.save(&state)];
@@ -102,8 +109,9 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
         && let Err(error) = Partition::open_writable(lock, device)
             .and_then(|partition| partition.perform(&store::recovery(&partition.journal())))
     {
+        let key = "unable-to-complete-the-last-change-of-node.yaml";
         let text = format!("unable to complete the last change of node.yaml: {}", explain(&error));
-        file_problems.push(Finding::warning(Kind::Config, text));
+        file_problems.push(Finding::from_message(Severity::Warning, Kind::Config, key, text));
     }
 
     let last_good = state::last_good(paths);

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
 use base::logging::reason;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use k3s::etcd::quorum;
 use k3s::lease;
 use node::files::{self, Location};
@@ -120,7 +120,12 @@ pub fn restore(paths: &Paths, lock: &Lock, state: &mut State) {
     if let Err(error) = replace_failed(paths, lock, state.confirmed()) {
         let text = format!("the next boot uses the node.yaml that has failed: {}", explain(&error));
         warn!("{text}");
-        state.file_problems.push(Finding::warning(Kind::Config, text));
+        state.file_problems.push(Finding::from_message(
+            Severity::Warning,
+            Kind::Config,
+            "the-next-boot-uses-the-node.yaml-that-has-failed",
+            text,
+        ));
     }
 }
 

@@ -14,7 +14,7 @@ use super::partition::{Partition, explain};
 use super::state::{self, Lock};
 use super::units::{self, Files};
 use config::NodeYaml;
-use findings::{Finding, Kind};
+use findings::{Kind, Severity, legacy_key};
 use node::machine::appliance_status;
 use node::{Failure, Paths};
 use upkeep::settings::change::State;
@@ -93,7 +93,8 @@ pub fn warnings(paths: &Paths, state: &State) -> Vec<String> {
 
 /// Shows the edits in the status.
 pub fn publish(paths: &Paths, state: &State) {
-    let problems = warnings(paths, state).into_iter().map(|text| Finding::warning(Kind::Edits, text));
+    let problems =
+        warnings(paths, state).into_iter().map(|text| legacy_key::finding(Severity::Warning, Kind::Edits, text));
     appliance_status::publish(paths, &Kind::Edits, problems.collect());
 }
 

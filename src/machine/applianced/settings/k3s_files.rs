@@ -16,7 +16,7 @@ use appliance::data::k3s_files::{
 };
 use base::logging::reason;
 use base::text::printable;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::appliance_status::{self, publish};
@@ -31,8 +31,9 @@ pub fn update(paths: &Paths) {
     let mut problems = Vec::new();
     let mirrored = Lock::take(paths).and_then(|lock| mirror(&Partition::open(&lock, &disks.config)?, &mut problems));
     if let Err(error) = mirrored {
+        let key = "unable-to-read-the-files-for-k3s-on-the-partition-config";
         let text = format!("unable to read the files for k3s on the partition config: {}", explain(&error));
-        problems.push(Finding::error(Kind::K3sFiles, text));
+        problems.push(Finding::from_message(Severity::Error, Kind::K3sFiles, key, text));
     }
     publish(paths, &Kind::K3sFiles, problems);
 }
@@ -40,7 +41,7 @@ pub fn update(paths: &Paths) {
 fn mirror(partition: &Partition, problems: &mut Vec<Finding>) -> io::Result<()> {
     let failed = |what: String, error: io::Error| {
         let text = format!("unable to {what}: {}; check /var and that file, and run 'initctl reload'", reason(&error));
-        Finding::error(Kind::K3sFiles, printable(&text))
+        legacy_key::finding(Severity::Error, Kind::K3sFiles, printable(&text))
     };
     let mut names = Vec::new();
     let mut wanted = BTreeSet::new();
@@ -54,7 +55,7 @@ fn mirror(partition: &Partition, problems: &mut Vec<Finding>) -> io::Result<()> 
                 wanted.insert(PathBuf::from(destination));
             }
             Ok(None) => {}
-            Err(warning) => problems.push(Finding::warning(Kind::K3sFiles, warning)),
+            Err(warning) => problems.push(legacy_key::finding(Severity::Warning, Kind::K3sFiles, warning)),
         }
     }
     let images = files_below(Path::new(IMAGE_DIRECTORY))
@@ -69,7 +70,7 @@ fn mirror(partition: &Partition, problems: &mut Vec<Finding>) -> io::Result<()> 
     }
     let registries = files::read_bytes(&Path::new(REGISTRY_DIRECTORY).join(REGISTRIES)).ok().flatten();
     let mistake = registries.and_then(|content| k3s_files::registries_mistake(&content));
-    problems.extend(mistake.map(|text| Finding::error(Kind::K3sFiles, text)));
+    problems.extend(mistake.map(|text| legacy_key::finding(Severity::Error, Kind::K3sFiles, text)));
     Ok(())
 }
 

@@ -16,7 +16,7 @@ use appliance::nocloud::volume::{self, Attachment, Format, Volume};
 use appliance::nocloud::{self, Applied, Files, Seed};
 use base::logging::reason;
 use base::text::printable;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 use node::Paths;
 use upkeep::settings::source;
 use upkeep::settings::store::Write;
@@ -53,7 +53,7 @@ pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> 
             Ok(ignored) => ignored.iter().map(|text| format!("{name}: {text}")).collect(),
             Err(cause) => vec![format!("unable to use {name}: {cause}")],
         };
-        problems.extend(texts.iter().map(|text| Finding::warning(Kind::Config, printable(text))));
+        problems.extend(texts.iter().map(|text| legacy_key::finding(Severity::Warning, Kind::Config, printable(text))));
     }
     problems
 }

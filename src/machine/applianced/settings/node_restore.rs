@@ -7,7 +7,7 @@ use super::k3s_files::list;
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
 use appliance::data::k3s_files::destination;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use node::machine::appliance_status;
 use node::state::node_restore;
 use node::{Failure, Paths, files};
@@ -44,8 +44,9 @@ pub fn adopt(paths: &Paths, lock: &Lock, device: &Path) -> Option<Finding> {
         Ok(())
     });
 
+    let key = "unable-to-store-the-restored-settings-on-the-partition-config";
     let text = format!("unable to store the restored settings on the partition config: {}", explain(&adopted.err()?));
-    Some(Finding::warning(Kind::Config, text))
+    Some(Finding::from_message(Severity::Warning, Kind::Config, key, text))
 }
 
 /// A file that the partition has already stays. A power cut may have left an empty one.

@@ -13,7 +13,7 @@ use super::{activation, stick};
 use base::logging::reason;
 use base::text::printable;
 use config::NodeYaml;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 use node::machine::shared_config;
 use node::state::keyring;
 use node::{Paths, files};
@@ -33,7 +33,7 @@ pub fn repair(
     others: &[PathBuf],
     problems: &mut Vec<Finding>,
 ) -> Option<Zeroizing<Vec<u8>>> {
-    let mut warn = |text: String| problems.push(Finding::warning(Kind::Config, printable(&text)));
+    let mut warn = |text: String| problems.push(legacy_key::finding(Severity::Warning, Kind::Config, printable(&text)));
     for device in others {
         let Ok(found) = Partition::open(lock, device) else { continue };
         let files = Vec::from_iter(repair_files(&found).into_iter().chain(correction(paths, &found, &mut warn)));

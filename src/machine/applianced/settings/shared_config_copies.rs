@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
 use config::NodeYaml;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use node::Paths;
 use node::machine::appliance_status;
 use upkeep::settings::change::State;
@@ -36,11 +36,12 @@ pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
         }
         Err(_) if Difference::between(state.confirmed(), &content).lines.is_empty() => {}
         Err(error) => {
+            let key = "node.yaml-keeps-its-former-SSH-keys-and-settings-which-an-older-image-would-use";
             let text = format!(
                 "node.yaml keeps its former SSH keys and settings, which an older image would use: {}",
                 explain(&error)
             );
-            let problem = Finding::warning(Kind::Config, text);
+            let problem = Finding::from_message(Severity::Warning, Kind::Config, key, text);
             if !state.file_problems.contains(&problem) {
                 warn!("{problem}");
                 state.file_problems.push(problem);

@@ -13,7 +13,7 @@ use super::partition::Partition;
 use super::state::{self, Lock};
 use base::logging::reason;
 use base::text::printable;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 use node::files::{Location, replace_bytes};
 use node::{Paths, supervisor};
 
@@ -84,7 +84,12 @@ pub fn copy_own_units(paths: &Paths, directory: &Path) -> io::Result<bool> {
 
 /// The problem for an error of [`update`].
 pub fn left_out(cause: &str) -> Finding {
-    Finding::error(Kind::Config, format!("units.d of the partition config is left out: {cause}"))
+    Finding::from_message(
+        Severity::Error,
+        Kind::Config,
+        "units.d-of-the-partition-config-is-left-out",
+        format!("units.d of the partition config is left out: {cause}"),
+    )
 }
 
 /// Checks the table. Returns its warnings, or the first line of its first mistake.
@@ -93,7 +98,11 @@ fn check() -> Result<Vec<Finding>, String> {
     if let Some(mistake) = report.mistakes.first() {
         return Err(printable(mistake.lines().next().unwrap_or_default()));
     }
-    Ok(report.warnings.iter().map(|warning| Finding::warning(Kind::Config, printable(warning))).collect())
+    Ok(report
+        .warnings
+        .iter()
+        .map(|warning| legacy_key::finding(Severity::Warning, Kind::Config, printable(warning)))
+        .collect())
 }
 
 /// Reads the files of a directory that are not hidden; none if it does not exist.

@@ -31,7 +31,7 @@ struct Machine {
 
 fn examination(failing: &[Check]) -> Examination {
     let passed = [Check::Peer, Check::PodTraffic].map(|check| (check, Ok(())));
-    let failed = failing.iter().map(|check| (check.clone(), Err(Finding::error(Kind::Mesh, "silent"))));
+    let failed = failing.iter().map(|check| (check.clone(), Err(Finding::error(Kind::Mesh, "silent", "silent", ""))));
     Examination {
         results: Results(passed.into_iter().chain(failed).collect()),
         k3s_failure: None,

@@ -146,13 +146,13 @@ mod tests {
         });
         let state = State::Held { interface: "eth0".to_owned() };
         document.virtual_ip = Some(Status { address: [192, 168, 1, 50].into(), state });
-        let findings = [Finding::event(Kind::Upgrade, "done 2 3 0", "done")].into_iter().collect();
+        let findings = [Finding::event(Kind::Upgrade, "done 2 3 0", "done", "")].into_iter().collect();
         let all = families(Some(&document), &findings, "0.1.0", 100);
         // The manual's table is generated from the golden file.
         assert!(!all.contains(&String::new()), "the report of this test needs a value for every metric: {all:#?}");
         let metrics = all.concat();
         assert_golden("node-agent-metrics.txt", &metrics);
-        let findings = [Finding::error(Kind::Agent, "no report")].into_iter().collect();
+        let findings = [Finding::error(Kind::Agent, "no-report", "no report", "")].into_iter().collect();
         assert!(families(None, &findings, "0.1.0", 100).concat().ends_with("\nclusteros_mesh_healthy 0\n"));
         // Debian has promtool only in the package of the server, so the tests use it where it is installed.
         if let Ok(mut promtool) = Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).spawn() {

@@ -270,7 +270,7 @@ mod tests {
     #[test]
     fn a_warning_is_shown_and_leaves_the_node_healthy() {
         let mut node = document();
-        node.findings.push(Finding::warning(Kind::Mesh, "a\u{1b} stick"));
+        node.findings.push(Finding::warning(Kind::Mesh, "stick", "a\u{1b} stick", ""));
         assert!(status(&node, 1012, 0).contains("1 refused\nwarning    a? stick\n"));
         assert!(mesh(&node, false, 0).is_ok());
     }
@@ -298,7 +298,7 @@ mod tests {
         ));
         assert_eq!(peers(&alone, 0), "no peers\n");
         alone.asking.clear();
-        alone.findings.push(Finding::error(Kind::Mesh, "a copied\u{1b} disk"));
+        alone.findings.push(Finding::error(Kind::Mesh, "copy", "a copied\u{1b} disk", ""));
         let text = status(&alone, 0, 0);
         assert!(text.contains("\nwrong      a copied? disk\nalone "), "{text}");
         assert!(
@@ -374,7 +374,7 @@ mod tests {
         );
         node.own.mode = "absent".to_owned();
         assert_eq!(mesh(&node, true, 0).unwrap_err(), "wg0 is not there; look at the unit wg0");
-        node.findings.push(Finding::error(Kind::Mesh, "a copied disk"));
+        node.findings.push(Finding::error(Kind::Mesh, "a-copied-disk", "a copied disk", ""));
         assert_eq!(mesh(&node, true, 0).unwrap_err(), "a copied disk");
     }
 }

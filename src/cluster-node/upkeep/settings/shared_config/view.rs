@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::history::Refusal;
 use crate::lease;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 /// A peer's version that this machine does not take.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -91,11 +91,11 @@ impl View {
     fn delay(&self) -> Option<Finding> {
         let (version, obstacle) = self.pending.as_ref()?;
         let text = |rest: &str| format!("cluster.yaml {version} {rest}");
-        let note = |rest: &str| Finding::note(Kind::SharedConfig, text(rest)).with_key("waiting");
-        let blocked = |rest: &str| Finding::warning(Kind::SharedConfig, text(rest)).with_key("blocked");
-        let failure = |text: String, alternative: &str| {
-            Finding { text, ..Finding::warning(Kind::Rollback, "") }
-                .with_remedy(format!("correct it with 'node-agent config edit --all', or {alternative}"))
+        let note = |rest: &str| Finding::from_message(Severity::Note, Kind::SharedConfig, "waiting", text(rest));
+        let blocked = |rest: &str| Finding::from_message(Severity::Warning, Kind::SharedConfig, "blocked", text(rest));
+        let failure = |key: &str, text: String, alternative: &str| {
+            let remedy = format!("correct it with 'node-agent config edit --all', or {alternative}");
+            Finding::warning(Kind::Rollback, key, text, remedy)
         };
 
         Some(match obstacle {
@@ -107,11 +107,11 @@ impl View {
             Obstacle::Postponed(cause) => blocked(&format!("is tried again later: {cause}")),
             Obstacle::Stopped(stop) => {
                 let text = format!("cluster.yaml was rolled back, and no further machine tries it: {stop}");
-                failure(text, "save it unchanged there for another try").with_key("stopped").cluster_wide()
+                failure("stopped", text, "save it unchanged there for another try").cluster_wide()
             }
             Obstacle::Mistakes(mistakes) => {
-                failure(text(&format!("does not go with this node.yaml: {mistakes}")), "override it in node.yaml")
-                    .with_key("cluster.yaml")
+                let text = text(&format!("does not go with this node.yaml: {mistakes}"));
+                failure("cluster.yaml", text, "override it in node.yaml")
             }
         })
     }
@@ -125,27 +125,33 @@ impl View {
                 "no answer about cluster.yaml from {names}; a machine with an older image needs an upgrade to take it"
             )
         });
-        let moved = self.has_moved.then_some(
-            "cluster.yaml is of this machine's former cluster; it stays until 'node-agent config edit --all' replaces it",
-        );
-        let repaired = self.is_repaired.then_some(
-            "the SSH keys of a repair file replace those of cluster.yaml, until one of them signs the next version with \
-             'node-agent config edit --all'",
-        );
+        let moved = self.has_moved.then(|| {
+            let text = "cluster.yaml is of this machine's former cluster";
+            let remedy = "it stays until 'node-agent config edit --all' replaces it";
+            Finding::warning(Kind::SharedConfig, "moved", text, remedy)
+        });
+        let repaired = self.is_repaired.then(|| {
+            let text = "the SSH keys of a repair file replace those of cluster.yaml, until one of them signs the next \
+                        version with 'node-agent config edit --all'";
+            Finding::warning(Kind::SharedConfig, "repaired", text, "")
+        });
 
         let findings = [
-            self.conflict().map(|text| Finding::warning(Kind::Config, text).with_key("concurrent").cluster_wide()),
-            self.distrust().map(|text| Finding::warning(Kind::Config, text).with_key("refused").cluster_wide()),
+            self.conflict()
+                .map(|text| Finding::from_message(Severity::Warning, Kind::Config, "concurrent", text).cluster_wide()),
+            self.distrust()
+                .map(|text| Finding::from_message(Severity::Warning, Kind::Config, "refused", text).cluster_wide()),
             self.delay(),
-            unusable.map(|text| Finding::warning(Kind::SharedConfig, text).with_key("invalid").cluster_wide()),
+            unusable.map(|text| {
+                Finding::from_message(Severity::Warning, Kind::SharedConfig, "invalid", text).cluster_wide()
+            }),
             silent.map(|text| {
-                Finding::warning(Kind::SharedConfig, text)
-                    .with_key("silent")
+                Finding::from_message(Severity::Warning, Kind::SharedConfig, "silent", text)
                     .with_peers(self.silent.clone())
                     .cluster_wide()
             }),
-            moved.map(|text| Finding::warning(Kind::SharedConfig, text).with_key("moved")),
-            repaired.map(|text| Finding::warning(Kind::SharedConfig, text).with_key("repaired")),
+            moved,
+            repaired,
         ];
         findings.into_iter().flatten().collect()
     }

@@ -6,7 +6,7 @@ use super::{PollError, Scheduler, Settings};
 use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::releases::Release;
 use crate::upgrade::turn::Survey;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use units::logs::line::date;
 
 /// A channel that has failed for this long is reported. A release that is being copied fails for a while, too.
@@ -84,8 +84,10 @@ impl Scheduler {
             return findings;
         }
         let mut add = |key: &str, is_event, message: String| {
-            findings
-                .push(Finding { is_event, ..Finding::warning(Kind::Upgrade, message).with_key(key).cluster_wide() });
+            findings.push(Finding {
+                is_event,
+                ..Finding::from_message(Severity::Warning, Kind::Upgrade, key, message).cluster_wide()
+            });
         };
         if let Some(outcome) = self.outcome.as_ref().filter(|outcome| now.abs_diff(outcome.at) < OUTCOME_SECS) {
             add(&outcome.key, true, outcome.text.clone());

@@ -8,7 +8,7 @@ const NO_URLS: Settings = Settings { has_url: false, has_heartbeat: false, ..SET
 fn a_kind_of_a_later_version_keeps_its_name_and_a_failing_disk_does_not_wait() {
     let mut house = World::house(3, 0);
     let later = serde_json::from_str(r#"{"kind": "fan", "key": "", "text": "it stands"}"#).unwrap();
-    house.health(1).findings = vec![later, Finding::warning(Kind::Smart, "it fails").with_key("sda")];
+    house.health(1).findings = vec![later, Finding::warning(Kind::Smart, "sda", "it fails", "")];
     house.play(MINUTE);
     assert_eq!(house.news(), [(News::Fault, Kind::Smart, 1)]);
     house.play(5 * MINUTE);
@@ -56,8 +56,9 @@ fn a_node_without_tunnels_accuses_only_itself() {
         let mut house = World::house(4, 0);
         // A takeover repeats the post.
         let posts = if house.sender() == at { 2 } else { 1 };
-        let no_path =
-            |peers: Vec<usize>| Finding::error(Kind::Tunnel, "no path").with_peers(peers.into_iter().map(name));
+        let no_path = |peers: Vec<usize>| {
+            Finding::error(Kind::Tunnel, "no-path", "no path", "").with_peers(peers.into_iter().map(name))
+        };
         house.all().for_each(|node| house.health(node).findings = vec![no_path(vec![at])]);
         house.health(at).findings = vec![no_path((0..4).filter(|other| *other != at).collect())];
         house.set_tunnels(at, false);

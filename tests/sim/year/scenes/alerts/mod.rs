@@ -27,7 +27,7 @@ fn failed() -> Outcome {
 }
 
 fn full_disk() -> Finding {
-    Finding::warning(Kind::DiskFull, "full").with_key("/var")
+    Finding::warning(Kind::DiskFull, "/var", "full", "")
 }
 
 impl World {

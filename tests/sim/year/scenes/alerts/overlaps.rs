@@ -10,7 +10,7 @@ fn with(findings: impl IntoIterator<Item = Finding>) -> Health {
 }
 
 fn not_ready() -> Finding {
-    Finding::error(Kind::K3s, "not ready").with_key("")
+    Finding::error(Kind::K3s, "", "not ready", "")
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn each_silence_of_a_node_with_a_lasting_error_is_told() {
 #[test]
 fn an_agent_recovers_neither_by_losing_its_servers_nor_keeps_their_fault_open() {
     let mut house = World::house(3, 0);
-    for finding in [not_ready(), not_ready().with_key("servers").cluster_wide()] {
+    for finding in [not_ready(), Finding { key: "servers".to_owned(), ..not_ready() }.cluster_wide()] {
         *house.health(2) = with([finding]);
         house.play(20 * MINUTE);
         assert_eq!(house.news(), [(News::Fault, Kind::K3s, 2)]);
@@ -49,7 +49,7 @@ fn an_agent_recovers_neither_by_losing_its_servers_nor_keeps_their_fault_open() 
 fn a_dead_node_brings_no_short_restart_and_no_old_deployment_into_its_post() {
     for seconds in (0..360).step_by(30) {
         let mut house = World::house(3, 0);
-        *house.health(1) = with([Finding::warning(Kind::Workload, "no ready pod")]);
+        *house.health(1) = with([Finding::warning(Kind::Workload, "no-ready-pod", "no ready pod", "")]);
         house.play(3 * MINUTE);
         *house.health(1) = with([]);
         house.play(60 * MINUTE);
@@ -68,7 +68,7 @@ fn a_dead_node_brings_no_short_restart_and_no_old_deployment_into_its_post() {
 fn a_finding_that_gives_way_to_others_has_not_ended() {
     let mut house = World::house(2, 0);
     for count in [0, MAX_FINDINGS] {
-        let units = (0..count).map(|key| Finding::warning(Kind::Unit, "failed").with_key(key.to_string()));
+        let units = (0..count).map(|key| Finding::warning(Kind::Unit, key.to_string(), "failed", ""));
         *house.health(1) = with(units.chain([full_disk()]));
         house.play(10 * MINUTE);
     }

@@ -6,7 +6,7 @@ use super::{Event, Finding, Kind, MINUTE, News, Presence, SETTINGS, Settings, Wo
 use crate::calendar::DAY;
 
 fn workloads(count: usize) -> Vec<Finding> {
-    (0..count).map(|key| Finding::warning(Kind::Workload, "no ready pod").with_key(key.to_string())).collect()
+    (0..count).map(|key| Finding::warning(Kind::Workload, key.to_string(), "no ready pod", "")).collect()
 }
 
 #[test]
@@ -14,7 +14,7 @@ fn an_open_fault_hides_no_later_one() {
     let mut house = World::house(3, 0);
     for kind in [Kind::K3sFiles, Kind::DataDisks] {
         house.health(1).problem = Some("ill".to_owned());
-        house.health(1).findings.push(Finding::error(kind.clone(), "broken"));
+        house.health(1).findings.push(Finding::error(kind.clone(), "broken", "broken", ""));
         house.play(10 * MINUTE);
         assert_eq!(house.news(), [(News::Fault, kind, 1)]);
     }
@@ -58,7 +58,7 @@ fn a_workload_recovers_only_when_a_server_has_looked() {
 fn the_survivor_of_two_nodes_is_not_blamed() {
     let mut house = World::house(2, 0);
     house.off(0, Presence::Lost);
-    house.health(1).findings = vec![Finding::error(Kind::Mesh, "alone").with_peers([name(0)])];
+    house.health(1).findings = vec![Finding::error(Kind::Mesh, "alone", "alone", "").with_peers([name(0)])];
     house.play(60 * MINUTE);
     assert_eq!(house.news(), [(News::Fault, Kind::Missing, 0)]);
 }
@@ -68,7 +68,7 @@ fn a_power_cut_of_the_house_makes_one_post() {
     let mut house = World::house(6, 0);
     (0..6).for_each(|at| house.off(at, Presence::Lost));
     for at in 0..6 {
-        house.health(at).findings = vec![Finding::event(Kind::Crash, "1", "no shutdown")];
+        house.health(at).findings = vec![Finding::event(Kind::Crash, "1", "no shutdown", "")];
         house.on(at);
         house.play(MINUTE);
     }
@@ -80,7 +80,7 @@ fn a_power_cut_of_the_house_makes_one_post() {
 fn one_reminder_a_day_lists_what_is_open_whichever_node_sends() {
     for count in [1, 3] {
         let mut house = World::house(count, 0);
-        house.health(0).findings = vec![full_disk(), Finding::warning(Kind::Unit, "web")];
+        house.health(0).findings = vec![full_disk(), Finding::warning(Kind::Unit, "web", "web", "")];
         for _ in 0..10 {
             house.play(DAY / 3);
             let sender = house.sender();
@@ -123,7 +123,7 @@ fn a_node_without_gossip_reports_itself_unless_another_one_can() {
 
         house.machines[0].script.is_blind = true;
         house.part(1);
-        house.health(0).findings = vec![Finding::error(Kind::Mesh, "no gossip")];
+        house.health(0).findings = vec![Finding::error(Kind::Mesh, "no-gossip", "no gossip", "")];
         house.play(20 * MINUTE);
         assert_eq!(house.news(), [(News::Fault, if others_have_url { Kind::Missing } else { Kind::Mesh }, 0)]);
     }

@@ -21,7 +21,7 @@ fn a_fault_and_its_end_are_told_once_whenever_the_sender_dies() {
         let sender = house.sender();
         let faulty = house.other();
         let began = house.now;
-        house.health(faulty).findings = vec![full_disk(), Finding::event(Kind::Rollback, "2", "back")];
+        house.health(faulty).findings = vec![full_disk(), Finding::event(Kind::Rollback, "2", "back", "")];
         house.play(seconds);
         house.off(sender, Presence::Lost);
         house.play(10 * MINUTE);
@@ -173,7 +173,7 @@ fn the_one_node_that_is_able_to_post_takes_over() {
 fn failed_posts_are_retried_with_backoff_and_stop_the_heartbeat() {
     let mut house = World::house(3, 0);
     house.set_outcome(&failed());
-    house.health(1).findings = vec![Finding::event(Kind::Upgrade, "2", "done")];
+    house.health(1).findings = vec![Finding::event(Kind::Upgrade, "2", "done", "")];
     house.play(2 * MINUTE);
     house.health(1).findings.clear();
     let asked = |house: &World| house.all().map(|at| house.alerts(at).status()).collect::<Vec<_>>();
@@ -215,9 +215,9 @@ fn only_later_members_are_new_and_the_journal_stays_bounded() {
     house.machines[3].script.is_removed = false;
     house.play(10 * MINUTE);
     assert_eq!(house.news(), [(News::Event, Kind::NewMember, 3)]);
-    let lasting = Finding::event(Kind::Rollback, "for ever", "x");
+    let lasting = Finding::event(Kind::Rollback, "for ever", "x", "");
     for batch in 0..25 {
-        let events = (0..50).map(|key| Finding::event(Kind::Upgrade, format!("{batch} {key}"), "x"));
+        let events = (0..50).map(|key| Finding::event(Kind::Upgrade, format!("{batch} {key}"), "x", ""));
         house.health(1).findings = events.chain([lasting.clone()]).collect();
         house.play(MINUTE);
     }
