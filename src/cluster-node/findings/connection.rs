@@ -32,7 +32,7 @@ impl Connection {
         (!self.alive.is_empty() && self.connected == 0).then(|| {
             let why = self.reason.as_deref().unwrap_or("is udp open between the nodes?");
             let text = format!("no tunnel to any of {} peers", self.alive.len());
-            Finding::error(Kind::Tunnel, "", text, format!("{why}")).with_peers(self.alive.clone())
+            Finding::error(Kind::Tunnel, "", text, why).with_peers(self.alive.clone())
         })
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 /// The options of `smartctl`. A disk in standby is not woken, and gets no verdict.
 pub const OPTIONS: [&str; 4] = ["--json", "--info", "--health", "--nocheck=standby"];
