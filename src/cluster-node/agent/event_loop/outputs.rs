@@ -8,7 +8,7 @@ use log::{Level, info, log, warn};
 use super::agent::Agent;
 use crate::diagnostics::{REASON_LIFETIME_SECS, Reason, ReasonKind, closed_ports, isolation, nat_advice};
 use cluster::{Member, Original, Status};
-use findings::{Finding, Kind, legacy_key};
+use findings::{Finding, Kind, Severity, legacy_key};
 use mesh::overlap::Overlap;
 use node::files::{self, Location};
 use node::report::staleness::Freshness;

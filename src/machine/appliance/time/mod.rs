@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chrony::Progress;
 use cluster::clocks::{Comparison, Correction};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 /// The interval between comparisons with the peers while this clock needs no step, and while it does. An idle tunnel
 /// carries a keepalive about once a minute anyway.
