@@ -7,7 +7,7 @@ use log::{Level, info, log, warn};
 
 use super::agent::Agent;
 use crate::diagnostics::Reason;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use mesh::keyring::Fingerprint;
 use mesh::overlap::Overlap;
 use node::files::{self, Location};
@@ -91,7 +91,9 @@ impl Agent<'_> {
     /// Follows a restore of etcd on another server, and adds its warning.
     fn follow_restores(&mut self, document: &mut Document) {
         let restore = self.outputs.restores.follow(self.paths, &self.config, document);
-        document.findings.extend(restore.map(|message| Finding::warning(Kind::K3s, message).with_key("restore")));
+        document
+            .findings
+            .extend(restore.map(|message| Finding::from_message(Severity::Warning, Kind::K3s, "restore", message)));
     }
 
     /// Restarts k3s if the host's LAN address has changed.

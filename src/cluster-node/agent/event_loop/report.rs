@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::agent::Agent;
 use crate::diagnostics::{REASON_LIFETIME, Reason, ReasonKind, closed_ports, isolation, nat_advice};
 use cluster::{Member, Original, Status};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 use node::report::staleness::Freshness;
 use node::report::{Document, missing};
 use node::{Paths, clock, underlay};
@@ -53,7 +53,9 @@ impl Agent<'_> {
         document.searching = is_alone && self.node.config.discovery.lan == Some(true);
 
         document.findings.extend(self.copied_disk());
-        document.findings.extend(document.membership.problems().iter().map(|it| Finding::error(Kind::Membership, it)));
+        for problem in document.membership.problems() {
+            document.findings.push(legacy_key::finding(Severity::Error, Kind::Membership, &problem));
+        }
 
         let reasons = self.reasons.borrow().current(is_alone, clock::uptime());
         Some(Draft { document, reasons })
@@ -81,7 +83,7 @@ impl Agent<'_> {
     pub(super) fn diagnose_conflicts(&self, Draft { document, reasons }: &mut Draft) {
         match self.shared_address() {
             Some(SharedAddress::OwnMistake(message)) => {
-                document.findings.push(Finding::error(Kind::Mesh, message).with_key("address"));
+                document.findings.push(Finding::from_message(Severity::Error, Kind::Mesh, "address", message));
             }
             Some(SharedAddress::PeerMistake(text)) => reasons.push(Reason::new(ReasonKind::Address, text)),
             None => {}
@@ -90,7 +92,7 @@ impl Agent<'_> {
         document.name_conflict = reasons.iter().find(|one| one.kind == ReasonKind::Name).map(|one| one.text.clone());
         // A copy of a machine's disk also has its name, so the roster cannot recognise it.
         if document.name_conflict.is_some() && self.paths.appliance_json().exists() {
-            document.findings.push(Finding::warning(Kind::Mesh, SAME_NAME_ADVICE).with_key("name"));
+            document.findings.push(Finding::from_message(Severity::Warning, Kind::Mesh, "name", SAME_NAME_ADVICE));
         }
 
         let predecessors = self.reconciler.sightings().predecessors();
@@ -102,7 +104,7 @@ impl Agent<'_> {
     /// The warning if the advertised name has no address.
     pub(super) fn unresolved_name(&self) -> Option<Finding> {
         let message = self.advertised_name.warning.as_ref()?;
-        Some(Finding::warning(Kind::Mesh, message).with_key("advertise"))
+        Some(Finding::from_message(Severity::Warning, Kind::Mesh, "advertise", message))
     }
 
     /// Corrects the reasons by the state of the tunnels, which the draft must have, and adds the findings of a node
@@ -114,7 +116,9 @@ impl Agent<'_> {
         reasons.sort();
 
         let refusal = isolation::refuses_all(self.reconciler.roster(), members);
-        document.findings.extend(refusal.map(|message| Finding::error(Kind::Mesh, message).with_key("refusal")));
+        document
+            .findings
+            .extend(refusal.map(|message| Finding::from_message(Severity::Error, Kind::Mesh, "refusal", message)));
         let declared_failed = self.declared_failed(&document, &reasons);
         document.findings.extend(declared_failed);
 
@@ -143,10 +147,10 @@ impl Agent<'_> {
 
         let lost_all_at = self.reconciler.history().lost_all_at;
         if cause.is_none() && declarations.may_be_remote(lost_all_at, &document.peers) {
-            return Some(Finding::warning(Kind::Mesh, isolation::LOSING_EACH_OTHER).with_key("gossip"));
+            return Some(Finding::from_message(Severity::Warning, Kind::Mesh, "gossip", isolation::LOSING_EACH_OTHER));
         }
         let explained = |reason: &Reason| format!("{}: {}", isolation::DECLARED_FAILED, reason.text);
-        Some(Finding::error(Kind::Mesh, cause.map_or(effect, explained)).with_key("gossip"))
+        Some(Finding::from_message(Severity::Error, Kind::Mesh, "gossip", cause.map_or(effect, explained)))
     }
 
     fn shared_address(&self) -> Option<SharedAddress> {
@@ -182,7 +186,7 @@ impl Agent<'_> {
         let text =
             format!("this node has the identity of {name}, which is up at {addr}: its disk is a copy of that one");
         let remedy = format!("type here: {}", advice(self.paths, &self.node.config.identity.path));
-        Some(Finding::error(Kind::Mesh, text).with_key("copy").with_remedy(remedy))
+        Some(Finding::error(Kind::Mesh, "copy", text, remedy))
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chrony::Progress;
 use cluster::clocks::{Comparison, Correction};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
 /// The interval between comparisons with the peers while this clock needs no step, and while it does. An idle tunnel
 /// carries a keepalive about once a minute anyway.
@@ -55,7 +55,7 @@ pub fn problems(servers: &[String], progress: Progress, comparison: &Comparison)
     } else {
         None
     };
-    let source = source.map(|text| Finding::warning(Kind::Clock, text).with_key("server"));
+    let source = source.map(|text| Finding::from_message(Severity::Warning, Kind::Clock, "server", text));
     comparison.finding().into_iter().chain(source).collect()
 }
 
