@@ -459,7 +459,6 @@ mod tests {
     use mesh::keyring::Fingerprint;
     use node::rpc::codec::KeyAnswer;
     use std::collections::BTreeMap;
-    use std::fmt::Display;
 
     fn key(n: u8) -> Fingerprint {
         Key::of(&[n; 32]).unwrap().name
