@@ -5,7 +5,7 @@
 //! new --boot, copy, sync--> copied --rename, delete the originals, mount--> established
 //! ```
 //!
-//! The originals count until the record says that they are copied, so a power cut before that only repeats the copy.
+//! The originals are the current files until the record says that they are copied, so a power cut before that only repeats the copy.
 //!
 //! An entry that a boot finds without a record is *unknown*. An older image may have used its disk, so that the files
 //! below it are outdated. Such a disk is taken for new only if it is empty.
@@ -29,16 +29,16 @@ pub fn name(wanted: &WantedDisk) -> String {
 pub enum Stage {
     /// The entry has no record.
     Unknown,
-    /// The files on the data partition count.
+    /// The current files are those on the data partition.
     New,
     /// The disk has a complete copy of them.
     Copied,
-    /// The disk was mounted, and its files count.
+    /// The disk was mounted, and has the current files.
     Established,
 }
 
 impl Stage {
-    /// Whether the files on the data partition may be the ones that count.
+    /// Whether the files on the data partition may be the current ones.
     pub fn may_be_new(self) -> bool {
         matches!(self, Stage::Unknown | Stage::New)
     }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::upgrade::UpgradeStatus;
+use base::Time;
 use findings::{Finding, Kind};
 
 /// The state of a machine in this boot. Only a machine that has booted from `clusteros.img` has one.
@@ -65,8 +66,9 @@ pub struct InstallProgress {
 pub enum InstallStep {
     /// Nothing is written yet.
     Countdown {
-        /// When the writing begins, in seconds since the boot.
-        end_secs: u64,
+        /// When the writing begins.
+        #[serde(rename = "end_secs", with = "base::time::seconds")]
+        end: Time,
     },
     /// The disk is being overwritten.
     Writing {
@@ -91,16 +93,16 @@ impl ApplianceStatus {
     ///
     /// # Errors
     /// Why the next boot would ignore a new image or roll it back, and the remedy.
-    pub fn esp_for_upgrade(&self) -> Result<&Path, String> {
+    pub fn esp_for_upgrade(&self) -> base::Result<&Path> {
         match (&self.in_memory, &self.disks) {
-            (Some(cause), _) => Err(cause.clone()),
-            (None, None) => Err("this machine has not found its disk; 'node-agent status' says more".to_owned()),
+            (Some(cause), _) => Err(base::Error::new(cause)),
+            (None, None) => Err("this machine has not found its disk; 'node-agent status' says more".into()),
             (None, Some(Disks { boot, node, .. })) if boot != node => {
                 let stick = boot.display();
                 let disk = node.display();
                 Err(format!(
                     "this machine booted from {stick}, and the node is on {disk}; take {stick} out, if it is still in, and reboot"
-                ))
+                ).into())
             }
             (None, Some(disks)) => Ok(&disks.esp),
         }

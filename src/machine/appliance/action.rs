@@ -84,7 +84,7 @@ pub struct Range {
 
 /// The actions that replace the partition table of a disk. The copy that is in use is written last, so one copy is
 /// whole at every moment.
-pub fn write_table(disk: &Disk, table: &Table) -> Result<Vec<Action>, String> {
+pub fn write_table(disk: &Disk, table: &Table) -> base::Result<Vec<Action>> {
     let order = match disk.gpt {
         Some((_, Copy::Backup)) => [Copy::Primary, Copy::Backup],
         Some((_, Copy::Primary)) | None => [Copy::Backup, Copy::Primary],

@@ -33,10 +33,10 @@ pub type Write = (String, Vec<u8>);
 ///
 /// # Errors
 /// The firmware has not kept that entry.
-pub fn boot_again(variables: &Variables) -> Result<Vec<Write>, String> {
+pub fn boot_again(variables: &Variables) -> base::Result<Vec<Write>> {
     match numbers(variables, CURRENT).as_slice() {
         [current] if entry(variables, *current).is_some() => Ok(vec![(NEXT.to_owned(), current.to_le_bytes().into())]),
-        _ => Err("it has no entry for this boot".to_owned()),
+        _ => Err("it has no entry for this boot".into()),
     }
 }
 
@@ -45,7 +45,7 @@ pub fn boot_again(variables: &Variables) -> Result<Vec<Write>, String> {
 ///
 /// # Errors
 /// Every number is taken.
-pub fn add_entry(variables: &Variables, esp: &Partition, loader: &str) -> Result<Vec<Write>, String> {
+pub fn add_entry(variables: &Variables, esp: &Partition, loader: &str) -> base::Result<Vec<Write>> {
     let option = load_option(esp, loader);
     let order = numbers(variables, ORDER);
 

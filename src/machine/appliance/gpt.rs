@@ -66,13 +66,13 @@ pub fn unchecked_guid(number: u32, read: &impl Fn(u64, usize) -> Option<Vec<u8>>
 
 /// Encodes one copy for a disk of `sectors`, as offsets with their bytes. The primary copy includes the protective MBR.
 /// The first usable sector is 34: Windows moves the entries of a table that has another.
-pub fn encode(copy: Copy, sectors: u64, table: &Table) -> Result<Vec<(u64, Vec<u8>)>, String> {
+pub fn encode(copy: Copy, sectors: u64, table: &Table) -> base::Result<Vec<(u64, Vec<u8>)>> {
     let invalid = |error: gptman::Error| format!("its partition table is invalid: {error}");
     if sectors < MIN_DISK_SECTORS || table.partitions.values().any(|partition| partition.end > sectors) {
-        return Err("it is smaller than its partitions".to_owned());
+        base::bail!("it is smaller than its partitions");
     }
     if table.partitions.keys().any(|number| *number > ENTRIES) {
-        return Err(format!("it has a partition with a number above {ENTRIES}"));
+        base::bail!("it has a partition with a number above {ENTRIES}");
     }
     let mut disk = Recorder { size: sectors.saturating_mul(SECTOR_BYTES), position: 0, writes: Vec::new() };
     let mut gpt = GPT::new_from(&mut disk, SECTOR_BYTES, table.guid.to_disk()).map_err(invalid)?;

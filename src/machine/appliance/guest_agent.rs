@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use base::UnixTime;
 use base::text::format_mac;
 use units::unit::Goal;
 
@@ -46,8 +48,8 @@ pub enum Action {
     ListInterfaces,
     /// Call [`Agent::time`].
     GetTime,
-    /// Set the clock to these milliseconds since 1970, or else to the hardware clock, and call [`Agent::time_set`].
-    SetTime(Option<u64>),
+    /// Set the clock to this time, or else to the hardware clock, and call [`Agent::time_set`].
+    SetTime(Option<UnixTime>),
     /// Thaw all file systems, and shut down. The host expects no reply.
     Shutdown(Goal),
 }
@@ -65,12 +67,12 @@ pub struct Interface {
 enum Freeze {
     #[default]
     Thawed,
-    Until(u64),
+    Until(Duration),
     /// The host has yet to learn that its snapshot may be of a file system in use.
     TimedOut,
 }
 
-/// The agent. Times are seconds of a monotonic clock.
+/// The agent. Times count from its start.
 #[derive(Debug, Default)]
 pub struct Agent {
     input: Vec<u8>,
@@ -87,17 +89,17 @@ impl Agent {
     }
 
     /// When [`Agent::next`] has an action without further input.
-    pub const fn deadline(&self) -> Option<u64> {
+    pub const fn deadline(&self) -> Option<Duration> {
         if let Freeze::Until(deadline) = self.freeze { Some(deadline) } else { None }
     }
 
     /// The next action; `None` if the agent waits for input.
-    pub fn next(&mut self, now: u64) -> Option<Action> {
+    pub fn next(&mut self, elapsed: Duration) -> Option<Action> {
         loop {
             if let Some(reply) = self.reply.take() {
                 return Some(Action::Send(reply));
             }
-            if self.deadline().is_some_and(|deadline| now >= deadline) {
+            if self.deadline().is_some_and(|deadline| elapsed >= deadline) {
                 self.freeze = Freeze::TimedOut;
                 return Some(Action::EndFreeze);
             }
@@ -110,8 +112,9 @@ impl Agent {
     }
 
     /// Reports the number of frozen file systems.
-    pub fn frozen(&mut self, now: u64, result: Result<usize, String>) {
-        self.freeze = if result.is_ok() { Freeze::Until(now + FREEZE_TIMEOUT_SECONDS) } else { Freeze::Thawed };
+    pub fn frozen(&mut self, elapsed: Duration, result: base::Result<usize>) {
+        let deadline = elapsed.saturating_add(Duration::from_secs(FREEZE_TIMEOUT_SECONDS));
+        self.freeze = if result.is_ok() { Freeze::Until(deadline) } else { Freeze::Thawed };
         self.answer(result.map(Value::from));
     }
 
@@ -119,25 +122,25 @@ impl Agent {
     pub fn thawed(&mut self, count: usize) {
         let freeze = std::mem::take(&mut self.freeze);
         self.answer(match freeze {
-            Freeze::TimedOut => Err(format!(
+            Freeze::TimedOut => Err(base::Error::new(format!(
                 "the freeze has ended after {FREEZE_TIMEOUT_SECONDS} s; a later snapshot is as after a crash"
-            )),
+            ))),
             Freeze::Thawed | Freeze::Until(_) => Ok(count.into()),
         });
     }
 
     /// Reports the clock's time.
-    pub fn time(&mut self, unix_ms: u64) {
-        self.answer(Ok(unix_ms.saturating_mul(NANOS_PER_MILLI).into()));
+    pub fn time(&mut self, now: UnixTime) {
+        self.answer(Ok(now.millis().saturating_mul(NANOS_PER_MILLI).into()));
     }
 
     /// Reports whether the clock is set.
-    pub fn time_set(&mut self, result: Result<(), String>) {
+    pub fn time_set(&mut self, result: base::Result<()>) {
         self.answer(result.map(|()| json!({})));
     }
 
     /// Reports the interfaces by name.
-    pub fn interfaces(&mut self, result: Result<BTreeMap<String, Interface>, String>) {
+    pub fn interfaces(&mut self, result: base::Result<BTreeMap<String, Interface>>) {
         let address = |(address, prefix): &(IpAddr, u32)| {
             let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
             json!({"ip-address": address.to_string(), "ip-address-type": family, "prefix": prefix})
@@ -177,14 +180,14 @@ impl Agent {
     fn handle(&mut self, request: &Value) -> Option<Action> {
         let is_frozen = self.deadline().is_some();
         let Some(name) = request.get("execute").and_then(Value::as_str) else {
-            self.answer(Err("the request is no JSON object with the member 'execute'".to_owned()));
+            self.answer(Err("the request is no JSON object with the member 'execute'".into()));
             return None;
         };
         let result = match name {
             "guest-ping" => Ok(json!({})),
             "guest-sync" | "guest-sync-delimited" => {
                 let id = request.pointer("/arguments/id").filter(|id| id.is_number());
-                id.cloned().ok_or_else(|| "the argument 'id' is no number".to_owned())
+                id.cloned().ok_or_else(|| "the argument 'id' is no number".into())
             }
             "guest-info" => {
                 let commands =
@@ -193,21 +196,25 @@ impl Agent {
             }
             "guest-network-get-interfaces" => return Some(Action::ListInterfaces),
             "guest-fsfreeze-status" => Ok(if is_frozen { "frozen" } else { "thawed" }.into()),
-            "guest-fsfreeze-freeze" if is_frozen => Err("the file systems are frozen already".to_owned()),
+            "guest-fsfreeze-freeze" if is_frozen => Err("the file systems are frozen already".into()),
             "guest-fsfreeze-freeze" => return Some(Action::Freeze),
             "guest-fsfreeze-thaw" => return Some(Action::Thaw),
             "guest-get-time" => return Some(Action::GetTime),
             // The new time is stored on the disk, so the agent would wait for its own thaw.
-            "guest-set-time" if is_frozen => Err("the file systems are frozen; thaw them first".to_owned()),
+            "guest-set-time" if is_frozen => Err("the file systems are frozen; thaw them first".into()),
             "guest-set-time" => match request.pointer("/arguments/time").map(Value::as_u64) {
-                Some(None) => Err("the argument 'time' is no number of nanoseconds since 1970".to_owned()),
-                nanos => return Some(Action::SetTime(nanos.flatten().map(|nanos| nanos / NANOS_PER_MILLI))),
+                Some(None) => Err("the argument 'time' is no number of nanoseconds since 1970".into()),
+                nanos => {
+                    return Some(Action::SetTime(
+                        nanos.flatten().map(|nanos| UnixTime::from_millis(nanos / NANOS_PER_MILLI)),
+                    ));
+                }
             },
             SHUTDOWN => match request.pointer("/arguments/mode").map_or(Some("powerdown"), Value::as_str) {
                 Some("powerdown") => return Some(self.shut_down(Goal::PowerOff)),
                 Some("reboot") => return Some(self.shut_down(Goal::Reboot)),
                 Some("halt") => return Some(self.shut_down(Goal::Halt)),
-                _ => Err("the mode is none of powerdown, reboot and halt".to_owned()),
+                _ => Err("the mode is none of powerdown, reboot and halt".into()),
             },
             _ => {
                 // libvirt skips an optional command by this class.
@@ -230,10 +237,10 @@ impl Agent {
         Action::Shutdown(goal)
     }
 
-    fn answer(&mut self, result: Result<Value, String>) {
+    fn answer(&mut self, result: base::Result<Value>) {
         match result {
             Ok(value) => self.send("return", value),
-            Err(cause) => self.send("error", json!({"class": "GenericError", "desc": cause})),
+            Err(cause) => self.send("error", json!({"class": "GenericError", "desc": cause.to_string()})),
         }
     }
 
@@ -245,10 +252,11 @@ impl Agent {
 
 #[cfg(test)]
 mod tests {
-    use super::{Action, Agent, COMMANDS, FREEZE_TIMEOUT_SECONDS, Interface, MAX_REQUEST_BYTES};
+    use super::{Action, Agent, COMMANDS, Duration, FREEZE_TIMEOUT_SECONDS, Interface, MAX_REQUEST_BYTES};
 
     /// The replies and the other actions that `input` causes at `now`. The delimiter shows as U+FFFD.
     fn run(agent: &mut Agent, now: u64, input: &[u8]) -> String {
+        let now = Duration::from_secs(now);
         agent.receive(input);
         let mut output = String::new();
         while let Some(action) = agent.next(now) {
@@ -260,6 +268,7 @@ mod tests {
                     let addresses = vec![("10.0.0.7".parse().unwrap(), 24)];
                     agent.interfaces(Ok([("eth0".into(), Interface { mac: Some([10; 6]), addresses })].into()));
                 }
+                Action::SetTime(time) => output += &format!("SetTime({:?})", time.map(|time| time.millis())),
                 other => output += &format!("{other:?}"),
             }
         }

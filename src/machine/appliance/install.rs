@@ -144,7 +144,7 @@ impl Install {
 
     /// Takes the result of the previous step, which is `Ok` at first, and returns the next step. After `Done(Ok(()))`
     /// the caller reboots the machine.
-    pub fn next(&mut self, facts: &Facts, result: Result<(), String>) -> Step<Result<(), Refusal>> {
+    pub fn next(&mut self, facts: &Facts, result: base::Result<()>) -> Step<Result<(), Refusal>> {
         match self.advance(facts, result) {
             Ok(Some((phase, actions))) => {
                 self.phase = phase;
@@ -155,14 +155,14 @@ impl Install {
         }
     }
 
-    fn advance(&self, facts: &Facts, result: Result<(), String>) -> Result<Option<(Phase, Vec<Action>)>, Refusal> {
+    fn advance(&self, facts: &Facts, result: base::Result<()>) -> Result<Option<(Phase, Vec<Action>)>, Refusal> {
         let Request { source, target, .. } = &self.request;
-        let unwritable = |cause: String| Refusal::Unwritable(target.clone(), cause);
+        let unwritable = |cause: base::Error| Refusal::Unwritable(target.clone(), cause.into());
         let config = partition_path(source, CONFIG);
         result.map_err(|cause| match self.phase {
-            Phase::UseUpErase(_) => Refusal::Unwritable(config.clone(), cause),
+            Phase::UseUpErase(_) => Refusal::Unwritable(config.clone(), cause.into()),
             Phase::Copy(_) => unwritable(cause),
-            Phase::Start | Phase::Mark(_) | Phase::Commit => Refusal::Unwritable("/var".into(), cause),
+            Phase::Start | Phase::Mark(_) | Phase::Commit => Refusal::Unwritable("/var".into(), cause.into()),
         })?;
         let disk = facts.disk(target).ok_or_else(|| Refusal::NoDisk(target.clone()))?;
         Ok(match &self.phase {
@@ -188,7 +188,7 @@ impl Install {
             }
             // The boot would not find such a disk, and a unit would install again after each reboot.
             Phase::Copy(table) if disk.table() != Some(table) => {
-                return Err(unwritable("it does not keep what is written to it".to_owned()));
+                return Err(unwritable("it does not keep what is written to it".into()));
             }
             Phase::Copy(table) => {
                 let record = Action::RecordInstall(config, table.get(DATA).map(|data| data.guid));
@@ -226,9 +226,9 @@ impl Install {
     }
 
     /// The actions that partition the target and copy the image and the configuration to it.
-    fn copy(&self, facts: &Facts, disk: &Disk, table: &Table) -> Result<Vec<Action>, String> {
+    fn copy(&self, facts: &Facts, disk: &Disk, table: &Table) -> base::Result<Vec<Action>> {
         let (Some(esp), Some(config), Some(data)) = (table.get(ESP), table.get(CONFIG), table.get(DATA)) else {
-            return Err("this machine's own disk lacks a partition".to_owned());
+            base::bail!("this machine's own disk lacks a partition");
         };
         let zero = |offset: u64, bytes: u64| Action::Write(disk.path.clone(), offset, vec![0; bytes as usize]);
         let flush = || Action::Flush(disk.path.clone());

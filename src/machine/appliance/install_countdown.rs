@@ -1,15 +1,18 @@
 //! Decides when `install:` of node.yaml begins to write: once the machine can become a node, and the owner has had time
 //! to cancel.
 
+use std::time::Duration;
+
+use base::Time;
 use config::NodeYaml;
 use config::warnings::is_placeholder;
 use findings::{Finding, Kind};
 use upkeep::settings::difference::as_written;
 
 /// How long the screen counts down.
-pub const COUNTDOWN_SECS: u64 = 30;
+pub const COUNTDOWN: Duration = Duration::from_secs(30);
 /// The time that the screen gets to notice the countdown.
-const SCREEN_DELAY_SECS: u64 = 3;
+const SCREEN_DELAY: Duration = Duration::from_secs(3);
 /// The key of the finding of an install that waits.
 pub const WAITING_KEY: &str = "waits";
 
@@ -54,19 +57,19 @@ impl Readiness<'_> {
 pub enum Countdown {
     /// Something is missing.
     Waiting,
-    /// It ends at this second since the boot.
-    Until(u64),
+    /// It ends at this time.
+    Until(Time),
     /// The install may write.
     Over,
 }
 
 impl Countdown {
-    /// The state at `now_secs` since the boot. An interruption makes the countdown begin anew.
-    pub const fn next(self, now_secs: u64, is_ready: bool) -> Countdown {
+    /// The state at `now`. An interruption makes the countdown begin anew.
+    pub fn next(self, now: Time, is_ready: bool) -> Countdown {
         match self {
             _ if !is_ready => Countdown::Waiting,
-            Countdown::Waiting => Countdown::Until(now_secs + SCREEN_DELAY_SECS + COUNTDOWN_SECS),
-            Countdown::Until(end) if now_secs < end => self,
+            Countdown::Waiting => Countdown::Until(now + SCREEN_DELAY + COUNTDOWN),
+            Countdown::Until(end) if now < end => self,
             Countdown::Until(_) | Countdown::Over => Countdown::Over,
         }
     }
@@ -74,7 +77,7 @@ impl Countdown {
 
 #[cfg(test)]
 mod tests {
-    use super::{Countdown, NodeYaml, Readiness};
+    use super::{Countdown, NodeYaml, Readiness, Time};
     use kit::node_yaml::file;
 
     #[test]
@@ -103,7 +106,7 @@ mod tests {
         let end = |is_ready: fn(u64) -> bool| {
             let mut countdown = Countdown::Waiting;
             (0..200).find(|now| {
-                countdown = countdown.next(*now, is_ready(*now));
+                countdown = countdown.next(Time::from_secs(*now), is_ready(*now));
                 countdown == Countdown::Over
             })
         };

@@ -2,15 +2,19 @@
 //! take only a dozen lines a second, and a failing disk answers each write of the log with more messages. So the lines
 //! are limited.
 
+use std::time::Duration;
+
+use base::Time;
+
 /// The syslog levels `LOG_ERR`, `LOG_NOTICE` and `LOG_INFO`. A lower level is more severe.
 const ERROR: u8 = 3;
 const NOTICE: u8 = 5;
 const INFO: u8 = 6;
 
 /// The number of lines that pass at once. An OOM report or a stack trace has fewer.
-const BURST_LINES: u64 = 300;
-/// After a burst, one line passes in this many microseconds.
-const LINE_INTERVAL_US: u64 = 2_000_000;
+const BURST_LINES: u32 = 300;
+/// After a burst, one line passes in this interval.
+const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// One record of `/dev/kmsg`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +22,7 @@ pub struct Record<'a> {
     level: u8,
     /// Its number in this boot.
     pub sequence: u64,
-    /// Microseconds since the boot.
-    time_us: u64,
+    time: Time,
     /// The kernel has escaped its control characters.
     text: &'a str,
 }
@@ -31,23 +34,23 @@ impl<'a> Record<'a> {
         let mut numbers = header.split(',').map(|number| number.parse::<u64>().ok());
         let priority = numbers.next()??;
         let sequence = numbers.next()??;
-        let time_us = numbers.next()??;
-        Some(Record { level: u8::try_from(priority % 8).ok()?, sequence, time_us, text })
+        let time = Time::ZERO + Duration::from_micros(numbers.next()??);
+        Some(Record { level: u8::try_from(priority % 8).ok()?, sequence, time, text })
     }
 }
 
 /// A token bucket, kept as the time at which it is full again.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket {
-    full_at_us: u64,
+    full_at: Time,
 }
 
 impl Bucket {
-    fn take(&mut self, now_us: u64) -> bool {
-        let full_at_us = self.full_at_us.max(now_us).saturating_add(LINE_INTERVAL_US);
-        let has_token = full_at_us - now_us <= BURST_LINES * LINE_INTERVAL_US;
+    fn take(&mut self, now: Time) -> bool {
+        let full_at = self.full_at.max(now) + LINE_INTERVAL;
+        let has_token = full_at.since(now) <= LINE_INTERVAL.saturating_mul(BURST_LINES);
         if has_token {
-            self.full_at_us = full_at_us;
+            self.full_at = full_at;
         }
         has_token
     }
@@ -59,7 +62,7 @@ pub struct Filter {
     /// The sequence number of the first record that has not been handled.
     pub next: u64,
     /// Before this time the kernel was booting. Its hundreds of informational lines are the same at each boot.
-    booted_us: u64,
+    booted: Time,
     /// Errors have a bucket of their own, so that chatter does not displace them.
     errors: Bucket,
     others: Bucket,
@@ -68,20 +71,20 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Continues at the record `next`. The boot ended `booted_us` microseconds after the start of the kernel.
-    pub fn new(next: u64, booted_us: u64) -> Filter {
-        Filter { next, booted_us, ..Filter::default() }
+    /// Continues at the record `next`. The boot ended at `booted`.
+    pub fn new(next: u64, booted: Time) -> Filter {
+        Filter { next, booted, ..Filter::default() }
     }
 
     /// The lines to log for a record, in the format of `dmesg`; `None` if it is left out.
     pub fn lines(&mut self, record: Record<'_>) -> Option<String> {
         self.lost = self.lost.saturating_add(record.sequence.checked_sub(self.next)?);
         self.next = record.sequence.saturating_add(1);
-        if record.level > if record.time_us < self.booted_us { NOTICE } else { INFO } {
+        if record.level > if record.time < self.booted { NOTICE } else { INFO } {
             return None;
         }
         let bucket = if record.level <= ERROR { &mut self.errors } else { &mut self.others };
-        if !bucket.take(record.time_us) {
+        if !bucket.take(record.time) {
             self.lost = self.lost.saturating_add(1);
             return None;
         }
@@ -89,13 +92,14 @@ impl Filter {
             0 => String::new(),
             lost => format!("{lost} messages came too fast, and are left out; 'dmesg' has the latest\n"),
         };
-        Some(format!("{gap}[{:5}.{:06}] {}\n", record.time_us / 1_000_000, record.time_us % 1_000_000, record.text))
+        let time = record.time.since(Time::ZERO);
+        Some(format!("{gap}[{:5}.{:06}] {}\n", time.as_secs(), time.subsec_micros(), record.text))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Filter, Record};
+    use super::{Filter, Record, Time};
 
     fn feed(filter: &mut Filter, record: &str) -> Option<String> {
         filter.lines(Record::parse(record).unwrap())
@@ -103,7 +107,7 @@ mod tests {
 
     #[test]
     fn the_boot_is_logged_from_notice_and_the_rest_from_info() {
-        let mut filter = Filter::new(0, 5_000_000);
+        let mut filter = Filter::new(0, Time::from_secs(5));
         assert_eq!(feed(&mut filter, "5,0,0,-;Linux version 6\n").unwrap(), "[    0.000000] Linux version 6\n");
         assert_eq!(feed(&mut filter, "6,1,100,-;BIOS-e820\n"), None);
         assert_eq!(feed(&mut filter, "7,2,6000000,-;debug\n"), None);
@@ -114,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_restart_repeats_nothing_and_counts_what_was_overwritten() {
-        let mut filter = Filter::new(8, 0);
+        let mut filter = Filter::new(8, Time::ZERO);
         assert_eq!(feed(&mut filter, "3,7,1,-;old\n"), None);
         assert_eq!(feed(&mut filter, "3,8,2,-;new\n").unwrap(), "[    0.000002] new\n");
         assert!(feed(&mut filter, "3,12,3,-;later\n").unwrap().starts_with("3 messages came too fast"));
@@ -122,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_flood_is_limited_and_hides_no_error() {
-        let mut filter = Filter::new(0, 0);
+        let mut filter = Filter::new(0, Time::ZERO);
         let passed = (0..10_000).filter_map(|at| feed(&mut filter, &format!("6,{at},{at},-;chatter\n"))).count();
         assert_eq!(passed, 300);
         let error = feed(&mut filter, "3,10000,10000,-;I/O error\n").unwrap();

@@ -32,7 +32,7 @@ pub enum Urgency {
 ///
 /// # Errors
 /// The cause, with a remedy.
-pub fn parse(command: &str, arguments: &[&str]) -> Result<Option<(Goal, Urgency)>, String> {
+pub fn parse(command: &str, arguments: &[&str]) -> base::Result<Option<(Goal, Urgency)>> {
     let is_shutdown = command == "shutdown";
     let mut goal = match command {
         "reboot" => Goal::Reboot,
@@ -54,13 +54,13 @@ pub fn parse(command: &str, arguments: &[&str]) -> Result<Option<(Goal, Urgency)
                 has_time = true;
                 ""
             }
-            long if long.starts_with("--") => return Err(unknown(long)),
+            long if long.starts_with("--") => return Err(unknown(long).into()),
             other => match other.strip_prefix('-') {
                 Some(letters) => letters,
                 // The words behind the time are a message for the users who are logged in.
                 None if is_shutdown && has_time => "",
                 None => {
-                    return Err(format!("the only time is 'now', not {other}; for a delay: sleep 300 && {command}"));
+                    base::bail!("the only time is 'now', not {other}; for a delay: sleep 300 && {command}");
                 }
             },
         };
@@ -73,7 +73,7 @@ pub fn parse(command: &str, arguments: &[&str]) -> Result<Option<(Goal, Urgency)
                 // `shutdown -h` powers off unless -H is given. For the other commands sysvinit parks the disks, and with
                 // -i takes the interfaces down, which the kernel does anyway.
                 'h' | 'i' => {}
-                _ => return Err(unknown(&format!("-{letter}"))),
+                _ => return Err(unknown(&format!("-{letter}")).into()),
             }
         }
     }
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
     use units::unit::Goal::{Halt, PowerOff, Reboot};
 
-    fn typed(line: &str) -> Result<Option<(Goal, Urgency)>, String> {
+    fn typed(line: &str) -> base::Result<Option<(Goal, Urgency)>> {
         let words: Vec<&str> = line.split(' ').collect();
         parse(words[0], &words[1..])
     }

@@ -31,7 +31,7 @@ pub fn stays(name: &str) -> bool {
 }
 
 /// The node.yaml of a machine that leaves its cluster. It has no key, and none of the comments, which may have one.
-pub fn leaving(current: &[u8]) -> Result<String, String> {
+pub fn leaving(current: &[u8]) -> base::Result<String> {
     let sections = tree::parse(current).map_err(|mistakes| joined(&mistakes))?;
     let kept = ACCESS_SECTIONS.into_iter().filter_map(|name| Some((name.to_owned(), sections.get(name)?.clone())));
     let blank = "# This machine was reset. Paste the key of a cluster after \"auth_key:\" and a space.\ncluster:\n  \

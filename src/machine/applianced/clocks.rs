@@ -7,26 +7,29 @@ use std::time::{Duration, Instant};
 use log::{info, warn};
 
 use appliance::time::pause::Sample;
+use base::UnixTime;
 use base::logging::reason;
 use cluster::clocks::Source;
 use node::{Paths, clock};
 
-/// The time of the hardware clock, in seconds since 1970.
-pub fn hardware_time(paths: &Paths) -> Option<u64> {
-    fs::read_to_string(paths.resolve("/sys/class/rtc/rtc0/since_epoch".as_ref())).ok()?.trim_end().parse().ok()
+/// The time of the hardware clock, in whole seconds.
+pub fn hardware_time(paths: &Paths) -> Option<UnixTime> {
+    let text = fs::read_to_string(paths.resolve("/sys/class/rtc/rtc0/since_epoch".as_ref())).ok()?;
+    text.trim_end().parse().ok().map(UnixTime::from_secs)
 }
 
 /// Reads all clocks; `None` if this process was held up between two of them.
 pub fn sample(paths: &Paths) -> Option<Sample> {
     let began = Instant::now();
-    let sample = Sample { hardware: hardware_time(paths), system: clock::now(), since_boot: clock::since_boot() };
+    let sample = Sample { hardware: hardware_time(paths), system: clock::unix_time(), since_boot: clock::uptime() };
     (began.elapsed() < Duration::from_secs(1)).then_some(sample)
 }
 
-/// Steps the clock to `to_ms` since 1970, which is the time of `origin`.
-pub fn set(paths: &Paths, to_ms: u64, origin: &str, source: Source) -> Result<(), String> {
-    let step = format!("from {} to {}, the time of {origin}", clock::date(clock::now()), clock::date(to_ms / 1000));
-    clock::step(to_ms).map_err(|error| format!("unable to set the clock {step}: {}", reason(&error)))?;
+/// Steps the clock to `to`, which is the time of `origin`.
+pub fn set(paths: &Paths, to: UnixTime, origin: &str, source: Source) -> base::Result<()> {
+    let step =
+        format!("from {} to {}, the time of {origin}", clock::date(clock::unix_time().secs()), clock::date(to.secs()));
+    clock::step(to.millis()).map_err(|error| format!("unable to set the clock {step}: {}", reason(&error)))?;
     info!("the clock is set {step}");
     keep(paths, source);
     Ok(())

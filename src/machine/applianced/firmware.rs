@@ -77,21 +77,21 @@ impl Drop for Store {
 }
 
 /// Makes the next boot return to the present disk. Under a BIOS, the GRUB of an unfinished disk does that.
-pub fn boot_again() -> Result<(), String> {
+pub fn boot_again() -> base::Result<()> {
     change(boot_variables::boot_again)
 }
 
 /// Gives the disk with this ESP its boot entry. A BIOS has none.
-pub fn add_entry(esp: &Partition) -> Result<(), String> {
+pub fn add_entry(esp: &Partition) -> base::Result<()> {
     change(|variables| boot_variables::add_entry(variables, esp, LOADER))
 }
 
-fn change(decide: impl FnOnce(&Variables) -> Result<Vec<Write>, String>) -> Result<(), String> {
+fn change(decide: impl FnOnce(&Variables) -> base::Result<Vec<Write>>) -> base::Result<()> {
     if !Path::new(EFI).exists() {
         return Ok(());
     }
 
-    let failed = |error: io::Error| reason(&error);
+    let failed = |error: io::Error| base::Error::from(reason(&error));
     let store = Store::open(MsFlags::empty()).map_err(failed)?;
     let writes = decide(&store.boot_variables().map_err(failed)?)?;
     writes.iter().try_for_each(|write| store.write(write)).map_err(failed)

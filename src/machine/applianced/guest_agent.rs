@@ -20,6 +20,7 @@ use crate::drivers::entries;
 use crate::{clocks, power};
 use appliance::guest_agent::{Action, Agent, FREEZE_TIMEOUT_SECONDS, Interface};
 use appliance::power::Urgency;
+use base::UnixTime;
 use base::logging::reason;
 use base::mounts;
 use cluster::clocks::Source;
@@ -68,7 +69,7 @@ fn serve(paths: &Paths) -> io::Result<()> {
     let began = Instant::now();
     let mut buffer = [0; 4096];
     let mut output = Vec::new();
-    let now = || began.elapsed().as_secs();
+    let now = || Duration::from_secs(began.elapsed().as_secs());
     while signals.read_signal()?.is_none() {
         while let Some(action) = agent.next(now()) {
             perform(paths, action, &mut agent, &mut output, now);
@@ -84,7 +85,7 @@ fn serve(paths: &Paths) -> io::Result<()> {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),
         }
-        let left = agent.deadline().map(|deadline| Duration::from_secs(deadline.saturating_sub(now())));
+        let left = agent.deadline().map(|deadline| deadline.saturating_sub(now()));
         let timeout = left.map_or(PollTimeout::NONE, |left| left.try_into().unwrap_or(PollTimeout::MAX));
         match events.wait(&mut [EpollEvent::empty(); 2], timeout) {
             Ok(_) | Err(Errno::EINTR) => {}
@@ -109,7 +110,7 @@ fn flush(port: &mut File, output: &mut Vec<u8>) -> io::Result<()> {
 }
 
 /// Nothing is logged during a freeze, since logd waits for the thaw, and the pipe may be full.
-fn perform(paths: &Paths, action: Action, agent: &mut Agent, output: &mut Vec<u8>, now: impl Fn() -> u64) {
+fn perform(paths: &Paths, action: Action, agent: &mut Agent, output: &mut Vec<u8>, now: impl Fn() -> Duration) {
     match action {
         Action::Send(_) if output.len() > MAX_UNSENT_BYTES => {}
         Action::Send(reply) => output.extend(reply),
@@ -123,22 +124,22 @@ fn perform(paths: &Paths, action: Action, agent: &mut Agent, output: &mut Vec<u8
             warn!("the hypervisor has not ended its freeze within {FREEZE_TIMEOUT_SECONDS} s; check its backup");
         }
         Action::ListInterfaces => agent.interfaces(interfaces()),
-        Action::GetTime => agent.time(node::clock::clocks().unix_ms),
-        Action::SetTime(unix_ms) => agent.time_set(set_time(paths, unix_ms)),
+        Action::GetTime => agent.time(node::clock::clocks().unix()),
+        Action::SetTime(time) => agent.time_set(set_time(paths, time)),
         Action::Shutdown(goal) => {
             thaw();
             info!("the hypervisor asks for a shutdown");
             if let Err(failure) = power::request(goal, Urgency::Orderly) {
-                warn!("{}", failure.text);
+                warn!("{failure}");
             }
         }
     }
 }
 
-fn set_time(paths: &Paths, unix_ms: Option<u64>) -> Result<(), String> {
-    let to_ms = unix_ms.or_else(|| clocks::hardware_time(paths)?.checked_mul(1000));
-    let to_ms = to_ms.ok_or("unable to read the hardware clock; pass the argument 'time'")?;
-    clocks::set(paths, to_ms, "the hypervisor", Source::Hardware)
+fn set_time(paths: &Paths, time: Option<UnixTime>) -> base::Result<()> {
+    let to = time.or_else(|| clocks::hardware_time(paths));
+    let to = to.ok_or("unable to read the hardware clock; pass the argument 'time'")?;
+    clocks::set(paths, to, "the hypervisor", Source::Hardware)
 }
 
 /// The first mount point of each writable file system on a block device, in the order of the mounts.
@@ -151,7 +152,7 @@ fn file_systems() -> io::Result<Vec<String>> {
 
 /// Freezes all file systems or none, and returns their number. The last mount is the first, because it may be stored
 /// in a file of an earlier one.
-fn freeze() -> Result<usize, String> {
+fn freeze() -> base::Result<usize> {
     let points = file_systems().map_err(|error| format!("unable to list the mounts: {}", reason(&error)))?;
     let mut count = 0;
     for point in points.iter().rev() {
@@ -165,7 +166,7 @@ fn freeze() -> Result<usize, String> {
         // FAT cannot be frozen, another program may have frozen a volume, and a pod's volume may be gone by now.
         if !matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EBUSY | libc::ENOENT)) {
             thaw();
-            return Err(format!("unable to freeze {point}: {}; nothing is frozen", reason(&error)));
+            base::bail!("unable to freeze {point}: {}; nothing is frozen", reason(&error));
         }
     }
     Ok(count)
@@ -181,7 +182,7 @@ fn thaw() -> usize {
     count
 }
 
-fn interfaces() -> Result<BTreeMap<String, Interface>, String> {
+fn interfaces() -> base::Result<BTreeMap<String, Interface>> {
     let ip = |address: SockaddrStorage| {
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
         v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())))

@@ -68,7 +68,7 @@ pub(crate) fn report(paths: &Paths, cause: &str) -> Failure {
             }
         }));
     }
-    Failure { code: 1, text }
+    Failure::failed(text)
 }
 
 /// Prepares the disk `typed`, and reboots. Without a disk it lists them.

@@ -137,8 +137,8 @@ fn copy_messages() -> io::Result<()> {
     let next = fs::read_to_string(CURSOR_FILE).ok().and_then(|text| text.trim().parse().ok());
     let cursor = OpenOptions::new().write(true).create(true).truncate(false).open(CURSOR_FILE);
     let booted_ms = supervisor::status().and_then(|status| status.booted_ms);
-    let booted_us = booted_ms.unwrap_or_else(|| node::clock::since_boot() * 1000) * 1000;
-    let mut filter = Filter::new(next.unwrap_or(0), booted_us);
+    let booted = booted_ms.map_or_else(node::clock::uptime, base::Time::from_millis);
+    let mut filter = Filter::new(next.unwrap_or(0), booted);
     let mut buffer = [0; MAX_MESSAGE_BYTES];
     loop {
         let length = match kmsg.read(&mut buffer) {

@@ -85,7 +85,7 @@ pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     match run(&Paths::new("/".into()), words) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            error!("{}", failure.text);
+            error!("{failure}");
             ExitCode::from(failure.code)
         }
     }

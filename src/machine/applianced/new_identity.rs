@@ -33,7 +33,7 @@ pub const BACKUP_PREFIX: &str = "copied-";
 
 /// Replaces the identity, and reboots.
 pub fn run(paths: &Paths) -> Result<(), Failure> {
-    let refused = |cause: String| Failure { code: 1, text: format!("unable to make a new identity: {cause}") };
+    let refused = |cause: String| Failure::failed(format!("unable to make a new identity: {cause}"));
     if let Some(trouble) = disk_facts::trouble(paths) {
         return Err(refused(trouble));
     }

@@ -32,7 +32,7 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs one of the four commands.
 pub fn command(name: &str, arguments: &[&str]) -> Result<(), Failure> {
-    let unusable = |cause| Failure { code: EXIT_USAGE, text: format!("unable to read the command line: {cause}") };
+    let unusable = |cause| Failure::usage(format!("unable to read the command line: {cause}"));
     match power::parse(name, arguments).map_err(unusable)? {
         Some((goal, urgency)) => request(goal, urgency),
         None => print_text(power::USAGE),
@@ -58,7 +58,7 @@ pub fn request(goal: Goal, urgency: Urgency) -> Result<(), Failure> {
     };
     result.map_err(|errno| {
         let next = if errno == Errno::EPERM { "run it as root" } else { "the machine stays up" };
-        Failure { code: 1, text: format!("unable to shut down: {}; {next}", reason(&errno.into())) }
+        Failure::failed(format!("unable to shut down: {}; {next}", reason(&errno.into())))
     })
 }
 
@@ -119,7 +119,7 @@ impl Buttons {
             }));
             written.recv_timeout(LOG_TIMEOUT).unwrap_or_default();
             if let Err(failure) = request(Goal::PowerOff, Urgency::Orderly) {
-                warn!("{}", failure.text);
+                warn!("{failure}");
             }
         }
     }

@@ -26,7 +26,7 @@ use upkeep::upgrade::UpgradeStatus;
 
 /// Performs the command. Nothing changes unless it `is_confirmed`, or the owner agrees at a terminal.
 pub fn run(paths: &Paths, rejoin: bool, is_confirmed: bool, force: bool) -> Result<(), Failure> {
-    let refused = |cause: String| Failure { code: 1, text: format!("unable to reset this machine: {cause}") };
+    let refused = |cause: String| Failure::failed(format!("unable to reset this machine: {cause}"));
     let prepare = || {
         let locks = (lock(paths, "install.lock", "an install")?, lock(paths, "esp.lock", "an upgrade")?);
         if !force {
@@ -64,39 +64,37 @@ pub fn run(paths: &Paths, rejoin: bool, is_confirmed: bool, force: bool) -> Resu
 }
 
 /// The machine's disks, if the next boot is sure to find and to understand the order.
-fn disks(paths: &Paths) -> Result<Disks, String> {
+fn disks(paths: &Paths) -> base::Result<Disks> {
     let status = appliance_status::read(paths).unwrap_or_default();
     let disks = status.disks.clone().filter(|_| status.in_memory.is_none());
     let disks = disks.ok_or("it runs without its data partition; write its disk anew from clusteros.img")?;
     if disks.boot != disks.node {
-        return Err(format!("it has booted from the stick {}; take that out, and reboot", disks.boot.display()));
+        base::bail!("it has booted from the stick {}; take that out, and reboot", disks.boot.display());
     }
     if status
         .upgrade
         .map_or(status.is_trial_boot, |it| matches!(it, UpgradeStatus::OnTrial | UpgradeStatus::Pending(_)))
     {
-        return Err(
-            "an upgrade is not complete; see 'node-agent status', and try again after the trial boot".to_owned()
-        );
+        base::bail!("an upgrade is not complete; see 'node-agent status', and try again after the trial boot");
     }
     let install = Path::new("/var").join(Marker::Prepared.file_name());
     if install.exists() {
-        return Err(format!("an install is pending; reboot to complete it, or delete {}", install.display()));
+        base::bail!("an install is pending; reboot to complete it, or delete {}", install.display());
     }
     Ok(disks)
 }
 
-fn next_node_yaml(paths: &Paths, disks: &Disks, rejoin: bool) -> Result<String, String> {
+fn next_node_yaml(paths: &Paths, disks: &Disks, rejoin: bool) -> base::Result<String> {
     let current = crate::settings::reset::current(paths, &disks.config)?;
     let next = if rejoin { reset::rejoining(&current, &invitation()?) } else { reset::leaving(&current) };
-    next.map_err(|cause| format!("node.yaml: {cause}; correct it with 'node-agent config edit'"))
+    next.map_err(|cause| format!("node.yaml: {cause}; correct it with 'node-agent config edit'").into())
 }
 
 /// The output of `node-agent invite`.
-fn invitation() -> Result<Zeroizing<Vec<u8>>, String> {
+fn invitation() -> base::Result<Zeroizing<Vec<u8>>> {
     let invited = Command::new("/usr/bin/node-agent").arg("invite").stderr(Stdio::inherit()).output();
     let invited = invited.ok().filter(|output| output.status.success()).map(|output| output.stdout.into());
-    invited.ok_or_else(|| "it cannot invite itself; reset without --rejoin, and invite it from another node".to_owned())
+    invited.ok_or_else(|| "it cannot invite itself; reset without --rejoin, and invite it from another node".into())
 }
 
 /// What is lost, what stays, and what the owner has to do afterwards.

@@ -11,7 +11,7 @@ use crate::drivers::entries;
 use crate::install::{self, Job, Refusal};
 use crate::pci;
 use crate::storage::{self, Display, block};
-use appliance::install_countdown::{COUNTDOWN_SECS, Countdown, Readiness, WAITING_KEY};
+use appliance::install_countdown::{COUNTDOWN, Countdown, Readiness, WAITING_KEY};
 use appliance::install_target::{self, Attachment, Boot, Candidate};
 use base::logging::reason;
 use config::NodeYaml;
@@ -110,14 +110,14 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
 
         // The owner may have logged in meanwhile, and a login hides the page with the countdown.
         if countdown == Countdown::Waiting && missing.is_none() {
-            let text = format!("{description} is overwritten in {COUNTDOWN_SECS} s; the power button cancels");
+            let text = format!("{description} is overwritten in {} s; the power button cancels", COUNTDOWN.as_secs());
             Display::Boot.show("warning", &text);
         }
 
-        countdown = countdown.next(clock::since_boot(), missing.is_none());
+        countdown = countdown.next(clock::uptime(), missing.is_none());
         match countdown {
             Countdown::Waiting => publish(paths, None, missing),
-            Countdown::Until(end_secs) => publish(paths, progress(InstallStep::Countdown { end_secs }), None),
+            Countdown::Until(end) => publish(paths, progress(InstallStep::Countdown { end }), None),
             Countdown::Over => break,
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -140,7 +140,7 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
 
     publish(paths, progress(InstallStep::Rebooting { needs_boot_menu: prepared.needs_boot_menu }), None);
     if prepared.needs_boot_menu {
-        std::thread::sleep(Duration::from_secs(COUNTDOWN_SECS));
+        std::thread::sleep(COUNTDOWN);
     }
     prepared.reboot().map(|()| Attempt::Rebooting)
 }

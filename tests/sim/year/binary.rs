@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use clusteros_init::cluster::k3s::Role;
 use clusteros_init::cluster::k3s::transition::{EncryptionKeys, Objection, Setup, Transition, judge};
@@ -121,7 +122,7 @@ impl World {
     }
 
     /// Judges a merged file before any download. Only the URL of every second build has its version.
-    pub fn judge_of_settings(&self, at: usize) -> impl Fn(&[u8]) -> Result<(), String> + use<> {
+    pub fn judge_of_settings(&self, at: usize) -> impl Fn(&[u8]) -> base::Result<()> + use<> {
         let machine = &self.machines[at];
         let role = self.role(at);
         let last = machine.disk.k3s.last;
@@ -130,7 +131,7 @@ impl World {
         move |merged| {
             let build = Some(Build::named_in(merged)).filter(|it| *it != named && it.patch.is_multiple_of(2));
             match build.zip(role).map(|(build, role)| build.judge(role, last, None)) {
-                Some(Err(Objection::Refused(text) | Objection::NeedsRestore(text))) => Err(text),
+                Some(Err(Objection::Refused(text) | Objection::NeedsRestore(text))) => Err(text.into()),
                 _ => Ok(()),
             }
         }
@@ -142,7 +143,7 @@ impl World {
             if let Some(action) = due {
                 let result = self.perform_for_binary(at, action);
                 let unit = &mut self.machines[at].running().1.binary;
-                unit.keeper.record(action, result, self.now - unit.began);
+                unit.keeper.record(action, result, Duration::from_secs(self.now - unit.began));
             }
 
             let facts = self.binary_facts(at);
@@ -154,8 +155,8 @@ impl World {
             match action {
                 Action::Exit => return,
                 // Its looks at rest find nothing to do.
-                Action::Wait(MINUTE) if unit.problem.is_none() => break DAY,
-                Action::Wait(secs) => break secs,
+                Action::Wait(pause) if pause.as_secs() == MINUTE && unit.problem.is_none() => break DAY,
+                Action::Wait(pause) => break pause.as_secs(),
                 Action::Drain | Action::Fetch(Origin::Source) => {
                     unit.running = Some(action);
                     break 5 + self.rng.next() % 85;
@@ -171,7 +172,7 @@ impl World {
         let system = self.machines[at].system();
         let peers = self.others(at).filter(|to| self.reaches(at, *to));
         Facts {
-            now: self.now - system.binary.began,
+            elapsed: Duration::from_secs(self.now - system.binary.began),
             stored: store.stored.clone(),
             selected: store.selected,
             has_program: true,
@@ -200,7 +201,7 @@ impl World {
             Action::Remove(binary) => _ = store.stored.remove(&binary),
             Action::Fetch(_) => store.stored.extend(keeper.wanted().map(|binary| binary.sha256)),
             Action::NoteChecks => keeper.noted(&results),
-            Action::RepeatChecks => keeper.checked(&results, self.now - system.binary.began),
+            Action::RepeatChecks => keeper.checked(&results, Duration::from_secs(self.now - system.binary.began)),
             Action::StoreTrial => store.trial = keeper.trial().cloned(),
             Action::GoBack(previous) => {
                 store.selected = previous;

@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use base::Time;
 use clusteros_init::cluster::alerts::machine::Event;
 use clusteros_init::cluster::alerts::view;
 use clusteros_init::config::NodeYaml;
@@ -83,8 +84,10 @@ impl World {
         let (disk, system) = self.machines[at].running();
         let booted = system.booted;
         let uptime = self.now - system.booted;
-        let (content, effects) = match system.config.next(uptime) {
-            change::Step::Wait(until) => return self.set(at, Timer::NodeYaml, until.map(|until| booted + until)),
+        let (content, effects) = match system.config.next(Time::from_secs(uptime)) {
+            change::Step::Wait(until) => {
+                return self.set(at, Timer::NodeYaml, until.map(|until| booted + until.secs()));
+            }
             change::Step::Activate(content, effects) => (content, effects),
         };
         system.config.activated(Some(uptime));
@@ -119,7 +122,7 @@ impl World {
         let peers = self.others(at).map(peer).collect();
         let booted = self.machines[at].system().booted;
         let facts = Facts {
-            now: self.now - booted,
+            now: Time::from_secs(self.now - booted),
             name: NAMES[at],
             cluster: &CLUSTER,
             peers: &peers,
@@ -172,7 +175,7 @@ impl World {
         system.config_view = view;
         news.into_iter().for_each(|text| self.log(NAMES[at], text));
 
-        self.set(at, Timer::Follower, Some(booted + until));
+        self.set(at, Timer::Follower, Some(booted + until.secs()));
         self.activate_config(at);
     }
 
@@ -213,7 +216,7 @@ impl World {
         let uptime = self.uptime(from);
         let agent = self.machines[from].parts().2;
         agent.named[to].take_if(|_| report.is_none());
-        agent.follower.polled(uptime, NAMES[to], report);
+        agent.follower.polled(Time::from_secs(uptime), NAMES[to], report);
     }
 
     /// The program takes a step after each poll. Here it skips those that would find nothing to do.

@@ -172,7 +172,7 @@ impl World {
     /// `node-agent config apply --all`.
     pub fn apply(&mut self, at: usize, signer: u8, file: &str) -> Result<(), String> {
         let judge = self.judge_of_settings(at);
-        let deadline = self.uptime(at) + CONFIRM_TIMEOUT_SECONDS;
+        let deadline = base::Time::from_secs(self.uptime(at) + CONFIRM_TIMEOUT_SECONDS);
         let (disk, system) = self.machines[at].running();
         let history = &mut disk.history;
         let state = &mut system.config;
@@ -190,7 +190,7 @@ impl World {
     /// `node-agent config confirm`, if a version waits for that.
     pub fn confirm(&mut self, at: usize) {
         let (disk, system) = self.machines[at].running();
-        if system.config.confirm(self.now - system.booted, None).is_ok() {
+        if system.config.confirm(base::Time::from_secs(self.now - system.booted), None).is_ok() {
             authoring::confirm(&mut disk.history, &mut system.config, &CLUSTER).expect("a confirmation");
             self.config_changed(at);
         }

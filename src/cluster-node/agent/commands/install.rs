@@ -15,7 +15,7 @@ pub fn install(paths: &Paths, disk: &[OsString], erase: bool) -> Result<(), Fail
     if appliance_status::read(paths).is_none() {
         let text = "unable to install: this machine did not boot from a disk with clusteros.img; build one with \
                     images/appliance/build";
-        return Err(Failure { code: 1, text: text.to_owned() });
+        return Err(Failure::failed(text));
     }
     let error = Command::new(PROGRAM).arg("install").args(disk).args(erase.then_some("--erase")).exec();
     Err(Failure::internal(format!("unable to execute {PROGRAM}: {error}; nothing was changed")))

@@ -13,7 +13,7 @@ pub fn reset(paths: &Paths, rejoin: bool, yes: bool, force: bool) -> Result<(), 
         let text = "unable to reset this node: it did not boot from clusteros.img; run 'node-agent remove NAME' on \
                     another node; then delete a container with its volumes, or on Debian run \
                     'apt purge clusteros-node' and delete /var/lib/rancher and /etc/rancher";
-        return Err(Failure { code: 1, text: text.to_owned() });
+        return Err(Failure::failed(text));
     }
     let options = [rejoin.then_some("--rejoin"), yes.then_some("--yes"), force.then_some("--force")];
     let error = Command::new("/usr/bin/applianced").arg("reset").args(options.into_iter().flatten()).exec();

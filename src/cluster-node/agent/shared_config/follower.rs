@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use log::{info, warn};
 
 use super::exchange;
+use base::Time;
 use findings::{Finding, Kind};
 use k3s::lease;
 use node::files::{FileStamp, stamp};
@@ -21,7 +23,7 @@ use upkeep::settings::shared_config::peers::Phase;
 use upkeep::settings::shared_config::view::View;
 
 /// The longest time that a command needs from taking the lease to making its change.
-const STRAY_LEASE_SECS: u64 = 180;
+const STRAY_LEASE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The content of a file that is parsed again only after a change.
 #[derive(Default)]
@@ -64,7 +66,7 @@ pub(super) struct FollowerDriver {
     cluster: Cached<Cluster>,
     view: Option<View>,
     /// Since when this machine has had the lease for settings, without a trial.
-    stray_since: Option<u64>,
+    stray_since: Option<Time>,
 }
 
 impl FollowerDriver {
@@ -87,7 +89,7 @@ impl FollowerDriver {
 
         let lock = Lock::take(paths).map_err(config_state::failure)?;
         let facts = Facts {
-            now: clock::since_boot(),
+            now: clock::uptime(),
             name,
             cluster,
             peers: &peers,
@@ -123,16 +125,16 @@ impl FollowerDriver {
             view.findings().iter().filter(|finding| !known.contains(finding)).for_each(|finding| warn!("{finding}"));
             self.view = Some(view);
         }
-        self.release_stray_lease(paths, clock::since_boot());
+        self.release_stray_lease(paths, clock::uptime());
         Ok(Some(step))
     }
 
     /// A command may have been interrupted between taking the lease and making its change.
-    fn release_stray_lease(&mut self, paths: &Paths, now: u64) {
+    fn release_stray_lease(&mut self, paths: &Paths, now: Time) {
         let is_stray =
             self.follower.report().phase == Phase::Idle && lease::reasons(paths).contains(&Reason::K3sSettings);
         self.stray_since = is_stray.then(|| self.stray_since.unwrap_or(now));
-        if self.stray_since.is_some_and(|since| now >= since + STRAY_LEASE_SECS) {
+        if self.stray_since.is_some_and(|since| now >= since + STRAY_LEASE_TIMEOUT) {
             lease::release(paths, Reason::K3sSettings);
         }
     }
@@ -156,7 +158,7 @@ impl FollowerDriver {
     /// Shows why a step has failed, and forgets what that step may have left half done.
     pub(super) fn fail(&mut self, paths: &Paths, failure: &Failure) {
         *self = FollowerDriver::default();
-        let message = format!("this machine does not follow cluster.yaml: {}", failure.text);
+        let message = format!("this machine does not follow cluster.yaml: {failure}");
         appliance_status::publish(paths, &Kind::SharedConfig, vec![Finding::warning(Kind::SharedConfig, message)]);
     }
 }

@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use crate::envelope;
 use crate::gossip_client;
+use base::Time;
 use config::Platform;
 use exchange::{REQUEST, RESPONSE, Route};
 use follower::FollowerDriver;
@@ -37,7 +38,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The pause after an event, which lets more of them gather.
 const DEBOUNCE: Duration = Duration::from_millis(250);
 /// The longest wait. The end of a trial boot wakes no watch of its own, and a watch may have failed.
-const MAX_WAIT_SECS: u64 = 60;
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
 /// What this node answers; `None` on a machine before its first step.
 type Answers = Option<(Report, Chain)>;
@@ -132,7 +133,7 @@ async fn follow(
             let identity = Arc::clone(&identity);
             async move { (id, async { route?.ask(&identity, request).await }.await) }
         };
-        match step.unwrap_or(Step::Wait(u64::MAX)) {
+        match step.unwrap_or(Step::Wait(Time::MAX)) {
             Step::Poll(peers) => {
                 let request = Request::Poll(driver.follower.report().head.as_ref().map(Link::digest));
                 let mut waiting = peers.into_iter();
@@ -143,13 +144,13 @@ async fn follow(
                     }
                     let Some(Ok((id, response))) = running.join_next().await else { break };
                     let report = if let Some(Response::Report(report)) = response { Some(*report) } else { None };
-                    driver.follower.polled(clock::since_boot(), &id, report);
+                    driver.follower.polled(clock::uptime(), &id, report);
                 }
             }
             Step::Fetch(peer) => {
                 let (id, response) = ask(peer, Request::Fetch).await;
                 let chain = if let Some(Response::Chain(chain)) = response { Some(chain) } else { None };
-                driver.follower.fetched(clock::since_boot(), &id, chain);
+                driver.follower.fetched(clock::uptime(), &id, chain);
             }
             step @ (Step::TakeLease(_) | Step::ReleaseLease | Step::Examine(_)) => {
                 let paths = paths.clone();
@@ -161,7 +162,7 @@ async fn follow(
             }
             Step::Wait(until) => {
                 tokio::select! {
-                    () = sleep(Duration::from_secs(until.saturating_sub(clock::since_boot()).min(MAX_WAIT_SECS))) => continue,
+                    () = sleep(until.since(clock::uptime()).min(MAX_WAIT)) => continue,
                     () = files.changed() => {}
                     Some((peer, head)) = polls.recv() => driver.follower.was_polled(&peer, head),
                 }

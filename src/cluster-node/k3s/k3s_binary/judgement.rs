@@ -63,7 +63,7 @@ fn expected_version(store: &Store, binary: &Binary) -> Option<Version> {
 }
 
 /// The listed version for a `k3s_version` that is new. Fails if this image cannot follow that key.
-fn pinned_version(paths: &Paths, active: &NodeYaml, new: &NodeYaml) -> Result<Option<Version>, String> {
+fn pinned_version(paths: &Paths, active: &NodeYaml, new: &NodeYaml) -> base::Result<Option<Version>> {
     let is_new = active.config.k3s_minor() != new.config.k3s_minor() || active.k3s_binary != new.k3s_binary;
     let running = transition::record(paths).and_then(|setup| setup.version).map(|version| version.minor);
     let minor = new.config.k3s_minor().filter(|minor| is_new && Some(*minor) != running);
@@ -81,7 +81,7 @@ fn parse(paths: &Paths, content: &[u8]) -> Option<NodeYaml> {
 
 /// Fails with the cause and the remedy if this node must not take the k3s or the options of this node.yaml. It asks
 /// no other node, so an agent's wait for the servers is left to the switch.
-pub fn judge_settings(paths: &Paths, merged_node_yaml: &[u8]) -> Result<(), String> {
+pub fn judge_settings(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()> {
     let Some(new) = parse(paths, merged_node_yaml) else { return Ok(()) };
     let Some(role) = enabled_role(&new.config) else { return Ok(()) };
     let active = config_file::read(paths).ok().flatten().unwrap_or_default();
@@ -99,7 +99,7 @@ pub fn judge_settings(paths: &Paths, merged_node_yaml: &[u8]) -> Result<(), Stri
     judge(&change(paths, &active.config, &new.config, role, version)).or_else(|objection| match objection {
         Objection::NeedsRestore(_) if may_prepare_restore(paths) => Ok(()),
         Objection::ServersFirst(_) => Ok(()),
-        Objection::NeedsRestore(text) | Objection::Refused(text) => Err(text),
+        Objection::NeedsRestore(text) | Objection::Refused(text) => Err(text.into()),
     })
 }
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::store::Store;
 use crate::installation::{enabled_role, program};
 use crate::{lease, transition};
+use base::Time;
 use config::k3s_binary::{Checksum, K3sBinary};
 use config::{Config, NodeYaml, Platform};
 use findings::Finding;
@@ -28,7 +29,7 @@ use upkeep::lease::Reason;
 use upkeep::upgrade::soak::Stage;
 
 /// A machine without a peer looks for a cluster for this long after its boot, before it takes the default.
-const SEARCH_SECS: u64 = 60;
+const SEARCH_PERIOD: Duration = Duration::from_secs(60);
 
 /// Asks all nodes, and returns the answers by name.
 pub type AskMembers = fn(&Paths) -> BTreeMap<String, VersionReport>;
@@ -140,8 +141,8 @@ impl<'a> Chooser<'a> {
         let discovery = &self.config.discovery;
         // In a container, the time since the boot is the host's.
         let is_machine = config_file::platform(self.paths) == Platform::Machine;
-        let searched_secs = if is_machine { clock::since_boot() } else { self.began.elapsed().as_secs() };
-        let has_searched = searched_secs >= SEARCH_SECS || self.peers().iter().any(|peer| peer.connected);
+        let searched = if is_machine { clock::uptime().since(Time::ZERO) } else { self.began.elapsed() };
+        let has_searched = searched >= SEARCH_PERIOD || self.peers().iter().any(|peer| peer.connected);
         let recorded = transition::record(self.paths).and_then(|setup| setup.version);
         let situation = Situation {
             pinned: self.config.k3s_minor(),

@@ -50,7 +50,7 @@ use upkeep::upgrade::coordinator::DRAIN_TIMEOUT;
 const MUST_RESTART: &str = "/run/appliance/k3s-must-restart";
 const MUST_UNCORDON: &str = "/run/appliance/k3s-must-uncordon";
 /// How often the server looks for a mesh that comes up after this unit.
-const MESH_POLL_SECS: u64 = 5;
+const MESH_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A program that only an image with the tools for k3s has.
 const TOOL: &str = "/usr/bin/conntrack";
 /// The interval between two choices from the list, on a machine without a k3s and on any other.
@@ -190,8 +190,8 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<()
 
         let is_served = facts.stored.is_empty() || host.serve(document.as_ref())?;
         let action = match keeper.next(&facts) {
-            Action::Wait(seconds) if !is_served => Action::Wait(seconds.min(MESH_POLL_SECS)),
-            Action::Exit if host.chooser.is_some() => Action::Wait(MESH_POLL_SECS),
+            Action::Wait(pause) if !is_served => Action::Wait(pause.min(MESH_POLL_INTERVAL)),
+            Action::Exit if host.chooser.is_some() => Action::Wait(MESH_POLL_INTERVAL),
             action => action,
         };
         let (problem, switch) = match host.chooser.as_ref().map(|chooser| &chooser.choice) {
@@ -208,7 +208,7 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<()
             return Ok(());
         }
         let result = host.perform(action, &mut keeper);
-        keeper.record(action, result, host.began.elapsed().as_secs());
+        keeper.record(action, result, host.elapsed());
     }
 }
 
@@ -248,6 +248,11 @@ impl Host<'_> {
         self.paths.resolve(Path::new(path))
     }
 
+    /// How long the unit has run, in whole seconds.
+    fn elapsed(&self) -> Duration {
+        Duration::from_secs(self.began.elapsed().as_secs())
+    }
+
     /// Chooses from the list if that is due, and gives another binary a new state machine.
     fn follow_list(&mut self, keeper: &mut Keeper, facts: &Facts) {
         let interval = if facts.has_program { CHOICE_INTERVALS.1 } else { CHOICE_INTERVALS.0 };
@@ -277,7 +282,7 @@ impl Host<'_> {
     fn facts(&self, document: Option<&Document>) -> Facts {
         let units = supervisor::status().unwrap_or_default().units;
         Facts {
-            now: self.began.elapsed().as_secs(),
+            elapsed: self.elapsed(),
             stored: self.store.list(),
             selected: self.store.selected(),
             has_program: self.store.has_program(),
@@ -349,7 +354,7 @@ impl Host<'_> {
             }
             Action::RepeatChecks => {
                 let results = (self.run_checks)(self.paths, keeper.trial().map(|trial| &trial.before));
-                keeper.checked(&results, self.began.elapsed().as_secs());
+                keeper.checked(&results, self.elapsed());
                 Ok(())
             }
             Action::StoreTrial => {
@@ -389,8 +394,8 @@ impl Host<'_> {
                 uncordon(self.paths, &self.config()?).map_err(|failure| Fault::Unavailable(failure.text))?;
                 unmark(MUST_UNCORDON)
             }
-            Action::Wait(seconds) => {
-                std::thread::sleep(Duration::from_secs(seconds));
+            Action::Wait(pause) => {
+                std::thread::sleep(pause);
                 Ok(())
             }
             Action::Exit => Ok(()),

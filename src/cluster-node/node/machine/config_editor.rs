@@ -16,14 +16,14 @@ use base::logging::reason;
 use config::Mistake;
 use upkeep::settings::change::State;
 
-/// The seconds that a command waits for the unit `node-yaml`, which may wait 30 s for units to stop, and 20 s
+/// How long a command waits for the unit `node-yaml`, which may wait 30 s for units to stop, and 20 s
 /// for their effect.
-const ACTIVATION_TIMEOUT_SECONDS: u64 = 120;
+const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The error of a command that has changed nothing.
 pub fn refusal(text: String) -> Failure {
-    Failure { code: 1, text }
+    Failure::failed(text)
 }
 
 /// Lets the owner edit a copy of `content`, which only root can read. `check` returns the mistakes of a text.
@@ -75,8 +75,8 @@ fn edit_until_good(draft: &Path, check: impl Fn(&[u8]) -> Vec<Mistake>) -> Resul
 
 /// Waits until the unit `node-yaml` has put the wanted file in force.
 pub fn await_activation(paths: &Paths) -> Result<State, Failure> {
-    let deadline = clock::since_boot() + ACTIVATION_TIMEOUT_SECONDS;
-    while clock::since_boot() < deadline {
+    let deadline = clock::uptime() + ACTIVATION_TIMEOUT;
+    while clock::uptime() < deadline {
         let state = Lock::take(paths).and_then(|lock| lock.load()).map_err(failure)?;
         if state.is_converged() {
             return Ok(state);

@@ -115,7 +115,7 @@ pub fn failure(paths: &Paths, error: &io::Error) -> Failure {
 /// The cluster in which this machine is.
 pub fn cluster(paths: &Paths) -> Result<Cluster, Failure> {
     let text = "unable to find this machine's cluster: it has not started in one yet; see 'node-agent status'";
-    let stored = membership_file::read(&paths.membership())?.ok_or(Failure { code: 1, text: text.to_owned() })?;
+    let stored = membership_file::read(&paths.membership())?.ok_or(Failure::failed(text))?;
     let (id, lineage) = stored.lineage();
     Ok(Cluster { id, lineage })
 }
@@ -135,7 +135,7 @@ pub fn publish_view(paths: &Paths, view: &View) -> io::Result<()> {
 pub fn confirm(paths: &Paths, lock: &Lock, state: &mut State) -> Result<(), Failure> {
     let mut history = try_history(paths).map_err(|error| failure(paths, &error))?;
     authoring::confirm(&mut history, state, &cluster(paths)?)
-        .map_err(|cause| Failure { code: 1, text: format!("unable to confirm a change: {cause}") })?;
+        .map_err(|cause| Failure::failed(format!("unable to confirm a change: {cause}")))?;
     store_or_hold(paths, lock, &history).map_err(|error| failure(paths, &error))?;
     lock.publish(paths, state).map_err(config_state::failure)
 }

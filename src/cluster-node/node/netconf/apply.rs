@@ -60,7 +60,7 @@ pub fn read_settings(paths: &Paths, logged: bool) -> (Settings, Vec<(std::net::I
     });
     let settings = found.unwrap_or_else(|failure| {
         if logged {
-            error!("{}", failure.text);
+            error!("{failure}");
             warn!("the links get their addresses by DHCP until then");
         }
         Settings::default()

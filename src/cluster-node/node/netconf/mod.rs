@@ -41,7 +41,7 @@ struct EnvSettings {
 
 impl EnvSettings {
     /// Reads and validates the variables.
-    fn read(variable: impl Fn(&str) -> Option<String>) -> Result<EnvSettings, String> {
+    fn read(variable: impl Fn(&str) -> Option<String>) -> base::Result<EnvSettings> {
         let address = match variable("NODE_ADDRESS") {
             Some(text) => Some(with_prefix(&text).ok_or(format!(
                 "NODE_ADDRESS is {text:?}, which is not an IPv4 address with a prefix (10.0.0.1/24)"
@@ -56,7 +56,7 @@ impl EnvSettings {
         };
         let interface = variable("NODE_INTERFACE");
         if address.is_none() && gateway.is_some() {
-            return Err("NODE_GATEWAY is set and NODE_ADDRESS is not, so there is no route to it".to_owned());
+            base::bail!("NODE_GATEWAY is set and NODE_ADDRESS is not, so there is no route to it");
         }
         Ok(EnvSettings { address, interface, gateway })
     }
@@ -138,7 +138,7 @@ async fn wait(links: &Links, wanted: Option<&str>) -> Result<Link, Failure> {
                 INTERFACE_TIMEOUT.as_secs()
             ),
         };
-        Err(Failure { code: 1, text })
+        Err(Failure::failed(text))
     })
 }
 
@@ -156,7 +156,7 @@ fn chosen(links: Vec<Link>, wanted: Option<&str>) -> Option<Link> {
 mod tests {
     use super::{EnvSettings, Link, chosen};
 
-    fn env_settings(variables: &[(&str, &str)]) -> Result<EnvSettings, String> {
+    fn env_settings(variables: &[(&str, &str)]) -> base::Result<EnvSettings> {
         let find =
             |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
         EnvSettings::read(find)

@@ -72,7 +72,10 @@ impl Choice {
 /// Chooses. `members` asks the other nodes, which a machine at rest does not do.
 pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() -> Vec<Member>) -> Choice {
     let Situation { pinned, own, former, tried, chosen, is_server, may_found, is_calm } = situation;
-    let needed = |release: Result<&Release, String>| release.cloned().map_or_else(Choice::Lacking, Choice::Needed);
+    let needed = |release: base::Result<&Release>| match release {
+        Ok(release) => Choice::Needed(release.clone()),
+        Err(cause) => Choice::Lacking(cause.into()),
+    };
     let own = match (own, pinned) {
         (Some(own), Some(pinned)) if own.minor != pinned => return needed(releases.of_minor(pinned)),
         (Some(own), _) => own,
@@ -105,22 +108,22 @@ fn first_release<'a>(
     minor: Option<u32>,
     may_found: bool,
     members: &[Member],
-) -> Result<&'a Release, String> {
+) -> base::Result<&'a Release> {
     let release = releases.of_minor(minor.map_or_else(|| first_minor(releases, may_found, members), Ok)?)?;
     let remedy = format!("name the k3s of the servers in {}, or upgrade the image", config::k3s_binary::KEY);
-    failure(release.version, members).map_or(Ok(release), |cause| Err(format!("{cause}; {remedy}")))
+    failure(release.version, members).map_or(Ok(release), |cause| Err(format!("{cause}; {remedy}").into()))
 }
 
 /// The minor version of a machine that has never run k3s.
-fn first_minor(releases: &Releases, may_found: bool, members: &[Member]) -> Result<u32, String> {
+fn first_minor(releases: &Releases, may_found: bool, members: &[Member]) -> base::Result<u32> {
     let servers = || members.iter().filter(|member| member.is_server);
     match servers().filter_map(|server| server.report?.version).min() {
         Some(oldest) => Ok(oldest.minor),
         None if servers().next().is_some() => {
-            Err(format!("no server tells the version of its k3s yet; if that lasts, set {KEY} to theirs"))
+            Err(format!("no server tells the version of its k3s yet; if that lasts, set {KEY} to theirs").into())
         }
         None if may_found => Ok(releases.for_new_cluster().version.minor),
-        None => Err("k3s waits for a server, whose version it takes".to_owned()),
+        None => Err("k3s waits for a server, whose version it takes".into()),
     }
 }
 

@@ -2,10 +2,12 @@
 //! and passes each one to user space in a netlink message.
 
 use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::address::{is_domain, is_unicast};
+use base::Time;
 
 /// The ICMPv6 type of a router advertisement.
 const ROUTER_ADVERTISEMENT: u8 = 134;
@@ -33,7 +35,7 @@ pub struct DnsOption {
     /// The index of the interface on which it arrived.
     pub index: u32,
     /// How long the values may be used. 0 withdraws them, and the largest value, 136 years, stands for infinity.
-    pub lifetime_secs: u32,
+    pub lifetime: Duration,
     /// Its valid values.
     pub values: Vec<Value>,
 }
@@ -54,8 +56,8 @@ impl DnsOption {
             _ => return None,
         };
         let index = u32::from_ne_bytes([i0, i1, i2, i3]);
-        let lifetime_secs = u32::from_be_bytes([t0, t1, t2, t3]);
-        Some(DnsOption { index, lifetime_secs, values })
+        let lifetime = Duration::from_secs(u32::from_be_bytes([t0, t1, t2, t3]).into());
+        Some(DnsOption { index, lifetime, values })
     }
 }
 
@@ -85,14 +87,14 @@ pub struct Advertised(Vec<Entry>);
 struct Entry {
     link: String,
     value: Value,
-    /// The end of its lifetime, in seconds since boot.
-    expires: u64,
+    #[serde(with = "base::time::seconds")]
+    expires: Time,
 }
 
 impl Advertised {
-    /// Adds, renews or withdraws the values of an option that has arrived on `link`. `now` is in seconds since boot.
-    pub fn learn(&mut self, link: &str, option: DnsOption, now: u64) {
-        let expires = now.saturating_add(option.lifetime_secs.into());
+    /// Adds, renews or withdraws the values of an option that has arrived on `link`.
+    pub fn learn(&mut self, link: &str, option: DnsOption, now: Time) {
+        let expires = now + option.lifetime;
         for value in option.values {
             let has_capacity = self.on(link).count() < MAX_ENTRIES_PER_LINK;
             match self.0.iter_mut().find(|entry| entry.link == link && entry.value == value) {
@@ -105,12 +107,12 @@ impl Advertised {
     }
 
     /// Removes the values whose lifetime has ended.
-    pub fn expire(&mut self, now: u64) {
+    pub fn expire(&mut self, now: Time) {
         self.0.retain(|entry| entry.expires > now);
     }
 
-    /// When the next lifetime ends, in seconds since boot.
-    pub fn next_expiry(&self) -> Option<u64> {
+    /// When the next lifetime ends.
+    pub fn next_expiry(&self) -> Option<Time> {
         self.0.iter().map(|entry| entry.expires).min()
     }
 

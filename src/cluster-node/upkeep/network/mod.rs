@@ -26,6 +26,7 @@ mod tests {
     use super::plan::Plan;
     use super::state::NetworkState;
     use super::wanted::{Step, steps};
+    use base::Time;
     use config::NodeYaml;
     use findings::Severity;
 
@@ -86,7 +87,7 @@ mod tests {
             servers.iter().flat_map(|text| text.parse::<std::net::Ipv6Addr>().unwrap().octets()).collect();
         let option = DnsOption::parse(&option(25, lifetime, &body)).unwrap();
         assert_eq!(option.index, 3);
-        state.advertised.learn("eth1", option, now);
+        state.advertised.learn("eth1", option, Time::from_secs(now));
     }
 
     #[test]
@@ -230,8 +231,8 @@ mod tests {
         advertise(&mut state, &["fd00::1", "fd00::2"], 60, 0);
         advertise(&mut state, &["fd00::1"], 60, 30);
         assert_eq!(state.resolv_conf(), "nameserver fd00::1\nnameserver fd00::2\n");
-        assert_eq!(state.advertised.next_expiry(), Some(60));
-        state.advertised.expire(60);
+        assert_eq!(state.advertised.next_expiry(), Some(Time::from_secs(60)));
+        state.advertised.expire(Time::from_secs(60));
         assert_eq!(state.resolv_conf(), "nameserver fd00::1\n");
         advertise(&mut state, &["fd00::1", "fe80::1"], 0, 61);
         assert_eq!((state.resolv_conf(), state.advertised.next_expiry()), (String::new(), None));
@@ -245,7 +246,7 @@ mod tests {
     fn only_valid_advertised_domains_are_searched() {
         let mut state = leased("{}", "ip=10.7.0.5");
         let message = option(31, 60, b"\x01a\x07example\0\x03x\ny\0\x03lan\0\0\0\xc0\x0c\0");
-        state.advertised.learn("eth1", DnsOption::parse(&message).unwrap(), 0);
+        state.advertised.learn("eth1", DnsOption::parse(&message).unwrap(), Time::ZERO);
         assert_eq!(state.resolv_conf(), "search a.example lan\n");
         assert!((0..message.len() - 20).all(|length| DnsOption::parse(&message[..length]).is_none()));
         assert_eq!(DnsOption::parse(&option(38, 60, &[0; 8])), None);

@@ -1,10 +1,11 @@
 //! The state machine of a change of node.yaml on a running machine.
 //!
 //! A command only states which file is wanted, and the unit `node-yaml` converges on it. A change that can cut the
-//! owner off is a *trial*: it is in force, but is stored only when it is confirmed. So a reboot or a power cut rolls it back
-//! as the timeout does, without any write.
+//! owner off is a *trial*: it is in force, but is stored only when it is confirmed. So a reboot or a power cut rolls
+//! it back as the timeout does, without any write.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,7 @@ use super::shared_config::keys::{Origin, SharedKeys};
 use super::shared_config::link::{Digest, Link};
 use crate::checks::Check;
 use crate::machine_status::ApplianceStatus;
+use base::Time;
 use config::shared_config::{self, Layer};
 use config::{Mistake, NodeYaml, common_values};
 use findings::{Finding, Kind};
@@ -24,10 +26,10 @@ use findings::{Finding, Kind};
 pub const CONFIRM_TIMEOUT_SECONDS: u64 = 120;
 
 /// The delay after a version of cluster.yaml could not be tried. It doubles each time, up to the limit.
-const POSTPONEMENT_SECS: u64 = 120;
-const MAX_POSTPONEMENT_SECS: u64 = 6 * 3600;
+const POSTPONEMENT: Duration = Duration::from_secs(120);
+const MAX_POSTPONEMENT: Duration = Duration::from_secs(6 * 3600);
 
-/// The configuration of a machine in this boot. Times are seconds since boot.
+/// The configuration of a machine in this boot.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct State {
     /// The file to which a trial rolls back.
@@ -72,10 +74,12 @@ pub struct State {
     pub unit_problems: Vec<Finding>,
 }
 
+/// A change that is in force but not stored. It is rolled back at its deadline.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 struct UnconfirmedTrial {
     content: Vec<u8>,
-    deadline: u64,
+    #[serde(with = "base::time::seconds")]
+    deadline: Time,
     shared: Option<SharedTrial>,
 }
 
@@ -83,8 +87,10 @@ struct UnconfirmedTrial {
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 struct Postponement {
     version: Digest,
-    delay_secs: u64,
-    until: u64,
+    #[serde(rename = "delay_secs", with = "base::time::seconds")]
+    delay: Duration,
+    #[serde(with = "base::time::seconds")]
+    until: Time,
     cause: String,
     /// The checks that must pass again first. Else the next trial would take the last one's damage for an old fault.
     #[serde(default)]
@@ -148,7 +154,7 @@ pub enum Step {
     /// Write the files for this content, perform the effects, and then call [`State::activated`].
     Activate(Vec<u8>, BTreeSet<Effect>),
     /// Wait for a change of the state, at most until this time.
-    Wait(Option<u64>),
+    Wait(Option<Time>),
 }
 
 /// A login or an address must not come back, and a role or a binary may have changed the data of k3s.
@@ -233,7 +239,7 @@ impl State {
     }
 
     /// Puts a cluster.yaml in force until `deadline`. It replaces an earlier trial.
-    pub fn begin_shared_trial(&mut self, trial: SharedTrial, deadline: u64) {
+    pub fn begin_shared_trial(&mut self, trial: SharedTrial, deadline: Time) {
         self.trial = Some(UnconfirmedTrial { content: self.confirmed.clone(), deadline, shared: Some(trial) });
         self.is_rolled_back = false;
         self.tries_only_keys = false;
@@ -281,7 +287,7 @@ impl State {
     }
 
     /// Moves the end of the trial of a version that the owner has confirmed elsewhere.
-    pub(super) fn prolong_following(&mut self, deadline: u64) {
+    pub(super) fn prolong_following(&mut self, deadline: Time) {
         let is_following = self.is_following();
         self.trial.iter_mut().filter(|_| is_following).for_each(|trial| trial.deadline = deadline);
     }
@@ -295,11 +301,10 @@ impl State {
     }
 
     /// Records that the version `link` cannot be tried now.
-    pub(super) fn postpone(&mut self, link: &Link, now: u64, cause: String, awaited: BTreeSet<Check>) {
+    pub(super) fn postpone(&mut self, link: &Link, now: Time, cause: String, awaited: BTreeSet<Check>) {
         let last = self.postponement.take().filter(|last| last.version == link.digest());
-        let delay_secs = last.map_or(POSTPONEMENT_SECS, |last| (2 * last.delay_secs).min(MAX_POSTPONEMENT_SECS));
-        self.postponement =
-            Some(Postponement { version: link.digest(), delay_secs, until: now + delay_secs, cause, awaited });
+        let delay = last.map_or(POSTPONEMENT, |last| last.delay.saturating_mul(2).min(MAX_POSTPONEMENT));
+        self.postponement = Some(Postponement { version: link.digest(), delay, until: now + delay, cause, awaited });
     }
 
     /// The checks that must pass before the version `link` is tried again.
@@ -308,20 +313,20 @@ impl State {
     }
 
     /// Until when the version `link` was last postponed, and why.
-    pub(super) fn postponement(&self, link: &Link) -> Option<(u64, &str)> {
+    pub(super) fn postponement(&self, link: &Link) -> Option<(Time, &str)> {
         self.postponement.as_ref().filter(|it| it.version == link.digest()).map(|it| (it.until, it.cause.as_str()))
     }
 
-    /// The last node.yaml that is not under checked trial.
+    /// The stored node.yaml, or the one before it while the checks may still bring that back.
     pub fn last_proven(&self) -> &[u8] {
-        match self.checked_trial.as_ref().map(|checked_trial| &checked_trial.subject) {
+        match self.checked_trial.as_ref().map(|trial| &trial.subject) {
             Some(Subject::Own(Some(former))) => former,
             _ => &self.confirmed,
         }
     }
 
     /// Has the agent judge the wanted node.yaml, which has replaced `former` and restarts k3s.
-    pub fn begin_checked_trial(&mut self, now: u64, former: &[u8], before: &Examination) {
+    pub fn begin_checked_trial(&mut self, now: Time, former: &[u8], before: &Examination) {
         let is_safe = self.trial.is_none() && is_reversible(former, &self.confirmed);
         let subject = Subject::Own(is_safe.then(|| former.to_vec()));
 
@@ -331,20 +336,21 @@ impl State {
         });
     }
 
-    /// The checked trial of the stored node.yaml, if it has a way back. It does not change with the time.
+    /// The [`CheckedTrial`] of the stored node.yaml, if that has a way back. The result has no times, so that its
+    /// file is written only once.
     pub fn unproven(&self) -> Option<Unproven> {
         let checked_trial = self.checked_trial.clone().filter(|it| matches!(it.subject, Subject::Own(Some(_))))?;
-        Some(Unproven { content: self.confirmed.clone(), checked_trial: checked_trial.rebooted(0) })
+        Some(Unproven { content: self.confirmed.clone(), checked_trial: checked_trial.rebooted(Time::ZERO) })
     }
 
-    /// Goes on with a checked trial of the last boot, unless node.yaml has got other settings since.
-    pub fn resume(&mut self, now: u64, Unproven { content, checked_trial }: Unproven) {
+    /// Resumes the [`CheckedTrial`] of the last boot, unless node.yaml has got other settings since.
+    pub fn resume(&mut self, now: Time, Unproven { content, checked_trial }: Unproven) {
         if self.trial.is_none() && Difference::between(&content, &self.confirmed).lines.is_empty() {
             self.checked_trial.get_or_insert(checked_trial.rebooted(now));
         }
     }
 
-    /// Whether no trial runs, of either kind.
+    /// Whether no change awaits the owner's confirmation, or a verdict of the checks.
     pub fn tries_nothing(&self) -> bool {
         self.trial.is_none() && self.checked_trial.is_none()
     }
@@ -376,7 +382,7 @@ impl State {
     }
 
     fn merge(&mut self) {
-        // The owner's login proves nothing about k3s, whose settings need the lease and a checked trial.
+        // The owner's login proves nothing about k3s, whose settings need the lease and a trial by the checks.
         let by_owner = self.shared_trial().filter(|trial| trial.proof == Proof::Owner);
         let tried = by_owner.map(|trial| trial.layer.with_k3s_of(self.shared.as_ref()));
         let only_keys = by_owner.filter(|_| self.tries_only_keys).and_then(|trial| {
@@ -408,7 +414,7 @@ impl State {
     }
 
     /// The time at which the trial is rolled back; `None` without a trial.
-    pub fn deadline(&self) -> Option<u64> {
+    pub fn deadline(&self) -> Option<Time> {
         self.trial.as_ref().map(|trial| trial.deadline)
     }
 
@@ -429,14 +435,14 @@ impl State {
     }
 
     /// Puts a file in force until `deadline`. It replaces an earlier trial.
-    pub fn begin_trial(&mut self, content: &[u8], deadline: u64) {
+    pub fn begin_trial(&mut self, content: &[u8], deadline: Time) {
         self.trial = Some(UnconfirmedTrial { content: content.to_vec(), deadline, shared: None });
         self.is_rolled_back = false;
         self.merge();
     }
 
     /// The file to store for a confirmation at `now`. `connection_ticks` is the start of its SSH connection, if any.
-    pub fn confirm(&self, now: u64, connection_ticks: Option<u64>) -> Result<&[u8], NoTrial> {
+    pub fn confirm(&self, now: Time, connection_ticks: Option<u64>) -> Result<&[u8], NoTrial> {
         // A trial that leaves the ways to this machine as they are has nothing to show by a new connection.
         let difference = Difference::between(&self.effective_with(&self.confirmed), &self.merged);
         let connection_ticks = connection_ticks.filter(|_| difference.can_cut_off);
@@ -472,7 +478,7 @@ impl State {
     }
 
     /// Decides the next step. The state must be saved before the step is performed: after a crash it is repeated.
-    pub fn next(&mut self, now: u64) -> Step {
+    pub fn next(&mut self, now: Time) -> Step {
         if self.deadline().is_some_and(|deadline| now >= deadline) {
             self.is_rolled_back = !self.is_following();
             self.trial = None;
@@ -498,7 +504,7 @@ impl State {
 
     /// Everything that the status shows of the configuration.
     pub fn problems(&self) -> Vec<Finding> {
-        let subject = self.checked_trial.as_ref().map(|checked_trial| &checked_trial.subject);
+        let subject = self.checked_trial.as_ref().map(|trial| &trial.subject);
         let note = match self.trial {
             Some(_) if self.is_following() => None,
             Some(UnconfirmedTrial { shared: Some(_), .. }) => {
@@ -526,16 +532,20 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use super::{Effect, NoTrial, Procedure, State, Step};
+    use super::{Effect, NoTrial, Procedure, State, Step, Time};
     use kit::node_yaml::file;
+
+    fn at(secs: u64) -> Time {
+        Time::from_secs(secs)
+    }
 
     /// Runs the unit `node-yaml` until it waits. Returns the file that it has activated, and the time that it waits for.
     fn converge(state: &mut State, now: u64) -> (Option<Vec<u8>>, Option<u64>) {
         let mut activated = None;
         loop {
-            match state.next(now) {
+            match state.next(at(now)) {
                 Step::Activate(content, _) => activated = Some(content),
-                Step::Wait(deadline) => return (activated, deadline),
+                Step::Wait(deadline) => return (activated, deadline.map(Time::secs)),
             }
             state.activated(Some(now * 100 + 50));
         }
@@ -546,37 +556,43 @@ mod tests {
         let old = file("");
         let new = file("firewall: {allow: [80]}");
         let mut state = State::booted(&old);
-        assert_eq!(state.confirm(0, None), Err(NoTrial::None));
+        assert_eq!(state.confirm(at(0), None), Err(NoTrial::None));
         assert_eq!(state.propose(&file("firewall: {allow: [0]}")).unwrap_err().len(), 1);
         assert_eq!(state.propose(&new), Ok(Procedure::Try));
-        state.begin_trial(&new, 120);
-        assert_eq!(state.confirm(0, None), Err(NoTrial::NotActive));
+        state.begin_trial(&new, at(120));
+        assert_eq!(state.confirm(at(0), None), Err(NoTrial::NotActive));
         assert_eq!(converge(&mut state, 0), (Some(new.clone()), Some(120)));
         assert_eq!(converge(&mut state, 119), (None, Some(120)));
 
-        assert_eq!((state.confirm(1, Some(49)), state.confirm(1, Some(50))), (Err(NoTrial::OldLogin), Ok(&new[..])));
+        assert_eq!(
+            (state.confirm(at(1), Some(49)), state.confirm(at(1), Some(50))),
+            (Err(NoTrial::OldLogin), Ok(&new[..]))
+        );
 
         let mut confirmed = state.clone();
-        assert_eq!(confirmed.confirm(119, None), Ok(&new[..]));
+        assert_eq!(confirmed.confirm(at(119), None), Ok(&new[..]));
         confirmed.stored(&new);
         assert_eq!((converge(&mut confirmed, 120), confirmed.problems()), ((None, None), Vec::new()));
 
-        assert_eq!(state.confirm(120, None), Err(NoTrial::RolledBack));
+        assert_eq!(state.confirm(at(120), None), Err(NoTrial::RolledBack));
         assert_eq!(converge(&mut state, 120), (Some(old), None));
-        assert_eq!((state.confirm(121, None), state.problems().len()), (Err(NoTrial::RolledBack), 1));
+        assert_eq!((state.confirm(at(121), None), state.problems().len()), (Err(NoTrial::RolledBack), 1));
     }
 
     #[test]
     fn a_firewall_that_is_not_loaded_is_confirmed_only_on_the_console() {
         let new = file("firewall: {allow: [80]}");
         let mut state = State::booted(&file(""));
-        state.begin_trial(&new, 120);
-        assert!(matches!(state.next(0), Step::Activate(..)));
+        state.begin_trial(&new, at(120));
+        assert!(matches!(state.next(at(0)), Step::Activate(..)));
         state.activated(None);
-        assert_eq!((state.confirm(30, Some(2900)), state.confirm(30, None)), (Err(NoTrial::NotApplied), Ok(&new[..])));
+        assert_eq!(
+            (state.confirm(at(30), Some(2900)), state.confirm(at(30), None)),
+            (Err(NoTrial::NotApplied), Ok(&new[..]))
+        );
         state.activated(Some(4000));
-        assert_eq!(state.confirm(50, Some(2900)), Err(NoTrial::OldLogin));
-        assert_eq!(state.confirm(50, Some(4100)), Ok(&new[..]));
+        assert_eq!(state.confirm(at(50), Some(2900)), Err(NoTrial::OldLogin));
+        assert_eq!(state.confirm(at(50), Some(4100)), Ok(&new[..]));
     }
 
     #[test]
@@ -584,11 +600,11 @@ mod tests {
         let old = file("");
         let second = file("network: {mtu: 1400} # a comment");
         let mut state = State::booted(&old);
-        state.begin_trial(&file("network: {mtu: 1400}"), 120);
+        state.begin_trial(&file("network: {mtu: 1400}"), at(120));
         converge(&mut state, 0);
         assert_eq!(state.propose(&file("# a comment")), Ok(Procedure::Store));
         assert_eq!(state.propose(&second), Ok(Procedure::Try));
-        state.begin_trial(&second, 180);
+        state.begin_trial(&second, at(180));
         assert_eq!(converge(&mut state, 130), (Some(second), Some(180)));
         assert_eq!(converge(&mut state, 180), (Some(old), None));
     }
@@ -605,9 +621,9 @@ mod tests {
         let old = file("");
         let new = file("network: {mtu: 1400}");
         let mut state = State::booted(&old);
-        state.begin_trial(&new, 120);
+        state.begin_trial(&new, at(120));
         for (now, content) in [(0, &new), (1, &new), (120, &old), (121, &old)] {
-            assert!(state.next(now) == Step::Activate(content.clone(), [Effect::Network].into()), "{now}");
+            assert!(state.next(at(now)) == Step::Activate(content.clone(), [Effect::Network].into()), "{now}");
             state = serde_json::from_str(&serde_json::to_string(&state).unwrap()).unwrap();
         }
     }

@@ -3,6 +3,7 @@
 //! [`State`](super::change::State).
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,17 +11,18 @@ use super::difference::Effect;
 use super::shared_config::stop::Stop;
 use crate::checks::{Check, Results};
 use crate::k3s_binary::Switch;
+use base::Time;
 
 /// The time that k3s gets to be ready again, and the time for any other change.
-pub const K3S_TIMEOUT_SECS: u64 = 480;
-const TIMEOUT_SECS: u64 = 180;
+pub const K3S_TIMEOUT: Duration = Duration::from_secs(480);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// The longest time for the download of a k3s, the drain, and the trial of the unit `k3s-binary`.
-const SWITCH_TIMEOUT_SECS: u64 = 3600;
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long all checks must pass. Kubernetes shows a Node as Ready for 50 s after its kubelet has ended.
-const K3S_STEADY_SECS: u64 = 60;
-const STEADY_SECS: u64 = 10;
+const K3S_STEADY_PERIOD: Duration = Duration::from_secs(60);
+const STEADY_PERIOD: Duration = Duration::from_secs(10);
 /// A k3s that keeps restarting for this long has failed, without a wait for the timeout.
-const RESTARTING_SECS: u64 = 60;
+const RESTARTING_PERIOD: Duration = Duration::from_secs(60);
 
 /// What works on the machine now.
 #[derive(Clone, Debug)]
@@ -64,7 +66,7 @@ impl Problem {
     }
 }
 
-/// The end of a checked trial.
+/// How a [`CheckedTrial`] ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Everything works as before.
@@ -75,7 +77,7 @@ pub enum Verdict {
     Postponed(String),
 }
 
-/// What the next boot needs to go on with the checked trial of a node.yaml.
+/// What the next boot needs to resume the trial of a node.yaml.
 #[derive(PartialEq, Eq, Deserialize, Serialize)]
 pub struct Unproven {
     /// That file.
@@ -84,7 +86,7 @@ pub struct Unproven {
     pub(super) checked_trial: CheckedTrial,
 }
 
-/// A change that has yet to prove itself. Times are seconds since boot.
+/// A trial whose verdict comes from the machine's checks, and not from the owner's confirmation.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct CheckedTrial {
     /// The change.
@@ -92,19 +94,23 @@ pub struct CheckedTrial {
     /// The checks that have passed before it.
     pub checks: BTreeSet<Check>,
     /// When it has failed, unless it is good by then.
-    pub deadline: u64,
-    began: u64,
+    #[serde(with = "base::time::seconds")]
+    pub deadline: Time,
+    #[serde(with = "base::time::seconds")]
+    began: Time,
     effects: BTreeSet<Effect>,
     had_k3s_failed: bool,
-    good_since: Option<u64>,
-    restarting_since: Option<u64>,
+    #[serde(default, with = "base::time::seconds")]
+    good_since: Option<Time>,
+    #[serde(default, with = "base::time::seconds")]
+    restarting_since: Option<Time>,
     problem: Problem,
 }
 
 impl CheckedTrial {
     /// Begins to judge a change with these `effects`, on a machine that was like `before`.
-    pub fn new(now: u64, subject: Subject, effects: BTreeSet<Effect>, before: &Examination) -> CheckedTrial {
-        let checked_trial = CheckedTrial {
+    pub fn new(now: Time, subject: Subject, effects: BTreeSet<Effect>, before: &Examination) -> CheckedTrial {
+        let trial = CheckedTrial {
             subject: subject.clone(),
             checks: before.results.passed(),
             deadline: now,
@@ -115,19 +121,19 @@ impl CheckedTrial {
             restarting_since: None,
             problem: Problem::not_applied(),
         };
-        checked_trial.continued(now, subject)
+        trial.continued(now, subject)
     }
 
     /// Begins again for another subject, with the same checks.
     #[must_use]
-    pub fn continued(self, now: u64, subject: Subject) -> CheckedTrial {
+    pub fn continued(self, now: Time, subject: Subject) -> CheckedTrial {
         let restarts_k3s = self.effects.contains(&Effect::K3s) || self.effects.contains(&Effect::K3sBinary);
-        let deadline = now + if restarts_k3s { K3S_TIMEOUT_SECS } else { TIMEOUT_SECS };
+        let deadline = now + if restarts_k3s { K3S_TIMEOUT } else { TIMEOUT };
         CheckedTrial { subject, deadline, began: now, good_since: None, restarting_since: None, ..self }
     }
 
     /// Begins again after a reboot. The same power cut may have hit other computers, so their checks no longer count.
-    pub(super) fn rebooted(mut self, now: u64) -> CheckedTrial {
+    pub(super) fn rebooted(mut self, now: Time) -> CheckedTrial {
         self.checks.retain(|check| !check.depends_on_others());
         let subject = self.subject.clone();
         CheckedTrial { problem: Problem::not_applied(), ..self }.continued(now, subject)
@@ -139,7 +145,7 @@ impl CheckedTrial {
     }
 
     /// The verdict, if there is one. An `examination` must be of the time after the units have got the change.
-    pub fn judge(&mut self, now: u64, examination: Option<&Examination>) -> Option<Verdict> {
+    pub fn judge(&mut self, now: Time, examination: Option<&Examination>) -> Option<Verdict> {
         if now >= self.deadline {
             return Some(Verdict::Bad(self.problem.clone()));
         }
@@ -154,7 +160,7 @@ impl CheckedTrial {
             Switch::Postponed(cause) => return Some(Verdict::Postponed(cause.clone())),
             Switch::Running => {
                 self.problem = Problem::own("the switch to the new k3s has not ended within an hour");
-                self.deadline = (now + K3S_TIMEOUT_SECS).min(self.began + SWITCH_TIMEOUT_SECS);
+                self.deadline = (now + K3S_TIMEOUT).min(self.began + SWITCH_TIMEOUT);
                 self.good_since = None;
                 return None;
             }
@@ -169,8 +175,8 @@ impl CheckedTrial {
             may_be_external: check.depends_on_others() || check.needs_kubernetes(),
         });
         let Some(problem) = k3s_failure.map(Problem::own).or(regression) else {
-            let steady_secs = if self.effects.contains(&Effect::K3s) { K3S_STEADY_SECS } else { STEADY_SECS };
-            return (now >= *self.good_since.get_or_insert(now) + steady_secs).then(|| match switch {
+            let steady = if self.effects.contains(&Effect::K3s) { K3S_STEADY_PERIOD } else { STEADY_PERIOD };
+            return (now >= *self.good_since.get_or_insert(now) + steady).then(|| match switch {
                 Switch::Postponed(cause) if self.effects.contains(&Effect::K3sBinary) => {
                     Verdict::Postponed(cause.clone())
                 }
@@ -180,6 +186,6 @@ impl CheckedTrial {
 
         self.good_since = None;
         self.problem = problem.clone();
-        self.restarting_since.is_some_and(|since| now >= since + RESTARTING_SECS).then_some(Verdict::Bad(problem))
+        self.restarting_since.is_some_and(|since| now >= since + RESTARTING_PERIOD).then_some(Verdict::Bad(problem))
     }
 }

@@ -60,7 +60,8 @@ pub(super) fn overrides(own: &[u8], layer: &Layer) -> Option<String> {
 
 /// The note about the inherited values of node.yaml that cluster.yaml replaces with others.
 pub fn replaced(own: &[u8], layer: &Layer) -> Option<String> {
-    let (mut own, merged) = (written_values(own), written_values(&layer.below(own).ok()?));
+    let merged = written_values(&layer.below(own).ok()?);
+    let mut own = written_values(own);
     let is_setting = |key: &str| !key.starts_with("login") && !key.starts_with(plain(inherited::KEY));
     own.retain(|key, value| is_setting(key) && merged.get(key) != Some(value));
     let keys = printable(&Vec::from_iter(own.into_keys()).join(", "));

@@ -32,10 +32,10 @@ impl Machine {
     }
 
     /// Checks a file for which [`target`] has returned `name`. The error has the cause and the remedy.
-    pub fn accepts(&self, name: &str, content: &[u8]) -> Result<(), String> {
+    pub fn accepts(&self, name: &str, content: &[u8]) -> base::Result<()> {
         if !self.has_name(name) {
             let own = self.names.first().map_or("NAME", String::as_str);
-            return Err(format!("it is for another machine; the file for this one is repair-{own}.yaml"));
+            base::bail!("it is for another machine; the file for this one is repair-{own}.yaml");
         }
         self.accepts_content(content)
     }
@@ -45,17 +45,17 @@ impl Machine {
     }
 
     /// Checks that a file has no mistake, and has a key of this machine.
-    pub(super) fn accepts_content(&self, content: &[u8]) -> Result<(), String> {
+    pub(super) fn accepts_content(&self, content: &[u8]) -> base::Result<()> {
         let file = NodeYaml::parse(content);
         let mistakes = file.mistakes_alone();
         if !mistakes.is_empty() {
-            return Err(joined(&mistakes));
+            return Err(joined(&mistakes).into());
         }
         // A machine that has never had a key is in no cluster, and nothing could be proved to it.
         if self.keys.is_empty() || keys_of(&file.config).any(|key| self.keys.contains(&key)) {
             return Ok(());
         }
-        Err("its auth_key is not that of this machine; write the key that the machine has now".to_owned())
+        Err("its auth_key is not that of this machine; write the key that the machine has now".into())
     }
 }
 
@@ -108,10 +108,10 @@ mod tests {
         machine.learn(&NodeYaml::parse(&file("discovery: {node_name: PC1}\nnetwork:\n\ttab: 1")).config);
         let strangers = format!("cluster: {{auth_key: {OTHER_KEY}}}").into_bytes();
         assert_eq!(machine.accepts("pc1", &file("")), Ok(()));
-        assert!(machine.accepts("pc2", &file("")).unwrap_err().ends_with("repair-PC1.yaml"));
-        assert!(machine.accepts("pc1", &file("logn:")).unwrap_err().starts_with("line 3: logn: "));
-        assert!(machine.accepts("pc1", b"").unwrap_err().contains("no auth_key"));
-        assert!(machine.accepts("pc1", &strangers).unwrap_err().starts_with("its auth_key is not"));
+        assert!(machine.accepts("pc2", &file("")).unwrap_err().to_string().ends_with("repair-PC1.yaml"));
+        assert!(machine.accepts("pc1", &file("logn:")).unwrap_err().to_string().starts_with("line 3: logn: "));
+        assert!(machine.accepts("pc1", b"").unwrap_err().to_string().contains("no auth_key"));
+        assert!(machine.accepts("pc1", &strangers).unwrap_err().to_string().starts_with("its auth_key is not"));
         machine.keys.clear();
         assert_eq!(machine.accepts("pc1", &strangers), Ok(()));
     }

@@ -46,14 +46,14 @@ impl Record {
 ///
 /// # Errors
 /// The cause and the remedy.
-pub fn accepts_correction(machine: &Machine, content: &[u8]) -> Result<(), String> {
+pub fn accepts_correction(machine: &Machine, content: &[u8]) -> base::Result<()> {
     let own = machine.names.first().map_or("NAME", String::as_str);
     match NodeYaml::parse(content).config.discovery.node_name {
         Some(name) if !machine.has_name(&name) => {
-            Err(format!("its node_name is {name}; to use it for this machine, save it as repair-{own}.yaml"))
+            Err(format!("its node_name is {name}; to use it for this machine, save it as repair-{own}.yaml").into())
         }
         None if machine.is_named => {
-            Err(format!("it lacks node_name: {own}; add that, or save it as repair-{own}.yaml"))
+            Err(format!("it lacks node_name: {own}; add that, or save it as repair-{own}.yaml").into())
         }
         _ => machine.accepts_content(content),
     }
@@ -64,7 +64,7 @@ pub fn accepts_correction(machine: &Machine, content: &[u8]) -> Result<(), Strin
 ///
 /// # Errors
 /// Such a file also has a syntax error.
-pub fn without_erase(content: &[u8]) -> Result<Option<Vec<u8>>, String> {
+pub fn without_erase(content: &[u8]) -> base::Result<Option<Vec<u8>>> {
     let permission = |content: &[u8]| NodeYaml::parse(content).config.install;
     if permission(content) != Some(Permission::Erase) {
         return Ok(None);
@@ -83,7 +83,9 @@ pub fn without_erase(content: &[u8]) -> Result<Option<Vec<u8>>, String> {
     match (0..content.len()).filter_map(replaced_at).find(is_right) {
         Some(edited) => Ok(Some(edited)),
         None => {
-            tree::edit(content, |file| drop(file.insert(KEY.to_owned(), Permission::IfEmpty.word().into()))).map(Some)
+            let edited =
+                tree::edit(content, |file| drop(file.insert(KEY.to_owned(), Permission::IfEmpty.word().into())))?;
+            Ok(Some(edited))
         }
     }
 }
@@ -158,14 +160,19 @@ mod tests {
         unnamed.learn(&NodeYaml::parse(&file("")).config);
 
         assert_eq!(accepts_correction(&unnamed, &file("gpu: true")), Ok(()));
-        assert!(accepts_correction(&machine, &file("gpu: true")).unwrap_err().contains("it lacks node_name: pc1"));
+        assert!(
+            accepts_correction(&machine, &file("gpu: true"))
+                .unwrap_err()
+                .to_string()
+                .contains("it lacks node_name: pc1")
+        );
         assert_eq!(accepts_correction(&machine, &file("discovery: {node_name: PC1}")), Ok(()));
         for (content, cause) in [
             (file("discovery: {node_name: pc2}"), "its node_name is pc2"),
             (file("logn:"), "line 3: logn"),
             (format!("cluster: {{auth_key: {OTHER_KEY}}}").into_bytes(), "its auth_key is not"),
         ] {
-            assert!(accepts_correction(&unnamed, &content).unwrap_err().contains(cause), "{cause}");
+            assert!(accepts_correction(&unnamed, &content).unwrap_err().to_string().contains(cause), "{cause}");
         }
     }
 }

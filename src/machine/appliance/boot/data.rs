@@ -34,12 +34,7 @@ impl Boot {
         }
     }
 
-    pub(super) fn advance_data(
-        &mut self,
-        facts: &Facts,
-        phase: DataPhase,
-        result: Result<(), String>,
-    ) -> Step<Outcome> {
+    pub(super) fn advance_data(&mut self, facts: &Facts, phase: DataPhase, result: base::Result<()>) -> Step<Outcome> {
         let disk = match self.node_disk(facts) {
             Ok(disk) => disk,
             Err(end) => return end,
@@ -51,7 +46,7 @@ impl Boot {
             (DataPhase::RestoreTable, Ok(())) => self.find_partition(disk),
             (DataPhase::AddPartition, Ok(())) if disk.partition(DATA).is_some() => self.find_partition(disk),
             (DataPhase::RestoreTable | DataPhase::AddPartition | DataPhase::Format, Err(cause)) => {
-                self.fail_table(disk, &cause)
+                self.fail_table(disk, &cause.to_string())
             }
             (DataPhase::AddPartition, Ok(())) => self.fail_table(disk, "it does not keep what is written to it"),
             (DataPhase::Format, Ok(())) => self.step(DataPhase::Check, vec![Action::Check(data)]),
@@ -126,7 +121,7 @@ impl Boot {
                         let format = vec![Action::Format(data), Action::Flush(disk.path.clone())];
                         self.step(DataPhase::Format, [format, rename].concat())
                     }
-                    Err(cause) => self.fail_table(disk, &cause),
+                    Err(cause) => self.fail_table(disk, &cause.to_string()),
                 }
             }
             Some(_) => {
@@ -145,7 +140,7 @@ impl Boot {
                 let reread = vec![Action::RereadPartitions(disk.path.clone())];
                 self.step(phase, [vec![Action::Announce(news)], writes, reread].concat())
             }
-            Err(cause) => self.fail_table(disk, &cause),
+            Err(cause) => self.fail_table(disk, &cause.to_string()),
         }
     }
 

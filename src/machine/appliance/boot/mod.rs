@@ -34,7 +34,7 @@ impl Boot {
     }
 
     /// Takes the result of the previous step, which is `Ok` at first, and returns the next step.
-    pub fn next(&mut self, facts: &Facts, result: Result<(), String>) -> Step<Outcome> {
+    pub fn next(&mut self, facts: &Facts, result: base::Result<()>) -> Step<Outcome> {
         match self.phase.clone() {
             Phase::FindDisk { waits } => self.find_disk(facts, waits),
             Phase::AwaitTwin { waits } if waits < TWIN_WAITS => {

@@ -32,7 +32,7 @@ impl Boot {
         &mut self,
         facts: &Facts,
         phase: RelocationPhase,
-        result: Result<(), String>,
+        result: base::Result<()>,
     ) -> Step<Outcome> {
         match (phase, result) {
             (RelocationPhase::FindTarget { waits }, _) => self.find_target(facts, waits),
@@ -40,7 +40,7 @@ impl Boot {
                 let commit = vec![Action::RenameMarker(Marker::Prepared, Marker::Installed), Action::Sync];
                 self.relocate(RelocationPhase::Commit(target), commit)
             }
-            (RelocationPhase::Copy(target), Err(cause)) => self.abandon(&target, &cause),
+            (RelocationPhase::Copy(target), Err(cause)) => self.abandon(&target, &cause.to_string()),
             (RelocationPhase::Commit(_), Ok(())) => self.find_target(facts, MAX_TARGET_WAITS),
             // The next boot may find either name. Until then neither copy of the node may change.
             (RelocationPhase::Commit(target), Err(cause)) => {

@@ -26,12 +26,7 @@ impl Boot {
         }
     }
 
-    pub(super) fn advance_wipe(
-        &mut self,
-        facts: &Facts,
-        phase: WipePhase,
-        result: Result<(), String>,
-    ) -> Step<Outcome> {
+    pub(super) fn advance_wipe(&mut self, facts: &Facts, phase: WipePhase, result: base::Result<()>) -> Step<Outcome> {
         let disk = match self.node_disk(facts) {
             Ok(disk) => disk,
             Err(end) => return end,
@@ -54,7 +49,7 @@ impl Boot {
                 self.prepare_data(disk)
             }
             (WipePhase::Table, Ok(())) => self.interrupt_reset("the disk does not keep what is written to it"),
-            (WipePhase::Marker | WipePhase::Table, Err(cause)) => self.interrupt_reset(&cause),
+            (WipePhase::Marker | WipePhase::Table, Err(cause)) => self.interrupt_reset(&cause.to_string()),
         }
     }
 
@@ -63,7 +58,7 @@ impl Boot {
         table.partitions.entry(DATA).and_modify(|partition| UNFORMATTED_NAME.clone_into(&mut partition.name));
         match write_table(disk, &table) {
             Ok(writes) => self.perform(Phase::Wipe(WipePhase::Table), [vec![Action::Unmount], writes].concat()),
-            Err(cause) => self.interrupt_reset(&cause),
+            Err(cause) => self.interrupt_reset(&cause.to_string()),
         }
     }
 

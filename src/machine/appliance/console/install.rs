@@ -1,19 +1,18 @@
 //! What the page says while `install:` of node.yaml is about to write to a disk, or does.
 
 use super::layout::{Colour, Section, Size};
-use crate::install_countdown::COUNTDOWN_SECS;
+use crate::install_countdown::COUNTDOWN;
+use base::Time;
 use upkeep::machine_status::{InstallProgress, InstallStep};
 
 /// The words of the first line, and its colour.
-pub(super) fn verdict(install: &InstallProgress, uptime_secs: u64) -> (String, Colour) {
-    let left = |end: u64| end.saturating_sub(uptime_secs).min(COUNTDOWN_SECS);
+pub(super) fn verdict(install: &InstallProgress, uptime: Time) -> (String, Colour) {
+    let left = |end: Time| end.since(uptime).min(COUNTDOWN).as_secs();
     let colour = if install.has_data { Colour::Red } else { Colour::Yellow };
 
     match (install.step, install.has_data) {
-        (InstallStep::Countdown { end_secs }, true) => (format!("will ERASE a disk in {} s", left(end_secs)), colour),
-        (InstallStep::Countdown { end_secs }, false) => {
-            (format!("will install itself in {} s", left(end_secs)), colour)
-        }
+        (InstallStep::Countdown { end }, true) => (format!("will ERASE a disk in {} s", left(end)), colour),
+        (InstallStep::Countdown { end }, false) => (format!("will install itself in {} s", left(end)), colour),
         (InstallStep::Writing { .. }, true) => ("is erasing a disk".to_owned(), colour),
         (InstallStep::Writing { .. }, false) => ("is installing itself".to_owned(), colour),
         (InstallStep::Rebooting { .. }, _) => ("reboots to finish its install".to_owned(), Colour::Yellow),

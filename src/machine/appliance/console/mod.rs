@@ -8,6 +8,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use base::Time;
 use base::render::columns::aligned;
 use base::text::printable;
 use layout::{Colour, Line, Section};
@@ -15,8 +16,8 @@ pub use layout::{Page, Size};
 use units::unit::UnitState;
 use upkeep::machine_status::InstallProgress;
 
-/// For this many seconds after the boot, a node that is not up and has no error counts as starting.
-const STARTUP_SECS: u64 = 120;
+/// Until this time, a node that is not up and has no error counts as starting.
+const STARTUP_END: Time = Time::from_secs(120);
 
 /// Everything that the page shows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,8 +26,8 @@ pub struct Facts {
     pub name: String,
     /// The version of the running image.
     pub version: String,
-    /// Seconds since the boot.
-    pub uptime_secs: u64,
+    /// The present, in whole seconds.
+    pub uptime: Time,
     /// The global addresses of the interfaces that have carrier.
     pub addresses: Vec<Address>,
     /// The buses and ids of the network cards that have no driver.
@@ -143,7 +144,7 @@ impl Facts {
         match self.passes_check {
             true if has_failed_unit || is_retrying || !self.warnings.is_empty() => Verdict::NeedsAttention,
             true => Verdict::Healthy,
-            false if self.errors.is_empty() && !has_failed_unit && self.uptime_secs < STARTUP_SECS => Verdict::Starting,
+            false if self.errors.is_empty() && !has_failed_unit && self.uptime < STARTUP_END => Verdict::Starting,
             false => Verdict::Unhealthy,
         }
     }
@@ -155,7 +156,7 @@ impl Facts {
         let peer = |peer: &Peer| Peer { why: None, ..peer.clone() };
         let failed = self.units.iter().filter(|unit| unit.has_failed());
         Facts {
-            uptime_secs: if self.verdict() == Verdict::Starting { 0 } else { STARTUP_SECS },
+            uptime: if self.verdict() == Verdict::Starting { Time::ZERO } else { STARTUP_END },
             peers: self.peers.as_ref().map(|peers| peers.iter().map(peer).collect()),
             units: failed.map(|unit| Unit { why: None, ..unit.clone() }).collect(),
             errors: self.errors.iter().map(timeless).collect(),
@@ -170,7 +171,7 @@ impl Facts {
     /// Renders the page. With a `size` it is wrapped and shortened to fit; without one it is complete.
     pub fn page(&self, size: Option<Size>) -> Page {
         if let Some(progress) = &self.install {
-            let (words, colour) = install::verdict(progress, self.uptime_secs);
+            let (words, colour) = install::verdict(progress, self.uptime);
             let title = Line::title(&self.name, &words, &self.version, colour, size);
             return Page::new(title, vec![install::section(progress, size), self.machine(size)], None, size);
         }

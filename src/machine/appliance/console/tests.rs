@@ -1,6 +1,7 @@
 //! Tests the page against the files in `tests/data/golden/console`, and its size for any facts.
 
 use super::{Access, Address, Facts, Peer, Size, Unit};
+use base::Time;
 use base::render::columns::width;
 use kit::golden::assert_golden;
 use units::unit::UnitState;
@@ -36,7 +37,7 @@ fn healthy() -> Facts {
     Facts {
         name: "node-131f63".to_owned(),
         version: VERSION.to_owned(),
-        uptime_secs: 30,
+        uptime: Time::from_secs(30),
         addresses: vec![
             address("wg0", "10.42.235.108", 16),
             address("eth0", "192.168.1.32", 24),
@@ -105,8 +106,8 @@ fn an_install_replaces_the_health() {
     };
 
     let pages = [
-        page(true, InstallStep::Countdown { end_secs: 63 }),
-        page(false, InstallStep::Countdown { end_secs: 37 }),
+        page(true, InstallStep::Countdown { end: Time::from_secs(63) }),
+        page(false, InstallStep::Countdown { end: Time::from_secs(37) }),
         page(true, InstallStep::Writing { percent: 40 }),
         page(true, InstallStep::Rebooting { needs_boot_menu: true }),
     ];
@@ -122,7 +123,7 @@ fn the_first_line_has_the_colour_of_the_health() {
         (Facts { units: failed.clone(), ..healthy() }, "\x1b[30;43mnode-131f63 is healthy, with warnings"),
         (Facts { warnings: vec!["w".to_owned()], ..healthy() }, "\x1b[30;43mnode-131f63 is healthy, with warnings"),
         (down.clone(), "\x1b[30;43mnode-131f63 is starting"),
-        (Facts { uptime_secs: 120, ..down.clone() }, "\x1b[1;37;41mnode-131f63 is NOT healthy"),
+        (Facts { uptime: Time::from_secs(120), ..down.clone() }, "\x1b[1;37;41mnode-131f63 is NOT healthy"),
         (Facts { units: failed, ..down.clone() }, "\x1b[1;37;41mnode-131f63 is NOT healthy"),
         (Facts { errors: vec!["e".to_owned()], ..down }, "\x1b[1;37;41mnode-131f63 is NOT healthy"),
     ] {
@@ -165,7 +166,7 @@ fn ipv6_alone_is_a_problem_only_for_gossip_on_ipv4() {
 #[test]
 fn the_passing_of_time_is_no_news() {
     let at = |seconds: u64, state| Facts {
-        uptime_secs: 200 + seconds,
+        uptime: Time::from_secs(200 + seconds),
         peers: Some(vec![Peer { why: Some(format!("none for {seconds}s")), ..lost(1) }]),
         units: vec![unit("web", state, "exit 1")],
         pending: Some(format!("gossip has not answered for {seconds}s")),

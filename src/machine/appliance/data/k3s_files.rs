@@ -23,10 +23,10 @@ const IMAGE_ENDINGS: [&str; 9] =
 ///
 /// # Errors
 /// A warning about a file that k3s would ignore.
-pub fn destination(path: &str) -> Result<Option<String>, String> {
+pub fn destination(path: &str) -> base::Result<Option<String>> {
     let lower = path.to_ascii_lowercase();
     let has_ending = |endings: &[&str]| endings.iter().any(|ending| lower.ends_with(ending));
-    let unused = |remedy: &str| Err(printable(&format!("{path} on the partition config is not used; {remedy}")));
+    let unused = |remedy: &str| Err(printable(&format!("{path} on the partition config is not used; {remedy}")).into());
     let (top, _) = lower.split_once('/').unwrap_or((&lower, ""));
     let (_, rest) = path.split_once('/').unwrap_or_default();
     match (top, rest) {

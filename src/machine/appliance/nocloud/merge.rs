@@ -87,7 +87,7 @@ impl Applied {
 ///
 /// # Errors
 /// The syntax errors of `current`.
-pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> Result<Vec<u8>, String> {
+pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<Vec<u8>> {
     let after = before.after(seed);
     let nothing = Applied::default();
     let (base, before) = match &seed.file {
@@ -125,7 +125,7 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> Result<Vec<u8
     for key in dropped {
         seed.ignore(&format!("{key} in node.yaml"), "it does not fit the addresses of network-config; correct it");
     }
-    merged
+    Ok(merged?)
 }
 
 /// Merges a changed `network-config` into a file, and returns the keys that the file has lost.

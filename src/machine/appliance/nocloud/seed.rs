@@ -78,12 +78,12 @@ enum Data<'a> {
 }
 
 impl<'a> Data<'a> {
-    fn parse(bytes: &'a [u8]) -> Result<Data<'a>, String> {
+    fn parse(bytes: &'a [u8]) -> base::Result<Data<'a>> {
         let decoded = base::text::decode(bytes);
         let start = decoded.as_ref().map_or(bytes, |text| text.as_bytes());
         let start = start.strip_prefix("\u{feff}".as_bytes()).unwrap_or(start).trim_ascii_start();
         if OTHER_FORMATS.iter().any(|format| start.starts_with(format)) {
-            return Err("it is a script, an archive or a template; write a node.yaml or #cloud-config".to_owned());
+            base::bail!("it is a script, an archive or a template; write a node.yaml or #cloud-config");
         }
         let tree = parse(bytes)?;
         // Some tools put that line before any user data.
@@ -93,14 +93,14 @@ impl<'a> Data<'a> {
         let file = NodeYaml::parse(bytes);
         match (file.is_bootable(), tree.get("cluster")) {
             (true, _) => Ok(Data::Node(bytes, tree)),
-            (false, Some(_)) => Err(format!("it has a mistake: {}", joined(&file.mistakes_alone()))),
-            (false, None) => Err("it has neither `cluster:` nor the first line #cloud-config; add one".to_owned()),
+            (false, Some(_)) => Err(format!("it has a mistake: {}", joined(&file.mistakes_alone())).into()),
+            (false, None) => Err("it has neither `cluster:` nor the first line #cloud-config; add one".into()),
         }
     }
 }
 
-fn parse(bytes: &[u8]) -> Result<Value, String> {
-    tree::parse_leniently(bytes).map_err(|mistakes| format!("it has a mistake: {}", joined(&mistakes)))
+fn parse(bytes: &[u8]) -> base::Result<Value> {
+    tree::parse_leniently(bytes).map_err(|mistakes| format!("it has a mistake: {}", joined(&mistakes)).into())
 }
 
 /// Parses a tree as node.yaml, and returns its first mistake without the line, which is not that of the volume's file.
@@ -144,7 +144,7 @@ impl Seed {
         seed
     }
 
-    fn usable<T>(&mut self, name: &str, content: Result<T, String>) -> Option<T> {
+    fn usable<T>(&mut self, name: &str, content: base::Result<T>) -> Option<T> {
         self.unusable.extend(content.is_err().then(|| name.to_owned()));
         content.map_err(|cause| self.ignore(name, cause)).ok()
     }

@@ -4,14 +4,17 @@
 //! only seconds for both.
 
 use std::net::IpAddr;
+use std::time::Duration;
+
+use base::Time;
 
 /// A server agrees with the clock if its last answer was at most this far off.
 const MAX_OFFSET_SECS: f64 = 2.0;
 /// The burst of queries with which chronyd starts is over after this time.
-const START_SECS: u64 = 20;
+const START_PERIOD: Duration = Duration::from_secs(20);
 /// The time between two starts doubles from the first limit to the second, because a server may limit the rate of queries.
-const MIN_RESTART_SECS: u64 = 30;
-const MAX_RESTART_SECS: u64 = 480;
+const MIN_RESTART_DELAY: Duration = Duration::from_secs(30);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(480);
 
 /// The content of `chrony.conf`. chronyd listens on no port, and steps the clock whenever it is a second off.
 pub fn configuration(servers: &[String]) -> String {
@@ -66,40 +69,40 @@ pub enum Progress {
     Synchronized,
 }
 
-/// The runs of chronyd with one list of servers. Times are seconds since boot.
+/// The runs of chronyd with one list of servers.
 #[derive(Debug, Default)]
 pub struct Attempts {
     /// The result so far.
     pub progress: Progress,
     /// `None` if a start is due.
-    started: Option<u64>,
-    restart_secs: u64,
+    started: Option<Time>,
+    restart_delay: Duration,
 }
 
 impl Attempts {
     /// Makes a start due.
     pub fn start_over(&mut self) {
         self.started = None;
-        self.restart_secs = 0;
+        self.restart_delay = Duration::ZERO;
     }
 
     /// Takes the answers that chronyd has. Returns whether a new chronyd must replace it.
-    pub fn observe(&mut self, answers: &[Answer], now: u64) -> bool {
-        let age = self.started.map(|started| now.saturating_sub(started));
+    pub fn observe(&mut self, answers: &[Answer], now: Time) -> bool {
+        let age = self.started.map(|started| now.since(started));
         if age.is_some() && answers.iter().any(|answer| answer.is_selected && answer.agrees()) {
             self.progress = Progress::Synchronized;
-            self.restart_secs = MIN_RESTART_SECS;
+            self.restart_delay = MIN_RESTART_DELAY;
             return false;
         }
         if self.progress == Progress::Synchronized {
             self.progress = Progress::Starting;
-        } else if age >= Some(START_SECS) {
+        } else if age >= Some(START_PERIOD) {
             self.progress = if answers.is_empty() { Progress::Silent } else { Progress::Undecided };
         }
-        let is_due = age.is_none_or(|age| age >= self.restart_secs && !answers.iter().any(Answer::agrees));
+        let is_due = age.is_none_or(|age| age >= self.restart_delay && !answers.iter().any(Answer::agrees));
         if is_due {
             self.started = Some(now);
-            self.restart_secs = (2 * self.restart_secs).clamp(MIN_RESTART_SECS, MAX_RESTART_SECS);
+            self.restart_delay = self.restart_delay.saturating_mul(2).clamp(MIN_RESTART_DELAY, MAX_RESTART_DELAY);
         }
         is_due
     }
@@ -108,14 +111,17 @@ impl Attempts {
 #[cfg(test)]
 mod tests {
     use super::Progress::{self, Silent, Starting, Synchronized, Undecided};
-    use super::{Answer, Attempts, configuration};
+    use super::{Answer, Attempts, Time, configuration};
 
     const GOOD: &str = "^,*,10.99.0.254,1,4,17,3,-0.000012000,-7200.000100000,0.000900000\n";
     const JUMPED: &str = "^,~,10.99.0.254,1,4,37,1,-7200.000000000,-7200.000000000,0.000900000\n";
     const SILENT: &str = "^,?,10.99.0.254,0,4,0,4294967295,0.000000000,0.000000000,0.000000000\n";
 
     fn observe(attempts: &mut Attempts, table: &str, now: u64) -> (bool, Progress) {
-        (attempts.observe(&Vec::from_iter(table.lines().filter_map(Answer::parse)), now), attempts.progress)
+        (
+            attempts.observe(&Vec::from_iter(table.lines().filter_map(Answer::parse)), Time::from_secs(now)),
+            attempts.progress,
+        )
     }
 
     #[test]

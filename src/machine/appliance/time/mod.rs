@@ -5,6 +5,7 @@ pub mod pause;
 
 use std::time::Duration;
 
+use base::Time;
 use chrony::Progress;
 use cluster::clocks::{Comparison, Correction};
 use findings::{Finding, Kind};
@@ -17,20 +18,20 @@ const BUSY_INTERVAL: Duration = Duration::from_secs(10);
 /// Decides when the clock is stepped to the time of the peers.
 #[derive(Debug, Default)]
 pub struct Follower {
-    /// The correction that the comparisons have called for, and since when, in seconds since boot.
-    proposed: Option<(Correction, u64)>,
+    /// The correction that the comparisons have called for, and since when.
+    proposed: Option<(Correction, Time)>,
 }
 
 impl Follower {
     /// Returns the step to make now, and the time until the next comparison. A correction must persist for
     /// [`BUSY_INTERVAL`], because the first peer that connects may be the one with the wrong clock.
-    pub fn decide(&mut self, comparison: &Comparison, since_boot: u64) -> (Option<Correction>, Duration) {
+    pub fn decide(&mut self, comparison: &Comparison, now: Time) -> (Option<Correction>, Duration) {
         let before = self.proposed.take();
         let Some(correction) = comparison.correction() else {
             return (None, IDLE_INTERVAL);
         };
-        let since = before.filter(|(before, _)| before.agrees_with(&correction)).map_or(since_boot, |(_, since)| since);
-        if since_boot.saturating_sub(since) >= BUSY_INTERVAL.as_secs() {
+        let since = before.filter(|(before, _)| before.agrees_with(&correction)).map_or(now, |(_, since)| since);
+        if now.since(since) >= BUSY_INTERVAL {
             return (Some(correction), BUSY_INTERVAL);
         }
         self.proposed = Some((correction, since));
@@ -61,7 +62,7 @@ pub fn problems(servers: &[String], progress: Progress, comparison: &Comparison)
 
 #[cfg(test)]
 mod tests {
-    use super::{BUSY_INTERVAL, Follower, IDLE_INTERVAL, Progress, problems};
+    use super::{BUSY_INTERVAL, Follower, IDLE_INTERVAL, Progress, Time, problems};
     use cluster::clocks::{Comparison, Reading, Source};
     use findings::Severity;
 
@@ -80,14 +81,18 @@ mod tests {
         let ahead = comparison(&[(3600, Source::Hardware)]);
         let outvoted = [(3600, Source::Hardware), (0, Source::Hardware)];
         let mut follower = Follower::default();
-        assert_eq!(follower.decide(&ahead, 0), (None, BUSY_INTERVAL));
-        assert_eq!(follower.decide(&comparison(&outvoted), 10).0, None);
-        assert_eq!(follower.decide(&ahead, 20).0, None);
-        assert_eq!(follower.decide(&ahead, 21).0, None);
-        assert_eq!(follower.decide(&comparison(&[(7200, Source::Hardware)]), 30).0, None, "another time");
-        let (step, _) = follower.decide(&comparison(&[(7201, Source::Hardware)]), 40);
+        assert_eq!(follower.decide(&ahead, Time::from_secs(0)), (None, BUSY_INTERVAL));
+        assert_eq!(follower.decide(&comparison(&outvoted), Time::from_secs(10)).0, None);
+        assert_eq!(follower.decide(&ahead, Time::from_secs(20)).0, None);
+        assert_eq!(follower.decide(&ahead, Time::from_secs(21)).0, None);
+        assert_eq!(
+            follower.decide(&comparison(&[(7200, Source::Hardware)]), Time::from_secs(30)).0,
+            None,
+            "another time"
+        );
+        let (step, _) = follower.decide(&comparison(&[(7201, Source::Hardware)]), Time::from_secs(40));
         assert_eq!(step.map(|step| step.offset_ms), Some(7_201_000));
-        assert_eq!(follower.decide(&comparison(&[(1, Source::Hardware)]), 50), (None, IDLE_INTERVAL));
+        assert_eq!(follower.decide(&comparison(&[(1, Source::Hardware)]), Time::from_secs(50)), (None, IDLE_INTERVAL));
     }
 
     #[test]

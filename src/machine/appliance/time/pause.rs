@@ -1,28 +1,32 @@
 //! Detects a pause of a virtual machine. All of the kernel's clocks stand still during a pause, but QEMU's hardware clock
 //! runs on.
 
+use std::time::Duration;
+
+use base::{Time, UnixTime};
+
 /// A smaller change between two samples may come from rounding, since the hardware clock counts whole seconds.
 const MAX_NOISE_SECS: u64 = 3;
 
-/// The clocks at one moment, in seconds.
+/// The clocks at one moment, in whole seconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     /// The time since boot.
-    pub since_boot: u64,
+    pub since_boot: Time,
     /// The system clock.
-    pub system: u64,
+    pub system: UnixTime,
     /// The hardware clock, if the machine has one.
-    pub hardware: Option<u64>,
+    pub hardware: Option<UnixTime>,
 }
 
 impl Sample {
-    fn boot_time(self) -> u64 {
-        self.system.saturating_sub(self.since_boot)
+    fn boot_time(self) -> UnixTime {
+        self.system - self.since_boot.since(Time::ZERO)
     }
 
-    /// How far the hardware clock is ahead.
+    /// The seconds by which the hardware clock is ahead; negative if it is behind.
     fn lead(self) -> Option<i64> {
-        self.hardware?.checked_signed_diff(self.system)
+        self.hardware?.secs().checked_signed_diff(self.system.secs())
     }
 }
 
@@ -33,8 +37,8 @@ pub enum Jump {
     Stepped,
     /// It has fallen behind the hardware clock since the last sample.
     Paused,
-    /// It still lacks these seconds, so the hardware clock was not just misread.
-    Behind(u64),
+    /// It still lacks this time, so the hardware clock was not just misread.
+    Behind(Duration),
 }
 
 /// Compares the samples. Only a sudden change counts, because a hardware clock drifts, and may show a local time.
@@ -54,7 +58,7 @@ impl Detector {
     /// Takes the next sample.
     pub fn observe(&mut self, sample: Sample) -> Option<Jump> {
         let last = self.last.replace(sample)?;
-        if last.boot_time().abs_diff(sample.boot_time()) > MAX_NOISE_SECS {
+        if last.boot_time().abs_diff(sample.boot_time()).as_secs() > MAX_NOISE_SECS {
             self.usual_lead = None;
             return Some(Jump::Stepped);
         }
@@ -63,7 +67,7 @@ impl Detector {
         let lost = self.usual_lead.and_then(|usual| u64::try_from(lead.saturating_sub(usual)).ok()).unwrap_or(0);
         // A hardware clock that has jumped to the system's time was set from it.
         if lost > MAX_NOISE_SECS && lead.unsigned_abs() > MAX_NOISE_SECS {
-            return Some(if is_steady { Jump::Behind(lost) } else { Jump::Paused });
+            return Some(if is_steady { Jump::Behind(Duration::from_secs(lost)) } else { Jump::Paused });
         }
         if is_steady {
             self.usual_lead = Some(lead);
@@ -75,14 +79,18 @@ impl Detector {
 #[cfg(test)]
 mod tests {
     use super::Jump::{self, Behind, Paused, Stepped};
-    use super::{Detector, Sample};
+    use super::{Detector, Duration, Sample, Time, UnixTime};
 
     /// Each pair is added to the system clock and the hardware clock of one sample.
     fn jumps(offsets: &[(u64, u64)]) -> Vec<Jump> {
         let mut detector = Detector::new(None);
         let observe = |(since_boot, (system, hardware)): (u64, &(u64, u64))| {
             let now = 1_800_000_000 + since_boot;
-            detector.observe(Sample { since_boot, system: now + system, hardware: Some(now + hardware) })
+            detector.observe(Sample {
+                since_boot: Time::from_secs(since_boot),
+                system: UnixTime::from_secs(now + system),
+                hardware: Some(UnixTime::from_secs(now + hardware)),
+            })
         };
         (0..).step_by(5).zip(offsets).filter_map(observe).collect()
     }
@@ -93,7 +101,10 @@ mod tests {
             let before = (0, zone);
             let after = (0, zone + 7200);
             let set = (7200, zone + 7200);
-            assert_eq!(jumps(&[before, before, after, after, set, set, set]), [Paused, Behind(7200), Stepped]);
+            assert_eq!(
+                jumps(&[before, before, after, after, set, set, set]),
+                [Paused, Behind(Duration::from_secs(7200)), Stepped]
+            );
         }
     }
 

@@ -25,7 +25,7 @@ const PROGRAM: &str = "/usr/bin/applianced";
 /// Boots the machine. Returns only if `clusteros-init` cannot be executed.
 pub fn init(paths: &Paths) -> Result<(), Failure> {
     if std::process::id() != 1 {
-        return Err(Failure { code: EXIT_USAGE, text: "unable to boot: only the kernel starts /init".to_owned() });
+        return Err(Failure::usage("unable to boot: only the kernel starts /init"));
     }
     if let Err(errno) = move_root() {
         Display::Boot.show("warning", &format!("unable to move the root: {}; no pod can start", errno.desc()));

@@ -48,7 +48,7 @@ pub struct Mounter {
     listed: Option<Vec<Listed>>,
     drives: Vec<Drive>,
     /// Why a format or a mount has failed, by mount point. It is tried again when the disks change.
-    failures: BTreeMap<String, String>,
+    failures: BTreeMap<String, base::Error>,
     /// The mount points whose disks were found to be new. A full `/var` cannot record that.
     new_disks: BTreeSet<String>,
 }
@@ -118,14 +118,16 @@ impl Mounter {
         outcome
     }
 
-    /// A full `/var` must not keep a disk from its users. The next pass tries again.
+    /// Stores the stage of a disk. A failed write is ignored, so that a full `/var` does not keep the disk from being
+    /// used. The next pass writes again.
     fn record(&self, point: &str, wanted: &WantedDisk, stage: Stage) {
         if takeover::stage(&self.paths, point, wanted) != stage {
             drop(takeover::record(&self.paths, point, wanted, stage));
         }
     }
 
-    /// Whether the files on the data partition are known to count.
+    /// Whether the disk is known never to have been in use here. The files that the data partition has in its mount
+    /// point are then the current ones, and not leftovers from before the disk.
     fn is_new(&self, point: &str, wanted: &WantedDisk) -> bool {
         match takeover::stage(&self.paths, point, wanted) {
             Stage::Unknown => self.new_disks.contains(point),
@@ -133,7 +135,8 @@ impl Mounter {
         }
     }
 
-    /// Unmounts the guard if it hides files that count, and returns whether it did.
+    /// Unmounts the guard if the disk is new, and the guard hides files in its mount point, which are still the current
+    /// ones. Returns whether it did.
     fn lift_guard(&self, point: &str, wanted: &WantedDisk) -> bool {
         let is_on_top = mount_points::is_guarded(point) && mount_points::disk_at(point).is_none();
         let hides_files = is_on_top && mount_points::hiding_marker(point).exists();
@@ -160,7 +163,7 @@ impl Mounter {
     }
 
     /// Performs the steps of one entry. The error has a cause and a remedy.
-    fn converge_entry(&mut self, point: &str, wanted: &WantedDisk, is_missing: &mut bool) -> Result<(), String> {
+    fn converge_entry(&mut self, point: &str, wanted: &WantedDisk, is_missing: &mut bool) -> base::Result<()> {
         mount_points::guard(point).map_err(|error| format!("{}; choose another mount point", reason(&error)))?;
         let mut has_formatted = false;
         for _ in 0..MAX_STEPS {
@@ -170,7 +173,7 @@ impl Mounter {
             let mounted = mount_points::disk_at(point);
             // The owner may have mounted the partition `config` there, to correct the entry.
             if mounted.as_ref().is_some_and(|mount| !matches!(mount.fstype.as_str(), "ext4" | "xfs")) {
-                return Err("that is another mount; unmount it".to_owned());
+                base::bail!("that is another mount; unmount it");
             }
             let number = mounted.as_ref().map(|mount| storage::mapping::disk_number(&mount.device));
             let facts =
@@ -178,28 +181,26 @@ impl Mounter {
             let unmount = |flags| umount2(point, flags).map_err(|errno| format!("{}; stop what uses it", errno.desc()));
             let performed = match disks::next(wanted, facts) {
                 Step::Keep if mounted.as_ref().is_some_and(|mount| mount.read_only()) => {
-                    return Err("it has become read-only; see 'initctl logs kernel-events', and reboot".to_owned());
+                    base::bail!("it has become read-only; see 'initctl logs kernel-events', and reboot");
                 }
                 Step::Keep => return Ok(()),
                 Step::Report(obstacle @ Obstacle::Missing(_)) => {
                     *is_missing = true;
-                    return Err(obstacle.to_string());
+                    return Err(obstacle.to_string().into());
                 }
-                Step::Report(obstacle) => return Err(format!("{obstacle}; then {RETRY}")),
+                Step::Report(obstacle) => base::bail!("{obstacle}; then {RETRY}"),
                 Step::Unmount => Ok(unmount(MntFlags::empty())?),
                 Step::Detach => Ok(unmount(MntFlags::MNT_DETACH)?),
                 Step::Mount(volume) => self.mount(point, wanted, &volume.clone()),
                 Step::Format(disk) if has_formatted => {
-                    Err(format!("{} does not keep what is written; replace it", disk.path))
+                    Err(format!("{} does not keep what is written; replace it", disk.path).into())
                 }
-                Step::Format(_) if !self.is_on_disk => {
-                    Err("a machine that runs from memory formats no disk".to_owned())
-                }
+                Step::Format(_) if !self.is_on_disk => Err("a machine that runs from memory formats no disk".into()),
                 // The check of an earlier entry may have taken minutes, and another disk may have this name now. The
                 // change has caused an event, and so another pass.
                 Step::Format(_) if self.listed != Some(probe::list()) => {
                     *is_missing = true;
-                    return Err(format!("the disks have changed; {RETRY}"));
+                    base::bail!("the disks have changed; {RETRY}");
                 }
                 Step::Format(disk) => {
                     let formatted = format(wanted, disk);
@@ -213,7 +214,7 @@ impl Mounter {
         self.failures.get(point).cloned().map_or(Ok(()), Err)
     }
 
-    fn mount(&mut self, point: &str, wanted: &WantedDisk, volume: &Volume) -> Result<(), String> {
+    fn mount(&mut self, point: &str, wanted: &WantedDisk, volume: &Volume) -> base::Result<()> {
         let device = &volume.path;
         let kind = volume.signature.as_deref().unwrap_or_default();
         let drive = self.drives.iter().find(|drive| drive.volumes().any(|own| own == volume));
@@ -246,9 +247,9 @@ impl Mounter {
         }
         match storage::mapping::mount_disk(device.as_ref(), |device| mount_on(device, point)) {
             Ok(()) => info!("mounted {device} on {point}"),
-            Err(Errno::ENODEV) => return Err(format!("this image has no driver for {kind}; build it with --k3s")),
+            Err(Errno::ENODEV) => base::bail!("this image has no driver for {kind}; build it with --k3s"),
             Err(errno) => {
-                return Err(format!("{device}: {}; see 'initctl logs kernel-events', then {RETRY}", errno.desc()));
+                base::bail!("{device}: {}; see 'initctl logs kernel-events', then {RETRY}", errno.desc());
             }
         }
         Ok(())
@@ -280,10 +281,10 @@ fn hidden_files(point: &str) -> Option<Finding> {
     Some(Finding::warning(Kind::DataDisks, text))
 }
 
-fn format(wanted: &WantedDisk, disk: &Volume) -> Result<(), String> {
+fn format(wanted: &WantedDisk, disk: &Volume) -> base::Result<()> {
     let device = Path::new(&disk.path);
     if storage::block::is_in_use(device) {
-        return Err(format!("{} is in use; release it, then {RETRY}", disk.path));
+        base::bail!("{} is in use; release it, then {RETRY}", disk.path);
     }
     record_format(wanted.serial.as_deref().unwrap_or_default(), true)?;
     info!("formatting {}, which is empty", disk.path);
@@ -291,7 +292,7 @@ fn format(wanted: &WantedDisk, disk: &Volume) -> Result<(), String> {
     let arguments = ["-q", "-t", "ext4", "-b", "4096", "-m", "0", "-L", wanted.label.as_deref().unwrap_or_default()];
     let made = storage::tools::tool("mke2fs", &arguments, device).and_then(storage::tools::succeed);
     made.and_then(|()| File::open(device)?.sync_all()).map_err(|error| {
-        format!("formatting {} has failed: {}; check the disk, then {RETRY}", disk.path, reason(&error))
+        format!("formatting {} has failed: {}; check the disk, then {RETRY}", disk.path, reason(&error)).into()
     })
 }
 
@@ -304,12 +305,12 @@ fn formatting() -> io::Result<BTreeSet<String>> {
 }
 
 /// Stores durably whether a disk is being formatted.
-fn record_format(serial: &str, is_formatting: bool) -> Result<(), String> {
+fn record_format(serial: &str, is_formatting: bool) -> base::Result<()> {
     let record = || {
         let mut serials = formatting()?;
         let has_changed = if is_formatting { serials.insert(serial.to_owned()) } else { serials.remove(serial) };
         let text: String = serials.iter().map(|serial| format!("{serial}\n")).collect();
         if has_changed { files::replace(Path::new(FORMATTING), &text, false, Location::State) } else { Ok(()) }
     };
-    record().map_err(|error| format!("{FORMATTING}: {}; make room in /var, then {RETRY}", reason(&error)))
+    record().map_err(|error| format!("{FORMATTING}: {}; make room in /var, then {RETRY}", reason(&error)).into())
 }

@@ -40,7 +40,7 @@ impl Chronyd {
     /// Updates the progress, and starts chronyd if that is due. A chronyd that has exited counts as one without answers.
     pub(super) fn poll(&mut self) {
         let answers = self.process.as_ref().and_then(|_| answers().ok()).unwrap_or_default();
-        if self.servers.is_empty() || !self.attempts.observe(&answers, clock::since_boot()) {
+        if self.servers.is_empty() || !self.attempts.observe(&answers, clock::uptime()) {
             return;
         }
         self.process = None;

@@ -53,8 +53,8 @@ async fn run(paths: &Paths) -> io::Result<()> {
     loop {
         let state = Store::read(paths);
         daemon.clients.update(paths, &state);
-        let expiry = state.advertised.next_expiry().map(|at| at.saturating_sub(clock::since_boot()));
-        let expiry = expiry.map(|secs| Instant::now() + Duration::from_secs(secs));
+        let expiry = state.advertised.next_expiry().map(|at| at.since(clock::uptime()));
+        let expiry = expiry.map(|left| Instant::now() + left);
         let deadline = [expiry, daemon.retry, daemon.clients.next_restart()].into_iter().flatten().min();
         tokio::select! {
             _ = terminate.recv() => return Ok(()),
@@ -132,7 +132,7 @@ impl Daemon<'_> {
     /// Takes the option of a router advertisement, unless it comes from a pod, and removes the expired ones.
     fn learn(&self, option: Option<DnsOption>) {
         let mut store = Store::open(self.paths);
-        let now = clock::since_boot();
+        let now = clock::uptime();
         store.state.advertised.expire(now);
         if let Some(option) = option
             && let Some((name, _)) = self.seen.iter().find(|(_, link)| link.index == option.index)

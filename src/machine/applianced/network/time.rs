@@ -14,6 +14,7 @@ use crate::clocks;
 use appliance::time::chrony::Progress;
 use appliance::time::pause::{Detector, Jump};
 use appliance::time::{Follower, problems};
+use base::UnixTime;
 use cluster::clocks::Source;
 use findings::Kind;
 use node::files::watch::FileWatch;
@@ -80,13 +81,12 @@ async fn run(paths: &Paths) -> io::Result<()> {
                 let problems = problems(&chronyd.servers, chronyd.attempts.progress, &comparison);
                 report(paths, &Kind::Clock, problems).iter().for_each(log_problem);
             }
-            let (correction, mut interval) = follower.decide(&comparison, clock::since_boot());
+            let (correction, mut interval) = follower.decide(&comparison, clock::uptime());
             if let Some(correction) = correction {
-                let to_ms = comparison.own.unix_ms.saturating_add_signed(correction.offset_ms);
+                let to = UnixTime::from_millis(comparison.own.unix_ms.saturating_add_signed(correction.offset_ms));
                 // Only a node that asks a time server itself counts as one. Otherwise two could vouch for each other.
                 interval = Duration::ZERO;
-                if let Err(error) = clocks::set(paths, to_ms, &correction.peer, correction.source.min(Source::Hardware))
-                {
+                if let Err(error) = clocks::set(paths, to, &correction.peer, correction.source.min(Source::Hardware)) {
                     warn!("{error}; trying again");
                     interval = RETRY_DELAY;
                 }
@@ -120,11 +120,11 @@ fn poll(paths: &Paths, chronyd: &mut Chronyd, detector: &mut Detector) -> bool {
         Some(Jump::Paused) => chronyd.attempts.start_over(),
         Some(Jump::Stepped) if before == Progress::Synchronized => chronyd.attempts.start_over(),
         // The time servers get the first chance.
-        Some(Jump::Behind(secs)) if chronyd.servers.is_empty() || before != Progress::Starting => {
+        Some(Jump::Behind(lost)) if chronyd.servers.is_empty() || before != Progress::Starting => {
             let now = clock::reading(paths);
-            let to_ms = now.unix_ms.saturating_add(secs.saturating_mul(1000));
+            let to = UnixTime::from_millis(now.unix_ms) + lost;
             if let Err(error) =
-                clocks::set(paths, to_ms, "the hardware clock after a pause", now.source.min(Source::Hardware))
+                clocks::set(paths, to, "the hardware clock after a pause", now.source.min(Source::Hardware))
             {
                 warn!("{error}; check the hardware clock");
             }

@@ -28,7 +28,7 @@ use upkeep::settings::store::Write;
 
 /// The name under which the partition keeps a node.yaml that has failed.
 const FAILED: &str = "failed.yaml";
-/// Has the checked trial of a node.yaml for the next boot.
+/// Carries the trial of a node.yaml over a reboot.
 const UNPROVEN: &str = "/var/lib/cluster-os/config-unproven.json";
 
 /// Releases the lease when it is dropped with the paths. The agent does so only for a change that has begun.
@@ -79,7 +79,7 @@ pub fn prepare(paths: &Paths, state: &State, content: &[u8], is_forced: bool) ->
     Ok(Some(health::checks::examine(paths, None)))
 }
 
-/// Keeps the checked trial of a node.yaml on the disk while it lasts.
+/// Keeps a record on the disk for as long as the checks judge a node.yaml.
 pub fn remember(paths: &Paths, state: &State) {
     let path = paths.resolve(Path::new(UNPROVEN));
     let Some(unproven) = state.unproven() else { return drop(fs::remove_file(path)) };
@@ -92,14 +92,15 @@ pub fn remember(paths: &Paths, state: &State) {
     }
 }
 
-/// Goes on with a checked trial that a reboot has interrupted. An image on trial would be judged with it, so there it ends.
+/// Resumes a trial that a reboot has interrupted. In the trial boot of an image it ends instead, because the checks
+/// could not tell which of the two changes has failed.
 pub fn resume(paths: &Paths) -> io::Result<()> {
     let record = fs::read(paths.resolve(Path::new(UNPROVEN))).map(Zeroizing::new);
     match record.and_then(|record| Ok(serde_json::from_slice(&record)?)) {
         Ok(unproven) if !state::may_roll_back(paths) => {
             let lock = Lock::take(paths)?;
             let mut state = lock.load()?;
-            state.resume(clock::since_boot(), unproven);
+            state.resume(clock::uptime(), unproven);
             lock.publish(paths, &state)?;
         }
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -74,7 +74,7 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
     k3s::judge_settings(paths, &content)
         .map_err(|cause| Failure::configuration(format!("unable to use {}: {cause}", Platform::MACHINE_FILE)))?;
     let file = NodeYaml::parse(&content);
-    let note = match state.deadline().map(|deadline| deadline.saturating_sub(clock::since_boot())) {
+    let note = match state.deadline().map(|deadline| deadline.since(clock::uptime()).as_secs()) {
         Some(left) => format!("another file is on trial for {left} s more; keep it with 'node-agent config confirm'\n"),
         None if Difference::between(state.effective(), &content).lines.is_empty() => String::new(),
         None => "it is not in force yet: reboot, or run 'node-agent config edit'\n".to_owned(),
@@ -98,12 +98,12 @@ pub fn read(paths: &Paths, name: &str) -> Result<(), Failure> {
 }
 
 /// Applies the file on stdin, which the owner knows as `name`.
-pub fn apply_stdin(paths: &Paths, name: &str, timeout: u64, is_forced: bool) -> Result<(), Failure> {
+pub fn apply_stdin(paths: &Paths, name: &str, timeout: Duration, is_forced: bool) -> Result<(), Failure> {
     apply(paths, name, &config_summary::read_all(name, io::stdin())?, timeout, is_forced)
 }
 
 /// Checks a file, shows how it differs, and asks the unit `node-yaml` to put it in force.
-fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: bool) -> Result<(), Failure> {
+fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced: bool) -> Result<(), Failure> {
     // The line numbers of mistakes must be those of the owner's text.
     let moved = config::virtual_ip::stored_form(content).filter(|_| NodeYaml::parse(content).mistakes.is_empty());
     let content = moved.as_deref().map_or(content, Vec::as_slice);
@@ -116,7 +116,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
         })
     };
     let procedure = propose(&state)?;
-    let refused_k3s = || k3s::judge_settings(paths, &state.effective_with(content)).err();
+    let refused_k3s = || k3s::judge_settings(paths, &state.effective_with(content)).err().map(String::from);
     let refused_zone = || node::state::time_zone::judge(paths, &state.effective_with(content)).err();
     if let Some(cause) = refused_rename(paths, &state, content).or_else(refused_k3s).or_else(refused_zone) {
         let cause = Platform::Machine.advice(&cause);
@@ -156,12 +156,12 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
             set_untried_aside(&partition, &state).map_err(unwritable)?;
             way_back::record(paths, state.confirmed(), content);
             drop(files::replace(&paths.resolve(Path::new(TRIAL_MARKER)), "", false, Location::State));
-            state.begin_trial(content, clock::since_boot().saturating_add(timeout));
+            state.begin_trial(content, clock::uptime() + timeout);
             state.worked_before = working;
             state.is_forced = is_forced;
         }
     }
-    before.iter().for_each(|before| state.begin_checked_trial(clock::since_boot(), &former, before));
+    before.iter().for_each(|before| state.begin_checked_trial(clock::uptime(), &former, before));
     lock.publish(paths, &state).map_err(failure)?;
     drop((partition, lock));
     lease.0 = None;
@@ -193,7 +193,7 @@ fn set_untried_aside(partition: &Partition, state: &State) -> io::Result<()> {
 }
 
 /// Describes a change before it is made, because the session may not survive it.
-fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeout: u64) -> String {
+fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeout: Duration) -> String {
     let own_keys = NodeYaml::parse(own).login.keys;
     let replaced = state.shared().and_then(|layer| origins::replaced(own, layer));
     let content = &state.effective_with(own);
@@ -238,16 +238,18 @@ fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeo
     let shared = state.shared().map_or("", |layer| &layer.file);
     lines.extend(file.warnings.drain(..).map(|warning| origins::located(&warning, own, shared)));
     lines.extend(config_summary::warnings(&file));
+
+    let seconds = timeout.as_secs();
     if status.may_roll_back() {
         lines.push(
             "The image is on trial, and the previous one might refuse this file, so it is not stored yet.".to_owned(),
         );
-        lines.push(format!("The change is rolled back after {timeout} s, or by a reboot."));
+        lines.push(format!("The change is rolled back after {seconds} s, or by a reboot."));
         lines.push(
             "To keep it, wait until the image is good, log in anew and type: node-agent config confirm".to_owned(),
         );
     } else if procedure == Procedure::Try {
-        lines.push(format!("This change can cut you off, so it is rolled back after {timeout} s, or by a reboot."));
+        lines.push(format!("This change can cut you off, so it is rolled back after {seconds} s, or by a reboot."));
         lines.push("To keep it, log in anew and type: node-agent config confirm".to_owned());
     }
     lines.join("\n") + "\n"
@@ -265,13 +267,13 @@ fn store(paths: &Paths, partition: &Partition, state: &mut State, content: &[u8]
 /// Fails if the cluster.yaml on trial has broken what worked before it, because a confirmation would pass it on.
 fn require_traffic(paths: &Paths, connection: Option<u64>) -> Result<(), Failure> {
     let (_, state) = lock_state(paths)?;
-    let now = clock::since_boot();
+    let now = clock::uptime();
     if state.shared_trial().is_none() || state.confirm(now, connection).is_err() {
         return Ok(());
     }
 
     // After the rollback the checks would pass.
-    let left = Duration::from_secs(state.deadline().unwrap_or(now).saturating_sub(now));
+    let left = state.deadline().unwrap_or(now).since(now);
     traffic::regression(paths, &state.worked_before, left.min(RECOVERY_TIMEOUT)).map_or(Ok(()), |problem| {
         Err(refusal(format!(
             "unable to confirm a change: since it began, {problem}; correct it, wait for its rollback, or insist with \
@@ -283,7 +285,7 @@ fn require_traffic(paths: &Paths, connection: Option<u64>) -> Result<(), Failure
 /// Stores the file that is on trial.
 pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
     let connection = login::ssh_connection_start();
-    if lock_state(paths)?.1.confirm(clock::since_boot(), connection) == Err(NoTrial::NotActive) {
+    if lock_state(paths)?.1.confirm(clock::uptime(), connection) == Err(NoTrial::NotActive) {
         await_activation(paths)?;
     }
     if !is_forced {
@@ -291,17 +293,16 @@ pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
     }
 
     let (lock, mut state) = lock_state(paths)?;
-    let content =
-        Zeroizing::new(state.confirm(clock::since_boot(), connection).map(<[u8]>::to_vec).map_err(|why| {
-            let cause = match why {
-                NoTrial::None => "none is on trial; nothing was changed",
-                NoTrial::RolledBack => "it has timed out, and is rolled back; apply it again",
-                NoTrial::NotActive => "it is not in force yet; try again",
-                NoTrial::NotApplied => "the unit dhcp or node-agent has not applied it yet; see 'initctl status'",
-                NoTrial::OldLogin => "this SSH connection is older than the change; confirm from a new one",
-            };
-            refusal(format!("unable to confirm a change: {cause}"))
-        })?);
+    let content = Zeroizing::new(state.confirm(clock::uptime(), connection).map(<[u8]>::to_vec).map_err(|why| {
+        let cause = match why {
+            NoTrial::None => "none is on trial; nothing was changed",
+            NoTrial::RolledBack => "it has timed out, and is rolled back; apply it again",
+            NoTrial::NotActive => "it is not in force yet; try again",
+            NoTrial::NotApplied => "the unit dhcp or node-agent has not applied it yet; see 'initctl status'",
+            NoTrial::OldLogin => "this SSH connection is older than the change; confirm from a new one",
+        };
+        refusal(format!("unable to confirm a change: {cause}"))
+    })?);
     if state::may_roll_back(paths) {
         let text = "unable to confirm a change: the image is on trial, and the previous one might refuse the file; \
                     confirm again when the line 'system' of 'node-agent status' no longer says 'on trial'";
@@ -332,7 +333,7 @@ pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
 }
 
 /// Lets the owner edit a copy of the stored file, or of the one on trial, and applies it.
-pub fn edit(paths: &Paths, timeout: u64, is_forced: bool) -> Result<(), Failure> {
+pub fn edit(paths: &Paths, timeout: Duration, is_forced: bool) -> Result<(), Failure> {
     let (lock, state) = lock_state(paths)?;
     let stored = open_writable(paths, &lock)?.node_yaml().content.ok().filter(|_| state.deadline().is_none());
     drop(lock);
@@ -349,7 +350,7 @@ pub fn update_units(paths: &Paths) -> Result<(), Failure> {
         Ok(partition) => units::update(paths, &lock, &partition),
         Err(failure) => {
             drop(lock);
-            warn!("{}", failure.text);
+            warn!("{failure}");
             return Ok(());
         }
     };

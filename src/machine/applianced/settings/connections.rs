@@ -3,19 +3,21 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use log::info;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::state;
+use base::Time;
 use node::{Paths, clock, files, supervisor};
 use units::boot::proc_stat::ProcStat;
 use upkeep::settings::change::State;
 use upkeep::settings::connections::{allowed_keys, logged_key};
 
 /// In this time the command that has removed a key prints its result, and a login that has begun reaches the log.
-const GRACE_SECS: u64 = 5;
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 const LOG: &str = "/var/log/cluster-os/ssh.log";
 
 /// The keys that may be logged in, and the last removal of one.
@@ -28,12 +30,12 @@ pub struct Connections {
 struct Removal {
     /// A connection that began later, in clock ticks since boot, cannot have used the key.
     ticks: u64,
-    due: u64,
+    due: Time,
 }
 
 impl Connections {
-    /// When [`Connections::follow`] has to be called again, in seconds since boot.
-    pub fn due(&self) -> Option<u64> {
+    /// When [`Connections::follow`] has to be called again.
+    pub fn due(&self) -> Option<Time> {
         self.removal.as_ref().map(|removal| removal.due)
     }
 
@@ -45,11 +47,11 @@ impl Connections {
 
         let allowed = allowed_keys(state);
         if !self.allowed.is_subset(&allowed) {
-            self.removal = Some(Removal { ticks: state::now_ticks(), due: clock::since_boot() + GRACE_SECS });
+            self.removal = Some(Removal { ticks: state::now_ticks(), due: clock::uptime() + GRACE_PERIOD });
         }
         self.allowed = allowed;
 
-        let Some(removal) = self.removal.take_if(|removal| clock::since_boot() >= removal.due) else { return };
+        let Some(removal) = self.removal.take_if(|removal| clock::uptime() >= removal.due) else { return };
         let log = files::read_shared(&paths.resolve(Path::new(LOG))).ok().flatten().unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         for pid in begun_until(removal.ticks) {

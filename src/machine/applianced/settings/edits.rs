@@ -162,7 +162,7 @@ pub fn store_keys_now(paths: &Paths) -> Result<(), Failure> {
     if state.has_shared_keys() {
         let text = "unable to keep the key beyond a reboot: the SSH keys are those of cluster.yaml; add the key with \
                     'node-agent config edit --all'";
-        return Err(Failure { code: 1, text: text.to_owned() });
+        return Err(Failure::failed(text));
     }
     let cause = match state.deadline().is_some() || state::may_roll_back(paths) {
         true => "a change is on trial",
@@ -172,5 +172,5 @@ pub fn store_keys_now(paths: &Paths) -> Result<(), Failure> {
         "unable to keep the key beyond a reboot: {cause}; add the key to login.ssh_authorized_keys with 'node-agent \
          config edit'"
     );
-    Err(Failure { code: 1, text })
+    Err(Failure::failed(text))
 }

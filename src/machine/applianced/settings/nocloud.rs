@@ -14,6 +14,7 @@ use crate::storage::block;
 use appliance::layout::SECTOR_BYTES;
 use appliance::nocloud::volume::{self, Attachment, Format, Volume};
 use appliance::nocloud::{self, Applied, Files, Seed};
+use base::Context;
 use base::logging::reason;
 use base::text::printable;
 use findings::{Finding, Kind};
@@ -94,7 +95,7 @@ fn find(own: &Path, has_had_key: bool) -> Vec<Volume> {
     volumes
 }
 
-fn read(lock: &Lock, volume: &Volume) -> Result<Seed, String> {
+fn read(lock: &Lock, volume: &Volume) -> base::Result<Seed> {
     let mounted = match volume.format {
         Format::Fat => Partition::open(lock, &volume.device),
         Format::Iso9660 => {
@@ -125,8 +126,8 @@ fn read(lock: &Lock, volume: &Volume) -> Result<Seed, String> {
 }
 
 /// Stores node.yaml, and then the record. An unchanged volume causes no write.
-fn store(paths: &Paths, lock: &Lock, own: &Path, current: &[u8], seed: &mut Seed) -> Result<(), String> {
-    let unwritable = |error: io::Error| format!("the partition config: {}", explain(&error));
+fn store(paths: &Paths, lock: &Lock, own: &Path, current: &[u8], seed: &mut Seed) -> base::Result<()> {
+    let unwritable = |error: io::Error| base::Error::from(format!("the partition config: {}", explain(&error)));
     let stored = Partition::open(lock, own).map_err(unwritable)?;
     let parsed = |name: &str| serde_json::from_slice::<Applied>(&stored.read(name).ok()??).ok();
     let [first, second] = RECORDS;
@@ -149,11 +150,10 @@ fn store(paths: &Paths, lock: &Lock, own: &Path, current: &[u8], seed: &mut Seed
     let is_inherited = record.is_none() && state::may_roll_back(paths);
     let merged = match is_inherited {
         true => current.to_vec(),
-        false => nocloud::merge(current, &before, seed)
-            .map_err(|cause| format!("node.yaml on the partition config has a mistake: {cause}"))?,
+        false => nocloud::merge(current, &before, seed).context("node.yaml on the partition config has a mistake")?,
     };
     if merged != current && state::may_roll_back(paths) {
-        return Err("it would change node.yaml during the trial boot of an image; reboot to apply it".to_owned());
+        base::bail!("it would change node.yaml during the trial boot of an image; reboot to apply it");
     }
     let partition = Partition::open_writable(lock, own).map_err(unwritable)?;
     if merged != current {

@@ -31,7 +31,7 @@ pub struct Partition {
 /// The node.yaml that a boot reads from a partition.
 pub struct Stored {
     /// The content, or why there is none.
-    pub content: Result<Zeroizing<Vec<u8>>, String>,
+    pub content: base::Result<Zeroizing<Vec<u8>>>,
     /// A warning about a misnamed file.
     pub warning: Option<Finding>,
 }

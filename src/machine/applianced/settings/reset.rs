@@ -20,11 +20,11 @@ const FILLER: &str = "zeros.tmp";
 const STEP_BYTES: usize = 1 << 20;
 
 /// The node.yaml that is in force. Fails if a reset could not store another one on `device`.
-pub fn current(paths: &Paths, device: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
-    let lock = Lock::take(paths).map_err(|error| failure(error).text)?;
-    let state = lock.load().map_err(|error| failure(error).text)?;
+pub fn current(paths: &Paths, device: &Path) -> base::Result<Zeroizing<Vec<u8>>> {
+    let lock = Lock::take(paths).map_err(failure)?;
+    let state = lock.load().map_err(failure)?;
     if state.deadline().is_some() {
-        return Err("a change of node.yaml is on trial; confirm it, or wait for its rollback".to_owned());
+        base::bail!("a change of node.yaml is on trial; confirm it, or wait for its rollback");
     }
     Partition::open_writable(&lock, device).map_err(|error| format!("the partition config: {}", explain(&error)))?;
     Ok(state.mirrored().unwrap_or_else(|| state.confirmed().to_vec()).into())

@@ -64,7 +64,7 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
             }
             Step::Wait(deadline) => {
                 let deadline = deadline.into_iter().chain(connections.due()).min();
-                let left = deadline.map(|deadline| Duration::from_secs(deadline.saturating_sub(clock::since_boot())));
+                let left = deadline.map(|deadline| deadline.since(clock::uptime()));
                 let left = if pending.is_some() { Some(EFFECT_POLL_INTERVAL) } else { left };
                 let timeout = left.map_or(PollTimeout::NONE, |left| left.try_into().unwrap_or(PollTimeout::MAX));
                 match poll(&mut [PollFd::new(events.as_fd(), PollFlags::POLLIN)], timeout) {
@@ -94,7 +94,7 @@ fn next_step(paths: &Paths, connections: &mut Connections) -> io::Result<Step> {
     shared_config_copies::store(paths, &lock, &mut state);
     checked_trial::remember(paths, &state);
     let was_on_trial = state.deadline().is_some();
-    let step = state.next(clock::since_boot());
+    let step = state.next(clock::uptime());
     if was_on_trial && state.deadline().is_none() {
         warn!("the change of the configuration was not confirmed in time; rolling it back");
     }

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use super::partition::Partition;
 use super::state::{self, Lock};
+use base::Context;
 use base::logging::reason;
 use base::text::printable;
 use findings::{Finding, Kind};
@@ -52,7 +53,7 @@ impl Mirror {
 
 /// Updates the table. Returns the warnings of `initctl check`; `None` if nothing has changed. A table with a mistake
 /// would leave the machine without its own units, so it is undone, and the error names the mistake.
-pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> Result<Option<Vec<Finding>>, String> {
+pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> base::Result<Option<Vec<Finding>>> {
     let table = paths.resolve(Path::new("/etc/cluster-os/units.d"));
     let copied = lock.directory().join(COPIED);
     let hidden = lock.directory().join("hidden-units");
@@ -72,7 +73,7 @@ pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> Result<Optio
     if new == old {
         return Ok(None);
     }
-    let checked = change(&old, &new).map_err(|error| reason(&error)).and_then(|()| check());
+    let checked = change(&old, &new).map_err(|error| reason(&error).into()).and_then(|()| check());
     checked.map(Some).inspect_err(|_| drop(change(&new, &old)))
 }
 
@@ -88,10 +89,10 @@ pub fn left_out(cause: &str) -> Finding {
 }
 
 /// Checks the table. Returns its warnings, or the first line of its first mistake.
-fn check() -> Result<Vec<Finding>, String> {
-    let report = supervisor::check_table().map_err(|error| format!("unable to check the table: {error}"))?;
+fn check() -> base::Result<Vec<Finding>> {
+    let report = supervisor::check_table().context("unable to check the table")?;
     if let Some(mistake) = report.mistakes.first() {
-        return Err(printable(mistake.lines().next().unwrap_or_default()));
+        return Err(printable(mistake.lines().next().unwrap_or_default()).into());
     }
     Ok(report.warnings.iter().map(|warning| Finding::warning(Kind::Config, printable(warning))).collect())
 }

@@ -16,7 +16,7 @@ const FILE: &str = "upgrade.pub";
 pub const EDIT_ADVICE: &str = "correct it between 'mount -t vfat /dev/config /media' and 'umount /media'";
 
 /// The text of the file, if there is one. The error has cause and remedy.
-pub fn upgrade_keys(paths: &Paths) -> Result<Option<String>, String> {
+pub fn upgrade_keys(paths: &Paths) -> base::Result<Option<String>> {
     let disks = appliance_status::read(paths).and_then(|status| status.disks);
     let device = paths.resolve(&disks.ok_or("this machine has not found its disk; see 'node-agent status'")?.config);
     // Below `--root` the partition is a directory, as the ESP is.
@@ -27,13 +27,13 @@ pub fn upgrade_keys(paths: &Paths) -> Result<Option<String>, String> {
     found.map_err(|error| format!("unable to read {FILE} on the partition config: {}", explain(&error)))?
 }
 
-fn read(directory: &Path) -> io::Result<Result<Option<String>, String>> {
+fn read(directory: &Path) -> io::Result<base::Result<Option<String>>> {
     if let Some(text) = files::read(&directory.join(FILE))? {
         return Ok(Ok(Some(text.to_string())));
     }
     let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     let names = names.collect::<io::Result<Vec<_>>>()?;
     Ok(signers::misnamed(names.iter().map(String::as_str)).map_or(Ok(None), |name| {
-        Err(format!("the partition config has {}, and no {FILE}; {EDIT_ADVICE}", printable(name)))
+        Err(format!("the partition config has {}, and no {FILE}; {EDIT_ADVICE}", printable(name)).into())
     }))
 }

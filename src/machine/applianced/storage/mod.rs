@@ -52,7 +52,7 @@ impl Storage {
     }
 
     /// Runs a state machine to its end.
-    pub fn run<T>(&mut self, mut next: impl FnMut(&Facts, Result<(), String>) -> Step<T>) -> T {
+    pub fn run<T>(&mut self, mut next: impl FnMut(&Facts, base::Result<()>) -> Step<T>) -> T {
         let mut result = Ok(());
         loop {
             data::read_markers(&self.data, &mut self.facts);
@@ -60,7 +60,7 @@ impl Storage {
                 Step::Perform(actions) => actions,
                 Step::Done(outcome) => return outcome,
             };
-            result = actions.iter().try_for_each(|action| self.perform(action)).map_err(|error| reason(&error));
+            result = actions.iter().try_for_each(|action| self.perform(action)).map_err(|error| reason(&error).into());
             if actions.iter().any(|action| matches!(action, Action::AwaitDevices | Action::Flush(_))) {
                 self.read_disks();
             }

@@ -1,8 +1,10 @@
 //! Tests when one machine begins a trial, given what its checks and its only peer say. It always gets the lease.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::versions::{PASSWORD, cluster, file, letters, node_yaml, sign, signed};
+use base::Time;
 use clusteros_init::findings::{Finding, Kind};
 use clusteros_init::upkeep::checks::{Check, Results};
 use clusteros_init::upkeep::k3s_binary::Switch;
@@ -18,7 +20,7 @@ const FIREWALL: &str = "firewall: {allow: [22, 8080]}";
 const OPTION: &str = "k3s: {agent: {snapshotter: tpyo}}";
 
 struct Machine {
-    now: u64,
+    now: Time,
     follower: Follower,
     history: History,
     state: State,
@@ -54,7 +56,7 @@ impl Machine {
         let state = State::booted_from(&node_yaml("A", ""), &history);
         let answer = Some(Report { head: history.head().cloned(), rank: Some(Rank::Other), ..Report::default() });
         Machine {
-            now: 86_400,
+            now: Time::from_secs(86_400),
             follower: Follower::default(),
             history,
             state,
@@ -79,18 +81,18 @@ impl Machine {
             Step::Poll(peers) => peers.iter().for_each(|it| self.follower.polled(self.now, it, self.answer.clone())),
             Step::TakeLease(_) => self.follower.leased(Ok(())),
             Step::Examine(_) => self.follower.examined(examination(&self.failing)),
-            Step::Wait(_) => self.now += 5,
+            Step::Wait(_) => self.now += Duration::from_secs(5),
             Step::ReleaseLease => self.has_lease = false,
             Step::Fetch(_) => {}
         }
         self.view = self.follower.view(&facts, &self.history, &self.state);
 
         self.state.next(self.now);
-        self.state.activated(Some(self.now));
+        self.state.activated(Some(self.now.secs()));
     }
 
     fn run(&mut self, secs: u64) {
-        let end = self.now + secs;
+        let end = self.now + Duration::from_secs(secs);
         while self.now < end {
             self.step();
         }
@@ -109,12 +111,14 @@ impl Machine {
         let draft = self.draft(file);
         let home = cluster("home");
         let link = sign(draft.statement.clone(), 'A');
-        draft.submit(link, &mut self.history, &mut self.state, &home, self.now + 120).expect("a trial");
+        draft
+            .submit(link, &mut self.history, &mut self.state, &home, self.now + Duration::from_secs(120))
+            .expect("a trial");
         confirm(&mut self.history, &mut self.state, &home).expect("a version");
     }
 
     fn begins_trial_within(&mut self, secs: u64) -> bool {
-        let end = self.now + secs;
+        let end = self.now + Duration::from_secs(secs);
         while self.now < end && self.state.shared_trial().is_none() {
             self.step();
         }
@@ -188,7 +192,7 @@ fn a_lost_poll_does_not_hide_the_verdict_of_a_peer() {
 
 #[test]
 fn a_machine_that_boots_with_a_pending_version_awaits_its_peers_and_checks() {
-    let booted = || Machine { now: 10, ..Machine::new() };
+    let booted = || Machine { now: Time::from_secs(10), ..Machine::new() };
     assert!(booted().begins_trial_within(20));
 
     for mut machine in [Machine { answer: None, ..booted() }, Machine { failing: vec![Check::PodTraffic], ..booted() }]
@@ -210,7 +214,9 @@ fn the_trial_of_a_new_key_does_not_bring_a_stopped_firewall_back() {
     let has_only_the_key = |state: &State| letters(state.effective()) == "AB" && !has(state, "8080");
     let draft =
         Draft::new(file("AB", FIREWALL).as_bytes(), &history, &state, &View::default(), &home).expect("a draft");
-    draft.submit(sign(draft.statement.clone(), 'A'), &mut history, &mut state, &home, now + 120).expect("a trial");
+    draft
+        .submit(sign(draft.statement.clone(), 'A'), &mut history, &mut state, &home, now + Duration::from_secs(120))
+        .expect("a trial");
     assert!(has_only_the_key(&state));
 
     confirm(&mut history, &mut state, &home).expect("a version");
@@ -270,7 +276,7 @@ fn the_trial_of_a_node_yaml_goes_on_after_a_reboot() {
     let former = node_yaml("A", "");
     let edited = node_yaml("A", OPTION);
     let mut state = State::booted(&edited);
-    state.begin_checked_trial(86_400, &former, &examination(&[]));
+    state.begin_checked_trial(Time::from_secs(86_400), &former, &examination(&[]));
     assert!(state.problems().iter().any(|it| it.text.contains("node.yaml is on trial")));
 
     let by_hand = node_yaml("AB", OPTION);
@@ -279,10 +285,11 @@ fn the_trial_of_a_node_yaml_goes_on_after_a_reboot() {
         (&edited, Check::Peer, &edited),
         (&by_hand, Check::PodTraffic, &by_hand),
     ] {
-        let mut machine = Machine { now: 10, history: History::default(), answer: None, ..Machine::new() };
+        let mut machine =
+            Machine { now: Time::from_secs(10), history: History::default(), answer: None, ..Machine::new() };
         machine.failing = vec![failing];
         machine.state = State::booted(stored);
-        machine.state.resume(10, state.unproven().expect("a record"));
+        machine.state.resume(Time::from_secs(10), state.unproven().expect("a record"));
 
         machine.run(600);
         assert!(machine.state.confirmed() == kept.as_slice() && machine.state.unproven().is_none());
@@ -310,7 +317,9 @@ fn a_second_edit_in_the_trial_of_a_node_yaml_keeps_the_way_back_unless_it_change
 #[test]
 fn a_restarted_agent_leaves_the_lease_to_the_trial_of_a_network() {
     let mut machine = Machine { has_lease: true, ..Machine::with_pending("") };
-    machine.state.begin_trial(&node_yaml("A", "networking: {listen_port: 51821}"), machine.now + 120);
+    machine
+        .state
+        .begin_trial(&node_yaml("A", "networking: {listen_port: 51821}"), machine.now + Duration::from_secs(120));
     machine.run(110);
     assert!(machine.has_lease);
     machine.run(30);

@@ -48,7 +48,7 @@ pub fn activate(root: &Path) -> Option<String> {
     let paths = Paths::new(root.to_owned());
     let lock = Lock::take(&paths).expect("the lock");
     let mut state = lock.load().expect("the state");
-    if let Step::Activate(content, _) = state.next(0) {
+    if let Step::Activate(content, _) = state.next(base::Time::ZERO) {
         write_keys(root, &content);
         state.activated(Some(0));
         lock.save(&state).expect("the state");

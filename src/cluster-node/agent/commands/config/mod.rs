@@ -31,14 +31,11 @@ pub(super) fn command(paths: &Paths, args: &ConfigArgs, has_root: bool) -> Resul
         Request::Print(query, source) => print_value(paths, query, source),
         Request::Show => show(paths),
         Request::SharedConfig(request) => shared_config::command(paths, request, args.force),
-        _ if !is_machine => Err(Failure {
-            code: 1,
-            text: format!(
-                "unable to change node.yaml: this node did not boot from clusteros.img; edit {}, check it with \
+        _ if !is_machine => Err(Failure::failed(format!(
+            "unable to change node.yaml: this node did not boot from clusteros.img; edit {}, check it with \
                  'node-agent config', and start the node again",
-                paths.node_yaml().display()
-            ),
-        }),
+            paths.node_yaml().display()
+        ))),
         Request::Apply(source, timeout) => {
             let stdin = if source == "-" { Stdio::inherit() } else { open(source)?.into() };
             Err(applianced(&["apply", &timeout.to_string(), &name_of(source)], stdin))

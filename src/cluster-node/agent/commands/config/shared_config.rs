@@ -1,5 +1,8 @@
 //! The commands for cluster.yaml. They only record the signed version: the unit `node-yaml` and the agents do the rest.
 
+use std::fmt::Display;
+use std::time::Duration;
+
 use super::{source, ssh_agent};
 use crate::commands::arguments::SharedConfigRequest;
 use crate::commands::nodes::{self, Verifiers};
@@ -45,7 +48,7 @@ pub(super) fn command(paths: &Paths, request: SharedConfigRequest, is_forced: bo
             print_text(&draft(paths, &source::name_of(file), split(&content).0, &history, &state)?.statement.text())
         }
         SharedConfigRequest::Apply(file, timeout) => {
-            apply(paths, &source::name_of(file), &source::read(file)?, timeout, is_forced)
+            apply(paths, &source::name_of(file), &source::read(file)?, Duration::from_secs(timeout), is_forced)
         }
         SharedConfigRequest::Edit(timeout) => {
             let on_trial = state.shared_trial().map(|trial| trial.layer.file.clone().into_bytes());
@@ -64,7 +67,7 @@ pub(super) fn command(paths: &Paths, request: SharedConfigRequest, is_forced: bo
                 let text = "unable to use the edited file: another version has arrived meanwhile; edit that one";
                 return Err(kept(refusal(text.to_owned())));
             }
-            apply(paths, "the edited file", &edited, timeout, is_forced).map_err(kept)
+            apply(paths, "the edited file", &edited, Duration::from_secs(timeout), is_forced).map_err(kept)
         }
     }
 }
@@ -103,11 +106,11 @@ fn split(content: &[u8]) -> (&[u8], &[u8]) {
     content.split_at(ssh_signature::find(content).unwrap_or(content.len()))
 }
 
-fn unusable(name: &str, cause: &str) -> Failure {
+fn unusable(name: &str, cause: impl Display) -> Failure {
     Failure::configuration(format!("unable to use {name}: {cause}; nothing was changed"))
 }
 
-fn unsigned(cause: &str) -> Failure {
+fn unsigned(cause: impl Display) -> Failure {
     refusal(format!(
         "unable to sign cluster.yaml: {cause}; run 'ssh-add' on your computer and log in with 'ssh -A', or see \
          'node-agent help config' for a signature by ssh-keygen"
@@ -117,7 +120,7 @@ fn unsigned(cause: &str) -> Failure {
 fn draft(paths: &Paths, name: &str, content: &[u8], history: &History, state: &State) -> Result<Draft, Failure> {
     let view = shared_config::view(paths);
     let cluster = shared_config::cluster(paths)?;
-    Draft::new(content, history, state, &view, &cluster).map_err(|cause| unusable(name, &cause))
+    Draft::new(content, history, state, &view, &cluster).map_err(|cause| unusable(name, cause))
 }
 
 /// Why a trial cannot begin now.
@@ -133,27 +136,26 @@ fn obstacle(paths: &Paths, draft: &Draft, state: &State) -> Option<String> {
     }
 }
 
-fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: bool) -> Result<(), Failure> {
+fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced: bool) -> Result<(), Failure> {
     let (content, appended) = split(content);
     // A terminal or an agent may block, so neither is used under the lock: the rollback of a trial needs it.
     let (_, history, state) = load(paths)?;
     let draft = draft(paths, name, content, &history, &state)?;
     if let Some(lockout) = Lockout::by_shared(&draft.file, &history, &state).filter(|_| !is_forced) {
-        return Err(unusable(name, &format!("{}, or insist with --force", lockout.advice())));
+        return Err(unusable(name, format!("{}, or insist with --force", lockout.advice())));
     }
-    let check = |state: &State| obstacle(paths, &draft, state).map_or(Ok(()), |cause| Err(unusable(name, &cause)));
+    let check = |state: &State| obstacle(paths, &draft, state).map_or(Ok(()), |cause| Err(unusable(name, cause)));
     check(&state)?;
     let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
-    k3s::judge_settings(paths, &merged)
-        .and_then(|()| time_zone::judge(paths, &merged))
-        .map_err(|cause| unusable(name, &cause))?;
+    k3s::judge_settings(paths, &merged).map_err(|cause| unusable(name, cause))?;
+    time_zone::judge(paths, &merged).map_err(|cause| unusable(name, cause))?;
     print_text(&preview(&draft, &state))?;
     k3s::ignored_taints(paths, &merged).map_or(Ok(()), |text| print_text(&format!("{text}\n")))?;
     print_text(&consequences(paths, &draft, &history))?;
     let signature = match appended {
-        [] => ssh_agent::sign(&draft.signers, &draft.statement.signed_data()).map_err(|cause| unsigned(&cause))?,
+        [] => ssh_agent::sign(&draft.signers, &draft.statement.signed_data()).map_err(|cause| unsigned(cause))?,
         text => SshSignature::parse(text, NAMESPACE).map_err(|cause| {
-            unusable(name, &format!("{cause}; sign its statement with 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY'"))
+            unusable(name, format!("{cause}; sign its statement with 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY'"))
         })?,
     };
     if !is_ed25519(&signature.key) {
@@ -161,8 +163,9 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
     }
     if draft.procedure == Procedure::Try {
         print_text(&format!(
-            "This change can cut you off, so only this machine tries it, for {timeout} s.\n\
-             To keep it and pass it on, log in anew and type: node-agent config confirm\n"
+            "This change can cut you off, so only this machine tries it, for {} s.\n\
+             To keep it and pass it on, log in anew and type: node-agent config confirm\n",
+            timeout.as_secs()
         ))?;
     }
     let link = draft.signed(signature);
@@ -172,8 +175,8 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64, is_forced: boo
 
     let (lock, mut history, mut state) = load(paths)?;
     check(&state)?;
-    let deadline = clock::since_boot().saturating_add(timeout);
-    draft.submit(link.clone(), &mut history, &mut state, &cluster, deadline).map_err(|cause| unusable(name, &cause))?;
+    let deadline = clock::uptime() + timeout;
+    draft.submit(link.clone(), &mut history, &mut state, &cluster, deadline).map_err(|cause| unusable(name, cause))?;
     if draft.procedure == Procedure::Try {
         state.worked_before = working;
     }
@@ -202,7 +205,7 @@ fn name_older_machines(paths: &Paths, name: &str, is_forced: bool) -> Result<(),
         let names = older.join(", ");
         return Err(unusable(
             name,
-            &format!("{effect}; upgrade {names} first, sign with such a key, or insist with --force"),
+            format!("{effect}; upgrade {names} first, sign with such a key, or insist with --force"),
         ));
     }
 

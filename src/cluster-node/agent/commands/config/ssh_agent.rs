@@ -34,13 +34,13 @@ pub(crate) fn is_forwarded() -> bool {
 }
 
 /// Signs `data` with one of `keys`, if possible with one that older machines can verify. The error is the cause.
-pub(super) fn sign(keys: &BTreeSet<Key>, data: &[u8]) -> Result<SshSignature, String> {
+pub(super) fn sign(keys: &BTreeSet<Key>, data: &[u8]) -> base::Result<SshSignature> {
     let (key, signature) = sign_to_blobs(keys, data)?;
-    SshSignature::of_blobs(&key, &signature).ok_or_else(|| REFUSED.to_owned())
+    SshSignature::of_blobs(&key, &signature).ok_or_else(|| REFUSED.into())
 }
 
 /// Like [`sign`]. Returns the key and the signature in SSH's wire format.
-pub(crate) fn sign_to_blobs(keys: &BTreeSet<Key>, data: &[u8]) -> Result<(Vec<u8>, Vec<u8>), String> {
+pub(crate) fn sign_to_blobs(keys: &BTreeSet<Key>, data: &[u8]) -> base::Result<(Vec<u8>, Vec<u8>)> {
     let path = socket().ok_or("there is no SSH agent")?;
     let failed = |error: io::Error| format!("the SSH agent does not answer: {}", reason(&error));
     let mut agent = UnixStream::connect(path).map_err(failed)?;
@@ -60,7 +60,7 @@ pub(crate) fn sign_to_blobs(keys: &BTreeSet<Key>, data: &[u8]) -> Result<(Vec<u8
         }
         cause = REFUSED;
     }
-    Err(cause.to_owned())
+    Err(cause.into())
 }
 
 /// The public keys of an answer, without their comments.

@@ -9,6 +9,7 @@ use crate::settings::change::{Procedure, Proof, SharedTrial, State};
 use crate::settings::difference::{Difference, as_written, changed_keys, tried_keys, values};
 use crate::upgrade::ssh_format;
 use crate::upgrade::ssh_signature::SshSignature;
+use base::Time;
 use config::shared_config::{self, Layer};
 use config::{NodeYaml, common_values, inherited, joined};
 
@@ -69,17 +70,17 @@ impl Draft {
         state: &State,
         view: &View,
         cluster: &Cluster,
-    ) -> Result<Draft, String> {
+    ) -> base::Result<Draft> {
         let mistakes = shared_config::mistakes(content);
         if !mistakes.is_empty() {
-            return Err(joined(&mistakes));
+            return Err(joined(&mistakes).into());
         }
         let early = history.head().is_none().then(|| common_values::changed_too_early(state.confirmed(), content));
         if let Some(key) = early.flatten() {
-            return Err(format!(
+            base::bail!(
                 "the first version takes {key} over from the machines' node.yaml, and cannot change it yet; save it as it \
                  was, and change it in a second version"
-            ));
+            );
         }
         let file = String::from_utf8_lossy(content).into_owned();
         let merged = Layer::new(&file).below(state.confirmed());
@@ -87,30 +88,32 @@ impl Draft {
         // The other machines keep a version if they keep their peers, so only this trial can show a lockout.
         let closes_ssh = |content: &[u8]| NodeYaml::parse(content).firewall.closes_ssh();
         if closes_ssh(content) && !closes_ssh(&merged) && !closes_ssh(&current_file(history, state)) {
-            return Err("it closes port 22, which this machine cannot try, because its node.yaml overrides the \
+            base::bail!(
+                "it closes port 22, which this machine cannot try, because its node.yaml overrides the \
                         firewall; add 22 to firewall.allow, or use a machine that follows cluster.yaml"
-                .to_owned());
+            );
         }
         let listed = signers_of(content);
         let ed25519 = only_ed25519(&listed).len();
         if ed25519 > MAX_SIGNERS {
-            return Err(format!("it has more than {MAX_SIGNERS} keys of the type ed25519; remove some"));
+            base::bail!("it has more than {MAX_SIGNERS} keys of the type ed25519; remove some");
         }
         let signers: BTreeSet<Key> = history.trusted(state.confirmed()).intersection(&listed).copied().collect();
         if signers.is_empty() {
-            return Err("it keeps no SSH key that may log in now, so none could sign it; add the new key first, \
+            base::bail!(
+                "it keeps no SSH key that may log in now, so none could sign it; add the new key first, \
                         and remove the old one in a second version"
-                .to_owned());
+            );
         }
         // A machine that has never had the cluster's file must not replace it with its own, nearly empty one.
         let has_version = history.head().is_some() && !history.has_moved(cluster);
         if !has_version && inherited::version(state.confirmed()).is_some() {
-            return Err(format!(
+            base::bail!(
                 "this machine has not got the cluster.yaml of its invitation yet; use a machine that has it, or, if none \
                  is left, delete {}.{} with 'node-agent config edit'",
                 inherited::KEY,
                 inherited::VERSION
-            ));
+            );
         }
         let mut ends = Vec::new();
         let mut untrusted = Vec::new();
@@ -120,7 +123,7 @@ impl Draft {
                     Some(key) => {
                         let version = &rival.version;
                         let key = ssh_format::name_of_key(&key.0);
-                        return Err(format!("the concurrent version {version} has removed {key}; remove it here, too"));
+                        base::bail!("the concurrent version {version} has removed {key}; remove it here, too");
                     }
                     None => ends.extend(branch.iter().enumerate()),
                 },
@@ -199,16 +202,14 @@ impl Draft {
         history: &mut History,
         state: &mut State,
         cluster: &Cluster,
-        deadline: u64,
-    ) -> Result<(), String> {
+        deadline: Time,
+    ) -> base::Result<()> {
         if link.statement != self.statement && link.statement != self.older_statement() || !link.is_authentic() {
-            return Err(
-                "its signature is for another file, or an earlier state of the cluster; sign it again".to_owned()
-            );
+            base::bail!("its signature is for another file, or an earlier state of the cluster; sign it again");
         }
         if !self.signers.contains(&link.signer) {
             let key = ssh_format::name_of_key(&link.signer.0);
-            return Err(format!("{key} may not log in here, or is not in the file; sign with a key that is both"));
+            base::bail!("{key} may not log in here, or is not in the file; sign with a key that is both");
         }
         let accepted = with_own(history, &link, &self.file, state, cluster)?;
         match self.procedure {
@@ -234,7 +235,7 @@ impl Draft {
 ///
 /// # Errors
 /// The cause and the remedy.
-pub fn confirm(history: &mut History, state: &mut State, cluster: &Cluster) -> Result<(), String> {
+pub fn confirm(history: &mut History, state: &mut State, cluster: &Cluster) -> base::Result<()> {
     let SharedTrial { link, layer, .. } = state.shared_trial().cloned().ok_or("no cluster.yaml is on trial")?;
     *history = with_own(history, &link, &layer.file, state, cluster)?;
 
@@ -254,10 +255,10 @@ pub fn confirm(history: &mut History, state: &mut State, cluster: &Cluster) -> R
 }
 
 /// The history with a version of this machine, which is judged like that of a peer.
-fn with_own(history: &History, link: &Link, file: &str, state: &State, cluster: &Cluster) -> Result<History, String> {
+fn with_own(history: &History, link: &Link, file: &str, state: &State, cluster: &Cluster) -> base::Result<History> {
     let mut changed = history.clone();
     match changed.accept_since(None, history.extended(link, file), cluster, state.confirmed()) {
         Ok(()) => Ok(changed),
-        Err(_) => Err("another version has arrived meanwhile; repeat 'node-agent config edit --all'".to_owned()),
+        Err(_) => Err("another version has arrived meanwhile; repeat 'node-agent config edit --all'".into()),
     }
 }

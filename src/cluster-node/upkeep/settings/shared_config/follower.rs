@@ -2,10 +2,11 @@
 //!
 //! The caller calls [`Follower::step`], stores the history and then the state, publishes [`Follower::report`], performs
 //! the returned [`Step`], and passes on its result. The unit `node-yaml` rolls a trial back, so a trial needs this
-//! machine only to be kept. Times are seconds since boot.
+//! machine only to be kept.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::history::{Chain, Cluster, History, Refusal};
 use super::link::{Digest, Key, Link};
@@ -17,15 +18,16 @@ use crate::checks::Check;
 use crate::lease::{Obstacle, Reason};
 use crate::settings::change::State;
 use crate::settings::checked_trial::Examination;
+use base::Time;
 
 /// At rest a machine polls one peer in this interval. It also polls a peer that appears, or that names a new version.
-const REST_INTERVAL_SECS: u64 = 300;
+const REST_INTERVAL: Duration = Duration::from_secs(300);
 /// The first delay after a poll without an answer.
-const RETRY_DELAY_SECS: u64 = 3;
+const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The interval at which a peer is polled that is not idle, or whose chain did not arrive.
-const WATCH_INTERVAL_SECS: u64 = 30;
+const WATCH_INTERVAL: Duration = Duration::from_secs(30);
 /// A living peer that has been silent for this long is reported.
-const REPORTED_SILENCE_SECS: u64 = 120;
+const REPORTED_SILENCE: Duration = Duration::from_secs(120);
 
 /// What the caller does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +43,7 @@ pub enum Step {
     /// Run all checks or these, and call [`Follower::examined`].
     Examine(Option<BTreeSet<Check>>),
     /// Wait until this time, or until the facts, the history or the state change, or a peer polls.
-    Wait(u64),
+    Wait(Time),
 }
 
 /// The state of one run of the agent. All that must last is in the [`History`] and the [`State`].
@@ -52,7 +54,7 @@ pub struct Follower {
     basis: Option<(Option<Link>, Cluster, BTreeSet<Key>)>,
     report: Report,
     /// When the last poll began.
-    polled: Option<u64>,
+    polled: Option<Time>,
     /// Whether the results of a poll have yet to be used.
     has_reports: bool,
     /// The peers whose chains are to be fetched, the first one last.
@@ -68,20 +70,20 @@ impl Follower {
     }
 
     /// Records the answer to a poll; `None` if there was none.
-    pub fn polled(&mut self, now: u64, peer: &str, report: Option<Report>) {
-        let rest = REST_INTERVAL_SECS * self.contacts.len() as u64;
+    pub fn polled(&mut self, now: Time, peer: &str, report: Option<Report>) {
+        let rest = REST_INTERVAL.saturating_mul(self.contacts.len().try_into().unwrap_or(u32::MAX));
         let Some(contact) = self.contacts.get_mut(peer) else { return };
         let Some(report) = report.filter(|report| report.head.as_ref().is_none_or(Link::is_well_formed)) else {
             contact.silent_since.get_or_insert(now);
             let since = *contact.unanswered_since.get_or_insert(now);
-            contact.due = now + now.saturating_sub(since).clamp(RETRY_DELAY_SECS, rest);
+            contact.due = now + now.since(since).clamp(RETRY_DELAY, rest);
             return;
         };
         if contact.head() != report.head.as_ref() {
             contact.refusal = None;
             contact.is_judged = false;
         }
-        contact.due = now + if report.phase == Phase::Idle { rest } else { WATCH_INTERVAL_SECS };
+        contact.due = now + if report.phase == Phase::Idle { rest } else { WATCH_INTERVAL };
         let was_busy = contact.report.as_ref().is_some_and(|old| old.phase == Phase::Busy);
         let since = contact.busy_since.filter(|_| was_busy == (report.phase == Phase::Busy));
         contact.busy_since = (report.phase != Phase::Idle).then(|| since.unwrap_or(now));
@@ -91,11 +93,11 @@ impl Follower {
     }
 
     /// Records the answer to a fetch; `None` if there was none.
-    pub fn fetched(&mut self, now: u64, peer: &str, chain: Option<Chain>) {
+    pub fn fetched(&mut self, now: Time, peer: &str, chain: Option<Chain>) {
         let Some(contact) = self.contacts.get_mut(peer) else { return };
         match chain.filter(|chain| chain.links.last() == contact.head()) {
             Some(chain) => self.fetched = Some((peer.to_owned(), chain)),
-            None => contact.due = contact.due.min(now + WATCH_INTERVAL_SECS),
+            None => contact.due = contact.due.min(now + WATCH_INTERVAL),
         }
     }
 
@@ -104,18 +106,18 @@ impl Follower {
         if let Some(contact) = self.contacts.get_mut(peer)
             && (!contact.has_answered() || contact.head().map(Link::digest) != head)
         {
-            contact.due = 0;
+            contact.due = Time::ZERO;
         }
     }
 
     /// Records whether the lease was granted.
     pub fn leased(&mut self, result: Result<(), Obstacle>) {
-        self.turn.lease = Some(result);
+        self.turn.answers.lease = Some(result);
     }
 
     /// Records what works on this machine.
     pub fn examined(&mut self, examination: Examination) {
-        self.turn.examination = Some(examination);
+        self.turn.answers.examination = Some(examination);
     }
 
     /// Decides what to do next.
@@ -128,7 +130,10 @@ impl Follower {
         self.follow_basis(facts, history, state);
         if let Some((peer, chain)) = self.fetched.take() {
             let refusal = history.accept(chain, facts.cluster, state.confirmed()).err();
-            self.contacts.entry(peer).and_modify(|contact| (contact.refusal, contact.is_judged) = (refusal, true));
+            self.contacts.entry(peer).and_modify(|contact| {
+                contact.refusal = refusal;
+                contact.is_judged = true;
+            });
             self.follow_basis(facts, history, state);
         }
         state.follow_keys(history);
@@ -162,7 +167,7 @@ impl Follower {
                 self.contacts.insert(id.clone(), Contact::default());
             }
             if let Some(contact) = self.contacts.get_mut(id).filter(|_| !peer.is_alive) {
-                contact.due = 0;
+                contact.due = Time::ZERO;
                 contact.unanswered_since = None;
                 contact.silent_since.get_or_insert(facts.now);
             }
@@ -181,7 +186,7 @@ impl Follower {
             contact.refusal =
                 contact.refusal.take().filter(|_| contact.head().is_some_and(|it| !history.has_passed(it)));
             contact.is_judged = false;
-            contact.due = 0;
+            contact.due = Time::ZERO;
         }
     }
 
@@ -212,25 +217,26 @@ impl Follower {
         Step::Poll(self.living(facts).filter(|(_, contact)| is_wanted(contact)).map(|(id, _)| id.clone()).collect())
     }
 
-    fn poll_or_wait(&mut self, facts: &Facts, until: Option<u64>) -> Step {
+    fn poll_or_wait(&mut self, facts: &Facts, until: Option<Time>) -> Step {
         // A peer that names a new version in each request causes one poll in a second.
-        let earliest = self.polled.map_or(0, |at| at + 1);
+        let earliest = self.polled.map_or(Time::ZERO, |at| at + Duration::from_secs(1));
         match self.living(facts).map(|(_, contact)| contact.due.max(earliest)).min() {
             Some(due) if due <= facts.now => self.poll(facts, |contact| contact.due <= facts.now),
-            due => Step::Wait(due.into_iter().chain(until).min().unwrap_or(facts.now + REST_INTERVAL_SECS)),
+            due => Step::Wait(due.into_iter().chain(until).min().unwrap_or(facts.now + REST_INTERVAL)),
         }
     }
 
     /// What the owner should know, as of the last step.
     pub fn view(&self, facts: &Facts, history: &History, state: &State) -> View {
         let known = || self.contacts.iter().filter_map(|(id, contact)| Some((facts.peers.get(id)?, contact)));
-        let has_lasted = |since: Option<u64>, secs: u64| since.is_some_and(|since| facts.now >= since + secs);
+        let has_lasted = |since: Option<Time>, span: Duration| since.is_some_and(|since| facts.now >= since + span);
         let rival = |(peer, contact): (&Peer, &Contact)| {
             let refusal = contact.refusal.clone().filter(|refusal| *refusal != Refusal::Outdated)?;
             Some(Rival { node: peer.name.clone(), version: contact.head()?.name(), refusal })
         };
-        let is_silent =
-            |it: &Contact| it.report.is_none() && it.due > 0 && has_lasted(it.unanswered_since, REPORTED_SILENCE_SECS);
+        let is_silent = |it: &Contact| {
+            it.report.is_none() && it.due > Time::ZERO && has_lasted(it.unanswered_since, REPORTED_SILENCE)
+        };
         let silent = known().filter(|(peer, contact)| history.head().is_some() && peer.is_alive && is_silent(contact));
 
         // A peer that has fallen silent in its turn may come back with a failure.

@@ -14,3 +14,4 @@ pub mod peers;
 pub mod stop;
 mod turn;
 pub mod view;
+mod wait;

@@ -1,23 +1,25 @@
 //! The messages about cluster.yaml between two nodes, and what a machine knows of each peer.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::history::{Chain, Cluster, Refusal};
 use super::link::{Digest, Link};
 use super::stop::Stop;
+use base::Time;
 use k3s_policy::Role;
 
 /// A busy peer is awaited for this long. After that only its lease counts.
-const TURN_TIMEOUT_SECS: u64 = 1200;
+const TURN_TIMEOUT: Duration = Duration::from_secs(1200);
 /// A machine of 0.2.0 takes no lease. If it has wanted a turn and is silent, it is awaited for this long.
-const SILENT_TURN_TIMEOUT_SECS: u64 = 600;
+const SILENT_TURN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What the machine and its peers are like now.
 pub struct Facts<'a> {
-    /// The time, in seconds since boot.
-    pub now: u64,
+    /// The present, in whole seconds.
+    pub now: Time,
     /// Its name.
     pub name: &'a str,
     /// Its cluster.
@@ -29,7 +31,7 @@ pub struct Facts<'a> {
     /// The role of its k3s, if it runs one.
     pub k3s: Option<Role>,
     /// Says why its k3s cannot take a merged node.yaml.
-    pub judge_k3s: &'a dyn Fn(&[u8]) -> Result<(), String>,
+    pub judge_k3s: &'a dyn Fn(&[u8]) -> base::Result<()>,
 }
 
 /// A request to a peer.
@@ -122,13 +124,13 @@ pub(super) struct Contact {
     /// Its last report.
     pub report: Option<Report>,
     /// Since when it has not answered.
-    pub silent_since: Option<u64>,
+    pub silent_since: Option<Time>,
     /// The same without the time for which it was not alive.
-    pub unanswered_since: Option<u64>,
+    pub unanswered_since: Option<Time>,
     /// Since when it has waited for its turn, or has had it.
-    pub busy_since: Option<u64>,
+    pub busy_since: Option<Time>,
     /// When it is polled next, if it is alive.
-    pub due: u64,
+    pub due: Time,
     /// Why the chain of its report was refused.
     pub refusal: Option<Refusal>,
     /// Whether that refusal is about the present state of this machine.
@@ -145,13 +147,13 @@ impl Contact {
     }
 
     /// Whether it has its turn, as far as its reports show.
-    pub fn is_in_turn(&self, now: u64) -> bool {
+    pub fn is_in_turn(&self, now: Time) -> bool {
         let Some((report, since)) = self.report.as_ref().zip(self.busy_since) else { return false };
         // The lease of a living peer may be free although its answer, with the failure of its trial, has got lost.
         let owes_verdict = report.phase == Phase::Busy && self.unanswered_since.is_some();
         match self.silent_since {
-            Some(silent) => (report.rank.is_none() || owes_verdict) && now < silent + SILENT_TURN_TIMEOUT_SECS,
-            None => report.phase != Phase::Waiting && now < since + TURN_TIMEOUT_SECS,
+            Some(silent) => (report.rank.is_none() || owes_verdict) && now < silent + SILENT_TURN_TIMEOUT,
+            None => report.phase != Phase::Waiting && now < since + TURN_TIMEOUT,
         }
     }
 }

@@ -1,9 +1,11 @@
 //! The state machine on a simulated machine.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
-use super::{ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service, Switch, program, select_at_boot};
+use super::Keeper;
 use crate::checks::{Check, Results};
+use crate::k3s_binary::{ARCHITECTURE, Action, Facts, Fault, Origin, Service, Switch, program, select_at_boot};
 use config::k3s_binary::{Binary, Checksum, K3sBinary, Source};
 use findings::{Finding, Kind, Severity};
 
@@ -83,7 +85,7 @@ fn perform(keeper: &mut Keeper, facts: &mut Facts, action: Action, fault: Option
         Action::ReleaseLease => assert!(!keeper.is_trying(facts)),
         Action::Judge(_) | Action::TakeLease | Action::StoreTrial => {}
         Action::NoteChecks => keeper.noted(&checks(facts)),
-        Action::RepeatChecks => keeper.checked(&checks(facts), facts.now),
+        Action::RepeatChecks => keeper.checked(&checks(facts), facts.elapsed),
         Action::GoBack(previous) => {
             assert!(previous.is_none_or(|binary| facts.stored.contains(&binary)));
             facts.selected = previous;
@@ -95,23 +97,26 @@ fn perform(keeper: &mut Keeper, facts: &mut Facts, action: Action, fault: Option
             facts.has_program = true;
             facts.must_restart = true;
         }
-        Action::Restart => (facts.must_restart, facts.service) = (false, service(facts)),
+        Action::Restart => {
+            facts.must_restart = false;
+            facts.service = service(facts);
+        }
         Action::Uncordon => facts.must_uncordon = false,
-        Action::Wait(seconds) => {
-            facts.now += seconds;
+        Action::Wait(pause) => {
+            facts.elapsed += pause;
             facts.starts += u32::from(facts.selected == Some(CRASHING));
         }
         Action::Exit => return false,
     }
-    keeper.record(action, fault.map_or(Ok(()), Err), facts.now);
+    keeper.record(action, fault.map_or(Ok(()), Err), facts.elapsed);
     true
 }
 
 /// Runs for `seconds`, and returns the actions but those that only wait, look or release.
 fn run(keeper: &mut Keeper, facts: &mut Facts, seconds: u64, fault: impl Fn(Action) -> Option<Fault>) -> Vec<Action> {
-    let end = facts.now + seconds;
+    let end = facts.elapsed + Duration::from_secs(seconds);
     let mut actions = Vec::new();
-    while facts.now < end {
+    while facts.elapsed < end {
         let action = keeper.next(facts);
         let is_wait = matches!(action, Action::Wait(_) | Action::RepeatChecks | Action::ReleaseLease);
         actions.extend(Some(action).filter(|_| !is_wait));
@@ -164,10 +169,12 @@ fn a_power_cut_at_any_step_loses_neither_the_trial_nor_the_way_back() {
         // node.yaml keeps the new line, or returns to the old one. Either only the unit restarts, or the machine.
         for (binary, is_boot) in [(new, false), (new, true), (OLD, false), (OLD, true)] {
             let mut keeper = successor(&keeper, binary);
-            let mut facts = Facts { now: 0, ..facts.clone() };
+            let mut facts = Facts { elapsed: Duration::ZERO, ..facts.clone() };
             if is_boot {
                 facts.selected = select_at_boot(&named(binary), &facts.stored, facts.selected, false);
-                (facts.must_restart, facts.must_uncordon, facts.service) = (false, false, service(&facts));
+                facts.must_restart = false;
+                facts.must_uncordon = false;
+                facts.service = service(&facts);
             }
             run(&mut keeper, &mut facts, 999, |_| None);
 
@@ -257,7 +264,7 @@ fn a_failed_fetch_is_named_and_leaves_the_old_binary_running() {
             "{actions:?}"
         );
         assert!(error_of(&keeper, &facts).contains(text), "{}", error_of(&keeper, &facts));
-        assert_eq!(facts, Facts { now: facts.now, ..running() });
+        assert_eq!(facts, Facts { elapsed: facts.elapsed, ..running() });
         facts.peers.push(PEER);
         run(&mut keeper, &mut facts, 100, |_| None);
         assert_eq!(keeper.problem(&facts).is_none(), !matches!(fault, Fault::Unusable(_)));

@@ -1,0 +1,157 @@
+//! What the result of an action changes in the [`Keeper`], and when a failed action is tried again.
+
+use std::time::Duration;
+
+use super::timers::Timer;
+use super::{IDLE_INTERVAL, Keeper, START_TIMEOUT, Stage};
+use crate::checks::Results;
+use crate::k3s_binary::trial::Phase;
+use crate::k3s_binary::{ARCHITECTURE, Action, Fault, Origin, Switch};
+use config::k3s_binary::KEY;
+
+/// The delay after a failed drain, which may have evicted some pods.
+const DRAIN_RETRY_DELAY: Duration = Duration::from_secs(600);
+/// The delay after an objection of the judge, or a refused lease.
+const OBSTACLE_RETRY_DELAY: Duration = Duration::from_secs(20);
+/// The interval between two runs of the checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+impl Keeper {
+    /// Takes the results of [`Action::NoteChecks`].
+    pub fn noted(&mut self, results: &Results) {
+        self.preparation.before = Some(results.passed());
+    }
+
+    /// Takes the results of [`Action::RepeatChecks`].
+    pub fn checked(&mut self, results: &Results, elapsed: Duration) {
+        let Some(trial) = &self.trial else { return };
+        let Some(observation) = &mut self.observation else { return };
+
+        let interval = if trial.phase == Phase::Running { CHECK_INTERVAL } else { IDLE_INTERVAL };
+        self.timers.set(Timer::Check, elapsed + interval);
+
+        let regression = results.regressions(&trial.before).next().map(|(_, finding)| finding.text.clone());
+        if observation.has_passed(elapsed, regression) {
+            self.trial = None;
+        }
+    }
+
+    /// Takes the result of an action, which has ended `elapsed` after the start of the unit.
+    pub fn record(&mut self, action: Action, result: Result<(), Fault>, elapsed: Duration) {
+        if let Action::Fetch(origin) = action {
+            self.fetcher.mark_asked(origin);
+        }
+
+        match (action, result) {
+            (_, Ok(())) => self.succeeded(action, elapsed),
+            // Most peers lack the binary, and the source is asked in the same round.
+            (Action::Fetch(Origin::Peer(_)), Err(Fault::Unavailable(_) | Fault::WrongContent(_))) => {}
+            (Action::GoBack(_), Err(Fault::Refused(obstacle))) => self.stay(&obstacle, elapsed),
+            (Action::GoBack(_), Err(Fault::Unusable(_))) => {
+                self.stay(&format!("the previous k3s is lost; name it in {KEY}"), elapsed);
+            }
+            (_, Err(fault)) => {
+                self.schedule_retry(action, &fault, elapsed);
+                self.failure = Some((action, self.verdict(action, fault)));
+                self.preparation.stage = Stage::Idle;
+            }
+        }
+    }
+
+    fn succeeded(&mut self, action: Action, elapsed: Duration) {
+        let ends_all = matches!(action, Action::Fetch(_) | Action::Select(_));
+        self.failure.take_if(|(failed, _)| ends_all || *failed == action);
+
+        let stage = &mut self.preparation.stage;
+        match action {
+            Action::Judge(_) => *stage = Stage::Judged,
+            Action::TakeLease if *stage == Stage::Drained => *stage = Stage::Cleared,
+            Action::TakeLease => {
+                *stage = Stage::Leased;
+                self.holds_lease = true;
+            }
+            Action::ReleaseLease => {
+                *stage = Stage::Idle;
+                self.holds_lease = false;
+            }
+            Action::NoteChecks => *stage = Stage::Noted,
+            Action::Drain => *stage = Stage::Drained,
+            Action::StoreTrial => self.stored_trial.clone_from(&self.trial),
+            Action::Select(_) => {
+                *stage = Stage::Idle;
+                self.timers.set(Timer::Remove, elapsed);
+            }
+            Action::Restart => self.timers.set(Timer::Release, elapsed + START_TIMEOUT),
+            _ => {}
+        }
+    }
+
+    /// Records that a failed k3s cannot give way to its predecessor.
+    fn stay(&mut self, obstacle: &str, elapsed: Duration) {
+        self.timers.set(Timer::Check, elapsed + CHECK_INTERVAL);
+        if let Some(trial) = &mut self.trial
+            && let Phase::Failed(cause) = &trial.phase
+        {
+            trial.phase = Phase::Stuck(format!("{cause}. It stays, because {obstacle}"));
+        }
+    }
+
+    fn schedule_retry(&mut self, action: Action, fault: &Fault, elapsed: Duration) {
+        match action {
+            Action::Fetch(_) | Action::Uncordon => {}
+            Action::Drain => self.timers.set(Timer::Switch, elapsed + DRAIN_RETRY_DELAY),
+            _ => self.timers.set(Timer::Switch, elapsed + OBSTACLE_RETRY_DELAY),
+        }
+
+        match (action, fault) {
+            (_, Fault::Refused(_)) => {}
+            (_, Fault::Unusable(_)) => self.fetcher.give_up(),
+            (_, Fault::WrongContent(_)) => self.fetcher.avoid_source(elapsed),
+            (Action::Fetch(_) | Action::Judge(_) | Action::TakeLease | Action::Drain, Fault::Unavailable(_)) => {}
+            (_, Fault::Unwritable(_) | Fault::Unavailable(_)) => self.pause_after_own_fault(action, elapsed),
+        }
+    }
+
+    /// Waits after a fault of this machine, such as a full disk.
+    fn pause_after_own_fault(&mut self, action: Action, elapsed: Duration) {
+        // The first two must not hold up a trial, or its way back.
+        match action {
+            Action::StoreTrial => {
+                self.timers.set(Timer::Store, elapsed + IDLE_INTERVAL);
+                self.timers.set(Timer::Switch, elapsed + DRAIN_RETRY_DELAY);
+            }
+            Action::Uncordon => self.timers.set(Timer::Pause, elapsed + CHECK_INTERVAL),
+            _ => self.timers.set(Timer::Pause, elapsed + IDLE_INTERVAL),
+        }
+        self.fetcher.forget_asked();
+    }
+
+    /// What the fault of an action means for the switch.
+    fn verdict(&self, action: Action, fault: Fault) -> Switch {
+        let source = self.wanted().map(|binary| binary.source.to_string()).unwrap_or_default();
+
+        match (action, fault) {
+            (_, Fault::Refused(cause)) => Switch::Failed(cause),
+            (_, Fault::Unusable(cause)) => Switch::Failed(format!(
+                "unable to use k3s from {source}: {cause}; name a k3s for {ARCHITECTURE} in {KEY}"
+            )),
+            (_, Fault::WrongContent(found)) => Switch::Postponed(format!(
+                "unable to use k3s from {source}: its SHA-256 is {found}, not the expected one; correct {KEY}, or \
+                 replace the file and run 'initctl restart k3s-binary'"
+            )),
+            (Action::Fetch(_), Fault::Unavailable(cause)) => {
+                Switch::Postponed(format!("unable to fetch k3s from {source}: {cause}"))
+            }
+            (Action::Judge(_) | Action::TakeLease, Fault::Unavailable(cause)) => {
+                Switch::Postponed(format!("the new k3s waits: {cause}"))
+            }
+            (Action::Drain, Fault::Unavailable(cause)) => Switch::Postponed(format!(
+                "unable to drain this node for the new k3s: {cause}; the old one keeps running. Correct that, or stop \
+                 k3s, and run 'initctl restart k3s-binary'"
+            )),
+            (_, Fault::Unwritable(cause) | Fault::Unavailable(cause)) => {
+                Switch::Postponed(format!("unable to install k3s: {cause}"))
+            }
+        }
+    }
+}

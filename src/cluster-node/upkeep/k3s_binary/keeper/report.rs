@@ -1,0 +1,103 @@
+//! What the [`Keeper`] reports: how far the switch is, and the finding for the status. Nothing here changes it.
+
+use super::Keeper;
+use crate::k3s_binary::choice::Choice;
+use crate::k3s_binary::trial::Phase;
+use crate::k3s_binary::{ARCHITECTURE, Action, Facts, Switch};
+use config::k3s_binary::{K3sBinary, KEY};
+use findings::{Finding, Kind};
+
+impl Keeper {
+    /// The text for a trial that has failed, once it is known whether the machine goes back.
+    fn trial_failure(&self, facts: &Facts) -> Option<String> {
+        let text = match &self.trial().filter(|_| !self.is_trying(facts))?.phase {
+            Phase::Running => return None,
+            Phase::Failed(cause) => {
+                format!("{cause}. The previous k3s is back; see 'initctl logs k3s', and name another one in {KEY}")
+            }
+            Phase::Stuck(text) | Phase::Withdrawn(text) => text.clone(),
+        };
+        Some(format!("the new k3s has failed its trial: {text}"))
+    }
+
+    /// How far the machine is with the wanted binary, after [`Keeper::next`] for these facts.
+    pub fn switch(&self, facts: &Facts) -> Switch {
+        let is_about_wanted = self.trial().map(|trial| trial.binary) == self.wanted().map(|binary| binary.sha256);
+        match (self.trial_failure(facts), &self.failure) {
+            _ if self.is_trying(facts) || facts.must_restart => Switch::Running,
+            (Some(text), _) if is_about_wanted => Switch::Failed(text),
+            _ if self.pending(facts).is_none() => Switch::Done,
+            (_, Some((_, verdict))) => verdict.clone(),
+            _ => Switch::Running,
+        }
+    }
+
+    /// Like [`Keeper::switch`], for a binary from the list. A patch release is no part of a change of the settings.
+    pub fn listed_switch(&self, facts: &Facts, choice: &Choice) -> Switch {
+        match choice {
+            Choice::Stay | Choice::Patch(_) | Choice::Held(_) => Switch::Done,
+            Choice::Lacking(text) => Switch::Postponed(text.clone()),
+            Choice::Needed(_) => self.switch(facts),
+        }
+    }
+
+    /// Like [`Keeper::problem`], for a binary from the list. A machine that lacks only a patch release is healthy.
+    pub fn listed_problem(&self, facts: &Facts, choice: &Choice) -> Option<Finding> {
+        let note = |text: String| Some(Finding::note(Kind::K3sBinary, text));
+        match (choice, &self.failure) {
+            (Choice::Lacking(text), _) if facts.has_run && !facts.has_program => {
+                Some(Finding::error(Kind::K3sBinary, text))
+            }
+            (Choice::Lacking(text), _) => Some(Finding::warning(Kind::K3sBinary, text)),
+            _ if self.trial.is_some() => self.problem(facts),
+            (Choice::Held(cause), _) => note(format!("the new k3s waits: {cause}")),
+            (Choice::Stay, None) => None,
+            (Choice::Patch(_), Some((Action::Judge(_) | Action::TakeLease, Switch::Postponed(text)))) => {
+                note(text.clone())
+            }
+            (Choice::Patch(_), Some((_, Switch::Postponed(text) | Switch::Failed(text)))) => {
+                Some(Finding::warning(Kind::K3sBinary, text))
+            }
+            _ => self.problem(facts),
+        }
+    }
+
+    /// The problem that the status shows. Without a program `k3s` a machine is unhealthy, which stops a rollout.
+    pub fn problem(&self, facts: &Facts) -> Option<Finding> {
+        let error = |text: String| Some(Finding::error(Kind::K3sBinary, text));
+        let warning = |text: String| Some(Finding::warning(Kind::K3sBinary, text));
+        let progress =
+            |text: String| if facts.has_program { Some(Finding::note(Kind::K3sBinary, text)) } else { error(text) };
+        let unnamed = || format!("node.yaml names no k3s for {ARCHITECTURE}; add {KEY} with 'node-agent config edit'");
+
+        // A machine that still runs its previous k3s does its job.
+        let is_stuck = self.selected_trial(facts).is_some();
+        match (&self.failure, self.trial_failure(facts)) {
+            (Some((Action::Judge(_) | Action::TakeLease, Switch::Postponed(text) | Switch::Failed(text))), None)
+                if facts.has_program =>
+            {
+                return warning(text.clone());
+            }
+            (Some((_, Switch::Postponed(text) | Switch::Failed(text))), _) => return error(text.clone()),
+            (_, Some(text)) => return if is_stuck { error(text) } else { warning(text) },
+            _ if self.is_trying(facts) => return progress("the new k3s is on trial".into()),
+            _ => {}
+        }
+
+        match (self.wanted(), self.named == K3sBinary::Unnamed) {
+            (None, true) if facts.has_program && facts.selected.is_none() => None,
+            _ if !facts.has_tools => {
+                let text = "this image lacks the tools for k3s; upgrade to a release, or to a build with --k3s-tools";
+                if facts.has_run || self.wanted().is_some() { error(text.into()) } else { warning(text.into()) }
+            }
+            (None, true) if facts.has_program || !facts.has_run => warning(unnamed()),
+            (None, _) => error(unnamed()),
+            (Some(wanted), _) if facts.selected == Some(wanted.sha256) => None,
+            (Some(wanted), _) if !facts.stored.contains(&wanted.sha256) => {
+                progress(format!("k3s is being fetched from a peer, or from {}", wanted.source))
+            }
+            (Some(_), _) if !facts.is_confirmed => progress("the new k3s waits for 'node-agent config confirm'".into()),
+            (Some(_), _) => progress("the new k3s is verified, and starts after the drain of this node".into()),
+        }
+    }
+}
