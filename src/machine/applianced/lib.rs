@@ -64,7 +64,7 @@ use std::process::ExitCode;
 
 use log::{LevelFilter, error};
 
-use node::{EXIT_USAGE, Failure, Paths};
+use node::{Failure, Paths};
 
 /// Runs a command. `arguments` begins with the program's name, which is the command if the program is called through a
 /// link, such as `/init`.
@@ -125,10 +125,8 @@ fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
 
         ["upgrade" | "trial-boot", ..] => upgrade::command(paths, words),
         ["--version"] => node::print_text(concat!("applianced ", env!("CARGO_PKG_VERSION"), "\n")),
-        _ => Err(Failure {
-            code: EXIT_USAGE,
-            text: "unable to read the command line: only the appliance calls this program; run 'node-agent help'"
-                .to_owned(),
-        }),
+        _ => Err(Failure::usage(
+            "unable to read the command line: only the appliance calls this program; run 'node-agent help'",
+        )),
     }
 }

@@ -17,7 +17,7 @@ use nix::sys::reboot::RebootMode;
 use appliance::power::{self, INPUT_EVENT_BYTES, Urgency};
 use base::logging::reason;
 use base::signal::RTMIN;
-use node::{EXIT_USAGE, Failure, files, print_text};
+use node::{Failure, files, print_text};
 use sys::Errno;
 use units::unit::Goal;
 

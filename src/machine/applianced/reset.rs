@@ -26,7 +26,7 @@ use upkeep::upgrade::UpgradeStatus;
 
 /// Performs the command. Nothing changes unless it `is_confirmed`, or the owner agrees at a terminal.
 pub fn run(paths: &Paths, rejoin: bool, is_confirmed: bool, force: bool) -> Result<(), Failure> {
-    let refused = |cause: String| Failure::failed(format!("unable to reset this machine: {cause}"));
+    let refused = |cause: base::Error| Failure::failed(format!("unable to reset this machine: {cause}"));
     let prepare = || {
         let locks = (lock(paths, "install.lock", "an install")?, lock(paths, "esp.lock", "an upgrade")?);
         if !force {
@@ -43,8 +43,8 @@ pub fn run(paths: &Paths, rejoin: bool, is_confirmed: bool, force: bool) -> Resu
         drop(prepared);
         prepared = match confirm("Reset this machine?") {
             Some(true) => prepare().map_err(refused)?,
-            Some(false) => return Err(refused("it is not confirmed (nothing was changed)".to_owned())),
-            None => return Err(refused("it is not confirmed; repeat the command with --yes".to_owned())),
+            Some(false) => return Err(refused("it is not confirmed (nothing was changed)".into())),
+            None => return Err(refused("it is not confirmed; repeat the command with --yes".into())),
         };
     }
 
@@ -56,7 +56,7 @@ pub fn run(paths: &Paths, rejoin: bool, is_confirmed: bool, force: bool) -> Resu
             Ok(()) => "free some space there, and repeat the command",
             Err(_) => "reboot, and repeat the command if the machine is not reset by then",
         };
-        return Err(refused(format!("/var: {}; {next}", reason(&error))));
+        return Err(refused(format!("/var: {}; {next}", reason(&error)).into()));
     }
     // The reboot follows even if the terminal is gone.
     drop(print_text("The machine reboots now, and resets itself.\n"));

@@ -130,9 +130,9 @@ impl Machine {
     }
 
     /// The loop of `applianced`.
-    fn run<T>(&mut self, mut next: impl FnMut(&Facts, Result<(), String>) -> Step<T>) -> T {
+    fn run<T>(&mut self, mut next: impl FnMut(&Facts, base::Result<()>) -> Step<T>) -> T {
         let mut facts = Facts { machine_ids: vec![self.id.to_owned()], ..Facts::default() };
-        let mut result = Ok(());
+        let mut result: Result<(), String> = Ok(());
         let mut is_stale = true;
         for _ in 0..1000 {
             if is_stale {
@@ -142,7 +142,7 @@ impl Machine {
             let marker = |marker: Marker| Some((marker, files.get(marker.file_name())?.clone()));
             facts.markers = Marker::ALL.into_iter().filter_map(marker).collect();
             facts.has_state = files.len() > facts.markers.len();
-            let actions = match next(&facts, result) {
+            let actions = match next(&facts, result.map_err(base::Error::from)) {
                 Step::Perform(actions) => actions,
                 Step::Done(outcome) => return outcome,
             };

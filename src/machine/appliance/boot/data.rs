@@ -1,5 +1,7 @@
 //! The part of the boot that creates, repairs, grows and mounts the data partition of one disk.
 
+use std::fmt::Display;
+
 use super::state::{Boot, DataPhase, Outcome};
 use crate::action::{Action, Step, write_table};
 use crate::facts::{DataArea, Disk, Facts};
@@ -46,7 +48,7 @@ impl Boot {
             (DataPhase::RestoreTable, Ok(())) => self.find_partition(disk),
             (DataPhase::AddPartition, Ok(())) if disk.partition(DATA).is_some() => self.find_partition(disk),
             (DataPhase::RestoreTable | DataPhase::AddPartition | DataPhase::Format, Err(cause)) => {
-                self.fail_table(disk, &cause.to_string())
+                self.fail_table(disk, cause)
             }
             (DataPhase::AddPartition, Ok(())) => self.fail_table(disk, "it does not keep what is written to it"),
             (DataPhase::Format, Ok(())) => self.step(DataPhase::Check, vec![Action::Check(data)]),
@@ -121,7 +123,7 @@ impl Boot {
                         let format = vec![Action::Format(data), Action::Flush(disk.path.clone())];
                         self.step(DataPhase::Format, [format, rename].concat())
                     }
-                    Err(cause) => self.fail_table(disk, &cause.to_string()),
+                    Err(cause) => self.fail_table(disk, cause),
                 }
             }
             Some(_) => {
@@ -134,17 +136,17 @@ impl Boot {
 
     /// Writes `table`, which is `None` if the data partition does not fit.
     fn change_table(&mut self, disk: &Disk, table: Option<Table>, phase: DataPhase, news: String) -> Step<Outcome> {
-        let table = table.ok_or_else(|| "there is no space after the partition config".to_owned());
+        let table = table.ok_or_else(|| "there is no space after the partition config".into());
         match table.and_then(|table| write_table(disk, &table)) {
             Ok(writes) => {
                 let reread = vec![Action::RereadPartitions(disk.path.clone())];
                 self.step(phase, [vec![Action::Announce(news)], writes, reread].concat())
             }
-            Err(cause) => self.fail_table(disk, &cause.to_string()),
+            Err(cause) => self.fail_table(disk, cause),
         }
     }
 
-    fn fail_table(&mut self, disk: &Disk, cause: &str) -> Step<Outcome> {
+    fn fail_table(&mut self, disk: &Disk, cause: impl Display) -> Step<Outcome> {
         let name = disk.path.display();
         let advice = "use a working disk of at least 1 GB";
         self.run_from_memory(disk, format!("unable to make a partition for data on {name}: {cause}; {advice}"))

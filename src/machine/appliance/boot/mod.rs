@@ -58,7 +58,7 @@ impl Boot {
                 self.end_in_memory(cause, vec![Action::Unmount])
             }
             Phase::MountReadOnly { cause } if facts.markers.contains_key(&Marker::Wiping) => {
-                self.interrupt_reset(&cause)
+                self.interrupt_reset(cause)
             }
             Phase::MountReadOnly { cause } => {
                 self.end_in_memory(cause, vec![Action::CopyNodeToMemory, Action::Unmount])

@@ -4,6 +4,7 @@
 //! The disk becomes bootable only after the commit, and the stick is emptied only after that. So there is always exactly
 //! one place from which the node can run.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 
 use super::state::{Boot, Outcome, RelocationPhase};
@@ -40,7 +41,7 @@ impl Boot {
                 let commit = vec![Action::RenameMarker(Marker::Prepared, Marker::Installed), Action::Sync];
                 self.relocate(RelocationPhase::Commit(target), commit)
             }
-            (RelocationPhase::Copy(target), Err(cause)) => self.abandon(&target, &cause.to_string()),
+            (RelocationPhase::Copy(target), Err(cause)) => self.abandon(&target, cause),
             (RelocationPhase::Commit(_), Ok(())) => self.find_target(facts, MAX_TARGET_WAITS),
             // The next boot may find either name. Until then neither copy of the node may change.
             (RelocationPhase::Commit(target), Err(cause)) => {
@@ -148,7 +149,7 @@ impl Boot {
     }
 
     /// Leaves the node on the stick. The marker keeps a unit from installing and rebooting again.
-    fn abandon(&mut self, target: &std::path::Path, cause: &str) -> Step<Outcome> {
+    fn abandon(&mut self, target: &std::path::Path, cause: impl Display) -> Step<Outcome> {
         self.notify(format!("unable to move this node to {}: {cause}; it stays on the stick", target.display()));
         self.relocate(
             RelocationPhase::StayOnStick,

@@ -3,6 +3,8 @@
 //! A marker on the data partition repeats the steps after a power cut. The format destroys that marker, so the
 //! partition is first named as unformatted. From then on the boot is a first boot.
 
+use std::fmt::Display;
+
 use super::state::{Boot, Outcome, Phase, WipePhase};
 use crate::action::{Action, Step, write_table};
 use crate::facts::{Disk, Facts, Marker};
@@ -49,7 +51,7 @@ impl Boot {
                 self.prepare_data(disk)
             }
             (WipePhase::Table, Ok(())) => self.interrupt_reset("the disk does not keep what is written to it"),
-            (WipePhase::Marker | WipePhase::Table, Err(cause)) => self.interrupt_reset(&cause.to_string()),
+            (WipePhase::Marker | WipePhase::Table, Err(cause)) => self.interrupt_reset(cause),
         }
     }
 
@@ -58,7 +60,7 @@ impl Boot {
         table.partitions.entry(DATA).and_modify(|partition| UNFORMATTED_NAME.clone_into(&mut partition.name));
         match write_table(disk, &table) {
             Ok(writes) => self.perform(Phase::Wipe(WipePhase::Table), [vec![Action::Unmount], writes].concat()),
-            Err(cause) => self.interrupt_reset(&cause.to_string()),
+            Err(cause) => self.interrupt_reset(cause),
         }
     }
 
@@ -70,7 +72,7 @@ impl Boot {
     }
 
     /// Ends the boot without a node, because the old one may have lost some of its keys.
-    pub(super) fn interrupt_reset(&mut self, cause: &str) -> Step<Outcome> {
+    pub(super) fn interrupt_reset(&mut self, cause: impl Display) -> Step<Outcome> {
         let cause = format!("unable to complete the reset: {cause}; the next boot tries again");
         self.end_in_memory(cause, vec![Action::Unmount])
     }

@@ -80,7 +80,7 @@ mod tests {
         }
         for path in ["registries.yaml.txt", "registries.yml", "manifests/a.yaml.txt", "images/a.zip", "images/a/b.tar"]
         {
-            assert!(destination(path).unwrap_err().starts_with(path), "{path}");
+            assert!(destination(path).unwrap_err().to_string().starts_with(path), "{path}");
         }
     }
 

@@ -16,7 +16,7 @@ use crate::storage::Display;
 use base::logging::reason;
 use findings::{Finding, Kind};
 use node::machine::appliance_status;
-use node::{EXIT_USAGE, Failure, Paths};
+use node::{Failure, Paths};
 pub use prepare::prepare;
 
 /// This program.

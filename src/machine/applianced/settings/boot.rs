@@ -95,7 +95,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
         }
         Err(error) => {
             let cause = format!("unable to read the configuration on {}: {}", device.display(), explain(&error));
-            Stored { content: Err(cause), warning: None }
+            Stored { content: Err(cause.into()), warning: None }
         }
     };
     if is_interrupted
@@ -107,6 +107,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
     }
 
     let last_good = state::last_good(paths);
+    let content = content.map_err(String::from);
     let own = content.as_ref().map(|content| content.as_slice()).map_err(String::as_str);
     let Choice { content, problem } = source::choose(own, last_good.as_deref().map(Vec::as_slice), has_key_variable);
     let may_rewrite = problem.is_none() && warning.is_none() && !state::may_roll_back(paths);

@@ -29,15 +29,14 @@ pub use state::end_trial_boot;
 pub use units::copy_own_units;
 pub use upgrade_keys::{EDIT_ADVICE, upgrade_keys};
 
-use node::{EXIT_USAGE, Failure, Paths};
+use std::time::Duration;
+
+use node::{Failure, Paths};
 
 /// Runs `applianced config WORDS`.
 pub fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
-    let usage = || Failure {
-        code: EXIT_USAGE,
-        text: "unable to read the command line; run 'node-agent help config'".to_owned(),
-    };
-    let seconds = |text: &str| text.parse().map_err(|_| usage());
+    let usage = || Failure::usage("unable to read the command line; run 'node-agent help config'");
+    let seconds = |text: &str| text.parse().map(Duration::from_secs).map_err(|_| usage());
     let (is_forced, words) = words.strip_prefix(&["--force"]).map_or((false, words), |rest| (true, rest));
     match words {
         ["check"] => commands::check(paths),

@@ -44,7 +44,7 @@ pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> 
     let mut problems = Vec::new();
     for (volume, verdict) in volume::choose(volumes, stored, has_had_key) {
         let name = format!("the volume cidata on {}", volume.device.display());
-        let result = verdict.map_err(str::to_owned).and_then(|()| read(lock, &volume)).and_then(|mut seed| {
+        let result = verdict.map_err(base::Error::from).and_then(|()| read(lock, &volume)).and_then(|mut seed| {
             if paths.k3s_address().exists() {
                 seed.keep_name_of(current);
             }

@@ -104,8 +104,8 @@ impl Partition {
         let (name, warning) = source::select(&files);
         let content = match name.map_or(Ok(None), |name| self.read(name)) {
             Ok(Some(content)) => Ok(content),
-            Ok(None) => Err("there is no node.yaml on the partition config".to_owned()),
-            Err(error) => Err(format!("unable to read {}: {}", Platform::MACHINE_FILE, reason(&error))),
+            Ok(None) => Err("there is no node.yaml on the partition config".into()),
+            Err(error) => Err(format!("unable to read {}: {}", Platform::MACHINE_FILE, reason(&error)).into()),
         };
         Stored { content, warning }
     }

@@ -84,7 +84,7 @@ pub fn copy_own_units(paths: &Paths, directory: &Path) -> io::Result<bool> {
 }
 
 /// The problem for an error of [`update`].
-pub fn left_out(cause: &str) -> Finding {
+pub fn left_out(cause: &base::Error) -> Finding {
     Finding::error(Kind::Config, format!("units.d of the partition config is left out: {cause}"))
 }
 

@@ -86,6 +86,7 @@ fn ssh_is_closed_only_from_a_machine_that_can_try_it() {
         let state = State::booted_with(&node_yaml("A", own), None);
         Draft::new(file("A", shared).as_bytes(), &History::default(), &state, &View::default(), &Cluster::default())
             .err()
+            .map(String::from)
     };
     let closed = "firewall: {allow: [80]}";
     for own in [WEB, "firewall: false"] {
