@@ -280,7 +280,7 @@ impl Host<'_> {
     }
 
     fn facts(&self, document: Option<&Document>) -> Facts {
-        let units = supervisor::status().unwrap_or_default().units;
+        let units = supervisor::units();
         Facts {
             elapsed: self.elapsed(),
             stored: self.store.list(),
