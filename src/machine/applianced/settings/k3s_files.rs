@@ -54,7 +54,7 @@ fn mirror(partition: &Partition, problems: &mut Vec<Finding>) -> io::Result<()> 
                 wanted.insert(PathBuf::from(destination));
             }
             Ok(None) => {}
-            Err(warning) => problems.push(Finding::warning(Kind::K3sFiles, warning)),
+            Err(warning) => problems.push(Finding::warning(Kind::K3sFiles, warning.to_string())),
         }
     }
     let images = files_below(Path::new(IMAGE_DIRECTORY))
