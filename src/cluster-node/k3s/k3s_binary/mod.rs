@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::drain::own::{drain_for_upgrade, uncordon};
 use crate::installation::program;
 use crate::{container_problem, lease};
+use base::Context;
 use base::logging::reason;
 use config::k3s_binary::{Binary, Checksum, K3sBinary, KEY, Source};
 use config::{Config, NodeYaml, Platform};
@@ -418,15 +419,13 @@ impl Host<'_> {
 }
 
 /// Restarts k3s unless the owner has stopped it. A reload starts the units that were skipped for lack of the program.
-fn restart() -> Result<(), String> {
+fn restart() -> base::Result<()> {
     let restarted = match supervisor::state("k3s") {
         Some(ActiveState::Failed) => supervisor::restart("k3s"),
-        Some(ActiveState::Inactive) => {
-            return supervisor::reload_table().map_err(|cause| format!("the unit table cannot be reloaded: {cause}"));
-        }
+        Some(ActiveState::Inactive) => return supervisor::reload_table().context("the unit table cannot be reloaded"),
         _ => supervisor::try_restart("k3s"),
     };
-    restarted.map_err(|cause| cause.to_string())
+    restarted.map_err(base::Error::new)
 }
 
 fn unreadable(cause: &str) -> String {
