@@ -138,7 +138,7 @@ impl Job {
             return Err("this node has no data to move, because its own disk is damaged or missing".into());
         }
 
-        let lock = |name, holder| lock(paths, name, holder).map_err(Refusal::Busy);
+        let lock = |name, holder| lock(paths, name, holder).map_err(|cause| Refusal::Busy(cause.into()));
         let locks = [lock("install.lock", "another install")?, lock("esp.lock", "an upgrade")?];
         nix::unistd::sync();
 

@@ -195,15 +195,15 @@ mod tests {
         for text in ["10.0.0.1", "10.0.0.1/33", "10.0.0.1/0", "10.0.0/24", "fd00::1/64", "dhcp"] {
             let expected =
                 format!("NODE_ADDRESS is {text:?}, which is not an IPv4 address with a prefix (10.0.0.1/24)");
-            assert_eq!(env_settings(&[("NODE_ADDRESS", text)]), Err(expected));
+            assert_eq!(env_settings(&[("NODE_ADDRESS", text)]), Err(expected.into()));
         }
         assert_eq!(
             env_settings(&[("NODE_ADDRESS", "10.0.0.1/24"), ("NODE_GATEWAY", "router")]),
-            Err("NODE_GATEWAY is \"router\", which is not an IPv4 address".to_owned())
+            Err("NODE_GATEWAY is \"router\", which is not an IPv4 address".into())
         );
         assert_eq!(
             env_settings(&[("NODE_GATEWAY", "10.0.0.254")]),
-            Err("NODE_GATEWAY is set and NODE_ADDRESS is not, so there is no route to it".to_owned())
+            Err("NODE_GATEWAY is set and NODE_ADDRESS is not, so there is no route to it".into())
         );
     }
 

@@ -55,7 +55,7 @@ fn mirror(partition: &Partition, problems: &mut Vec<Finding>) -> io::Result<()> 
                 wanted.insert(PathBuf::from(destination));
             }
             Ok(None) => {}
-            Err(warning.to_string()) => problems.push(legacy_key::finding(Severity::Warning, Kind::K3sFiles, warning.to_string())),
+            Err(warning) => problems.push(legacy_key::finding(Severity::Warning, Kind::K3sFiles, warning.to_string())),
         }
     }
     let images = files_below(Path::new(IMAGE_DIRECTORY))

@@ -107,7 +107,8 @@ pub(super) fn discard(paths: &Paths, version: &str) -> Result<(), Failure> {
     let failed = |cause: String| Failure { code: 1, text: format!("unable to remove {version}: {cause}") };
     let machine = appliance_status::read(paths).zip(RunningImage::read(paths));
     let (status, RunningImage { version: running, .. }) = machine.ok_or_else(|| failed(NOT_AN_APPLIANCE.into()))?;
-    let esp = Esp::open(paths, status.esp_for_upgrade().map_err(|cause| failed(cause.into()))?, true).map_err(failed)?;
+    let esp =
+        Esp::open(paths, status.esp_for_upgrade().map_err(|cause| failed(cause.into()))?, true).map_err(failed)?;
     let discard = || {
         if UpgradeStatus::of(&esp.facts()?.entries(), &running, None) == UpgradeStatus::Pending(version.to_owned()) {
             esp.change(&running, &[EspFacts::discard_newer])?;
