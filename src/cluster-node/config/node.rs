@@ -249,7 +249,7 @@ impl Config {
 
     /// The role that this node has if k3s is started on it; `None` if k3s is explicitly disabled. Without `roles.k3s`
     /// the node has a role, because `node-agent k3s` may be run by hand. The error names contradictory settings.
-    pub fn k3s_role(&self) -> Result<Option<Role>, String> {
+    pub fn k3s_role(&self) -> base::Result<Option<Role>> {
         let Discovery { bootstrap, expect, .. } = &self.discovery;
         role(self.roles.k3s, *bootstrap == Some(true), expect.is_some(), &self.roles.enabled)
     }

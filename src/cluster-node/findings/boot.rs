@@ -3,14 +3,19 @@
 //! The agent marks the boot in which it starts, and removes the mark when it stops. So the mark of another boot proves a
 //! crash, and a version that knows no marks causes none.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::finding::Finding;
 use crate::kind::Kind;
+use base::UnixTime;
 use base::text::printable;
 
 /// How long a crash is listed.
-const LISTED_SECS: u64 = 86_400;
+const LISTED_TIME: Duration = Duration::from_secs(86_400);
+/// If the start of a boot has moved by more than this, the clock was set.
+const MAX_DRIFT: Duration = Duration::from_secs(60);
 const MAX_CRASHES: usize = 5;
 const MAX_KERNEL_LINES: usize = 4;
 const MAX_LINE_CHARS: usize = 120;
@@ -23,15 +28,16 @@ pub struct Boot {
     /// Differs from that of every other boot.
     pub id: String,
     /// How long ago it began.
-    pub age_secs: u64,
+    pub age: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 struct Crash {
     /// The id of the boot after it.
     next_boot: String,
-    /// When that began, in seconds since 1970.
-    at: u64,
+    /// When that began.
+    #[serde(with = "base::time::seconds")]
+    at: UnixTime,
     kernel_lines: Vec<String>,
 }
 
@@ -50,10 +56,10 @@ impl Boots {
         self.running.as_ref().is_some_and(|marked| *marked != boot.id)
     }
 
-    /// The agent starts at `now`, in seconds since 1970. `kernel_log` is what the previous kernel has left, if anything.
-    pub fn start(&mut self, boot: &Boot, now: u64, kernel_log: &str) {
+    /// The agent starts. `kernel_log` is what the previous kernel has left, if anything.
+    pub fn start(&mut self, boot: &Boot, now: UnixTime, kernel_log: &str) {
         if self.has_crashed_before(boot) {
-            let at = now.saturating_sub(boot.age_secs);
+            let at = now - boot.age;
             self.crashes.push(Crash { next_boot: boot.id.clone(), at, kernel_lines: last_lines(kernel_log) });
             self.crashes.drain(..self.crashes.len().saturating_sub(MAX_CRASHES));
         }
@@ -65,12 +71,12 @@ impl Boots {
         self.running.take_if(|running| *running == boot.id);
     }
 
-    /// An event for each crash of the last day. `date` formats seconds since 1970.
-    pub fn findings(&self, boot: &Boot, now: u64, date: impl Fn(u64) -> String) -> Vec<Finding> {
+    /// An event for each crash of the last day.
+    pub fn findings(&self, boot: &Boot, now: UnixTime, date: impl Fn(UnixTime) -> String) -> Vec<Finding> {
         let finding = |crash: &Crash| {
             // The clock may have been set since the boot.
-            let began = now.saturating_sub(boot.age_secs);
-            let at = if crash.next_boot == boot.id && began.abs_diff(crash.at) > 60 { began } else { crash.at };
+            let began = now - boot.age;
+            let at = if crash.next_boot == boot.id && began.abs_diff(crash.at) > MAX_DRIFT { began } else { crash.at };
 
             let (cause, remedy) = match crash.kernel_lines.as_slice() {
                 [] => ("it crashed, was killed or lost power".to_owned(), "check its power, memory and cooling"),
@@ -78,7 +84,7 @@ impl Boots {
             };
             let text = format!("this node booted at {} without a shutdown: {cause}", date(at));
             let remedy = format!("if that happens again, {remedy}");
-            (now.abs_diff(at) <= LISTED_SECS).then(|| Finding::event(Kind::Crash, &crash.next_boot, text, remedy))
+            (now.abs_diff(at) <= LISTED_TIME).then(|| Finding::event(Kind::Crash, &crash.next_boot, text, remedy))
         };
         self.crashes.iter().filter_map(finding).collect()
     }
@@ -103,10 +109,12 @@ fn last_lines(log: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Boot, Boots, LISTED_SECS, last_lines};
+    use super::{Boot, Boots, Duration, LISTED_TIME, UnixTime, last_lines};
+
+    const LISTED_SECS: u64 = LISTED_TIME.as_secs();
 
     fn boot(id: char, age_secs: u64) -> Boot {
-        Boot { id: id.to_string(), age_secs }
+        Boot { id: id.to_string(), age: Duration::from_secs(age_secs) }
     }
 
     /// A small letter is a start of the agent in that boot, and a capital one its stop.
@@ -114,13 +122,17 @@ mod tests {
         let mut boots = Boots::default();
         for step in steps.chars() {
             let boot = boot(step.to_ascii_lowercase(), 0);
-            if step.is_lowercase() { boots.start(&boot, 1000, "") } else { boots.stop(&boot) }
+            if step.is_lowercase() { boots.start(&boot, UnixTime::from_secs(1000), "") } else { boots.stop(&boot) }
         }
         boots
     }
 
     fn keys(boots: &Boots, boot: &Boot, now: u64) -> String {
-        boots.findings(boot, now, |at| at.to_string()).into_iter().map(|finding| finding.key).collect()
+        boots
+            .findings(boot, UnixTime::from_secs(now), |at| at.secs().to_string())
+            .into_iter()
+            .map(|finding| finding.key)
+            .collect()
     }
 
     #[test]

@@ -1,22 +1,24 @@
 //! Judges a unit of PID 1. None fails the health check by itself: a broken app must not restart its node.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::finding::Finding;
 use crate::kind::Kind;
+use base::UnixTime;
 use units::control::status::{HistoryEntry, UnitStatus};
 use units::unit::ExitReason;
 use units::unit::UnitState::{Backoff, Done, Failed, Starting, Stopping, Stuck, Up, Waiting};
 
 /// A service has recovered when it has been up for twice its previous run, and at least for this long.
-const MIN_RUN_MS: u64 = 10_000;
+const MIN_RUN: Duration = Duration::from_secs(10);
 /// A failure after a longer run is no part of a series.
-const MAX_RUN_MS: u64 = 2 * 3_600_000;
+const MAX_RUN: Duration = Duration::from_secs(2 * 3600);
 
-/// The fault of a unit at `now_ms`, in milliseconds since 1970.
-pub fn finding(unit: &UnitStatus, now_ms: u64) -> Option<Finding> {
+/// The fault of a unit. PID 1 stamps its history in milliseconds, so `now` needs that precision.
+pub fn finding(unit: &UnitStatus, now: UnixTime) -> Option<Finding> {
     let name = &unit.name;
     let is_down = matches!(unit.state, Failed | Stuck);
     let (kind, text, why) = match &unit.schedule {
@@ -29,7 +31,7 @@ pub fn finding(unit: &UnitStatus, now_ms: u64) -> Option<Finding> {
             (Kind::Job, format!("the last run of the job {name} has failed"), why)
         }
         None if is_down => (Kind::Unit, format!("the unit {name} has failed"), &unit.why),
-        None => (Kind::Unit, format!("the unit {name} keeps restarting"), &repeated_failure(unit, now_ms)?.why),
+        None => (Kind::Unit, format!("the unit {name} keeps restarting"), &repeated_failure(unit, now)?.why),
     };
 
     Some(fault(kind, name, text, why.as_deref()))
@@ -72,7 +74,7 @@ fn failed_run(unit: &UnitStatus) -> Option<&HistoryEntry> {
 }
 
 /// The last failure of a service, if it has followed another one, and the service has not recovered.
-fn repeated_failure(unit: &UnitStatus, now_ms: u64) -> Option<&HistoryEntry> {
+fn repeated_failure(unit: &UnitStatus, now: UnixTime) -> Option<&HistoryEntry> {
     let (before, since) = unit.history.split_at(unit.history.iter().rposition(|entry| entry.state == Backoff)?);
     let (failure, after) = since.split_first()?;
     let run = before.rsplit(|entry| entry.state == Backoff).next()?;
@@ -83,11 +85,13 @@ fn repeated_failure(unit: &UnitStatus, now_ms: u64) -> Option<&HistoryEntry> {
     let is_retried =
         starts(after) <= 1 && after.iter().all(|it| matches!(it.state, Waiting | Starting | Up | Stopping));
 
-    let run_ms = run.iter().rfind(|entry| entry.state == Up).map_or(0, |up| failure.at.saturating_sub(up.at));
-    let up_ms = after.iter().find(|entry| entry.state == Up).map_or(0, |up| now_ms.saturating_sub(up.at));
+    let at = |entry: &HistoryEntry| UnixTime::from_millis(entry.at);
+    let last_run = run.iter().rfind(|entry| entry.state == Up).map_or(Duration::ZERO, |up| at(failure).since(at(up)));
+    let uptime = after.iter().find(|entry| entry.state == Up).map_or(Duration::ZERO, |up| now.since(at(up)));
+
     // A worker may exit on purpose after some requests, so that it is started again.
-    let is_intended = unit.last_exit == Some(ExitReason::Code(0)) && run_ms >= MIN_RUN_MS && !has_stop(run);
-    let is_recent = run_ms <= MAX_RUN_MS && up_ms < MIN_RUN_MS.max(2 * run_ms);
+    let is_intended = unit.last_exit == Some(ExitReason::Code(0)) && last_run >= MIN_RUN && !has_stop(run);
+    let is_recent = last_run <= MAX_RUN && uptime < MIN_RUN.max(last_run.saturating_mul(2));
 
     (is_repeated && is_retried && is_recent && !is_intended).then_some(failure)
 }
@@ -101,7 +105,7 @@ fn has_stop(run: &[HistoryEntry]) -> bool {
 mod tests {
     use serde_json::json;
 
-    use super::{ExitReason, UnitStatus, finding};
+    use super::{ExitReason, UnitStatus, UnixTime, finding};
 
     /// A unit with a history such as `starting 0, up 1`, in seconds.
     fn unit(history: &str) -> UnitStatus {
@@ -131,14 +135,18 @@ mod tests {
             (quick, 403, true),
             (quick, 413, false),
         ] {
-            assert_eq!(finding(&unit(history), now * 1000).is_some(), is_fault, "{history} at {now}");
+            assert_eq!(finding(&unit(history), UnixTime::from_secs(now)).is_some(), is_fault, "{history} at {now}");
         }
-        assert_eq!(finding(&UnitStatus { last_exit: Some(ExitReason::Code(0)), ..unit(slow) }, 1_202_000), None);
+        assert_eq!(
+            finding(&UnitStatus { last_exit: Some(ExitReason::Code(0)), ..unit(slow) }, UnixTime::from_secs(1202)),
+            None
+        );
     }
 
     #[test]
     fn a_job_has_failed_until_a_run_succeeds() {
-        let job = |history| finding(&UnitStatus { schedule: Some("@daily".to_owned()), ..unit(history) }, 0);
+        let job =
+            |history| finding(&UnitStatus { schedule: Some("@daily".to_owned()), ..unit(history) }, UnixTime::EPOCH);
         let message = job("starting 0, failed 1, starting 60").unwrap().to_string();
         assert_eq!(message, "the last run of the job web has failed; see 'initctl logs web'");
         assert_eq!(job("starting 0, failed 1, starting 60, done 61"), None);

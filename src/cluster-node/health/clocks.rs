@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use base::Time;
 use findings::Finding;
 use node::files::{self, Location};
 use node::probe::peer_clocks;
@@ -17,9 +18,10 @@ const AGREED_FILE: &str = "/run/cluster-os/clocks-agreed";
 /// The finding about a clock that differs. The peers are not asked if all agreed within `max_age`.
 pub(crate) fn finding(paths: &Paths, document: &Document, max_age: Duration) -> Option<Finding> {
     let file = paths.resolve(Path::new(AGREED_FILE));
-    let now = clock::since_boot();
-    let age = || now.checked_sub(files::read(&file).ok()??.parse().ok()?);
-    if paths.appliance_json().exists() || age().is_some_and(|age| age < max_age.as_secs()) {
+    let now = clock::uptime();
+    let agreed = || files::read(&file).ok()??.parse().ok().map(Time::from_secs);
+    let is_recent = |at: Time| at <= now && now.since(at).as_secs() < max_age.as_secs();
+    if paths.appliance_json().exists() || agreed().is_some_and(is_recent) {
         return None;
     }
 
@@ -29,7 +31,7 @@ pub(crate) fn finding(paths: &Paths, document: &Document, max_age: Duration) -> 
     if finding.is_some() {
         drop(std::fs::remove_file(file));
     } else if !comparison.peers.is_empty() {
-        drop(files::replace(&file, &now.to_string(), false, Location::Run));
+        drop(files::replace(&file, &now.secs().to_string(), false, Location::Run));
     }
     finding
 }

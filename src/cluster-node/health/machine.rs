@@ -1,7 +1,7 @@
 //! Reads the findings that only a machine has.
 
 use config::Config;
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind};
 use node::machine::image::RunningImage;
 use node::machine::{appliance_status, shared_config, soak_state, upgrade_state};
 use node::state::membership_file;
@@ -12,11 +12,9 @@ pub(crate) fn published(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     let status = appliance_status::read(paths).unwrap_or_default();
     let moved = status.disks.filter(|disks| disks.boot != disks.node).map(|disks| {
         let first = if paths.resolve(&disks.boot).exists() { "take the stick out, and " } else { "" };
-        legacy_key::finding(
-            Severity::Warning,
-            Kind::Install,
-            format!("this node is on {} now: {first}reboot", disks.node.display()),
-        )
+        let disk = disks.node.display();
+        let text = format!("this node is on {disk} now: {first}reboot");
+        Finding::warning(Kind::Install, format!("this-node-is-on-{disk}-now"), text, "")
     });
 
     // The finding about the data partition already has the reason for running from memory.

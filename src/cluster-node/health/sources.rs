@@ -58,8 +58,8 @@ fn units(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 
 pub(crate) fn unit_findings(paths: &Paths, units: &[UnitStatus]) -> Vec<Finding> {
     let earlier = stored::FAILED_JOBS.intact(paths).unwrap_or_default();
-    let now_ms = clock::clocks().unix_ms;
-    units.iter().filter_map(|unit| findings::unit::finding(unit, now_ms).or_else(|| earlier.finding(unit))).collect()
+    let now = clock::clocks().unix();
+    units.iter().filter_map(|unit| findings::unit::finding(unit, now).or_else(|| earlier.finding(unit))).collect()
 }
 
 fn alerts(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {

@@ -2,8 +2,10 @@
 //! etcd identifies a server by its first address for ever.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use super::role::Role;
+use base::Time;
 
 /// The directory of a server's database.
 pub const DATABASE_DIR: &str = "/var/lib/rancher/k3s/server/db";
@@ -51,27 +53,27 @@ pub fn remedy(name: &str) -> String {
 }
 
 /// Minimum interval between two restarts of k3s for a new address outside of the mesh. An uplink may flap.
-const LAN_RESTART_INTERVAL_SECS: u64 = 300;
+const LAN_RESTART_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Decides when k3s restarts because the host's address outside of the mesh has changed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LanWatch {
-    restarted_secs: Option<u64>,
+    restarted: Option<Time>,
 }
 
 impl LanWatch {
     /// The new address, if k3s has to restart now. It was `started` with one address, and the routes have `routed`.
-    pub fn moved(&mut self, started: Option<IpAddr>, routed: Option<IpAddr>, boot_secs: u64) -> Option<IpAddr> {
-        let is_due = self.restarted_secs.is_none_or(|at| boot_secs >= at + LAN_RESTART_INTERVAL_SECS);
+    pub fn moved(&mut self, started: Option<IpAddr>, routed: Option<IpAddr>, now: Time) -> Option<IpAddr> {
+        let is_due = self.restarted.is_none_or(|at| now >= at + LAN_RESTART_INTERVAL);
         let new = routed.filter(|_| routed != started && is_due)?;
-        self.restarted_secs = Some(boot_secs);
+        self.restarted = Some(now);
         Some(new)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{LanWatch, Relocation, Role, relocation};
+    use super::{LanWatch, Relocation, Role, Time, relocation};
     use std::net::Ipv4Addr;
 
     #[test]
@@ -79,10 +81,17 @@ mod tests {
         let [old, new] = [1, 2].map(|last| Some([192, 168, 1, last].into()));
         let mut watch = LanWatch::default();
         assert_eq!(
-            [watch.moved(old, old, 10), watch.moved(old, None, 11), watch.moved(old, new, 12)],
+            [
+                watch.moved(old, old, Time::from_secs(10)),
+                watch.moved(old, None, Time::from_secs(11)),
+                watch.moved(old, new, Time::from_secs(12))
+            ],
             [None, None, new]
         );
-        assert_eq!([watch.moved(new, old, 311), watch.moved(None, old, 312)], [None, old]);
+        assert_eq!(
+            [watch.moved(new, old, Time::from_secs(311)), watch.moved(None, old, Time::from_secs(312))],
+            [None, old]
+        );
     }
 
     #[test]

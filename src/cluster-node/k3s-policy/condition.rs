@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::api;
 use findings::{Finding, Kind};
 
 /// The conditions under which kubelet evicts pods, each with its meaning.
@@ -10,8 +11,6 @@ const PRESSURES: [(&str, &str); 3] = [
     ("MemoryPressure", "its memory is nearly used up"),
     ("PIDPressure", "it has too many processes"),
 ];
-/// How kubectl begins the error for an object that does not exist.
-const NOT_FOUND: &str = "Error from server (NotFound): nodes ";
 
 /// The state of this node in Kubernetes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -67,14 +66,14 @@ impl Condition {
     }
 
     /// The state of `node` after this error of kubectl. `lacks_server`: whether gossip shows no living server.
-    pub fn unanswered(node: &str, error: String, lacks_server: bool) -> Condition {
-        if error.starts_with(NOT_FOUND) {
+    pub fn unanswered(node: &str, error: &api::Error, lacks_server: bool) -> Condition {
+        if error.status() == Some(api::Status::NodeNotFound) {
             // A new Node gets another range of addresses, so the pods have to restart with k3s.
             return Condition::not_ready(format!(
                 "Kubernetes has no Node {node}; if it was deleted, 'initctl restart k3s-pods' registers it again"
             ));
         }
-        let why = if lacks_server { "every k3s server is off, or out of reach".to_owned() } else { error };
+        let why = if lacks_server { "every k3s server is off, or out of reach".to_owned() } else { error.to_string() };
         Condition { why: Some(why), ..Condition::default() }
     }
 

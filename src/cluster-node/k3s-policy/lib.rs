@@ -5,6 +5,7 @@
 
 pub mod addons;
 pub mod address_change;
+pub mod api;
 pub mod condition;
 pub mod drain;
 pub mod election;

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use base::Time;
+
 /// It is shorter than the maintenance lease.
 const TIMEOUT: Duration = Duration::from_secs(8 * 60);
 /// One process must work for this long.
@@ -28,7 +30,7 @@ pub enum State {
     Off,
 }
 
-/// The trial of one restart. Times are since the boot.
+/// The trial of one restart. Its stored times are spans since the boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Trial {
     began: Duration,
@@ -42,14 +44,21 @@ pub struct Trial {
 
 impl Trial {
     /// Begins before the restart; `None` if k3s is not up, so that there is nothing to lose.
-    pub fn begin(before: State, now: Duration) -> Option<Trial> {
+    pub fn begin(before: State, now: Time) -> Option<Trial> {
         let State::Up { pid, is_ready } = before else { return None };
-        Some(Trial { began: now, former_pid: pid, was_ready: is_ready, working: None, has_failed: false })
+        Some(Trial {
+            began: now.since(Time::ZERO),
+            former_pid: pid,
+            was_ready: is_ready,
+            working: None,
+            has_failed: false,
+        })
     }
 
     /// The trial after this look; `None` if it is over. `is_intact` says whether all else works that did before the
     /// restart. It is called only while k3s works.
-    pub fn after(self, state: State, now: Duration, is_intact: impl FnOnce() -> bool) -> Option<Trial> {
+    pub fn after(self, state: State, now: Time, is_intact: impl FnOnce() -> bool) -> Option<Trial> {
+        let now = now.since(Time::ZERO);
         let working = match state {
             State::Off => return None,
             State::Up { pid, is_ready } if pid != self.former_pid && (is_ready || !self.was_ready) => {
@@ -67,7 +76,7 @@ impl Trial {
 #[cfg(test)]
 mod tests {
     use super::State::{Failing, Off, Starting, Up};
-    use super::{Duration, Trial};
+    use super::{Time, Trial};
 
     #[test]
     fn a_trial_ends_when_one_new_process_works_as_the_former_did() {
@@ -85,9 +94,9 @@ mod tests {
             (ready(1), vec![(5, Failing), (10, Off)], None),
             (Starting, vec![(5, Failing)], None),
         ] {
-            let mut trial = Trial::begin(before, Duration::ZERO);
+            let mut trial = Trial::begin(before, Time::ZERO);
             for (secs, state) in &looks {
-                trial = trial.and_then(|trial| trial.after(*state, Duration::from_secs(*secs), || true));
+                trial = trial.and_then(|trial| trial.after(*state, Time::from_secs(*secs), || true));
             }
             assert_eq!(trial.map(|trial| trial.has_failed), has_failed, "{looks:?}");
         }
@@ -96,9 +105,9 @@ mod tests {
     #[test]
     fn a_ready_k3s_does_not_pass_while_a_check_fails() {
         let look = |trial: Option<Trial>, secs, is_intact| {
-            trial.unwrap().after(Up { pid: 2, is_ready: true }, Duration::from_secs(secs), || is_intact)
+            trial.unwrap().after(Up { pid: 2, is_ready: true }, Time::from_secs(secs), || is_intact)
         };
-        let begun = Trial::begin(Up { pid: 1, is_ready: true }, Duration::ZERO);
+        let begun = Trial::begin(Up { pid: 1, is_ready: true }, Time::ZERO);
 
         let waiting = look(look(begun, 5, false), 60, false);
         let failed = look(waiting, 480, false);

@@ -34,15 +34,15 @@ pub fn is_known(word: &str) -> bool {
 
 /// The role of a node; `None` if k3s is not to run there. `expect`: whether NODE_EXPECT is set. `roles` are the words
 /// of NODE_ROLES; those without a meaning for k3s are ignored.
-pub fn role(enabled: Option<bool>, bootstrap: bool, expect: bool, roles: &[String]) -> Result<Option<Role>, String> {
+pub fn role(enabled: Option<bool>, bootstrap: bool, expect: bool, roles: &[String]) -> base::Result<Option<Role>> {
     if enabled == Some(false) {
         return Ok(None);
     }
     let named = |names: &[&str]| roles.iter().find(|role| names.contains(&role.to_ascii_lowercase().as_str()));
     match (named(SERVER_ROLES), named(AGENT_ROLES)) {
-        (Some(server), Some(agent)) => Err(format!("NODE_ROLES says both {server} and {agent}")),
+        (Some(server), Some(agent)) => Err(format!("NODE_ROLES says both {server} and {agent}").into()),
         (None, Some(agent)) if bootstrap => {
-            Err(format!("NODE_ROLES says {agent}, and NODE_BOOTSTRAP that this is the first server"))
+            Err(format!("NODE_ROLES says {agent}, and NODE_BOOTSTRAP that this is the first server").into())
         }
         (None, Some(_)) => Ok(Some(Role::Agent)),
         (Some(_), None) => Ok(Some(Role::Server)),
@@ -95,7 +95,7 @@ pub fn choose(shown: &[(Ipv4Addr, bool)], kept: Option<Ipv4Addr>, gone: &[Ipv4Ad
 mod tests {
     use super::{Role, Start, choose, is_joinable, role, start};
 
-    fn of(enabled: Option<bool>, bootstrap: bool, roles: &[&str]) -> Result<Option<Role>, String> {
+    fn of(enabled: Option<bool>, bootstrap: bool, roles: &[&str]) -> base::Result<Option<Role>> {
         role(enabled, bootstrap, false, &roles.iter().map(|role| (*role).to_owned()).collect::<Vec<_>>())
     }
 
@@ -109,10 +109,10 @@ mod tests {
         assert_eq!(role(None, false, true, &[]), Ok(Some(Role::Server)));
         // NODE_EXPECT may be set on agents, too.
         assert_eq!(role(None, false, true, &["agent".to_owned()]), Ok(Some(Role::Agent)));
-        assert_eq!(of(None, false, &["server", "worker"]), Err("NODE_ROLES says both server and worker".to_owned()));
+        assert_eq!(of(None, false, &["server", "worker"]), Err("NODE_ROLES says both server and worker".into()));
         assert_eq!(
             of(None, true, &["agent"]),
-            Err("NODE_ROLES says agent, and NODE_BOOTSTRAP that this is the first server".to_owned())
+            Err("NODE_ROLES says agent, and NODE_BOOTSTRAP that this is the first server".into())
         );
     }
 

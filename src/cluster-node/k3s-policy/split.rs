@@ -20,7 +20,7 @@ impl Authority {
     pub fn parse(pem: &str) -> Option<Authority> {
         let bodies = pem.split("-----BEGIN CERTIFICATE-----").filter_map(|part| part.split_once("-----END"));
         let certificates = bodies.map(|(body, _)| body.split_whitespace().collect()).collect();
-        Some(Authority { created: Validity::parse(pem)?.not_before, certificates })
+        Some(Authority { created: Validity::parse(pem)?.not_before.secs(), certificates })
     }
 
     /// Whether both are of one cluster. A rotated CA may share only its root with the former one.

@@ -7,6 +7,7 @@ use crate::container_problem::publish;
 use crate::installation::{enabled_role, program};
 use crate::k3s_binary;
 use crate::plan::Plan;
+use base::bail;
 use base::logging::reason;
 use config::{Config, Platform};
 use findings::{Finding, Kind, Severity};
@@ -28,35 +29,27 @@ pub fn enable(paths: &Paths, config: &Config) {
     }
 
     let cause = check(paths, config, role).and_then(|()| switch_on(paths)).err();
-    publish(
-        paths,
-        cause.map(|cause| {
-            Finding::from_message(
-                Severity::Warning,
-                Kind::K3s,
-                "roles.k3s-has-no-effect",
-                format!("roles.k3s has no effect: {cause}"),
-            )
-        }),
-    );
+    let message = cause.map(|cause| format!("roles.k3s has no effect: {cause}"));
+    let finding = |message| Finding::from_message(Severity::Warning, Kind::K3s, "roles.k3s-has-no-effect", message);
+    publish(paths, message.map(finding));
 }
 
 /// Fails with the cause and the remedy if k3s cannot run here.
-fn check(paths: &Paths, config: &Config, role: Role) -> Result<(), String> {
+fn check(paths: &Paths, config: &Config, role: Role) -> base::Result<()> {
     let binary = program();
     if binary.is_none() && !(k3s_binary::has_list(paths) && supervisor::is_inactive("k3s-binary")) {
-        return Err("there is no k3s in PATH; use the image cluster-os-node:k3s, or remove the key".to_owned());
+        bail!("there is no k3s in PATH; use the image cluster-os-node:k3s, or remove the key");
     }
 
-    let plan = Plan::new(paths, config.clone(), role, binary.as_deref(), true).map_err(|failure| failure.text)?;
-    plan.lasting_obstacle(paths).map_or(Ok(()), Err)
+    let plan = Plan::new(paths, config.clone(), role, binary.as_deref(), true)?;
+    plan.lasting_obstacle(paths).map_or(Ok(()), |obstacle| Err(obstacle.into()))
 }
 
-fn switch_on(paths: &Paths) -> Result<(), String> {
+fn switch_on(paths: &Paths) -> base::Result<()> {
     let switch = paths.resolve(Path::new(SWITCH_DIR)).join(VARIABLE);
     let written = files::replace(&switch, "", false, Location::Run);
     written
         .map_err(|error| format!("{}: {}", switch.display(), reason(&error)))
         .and_then(|()| supervisor::reload_table().map_err(|cause| format!("the unit table is not reloaded: {cause}")))
-        .map_err(|cause| format!("{cause}; set {VARIABLE}=true"))
+        .map_err(|cause| format!("{cause}; set {VARIABLE}=true").into())
 }

@@ -57,7 +57,7 @@ pub fn is_missing(config: &Config) -> bool {
 /// The configuration and the k3s of this server, for a command that is to `verb`. On another node the error says where
 /// to run the command.
 pub(crate) fn server(paths: &Paths, verb: &str) -> Result<(Config, PathBuf), Failure> {
-    let failed = |cause: String| Failure { code: 1, text: format!("unable to {verb}: {cause}") };
+    let failed = |cause: String| Failure::failed(format!("unable to {verb}: {cause}"));
     if !nix::unistd::geteuid().is_root() {
         return Err(failed("permission denied; run as root".to_owned()));
     }

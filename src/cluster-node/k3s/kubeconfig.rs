@@ -19,7 +19,7 @@ const KUBECTL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Prints the kubeconfig for the virtual IP, or else for this server's LAN address. With `mesh` it is for the server's
 /// mesh address.
 pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
-    let failed = |cause: String| Failure { code: 1, text: format!("unable to print a kubeconfig: {cause}") };
+    let failed = |cause: String| Failure::failed(format!("unable to print a kubeconfig: {cause}"));
     let (config, binary) = crate::installation::server(paths, "print a kubeconfig")?;
     let node = Node::with_config(paths, &config)?;
     let source = paths.resolve(Path::new(ADMIN_KUBECONFIG));

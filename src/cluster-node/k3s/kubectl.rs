@@ -10,6 +10,7 @@ use crate::installation::{extra, name_suffix, program};
 use crate::subprocess;
 use config::Config;
 use k3s_policy::Role;
+use k3s_policy::api;
 use k3s_policy::drain::requests::Request;
 use node::run::Output;
 use node::{Failure, Node, Paths, run};
@@ -58,32 +59,37 @@ impl Kubectl {
         Ok(Some(Kubectl { binary, credentials, node: name(paths, config, role)? }))
     }
 
-    /// Runs kubectl and returns its output. Kills it at the time `until`. The error is the last line of its error
-    /// output.
-    pub(super) fn run(&self, arguments: &[String], until: Instant) -> Result<String, String> {
+    /// Runs kubectl and returns its output. Kills it at the time `until`. The message of an error is the last line
+    /// of its error output.
+    pub(super) fn run(&self, arguments: &[String], until: Instant) -> Result<String, api::Error> {
         self.send(&Request { arguments: arguments.to_vec(), input: String::new() }, until)
     }
 
     /// Like [`Kubectl::send`], and parses the answer.
-    pub(super) fn read<T: DeserializeOwned>(&self, request: &Request, until: Instant) -> Result<T, String> {
-        serde_json::from_str(&self.send(request, until)?)
-            .map_err(|error| format!("the answer to kubectl {} is not valid: {error}", request.arguments.join(" ")))
+    pub(super) fn read<T: DeserializeOwned>(&self, request: &Request, until: Instant) -> Result<T, api::Error> {
+        serde_json::from_str(&self.send(request, until)?).map_err(|error| {
+            api::Error::Other(format!("the answer to kubectl {} is not valid: {error}", request.arguments.join(" ")))
+        })
     }
 
     /// Like [`Kubectl::run`], with a standard input.
-    pub(super) fn send(&self, Request { arguments, input }: &Request, until: Instant) -> Result<String, String> {
+    pub(super) fn send(&self, Request { arguments, input }: &Request, until: Instant) -> Result<String, api::Error> {
         let mut command = Command::new(&self.binary);
         command.arg("kubectl").args(arguments).env("KUBECONFIG", &self.credentials);
         subprocess::prepare_environment(&mut command);
-        let output =
-            run::output(&mut command, input, until).map_err(|error| format!("{}: {error}", self.binary.display()))?;
+
+        let output = run::output(&mut command, input, until)
+            .map_err(|error| api::Error::Other(format!("{}: {error}", self.binary.display())))?;
         let Some(Output { status, out, err }) = output else {
-            return Err(format!("kubectl {} was not done in time", arguments[0]));
+            return Err(api::Error::Timeout(format!("kubectl {} was not done in time", arguments[0])));
         };
         if status.success() {
             return Ok(out);
         }
-        let last = err.lines().rev().find(|line| !line.trim().is_empty());
-        Err(last.map_or_else(|| format!("kubectl {} ended with {status}", arguments[0]), |line| line.trim().to_owned()))
+
+        Err(match err.lines().map(str::trim).rfind(|line| !line.is_empty()) {
+            Some(last) => api::Error::from_kubectl(last),
+            None => api::Error::Other(format!("kubectl {} ended with {status}", arguments[0])),
+        })
     }
 }

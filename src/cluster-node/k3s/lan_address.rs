@@ -50,7 +50,7 @@ pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subn
         host_address::routed(config, subnet, &[])
             .filter(|now| now.is_ipv4() || !started.is_some_and(|old| old.is_ipv4()))
     };
-    let Some(now) = watch.moved(started, address, clock::since_boot()) else { return };
+    let Some(now) = watch.moved(started, address, clock::uptime()) else { return };
 
     // The lease takes requests, which the agent's loop must go on to serve.
     let paths = paths.clone();

@@ -66,7 +66,7 @@ impl<'a> Server<'a> {
     }
 
     /// Reads the removals. [`Server::observe`] checks whether they count.
-    pub fn record(&self) -> Result<Record, String> {
+    pub fn record(&self) -> base::Result<Record> {
         let latest = self.latest_serial();
         Record::parse(&self.kubectl.read(&Record::read_request(), deadline())?, latest)
     }
@@ -82,15 +82,15 @@ impl<'a> Server<'a> {
         }
     }
 
-    fn store(&self, record: Record) -> Result<(), String> {
-        let identity = Node::with_config(self.paths, &self.config).map_err(|failure| failure.text)?.identity;
+    fn store(&self, record: Record) -> base::Result<()> {
+        let identity = Node::with_config(self.paths, &self.config)?.identity;
         // The time keeps the order after the ConfigMap was deleted or restored.
-        let serial = record.serial.max(self.latest_serial()).saturating_add(1).max(clock::now());
+        let serial = record.serial.max(self.latest_serial()).saturating_add(1).max(clock::unix_time().secs());
         self.send(&Record { serial, ..record }.write_request(&identity)).inspect(|()| self.remember(serial))
     }
 
     /// Reads what belongs to `record`. The census comes last, so that it knows each member that has a Node.
-    pub fn observe(&self, record: Record, census: impl Fn() -> Result<Census, String>) -> Result<Observation, String> {
+    pub fn observe(&self, record: Record, census: impl Fn() -> base::Result<Census>) -> base::Result<Observation> {
         let nodes = self.list(&requests::nodes())?;
         let etcd = self.etcd()?;
         let census = census()?;
@@ -106,39 +106,41 @@ impl<'a> Server<'a> {
         Ok(Observation { view, nodes })
     }
 
-    fn list<T: DeserializeOwned>(&self, request: &requests::Request) -> Result<Vec<T>, String> {
-        self.kubectl.read::<List<T>>(request, deadline()).map(|list| list.items)
+    fn list<T: DeserializeOwned>(&self, request: &requests::Request) -> base::Result<Vec<T>> {
+        Ok(self.kubectl.read::<List<T>>(request, deadline())?.items)
     }
 
-    fn send(&self, request: &requests::Request) -> Result<(), String> {
-        self.kubectl.send(request, deadline()).map(drop)
+    fn send(&self, request: &requests::Request) -> base::Result<()> {
+        self.kubectl.send(request, deadline())?;
+        Ok(())
     }
 
-    fn etcd(&self) -> Result<Vec<EtcdMember>, String> {
-        let own = Node::with_config(self.paths, &self.config).map_err(|failure| failure.text)?.address;
+    fn etcd(&self) -> base::Result<Vec<EtcdMember>> {
+        let own = Node::with_config(self.paths, &self.config)?.address;
         etcd::probe_members(self.paths, &self.config, &self.kubectl.binary, own)
-            .ok_or_else(|| "etcd does not answer".to_owned())
+            .ok_or_else(|| "etcd does not answer".into())
     }
 
     /// The kernel accepts connections for an etcd that hangs. etcd notices that in a removal, but it has no part in an
     /// expulsion or a reset.
-    fn answering_etcd(&self) -> Result<Vec<EtcdMember>, String> {
+    fn answering_etcd(&self) -> base::Result<Vec<EtcdMember>> {
         let answers = |address| etcd::peer_members(self.paths, &self.kubectl.binary, address).is_some();
         Ok(self.etcd()?.into_iter().map(|it| EtcdMember { is_up: it.is_up && answers(it.address), ..it }).collect())
     }
 
     /// Begins the deletion of the Node with this name, if there is one.
-    pub fn delete_node(&self, name: &str) -> Result<(), String> {
+    pub fn delete_node(&self, name: &str) -> base::Result<()> {
         // kubectl would take such a name for an option, and no Node has it.
         if name.starts_with('-') {
             return Ok(());
         }
         let arguments = ["delete", "node", name, "--ignore-not-found", "--wait=false"].map(str::to_owned);
-        self.kubectl.run(&arguments, deadline()).map(drop)
+        self.kubectl.run(&arguments, deadline())?;
+        Ok(())
     }
 
     /// How far each of `ids` has left.
-    fn progress(&self, census: impl Fn() -> Result<Census, String>, ids: &[NodeId]) -> Result<Answer, String> {
+    fn progress(&self, census: impl Fn() -> base::Result<Census>, ids: &[NodeId]) -> base::Result<Answer> {
         let view = self.observe(self.record()?, census)?.view;
         let departure = |id| {
             let removal = view.record.of(id).cloned();
@@ -150,10 +152,10 @@ impl<'a> Server<'a> {
     /// Stores the record that `decide` makes. The answer has the volumes of the identities `leaving`.
     fn change(
         &self,
-        census: impl Fn() -> Result<Census, String>,
+        census: impl Fn() -> base::Result<Census>,
         leaving: &[NodeId],
         decide: impl Fn(&View) -> Result<Record, Refusal>,
-    ) -> Result<Answer, String> {
+    ) -> base::Result<Answer> {
         let mut writes = 0;
         loop {
             let seen = self.observe(self.record()?, &census)?;
@@ -170,7 +172,7 @@ impl<'a> Server<'a> {
         }
     }
 
-    fn volumes(&self, seen: &Observation, ids: &[NodeId]) -> Result<Vec<LocalVolume>, String> {
+    fn volumes(&self, seen: &Observation, ids: &[NodeId]) -> base::Result<Vec<LocalVolume>> {
         let names: Vec<&str> = ids.iter().flat_map(|id| seen.view.nodes_of(id)).map(|node| &*node.name).collect();
         let (leaving, staying): (Vec<_>, Vec<_>) = seen.nodes.iter().partition(|node| names.contains(&node.name()));
         let mut pods = Vec::new();
@@ -186,8 +188,8 @@ impl<'a> Server<'a> {
         seen: &Observation,
         step: Step,
         hand_over: impl FnOnce(&NodeId),
-        expel: impl FnOnce(&NodeId) -> Result<(), String>,
-    ) -> Result<(), String> {
+        expel: impl FnOnce(&NodeId) -> base::Result<()>,
+    ) -> base::Result<()> {
         let node = |name: &str| seen.nodes.iter().find(|node| node.name() == name);
         match step {
             Step::Store(record) => self.store(record),
@@ -200,7 +202,11 @@ impl<'a> Server<'a> {
                 let has_succeeded = outcome.allows_reboot() && outcome.terminating.is_empty();
                 let text = outcome.text(&kubectl.node);
                 self.store(seen.view.record.after_drain(&removal, has_succeeded, text.clone()))?;
-                has_succeeded.then(|| info!("{text}")).ok_or(text)
+                if !has_succeeded {
+                    return Err(text.into());
+                }
+                info!("{text}");
+                Ok(())
             }
             Step::Release(names, record) => {
                 let cordoned =
@@ -211,8 +217,7 @@ impl<'a> Server<'a> {
             }
             Step::Delete(name) => {
                 if seen.view.needs_lease() {
-                    lease::take(self.paths, &self.config, Reason::Removal, Urgency::Owner)
-                        .map_err(|obstacle| obstacle.to_string())?;
+                    lease::take(self.paths, &self.config, Reason::Removal, Urgency::Owner).map_err(base::Error::new)?;
                 }
                 info!("deleting the Node {name} from Kubernetes");
                 node(&name).map_or(Ok(()), |node| self.send(&retirement::delete(node)))
@@ -228,7 +233,7 @@ impl<'a> Server<'a> {
 }
 
 /// Performs a request. After an error the caller may ask another server.
-pub fn answer(paths: &Paths, request: &Request, census: impl Fn() -> Result<Census, String>) -> Result<Answer, String> {
+pub fn answer(paths: &Paths, request: &Request, census: impl Fn() -> base::Result<Census>) -> base::Result<Answer> {
     let server = Server::find(paths).ok_or("k3s has not started there");
     match request {
         Request::Etcd => server?.answering_etcd().map(Answer::Etcd),
@@ -244,9 +249,9 @@ pub fn answer(paths: &Paths, request: &Request, census: impl Fn() -> Result<Cens
 }
 
 /// Fails if the cluster needs this node's copy of etcd, or if that is unknown.
-pub fn check_wipe(paths: &Paths, rejoin: bool) -> Result<(), String> {
+pub fn check_wipe(paths: &Paths, rejoin: bool) -> base::Result<()> {
     let need = etcd_members(paths)?.and_then(|(members, own)| Need::of(&members, own, rejoin));
-    need.map_or(Ok(()), |need| Err(need.to_string()))
+    need.map_or(Ok(()), |need| Err(base::Error::new(need)))
 }
 
 /// Whether this node is known to be the only member of etcd.
@@ -258,12 +263,12 @@ pub fn has_only_etcd(paths: &Paths) -> bool {
 }
 
 /// The members of etcd, and this node's address; `None` if its etcd is of no use to the cluster.
-fn etcd_members(paths: &Paths) -> Result<Option<(Vec<EtcdMember>, Ipv4Addr)>, String> {
+fn etcd_members(paths: &Paths) -> base::Result<Option<(Vec<EtcdMember>, Ipv4Addr)>> {
     let report = Document::read(paths).ok().flatten();
     if !has_etcd(paths) || has_tombstone(paths) || report.as_ref().is_some_and(|it| it.expelled_by.is_some()) {
         return Ok(None);
     }
-    let own = Node::load(paths).map_err(|failure| failure.text)?.address;
+    let own = Node::load(paths)?.address;
     let asked = Server::find(paths).and_then(|server| server.answering_etcd().ok());
     let presumed = || {
         let report = report.filter(|report| report.news.stale(clock::since_boot()).is_none())?;
@@ -295,7 +300,8 @@ pub(crate) fn check_rejoin(paths: &Paths, plan: &Plan, start: &Start) -> Result<
         };
         let mut request = Record::read_request();
         request.arguments.push(format!("--server=https://{server}:{API_PORT}"));
-        kubectl.read(&request, deadline()).and_then(|list| Record::parse(&list, 0)).map_err(|cause| {
+        let answer = kubectl.read(&request, deadline()).map_err(base::Error::from);
+        answer.and_then(|list| Record::parse(&list, 0)).map_err(|cause| {
             Failure::internal(format!(
                 "unable to ask {server} why this server has left etcd: {cause}; trying again; to join without asking, \
                  move {DATABASE_DIR} away"

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use log::warn;
 use serde::{Deserialize, Serialize};
@@ -40,10 +39,6 @@ struct Restart {
 const RESTART: JsonFile<Restart> =
     JsonFile::volatile(|paths| paths.resolve(Path::new("/run/cluster-os/k3s-restart.json")));
 
-fn now() -> Duration {
-    Duration::from_secs(clock::since_boot())
-}
-
 /// `is_ready` is called only if the unit is up.
 fn state(is_ready: impl FnOnce() -> bool) -> State {
     let units = supervisor::units();
@@ -51,7 +46,7 @@ fn state(is_ready: impl FnOnce() -> bool) -> State {
     match (unit.state, unit.pid) {
         (UnitState::Off | UnitState::Skipped, _) => State::Off,
         (UnitState::Up, Some(pid)) => State::Up { pid, is_ready: is_ready() },
-        _ if findings::unit::finding(unit, clock::clocks().unix_ms).is_some() => State::Failing,
+        _ if findings::unit::finding(unit, clock::clocks().unix()).is_some() => State::Failing,
         _ => State::Starting,
     }
 }
@@ -68,10 +63,10 @@ fn store(paths: &Paths, restart: Option<&Restart>) {
 }
 
 /// Restarts k3s if it runs, and returns whether a trial has begun. The caller has the lease for `reason`.
-pub(crate) fn begin(paths: &Paths, config: &Config, reason: Reason, checks: RunChecks) -> Result<bool, String> {
+pub(crate) fn begin(paths: &Paths, config: &Config, reason: Reason, checks: RunChecks) -> base::Result<bool> {
     let awaited = checks(paths, None).passed();
-    let trial = Trial::begin(observe(paths, config), now());
-    supervisor::try_restart("k3s").map_err(|cause| cause.to_string())?;
+    let trial = Trial::begin(observe(paths, config), clock::uptime());
+    supervisor::try_restart("k3s").map_err(base::Error::new)?;
 
     if let Some(trial) = trial {
         store(paths, Some(&Restart { reason, trial, awaited, fault: None }));
@@ -85,7 +80,7 @@ pub(crate) fn advance(paths: &Paths, config: &Config, checks: RunChecks) -> Opti
     let before = RESTART.intact(paths)?;
     let mut awaited = before.awaited.clone();
     let mut fault = None;
-    let trial = before.trial.after(observe(paths, config), now(), || {
+    let trial = before.trial.after(observe(paths, config), clock::uptime(), || {
         let results = checks(paths, Some(&before.awaited));
         awaited = results.regressions(&before.awaited).map(|(check, _)| check.clone()).collect();
         fault = results.regressions(&before.awaited).next().map(|(_, finding)| finding.text.clone());

@@ -113,7 +113,7 @@ pub(crate) fn begin(paths: &Paths, change: &Transition) -> Result<(), Failure> {
         match etcd::save_stopped(paths, &file) {
             Ok(true) => info!("saved a snapshot of etcd as {}", file.display()),
             Ok(false) => warn!("there is no database of etcd, so no snapshot precedes the new k3s"),
-            Err(cause) => failed(&file, cause)?,
+            Err(cause) => failed(&file, cause.to_string())?,
         }
     }
 

@@ -104,7 +104,7 @@ impl World {
 
     pub fn start_agent(&mut self, at: usize) {
         let machine = &mut self.machines[at];
-        machine.disk.boots.start(&machine.system().boot(self.now), self.now, "");
+        machine.disk.boots.start(&machine.system().boot(self.now), base::UnixTime::from_secs(self.now), "");
         self.audit.machines[at].agent_started(machine.system().booted);
 
         let alerts = machine.system().active.alerts;

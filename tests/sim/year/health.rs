@@ -43,12 +43,14 @@ impl World {
 
         let mut all = Vec::from_iter(self.file_systems(at).iter().flat_map(FileSystem::findings));
         all.extend(disk.smart.findings());
-        all.extend(disk.boots.findings(&system.boot(now), now, |secs| stamp(secs * 1000).to_string()));
+        all.extend(
+            disk.boots.findings(&system.boot(now), base::UnixTime::from_secs(now), |at| stamp(at.millis()).to_string()),
+        );
         all.extend(system.config_view.findings());
         all.extend(image_findings::findings(&system.version, Some(&system.status), 0, now));
         all.extend(channel.flat_map(|settings| disk.scheduler.findings(now, settings, &disk.ledger)));
-        all.extend(self.units(at).iter().filter_map(|it| unit::finding(it, now * 1000)));
-        all.extend(disk.certificates.findings(now, disk.renewal.is_some()));
+        all.extend(self.units(at).iter().filter_map(|it| unit::finding(it, base::UnixTime::from_secs(now))));
+        all.extend(disk.certificates.findings(base::UnixTime::from_secs(now), disk.renewal.is_some()));
         all.extend(self.connection(at).findings());
         all.extend(self.role(at).and_then(|_| self.condition(at).finding()));
         all.extend(system.binary.problem.clone());
@@ -61,7 +63,7 @@ impl World {
     /// Runs all checks of a trial, or `only` these.
     pub fn run_checks(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Results {
         let units = self.units(at);
-        let findings = units.iter().filter_map(|it| unit::finding(it, self.now * 1000)).collect();
+        let findings = units.iter().filter_map(|it| unit::finding(it, base::UnixTime::from_secs(self.now))).collect();
         let mut results = Results::of_units(&units, &findings);
 
         let probes = [
@@ -87,7 +89,8 @@ impl World {
     pub fn examine(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Examination {
         Examination {
             results: self.run_checks(at, only),
-            k3s_failure: unit::finding(&self.k3s_unit(at), self.now * 1000).map(|finding| finding.text),
+            k3s_failure: unit::finding(&self.k3s_unit(at), base::UnixTime::from_secs(self.now))
+                .map(|finding| finding.text),
             switch: self.machines[at].system().binary.switch.clone(),
         }
     }

@@ -2,12 +2,13 @@
 
 use std::net::Ipv4Addr;
 
-use clusteros_init::cluster::k3s::Role;
+use base::{Time, UnixTime};
 use clusteros_init::cluster::k3s::condition::Condition;
 use clusteros_init::cluster::k3s::removal::quorum::{self, EtcdMember};
 use clusteros_init::cluster::k3s::renewal::certificates::{Certificate, Certificates, Validity};
 use clusteros_init::cluster::k3s::renewal::lock::{Cluster, Lock};
 use clusteros_init::cluster::k3s::renewal::{Facts, Step, Surroundings};
+use clusteros_init::cluster::k3s::{Role, api};
 use clusteros_init::rng::Rng;
 use clusteros_init::upkeep::lease::{Reason, Urgency};
 use clusteros_init::upkeep::upgrade::pod_evidence::{Observation, Pods};
@@ -33,21 +34,22 @@ impl Surroundings for Reach<'_> {
         true
     }
 
-    fn cluster(&mut self) -> Result<Cluster, String> {
+    fn cluster(&mut self) -> base::Result<Cluster> {
         let down = self.world.servers().filter(|server| !self.world.serves(*server, self.at));
         let servers_down = down.map(|server| NAMES[server].to_owned()).collect();
         let cluster = Cluster { lock: self.world.renewal_lock.clone(), servers_down };
         self.world.is_ready(self.at).then_some(cluster).ok_or_else(|| "no answer".to_owned())
     }
 
-    fn take_lease(&mut self, is_overdue: bool) -> Result<(), String> {
+    fn take_lease(&mut self, is_overdue: bool) -> base::Result<()> {
         let urgency = if is_overdue { Urgency::Overdue } else { Urgency::Owner };
-        self.world.take_lease(self.at, Reason::Certificates, urgency).map_err(|obstacle| obstacle.to_string())
+        self.world.take_lease(self.at, Reason::Certificates, urgency).map_err(base::Error::new)
     }
 }
 
 fn valid_until(not_after: u64) -> Certificates {
-    let validity = Validity { not_before: not_after - 365 * DAY, not_after };
+    let validity =
+        Validity { not_before: UnixTime::from_secs(not_after - 365 * DAY), not_after: UnixTime::from_secs(not_after) };
     Certificates { leaves: vec![Certificate { file: "agent/client-kubelet.crt", validity }], authorities: Vec::new() }
 }
 
@@ -81,7 +83,7 @@ impl World {
     }
 
     pub fn certificate_expiry(&self, at: usize) -> u64 {
-        self.machines[at].disk.certificates.leaves[0].validity.not_after
+        self.machines[at].disk.certificates.leaves[0].validity.not_after.secs()
     }
 
     pub fn is_k3s_up(&self, at: usize) -> bool {
@@ -107,8 +109,8 @@ impl World {
         }
 
         let lacks_server = !self.calendar.servers.iter().any(|server| self.sees(at, *server));
-        let error = "The connection to the server was refused".to_owned();
-        Condition { lacks_api: self.lacks_api(at), ..Condition::unanswered(NAMES[at], error, lacks_server) }
+        let error = api::Error::from_kubectl("The connection to the server was refused");
+        Condition { lacks_api: self.lacks_api(at), ..Condition::unanswered(NAMES[at], &error, lacks_server) }
     }
 
     /// Whether it is a running agent that is not Ready, and each server that it sees refuses a connection.
@@ -183,7 +185,14 @@ impl World {
         let (disk, _, agent) = self.machines[at].parts();
         let certificates = &disk.certificates.clone();
         let mut renewal = std::mem::take(&mut agent.renewal);
-        let facts = Facts { name: NAMES[at], role, certificates, attempt: disk.renewal, now, since_boot };
+        let facts = Facts {
+            name: NAMES[at],
+            role,
+            certificates,
+            attempt: disk.renewal,
+            now: UnixTime::from_secs(now),
+            since_boot: Time::from_secs(since_boot),
+        };
         let step = renewal.step(&facts, &mut Reach { world: self, at });
 
         let (disk, _, agent) = self.machines[at].parts();

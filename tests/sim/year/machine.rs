@@ -133,7 +133,7 @@ pub struct Rollout {
 
 impl System {
     pub fn boot(&self, now: u64) -> Boot {
-        Boot { id: self.booted.to_string(), age_secs: now - self.booted }
+        Boot { id: self.booted.to_string(), age: std::time::Duration::from_secs(now - self.booted) }
     }
 }
 

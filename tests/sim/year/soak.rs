@@ -38,7 +38,7 @@ impl World {
 
         let now = self.now;
         let (disk, system) = self.machines[at].running();
-        let crashes = disk.boots.findings(&system.boot(now), now, |_| String::new());
+        let crashes = disk.boots.findings(&system.boot(now), base::UnixTime::from_secs(now), |_| String::new());
         let crashes = crashes.into_iter().map(|crash| crash.key).collect();
         let look = Look { now, elapsed: Duration::from_secs(PAUSE_SECS), results, crashes, has_panicked: false };
 

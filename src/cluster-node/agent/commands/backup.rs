@@ -40,7 +40,7 @@ pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: b
         }
         Action::Scheduled if unfinished(paths).is_none() && config.backup() == Ok(None) => Ok(()),
         Action::Scheduled if unfinished(paths).is_some() => {
-            let remove = |id: &NodeId| remove::predecessor(paths, id);
+            let remove = |id: &NodeId| remove::predecessor(paths, id).map_err(Into::into);
             let advanced = Lock::take(paths).and_then(|lock| node_restore::advance(paths, &config, &lock, remove));
             advanced.map_err(|cause| failure("restore this node", &cause))
         }

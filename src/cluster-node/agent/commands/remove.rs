@@ -14,6 +14,7 @@ use crate::gossip_client::members;
 use crate::membership::control;
 use crate::removal::census;
 use crate::removal::client::Servers;
+use base::bail;
 use base::text::printable;
 use cluster::membership::{Command, Progress, Reach, Refused, Review, Standing};
 use k3s_policy::removal::Refusal;
@@ -61,18 +62,18 @@ enum State {
 /// Performs the command, and prints its result.
 pub(super) fn remove(paths: &Paths, args: &RemoveArgs) -> Result<(), Failure> {
     let verb = if args.cancel { "cancel the removal of" } else { "remove" };
-    let failed = |cause| Failure { code: 1, text: printable(&format!("unable to {verb} {}: {cause}", args.name)) };
+    let failed = |cause| Failure::failed(printable(&format!("unable to {verb} {}: {cause}", args.name)));
     let done = run(paths, args, true).map_err(failed)?;
     if args.json { print_json(&done) } else { print_text(&done.text()) }
 }
 
 /// Removes the node whose successor this one is. Its volumes are not lost, because they are restored here.
-pub(super) fn predecessor(paths: &Paths, id: &NodeId) -> Result<(), String> {
+pub(super) fn predecessor(paths: &Paths, id: &NodeId) -> base::Result<()> {
     let args = RemoveArgs { name: id.to_string(), dry_run: false, cancel: false, force: false, yes: true, json: false };
     run(paths, &args, false).map(drop)
 }
 
-fn run(paths: &Paths, args: &RemoveArgs, loses_volumes: bool) -> Result<RemoveResult, String> {
+fn run(paths: &Paths, args: &RemoveArgs, loses_volumes: bool) -> base::Result<RemoveResult> {
     let before = key_change::record(paths, &Command::Progress)?.1;
     let census = census::with(paths, &before)?;
     let hosts = census.resolve(&args.name).map_err(unchanged)?;
@@ -83,7 +84,7 @@ fn run(paths: &Paths, args: &RemoveArgs, loses_volumes: bool) -> Result<RemoveRe
         RemoveArgs { dry_run: true, .. } => (State::Removable, Request::Check(ids.clone())),
         _ => (State::Removed, Request::Remove(ids.clone())),
     };
-    let config = config_file::load(paths).map_err(|failure| failure.text)?;
+    let config = config_file::load(paths)?;
     let is_own = ids.contains(&census.own);
     let mut lost_volumes = Vec::new();
     let servers = find_servers(paths)?;
@@ -144,7 +145,7 @@ fn away(progress: &Progress, leaving: &[NodeId]) -> Vec<String> {
 }
 
 /// Names the volumes before the removal is recorded. Fails if the owner is asked, and does not agree.
-fn confirm_loss(volumes: &[LocalVolume], name: &str, args: &RemoveArgs) -> Result<(), String> {
+fn confirm_loss(volumes: &[LocalVolume], name: &str, args: &RemoveArgs) -> base::Result<()> {
     volumes.iter().for_each(|volume| warn!("this local volume will be lost: {}", describe(volume)));
     let asks = !volumes.is_empty() && !args.yes && !args.json;
     if asks && confirm(&format!("Remove {}, and lose that data?", printable(name))) == Some(false) {
@@ -153,16 +154,16 @@ fn confirm_loss(volumes: &[LocalVolume], name: &str, args: &RemoveArgs) -> Resul
     Ok(())
 }
 
-fn unchanged(cause: impl std::fmt::Display) -> String {
-    format!("{cause} (nothing was changed)")
+fn unchanged(cause: impl std::fmt::Display) -> base::Error {
+    format!("{cause} (nothing was changed)").into()
 }
 
-fn find_servers(paths: &Paths) -> Result<Servers<'_>, String> {
+fn find_servers(paths: &Paths) -> base::Result<Servers<'_>> {
     Servers::find(paths, &members(paths).unwrap_or_default())
 }
 
 /// Has a server accept `request`, and returns the volumes that are lost.
-fn submit(servers: &Servers<'_>, request: &Request, leaving: &[NodeId]) -> Result<Vec<LocalVolume>, String> {
+fn submit(servers: &Servers<'_>, request: &Request, leaving: &[NodeId]) -> base::Result<Vec<LocalVolume>> {
     let mut living = servers.all.iter().filter(|server| server.is_alive).peekable();
     if living.peek().is_some() && living.all(|server| leaving.contains(&server.id)) {
         return Err(unchanged(Refusal::Leaving));
@@ -170,16 +171,17 @@ fn submit(servers: &Servers<'_>, request: &Request, leaving: &[NodeId]) -> Resul
     match servers.ask(request, leaving) {
         Ok(Answer::Accepted(volumes)) => Ok(volumes),
         Ok(Answer::Refused(refusal)) => Err(unchanged(refusal)),
-        Ok(_) => Err("the server's answer does not fit the request; upgrade all nodes to one version".to_owned()),
+        Ok(_) => Err("the server's answer does not fit the request; upgrade all nodes to one version".into()),
         Err(cause) => Err(format!(
             "no server of k3s can do it ({cause}); start the servers, and run this again; if they are gone for good, \
              follow \"Most servers are gone\" or \"The only server is gone\" in recovery.md"
-        )),
+        )
+        .into()),
     }
 }
 
 /// Waits until `ids` have left, and logs each new state. `is_own`: whether this node is among them.
-fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> Result<(), String> {
+fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
     let started = Instant::now();
     let mut logged = BTreeSet::new();
     let mut log = |text: &str| {
@@ -202,7 +204,7 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> Result<(), String> {
             Ok(Answer::Progress(all)) => {
                 all.iter().filter_map(|one| one.removal.as_ref()?.drain.as_deref()).for_each(&mut log);
                 if all.iter().any(|one| !one.is_gone && matches!(stage(one), None | Some(Stage::Cancelled))) {
-                    return Err("the removal was cancelled".to_owned());
+                    bail!("the removal was cancelled");
                 }
                 if all.iter().all(|one| matches!(stage(one), None | Some(Stage::Done))) {
                     return Ok(());
@@ -214,7 +216,7 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> Result<(), String> {
         };
         if started.elapsed() >= REMOVAL_TIMEOUT {
             let wait = wait.as_deref().unwrap_or("a server; see 'initctl logs node-agent' on the servers");
-            return Err(format!("it is recorded, and goes on by itself, but waits for {wait}"));
+            bail!("it is recorded, and goes on by itself, but waits for {wait}");
         }
         wait.iter().for_each(|wait| log(&format!("waiting for {wait}")));
     }

@@ -1,6 +1,7 @@
 //! Collects what this node knows of the members.
 
 use crate::membership::control;
+use base::Context;
 use cluster::Status;
 use cluster::membership::{Command, NodeProgress, Progress, Reach, Refused, Standing};
 use k3s_policy::removal::census::{Census, Host, Presence};
@@ -9,21 +10,21 @@ use node::health::current;
 use node::{Node, Paths};
 
 /// Asks the running agent. Fails if this node is not a member.
-pub(super) fn read(paths: &Paths) -> Result<Census, String> {
-    let reply = control::ask(paths, &Command::Progress).map_err(|error| format!("node-agent does not answer: {error}"));
-    with(paths, &reply?.progress)
+pub(super) fn read(paths: &Paths) -> base::Result<Census> {
+    let reply = control::ask(paths, &Command::Progress).context("node-agent does not answer")?;
+    with(paths, &reply.progress)
 }
 
 /// Like [`read`], with an answer of the agent.
-pub(crate) fn with(paths: &Paths, progress: &Progress) -> Result<Census, String> {
+pub(crate) fn with(paths: &Paths, progress: &Progress) -> base::Result<Census> {
     if progress.status.standing != Standing::Member {
-        return Err(Refused::Outsider(progress.status.standing.clone()).to_string());
+        return Err(base::Error::new(Refused::Outsider(progress.status.standing.clone())));
     }
     if progress.status.damaged {
-        return Err(Refused::Damaged.to_string());
+        return Err(base::Error::new(Refused::Damaged));
     }
-    let node = Node::load(paths).map_err(|failure| failure.text)?;
-    let peers = current::read(paths).map_err(|failure| failure.text)?.peers;
+    let node = Node::load(paths)?;
+    let peers = current::read(paths)?.peers;
     let own = node.identity.node_id();
     let member = |NodeProgress { node_id, name, .. }: &NodeProgress| {
         let mut living = peers.iter().filter(|peer| peer.verified && peer.status == Status::Alive.word());

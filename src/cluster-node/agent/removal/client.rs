@@ -47,10 +47,10 @@ impl Server {
         })
     }
 
-    fn ask(&self, own: &Node, request: &Request) -> Result<Answer, String> {
+    fn ask(&self, own: &Node, request: &Request) -> base::Result<Answer> {
         let identity = &own.identity;
         let mut nonce = [0; 32];
-        let runtime = random(&mut nonce).and_then(|()| runtime()).map_err(|failure| failure.text)?;
+        let runtime = random(&mut nonce).and_then(|()| runtime())?;
         let question = Question::new(REQUEST, identity, self.key, nonce, request).ok_or("its key is not valid")?;
         let exchange =
             |socket: &SocketAddr| runtime.block_on(question.ask::<Outcome>(*socket, RESPONSE)).ok().flatten();
@@ -59,19 +59,19 @@ impl Server {
         while started.elapsed() < ANSWER_TIMEOUT {
             let outcome = self.sockets.iter().find_map(exchange);
             match outcome.ok_or("its node-agent does not answer, or is of an older version")? {
-                Some(result) => return result,
+                Some(result) => return Ok(result?),
                 None => sleep(POLL_INTERVAL),
             }
         }
-        Err("it was not done in time".to_owned())
+        Err("it was not done in time".into())
     }
 }
 
 /// Asks the member `id`, which need not be a server of k3s.
-pub(super) fn ask_peer(paths: &Paths, id: &NodeId, request: &Request) -> Result<Answer, String> {
-    let node = Node::load(paths).map_err(|failure| failure.text)?;
+pub(super) fn ask_peer(paths: &Paths, id: &NodeId, request: &Request) -> base::Result<Answer> {
+    let node = Node::load(paths)?;
     let members = gossip_client::members(paths).unwrap_or_default();
-    let peers = current::read(paths).map_err(|failure| failure.text)?.peers;
+    let peers = current::read(paths)?.peers;
     let peer = peers.into_iter().filter_map(|peer| Server::of(peer, &members, &node)).find(|peer| peer.id == *id);
     peer.ok_or("it is not a peer")?.ask(&node, request)
 }
@@ -85,8 +85,8 @@ pub(crate) struct Servers<'a> {
 
 impl<'a> Servers<'a> {
     /// Finds the servers. The `members` of gossip have their ports.
-    pub(crate) fn find(paths: &'a Paths, members: &[Member]) -> Result<Servers<'a>, String> {
-        let node = Node::load(paths).map_err(|failure| failure.text)?;
+    pub(crate) fn find(paths: &'a Paths, members: &[Member]) -> base::Result<Servers<'a>> {
+        let node = Node::load(paths)?;
         let own = k3s::removal::Server::find(paths).map(|_| Server {
             name: node.name.clone(),
             id: node.identity.node_id().clone(),
@@ -95,7 +95,7 @@ impl<'a> Servers<'a> {
             key: node.identity.wireguard_key(),
             sockets: Vec::new(),
         });
-        let peers = current::read(paths).map_err(|failure| failure.text)?.peers;
+        let peers = current::read(paths)?.peers;
         let others = peers.into_iter().filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
         let mut all: Vec<Server> = others.filter_map(|peer| Server::of(peer, members, &node)).collect();
         if let Some(own) = own {
@@ -112,20 +112,21 @@ impl<'a> Servers<'a> {
     }
 
     /// Asks the living servers in turn, except those that are `leaving`. The error has the cause for each server.
-    pub(crate) fn ask(&self, request: &Request, leaving: &[NodeId]) -> Result<Answer, String> {
+    pub(crate) fn ask(&self, request: &Request, leaving: &[NodeId]) -> base::Result<Answer> {
         let mut causes = Vec::new();
         let mut refusal = None;
         for server in self.all.iter().filter(|server| server.is_alive && !leaving.contains(&server.id)) {
-            match if self.is_own(server) {
+            let answer = if self.is_own(server) {
                 responder::answer(self.paths, request)
             } else {
                 server.ask(&self.node, request)
-            } {
+            };
+            match answer {
                 Ok(answer @ Answer::Refused(Refusal::Leaving | Refusal::Unknown)) => refusal = Some(answer),
                 Ok(answer) => return Ok(answer),
                 Err(cause) => causes.push(printable(&format!("{}: {cause}", server.name))),
             }
         }
-        if causes.is_empty() { refusal.ok_or_else(|| "none is up".to_owned()) } else { Err(causes.join("; ")) }
+        if causes.is_empty() { refusal.ok_or_else(|| "none is up".into()) } else { Err(causes.join("; ").into()) }
     }
 }

@@ -91,7 +91,7 @@ impl Remover {
                 None => Ok(if is_open { Pace::Waiting } else { Pace::Idle }),
             }
         });
-        let cause = result.as_ref().err().map(|cause| printable(cause));
+        let cause = result.as_ref().err().map(|cause| printable(&cause.to_string()));
         if let Some(cause) = cause.as_ref().filter(|_| cause != self.logged) {
             warn!("unable to take the next step for the nodes that leave: {cause}; trying again");
         }
@@ -103,15 +103,15 @@ impl Remover {
 /// The drain follows also after a failure: a node whose agent does not answer holds no address.
 fn hand_over(paths: &Paths, id: &NodeId) {
     if let Err(cause) = client::ask_peer(paths, id, &Request::HandOver) {
-        debug!("unable to ask {id} to pass the virtual IP on: {}", printable(&cause));
+        debug!("unable to ask {id} to pass the virtual IP on: {}", printable(&cause.to_string()));
     }
 }
 
 /// The owner's command has checked that most members are present, and the Node is deleted by now.
-fn expel(paths: &Paths, id: &NodeId) -> Result<(), String> {
+fn expel(paths: &Paths, id: &NodeId) -> base::Result<()> {
     let command = Command::Remove { node: id.clone(), force: true, dry_run: false };
-    let reply = control::ask(paths, &command).map_err(|error| error.to_string())?;
-    reply.outcome.map(drop).map_err(|refused| refused.to_string())
+    let reply = control::ask(paths, &command).map_err(base::Error::new)?;
+    reply.outcome.map(drop).map_err(base::Error::new)
 }
 
 /// The line of `node-agent status` for an open removal.

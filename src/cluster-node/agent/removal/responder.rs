@@ -2,25 +2,27 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
 use super::census;
 use super::{Outcome, REQUEST, RESPONSE};
 use crate::envelope::{self, Envelope, Nonce};
+use base::UnixTime;
 use k3s_policy::removal::messages::{Answer, Request};
 use mesh::Identity;
 use node::report::Document;
 use node::{Paths, clock};
 
 /// A request is valid for this long, and is remembered for as long. So a replayed one is not performed again.
-const MAX_AGE_SECS: u64 = 300;
+const MAX_AGE: Duration = Duration::from_secs(300);
 /// The limits of the requests that are remembered, and of those that run kubectl at once.
 const MAX_JOBS: usize = 4096;
 const MAX_RUNNING_JOBS: usize = 8;
 
 /// Performs a request on this node.
-pub(super) fn answer(paths: &Paths, request: &Request) -> Result<Answer, String> {
+pub(super) fn answer(paths: &Paths, request: &Request) -> base::Result<Answer> {
     let answer = k3s::removal::answer(paths, request, || census::read(paths));
     // A command that asks for the progress may have lost the server that did the work.
     if !matches!(request, Request::Check(_) | Request::Etcd | Request::HandOver) {
@@ -31,7 +33,7 @@ pub(super) fn answer(paths: &Paths, request: &Request) -> Result<Answer, String>
 }
 
 struct Job {
-    at: u64,
+    at: UnixTime,
     result: Arc<OnceLock<Result<Answer, String>>>,
 }
 
@@ -58,11 +60,12 @@ impl Responder {
     }
 
     fn outcome(&mut self, Envelope { nonce, at, body }: Envelope<Request>) -> Outcome {
-        let now = clock::now();
-        if now.abs_diff(at) > MAX_AGE_SECS {
-            return Some(Err(format!("its clock differs from this node's by {} s", now.abs_diff(at))));
+        let now = clock::unix_time();
+        let at = UnixTime::from_secs(at);
+        if now.abs_diff(at) > MAX_AGE {
+            return Some(Err(format!("its clock differs from this node's by {} s", now.abs_diff(at).as_secs())));
         }
-        self.jobs.retain(|_, job| now.abs_diff(job.at) <= MAX_AGE_SECS);
+        self.jobs.retain(|_, job| now.abs_diff(job.at) <= MAX_AGE);
         if let Some(job) = self.jobs.get(&nonce) {
             return job.result.get().cloned();
         }
@@ -71,7 +74,7 @@ impl Responder {
             let paths = self.paths.clone();
             let result = Arc::new(OnceLock::new());
             self.jobs.insert(nonce, Job { at, result: Arc::clone(&result) });
-            spawn_blocking(move || drop(result.set(answer(&paths, &body))));
+            spawn_blocking(move || drop(result.set(answer(&paths, &body).map_err(String::from))));
         }
         None
     }

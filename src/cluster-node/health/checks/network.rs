@@ -27,12 +27,8 @@ pub(super) fn address() -> Result<(), Finding> {
     if addresses().iter().any(|(name, address)| name != "lo" && !is_local(address)) {
         return Ok(());
     }
-    Err(Finding::error(
-        Kind::Network,
-        "it-has-no-address",
-        "it has no address",
-        "check the cable, the DHCP server and the card's driver",
-    ))
+    let remedy = "check the cable, the DHCP server and the card's driver";
+    Err(Finding::error(Kind::Network, "it-has-no-address", "it has no address", remedy))
 }
 
 /// A node without peers fails too: after a boot without a network it may know of none.
@@ -42,15 +38,12 @@ pub(super) fn peer(paths: &Paths) -> Result<(), Finding> {
         let living = document.peers.iter().filter(|peer| peer.status == Status::Alive.word());
         any_answers(Some(document.own.address), living.filter_map(|peer| peer.address))
     });
-    let silence = || {
-        Finding::error(
-            Kind::Tunnel,
-            "no-peer-answers-through-the-mesh",
-            "no peer answers through the mesh",
-            "see 'node-agent status'",
-        )
-    };
-    answers.then_some(()).ok_or_else(silence)
+    if answers {
+        return Ok(());
+    }
+
+    let text = "no peer answers through the mesh";
+    Err(Finding::error(Kind::Tunnel, "no-peer-answers-through-the-mesh", text, "see 'node-agent status'"))
 }
 
 /// It does not apply to a node without a ready pod in the pod network.
@@ -79,12 +72,8 @@ pub(super) fn channel(paths: &Paths, config: &Config) -> Option<Result<(), Findi
     drop(thread::Builder::new().spawn(move || sender.send(read_index(&paths, &url))));
     let read = receiver.recv_timeout(CHANNEL_TIMEOUT).unwrap_or_else(|_| Err("no answer; check its server".to_owned()));
     Some(read.map_err(|cause| {
-        Finding::from_message(
-            Severity::Warning,
-            Kind::Upgrade,
-            "unable-to-read-the-channel",
-            format!("unable to read the channel: {cause}"),
-        )
+        let message = format!("unable to read the channel: {cause}");
+        Finding::from_message(Severity::Warning, Kind::Upgrade, "unable-to-read-the-channel", message)
     }))
 }
 

@@ -13,6 +13,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::api;
 use crate::stop_budget::MAX_GRACE_PERIOD;
 use objects::{Claim, Node, Pod, Volume};
 use outcome::{Fate, Obstacle, Outcome};
@@ -118,17 +119,17 @@ pub enum Action {
     Finish(Outcome),
 }
 
-/// The result of an [`Action`]. An error is a cause for people to read.
+/// The result of an [`Action`].
 #[derive(Debug)]
 pub enum Event {
     /// Of [`Action::Observe`].
-    Observed(Result<View, String>),
+    Observed(Result<View, api::Error>),
     /// Of [`Action::Cordon`].
-    Cordoned(Result<(), String>),
+    Cordoned(Result<(), api::Error>),
     /// Of [`Action::ReadVolumes`]. A claim that is not bound has the default volume.
-    VolumesRead(Vec<(Claim, Result<Volume, String>)>),
+    VolumesRead(Vec<(Claim, Result<Volume, api::Error>)>),
     /// Of [`Action::Remove`].
-    Removed(Vec<(Removal, Result<(), String>)>),
+    Removed(Vec<(Removal, Result<(), api::Error>)>),
 }
 
 /// What the drain wants for a pod that still runs on the node.
@@ -181,7 +182,7 @@ pub struct Drain {
     initial: Option<BTreeSet<String>>,
     /// By uid.
     tracked: BTreeMap<String, Tracked>,
-    volumes: BTreeMap<Claim, Result<Volume, String>>,
+    volumes: BTreeMap<Claim, Result<Volume, api::Error>>,
     /// The errors since the last view of the cordoned node, and the time of that view.
     failures: Vec<String>,
     last_success: Option<Duration>,
@@ -219,7 +220,7 @@ impl Drain {
     /// Handles the result of the last action, and returns the next one.
     pub fn handle(&mut self, now: Duration, event: Event) -> Action {
         match event {
-            Event::Observed(Err(cause)) | Event::Cordoned(Err(cause)) => self.failed(now, cause),
+            Event::Observed(Err(cause)) | Event::Cordoned(Err(cause)) => self.failed(now, cause.to_string()),
             Event::Observed(Ok(view)) => self.observed(now, view),
             // Of two nodes that stop at once, at least one sees the other's cordon in this second view.
             Event::Cordoned(Ok(())) => self.observe(now, Duration::ZERO),
@@ -233,7 +234,7 @@ impl Drain {
                     tracked.is_removed = result.is_ok() && removal.method != Method::DryRun;
                     // The deadline cuts the last request short, and its error would hide a budget's refusal.
                     let earlier = tracked.refusal.take().filter(|_| now >= self.deadline);
-                    tracked.refusal = result.err().map(|cause| earlier.unwrap_or(cause));
+                    tracked.refusal = result.err().map(|cause| earlier.unwrap_or_else(|| cause.to_string()));
                     tracked.asked = Some(removal.method);
                     if tracked.is_removed {
                         self.terminating_since.entry(removal.uid).or_insert(now);
@@ -442,7 +443,7 @@ impl Drain {
         for claim in pod.claims() {
             let volume = match self.volumes.get(&claim) {
                 Some(Ok(volume)) => &volume.spec,
-                Some(Err(cause)) => return Err(Verdict::Wait(cause.clone())),
+                Some(Err(cause)) => return Err(Verdict::Wait(cause.to_string())),
                 None => return Err(Verdict::Wait(format!("the claim {} was not read", claim.name))),
             };
             // The scheduler would let the pod start on any node, with an empty directory.

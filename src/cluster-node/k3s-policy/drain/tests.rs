@@ -7,6 +7,7 @@ use serde_json::{Value, from_value, json};
 
 use super::outcome::{Fate, Obstacle, Outcome};
 use super::{Action, Drain, Event, Method, Purpose, Removal, View};
+use crate::api;
 use base::rng::{Rng, SplitMix64};
 
 /// The drained node is number 0.
@@ -158,7 +159,7 @@ impl World {
     }
 
     /// Removes a pod, and lets its controller and the scheduler replace it.
-    fn remove(&mut self, removal: &Removal, purpose: Purpose) -> Result<(), String> {
+    fn remove(&mut self, removal: &Removal, purpose: Purpose) -> Result<(), api::Error> {
         let uid: usize = removal.uid.parse().unwrap();
         let number = self.pods[uid].app;
         let now = self.now;
@@ -166,7 +167,7 @@ impl World {
         assert!(self.pods[uid].node == Some(0) && self.pods[uid].gone_at.is_none(), "{removal:?} in {self:?}");
         assert_eq!(self.nodes[0], State::Cordoned);
         if removal.method != Method::Delete && app.min_available > 0 && self.serving(number) <= app.min_available {
-            return Err(BUDGET_REFUSAL.to_owned());
+            return Err(api::Error::Status(api::Status::Other, BUDGET_REFUSAL.to_owned()));
         }
         if removal.method == Method::DryRun {
             return Ok(());
@@ -188,14 +189,18 @@ impl World {
         Ok(())
     }
 
-    fn write(&mut self, write: impl FnOnce(&mut World) -> Result<(), String>) -> Result<(), String> {
+    fn write(&mut self, write: impl FnOnce(&mut World) -> Result<(), api::Error>) -> Result<(), api::Error> {
         let is_performed = !self.outage.contains(&self.now) || self.now == self.outage.start;
         let result = if is_performed { write(self) } else { Ok(()) };
         self.answer(()).and(result)
     }
 
-    fn answer<T>(&self, value: T) -> Result<T, String> {
-        if self.outage.contains(&self.now) { Err("connection refused".to_owned()) } else { Ok(value) }
+    fn answer<T>(&self, value: T) -> Result<T, api::Error> {
+        if self.outage.contains(&self.now) {
+            Err(api::Error::NoConnection("connection refused".to_owned()))
+        } else {
+            Ok(value)
+        }
     }
 
     /// Runs a drain. Returns `None` if it is interrupted after `steps` actions.

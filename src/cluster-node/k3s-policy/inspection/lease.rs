@@ -5,31 +5,31 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::api::{self, Status};
 use crate::drain::objects::Lease;
 use crate::drain::requests::{self, Request};
+use base::Time;
 use findings::{Finding, Kind};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 const NAME: &str = "clusteros-inspection";
-/// etcd's error during its alarm NOSPACE. The API passes it on without a code.
-const NO_SPACE: &str = "database space exceeded";
 
 /// What a server has seen of the Lease. It measures the age by itself, because clocks may differ.
 #[derive(Debug, Default)]
 pub struct Candidate {
     version: String,
-    since: Duration,
+    since: Time,
 }
 
 impl Candidate {
     /// Whether the server with the mesh address `own` writes `lease` now. `alive` has those of the living members.
-    pub fn claims(&mut self, lease: &Lease, own: &str, alive: &BTreeSet<String>, now: Duration) -> bool {
+    pub fn claims(&mut self, lease: &Lease, own: &str, alive: &BTreeSet<String>, now: Time) -> bool {
         if self.version != lease.metadata.resource_version {
             *self = Candidate { version: lease.metadata.resource_version.clone(), since: now };
         }
 
         let holder = &lease.spec.holder_identity;
-        let has_expired = now.saturating_sub(self.since).as_secs() >= lease.spec.lease_duration_seconds;
+        let has_expired = now.since(self.since).as_secs() >= lease.spec.lease_duration_seconds;
         holder == own || !alive.contains(holder) || has_expired
     }
 }
@@ -56,17 +56,18 @@ pub fn write(lease: &Lease, own: &str, stamp: &str, duration: Duration) -> Reque
 }
 
 /// The finding for this error of [`write()`]; `None` if another server was faster.
-pub fn refusal(error: &str) -> Option<Finding> {
-    if ["(Conflict)", "(AlreadyExists)"].iter().any(|reason| error.contains(reason)) {
-        return None;
+pub fn refusal(error: &api::Error) -> Option<Finding> {
+    match error.status() {
+        Some(Status::Conflict | Status::AlreadyExists) => None,
+        Some(Status::NoSpace) => {
+            let text = "etcd takes no writes: its database is full (NOSPACE)";
+            let remedy = "run 'initctl restart k3s --wait' on each server in turn, which defragments it; if it stays \
+                          full, raise quota-backend-bytes in k3s.server.etcd-arg";
+            Some(Finding::warning(Kind::Etcd, "writes", text, remedy))
+        }
+        _ => {
+            let text = format!("Kubernetes takes no writes: {error}");
+            Some(Finding::warning(Kind::Etcd, "writes", text, "see 'initctl logs k3s' on a server"))
+        }
     }
-
-    Some(if error.contains(NO_SPACE) {
-        let remedy = "run 'initctl restart k3s --wait' on each server in turn, which defragments it; if it stays full, \
-                      raise quota-backend-bytes in k3s.server.etcd-arg";
-        Finding::warning(Kind::Etcd, "writes", "etcd takes no writes: its database is full (NOSPACE)", remedy)
-    } else {
-        let text = format!("Kubernetes takes no writes: {error}");
-        Finding::warning(Kind::Etcd, "writes", text, "see 'initctl logs k3s' on a server")
-    })
 }

@@ -4,28 +4,29 @@ use std::time::Duration;
 
 use crate::certificates::parse_api_time;
 use crate::drain::objects::{ContainerStatus, Pod};
+use base::UnixTime;
 
 /// kubelet forgets its backoff after a run of this length. A start may take as long.
-const LONG_RUN_SECS: u64 = 600;
+const LONG_RUN: Duration = Duration::from_secs(600);
 /// A crash loop has ended when the container has run for twice its previous run, plus this time.
-const MARGIN_SECS: u64 = 30;
+const MARGIN: Duration = Duration::from_secs(30);
 
 /// The time of a look.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
-    /// Seconds since 1970.
-    pub now: u64,
+    /// In whole seconds, like the times of the API.
+    pub now: UnixTime,
     /// The value of `alerts.after`.
     pub after: Duration,
 }
 
 impl Moment {
-    fn secs_since(self, time: Option<&str>) -> Option<u64> {
-        Some(self.now.saturating_sub(parse_api_time(time?)?))
+    fn since(self, time: Option<&str>) -> Option<Duration> {
+        Some(self.now.since(parse_api_time(time?)?))
     }
 
-    fn uptime_secs(self, container: &ContainerStatus) -> Option<u64> {
-        self.secs_since(container.state.running.as_ref()?.started_at.as_deref())
+    fn uptime(self, container: &ContainerStatus) -> Option<Duration> {
+        self.since(container.state.running.as_ref()?.started_at.as_deref())
     }
 }
 
@@ -41,12 +42,13 @@ pub(super) fn crash_loop(pod: &Pod, moment: Moment) -> Option<Cause> {
     unfinished.chain(&pod.status.container_statuses).find_map(|container| {
         // A reboot leaves the reason `Unknown`.
         let end = container.last_state.terminated.as_ref().filter(|end| end.reason != "Unknown")?;
-        let run = moment.secs_since(end.started_at.as_deref()).zip(moment.secs_since(end.finished_at.as_deref()));
-        let run = run.map_or(0, |(started, finished)| started.saturating_sub(finished));
+        let run = moment.since(end.started_at.as_deref()).zip(moment.since(end.finished_at.as_deref()));
+        let run = run.map_or(Duration::ZERO, |(started, finished)| started.saturating_sub(finished));
 
         // The limit keeps the wait for the proof from becoming an alert by itself.
-        let proof = (2 * run + MARGIN_SECS).min((moment.after.as_secs() / 2).max(2 * MARGIN_SECS));
-        let is_unproven = run < LONG_RUN_SECS && moment.uptime_secs(container).is_none_or(|uptime| uptime < proof);
+        let limit = Duration::from_secs(moment.after.as_secs() / 2).max(MARGIN.saturating_mul(2));
+        let proof = run.saturating_mul(2).saturating_add(MARGIN).min(limit);
+        let is_unproven = run < LONG_RUN && moment.uptime(container).is_none_or(|uptime| uptime < proof);
         let is_held = container.state.waiting.as_ref().is_some_and(|it| it.reason == "CrashLoopBackOff");
 
         // While a container is down, plain `logs` shows its last run, and the run before that may be deleted.
@@ -61,12 +63,12 @@ pub(super) fn crash_loop(pod: &Pod, moment: Moment) -> Option<Cause> {
 /// Whether a ready pod has finished its start so lately that this may be the first look since.
 pub(super) fn has_just_started(pod: &Pod, moment: Moment) -> bool {
     let ready = pod.status.conditions.iter().find(|condition| condition.kind == "Ready");
-    let ready_for = ready.and_then(|it| moment.secs_since(it.last_transition_time.as_deref()));
-    let mut uptimes = pod.status.container_statuses.iter().filter_map(|it| moment.uptime_secs(it));
+    let ready_for = ready.and_then(|it| moment.since(it.last_transition_time.as_deref()));
+    let mut uptimes = pod.status.container_statuses.iter().filter_map(|it| moment.uptime(it));
 
     // An old pod whose probe fails now and then must not hide a missing one.
-    ready_for.is_some_and(|secs| secs < super::validity(moment.after).as_secs())
-        && uptimes.any(|secs| secs < LONG_RUN_SECS.max(moment.after.as_secs()))
+    ready_for.is_some_and(|time| time.as_secs() < super::validity(moment.after).as_secs())
+        && uptimes.any(|uptime| uptime.as_secs() < LONG_RUN.max(moment.after).as_secs())
 }
 
 /// Why a pod that does not crash is not ready. `is_node_down`: whether its node is dead or not Ready.

@@ -7,9 +7,11 @@ use serde_json::{Value, from_value, json};
 use super::focus::{self, Selection};
 use super::lease::{self, Candidate};
 use super::workloads::{Moment, Workloads};
+use crate::api;
 use crate::drain::objects::Workload;
 use crate::drain::objects::WorkloadKind::{self, CronJob, DaemonSet, StatefulSet};
 use crate::warnings::{Members, Objects};
+use base::{Time, UnixTime};
 use findings::Finding;
 use findings::Severity::{Note, Warning};
 
@@ -51,7 +53,7 @@ fn judge(all: Vec<Workload>, pods: &[Value], jobs: &[Value]) -> Vec<Finding> {
         Members { names: ["up", "dead"].map(String::from).into(), alive: ["up".into()].into(), ..Members::default() };
 
     let workloads = Workloads { all, jobs: from_value(json!(jobs)).unwrap() };
-    workloads.judge(&objects, &members, Moment { now: NOW, after: Duration::from_secs(300) }).0
+    workloads.judge(&objects, &members, Moment { now: UnixTime::from_secs(NOW), after: Duration::from_secs(300) }).0
 }
 
 #[test]
@@ -125,7 +127,8 @@ fn the_lease_passes_on_if_its_holder_is_dead_or_idle() {
     {
         let spec = json!({"holderIdentity": "a", "leaseDurationSeconds": 150});
         let lease = from_value(json!({"metadata": {"resourceVersion": version}, "spec": spec})).unwrap();
-        assert_eq!(candidate.claims(&lease, "b", &[alive.into()].into(), Duration::from_secs(secs)), claims, "{secs}");
+        assert_eq!(candidate.claims(&lease, "b", &[alive.into()].into(), Time::from_secs(secs)), claims, "{secs}");
     }
-    assert_eq!(lease::refusal("Error from server (Conflict): the object has been modified"), None);
+    let conflict = api::Error::from_kubectl("Error from server (Conflict): the object has been modified");
+    assert_eq!(lease::refusal(&conflict), None);
 }

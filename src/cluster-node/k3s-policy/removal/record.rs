@@ -78,7 +78,7 @@ impl Record {
 
     /// Parses the answer to [`Record::read_request`]. `latest` is the highest serial that this server knew before it
     /// sent the request. The signature of an earlier record is not valid any more.
-    pub fn parse(list: &Value, latest: u64) -> Result<Record, String> {
+    pub fn parse(list: &Value, latest: u64) -> base::Result<Record> {
         let Some(map) = list["items"].get(0) else { return Ok(Record::default()) };
         let field = |key: &str| map["data"][key].as_str().unwrap_or_default();
         let record: Record = serde_json::from_str(field(KEY)).map_err(|error| {

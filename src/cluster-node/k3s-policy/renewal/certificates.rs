@@ -4,18 +4,20 @@
 //! A server renews its own at a start in their last 120 days, or 90 before May 2025 (`pkg/daemons/control/deps` of
 //! k3s). Every node gets those of its agent from a server at each start. Nothing renews a CA.
 
+use std::time::Duration;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::role::Role;
+use base::UnixTime;
 use findings::{Finding, Kind, Severity};
 
-/// The seconds of a day.
-pub const DAY_SECS: u64 = 86_400;
+pub(super) const DAY: Duration = Duration::from_secs(86_400);
 /// `status` warns this long before a CA expires. Replacing one needs a restart of every node.
-const CA_WARNING_SECS: u64 = 180 * DAY_SECS;
+const CA_WARNING_TIME: Duration = DAY.saturating_mul(180);
 /// A certificate that becomes valid this soon is not reported: clocks differ a little.
-const MAX_SKEW_SECS: u64 = 3600;
+const MAX_SKEW: Duration = Duration::from_secs(3600);
 
 /// RFC 5280, 4.1: the serial number, the algorithm and the issuer precede the validity, and the subject follows it.
 const VALIDITY_INDEX: usize = 3;
@@ -48,13 +50,13 @@ const SERVER_FILES: &[&str] = &[
 const SERVER_CAS: &[&str] =
     &["server/tls/request-header-ca.crt", "server/tls/etcd/peer-ca.crt", "server/tls/etcd/server-ca.crt"];
 
-/// The dates of a certificate, in seconds since 1970.
+/// The dates of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
     /// When it becomes valid.
-    pub not_before: u64,
+    pub not_before: UnixTime,
     /// When it expires.
-    pub not_after: u64,
+    pub not_after: UnixTime,
 }
 
 /// How near a certificate is to its expiry.
@@ -82,20 +84,22 @@ impl Validity {
 
     /// When the stage begins. A short-lived certificate gets a share of its life instead of the days, or it would be
     /// due from the start.
-    fn start_of(self, stage: Stage) -> u64 {
-        let life = self.not_after.saturating_sub(self.not_before);
+    fn start_of(self, stage: Stage) -> UnixTime {
+        let life = self.not_after.since(self.not_before);
+        let share =
+            |divisor: u64, max_days| Duration::from_secs(life.as_secs() / divisor).min(DAY.saturating_mul(max_days));
         let before_expiry = match stage {
-            Stage::Fresh => return 0,
-            Stage::Renewable => (life / 2).min(89 * DAY_SECS),
-            Stage::Due => (life / 3).min(60 * DAY_SECS),
-            Stage::Urgent => (life / 12).min(14 * DAY_SECS),
-            Stage::Expired => 0,
+            Stage::Fresh => return UnixTime::EPOCH,
+            Stage::Renewable => share(2, 89),
+            Stage::Due => share(3, 60),
+            Stage::Urgent => share(12, 14),
+            Stage::Expired => Duration::ZERO,
         };
         self.not_after - before_expiry
     }
 
     /// The stage at the time `now`.
-    pub fn stage(self, now: u64) -> Stage {
+    pub fn stage(self, now: UnixTime) -> Stage {
         let stages = [Stage::Expired, Stage::Urgent, Stage::Due, Stage::Renewable];
         stages.into_iter().find(|stage| now >= self.start_of(*stage)).unwrap_or(Stage::Fresh)
     }
@@ -140,12 +144,12 @@ fn elements(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
 }
 
 /// Parses a time of Kubernetes, such as `2026-01-02T03:04:05Z`. It is a `GeneralizedTime` with separators.
-pub(crate) fn parse_api_time(text: &str) -> Option<u64> {
+pub(crate) fn parse_api_time(text: &str) -> Option<UnixTime> {
     parse_time((0x18, text.replace(['-', 'T', ':'], "").as_bytes()))
 }
 
 /// Parses a `UTCTime` or a `GeneralizedTime`. A time before 1970 counts as that year's start.
-fn parse_time((tag, text): (u8, &[u8])) -> Option<u64> {
+fn parse_time((tag, text): (u8, &[u8])) -> Option<UnixTime> {
     let digits =
         text.strip_suffix(b"Z").filter(|digits| digits.len() % 2 == 0 && digits.iter().all(u8::is_ascii_digit))?;
     let pairs: Vec<i64> = digits.chunks(2).map(|pair| i64::from((pair[0] - b'0') * 10 + pair[1] - b'0')).collect();
@@ -158,7 +162,8 @@ fn parse_time((tag, text): (u8, &[u8])) -> Option<u64> {
     // Years begin in March here, so that the leap day is the last day of one.
     let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
     let days = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1 - 719_468;
-    Some(u64::try_from(((days * 24 + hour) * 60 + minute) * 60 + second).unwrap_or(0))
+    let secs = ((days * 24 + hour) * 60 + minute) * 60 + second;
+    Some(UnixTime::from_secs(secs.try_into().unwrap_or(0)))
 }
 
 /// A certificate of this node.
@@ -191,27 +196,29 @@ impl Certificates {
     }
 
     /// The leaf that is nearest to its renewal.
-    pub fn oldest(&self, now: u64) -> Option<Certificate> {
+    pub fn oldest(&self, now: UnixTime) -> Option<Certificate> {
         let age = |leaf: &&Certificate| (leaf.validity.stage(now), std::cmp::Reverse(leaf.validity.not_after));
         self.leaves.iter().max_by_key(age).copied()
     }
 
     /// The warnings for `node-agent status`. `has_restarted`: whether the node has restarted k3s for the leaves.
-    pub fn findings(&self, now: u64, has_restarted: bool) -> Vec<Finding> {
+    pub fn findings(&self, now: UnixTime, has_restarted: bool) -> Vec<Finding> {
         let mut findings = Vec::new();
         let mut all = self.leaves.iter().chain(&self.authorities);
-        if let Some(early) = all.find(|one| one.validity.not_before > now.saturating_add(MAX_SKEW_SECS)) {
+        if let Some(early) = all.find(|one| one.validity.not_before > now + MAX_SKEW) {
             let message = format!(
                 "the k3s certificate {} is not valid for another {}; check the clocks of this node and of the k3s \
                  servers, then run 'initctl restart k3s'",
                 early.file,
-                span(early.validity.not_before - now)
+                span(early.validity.not_before.since(now))
             );
             findings.push(Finding::from_message(Severity::Warning, Kind::Certificates, "early", message));
         }
         if let Some(leaf) = self.oldest(now).filter(|leaf| leaf.validity.stage(now) > Stage::Fresh) {
-            let next = match leaf.validity.start_of(Stage::Due).checked_sub(now) {
-                Some(left @ 1..) => format!("this node restarts k3s for that in {}, and pods keep running", span(left)),
+            let next = match leaf.validity.start_of(Stage::Due).since(now) {
+                left if !left.is_zero() => {
+                    format!("this node restarts k3s for that in {}, and pods keep running", span(left))
+                }
                 _ if has_restarted => "a restart of k3s has not renewed it yet: see 'initctl logs k3s'".to_owned(),
                 _ => "a restart of k3s is due: 'initctl logs node-agent' says what it waits for".to_owned(),
             };
@@ -228,9 +235,9 @@ impl Certificates {
     }
 
     /// The warning about a CA that expires soon.
-    fn authority_warning(&self, now: u64) -> Option<String> {
+    fn authority_warning(&self, now: UnixTime) -> Option<String> {
         let first = self.authorities.iter().min_by_key(|ca| ca.validity.not_after);
-        let ca = first.filter(|ca| ca.validity.not_after.saturating_sub(now) < CA_WARNING_SECS)?;
+        let ca = first.filter(|ca| ca.validity.not_after.since(now) < CA_WARNING_TIME)?;
         Some(format!(
             "the k3s CA certificate {}; no restart renews it: on a server, see 'k3s certificate rotate-ca --help'",
             ca.expiry(now)
@@ -240,16 +247,23 @@ impl Certificates {
 
 impl Certificate {
     /// The file, and when it expires or has expired.
-    pub fn expiry(&self, now: u64) -> String {
-        match self.validity.not_after.checked_sub(now) {
-            Some(left) => format!("{} expires in {}", self.file, span(left)),
-            None => format!("{} expired {} ago", self.file, span(now - self.validity.not_after)),
+    pub fn expiry(&self, now: UnixTime) -> String {
+        let end = self.validity.not_after;
+        if now <= end {
+            format!("{} expires in {}", self.file, span(end.since(now)))
+        } else {
+            format!("{} expired {} ago", self.file, span(now.since(end)))
         }
     }
 }
 
-fn span(secs: u64) -> String {
-    if secs < 2 * DAY_SECS { format!("{} h", secs.div_ceil(3600)) } else { format!("{} days", secs / DAY_SECS) }
+fn span(time: Duration) -> String {
+    let secs = time.as_secs();
+    if time < DAY.saturating_mul(2) {
+        format!("{} h", secs.div_ceil(3600))
+    } else {
+        format!("{} days", secs / DAY.as_secs())
+    }
 }
 
 #[cfg(test)]
@@ -257,7 +271,11 @@ mod tests {
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
 
-    use super::{Certificate, Certificates, DAY_SECS, Role, Stage, Validity, parse_time};
+    use super::{Certificate, Certificates, DAY, Role, Stage, UnixTime, Validity, parse_time};
+
+    const fn midnight(day: u64) -> UnixTime {
+        UnixTime::from_secs(day * DAY.as_secs())
+    }
 
     /// Made by openssl. It is valid from 2024-02-29 12:00:01, a `UTCTime`, to 2051-01-01, a `GeneralizedTime`.
     const BASE64: &str = "\
@@ -267,8 +285,9 @@ A1UEAwwBYTAqMAUGAytlcAMhAMhYeNWlFatE/16t67IKJwXYLM1F0nidYVim+Yk8
 e4rNoywwKjAJBgNVHRMEAjAAMB0GA1UdDgQWBBQfIYzq++aU9te20lC71+32bF8o
 zDAFBgMrZXADQQC0QE0ktMiXWBlRyBYMuJ8iW/hbDFsWKVOUtfwON34I/ioHffO+
 IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
-    const DATES: Validity = Validity { not_before: 1_709_208_001, not_after: 2_556_144_000 };
-    const YEAR: Validity = Validity { not_before: 1000 * DAY_SECS, not_after: 1365 * DAY_SECS };
+    const DATES: Validity =
+        Validity { not_before: UnixTime::from_secs(1_709_208_001), not_after: UnixTime::from_secs(2_556_144_000) };
+    const YEAR: Validity = Validity { not_before: midnight(1000), not_after: midnight(1365) };
 
     fn pem(base64: &str) -> String {
         format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n")
@@ -278,8 +297,8 @@ IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
     fn the_first_certificate_of_a_file_counts() {
         assert_eq!(Validity::parse(&(pem(BASE64) + &pem("AAAA"))), Some(DATES));
         assert_eq!(Validity::parse(&(pem("AAAA") + &pem(BASE64))), None);
-        assert_eq!(parse_time((0x17, b"691231235959Z")), Some(0));
-        assert_eq!(parse_time((0x18, b"99991231235959Z")), Some(253_402_300_799));
+        assert_eq!(parse_time((0x17, b"691231235959Z")), Some(UnixTime::EPOCH));
+        assert_eq!(parse_time((0x18, b"99991231235959Z")), Some(UnixTime::from_secs(253_402_300_799)));
         assert_eq!(parse_time((0x17, b"241301000000Z")), None);
     }
 
@@ -290,7 +309,7 @@ IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
             assert_eq!(Validity::parse(&pem(&STANDARD.encode(&der[..at]))), None);
             for byte in [0, b'9', 0x83, 0xff] {
                 let damaged = [&der[..at], &[byte], &der[at + 1..]].concat();
-                Validity::parse(&pem(&STANDARD.encode(damaged))).map(|validity| validity.stage(0));
+                Validity::parse(&pem(&STANDARD.encode(damaged))).map(|validity| validity.stage(UnixTime::EPOCH));
             }
         }
     }
@@ -306,21 +325,21 @@ IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
 
     #[test]
     fn the_stages_follow_the_life_of_a_certificate() {
-        let stages = [275, 276, 305, 351, 365].map(|day| YEAR.stage(YEAR.not_before + day * DAY_SECS));
+        let stages = [275, 276, 305, 351, 365].map(|day| YEAR.stage(YEAR.not_before + DAY * day));
         assert_eq!(stages, [Stage::Fresh, Stage::Renewable, Stage::Due, Stage::Urgent, Stage::Expired]);
-        let month = Validity { not_before: 0, not_after: 30 * DAY_SECS };
-        assert_eq!([1, 20].map(|day| month.stage(day * DAY_SECS)), [Stage::Fresh, Stage::Due]);
+        let month = Validity { not_before: UnixTime::EPOCH, not_after: midnight(30) };
+        assert_eq!([1, 20].map(|day| month.stage(midnight(day))), [Stage::Fresh, Stage::Due]);
     }
 
     #[test]
     fn a_warning_says_what_happens_next() {
         let leaves = vec![
-            Certificate { file: "new", validity: Validity { not_before: 0, ..DATES } },
+            Certificate { file: "new", validity: Validity { not_before: UnixTime::EPOCH, ..DATES } },
             Certificate { file: "a", validity: YEAR },
         ];
         let node = Certificates { leaves, authorities: Vec::new() };
         let on = |day: u64, has_restarted| {
-            node.findings(day * DAY_SECS, has_restarted).iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+            node.findings(midnight(day), has_restarted).iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
         };
         assert_eq!(on(1275, false), "");
         assert_eq!(
@@ -336,12 +355,12 @@ IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
     #[test]
     fn a_ca_is_only_a_warning() {
         let node = Certificates { leaves: Vec::new(), authorities: vec![Certificate { file: "ca", validity: YEAR }] };
-        assert!(node.findings(1100 * DAY_SECS, false).is_empty());
+        assert!(node.findings(midnight(1100), false).is_empty());
         assert!(
-            node.findings(1200 * DAY_SECS, false)[0]
+            node.findings(midnight(1200), false)[0]
                 .to_string()
                 .starts_with("the k3s CA certificate ca expires in 165 days; ")
         );
-        assert_eq!(node.oldest(1400 * DAY_SECS), None);
+        assert_eq!(node.oldest(midnight(1400)), None);
     }
 }

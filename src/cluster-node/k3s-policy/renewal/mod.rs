@@ -9,24 +9,28 @@ pub mod lock;
 mod tests;
 
 use std::fmt::{self, Display, Formatter};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::role::Role;
-use certificates::{Certificates, DAY_SECS, Stage};
+use base::{Time, UnixTime};
+use certificates::{Certificates, DAY, Stage};
 use lock::{Cluster, Lock};
 
 /// A lock that has not changed for this long is of a server that is off, or whose k3s does not start.
-const LOCK_TIMEOUT_SECS: u64 = 1800;
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// The last restart of k3s for certificates that are still due. It is stored, so that no reboot leads to a restart
 /// loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Attempt {
-    /// When it was, in seconds since 1970.
-    pub at: u64,
+    /// When it was.
+    #[serde(with = "base::time::seconds")]
+    pub at: UnixTime,
     /// The latest expiry among the certificates that were due.
-    pub expiry: u64,
+    #[serde(with = "base::time::seconds")]
+    pub expiry: UnixTime,
     /// The number of restarts for that expiry.
     pub count: u32,
 }
@@ -42,10 +46,10 @@ pub struct Facts<'a> {
     pub certificates: &'a Certificates,
     /// The stored attempt.
     pub attempt: Option<Attempt>,
-    /// Its clock, in seconds since 1970.
-    pub now: u64,
-    /// The seconds since its boot.
-    pub since_boot: u64,
+    /// Its wall clock.
+    pub now: UnixTime,
+    /// The time since its boot.
+    pub since_boot: Time,
 }
 
 /// The facts that cost a request. They are asked for only while a renewal is under way.
@@ -53,10 +57,10 @@ pub trait Surroundings {
     /// Whether the clocks of the peers confirm this node's.
     fn is_clock_confirmed(&mut self) -> bool;
     /// Asks Kubernetes, or returns why it does not answer.
-    fn cluster(&mut self) -> Result<Cluster, String>;
+    fn cluster(&mut self) -> base::Result<Cluster>;
     /// Takes the maintenance lease, or returns what it waits for. `is_overdue`: whether no time is left to wait for a
     /// spare server.
-    fn take_lease(&mut self, _is_overdue: bool) -> Result<(), String> {
+    fn take_lease(&mut self, _is_overdue: bool) -> base::Result<()> {
         Ok(())
     }
 }
@@ -87,11 +91,11 @@ pub enum Obstacle {
     /// A server with a wrong clock would issue certificates that the other nodes refuse.
     Clock,
     /// An agent's k3s would not come up without a server, and a server cannot take the lock. With the cause.
-    NoAnswer(String),
+    NoAnswer(base::Error),
     /// This server has taken the lock, and is not Ready after its restart.
     ServerDown(String),
     /// The maintenance lease cannot be had, for this cause.
-    Lease(String),
+    Lease(base::Error),
     /// This server holds the lock.
     Locked(String),
 }
@@ -115,8 +119,8 @@ impl Display for Obstacle {
 pub struct Renewal {
     /// Whether the lock was seen not to be this node's, after the last restart.
     is_released: bool,
-    /// The lock of another server, and since when it has been unchanged, in seconds since boot.
-    foreign_lock: Option<(Lock, u64)>,
+    /// The lock of another server, and since when it has been unchanged.
+    foreign_lock: Option<(Lock, Time)>,
 }
 
 impl Renewal {
@@ -175,7 +179,7 @@ impl Renewal {
         if let Some(name) = lock.holder.as_ref().filter(|name| servers_down.contains(name) && stage < Stage::Urgent) {
             return Some(Obstacle::ServerDown(name.clone()));
         }
-        lock.holder.clone().filter(|_| facts.since_boot.saturating_sub(since) < LOCK_TIMEOUT_SECS).map(Obstacle::Locked)
+        lock.holder.clone().filter(|_| facts.since_boot.since(since) < LOCK_TIMEOUT).map(Obstacle::Locked)
     }
 }
 
@@ -186,7 +190,7 @@ fn next_attempt(&Facts { certificates, attempt, now, .. }: &Facts<'_>) -> Option
     let expiry = due.map(|leaf| leaf.not_after).max()?;
     let Some(last) = attempt else { return Some(Attempt { at: now, expiry, count: 1 }) };
     let failures = if expiry > last.expiry { 0 } else { last.count };
-    let delay = DAY_SECS << failures.saturating_sub(1).min(16);
+    let delay = DAY.saturating_mul(1 << failures.saturating_sub(1).min(16));
     // An attempt in the future was stored under a wrong clock, and must not block the next one until then.
     (now.abs_diff(last.at) >= delay).then_some(Attempt { at: now, expiry, count: failures.saturating_add(1) })
 }

@@ -1,18 +1,21 @@
 //! Simulates three servers around the expiry of their certificates. All decide on the same answer of Kubernetes, before
 //! any of them acts.
 
-use super::certificates::{Certificate, Certificates, DAY_SECS, Validity};
+use super::certificates::{Certificate, Certificates, DAY, Validity};
 use super::lock::{Cluster, Lock};
 use super::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
 use crate::Role;
 use base::rng::{Rng, SplitMix64};
+use base::{Time, UnixTime};
 
+const DAY_SECS: u64 = DAY.as_secs();
 const TICK_SECS: u64 = 300;
 const ISSUED: u64 = 20_000 * DAY_SECS;
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 fn issued(at: u64) -> Certificate {
-    Certificate { file: "leaf", validity: Validity { not_before: at, not_after: at + 365 * DAY_SECS } }
+    let at = UnixTime::from_secs(at);
+    Certificate { file: "leaf", validity: Validity { not_before: at, not_after: at + DAY * 365 } }
 }
 
 #[derive(Default)]
@@ -29,14 +32,14 @@ struct Server {
     restarts: Vec<u64>,
 }
 
-struct Answers(bool, Result<Cluster, String>);
+struct Answers(bool, base::Result<Cluster>);
 
 impl Surroundings for Answers {
     fn is_clock_confirmed(&mut self) -> bool {
         self.0
     }
 
-    fn cluster(&mut self) -> Result<Cluster, String> {
+    fn cluster(&mut self) -> base::Result<Cluster> {
         self.1.clone()
     }
 }
@@ -86,11 +89,18 @@ impl World {
         if self.rng.next().is_multiple_of(50) {
             server.renewal = Renewal::default();
         }
-        let now = time + server.clock_ahead_secs;
+        let now = UnixTime::from_secs(time + server.clock_ahead_secs);
         let certificates = &server.certificates;
         let attempt = server.attempt;
-        let facts = Facts { name: NAMES[at], role: Role::Server, certificates, attempt, now, since_boot: time };
-        let answer = if self.rng.next().is_multiple_of(10) { Err("timeout".to_owned()) } else { Ok(cluster.clone()) };
+        let facts = Facts {
+            name: NAMES[at],
+            role: Role::Server,
+            certificates,
+            attempt,
+            now,
+            since_boot: Time::from_secs(time),
+        };
+        let answer = if self.rng.next().is_multiple_of(10) { Err("timeout".into()) } else { Ok(cluster.clone()) };
         match server.renewal.step(&facts, &mut Answers(server.clock_ahead_secs < 3600, answer)) {
             Step::Idle | Step::Wait(_) => {}
             Step::Finish => server.attempt = None,
@@ -108,8 +118,8 @@ impl World {
                 server.up_at = time + 1 + self.rng.next() % 900;
                 server.restarts.push((time - ISSUED) / DAY_SECS);
                 let leaf = &mut server.certificates.leaves[0];
-                if !server.renews_nothing && leaf.validity.not_after < now + 90 * DAY_SECS {
-                    *leaf = issued(now);
+                if !server.renews_nothing && leaf.validity.not_after < now + DAY * 90 {
+                    *leaf = issued(now.secs());
                 }
             }
         }
@@ -165,7 +175,8 @@ fn a_file_that_is_never_renewed_does_not_delay_the_others() {
     let mut world = World::new(4);
     let stale = issued(ISSUED - 600 * DAY_SECS);
     world.servers[0].certificates.leaves.push(stale);
-    world.servers[0].attempt = Some(Attempt { at: world.now, expiry: stale.validity.not_after, count: 9 });
+    world.servers[0].attempt =
+        Some(Attempt { at: UnixTime::from_secs(world.now), expiry: stale.validity.not_after, count: 9 });
     world.servers[1..].iter_mut().for_each(|server| server.certificates.leaves.clear());
     world.run_until(306);
     assert_eq!(world.restarts()[0].first(), Some(&305));
@@ -175,16 +186,18 @@ fn a_file_that_is_never_renewed_does_not_delay_the_others() {
 fn an_agent_restarts_while_a_server_answers_or_after_the_expiry() {
     let certificates = Certificates { leaves: vec![issued(ISSUED)], authorities: Vec::new() };
     let step = |day: u64, attempt, answer| {
-        let now = ISSUED + day * DAY_SECS;
-        let facts = Facts { name: "d", role: Role::Agent, certificates: &certificates, attempt, now, since_boot: 0 };
+        let now = UnixTime::from_secs(ISSUED + day * DAY_SECS);
+        let facts =
+            Facts { name: "d", role: Role::Agent, certificates: &certificates, attempt, now, since_boot: Time::ZERO };
         Renewal::default().step(&facts, &mut Answers(true, answer))
     };
-    let refused = || Err("refused".to_owned());
+    let refused = || Err("refused".into());
     assert_eq!(step(304, None, refused()), Step::Idle);
-    assert_eq!(step(360, None, refused()), Step::Wait(Obstacle::NoAnswer("refused".to_owned())));
+    assert_eq!(step(360, None, refused()), Step::Wait(Obstacle::NoAnswer("refused".into())));
     assert!(matches!(step(305, None, Ok(Cluster::default())), Step::Restart { lock: None, .. }));
     assert!(matches!(step(365, None, refused()), Step::Restart { lock: None, .. }));
     // The clock was ten years ahead at the last attempt.
-    let future = Attempt { at: ISSUED + 3650 * DAY_SECS, expiry: ISSUED + 365 * DAY_SECS, count: 1 };
+    let issued = UnixTime::from_secs(ISSUED);
+    let future = Attempt { at: issued + DAY * 3650, expiry: issued + DAY * 365, count: 1 };
     assert!(matches!(step(305, Some(future), Ok(Cluster::default())), Step::Restart { .. }));
 }

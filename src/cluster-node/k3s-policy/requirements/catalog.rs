@@ -63,11 +63,11 @@ pub fn all() -> impl Iterator<Item = &'static Entry> {
 }
 
 /// Fails, with advice, unless a finding or an override has this name.
-pub fn validate(name: &str) -> Result<(), String> {
+pub fn validate(name: &str) -> base::Result<()> {
     match nearest(name, all().map(|(name, ..)| *name)) {
         _ if is_override(name) || name == crate::founding::OVERRIDE => Ok(()),
         Some(near) if near == name => Ok(()),
-        Some(near) => Err(format!("{name} is not a finding; did you mean {near}?")),
-        None => Err(format!("{name} is not a finding; 'node-agent k3s --check' names them")),
+        Some(near) => Err(format!("{name} is not a finding; did you mean {near}?").into()),
+        None => Err(format!("{name} is not a finding; 'node-agent k3s --check' names them").into()),
     }
 }

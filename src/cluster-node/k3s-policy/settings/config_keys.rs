@@ -2,6 +2,7 @@
 //! server only warns, and an agent exits. Here it is refused, with the most similar key as a suggestion.
 
 use crate::role::Role;
+use base::bail;
 use base::suggest::nearest;
 
 /// Keys for servers and agents.
@@ -171,9 +172,9 @@ const REMOVED_KEYS: &[(&str, &str)] = &[
 
 /// Checks a key that the operator adds for this role. The error gives the reason. `help` is the help of the k3s that is
 /// installed: a newer one may have more keys.
-pub fn check(role: Role, key: &str, help: &str) -> Result<(), String> {
+pub fn check(role: Role, key: &str, help: &str) -> base::Result<()> {
     if let Some((_, why)) = RESERVED_KEYS.iter().find(|(ours, _)| *ours == key) {
-        return Err(format!("not to be set: {why}"));
+        bail!("not to be set: {why}");
     }
     let [own, of_the_other] = match role {
         Role::Server => [SERVER_KEYS, AGENT_KEYS],
@@ -186,17 +187,17 @@ pub fn check(role: Role, key: &str, help: &str) -> Result<(), String> {
         return Ok(());
     }
     if let Some((_, now)) = REMOVED_KEYS.iter().find(|(removed, _)| *removed == key) {
-        return Err(format!("k3s has removed this key; its replacement is {now}"));
+        bail!("k3s has removed this key; its replacement is {now}");
     }
     if of_the_other.contains(&key) {
         return Err(match role {
-            Role::Server => "a server has no such key: it is an agent's; set it under k3s.agent".to_owned(),
-            Role::Agent => "an agent has no such key, and would not start: it is a server's".to_owned(),
+            Role::Server => "a server has no such key: it is an agent's; set it under k3s.agent".into(),
+            Role::Agent => "an agent has no such key, and would not start: it is a server's".into(),
         });
     }
     match nearest(key, COMMON_KEYS.iter().chain(own).copied()) {
-        Some(near) => Err(format!("k3s has no such key; did you mean {near}?")),
-        None => Err(format!("k3s has no such key; see 'k3s {} --help'", role.word())),
+        Some(near) => Err(format!("k3s has no such key; did you mean {near}?").into()),
+        None => Err(format!("k3s has no such key; see 'k3s {} --help'", role.word()).into()),
     }
 }
 
@@ -211,22 +212,22 @@ mod tests {
         assert_eq!(check(Role::Agent, "node-label", ""), Ok(()));
         assert_eq!(
             check(Role::Agent, "disable", ""),
-            Err("an agent has no such key, and would not start: it is a server's".to_owned())
+            Err("an agent has no such key, and would not start: it is a server's".into())
         );
         assert_eq!(check(Role::Agent, "disable-apiserver-lb", ""), Ok(()));
         assert_eq!(
             check(Role::Server, "disable-apiserver-lb", ""),
-            Err("a server has no such key: it is an agent's; set it under k3s.agent".to_owned())
+            Err("a server has no such key: it is an agent's; set it under k3s.agent".into())
         );
-        assert_eq!(check(Role::Server, "disabel", ""), Err("k3s has no such key; did you mean disable?".to_owned()));
-        assert_eq!(check(Role::Server, "tls_san", ""), Err("k3s has no such key; did you mean tls-san?".to_owned()));
+        assert_eq!(check(Role::Server, "disabel", ""), Err("k3s has no such key; did you mean disable?".into()));
+        assert_eq!(check(Role::Server, "tls_san", ""), Err("k3s has no such key; did you mean tls-san?".into()));
         assert_eq!(
             check(Role::Agent, "zebra-crossing-light", ""),
-            Err("k3s has no such key; see 'k3s agent --help'".to_owned())
+            Err("k3s has no such key; see 'k3s agent --help'".into())
         );
         assert_eq!(
             check(Role::Server, "log", ""),
-            Err("not to be set: k3s would say that it is ready before it is".to_owned())
+            Err("not to be set: k3s would say that it is ready before it is".into())
         );
     }
 
@@ -237,7 +238,7 @@ mod tests {
         assert!(check(Role::Agent, "zebra", "").is_err() && check(Role::Agent, "token", help).is_err());
         assert_eq!(
             check(Role::Server, "no-deploy", help),
-            Err("k3s has removed this key; its replacement is disable".to_owned())
+            Err("k3s has removed this key; its replacement is disable".into())
         );
     }
 

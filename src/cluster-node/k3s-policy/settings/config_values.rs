@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::configuration::{API_PORT, ExtraConfig};
+use base::bail;
 use base::text::printable;
 
 /// The UDP port of flannel's own WireGuard.
@@ -33,12 +34,12 @@ pub fn mistakes(extra: &ExtraConfig, wireguard_port: u16, gossip_port: u16) -> V
             Value::Null | Value::Array(_) | Value::Object(_) => None,
         });
         let causes = texts.filter_map(|text| check(key, &text, wireguard_port, gossip_port).err());
-        found.extend(causes.map(|cause| (key.as_str(), printable(&cause))));
+        found.extend(causes.map(|cause| (key.as_str(), printable(&cause.to_string()))));
     }
     found
 }
 
-fn check(key: &str, value: &str, wireguard_port: u16, gossip_port: u16) -> Result<(), String> {
+fn check(key: &str, value: &str, wireguard_port: u16, gossip_port: u16) -> base::Result<()> {
     let port = value.parse::<u16>().ok();
     let cause = match (key, value) {
         ("flannel-backend", "host-gw") => {
@@ -65,15 +66,15 @@ fn check(key: &str, value: &str, wireguard_port: u16, gossip_port: u16) -> Resul
         }
         _ => return Ok(()),
     };
-    Err(format!("{cause}; remove the key"))
+    Err(format!("{cause}; remove the key").into())
 }
 
 /// k3s joins the items of a list with commas, so one item may have several.
-fn each(list: &str, check: fn(&str) -> Result<(), String>) -> Result<(), String> {
+fn each(list: &str, check: fn(&str) -> base::Result<()>) -> base::Result<()> {
     list.split(',').filter(|item| !item.is_empty()).try_for_each(check)
 }
 
-fn label(text: &str) -> Result<(), String> {
+fn label(text: &str) -> base::Result<()> {
     let (key, value) = text.split_once('=').ok_or_else(|| format!("{text:?} is not a label; write KEY=VALUE"))?;
     let key = key.trim();
     let value = value.trim();
@@ -82,21 +83,21 @@ fn label(text: &str) -> Result<(), String> {
     let is_in = |domains: [&str; 2]| domains.iter().any(|suffix| domain.ends_with(suffix));
     let is_allowed = is_in([".node.kubernetes.io", ".kubelet.kubernetes.io"]) || KUBELET_LABELS.contains(&key);
     if is_in([".kubernetes.io", ".k8s.io"]) && !is_allowed {
-        return Err(format!("kubelet may not set {key}; remove it, and run 'kubectl label node NAME {key}={value}'"));
+        bail!("kubelet may not set {key}; remove it, and run 'kubectl label node NAME {key}={value}'");
     }
     Ok(())
 }
 
-fn taint(text: &str) -> Result<(), String> {
+fn taint(text: &str) -> base::Result<()> {
     let Some((rest, "NoSchedule" | "PreferNoSchedule" | "NoExecute")) = text.split_once(':') else {
-        return Err(format!("{text:?} is not a taint; write KEY=VALUE:NoSchedule, :PreferNoSchedule or :NoExecute"));
+        bail!("{text:?} is not a taint; write KEY=VALUE:NoSchedule, :PreferNoSchedule or :NoExecute");
     };
     let (key, value) = rest.split_once('=').unwrap_or((rest, ""));
     pair(key, value)
 }
 
 /// Checks the syntax that labels and taints share.
-fn pair(key: &str, value: &str) -> Result<(), String> {
+fn pair(key: &str, value: &str) -> base::Result<()> {
     let is_word = |text: &str, inner: &[char]| {
         let is_valid = |letter: char| letter.is_ascii_alphanumeric() || inner.contains(&letter);
         !text.is_empty() && text.chars().all(is_valid) && text.trim_matches(inner) == text
@@ -108,11 +109,12 @@ fn pair(key: &str, value: &str) -> Result<(), String> {
         {
             name
         }
-        Some((domain, _)) => return Err(format!("kubelet refuses the prefix {domain:?}; write a lower-case DNS name")),
+        Some((domain, _)) => bail!("kubelet refuses the prefix {domain:?}; write a lower-case DNS name"),
     };
     let mut words = [name].into_iter().chain((!value.is_empty()).then_some(value));
     words.find(|word| word.len() > 63 || !is_word(word, &['-', '_', '.'])).map_or(Ok(()), |word| {
-        Err(format!("kubelet refuses {word:?}; write 1 to 63 letters and digits, with '-', '_' or '.' between them"))
+        Err(format!("kubelet refuses {word:?}; write 1 to 63 letters and digits, with '-', '_' or '.' between them")
+            .into())
     })
 }
 

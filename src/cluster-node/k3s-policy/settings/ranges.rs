@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde_json::Value;
 
+use base::{Context, bail};
 use mesh::Subnet;
 
 /// The keys of config.yaml for the networks of pods and of services.
@@ -32,8 +33,8 @@ pub struct Ranges {
 
 impl Range {
     /// Parses a network.
-    pub fn parse(text: &str) -> Result<Range, String> {
-        text.parse().map(Range).map_err(|cause| format!("{text:?} is {cause}"))
+    pub fn parse(text: &str) -> base::Result<Range> {
+        text.parse().map(Range).map_err(|cause| format!("{text:?} is {cause}").into())
     }
 
     /// The first host address. In the range of services it is that of the API of Kubernetes.
@@ -63,17 +64,24 @@ impl Display for Range {
 impl Ranges {
     /// Picks the first networks that do not overlap the mesh. `pods` and `services` are the operator's choices in
     /// node.yaml. The error names the networks that overlap.
-    pub fn choose(mesh: Subnet, pods: Option<&str>, services: Option<&str>) -> Result<Ranges, String> {
-        let pick = |key: &str, wanted: Option<&str>, choice: &[&str]| match wanted {
-            Some(text) => {
-                let range = Range::parse(text).map_err(|cause| format!("{key}: {cause}"))?;
-                if range.overlaps(mesh) { Err(format!("{key}: {range} overlaps the mesh, {mesh}")) } else { Ok(range) }
-            }
-            None => {
-                let mut free = choice.iter().filter_map(|text| Range::parse(text).ok());
-                free.find(|range| !range.overlaps(mesh)).ok_or_else(|| {
-                    format!("{key}: the mesh, {mesh}, overlaps every default ({}); set {key}", choice.join(", "))
-                })
+    pub fn choose(mesh: Subnet, pods: Option<&str>, services: Option<&str>) -> base::Result<Ranges> {
+        let pick = |key: &str, wanted: Option<&str>, choice: &[&str]| -> base::Result<Range> {
+            match wanted {
+                Some(text) => {
+                    let range = Range::parse(text).context(key)?;
+                    if range.overlaps(mesh) {
+                        Err(format!("{key}: {range} overlaps the mesh, {mesh}").into())
+                    } else {
+                        Ok(range)
+                    }
+                }
+                None => {
+                    let mut free = choice.iter().filter_map(|text| Range::parse(text).ok());
+                    free.find(|range| !range.overlaps(mesh)).ok_or_else(|| {
+                        format!("{key}: the mesh, {mesh}, overlaps every default ({}); set {key}", choice.join(", "))
+                            .into()
+                    })
+                }
             }
         };
         let ranges = Ranges {
@@ -81,13 +89,13 @@ impl Ranges {
             services: pick("service-cidr", services, SERVICE_RANGES)?,
         };
         if ranges.pods.overlaps(ranges.services.0) {
-            return Err(format!("cluster-cidr: {} overlaps service-cidr, {}", ranges.pods, ranges.services));
+            bail!("cluster-cidr: {} overlaps service-cidr, {}", ranges.pods, ranges.services);
         }
         Ok(ranges)
     }
 
     /// Like [`Ranges::choose`], with the choices in `k3s.server` of node.yaml.
-    pub fn configured(mesh: Subnet, server: &BTreeMap<String, Value>) -> Result<Ranges, String> {
+    pub fn configured(mesh: Subnet, server: &BTreeMap<String, Value>) -> base::Result<Ranges> {
         let [pods, services] = KEYS.map(|key| server.get(key)?.as_str());
         Ranges::choose(mesh, pods, services)
     }
@@ -138,7 +146,7 @@ mod tests {
     fn chosen(mesh: &str, pods: Option<&str>, services: Option<&str>) -> String {
         match Ranges::choose(mesh.parse().expect("a subnet"), pods, services) {
             Ok(ranges) => format!("{} {}", ranges.pods, ranges.services),
-            Err(cause) => cause,
+            Err(cause) => cause.to_string(),
         }
     }
 

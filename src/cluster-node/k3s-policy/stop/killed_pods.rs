@@ -4,15 +4,17 @@
 //! pod as cut short, and then removes each one that exits. What the record still has at the next boot is the finding.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::drain::outcome::names;
+use base::UnixTime;
 use findings::boot::Boot;
 use findings::{Finding, Kind};
 
 /// How long a stop is listed.
-const LISTED_SECS: u64 = 86_400;
+const LISTED_TIME: Duration = Duration::from_secs(86_400);
 const MAX_STOPS: usize = 5;
 
 /// Why a pod was killed.
@@ -40,9 +42,11 @@ struct Shutdown {
 struct Stop {
     /// The boot in which it is first listed, and the age of that boot by then.
     boot: String,
-    age_secs: u64,
-    /// The same time, in seconds since 1970.
-    at: u64,
+    #[serde(rename = "age_secs", with = "base::time::seconds")]
+    age: Duration,
+    /// The same time on the wall clock.
+    #[serde(with = "base::time::seconds")]
+    at: UnixTime,
     pods: Kills,
 }
 
@@ -55,15 +59,15 @@ pub struct KilledPods {
 }
 
 impl KilledPods {
-    /// Lists the shutdown of an earlier boot, from the start of this one. `now` is in seconds since 1970.
-    pub fn enter(&mut self, boot: &Boot, now: u64) {
+    /// Lists the shutdown of an earlier boot, from the start of this one.
+    pub fn enter(&mut self, boot: &Boot, now: UnixTime) {
         if let Some(Shutdown { pods, .. }) = self.shutdown.take_if(|shutdown| shutdown.boot != boot.id) {
-            self.list(&Boot { age_secs: 0, ..boot.clone() }, now.saturating_sub(boot.age_secs), pods);
+            self.list(&Boot { age: Duration::ZERO, ..boot.clone() }, now - boot.age, pods);
         }
     }
 
     /// Records what would be killed if the shutdown ended now. A pod that an earlier step has killed stays recorded.
-    pub fn set_shutdown(&mut self, boot: &Boot, now: u64, mut pods: Kills) {
+    pub fn set_shutdown(&mut self, boot: &Boot, now: UnixTime, mut pods: Kills) {
         self.enter(boot, now);
 
         let earlier = self.shutdown.take().into_iter().flat_map(|shutdown| shutdown.pods);
@@ -72,21 +76,21 @@ impl KilledPods {
     }
 
     /// Lists the pods of a stop that is over, from now on.
-    pub fn list(&mut self, boot: &Boot, now: u64, pods: Kills) {
+    pub fn list(&mut self, boot: &Boot, now: UnixTime, pods: Kills) {
         if !pods.is_empty() {
-            self.stops.push(Stop { boot: boot.id.clone(), age_secs: boot.age_secs, at: now, pods });
+            self.stops.push(Stop { boot: boot.id.clone(), age: boot.age, at: now, pods });
             self.stops.drain(..self.stops.len().saturating_sub(MAX_STOPS));
         }
     }
 
-    /// An event for each cause in each stop of the last day. `date` formats seconds since 1970.
-    pub fn findings(&self, boot: &Boot, now: u64, date: impl Fn(u64) -> String) -> Vec<Finding> {
+    /// An event for each cause in each stop of the last day.
+    pub fn findings(&self, boot: &Boot, now: UnixTime, date: impl Fn(UnixTime) -> String) -> Vec<Finding> {
         // The clock may have been set since the boot.
         let age = |stop: &Stop| match stop.boot == boot.id {
-            true => boot.age_secs.saturating_sub(stop.age_secs),
+            true => boot.age.saturating_sub(stop.age),
             false => now.abs_diff(stop.at),
         };
-        let listed = self.stops.iter().filter(|stop| age(stop) <= LISTED_SECS);
+        let listed = self.stops.iter().filter(|stop| age(stop) <= LISTED_TIME);
         listed
             .flat_map(|stop| [Cause::GracePeriod, Cause::CutShort].map(|cause| stop.finding(cause, &date(stop.at))))
             .flatten()
@@ -111,7 +115,7 @@ impl Stop {
             ),
         };
 
-        let key = format!("{}-{}-{word}", self.boot, self.age_secs);
+        let key = format!("{}-{}-{word}", self.boot, self.age.as_secs());
         let text = format!("before {date}, a stop of this node {text}: {}", names(&pods));
         (!pods.is_empty()).then(|| Finding::event(Kind::PodStop, key, text, remedy))
     }
@@ -119,10 +123,16 @@ impl Stop {
 
 #[cfg(test)]
 mod tests {
-    use super::{Boot, Cause, KilledPods, Kills, LISTED_SECS, MAX_STOPS};
+    use super::{Boot, Cause, Duration, KilledPods, Kills, LISTED_TIME, MAX_STOPS, UnixTime};
+
+    const LISTED_SECS: u64 = LISTED_TIME.as_secs();
+
+    fn at(secs: u64) -> UnixTime {
+        UnixTime::from_secs(secs)
+    }
 
     fn boot(id: &str, age_secs: u64) -> Boot {
-        Boot { id: id.to_owned(), age_secs }
+        Boot { id: id.to_owned(), age: Duration::from_secs(age_secs) }
     }
 
     fn kills(pods: &[(&str, Cause)]) -> Kills {
@@ -132,9 +142,9 @@ mod tests {
     /// The pods of each finding.
     fn named(record: &KilledPods, boot: &Boot, now: u64) -> Vec<String> {
         let mut record = record.clone();
-        record.enter(boot, now);
+        record.enter(boot, at(now));
         record
-            .findings(boot, now, |at| at.to_string())
+            .findings(boot, at(now), |time| time.secs().to_string())
             .iter()
             .map(|it| it.text.rsplit(": ").next().unwrap().to_owned())
             .collect()
@@ -145,19 +155,19 @@ mod tests {
         let mut record = KilledPods::default();
         let first = boot("a", 50);
         let drain = [("evicted", Cause::GracePeriod), ("db", Cause::CutShort), ("web", Cause::CutShort)];
-        record.set_shutdown(&first, 1000, kills(&drain));
+        record.set_shutdown(&first, at(1000), kills(&drain));
         assert!(named(&record, &first, 1000).is_empty());
         assert_eq!(named(&record, &boot("b", 5), 2000), ["evicted", "db, web"]);
 
-        record.set_shutdown(&first, 1001, kills(&[("db", Cause::CutShort)]));
+        record.set_shutdown(&first, at(1001), kills(&[("db", Cause::CutShort)]));
         assert_eq!(named(&record, &boot("b", 5), 2000), ["evicted", "db"]);
     }
 
     #[test]
     fn a_clean_shutdown_leaves_nothing() {
         let mut record = KilledPods::default();
-        record.set_shutdown(&boot("a", 50), 1000, kills(&[("db", Cause::CutShort)]));
-        record.set_shutdown(&boot("a", 51), 1001, Kills::new());
+        record.set_shutdown(&boot("a", 50), at(1000), kills(&[("db", Cause::CutShort)]));
+        record.set_shutdown(&boot("a", 51), at(1001), Kills::new());
         assert_eq!(record, KilledPods::default());
     }
 
@@ -165,9 +175,9 @@ mod tests {
     fn a_kill_is_listed_for_a_day_from_the_next_boot_also_if_the_clock_is_set() {
         let mut record = KilledPods::default();
         let later = 9 * LISTED_SECS;
-        record.set_shutdown(&boot("a", 50), 1000, kills(&[("db", Cause::CutShort)]));
-        record.enter(&boot("b", 5), later + 5);
-        record.set_shutdown(&boot("b", 60), later + 60, Kills::new());
+        record.set_shutdown(&boot("a", 50), at(1000), kills(&[("db", Cause::CutShort)]));
+        record.enter(&boot("b", 5), at(later + 5));
+        record.set_shutdown(&boot("b", 60), at(later + 60), Kills::new());
 
         assert_eq!(named(&record, &boot("b", LISTED_SECS), 0), ["db"]);
         assert!(named(&record, &boot("b", LISTED_SECS + 1), later).is_empty());
@@ -178,10 +188,13 @@ mod tests {
     #[test]
     fn each_of_the_last_stops_has_its_own_key() {
         let mut record = KilledPods::default();
-        (0..9).for_each(|age| record.list(&boot("a", age), age, kills(&[("db", Cause::GracePeriod)])));
+        (0..9).for_each(|age| record.list(&boot("a", age), at(age), kills(&[("db", Cause::GracePeriod)])));
 
-        let mut keys: Vec<String> =
-            record.findings(&boot("a", 9), 9, |at| at.to_string()).into_iter().map(|it| it.key).collect();
+        let mut keys: Vec<String> = record
+            .findings(&boot("a", 9), at(9), |time| time.secs().to_string())
+            .into_iter()
+            .map(|it| it.key)
+            .collect();
         keys.dedup();
         assert_eq!(keys.len(), MAX_STOPS);
     }

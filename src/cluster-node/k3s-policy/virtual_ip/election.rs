@@ -1,4 +1,4 @@
-//! Decides whether this node holds the virtual IP. Times are milliseconds since boot.
+//! Decides whether this node holds the virtual IP.
 //!
 //! The holder announces itself each second, and the other nodes are silent. When the announcements end, they bid. A node
 //! takes the address once its bids have met neither a better bid nor a host that still has the address. The holder stays
@@ -6,23 +6,26 @@
 //!
 //! The address has a lifetime in the kernel, so a holder that hangs loses it without doing anything.
 
+use std::time::Duration;
+
 use super::frame::{Claim, Fitness, Frame, Intent, Mac};
+use base::Time;
 
 /// The interval at which the caller must call [`Election::tick`].
-pub const TICK_MS: u64 = 250;
-/// The lifetime of the address in the kernel.
+pub const TICK: Duration = Duration::from_millis(250);
+/// The lifetime of the address, as the kernel takes it.
 pub const LIFETIME_SECS: u32 = 3;
 
 /// The minimum interval of announcements. It is a little below four ticks, which are never exactly on time.
-const ANNOUNCE_MS: u64 = 900;
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(900);
 /// A holder that has been silent for this long counts as gone.
-const SILENCE_MS: u64 = 2200;
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(2200);
 /// The number of unopposed bids after which a node takes the address.
 const BIDS: u8 = 3;
 /// A host that has had the address for this long without a claim is not a hung holder.
-const FOREIGN_AFTER_MS: u64 = 5000;
+const FOREIGN_AFTER: Duration = Duration::from_millis(5000);
 /// Another host is forgotten after this long without a frame from it.
-const MEMORY_MS: u64 = 3000;
+const MEMORY_TIME: Duration = Duration::from_millis(3000);
 
 /// What the caller must do, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +53,8 @@ pub enum Owner<'a> {
 #[derive(Clone, Copy, Debug)]
 struct Usage {
     mac: Mac,
-    first: u64,
-    last: u64,
+    first: Time,
+    last: Time,
 }
 
 /// The state of one node on one LAN.
@@ -60,13 +63,13 @@ pub struct Election {
     mac: Mac,
     fitness: Fitness,
     /// When this node last assigned the address; `None` unless it is the holder.
-    assigned: Option<u64>,
+    assigned: Option<Time>,
     /// The name of another holder, and the time of its last announcement.
-    holder: Option<(String, u64)>,
+    holder: Option<(String, Time)>,
     usage: Option<Usage>,
     unopposed_bids: u8,
-    last_bid: Option<u64>,
-    last_strange_bid: Option<u64>,
+    last_bid: Option<Time>,
+    last_strange_bid: Option<Time>,
 }
 
 impl Election {
@@ -96,11 +99,11 @@ impl Election {
     }
 
     fn foreign(&self) -> Option<Mac> {
-        self.usage.filter(|usage| usage.last >= usage.first + FOREIGN_AFTER_MS).map(|usage| usage.mac)
+        self.usage.filter(|usage| usage.last >= usage.first + FOREIGN_AFTER).map(|usage| usage.mac)
     }
 
     /// Advances the time.
-    pub fn tick(&mut self, now: u64, fitness: Fitness) -> Vec<Action> {
+    pub fn tick(&mut self, now: Time, fitness: Fitness) -> Vec<Action> {
         let mut actions = self.expire(now);
         let has_changed = std::mem::replace(&mut self.fitness, fitness) != fitness;
         // An expelled node has an old key, and may not know it. It must not keep the address from its former cluster.
@@ -110,7 +113,7 @@ impl Election {
             // A fitter node answers this announcement with a bid.
             Some(_) if has_changed => self.hold(now),
             Some(_) if abstains || self.foreign().is_some() => self.release(),
-            Some(at) if now >= at + ANNOUNCE_MS => [self.hold(now), vec![Action::Send(Intent::Check)]].concat(),
+            Some(at) if now >= at + ANNOUNCE_INTERVAL => [self.hold(now), vec![Action::Send(Intent::Check)]].concat(),
             Some(_) => Vec::new(),
             None if abstains || self.holder.is_some() => Vec::new(),
             None if self.foreign().is_some() && self.last_bid.is_some() => Vec::new(),
@@ -124,7 +127,7 @@ impl Election {
     }
 
     /// Handles a frame of another host.
-    pub fn receive(&mut self, now: u64, frame: Frame) -> Vec<Action> {
+    pub fn receive(&mut self, now: Time, frame: Frame) -> Vec<Action> {
         let mut actions = self.expire(now);
         match frame {
             Frame::Claim(claim) => actions.extend(self.answer(now, claim)),
@@ -139,7 +142,7 @@ impl Election {
         actions
     }
 
-    fn answer(&mut self, now: u64, Claim { mac, name, fitness, intent }: Claim) -> Vec<Action> {
+    fn answer(&mut self, now: Time, Claim { mac, name, fitness, intent }: Claim) -> Vec<Action> {
         let holds = self.assigned.is_some();
         let is_better = (fitness, mac) > (self.fitness, self.mac);
         match intent {
@@ -165,23 +168,23 @@ impl Election {
     }
 
     /// Forgets what is too old. A node that resumes after a hang must not act on what it knew before.
-    fn expire(&mut self, now: u64) -> Vec<Action> {
-        self.holder.take_if(|(_, at)| now >= *at + SILENCE_MS);
-        self.usage.take_if(|usage| now >= usage.last + MEMORY_MS);
-        self.last_strange_bid.take_if(|at| now >= *at + MEMORY_MS);
-        if self.last_bid.take_if(|at| now >= *at + u64::from(BIDS) * TICK_MS).is_some() {
+    fn expire(&mut self, now: Time) -> Vec<Action> {
+        self.holder.take_if(|(_, at)| now >= *at + SILENCE_TIMEOUT);
+        self.usage.take_if(|usage| now >= usage.last + MEMORY_TIME);
+        self.last_strange_bid.take_if(|at| now >= *at + MEMORY_TIME);
+        if self.last_bid.take_if(|at| now >= *at + TICK.saturating_mul(BIDS.into())).is_some() {
             self.unopposed_bids = 0;
         }
-        let has_lapsed = self.assigned.is_some_and(|at| now >= at + u64::from(LIFETIME_SECS) * 1000);
+        let has_lapsed = self.assigned.is_some_and(|at| now >= at + Duration::from_secs(LIFETIME_SECS.into()));
         if has_lapsed { self.release() } else { Vec::new() }
     }
 
-    fn bid(&mut self, now: u64) -> Vec<Action> {
+    fn bid(&mut self, now: Time) -> Vec<Action> {
         self.last_bid = Some(now);
         vec![Action::Send(Intent::Bid)]
     }
 
-    fn take(&mut self, now: u64) -> Vec<Action> {
+    fn take(&mut self, now: Time) -> Vec<Action> {
         self.holder = None;
         self.usage = None;
         self.last_bid = None;
@@ -189,7 +192,7 @@ impl Election {
         self.hold(now)
     }
 
-    fn hold(&mut self, now: u64) -> Vec<Action> {
+    fn hold(&mut self, now: Time) -> Vec<Action> {
         self.assigned = Some(now);
         vec![Action::Assign, Action::Send(Intent::Hold)]
     }

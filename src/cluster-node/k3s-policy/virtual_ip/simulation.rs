@@ -1,9 +1,11 @@
 //! Runs the election on a simulated LAN, with the kernel's ARP and lifetimes, partitions, loss, hangs and crashes.
 
-use super::election::{Action, Election, LIFETIME_SECS, Owner, TICK_MS};
+use super::election::{Action, Election, LIFETIME_SECS, Owner, TICK};
 use super::frame::{Claim, Fitness, Frame, Intent, Mac};
+use base::Time;
 use base::rng::{Rng, SplitMix64};
 
+const TICK_MS: u64 = TICK.as_millis() as u64;
 const STEP_MS: u64 = 25;
 /// Linux rounds the timer that removes an address.
 const MAX_EXPIRY_DELAY_MS: usize = 500;
@@ -87,10 +89,11 @@ impl Lan {
             for (at, host) in self.hosts.iter_mut().enumerate().filter(|(_, host)| !host.is_hung) {
                 let inbox = std::mem::take(&mut host.inbox);
                 let Some(election) = &mut host.election else { continue };
-                let mut own: Vec<_> = inbox.into_iter().flat_map(|frame| election.receive(self.now, frame)).collect();
+                let mut own: Vec<_> =
+                    inbox.into_iter().flat_map(|frame| election.receive(Time::from_millis(self.now), frame)).collect();
                 if self.now >= host.next_tick {
                     host.next_tick = self.now + TICK_MS;
-                    own.extend(election.tick(self.now, host.fitness));
+                    own.extend(election.tick(Time::from_millis(self.now), host.fitness));
                 }
                 actions.extend(own.into_iter().map(|action| (at, election.fitness(), action)));
             }

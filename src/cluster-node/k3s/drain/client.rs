@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::thread::{self, sleep};
+use std::thread::{self, ScopedJoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
 use crate::kubectl::{CONTROLLER_KUBECONFIG, KUBECTL_TIMEOUT, Kubectl, PROXY_KUBECONFIG};
 use cluster::Status;
+use k3s_policy::api;
 use k3s_policy::drain::objects::{Claim, List, Node, Volume, VolumeClaim};
 use k3s_policy::drain::outcome::Outcome;
 use k3s_policy::drain::requests::{self, Cordoner, Request};
@@ -19,8 +20,6 @@ use node::report::Document;
 /// Since Kubernetes 1.32 kubelet may read only its own node and pods. k3s gives every node two more credentials: its
 /// controller may list all pods, and in new versions all nodes; kube-proxy may list all nodes.
 const READER_KUBECONFIGS: [&str; 2] = [CONTROLLER_KUBECONFIG, PROXY_KUBECONFIG];
-/// How kubectl begins the error for HTTP status 403.
-const FORBIDDEN: &str = "Error from server (Forbidden)";
 /// The number of requests that run at once. Each is a process of about 50 MB.
 const MAX_PARALLEL_REQUESTS: usize = 4;
 
@@ -96,9 +95,10 @@ impl<'a> Client<'a> {
         }
     }
 
-    fn observe(&mut self, until: Instant) -> Result<View, String> {
+    fn observe(&mut self, until: Instant) -> Result<View, api::Error> {
         let nodes = list(&mut self.node_readers, &requests::nodes(), until)?;
-        let nodes = nodes.ok_or("no credentials of this node may list the other nodes")?;
+        let refused = || api::Error::Other("no credentials of this node may list the other nodes".to_owned());
+        let nodes = nodes.ok_or_else(refused)?;
         let (has_all_pods, pods) = match list(&mut self.pod_readers, &requests::pods(), until)? {
             Some(pods) => (true, pods),
             None => (false, self.kubectl.read::<List<_>>(&requests::pods_of(&self.kubectl.node), until)?.items),
@@ -112,17 +112,17 @@ fn list<T: DeserializeOwned>(
     readers: &mut Vec<Kubectl>,
     request: &Request,
     until: Instant,
-) -> Result<Option<Vec<T>>, String> {
+) -> Result<Option<Vec<T>>, api::Error> {
     while let Some(reader) = readers.last() {
         match reader.read::<List<T>>(request, until) {
-            Err(cause) if cause.starts_with(FORBIDDEN) => drop(readers.pop()),
+            Err(error) if error.status() == Some(api::Status::Forbidden) => drop(readers.pop()),
             result => return result.map(|list| Some(list.items)),
         }
     }
     Ok(None)
 }
 
-fn volume(kubectl: &Kubectl, claim: &Claim, until: Instant) -> Result<Volume, String> {
+fn volume(kubectl: &Kubectl, claim: &Claim, until: Instant) -> Result<Volume, api::Error> {
     let claim: VolumeClaim = kubectl.read(&requests::claim(claim), until)?;
     requests::volume(&claim).map_or_else(|| Ok(Volume::default()), |request| kubectl.read(&request, until))
 }
@@ -137,14 +137,19 @@ fn away(paths: &Paths) -> BTreeSet<String> {
 /// Performs `request` for each item, and returns the items with their results.
 pub(crate) fn in_parallel<T: Sync, R: Send>(
     items: Vec<T>,
-    request: impl Fn(&T) -> Result<R, String> + Sync,
-) -> Vec<(T, Result<R, String>)> {
+    request: impl Fn(&T) -> Result<R, api::Error> + Sync,
+) -> Vec<(T, Result<R, api::Error>)> {
     let mut results = Vec::new();
     for some in items.chunks(MAX_PARALLEL_REQUESTS) {
         thread::scope(|scope| {
             let threads: Vec<_> = some.iter().map(|item| scope.spawn(|| request(item))).collect();
-            results.extend(threads.into_iter().map(|it| it.join().unwrap_or_else(|_| Err("a thread failed".into()))));
+            results.extend(threads.into_iter().map(answer_of));
         });
     }
     items.into_iter().zip(results).collect()
+}
+
+/// Waits for the thread of a request.
+pub(crate) fn answer_of<T>(thread: ScopedJoinHandle<'_, Result<T, api::Error>>) -> Result<T, api::Error> {
+    thread.join().unwrap_or_else(|_| Err(api::Error::Other("a thread failed".to_owned())))
 }

@@ -13,6 +13,7 @@ use super::client::in_parallel;
 use crate::installation::living_servers;
 use crate::kubectl::{Kubectl, PROXY_KUBECONFIG};
 use config::Config;
+use k3s_policy::api;
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::drain::farewell;
 use k3s_policy::drain::objects::List;
@@ -76,8 +77,8 @@ impl Farewell {
         &mut self,
         paths: &Paths,
         until: Instant,
-        ask: impl Fn(&Farewell, Instant) -> Result<T, String>,
-    ) -> Option<Result<T, String>> {
+        ask: impl Fn(&Farewell, Instant) -> Result<T, api::Error>,
+    ) -> Option<Result<T, api::Error>> {
         let mut servers = living_servers(paths)?;
         let mut answer = None;
         servers.sort_by_key(|server| Some(*server) != self.server);
@@ -100,7 +101,7 @@ impl Farewell {
         }
     }
 
-    fn withdrawals(&self, until: Instant) -> Result<Vec<String>, String> {
+    fn withdrawals(&self, until: Instant) -> Result<Vec<String>, api::Error> {
         Ok(farewell::withdrawals(&self.list(&self.proxy, requests::endpoint_slices(), until)?, &self.kubelet.node))
     }
 
@@ -117,11 +118,16 @@ impl Farewell {
         has_any
     }
 
-    fn list<T: DeserializeOwned>(&self, kubectl: &Kubectl, request: Request, until: Instant) -> Result<Vec<T>, String> {
+    fn list<T: DeserializeOwned>(
+        &self,
+        kubectl: &Kubectl,
+        request: Request,
+        until: Instant,
+    ) -> Result<Vec<T>, api::Error> {
         Ok(kubectl.read::<List<T>>(&self.addressed(request), until)?.items)
     }
 
-    fn send(&self, request: &Request, until: Instant) -> Result<(), String> {
+    fn send(&self, request: &Request, until: Instant) -> Result<(), api::Error> {
         self.kubelet.send(&self.addressed(request.clone()), until).map(drop)
     }
 
@@ -132,7 +138,7 @@ impl Farewell {
 }
 
 /// Performs `request` for every item, and returns the first error.
-fn for_all<T: Sync>(items: Vec<T>, request: impl Fn(&T) -> Result<(), String> + Sync) -> Result<(), String> {
+fn for_all<T: Sync>(items: Vec<T>, request: impl Fn(&T) -> Result<(), api::Error> + Sync) -> Result<(), api::Error> {
     in_parallel(items, request).into_iter().try_for_each(|(_, result)| result)
 }
 

@@ -18,13 +18,13 @@ pub fn is_server(paths: &Paths, config: &Config) -> Result<bool, Failure> {
 }
 
 /// The kubectl of this server.
-fn kubectl(paths: &Paths, config: &Config) -> Result<Kubectl, String> {
-    let found = Kubectl::find(paths, config).map_err(|failure| failure.text)?;
-    found.ok_or_else(|| "this node is not a k3s server".to_owned())
+fn kubectl(paths: &Paths, config: &Config) -> base::Result<Kubectl> {
+    let found = Kubectl::find(paths, config)?;
+    found.ok_or_else(|| "this node is not a k3s server".into())
 }
 
 /// Drains `node`, and returns the outcome. If the node must not reboot, it is uncordoned again, and the error says why.
-pub fn drain_remote(paths: &Paths, config: &Config, node: &str, within: Duration) -> Result<String, String> {
+pub fn drain_remote(paths: &Paths, config: &Config, node: &str, within: Duration) -> base::Result<String> {
     let kubectl = Kubectl { node: node.to_owned(), ..kubectl(paths, config)? };
     let client = Client::new(paths, &kubectl, Cordoner::Coordinator);
     let (outcome, _) = client.drain(Purpose::Upgrade, within, within + DRAIN_STOP_TIMEOUT, |_| ());
@@ -33,14 +33,16 @@ pub fn drain_remote(paths: &Paths, config: &Config, node: &str, within: Duration
     }
     // If this fails, the next rollout repeats it.
     drop(uncordon_drained(paths, config));
-    Err(outcome.text(node))
+    Err(outcome.text(node).into())
 }
 
 /// Uncordons all nodes that [`drain_remote`] has cordoned.
-pub fn uncordon_drained(paths: &Paths, config: &Config) -> Result<(), String> {
+pub fn uncordon_drained(paths: &Paths, config: &Config) -> base::Result<()> {
     let kubectl = kubectl(paths, config)?;
     let nodes = kubectl.read::<List<Node>>(&requests::nodes(), Instant::now() + KUBECTL_TIMEOUT)?.items;
     let drained = nodes.iter().filter(|node| Cordoner::Coordinator.has_marked(node));
-    let mut releases = drained.filter_map(|node| requests::release(node, true));
-    releases.try_for_each(|request| kubectl.send(&request, Instant::now() + KUBECTL_TIMEOUT).map(drop))
+    for request in drained.filter_map(|node| requests::release(node, true)) {
+        kubectl.send(&request, Instant::now() + KUBECTL_TIMEOUT)?;
+    }
+    Ok(())
 }

@@ -56,7 +56,7 @@ pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
         }
         _ if outcome.is_complete() => info!("{text}"),
         Purpose::Shutdown => warn!("{text}; what is left here stops with the node"),
-        _ => return Err(Failure { code: 1, text: format!("{text}; what is left here keeps running") }),
+        _ => return Err(Failure::failed(format!("{text}; what is left here keeps running"))),
     }
     Ok(())
 }
@@ -74,8 +74,8 @@ fn stop_budget() -> StopBudget {
 
 /// Drains this node before a rollout reboots it. Returns the outcome, or `None` if there is nothing to drain. If the
 /// node must not reboot, it is uncordoned again, and the error says why.
-pub fn drain_for_upgrade(paths: &Paths, config: &Config, within: Duration) -> Result<Option<String>, String> {
-    let kubectl = Kubectl::of_kubelet(paths, config).map_err(|failure| failure.text)?;
+pub fn drain_for_upgrade(paths: &Paths, config: &Config, within: Duration) -> base::Result<Option<String>> {
+    let kubectl = Kubectl::of_kubelet(paths, config)?;
     // If k3s-node is stopped, it has drained the node. If it is disabled, nothing would uncordon the node.
     let Some(kubectl) = kubectl.filter(|_| !["k3s", "k3s-node"].into_iter().any(supervisor::is_inactive)) else {
         return Ok(None);
@@ -89,7 +89,7 @@ pub fn drain_for_upgrade(paths: &Paths, config: &Config, within: Duration) -> Re
     if !was_drained && let Err(cause) = release(paths, &kubectl) {
         warn!("unable to uncordon {}: {cause}; type: initctl restart k3s-node", kubectl.node);
     }
-    Err(text)
+    Err(text.into())
 }
 
 /// Performs a drain, and records it unless the owner has cordoned the node.
@@ -131,14 +131,14 @@ pub fn uncordon(paths: &Paths, config: &Config) -> Result<(), Failure> {
         && let Err(cause) = release(paths, &kubectl)
         && is_marked(paths)
     {
-        return Err(Failure { code: 1, text: format!("unable to uncordon {}: {cause}; trying again", kubectl.node) });
+        return Err(Failure::failed(format!("unable to uncordon {}: {cause}; trying again", kubectl.node)));
     }
     Kubectl::find(paths, config)?.iter().for_each(|kubectl| compare_servers(config, kubectl));
     Ok(())
 }
 
 /// Undoes the cordon of a drain, and then removes the files that record it.
-fn release(paths: &Paths, kubectl: &Kubectl) -> Result<(), String> {
+fn release(paths: &Paths, kubectl: &Kubectl) -> base::Result<()> {
     handover::end(paths);
     let until = Instant::now() + KUBECTL_TIMEOUT;
     for node in kubectl.read::<List<Node>>(&requests::node(&kubectl.node), until)?.items {
@@ -152,7 +152,7 @@ fn release(paths: &Paths, kubectl: &Kubectl) -> Result<(), String> {
         }
     }
     [paths.k3s_drained(), paths.k3s_cordoning()].iter().try_for_each(|path| match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(format!("{}: {error}", path.display())),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(format!("{}: {error}", path.display()).into()),
         _ => Ok(()),
     })
 }

@@ -1,5 +1,6 @@
 //! `node-agent etcd restore`: checks the request, stores it as an intent, and then only watches.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read};
 use std::net::Ipv4Addr;
@@ -28,15 +29,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(1800);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 
-fn refused(cause: impl AsRef<str>) -> Failure {
-    Failure { code: 1, text: format!("unable to restore etcd: {}", cause.as_ref()) }
+fn refused(cause: impl Display) -> Failure {
+    Failure::failed(format!("unable to restore etcd: {cause}"))
 }
 
 /// Checks that the snapshot `file`, which is stdin for `-`, could be restored here.
 pub fn verify(paths: &Paths, file: &Path) -> Result<(), Failure> {
     let (config, _) = super::state::server(paths, "verify a snapshot")?;
     stage(paths, file, &required_token(paths, &config)?, false)
-        .map_err(|cause| Failure { code: 1, text: format!("unable to use the snapshot {cause}") })?;
+        .map_err(|cause| Failure::failed(format!("unable to use the snapshot {cause}")))?;
     print_text("the snapshot is whole, and this cluster's token opens it\n")
 }
 
@@ -79,28 +80,25 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
 
 /// Orders the restore of what [`super::save_with_token`] has written into `directory`, unless that is under way.
 /// Returns whether etcd is restored. After a failure it orders another attempt, and returns the cause.
-pub fn restore_saved(paths: &Paths, directory: &Path) -> Result<bool, String> {
-    let attempt = || {
-        let view = present_view(paths)?;
-        if view.history.current.is_some() || view.intent.is_some() {
-            return Ok(view.history.current.is_some());
-        }
+pub fn restore_saved(paths: &Paths, directory: &Path) -> base::Result<bool> {
+    let view = present_view(paths)?;
+    if view.history.current.is_some() || view.intent.is_some() {
+        return Ok(view.history.current.is_some());
+    }
 
-        let (config, binary) = super::state::server(paths, "restore etcd")?;
-        let saved = Version::parse(&std::fs::read_to_string(directory.join(SAVED_VERSION)).unwrap_or_default());
-        let change = transition::to(paths, &config, Role::Server, subprocess::version(&binary));
-        let change = Transition { last: Some(Setup { version: saved, ..change.new }), ..change };
-        if let Some(saved) = saved.filter(|_| judge(&change).is_err()) {
-            return Err(refused(format!("its snapshot is of k3s {saved}; give this node that version")));
-        }
+    let (config, binary) = super::state::server(paths, "restore etcd")?;
+    let saved = Version::parse(&std::fs::read_to_string(directory.join(SAVED_VERSION)).unwrap_or_default());
+    let change = transition::to(paths, &config, Role::Server, subprocess::version(&binary));
+    let change = Transition { last: Some(Setup { version: saved, ..change.new }), ..change };
+    if let Some(saved) = saved.filter(|_| judge(&change).is_err()) {
+        return Err(refused(format!("its snapshot is of k3s {saved}; give this node that version")).into());
+    }
 
-        stage(paths, &directory.join(SAVED_SNAPSHOT), &required_token(paths, &config)?, true).map_err(refused)?;
-        order(paths, &view, Source::Snapshot)?;
-        let Some((_, cause)) = view.history.failed else { return Ok(false) };
-        drop(supervisor::restart("k3s"));
-        Err(refused(cause))
-    };
-    attempt().map_err(|failure| failure.text)
+    stage(paths, &directory.join(SAVED_SNAPSHOT), &required_token(paths, &config)?, true).map_err(refused)?;
+    order(paths, &view, Source::Snapshot)?;
+    let Some((_, cause)) = view.history.failed else { return Ok(false) };
+    drop(supervisor::restart("k3s"));
+    Err(refused(cause).into())
 }
 
 /// Stores the intent, and returns its epoch.
@@ -108,7 +106,7 @@ fn order(paths: &Paths, view: &View, source: Source) -> Result<Epoch, Failure> {
     let mut random = [0; 2];
     // Without random bits only two restores within one second would be confused.
     let _: Result<(), _> = getrandom::fill(&mut random);
-    let epoch = Epoch::new(clock::now(), u16::from_le_bytes(random), view.epochs());
+    let epoch = Epoch::new(clock::unix_time().secs(), u16::from_le_bytes(random), view.epochs());
     let intent = Intent {
         mark: Mark { epoch, before: view.cluster, after: None },
         source,
@@ -120,23 +118,23 @@ fn order(paths: &Paths, view: &View, source: Source) -> Result<Epoch, Failure> {
 }
 
 /// Verifies the snapshot. With `keep`, also copies it to the data directory, so that it survives a reboot.
-fn stage(paths: &Paths, file: &Path, token: &Token, keep: bool) -> Result<(), String> {
+fn stage(paths: &Paths, file: &Path, token: &Token, keep: bool) -> base::Result<()> {
     let is_stdin = file == Path::new("-");
     let name = if is_stdin { "stdin".to_owned() } else { file.display().to_string() };
-    let failed = |cause: String| format!("{name}: {cause}; nothing was changed");
+    let failed = |cause: base::Error| base::Error::from(format!("{name}: {cause}; nothing was changed"));
     let mut from: Box<dyn Read> = if is_stdin {
         Box::new(io::stdin())
     } else {
-        Box::new(File::open(file).map_err(|error| failed(reason(&error)))?)
+        Box::new(File::open(file).map_err(|error| failed(reason(&error).into()))?)
     };
     let mut copy = |to: &mut dyn io::Write| {
-        copy_verified(&mut from, to, token).map_err(|error| reason(&error))?.map_err(|defect| defect.to_string())
+        copy_verified(&mut from, to, token).map_err(|error| reason(&error))?.map_err(base::Error::new)
     };
     if !keep {
         return copy(&mut io::sink()).map_err(failed);
     }
     let staged = staged_snapshot(paths);
-    files::create_parent(&staged, Location::State).map_err(|error| failed(reason(&error)))?;
+    files::create_parent(&staged, Location::State).map_err(|error| failed(reason(&error).into()))?;
     write_new(&staged, copy).map_err(failed)
 }
 
@@ -204,7 +202,7 @@ fn await_servers(paths: &Paths, binary: &Path, own: Ipv4Addr, token: &Token, oth
             names(&missing)
         )
     };
-    Err(Failure { code: 1, text })
+    Err(Failure::failed(text))
 }
 
 fn names(servers: &[Server]) -> String {

@@ -11,6 +11,8 @@ use sha2::{Digest, Sha256};
 
 use crate::subprocess::{self, prepare_environment};
 use crate::token::required_token;
+use base::Context;
+use base::bail;
 use base::logging::reason;
 use base::text::printable;
 use config::Config;
@@ -27,25 +29,25 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Saves a snapshot as `file`, or to stdout for `-`. Without a file it stays among k3s's own snapshots.
 pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
-    let failed = |cause: String| Failure { code: 1, text: format!("unable to save a snapshot of etcd: {cause}") };
+    let failed = |cause: base::Error| Failure::failed(format!("unable to save a snapshot of etcd: {cause}"));
     let (config, binary) = super::state::server(paths, "save a snapshot of etcd")?;
     let is_stdout = file == Some(Path::new("-"));
     if is_stdout && io::stdout().is_terminal() {
-        return Err(failed("stdout is a terminal; redirect it to a file, and use ssh without -t".to_owned()));
+        return Err(failed("stdout is a terminal; redirect it to a file, and use ssh without -t".into()));
     }
     if let Some(file) = file.filter(|file| !is_stdout && file.symlink_metadata().is_ok()) {
-        return Err(failed(format!("{} exists; name a new file", file.display())));
+        return Err(failed(format!("{} exists; name a new file", file.display()).into()));
     }
     let token = required_token(paths, &config)?;
     let saved = run_k3s(paths, &config, &binary).map_err(failed)?;
     let copy = |to: &mut dyn Write| {
         let verified = File::open(&saved).and_then(|mut from| copy_verified(&mut from, to, &token));
-        verified.map_err(|error| reason(&error))?.map_err(|defect| format!("{}: {defect}", saved.display()))
+        verified.map_err(|error| reason(&error))?.context(saved.display())
     };
     let result = match file {
         None => copy(&mut io::sink()),
         Some(_) if is_stdout => copy(&mut io::stdout().lock()),
-        Some(file) => write_new(file, copy).map_err(|cause| format!("{}: {cause}", file.display())),
+        Some(file) => write_new(file, copy).context(file.display()),
     };
     // k3s never prunes such snapshots, so a daily backup would fill the disk.
     if file.is_some() || result.is_err() {
@@ -61,27 +63,27 @@ pub fn is_saved(paths: &Paths) -> bool {
 }
 
 /// Writes a snapshot into `directory`, with the token and the version of k3s, which its restore needs.
-pub fn save_with_token(paths: &Paths, directory: &Path) -> Result<(), String> {
-    let (config, binary) = super::state::server(paths, "save a snapshot of etcd").map_err(|failure| failure.text)?;
-    let token = required_token(paths, &config).map_err(|failure| failure.text)?;
+pub fn save_with_token(paths: &Paths, directory: &Path) -> base::Result<()> {
+    let (config, binary) = super::state::server(paths, "save a snapshot of etcd")?;
+    let token = required_token(paths, &config)?;
 
     let saved = run_k3s(paths, &config, &binary)?;
     let copied = write_new(&directory.join(SAVED_SNAPSHOT), |to| {
         let verified = File::open(&saved).and_then(|mut from| copy_verified(&mut from, to, &token));
-        verified.map_err(|error| reason(&error))?.map_err(|defect| defect.to_string())
+        verified.map_err(|error| reason(&error))?.map_err(base::Error::new)
     });
     drop(fs::remove_file(&saved));
     copied?;
 
     let version = subprocess::stdout_of(&binary, &["--version"]);
     [("etcd.token", token.as_str()), (SAVED_VERSION, version.as_str())].into_iter().try_for_each(|(name, text)| {
-        write_new(&directory.join(name), |to| to.write_all(text.as_bytes()).map_err(|error| reason(&error)))
+        write_new(&directory.join(name), |to| to.write_all(text.as_bytes()).map_err(|error| reason(&error).into()))
     })
 }
 
 /// Saves a snapshot while k3s does not run: etcd's format is its database, followed by the SHA-256 of that. Returns
 /// whether there is a database.
-pub(crate) fn save_stopped(paths: &Paths, file: &Path) -> Result<bool, String> {
+pub(crate) fn save_stopped(paths: &Paths, file: &Path) -> base::Result<bool> {
     let mut database = match File::open(paths.resolve(Path::new(DATABASE))) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         opened => opened.map_err(|error| format!("{DATABASE}: {}", reason(&error)))?,
@@ -97,19 +99,19 @@ pub(crate) fn save_stopped(paths: &Paths, file: &Path) -> Result<bool, String> {
         }
         to.write_all(&sum.finalize())
     };
-    write_new(file, |to| copy(to).map_err(|error| reason(&error))).map(|()| true)
+    write_new(file, |to| copy(to).map_err(|error| reason(&error).into())).map(|()| true)
 }
 
 /// Runs `k3s etcd-snapshot save`, and returns the path of the snapshot.
-fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> Result<PathBuf, String> {
+fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> base::Result<PathBuf> {
     let configured = config.k3s.server.get("etcd-snapshot-dir").and_then(|value| value.as_str());
     let directory = paths.resolve(Path::new(configured.unwrap_or(SNAPSHOT_DIR)));
     if !crate::address_change::has_etcd(paths) {
-        return Err("this server has no etcd yet; 'initctl status k3s' says why".to_owned());
+        bail!("this server has no etcd yet; 'initctl status k3s' says why");
     }
     fs::create_dir_all(&directory).map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;
     // k3s appends the node's name and the time.
-    let name = format!("saved-{}-{}", clock::now(), std::process::id());
+    let name = format!("saved-{}-{}", clock::unix_time().secs(), std::process::id());
     let mut command = Command::new(binary);
     command.args(["etcd-snapshot", "save", "--name", &name]);
     // Later versions read config.yaml, and refuse an option that is given under both of its names.
@@ -131,12 +133,12 @@ fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> Result<PathBuf, Str
     let mut entries = files::entries(&directory);
     let saved = entries.find(|entry| entry.file_name().to_string_lossy().starts_with(&format!("{name}-")));
     saved.filter(|_| output.status.success()).map(|entry| entry.path()).ok_or_else(|| {
-        format!("{}; {advice}", printable(output.err.lines().last().unwrap_or("k3s has written no file")))
+        format!("{}; {advice}", printable(output.err.lines().last().unwrap_or("k3s has written no file"))).into()
     })
 }
 
 /// Creates `path` with mode 0600. The file gets its name only when it is complete and on disk.
-pub(super) fn write_new(path: &Path, write: impl FnOnce(&mut dyn Write) -> Result<(), String>) -> Result<(), String> {
+pub(super) fn write_new(path: &Path, write: impl FnOnce(&mut dyn Write) -> base::Result<()>) -> base::Result<()> {
     let mut partial = path.as_os_str().to_owned();
     partial.push(".part");
     drop(fs::remove_file(&partial));
@@ -144,7 +146,7 @@ pub(super) fn write_new(path: &Path, write: impl FnOnce(&mut dyn Write) -> Resul
     let mut file = opened.map_err(|error| reason(&error))?;
     let result = write(&mut file).and_then(|()| {
         let renamed = file.sync_all().and_then(|()| fs::rename(&partial, path));
-        renamed.and_then(|()| Ok(nix::unistd::syncfs(&file)?)).map_err(|error| reason(&error))
+        renamed.and_then(|()| Ok(nix::unistd::syncfs(&file)?)).map_err(|error| reason(&error).into())
     });
     drop(fs::remove_file(&partial));
     result

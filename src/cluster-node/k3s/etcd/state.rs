@@ -87,7 +87,7 @@ pub(super) fn server(paths: &Paths, verb: &str) -> Result<(Config, PathBuf), Fai
     let (config, binary) = crate::installation::server(paths, verb)?;
     if !runs_etcd(&config, Role::Server) {
         let text = format!("unable to {verb}: k3s.server in node.yaml turns etcd off here; use the datastore's tools");
-        return Err(Failure { code: 1, text });
+        return Err(Failure::failed(text));
     }
     Ok((config, binary))
 }

@@ -39,7 +39,7 @@ pub(crate) fn stop_budget() -> StopBudget {
 pub fn down(paths: &Paths) -> Result<(), Failure> {
     let pods = Pods::new(paths);
     if let Some(cause) = refusal_reason(paths, &pods) {
-        return Err(Failure { code: 1, text: format!("unable to end the pods of k3s: {cause}") });
+        return Err(Failure::failed(format!("unable to end the pods of k3s: {cause}")));
     }
     let mut left = Vec::new();
     let started = Instant::now();
@@ -73,11 +73,11 @@ pub fn down(paths: &Paths) -> Result<(), Failure> {
     }
     // Skip the iptables cleanup at shutdown: the rules go with the network namespace, and the pods need the time.
     if !budget.is_shutdown() {
-        left.extend(iptables::TOOLS.iter().filter_map(|tool| remove_rules(paths, tool).err()));
+        left.extend(iptables::TOOLS.iter().filter_map(|tool| remove_rules(paths, tool).err()).map(String::from));
     }
     let Some(last) = left.pop() else { return Ok(()) };
     left.iter().for_each(|what| warn!("unable to remove {what}; remove it by hand"));
-    Err(Failure { code: 1, text: format!("unable to remove {last}; remove it by hand") })
+    Err(Failure::failed(format!("unable to remove {last}; remove it by hand")))
 }
 
 /// PID 1's timeout is made for the grace periods. An unmount that waits for a dead server must not get that much.
@@ -90,7 +90,7 @@ fn exit_if_cleanup_hangs() {
 }
 
 /// Removes the iptables rules of k3s's components.
-fn remove_rules(paths: &Paths, tool: &str) -> Result<(), String> {
+fn remove_rules(paths: &Paths, tool: &str) -> base::Result<()> {
     let rules = rules(&iptables::run(paths, tool, "save", &[], "")?);
     if !rules.is_empty() {
         iptables::run(paths, tool, "restore", &["--noflush"], &rules)?;

@@ -115,7 +115,7 @@ impl Running {
         }
     }
 
-    fn run_hook(&self, paths: &Paths, node: Option<Ipv4Addr>, hook: &Hook, until: Instant) -> Result<(), String> {
+    fn run_hook(&self, paths: &Paths, node: Option<Ipv4Addr>, hook: &Hook, until: Instant) -> base::Result<()> {
         match hook {
             Hook::Exec(command) => self.exec(paths, command, until),
             Hook::Http(get) => {
@@ -130,7 +130,7 @@ impl Running {
     }
 
     /// Runs a command with the user, environment and limits of the main process.
-    fn exec(&self, paths: &Paths, arguments: &[String], until: Instant) -> Result<(), String> {
+    fn exec(&self, paths: &Paths, arguments: &[String], until: Instant) -> base::Result<()> {
         let named = fs::read_to_string(self.bundle.join("runtime")).unwrap_or_default();
         let runtime = if named.is_empty() { "runc" } else { &named };
         // The parent is the shim, and k3s has unpacked runc beside it.
@@ -143,16 +143,18 @@ impl Running {
         command.args(["exec", &self.id]).args(arguments);
         match run::output(&mut command, "", until).map_err(|error| format!("{runtime}: {error}"))? {
             Some(output) if output.status.success() || !self.is_alive() => Ok(()),
-            Some(output) => Err(output.err.lines().last().map_or_else(|| output.status.to_string(), str::to_owned)),
-            None => Err("it was not done in time".to_owned()),
+            Some(output) => {
+                Err(output.err.lines().last().map_or_else(|| output.status.to_string(), str::to_owned).into())
+            }
+            None => Err("it was not done in time".into()),
         }
     }
 
     /// The address of the pod: that of `eth0` in its network namespace, or the node's.
-    fn address(&self, node: Option<Ipv4Addr>) -> Result<Ipv4Addr, String> {
+    fn address(&self, node: Option<Ipv4Addr>) -> base::Result<Ipv4Addr> {
         let namespace = format!("/proc/{}/ns/net", self.pid);
         if fs::read_link(&namespace).ok() == fs::read_link("/proc/self/ns/net").ok() {
-            return node.ok_or_else(|| "the address of this node is unknown".to_owned());
+            return node.ok_or_else(|| "the address of this node is unknown".into());
         }
         // setns moves only the calling thread. The request comes from the node, as kubelet's would.
         let find = move || {
@@ -160,6 +162,6 @@ impl Running {
             let mut own = nix::ifaddrs::getifaddrs().ok()?.filter(|it| it.interface_name == "eth0");
             own.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip()))
         };
-        thread::spawn(find).join().ok().flatten().ok_or_else(|| "the pod has no IPv4 address".to_owned())
+        thread::spawn(find).join().ok().flatten().ok_or_else(|| "the pod has no IPv4 address".into())
     }
 }

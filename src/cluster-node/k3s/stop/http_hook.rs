@@ -4,19 +4,20 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use base::Context;
 use k3s_policy::containers::HttpGet;
 
 /// Sends the request to `host`, and waits for the answer to begin. The error is the cause.
-pub(super) fn send(get: &HttpGet, host: &str, within: Duration) -> Result<(), String> {
+pub(super) fn send(get: &HttpGet, host: &str, within: Duration) -> base::Result<()> {
     // The name of the host is resolved without a timeout, so the caller waits for a thread instead.
     let (sender, receiver) = std::sync::mpsc::channel();
     let get = get.clone();
     let host = host.to_owned();
     std::thread::spawn(move || {
         let result = if get.is_https { https(&get, &host) } else { http(&get, &host) };
-        drop(sender.send(result.map_err(|error| format!("{host} port {}: {error}", get.port))));
+        drop(sender.send(result.with_context(|| format!("{host} port {}", get.port))));
     });
-    receiver.recv_timeout(within).unwrap_or_else(|_| Err("it was not done in time".to_owned()))
+    receiver.recv_timeout(within).unwrap_or_else(|_| Err("it was not done in time".into()))
 }
 
 /// Plain HTTP needs no library, which a build without the feature `https` lacks.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use log::warn;
 
 use super::running::Running;
+use base::UnixTime;
 use base::logging::reason;
 use findings::Finding;
 use findings::boot::Boot;
@@ -90,9 +91,9 @@ fn note(report: Report, removed: &mut BTreeMap<String, Instant>, killed: &mut Ki
     }
 }
 
-fn update(paths: &Paths, change: impl FnOnce(&mut KilledPods, &Boot, u64)) {
+fn update(paths: &Paths, change: impl FnOnce(&mut KilledPods, &Boot, UnixTime)) {
     let Some(boot) = present_boot() else { return };
-    if let Err(error) = KILLED_PODS.update(paths, |record| change(record, &boot, clock::now())) {
+    if let Err(error) = KILLED_PODS.update(paths, |record| change(record, &boot, clock::unix_time())) {
         let path = KILLED_PODS.path(paths);
         warn!("unable to write {}: {}; a killed pod may go unreported", path.display(), reason(&error));
     }
@@ -108,6 +109,6 @@ pub fn killed_pod_findings(paths: &Paths, _: Option<&config::Config>) -> Vec<Fin
     let Some(mut record) = KILLED_PODS.intact(paths) else { return Vec::new() };
     let Some(boot) = present_boot() else { return Vec::new() };
 
-    record.enter(&boot, clock::now());
-    record.findings(&boot, clock::now(), clock::date)
+    record.enter(&boot, clock::unix_time());
+    record.findings(&boot, clock::unix_time(), |at| clock::date(at.secs()))
 }

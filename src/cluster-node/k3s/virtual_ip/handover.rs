@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use log::{info, warn};
 
+use base::Time;
 use node::files::{self, Location};
 use node::{Paths, clock, underlay};
 
@@ -13,7 +14,7 @@ use node::{Paths, clock, underlay};
 const TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the offer for a removal lasts. The server renews it before each attempt to drain the node.
-const OFFER_SECS: u64 = 300;
+const OFFER_TIME: Duration = Duration::from_secs(300);
 
 /// Offers the address to the other nodes until [`end`], and waits until one has taken it.
 pub(crate) fn begin(paths: &Paths) {
@@ -23,7 +24,7 @@ pub(crate) fn begin(paths: &Paths) {
 /// Offers the address before a server drains this node. The offer expires, because no message may arrive when the
 /// removal is cancelled.
 pub fn begin_for_removal(paths: &Paths) {
-    offer(paths, &paths.virtual_ip_offer(), &(clock::since_boot() + OFFER_SECS).to_string());
+    offer(paths, &paths.virtual_ip_offer(), &(clock::uptime() + OFFER_TIME).secs().to_string());
 }
 
 fn offer(paths: &Paths, path: &Path, text: &str) {
@@ -50,5 +51,7 @@ pub(crate) fn end(paths: &Paths) {
 /// Whether this node should not hold the address. A cordon outlasts a reboot, which the file of [`begin`] does not.
 pub(super) fn is_wanted(paths: &Paths) -> bool {
     let offered_until = std::fs::read_to_string(paths.virtual_ip_offer()).ok().and_then(|text| text.parse().ok());
-    offered_until > Some(clock::since_boot()) || paths.virtual_ip_handover().exists() || paths.k3s_drained().exists()
+    offered_until.map(Time::from_secs) > Some(clock::uptime())
+        || paths.virtual_ip_handover().exists()
+        || paths.k3s_drained().exists()
 }

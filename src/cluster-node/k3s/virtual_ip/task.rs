@@ -19,7 +19,7 @@ use base::logging::reason;
 use base::text::format_mac;
 use k3s_policy::Role;
 use k3s_policy::configuration::API_PORT;
-use k3s_policy::virtual_ip::election::{Action, Election, LIFETIME_SECS, Owner, TICK_MS};
+use k3s_policy::virtual_ip::election::{Action, Election, LIFETIME_SECS, Owner, TICK};
 use k3s_policy::virtual_ip::frame::{Claim, Fitness, Frame};
 use k3s_policy::virtual_ip::status::{State, Status};
 use mesh::Keyring;
@@ -123,7 +123,7 @@ impl Candidate {
     async fn elect(&mut self, mut lan: Lan, socket: &ArpSocket, links: &Links) -> io::Result<()> {
         let mut election = Election::new(lan.mac);
         let mut buffer = [0; MAX_FRAME_BYTES];
-        let [mut ticks, mut refreshes] = [Duration::from_millis(TICK_MS), REFRESH_INTERVAL].map(interval);
+        let [mut ticks, mut refreshes] = [TICK, REFRESH_INTERVAL].map(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !self.must_stop.load(Ordering::Relaxed) || election.owner() == Some(Owner::Own) {
@@ -131,9 +131,9 @@ impl Candidate {
                 length = socket.receive(&mut buffer) => {
                     let frame = Frame::decode(&buffer[..length?], self.address, &self.keyring, &lan.own_macs);
                     let Some(frame) = frame else { continue };
-                    election.receive(clock::clocks().boot_ms, frame)
+                    election.receive(clock::clocks().boot(), frame)
                 }
-                _ = ticks.tick() => election.tick(clock::clocks().boot_ms, self.fitness()),
+                _ = ticks.tick() => election.tick(clock::clocks().boot(), self.fitness()),
                 _ = refreshes.tick() => {
                     match Lan::find(self.address)? {
                         Some(now) if (now.index, now.mac) == (lan.index, lan.mac) => lan = now,

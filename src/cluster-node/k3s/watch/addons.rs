@@ -12,14 +12,12 @@ use super::reader::list;
 use super::steward::{admin, perform, server_or_rest, until};
 use crate::kubectl::Kubectl;
 use k3s_policy::addons::{self, Addons, Schedule};
+use k3s_policy::api;
 use k3s_policy::drain::objects::HelmObject;
 use k3s_policy::drain::requests::{self, Chore, Request};
 use k3s_policy::steward::URGENT_INTERVAL;
 use node::task::{self, Task};
 use node::{Host, Paths};
-
-/// How kubectl begins the error for HTTP status 404.
-const NOT_FOUND: &str = "Error from server (NotFound)";
 
 /// Runs for ever. Any node but a server sleeps.
 pub async fn replicate_addons(paths: Paths) {
@@ -68,7 +66,7 @@ fn look(kubectl: &Kubectl, alive: &BTreeSet<String>, calm: Duration) -> bool {
     }
 }
 
-fn chores(kubectl: &Kubectl, alive: &BTreeSet<String>, calm: Duration) -> Result<Vec<Chore>, String> {
+fn chores(kubectl: &Kubectl, alive: &BTreeSet<String>, calm: Duration) -> Result<Vec<Chore>, api::Error> {
     let mut addons = Addons {
         deployments: list(kubectl, &addons::deployments(), until())?,
         configs: helm_objects(kubectl, &addons::chart_configs())?,
@@ -86,9 +84,9 @@ fn chores(kubectl: &Kubectl, alive: &BTreeSet<String>, calm: Duration) -> Result
 }
 
 /// The API lacks these kinds if k3s's Helm controller is disabled.
-fn helm_objects(kubectl: &Kubectl, request: &Request) -> Result<Vec<HelmObject>, String> {
+fn helm_objects(kubectl: &Kubectl, request: &Request) -> Result<Vec<HelmObject>, api::Error> {
     match list(kubectl, request, until()) {
-        Err(cause) if cause.starts_with(NOT_FOUND) => Ok(Vec::new()),
+        Err(error) if error.status() == Some(api::Status::NotFound) => Ok(Vec::new()),
         result => result,
     }
 }

@@ -11,6 +11,7 @@ use log::warn;
 use crate::installation::{enabled_role, living_servers};
 use crate::k3s_binary;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use base::bail;
 use config::Config;
 use k3s_policy::drain::objects::{List, Node, Pod};
 use k3s_policy::drain::requests;
@@ -45,36 +46,37 @@ impl Observer {
     /// An observer whose probe has this container image. Without one it runs no probe.
     pub fn new(paths: &Paths, image: Option<String>) -> Observer {
         let mut bytes = [0; 32];
-        let id = node::random(&mut bytes).map_or_else(|_| node::clock::now(), |()| base::text::hash(bytes));
+        let id =
+            node::random(&mut bytes).map_or_else(|_| node::clock::unix_time().secs(), |()| base::text::hash(bytes));
         Observer { paths: paths.clone(), id, image }
     }
 
     /// Kubernetes on this node; `None` if node.yaml turns k3s off.
     pub fn observe(&self) -> Option<Observation> {
         // An image that rejects the settings has not turned k3s off. No other server is to blame for that.
-        let config = config_file::load(&self.paths).map_err(|failure| failure.text);
+        let config = config_file::load(&self.paths).map_err(base::Error::from);
         let config = match config.and_then(|config| config.k3s_role().map(|_| config)) {
             Ok(config) => config,
-            Err(cause) => return Some(Observation { servers: usize::from(u8::MAX), pods: Err(cause) }),
+            Err(cause) => return Some(Observation { servers: usize::from(u8::MAX), pods: Err(cause.into()) }),
         };
         let own = usize::from(enabled_role(&config)? == Role::Server);
         let servers = own + living_servers(&self.paths).unwrap_or_default().len();
-        Some(Observation { servers, pods: self.pods(&config) })
+        Some(Observation { servers, pods: self.pods(&config).map_err(Into::into) })
     }
 
-    fn pods(&self, config: &Config) -> Result<Pods, String> {
+    fn pods(&self, config: &Config) -> base::Result<Pods> {
         if !supervisor::is_active("k3s") {
-            return Err("k3s was not up".to_owned());
+            bail!("k3s was not up");
         }
-        let kubectl = Kubectl::of_kubelet(&self.paths, config).map_err(|failure| failure.text)?;
+        let kubectl = Kubectl::of_kubelet(&self.paths, config)?;
         let kubectl = kubectl.ok_or("kubelet had no credentials")?;
         self.start_probe();
         let until = || Instant::now() + KUBECTL_TIMEOUT;
         if !probe::is_ready(&kubectl.read::<List<Node>>(&requests::node(&kubectl.node), until())?.items) {
-            return Err("kubelet did not report it".to_owned());
+            bail!("kubelet did not report it");
         }
         let pods = kubectl.read::<List<Pod>>(&requests::pods_of(&kubectl.node), until())?.items;
-        let settled = stamp(node::clock::now().saturating_sub(SETTLED_TIME.as_secs()) * 1000);
+        let settled = stamp((node::clock::unix_time() - SETTLED_TIME).millis());
         let others = probe::workloads(&pods, &settled);
         let others =
             others.map(|(name, workload, is_serving, is_settled)| PodState { name, workload, is_serving, is_settled });
@@ -101,8 +103,8 @@ impl Drop for Observer {
 }
 
 /// The addresses of this node's ready pods.
-pub fn pod_addresses(paths: &Paths, config: &Config) -> Result<Vec<Ipv4Addr>, String> {
-    let kubectl = Kubectl::of_kubelet(paths, config).map_err(|failure| failure.text)?;
+pub fn pod_addresses(paths: &Paths, config: &Config) -> base::Result<Vec<Ipv4Addr>> {
+    let kubectl = Kubectl::of_kubelet(paths, config)?;
     let kubectl = kubectl.ok_or("kubelet has no credentials")?;
     let pods = kubectl.read::<List<Pod>>(&requests::pods_of(&kubectl.node), Instant::now() + KUBECTL_TIMEOUT)?;
     Ok(probe::addresses(&pods.items))

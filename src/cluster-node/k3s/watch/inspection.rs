@@ -6,9 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::reader::{Reader, list};
 use crate::kubectl::Kubectl;
+use base::Time;
 use cluster::Status;
 use config::Config;
 use findings::{Finding, Kind, Severity};
+use k3s_policy::api;
 use k3s_policy::drain::requests;
 use k3s_policy::inspection::focus::{self, Focus};
 use k3s_policy::inspection::validity;
@@ -47,8 +49,9 @@ pub(super) enum Scope {
 /// The last look of a server.
 #[derive(Deserialize, Serialize)]
 struct Stored {
-    /// Its start, in seconds since the boot.
-    at: u64,
+    /// Its start.
+    #[serde(with = "base::time::seconds")]
+    at: Time,
     validity: Duration,
     scope: Scope,
     inspection: Inspection,
@@ -64,7 +67,8 @@ impl Stored {
     }
 
     fn is_younger_than(&self, limit: Duration) -> bool {
-        clock::since_boot().checked_sub(self.at).is_some_and(|age| age < limit.as_secs())
+        let now = clock::uptime();
+        self.at <= now && now.since(self.at).as_secs() < limit.as_secs()
     }
 }
 
@@ -92,14 +96,11 @@ pub fn fresh(paths: &Paths, config: &Config) -> Inspection {
     let Some(reader) = Reader::find(paths, config, INSPECTION_TIMEOUT) else { return Inspection::default() };
     let refusal = Stored::read(paths).filter(|last| last.is_younger_than(last.validity)).and_then(|last| last.refusal);
 
-    look(paths, config, &reader, Scope::Everything, refusal).unwrap_or_else(|cause| Inspection {
-        kinds: Vec::new(),
-        findings: vec![Finding::from_message(
-            Severity::Note,
-            Kind::Kubernetes,
-            "unable-to-check-the-Kubernetes-cluster",
-            format!("unable to check the Kubernetes cluster: {cause}"),
-        )],
+    look(paths, config, &reader, Scope::Everything, refusal).unwrap_or_else(|cause| {
+        let key = "unable-to-check-the-Kubernetes-cluster";
+        let message = format!("unable to check the Kubernetes cluster: {cause}");
+        let finding = Finding::from_message(Severity::Note, Kind::Kubernetes, key, message);
+        Inspection { kinds: Vec::new(), findings: vec![finding] }
     })
 }
 
@@ -135,10 +136,10 @@ pub(super) fn look(
     reader: &Reader,
     scope: Scope,
     refusal: Option<Finding>,
-) -> Result<Inspection, String> {
+) -> Result<Inspection, api::Error> {
     let Some(mut members) = members(paths) else { return Ok(Inspection::default()) };
     members.outer.extend(own_addresses(config));
-    let at = clock::since_boot();
+    let at = clock::uptime();
     let after = config.alerts().after;
 
     let last = Stored::read(paths).filter(|_| scope == Scope::Suspects);
@@ -157,7 +158,7 @@ pub(super) fn look(
     let mut focus = warnings::port_users(&objects, &ports);
     match workloads {
         Some(Ok(workloads)) => {
-            let (findings, pods) = workloads.judge(&objects, &members, Moment { now: clock::now(), after });
+            let (findings, pods) = workloads.judge(&objects, &members, Moment { now: clock::unix_time(), after });
             inspection.kinds.push(Kind::Workload);
             inspection.findings.extend(findings);
             focus.extend(pods);

@@ -13,6 +13,7 @@ use crate::kubectl::KUBECTL_TIMEOUT;
 use crate::leaks;
 use crate::split::SplitWatch;
 use config::Config;
+use k3s_policy::api;
 use k3s_policy::inspection::lease::{self, Candidate};
 use k3s_policy::inspection::{interval, validity};
 use k3s_policy::steward::URGENT_INTERVAL;
@@ -78,7 +79,7 @@ impl Task for Rounds {
 }
 
 impl Inspector {
-    fn look(&mut self, paths: &Paths, config: &Config, alive: &BTreeSet<String>) -> Result<(), String> {
+    fn look(&mut self, paths: &Paths, config: &Config, alive: &BTreeSet<String>) -> Result<(), api::Error> {
         if supervisor::state("k3s").is_some_and(|state| ![ActiveState::Active, ActiveState::NotFound].contains(&state))
         {
             return Ok(());
@@ -90,8 +91,9 @@ impl Inspector {
 
         let own = report.own.address.to_string();
         let lease = list(admin, &lease::read(), Instant::now() + KUBECTL_TIMEOUT)?.pop().unwrap_or_default();
-        let claims = self.candidate.claims(&lease, &own, alive, Duration::from_secs(clock::since_boot()));
-        let renewal = lease::write(&lease, &own, &stamp(clock::clocks().unix_ms), validity(config.alerts().after));
+        let claims = self.candidate.claims(&lease, &own, alive, clock::uptime());
+        let renewal =
+            lease::write(&lease, &own, &stamp(clock::clocks().unix().millis()), validity(config.alerts().after));
         let written = claims.then(|| admin.send(&renewal, Instant::now() + KUBECTL_TIMEOUT));
 
         // While no server can write, each one looks.

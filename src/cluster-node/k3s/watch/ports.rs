@@ -41,8 +41,8 @@ pub async fn unblock_ports(paths: Paths, host: Host) {
     }
 }
 
-fn look(paths: &Paths, host: &Host) -> Result<bool, String> {
+fn look(paths: &Paths, host: &Host) -> base::Result<bool> {
     let [ipv4, ipv6] = iptables::TOOLS.map(|tool| iptables::run(paths, tool, "save", &["-t", "filter"], ""));
     // The kernel may lack IPv6.
-    firewall::unblock(host, &(ipv4? + &ipv6.unwrap_or_default()))
+    Ok(firewall::unblock(host, &(ipv4? + &ipv6.unwrap_or_default()))?)
 }

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
-use crate::drain::client::in_parallel;
+use crate::drain::client::{answer_of, in_parallel};
 use crate::kubectl::{CONTROLLER_KUBECONFIG, Kubectl, PROXY_KUBECONFIG};
 use config::Config;
+use k3s_policy::api;
 use k3s_policy::drain::objects::{List, Pod, Workload, WorkloadKind};
 use k3s_policy::drain::requests::{self, Request};
 use k3s_policy::inspection::workloads::Workloads;
@@ -37,7 +38,7 @@ impl Reader {
     }
 
     /// The nodes, and on request all pods, and the Services and budgets.
-    pub(super) fn objects(&self, with_pods: bool, with_rest: bool) -> Result<Objects, String> {
+    pub(super) fn objects(&self, with_pods: bool, with_rest: bool) -> Result<Objects, api::Error> {
         let until = Instant::now() + self.timeout;
         thread::scope(|scope| {
             let pods = with_pods.then(|| scope.spawn(|| list(&self.controller, &requests::pods(), until)));
@@ -51,7 +52,7 @@ impl Reader {
     }
 
     /// The pods that these requests list, each once.
-    pub(super) fn pods(&self, requests: Vec<Request>) -> Result<Vec<Pod>, String> {
+    pub(super) fn pods(&self, requests: Vec<Request>) -> Result<Vec<Pod>, api::Error> {
         let until = Instant::now() + self.timeout;
         let mut pods = Vec::new();
         for (_, answer) in in_parallel(requests, |request| list(&self.controller, request, until)) {
@@ -64,7 +65,7 @@ impl Reader {
     }
 
     /// The workloads that are not excluded; `None` on an agent, which may not read them.
-    pub(super) fn workloads(&self) -> Option<Result<Workloads, String>> {
+    pub(super) fn workloads(&self) -> Option<Result<Workloads, api::Error>> {
         let admin = self.admin.as_ref()?;
         let until = Instant::now() + self.timeout;
         Some(thread::scope(|scope| {
@@ -88,10 +89,10 @@ pub(super) fn list<T: DeserializeOwned>(
     kubectl: &Kubectl,
     request: &Request,
     until: Instant,
-) -> Result<Vec<T>, String> {
+) -> Result<Vec<T>, api::Error> {
     Ok(kubectl.read::<List<T>>(request, until)?.items)
 }
 
-pub(super) fn join<T>(thread: Option<ScopedJoinHandle<'_, Result<Vec<T>, String>>>) -> Result<Vec<T>, String> {
-    thread.map_or(Ok(Vec::new()), |thread| thread.join().unwrap_or_else(|_| Err("a thread failed".to_owned())))
+pub(super) fn join<T>(thread: Option<ScopedJoinHandle<'_, Result<Vec<T>, api::Error>>>) -> Result<Vec<T>, api::Error> {
+    thread.map_or(Ok(Vec::new()), answer_of)
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::installation::{enabled_role, living_servers, program};
 use crate::kubectl::{KUBELET_KUBECONFIG, Kubectl, name};
+use base::{Time, UnixTime};
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::condition::{self, Condition};
@@ -20,13 +21,13 @@ use units::unit::UnitState;
 
 /// Timeout for kubectl. A health check waits for it.
 const KUBECTL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Health checks reuse the answer "ready" for this many seconds. Kubernetes itself reports a node as ready for 40 s
+/// Health checks reuse the answer "ready" for this long. Kubernetes itself reports a node as ready for 40 s
 /// after it has died.
-const READY_CACHE_SECS: u64 = 60;
+const READY_CACHE_TIME: Duration = Duration::from_secs(60);
 /// A server whose k3s is down refuses a connection within this time.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// Failures of k3s count for this many milliseconds.
-const FAILURE_PERIOD_MS: u64 = 30 * 60 * 1000;
+/// Failures of k3s count for this long.
+const FAILURE_PERIOD: Duration = Duration::from_secs(30 * 60);
 
 /// The state of this node in Kubernetes; `None` if k3s is disabled, or has neither started nor failed here yet. With
 /// `recent`, an earlier answer "ready" is reused, because kubectl takes much CPU time.
@@ -68,7 +69,8 @@ fn are_servers_down(paths: &Paths) -> bool {
 fn failures(paths: &Paths) -> Option<String> {
     let status = supervisor::status()?;
     let unit = status.units.iter().find(|unit| unit.name == "k3s")?;
-    let recent = unit.history.iter().filter(|entry| entry.at + FAILURE_PERIOD_MS > clock::now() * 1000);
+    let recent =
+        unit.history.iter().filter(|entry| UnixTime::from_millis(entry.at) + FAILURE_PERIOD > clock::unix_time());
     let failures: Vec<_> = recent.filter(|entry| entry.state == UnitState::Backoff).collect();
     let (what, why) = match failures.last() {
         _ if unit.state == UnitState::Failed => ("has failed", &unit.why),
@@ -98,11 +100,11 @@ fn ask(paths: &Paths, role: Role, kubectl: &Kubectl) -> Option<Condition> {
         Ok(answer) => Condition::parse(&answer)?,
         Err(error) => {
             let lacks_server = role == Role::Agent && living_servers(paths).is_some_and(|all| all.is_empty());
-            Condition::unanswered(&kubectl.node, error, lacks_server)
+            Condition::unanswered(&kubectl.node, &error, lacks_server)
         }
     };
     if condition.problem().is_none() {
-        let text = serde_json::json!([clock::since_boot(), condition]).to_string();
+        let text = serde_json::json!([clock::uptime().secs(), condition]).to_string();
         // Without the file, the next healthcheck asks again.
         drop(files::replace(&paths.k3s_ready(), &text, false, Location::Run));
     } else {
@@ -111,10 +113,11 @@ fn ask(paths: &Paths, role: Role, kubectl: &Kubectl) -> Option<Condition> {
     Some(condition)
 }
 
-/// The state of the node, if it was ready at most [`READY_CACHE_SECS`] seconds ago.
+/// The state of the node, if it was ready at most [`READY_CACHE_TIME`] ago.
 fn last_ready(paths: &Paths) -> Option<Condition> {
-    let (at, condition): (u64, _) = serde_json::from_str(&files::read(&paths.k3s_ready()).ok()??).ok()?;
-    (clock::since_boot().checked_sub(at)? < READY_CACHE_SECS).then_some(condition)
+    let (secs, condition) = serde_json::from_str(&files::read(&paths.k3s_ready()).ok()??).ok()?;
+    let at = Time::from_secs(secs);
+    (at..at + READY_CACHE_TIME).contains(&clock::uptime()).then_some(condition)
 }
 
 /// Deletes the stored answer, so that the next healthcheck asks k3s.

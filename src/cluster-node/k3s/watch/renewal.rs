@@ -1,5 +1,6 @@
 //! Reads the certificates of k3s, and performs the steps of [`Renewal`].
 
+use std::fmt::Display;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use super::clock;
 use crate::installation::enabled_role;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
 use crate::{RunChecks, lease, restart};
+use base::Context;
 use config::Config;
 use findings::Finding;
 use k3s_policy::Role;
@@ -27,7 +29,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The findings about the certificates of k3s. Only root can read those.
 pub fn certificate_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let Some(role) = config.and_then(enabled_role) else { return Vec::new() };
-    certificates(paths, role).findings(node::clock::now(), K3S_RENEWAL.intact(paths).is_some())
+    certificates(paths, role).findings(node::clock::unix_time(), K3S_RENEWAL.intact(paths).is_some())
 }
 
 fn certificates(paths: &Paths, role: Role) -> Certificates {
@@ -46,7 +48,7 @@ pub(super) fn advance(
     let kubectl = if role == Role::Server { Kubectl::find(paths, config) } else { Kubectl::of_kubelet(paths, config) };
     let Ok(Some(kubectl)) = kubectl else { return (LONG_INTERVAL, None) };
     let certificates = certificates(paths, role);
-    let now = node::clock::now();
+    let now = node::clock::unix_time();
     let attempt = K3S_RENEWAL.intact(paths);
     let facts = Facts {
         name: &kubectl.node,
@@ -54,17 +56,18 @@ pub(super) fn advance(
         certificates: &certificates,
         attempt,
         now,
-        since_boot: node::clock::since_boot(),
+        since_boot: node::clock::uptime(),
     };
     // No trial runs, so an earlier restart is over, or has never begun.
     lease::release(paths, Reason::Certificates);
 
     let mut node = Performer { paths, config, role, kubectl: &kubectl, checks };
-    let unable = |cause: &str| Some(format!("unable to renew the certificates of k3s yet: {cause}; trying again"));
+    let unable =
+        |cause: &dyn Display| Some(format!("unable to renew the certificates of k3s yet: {cause}; trying again"));
     match renewal.step(&facts, &mut node) {
         Step::Idle => (LONG_INTERVAL, None),
-        Step::Wait(obstacle @ Obstacle::Locked(_)) => (SHORT_INTERVAL, unable(&obstacle.to_string())),
-        Step::Wait(obstacle) => (RETRY_INTERVAL, unable(&obstacle.to_string())),
+        Step::Wait(obstacle @ Obstacle::Locked(_)) => (SHORT_INTERVAL, unable(&obstacle)),
+        Step::Wait(obstacle) => (RETRY_INTERVAL, unable(&obstacle)),
         Step::Release(lock) => (SHORT_INTERVAL, node.change(&lock, None).err().and_then(|cause| unable(&cause))),
         Step::Restart { lock, attempt } => match node.restart(lock.as_ref(), attempt) {
             Ok(()) => {
@@ -94,18 +97,18 @@ struct Performer<'a> {
 }
 
 impl Performer<'_> {
-    fn run(&self, arguments: &[String]) -> Result<String, String> {
-        self.kubectl.run(arguments, Instant::now() + KUBECTL_TIMEOUT)
+    fn run(&self, arguments: &[String]) -> base::Result<String> {
+        Ok(self.kubectl.run(arguments, Instant::now() + KUBECTL_TIMEOUT)?)
     }
 
-    fn change(&self, lock: &Lock, holder: Option<&str>) -> Result<(), String> {
-        self.run(&lock.change(holder)).map(drop).map_err(|cause| format!("the servers' lock: {cause}"))
+    fn change(&self, lock: &Lock, holder: Option<&str>) -> base::Result<()> {
+        self.run(&lock.change(holder)).map(drop).context("the servers' lock")
     }
 
-    fn restart(&self, lock: Option<&Lock>, attempt: Attempt) -> Result<(), String> {
+    fn restart(&self, lock: Option<&Lock>, attempt: Attempt) -> base::Result<()> {
         lock.map_or(Ok(()), |lock| self.change(lock, Some(&self.kubectl.node)))?;
         let path = self.paths.k3s_renewal();
-        K3S_RENEWAL.write(self.paths, &attempt).map_err(|error| format!("{}: {error}", path.display()))?;
+        K3S_RENEWAL.write(self.paths, &attempt).context(path.display())?;
         restart::begin(self.paths, self.config, Reason::Certificates, self.checks).map(drop)
     }
 }
@@ -115,19 +118,18 @@ impl Surroundings for Performer<'_> {
         clock::is_confirmed(self.paths)
     }
 
-    fn take_lease(&mut self, is_overdue: bool) -> Result<(), String> {
+    fn take_lease(&mut self, is_overdue: bool) -> base::Result<()> {
         // One or two servers never have a spare, so they gain nothing by waiting for one.
         let urgency = if is_overdue { Urgency::Overdue } else { Urgency::Owner };
-        lease::take(self.paths, self.config, Reason::Certificates, urgency).map(drop).map_err(|it| it.to_string())
+        lease::take(self.paths, self.config, Reason::Certificates, urgency).map(drop).map_err(base::Error::new)
     }
 
-    fn cluster(&mut self) -> Result<Cluster, String> {
+    fn cluster(&mut self) -> base::Result<Cluster> {
         if self.role == Role::Agent {
             return self.run(&lock::probe(&self.kubectl.node)).map(|_| Cluster::default());
         }
         let [lock, nodes] = lock::queries();
-        Cluster::parse(&self.run(&lock)?, &self.run(&nodes)?)
-            .map_err(|error| format!("kubectl printed no JSON: {error}"))
+        Cluster::parse(&self.run(&lock)?, &self.run(&nodes)?).context("kubectl printed no JSON")
     }
 }
 

@@ -14,6 +14,7 @@ use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
 use base::text::printable;
 use config::Config;
 use k3s_policy::Role;
+use k3s_policy::api;
 use k3s_policy::drain::View;
 use k3s_policy::drain::objects::{Pod, ReplicaSet};
 use k3s_policy::drain::requests::{self, Chore};
@@ -78,7 +79,7 @@ pub(super) async fn server_or_rest(paths: &Paths) -> Option<Host> {
 }
 
 fn look(paths: &Paths, config: &Config, steward: &mut Steward, now: Duration) {
-    let started = stamp(clock::now().saturating_sub(now.as_secs()) * 1000);
+    let started = stamp((clock::unix_time() - Duration::from_secs(now.as_secs())).millis());
     let Some(kubectl) = admin(paths, config) else { return };
     if steward.must_withdraw() && withdrawals(&kubectl, steward).is_ok_and(|chores| perform(&kubectl, chores)) {
         steward.note_withdrawn();
@@ -99,7 +100,7 @@ pub(super) fn admin(paths: &Paths, config: &Config) -> Option<Kubectl> {
     is_up.then_some(kubectl)
 }
 
-fn withdrawals(kubectl: &Kubectl, steward: &Steward) -> Result<Vec<Chore>, String> {
+fn withdrawals(kubectl: &Kubectl, steward: &Steward) -> Result<Vec<Chore>, api::Error> {
     thread::scope(|scope| {
         let services = scope.spawn(|| list(kubectl, &requests::services(), until()));
         let slices = scope.spawn(|| list(kubectl, &requests::endpoint_slices(), until()));

@@ -7,6 +7,7 @@ use log::warn;
 use crate::files::json::JsonFile;
 use crate::machine::pstore;
 use crate::{Paths, clock};
+use base::Time;
 use base::logging::reason;
 use findings::Finding;
 use findings::boot::{Boot, Boots};
@@ -26,14 +27,14 @@ pub fn present_boot() -> Option<Boot> {
     let stat = fs::read_to_string("/proc/1/stat").ok()?;
     let ticks: u64 = stat.rsplit(')').next()?.split_whitespace().nth(START_TIME_FIELD)?.parse().ok()?;
 
-    let age_secs = clock::since_boot().saturating_sub(ticks / TICKS_PER_SEC);
-    Some(Boot { id: format!("{}-{ticks}", kernel.trim()), age_secs })
+    let age = clock::uptime().since(Time::from_secs(ticks / TICKS_PER_SEC));
+    Some(Boot { id: format!("{}-{ticks}", kernel.trim()), age })
 }
 
 fn enter(paths: &Paths, boots: &mut Boots, boot: &Boot) {
     let marked = || FILE.path(paths).metadata().and_then(|file| file.modified()).ok();
     let log = boots.has_crashed_before(boot).then(|| pstore::kernel_log(paths, marked()));
-    boots.start(boot, clock::now(), &log.unwrap_or_default());
+    boots.start(boot, clock::unix_time(), &log.unwrap_or_default());
 }
 
 /// Marks this boot, and records a crash before it.
@@ -62,5 +63,5 @@ pub fn stop(paths: &Paths) {
 pub fn findings(paths: &Paths) -> Vec<Finding> {
     let Some((mut boots, boot)) = FILE.intact(paths).zip(present_boot()) else { return Vec::new() };
     enter(paths, &mut boots, &boot);
-    boots.findings(&boot, clock::now(), clock::date)
+    boots.findings(&boot, clock::unix_time(), |at| clock::date(at.secs()))
 }
