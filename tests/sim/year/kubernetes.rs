@@ -38,7 +38,7 @@ impl Surroundings for Reach<'_> {
         let down = self.world.servers().filter(|server| !self.world.serves(*server, self.at));
         let servers_down = down.map(|server| NAMES[server].to_owned()).collect();
         let cluster = Cluster { lock: self.world.renewal_lock.clone(), servers_down };
-        self.world.is_ready(self.at).then_some(cluster).ok_or_else(|| "no answer".to_owned())
+        self.world.is_ready(self.at).then_some(cluster).ok_or_else(|| "no answer".into())
     }
 
     fn take_lease(&mut self, is_overdue: bool) -> base::Result<()> {
