@@ -6,7 +6,7 @@ use super::advice::Lack;
 use crate::{Facts, Finding, Fix, Need, State};
 
 /// Fixes that have failed, with their errors. They are not tried again.
-pub type Failures = BTreeMap<Fix, String>;
+pub type Failures = BTreeMap<Fix, base::Error>;
 
 /// The facts and the failed fixes.
 #[derive(Clone, Copy, Debug)]

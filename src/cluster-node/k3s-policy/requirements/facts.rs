@@ -155,7 +155,7 @@ pub struct DataDir {
     /// `f_type` of its file system (linux/magic.h).
     pub magic: i64,
     /// Whether overlayfs can be mounted in it, or the error; `None` if it was not tried.
-    pub overlay: Option<Result<(), String>>,
+    pub overlay: Option<base::Result<()>>,
     /// The free space in percent.
     pub free: u8,
 }
@@ -186,17 +186,17 @@ pub struct Password {
 
 impl Facts {
     /// Whether the kernel allows the fix. The error says what is missing.
-    pub(super) fn permits(&self, fix: &Fix) -> Result<(), String> {
+    pub(super) fn permits(&self, fix: &Fix) -> base::Result<()> {
         let has = |number: u8| self.capabilities >> number & 1 == 1;
         match fix.privilege() {
             Privilege::Unprivileged => Ok(()),
             Privilege::OwnNamespace(capability) | Privilege::InitialNamespace(capability) if !has(capability.0) => {
-                Err(format!("needs {}", capability.1))
+                Err(format!("needs {}", capability.1).into())
             }
             Privilege::InitialNamespace(_) | Privilege::Root if self.user_namespace => {
-                Err("is the host's to do: this is a user namespace".to_owned())
+                Err("is the host's to do: this is a user namespace".into())
             }
-            Privilege::Root if self.user != 0 => Err("needs root".to_owned()),
+            Privilege::Root if self.user != 0 => Err("needs root".into()),
             Privilege::OwnNamespace(_) | Privilege::InitialNamespace(_) | Privilege::Root => Ok(()),
         }
     }

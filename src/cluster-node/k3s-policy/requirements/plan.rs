@@ -167,7 +167,7 @@ mod tests {
         drop_right(&mut facts, 27);
         todo(&facts, "kmsg", &["write /dev/kmsg"]);
         let file = Fix::File { path: "/dev/kmsg", text: String::new() };
-        let failed = Failures::from([(file, "read-only file system".to_owned())]);
+        let failed = Failures::from([(file, "read-only file system".into())]);
         assert_eq!(find(&facts, &failed, "kmsg").state, State::ToDo);
         drop_right(&mut facts, 21);
         assert_eq!(find(&facts, &failed, "kmsg").state, State::Cannot);

@@ -66,7 +66,7 @@ fn snapshotter(checker: &Checker<'_>) -> Finding {
     }
     let cause = match &data.overlay {
         Some(Ok(())) => return check.fine("overlayfs can be mounted there"),
-        Some(Err(cause)) => cause.clone(),
+        Some(Err(cause)) => cause.to_string(),
         // No test mount was made yet. `node-agent k3s --check` never makes one, since it mounts nothing.
         None if !matches!(data.magic, OVERLAYFS_MAGIC | FUSE_MAGIC | ZFS_MAGIC) => {
             return check.fine("overlayfs was not tried");

@@ -163,8 +163,9 @@ impl Unit<'_> {
         // k3s refuses a reset while its configuration has `server`.
         let own = settings::configure(self.paths, self.plan, self.facts, &Start::ClusterInit)?;
         let data = Data::new(self.paths, intent.mark.epoch);
-        let result =
-            data.prepare_reset(intent.source).map_err(|error| format!("unable to copy the data: {}", reason(&error)));
+        let result = data
+            .prepare_reset(intent.source)
+            .map_err(|error| format!("unable to copy the data: {}", reason(&error)).into());
         let result = result.and_then(|()| self.run_reset(intent.source)).and_then(|()| {
             // A current k3s also exits with 0 when it is interrupted.
             let after = cluster(self.paths).filter(|_| data.reset_flag().exists()).ok_or("k3s has not reset etcd")?;
@@ -185,7 +186,7 @@ impl Unit<'_> {
             }
             Err(cause) => {
                 warn!("unable to reset etcd: {cause}");
-                intent.failures.push(cause);
+                intent.failures.push(cause.to_string());
                 // If the disk is full, the intent can be written only after the copies are gone.
                 drop(data.prepare_reset(Source::Snapshot));
                 store(&self.paths.k3s_restore(), &intent)
@@ -194,7 +195,7 @@ impl Unit<'_> {
     }
 
     /// Runs `k3s server --cluster-reset`. The error has the last line of its log.
-    fn run_reset(&self, source: Source) -> Result<(), String> {
+    fn run_reset(&self, source: Source) -> base::Result<()> {
         let mut command = Command::new(self.binary);
         // No other server may join during the reset. With S3, k3s would take the path for the name of an object.
         command.args(["server", "--cluster-reset", "--disable-agent", "--bind-address=127.0.0.1", "--etcd-s3=false"]);
@@ -203,9 +204,9 @@ impl Unit<'_> {
         }
         subprocess::prepare_environment(command.envs(self.plan.proxy_variables(self.paths)));
         // On a new disk a current k3s refuses a restore whose token is only in `token-file`.
-        let token = token::required_token(self.paths, &self.plan.config).map_err(|failure| failure.text)?;
+        let token = token::required_token(self.paths, &self.plan.config)?;
         command.env("K3S_TOKEN", token.as_str()).env_remove("NOTIFY_SOCKET");
-        let mut run = || -> io::Result<Result<(), String>> {
+        let mut run = || -> io::Result<base::Result<()>> {
             let mut child = command.stdin(self.lock.try_clone()?).stderr(Stdio::piped()).spawn()?;
             drop(self.lock.write_all_at(child.id().to_string().as_bytes(), 0));
             let log = child.stderr.take();
@@ -218,8 +219,8 @@ impl Unit<'_> {
             let line = last_line.join().unwrap_or_default();
             Ok(match (status.success(), is_late) {
                 (true, _) => Ok(()),
-                (false, true) => Err(format!("k3s did not finish in {} s: {line}", RESET_TIMEOUT.as_secs())),
-                (false, false) => Err(format!("k3s ended with {status}: {line}")),
+                (false, true) => Err(format!("k3s did not finish in {} s: {line}", RESET_TIMEOUT.as_secs()).into()),
+                (false, false) => Err(format!("k3s ended with {status}: {line}").into()),
             })
         };
         run().map_err(|error| format!("unable to run {}: {}", self.binary.display(), reason(&error)))?

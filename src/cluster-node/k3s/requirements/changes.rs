@@ -17,16 +17,16 @@ use node::Paths;
 
 /// Applies the repair. Returns the log line (`None` if nothing outside this process changed), or the cause of the
 /// failure.
-pub fn perform(paths: &Paths, act: &Fix) -> Result<Option<String>, String> {
+pub fn perform(paths: &Paths, act: &Fix) -> base::Result<Option<String>> {
     let describe = |error: io::Error| match error.raw_os_error() {
-        Some(number) => nix::errno::Errno::from_raw(number).desc().to_owned(),
-        None => error.to_string(),
+        Some(number) => base::Error::from(nix::errno::Errno::from_raw(number).desc()),
+        None => error.into(),
     };
     match act {
         Fix::Device { path, major, minor } => {
             let mode = Mode::S_IRUSR | Mode::S_IWUSR;
             let device = makedev(u64::from(*major), u64::from(*minor));
-            mknod(Path::new(path), SFlag::S_IFCHR, mode, device).map_err(|errno| errno.desc().to_owned())?;
+            mknod(Path::new(path), SFlag::S_IFCHR, mode, device).map_err(|errno| errno.desc())?;
             Ok(Some(format!("made the device {path} ({major}:{minor})")))
         }
         Fix::File { path, text } => file(&resolve_path(paths, path), text).map_err(describe),
@@ -45,9 +45,8 @@ pub fn perform(paths: &Paths, act: &Fix) -> Result<Option<String>, String> {
         Fix::Sysctl { key, value } => sysctl(key, value).map_err(describe),
         Fix::Module(name) => module(name),
         Fix::OpenFiles(number) => {
-            let (_, before) = getrlimit(Resource::RLIMIT_NOFILE).map_err(|errno| errno.desc().to_owned())?;
-            setrlimit(Resource::RLIMIT_NOFILE, *number, before.max(*number))
-                .map_err(|errno| errno.desc().to_owned())?;
+            let (_, before) = getrlimit(Resource::RLIMIT_NOFILE).map_err(|errno| errno.desc())?;
+            setrlimit(Resource::RLIMIT_NOFILE, *number, before.max(*number)).map_err(|errno| errno.desc())?;
             Ok(None)
         }
         Fix::NodePassword(name) => {
@@ -113,15 +112,15 @@ fn relative(path: &str, target: &str) -> String {
 }
 
 /// Changes the flags of the mount at `path`, or binds `from` over it.
-fn remount(from: Option<&str>, path: &str, flags: MsFlags) -> Result<(), String> {
-    mount(from, path, None::<&str>, flags, None::<&str>).map_err(|errno| errno.desc().to_owned())
+fn remount(from: Option<&str>, path: &str, flags: MsFlags) -> base::Result<()> {
+    mount(from, path, None::<&str>, flags, None::<&str>).map_err(|errno| errno.desc().into())
 }
 
 /// Remounts the mount that `path` is on as writable, and keeps its nosuid, nodev and noexec.
-fn writable(path: &str) -> Result<Option<String>, String> {
-    let text = fs::read_to_string("/proc/self/mountinfo").map_err(|error| error.to_string())?;
+fn writable(path: &str) -> base::Result<Option<String>> {
+    let text = fs::read_to_string("/proc/self/mountinfo")?;
     let mounts = mounts::read(&text);
-    let found = covering(&mounts, path).ok_or_else(|| "it is not mounted".to_owned())?;
+    let found = covering(&mounts, path).ok_or("it is not mounted")?;
     let mut flags = MsFlags::MS_REMOUNT;
     // A bind remount leaves a read-only superblock as it is. That of sysfs belongs to this network namespace.
     flags.set(MsFlags::MS_BIND, found.fstype != "sysfs" || !found.super_options.iter().any(|option| option == "ro"));
@@ -134,16 +133,16 @@ fn writable(path: &str) -> Result<Option<String>, String> {
 }
 
 /// Loads a kernel module.
-fn module(name: &str) -> Result<Option<String>, String> {
+fn module(name: &str) -> base::Result<Option<String>> {
     let path = environment::path(&std::env::var("PATH").unwrap_or_default());
     let mut command = Command::new("modprobe");
     // busybox has no long options.
     command.arg("-q").arg(name).env("PATH", path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     match command.status() {
         Ok(status) if status.success() => Ok(Some(format!("loaded the module {name}"))),
-        Ok(_) => Err("modprobe refused it".to_owned()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err("there is no modprobe".to_owned()),
-        Err(error) => Err(error.to_string()),
+        Ok(_) => Err("modprobe refused it".into()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err("there is no modprobe".into()),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -37,7 +37,7 @@ const INITIAL_PID_NAMESPACE: &str = "pid:[4026531836]";
 pub(super) fn inspect(
     paths: &Paths,
     plan: &Plan,
-    overlay: Option<Result<(), String>>,
+    overlay: Option<base::Result<()>>,
     arguments: Vec<(&'static str, String)>,
 ) -> Facts {
     let text = |path: &str| fs::read_to_string(resolve_path(paths, path)).unwrap_or_default();
@@ -147,7 +147,7 @@ pub(crate) fn cgroup() -> Cgroup {
 }
 
 /// The file system of the data directory, or of the nearest existing ancestor.
-fn data(path: &Path, overlay: Option<Result<(), String>>) -> DataDir {
+fn data(path: &Path, overlay: Option<base::Result<()>>) -> DataDir {
     let of = path.ancestors().find_map(|directory| statfs(directory).ok());
     let percent = |of: &nix::sys::statfs::Statfs| of.blocks_available().saturating_mul(100) / of.blocks().max(1);
     DataDir {

@@ -13,7 +13,7 @@ use node::{Failure, Paths};
 /// Mounts an overlay of empty directories in the data directory, and removes it again. Returns the cause if overlayfs
 /// does not work. Fails if a transient error such as ENOSPC prevented the probe: k3s would otherwise switch to another
 /// snapshotter, and keep that one's images for ever.
-pub fn probe(paths: &Paths) -> Result<Result<(), String>, Failure> {
+pub fn probe(paths: &Paths) -> Result<base::Result<()>, Failure> {
     let data = paths.resolve(Path::new(DATA_DIR));
     let scratch = data.join(".trial");
     // Removes what a killed start left behind.
@@ -31,7 +31,7 @@ pub fn probe(paths: &Paths) -> Result<Result<(), String>, Failure> {
             data.display(),
             cause(&error)
         ))),
-        tried => Ok(tried.map_err(|error| cause(&error))),
+        tried => Ok(tried.map_err(|error| cause(&error).into())),
     }
 }
 

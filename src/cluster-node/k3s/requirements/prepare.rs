@@ -22,7 +22,7 @@ impl Plan {
     pub(crate) fn inspect(
         &self,
         paths: &Paths,
-        overlay: Option<Result<(), String>>,
+        overlay: Option<base::Result<()>>,
         arguments: Vec<(&'static str, String)>,
     ) -> Facts {
         let mut arguments = arguments;
@@ -56,7 +56,7 @@ impl Plan {
             }
             for act in acts {
                 let result = if done.contains(&act) {
-                    Err("it had no effect".to_owned())
+                    Err("it had no effect".into())
                 } else if let Fix::Argument { key, value } = &act {
                     arguments.push((*key, value.clone()));
                     Ok(None)
