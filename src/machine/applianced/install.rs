@@ -69,7 +69,7 @@ pub(crate) fn report(paths: &Paths, cause: &str) -> Failure {
             }
         }));
     }
-    Failure { code: 1, text }
+    Failure::failed(text)
 }
 
 /// Prepares the disk `typed`, and reboots. Without a disk it lists them.
@@ -138,7 +138,7 @@ impl Job {
             return Err("this node has no data to move, because its own disk is damaged or missing".into());
         }
 
-        let lock = |name, holder| lock(paths, name, holder).map_err(Refusal::Busy);
+        let lock = |name, holder| lock(paths, name, holder).map_err(|cause| Refusal::Busy(cause.into()));
         let locks = [lock("install.lock", "another install")?, lock("esp.lock", "an upgrade")?];
         nix::unistd::sync();
 
@@ -188,7 +188,7 @@ fn device(name: &str) -> PathBuf {
 }
 
 /// Takes a lock in the runtime directory, which `holder` may have. It lasts until the file is closed.
-pub fn lock(paths: &Paths, name: &str, holder: &str) -> Result<File, String> {
+pub fn lock(paths: &Paths, name: &str, holder: &str) -> base::Result<File> {
     let path = paths.resolve(Path::new("/run/cluster-os")).join(name);
     let failed = |error: std::io::Error| format!("{}: {}", path.display(), reason(&error));
     let file = File::create(&path).map_err(failed)?;
@@ -196,7 +196,7 @@ pub fn lock(paths: &Paths, name: &str, holder: &str) -> Result<File, String> {
     if lock::take_within(&file, Duration::from_secs(10)).map_err(failed)? {
         return Ok(file);
     }
-    Err(format!("{holder} is running; try again when it has ended"))
+    Err(format!("{holder} is running; try again when it has ended").into())
 }
 
 /// Finds out what is on the disk with this name.

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::drain::own::{drain_for_upgrade, uncordon};
 use crate::installation::program;
 use crate::{container_problem, lease};
+use base::Context;
 use base::logging::reason;
 use config::k3s_binary::{Binary, Checksum, K3sBinary, KEY, Source};
 use config::{Config, NodeYaml, Platform};
@@ -50,7 +51,7 @@ use upkeep::upgrade::coordinator::DRAIN_TIMEOUT;
 const MUST_RESTART: &str = "/run/appliance/k3s-must-restart";
 const MUST_UNCORDON: &str = "/run/appliance/k3s-must-uncordon";
 /// How often the server looks for a mesh that comes up after this unit.
-const MESH_POLL_SECS: u64 = 5;
+const MESH_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A program that only an image with the tools for k3s has.
 const TOOL: &str = "/usr/bin/conntrack";
 /// The interval between two choices from the list, on a machine without a k3s and on any other.
@@ -190,8 +191,8 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<()
 
         let is_served = facts.stored.is_empty() || host.serve(document.as_ref())?;
         let action = match keeper.next(&facts) {
-            Action::Wait(seconds) if !is_served => Action::Wait(seconds.min(MESH_POLL_SECS)),
-            Action::Exit if host.chooser.is_some() => Action::Wait(MESH_POLL_SECS),
+            Action::Wait(pause) if !is_served => Action::Wait(pause.min(MESH_POLL_INTERVAL)),
+            Action::Exit if host.chooser.is_some() => Action::Wait(MESH_POLL_INTERVAL),
             action => action,
         };
         let (problem, switch) = match host.chooser.as_ref().map(|chooser| &chooser.choice) {
@@ -208,7 +209,7 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<()
             return Ok(());
         }
         let result = host.perform(action, &mut keeper);
-        keeper.record(action, result, host.began.elapsed().as_secs());
+        keeper.record(action, result, host.elapsed());
     }
 }
 
@@ -248,6 +249,11 @@ impl Host<'_> {
         self.paths.resolve(Path::new(path))
     }
 
+    /// How long the unit has run, in whole seconds.
+    fn elapsed(&self) -> Duration {
+        Duration::from_secs(self.began.elapsed().as_secs())
+    }
+
     /// Chooses from the list if that is due, and gives another binary a new state machine.
     fn follow_list(&mut self, keeper: &mut Keeper, facts: &Facts) {
         let interval = if facts.has_program { CHOICE_INTERVALS.1 } else { CHOICE_INTERVALS.0 };
@@ -277,7 +283,7 @@ impl Host<'_> {
     fn facts(&self, document: Option<&Document>) -> Facts {
         let units = supervisor::units();
         Facts {
-            now: self.began.elapsed().as_secs(),
+            elapsed: self.elapsed(),
             stored: self.store.list(),
             selected: self.store.selected(),
             has_program: self.store.has_program(),
@@ -349,7 +355,7 @@ impl Host<'_> {
             }
             Action::RepeatChecks => {
                 let results = (self.run_checks)(self.paths, keeper.trial().map(|trial| &trial.before));
-                keeper.checked(&results, self.began.elapsed().as_secs());
+                keeper.checked(&results, self.elapsed());
                 Ok(())
             }
             Action::StoreTrial => {
@@ -389,8 +395,8 @@ impl Host<'_> {
                 uncordon(self.paths, &self.config()?).map_err(|failure| Fault::Unavailable(failure.text))?;
                 unmark(MUST_UNCORDON)
             }
-            Action::Wait(seconds) => {
-                std::thread::sleep(Duration::from_secs(seconds));
+            Action::Wait(pause) => {
+                std::thread::sleep(pause);
                 Ok(())
             }
             Action::Exit => Ok(()),
@@ -413,15 +419,13 @@ impl Host<'_> {
 }
 
 /// Restarts k3s unless the owner has stopped it. A reload starts the units that were skipped for lack of the program.
-fn restart() -> Result<(), String> {
+fn restart() -> base::Result<()> {
     let restarted = match supervisor::state("k3s") {
         Some(ActiveState::Failed) => supervisor::restart("k3s"),
-        Some(ActiveState::Inactive) => {
-            return supervisor::reload_table().map_err(|cause| format!("the unit table cannot be reloaded: {cause}"));
-        }
+        Some(ActiveState::Inactive) => return supervisor::reload_table().context("the unit table cannot be reloaded"),
         _ => supervisor::try_restart("k3s"),
     };
-    restarted.map_err(|cause| cause.to_string())
+    restarted.map_err(base::Error::new)
 }
 
 fn unreadable(cause: &str) -> String {

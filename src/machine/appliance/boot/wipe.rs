@@ -3,6 +3,8 @@
 //! A marker on the data partition repeats the steps after a power cut. The format destroys that marker, so the
 //! partition is first named as unformatted. From then on the boot is a first boot.
 
+use std::fmt::Display;
+
 use super::state::{Boot, Outcome, Phase, WipePhase};
 use crate::action::{Action, Step, write_table};
 use crate::facts::{Disk, Facts, Marker};
@@ -26,12 +28,7 @@ impl Boot {
         }
     }
 
-    pub(super) fn advance_wipe(
-        &mut self,
-        facts: &Facts,
-        phase: WipePhase,
-        result: Result<(), String>,
-    ) -> Step<Outcome> {
+    pub(super) fn advance_wipe(&mut self, facts: &Facts, phase: WipePhase, result: base::Result<()>) -> Step<Outcome> {
         let disk = match self.node_disk(facts) {
             Ok(disk) => disk,
             Err(end) => return end,
@@ -55,7 +52,7 @@ impl Boot {
                 self.prepare_data(disk)
             }
             (WipePhase::Table, Ok(())) => self.interrupt_reset("the disk does not keep what is written to it"),
-            (WipePhase::Marker | WipePhase::Table, Err(cause)) => self.interrupt_reset(&cause),
+            (WipePhase::Marker | WipePhase::Table, Err(cause)) => self.interrupt_reset(cause),
         }
     }
 
@@ -64,7 +61,7 @@ impl Boot {
         table.partitions.entry(DATA).and_modify(|partition| UNFORMATTED_NAME.clone_into(&mut partition.name));
         match write_table(disk, &table) {
             Ok(writes) => self.perform(Phase::Wipe(WipePhase::Table), [vec![Action::Unmount], writes].concat()),
-            Err(cause) => self.interrupt_reset(&cause),
+            Err(cause) => self.interrupt_reset(cause),
         }
     }
 
@@ -76,7 +73,7 @@ impl Boot {
     }
 
     /// Ends the boot without a node, because the old one may have lost some of its keys.
-    pub(super) fn interrupt_reset(&mut self, cause: &str) -> Step<Outcome> {
+    pub(super) fn interrupt_reset(&mut self, cause: impl Display) -> Step<Outcome> {
         let cause = format!("unable to complete the reset: {cause}; the next boot tries again");
         self.end_in_memory(cause, vec![Action::Unmount])
     }
