@@ -245,11 +245,12 @@ impl Successor<'_> {
             }
             failure => format!("etcd: {}", String::from(failure)),
         })?;
-        k3s::etcd::restore_saved(self.paths, &stage.join("etcd")).map(drop)
+        k3s::etcd::restore_saved(self.paths, &stage.join("etcd"))?;
+        Ok(())
     }
 
     fn restore_etcd(&self) -> Result<(), Obstacle> {
-        match k3s::etcd::restore_saved(self.paths, &self.etcd_stage().join("etcd"))? {
+        match k3s::etcd::restore_saved(self.paths, &self.etcd_stage().join("etcd")).map_err(String::from)? {
             true => Ok(()),
             false => Err(Obstacle::Wait("the unit k3s restores etcd; 'initctl status k3s' shows its step".to_owned())),
         }

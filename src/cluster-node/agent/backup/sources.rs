@@ -162,7 +162,7 @@ impl Source {
 
         match self.origin {
             Origin::Settings => manifest::stage_settings(paths, config, &self.path, owned()).map_err(failed),
-            Origin::Etcd => k3s::etcd::save_with_token(paths, &self.path),
+            Origin::Etcd => Ok(k3s::etcd::save_with_token(paths, &self.path)?),
             Origin::Files => {
                 self.path.to_str().ok_or("its path is not UTF-8")?;
                 require_disk(paths, config, &self.path)?;

@@ -23,7 +23,7 @@ pub(crate) fn drain_and_reboot(
     let condition = was_broken.then(|| k3s::condition(paths, config, false)).flatten();
     let is_broken = condition.as_ref().is_some_and(|it| it.ready != Some(true));
     let outcome = if is_broken { Ok(None) } else { k3s::drain_for_upgrade(paths, config, DRAIN_TIMEOUT) };
-    let outcome = outcome.map_err(not_rebooted)?;
+    let outcome = outcome.map_err(|cause| not_rebooted(cause.to_string()))?;
     if is_unattended {
         let ledger = upgrade_state::ledger(paths).ledger;
         let lacks_baseline = condition.is_some_and(|it| !it.off);

@@ -374,8 +374,8 @@ impl Host<'_> {
                 if !self.paths.k3s_drained().exists() {
                     mark(MUST_UNCORDON)?;
                 }
-                let outcome =
-                    drain_for_upgrade(self.paths, &self.config()?, DRAIN_TIMEOUT).map_err(Fault::Unavailable)?;
+                let outcome = drain_for_upgrade(self.paths, &self.config()?, DRAIN_TIMEOUT)
+                    .map_err(|cause| Fault::Unavailable(cause.into()))?;
                 info!("{}", outcome.as_deref().unwrap_or("there is nothing to drain"));
                 Ok(())
             }

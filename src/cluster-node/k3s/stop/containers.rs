@@ -83,7 +83,8 @@ impl Running {
         if let Some(hook) = self.container.hook.as_ref().filter(|_| !grace.is_zero())
             && let Err(cause) = self.run_hook(paths, node, hook, started + self.container.hook_timeout(within))
         {
-            warn!("unable to complete the preStop hook of {pod}: {}; it stops anyway", base::text::printable(&cause));
+            let cause = base::text::printable(&cause.to_string());
+            warn!("unable to complete the preStop hook of {pod}: {cause}; it stops anyway");
         }
         self.send(self.container.signal);
         let kill_time = started + self.container.kill_time(started.elapsed(), within);

@@ -166,8 +166,12 @@ impl Rollout<'_> {
                     sleep(POLL_INTERVAL);
                     self.answer(&node, RemoteAction::Report, &mut meter)
                 }
-                Action::Drain(name) => Event::Kubernetes(k3s::drain_remote(paths, config, &name, DRAIN_TIMEOUT)),
-                Action::Uncordon => Event::Kubernetes(k3s::uncordon_drained(paths, config).map(|()| String::new())),
+                Action::Drain(name) => {
+                    Event::Kubernetes(k3s::drain_remote(paths, config, &name, DRAIN_TIMEOUT).map_err(Into::into))
+                }
+                Action::Uncordon => {
+                    Event::Kubernetes(k3s::uncordon_drained(paths, config).map(|()| String::new()).map_err(Into::into))
+                }
                 Action::UpgradeSelf(file) => {
                     self.begin_turn(&self.peers.own.name, &self.claims[file].version, without)?;
                     return self.upgrade_own(&self.files[file], &self.claims[file].version);
