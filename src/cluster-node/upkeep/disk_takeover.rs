@@ -5,7 +5,8 @@
 //! new --boot, copy, sync--> copied --rename, delete the originals, mount--> established
 //! ```
 //!
-//! The originals are the current files until the record says that they are copied, so a power cut before that only repeats the copy.
+//! The originals are the current files until the record says that they are copied, so a power cut before that only
+//! repeats the copy.
 //!
 //! An entry that a boot finds without a record is *unknown*. An older image may have used its disk, so that the files
 //! below it are outdated. Such a disk is taken for new only if it is empty.

@@ -153,7 +153,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     k3s::ignored_taints(paths, &merged).map_or(Ok(()), |text| print_text(&format!("{text}\n")))?;
     print_text(&consequences(paths, &draft, &history))?;
     let signature = match appended {
-        [] => ssh_agent::sign(&draft.signers, &draft.statement.signed_data()).map_err(|cause| unsigned(cause))?,
+        [] => ssh_agent::sign(&draft.signers, &draft.statement.signed_data()).map_err(unsigned)?,
         text => SshSignature::parse(text, NAMESPACE).map_err(|cause| {
             unusable(name, format!("{cause}; sign its statement with 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY'"))
         })?,
