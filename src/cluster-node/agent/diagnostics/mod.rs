@@ -21,7 +21,7 @@ pub use reasons::{REASON_LIFETIME, Reason, ReasonKind, Reasons, cause_text};
 
 /// Follows gossip's problems, also after each restart of gossip, until `reasons` has no receiver any more.
 pub async fn follow(own: Own, id: NodeId, reasons: watch::Sender<Reasons>) {
-    let mut namesake = Namesake::new(id, clock::now());
+    let mut namesake = Namesake::new(id, clock::unix_time());
     while !reasons.is_closed() {
         if let Ok(mut subscription) = Problems::subscribe(&own.rpc, &own.password).await {
             // The other nodes were right to declare a gossip failed that has restarted.
@@ -31,7 +31,7 @@ pub async fn follow(own: Own, id: NodeId, reasons: watch::Sender<Reasons>) {
                     reasons.send_if_modified(|reasons| reasons.add(&problem, clock::uptime()));
                     closed_ports::follow(&problem, &reasons);
                     if let Problem::OtherTags(tags) = &problem
-                        && let Some(reason) = namesake.check(&own.name, tags, clock::now())
+                        && let Some(reason) = namesake.check(&own.name, tags, clock::unix_time())
                         && reasons.send_if_modified(|reasons| reasons.insert(reason.clone(), clock::uptime()))
                     {
                         log::warn!("{}", reason.text);

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::udp_server::UdpServer;
 use crate::report::Document;
 use crate::{Paths, clock};
+use base::{Time, UnixTime};
 use cluster::clocks::{self, Comparison, DATAGRAM_BYTES, Nonce, PORT, Reading};
 use mesh::Subnet;
 
@@ -46,9 +47,10 @@ pub async fn compare(paths: &Paths, document: Option<&Document>, limit: Duration
         None => Vec::new(),
     };
     let own = clock::reading(paths);
-    let now_ms = clock::clocks().boot_ms;
-    let present = |Answer { name, reading, boot_ms }| {
-        (name, Reading { unix_ms: reading.unix_ms.saturating_add(now_ms.saturating_sub(boot_ms)), ..reading })
+    let now = clock::clocks().boot();
+    let present = |Answer { name, reading, read_at }| {
+        let present = UnixTime::from_millis(reading.unix_ms) + now.since(read_at);
+        (name, Reading { unix_ms: present.millis(), ..reading })
     };
     let mut peers: Vec<_> = answers.into_iter().map(present).collect();
     peers.sort_by(|one, other| one.0.cmp(&other.0));
@@ -59,13 +61,13 @@ pub async fn compare(paths: &Paths, document: Option<&Document>, limit: Duration
 struct Answer {
     name: String,
     reading: Reading,
-    boot_ms: u64,
+    read_at: Time,
 }
 
 async fn ask(own: Ipv4Addr, peers: Vec<(String, Ipv4Addr)>, limit: Duration) -> io::Result<Vec<Answer>> {
     let socket = UdpSocket::bind((own, 0)).await?;
     let deadline = Instant::now() + limit;
-    let sent_ms = clock::clocks().boot_ms;
+    let sent_at = clock::clocks().boot();
     let mut pending = Vec::new();
     for (name, address) in peers {
         let mut nonce = Nonce::default();
@@ -83,8 +85,8 @@ async fn ask(own: Ipv4Addr, peers: Vec<(String, Ipv4Addr)>, limit: Duration) -> 
         // An answer that is read late, because this process was not scheduled, says little about the present.
         let at = pending.iter().position(|(_, to, sent)| (*to, *sent) == (from, nonce));
         if let Some(at) = at.filter(|_| Instant::now() <= deadline) {
-            let boot_ms = sent_ms.midpoint(clock::clocks().boot_ms);
-            answers.push(Answer { name: pending.swap_remove(at).0, reading, boot_ms });
+            let read_at = Time::from_millis(sent_at.millis().midpoint(clock::clocks().boot().millis()));
+            answers.push(Answer { name: pending.swap_remove(at).0, reading, read_at });
         }
     }
     Ok(answers)

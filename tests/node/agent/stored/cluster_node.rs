@@ -60,7 +60,10 @@ fn the_seeds_and_the_clock_are_read() {
         assert_eq!(seeds::read(&release.paths()), ["198.51.100.10:7946"], "{release:?}");
 
         let clock = release.state("clock");
-        assert_eq!(node::clock::read(&clock, None), Ok(clock.trim().parse().expect("seconds")));
+        assert_eq!(
+            node::clock::read(&clock, None).map(base::UnixTime::secs),
+            Ok(clock.trim().parse().expect("seconds"))
+        );
     }
 }
 

@@ -43,8 +43,7 @@ pub(super) struct Guests {
     surveyed_at: Time,
     /// Whether the device has to be read and updated.
     check_wanted: bool,
-    /// The result of the last such check, and its time; `None` if the guests have changed
-    /// since.
+    /// The result of the last such check, and its time; `None` if the guests have changed since.
     device: GuestDevice,
     checked_at: Option<Time>,
 }
