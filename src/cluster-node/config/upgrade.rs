@@ -1,6 +1,8 @@
 //! `upgrade:`, which has a machine take its upgrades from a channel. Like [`crate::virtual_ip`], it is stored below
 //! `roles.capabilities`, where older versions accept it.
 
+use std::time::Duration;
+
 use serde_json::{Map, Value};
 
 use crate::reader::{Field, Fields, Reader};
@@ -12,37 +14,37 @@ use units::jobs::Schedule;
 const KEY: &str = "upgrade";
 const KEYS: [&str; 5] = ["channel", "window", "window_length", "wait", "soak"];
 const DAY_SECS: u64 = 86_400;
-const DEFAULT_WAIT_SECS: u64 = 3 * DAY_SECS;
+const DEFAULT_WAIT: Duration = Duration::from_secs(3 * DAY_SECS);
 /// The default of `upgrade.soak`.
-pub const DEFAULT_SOAK_SECS: u64 = 30 * 60;
-const DEFAULT_LENGTH_SECS: u64 = 4 * 3600;
+pub const DEFAULT_SOAK: Duration = Duration::from_secs(30 * 60);
+const DEFAULT_LENGTH: Duration = Duration::from_secs(4 * 3600);
 /// A rollout waits half an hour for a missing member, which must leave time for the others.
-const MIN_LENGTH_SECS: u64 = 3600;
+const MIN_LENGTH: Duration = Duration::from_secs(3600);
 
 /// The settings of upgrades. It has no `Debug`, because the URL may have a password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Upgrade<'a> {
     /// The URL of the channel's directory.
     pub channel: Option<&'a str>,
-    /// When the window opens, and for how many seconds.
-    pub window: Option<(Schedule, u64)>,
+    /// When the window opens, and for how long.
+    pub window: Option<(Schedule, Duration)>,
     /// How long a release must have been known.
-    pub wait_secs: u64,
+    pub wait: Duration,
     /// How long the first machine runs a release before the second begins.
-    pub soak_secs: u64,
+    pub soak: Duration,
 }
 
 impl Config {
     /// The settings of upgrades.
     pub fn upgrade(&self) -> Upgrade<'_> {
         let text = |key| self.roles.capabilities.as_ref()?.get(KEY)?.get(key)?.as_str().filter(|text| !text.is_empty());
-        let duration = |key, default| text(key).and_then(|text| seconds(text).ok()).unwrap_or(default);
+        let duration = |key, default| text(key).and_then(|text| parse_duration(text).ok()).unwrap_or(default);
         let schedule = text("window").and_then(|text| Schedule::parse(text).ok());
         Upgrade {
             channel: text("channel"),
-            window: schedule.map(|schedule| (schedule, duration("window_length", DEFAULT_LENGTH_SECS))),
-            wait_secs: duration("wait", DEFAULT_WAIT_SECS),
-            soak_secs: duration("soak", DEFAULT_SOAK_SECS),
+            window: schedule.map(|schedule| (schedule, duration("window_length", DEFAULT_LENGTH))),
+            wait: duration("wait", DEFAULT_WAIT),
+            soak: duration("soak", DEFAULT_SOAK),
         }
     }
 }
@@ -79,18 +81,20 @@ fn check(key: &str, text: &str) -> Result<(), Invalid> {
         "window" => Schedule::parse(text).map(drop).map_err(|(cause, _)| {
             Invalid::new(cause, "write \"MINUTE HOUR DAY MONTH WEEKDAY\", such as \"0 3 * * 0\"")
         }),
-        "window_length" if seconds(text)? < MIN_LENGTH_SECS => {
+        "window_length" if parse_duration(text)? < MIN_LENGTH => {
             Err(Invalid::new("shorter than an hour", "write 1h or more"))
         }
-        _ => seconds(text).map(drop),
+        _ => parse_duration(text).map(drop),
     }
 }
 
-/// Parses a duration of the unit table, or a number of days.
-fn seconds(text: &str) -> Result<u64, Invalid> {
+/// Parses a duration of the unit table, or a number of days. A fraction of a second is dropped.
+fn parse_duration(text: &str) -> Result<Duration, Invalid> {
     let days = text.strip_suffix('d').and_then(base::text::number::<u64>).filter(|days| *days <= 365);
     let seconds = days.map(|days| days * DAY_SECS).or_else(|| Some(base::duration::parse(text)?.as_secs()));
-    seconds.ok_or_else(|| Invalid::new("not a duration of at most a year", "write one such as 3d, 12h or 0s"))
+    seconds
+        .map(Duration::from_secs)
+        .ok_or_else(|| Invalid::new("not a duration of at most a year", "write one such as 3d, 12h or 0s"))
 }
 
 #[cfg(test)]
@@ -105,7 +109,7 @@ mod tests {
         let stored = NodeYaml::parse(text.as_bytes());
         let upgrade = stored.config.upgrade();
         assert!(file.mistakes.is_empty() && upgrade == file.config.upgrade() && !text.contains("\nupgrade:"));
-        assert_eq!((upgrade.wait_secs, upgrade.window.unwrap().1), (2 * 86_400, 4 * 3600));
+        assert_eq!((upgrade.wait.as_secs(), upgrade.window.unwrap().1.as_secs()), (2 * 86_400, 4 * 3600));
         for keys in ["channel: 'ftp://me:secret@host'", "window: sunday", "wait: 3", "wait: 999d", "window_length: 5m"]
         {
             let mistakes = parse(keys).mistakes;

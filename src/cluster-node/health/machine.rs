@@ -31,14 +31,14 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 
     let trial = upgrade_state::ledger(paths).failed_trial;
     let mut findings =
-        upkeep::upgrade::image_findings::findings(&version, status.upgrade.as_ref(), trial, clock::now());
+        upkeep::upgrade::image_findings::findings(&version, status.upgrade.as_ref(), trial, clock::unix_time());
     let record = soak_state::FILE.intact(paths);
     if let Some(record) = record.as_ref().filter(|record| record.soak.version > version)
         && let Some(rollback) = findings.iter_mut().find(|finding| finding.kind == Kind::Rollback)
     {
         rollback.remedy = record.soak.remedy().to_owned();
     }
-    findings.extend(record.and_then(|it| it.soak.finding(&version, it.obstacle.as_deref(), clock::now())));
+    findings.extend(record.and_then(|it| it.soak.finding(&version, it.obstacle.as_deref(), clock::unix_time())));
     findings
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
         .filter(|_| paths.appliance_json().exists());
     let Some(settings) = settings else { return Vec::new() };
 
-    upgrade_state::scheduler(paths).findings(clock::now(), &settings, &upgrade_state::ledger(paths).ledger)
+    upgrade_state::scheduler(paths).findings(clock::unix_time(), &settings, &upgrade_state::ledger(paths).ledger)
 }
 
 /// A key of node.yaml with which an expelled node can make a repair stick.

@@ -9,6 +9,7 @@ use log::warn;
 
 use crate::etcd::quorum;
 use crate::restart;
+use base::Time;
 use config::Config;
 use node::files::json::JsonFile;
 use node::files::{self, Location};
@@ -40,7 +41,7 @@ pub fn take(paths: &Paths, config: &Config, reason: Reason, urgency: Urgency) ->
 
     // A coordinator of 0.2.0 has only the ledger, and the machine that it upgrades is away during its reboot.
     let ledger = upgrade_state::ledger(paths).ledger;
-    if let Some(attempt) = ledger.running_attempt(clock::now()).filter(|_| reason != Reason::Image)
+    if let Some(attempt) = ledger.running_attempt(clock::unix_time()).filter(|_| reason != Reason::Image)
         && attempt.node != cluster.own()
         && !cluster.living().contains(&attempt.node)
     {
@@ -52,11 +53,11 @@ pub fn take(paths: &Paths, config: &Config, reason: Reason, urgency: Urgency) ->
 
 /// Takes the lease for a command of the owner, and waits while another change has it.
 pub fn await_turn(paths: &Paths, config: &Config, reason: Reason) -> Result<Grant, Obstacle> {
-    let deadline = clock::since_boot() + lease::GRANT_SECS;
+    let deadline = clock::uptime() + lease::GRANT_TIMEOUT;
     let mut logged = None;
     loop {
         match take(paths, config, reason, Urgency::Owner) {
-            Err(obstacle) if obstacle != Obstacle::Quorum && clock::since_boot() < deadline => {
+            Err(obstacle) if obstacle != Obstacle::Quorum && clock::uptime() < deadline => {
                 if logged.as_ref() != Some(&obstacle) {
                     warn!("waiting for the maintenance lease: {obstacle}");
                 }
@@ -87,7 +88,7 @@ pub fn release(paths: &Paths, reason: Reason) {
 
 /// The reasons for which this node has the lease, or is asking for it.
 pub fn reasons(paths: &Paths) -> Vec<Reason> {
-    REGISTER.intact(paths).unwrap_or_default().reasons(clock::since_boot()).collect()
+    REGISTER.intact(paths).unwrap_or_default().reasons(clock::uptime()).collect()
 }
 
 /// Handles the request of another member. `is_upgrading`: whether this node takes an image.
@@ -104,14 +105,14 @@ pub fn answer(paths: &Paths, request: &Request, is_upgrading: bool) -> Option<An
 }
 
 /// If the register cannot be stored, the grants of the other members still exclude a rival.
-fn with_register<T>(paths: &Paths, change: impl FnOnce(&mut Register, u64) -> T) -> T {
+fn with_register<T>(paths: &Paths, change: impl FnOnce(&mut Register, Time) -> T) -> T {
     let path = register_path(paths);
     let lock = files::create_parent(&path, Location::Run).and_then(|()| File::create(path.with_extension("lock")));
     let lock = lock.and_then(|file| file.lock().map(|()| file));
 
     let before = REGISTER.intact(paths).unwrap_or_default();
     let mut register = before.clone();
-    let result = change(&mut register, clock::since_boot());
+    let result = change(&mut register, clock::uptime());
     if register != before
         && let Err(error) = lock.and_then(|_lock| REGISTER.write(paths, &register))
     {
@@ -139,7 +140,8 @@ impl Cluster<'_> {
     /// A member of 0.2.0 has no register. Its ledger and its trial show whether a change is under way.
     fn legacy_answer(&self, member: &str) -> Option<Answer> {
         let report = self.query(member, RemoteAction::Share(Ledger::default()))?;
-        let is_upgrading = report.ledger?.running_attempt(clock::now()).is_some_and(|attempt| attempt.node == member);
+        let is_upgrading =
+            report.ledger?.running_attempt(clock::unix_time()).is_some_and(|attempt| attempt.node == member);
         Some(Answer { is_busy: report.is_busy || is_upgrading, ..Answer::default() })
     }
 }
@@ -157,7 +159,7 @@ impl Members for Cluster<'_> {
             .unwrap_or_default()
     }
 
-    fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, u64) -> T) -> T {
+    fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, Time) -> T) -> T {
         with_register(self.paths, change)
     }
 

@@ -6,11 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use base::Time;
+
 /// How long a grant outlasts a holder that does not answer. Its change may have cut it off, or it reboots.
-pub const GRANT_SECS: u64 = 20 * 60;
+pub const GRANT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 /// What the lease is taken for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
@@ -37,12 +40,12 @@ pub enum Reason {
 
 impl Reason {
     /// When the lease ends although the holder has not released it.
-    const fn timeout_secs(self) -> u64 {
+    const fn timeout(self) -> Duration {
         match self {
-            Reason::K3sSettings => 90 * 60,
-            Reason::Image | Reason::K3sBinary => 30 * 60,
-            Reason::Settings | Reason::Certificates | Reason::Address | Reason::Other => 10 * 60,
-            Reason::Removal => 2 * 60,
+            Reason::K3sSettings => Duration::from_secs(90 * 60),
+            Reason::Image | Reason::K3sBinary => Duration::from_secs(30 * 60),
+            Reason::Settings | Reason::Certificates | Reason::Address | Reason::Other => Duration::from_secs(10 * 60),
+            Reason::Removal => Duration::from_secs(2 * 60),
         }
     }
 
@@ -133,36 +136,40 @@ pub struct Answer {
     pub failed: Option<Reason>,
 }
 
-/// What one member knows of the lease in this boot. Times are seconds since its boot.
+/// What one member knows of the lease in this boot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Register {
-    /// The grant, and its end.
-    grant: Option<(Holder, u64)>,
+    grant: Option<Granted>,
     /// The reasons for which this member has the lease, or is asking for it, each with its end.
-    wanted: BTreeMap<Reason, u64>,
+    #[serde(with = "base::time::seconds")]
+    wanted: BTreeMap<Reason, Time>,
 }
+
+/// A grant, and its end.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct Granted(Holder, #[serde(with = "base::time::seconds")] Time);
 
 impl Register {
     /// The reasons for which this member has the lease, or is asking for it.
-    pub fn reasons(&self, now: u64) -> impl Iterator<Item = Reason> {
+    pub fn reasons(&self, now: Time) -> impl Iterator<Item = Reason> {
         self.wanted.iter().filter(move |(_, end)| now < **end).map(|(reason, _)| *reason)
     }
 
     /// Handles a request to the member `own`. The caller adds what it knows of the node.
-    pub fn handle(&mut self, own: &str, now: u64, request: &Request) -> Answer {
+    pub fn handle(&mut self, own: &str, now: Time, request: &Request) -> Answer {
         let is_wanted = self.reasons(now).next().is_some();
-        self.grant.take_if(|(holder, end)| match request {
+        self.grant.take_if(|Granted(holder, end)| match request {
             _ if holder.node == own => !is_wanted,
             Request::Release(node) if *node == holder.node => true,
             _ => now >= *end,
         });
 
         if let Request::Claim(claim) = request
-            && self.grant.as_ref().is_none_or(|(holder, _)| holder.node == claim.node)
+            && self.grant.as_ref().is_none_or(|Granted(holder, _)| holder.node == claim.node)
         {
-            self.grant = Some((claim.clone(), now + GRANT_SECS));
+            self.grant = Some(Granted(claim.clone(), now + GRANT_TIMEOUT));
         }
-        Answer { holder: self.grant.clone().map(|(holder, _)| holder), is_wanted, ..Answer::default() }
+        Answer { holder: self.grant.clone().map(|Granted(holder, _)| holder), is_wanted, ..Answer::default() }
     }
 }
 
@@ -173,7 +180,7 @@ pub trait Members {
     /// The names of the other living members.
     fn living(&mut self) -> Vec<String>;
     /// Passes this node's register and its time to `change`, and keeps the result.
-    fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, u64) -> T) -> T;
+    fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, Time) -> T) -> T;
     /// Sends a request to another member; `None` if it does not answer.
     fn ask(&mut self, member: &str, request: &Request) -> Option<Answer>;
     /// Asks etcd about a stop of this node. The members in `down` do not count as up.
@@ -234,7 +241,7 @@ pub fn take(members: &mut impl Members, reason: Reason, urgency: Urgency) -> Res
         if let Some(reason) = register.reasons(now).find(|other| !other.goes_with(reason)) {
             return Err(Obstacle::Held(Holder { reason, ..claim.clone() }));
         }
-        register.wanted.insert(reason, now + reason.timeout_secs());
+        register.wanted.insert(reason, now + reason.timeout());
         Ok(())
     })?;
 
@@ -320,15 +327,15 @@ fn ask(members: &mut impl Members, member: &str, request: &Request) -> Option<An
 
 #[cfg(test)]
 mod tests {
-    use super::{Answer, BTreeMap, GRANT_SECS, Grant, Holder, Members, Obstacle, Quorum, Reason, Register};
-    use super::{Request, Urgency, release, take};
+    use super::{Answer, BTreeMap, GRANT_TIMEOUT, Grant, Holder, Members, Obstacle, Quorum, Reason, Register};
+    use super::{Request, Time, Urgency, release, take};
 
     #[derive(Default)]
     struct Cluster {
         own: &'static str,
         registers: BTreeMap<String, Register>,
         off: Option<&'static str>,
-        now: u64,
+        now: Time,
         quorum: Quorum,
         /// A node that asks for the lease after this many requests, and whether it has got it.
         rival: Option<(&'static str, usize)>,
@@ -354,7 +361,7 @@ mod tests {
             ["a", "b", "c", "d"].into_iter().filter(|name| *name != self.own).map(str::to_owned).collect()
         }
 
-        fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, u64) -> T) -> T {
+        fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, Time) -> T) -> T {
             change(self.registers.entry(self.own()).or_default(), self.now)
         }
 
@@ -395,7 +402,7 @@ mod tests {
         assert_eq!(cluster.take("b", Reason::Image), held("c", Reason::K3sSettings));
 
         cluster.off = None;
-        cluster.now = GRANT_SECS;
+        cluster.now += GRANT_TIMEOUT;
         assert_eq!(cluster.take("b", Reason::Image), held("c", Reason::K3sSettings));
         cluster.off = Some("c");
         assert!(cluster.take("b", Reason::Image).is_ok());

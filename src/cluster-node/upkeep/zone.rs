@@ -2,6 +2,7 @@
 
 use tz::TimeZone;
 
+use base::UnixTime;
 use units::jobs::Schedule;
 
 /// A time zone. The default is UTC.
@@ -14,19 +15,20 @@ impl Zone {
         TimeZone::from_tz_data(content).ok().map(|zone| Zone(Some(zone)))
     }
 
-    /// The first time of `schedule` after `after`. Both are seconds since 1970.
-    pub fn next(&self, schedule: &Schedule, after: u64) -> Option<u64> {
+    /// The first time of `schedule` after `after`.
+    pub fn next(&self, schedule: &Schedule, after: UnixTime) -> Option<UnixTime> {
         let offset = |at: i64| {
             let local = self.0.as_ref().and_then(|zone| zone.find_local_time_type(at).ok());
             local.map_or(0, |local| local.ut_offset().into())
         };
-        schedule.next(i64::try_from(after).ok()?, &offset)?.try_into().ok()
+        let next = schedule.next(i64::try_from(after.secs()).ok()?, &offset)?;
+        next.try_into().ok().map(UnixTime::from_secs)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Schedule, Zone};
+    use super::{Schedule, UnixTime, Zone};
 
     #[test]
     fn a_schedule_follows_daylight_saving_time() {
@@ -36,7 +38,8 @@ mod tests {
         let zone = Zone::parse(&[&part, &part, &b"\nEST5EDT,M3.2.0,M11.1.0\n"[..]].concat()).unwrap();
 
         let schedule = Schedule::parse("0 3 * * *").unwrap();
-        let hour = |zone: &Zone, after| zone.next(&schedule, after).unwrap() % 86_400 / 3600;
+        let hour =
+            |zone: &Zone, after| zone.next(&schedule, UnixTime::from_secs(after)).unwrap().secs() % 86_400 / 3600;
         let january = 1_800_000_000;
         let july = 1_815_000_000;
         assert_eq!([hour(&zone, january), hour(&zone, july), hour(&Zone::default(), july)], [8, 7, 3]);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::UnixTime;
 use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::Renewal;
@@ -69,7 +70,7 @@ impl World {
         if let (UpgradeStatus::RolledBack(..), Some(soak), Some(baseline)) = (&status, &mut disk.soak, &disk.baseline)
             && soak.version > version
         {
-            soak.rolled_back(self.now, baseline, has_panicked);
+            soak.rolled_back(UnixTime::from_secs(self.now), baseline, has_panicked);
         }
 
         disk.history = History::parse(&serde_json::to_vec(&disk.history).expect("JSON")).expect("a valid history");

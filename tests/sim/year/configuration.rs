@@ -64,7 +64,7 @@ impl Active {
                 urls_digest: 0,
             },
             channel: channel::settings(&config, Default::default),
-            soak: Duration::from_secs(config.upgrade().soak_secs),
+            soak: config.upgrade().soak,
         }
     }
 }

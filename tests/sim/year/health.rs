@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use base::UnixTime;
 use clusteros_init::cluster::alerts::message::Health;
 use clusteros_init::cluster::alerts::smart::CHECK_INTERVAL_SECS;
 use clusteros_init::cluster::clocks::{Comparison, Reading, Source};
@@ -45,14 +46,16 @@ impl World {
         all.extend(disk.smart.findings());
         all.extend(disk.boots.findings(&system.boot(now), now, |secs| stamp(secs * 1000).to_string()));
         all.extend(system.config_view.findings());
-        all.extend(image_findings::findings(&system.version, Some(&system.status), 0, now));
-        all.extend(channel.flat_map(|settings| disk.scheduler.findings(now, settings, &disk.ledger)));
+        all.extend(image_findings::findings(&system.version, Some(&system.status), 0, UnixTime::from_secs(now)));
+        all.extend(
+            channel.flat_map(|settings| disk.scheduler.findings(UnixTime::from_secs(now), settings, &disk.ledger)),
+        );
         all.extend(self.units(at).iter().filter_map(|it| unit::finding(it, now * 1000)));
         all.extend(disk.certificates.findings(now, disk.renewal.is_some()));
         all.extend(self.connection(at).findings());
         all.extend(self.role(at).and_then(|_| self.condition(at).finding()));
         all.extend(system.binary.problem.clone());
-        all.extend(disk.soak.as_ref().and_then(|soak| soak.finding(&system.version, None, now)));
+        all.extend(disk.soak.as_ref().and_then(|soak| soak.finding(&system.version, None, UnixTime::from_secs(now))));
         all.extend(self.clocks(at).finding());
         all.extend(machine.agent.iter().flat_map(|agent| &agent.look).flat_map(|look| look.findings.clone()));
         all.into_iter().collect()

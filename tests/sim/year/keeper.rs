@@ -28,14 +28,16 @@ impl World {
             self.after(at, Timer::Channel, MINUTE..MINUTE + 1);
         }
         loop {
+            let now = self.unix_time();
             let (disk, _, agent) = self.machines[at].parts();
             agent.answer = None;
             let Some(settings) = agent.channel.clone().filter(|_| agent.rollout.is_none()) else { return };
-            match disk.scheduler.step(self.now, &settings, &disk.ledger) {
+            match disk.scheduler.step(now, &settings, &disk.ledger) {
                 Step::Poll => self.poll_channel(at, &settings),
                 Step::Survey => self.survey(at, &settings),
                 Step::Sleep(until) => {
-                    return self.after(at, Timer::Channel, until - self.now..until - self.now + MINUTE);
+                    let pause = until.secs() - self.now;
+                    return self.after(at, Timer::Channel, pause..pause + MINUTE);
                 }
             }
         }
@@ -44,7 +46,7 @@ impl World {
     /// A clock is trusted once it has a time server, or has run for ten minutes.
     fn clock(&self, at: usize) -> Now {
         let is_trusted = self.is_online(at) || self.now >= self.machines[at].system().booted + 10 * MINUTE;
-        Now { unix: self.now, is_trusted: is_trusted && !self.machines[at].script.doubts_clock }
+        Now { unix: self.unix_time(), is_trusted: is_trusted && !self.machines[at].script.doubts_clock }
     }
 
     /// Has `to` merge the ledger of `from`.
@@ -72,8 +74,9 @@ impl World {
     fn poll_channel(&mut self, at: usize, settings: &Settings) {
         let keepers = (0..at).filter_map(|to| self.share(at, to)).filter(|report| report.has_channel);
         let keepers: Vec<Ledger> = keepers.take(KEEPERS).filter_map(|report| report.ledger).collect();
+        let now = self.unix_time();
         let disk = &mut self.machines[at].disk;
-        if !disk.scheduler.ranked(self.now, settings, keepers.len()) {
+        if !disk.scheduler.ranked(now, settings, keepers.len()) {
             return keepers.iter().for_each(|other| disk.ledger.merge(other));
         }
         let reports = self.share_with_all(at);

@@ -1,5 +1,6 @@
 //! The requests for the maintenance lease.
 
+use base::Time;
 use clusteros_init::upkeep::lease::{self, Answer, Members, Obstacle, Quorum, Reason, Register, Request, Urgency};
 
 use crate::machine::{NAMES, index};
@@ -20,14 +21,14 @@ impl Members for Reach<'_> {
         self.world.others(self.at).filter(|to| self.world.sees(self.at, *to)).map(|to| NAMES[to].to_owned()).collect()
     }
 
-    fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, u64) -> T) -> T {
-        let uptime = self.world.uptime(self.at);
+    fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, Time) -> T) -> T {
+        let uptime = Time::from_secs(self.world.uptime(self.at));
         change(&mut self.world.machines[self.at].running().1.register, uptime)
     }
 
     fn ask(&mut self, member: &str, request: &Request) -> Option<Answer> {
         let to = Some(index(member)).filter(|to| self.world.reaches(self.at, *to))?;
-        let uptime = self.world.uptime(to);
+        let uptime = Time::from_secs(self.world.uptime(to));
         let is_k3s_down = !self.world.is_k3s_up(to);
 
         let (_, system, agent) = self.world.machines[to].parts();
@@ -43,7 +44,8 @@ impl Members for Reach<'_> {
 
 impl World {
     pub fn take_lease(&mut self, at: usize, reason: Reason, urgency: Urgency) -> Result<(), Obstacle> {
-        let attempt = self.machines[at].disk.ledger.running_attempt(self.now).filter(|_| reason != Reason::Image);
+        let attempt =
+            self.machines[at].disk.ledger.running_attempt(self.unix_time()).filter(|_| reason != Reason::Image);
         if let Some(away) = attempt.map(|it| it.node.clone()).filter(|node| !self.sees(at, index(node))) {
             self.release_lease(at, reason);
             return Err(Obstacle::Busy(away));
@@ -58,6 +60,7 @@ impl World {
     /// Whether a machine is in a change other than an upgrade.
     pub fn is_changing(&self, at: usize) -> bool {
         let system = self.machines[at].system();
-        system.config.deadline().is_some() || system.register.reasons(self.uptime(at)).any(|it| it != Reason::Image)
+        system.config.deadline().is_some()
+            || system.register.reasons(Time::from_secs(self.uptime(at))).any(|it| it != Reason::Image)
     }
 }

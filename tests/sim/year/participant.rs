@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::UnixTime;
 use clusteros_init::upkeep::upgrade::boot_entry::{BOOT_ATTEMPTS, is_retained};
 use clusteros_init::upkeep::upgrade::participant::{ImageFacts, Reaction, coordinator};
 use clusteros_init::upkeep::upgrade::pod_evidence::{Expectation, STEADY_TIME};
@@ -53,7 +54,9 @@ impl World {
         };
         report.judge(&findings, is_unproven.then(|| "it has run no pods".to_owned()));
         report.running(&system.version, Some(system.status.clone()));
-        disk.soak.iter().for_each(|soak| report.add_soak(soak, &system.version, system.active.soak, self.now));
+        disk.soak
+            .iter()
+            .for_each(|soak| report.add_soak(soak, &system.version, system.active.soak, UnixTime::from_secs(self.now)));
         report
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::UnixTime;
 use clusteros_init::upkeep::lease::{Reason, Urgency};
 use clusteros_init::upkeep::upgrade::boot_entry::BOOT_ATTEMPTS;
 use clusteros_init::upkeep::upgrade::soak::{Look, Stage};
@@ -40,7 +41,13 @@ impl World {
         let (disk, system) = self.machines[at].running();
         let crashes = disk.boots.findings(&system.boot(now), now, |_| String::new());
         let crashes = crashes.into_iter().map(|crash| crash.key).collect();
-        let look = Look { now, elapsed: Duration::from_secs(PAUSE_SECS), results, crashes, has_panicked: false };
+        let look = Look {
+            now: UnixTime::from_secs(now),
+            elapsed: Duration::from_secs(PAUSE_SECS),
+            results,
+            crashes,
+            has_panicked: false,
+        };
 
         let soak = disk.soak.as_mut().expect("a soak");
         soak.observe(&mut system.faults, &look, system.active.soak);

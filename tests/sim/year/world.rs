@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::Range;
 
+use base::UnixTime;
 use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::lock::Lock;
 use clusteros_init::logs::line::stamp;
@@ -126,6 +127,10 @@ impl World {
 
     pub fn others(&self, at: usize) -> impl Iterator<Item = usize> + use<> {
         self.all().filter(move |other| *other != at)
+    }
+
+    pub fn unix_time(&self) -> UnixTime {
+        UnixTime::from_secs(self.now)
     }
 
     pub fn uptime(&self, at: usize) -> u64 {

@@ -24,15 +24,15 @@ pub(super) struct Housekeeping<'a> {
 
 impl Housekeeping<'_> {
     pub(super) fn perform(&self, line: &Line, state: &mut State) {
-        let part = state.part_to_check(clock::now());
+        let part = state.part_to_check(clock::unix_time());
         if let Some(part) = part {
             drop(self.lock.step("checking the repository".to_owned(), 0));
-            state.end_check(clock::now(), self.restic.check(part).map_err(String::from));
+            state.end_check(clock::unix_time(), self.restic.check(part).map_err(String::from));
         }
 
         // The repair of a damaged repository may need its older snapshots.
         let retention = self.retention.filter(|_| state.check_failure.is_none());
-        let expired = retention.map(|it| retention::expired(line, it, clock::now())).unwrap_or_default();
+        let expired = retention.map(|it| retention::expired(line, it, clock::unix_time())).unwrap_or_default();
         if !expired.is_empty() {
             match self.restic.forget(&expired) {
                 Ok(has_forgotten) => state.has_garbage |= has_forgotten,

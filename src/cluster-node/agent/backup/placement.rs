@@ -191,7 +191,7 @@ fn new_aside(target: &Path) -> io::Result<PathBuf> {
     let directory = beside(target, ASIDE);
     create_private(&directory)?;
 
-    let name = format!("{}.{}", target.file_name().unwrap_or_default().display(), date::format(clock::now()));
+    let name = format!("{}.{}", target.file_name().unwrap_or_default().display(), date::format(clock::unix_time()));
     let mut aside = directory.join(name);
     // Another restore may have ended in the same second.
     while aside.symlink_metadata().is_ok() {

@@ -63,13 +63,13 @@ pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lo
 
     let mut state = settings.state(paths);
     let follows_a_kill = state.is_unfinished;
-    state.begin(clock::now());
+    state.begin(clock::unix_time());
     store(paths, &state);
 
     match Run::open(paths, config, settings, lock, &mut state, follows_a_kill) {
         Ok(run) => run.finish()?,
         Err(cause) => {
-            state.end(clock::now(), Err(cause.clone()));
+            state.end(clock::unix_time(), Err(cause.clone()));
             store(paths, &state);
             return Err(cause);
         }
@@ -91,7 +91,7 @@ fn fork(state: &mut State, former_id: String, serial: u64) -> Result<Writer, Str
     let node_id = NodeId::of(&random).to_string();
     info!("a copy of this node's disk has made backups too; those of this one now have the id {node_id}");
 
-    let predecessor = Predecessor { node_id: former_id, position: Position { serial, time: 0 } };
+    let predecessor = Predecessor { node_id: former_id, position: Position::of_run(serial) };
     state.fork = Some(Fork { node_id: node_id.clone(), predecessor: predecessor.clone() });
     Ok(Writer { node_id, predecessor: Some(predecessor) })
 }
@@ -117,7 +117,7 @@ impl<'a> Run<'a> {
             Err(Error::NoRepository) => {
                 restic.init()?;
                 info!("made the repository {}; {KEEP_ADVICE}", settings.shown_repository());
-                state.lost = state.succeeded.take().map(|_| clock::now()).or(state.lost);
+                state.lost = state.succeeded.take().map(|_| clock::unix_time()).or(state.lost);
                 Vec::new()
             }
             all => all?,
@@ -130,7 +130,7 @@ impl<'a> Run<'a> {
         if let Some(serial) = state.serial.filter(|serial| line::is_overtaken(&all, &writer.node_id, *serial)) {
             writer = fork(state, writer.node_id, serial)?;
         }
-        state.observe(&writer.node_id, line::ends(&all), clock::now());
+        state.observe(&writer.node_id, line::ends(&all), clock::unix_time());
         store(paths, state);
 
         Ok(Run {
@@ -157,7 +157,7 @@ impl<'a> Run<'a> {
     fn finish(mut self) -> Result<(), String> {
         let saved = self.save_all();
         let result = if self.failures.is_empty() { Ok(self.live.clone()) } else { Err(self.failures.join(", and ")) };
-        self.state.end(clock::now(), result.clone());
+        self.state.end(clock::unix_time(), result.clone());
         store(self.paths, self.state);
 
         if saved.is_ok() {
@@ -295,7 +295,7 @@ impl<'a> Run<'a> {
     fn add(&mut self, source: &Source, snapshot: Snapshot) {
         let path = source.path.to_string_lossy().into_owned();
         self.all.push(Snapshot {
-            time: clock::now(),
+            time: clock::unix_time(),
             source: path.strip_prefix(&backup::root(self.paths)).unwrap_or(&path).to_owned(),
             path,
             node_id: self.writer.node_id.clone(),

@@ -66,7 +66,7 @@ impl<'a> Saver<'a> {
     /// A large upload may take days, and no snapshot of the disk lasts that long. So a source is also read directly. If it
     /// has changed meanwhile, it is read again from a snapshot, with little left to upload.
     pub(super) fn save(&mut self, before: &Contents) -> Result<Attempt, Error> {
-        let is_busy = before.is_busy(clock::now());
+        let is_busy = before.is_busy(clock::unix_time());
         if is_busy
             && self.complete.is_some()
             && let Some(frozen) = self.read_frozen()

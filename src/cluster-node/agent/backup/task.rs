@@ -9,6 +9,7 @@ use std::time::Duration;
 use log::warn;
 use tokio::task::spawn_blocking;
 
+use base::Time;
 use config::Platform;
 use node::files::watch::FileWatch;
 use node::machine::appliance_status;
@@ -24,7 +25,7 @@ const RESTORE_INTERVAL: Duration = Duration::from_secs(3);
 /// A run that cannot store its failure, as on a read-only disk, would be due again at once.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10 * 60);
 /// After a boot, k3s gets this time before it is asked for a snapshot of etcd.
-const K3S_START_SECS: u64 = 10 * 60;
+const K3S_START_TIME: Duration = Duration::from_secs(10 * 60);
 
 /// Runs for ever. Without the settings it has no timer.
 pub(crate) async fn run(paths: Paths) {
@@ -54,9 +55,9 @@ pub(crate) async fn run(paths: Paths) {
 
 /// Whether a run is due by the schedule, or after a failure, and the node is ready for it.
 pub(crate) fn is_due(paths: &Paths, settings: &Settings) -> bool {
-    let now = clock::now();
+    let now = clock::unix_time();
     let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());
-    let is_early = clock::since_boot() < K3S_START_SECS && k3s::etcd::is_saved(paths);
+    let is_early = clock::uptime().since(Time::ZERO) < K3S_START_TIME && k3s::etcd::is_saved(paths);
     settings.state(paths).due(&settings.timetable(paths), now).is_some_and(|due| due <= now)
         && !is_on_trial
         && !is_early

@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::placement::OF_RESTORES;
+use base::UnixTime;
 use node::clock;
 use upkeep::backup::copy::Contents;
 
@@ -38,7 +39,7 @@ impl Tree {
             // A part that cannot be walked counts as a file that has changed.
             if tree.read(&directory, top, found.dev(), &mut pending).is_err() {
                 tree.contents.files += 1;
-                tree.contents.digest ^= clock::clocks().boot_ms;
+                tree.contents.digest ^= clock::clocks().boot().millis();
             }
         }
         tree
@@ -67,7 +68,7 @@ impl Tree {
         let mut hasher = DefaultHasher::new();
         (entry.ino(), entry.ctime(), entry.ctime_nsec(), entry.size()).hash(&mut hasher);
         contents.digest = contents.digest.wrapping_add(hasher.finish());
-        contents.changed = contents.changed.max(entry.ctime().try_into().unwrap_or(0));
+        contents.changed = contents.changed.max(UnixTime::from_secs(entry.ctime().try_into().unwrap_or(0)));
 
         if !entry.is_dir() {
             contents.files += 1;

@@ -8,6 +8,7 @@ use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueEnum, ValueH
 
 use super::groups::GROUPS;
 use super::guest::GuestArgs;
+use base::UnixTime;
 use cli::help::{self, ExitCodes, Shell};
 use cli::{Invocation, lossy_text, seconds_or};
 use node::{EXIT_USAGE, Failure};
@@ -479,7 +480,7 @@ fn source(text: &str) -> Result<String, &'static str> {
 }
 
 /// Parses the value of `--at`.
-fn date(text: &str) -> Result<u64, &'static str> {
+fn date(text: &str) -> Result<UnixTime, &'static str> {
     upkeep::backup::date::parse_end(text).ok_or("a date or a time in UTC, such as 2026-03-01 or 2026-03-01T14:30")
 }
 
@@ -503,7 +504,7 @@ pub(super) struct RestoreArgs {
     pub from: Option<String>,
     /// Take no backup after this date or time in UTC, such as 2026-03-01 or 2026-03-01T14:30.
     #[arg(long, value_name = "DATE", value_parser = date)]
-    pub at: Option<u64>,
+    pub at: Option<UnixTime>,
     /// Give up the files that the restore of a node has not brought yet. The rest of that restore goes on.
     #[arg(long, conflicts_with_all = ["name", "volume", "from", "at"])]
     pub cancel: bool,

@@ -8,6 +8,7 @@ use crate::backup::coverage::Coverage;
 use crate::backup::repository::{ID_CHARS, Repository};
 use crate::backup::restic::Restic;
 use crate::backup::{Lock, described, frozen, node_restore, run, sources, task};
+use base::UnixTime;
 use base::render::columns::table;
 use base::render::size;
 use base::text::printable;
@@ -103,22 +104,23 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
 
     let state = settings.state(paths);
     let progress = PROGRESS.intact(paths).filter(|_| backup::is_running(paths));
-    let due = state.due(&settings.timetable(paths), clock::now());
+    let due = state.due(&settings.timetable(paths), clock::unix_time());
     let saved = sources::all(paths, config, &settings.backup);
     let saved = Vec::from_iter(saved.iter().map(|source| volume::name(&source.path.to_string_lossy())));
     let left_out = Coverage::new(paths, config, &settings.backup).disks();
     let ssh_key = Restic::new(paths, &settings, None).ok().and_then(|restic| restic.public_key());
     let restore = RESTORE.intact(paths);
     if json {
+        let [succeeded, checked, due] = [state.succeeded, state.checked, due].map(|time| time.map(UnixTime::secs));
         let restore = restore.map(|it| json!({"name": it.name, "stage": it.stage, "sources": it.items}));
         return print_json(&json!({
-            "version": 1, "repository": state.repository, "succeeded": state.succeeded, "checked": state.checked,
+            "version": 1, "repository": state.repository, "succeeded": succeeded, "checked": checked,
             "due": due, "progress": progress, "sources": saved, "left_out": left_out, "ssh_key": ssh_key,
             "restore": restore, "findings": findings,
         }));
     }
 
-    let when = |time: Option<u64>| time.map_or_else(|| "never".to_owned(), |time| date::format(time) + " UTC");
+    let when = |time: Option<UnixTime>| time.map_or_else(|| "never".to_owned(), |time| date::format(time) + " UTC");
     let mut rows = vec![
         ("repository", state.repository),
         ("last backup", when(state.succeeded)),

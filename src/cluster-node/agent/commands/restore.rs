@@ -17,7 +17,7 @@ pub(super) fn command(paths: &Paths, args: &RestoreArgs) -> Result<(), Failure> 
     let config = config_file::load(paths)?;
     let settings = required(Settings::of(paths, &config)).map_err(failed)?;
     let from = args.from.as_deref();
-    let moment = Moment { until: args.at, now: clock::now() };
+    let moment = Moment { until: args.at, now: clock::unix_time() };
 
     if args.volume.is_some() {
         let request = volume_restore::Request { source: name, from, moment };

@@ -20,7 +20,9 @@ pub(crate) fn lines(paths: &Paths, config: Option<&Config>, findings: &[Finding]
     let advice = || format!("; no rollout goes on until they do, or you delete {}", paths.trial().display());
     let unproven = unproven(paths).map(|baseline| lack_of_proof(baseline) + &advice());
     let soak = soak_state::standing(paths).and_then(|standing| match standing {
-        Standing::Soaking(left) => Some(format!("this image soaks for {} more min", left.div_ceil(60).max(1))),
+        Standing::Soaking(left) => {
+            Some(format!("this image soaks for {} more min", left.as_secs().div_ceil(60).max(1)))
+        }
         Standing::Suspended(version) => Some(format!("{version} is held: the cause of its failure may be another")),
         Standing::Retry(version) => Some(format!("{version} gets another try here, if the channel still has it")),
         Standing::Failed => None,
@@ -30,7 +32,7 @@ pub(crate) fn lines(paths: &Paths, config: Option<&Config>, findings: &[Finding]
     let Some(settings) = settings(paths, config) else { return own.collect() };
     let line = match lost_ledger(paths) {
         Some(_) => format!("{}: this machine has lost the list of barred releases, and begins none", settings.channel),
-        None => scheduler(paths).line(clock::now(), &settings, &ledger(paths).ledger),
+        None => scheduler(paths).line(clock::unix_time(), &settings, &ledger(paths).ledger),
     };
     let of_channel = findings.iter().filter(|finding| finding.kind == Kind::Upgrade).map(Finding::to_string);
     [line].into_iter().chain(own).chain(of_channel).collect()
@@ -38,6 +40,6 @@ pub(crate) fn lines(paths: &Paths, config: Option<&Config>, findings: &[Finding]
 
 /// A rollback during the soak. The line `system` tells only of one after the trial boots.
 fn late_rollback(paths: &Paths) -> Option<String> {
-    let finding = soak_state::FILE.intact(paths)?.soak.finding(&running_image(paths)?.0, None, clock::now())?;
+    let finding = soak_state::FILE.intact(paths)?.soak.finding(&running_image(paths)?.0, None, clock::unix_time())?;
     finding.is_event.then(|| finding.to_string())
 }

@@ -80,7 +80,7 @@ pub(super) fn report(paths: &Paths) -> Report {
     let Some((version, status)) = running_image(paths) else { return Report { strict_budgets: budgets(), ..report } };
     report.running(&version, status);
     if let Some(record) = soak_state::FILE.intact(paths) {
-        report.add_soak(&record.soak, &version, soak_state::length(paths), clock::now());
+        report.add_soak(&record.soak, &version, soak_state::length(paths), clock::unix_time());
     }
     report.architecture = Architecture::from(std::env::consts::ARCH);
     report.drains_itself = true;

@@ -71,7 +71,8 @@ impl Task {
             drop(std::fs::remove_dir_all(paths.channel_files()));
             return self;
         };
-        let step = upgrade_state::scheduler(paths).step(clock::now(), &settings, &upgrade_state::ledger(paths).ledger);
+        let step =
+            upgrade_state::scheduler(paths).step(clock::unix_time(), &settings, &upgrade_state::ledger(paths).ledger);
         // A machine that runs without its disk would download into its memory.
         if self.command.is_none() && !matches!(step, Step::Sleep(_)) && has_disk(paths) {
             let mut command = Command::new("/proc/self/exe");

@@ -10,7 +10,7 @@ use super::image::RunningImage;
 use crate::files::json::JsonFile;
 use crate::state::config_file;
 use crate::{Paths, clock};
-use config::upgrade::DEFAULT_SOAK_SECS;
+use config::upgrade::DEFAULT_SOAK;
 use upkeep::upgrade::soak::{Soak, Standing};
 
 /// The file. The previous image reads it too, after a rollback.
@@ -46,12 +46,12 @@ impl Record {
 
 /// The value of `upgrade.soak`.
 pub fn length(paths: &Paths) -> Duration {
-    Duration::from_secs(config_file::load(paths).map_or(DEFAULT_SOAK_SECS, |config| config.upgrade().soak_secs))
+    config_file::load(paths).map_or(DEFAULT_SOAK, |config| config.upgrade().soak)
 }
 
 /// The standing of this machine. It has none during a trial boot.
 pub fn standing(paths: &Paths) -> Option<Standing> {
     let soak = FILE.intact(paths)?.soak;
     appliance_status::read(paths).filter(|status| !status.may_roll_back())?;
-    soak.standing(&RunningImage::read(paths)?.version, length(paths), clock::now())
+    soak.standing(&RunningImage::read(paths)?.version, length(paths), clock::unix_time())
 }

@@ -165,7 +165,8 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
             // A run may begin or end between the two looks at its lock.
             let was_running = is_running(paths);
             let state = settings.state(paths);
-            let mut all = state.findings(&settings.timetable(paths), clock::now(), was_running || is_running(paths));
+            let mut all =
+                state.findings(&settings.timetable(paths), clock::unix_time(), was_running || is_running(paths));
 
             let ignored = Some(ignored_settings(paths)).filter(|ignored| !ignored.is_empty());
             let text = ignored

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::kind::{Contents, Kind};
 use super::record::{Position, Record, short};
+use base::UnixTime;
 
 /// The directory of the saved settings.
 pub const SETTINGS: &str = "/var/lib/cluster-os/backup/settings";
@@ -17,8 +18,9 @@ pub const ETCD: &str = "/var/lib/cluster-os/backup/etcd";
 pub struct Snapshot {
     /// Its id in the repository.
     pub id: String,
-    /// When it began, in seconds since 1970.
-    pub time: u64,
+    /// When it began.
+    #[serde(with = "base::time::seconds")]
+    pub time: UnixTime,
     /// The directory that it has.
     pub path: String,
     /// The id of the node that has made it.
@@ -70,9 +72,9 @@ pub fn apply_records(all: &mut [Snapshot]) {
         snapshot.kind = snapshot.tagged;
 
         if let Some(record) = &snapshot.record {
-            snapshot.position = Some(Position { serial: record.serial, time: 0 });
+            snapshot.position = Some(Position::of_run(record.serial));
         } else if let Some(&(serial, saved)) = named.get(&key) {
-            snapshot.position = Some(Position { serial, time: 0 });
+            snapshot.position = Some(Position::of_run(serial));
             snapshot.kind = saved.kind;
             snapshot.disk_bytes = Some(saved.disk_bytes);
         } else if snapshot.is_legacy {

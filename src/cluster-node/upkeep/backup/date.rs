@@ -1,39 +1,50 @@
 //! Times in UTC, as restic and the owner write them.
 
+use std::time::Duration;
+
+use base::UnixTime;
 use base::text::number;
 use units::logs::line::date;
 
-/// The seconds of a day.
-pub const DAY_SECS: u64 = 86_400;
+const DAY_SECS: u64 = 86_400;
 
-/// Formats seconds since 1970 as `2026-03-01T02:00:00`.
-pub fn format(time: u64) -> String {
+/// The length of a day.
+pub const DAY: Duration = Duration::from_secs(DAY_SECS);
+
+/// The number of the day of `time`, counted from 1970.
+pub(super) const fn day_number(time: UnixTime) -> u64 {
+    time.secs() / DAY_SECS
+}
+
+/// Formats a time as `2026-03-01T02:00:00`.
+pub fn format(time: UnixTime) -> String {
+    let time = time.secs();
     let (year, month, day) = date(time / DAY_SECS);
     format!("{year}-{month:02}-{day:02}T{:02}:{:02}:{:02}", time / 3600 % 24, time / 60 % 60, time % 60)
 }
 
 /// The last second of a day, a minute or a second that is written as [`format()`] begins it.
-pub fn parse_end(text: &str) -> Option<u64> {
+pub fn parse_end(text: &str) -> Option<UnixTime> {
     let text = text.strip_suffix('Z').unwrap_or(text);
     let rest = "0000-00-00T23:59:59".get(text.len()..).filter(|_| [10, 16, 19].contains(&text.len()))?;
     parse(&format!("{}{rest}", text.replace(' ', "T")))
 }
 
 /// Parses RFC 3339, without the fraction of a second.
-pub fn parse_stamp(text: &str) -> Option<u64> {
+pub fn parse_stamp(text: &str) -> Option<UnixTime> {
     let (time, rest) = text.split_at_checked(19)?;
     let zone = rest.trim_start_matches(|letter: char| letter == '.' || letter.is_ascii_digit());
     let offset = || Some(number::<u64>(zone.get(1..3)?)? * 3600 + number::<u64>(zone.get(4..6)?)? * 60);
 
     match zone.chars().next()? {
         'Z' => parse(time),
-        '+' => parse(time)?.checked_sub(offset()?),
-        '-' => Some(parse(time)? + offset()?),
+        '+' => parse(time)?.secs().checked_sub(offset()?).map(UnixTime::from_secs),
+        '-' => Some(parse(time)? + Duration::from_secs(offset()?)),
         _ => None,
     }
 }
 
-fn parse(text: &str) -> Option<u64> {
+fn parse(text: &str) -> Option<UnixTime> {
     let field = |start: usize, length: usize| number::<u64>(text.get(start..start + length)?);
     let year = field(0, 4)?;
     let month = field(5, 2)?;
@@ -42,18 +53,18 @@ fn parse(text: &str) -> Option<u64> {
     // The year begins in March here, so that a leap day is its last.
     let (year, month) = if month > 2 { (year, month - 3) } else { (year.checked_sub(1)?, month + 9) };
     let days = (year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day).checked_sub(719_469)?;
-    let time = days * DAY_SECS + field(11, 2)? * 3600 + field(14, 2)? * 60 + field(17, 2)?;
+    let time = UnixTime::from_secs(days * DAY_SECS + field(11, 2)? * 3600 + field(14, 2)? * 60 + field(17, 2)?);
 
     (format(time) == text).then_some(time)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{format, parse_end, parse_stamp};
+    use super::{UnixTime, format, parse_end, parse_stamp};
 
     #[test]
     fn a_date_stands_for_its_end_and_an_impossible_one_is_refused() {
-        assert_eq!(parse_end("2024-02-29"), Some(1_709_251_199));
+        assert_eq!(parse_end("2024-02-29"), Some(UnixTime::from_secs(1_709_251_199)));
         assert_eq!(parse_end("2026-01-01 02:30").map(format).as_deref(), Some("2026-01-01T02:30:59"));
         for text in ["2026-02-29", "2026-13-01", "2026-01", "30.12.2026", "2026-01-01T24:00", "0000-01-01", ""] {
             assert_eq!(parse_end(text), None, "{text}");
@@ -63,7 +74,7 @@ mod tests {
     #[test]
     fn a_stamp_may_have_any_zone() {
         for text in ["2024-02-29T23:59:59.458754825Z", "2024-03-01T01:29:59+01:30", "2024-02-29T18:59:59.4-05:00"] {
-            assert_eq!(parse_stamp(text), Some(1_709_251_199), "{text}");
+            assert_eq!(parse_stamp(text), Some(UnixTime::from_secs(1_709_251_199)), "{text}");
         }
     }
 }

@@ -1,9 +1,13 @@
 //! How far a copy can be trusted.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
+use base::UnixTime;
+
 /// A tree counts as busy for this long after a change.
-const BUSY_SECS: u64 = 10 * 60;
+const BUSY_TIME: Duration = Duration::from_secs(10 * 60);
 
 /// What a snapshot is worth.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
@@ -65,24 +69,24 @@ pub struct Contents {
     pub bytes: u64,
     /// The sum of a hash of each entry's inode and times.
     pub digest: u64,
-    /// The time of the last change, in seconds since 1970.
-    pub changed: u64,
+    /// The time of the last change.
+    pub changed: UnixTime,
 }
 
 impl Contents {
     /// Whether the tree will probably change while it is read, so that a direct copy would be in vain.
-    pub const fn is_busy(&self, now: u64) -> bool {
-        self.changed.saturating_add(BUSY_SECS) > now
+    pub fn is_busy(&self, now: UnixTime) -> bool {
+        self.changed + BUSY_TIME > now
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Contents, Kind};
+    use super::{Contents, Kind, UnixTime};
 
     #[test]
     fn only_an_unchanged_source_with_files_is_complete() {
-        let some = Contents { files: 1, bytes: 1, digest: 1, changed: 1 };
+        let some = Contents { files: 1, bytes: 1, digest: 1, changed: UnixTime::from_secs(1) };
         assert_eq!(Kind::of(&some, &some), Kind::Complete);
         assert_eq!(Kind::of(&some, &Contents { digest: 2, ..some }), Kind::Live);
         assert_eq!(Kind::of(&some, &Contents::default()), Kind::Empty);

@@ -5,27 +5,29 @@
 //! the right files.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::copy::{Kind, SETTINGS, Snapshot};
-use super::date::{self, DAY_SECS};
+use super::date::{self, DAY};
 use super::record::{Position, Predecessor, Record, Saved};
+use base::UnixTime;
 use base::render::size;
 
 /// For this long, a source without files is reported, and a node that was reinstalled may want its former backups.
-const WEEK_SECS: u64 = 7 * DAY_SECS;
+const WEEK: Duration = DAY.saturating_mul(7);
 
 /// The time that a restore returns to.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     /// `--at`
-    pub until: Option<u64>,
+    pub until: Option<UnixTime>,
     /// The present time.
-    pub now: u64,
+    pub now: UnixTime,
 }
 
 impl Moment {
     /// The last backup, whatever its time.
-    pub const LATEST: Moment = Moment { until: None, now: 0 };
+    pub const LATEST: Moment = Moment { until: None, now: UnixTime::EPOCH };
 }
 
 /// The line that ends with the snapshots of one node.
@@ -162,7 +164,7 @@ impl<'a> Line<'a> {
         Record {
             serial: last.unwrap_or(0).saturating_add(1),
             predecessor: self.predecessor.clone(),
-            legacy_until: legacy.map(|it| it.time).max().unwrap_or(0),
+            legacy_until: legacy.map(|it| it.time).max().unwrap_or(UnixTime::EPOCH),
             saved,
         }
     }
@@ -183,7 +185,7 @@ impl<'a> Line<'a> {
     /// has given an earlier time is cut off with the rest.
     #[must_use]
     pub fn until(&self, Moment { until, now }: Moment) -> Line<'a> {
-        let is_a_limit = |until: &u64| *until < now || self.snapshots.iter().any(|it| it.time > *until);
+        let is_a_limit = |until: &UnixTime| *until < now || self.snapshots.iter().any(|it| it.time > *until);
         let Some(until) = until.filter(is_a_limit) else { return self.clone() };
 
         let early = self.snapshots.iter().zip(1..).filter(|(it, _)| it.time <= until);
@@ -207,22 +209,22 @@ impl<'a> Line<'a> {
 
     /// The owner's directories that had files in the last days of this line.
     pub fn recent_sources(&self) -> Vec<&'a str> {
-        let last_run = self.snapshots.iter().rfind(|it| it.source == SETTINGS).map_or(0, |it| it.time);
-        let is_recent = |it: &&Snapshot| it.is_of_files() && it.time.abs_diff(last_run) < WEEK_SECS;
+        let last_run = self.snapshots.iter().rfind(|it| it.source == SETTINGS).map_or(UnixTime::EPOCH, |it| it.time);
+        let is_recent = |it: &&Snapshot| it.is_of_files() && it.time.abs_diff(last_run) < WEEK;
         self.last_copies().into_values().filter(is_recent).map(|it| it.source.as_str()).collect()
     }
 
     /// The times of its first and of its last snapshot.
-    fn span(&self) -> (u64, u64) {
+    fn span(&self) -> (UnixTime, UnixTime) {
         let all = if self.snapshots.is_empty() { &self.unrecorded } else { &self.snapshots };
-        (all.first().map_or(0, |it| it.time), all.last().map_or(0, |it| it.time))
+        (all.first().map_or(UnixTime::EPOCH, |it| it.time), all.last().map_or(UnixTime::EPOCH, |it| it.time))
     }
 
     /// Whether it had ended before `other` began, and well before the time `until`.
-    pub fn is_superseded(&self, other: &Line, until: u64) -> bool {
+    pub fn is_superseded(&self, other: &Line, until: UnixTime) -> bool {
         let last = self.snapshots.iter().map(|it| it.time).max();
         let first = other.snapshots.iter().map(|it| it.time).min();
-        last.zip(first).is_some_and(|(last, first)| last < first && last.saturating_add(WEEK_SECS) < until)
+        last.zip(first).is_some_and(|(last, first)| last < first && last + WEEK < until)
     }
 
     /// A note for the owner if a snapshot without a record is later than `chosen`.
@@ -249,11 +251,12 @@ impl<'a> Line<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{DAY_SECS, Kind, Line, Moment, all};
+    use super::{Kind, Line, Moment, all};
+    use crate::backup::date::day_number;
     use crate::backup::story::{DB, Story, at};
 
     fn days(line: &Line) -> Vec<u64> {
-        line.snapshots.iter().filter(|it| it.source == DB).map(|it| it.time / DAY_SECS).collect()
+        line.snapshots.iter().filter(|it| it.source == DB).map(|it| day_number(it.time)).collect()
     }
 
     fn nights(story: &mut Story, node: &str, days: &[u64]) {

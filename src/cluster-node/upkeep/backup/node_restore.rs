@@ -332,13 +332,13 @@ impl Intent {
 #[cfg(test)]
 mod tests {
     use super::{Backups, ETCD, Intent, Item, ItemState, Kind, Living, Manifest, Moment, Stage};
-    use crate::backup::date::DAY_SECS;
+    use crate::backup::date::day_number;
     use crate::backup::story::{DB, Story, at};
 
     const OLD: &str = "/storage/pvc-2_a_old";
 
     fn day_of(story: &Story, moment: Moment) -> Result<u64, String> {
-        Ok(Backups::choose(&story.all, moment)?.settings.time / DAY_SECS)
+        Ok(day_number(Backups::choose(&story.all, moment)?.settings.time))
     }
 
     #[test]
@@ -382,7 +382,7 @@ mod tests {
             let sources = sources.map(|all| all.iter().map(|it| (*it).to_owned()).collect());
             let backups = Backups::choose(&story.all, at(day)).unwrap();
             let (items, notes) = backups.files(&Manifest { sources, ..Manifest::default() });
-            (Vec::from_iter(items.iter().map(|it| it.snapshot.time / DAY_SECS)), notes.join("|"))
+            (Vec::from_iter(items.iter().map(|it| day_number(it.snapshot.time))), notes.join("|"))
         };
 
         let (days, notes) = taken(Some(&[DB, "/new"]), 9);

@@ -12,6 +12,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::kind::Kind;
+use base::UnixTime;
 use base::text::number;
 
 /// The start of the tag with the id of the node that has made a snapshot.
@@ -26,8 +27,16 @@ const ID_DIGITS: usize = 16;
 pub struct Position {
     /// The serial number of the run. For a snapshot of 0.3.0, that of the last record before it, or 0.
     pub serial: u64,
-    /// The time of a snapshot of 0.3.0, which has no other order; otherwise 0.
-    pub time: u64,
+    /// The time of a snapshot of 0.3.0, which has no other order; otherwise 1970.
+    #[serde(with = "base::time::seconds")]
+    pub time: UnixTime,
+}
+
+impl Position {
+    /// The place of the run `serial`.
+    pub const fn of_run(serial: u64) -> Position {
+        Position { serial, time: UnixTime::EPOCH }
+    }
 }
 
 /// The node from whose backups another was restored.
@@ -47,7 +56,7 @@ pub struct Record {
     /// The predecessor of its node.
     pub predecessor: Option<Predecessor>,
     /// The node's snapshots of 0.3.0 until this time are older. Later ones were made after a rollback.
-    pub legacy_until: u64,
+    pub legacy_until: UnixTime,
     /// Its snapshots.
     pub saved: Vec<Saved>,
 }
@@ -73,10 +82,10 @@ impl Record {
     pub fn tags(&self) -> Vec<String> {
         let mut tags = vec![format!("run={}", self.serial)];
         if let Some(Predecessor { node_id, position }) = &self.predecessor {
-            tags.push(format!("after={node_id}:{}:{}", position.serial, position.time));
+            tags.push(format!("after={node_id}:{}:{}", position.serial, position.time.secs()));
         }
-        if self.legacy_until > 0 {
-            tags.push(format!("legacy={}", self.legacy_until));
+        if self.legacy_until > UnixTime::EPOCH {
+            tags.push(format!("legacy={}", self.legacy_until.secs()));
         }
 
         tags.extend(self.saved.iter().map(|it| format!("{}={}:{}", short(&it.id), it.kind.word(), it.disk_bytes)));
@@ -91,7 +100,8 @@ impl Record {
         let predecessor = |text: &str| {
             let mut parts = text.split(':');
             let node_id = parts.next()?.to_owned();
-            let position = Position { serial: number(parts.next()?)?, time: number(parts.next()?)? };
+            let position =
+                Position { serial: number(parts.next()?)?, time: UnixTime::from_secs(number(parts.next()?)?) };
             Some(Predecessor { node_id, position })
         };
         let saved = |(id, value): (&str, &str)| {
@@ -102,7 +112,7 @@ impl Record {
         Some(Record {
             serial: number(value("run")?)?,
             predecessor: value("after").and_then(predecessor),
-            legacy_until: value("legacy").and_then(number).unwrap_or(0),
+            legacy_until: value("legacy").and_then(number).map_or(UnixTime::EPOCH, UnixTime::from_secs),
             saved: pairs().filter_map(saved).collect(),
         })
     }
@@ -110,14 +120,17 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
-    use super::{Kind, Position, Predecessor, Record, Saved};
+    use super::{Kind, Position, Predecessor, Record, Saved, UnixTime};
 
     #[test]
     fn a_record_survives_its_tags_and_those_of_the_owner() {
         let record = Record {
             serial: 12,
-            predecessor: Some(Predecessor { node_id: "old".to_owned(), position: Position { serial: 7, time: 3 } }),
-            legacy_until: 99,
+            predecessor: Some(Predecessor {
+                node_id: "old".to_owned(),
+                position: Position { serial: 7, time: UnixTime::from_secs(3) },
+            }),
+            legacy_until: UnixTime::from_secs(99),
             saved: vec![Saved { id: "0123456789abcdef".to_owned(), kind: Kind::Live, disk_bytes: 4096 }],
         };
         let mut tags = record.tags();

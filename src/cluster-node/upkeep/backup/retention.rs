@@ -4,21 +4,23 @@
 //! competes only with those of the same source and kind, so no live, partial or empty copy displaces a complete one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::copy::{Kind, Snapshot};
-use super::date::DAY_SECS;
+use super::date::{DAY, day_number};
 use super::line::Line;
+use base::UnixTime;
 use config::backup::Retention;
 use units::logs::line::date;
 
 /// All snapshots with data stay for this long, so that a backup right after a deletion does not replace the one before.
-const RECENT_SECS: u64 = 2 * DAY_SECS;
+const RECENT: Duration = DAY.saturating_mul(2);
 
 /// Maps a day to the number of its day, week or month.
 type Period = fn(u64) -> u64;
 
 /// The snapshots that the node of `line` forgets.
-pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: u64) -> Vec<&'a Snapshot> {
+pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: UnixTime) -> Vec<&'a Snapshot> {
     let own = || line.snapshots.iter().copied().filter(|it| it.node_id == line.node_id);
     let mut sources = BTreeMap::<&str, Vec<&Snapshot>>::new();
     for snapshot in own().rev() {
@@ -45,7 +47,7 @@ pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: u64) -> Vec<&'a S
 }
 
 /// The snapshots of one source that stay.
-fn kept<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: u64) -> Vec<&'a Snapshot> {
+fn kept<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: UnixTime) -> Vec<&'a Snapshot> {
     let mut kept = Vec::new();
     for kind in Kind::ALL {
         if kind.has_data() {
@@ -61,7 +63,7 @@ fn kept<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: u64) -> Ve
 }
 
 /// The order decides which snapshot is the last of a period, so one under a wrong clock takes at most one place.
-fn retained<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: u64) -> Vec<&'a Snapshot> {
+fn retained<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: UnixTime) -> Vec<&'a Snapshot> {
     // 1970 began on a Thursday, and a week begins on Monday.
     let periods: [(usize, Period); 3] = [
         (retention.days, |day| day),
@@ -69,18 +71,18 @@ fn retained<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: u64) -
         (retention.months, |day| date(day).0 * 12 + date(day).1),
     ];
 
-    let mut kept = Vec::from_iter(newest_first.iter().copied().filter(|it| it.time.abs_diff(now) < RECENT_SECS));
+    let mut kept = Vec::from_iter(newest_first.iter().copied().filter(|it| it.time.abs_diff(now) < RECENT));
     for (count, period) in periods {
         let mut seen = BTreeSet::new();
-        kept.extend(newest_first.iter().filter(|it| seen.insert(period(it.time / DAY_SECS))).take(count));
+        kept.extend(newest_first.iter().filter(|it| seen.insert(period(day_number(it.time)))).take(count));
     }
     kept
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{DAY_SECS, Kind, Retention, expired};
-    use crate::backup::story::{DB, Story};
+    use super::{Kind, Retention, day_number, expired};
+    use crate::backup::story::{DB, Story, midnight};
 
     const DEFAULT: Retention = Retention { days: 7, weeks: 4, months: 6 };
 
@@ -88,13 +90,13 @@ mod tests {
     fn nights(story: &mut Story, days: impl IntoIterator<Item = u64>, node: &str, kind: Kind, retention: Retention) {
         for day in days {
             story.run(node, day, &[(DB, kind)]);
-            let gone = Vec::from_iter(expired(&story.line(node), retention, day * DAY_SECS).into_iter().cloned());
+            let gone = Vec::from_iter(expired(&story.line(node), retention, midnight(day)).into_iter().cloned());
             story.forget(&gone);
         }
     }
 
     fn days(story: &Story, kind: Kind) -> Vec<u64> {
-        story.all.iter().filter(|it| it.source == DB && it.kind == kind).map(|it| it.time / DAY_SECS).collect()
+        story.all.iter().filter(|it| it.source == DB && it.kind == kind).map(|it| day_number(it.time)).collect()
     }
 
     #[test]

@@ -1,24 +1,26 @@
 //! What a node remembers of its backups, when the next one is due, and the findings.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::date::{self, DAY_SECS};
+use super::date::{self, DAY};
 use super::record::{Position, Predecessor};
 use crate::zone::Zone;
+use base::UnixTime;
 use base::duration::format_secs;
 use config::Platform;
 use findings::{Finding, Kind};
 use units::jobs::Schedule;
 
 /// The delay after the first failure. It doubles with each further one, up to eight hours.
-const RETRY_SECS: u64 = 15 * 60;
+const RETRY_DELAY: Duration = Duration::from_secs(15 * 60);
 const MAX_DOUBLINGS: u32 = 5;
 /// A backup is old after two days, or a day after the next one was due if that is later.
-const MAX_AGE_SECS: u64 = 2 * DAY_SECS;
+const MAX_AGE: Duration = DAY.saturating_mul(2);
 /// Half a day short of a week, so that the length of a run does not move the check to the next night.
-const CHECK_INTERVAL_SECS: u64 = 13 * DAY_SECS / 2;
+const CHECK_INTERVAL: Duration = Duration::from_secs(13 * DAY.as_secs() / 2);
 /// Each check reads back one of this many parts of the data.
 pub const CHECKED_PARTS: u32 = 12;
 /// The number of sources that a finding names.
@@ -33,19 +35,20 @@ pub struct Timetable {
 }
 
 impl Timetable {
-    fn next(&self, after: u64) -> Option<u64> {
+    fn next(&self, after: UnixTime) -> Option<UnixTime> {
         self.zone.next(&self.schedule, after)
     }
 }
 
-/// The content of `backup.json`. Times are in seconds since 1970.
+/// The content of `backup.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct State {
     /// The repository to which the rest applies, without its password.
     pub repository: String,
     /// When the last run began.
-    pub began: Option<u64>,
+    #[serde(with = "base::time::seconds")]
+    pub began: Option<UnixTime>,
     /// Whether that run has not ended yet, or was killed.
     pub is_unfinished: bool,
     /// The number of runs since the last success.
@@ -53,13 +56,16 @@ pub struct State {
     /// Why the last run that has ended has failed.
     pub failure: Option<String>,
     /// When the last run ended that saved every source.
-    pub succeeded: Option<u64>,
+    #[serde(with = "base::time::seconds")]
+    pub succeeded: Option<UnixTime>,
     /// The sources that changed while that run read them.
     pub live: Vec<Live>,
     /// When a repository that had backups was found missing, and was created again.
-    pub lost: Option<u64>,
+    #[serde(with = "base::time::seconds")]
+    pub lost: Option<UnixTime>,
     /// When the last check passed.
-    pub checked: Option<u64>,
+    #[serde(with = "base::time::seconds")]
+    pub checked: Option<UnixTime>,
     /// The number of checks that have passed.
     pub checks: u32,
     /// Why the last check or prune has failed.
@@ -93,7 +99,8 @@ pub struct Rival {
     /// Its id.
     pub node_id: String,
     /// When a run last found a new backup of it.
-    pub seen: u64,
+    #[serde(with = "base::time::seconds")]
+    pub seen: UnixTime,
 }
 
 /// The data that the backups do not protect.
@@ -190,15 +197,16 @@ impl State {
     }
 
     /// When the next run is due; `None` if the schedule has no further time.
-    pub fn due(&self, timetable: &Timetable, now: u64) -> Option<u64> {
+    pub fn due(&self, timetable: &Timetable, now: UnixTime) -> Option<UnixTime> {
         // A run that lies in the future was made under a wrong clock, and must not hold up the next ones.
         let Some(began) = self.began.filter(|began| *began <= now) else { return Some(now) };
-        let retry = self.attempts.checked_sub(1).map(|doublings| began + (RETRY_SECS << doublings.min(MAX_DOUBLINGS)));
+        let doublings = self.attempts.checked_sub(1).map(|doublings| doublings.min(MAX_DOUBLINGS));
+        let retry = doublings.map(|doublings| began + RETRY_DELAY.saturating_mul(1 << doublings));
         timetable.next(began).into_iter().chain(retry).min()
     }
 
     /// Records the start of a run.
-    pub fn begin(&mut self, now: u64) {
+    pub fn begin(&mut self, now: UnixTime) {
         if self.is_unfinished {
             self.failure = Some(INTERRUPTION.to_owned());
         }
@@ -208,7 +216,7 @@ impl State {
     }
 
     /// Records the end of a run, with its live sources or the cause of its failure.
-    pub fn end(&mut self, now: u64, result: Result<Vec<Live>, String>) {
+    pub fn end(&mut self, now: UnixTime, result: Result<Vec<Live>, String>) {
         self.is_unfinished = false;
         match result {
             Ok(live) => {
@@ -222,7 +230,7 @@ impl State {
     }
 
     /// Looks for a second writer. `ends` has the end of each node's snapshots in the repository.
-    pub fn observe(&mut self, own_id: &str, mut ends: BTreeMap<String, Position>, now: u64) {
+    pub fn observe(&mut self, own_id: &str, mut ends: BTreeMap<String, Position>, now: UnixTime) {
         ends.remove(own_id);
         let has_written = |(id, end): &(&String, &Position)| {
             self.others.as_ref().is_some_and(|known| known.get(*id).is_none_or(|known| known < end))
@@ -235,13 +243,13 @@ impl State {
     }
 
     /// The part of the data to read back, from 1; `None` if no check is due. A check that has failed is repeated.
-    pub fn part_to_check(&self, now: u64) -> Option<u32> {
-        let is_recent = self.checked.is_some_and(|checked| (checked..checked + CHECK_INTERVAL_SECS).contains(&now));
+    pub fn part_to_check(&self, now: UnixTime) -> Option<u32> {
+        let is_recent = self.checked.is_some_and(|checked| (checked..checked + CHECK_INTERVAL).contains(&now));
         (!is_recent || self.check_failure.is_some()).then_some(self.checks % CHECKED_PARTS + 1)
     }
 
     /// Records the result of a check.
-    pub fn end_check(&mut self, now: u64, result: Result<(), String>) {
+    pub fn end_check(&mut self, now: UnixTime, result: Result<(), String>) {
         if result.is_ok() {
             self.checked = Some(now);
             self.checks = self.checks.wrapping_add(1);
@@ -250,7 +258,7 @@ impl State {
     }
 
     /// The findings of a node that has the settings. None is an error: the node does its job without backups.
-    pub fn findings(&self, timetable: &Timetable, now: u64, is_running: bool) -> Vec<Finding> {
+    pub fn findings(&self, timetable: &Timetable, now: UnixTime, is_running: bool) -> Vec<Finding> {
         let warning = |key: &str, text: String, remedy: &str| {
             Finding::warning(Kind::Backup, text).with_key(key).with_remedy(remedy)
         };
@@ -262,9 +270,10 @@ impl State {
             all.push(warning("run", format!("the last backup has failed: {cause}"), remedy));
         }
 
-        let deadline = |last: u64| timetable.next(last).map_or(0, |due| due + DAY_SECS).max(last + MAX_AGE_SECS);
+        let deadline =
+            |last: UnixTime| timetable.next(last).map_or(UnixTime::EPOCH, |due| due + DAY).max(last + MAX_AGE);
         if let Some(last) = self.succeeded.filter(|last| now > deadline(*last)) {
-            let text = format!("the last successful backup is {} old", format_secs(now - last));
+            let text = format!("the last successful backup is {} old", format_secs(now.since(last).as_secs()));
             all.push(warning("age", text, "see 'node-agent backup status'"));
         }
 
@@ -273,15 +282,15 @@ impl State {
             all.push(warning("check", format!("the check of the backups has failed: {cause}"), remedy));
         }
 
-        if let Some(lost) = self.lost.filter(|lost| now < lost + 7 * DAY_SECS) {
+        if let Some(lost) = self.lost.filter(|lost| now < *lost + 7 * DAY) {
             let message = format!(
                 "the repository with the earlier backups was gone at {} UTC, and a new one was made; check its server",
                 date::format(lost)
             );
-            all.push(Finding::event(Kind::Backup, format!("lost-{lost}"), message));
+            all.push(Finding::event(Kind::Backup, format!("lost-{}", lost.secs()), message));
         }
 
-        if let Some(rival) = self.rival.as_ref().filter(|rival| rival.seen.abs_diff(now) < MAX_AGE_SECS) {
+        if let Some(rival) = self.rival.as_ref().filter(|rival| rival.seen.abs_diff(now) < MAX_AGE) {
             let text = format!("another computer with this name writes to the same backups (id {})", rival.node_id);
             let remedy =
                 "switch it off, or give it another name or another backup.to; this warning ends after two days";
@@ -318,9 +327,10 @@ pub fn unsaved(volumes: &[String], directory: &str, platform: Platform) -> Optio
 
 #[cfg(test)]
 mod tests {
-    use super::{DAY_SECS, Position, Schedule, State, Timetable, Zone};
+    use super::{DAY, Duration, Position, Schedule, State, Timetable, UnixTime, Zone};
+    use crate::backup::story::midnight;
 
-    const NIGHT: u64 = 100 * DAY_SECS + 2 * 3600;
+    const NIGHT: UnixTime = UnixTime::from_secs(midnight(100).secs() + 2 * 3600);
 
     fn at(schedule: &str) -> Timetable {
         Timetable { schedule: Schedule::parse(schedule).unwrap(), zone: Zone::default() }
@@ -333,24 +343,25 @@ mod tests {
     fn succeeded() -> State {
         let mut state = State::default();
         state.begin(NIGHT);
-        state.end(NIGHT + 60, Ok(Vec::new()));
+        state.end(NIGHT + Duration::from_secs(60), Ok(Vec::new()));
         state
     }
 
-    fn keys(state: &State, schedule: &Timetable, now: u64, is_running: bool) -> Vec<String> {
+    fn keys(state: &State, schedule: &Timetable, now: UnixTime, is_running: bool) -> Vec<String> {
         state.findings(schedule, now, is_running).into_iter().map(|finding| finding.key).collect()
     }
 
     #[test]
     fn a_run_is_due_at_once_then_by_the_schedule_and_sooner_after_a_failure() {
-        assert_eq!(State::default().due(&nightly(), 5), Some(5));
-        assert_eq!(succeeded().due(&nightly(), NIGHT + 9 * DAY_SECS), Some(NIGHT + DAY_SECS));
-        assert_eq!(succeeded().due(&nightly(), 5), Some(5));
+        let early = UnixTime::from_secs(5);
+        assert_eq!(State::default().due(&nightly(), early), Some(early));
+        assert_eq!(succeeded().due(&nightly(), NIGHT + 9 * DAY), Some(NIGHT + DAY));
+        assert_eq!(succeeded().due(&nightly(), early), Some(early));
 
         let mut state = succeeded();
         let delays = [(); 7].map(|()| {
             state.begin(NIGHT);
-            (state.due(&nightly(), NIGHT).unwrap() - NIGHT) / 60
+            state.due(&nightly(), NIGHT).unwrap().since(NIGHT).as_secs() / 60
         });
         assert_eq!(delays, [15, 30, 60, 120, 240, 480, 480]);
     }
@@ -370,20 +381,20 @@ mod tests {
 
     #[test]
     fn a_backup_is_old_after_two_days_unless_the_schedule_is_slower() {
-        assert!(keys(&succeeded(), &nightly(), NIGHT + 2 * DAY_SECS, false).is_empty());
-        assert_eq!(keys(&succeeded(), &nightly(), NIGHT + 3 * DAY_SECS, false), ["age"]);
+        assert!(keys(&succeeded(), &nightly(), NIGHT + 2 * DAY, false).is_empty());
+        assert_eq!(keys(&succeeded(), &nightly(), NIGHT + 3 * DAY, false), ["age"]);
 
         let monthly = at("0 2 1 * *");
-        assert!(keys(&succeeded(), &monthly, NIGHT + 15 * DAY_SECS, false).is_empty());
-        assert_eq!(keys(&succeeded(), &monthly, NIGHT + 25 * DAY_SECS, false), ["age"]);
+        assert!(keys(&succeeded(), &monthly, NIGHT + 15 * DAY, false).is_empty());
+        assert_eq!(keys(&succeeded(), &monthly, NIGHT + 25 * DAY, false), ["age"]);
     }
 
     #[test]
     fn a_second_writer_is_a_finding_while_it_writes() {
         let has_finding = |state: &mut State, ends: &[(&str, u64)], day: u64| {
-            let ends = ends.iter().map(|(id, serial)| ((*id).to_owned(), Position { serial: *serial, time: 0 }));
-            state.observe("own", ends.collect(), day * DAY_SECS);
-            keys(state, &nightly(), day * DAY_SECS, false) == ["rival"]
+            let ends = ends.iter().map(|(id, serial)| ((*id).to_owned(), Position::of_run(*serial)));
+            state.observe("own", ends.collect(), midnight(day));
+            keys(state, &nightly(), midnight(day), false) == ["rival"]
         };
         let mut state = State::default();
 
@@ -397,7 +408,7 @@ mod tests {
     fn each_week_checks_the_next_part_and_a_failure_the_same() {
         let mut state = succeeded();
         state.end_check(NIGHT, Ok(()));
-        assert_eq!([6, 7].map(|days| state.part_to_check(NIGHT + days * DAY_SECS)), [None, Some(2)]);
+        assert_eq!([6, 7].map(|days| state.part_to_check(NIGHT + DAY * days)), [None, Some(2)]);
 
         state.end_check(NIGHT, Err("damaged".to_owned()));
         assert_eq!(state.part_to_check(NIGHT), Some(2));

@@ -3,15 +3,21 @@
 use std::collections::BTreeMap;
 
 use super::copy::{self, Kind, SETTINGS, Snapshot};
-use super::date::DAY_SECS;
+use base::UnixTime;
+
 use super::line::{self, Line, Moment};
 use super::record::{Predecessor, Record, Saved};
 
 pub const DB: &str = "/storage/pvc-1_a_db";
 
+/// The start of a day.
+pub const fn midnight(day: u64) -> UnixTime {
+    UnixTime::from_secs(day * 86_400)
+}
+
 /// The end of a day, as seen on day 100.
 pub const fn at(day: u64) -> Moment {
-    Moment { until: Some((day + 1) * DAY_SECS - 1), now: 100 * DAY_SECS }
+    Moment { until: Some(UnixTime::from_secs(midnight(day + 1).secs() - 1)), now: midnight(100) }
 }
 
 #[derive(Default)]
@@ -72,7 +78,7 @@ impl Story {
         Snapshot {
             id: self.count.to_string(),
             first_id: self.count.to_string(),
-            time: day * DAY_SECS,
+            time: midnight(day),
             path: path.to_owned(),
             source: path.to_owned(),
             node_id: node.to_owned(),

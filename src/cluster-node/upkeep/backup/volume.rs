@@ -82,7 +82,7 @@ impl Wanted<'_> {
 mod tests {
     use super::{Moment, Wanted};
     use crate::backup::copy::Kind;
-    use crate::backup::date::DAY_SECS;
+    use crate::backup::date::day_number;
     use crate::backup::story::{DB, Story, at};
 
     const FORMER_DB: &str = "/storage/pvc-9_a_db";
@@ -90,7 +90,7 @@ mod tests {
 
     fn day_for(story: &Story, node: &str, wanted: &Wanted) -> Result<Option<u64>, String> {
         let line = wanted.choose(&story.all, story.line(node)).map_err(|doubt| doubt.question("--from "))?;
-        Ok(line.and_then(|line| wanted.in_line(&line)).map(|it| it.time / DAY_SECS))
+        Ok(line.and_then(|line| wanted.in_line(&line)).map(|it| day_number(it.time)))
     }
 
     #[test]

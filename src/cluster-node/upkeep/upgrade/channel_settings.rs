@@ -9,7 +9,7 @@ use config::upgrade::Upgrade;
 
 /// The section `upgrade:`; `None` without a channel. `zone` reads the time zone of the machine.
 pub fn settings(config: &Config, zone: impl FnOnce() -> Zone) -> Option<Settings> {
-    let Upgrade { channel, window, wait_secs, .. } = config.upgrade();
-    let window = window.map(|(schedule, length_secs)| Window { schedule, zone: zone(), length_secs });
-    Some(Settings { channel: redacted(channel?), window, wait_secs })
+    let Upgrade { channel, window, wait, .. } = config.upgrade();
+    let window = window.map(|(schedule, length)| Window { schedule, zone: zone(), length });
+    Some(Settings { channel: redacted(channel?), window, wait })
 }

@@ -1,10 +1,11 @@
 //! The findings about a machine's image.
 
 use crate::upgrade::{UpgradeStatus, Version};
+use base::UnixTime;
 use findings::{Finding, Kind};
 
 /// The age of the image `running` at the time `now`, and its rollback. `trial` tells two trials of one version apart.
-pub fn findings(running: &Version, status: Option<&UpgradeStatus>, trial: u64, now: u64) -> Vec<Finding> {
+pub fn findings(running: &Version, status: Option<&UpgradeStatus>, trial: u64, now: UnixTime) -> Vec<Finding> {
     let old = running.age_warning(now);
     let old = old.map(|text| Finding::warning(Kind::OldImage, text).with_key(running.to_string()).cluster_wide());
     let rollback = match status {

@@ -2,15 +2,17 @@
 //! begun one. Every node stores a copy, so that neither is lost with the machine that it is about. Copies are merged.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::upgrade::Version;
+use base::UnixTime;
 
 /// The number of versions that are listed. A ledger has to fit into a gossip query.
 const MAX_BARRED_VERSIONS: usize = 5;
 /// The time after which a machine has rebooted, unless something has gone wrong.
-const MAX_TURN_SECS: u64 = 20 * 60;
+const MAX_TURN: Duration = Duration::from_secs(20 * 60);
 
 /// The upgrade of one machine.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -21,8 +23,9 @@ pub struct Attempt {
     pub node: String,
     /// The version that it gets.
     pub version: Version,
-    /// When it began, in seconds since 1970.
-    pub began: u64,
+    /// When it began.
+    #[serde(with = "base::time::seconds")]
+    pub began: UnixTime,
     /// Whether the machine was healthy, so that it must be healthy afterwards.
     pub was_healthy: bool,
     /// Whether it is a server that reboots although etcd needs it.
@@ -72,8 +75,8 @@ impl Ledger {
     }
 
     /// The attempt whose machine probably installs an image or reboots at the time `now`.
-    pub fn running_attempt(&self, now: u64) -> Option<&Attempt> {
-        self.open_attempt().filter(|attempt| now.abs_diff(attempt.began) < MAX_TURN_SECS)
+    pub fn running_attempt(&self, now: UnixTime) -> Option<&Attempt> {
+        self.open_attempt().filter(|attempt| now.abs_diff(attempt.began) < MAX_TURN)
     }
 
     /// Why the machine of the last attempt must not reboot after all: Kubernetes may have failed since the survey.
@@ -87,7 +90,7 @@ impl Ledger {
     }
 
     /// Records that the healthy `node` begins to install `version`.
-    pub fn begin(&mut self, node: &str, version: &Version, began: u64) -> &mut Attempt {
+    pub fn begin(&mut self, node: &str, version: &Version, began: UnixTime) -> &mut Attempt {
         let serial = self.serial().saturating_add(1);
         let attempt = Attempt {
             serial,
@@ -120,7 +123,7 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use super::{Ledger, Version};
+    use super::{Ledger, UnixTime, Version};
     use crate::upgrade::rollout::Report;
 
     fn version(number: u32) -> Version {
@@ -132,7 +135,7 @@ mod tests {
         let mut ledger = Ledger::default();
         [2, 3, 4, 5, 7, 9].into_iter().for_each(|number| ledger.bar(version(number)));
         assert_eq!([2, 3, 6, 9].map(|number| ledger.bars(&version(number))), [true, true, false, true]);
-        ledger.begin(&"n".repeat(128), &version(9), u64::MAX).may_stop_etcd = true;
+        ledger.begin(&"n".repeat(128), &version(9), UnixTime::MAX).may_stop_etcd = true;
         let report = Report { ledger: Some(ledger), version: Some(version(1).to_string()), ..Report::default() };
         assert!(serde_json::to_vec(&report).unwrap().len() < 950);
     }
@@ -144,17 +147,17 @@ mod tests {
         };
         let mut ledger = Ledger::default();
         assert_eq!(objects(&ledger), [false, true, true]);
-        ledger.begin("a", &version(1), 0).was_healthy = false;
+        ledger.begin("a", &version(1), UnixTime::EPOCH).was_healthy = false;
         assert_eq!(objects(&ledger), [false, false, true]);
-        ledger.begin("a", &version(1), 0).may_stop_etcd = true;
+        ledger.begin("a", &version(1), UnixTime::EPOCH).may_stop_etcd = true;
         assert_eq!(objects(&ledger), [false, true, false]);
     }
 
     #[test]
     fn the_first_of_two_concurrent_attempts_stays() {
         let [mut first, mut second, mut witness] = [(); 3].map(|()| Ledger::default());
-        let attempt = first.begin("a", &version(1), 0).clone();
-        second.begin("b", &version(1), 0);
+        let attempt = first.begin("a", &version(1), UnixTime::EPOCH).clone();
+        second.begin("b", &version(1), UnixTime::EPOCH);
         second.settle();
         [&first, &second].into_iter().for_each(|other| witness.merge(other));
         assert_eq!(witness.open_attempt(), Some(&attempt));

@@ -1,18 +1,22 @@
 //! The release that a channel offers.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::upgrade::ledger::Ledger;
 use crate::upgrade::manifest::Claim;
 use crate::upgrade::{Architecture, Version};
+use base::UnixTime;
 
 /// The files that a channel has offered together. Their versions may differ.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Release {
     /// One file for each architecture.
     pub files: Vec<Claim>,
-    /// When this machine first had them all, and a clock to trust, in seconds since 1970.
-    pub seen: Option<u64>,
+    /// When this machine first had them all, and a clock to trust.
+    #[serde(default, with = "base::time::seconds")]
+    pub seen: Option<UnixTime>,
 }
 
 impl Release {
@@ -36,8 +40,8 @@ impl Release {
         self.files.iter().map(|file| &file.version).max().map(Version::to_string).unwrap_or_default()
     }
 
-    /// When it has waited for `wait_secs`.
-    pub fn due(&self, wait_secs: u64) -> u64 {
-        self.seen.map_or(u64::MAX, |seen| seen.saturating_add(wait_secs))
+    /// When it has waited for `wait`.
+    pub fn due(&self, wait: Duration) -> UnixTime {
+        self.seen.map_or(UnixTime::MAX, |seen| seen + wait)
     }
 }

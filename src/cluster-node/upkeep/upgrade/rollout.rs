@@ -12,6 +12,7 @@ use crate::upgrade::manifest::Claim;
 use crate::upgrade::progress::Transfer;
 use crate::upgrade::soak::{Soak, Standing};
 use crate::upgrade::{Architecture, UpgradeStatus, Version};
+use base::UnixTime;
 use findings::{Findings, Kind};
 
 /// A request from the coordinator to another node.
@@ -162,7 +163,7 @@ impl Report {
     }
 
     /// Adds the last unattended upgrade, after [`Report::running`]. `length` is `upgrade.soak`.
-    pub fn add_soak(&mut self, soak: &Soak, running: &Version, length: Duration, now: u64) {
+    pub fn add_soak(&mut self, soak: &Soak, running: &Version, length: Duration, now: UnixTime) {
         self.soak = soak.standing(running, length, now).filter(|_| !self.on_trial);
         // A keeper bars every version that it finds there.
         self.rolled_back.take_if(|(version, _)| soak.is_excused() && *version == soak.version.to_string());

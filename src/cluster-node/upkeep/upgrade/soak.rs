@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::checks::{Check, Results};
 use crate::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
 use crate::upgrade::{Baseline, Version};
+use base::UnixTime;
 use findings::{Finding, Kind};
 
 /// A check may fail for a quarter of the soak, but at least for this long, and at most for the timeout of a trial.
@@ -28,11 +29,11 @@ const MAX_CRASHES: usize = 2;
 /// The time for the previous image to reach its peers and the channel after its boot.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(90);
 /// The pause before the second try of a release whose failure has no known cause.
-pub const RETRY_SECS: u64 = 86_400;
+pub const RETRY_DELAY: Duration = Duration::from_secs(86_400);
 /// This many failures bar a release, whatever their causes seemed to be.
 const MAX_FAILURES: u32 = 3;
 /// How long a failure is listed after the machine has gone back.
-const LISTED_SECS: u64 = 3 * 86_400;
+const FAILURE_LISTED: Duration = Duration::from_secs(3 * 86_400);
 
 /// The last image that this machine has installed without its owner.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -65,8 +66,9 @@ pub enum Stage {
     Passed,
     /// It has failed.
     Failed {
-        /// When, in seconds since 1970.
-        at: u64,
+        /// When.
+        #[serde(with = "base::time::seconds")]
+        at: UnixTime,
         /// The fault, if it came after the trial. The status of the image has that of a trial.
         late_fault: Option<String>,
         /// What has caused it.
@@ -94,8 +96,8 @@ pub enum Blame {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Standing {
-    /// Its image has to run for this many more seconds.
-    Soaking(u64),
+    /// Its image has to run for this much longer, in whole seconds.
+    Soaking(#[serde(with = "base::time::seconds")] Duration),
     /// Its image has failed, and still runs.
     Failed,
     /// It has gone back from this version, which may not be at fault.
@@ -117,8 +119,8 @@ impl Standing {
 /// One run of the checks during a soak.
 #[derive(Clone, Debug)]
 pub struct Look {
-    /// The time in seconds since 1970.
-    pub now: u64,
+    /// The time on the wall clock.
+    pub now: UnixTime,
     /// The time since the last look of this boot.
     pub elapsed: Duration,
     /// The results of the checks that passed before the upgrade.
@@ -216,7 +218,7 @@ impl Soak {
     }
 
     /// The previous image finds that the trial boots, which have left `baseline`, are used up.
-    pub fn rolled_back(&mut self, now: u64, baseline: &Baseline, has_panicked: bool) {
+    pub fn rolled_back(&mut self, now: UnixTime, baseline: &Baseline, has_panicked: bool) {
         let blame = match &baseline.failed {
             _ if has_panicked => Blame::Image,
             _ if !baseline.has_verdict => Blame::Unknown,
@@ -228,13 +230,13 @@ impl Soak {
         }
     }
 
-    fn fail(&mut self, at: u64, late_fault: Option<String>, blame: Blame) {
+    fn fail(&mut self, at: UnixTime, late_fault: Option<String>, blame: Blame) {
         self.failures += 1;
         self.blame(at, late_fault, blame);
     }
 
     /// Records the cause of the last failure. One that keeps coming back is taken for the image's.
-    fn blame(&mut self, at: u64, late_fault: Option<String>, blame: Blame) {
+    fn blame(&mut self, at: UnixTime, late_fault: Option<String>, blame: Blame) {
         let is_repeated = self.failures >= MAX_FAILURES || self.was_unexplained && blame == Blame::Unknown;
         self.was_unexplained |= blame == Blame::Unknown;
         self.stage = Stage::Failed { at, late_fault, blame: if is_repeated { Blame::Image } else { blame } };
@@ -264,13 +266,13 @@ impl Soak {
     }
 
     /// The standing of a machine whose image `running` is marked good.
-    pub fn standing(&self, running: &Version, length: Duration, now: u64) -> Option<Standing> {
-        let soaking = |ran: Duration| Standing::Soaking(length.saturating_sub(ran).as_secs());
+    pub fn standing(&self, running: &Version, length: Duration, now: UnixTime) -> Option<Standing> {
+        let soaking = |ran: Duration| Standing::Soaking(Duration::from_secs(length.saturating_sub(ran).as_secs()));
         match &self.stage {
             Stage::Failed { at, blame, .. } if *running < self.version => match blame {
                 Blame::Image => None,
                 Blame::Cleared => Some(Standing::Retry(self.version.clone())),
-                Blame::Unknown if now.abs_diff(*at) >= RETRY_SECS => Some(Standing::Retry(self.version.clone())),
+                Blame::Unknown if now.abs_diff(*at) >= RETRY_DELAY => Some(Standing::Retry(self.version.clone())),
                 _ => Some(Standing::Suspended(self.version.clone())),
             },
             _ if *running != self.version => None,
@@ -282,7 +284,7 @@ impl Soak {
     }
 
     /// Tells the owner of a fault after the trial. `obstacle` is why the machine does not go back.
-    pub fn finding(&self, running: &Version, obstacle: Option<&str>, now: u64) -> Option<Finding> {
+    pub fn finding(&self, running: &Version, obstacle: Option<&str>, now: UnixTime) -> Option<Finding> {
         let Stage::Failed { at, late_fault: Some(fault), .. } = &self.stage else { return None };
         let version = &self.version;
 
@@ -292,8 +294,8 @@ impl Soak {
             return Some(Finding::warning(Kind::Upgrade, text).with_key("soak").with_remedy(remedy));
         }
         let text = format!("rolled back from {version} to {running} during its soak: {fault}");
-        let event = Finding::event(Kind::Rollback, format!("{version} {at}"), text);
-        (running < version && now.abs_diff(*at) < LISTED_SECS).then(|| event.with_remedy(self.remedy()))
+        let event = Finding::event(Kind::Rollback, format!("{version} {}", at.secs()), text);
+        (running < version && now.abs_diff(*at) < FAILURE_LISTED).then(|| event.with_remedy(self.remedy()))
     }
 
     /// What the owner is to do after the rollback.
@@ -308,9 +310,11 @@ impl Soak {
 #[cfg(test)]
 mod tests {
     use super::{
-        Baseline, Blame, Check, Duration, Faults, Finding, Kind, Look, RETRY_SECS, Results, Soak, Stage, Standing,
+        Baseline, Blame, Check, Duration, Faults, Finding, Kind, Look, RETRY_DELAY, Results, Soak, Stage, Standing,
+        UnixTime,
     };
 
+    const SECOND: Duration = Duration::from_secs(1);
     const MINUTE: Duration = Duration::from_secs(60);
 
     fn installed(earlier: Option<&Soak>) -> Soak {
@@ -329,14 +333,20 @@ mod tests {
         while soak.is_open() {
             now += 1;
             let crashes = crashes.iter().filter(|at| **at <= now).map(u64::to_string).collect();
-            let look = Look { now, elapsed: MINUTE, results: results(check, fails(now)), crashes, has_panicked: false };
+            let look = Look {
+                now: UnixTime::from_secs(now),
+                elapsed: MINUTE,
+                results: results(check, fails(now)),
+                crashes,
+                has_panicked: false,
+            };
             soak.observe(&mut faults, &look, 30 * MINUTE);
         }
         (now, if let Stage::Failed { blame, .. } = soak.stage { Some(blame) } else { None })
     }
 
-    fn standing(soak: &Soak, now: u64) -> Option<Standing> {
-        soak.standing(&"1".parse().unwrap(), MINUTE, now)
+    fn standing(soak: &Soak, elapsed: Duration) -> Option<Standing> {
+        soak.standing(&"1".parse().unwrap(), MINUTE, UnixTime::EPOCH + elapsed)
     }
 
     #[test]
@@ -356,7 +366,13 @@ mod tests {
         for now in 1..=8 {
             let mut both = results(&Check::Channel, true);
             both.0.extend(results(&Check::Login, now == 8).0);
-            let look = Look { now, elapsed: MINUTE, results: both, crashes: [].into(), has_panicked: false };
+            let look = Look {
+                now: UnixTime::from_secs(now),
+                elapsed: MINUTE,
+                results: both,
+                crashes: [].into(),
+                has_panicked: false,
+            };
             soak.observe(&mut faults, &look, 30 * MINUTE);
         }
         assert_eq!(soak.doubted_check(), Some(&Check::Channel));
@@ -366,12 +382,12 @@ mod tests {
     fn a_trial_without_a_verdict_is_repeated_once_after_a_day() {
         let mut soak = installed(None);
         // Each boot of the previous image finds the same rollback.
-        [0, 5].into_iter().for_each(|now| soak.rolled_back(now, &Baseline::default(), false));
-        assert!(matches!(standing(&soak, RETRY_SECS - 1), Some(Standing::Suspended(_))));
-        assert!(matches!(standing(&soak, RETRY_SECS), Some(Standing::Retry(_))));
+        [0, 5].map(UnixTime::from_secs).into_iter().for_each(|now| soak.rolled_back(now, &Baseline::default(), false));
+        assert!(matches!(standing(&soak, RETRY_DELAY - SECOND), Some(Standing::Suspended(_))));
+        assert!(matches!(standing(&soak, RETRY_DELAY), Some(Standing::Retry(_))));
 
         for (mut next, has_panicked) in [(installed(Some(&soak)), false), (installed(None), true)] {
-            next.rolled_back(0, &Baseline::default(), has_panicked);
+            next.rolled_back(UnixTime::EPOCH, &Baseline::default(), has_panicked);
             assert!(next.bars());
         }
     }
@@ -380,7 +396,7 @@ mod tests {
     fn the_previous_image_shows_whether_the_peers_were_off() {
         let after = |looks: &[bool]| {
             let soak = failed_trial(None, &Check::Peer, looks);
-            (soak.bars(), standing(&soak, 0))
+            (soak.bars(), standing(&soak, Duration::ZERO))
         };
         assert!(matches!(after(&[true, true, true]), (false, Some(Standing::Suspended(_)))));
         assert!(matches!(after(&[true, true, true, false]), (false, Some(Standing::Retry(_)))));
@@ -389,7 +405,11 @@ mod tests {
     /// A trial that `check` fails. `looks` says for each minute whether it fails with the previous image.
     fn failed_trial(earlier: Option<&Soak>, check: &Check, looks: &[bool]) -> Soak {
         let mut soak = installed(earlier);
-        soak.rolled_back(0, &Baseline { has_verdict: true, failed: Some(check.clone()), ..Baseline::default() }, false);
+        soak.rolled_back(
+            UnixTime::EPOCH,
+            &Baseline { has_verdict: true, failed: Some(check.clone()), ..Baseline::default() },
+            false,
+        );
         (0..).zip(looks).for_each(|(at, fails)| soak.compare(&results(check, *fails), MINUTE * at));
         soak
     }
@@ -400,8 +420,8 @@ mod tests {
             let proven_outage = failed_trial(None, &check, &[true, true, true, false]);
             for earlier in [None, Some(&proven_outage)] {
                 let soak = failed_trial(earlier, &check, &[true, false]);
-                assert!(matches!(standing(&soak, RETRY_SECS - 1), Some(Standing::Suspended(_))));
-                assert!(matches!(standing(&soak, RETRY_SECS), Some(Standing::Retry(_))));
+                assert!(matches!(standing(&soak, RETRY_DELAY - SECOND), Some(Standing::Suspended(_))));
+                assert!(matches!(standing(&soak, RETRY_DELAY), Some(Standing::Retry(_))));
                 assert!(failed_trial(Some(&soak), &check, &[false]).bars());
             }
         }
@@ -412,8 +432,8 @@ mod tests {
     fn only_a_barred_release_is_said_to_need_a_correction() {
         for (blame, advice) in [(Blame::Unknown, "check the power"), (Blame::Image, "a corrected release")] {
             let mut soak = installed(None);
-            soak.fail(0, Some("it crashed".to_owned()), blame);
-            assert!(soak.finding(&"1".parse().unwrap(), None, 0).unwrap().remedy.contains(advice));
+            soak.fail(UnixTime::EPOCH, Some("it crashed".to_owned()), blame);
+            assert!(soak.finding(&"1".parse().unwrap(), None, UnixTime::EPOCH).unwrap().remedy.contains(advice));
         }
     }
 
@@ -422,7 +442,8 @@ mod tests {
         let explains = |failed: &[Check]| {
             let all = [Check::Login, Check::Peer, Check::Kubernetes, Check::Channel];
             let results = Results(all.iter().flat_map(|check| results(check, failed.contains(check)).0).collect());
-            Look { now: 0, elapsed: MINUTE, results, crashes: [].into(), has_panicked: false }.lacks_only_peers()
+            Look { now: UnixTime::EPOCH, elapsed: MINUTE, results, crashes: [].into(), has_panicked: false }
+                .lacks_only_peers()
         };
         assert!(explains(&[Check::Peer, Check::Kubernetes]));
         assert!(!explains(&[Check::Kubernetes]));

@@ -1,10 +1,11 @@
 //! Chooses the machine whose turn it is in a rollout that no owner watches. The choice depends only on the present state
 //! of the members, so any coordinator can continue the rollout.
 //!
-//! Where `upgrade --all` refuses to begin, this waits for [`TROUBLE_TIMEOUT_SECS`], and then goes on without the troubled
+//! Where `upgrade --all` refuses to begin, this waits for [`TROUBLE_TIMEOUT`], and then goes on without the troubled
 //! member. That member may be alive behind a partition, so the coordinator needs a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,18 +15,19 @@ use crate::upgrade::manifest::Claim;
 use crate::upgrade::releases::Release;
 use crate::upgrade::rollout::{MemberState, Plan, Report, Target};
 use crate::upgrade::soak::Standing;
+use base::UnixTime;
 
 /// How long a member must have been away or unhealthy before a rollout goes on without it. A reboot takes less.
-pub const TROUBLE_TIMEOUT_SECS: u64 = 30 * 60;
+pub const TROUBLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The longest time that the three trial boots of an image can take.
-pub const MAX_TRIAL_SECS: u64 = 4 * 3600;
+pub const MAX_TRIAL: Duration = Duration::from_secs(4 * 3600);
 /// A machine is left out of a window after this many failed turns. A short outage can make one fail.
 const MAX_FAILED_TURNS: usize = 2;
 /// How long the owner gets to restore a spare server. Then the servers are upgraded like a single one, with an outage of
 /// the API: otherwise one dead disk would end their security fixes for good.
 const SPARE_SERVER_TIMEOUT_DAYS: u64 = 30;
 /// The most that the time between two surveys counts for that. A clock may jump, and a keeper may be off for months.
-const MAX_SPARE_SERVER_STEP_SECS: u64 = 15 * 86_400;
+const MAX_SPARE_SERVER_STEP: Duration = Duration::from_secs(15 * 86_400);
 /// The most members without an image that are remembered.
 const MAX_CONTAINERS: usize = 256;
 
@@ -85,16 +87,22 @@ pub(crate) enum Choice {
 #[serde(default)]
 pub(crate) struct Troubles {
     /// Since when each member has been away or unhealthy.
-    since: BTreeMap<String, u64>,
+    #[serde(with = "base::time::seconds")]
+    since: BTreeMap<String, UnixTime>,
     /// Since when each member has been on trial. That may outlast a window.
-    on_trial_since: BTreeMap<String, u64>,
-    /// When no working server could last be spared, and for how many seconds by then. That outlasts windows, too.
-    no_spare: Option<(u64, u64)>,
+    #[serde(with = "base::time::seconds")]
+    on_trial_since: BTreeMap<String, UnixTime>,
+    /// That outlasts windows, too.
+    no_spare: Option<SpareWait>,
     /// The members that have answered without an image. None of them can be a keeper.
     containers: BTreeSet<String>,
     /// The causes of the failed turns of each machine.
     pub failures: BTreeMap<String, Vec<String>>,
 }
+
+/// When no working server could last be spared, and for how long by then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct SpareWait(#[serde(with = "base::time::seconds")] UnixTime, #[serde(with = "base::time::seconds")] Duration);
 
 impl<'a> Survey<'a> {
     /// The members that have answered.
@@ -163,11 +171,11 @@ impl<'a> Survey<'a> {
     }
 
     /// Whether the members that are not away are a majority. Of two halves, each has about every second window.
-    fn has_majority(self, window_start: u64) -> bool {
+    fn has_majority(self, window_start: UnixTime) -> bool {
         let voters = || self.members.iter().filter(|(_, state)| *state != MemberState::Stranger);
         let is_present = |(_, state): &&(String, MemberState)| !matches!(state, MemberState::Away(_));
         let has_first = voters().min_by_key(|(name, _)| name).is_some_and(|first| is_present(&first));
-        let is_first_half = base::text::hash(window_start.to_le_bytes()).count_ones().is_multiple_of(2);
+        let is_first_half = base::text::hash(window_start.secs().to_le_bytes()).count_ones().is_multiple_of(2);
         let twice = 2 * voters().filter(is_present).count();
         let all = voters().count();
         twice > all || twice == all && has_first == is_first_half
@@ -210,8 +218,8 @@ impl Troubles {
     }
 
     /// Updates the times. Returns whether every trouble has lasted too long to be that of a reboot.
-    pub fn observe(&mut self, now: u64, survey: Survey<'_>) -> bool {
-        let since = |times: &BTreeMap<String, u64>, name: &String| {
+    pub fn observe(&mut self, now: UnixTime, survey: Survey<'_>) -> bool {
+        let since = |times: &BTreeMap<String, UnixTime>, name: &String| {
             (name.clone(), times.get(name).map_or(now, |since| now.min(*since)))
         };
         self.containers.retain(|name| survey.members.iter().any(|(member, _)| member == name));
@@ -223,16 +231,16 @@ impl Troubles {
             self.no_spare = None;
         }
 
-        self.since.values().all(|since| now - since >= TROUBLE_TIMEOUT_SECS)
-            && self.on_trial_since.values().all(|since| now - since >= MAX_TRIAL_SECS)
+        self.since.values().all(|since| now.since(*since) >= TROUBLE_TIMEOUT)
+            && self.on_trial_since.values().all(|since| now.since(*since) >= MAX_TRIAL)
     }
 
     /// Chooses the next machine for `release`, in the window that began at `window_start`. If the last attempt is still
     /// `open`, only its machine may be next: otherwise each build with the same fault would take one more.
     pub fn choose(
         &mut self,
-        now: u64,
-        window_start: u64,
+        now: UnixTime,
+        window_start: UnixTime,
         survey: Survey<'_>,
         release: &Release,
         open: Option<&Attempt>,
@@ -317,11 +325,11 @@ impl Troubles {
     }
 
     /// Begins or continues the wait for a spare server, and returns whether it is over.
-    fn has_awaited_spare(&mut self, now: u64) -> bool {
-        let (last, waited) = self.no_spare.unwrap_or((now, 0));
-        let waited = waited.saturating_add(now.saturating_sub(last).min(MAX_SPARE_SERVER_STEP_SECS));
-        self.no_spare = Some((now, waited));
-        waited >= SPARE_SERVER_TIMEOUT_DAYS * 86_400
+    fn has_awaited_spare(&mut self, now: UnixTime) -> bool {
+        let SpareWait(last, waited) = self.no_spare.unwrap_or(SpareWait(now, Duration::ZERO));
+        let waited = waited.saturating_add(now.since(last).min(MAX_SPARE_SERVER_STEP));
+        self.no_spare = Some(SpareWait(now, waited));
+        waited >= Duration::from_secs(SPARE_SERVER_TIMEOUT_DAYS * 86_400)
     }
 
     /// Whether Kubernetes keeps working while this server reboots, if it works now.
@@ -337,13 +345,16 @@ impl Troubles {
 
 #[cfg(test)]
 mod tests {
-    use super::Troubles;
+    use super::{Troubles, UnixTime};
 
     #[test]
     fn a_jump_of_the_clock_neither_ends_nor_stalls_the_wait_for_a_spare_server() {
         for days in [[1000, 0, 1007, 1014, 1022], [1000, 9000, 1007, 1014, 1022], [1000, 1010, 1020, 1029, 1030]] {
             let mut troubles = Troubles::default();
-            assert_eq!(days.map(|day| troubles.has_awaited_spare(day * 86_400)), [false, false, false, false, true]);
+            assert_eq!(
+                days.map(|day| troubles.has_awaited_spare(UnixTime::from_secs(day * 86_400))),
+                [false, false, false, false, true]
+            );
         }
     }
 }

@@ -7,6 +7,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use base::UnixTime;
+
 /// Maximum length. The version is part of file names.
 const MAX_VERSION_BYTES: usize = 64;
 
@@ -35,9 +37,9 @@ impl FromStr for Version {
 }
 
 impl Version {
-    /// A warning if the image is old at the Unix time `now`. A version without a date has no age.
-    pub fn age_warning(&self, now: u64) -> Option<String> {
-        let days = (now / 86_400).checked_sub(self.day()?).filter(|days| *days > MAX_AGE_DAYS)?;
+    /// A warning if the image is old at the time `now`. A version without a date has no age.
+    pub fn age_warning(&self, now: UnixTime) -> Option<String> {
+        let days = (now.secs() / 86_400).checked_sub(self.day()?).filter(|days| *days > MAX_AGE_DAYS)?;
         Some(format!(
             "by this machine's clock, its image is {days} days old, and lacks the security fixes of that time; install \
              a newer one with 'node-agent upgrade'"
@@ -97,7 +99,7 @@ impl PartialOrd for Version {
 
 #[cfg(test)]
 mod tests {
-    use super::Version;
+    use super::{UnixTime, Version};
 
     #[test]
     fn a_later_build_of_one_release_is_newer() {
@@ -118,7 +120,7 @@ mod tests {
 
     #[test]
     fn an_image_is_old_after_180_days() {
-        let warning = |text: &str, now| text.parse::<Version>().unwrap().age_warning(now);
+        let warning = |text: &str, now| text.parse::<Version>().unwrap().age_warning(UnixTime::from_secs(now));
         for (version, built) in [("0.2.0-20270101.000000", 1_798_761_600), ("0.2.0-20280301.000000", 1_835_481_600)] {
             assert_eq!([0, built, built + 180 * 86_400].map(|now| warning(version, now)), [None, None, None]);
             assert!(warning(version, built + 181 * 86_400).unwrap().contains(" 181 days old"));

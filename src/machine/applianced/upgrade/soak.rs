@@ -57,7 +57,7 @@ fn legacy_record(paths: &Paths, running: &Version, baseline: &Baseline) -> Optio
 /// Bars the version `failed`, whose trial boots are used up, unless the cause may be another.
 pub(super) fn rolled_back(paths: &Paths, failed: &Version) {
     if let Some(mut record) = FILE.intact(paths).filter(|record| record.soak.version == *failed) {
-        record.soak.rolled_back(clock::now(), &baseline(paths, failed), pstore::has_panic(paths));
+        record.soak.rolled_back(clock::unix_time(), &baseline(paths, failed), pstore::has_panic(paths));
         if record.store(paths) && record.soak.is_excused() {
             return;
         }
@@ -141,7 +141,7 @@ fn count_crashes(paths: &Paths, record: &mut Record) {
 
 fn look_with(paths: &Paths, results: Results, elapsed: Duration) -> Look {
     let crashes = boots::findings(paths).into_iter().map(|crash| crash.key).collect();
-    Look { now: clock::now(), elapsed, results, crashes, has_panicked: pstore::has_panic(paths) }
+    Look { now: clock::unix_time(), elapsed, results, crashes, has_panicked: pstore::has_panic(paths) }
 }
 
 /// Only a previous image that boots, and reads the record, can excuse a failure.
@@ -173,7 +173,7 @@ fn is_changing(paths: &Paths) -> bool {
 /// Leaves the failed image as soon as that is safe.
 fn go_back(paths: &Paths, mut record: Record) {
     let version = record.soak.version.clone();
-    record.soak.finding(&version, record.obstacle.as_deref(), clock::now()).iter().for_each(|it| warn!("{it}"));
+    record.soak.finding(&version, record.obstacle.as_deref(), clock::unix_time()).iter().for_each(|it| warn!("{it}"));
     if record.soak.bars() || !can_be_excused(&record) || !record.store(paths) {
         upgrade_state::record_rollback(paths, &version);
     }

@@ -148,7 +148,7 @@ impl<'a> Restic<'a> {
             let text = self.output(&["cat", "lock", id, "--no-lock"], Timeout::None).unwrap_or_default();
             serde_json::from_str::<lock::Lock>(&text).is_ok_and(|lock| {
                 let runs_restic = fs::read(format!("/proc/{}/comm", lock.pid)).is_ok_and(|name| name == b"restic\n");
-                lock.is_stale(clock::now(), &host.to_string_lossy(), runs_restic)
+                lock.is_stale(clock::unix_time(), &host.to_string_lossy(), runs_restic)
             })
         };
 

@@ -58,7 +58,7 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
                 .zip(config.upgrade().channel)
                 .ok_or_else(|| failed("upgrade.channel is not set; add it with 'node-agent config edit'"))?;
         let ledger = upgrade_state::ledger(paths).ledger;
-        let step = if must_read { Step::Poll } else { scheduler.step(clock::now(), &settings, &ledger) };
+        let step = if must_read { Step::Poll } else { scheduler.step(clock::unix_time(), &settings, &ledger) };
         let mut peers = Peers::open(paths)?;
         peers.is_unattended = true;
         let mut keeper = Keeper { peers, channel: Channel { paths, url }, settings, scheduler: &mut scheduler, ledger };
@@ -68,7 +68,7 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
                 let lost = upgrade_state::lost_ledger(paths);
                 match (&rollout_lock, &lost) {
                     (Some(_), None) => keeper.survey()?,
-                    _ => keeper.scheduler.postpone(clock::now()),
+                    _ => keeper.scheduler.postpone(clock::unix_time()),
                 }
                 if let Some(finding) = lost {
                     outcome = Err(failed(&finding.to_string()));
@@ -108,7 +108,7 @@ impl Keeper<'_> {
         let reading = clock::reading(paths);
         // Soon after a boot, a time server may still correct the hardware clock.
         let is_set = reading.source == Source::Server || reading.source == Source::Hardware && reading.is_established;
-        Ok(Now { unix: clock::now(), is_trusted: is_set && comparison.finding().is_none() })
+        Ok(Now { unix: clock::unix_time(), is_trusted: is_set && comparison.finding().is_none() })
     }
 
     /// Returns why the channel is unusable, if it is. A machine that is no keeper reads at most the index.
@@ -116,7 +116,7 @@ impl Keeper<'_> {
         let earlier = self.peers.living()?.into_iter().take_while(|name| *name < self.peers.own.name);
         let keepers = earlier.filter_map(|name| self.peers.share(&name, &self.ledger)).filter(|it| it.has_channel);
         let keepers: Vec<_> = keepers.take(KEEPERS).collect();
-        if !self.scheduler.ranked(clock::now(), &self.settings, keepers.len()) {
+        if !self.scheduler.ranked(clock::unix_time(), &self.settings, keepers.len()) {
             keepers.iter().filter_map(|keeper| keeper.ledger.as_ref()).for_each(|other| self.ledger.merge(other));
             if !must_read {
                 return Ok(None);

@@ -206,7 +206,7 @@ impl Rollout<'_> {
         }
 
         let mut ledger = upgrade_state::ledger(paths).ledger;
-        ledger.begin(node, version, clock::now());
+        ledger.begin(node, version, clock::unix_time());
         self.peers.share_with_all(&ledger);
         Ok(())
     }

@@ -21,6 +21,7 @@ mod notices;
 mod turn_tests;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -30,24 +31,25 @@ use crate::upgrade::manifest::Claim;
 use crate::upgrade::releases::Release;
 use crate::upgrade::rollout::{Plan, Report};
 use crate::upgrade::soak::Standing;
-use crate::upgrade::turn::{Choice, MAX_TRIAL_SECS, Survey, Troubles, Turn};
+use crate::upgrade::turn::{Choice, MAX_TRIAL, Survey, Troubles, Turn};
 use crate::upgrade::window::Window;
 use crate::upgrade::{Architecture, Version};
+use base::UnixTime;
 use notices::{ChannelFailure, Outcome};
 
 /// The number of machines that download the releases.
 pub const KEEPERS: usize = 2;
 /// The interval between reads of the channel; after a refused file, which is large; and with a doubtful clock.
-const POLL_SECS: u64 = 3600;
-const REFUSED_POLL_SECS: u64 = 3 * 3600;
-const DOUBTFUL_POLL_SECS: u64 = 600;
+const POLL_INTERVAL: Duration = Duration::from_secs(3600);
+const REFUSED_POLL_INTERVAL: Duration = Duration::from_secs(3 * 3600);
+const DOUBTFUL_POLL_INTERVAL: Duration = Duration::from_secs(600);
 /// The interval between surveys while a member is awaited, and while nothing can be done.
-const BUSY_SURVEY_SECS: u64 = 60;
-const IDLE_SURVEY_SECS: u64 = 20 * 60;
+const BUSY_SURVEY_INTERVAL: Duration = Duration::from_secs(60);
+const IDLE_SURVEY_INTERVAL: Duration = Duration::from_secs(20 * 60);
 /// A machine that has not come back from its turn after this time is reported.
-const OVERDUE_SECS: u64 = 3600;
+const OVERDUE_AFTER: Duration = Duration::from_secs(3600);
 /// The reading of the channel before a turn is valid for this long.
-const RECHECK_SECS: u64 = 600;
+const RECHECK_VALIDITY: Duration = Duration::from_secs(600);
 /// A machine deletes its files when it has not been a keeper for this many polls.
 const MAX_STANDBY_POLLS: u32 = 24;
 
@@ -59,14 +61,14 @@ pub struct Settings {
     /// When machines may begin; `None` if a release is only reported.
     pub window: Option<Window>,
     /// How long a release must have been known.
-    pub wait_secs: u64,
+    pub wait: Duration,
 }
 
 /// The wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// Seconds since 1970.
-    pub unix: u64,
+    /// Its time.
+    pub unix: UnixTime,
     /// Whether the time is more than a guess, and agrees with that of the peers.
     pub is_trusted: bool,
 }
@@ -79,7 +81,7 @@ pub enum Step {
     /// Asks all members for their state.
     Survey,
     /// Nothing until this time, unless the settings or the ledger change.
-    Sleep(u64),
+    Sleep(UnixTime),
 }
 
 /// Why a poll has failed, with the remedy.
@@ -98,7 +100,7 @@ enum Recheck {
     None,
     Wanted,
     /// The channel had the release at this time.
-    Done(u64),
+    Done(UnixTime),
 }
 
 /// The state of one machine. It is stored after each change.
@@ -110,10 +112,12 @@ pub struct Scheduler {
     rank: usize,
     standby_polls: u32,
     doubtful_polls: u32,
-    polled_at: Option<u64>,
+    #[serde(with = "base::time::seconds")]
+    polled_at: Option<UnixTime>,
     failure: Option<ChannelFailure>,
     /// When the channel last had something new.
-    news_at: Option<u64>,
+    #[serde(with = "base::time::seconds")]
+    news_at: Option<UnixTime>,
     /// The newest version that the channel has offered. Its server may offer older ones in turn.
     newest: Option<Version>,
     /// The architectures of the machines, and the oldest version that runs on each.
@@ -124,14 +128,18 @@ pub struct Scheduler {
     replaced: u32,
     #[serde(skip)]
     recheck: Recheck,
-    /// What was left of the soak at the last survey, in seconds.
-    soak_left: Option<u64>,
-    surveyed_at: Option<u64>,
+    /// What was left of the soak at the last survey.
+    #[serde(with = "base::time::seconds")]
+    soak_left: Option<Duration>,
+    #[serde(with = "base::time::seconds")]
+    surveyed_at: Option<UnixTime>,
     /// Since when the surveys have had no long break, and no soak has advanced.
-    watched_since: u64,
+    #[serde(with = "base::time::seconds")]
+    watched_since: UnixTime,
     is_idle: bool,
     /// The end of the window in which `troubles` began.
-    window_end: u64,
+    #[serde(with = "base::time::seconds")]
+    window_end: UnixTime,
     troubles: Troubles,
     /// The release of the rollout whose result is not reported yet.
     rolling: Option<Release>,
@@ -140,8 +148,8 @@ pub struct Scheduler {
 }
 
 /// The time `pause` after `last`. A `last` in the future is that of a wrong clock.
-fn after(last: Option<u64>, pause: u64, now: u64) -> u64 {
-    last.filter(|last| *last <= now).map_or(now, |last| last.saturating_add(pause))
+fn after(last: Option<UnixTime>, pause: Duration, now: UnixTime) -> UnixTime {
+    last.filter(|last| *last <= now).map_or(now, |last| last + pause)
 }
 
 /// The blockage by an attempt that takes too long.
@@ -151,35 +159,35 @@ fn overdue(Attempt { node, version, .. }: &Attempt) -> String {
 
 impl Scheduler {
     /// What is due at the time `now`.
-    pub fn step(&self, now: u64, settings: &Settings, ledger: &Ledger) -> Step {
+    pub fn step(&self, now: UnixTime, settings: &Settings, ledger: &Ledger) -> Step {
         let pause = match &self.failure {
-            Some(failure) if failure.is_refusal => REFUSED_POLL_SECS,
-            _ if self.doubtful_polls > 0 => DOUBTFUL_POLL_SECS,
-            _ => POLL_SECS,
+            Some(failure) if failure.is_refusal => REFUSED_POLL_INTERVAL,
+            _ if self.doubtful_polls > 0 => DOUBTFUL_POLL_INTERVAL,
+            _ => POLL_INTERVAL,
         };
         let poll = after(self.polled_at.filter(|_| self.channel == settings.channel), pause, now);
-        match self.next_survey(now, settings, ledger).unwrap_or(u64::MAX) {
+        match self.next_survey(now, settings, ledger).unwrap_or(UnixTime::MAX) {
             _ if poll <= now => Step::Poll,
             survey if survey <= now => Step::Survey,
             survey => Step::Sleep(poll.min(survey)),
         }
     }
 
-    fn next_survey(&self, now: u64, settings: &Settings, ledger: &Ledger) -> Option<u64> {
+    fn next_survey(&self, now: UnixTime, settings: &Settings, ledger: &Ledger) -> Option<UnixTime> {
         let window = settings.window.as_ref().filter(|_| self.is_keeper())?;
         // The pauses of the keepers differ, so that they do not keep meeting at the lock.
-        let stagger = self.rank as u64 * BUSY_SURVEY_SECS;
-        let pause = if self.is_idle { IDLE_SURVEY_SECS } else { BUSY_SURVEY_SECS };
+        let stagger = BUSY_SURVEY_INTERVAL.saturating_mul(self.rank.try_into().unwrap_or(u32::MAX));
+        let pause = if self.is_idle { IDLE_SURVEY_INTERVAL } else { BUSY_SURVEY_INTERVAL };
         let earliest = after(self.surveyed_at, pause + stagger, now).max(now);
         if ledger.open_attempt().is_some() || self.rolling.is_some() {
             return Some(earliest);
         }
-        let due = self.release(ledger).map(|release| release.due(settings.wait_secs).max(earliest));
-        let in_window = due.map(|due| due.max(window.start(due).saturating_add(stagger)));
+        let due = self.release(ledger).map(|release| release.due(settings.wait).max(earliest));
+        let in_window = due.map(|due| due.max(window.start(due) + stagger));
 
         // A spare server may come and go between two windows. The pause after a look for it must not delay a window.
-        let between = after(self.surveyed_at, POLL_SECS + stagger, now).max(now);
-        let has_time = in_window.is_none_or(|start| between.saturating_add(2 * IDLE_SURVEY_SECS) <= start);
+        let between = after(self.surveyed_at, POLL_INTERVAL + stagger, now).max(now);
+        let has_time = in_window.is_none_or(|start| between + 2 * IDLE_SURVEY_INTERVAL <= start);
         if self.troubles.lacks_spare() && has_time { Some(between) } else { in_window }
     }
 
@@ -194,7 +202,7 @@ impl Scheduler {
 
     /// Begins a poll. `rank` living machines with smaller names have a channel; counting may stop at [`KEEPERS`].
     /// Returns whether this machine is a keeper. Otherwise the poll is over.
-    pub fn ranked(&mut self, now: u64, settings: &Settings, rank: usize) -> bool {
+    pub fn ranked(&mut self, now: UnixTime, settings: &Settings, rank: usize) -> bool {
         self.standby_polls = if rank < KEEPERS { 0 } else { self.standby_polls.saturating_add(1) };
         if self.channel != settings.channel || self.standby_polls == MAX_STANDBY_POLLS {
             *self = Scheduler { channel: settings.channel.clone(), ..Scheduler::default() };
@@ -310,8 +318,8 @@ impl Scheduler {
     }
 
     /// Records that no survey was possible, as while another command on this machine has the rollout lock.
-    pub fn postpone(&mut self, now: u64) {
-        if self.surveyed_at.is_none_or(|last| now.abs_diff(last) > 2 * IDLE_SURVEY_SECS) {
+    pub fn postpone(&mut self, now: UnixTime) {
+        if self.surveyed_at.is_none_or(|last| now.abs_diff(last) > 2 * IDLE_SURVEY_INTERVAL) {
             self.watched_since = now;
         }
         self.surveyed_at = Some(now);
@@ -327,13 +335,13 @@ impl Scheduler {
             return None;
         }
         let open = self.follow_attempt(now.unix, survey, ledger);
-        if now.unix >= self.window_end || self.window_end - now.unix > settings.window.as_ref()?.length_secs {
+        if now.unix >= self.window_end || self.window_end.since(now.unix) > settings.window.as_ref()?.length {
             self.troubles.end_window();
             // Windows may overlap, and then a period without a break counts as one.
-            self.window_end = now.unix.saturating_add(settings.window.as_ref()?.length_secs);
+            self.window_end = now.unix + settings.window.as_ref()?.length;
         }
         let start = settings.window.as_ref()?.start(now.unix);
-        let release = self.release(ledger).filter(|it| it.due(settings.wait_secs).max(start) <= now.unix).cloned();
+        let release = self.release(ledger).filter(|it| it.due(settings.wait).max(start) <= now.unix).cloned();
         if open.as_ref().is_some_and(|attempt| self.awaits(now.unix, survey, attempt, release.as_ref())) {
             self.troubles.observe(now.unix, survey);
             return None;
@@ -363,7 +371,7 @@ impl Scheduler {
                 self.blocked = Some(format!("the upgrade to {} is blocked: {cause}", release.name()));
                 self.rest(now.unix, survey)
             }
-            Choice::Next { .. } if !matches!(recheck, Recheck::Done(at) if now.unix.abs_diff(at) < RECHECK_SECS) => {
+            Choice::Next { .. } if !matches!(recheck, Recheck::Done(at) if now.unix.abs_diff(at) < RECHECK_VALIDITY) => {
                 // A refused file is large, and waits for its usual poll.
                 match self.failure.as_ref().is_some_and(|failure| failure.is_refusal) {
                     true => self.is_idle = true,
@@ -396,13 +404,13 @@ impl Scheduler {
     }
 
     /// Whether the open `attempt` keeps every machine from beginning the `due` release. Reports one that takes too long.
-    fn awaits(&mut self, now: u64, survey: Survey<'_>, attempt: &Attempt, due: Option<&Release>) -> bool {
+    fn awaits(&mut self, now: UnixTime, survey: Survey<'_>, attempt: &Attempt, due: Option<&Release>) -> bool {
         let Attempt { version, began, .. } = attempt;
         let has_later = due.is_some_and(|release| !release.has(version));
         match survey.standing(attempt) {
             Some(Standing::Retry(_)) => return false,
             Some(Standing::Suspended(_)) => {
-                self.is_idle = !has_later && now.abs_diff(*began) >= OVERDUE_SECS;
+                self.is_idle = !has_later && now.abs_diff(*began) >= OVERDUE_AFTER;
                 return !has_later;
             }
             Some(Standing::Soaking(left)) => {
@@ -411,19 +419,19 @@ impl Scheduler {
                     self.watched_since = now;
                     self.blocked = None;
                 }
-                self.is_idle = *left > 2 * IDLE_SURVEY_SECS;
-                if now.abs_diff(self.watched_since) < OVERDUE_SECS {
+                self.is_idle = *left > 2 * IDLE_SURVEY_INTERVAL;
+                if now.abs_diff(self.watched_since) < OVERDUE_AFTER {
                     return true;
                 }
             }
             Some(Standing::Failed) | None => {}
         }
-        if has_later && now.abs_diff(*began) >= MAX_TRIAL_SECS {
+        if has_later && now.abs_diff(*began) >= MAX_TRIAL {
             return false;
         }
 
         // After a power cut of all machines, the trial has only just begun.
-        if now.abs_diff(*began) >= OVERDUE_SECS && now.abs_diff(self.watched_since) >= OVERDUE_SECS {
+        if now.abs_diff(*began) >= OVERDUE_AFTER && now.abs_diff(self.watched_since) >= OVERDUE_AFTER {
             self.blocked = Some(overdue(attempt));
             self.is_idle = true;
         }
@@ -431,7 +439,7 @@ impl Scheduler {
     }
 
     /// Settles the last attempt if `survey` shows its result. Returns an attempt that is still open.
-    fn follow_attempt(&mut self, now: u64, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Attempt> {
+    fn follow_attempt(&mut self, now: UnixTime, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Attempt> {
         if let Some(attempt) = ledger.open_attempt().cloned() {
             let release = self.releases.iter().rfind(|release| release.has(&attempt.version));
             self.rolling = release.cloned().or(self.rolling.take());
@@ -459,7 +467,7 @@ impl Scheduler {
     }
 
     /// Reports the result of a rollout that has been in progress, and pauses.
-    fn rest(&mut self, now: u64, survey: Survey<'_>) -> Option<Turn> {
+    fn rest(&mut self, now: UnixTime, survey: Survey<'_>) -> Option<Turn> {
         self.outcome = self.rolling.take().and_then(|it| Outcome::paused(now, &it, survey)).or(self.outcome.take());
         self.is_idle = true;
         None

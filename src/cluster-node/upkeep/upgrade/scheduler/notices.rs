@@ -1,16 +1,19 @@
 //! What the owner hears of upgrades by themselves: in alerts, and in `node-agent status`.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::{PollError, Scheduler, Settings};
 use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::releases::Release;
 use crate::upgrade::turn::Survey;
+use base::UnixTime;
 use findings::{Finding, Kind};
 use units::logs::line::date;
 
 /// A channel that has failed for this long is reported. A release that is being copied fails for a while, too.
-const FAILING_SECS: u64 = 3 * 3600;
+const MAX_FAILING: Duration = Duration::from_secs(3 * 3600);
 /// A channel without a new release for this many days is reported.
 const STALE_DAYS: u64 = 60;
 /// A clock is reported after this many polls in a row. It is doubtful for some minutes after a boot.
@@ -18,19 +21,21 @@ const MAX_DOUBTFUL_POLLS: u32 = 6;
 /// This many releases in a row that were replaced before all machines had them are reported.
 const MAX_REPLACED: u32 = 3;
 /// How long the result of a rollout is listed.
-const OUTCOME_SECS: u64 = 3 * 86_400;
+const OUTCOME_LISTED: Duration = Duration::from_secs(3 * 86_400);
 
 /// The polls that have failed in a row.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct ChannelFailure {
-    since: u64,
-    last: u64,
+    #[serde(with = "base::time::seconds")]
+    since: UnixTime,
+    #[serde(with = "base::time::seconds")]
+    last: UnixTime,
     cause: String,
     pub is_refusal: bool,
 }
 
 impl ChannelFailure {
-    pub fn after(earlier: Option<&ChannelFailure>, now: u64, error: PollError) -> ChannelFailure {
+    pub fn after(earlier: Option<&ChannelFailure>, now: UnixTime, error: PollError) -> ChannelFailure {
         let is_refusal = matches!(error, PollError::Refused(_));
         let (PollError::Refused(cause) | PollError::Unavailable(cause)) = error;
         ChannelFailure { since: earlier.map_or(now, |it| it.since.min(now)), last: now, cause, is_refusal }
@@ -40,13 +45,14 @@ impl ChannelFailure {
 /// The result of a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Outcome {
-    at: u64,
+    #[serde(with = "base::time::seconds")]
+    at: UnixTime,
     key: String,
     text: String,
 }
 
 impl Outcome {
-    pub fn rolled_back(at: u64, release: &Release, survey: Survey<'_>) -> Outcome {
+    pub fn rolled_back(at: UnixTime, release: &Release, survey: Survey<'_>) -> Outcome {
         let name = release.name();
         let mut failures = survey.reports().filter_map(|(node, report)| Some((node, &report.rolled_back.as_ref()?.0)));
         let node = failures.find(|(_, version)| version.parse().is_ok_and(|version| release.has(&version)));
@@ -65,7 +71,7 @@ impl Outcome {
     }
 
     /// `None` if no machine has the release.
-    pub fn paused(at: u64, release: &Release, survey: Survey<'_>) -> Option<Outcome> {
+    pub fn paused(at: UnixTime, release: &Release, survey: Survey<'_>) -> Option<Outcome> {
         let name = release.name();
         let (done, behind) = survey.count(release);
         let text = match behind {
@@ -78,7 +84,7 @@ impl Outcome {
 
 impl Scheduler {
     /// What the owner should hear of. Both keepers use the same key for the same matter.
-    pub fn findings(&self, now: u64, settings: &Settings, ledger: &Ledger) -> Vec<Finding> {
+    pub fn findings(&self, now: UnixTime, settings: &Settings, ledger: &Ledger) -> Vec<Finding> {
         let mut findings = Vec::new();
         if self.channel != settings.channel {
             return findings;
@@ -87,13 +93,13 @@ impl Scheduler {
             findings
                 .push(Finding { is_event, ..Finding::warning(Kind::Upgrade, message).with_key(key).cluster_wide() });
         };
-        if let Some(outcome) = self.outcome.as_ref().filter(|outcome| now.abs_diff(outcome.at) < OUTCOME_SECS) {
+        if let Some(outcome) = self.outcome.as_ref().filter(|outcome| now.abs_diff(outcome.at) < OUTCOME_LISTED) {
             add(&outcome.key, true, outcome.text.clone());
         }
         // The age is that at the last poll: a machine that was off knows nothing of the time since.
-        let days = self.polled_at.zip(self.news_at).map_or(0, |(polled, news)| polled.saturating_sub(news) / 86_400);
+        let days = self.polled_at.zip(self.news_at).map_or(0, |(polled, news)| polled.since(news).as_secs() / 86_400);
         match &self.failure {
-            Some(failure) if failure.last - failure.since >= FAILING_SECS => {
+            Some(failure) if failure.last.since(failure.since) >= MAX_FAILING => {
                 add("channel", false, format!("unable to use the upgrade channel: {}", failure.cause));
             }
             _ if self.is_keeper() && days >= STALE_DAYS => {
@@ -125,7 +131,7 @@ impl Scheduler {
     }
 
     /// The line of `node-agent status`.
-    pub fn line(&self, now: u64, settings: &Settings, ledger: &Ledger) -> String {
+    pub fn line(&self, now: UnixTime, settings: &Settings, ledger: &Ledger) -> String {
         let state = match (self.awaited(ledger), &settings.window, &self.failure) {
             _ if self.channel != settings.channel => "not read yet".to_owned(),
             _ if !self.is_keeper() => "two machines with earlier names read it".to_owned(),
@@ -138,7 +144,7 @@ impl Scheduler {
                 format!("{} waits for the result of {} on {}", release.name(), attempt.version, attempt.node)
             }
             (Some(release), Some(window), _) => {
-                let earliest = release.due(settings.wait_secs).max(now);
+                let earliest = release.due(settings.wait).max(now);
                 match window.start(earliest).max(earliest) {
                     start if start <= now => format!("{} is due now", release.name()),
                     start => format!("{} is due at {}", release.name(), utc(start)),
@@ -149,7 +155,8 @@ impl Scheduler {
     }
 }
 
-fn utc(time: u64) -> String {
+fn utc(time: UnixTime) -> String {
+    let time = time.secs();
     let (year, month, day) = date(time / 86_400);
     format!("{year}-{month:02}-{day:02} {:02}:{:02} UTC", time / 3600 % 24, time / 60 % 60)
 }

@@ -1,5 +1,7 @@
 //! Tests which machine a keeper begins with, given what the members report.
 
+use std::time::Duration;
+
 use super::{Now, Scheduler, Settings, Step};
 use crate::upgrade::Architecture;
 use crate::upgrade::channel::Listing;
@@ -9,9 +11,10 @@ use crate::upgrade::rollout::{MemberState, Report};
 use crate::upgrade::soak::Standing;
 use crate::upgrade::turn::Survey;
 use crate::upgrade::window::Window;
+use base::UnixTime;
 use units::jobs::Schedule;
 
-const HOUR: u64 = 3600;
+const HOUR: Duration = Duration::from_secs(3600);
 const AWAY: MemberState = MemberState::Away("failed");
 
 /// The member `a` of `a`, `b` and `c`. Its window is the hour from 03:00 of each day.
@@ -19,7 +22,7 @@ const AWAY: MemberState = MemberState::Away("failed");
 struct Keeper {
     scheduler: Scheduler,
     ledger: Ledger,
-    now: u64,
+    now: UnixTime,
 }
 
 fn member(version: Option<&str>, soak: Option<Standing>) -> MemberState {
@@ -33,13 +36,13 @@ fn runs(version: &str) -> MemberState {
 
 impl Keeper {
     /// The machine whose turn comes within `hours`, while the channel offers `version`.
-    fn next(&mut self, hours: u64, version: &str, states: [MemberState; 3]) -> Option<String> {
+    fn next(&mut self, hours: u32, version: &str, states: [MemberState; 3]) -> Option<String> {
         let window = Some(Window {
             schedule: Schedule::parse("0 3 * * *").unwrap(),
             zone: crate::zone::Zone::default(),
-            length_secs: HOUR,
+            length: HOUR,
         });
-        let settings = Settings { channel: "channel".to_owned(), window, wait_secs: 0 };
+        let settings = Settings { channel: "channel".to_owned(), window, wait: Duration::ZERO };
         let members = Vec::from_iter(["a", "b", "c"].map(str::to_owned).into_iter().zip(states));
         let survey = Survey { own: "a", members: &members, can_drain: false };
         let claim = Claim { architecture: Architecture::default(), version: version.parse().unwrap() };
@@ -76,7 +79,7 @@ impl Keeper {
 
 #[test]
 fn a_soak_outlasts_its_window_and_only_the_first_machine_has_one() {
-    let soaks = |hours| member(Some("2"), Some(Standing::Soaking(hours * HOUR)));
+    let soaks = |hours: u32| member(Some("2"), Some(Standing::Soaking(hours * HOUR)));
     let mut keeper = Keeper::begun();
     for left in (0..30).rev() {
         assert_eq!(keeper.next(1, "2", [runs("1"), soaks(left), runs("1")]), None);
