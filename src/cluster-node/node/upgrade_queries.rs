@@ -29,20 +29,20 @@ pub fn is_node(own: &Node, member: &Member) -> bool {
 
 impl Queries {
     /// Reads the settings of gossip. The error has the cause and the remedy.
-    pub fn open(paths: &Paths) -> Result<Queries, String> {
+    pub fn open(paths: &Paths) -> base::Result<Queries> {
         let gossip = Gossip::read(paths).map_err(|cause| format!("{cause}; is the unit gossip up?"))?;
-        Ok(Queries { gossip, runtime: runtime().map_err(|failure| failure.text)? })
+        Ok(Queries { gossip, runtime: runtime()? })
     }
 
     /// The members that gossip shows.
-    pub fn members(&self) -> Result<Vec<Member>, String> {
+    pub fn members(&self) -> base::Result<Vec<Member>> {
         let Gossip { rpc_addr, rpc_auth } = &self.gossip;
         let members = self.runtime.block_on(async { Client::connect(rpc_addr, rpc_auth).await?.members().await });
-        members.map_err(|error| format!("gossip at {rpc_addr}: {error}; is the unit gossip up?"))
+        members.map_err(|error| format!("gossip at {rpc_addr}: {error}; is the unit gossip up?").into())
     }
 
     /// The names of the living nodes other than `own`, in order.
-    pub fn living(&self, own: &Node) -> Result<Vec<String>, String> {
+    pub fn living(&self, own: &Node) -> base::Result<Vec<String>> {
         let is_peer = |it: &Member| it.name != own.name && it.status == Status::Alive && is_node(own, it);
         let mut names: Vec<String> = self.members()?.into_iter().filter(is_peer).map(|member| member.name).collect();
         names.sort_unstable();

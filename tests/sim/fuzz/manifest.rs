@@ -50,6 +50,7 @@ pub fn file(bytes: &[u8]) {
     }
 }
 
-fn assert_is_line(message: &str) {
+fn assert_is_line(error: &base::Error) {
+    let message = error.to_string();
     assert!(!message.is_empty() && !message.contains(char::is_control), "{message:?}");
 }

@@ -151,7 +151,7 @@ impl World {
             Action::Poll(name) => self.ask(at, index(&name), &run, RemoteAction::Report),
             Action::UpgradeSelf(_) => return self.begin_install(at, run, version),
             Action::End(result) => {
-                let cause = rollout.coordinator.cause().unwrap_or_default().to_owned();
+                let cause = rollout.coordinator.cause().cloned().unwrap_or_else(|| "".into());
                 return self.end_turn(at, result.map_err(|_| cause));
             }
             Action::Drain(_) | Action::Uncordon => unreachable!("every machine drains itself"),
@@ -161,7 +161,7 @@ impl World {
         self.after(at, Timer::Rollout, 2..5);
     }
 
-    pub fn end_turn(&mut self, at: usize, result: Result<(), String>) {
+    pub fn end_turn(&mut self, at: usize, result: base::Result<()>) {
         self.log(NAMES[at], format_args!("ends a turn: {result:?}"));
         let (disk, _, agent) = self.machines[at].parts();
         disk.scheduler.turn_ended(&agent.rollout.take().expect("a rollout").turn, result);

@@ -138,7 +138,7 @@ impl World {
         let pods = Pods { has_probe: !self.shows(at, Flaw::Pods), ..Pods::default() };
         Observation {
             servers: self.calendar.servers.iter().filter(|server| self.sees(at, **server)).count(),
-            pods: if self.is_ready(at) { Ok(pods) } else { Err("no answer".to_owned()) },
+            pods: if self.is_ready(at) { Ok(pods) } else { Err("no answer".into()) },
         }
     }
 

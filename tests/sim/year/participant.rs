@@ -137,7 +137,7 @@ impl World {
     fn refuse(&mut self, at: usize, cause: &str) {
         if self.install(at).0 == at {
             self.discard_image(at);
-            return self.end_turn(at, Err(cause.to_owned()));
+            return self.end_turn(at, Err(cause.into()));
         }
         self.machines[at].parts().2.participant.finish(Phase::Refused(cause.to_owned()));
     }

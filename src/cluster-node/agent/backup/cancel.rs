@@ -14,19 +14,19 @@ use node::state::node_restore::{self, FILE};
 use upkeep::backup::node_restore::{Intent, Item, Stage};
 
 /// Returns the report for the owner.
-pub(crate) fn cancel(paths: &Paths) -> Result<String, String> {
+pub(crate) fn cancel(paths: &Paths) -> base::Result<String> {
     let runs_k3s = config_file::load(paths).map_or(true, |config| config.is_k3s_enabled());
     let has_begun = !node_restore::pending_path(paths).exists();
     let has_missing_files = |intent: &Intent| intent.items.iter().any(Item::is_missing);
 
     match FILE.read(paths) {
-        Ok(None | Some(Intent { stage: Stage::Done, .. })) => Err("none is under way".to_owned()),
+        Ok(None | Some(Intent { stage: Stage::Done, .. })) => Err("none is under way".into()),
         Ok(Some(intent)) if has_missing_files(&intent) && (has_begun || runs_k3s) => give_up_files(paths),
         Ok(Some(intent)) if runs_k3s => {
             Ok(format!("no file is missing, so the restore goes on: {}\n", way_out(paths, &intent.name)))
         }
         Err(error) if runs_k3s && !k3s::has_joined(paths) => {
-            Err(format!("{}: {}; {}", FILE.path(paths).display(), reason(&error), way_out(paths, "NAME")))
+            Err(format!("{}: {}; {}", FILE.path(paths).display(), reason(&error), way_out(paths, "NAME")).into())
         }
         _ => end(paths),
     }
@@ -40,7 +40,7 @@ fn way_out(paths: &Paths, name: &str) -> String {
     )
 }
 
-fn give_up_files(paths: &Paths) -> Result<String, String> {
+fn give_up_files(paths: &Paths) -> base::Result<String> {
     let _lock = Lock::take_from_restore(paths)?;
     let mut intent = node_restore::unfinished(paths).ok_or("it has just ended")?;
 
@@ -53,7 +53,7 @@ fn give_up_files(paths: &Paths) -> Result<String, String> {
     Ok(lines.collect::<String>() + "what is restored stays, and the rest of the restore goes on\n")
 }
 
-fn end(paths: &Paths) -> Result<String, String> {
+fn end(paths: &Paths) -> base::Result<String> {
     let _lock = Lock::take_from_restore(paths)?;
 
     // A node that has its predecessor's settings goes on with its line of backups.

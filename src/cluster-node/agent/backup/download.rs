@@ -9,6 +9,7 @@ use super::lock::Lock;
 use super::restic::{Error, Restic};
 use super::tree::Tree;
 use super::{mount_table, placement};
+use base::bail;
 use base::logging::reason;
 use base::render::size;
 use node::files;
@@ -21,22 +22,22 @@ const MAX_ATTEMPTS: u32 = 3;
 /// Why a snapshot is not in its stage.
 pub(super) enum Failure {
     /// The repository cannot be used. The stage is kept, so that the next attempt goes on.
-    Repository(String),
+    Repository(base::Error),
     /// The disk is not fit for it, and nothing was fetched.
-    Disk(String),
+    Disk(base::Error),
     /// The backup is damaged, or has turned out too large.
-    Backup(String),
+    Backup(base::Error),
 }
 
-impl From<Failure> for String {
-    fn from(failure: Failure) -> String {
+impl From<Failure> for base::Error {
+    fn from(failure: Failure) -> base::Error {
         let (Failure::Repository(cause) | Failure::Disk(cause) | Failure::Backup(cause)) = failure;
         cause
     }
 }
 
 /// Returns the space that `snapshot` needs at `place`. Fails if that is lacking once `promised` bytes are taken too.
-pub(super) fn require_space(restic: &Restic, snapshot: &Snapshot, place: &Path, promised: u64) -> Result<u64, String> {
+pub(super) fn require_space(restic: &Restic, snapshot: &Snapshot, place: &Path, promised: u64) -> base::Result<u64> {
     let Ok(stats) = statvfs(mount_table::nearest(place)) else { return Ok(0) };
     let available = stats.blocks_available().saturating_mul(stats.fragment_size());
     let free = available.saturating_add(Tree::of(place).disk_bytes).saturating_sub(promised);
@@ -48,7 +49,7 @@ pub(super) fn require_space(restic: &Restic, snapshot: &Snapshot, place: &Path, 
         None => snapshot.bytes,
     };
     if needed > free {
-        return Err(format!("it needs {}, and its disk has {} free", size::format(needed), size::format(free)));
+        bail!("it needs {}, and its disk has {} free", size::format(needed), size::format(free));
     }
     Ok(needed)
 }
@@ -76,7 +77,7 @@ pub(super) fn fetch(restic: &Restic, lock: &Lock, snapshot: &Snapshot, fetched: 
 }
 
 fn fill(restic: &Restic, lock: &Lock, snapshot: &Snapshot, stage: &Path, fetched: &Path) -> Result<(), Failure> {
-    let unwritable = |error| Failure::Disk(format!("{}: {}", stage.display(), reason(&error)));
+    let unwritable = |error| Failure::Disk(format!("{}: {}", stage.display(), reason(&error)).into());
     for other in files::entries(stage).map(|entry| entry.path()).filter(|path| path != fetched) {
         drop(fs::remove_dir_all(other));
     }
@@ -87,11 +88,11 @@ fn fill(restic: &Restic, lock: &Lock, snapshot: &Snapshot, stage: &Path, fetched
     let mut attempts = 1;
     while let Err(error) = restic.restore(snapshot, stage, &mut progress) {
         if error == Error::FullDisk {
-            return Err(Failure::Backup("its disk has no room for it".to_owned()));
+            return Err(Failure::Backup("its disk has no room for it".into()));
         }
         restic.probe().map_err(|error| Failure::Repository(error.into()))?;
         if attempts == MAX_ATTEMPTS {
-            return Err(Failure::Backup(format!("its backup cannot be read: {error}")));
+            return Err(Failure::Backup(format!("its backup cannot be read: {error}").into()));
         }
         attempts += 1;
     }

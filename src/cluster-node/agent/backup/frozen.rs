@@ -29,7 +29,7 @@ pub(super) enum Obstacle {
     /// The file system of the directory is not mapped.
     Unmapped,
     /// The snapshot or the work on it has failed, for this cause.
-    Failed(String),
+    Failed(base::Error),
 }
 
 /// Where a directory is on a mapped file system.
@@ -45,11 +45,11 @@ struct Place {
 pub(super) fn with<T: Send>(
     lock: &Lock,
     directory: &Path,
-    work: impl FnOnce() -> Result<T, String> + Send,
+    work: impl FnOnce() -> base::Result<T> + Send,
 ) -> Result<T, Obstacle> {
     let place = locate(directory).ok_or(Obstacle::Unmapped)?;
 
-    let result = take(&place.data, directory).map_err(|error| reason(&error)).and_then(|snapshot| {
+    let result = take(&place.data, directory).map_err(|error| reason(&error).into()).and_then(|snapshot| {
         let in_view = || in_view(&snapshot, &place, directory, work).map_err(|error| reason(&error))?;
         let result =
             thread::scope(|scope| scope.spawn(in_view).join()).unwrap_or_else(|_| Err("it has crashed".into()));
@@ -57,7 +57,7 @@ pub(super) fn with<T: Send>(
         // A valid snapshot reports its use as USED/TOTAL.
         match dmsetup(&["status", SNAPSHOT]).map_err(|error| reason(&error))?.contains('/') {
             true => result,
-            false => Err("more was written meanwhile than a sixteenth of the memory holds".to_owned()),
+            false => Err("more was written meanwhile than a sixteenth of the memory holds".into()),
         }
     });
     release(lock);

@@ -27,7 +27,7 @@ impl Housekeeping<'_> {
         let part = state.part_to_check(clock::unix_time());
         if let Some(part) = part {
             drop(self.lock.step("checking the repository".to_owned(), 0));
-            state.end_check(clock::unix_time(), self.restic.check(part).map_err(String::from));
+            state.end_check(clock::unix_time(), self.restic.check(part).map_err(base::Error::from));
         }
 
         // The repair of a damaged repository may need its older snapshots.

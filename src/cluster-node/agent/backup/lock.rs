@@ -26,7 +26,7 @@ pub(crate) struct Lock {
 
 impl Lock {
     /// Waits for the lock.
-    pub(crate) fn take(paths: &Paths) -> Result<Lock, String> {
+    pub(crate) fn take(paths: &Paths) -> base::Result<Lock> {
         let path = lock_path(paths);
         let open = || {
             files::create_parent(&path, Location::Run)?;
@@ -45,7 +45,7 @@ impl Lock {
 
     /// Interrupts the restore of this node, whose download may take days, and takes the lock. That restore is a child of
     /// the agent, which starts it again a few seconds after its own restart.
-    pub(super) fn take_from_restore(paths: &Paths) -> Result<Lock, String> {
+    pub(super) fn take_from_restore(paths: &Paths) -> base::Result<Lock> {
         thread::scope(|scope| {
             if is_this_node(paths) {
                 scope.spawn(|| supervisor::try_restart("node-agent"));

@@ -11,6 +11,7 @@ use super::restic::Restic;
 use super::{manifest, placement, repository, roll_call, sources};
 use crate::membership::control;
 use base::logging::reason;
+use base::{Context, Error};
 use cluster::membership::Command;
 use config::Config;
 use k3s_policy::Role;
@@ -23,20 +24,14 @@ use node::state::node_restore::{self, FILE};
 use upkeep::backup::node_restore::{Intent, Item, ItemState, Living, Stage};
 use upkeep::backup::volume;
 
-/// Why a stage has not ended.
-enum Obstacle {
+/// How far a stage has come.
+enum Progress {
+    /// It has ended, and this stage follows.
+    Next(Stage),
     /// It waits for something that is cheap to look at.
-    Wait(String),
-    /// It has failed, and is repeated after a pause.
-    Failure(String),
+    Waits(String),
     /// Some files are missing, and k3s must not start without them unless the owner says so.
-    Missing(Vec<String>),
-}
-
-impl From<String> for Obstacle {
-    fn from(cause: String) -> Obstacle {
-        Obstacle::Failure(cause)
-    }
+    Lacks(Vec<String>),
 }
 
 struct Successor<'a> {
@@ -51,69 +46,83 @@ pub(crate) fn advance(
     paths: &Paths,
     config: &Config,
     lock: &Lock,
-    remove: impl Fn(&NodeId) -> Result<(), String>,
-) -> Result<(), String> {
+    remove: impl Fn(&NodeId) -> base::Result<()>,
+) -> base::Result<()> {
     let Some(intent) = node_restore::unfinished(paths) else { return Ok(()) };
     let mut successor = Successor { paths, config, lock, intent };
 
-    let (obstacle, result) = match successor.finish(remove) {
-        Ok(()) => return Ok(()),
-        Err(Obstacle::Wait(cause)) => (cause, Ok(())),
-        Err(Obstacle::Failure(cause)) => (format!("{cause}; trying again"), Err(cause)),
-        Err(Obstacle::Missing(causes)) => {
+    match successor.finish(remove) {
+        Ok(Progress::Next(_)) => Ok(()),
+        Ok(Progress::Waits(cause)) => successor.store_obstacle(cause),
+        Ok(Progress::Lacks(causes)) => {
             let cause = format!("{}; 'node-agent restore --cancel' gives up the missing files", causes.join(", and "));
-            (cause.clone(), Err(cause))
+            successor.store_obstacle(cause.clone())?;
+            Err(cause.into())
         }
-    };
-    if successor.intent.obstacle.as_ref() != Some(&obstacle) {
-        info!("the restore waits: {obstacle}");
-        successor.intent.obstacle = Some(obstacle);
-        successor.store()?;
+        Err(cause) => {
+            successor.store_obstacle(format!("{cause}; trying again"))?;
+            Err(cause)
+        }
     }
-    result
 }
 
 impl Successor<'_> {
-    fn finish(&mut self, remove: impl Fn(&NodeId) -> Result<(), String>) -> Result<(), Obstacle> {
+    /// Performs the stages until one does not end, and returns the progress of the last one.
+    fn finish(&mut self, remove: impl Fn(&NodeId) -> base::Result<()>) -> base::Result<Progress> {
         if node_restore::pending_path(self.paths).exists() {
-            return Err(Obstacle::Wait("its settings are not in force yet; start this node again".to_owned()));
+            return Ok(Progress::Waits("its settings are not in force yet; start this node again".to_owned()));
         }
-        let name = local_node::name(self.config).map_err(|failure| failure.text)?;
+        let name = local_node::name(self.config)?;
         if name != self.intent.name {
-            return Err(Obstacle::Wait(format!("this node is named {name}; change NODE_NAME or discovery.node_name")));
+            return Ok(Progress::Waits(format!("this node is named {name}; change NODE_NAME or discovery.node_name")));
         }
 
         loop {
-            self.intent.stage = match self.intent.stage {
-                Stage::Files => self.restore_files().map(|()| Stage::Cluster)?,
+            let progress = match self.intent.stage {
+                Stage::Files => self.restore_files()?,
                 Stage::Cluster => self.take_place(&remove)?,
-                Stage::Etcd => self.restore_etcd().map(|()| Stage::Done)?,
+                Stage::Etcd => self.restore_etcd()?,
                 Stage::Done => break,
             };
+            let Progress::Next(stage) = progress else { return Ok(progress) };
+
+            self.intent.stage = stage;
             self.intent.obstacle = None;
             self.store()?;
         }
+
         drop(fs::remove_dir_all(self.etcd_stage()));
         info!("this node is the successor of {name}");
-        Ok(())
+        Ok(Progress::Next(Stage::Done))
     }
 
-    fn require_intent(&self) -> Result<(), String> {
-        FILE.path(self.paths).exists().then_some(()).ok_or_else(|| "it is cancelled".to_owned())
+    /// Logs and stores why the stage has not ended, unless that is known.
+    fn store_obstacle(&mut self, obstacle: String) -> base::Result<()> {
+        if self.intent.obstacle.as_ref() == Some(&obstacle) {
+            return Ok(());
+        }
+
+        info!("the restore waits: {obstacle}");
+        self.intent.obstacle = Some(obstacle);
+        self.store()
     }
 
-    fn store(&self) -> Result<(), String> {
+    fn require_intent(&self) -> base::Result<()> {
+        FILE.path(self.paths).exists().then_some(()).ok_or_else(|| "it is cancelled".into())
+    }
+
+    fn store(&self) -> base::Result<()> {
         self.require_intent()?;
         FILE.write(self.paths, &self.intent).map_err(|error| failed(&FILE.path(self.paths), &error))
     }
 
-    fn settings(&self) -> Result<Settings, String> {
+    fn settings(&self) -> base::Result<Settings> {
         let settings = Settings::of(self.paths, self.config)?;
-        settings.ok_or_else(|| "backups are off; set backup.to and backup.password".to_owned())
+        settings.ok_or_else(|| "backups are off; set backup.to and backup.password".into())
     }
 
     /// One item's failure does not stop the others.
-    fn restore_files(&mut self) -> Result<(), Obstacle> {
+    fn restore_files(&mut self) -> base::Result<Progress> {
         let settings = self.settings()?;
         let restic = Restic::new(self.paths, &settings, Some(self.lock))?;
 
@@ -130,7 +139,7 @@ impl Successor<'_> {
 
                 let (cause, remedy) = match result {
                     Ok(()) => continue,
-                    Err(Failure::Repository(cause)) => return Err(Obstacle::Failure(cause)),
+                    Err(Failure::Repository(cause)) => return Err(cause),
                     Err(Failure::Disk(cause)) if replaces => {
                         (cause, "remove the earlier restore's files of it".to_owned())
                     }
@@ -143,7 +152,7 @@ impl Successor<'_> {
                 break;
             }
         }
-        if causes.is_empty() { Ok(()) } else { Err(Obstacle::Missing(causes)) }
+        Ok(if causes.is_empty() { Progress::Next(Stage::Cluster) } else { Progress::Lacks(causes) })
     }
 
     /// Performs the next step of an item that is missing.
@@ -169,7 +178,7 @@ impl Successor<'_> {
         }
         // Each attempt would download all of it again.
         if let Some(cause) = &item.failure {
-            return Err(Failure::Backup(cause.clone()));
+            return Err(Failure::Backup(cause.as_str().into()));
         }
 
         restic.probe().map_err(|error| Failure::Repository(error.into()))?;
@@ -179,14 +188,14 @@ impl Successor<'_> {
                 item.snapshot = download::judged(&item.snapshot, &fetched);
                 item.state = ItemState::Fetched;
             }
-            Err(Failure::Backup(cause)) => item.failure = Some(cause.clone()),
+            Err(Failure::Backup(cause)) => item.failure = Some(cause.to_string()),
             Err(_) => {}
         }
         result
     }
 
-    /// Returns the next stage.
-    fn take_place(&self, remove: impl Fn(&NodeId) -> Result<(), String>) -> Result<Stage, Obstacle> {
+    /// Removes the predecessor from the living cluster, or prepares a new cluster.
+    fn take_place(&self, remove: impl Fn(&NodeId) -> base::Result<()>) -> base::Result<Progress> {
         drop(self.lock.step("looking for the cluster".to_owned(), 0));
         let own_id = repository::own_id(self.paths, self.config);
         let runs_k3s = self.config.is_k3s_enabled();
@@ -195,28 +204,31 @@ impl Successor<'_> {
         let mut living = roll_call::living(&self.intent.addresses, &key, own_id.as_deref());
         living.extend(connected.clone());
         if let Some(cause) = self.intent.objection(&living).or_else(|| self.intent.wait(&connected, runs_k3s)) {
-            return Err(Obstacle::Wait(cause));
+            return Ok(Progress::Waits(cause));
         }
 
         if self.intent.is_new_cluster || connected.is_empty() {
-            return Ok(if runs_k3s { self.fetch_etcd().map(|()| Stage::Etcd)? } else { Stage::Done });
+            let next = if runs_k3s { self.fetch_etcd().map(|()| Stage::Etcd)? } else { Stage::Done };
+            return Ok(Progress::Next(next));
         }
-        let reply = control::ask(self.paths, &Command::Progress);
-        let members = reply.map_err(|error| Obstacle::Wait(format!("node-agent does not answer: {error}")))?;
+        let members = match control::ask(self.paths, &Command::Progress) {
+            Ok(members) => members,
+            Err(error) => return Ok(Progress::Waits(format!("node-agent does not answer: {error}"))),
+        };
         // A node of a version before the ledger never sends one.
         let is_older = |peer: &Living| members.progress.nodes.iter().any(|it| it.older && it.name == peer.name);
         if !members.progress.is_synced && !connected.iter().all(is_older) {
-            return Err(Obstacle::Wait("no member has sent the list of the members yet".to_owned()));
+            return Ok(Progress::Waits("no member has sent the list of the members yet".to_owned()));
         }
 
         for member in members.progress.nodes.iter().filter(|member| member.name == self.intent.name) {
             if Some(member.node_id.as_str()) != own_id.as_deref() {
                 self.require_intent()?;
                 drop(self.lock.step(format!("removing the earlier {}", member.name), 0));
-                remove(&member.node_id).map_err(|cause| format!("'node-agent remove {}': {cause}", member.node_id))?;
+                remove(&member.node_id).with_context(|| format!("'node-agent remove {}'", member.node_id))?;
             }
         }
-        Ok(Stage::Done)
+        Ok(Progress::Next(Stage::Done))
     }
 
     /// The members whose tunnel is up.
@@ -232,7 +244,7 @@ impl Successor<'_> {
     }
 
     /// Fetches the snapshot, and orders its restore before k3s may start.
-    fn fetch_etcd(&self) -> Result<(), String> {
+    fn fetch_etcd(&self) -> base::Result<()> {
         let snapshot = self.intent.etcd.as_ref().ok_or("its backups have no snapshot of etcd")?;
         let settings = self.settings()?;
         let stage = self.etcd_stage();
@@ -243,15 +255,16 @@ impl Successor<'_> {
                 let name = &self.intent.name;
                 format!("etcd: {cause}; 'node-agent restore {name} --new-cluster --at DATE' takes an earlier one")
             }
-            failure => format!("etcd: {}", String::from(failure)),
+            failure => format!("etcd: {}", Error::from(failure)),
         })?;
-        k3s::etcd::restore_saved(self.paths, &stage.join("etcd")).map(drop)
+        k3s::etcd::restore_saved(self.paths, &stage.join("etcd"))?;
+        Ok(())
     }
 
-    fn restore_etcd(&self) -> Result<(), Obstacle> {
+    fn restore_etcd(&self) -> base::Result<Progress> {
         match k3s::etcd::restore_saved(self.paths, &self.etcd_stage().join("etcd"))? {
-            true => Ok(()),
-            false => Err(Obstacle::Wait("the unit k3s restores etcd; 'initctl status k3s' shows its step".to_owned())),
+            true => Ok(Progress::Next(Stage::Done)),
+            false => Ok(Progress::Waits("the unit k3s restores etcd; 'initctl status k3s' shows its step".to_owned())),
         }
     }
 }
@@ -272,6 +285,6 @@ fn put_in_place(item: &mut Item, fetched: &Path, target: &Path) -> std::io::Resu
     Ok(())
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> String {
-    format!("{}: {}", path.display(), reason(error))
+fn failed(path: &Path, error: &std::io::Error) -> Error {
+    format!("{}: {}", path.display(), reason(error)).into()
 }

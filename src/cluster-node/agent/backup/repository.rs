@@ -33,7 +33,7 @@ impl Repository {
         settings: Settings,
         from: Option<&str>,
         lock: Option<&Lock>,
-    ) -> Result<Self, String> {
+    ) -> base::Result<Self> {
         let Some(from) = from else { return Repository::read(paths, settings, lock) };
         let named = |name: &str| {
             let node = config::value::name(name).map_err(|invalid| format!("--from {from}: {invalid}"))?;
@@ -57,7 +57,7 @@ impl Repository {
         Ok(other)
     }
 
-    fn read(paths: &Paths, mut settings: Settings, lock: Option<&Lock>) -> Result<Repository, String> {
+    fn read(paths: &Paths, mut settings: Settings, lock: Option<&Lock>) -> base::Result<Repository> {
         let mut listed = Restic::new(paths, &settings, lock)?.snapshots();
 
         // Whoever can write to the server can make such a repository, so it counts only if this node has used it.
@@ -75,7 +75,7 @@ impl Repository {
     }
 
     /// Chooses the line of the node whose id begins with `id`.
-    pub(super) fn choose(self, id: &str) -> Result<Repository, String> {
+    pub(super) fn choose(self, id: &str) -> base::Result<Repository> {
         let all = self.require("check the name")?;
         let chosen = all.iter().map(|it| &it.node_id).find(|node_id| is_start(id, node_id)).cloned().ok_or_else(|| {
             let name = &self.settings.node;
@@ -85,9 +85,9 @@ impl Repository {
     }
 
     /// The snapshots. Fails with `remedy` if the repository does not exist.
-    pub(super) fn require(&self, remedy: &str) -> Result<&[Snapshot], String> {
+    pub(super) fn require(&self, remedy: &str) -> base::Result<&[Snapshot]> {
         let missing = || format!("there is no repository {}; {remedy}", self.settings.shown_repository());
-        self.snapshots.as_deref().ok_or_else(missing)
+        self.snapshots.as_deref().ok_or_else(|| missing().into())
     }
 
     /// What precedes an id in the option that chooses a line of this repository.

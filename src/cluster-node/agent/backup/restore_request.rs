@@ -12,6 +12,8 @@ use super::plan::{Plan, shared_advice};
 use super::repository::{Repository, own_id};
 use super::restic::Restic;
 use super::{manifest, placement, roll_call, sources};
+use base::Context;
+use base::bail;
 use base::logging::reason;
 use config::auth_key::AuthKey;
 use config::{Config, NodeYaml, Platform};
@@ -23,7 +25,7 @@ use node::state::backup::{self, Settings};
 use node::state::node_restore::{self, FILE};
 use node::state::{config_file, seeds};
 use node::supervisor::{self, ActiveState, Request};
-use node::{Failure, Paths, confirm, print_text};
+use node::{Paths, confirm, print_text};
 use upkeep::backup::copy::Snapshot;
 use upkeep::backup::line::{self, Line, Moment};
 use upkeep::backup::node_restore::{Backups, Intent, Item, Living, MANIFEST, Manifest, Stage, origin};
@@ -52,17 +54,8 @@ struct Saved {
     manifest: Manifest,
 }
 
-fn cause(failure: Failure) -> String {
-    failure.text
-}
-
 /// Stores the intent, and starts the node again. It replaces an intent that has not reached etcd.
-pub(crate) fn place(
-    paths: &Paths,
-    config: &Config,
-    settings: Settings,
-    request: &RestoreRequest,
-) -> Result<(), String> {
+pub(crate) fn place(paths: &Paths, config: &Config, settings: Settings, request: &RestoreRequest) -> base::Result<()> {
     let is_restoring = node_restore::unfinished(paths).is_some_and(|intent| intent.stage < Stage::Etcd);
     let lock = if is_restoring { Lock::take_from_restore(paths)? } else { Lock::take(paths)? };
 
@@ -73,7 +66,7 @@ pub(crate) fn place(
             return amend(paths, config, intent.clone(), request, lock);
         }
         if intent.stage == Stage::Etcd {
-            return Err(format!("the etcd of {} is being restored; 'initctl status k3s' shows its step", intent.name));
+            bail!("the etcd of {} is being restored; 'initctl status k3s' shows its step", intent.name);
         }
     }
     require_new_node(paths)?;
@@ -98,7 +91,7 @@ fn open(
     settings: Settings,
     request: &RestoreRequest,
     lock: &Lock,
-) -> Result<Repository, String> {
+) -> base::Result<Repository> {
     sources::require_destination(paths, config, &settings.backup)?;
     let repository = Repository::open(paths, Settings { node: request.name.to_owned(), ..settings }, None, Some(lock))?;
 
@@ -116,7 +109,7 @@ fn prepare(
     request: &RestoreRequest,
     earlier: Option<&Intent>,
     lock: &Lock,
-) -> Result<(), String> {
+) -> base::Result<()> {
     let own_id = own_id(paths, config);
     let repository = open(paths, config, settings, request, lock)?;
     let restic = Restic::new(paths, &repository.settings, Some(lock))?;
@@ -140,7 +133,7 @@ fn prepare(
         present: &present,
     };
     let successor = successor_settings::node_yaml(&files, request.name, is_invited, request.is_new_cluster)
-        .map_err(|cause| format!("its saved settings cannot be used: {cause}"))?;
+        .context("its saved settings cannot be used")?;
     let new = NodeYaml::parse(&successor.content);
 
     let earlier = earlier.map(|intent| intent.items.as_slice()).unwrap_or_default();
@@ -170,7 +163,9 @@ fn prepare(
     let mut living = roll_call::living(&intent.addresses, &key, own_id.as_deref());
     let rival = report.filter(|report| report.name_conflict.is_some());
     living.extend(rival.map(|report| Living { name: report.own.name, is_server: false }));
-    intent.objection(&living).map_or(Ok(()), Err)?;
+    if let Some(objection) = intent.objection(&living) {
+        return Err(objection.into());
+    }
 
     let plan = Plan {
         paths,
@@ -182,12 +177,12 @@ fn prepare(
         notes: &notes,
         earlier,
     };
-    print_text(&plan.text()).map_err(cause)?;
+    print_text(&plan.text())?;
     if let Some(address) = address.as_ref().filter(|address| roll_call::has_stranger(address, &key)) {
         warn!("a node with another key is at {address}, where {0} was; make sure that {0} is off", request.name);
     }
     if !request.is_confirmed && confirm(&format!("Make this node the successor of {}?", request.name)) == Some(false) {
-        return Err("it is not confirmed".to_owned());
+        bail!("it is not confirmed");
     }
 
     // The first run then notices a predecessor that has gone on.
@@ -200,17 +195,11 @@ fn prepare(
         placement::clear_stage(&paths.resolve(Path::new(&item.target)));
     }
     store(paths, &intent, &saved, &successor.content, &state)
-        .map_err(|error| format!("{}: {}", node_restore::directory(paths).display(), reason(&error)))
+        .map_err(|error| format!("{}: {}", node_restore::directory(paths).display(), reason(&error)).into())
 }
 
 /// Changes only whether a server is left.
-fn amend(
-    paths: &Paths,
-    config: &Config,
-    mut intent: Intent,
-    request: &RestoreRequest,
-    lock: Lock,
-) -> Result<(), String> {
+fn amend(paths: &Paths, config: &Config, mut intent: Intent, request: &RestoreRequest, lock: Lock) -> base::Result<()> {
     if intent.stage < Stage::Etcd {
         intent.is_new_cluster = request.is_new_cluster;
         intent.obstacle = None;
@@ -221,32 +210,33 @@ fn amend(
         let mut lines = vec!["waits for no server, and begins a new cluster".to_owned()];
         lines.extend(intent.etcd.iter().map(|etcd| format!("restores etcd {}", origin(etcd))));
         lines.extend(shared_advice(&node_restore::saved(paths, ""), &intent).map(str::to_owned));
-        print_text(&(lines.join("\n") + "\n")).map_err(cause)?;
+        print_text(&(lines.join("\n") + "\n"))?;
     }
 
     drop(lock);
     match node_restore::pending_path(paths).exists() {
         true => restart(paths),
-        false => print_text("the restore goes on; 'node-agent backup status' shows it\n").map_err(cause),
+        false => Ok(print_text("the restore goes on; 'node-agent backup status' shows it\n")?),
     }
 }
 
-fn require_new_node(paths: &Paths) -> Result<(), String> {
+fn require_new_node(paths: &Paths) -> base::Result<()> {
     sources::require_data_partition(paths)?;
     if k3s::has_joined(paths) {
-        return Err("this node is part of a Kubernetes cluster already; use one that has never run k3s, or restore \
+        bail!(
+            "this node is part of a Kubernetes cluster already; use one that has never run k3s, or restore \
                     single volumes with --volume"
-            .to_owned());
+        );
     }
     match appliance_status::read(paths).is_some_and(|status| status.may_roll_back()) {
-        true => Err("the image is on trial; wait until 'node-agent status' no longer says so".to_owned()),
+        true => Err("the image is on trial; wait until 'node-agent status' no longer says so".into()),
         false => Ok(()),
     }
 }
 
-fn require_etcd(intent: &Intent, config: &Config) -> Result<(), String> {
+fn require_etcd(intent: &Intent, config: &Config) -> base::Result<()> {
     match intent.is_new_cluster && config.is_k3s_enabled() && intent.etcd.is_none() {
-        true => Err("its backups have no snapshot of etcd; use --new-cluster for a node that was a server".to_owned()),
+        true => Err("its backups have no snapshot of etcd; use --new-cluster for a node that was a server".into()),
         false => Ok(()),
     }
 }
@@ -261,7 +251,7 @@ fn is_in_cluster(report: &Document, manifest: &Manifest) -> bool {
 }
 
 /// The cluster is reached by the latest manifest: an earlier key is superseded, and an expelled node may know it.
-fn fetch_settings(paths: &Paths, restic: &Restic, backups: &Backups) -> Result<Saved, String> {
+fn fetch_settings(paths: &Paths, restic: &Restic, backups: &Backups) -> base::Result<Saved> {
     let mut saved = fetch(paths, restic, backups.latest)?;
     if backups.latest != backups.settings {
         let latest = saved.manifest;
@@ -276,7 +266,7 @@ fn fetch_settings(paths: &Paths, restic: &Restic, backups: &Backups) -> Result<S
     Ok(saved)
 }
 
-fn fetch(paths: &Paths, restic: &Restic, settings: &Snapshot) -> Result<Saved, String> {
+fn fetch(paths: &Paths, restic: &Restic, settings: &Snapshot) -> base::Result<Saved> {
     let directory = draft(paths);
     placement::create_private(&directory).map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;
     restic.restore(settings, &directory, &mut |_| ())?;
@@ -293,12 +283,12 @@ fn fetch(paths: &Paths, restic: &Restic, settings: &Snapshot) -> Result<Saved, S
     })
 }
 
-fn present_node_yaml(paths: &Paths) -> Result<Zeroizing<Vec<u8>>, String> {
+fn present_node_yaml(paths: &Paths) -> base::Result<Zeroizing<Vec<u8>>> {
     let content = match config_file::platform(paths) {
         Platform::Machine => config_state::peek(paths).map(|state| Zeroizing::new(state.confirmed().to_vec())),
         Platform::Container => files::read_bytes(&paths.node_yaml()).map(Option::unwrap_or_default),
     };
-    content.map_err(|error| format!("this node's node.yaml: {}", reason(&error)))
+    content.map_err(|error| format!("this node's node.yaml: {}", reason(&error)).into())
 }
 
 /// The intent comes last, because nothing counts without it.
@@ -320,10 +310,10 @@ fn store(paths: &Paths, intent: &Intent, saved: &Saved, node_yaml: &[u8], state:
     FILE.write(paths, intent)
 }
 
-fn restart(paths: &Paths) -> Result<(), String> {
+fn restart(paths: &Paths) -> base::Result<()> {
     let goes_on = "the restore goes on by itself, and 'node-agent backup status' shows it";
     if !is_this_node(paths) {
-        return print_text(&format!("start the node; {goes_on}\n")).map_err(cause);
+        return Ok(print_text(&format!("start the node; {goes_on}\n"))?);
     }
 
     // The restart follows even if the terminal is gone.
@@ -339,5 +329,5 @@ fn restart(paths: &Paths) -> Result<(), String> {
             &Vec::from_iter(UNITS.into_iter().filter(|unit| *unit != "k3s" || is_wanted(unit))),
         )
     };
-    requested.map_err(|error| format!("{error}; the restore begins at the next start of this node"))
+    requested.map_err(|error| format!("{error}; the restore begins at the next start of this node").into())
 }

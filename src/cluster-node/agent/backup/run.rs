@@ -57,7 +57,7 @@ struct Run<'a> {
 struct Unusable;
 
 /// Makes a backup, and records its result. The error is the cause for which a source is not saved, or the check fails.
-pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lock) -> Result<(), String> {
+pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lock) -> base::Result<()> {
     // When memory runs out, the kernel ends the backup rather than a pod.
     drop(fs::write("/proc/self/oom_score_adj", "1000"));
 
@@ -74,7 +74,9 @@ pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lo
             return Err(cause);
         }
     }
-    state.check_failure.map_or(Ok(()), |cause| Err(format!("the files are saved, but the check has failed: {cause}")))
+    state
+        .check_failure
+        .map_or(Ok(()), |cause| Err(format!("the files are saved, but the check has failed: {cause}").into()))
 }
 
 /// A disk that takes no writes is the best reason to go on with a backup.
@@ -85,9 +87,9 @@ fn store(paths: &Paths, state: &State) {
 }
 
 /// Begins a line after the run `serial`. Under one id, two computers would forget each other's backups.
-fn fork(state: &mut State, former_id: String, serial: u64) -> Result<Writer, String> {
+fn fork(state: &mut State, former_id: String, serial: u64) -> base::Result<Writer> {
     let mut random = [0; 32];
-    getrandom::fill(&mut random).map_err(|error| error.to_string())?;
+    getrandom::fill(&mut random).map_err(base::Error::new)?;
     let node_id = NodeId::of(&random).to_string();
     info!("a copy of this node's disk has made backups too; those of this one now have the id {node_id}");
 
@@ -105,10 +107,10 @@ impl<'a> Run<'a> {
         lock: &'a Lock,
         state: &'a mut State,
         follows_a_kill: bool,
-    ) -> Result<Run<'a>, String> {
+    ) -> base::Result<Run<'a>> {
         sources::require_data_partition(paths)?;
         sources::require_destination(paths, config, &settings.backup)?;
-        let identity = local_node::identity(&paths.resolve(&config.identity.path)).map_err(|failure| failure.text)?;
+        let identity = local_node::identity(&paths.resolve(&config.identity.path))?;
         let node_id = identity.ok_or("this node has no identity yet; start it once")?.node_id().to_string();
 
         drop(lock.step("opening the repository".to_owned(), 0));
@@ -154,9 +156,10 @@ impl<'a> Run<'a> {
         self.writer.line(&self.all)
     }
 
-    fn finish(mut self) -> Result<(), String> {
+    fn finish(mut self) -> base::Result<()> {
         let saved = self.save_all();
-        let result = if self.failures.is_empty() { Ok(self.live.clone()) } else { Err(self.failures.join(", and ")) };
+        let result =
+            if self.failures.is_empty() { Ok(self.live.clone()) } else { Err(self.failures.join(", and ").into()) };
         self.state.end(clock::unix_time(), result.clone());
         store(self.paths, self.state);
 
@@ -179,7 +182,8 @@ impl<'a> Run<'a> {
     /// One source's failure does not stop the others.
     fn save_all(&mut self) -> Result<(), Unusable> {
         let volumes = self.paths.resolve(Path::new(backup::volume_directory(self.config)));
-        self.failures.extend(sources::require_disk(self.paths, self.config, &volumes).err());
+        self.failures
+            .extend(sources::require_disk(self.paths, self.config, &volumes).err().map(|cause| cause.to_string()));
 
         for source in
             sources::etcd(self.paths).into_iter().chain(sources::files(self.paths, self.config, &self.settings.backup))
@@ -311,7 +315,7 @@ impl<'a> Run<'a> {
             && points.any(|point| device == mount_table::device(&self.paths.resolve(Path::new(point))));
 
         match obstacle {
-            Some(Obstacle::Failed(cause)) => LiveCause::Failed(cause),
+            Some(Obstacle::Failed(cause)) => LiveCause::Failed(cause.to_string()),
             _ if is_on_own_disk => LiveCause::NoMapping,
             _ => LiveCause::Unsupported,
         }

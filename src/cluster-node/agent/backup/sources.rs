@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{manifest, mount_table, placement};
+use base::bail;
 use base::logging::reason;
 use config::backup::{Backup, Destination};
 use config::disks::KEPT_DIRECTORIES;
@@ -97,42 +98,42 @@ fn kept_disks(paths: &Paths, config: &Config, settings: &Backup) -> Vec<PathBuf>
 }
 
 /// Fails if `path` belongs on a disk of `disks:` that is not mounted. Its mount point then looks like an empty disk.
-pub(super) fn require_disk(paths: &Paths, config: &Config, path: &Path) -> Result<(), String> {
+pub(super) fn require_disk(paths: &Paths, config: &Config, path: &Path) -> base::Result<()> {
     let Some(point) = config.disks.keys().find(|point| path.starts_with(paths.resolve(Path::new(point)))) else {
         return Ok(());
     };
 
     match mount_table::at(&mount_table::own(), &paths.resolve(Path::new(point))) {
         Some(mount) if !mount_table::is_guard(mount) => Ok(()),
-        _ => Err(format!("the disk of {point} is missing")),
+        _ => Err(format!("the disk of {point} is missing").into()),
     }
 }
 
 /// Fails if the destination is a directory that would not outlast the disk of this node, or that is saved itself.
-pub(super) fn require_destination(paths: &Paths, config: &Config, settings: &Backup) -> Result<(), String> {
+pub(super) fn require_destination(paths: &Paths, config: &Config, settings: &Backup) -> base::Result<()> {
     let Destination::Directory(to) = &settings.to else { return Ok(()) };
     let to = Path::new(to);
 
     let mut saved = settings.disks.iter().map(String::as_str).chain([backup::volume_directory(config)]);
     if let Some(source) = saved.find(|source| to.starts_with(source)) {
-        return Err(format!("backup.to is within {source}, which is saved itself"));
+        bail!("backup.to is within {source}, which is saved itself");
     }
     match config_file::platform(paths) {
         Platform::Machine if !config.disks.keys().any(|point| to.starts_with(point)) => {
-            Err("backup.to is on no disk of 'disks:', so it would be lost with the volumes".to_owned())
+            Err("backup.to is on no disk of 'disks:', so it would be lost with the volumes".into())
         }
         Platform::Machine => require_disk(paths, config, &paths.resolve(to)),
         Platform::Container if to.is_dir() => Ok(()),
         Platform::Container => {
-            Err(format!("the directory {} of backup.to does not exist; mount or create it", to.display()))
+            Err(format!("the directory {} of backup.to does not exist; mount or create it", to.display()).into())
         }
     }
 }
 
 /// Fails on a machine that has booted without its data partition.
-pub(super) fn require_data_partition(paths: &Paths) -> Result<(), String> {
+pub(super) fn require_data_partition(paths: &Paths) -> base::Result<()> {
     match appliance_status::read(paths).and_then(|status| status.in_memory) {
-        Some(_) => Err("this machine runs from memory, without its data".to_owned()),
+        Some(_) => Err("this machine runs from memory, without its data".into()),
         None => Ok(()),
     }
 }
@@ -144,7 +145,7 @@ impl Source {
     }
 
     /// Writes the files of a staged source, and checks that another one is there.
-    pub(super) fn prepare(&self, paths: &Paths, config: &Config, settings: &Backup) -> Result<(), String> {
+    pub(super) fn prepare(&self, paths: &Paths, config: &Config, settings: &Backup) -> base::Result<()> {
         let owned = || {
             require_disk(paths, config, &paths.resolve(Path::new(backup::volume_directory(config)))).ok()?;
             Some(
@@ -154,7 +155,7 @@ impl Source {
                     .collect(),
             )
         };
-        let failed = |error: io::Error| reason(&error);
+        let failed = |error: io::Error| base::Error::from(reason(&error));
         self.clear();
         if self.is_staged() {
             placement::create_private(&self.path).map_err(failed)?;
@@ -162,13 +163,13 @@ impl Source {
 
         match self.origin {
             Origin::Settings => manifest::stage_settings(paths, config, &self.path, owned()).map_err(failed),
-            Origin::Etcd => k3s::etcd::save_with_token(paths, &self.path),
+            Origin::Etcd => Ok(k3s::etcd::save_with_token(paths, &self.path)?),
             Origin::Files => {
                 self.path.to_str().ok_or("its path is not UTF-8")?;
                 require_disk(paths, config, &self.path)?;
                 let absent = |error| format!("{}; check backup.disks", reason(&error));
                 let is_directory = self.path.symlink_metadata().map_err(absent)?.is_dir();
-                is_directory.then_some(()).ok_or_else(|| "it is a link or a file, and no directory".to_owned())
+                is_directory.then_some(()).ok_or_else(|| "it is a link or a file, and no directory".into())
             }
         }
     }

@@ -8,6 +8,7 @@ use super::mount_table::{self, Place};
 use super::repository::{self, ID_CHARS, Repository, Writer};
 use super::restic::Restic;
 use super::{download, placement, sources};
+use base::bail;
 use base::logging::reason;
 use config::Config;
 use node::Paths;
@@ -27,11 +28,11 @@ pub(crate) struct Request<'a> {
 }
 
 /// Restores the source, and returns the report for the owner.
-pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request: &Request) -> Result<String, String> {
+pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request: &Request) -> base::Result<String> {
     let lock = Lock::take(paths)?;
     sources::require_data_partition(paths)?;
     if node_restore::unfinished(paths).is_some() && node_restore::pending_path(paths).exists() {
-        return Err("this whole node is being restored; see 'node-agent backup status'".to_owned());
+        bail!("this whole node is being restored; see 'node-agent backup status'");
     }
 
     let present = present_directory(paths, config, request.source)?;
@@ -79,7 +80,7 @@ fn choose<'a>(
     repository: &'a Repository,
     writer: &'a Writer,
     wanted: &Wanted,
-) -> Result<(Line<'a>, &'a Snapshot), String> {
+) -> base::Result<(Line<'a>, &'a Snapshot)> {
     let all = repository.snapshots.as_deref().unwrap_or_default();
     let line = match repository.chosen_line() {
         Some(line) => Some(line),
@@ -93,26 +94,23 @@ fn choose<'a>(
         let path = paths.resolve(Path::new(wanted.name));
         let is_kept = wanted.name.starts_with('/') && sources::kept_directories(paths).contains(&path);
         if is_kept && !all.iter().any(|it| wanted.matches(it)) {
-            return Err(format!("it is no source of its own; --volume {KEPT} restores /data and the like together"));
+            bail!("it is no source of its own; --volume {KEPT} restores /data and the like together");
         }
         let is_later = wanted.moment.until.is_some() && all.iter().any(|it| wanted.matches(it) && it.kind.has_data());
-        return Err(format!(
+        bail!(
             "{} has no backup with files of it{}; 'node-agent backup list' shows the backups, and --from names another node",
             repository.settings.node,
             if is_later { " until that time" } else { "" }
-        ));
+        );
     };
     if let Some(rival) = wanted.rival(&line, snapshot) {
-        return Err(format!(
-            "it had two directories; choose one: --volume {} or --volume {}",
-            rival.path, snapshot.path
-        ));
+        bail!("it had two directories; choose one: --volume {} or --volume {}", rival.path, snapshot.path);
     }
     Ok((line, snapshot))
 }
 
 /// The directory that a claim has now. A claim that was created again has another than in its backup.
-fn present_directory(paths: &Paths, config: &Config, source: &str) -> Result<Option<PathBuf>, String> {
+fn present_directory(paths: &Paths, config: &Config, source: &str) -> base::Result<Option<PathBuf>> {
     let claim = volume::name(source);
     let mut found = backup::volumes(paths, config);
     found.retain(|path| volume::claim(&path.to_string_lossy()).is_some_and(|its| its == claim));
@@ -126,6 +124,7 @@ fn present_directory(paths: &Paths, config: &Config, source: &str) -> Result<Opt
                     one.display(),
                     other.display()
                 )
+                .into()
             })
         }
         _ => Ok(found.pop()),
@@ -146,7 +145,7 @@ fn fetch_and_replace(
     lock: &Lock,
     snapshot: &Snapshot,
     target: &Path,
-) -> Result<(Snapshot, Option<PathBuf>), String> {
+) -> base::Result<(Snapshot, Option<PathBuf>)> {
     let fetched = placement::fetched(target, &snapshot.path);
     download::fetch(restic, lock, snapshot, &fetched).map_err(|failure| {
         let remedy = match failure {
@@ -154,7 +153,7 @@ fn fetch_and_replace(
             download::Failure::Disk(_) => "; make room, or fetch single files with plain restic",
             download::Failure::Backup(_) => "; --at takes an earlier backup",
         };
-        format!("{}; nothing is changed{remedy}", String::from(failure))
+        format!("{}; nothing is changed{remedy}", base::Error::from(failure))
     })?;
 
     let snapshot = download::judged(snapshot, &fetched);
@@ -165,7 +164,7 @@ fn fetch_and_replace(
 }
 
 /// Fails if a container has mounted the directory, or a part of it. It would go on with the files that are set aside.
-fn require_unused(directory: &Path) -> Result<(), String> {
+fn require_unused(directory: &Path) -> base::Result<()> {
     let table = mount_table::own();
     let Some(place) = Place::of(&table, directory) else { return Ok(()) };
 
@@ -174,7 +173,7 @@ fn require_unused(directory: &Path) -> Result<(), String> {
     let is_bound = is_volume && table.iter().any(|mount| mount.point != place.mount.point && place.has(mount));
 
     if is_bound || mount_table::of_containers().any(|mount| place.has(&mount)) {
-        return Err("a pod uses it; scale its workload to 0, wait until the pod is gone, and try again".to_owned());
+        bail!("a pod uses it; scale its workload to 0, wait until the pod is gone, and try again");
     }
     Ok(())
 }

@@ -17,13 +17,14 @@ use mesh::NodeId;
 use node::state::backup::{self, PROGRESS, Settings};
 use node::state::config_file;
 use node::state::node_restore::{FILE as RESTORE, unfinished};
-use node::{EXIT_USAGE, Failure, Paths, clock, print_json, print_text};
+use node::{Failure, Paths, clock, print_json, print_text};
 use upkeep::backup::copy::Snapshot;
 use upkeep::backup::{date, volume};
 
 pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: bool) -> Result<(), Failure> {
     let config = config_file::load(paths)?;
-    let failed = |cause: String| failure(if action == Action::List { "list the backups" } else { "back up" }, &cause);
+    let failed =
+        |cause: base::Error| failure(if action == Action::List { "list the backups" } else { "back up" }, &cause);
 
     match action {
         Action::List => {
@@ -32,16 +33,16 @@ pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: b
         }
         _ if from.is_some() => {
             let text = "unable to use --from: only 'list' reads another node's backups; leave it out".to_owned();
-            Err(Failure { code: EXIT_USAGE, text })
+            Err(Failure::usage(text))
         }
         Action::Status => status(paths, &config, json),
         _ if json => {
             let text = "unable to use --json: only 'list' and 'status' print a document; leave it out".to_owned();
-            Err(Failure { code: EXIT_USAGE, text })
+            Err(Failure::usage(text))
         }
         Action::Scheduled if unfinished(paths).is_none() && config.backup() == Ok(None) => Ok(()),
         Action::Scheduled if unfinished(paths).is_some() => {
-            let remove = |id: &NodeId| remove::predecessor(paths, id);
+            let remove = |id: &NodeId| Ok(remove::predecessor(paths, id)?);
             let advanced = Lock::take(paths).and_then(|lock| node_restore::advance(paths, &config, &lock, remove));
             advanced.map_err(|cause| failure("restore this node", &cause))
         }
@@ -50,7 +51,7 @@ pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: b
             let lock = Lock::take(paths).map_err(failed)?;
             frozen::release(&lock);
             if unfinished(paths).is_some() {
-                return Err(failed("this node is being restored; see 'node-agent backup status'".to_owned()));
+                return Err(failed("this node is being restored; see 'node-agent backup status'".into()));
             }
             if action == Action::Scheduled && !task::is_due(paths, &settings) {
                 return Ok(());
@@ -60,16 +61,16 @@ pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: b
     }
 }
 
-pub(super) fn failure(verb: &str, cause: &str) -> Failure {
-    Failure { code: 1, text: printable(&format!("unable to {verb}: {cause}")) }
+pub(super) fn failure(verb: &str, cause: &base::Error) -> Failure {
+    Failure::failed(printable(&format!("unable to {verb}: {cause}")))
 }
 
-pub(super) fn required(settings: Result<Option<Settings>, String>) -> Result<Settings, String> {
+pub(super) fn required(settings: base::Result<Option<Settings>>) -> base::Result<Settings> {
     let off = "backups are off; set backup.to and backup.password, or wait until a new cluster.yaml is in force here";
-    settings?.ok_or_else(|| off.to_owned())
+    settings?.ok_or_else(|| off.into())
 }
 
-fn snapshots(paths: &Paths, config: &Config, from: Option<&str>) -> Result<Vec<Snapshot>, String> {
+fn snapshots(paths: &Paths, config: &Config, from: Option<&str>) -> base::Result<Vec<Snapshot>> {
     let repository = Repository::open(paths, required(Settings::of(paths, config))?, from, None)?;
     Ok(match repository.chosen_line() {
         Some(line) => line.snapshots.into_iter().chain(line.unrecorded).cloned().collect(),

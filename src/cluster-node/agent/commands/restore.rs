@@ -13,7 +13,7 @@ pub(super) fn command(paths: &Paths, args: &RestoreArgs) -> Result<(), Failure> 
     let Some(name) = args.name.as_ref().or(args.volume.as_ref()) else {
         return print_text(&cancel::cancel(paths).map_err(|cause| failure("cancel a restore", &cause))?);
     };
-    let failed = |cause: String| failure(&format!("restore {name}"), &cause);
+    let failed = |cause: base::Error| failure(&format!("restore {name}"), &cause);
     let config = config_file::load(paths)?;
     let settings = required(Settings::of(paths, &config)).map_err(failed)?;
     let from = args.from.as_deref();

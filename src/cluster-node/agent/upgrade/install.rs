@@ -95,7 +95,7 @@ pub(crate) fn call(
         Step::Verify => "verify",
         Step::Install => "install",
     };
-    let mut run = || -> io::Result<Result<(), String>> {
+    let mut run = || -> io::Result<base::Result<()>> {
         let mut child =
             applianced(paths, &["upgrade", step]).stdin(upgrade.file.try_clone()?).stdout(Stdio::piped()).spawn()?;
         let mut result = None;
@@ -103,15 +103,16 @@ pub(crate) fn call(
             match serde_json::from_str(&line) {
                 Ok(Message::Progress(transfer)) => progress(transfer),
                 Ok(Message::Done) => result = Some(Ok(())),
-                Ok(Message::Refused(cause)) => result = Some(Err(cause)),
+                Ok(Message::Refused(cause)) => result = Some(Err(cause.into())),
                 Err(_) => {}
             }
         }
         let status = child.wait()?;
-        Ok(result.unwrap_or_else(|| Err(format!("applianced ended with {status}; run the command again"))))
+        Ok(result.unwrap_or_else(|| Err(format!("applianced ended with {status}; run the command again").into())))
     };
-    let result =
-        run().unwrap_or_else(|error| Err(format!("unable to run applianced: {}; nothing was changed", reason(&error))));
+    let result = run().unwrap_or_else(|error| {
+        Err(format!("unable to run applianced: {}; nothing was changed", reason(&error)).into())
+    });
     result.map_err(|cause| refused(&upgrade.source.name, cause))
 }
 

@@ -1,6 +1,7 @@
 //! Sends the requests of upgrades to other nodes, as gossip queries.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use super::report::{report, shared};
 use cluster::{Member, Status};
@@ -21,13 +22,13 @@ pub(crate) struct Peers<'a> {
 }
 
 /// The error of a rollout.
-pub(crate) fn failed(cause: &str) -> Failure {
-    Failure { code: 1, text: format!("unable to upgrade all nodes: {cause}") }
+pub(crate) fn failed(cause: impl Display) -> Failure {
+    Failure::failed(format!("unable to upgrade all nodes: {cause}"))
 }
 
 impl Peers<'_> {
     pub fn open(paths: &Paths) -> Result<Peers<'_>, Failure> {
-        let queries = Queries::open(paths).map_err(|cause| failed(&cause))?;
+        let queries = Queries::open(paths).map_err(failed)?;
         let own = Node::load(paths)?;
         // Nodes store the id to recognise a replay, and the clock of a machine may repeat itself.
         let mut bytes = [0; 32];
@@ -38,7 +39,7 @@ impl Peers<'_> {
 
     /// The names of the other living nodes, in order.
     pub fn living(&self) -> Result<Vec<String>, Failure> {
-        self.queries.living(&self.own).map_err(|cause| failed(&cause))
+        self.queries.living(&self.own).map_err(failed)
     }
 
     /// The members that gossip shows, each with its state.
@@ -54,7 +55,7 @@ impl Peers<'_> {
             };
             (member.name, seen)
         };
-        Ok(self.queries.members().map_err(|cause| failed(&cause))?.into_iter().map(see).collect())
+        Ok(self.queries.members().map_err(failed)?.into_iter().map(see).collect())
     }
 
     /// Sends a gossip query to a node. Returns `None` if the node is not alive, or does not answer.

@@ -15,8 +15,8 @@ pub(crate) fn drain_and_reboot(
     paths: &Paths,
     config: &Config,
     is_unattended: bool,
-    announce: impl FnOnce(Option<String>) -> Result<(), String>,
-) -> Result<(), String> {
+    announce: impl FnOnce(Option<String>) -> base::Result<()>,
+) -> base::Result<()> {
     // A node that the owner has drained stays so. The drain of a failed turn must not be undone during this one.
     let _mark = (paths.rollout_drain().exists() || !paths.k3s_drained().exists()).then(|| mark(paths));
     // Without Kubernetes no drain can succeed, and the image may be the fix.
@@ -30,7 +30,7 @@ pub(crate) fn drain_and_reboot(
         let lacks_baseline = condition.is_some_and(|it| !it.off);
         let is_needed = k3s::etcd::quorum::needs_own(paths, config);
         if let Some(cause) = ledger.objection(lacks_baseline, is_needed) {
-            return Err(not_rebooted(cause.to_owned()));
+            return Err(not_rebooted(cause));
         }
     }
     announce(outcome)?;
@@ -53,6 +53,6 @@ pub(super) fn undo_drain(paths: &Paths, config: &Config) {
     // The owner drains a node by stopping that unit.
     match if supervisor::is_inactive("k3s-node") { Ok(()) } else { k3s::uncordon(paths, config) } {
         Ok(()) => drop(fs::remove_file(paths.rollout_drain())),
-        Err(failure) => warn!("{}", failure.text),
+        Err(failure) => warn!("{failure}"),
     }
 }

@@ -103,84 +103,54 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
         return Report { phase: Phase::Refused(why), ..Report::default() };
     };
     match &request.act {
-        RemoteAction::Share(ledger) => return shared(paths, ledger),
+        RemoteAction::Share(ledger) => shared(paths, ledger),
         RemoteAction::Lease(request) => {
             let is_upgrading = lock_task(task).participant.is_busy();
-            return Report { lease: k3s::lease::answer(paths, request, is_upgrading), ..Report::default() };
+            Report { lease: k3s::lease::answer(paths, request, is_upgrading), ..Report::default() }
         }
         RemoteAction::CountEtcd => {
             let config = config_file::load(paths).ok();
             let is_needed_by_etcd = config.map(|config| k3s::etcd::quorum::needs_own(paths, &config));
-            return Report { is_needed_by_etcd, ..Report::default() };
+            Report { is_needed_by_etcd, ..Report::default() }
         }
-        RemoteAction::Report | RemoteAction::Install { .. } | RemoteAction::Restart => {}
+        RemoteAction::Report | RemoteAction::Install { .. } | RemoteAction::Restart => take_part(paths, task, request),
     }
+}
+
+/// Begins the step that the coordinator asks for, and returns its progress. An idle node returns its health.
+fn take_part(paths: &Paths, task: &Arc<Mutex<Task>>, request: Request) -> Report {
     let is_unattended = request.is_unattended;
-    let unattended = is_unattended.then(|| request.run.clone());
+    let run = request.run.clone();
     let (running, status) = running_image(paths).unzip();
     let is_pending = matches!(status.flatten(), Some(UpgradeStatus::Pending(_)));
     let image = ImageFacts { running: running.map(|version| version.to_string()), is_pending };
-    let coordinator = coordinator(&request.run).to_owned();
+
     let mut held = lock_task(task);
     let phase = match held.participant.handle(request, &image) {
         Reaction::Answer(phase) => phase,
         Reaction::Install { version, url } => {
-            info!("{coordinator} upgrades this node to {version}");
+            info!("{} upgrades this node to {version}", coordinator(&run));
             held.transfer = None;
             let runs = held.participant.runs().to_vec();
-            let paths = paths.clone();
-            let task = Arc::clone(task);
-            let spawned = thread::Builder::new().spawn(move || {
-                if let Err(error) = ROLLOUTS.write(&paths, &runs) {
-                    warn!(
-                        "unable to write {}: {error}; a repeated request may install again",
-                        paths.rollouts().display()
-                    );
-                }
-                let phase = match install(&paths, &task, &version, url, is_unattended) {
-                    Ok(()) => Phase::Installed,
-                    Err(failure) => {
-                        warn!("{}", failure.text);
-                        Phase::Refused(truncated(&failure.text, MAX_REFUSAL_CHARS))
-                    }
-                };
-                // The image of a failed turn is left to the next one, even if that installs nothing.
-                let unattended = unattended.filter(|_| phase == Phase::Installed || is_pending);
-                lock_task(&task).participant.finish(phase);
-                if let Some(run) = unattended {
-                    thread::sleep(ABANDON_TIMEOUT);
-                    // The lock keeps another rollout from installing the same version meanwhile.
-                    let mut held = lock_task(&task);
-                    if held.participant.abandon(&run) {
-                        discard(&paths, &version);
-                    }
-                }
-            });
-            if let Err(error) = spawned {
-                held.participant.finish(Phase::Refused(format!("unable to begin: {error}")));
-            }
-            held.participant.phase().clone()
+            let order = InstallOrder { run, runs, version, url, is_unattended, was_pending: is_pending };
+            begin(paths, task, &mut held.participant, move |paths, task| order.perform(paths, task))
         }
         Reaction::Reboot => {
-            info!("this machine reboots into its new image, as {coordinator} asks");
-            let paths = paths.clone();
-            let task = Arc::clone(task);
-            let spawned = thread::Builder::new().spawn(move || {
-                if let Err(cause) = drain_and_reboot(&paths, &task, is_unattended) {
-                    warn!("{cause}");
-                    lock_task(&task).participant.finish(Phase::Refused(truncated(&cause, MAX_REFUSAL_CHARS)));
+            info!("this machine reboots into its new image, as {} asks", coordinator(&run));
+            begin(paths, task, &mut held.participant, move |paths, task| {
+                if let Err(cause) = drain_and_reboot(paths, task, is_unattended) {
+                    let phase = refuse(&cause);
+                    lock_task(task).participant.finish(phase);
                 }
-            });
-            if let Err(error) = spawned {
-                held.participant.finish(Phase::Refused(format!("unable to begin: {error}")));
-            }
-            held.participant.phase().clone()
+            })
         }
     };
+
     let transfer = held.transfer.filter(|_| phase == Phase::Installing);
     let drained = held.drained.take_if(|_| phase == Phase::Restarting);
     let is_busy = held.participant.is_busy();
     drop(held);
+
     if phase == Phase::Idle {
         let report = if is_unattended { report(paths).with_soak_as_trial() } else { report(paths) };
         Report { is_busy: is_busy || report.is_busy, ..report }
@@ -189,9 +159,68 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
     }
 }
 
+/// Starts `step` in a thread, and returns the phase. `participant` is that of `task`, whose lock the caller holds.
+fn begin(
+    paths: &Paths,
+    task: &Arc<Mutex<Task>>,
+    participant: &mut Participant,
+    step: impl FnOnce(&Paths, &Mutex<Task>) + Send + 'static,
+) -> Phase {
+    let paths = paths.clone();
+    let task = Arc::clone(task);
+    if let Err(error) = thread::Builder::new().spawn(move || step(&paths, &task)) {
+        participant.finish(Phase::Refused(format!("unable to begin: {error}")));
+    }
+    participant.phase().clone()
+}
+
+/// Logs why a step has failed, and returns the phase that tells the coordinator.
+fn refuse(cause: &base::Error) -> Phase {
+    warn!("{cause}");
+    Phase::Refused(truncated(&cause.to_string(), MAX_REFUSAL_CHARS))
+}
+
+/// An install that this node has accepted. It has no `Debug`, because the URL may have a password.
+struct InstallOrder {
+    run: String,
+    /// The ids of the rollouts to store, including this one.
+    runs: Vec<String>,
+    version: String,
+    url: String,
+    is_unattended: bool,
+    /// Whether an image waited for a reboot already.
+    was_pending: bool,
+}
+
+impl InstallOrder {
+    /// Installs the image, and removes it again if an unattended rollout does not boot it in time.
+    fn perform(self, paths: &Paths, task: &Mutex<Task>) {
+        if let Err(error) = ROLLOUTS.write(paths, &self.runs) {
+            warn!("unable to write {}: {error}; a repeated request may install again", paths.rollouts().display());
+        }
+
+        let phase = match install(paths, task, &self.version, self.url, self.is_unattended) {
+            Ok(()) => Phase::Installed,
+            Err(failure) => refuse(&failure.into()),
+        };
+        // The image of a failed turn is left to the next one, even if that installs nothing.
+        let has_image = phase == Phase::Installed || self.was_pending;
+        lock_task(task).participant.finish(phase);
+
+        if self.is_unattended && has_image {
+            thread::sleep(ABANDON_TIMEOUT);
+            // The lock keeps another rollout from installing the same version meanwhile.
+            let mut held = lock_task(task);
+            if held.participant.abandon(&self.run) {
+                discard(paths, &self.version);
+            }
+        }
+    }
+}
+
 /// Drains this node and reboots it, also if the coordinator has gone meanwhile. The error is the cause.
-fn drain_and_reboot(paths: &Paths, task: &Mutex<Task>, is_unattended: bool) -> Result<(), String> {
-    let config = config_file::load(paths).map_err(|failure| not_rebooted(failure.text))?;
+fn drain_and_reboot(paths: &Paths, task: &Mutex<Task>, is_unattended: bool) -> base::Result<()> {
+    let config = config_file::load(paths).map_err(not_rebooted)?;
     reboot::drain_and_reboot(paths, &config, is_unattended, |outcome| {
         let Some(outcome) = outcome else { return Ok(()) };
         info!("{outcome}");

@@ -110,5 +110,5 @@ fn unreadable(error: &io::Error) -> String {
 
 /// The error for a refused upgrade. `name` has no password.
 pub(crate) fn refused(name: &str, cause: impl std::fmt::Display) -> Failure {
-    Failure { code: 1, text: format!("unable to upgrade to {name}: {cause}") }
+    Failure::failed(format!("unable to upgrade to {name}: {cause}"))
 }

@@ -75,7 +75,7 @@ fn read_index(paths: &Paths, url: &str) -> Result<(), String> {
         let count = (stream.read)(&mut buffer)?;
         index.extend(buffer.iter().take(count));
         if count == 0 || index.len() as u64 > MAX_INDEX_BYTES {
-            return parse_index(&index).map(drop);
+            return Ok(parse_index(&index).map(drop)?);
         }
     }
 }

@@ -55,11 +55,11 @@ impl Observer {
         let config = config_file::load(&self.paths).map_err(|failure| failure.text);
         let config = match config.and_then(|config| config.k3s_role().map(|_| config)) {
             Ok(config) => config,
-            Err(cause) => return Some(Observation { servers: usize::from(u8::MAX), pods: Err(cause) }),
+            Err(cause) => return Some(Observation { servers: usize::from(u8::MAX), pods: Err(cause.into()) }),
         };
         let own = usize::from(enabled_role(&config)? == Role::Server);
         let servers = own + living_servers(&self.paths).unwrap_or_default().len();
-        Some(Observation { servers, pods: self.pods(&config) })
+        Some(Observation { servers, pods: self.pods(&config).map_err(Into::into) })
     }
 
     fn pods(&self, config: &Config) -> Result<Pods, String> {

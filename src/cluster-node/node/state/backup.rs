@@ -9,6 +9,7 @@ use super::{config_file, expelled, local_node, node_restore, time_zone};
 use crate::files::{self, json::JsonFile};
 use crate::machine::shared_config;
 use crate::{Paths, clock};
+use base::bail;
 use base::url::redacted;
 use config::backup::Backup;
 use config::disks::LOCAL_PATH_DIRECTORY;
@@ -50,24 +51,24 @@ pub struct Settings {
 
 impl Settings {
     /// The settings; `None` if backups are off. The error is the cause for which they cannot be used.
-    pub fn of(paths: &Paths, config: &Config) -> Result<Option<Settings>, String> {
+    pub fn of(paths: &Paths, config: &Config) -> base::Result<Option<Settings>> {
         let Some(backup) = config.backup().map_err(|mistakes| joined(&mistakes))? else { return Ok(None) };
         if is_of_former_cluster(paths, &backup) {
             let remedy = "set this cluster's with 'node-agent config edit --all'";
-            return Err(format!("backup.to is that of this machine's former cluster; {remedy}"));
+            bail!("backup.to is that of this machine's former cluster; {remedy}");
         }
-        Ok(Some(Settings { backup, node: local_node::name(config).map_err(|failure| failure.text)? }))
+        Ok(Some(Settings { backup, node: local_node::name(config)? }))
     }
 
     /// The same for making a backup, which has more conditions than reading one.
-    pub fn for_writing(paths: &Paths, config: &Config) -> Result<Option<Settings>, String> {
+    pub fn for_writing(paths: &Paths, config: &Config) -> base::Result<Option<Settings>> {
         let Some(settings) = Settings::of(paths, config)? else { return Ok(None) };
         if placeholders::is_in("backup.password", &settings.backup.password) {
             let remedy = format!("write your own, and if a repository was made with it, {CHANGE_OF_PASSWORD}");
-            return Err(format!("backup.password has the placeholder of the example; {remedy}"));
+            bail!("backup.password has the placeholder of the example; {remedy}");
         }
         if is_expelled(paths, config) {
-            return Err("this node was expelled, and its successor may use its backups".to_owned());
+            bail!("this node was expelled, and its successor may use its backups");
         }
         Ok(Some(settings))
     }

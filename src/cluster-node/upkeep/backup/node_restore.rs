@@ -54,7 +54,7 @@ impl<'a> Backups<'a> {
     ///
     /// # Errors
     /// It has no settings until then.
-    pub fn of(line: &Line<'a>, moment: Moment) -> Result<Backups<'a>, String> {
+    pub fn of(line: &Line<'a>, moment: Moment) -> base::Result<Backups<'a>> {
         let latest = last_settings(line)
             .ok_or("its repository has no settings of another node; for this node's own files, use --volume")?;
         let early = line.until(moment);
@@ -73,7 +73,7 @@ impl<'a> Backups<'a> {
     ///
     /// # Errors
     /// There is no such line, or there are several.
-    pub fn choose(all: &'a [Snapshot], moment: Moment) -> Result<Backups<'a>, String> {
+    pub fn choose(all: &'a [Snapshot], moment: Moment) -> base::Result<Backups<'a>> {
         let has_files = |line: &Line| line.of_sources(|it| it.source != SETTINGS).best_copy().is_some();
         let mut lines = line::all(all);
         lines.retain(|line| last_settings(line).is_some());
@@ -337,7 +337,7 @@ mod tests {
 
     const OLD: &str = "/storage/pvc-2_a_old";
 
-    fn day_of(story: &Story, moment: Moment) -> Result<u64, String> {
+    fn day_of(story: &Story, moment: Moment) -> base::Result<u64> {
         Ok(day_number(Backups::choose(&story.all, moment)?.settings.time))
     }
 
@@ -349,11 +349,11 @@ mod tests {
         assert_eq!(day_of(&story, Moment::LATEST), Ok(1));
 
         story.run("fresh", 4, &[("/mnt/media", Kind::Complete)]);
-        let question = day_of(&story, Moment::LATEST).unwrap_err();
+        let question = day_of(&story, Moment::LATEST).unwrap_err().to_string();
         assert!(question.contains("--from old (") && question.contains("--from fresh ("), "{question}");
         assert_eq!([1, 3, 20].map(|day| day_of(&story, at(day)).unwrap()), [1, 1, 4]);
         assert!(day_of(&story, at(4)).is_err());
-        assert!(day_of(&story, at(0)).unwrap_err().contains("name a later time"));
+        assert!(day_of(&story, at(0)).unwrap_err().to_string().contains("name a later time"));
 
         story.run("old", 5, &[(ETCD, Kind::Complete)]);
         assert!(day_of(&story, at(20)).is_err());

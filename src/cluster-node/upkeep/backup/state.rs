@@ -216,7 +216,7 @@ impl State {
     }
 
     /// Records the end of a run, with its live sources or the cause of its failure.
-    pub fn end(&mut self, now: UnixTime, result: Result<Vec<Live>, String>) {
+    pub fn end(&mut self, now: UnixTime, result: base::Result<Vec<Live>>) {
         self.is_unfinished = false;
         match result {
             Ok(live) => {
@@ -225,7 +225,7 @@ impl State {
                 self.attempts = 0;
                 self.failure = None;
             }
-            Err(cause) => self.failure = Some(cause),
+            Err(cause) => self.failure = Some(cause.to_string()),
         }
     }
 
@@ -249,12 +249,12 @@ impl State {
     }
 
     /// Records the result of a check.
-    pub fn end_check(&mut self, now: UnixTime, result: Result<(), String>) {
+    pub fn end_check(&mut self, now: UnixTime, result: base::Result<()>) {
         if result.is_ok() {
             self.checked = Some(now);
             self.checks = self.checks.wrapping_add(1);
         }
-        self.check_failure = result.err();
+        self.check_failure = result.err().map(|cause| cause.to_string());
     }
 
     /// The findings of a node that has the settings. None is an error: the node does its job without backups.
@@ -410,7 +410,7 @@ mod tests {
         state.end_check(NIGHT, Ok(()));
         assert_eq!([6, 7].map(|days| state.part_to_check(NIGHT + DAY * days)), [None, Some(2)]);
 
-        state.end_check(NIGHT, Err("damaged".to_owned()));
+        state.end_check(NIGHT, Err("damaged".into()));
         assert_eq!(state.part_to_check(NIGHT), Some(2));
         assert_eq!(keys(&state, &nightly(), NIGHT, false), ["check"]);
     }

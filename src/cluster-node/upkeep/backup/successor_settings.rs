@@ -46,7 +46,7 @@ pub struct Successor {
 ///
 /// # Errors
 /// The mistakes of the saved files.
-pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bool) -> Result<Successor, String> {
+pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bool) -> base::Result<Successor> {
     let stored_form =
         |content: &[u8]| config::virtual_ip::stored_form(content).map_or(content.to_vec(), |it| it.to_vec());
     let saved = stored_form(files.saved);
@@ -121,7 +121,7 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
     Ok(Successor { content, left_out: unrestored.into_iter().filter(differs).collect() })
 }
 
-fn sections(content: &[u8]) -> Result<Map<String, Value>, String> {
+fn sections(content: &[u8]) -> base::Result<Map<String, Value>> {
     Ok(tree::parse(content).map_err(|mistakes| joined(&mistakes))?.as_object().cloned().unwrap_or_default())
 }
 

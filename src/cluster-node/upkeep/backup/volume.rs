@@ -88,7 +88,7 @@ mod tests {
     const FORMER_DB: &str = "/storage/pvc-9_a_db";
     const LATEST: Wanted = Wanted { name: "a/db", present: Some("pvc-1_a_db"), moment: Moment::LATEST };
 
-    fn day_for(story: &Story, node: &str, wanted: &Wanted) -> Result<Option<u64>, String> {
+    fn day_for(story: &Story, node: &str, wanted: &Wanted) -> base::Result<Option<u64>> {
         let line = wanted.choose(&story.all, story.line(node)).map_err(|doubt| doubt.question("--from "))?;
         Ok(line.and_then(|line| wanted.in_line(&line)).map(|it| day_number(it.time)))
     }
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(day_for(&story, "new", &LATEST), Ok(Some(1)));
 
         story.run("new", 3, &[(DB, Kind::Complete)]);
-        let question = day_for(&story, "new", &LATEST).unwrap_err();
+        let question = day_for(&story, "new", &LATEST).unwrap_err().to_string();
         assert!(
             question.contains("--from old (1970-01-02") && question.contains("--from new (this node"),
             "{question}"

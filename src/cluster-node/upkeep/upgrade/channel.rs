@@ -7,6 +7,7 @@
 //! ```
 
 use crate::upgrade::manifest::Claim;
+use base::Error;
 
 /// The name of the index.
 pub const INDEX_NAME: &str = "channel.txt";
@@ -27,8 +28,9 @@ pub struct Listing {
 ///
 /// # Errors
 /// The cause and the remedy.
-pub fn parse_index(bytes: &[u8]) -> Result<Vec<Listing>, String> {
-    let invalid = |line: usize| format!("line {line} of {INDEX_NAME} is not valid; copy that file from the release");
+pub fn parse_index(bytes: &[u8]) -> base::Result<Vec<Listing>> {
+    let invalid =
+        |line: usize| Error::from(format!("line {line} of {INDEX_NAME} is not valid; copy that file from the release"));
     let text = base::text::decode(bytes).map_err(|error| invalid(error.line))?;
     let mut lines = (1..).zip(text.lines());
     if lines.next().map(|(_, line)| line.trim()) != Some(FORMAT_LINE) {
@@ -78,7 +80,7 @@ mod tests {
         for bytes in [marked.as_bytes().to_vec(), marked.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
             assert_eq!(parse_index(&bytes).unwrap(), listings);
         }
-        assert!(parse_index(b"<html>").unwrap_err().starts_with("line 1 of channel.txt"));
+        assert!(parse_index(b"<html>").unwrap_err().to_string().starts_with("line 1 of channel.txt"));
         assert_eq!(file_url("https://me:pw@host/a/?t=1/#x", "f"), "https://me:pw@host/a/f?t=1/");
     }
 }

@@ -2,10 +2,12 @@
 //! install, drain, reboot, and wait until the node is healthy. The first failure ends the rollout.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::time::Duration;
 
 use crate::upgrade::rollout::{Phase, Plan, Progress, RemoteAction, Report, Target};
 use base::text::printable;
+use base::{Context, Error};
 
 /// Timeout for the eviction of a node's pods.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -32,7 +34,7 @@ pub enum Action {
     /// Upgrades the coordinator with the file of this index. Its reboot ends the rollout.
     UpgradeSelf(usize),
     /// Ends the rollout, with the cause if it has failed.
-    End(Result<(), String>),
+    End(base::Result<()>),
 }
 
 /// The result of an [`Action`].
@@ -41,7 +43,7 @@ pub enum Event {
     /// The report of the node; `None` if it is not alive, or does not answer.
     Answer(Option<Box<Report>>),
     /// The outcome of a drain or of an uncordon, or the cause of its failure.
-    Kubernetes(Result<String, String>),
+    Kubernetes(base::Result<String>),
 }
 
 /// The result that the coordinator expects of the present node.
@@ -73,12 +75,12 @@ pub struct Coordinator {
     stop_time: Duration,
     has_shown_drain: bool,
     lines: Vec<String>,
-    cause: Option<String>,
+    cause: Option<Error>,
 }
 
 /// The cause for a node whose drain forbids its reboot.
-pub fn not_rebooted(cause: String) -> String {
-    cause + "; it was not rebooted"
+pub fn not_rebooted(cause: impl Display) -> Error {
+    format!("{cause}; it was not rebooted").into()
 }
 
 impl Coordinator {
@@ -115,8 +117,8 @@ impl Coordinator {
     }
 
     /// Why the last node has failed, without the advice for the command.
-    pub fn cause(&self) -> Option<&str> {
-        self.cause.as_deref()
+    pub fn cause(&self) -> Option<&Error> {
+        self.cause.as_ref()
     }
 
     /// Takes the result of the previous action, and returns the next one.
@@ -128,7 +130,9 @@ impl Coordinator {
             let stay = if behind.is_empty() { String::new() } else { format!("; not begun: {}", behind.join(", ")) };
             let name = &target.name;
             let cause = self.cause.insert(cause);
-            Action::End(Err(format!("{name}: {cause}{stay}; correct that, and run the same command again to go on")))
+            Action::End(Err(
+                format!("{name}: {cause}{stay}; correct that, and run the same command again to go on").into()
+            ))
         })
     }
 
@@ -149,7 +153,7 @@ impl Coordinator {
     }
 
     /// The next action for `target`. The error is the cause.
-    fn advance(&mut self, now: Duration, target: &Target, event: Event) -> Result<Action, String> {
+    fn advance(&mut self, now: Duration, target: &Target, event: Event) -> base::Result<Action> {
         let node = target.name.clone();
         let version = self.versions[target.file].clone();
         let (report, outcome) = match event {
@@ -161,7 +165,7 @@ impl Coordinator {
                 self.step = Step::Installing;
                 Ok(Action::Ask(node, RemoteAction::Report))
             }
-            Step::InstallRequested { requests: MAX_INSTALL_REQUESTS } => Err("it does not answer".to_owned()),
+            Step::InstallRequested { requests: MAX_INSTALL_REQUESTS } => Err("it does not answer".into()),
             Step::InstallRequested { requests } => Ok(self.request_install(target, requests + 1)),
             Step::Installing => {
                 if !self.is_done(now, report.map(|report| report.installed()), INSTALL_TIMEOUT)? {
@@ -180,7 +184,7 @@ impl Coordinator {
                 // No answer is not an error: the node may already be rebooting.
                 let report = report.filter(|report| report.phase != Phase::Idle);
                 if let Some(Progress::Stop(cause)) = report.map(|report| self.reboot_progress(now, target, &report)) {
-                    return Err(cause);
+                    return Err(cause.into());
                 }
                 self.step = Step::Rebooting;
                 Ok(Action::Ask(node, RemoteAction::Report))
@@ -197,7 +201,7 @@ impl Coordinator {
                 Ok(if target.kubernetes_name.is_some() { Action::Uncordon } else { self.end_node(now, target) })
             }
             Step::Uncordoning => {
-                outcome.map_err(|cause| format!("unable to uncordon the node: {cause}"))?;
+                outcome.context("unable to uncordon the node")?;
                 Ok(self.end_node(now, target))
             }
         }
@@ -238,17 +242,18 @@ impl Coordinator {
     }
 
     /// Whether the step is done. Fails with the cause if it has failed, or after `timeout`.
-    fn is_done(&self, now: Duration, progress: Option<Progress>, timeout: Duration) -> Result<bool, String> {
+    fn is_done(&self, now: Duration, progress: Option<Progress>, timeout: Duration) -> base::Result<bool> {
         let cause = match progress {
             Some(Progress::Done) => return Ok(true),
-            Some(Progress::Stop(cause)) => return Err(cause),
+            Some(Progress::Stop(cause)) => return Err(cause.into()),
             Some(Progress::Wait(cause)) => cause,
             None => "it does not answer".to_owned(),
         };
         if now.saturating_sub(self.since) < timeout {
             return Ok(false);
         }
-        Err(format!("after {} min {cause} (its screen and 'node-agent status' there say more)", timeout.as_secs() / 60))
+        Err(format!("after {} min {cause} (its screen and 'node-agent status' there say more)", timeout.as_secs() / 60)
+            .into())
     }
 
     fn show(&mut self, now: Duration, target: &Target, text: &str) {
@@ -302,9 +307,9 @@ mod tests {
             self.reply(poll(node), answer(running("2")));
         }
 
-        fn failure(&self) -> &str {
+        fn failure(&self) -> String {
             let Action::End(Err(text)) = &self.action else { panic!("{:?}", self.action) };
-            text.strip_suffix("; correct that, and run the same command again to go on").unwrap()
+            text.to_string().strip_suffix("; correct that, and run the same command again to go on").unwrap().to_owned()
         }
     }
 
@@ -350,7 +355,7 @@ mod tests {
     #[test]
     fn an_old_node_is_drained_before_its_reboot_and_uncordoned_after_it() {
         let drain = || Action::Drain("node-a".to_owned());
-        for uncordon in [Ok(String::new()), Err("no API".to_owned())] {
+        for uncordon in [Ok(String::new()), Err("no API".into())] {
             let mut rollout = Rollout::new(true, true);
             rollout.install("a");
             rollout.reply(drain(), Event::Kubernetes(Ok("3 pods have moved".to_owned())));
@@ -364,8 +369,8 @@ mod tests {
         }
         let mut rollout = Rollout::new(true, false);
         rollout.install("a");
-        rollout.reply(drain(), Event::Kubernetes(Err("a budget".to_owned())));
-        assert_eq!(rollout.failure(), format!("a: {}; not begun: b", super::not_rebooted("a budget".to_owned())));
+        rollout.reply(drain(), Event::Kubernetes(Err("a budget".into())));
+        assert_eq!(rollout.failure(), format!("a: {}; not begun: b", super::not_rebooted("a budget")));
     }
 
     #[test]

@@ -16,6 +16,7 @@ use ed25519_dalek::Signature;
 use serde::{Deserialize, Serialize};
 
 use crate::upgrade::{Architecture, TrustedKeys, Version};
+use base::bail;
 use base::text::printable;
 
 /// The first line, which also makes the signature invalid for any other purpose.
@@ -48,24 +49,25 @@ impl Manifest {
     ///
     /// # Errors
     /// Why the file is refused, and what to do.
-    pub fn parse(start: &[u8], product: &str, trusted: &TrustedKeys) -> Result<Manifest, String> {
+    pub fn parse(start: &[u8], product: &str, trusted: &TrustedKeys) -> base::Result<Manifest> {
         Manifest::parse_with(start, product, |signed, signature| {
             let remedy = "if you trust the file, sign it with a key that this machine trusts, as 'node-agent help upgrade' shows";
             if signature == NO_SIGNATURE {
-                return Err(format!("it is not signed; {remedy}"));
+                bail!("it is not signed; {remedy}");
             }
             let signature = STANDARD.decode(signature).ok().and_then(|bytes| Signature::from_slice(&bytes).ok());
             match signature.is_some_and(|signature| trusted.have_signed(signed, &signature)) {
                 true => Ok(()),
                 false => {
-                    Err(format!("its signature is not of this system's key, or its manifest was changed; {remedy}"))
+                    Err(format!("its signature is not of this system's key, or its manifest was changed; {remedy}")
+                        .into())
                 }
             }
         })
     }
 
     /// Like [`Manifest::parse`], for a caller that verifies a signature of the whole file instead.
-    pub fn parse_unverified(start: &[u8], product: &str) -> Result<Manifest, String> {
+    pub fn parse_unverified(start: &[u8], product: &str) -> base::Result<Manifest> {
         Manifest::parse_with(start, product, |_, _| Ok(()))
     }
 
@@ -73,20 +75,20 @@ impl Manifest {
     fn parse_with(
         start: &[u8],
         product: &str,
-        verify: impl FnOnce(&[u8], &str) -> Result<(), String>,
-    ) -> Result<Manifest, String> {
+        verify: impl FnOnce(&[u8], &str) -> base::Result<()>,
+    ) -> base::Result<Manifest> {
         let is_ours = |format: &str| start.starts_with(format.as_bytes());
         if !is_ours(FORMAT_LINE) {
-            return Err(if is_ours("clusteros upgrade ") {
-                "it has a later format; install a version in between first".to_owned()
+            let cause = if is_ours("clusteros upgrade ") {
+                "it has a later format; install a version in between first"
             } else if is_ours("MZ") {
                 "it is an image without a signature; name the file clusteros.upgrade, which is made with APPLIANCE_KEY"
-                    .to_owned()
             } else {
-                "it is no upgrade; name the .upgrade file of a release or a build".to_owned()
-            });
+                "it is no upgrade; name the .upgrade file of a release or a build"
+            };
+            return Err(cause.into());
         }
-        let damaged = || "its manifest is damaged; copy the file again".to_owned();
+        let damaged = || "its manifest is damaged; copy the file again";
         let mut rest = start;
         let mut value = |name| take_field(&mut rest, name).ok_or_else(damaged);
         value("clusteros")?;
@@ -97,10 +99,10 @@ impl Manifest {
         verify(signed, signature)?;
         let (system, architecture) = split_product(for_product);
         if system != split_product(product).0 {
-            return Err(format!("it is for {}, and this is {product}; build it for this one", printable(for_product)));
+            bail!("it is for {}, and this is {product}; build it for this one", printable(for_product));
         }
         Ok(Manifest {
-            version: version.parse().map_err(str::to_owned)?,
+            version: version.parse()?,
             architecture,
             size: size.parse().map_err(|_| damaged())?,
             sha256: base::text::from_hex(sum).ok_or_else(damaged)?,
@@ -112,11 +114,11 @@ impl Manifest {
     ///
     /// # Errors
     /// The message names both architectures.
-    pub fn check_architecture(&self, own: &Architecture) -> Result<(), String> {
+    pub fn check_architecture(&self, own: &Architecture) -> base::Result<()> {
         if self.architecture == *own {
             return Ok(());
         }
-        Err(format!("it is for {}, and this machine is {own}; name the file for {own}", self.architecture))
+        Err(format!("it is for {}, and this machine is {own}; name the file for {own}", self.architecture).into())
     }
 }
 
@@ -192,7 +194,7 @@ mod tests {
             (b"hello".into(), "it is no upgrade"),
             (Vec::new(), "it is no upgrade"),
         ] {
-            let error = read(&bytes).unwrap_err();
+            let error = read(&bytes).unwrap_err().to_string();
             assert!(error.starts_with(cause), "{error}, not {cause}");
         }
         // Every truncated manifest is refused.
@@ -205,7 +207,7 @@ mod tests {
         let manifest = Manifest::parse(&file, PRODUCT, &TrustedKeys::parse(&public(1)).unwrap()).unwrap();
         assert_eq!(manifest.check_architecture(&"aarch64".into()), Ok(()));
         assert_eq!(
-            manifest.check_architecture(&"x86_64".into()).unwrap_err(),
+            manifest.check_architecture(&"x86_64".into()).unwrap_err().to_string(),
             "it is for arm64, and this machine is amd64; name the file for amd64"
         );
     }

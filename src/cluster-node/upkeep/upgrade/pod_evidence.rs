@@ -39,7 +39,7 @@ pub struct Observation {
     /// The number of servers that gossip shows as alive, including this node.
     pub servers: usize,
     /// The pods, or why the node is not known to be `Ready`.
-    pub pods: Result<Pods, String>,
+    pub pods: base::Result<Pods>,
 }
 
 /// What worked before the upgrade.
@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(assess(ready(true, &[("web", false), ("web", true)])), Verdict::Working);
         assert_eq!(assess(ready(false, &[])), Verdict::Broken("no new pod started on it".to_owned()));
         assert_eq!(assess(ready(true, &[("web", false)])), Verdict::Broken("its pod d/web was not ready".to_owned()));
-        let silent = |servers| Observation { servers, pods: Err("no answer".to_owned()) };
+        let silent = |servers| Observation { servers, pods: Err("no answer".into()) };
         assert!(matches!([assess(silent(1)), assess(silent(2))], [Verdict::Unknown, Verdict::Broken(_)]));
         assert_eq!(expect(&silent(3)), None);
         assert_eq!(expect(&ready(false, &[])).unwrap().assess(Some(&ready(false, &[]))), Verdict::Working);

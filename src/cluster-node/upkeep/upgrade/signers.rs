@@ -6,6 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::{Signature, VerifyingKey};
 
 use crate::upgrade::ssh_format::{self, KeyId, is_ed25519};
+use base::bail;
 
 /// The prefix of every Ed25519 public key in DER.
 pub const ED25519_DER_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
@@ -27,14 +28,14 @@ impl TrustedKeys {
     ///
     /// # Errors
     /// The message names the first other line, which may be a mistyped `only`.
-    pub fn parse(text: &str) -> Result<TrustedKeys, String> {
+    pub fn parse(text: &str) -> base::Result<TrustedKeys> {
         let mut trusted = TrustedKeys::default();
         for (line, number) in text.lines().map(str::trim).zip(1..) {
             let is_frame = matches!(line, "" | "-----BEGIN PUBLIC KEY-----" | "-----END PUBLIC KEY-----");
             if line.eq_ignore_ascii_case(ONLY) {
                 trusted.is_exclusive = true;
             } else if line.starts_with('-') && line.contains("PRIVATE KEY") {
-                return Err(format!("line {number} begins a private key, which must not be on a machine"));
+                bail!("line {number} begins a private key, which must not be on a machine");
             } else if !is_frame && !line.starts_with('#') {
                 trusted.keys.push(
                     key(line).ok_or(format!("line {number} is no public Ed25519 key in PEM, and no public SSH key"))?,
@@ -126,12 +127,14 @@ mod tests {
     fn a_wrong_line_or_name_is_not_skipped() {
         for line in ["abc", "onyl", "only:", &format!("only {PUBLIC_KEY}"), &PUBLIC_KEY[..60], "ssh-rsa AAAA"] {
             assert_eq!(
-                TrustedKeys::parse(&(public(1) + line)).unwrap_err(),
+                TrustedKeys::parse(&(public(1) + line)).unwrap_err().to_string(),
                 "line 4 is no public Ed25519 key in PEM, and no public SSH key"
             );
         }
         assert!(TrustedKeys::parse("-----END PUBLIC KEY-----only").is_err());
-        assert!(TrustedKeys::parse("-----BEGIN OPENSSH PRIVATE KEY-----").unwrap_err().contains("private key"));
+        assert!(
+            TrustedKeys::parse("-----BEGIN OPENSSH PRIVATE KEY-----").unwrap_err().to_string().contains("private key")
+        );
         assert_eq!(misnamed(["node.yaml", "._upgrade.pub", "upgrade.pub.old"]), None);
         assert_eq!(misnamed(["node.yaml", "Upgrade.pub.txt"]), Some("Upgrade.pub.txt"));
     }

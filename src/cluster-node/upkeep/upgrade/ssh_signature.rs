@@ -116,12 +116,12 @@ pub fn find(tail: &[u8]) -> Option<usize> {
 ///
 /// # Errors
 /// Why it is refused, and what to do.
-pub fn verify(text: &[u8], sha512: &[u8], trusted: &TrustedKeys) -> Result<(), String> {
+pub fn verify(text: &[u8], sha512: &[u8], trusted: &TrustedKeys) -> base::Result<()> {
     let refused = |cause: &str| {
-        format!(
+        base::Error::from(format!(
             "{cause}; append to the original file what 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY FILE' writes, or put \
              that beside it in a channel"
-        )
+        ))
     };
     let signature = SshSignature::parse(text, NAMESPACE).map_err(refused)?;
     if trusted.contains(&signature.key) && signature.is_valid(NAMESPACE, sha512) {
@@ -172,10 +172,10 @@ ALb0DscN9WNJh1YRSigAk=
         for text in [SIGNATURE, &SIGNATURE.replace('\n', "\r\n")] {
             assert_eq!(check(text, "content", PUBLIC_KEY), Ok(()));
         }
-        assert!(check(SIGNATURE, "other", PUBLIC_KEY).unwrap_err().contains("for another file"));
-        assert!(check(SIGNATURE, "content", &public(1)).unwrap_err().contains("not in upgrade.pub"));
-        assert!(check(FOR_GIT, "content", PUBLIC_KEY).unwrap_err().contains("another namespace"));
-        assert!(check(&SIGNATURE.repeat(2), "content", PUBLIC_KEY).unwrap_err().contains("there are two"));
+        assert!(check(SIGNATURE, "other", PUBLIC_KEY).unwrap_err().to_string().contains("for another file"));
+        assert!(check(SIGNATURE, "content", &public(1)).unwrap_err().to_string().contains("not in upgrade.pub"));
+        assert!(check(FOR_GIT, "content", PUBLIC_KEY).unwrap_err().to_string().contains("another namespace"));
+        assert!(check(&SIGNATURE.repeat(2), "content", PUBLIC_KEY).unwrap_err().to_string().contains("there are two"));
         assert!((0..SIGNATURE.len() - 1).all(|end| check(&SIGNATURE[..end], "content", PUBLIC_KEY).is_err()));
         assert_eq!([find(format!("image{SIGNATURE}").as_bytes()), find(b"image")], [Some(5), None]);
     }

@@ -58,6 +58,24 @@ pub struct Turn {
 }
 
 impl Turn {
+    /// The turn of `target`, which the coordinator of `survey` performs.
+    pub(crate) fn new(
+        attempt: Attempt,
+        target: Target,
+        files: Vec<Claim>,
+        excused: Vec<String>,
+        survey: Survey<'_>,
+    ) -> Turn {
+        let plan = match target.name == survey.own {
+            true => Plan { own: Some(target), ..Plan::default() },
+            false => Plan { others: vec![target], ..Plan::default() },
+        };
+
+        let witnesses = survey.reports().filter(|(name, report)| *name != survey.own && report.ledger.is_some());
+        let witnesses = witnesses.map(|(name, _)| name.clone()).collect();
+        Turn { attempt, plan, files, excused, witnesses }
+    }
+
     /// Whether the turn may begin, by the `answers` of the members that have merged the coordinator's ledger. A machine
     /// begins no trial of cluster.yaml after that, and is busy if it has begun one before.
     pub fn is_granted(&self, answers: &BTreeMap<String, Report>) -> bool {

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::upgrade::boot_loader::grub_script;
+use base::bail;
 
 /// The line in the section `.osrel` of an image that finds its disk without the EFI variables of systemd-boot.
 const SUPPORTS_GRUB: &str = "CLUSTEROS_GRUB=1";
@@ -22,16 +23,16 @@ pub struct Parts {
 
 impl Parts {
     /// Examines a UKI. The error says why GRUB cannot boot it, and what to do.
-    pub fn find(uki: &[u8]) -> Result<Parts, String> {
+    pub fn find(uki: &[u8]) -> base::Result<Parts> {
         let range = |name: &str| {
             section(uki, name).ok_or(format!("its image has no section {name}; build it with images/appliance/build"))
         };
-        let text = |name: &str| {
+        let text = |name: &str| -> base::Result<String> {
             let bytes = uki.get(range(name)?).unwrap_or_default();
-            Ok::<_, String>(String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned())
+            Ok(String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned())
         };
         if !text(".osrel")?.lines().any(|line| line == SUPPORTS_GRUB) {
-            return Err("it boots only by systemd-boot, and this disk has GRUB; build it from newer sources".to_owned());
+            bail!("it boots only by systemd-boot, and this disk has GRUB; build it from newer sources");
         }
         Ok(Parts { kernel: range(".linux")?, initrd: range(".initrd")?, script: grub_script(&text(".cmdline")?) })
     }

@@ -149,7 +149,7 @@ fn try_kernel_arguments(paths: &Paths, status: &ApplianceStatus, wanted: &[Strin
             let Err(errno) = reboot(RebootMode::RB_AUTOBOOT);
             format!("unable to reboot: {}; switch the machine off and on", errno.desc())
         }
-        Err(cause) => cause,
+        Err(cause) => cause.to_string(),
     };
     Some(Finding::warning(Kind::KernelArguments, format!("kernel_arguments of node.yaml is not in force: {cause}")))
 }

@@ -42,7 +42,7 @@ pub(super) struct Esp {
 
 impl Esp {
     /// Mounts `device`. A directory counts as a mounted ESP, for hosts without vfat. The error names the device.
-    pub fn open(paths: &Paths, device: &Path, is_writable: bool) -> Result<Esp, String> {
+    pub fn open(paths: &Paths, device: &Path, is_writable: bool) -> base::Result<Esp> {
         let open = || -> io::Result<Esp> {
             let root = paths.resolve(Path::new("/run/cluster-os/esp"));
             fs::create_dir_all(&root)?;
@@ -59,7 +59,7 @@ impl Esp {
             mount(Some(device), &root, Some("vfat"), flags, Some(MOUNT_OPTIONS))?;
             Ok(Esp { root, is_mounted: true, arguments, _lock: lock })
         };
-        open().map_err(|error| format!("unable to mount the ESP {}: {}", device.display(), reason(&error)))
+        open().map_err(|error| format!("unable to mount the ESP {}: {}", device.display(), reason(&error)).into())
     }
 
     /// Reads the boot entries, and the names of the images.

@@ -35,7 +35,7 @@ impl<'a> NewImage<'a> {
         file: &'a File,
         running: &RunningImage,
         progress: &'a dyn Fn(Transfer),
-    ) -> Result<NewImage<'a>, String> {
+    ) -> base::Result<NewImage<'a>> {
         let unreadable = |error: io::Error| format!("{}; copy the file again", reason(&error));
         let keys = signature::trusted_keys(paths)?;
         let start = read_manifest(file).map_err(unreadable)?;
@@ -46,7 +46,7 @@ impl<'a> NewImage<'a> {
             (manifest, _) => (manifest?, None),
         };
         if manifest.size.checked_add(manifest.length as u64) != Some(length) {
-            return Err(unreadable(not_as_signed()));
+            return Err(unreadable(not_as_signed()).into());
         }
         // The digest has the manifest as it was parsed, since the file may have changed.
         let mut whole =
@@ -72,12 +72,12 @@ impl<'a> NewImage<'a> {
     }
 
     /// Fails with cause and remedy if the machine would lose its k3s. If the image does not tell, its trial boot decides.
-    pub fn check_k3s(&self) -> Result<(), String> {
+    pub fn check_k3s(&self) -> base::Result<()> {
         if k3s_binary::supply(self.paths).shortfall(self.demand).is_some() {
             return Ok(());
         }
         let supply = uki::os_release(&self.start()).and_then(Supply::from_os_release);
-        supply.and_then(|supply| supply.shortfall(self.demand)).map_or(Ok(()), Err)
+        supply.and_then(|supply| supply.shortfall(self.demand)).map_or(Ok(()), |shortfall| Err(shortfall.into()))
     }
 
     /// The start of the image, with its small sections.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::esp::{Esp, command_line};
 use super::health;
+use base::bail;
 use base::logging::reason;
 use node::Paths;
 use node::files::{self, Location};
@@ -19,7 +20,7 @@ const TRIED: &str = "/var/lib/cluster-os/tried-kernel-arguments";
 
 /// Prepares a trial of `wanted` if one is due, and returns whether the machine must reboot for it. The error says why
 /// the arguments are not in force, and what to do.
-pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) -> Result<bool, String> {
+pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) -> base::Result<bool> {
     if added(&command_line(paths)) == wanted {
         if !status.is_trial_boot {
             forget_trial(paths);
@@ -27,16 +28,16 @@ pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) 
         return Ok(false);
     }
     if status.is_trial_boot {
-        return Err("this boot was the trial of another change; reboot".to_owned());
+        bail!("this boot was the trial of another change; reboot");
     }
     let record = paths.resolve(Path::new(TRIED));
     let line = wanted.join(" ");
     if fs::read_to_string(&record).is_ok_and(|tried| tried == line) {
         let why = health::stored_baseline(paths).unwrap_or_default().reason();
-        return Err(format!(
+        bail!(
             "its trial boot has failed: {why}; correct it with 'node-agent config edit', or try again with 'rm {TRIED}; \
              reboot'"
-        ));
+        );
     }
     let running = RunningImage::read(paths).ok_or(NOT_AN_APPLIANCE)?.version;
     let esp = Esp::open(paths, status.esp_for_upgrade()?, true)?;
@@ -51,7 +52,8 @@ pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) 
     // The image stays the same, so it cannot lose k3s.
     let baseline = Baseline { lacked_k3s: true, ..Baseline::unknown(running.to_string()) };
     health::store_baseline(paths, &baseline);
-    esp.perform(&plan, None).and_then(|()| fs::rename(planned, record)).map(|()| true).map_err(unwritable)
+    esp.perform(&plan, None).and_then(|()| fs::rename(planned, record)).map_err(unwritable)?;
+    Ok(true)
 }
 
 /// Allows any arguments to be tried again.
@@ -80,10 +82,10 @@ mod tests {
         let status = ApplianceStatus { disks: Some(Disks { boot, node, esp, config, data }), ..Default::default() };
         let boot = || stage(&paths, &status, &["nomodeset".to_owned()]);
 
-        assert!(boot().unwrap_err().starts_with("unable to write to the disk"));
+        assert!(boot().unwrap_err().to_string().starts_with("unable to write to the disk"));
         fs::remove_dir(root.join(obstacle)).unwrap();
         assert_eq!(boot(), Ok(true));
-        assert!(boot().unwrap_err().starts_with("its trial boot has failed"));
+        assert!(boot().unwrap_err().to_string().starts_with("its trial boot has failed"));
         fs::remove_dir_all(root).unwrap();
     }
 }

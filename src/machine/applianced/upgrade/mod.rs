@@ -31,7 +31,7 @@ use esp::Esp;
 use image::NewImage;
 use node::machine::appliance_status;
 use node::machine::image::{NOT_AN_APPLIANCE, RunningImage};
-use node::{EXIT_USAGE, Failure, Paths};
+use node::{Failure, Paths};
 use payload::Payload;
 use publication::publish_current;
 use upkeep::upgrade::Architecture;
@@ -41,10 +41,8 @@ use upkeep::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
 
 /// Runs one of the commands above.
 pub(super) fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
-    let usage = || Failure {
-        code: EXIT_USAGE,
-        text: "unable to read the command line: only node-agent calls this; run 'node-agent help upgrade'".to_owned(),
-    };
+    let usage =
+        || Failure::usage("unable to read the command line: only node-agent calls this; run 'node-agent help upgrade'");
     match words {
         [words @ .., "--root", root] => command(&Paths::new(root.into()), words),
         ["trial-boot"] => trial::confirm(paths, DEFAULT_TRIAL_TIMEOUT),
@@ -53,10 +51,10 @@ pub(super) fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         ["upgrade", "soak"] => soak::run(paths),
         ["upgrade", "discard", version] => rollback::discard(paths, version),
         ["upgrade", step @ ("verify" | "install")] => {
-            let file = io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(|error| reason(&error));
+            let file = io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(|error| reason(&error).into());
             let progress = |transfer| send(&Message::Progress(transfer));
             let result = file.and_then(|file| upgrade(paths, &file, *step == "install", &progress));
-            send(&result.map_or_else(Message::Refused, |()| Message::Done));
+            send(&result.map_or_else(|cause| Message::Refused(cause.to_string()), |()| Message::Done));
             Ok(())
         }
         _ => Err(usage()),
@@ -69,7 +67,7 @@ fn send(message: &Message) {
 }
 
 /// Verifies an upgrade file, and installs it for a trial boot if `installs`. The error has cause and remedy.
-fn upgrade(paths: &Paths, file: &File, installs: bool, progress: &dyn Fn(Transfer)) -> Result<(), String> {
+fn upgrade(paths: &Paths, file: &File, installs: bool, progress: &dyn Fn(Transfer)) -> base::Result<()> {
     let (status, running) = appliance_status::read(paths).zip(RunningImage::read(paths)).ok_or(NOT_AN_APPLIANCE)?;
     let device = status.esp_for_upgrade()?;
     let image = NewImage::verify(paths, file, &running, progress)?;
@@ -99,7 +97,7 @@ fn upgrade(paths: &Paths, file: &File, installs: bool, progress: &dyn Fn(Transfe
         drop(esp.facts().and_then(|facts| esp.perform(&facts.remove_leftovers(running), None)));
     }
     // Even a failed install may have removed an image that was pending.
-    written.and(publish_current(paths, &esp, running)).map_err(unwritable)
+    Ok(written.and(publish_current(paths, &esp, running)).map_err(unwritable)?)
 }
 
 #[cfg(test)]
@@ -148,7 +146,7 @@ mod tests {
             Machine { root, paths }
         }
 
-        fn install(&self, bytes: &[u8], progress: &dyn Fn(Transfer)) -> Result<(), String> {
+        fn install(&self, bytes: &[u8], progress: &dyn Fn(Transfer)) -> base::Result<()> {
             fs::write(self.root.join("file"), bytes).unwrap();
             upgrade(&self.paths, &File::open(self.root.join("file")).unwrap(), true, progress)
         }
@@ -194,7 +192,9 @@ mod tests {
         let plan = machine.esp().facts().unwrap().mark_good(&"4".parse().unwrap());
         machine.esp().perform(&plan, None).unwrap();
         assert_eq!(machine.files(), ["2.efi", "4.efi", "clusteros-2.conf", "clusteros-4.conf"]);
-        assert!(machine.install(&file("3", b""), &drop).unwrap_err().starts_with("it is 3, older than 4, "));
+        assert!(
+            machine.install(&file("3", b""), &drop).unwrap_err().to_string().starts_with("it is 3, older than 4, ")
+        );
     }
 
     #[test]
@@ -206,7 +206,7 @@ mod tests {
         // The running image has lost its entry, and gets a new one.
         let plan = machine.esp().facts().unwrap().remove_leftovers(&"2".parse().unwrap());
         machine.esp().perform(&plan, None).unwrap();
-        let older = machine.install(&file("4", &uki("ID=clusteros\n")), &drop).unwrap_err();
+        let older = machine.install(&file("4", &uki("ID=clusteros\n")), &drop).unwrap_err().to_string();
         assert!(older.starts_with("it boots only by systemd-boot"), "{older}");
         let bytes = file("4", &uki("CLUSTEROS_GRUB=1\n"));
         for other in ["initramfS", "initramfs and more"] {
@@ -215,7 +215,7 @@ mod tests {
                     fs::write(images.join("4.initrd"), other).unwrap();
                 }
             };
-            assert!(machine.install(&bytes, &damage).unwrap_err().ends_with("this machine still boots 2"));
+            assert!(machine.install(&bytes, &damage).unwrap_err().to_string().ends_with("this machine still boots 2"));
             assert_eq!(machine.files(), ["clusteros-2.env", "grub.cfg"]);
         }
         machine.install(&bytes, &drop).unwrap();
@@ -286,7 +286,7 @@ mod tests {
     fn an_image_for_another_architecture_changes_nothing() {
         let machine = Machine::new("foreign");
         let before = machine.files();
-        let cause = machine.install(&signed(1, "p riscv64", "4", b"image"), &drop).unwrap_err();
+        let cause = machine.install(&signed(1, "p riscv64", "4", b"image"), &drop).unwrap_err().to_string();
         assert!(cause.starts_with("it is for riscv64, and this machine is a"), "{cause}");
         assert_eq!(machine.files(), before);
     }
@@ -306,14 +306,14 @@ mod tests {
         // k3s has never run.
         assert_eq!(install("nothing"), Ok(()));
         write(machine.paths.k3s_address(), "10.42.0.1");
-        assert!(install("tools").unwrap_err().contains("as roles.capabilities.k3s_binary in node.yaml"));
+        assert!(install("tools").unwrap_err().to_string().contains("as roles.capabilities.k3s_binary in node.yaml"));
         assert_eq!([install("program"), install("unknown")], [Ok(()), Ok(())]);
         assert!(!health::stored_baseline(&machine.paths).unwrap().lacked_k3s);
 
         let binary = format!("{{source: /k3s, sha256: {}}}", "a".repeat(64));
         write(machine.paths.node_yaml(), &format!("roles: {{k3s: true, capabilities: {{k3s_binary: {binary}}}}}"));
         assert_eq!(install("tools"), Ok(()));
-        assert!(install("nothing").unwrap_err().contains("--k3s-tools"));
+        assert!(install("nothing").unwrap_err().to_string().contains("--k3s-tools"));
         write(machine.paths.node_yaml(), "roles: {k3s: false}");
         assert_eq!(install("nothing"), Ok(()));
 
@@ -377,7 +377,13 @@ mod tests {
         let bytes = file("4", b"image");
         let short = &bytes[..bytes.len() - 1];
         for changed in [short, &[short, b"!"].concat(), &[&bytes, &b"!"[..]].concat()] {
-            assert!(machine.install(changed, &drop).unwrap_err().starts_with("its content is not what was signed"));
+            assert!(
+                machine
+                    .install(changed, &drop)
+                    .unwrap_err()
+                    .to_string()
+                    .starts_with("its content is not what was signed")
+            );
         }
         // The file changes after its verification, or the disk returns other bytes. A pending image is gone by then.
         for (stage, path) in [(Stage::Write, "file"), (Stage::ReadBack, "esp/EFI/clusteros/4.efi")] {
@@ -387,7 +393,7 @@ mod tests {
                     fs::write(machine.root.join(path), short).unwrap();
                 }
             };
-            assert!(machine.install(&bytes, &damage).unwrap_err().ends_with("this machine still boots 2"));
+            assert!(machine.install(&bytes, &damage).unwrap_err().to_string().ends_with("this machine still boots 2"));
             assert_eq!(machine.files(), ["2.efi", "clusteros-2.conf"]);
             assert_eq!(machine.status(), Some(UpgradeStatus::Good));
         }
@@ -396,7 +402,7 @@ mod tests {
     #[test]
     fn a_machine_that_would_not_boot_the_image_refuses_it() {
         let machine = Machine::new("refuses");
-        let cause = || machine.install(&file("4", b"image"), &drop).unwrap_err();
+        let cause = || machine.install(&file("4", b"image"), &drop).unwrap_err().to_string();
         let stick = Disks { boot: "/dev/sda".into(), node: "/dev/sdb".into(), ..Disks::default() };
         appliance_status::update(&machine.paths, |status| status.disks = Some(stick)).unwrap();
         assert_eq!(

@@ -19,7 +19,7 @@ pub(super) struct Payload<'a> {
 
 impl<'a> Payload<'a> {
     /// Prepares `image` for `loader`. The error has cause and remedy.
-    pub fn new(image: &'a NewImage<'a>, loader: BootLoader, progress: &'a dyn Fn(Transfer)) -> Result<Self, String> {
+    pub fn new(image: &'a NewImage<'a>, loader: BootLoader, progress: &'a dyn Fn(Transfer)) -> base::Result<Self> {
         if loader == BootLoader::SystemdBoot {
             return Ok(Payload { image, unpacked: None, progress });
         }

@@ -9,6 +9,7 @@ use std::process::{Command, Output, Stdio};
 use super::esp::Esp;
 use super::health;
 use super::publication::{publish, publish_current};
+use base::bail;
 use base::logging::reason;
 use base::text::printable;
 use config::NodeYaml;
@@ -27,7 +28,7 @@ const INITCTL: &str = "usr/bin/initctl";
 const INITCTL_LINKS: &str = "usr/bin/journalctl usr/bin/systemctl";
 
 fn refusal(cause: impl std::fmt::Display) -> Failure {
-    Failure { code: 1, text: format!("unable to roll back: {cause}") }
+    Failure::failed(format!("unable to roll back: {cause}"))
 }
 
 /// What has asked for a rollback.
@@ -104,10 +105,11 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
 
 /// Removes the image `version`, if it waits for its first boot. That is no rollback: the image was never tried.
 pub(super) fn discard(paths: &Paths, version: &str) -> Result<(), Failure> {
-    let failed = |cause: String| Failure { code: 1, text: format!("unable to remove {version}: {cause}") };
+    let failed = |cause: base::Error| Failure::failed(format!("unable to remove {version}: {cause}"));
     let machine = appliance_status::read(paths).zip(RunningImage::read(paths));
     let (status, RunningImage { version: running, .. }) = machine.ok_or_else(|| failed(NOT_AN_APPLIANCE.into()))?;
-    let esp = Esp::open(paths, status.esp_for_upgrade().map_err(failed)?, true).map_err(failed)?;
+    let esp =
+        Esp::open(paths, status.esp_for_upgrade().map_err(|cause| failed(cause.into()))?, true).map_err(failed)?;
     let discard = || {
         if UpgradeStatus::of(&esp.facts()?.entries(), &running, None) == UpgradeStatus::Pending(version.to_owned()) {
             esp.change(&running, &[EspFacts::discard_newer])?;
@@ -115,7 +117,7 @@ pub(super) fn discard(paths: &Paths, version: &str) -> Result<(), Failure> {
         }
         io::Result::Ok(())
     };
-    discard().map_err(|error| failed(reason(&error)))
+    discard().map_err(|error| failed(reason(&error).into()))
 }
 
 /// Fails with cause and remedy unless the previous image accepts the node.yaml `content`, with all its SSH keys,
@@ -126,7 +128,7 @@ fn check_configuration(
     loader: BootLoader,
     previous: &Version,
     content: &[u8],
-) -> Result<(), String> {
+) -> base::Result<()> {
     let root = paths.resolve(Path::new(PREVIOUS_ROOT));
     let answers = unpack_programs(esp, loader, previous, &root)
         .and_then(|()| Ok((ask_for_keys(&root, content)?, unit_mistakes(paths, &root)?)));
@@ -136,21 +138,20 @@ fn check_configuration(
     })?;
     if !answer.status.success() {
         let said = printable(String::from_utf8_lossy(&answer.stderr).replace(PREVIOUS_ROOT, "").trim());
-        return Err(format!(
-            "{previous} refuses node.yaml; change it with 'node-agent config edit'. That image says: {said}"
-        ));
+        bail!("{previous} refuses node.yaml; change it with 'node-agent config edit'. That image says: {said}");
     }
     if String::from_utf8_lossy(&answer.stdout).lines().count() < NodeYaml::parse(content).login.keys.len() {
-        return Err(format!(
+        bail!(
             "{previous} would miss an SSH key of node.yaml; with 'node-agent config edit', put each key on a line that \
              begins with '- '"
-        ));
+        );
     }
     unit_mistakes.map_or(Ok(()), |said| {
         Err(format!(
             "{previous} would leave out all your units; change units.d on the partition config, and type 'initctl \
              reload'. That image says: {said}"
-        ))
+        )
+        .into())
     })
 }
 

@@ -1,5 +1,6 @@
 //! The unit `upgrade`: performs the decisions of [`upkeep::upgrade::trial`].
 
+use std::fmt::Display;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -9,6 +10,8 @@ use log::{info, warn};
 use super::esp::{Esp, Plan, command_line};
 use super::publication::{publish, publish_current};
 use super::{health, kernel_arguments, soak};
+use base::Context;
+use base::bail;
 use base::logging::reason;
 use k3s::evidence::{self, Observer};
 use node::machine::appliance_status;
@@ -40,47 +43,34 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
         return Ok(());
     };
     evidence::remove_probe(paths);
-    let failed = |cause: String| Failure { code: 1, text: format!("{cause}; trying again") };
-    let facts = Esp::open(paths, &disks.esp, false).map_err(failed)?.facts();
-    let unreadable = |error| failed(format!("unable to read the boot entries: {}", reason(&error)));
+
+    let unreadable = |error| retried(format!("unable to read the boot entries: {}", reason(&error)));
+    let facts = Esp::open(paths, &disks.esp, false).map_err(retried)?.facts();
     let mut facts = facts.map_err(unreadable)?;
     let is_in_memory = status.in_memory.is_some();
     if !is_in_memory && !status.may_roll_back() && !facts.restore_fallback(&version).is_empty() {
         let restored = change(paths, &disks.esp, &version, &[EspFacts::restore_fallback]);
-        let esp = restored.map_err(|cause| failed(format!("unable to end the failed trial: {cause}")))?;
+        let esp = restored.context("unable to end the failed trial").map_err(retried)?;
         facts = esp.facts().map_err(unreadable)?;
     }
+
     // An install publishes its status before it releases the ESP, so the status is read after the entries.
     let published = appliance_status::read(paths).and_then(|status| status.upgrade);
     let has_loader_seen = disks.boot == disks.node && matches!(published, None | Some(UpgradeStatus::Skipped(..)));
+
     let implied = health::in_place_of_damaged(paths, &version).filter(|_| status.may_roll_back());
     if let Some(implied) = &implied {
         health::store_baseline(paths, implied);
     }
-    let entries = facts.entries();
     let baseline = implied.or_else(|| health::stored_baseline(paths));
-    match (BootFacts { running: version.clone(), entries, baseline, is_in_memory, has_loader_seen }).classify(timeout) {
+
+    let boot =
+        BootFacts { running: version.clone(), entries: facts.entries(), baseline, is_in_memory, has_loader_seen };
+    match boot.classify(timeout) {
         Boot::Ordinary(status) => {
-            let is_chosen = command_line(paths).split_whitespace().any(|word| word == "clusteros.chosen");
-            let status = if is_chosen { status.chosen() } else { status };
-            match status {
-                UpgradeStatus::RolledBack(..) => {
-                    warn!("{}; correct it, and install another build", status.text(&version))
-                }
-                UpgradeStatus::Skipped(..) => warn!("{}", status.text(&version)),
-                _ => {}
-            }
-            if let UpgradeStatus::RolledBack(failed, _) = &status
-                && let Some(failed) = failed.parse::<Version>().ok().filter(|failed| *failed > version)
-            {
-                soak::rolled_back(paths, &failed);
-            }
-            publish(paths, status);
-            if !is_in_memory && TIDY.iter().any(|plan| !plan(&facts, &version).is_empty()) {
-                match change(paths, &disks.esp, &version, &TIDY) {
-                    Ok(_) => info!("cleaned the ESP after an interrupted upgrade or a damaged boot entry"),
-                    Err(cause) => warn!("unable to clean the ESP: {cause}; the next upgrade tries again"),
-                }
+            end_ordinary_boot(paths, &version, status);
+            if !is_in_memory {
+                tidy(paths, &disks.esp, &version, &facts);
             }
         }
         Boot::Uncounted => {
@@ -88,40 +78,79 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
             publish(paths, UpgradeStatus::OnTrial);
             return Ok(());
         }
-        Boot::Trial(trial) => {
-            soak::prepare(paths, &version);
-            info!(
-                "trial boot of {version}: it is marked good if what worked before works within {} s",
-                timeout.as_secs()
-            );
-            publish(paths, UpgradeStatus::OnTrial);
-            let unable = |cause: String| format!("unable to mark {version} good: {cause}");
-            await_healthy(paths, &version, *trial, timeout)
-                .map_err(|cause| Failure { code: 1, text: unable(cause) })?;
-            let esp =
-                change(paths, &disks.esp, &version, &[EspFacts::mark_good]).map_err(|cause| failed(unable(cause)))?;
-            kernel_arguments::forget_trial(paths);
-            if let Err(error) = esp.change(&version, &TIDY) {
-                warn!("unable to clean the ESP: {}; the next boot tries again", reason(&error));
-            }
-            publish_current(paths, &esp, &version).map_err(|error| failed(unable(reason(&error))))?;
-            drop(esp);
-            info!("{version} is marked good");
-        }
+        Boot::Trial(trial) => run_trial(paths, &disks.esp, &version, *trial, timeout)?,
     }
+
     crate::settings::end_trial_boot(paths)
-        .map_err(|error| failed(format!("unable to allow changes of node.yaml: {}", reason(&error))))
+        .map_err(|error| retried(format!("unable to allow changes of node.yaml: {}", reason(&error))))
+}
+
+/// The failure after which the supervisor runs the unit again.
+fn retried(cause: impl Display) -> Failure {
+    Failure::failed(format!("{cause}; trying again"))
+}
+
+/// Publishes the status of a good image, and records a rollback to it.
+fn end_ordinary_boot(paths: &Paths, version: &Version, status: UpgradeStatus) {
+    let is_chosen = command_line(paths).split_whitespace().any(|word| word == "clusteros.chosen");
+    let status = if is_chosen { status.chosen() } else { status };
+
+    match &status {
+        UpgradeStatus::RolledBack(failed, _) => {
+            warn!("{}; correct it, and install another build", status.text(version));
+            if let Some(failed) = failed.parse::<Version>().ok().filter(|failed| failed > version) {
+                soak::rolled_back(paths, &failed);
+            }
+        }
+        UpgradeStatus::Skipped(..) => warn!("{}", status.text(version)),
+        _ => {}
+    }
+
+    publish(paths, status);
+}
+
+/// Mounts the ESP for writing only if `facts` shows something to clean.
+fn tidy(paths: &Paths, device: &Path, version: &Version, facts: &EspFacts) {
+    if TIDY.iter().all(|plan| plan(facts, version).is_empty()) {
+        return;
+    }
+
+    match change(paths, device, version, &TIDY) {
+        Ok(_) => info!("cleaned the ESP after an interrupted upgrade or a damaged boot entry"),
+        Err(cause) => warn!("unable to clean the ESP: {cause}; the next upgrade tries again"),
+    }
+}
+
+/// Marks the image good once it is healthy. Otherwise reboots, and fails.
+fn run_trial(paths: &Paths, device: &Path, version: &Version, trial: Trial, timeout: Duration) -> Result<(), Failure> {
+    soak::prepare(paths, version);
+    info!("trial boot of {version}: it is marked good if what worked before works within {} s", timeout.as_secs());
+    publish(paths, UpgradeStatus::OnTrial);
+
+    let unable = |cause: base::Error| format!("unable to mark {version} good: {cause}");
+    await_healthy(paths, version, trial, timeout).map_err(|cause| Failure::failed(unable(cause)))?;
+
+    let esp = change(paths, device, version, &[EspFacts::mark_good]).map_err(|cause| retried(unable(cause)))?;
+    kernel_arguments::forget_trial(paths);
+    if let Err(error) = esp.change(version, &TIDY) {
+        warn!("unable to clean the ESP: {}; the next boot tries again", reason(&error));
+    }
+    publish_current(paths, &esp, version).map_err(|error| retried(unable(reason(&error).into())))?;
+    drop(esp);
+
+    info!("{version} is marked good");
+    Ok(())
 }
 
 /// Makes and performs plans under one lock, because an install may have changed the ESP since the last look. The
 /// result still has that lock.
-fn change(paths: &Paths, device: &Path, running: &Version, plans: &[Plan]) -> Result<Esp, String> {
+fn change(paths: &Paths, device: &Path, running: &Version, plans: &[Plan]) -> base::Result<Esp> {
     let esp = Esp::open(paths, device, true)?;
-    esp.change(running, plans).map(|()| esp).map_err(|error| reason(&error))
+    esp.change(running, plans).map(|()| esp).map_err(|error| reason(&error).into())
 }
 
 /// Returns when the image is to be marked good. Otherwise reboots, and fails with the cause.
-fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Duration) -> Result<(), String> {
+fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Duration) -> base::Result<()> {
     if health::trial_includes_k3s(paths) {
         info!("this node must also be Ready in Kubernetes, and run its pods");
         trial.include_kubernetes();
@@ -163,7 +192,7 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
                         |cause| format!("unable to reboot: {cause}"),
                         |()| "the machine reboots".to_owned(),
                     );
-                    return Err(format!("after {} s {problem}; {next}", timeout.as_secs()));
+                    bail!("after {} s {problem}; {next}", timeout.as_secs());
                 }
             }
         }

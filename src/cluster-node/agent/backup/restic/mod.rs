@@ -71,7 +71,7 @@ pub(super) enum Gap {
 
 impl<'a> Restic<'a> {
     /// Prepares the directories of restic. Without the lock, the caller may only read.
-    pub(crate) fn new(paths: &'a Paths, settings: &'a Settings, lock: Option<&'a Lock>) -> Result<Restic<'a>, String> {
+    pub(crate) fn new(paths: &'a Paths, settings: &'a Settings, lock: Option<&'a Lock>) -> base::Result<Restic<'a>> {
         let restic = Restic { paths, settings, password: &settings.backup.password, lock };
         let temporary = backup::temporary_directory(paths);
         if lock.is_some() {

@@ -107,9 +107,9 @@ impl fmt::Display for Error {
     }
 }
 
-impl From<Error> for String {
-    fn from(error: Error) -> String {
-        error.to_string()
+impl From<Error> for base::Error {
+    fn from(error: Error) -> base::Error {
+        base::Error::new(error)
     }
 }
 

@@ -1,5 +1,6 @@
 //! `node-agent upgrade --channel`: performs the steps of the [`Scheduler`] until none is due.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::time::Duration;
 
@@ -32,8 +33,8 @@ use upkeep::upgrade::turn::{Survey, Turn};
 /// Timeout for the time of the peers.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn failed(cause: &str) -> Failure {
-    Failure { code: 1, text: format!("unable to follow the channel: {cause}") }
+fn failed(cause: impl Display) -> Failure {
+    Failure::failed(format!("unable to follow the channel: {cause}"))
 }
 
 /// Performs what is due. If the owner has typed the command, the channel is read first.
@@ -43,7 +44,7 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
     }
     let path = paths.rollout_lock().with_file_name("upgrade-channel.lock");
     let single = files::create_parent(&path, Location::Run).and_then(|()| File::create(&path));
-    let single = single.map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
+    let single = single.map_err(|error| failed(format!("{}: {}", path.display(), reason(&error))))?;
     single.try_lock().map_err(|_| failed("the same command runs already; see 'initctl logs node-agent'"))?;
     // The rollout lock is held from one turn to the next.
     let mut scheduler = upgrade_state::scheduler(paths);
@@ -71,11 +72,11 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
                     _ => keeper.scheduler.postpone(clock::unix_time()),
                 }
                 if let Some(finding) = lost {
-                    outcome = Err(failed(&finding.to_string()));
+                    outcome = Err(failed(finding));
                 }
             }
             Step::Sleep(_) => return outcome,
-            Step::Poll => outcome = keeper.poll(must_read)?.map_or(Ok(()), |cause| Err(failed(&cause))),
+            Step::Poll => outcome = keeper.poll(must_read)?.map_or(Ok(()), |cause| Err(failed(cause))),
         }
         keeper.store()?;
         must_read = false;
@@ -96,7 +97,7 @@ impl Keeper<'_> {
         let paths = self.peers.paths;
         let stored = upgrade_state::update_ledger(paths, |own| own.ledger.merge(&self.ledger))
             .and_then(|_| upgrade_state::store_scheduler(paths, self.scheduler));
-        stored.map_err(|error| failed(&format!("unable to store its state: {}; check the disk", reason(&error))))?;
+        stored.map_err(|error| failed(format!("unable to store its state: {}; check the disk", reason(&error))))?;
         self.channel.keep_only(self.scheduler.files());
         Ok(())
     }

@@ -11,6 +11,7 @@ use nix::sys::statvfs::statvfs;
 use crate::upgrade::install::{Step, call};
 use crate::upgrade::source::{Source, UpgradeFile};
 use base::logging::reason;
+use base::{Context, Error, bail};
 use node::files::{self, Location};
 use node::http::{Route, open_url};
 use node::machine::image::read_manifest;
@@ -36,6 +37,10 @@ pub(super) struct Channel<'a> {
     pub url: &'a str,
 }
 
+fn unavailable(cause: Error) -> PollError {
+    PollError::Unavailable(cause.to_string())
+}
+
 impl Channel<'_> {
     /// Where the copy of a file is.
     pub fn path(&self, claim: &Claim) -> PathBuf {
@@ -43,24 +48,24 @@ impl Channel<'_> {
     }
 
     /// Copies the file `name` of the channel to `out`. `excess` is the error for one above `max_bytes`.
-    fn download(&self, name: &str, max_bytes: u64, excess: &str, out: &mut dyn Write) -> Result<(), String> {
+    fn download(&self, name: &str, max_bytes: u64, excess: &str, out: &mut dyn Write) -> base::Result<()> {
         let began = Instant::now();
         let mut buffer = vec![0; 1 << 16];
         let mut done = 0;
-        let failed = |cause: &str| format!("{name}: {cause}");
+
         let url = file_url(self.url, name);
-        let mut stream = open_url(self.paths, &url, Route::Environment).map_err(|cause| failed(&cause))?;
+        let mut stream = open_url(self.paths, &url, Route::Environment).context(name)?;
         loop {
-            let count = (stream.read)(&mut buffer).map_err(|cause| failed(&cause))?;
+            let count = (stream.read)(&mut buffer).context(name)?;
             done += count as u64;
             if done.max(stream.total.unwrap_or_default()) > max_bytes {
-                return Err(failed(excess));
+                bail!("{name}: {excess}");
             }
             if began.elapsed() > DOWNLOAD_TIMEOUT {
-                return Err(failed("its download takes more than an hour; check the server and the network"));
+                bail!("{name}: its download takes more than an hour; check the server and the network");
             }
             let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else { return Ok(()) };
-            out.write_all(chunk).map_err(|error| failed(&self.unwritable(&error)))?;
+            out.write_all(chunk).map_err(|error| self.unwritable(&error)).context(name)?;
         }
     }
 
@@ -73,11 +78,11 @@ impl Channel<'_> {
         let mut bytes = Vec::new();
         let index =
             self.download(INDEX_NAME, MAX_INDEX_BYTES, OTHER_CONTENT, &mut bytes).and_then(|()| parse_index(&bytes));
-        index.map_err(PollError::Unavailable)
+        index.map_err(unavailable)
     }
 
     /// Whether the channel's file `name` still begins with the manifest of `copy`, which has the image's checksum.
-    fn still_offers(&self, name: &str, copy: &UpgradeFile) -> Result<bool, String> {
+    fn still_offers(&self, name: &str, copy: &UpgradeFile) -> base::Result<bool> {
         let mut stream = open_url(self.paths, &file_url(self.url, name), Route::Environment)?;
         let mut start = vec![0; MAX_MANIFEST_BYTES];
         let mut done = 0;
@@ -93,7 +98,7 @@ impl Channel<'_> {
     /// Stores the verified file of `listing`. A copy serves only while its signer is trusted, and the channel has it.
     pub fn fetch(&self, Listing { claim, file: name }: Listing) -> Result<Claim, PollError> {
         if let Some(copy) = self.open(&claim)
-            && self.still_offers(&name, &copy).map_err(|cause| PollError::Unavailable(format!("{name}: {cause}")))?
+            && self.still_offers(&name, &copy).context(&name).map_err(unavailable)?
         {
             return Ok(claim);
         }
@@ -109,11 +114,11 @@ impl Channel<'_> {
         info!("downloading {name} from the channel");
         let room = free.saturating_sub(RESERVE_BYTES);
         let excess = format!("there is room for only {room} bytes; check that file, and /var");
-        self.download(&name, room, &excess, &mut upgrade.file).map_err(PollError::Unavailable)?;
+        self.download(&name, room, &excess, &mut upgrade.file).map_err(unavailable)?;
         if let Err(failure) = call(self.paths, Step::Verify, &upgrade, &mut drop) {
             let mut signature = Vec::new();
             self.download(&format!("{name}.sig"), MAX_SIGNATURE_BYTES, OTHER_CONTENT, &mut signature)
-                .map_err(|cause| PollError::Refused(format!("{cause}. Without that file: {}", failure.text)))?;
+                .map_err(|cause| PollError::Refused(format!("{cause}. Without that file: {failure}")))?;
             upgrade.file.seek(SeekFrom::End(0)).and_then(|_| upgrade.file.write_all(&signature)).map_err(unwritable)?;
             call(self.paths, Step::Verify, &upgrade, &mut drop).map_err(refused)?;
         }
@@ -134,7 +139,7 @@ impl Channel<'_> {
         let path = self.path(claim);
         let upgrade = UpgradeFile { file: File::open(&path).ok()?, source: Source::new(path.clone().into()) };
         if let Err(failure) = call(self.paths, Step::Verify, &upgrade, &mut drop) {
-            log::warn!("{}", failure.text);
+            log::warn!("{failure}");
             drop(fs::remove_file(path));
             return None;
         }

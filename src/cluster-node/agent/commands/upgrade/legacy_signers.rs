@@ -28,7 +28,7 @@ pub(super) fn require_verifiable(paths: &Paths, files: &[UpgradeFile], plan: &Pl
     if names.is_empty() {
         return Ok(());
     }
-    Err(failed(&format!("{} (nothing was changed)", advice(&names))))
+    Err(failed(format!("{} (nothing was changed)", advice(&names))))
 }
 
 /// Names the older machines that need this file of a channel, if a key of another kind than Ed25519 has signed it.

@@ -52,7 +52,7 @@ pub fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
 pub fn rollback(paths: &Paths) -> Result<(), Failure> {
     // With `--root`, the user does not mean the machine that would reboot.
     if !paths.appliance_json().exists() || paths.resolve(Path::new("/")) != Path::new("/") {
-        return Err(Failure { code: 1, text: format!("unable to roll back: {NOT_AN_APPLIANCE}") });
+        return Err(Failure::failed(format!("unable to roll back: {NOT_AN_APPLIANCE}")));
     }
     execute(paths, &["upgrade", "rollback"])
 }

@@ -67,7 +67,7 @@ fn print_line(text: &str) -> Result<(), Failure> {
 pub(super) fn lock(paths: &Paths) -> Result<File, Failure> {
     let path = paths.rollout_lock();
     let file = files::create_parent(&path, Location::Run).and_then(|()| File::create(&path));
-    let file = file.map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
+    let file = file.map_err(|error| failed(format!("{}: {}", path.display(), reason(&error))))?;
     let started = Instant::now();
     loop {
         match file.try_lock() {
@@ -77,7 +77,7 @@ pub(super) fn lock(paths: &Paths) -> Result<File, Failure> {
                 sleep(Duration::from_millis(50));
             }
             Err(TryLockError::WouldBlock) => return Err(failed("the same command runs on this node already")),
-            Err(TryLockError::Error(error)) => return Err(failed(&reason(&error))),
+            Err(TryLockError::Error(error)) => return Err(failed(reason(&error))),
         }
     }
 }
@@ -96,14 +96,14 @@ fn open(paths: &Paths, source: Source) -> Result<UpgradeFile, Failure> {
 /// Why a rollout has stopped.
 pub(super) struct Stop {
     /// The cause alone.
-    pub cause: String,
+    pub cause: base::Error,
     /// The error of the owner's command.
     failure: Failure,
 }
 
 impl From<Failure> for Stop {
     fn from(failure: Failure) -> Stop {
-        Stop { cause: failure.text.clone(), failure }
+        Stop { cause: failure.clone().into(), failure }
     }
 }
 
@@ -125,7 +125,7 @@ impl Rollout<'_> {
             match Plan::new(&own.name, &self.peers.members()?, self.claims, can_drain, without) {
                 Ok(plan) => return Ok(plan),
                 Err(obstacle) if !obstacle.is_transient || started.elapsed() >= OBSTACLE_TIMEOUT => {
-                    return Err(failed(&format!("{} (nothing was changed)", obstacle.text)));
+                    return Err(failed(format!("{} (nothing was changed)", obstacle.text)));
                 }
                 Err(_) => sleep(POLL_INTERVAL),
             }
@@ -142,7 +142,7 @@ impl Rollout<'_> {
             && let Err(cause) = k3s::uncordon_drained(paths, config)
             && !is_unattended
         {
-            Err(failed(&format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)")))?;
+            Err(failed(format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)")))?;
         }
         let needed = if plan.others.is_empty() { &[] } else { self.files };
         let urls = needed.iter().map(|file| self.url(file)).collect::<Result<Vec<_>, _>>()?;
@@ -173,15 +173,19 @@ impl Rollout<'_> {
                     sleep(POLL_INTERVAL);
                     self.answer(&node, RemoteAction::Report, &mut meter)
                 }
-                Action::Drain(name) => Event::Kubernetes(k3s::drain_remote(paths, config, &name, DRAIN_TIMEOUT)),
-                Action::Uncordon => Event::Kubernetes(k3s::uncordon_drained(paths, config).map(|()| String::new())),
+                Action::Drain(name) => {
+                    Event::Kubernetes(k3s::drain_remote(paths, config, &name, DRAIN_TIMEOUT).map_err(Into::into))
+                }
+                Action::Uncordon => {
+                    Event::Kubernetes(k3s::uncordon_drained(paths, config).map(|()| String::new()).map_err(Into::into))
+                }
                 Action::UpgradeSelf(file) => {
                     self.begin_turn(&self.peers.own.name, &self.claims[file].version, without)?;
                     return self.upgrade_own(&self.files[file], &self.claims[file].version);
                 }
                 Action::End(result) => {
-                    let cause = coordinator.cause().unwrap_or_default().to_owned();
-                    return result.map_err(|text| Stop { cause, failure: failed(&text) });
+                    let cause = coordinator.cause().cloned().unwrap_or_else(|| "".into());
+                    return result.map_err(|text| Stop { cause, failure: failed(text) });
                 }
             };
             action = coordinator.handle(started.elapsed(), event);
@@ -193,13 +197,13 @@ impl Rollout<'_> {
     fn begin_turn(&self, node: &str, version: &Version, without: &[String]) -> Result<(), Failure> {
         let Peers { paths, own, is_unattended: false, .. } = self.peers else { return Ok(()) };
         lease::await_turn(paths, &own.config, Reason::Image)
-            .map_err(|obstacle| failed(&format!("{obstacle}; run the same command again to go on")))?;
+            .map_err(|obstacle| failed(format!("{obstacle}; run the same command again to go on")))?;
 
         let is_needed = self.peers.is_needed_by_etcd(node) == Some(true);
         let quorum = Quorum { servers: k3s::etcd::quorum::count_servers(paths), is_needed };
         // An owner who leaves nodes out has seen that they are down, and insists.
         if !quorum.allows(if without.is_empty() { Urgency::Owner } else { Urgency::Overdue }) {
-            return Err(failed(&format!("{node}: {}, and run the same command again", Obstacle::Quorum)));
+            return Err(failed(format!("{node}: {}, and run the same command again", Obstacle::Quorum)));
         }
         if is_needed {
             log::warn!("{node}: etcd cannot spare this server, so the API of Kubernetes stops during its reboot");
@@ -221,7 +225,7 @@ impl Rollout<'_> {
         let file = upgrade.file.try_clone();
         let url = file.and_then(|file| server::serve(file, own.address, &own.config.networking.interface));
         url.map_err(|error| {
-            failed(&format!("unable to serve the file to the other nodes: {}; is the unit wg0 up?", reason(&error)))
+            failed(format!("unable to serve the file to the other nodes: {}; is the unit wg0 up?", reason(&error)))
         })
     }
 
@@ -255,15 +259,15 @@ impl Rollout<'_> {
                 }
             };
             let last = format!("{name}: {version} is installed; this machine restarts now{rest}");
-            drained.into_iter().chain([last]).try_for_each(|line| print_line(&line)).map_err(|failure| failure.text)
+            drained.into_iter().chain([last]).try_for_each(|line| Ok(print_line(&line)?))
         };
         drain_and_reboot(paths, &own.config, *is_unattended, announce).map_err(|cause| Stop {
-            failure: failed(&format!("{name}: {cause}; correct that, and run the same command again to go on")),
+            failure: failed(format!("{name}: {cause}; correct that, and run the same command again to go on")),
             cause,
         })?;
         // Hold the rollout lock until the reboot, so that no second rollout begins.
         sleep(MAX_STOP_TIME);
         let minutes = MAX_STOP_TIME.as_secs() / 60;
-        Err(failed(&format!("{name}: it has not rebooted after {minutes} min; type: initctl reboot")).into())
+        Err(failed(format!("{name}: it has not rebooted after {minutes} min; type: initctl reboot")).into())
     }
 }

@@ -29,7 +29,7 @@ use crate::upgrade::channel::{INDEX_NAME, Listing};
 use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::manifest::Claim;
 use crate::upgrade::releases::Release;
-use crate::upgrade::rollout::{Plan, Report};
+use crate::upgrade::rollout::Report;
 use crate::upgrade::soak::Standing;
 use crate::upgrade::turn::{Choice, MAX_TRIAL, Survey, Troubles, Turn};
 use crate::upgrade::window::Window;
@@ -372,34 +372,31 @@ impl Scheduler {
                 self.rest(now.unix, survey)
             }
             Choice::Next { .. } if !matches!(recheck, Recheck::Done(at) if now.unix.abs_diff(at) < RECHECK_VALIDITY) => {
-                // A refused file is large, and waits for its usual poll.
-                match self.failure.as_ref().is_some_and(|failure| failure.is_refusal) {
-                    true => self.is_idle = true,
-                    false => {
-                        self.recheck = Recheck::Wanted;
-                        self.polled_at = None;
-                    }
-                }
+                self.want_recheck();
                 None
             }
             Choice::Next { target, was_healthy, may_stop_etcd, excused } => {
                 // The new attempt replaces the record of one from which the machine has not recovered.
                 let failed = open.filter(|attempt| survey.standing(attempt).and_then(Standing::excused).is_none());
                 failed.into_iter().for_each(|attempt| ledger.bar(attempt.version));
+
                 let attempt = ledger.begin(&target.name, &release.files[target.file].version, now.unix);
                 attempt.was_healthy = was_healthy;
                 attempt.may_stop_etcd = may_stop_etcd;
-                let attempt = attempt.clone();
-                let plan = match target.name == survey.own {
-                    true => Plan { own: Some(target), ..Plan::default() },
-                    false => Plan { others: vec![target], ..Plan::default() },
-                };
-                let witnesses =
-                    survey.reports().filter(|(name, report)| *name != survey.own && report.ledger.is_some());
-                let witnesses = witnesses.map(|(name, _)| name.clone()).collect();
+
                 self.rolling = Some(release.clone());
-                Some(Turn { attempt, plan, files: release.files, excused, witnesses })
+                Some(Turn::new(attempt.clone(), target, release.files, excused, survey))
             }
+        }
+    }
+
+    /// Has the channel read again before a turn. A refused file is large, and waits for its usual poll.
+    fn want_recheck(&mut self) {
+        if self.failure.as_ref().is_some_and(|failure| failure.is_refusal) {
+            self.is_idle = true;
+        } else {
+            self.recheck = Recheck::Wanted;
+            self.polled_at = None;
         }
     }
 
@@ -474,9 +471,9 @@ impl Scheduler {
     }
 
     /// Ends a turn.
-    pub fn turn_ended(&mut self, turn: &Turn, result: Result<(), String>) {
+    pub fn turn_ended(&mut self, turn: &Turn, result: base::Result<()>) {
         if let Err(cause) = result {
-            self.troubles.failures.entry(turn.attempt.node.clone()).or_default().push(cause);
+            self.troubles.failures.entry(turn.attempt.node.clone()).or_default().push(cause.to_string());
         }
         self.surveyed_at = None;
     }
