@@ -46,7 +46,7 @@ fn now() -> Duration {
 
 /// `is_ready` is called only if the unit is up.
 fn state(is_ready: impl FnOnce() -> bool) -> State {
-    let units = supervisor::status().unwrap_or_default().units;
+    let units = supervisor::units();
     let Some(unit) = units.iter().find(|unit| unit.name == "k3s") else { return State::Starting };
     match (unit.state, unit.pid) {
         (UnitState::Off | UnitState::Skipped, _) => State::Off,
@@ -120,5 +120,5 @@ pub fn restart_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> 
         }
         None => format!("k3s does not work since its restart for {purpose}, so the other nodes postpone theirs"),
     };
-    vec![Finding::warning(Kind::K3s, text).with_key("restart").with_remedy("see 'initctl logs k3s'")]
+    vec![Finding::warning(Kind::K3s, "restart", text, "see 'initctl logs k3s'")]
 }

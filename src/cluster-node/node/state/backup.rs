@@ -1,6 +1,5 @@
 //! The settings, the state and the lock of this node's backups, and the directories of its volumes.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -8,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::{config_file, expelled, local_node, node_restore, time_zone};
 use crate::files::{self, json::JsonFile};
 use crate::machine::shared_config;
-use crate::{Paths, clock};
+use crate::{Paths, clock, lock};
 use base::bail;
 use base::url::redacted;
 use config::backup::Backup;
 use config::disks::LOCAL_PATH_DIRECTORY;
 use config::{Config, Mistake, NodeYaml, joined, placeholders};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use upkeep::backup::state::{self, State, Timetable};
 use upkeep::backup::volume;
 
@@ -125,7 +124,7 @@ pub fn lock_path(paths: &Paths) -> PathBuf {
 
 /// Whether a run or a restore is under way.
 pub fn is_running(paths: &Paths) -> bool {
-    File::open(lock_path(paths)).is_ok_and(|lock| lock.try_lock_shared().is_err())
+    lock::is_held(&lock_path(paths))
 }
 
 /// The directory in which k3s creates local volumes.
@@ -172,13 +171,18 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
             let ignored = Some(ignored_settings(paths)).filter(|ignored| !ignored.is_empty());
             let text = ignored
                 .map(|ignored| format!("no old backup is removed until this is corrected: {}", joined(&ignored)));
-            all.extend(text.map(|text| Finding::warning(Kind::Backup, text).with_key("settings")));
+            all.extend(text.map(|text| Finding::from_message(Severity::Warning, Kind::Backup, "settings", text)));
             all
         }
         Ok(None) => {
             let names = Vec::from_iter(volumes(paths, config).iter().map(|it| volume::name(&it.to_string_lossy())));
             Vec::from_iter(state::unsaved(&names, volume_directory(config), config_file::platform(paths)))
         }
-        Err(cause) => vec![Finding::warning(Kind::Backup, format!("no backup is made: {cause}")).with_key("settings")],
+        Err(cause) => vec![Finding::from_message(
+            Severity::Warning,
+            Kind::Backup,
+            "settings",
+            format!("no backup is made: {cause}"),
+        )],
     }
 }

@@ -49,7 +49,7 @@ const IDLE_SURVEY_INTERVAL: Duration = Duration::from_secs(20 * 60);
 /// A machine that has not come back from its turn after this time is reported.
 const OVERDUE_AFTER: Duration = Duration::from_secs(3600);
 /// The reading of the channel before a turn is valid for this long.
-const RECHECK_VALIDITY: Duration = Duration::from_secs(600);
+const MAX_RECHECK_AGE: Duration = Duration::from_secs(600);
 /// A machine deletes its files when it has not been a keeper for this many polls.
 const MAX_STANDBY_POLLS: u32 = 24;
 
@@ -361,6 +361,7 @@ impl Scheduler {
             self.is_idle = true;
             return None;
         }
+        let is_rechecked = matches!(recheck, Recheck::Done(at) if now.unix.abs_diff(at) < MAX_RECHECK_AGE);
         match self.troubles.choose(now.unix, start, survey, &release, open.as_ref()) {
             Choice::Wait => None,
             Choice::Done => {
@@ -371,7 +372,7 @@ impl Scheduler {
                 self.blocked = Some(format!("the upgrade to {} is blocked: {cause}", release.name()));
                 self.rest(now.unix, survey)
             }
-            Choice::Next { .. } if !matches!(recheck, Recheck::Done(at) if now.unix.abs_diff(at) < RECHECK_VALIDITY) => {
+            Choice::Next { .. } if !is_rechecked => {
                 self.want_recheck();
                 None
             }

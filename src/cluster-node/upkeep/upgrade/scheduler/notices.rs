@@ -9,7 +9,7 @@ use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::releases::Release;
 use crate::upgrade::turn::Survey;
 use base::UnixTime;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use units::logs::line::date;
 
 /// A channel that has failed for this long is reported. A release that is being copied fails for a while, too.
@@ -90,8 +90,10 @@ impl Scheduler {
             return findings;
         }
         let mut add = |key: &str, is_event, message: String| {
-            findings
-                .push(Finding { is_event, ..Finding::warning(Kind::Upgrade, message).with_key(key).cluster_wide() });
+            findings.push(Finding {
+                is_event,
+                ..Finding::from_message(Severity::Warning, Kind::Upgrade, key, message).cluster_wide()
+            });
         };
         if let Some(outcome) = self.outcome.as_ref().filter(|outcome| now.abs_diff(outcome.at) < OUTCOME_LISTED) {
             add(&outcome.key, true, outcome.text.clone());
