@@ -31,7 +31,7 @@ pub struct Partition {
 /// The node.yaml that a boot reads from a partition.
 pub struct Stored {
     /// The content, or why there is none.
-    pub content: Result<Zeroizing<Vec<u8>>, String>,
+    pub content: base::Result<Zeroizing<Vec<u8>>>,
     /// A warning about a misnamed file.
     pub warning: Option<Finding>,
 }
@@ -104,8 +104,8 @@ impl Partition {
         let (name, warning) = source::select(&files);
         let content = match name.map_or(Ok(None), |name| self.read(name)) {
             Ok(Some(content)) => Ok(content),
-            Ok(None) => Err("there is no node.yaml on the partition config".to_owned()),
-            Err(error) => Err(format!("unable to read {}: {}", Platform::MACHINE_FILE, reason(&error))),
+            Ok(None) => Err("there is no node.yaml on the partition config".into()),
+            Err(error) => Err(format!("unable to read {}: {}", Platform::MACHINE_FILE, reason(&error)).into()),
         };
         Stored { content, warning }
     }
