@@ -42,7 +42,7 @@ pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: b
         }
         Action::Scheduled if unfinished(paths).is_none() && config.backup() == Ok(None) => Ok(()),
         Action::Scheduled if unfinished(paths).is_some() => {
-            let remove = |id: &NodeId| Ok(remove::predecessor(paths, id)?);
+            let remove = |id: &NodeId| remove::predecessor(paths, id);
             let advanced = Lock::take(paths).and_then(|lock| node_restore::advance(paths, &config, &lock, remove));
             advanced.map_err(|cause| failure("restore this node", &cause))
         }
