@@ -70,7 +70,7 @@ pub(super) fn channel(paths: &Paths, config: &Config) -> Option<Result<(), Findi
 
     // A download waits minutes for a silent server, so its thread is left to end by itself.
     drop(thread::Builder::new().spawn(move || sender.send(read_index(&paths, &url))));
-    let read = receiver.recv_timeout(CHANNEL_TIMEOUT).unwrap_or_else(|_| Err("no answer; check its server".to_owned()));
+    let read = receiver.recv_timeout(CHANNEL_TIMEOUT).unwrap_or_else(|_| Err("no answer; check its server".into()));
     Some(read.map_err(|cause| {
         let message = format!("unable to read the channel: {cause}");
         Finding::from_message(Severity::Warning, Kind::Upgrade, "unable-to-read-the-channel", message)
