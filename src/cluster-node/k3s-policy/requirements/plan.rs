@@ -565,7 +565,7 @@ mod tests {
     fn what_was_tried_in_vain_is_not_tried_again() {
         let facts = with(|facts| facts.kmsg = Err(libc::EPERM));
         let bind = Fix::Bind { from: "/dev/null", over: "/dev/kmsg" };
-        let failed = Failures::from([(bind, "permission denied".to_owned())]);
+        let failed = Failures::from([(bind, "permission denied".into())]);
         let finding = find(&facts, &failed, "kmsg");
         assert!(finding.is_obstacle() && finding.fixes.is_empty());
         let seen = "/dev/kmsg does not open: operation not permitted; unable to bind /dev/null over /dev/kmsg: permission denied";
