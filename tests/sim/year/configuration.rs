@@ -60,7 +60,7 @@ impl Active {
             binary: k3s_binary,
             alerts: view::Settings { has_url, has_heartbeat, after: alerts.after, urls_digest: 0 },
             channel: channel::settings(&config, Default::default),
-            soak: Duration::from_secs(config.upgrade().soak_secs),
+            soak: config.upgrade().soak,
         }
     }
 }

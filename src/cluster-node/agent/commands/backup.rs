@@ -8,6 +8,7 @@ use crate::backup::coverage::Coverage;
 use crate::backup::repository::{ID_CHARS, Repository};
 use crate::backup::restic::Restic;
 use crate::backup::{Lock, described, frozen, node_restore, run, sources, task};
+use base::UnixTime;
 use base::render::columns::table;
 use base::render::size;
 use base::text::printable;
@@ -16,13 +17,14 @@ use mesh::NodeId;
 use node::state::backup::{self, PROGRESS, Settings};
 use node::state::config_file;
 use node::state::node_restore::{FILE as RESTORE, unfinished};
-use node::{EXIT_USAGE, Failure, Paths, clock, print_json, print_text};
+use node::{Failure, Paths, clock, print_json, print_text};
 use upkeep::backup::copy::Snapshot;
 use upkeep::backup::{date, volume};
 
 pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: bool) -> Result<(), Failure> {
     let config = config_file::load(paths)?;
-    let failed = |cause: String| failure(if action == Action::List { "list the backups" } else { "back up" }, &cause);
+    let failed =
+        |cause: base::Error| failure(if action == Action::List { "list the backups" } else { "back up" }, &cause);
 
     match action {
         Action::List => {
@@ -31,16 +33,16 @@ pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: b
         }
         _ if from.is_some() => {
             let text = "unable to use --from: only 'list' reads another node's backups; leave it out".to_owned();
-            Err(Failure { code: EXIT_USAGE, text })
+            Err(Failure::usage(text))
         }
         Action::Status => status(paths, &config, json),
         _ if json => {
             let text = "unable to use --json: only 'list' and 'status' print a document; leave it out".to_owned();
-            Err(Failure { code: EXIT_USAGE, text })
+            Err(Failure::usage(text))
         }
         Action::Scheduled if unfinished(paths).is_none() && config.backup() == Ok(None) => Ok(()),
         Action::Scheduled if unfinished(paths).is_some() => {
-            let remove = |id: &NodeId| remove::predecessor(paths, id).map_err(Into::into);
+            let remove = |id: &NodeId| remove::predecessor(paths, id);
             let advanced = Lock::take(paths).and_then(|lock| node_restore::advance(paths, &config, &lock, remove));
             advanced.map_err(|cause| failure("restore this node", &cause))
         }
@@ -49,7 +51,7 @@ pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: b
             let lock = Lock::take(paths).map_err(failed)?;
             frozen::release(&lock);
             if unfinished(paths).is_some() {
-                return Err(failed("this node is being restored; see 'node-agent backup status'".to_owned()));
+                return Err(failed("this node is being restored; see 'node-agent backup status'".into()));
             }
             if action == Action::Scheduled && !task::is_due(paths, &settings) {
                 return Ok(());
@@ -59,16 +61,16 @@ pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: b
     }
 }
 
-pub(super) fn failure(verb: &str, cause: &str) -> Failure {
-    Failure { code: 1, text: printable(&format!("unable to {verb}: {cause}")) }
+pub(super) fn failure(verb: &str, cause: &base::Error) -> Failure {
+    Failure::failed(printable(&format!("unable to {verb}: {cause}")))
 }
 
-pub(super) fn required(settings: Result<Option<Settings>, String>) -> Result<Settings, String> {
+pub(super) fn required(settings: base::Result<Option<Settings>>) -> base::Result<Settings> {
     let off = "backups are off; set backup.to and backup.password, or wait until a new cluster.yaml is in force here";
-    settings?.ok_or_else(|| off.to_owned())
+    settings?.ok_or_else(|| off.into())
 }
 
-fn snapshots(paths: &Paths, config: &Config, from: Option<&str>) -> Result<Vec<Snapshot>, String> {
+fn snapshots(paths: &Paths, config: &Config, from: Option<&str>) -> base::Result<Vec<Snapshot>> {
     let repository = Repository::open(paths, required(Settings::of(paths, config))?, from, None)?;
     Ok(match repository.chosen_line() {
         Some(line) => line.snapshots.into_iter().chain(line.unrecorded).cloned().collect(),
@@ -103,22 +105,23 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
 
     let state = settings.state(paths);
     let progress = PROGRESS.intact(paths).filter(|_| backup::is_running(paths));
-    let due = state.due(&settings.timetable(paths), clock::now());
+    let due = state.due(&settings.timetable(paths), clock::unix_time());
     let saved = sources::all(paths, config, &settings.backup);
     let saved = Vec::from_iter(saved.iter().map(|source| volume::name(&source.path.to_string_lossy())));
     let left_out = Coverage::new(paths, config, &settings.backup).disks();
     let ssh_key = Restic::new(paths, &settings, None).ok().and_then(|restic| restic.public_key());
     let restore = RESTORE.intact(paths);
     if json {
+        let [succeeded, checked, due] = [state.succeeded, state.checked, due].map(|time| time.map(UnixTime::secs));
         let restore = restore.map(|it| json!({"name": it.name, "stage": it.stage, "sources": it.items}));
         return print_json(&json!({
-            "version": 1, "repository": state.repository, "succeeded": state.succeeded, "checked": state.checked,
+            "version": 1, "repository": state.repository, "succeeded": succeeded, "checked": checked,
             "due": due, "progress": progress, "sources": saved, "left_out": left_out, "ssh_key": ssh_key,
             "restore": restore, "findings": findings,
         }));
     }
 
-    let when = |time: Option<u64>| time.map_or_else(|| "never".to_owned(), |time| date::format(time) + " UTC");
+    let when = |time: Option<UnixTime>| time.map_or_else(|| "never".to_owned(), |time| date::format(time) + " UTC");
     let mut rows = vec![
         ("repository", state.repository),
         ("last backup", when(state.succeeded)),

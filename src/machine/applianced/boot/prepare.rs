@@ -150,7 +150,7 @@ fn try_kernel_arguments(paths: &Paths, status: &ApplianceStatus, wanted: &[Strin
             let Err(errno) = reboot(RebootMode::RB_AUTOBOOT);
             format!("unable to reboot: {}; switch the machine off and on", errno.desc())
         }
-        Err(cause) => cause,
+        Err(cause) => cause.to_string(),
     };
     Some(Finding::from_message(
         Severity::Warning,

@@ -1,5 +1,6 @@
 //! `node-agent upgrade --channel`: performs the steps of the [`Scheduler`] until none is due.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::time::Duration;
 
@@ -31,8 +32,8 @@ use upkeep::upgrade::turn::{Survey, Turn};
 /// Timeout for the time of the peers.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn failed(cause: &str) -> Failure {
-    Failure { code: 1, text: format!("unable to follow the channel: {cause}") }
+fn failed(cause: impl Display) -> Failure {
+    Failure::failed(format!("unable to follow the channel: {cause}"))
 }
 
 /// Performs what is due. If the owner has typed the command, the channel is read first.
@@ -41,7 +42,7 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
         return Err(failed(NOT_AN_APPLIANCE));
     }
     let path = paths.rollout_lock().with_file_name("upgrade-channel.lock");
-    let single = lock::open(&path).map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
+    let single = lock::open(&path).map_err(|error| failed(format!("{}: {}", path.display(), reason(&error))))?;
     single.try_lock().map_err(|_| failed("the same command runs already; see 'initctl logs node-agent'"))?;
     // The rollout lock is held from one turn to the next.
     let mut scheduler = upgrade_state::scheduler(paths);
@@ -56,7 +57,7 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
                 .zip(config.upgrade().channel)
                 .ok_or_else(|| failed("upgrade.channel is not set; add it with 'node-agent config edit'"))?;
         let ledger = upgrade_state::ledger(paths).ledger;
-        let step = if must_read { Step::Poll } else { scheduler.step(clock::now(), &settings, &ledger) };
+        let step = if must_read { Step::Poll } else { scheduler.step(clock::unix_time(), &settings, &ledger) };
         let mut peers = Peers::open(paths)?;
         peers.is_unattended = true;
         let mut keeper = Keeper { peers, channel: Channel { paths, url }, settings, scheduler: &mut scheduler, ledger };
@@ -66,14 +67,14 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
                 let lost = upgrade_state::lost_ledger(paths);
                 match (&rollout_lock, &lost) {
                     (Some(_), None) => keeper.survey()?,
-                    _ => keeper.scheduler.postpone(clock::now()),
+                    _ => keeper.scheduler.postpone(clock::unix_time()),
                 }
                 if let Some(finding) = lost {
-                    outcome = Err(failed(&finding.to_string()));
+                    outcome = Err(failed(finding));
                 }
             }
             Step::Sleep(_) => return outcome,
-            Step::Poll => outcome = keeper.poll(must_read)?.map_or(Ok(()), |cause| Err(failed(&cause))),
+            Step::Poll => outcome = keeper.poll(must_read)?.map_or(Ok(()), |cause| Err(failed(cause))),
         }
         keeper.store()?;
         must_read = false;
@@ -94,7 +95,7 @@ impl Keeper<'_> {
         let paths = self.peers.paths;
         let stored = upgrade_state::update_ledger(paths, |own| own.ledger.merge(&self.ledger))
             .and_then(|_| upgrade_state::store_scheduler(paths, self.scheduler));
-        stored.map_err(|error| failed(&format!("unable to store its state: {}; check the disk", reason(&error))))?;
+        stored.map_err(|error| failed(format!("unable to store its state: {}; check the disk", reason(&error))))?;
         self.channel.keep_only(self.scheduler.files());
         Ok(())
     }
@@ -106,7 +107,7 @@ impl Keeper<'_> {
         let reading = clock::reading(paths);
         // Soon after a boot, a time server may still correct the hardware clock.
         let is_set = reading.source == Source::Server || reading.source == Source::Hardware && reading.is_established;
-        Ok(Now { unix: clock::now(), is_trusted: is_set && comparison.finding().is_none() })
+        Ok(Now { unix: clock::unix_time(), is_trusted: is_set && comparison.finding().is_none() })
     }
 
     /// Returns why the channel is unusable, if it is. A machine that is no keeper reads at most the index.
@@ -114,7 +115,7 @@ impl Keeper<'_> {
         let earlier = self.peers.living()?.into_iter().take_while(|name| *name < self.peers.own.name);
         let keepers = earlier.filter_map(|name| self.peers.share(&name, &self.ledger)).filter(|it| it.has_channel);
         let keepers: Vec<_> = keepers.take(KEEPERS).collect();
-        if !self.scheduler.ranked(clock::now(), &self.settings, keepers.len()) {
+        if !self.scheduler.ranked(clock::unix_time(), &self.settings, keepers.len()) {
             keepers.iter().filter_map(|keeper| keeper.ledger.as_ref()).for_each(|other| self.ledger.merge(other));
             if !must_read {
                 return Ok(None);
