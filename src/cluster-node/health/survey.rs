@@ -106,8 +106,7 @@ impl Survey {
             let platform = config_file::platform(paths);
             let reword =
                 |it: Finding| Finding { text: platform.advice(&it.text), remedy: platform.advice(&it.remedy), ..it };
-            findings
-                .extend(node::health::findings(document, is_bootstrap, clock::since_boot()).into_iter().map(reword));
+            findings.extend(node::health::findings(document, is_bootstrap, clock::uptime()).into_iter().map(reword));
         }
         Survey { findings, report, kubernetes: None, inspected: None, config_code: config.err().map(|it| it.code) }
     }
@@ -133,7 +132,7 @@ impl Survey {
         };
         let Some(problem) = self.findings.problem() else {
             let document = self.report.as_ref().map_err(Failure::clone)?;
-            return Ok(with_warnings(node::health::summary(document, clock::since_boot())));
+            return Ok(with_warnings(node::health::summary(document, clock::uptime())));
         };
 
         let code = match self.findings.errors().next().map(|error| &error.kind) {

@@ -271,7 +271,7 @@ fn etcd_members(paths: &Paths) -> base::Result<Option<(Vec<EtcdMember>, Ipv4Addr
     let own = Node::load(paths)?.address;
     let asked = Server::find(paths).and_then(|server| server.answering_etcd().ok());
     let presumed = || {
-        let report = report.filter(|report| report.news.stale(clock::since_boot()).is_none())?;
+        let report = report.filter(|report| report.news.stale(clock::uptime()).is_none())?;
         Some(presumed_members(own, &report.peers, report.missing.iter().map(|it| it.node_id.as_str())))
     };
     let members = asked.filter(|members| members.iter().any(|member| member.address == own)).or_else(presumed);

@@ -95,7 +95,7 @@ pub fn reading(paths: &Paths) -> Reading {
     let recorded = LastStep::read(paths).map_or(unset, |step| step.source);
     let source = if is_synchronized() { Source::Server } else { recorded };
     let now = clocks();
-    Reading { unix_ms: now.unix_ms, source, is_established: uptime() >= Time::from_secs(ESTABLISHED_SECS) }
+    Reading { unix_ms: now.unix().millis(), source, is_established: uptime() >= Time::from_secs(ESTABLISHED_SECS) }
 }
 
 /// Rejects a time that cannot be the present one for this program.
@@ -302,10 +302,9 @@ pub fn date(time: u64) -> String {
 /// Reads both clocks. A clock that shows a time before 1970 counts as 0.
 pub fn clocks() -> Now {
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    Now {
-        boot_ms: clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| millis(time.into())),
-        unix_ms: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis),
-    }
+    let boot = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| millis(time.into()));
+    let unix = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis);
+    Now::from_millis(boot, unix)
 }
 
 /// The wall clock in whole seconds, as files store it. A time before 1970 counts as 1970.

@@ -147,7 +147,7 @@ fn start(unit: &str) -> Result<(), Error> {
 pub fn run_job(name: &str, pause: Duration) -> Option<Result<(), Error>> {
     let job = status()?.units.into_iter().find(|unit| unit.name == name)?;
     let has_failed = job.last_exit.is_some_and(|exit| exit != ExitReason::Code(0));
-    let is_pausing = has_failed && Duration::from_millis(clock::clocks().unix_ms.abs_diff(job.since)) < pause;
+    let is_pausing = has_failed && Duration::from_millis(clock::clocks().unix().millis().abs_diff(job.since)) < pause;
     Some(if job.schedule.is_none() || job.pid.is_some() || is_pausing { Ok(()) } else { start(name) })
 }
 

@@ -104,7 +104,7 @@ struct Node {
 }
 
 fn time(seconds: u64) -> Now {
-    Now { boot_ms: seconds * 1000, unix_ms: (1_800_000_000 + seconds) * 1000 }
+    Now::from_millis(seconds * 1000, (1_800_000_000 + seconds) * 1000)
 }
 
 /// Parses a value of the type of `_sample`, which the crate does not export.

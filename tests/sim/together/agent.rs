@@ -418,7 +418,7 @@ impl Cluster {
 /// Both clocks of a machine at the time `now` of the simulation.
 pub fn clocks(now: Time) -> Now {
     let boot_ms = now.nanos() / 1_000_000;
-    Now { boot_ms, unix_ms: START_UNIX_SECS * 1000 + boot_ms }
+    Now::from_millis(boot_ms, START_UNIX_SECS * 1000 + boot_ms)
 }
 
 /// The key that a gossip with this keyring uses.

@@ -69,7 +69,8 @@ fn uptime() -> u64 {
     // The start time is field 22, and the name in field 2 may contain spaces.
     let ticks = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(19)?.parse::<u64>().ok());
     let hertz = sysconf(SysconfVar::CLK_TCK).ok().flatten().and_then(|hertz| u64::try_from(hertz).ok());
-    clock::since_boot()
+    clock::uptime()
+        .secs()
         .saturating_sub(ticks.zip(hertz).and_then(|(ticks, hertz)| ticks.checked_div(hertz)).unwrap_or(0))
 }
 

@@ -36,7 +36,7 @@ impl Membership {
         let knows =
             self.ledger.identities().filter(|_| reason != Reason::Import).map(|join| join.node.clone()).collect();
         let author = self.own_id().clone();
-        let at_ms = self.now.unix_ms;
+        let at_ms = self.now.unix().millis();
         let after = self.ledger.latest().into_iter().chain(self.ledger.omitting(&author)).collect();
         let ring = self.ring().iter().filter(|_| matches!(reason, Reason::Expulsion { .. }));
         let origin = self.origin();

@@ -116,7 +116,7 @@ impl Membership {
         let own = self.own_id().clone();
         if self.is_ephemeral(&own) != self.ephemeral {
             let next = self.stored.marks.get(&own).map_or(0, |mark| mark.number.saturating_add(1));
-            let mark = Mark::sign(&self.identity, next.max(self.now.unix_ms), self.ephemeral);
+            let mark = Mark::sign(&self.identity, next.max(self.now.unix().millis()), self.ephemeral);
             self.stored.marks.insert(own.clone(), mark);
             self.contacts.peers.values_mut().for_each(|contact| contact.was_sent_mark = false);
             self.storage.outdated = true;

@@ -18,7 +18,7 @@ use crate::sample_members::{identity, member, record};
 use crate::{Member, Status};
 use mesh::{Identity, Record};
 
-const START: Now = Now { boot_ms: 100_000, unix_ms: 1_800_000_000_000 };
+const START: Now = Now::from_millis(100_000, 1_800_000_000_000);
 
 /// The sequence from which the key in the golden `membership.json` was drawn.
 fn chain(mut state: [u8; 32]) -> Generator {
@@ -75,7 +75,7 @@ impl Node {
 
     /// Sets the clocks to this many milliseconds after the start.
     fn at(&mut self, ms: u64) -> &mut Node {
-        self.0.now = Now { boot_ms: START.boot_ms + ms, unix_ms: START.unix_ms + ms };
+        self.0.now = Now::from_millis(START.boot().millis() + ms, START.unix().millis() + ms);
         self
     }
 

@@ -10,15 +10,15 @@ use base::Time;
 use mesh::WgKey;
 use mesh::peers::Observed;
 
-/// What this run of the agent has seen.
+/// What this run of the agent has seen. The times are whole seconds, like those of the report.
 #[derive(Debug, Default)]
 pub struct History {
-    /// When gossip last sent the membership, in seconds since boot.
-    pub last_reply: Option<u64>,
-    /// Since when gossip has not answered, in seconds since boot; `None` if it answers.
-    pub silent_since: Option<u64>,
-    /// Since when no other node has answered, in seconds since boot; `None` if one answers.
-    pub alone_since: Option<u64>,
+    /// When gossip last sent the membership.
+    pub last_reply: Option<Time>,
+    /// Since when gossip has not answered; `None` if it answers.
+    pub silent_since: Option<Time>,
+    /// Since when no other node has answered; `None` if one answers.
+    pub alone_since: Option<Time>,
     /// When this node last had failed peers and no living one.
     pub lost_all_at: Option<Time>,
     /// When each member became a peer, by name, in seconds since 1970.
@@ -44,8 +44,8 @@ impl History {
         if alone && roster.verified().any(|peer| peer.status() == Status::Failed) {
             self.lost_all_at = Some(now.whole_seconds().boot());
         }
-        self.alone_since = alone.then(|| self.alone_since.unwrap_or(now.boot_secs()));
-        self.last_reply = Some(now.boot_secs());
+        self.alone_since = alone.then(|| self.alone_since.unwrap_or(now.whole_seconds().boot()));
+        self.last_reply = Some(now.whole_seconds().boot());
         self.silent_since = None;
     }
 

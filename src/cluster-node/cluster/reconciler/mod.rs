@@ -191,7 +191,7 @@ impl Reconciler {
                 self.gossip_connected = false;
                 self.pending.turn = true;
                 self.membership.set_members(now, None);
-                self.history.silent_since.get_or_insert(now.boot_secs());
+                self.history.silent_since.get_or_insert(now.whole_seconds().boot());
             }
             Event::Members(members) => {
                 self.membership.set_members(now, Some(&members));

@@ -73,8 +73,7 @@ mod tests {
     #[test]
     fn a_step_back_is_reported_once_and_a_slow_clock_never() {
         let mut roaming = Roaming::default();
-        let mut went_back =
-            |unix: u64, boot: u64| roaming.clock_went_back(Now { boot_ms: boot * 1000, unix_ms: unix * 1000 });
+        let mut went_back = |unix: u64, boot: u64| roaming.clock_went_back(Now::from_millis(boot * 1000, unix * 1000));
         let looks = [(0, 0, false), (DAY, 0, false), (2 * DAY, DAY, true), (3 * DAY, DAY, false)];
         for (since_boot, back, reported) in looks {
             assert_eq!(went_back(NOW + since_boot - back, since_boot), reported, "{since_boot}");

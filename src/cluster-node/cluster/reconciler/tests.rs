@@ -15,7 +15,7 @@ use mesh::device_cache::apply_operations;
 use mesh::peers::{Observed, Operation};
 use mesh::{Expelled, Expulsion, Keyring, Record, Subnet, expelled};
 
-const START: Now = Now { boot_ms: 100_000, unix_ms: 1_800_000_000_000 };
+const START: Now = Now::from_millis(100_000, 1_800_000_000_000);
 
 /// The node `node1`, with its files, its host and its device.
 struct FakeHost {
@@ -106,7 +106,7 @@ impl FakeHost {
             if let Some(answer) = self.answer(&action) {
                 self.reconciler.handle(self.now, answer);
             }
-            self.done.push((self.now.boot_ms - START.boot_ms, action));
+            self.done.push((self.now.boot().millis() - START.boot().millis(), action));
         }
     }
 
@@ -140,11 +140,11 @@ impl FakeHost {
 
     /// Wakes the reconciler at each of its deadlines within `secs` seconds.
     fn pass(&mut self, secs: u64) {
-        let end_ms = self.now.boot_ms + secs * 1000;
+        let end_ms = self.now.boot().millis() + secs * 1000;
         loop {
             let due_ms = self.reconciler.deadline().millis();
-            let step_ms = due_ms.min(end_ms).saturating_sub(self.now.boot_ms);
-            self.now = Now { boot_ms: self.now.boot_ms + step_ms, unix_ms: self.now.unix_ms + step_ms };
+            let step_ms = due_ms.min(end_ms).saturating_sub(self.now.boot().millis());
+            self.now = Now::from_millis(self.now.boot().millis() + step_ms, self.now.unix().millis() + step_ms);
             if due_ms > end_ms {
                 return;
             }
@@ -259,7 +259,7 @@ fn a_node_that_is_alone_joins_every_ten_seconds_while_gossip_answers() {
     fake.handle(Event::GossipLost);
     fake.pass(30);
     assert_eq!(fake.take(|action| *action == join), [0, 10_000, 20_000]);
-    assert_eq!(fake.reconciler.history().silent_since, Some(125));
+    assert_eq!(fake.reconciler.history().silent_since, Some(base::Time::from_secs(125)));
     fake.handle(Event::GossipConnected);
     fake.handle(Event::Members(vec![node(1)]));
     assert_eq!(fake.take(|action| *action == join), [55_000]);
@@ -394,7 +394,7 @@ fn a_new_address_of_the_host_is_announced_when_it_has_lasted() {
 #[test]
 fn a_clock_that_is_set_back_begins_a_new_run_with_a_newer_record() {
     let mut fake = FakeHost::with_peers();
-    fake.now.unix_ms = 5000;
+    fake.now = Now::from_millis(fake.now.boot().millis(), 5000);
     fake.handle(Event::Wake);
     assert!(fake.has_done(&Action::Log(Notice::ClockSetBack)));
     let own = fake.reconciler.own();

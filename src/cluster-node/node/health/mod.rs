@@ -6,18 +6,19 @@ pub mod start_failure;
 use crate::firewall;
 use crate::report::{Document, Own, Peer, expelled, missing};
 use crate::wg::Mode;
+use base::Time;
 use cluster::Status;
 use cluster::membership::Standing;
 use findings::connection::Connection;
 use findings::{Finding, Kind, Severity};
 
-/// The findings in `document`, causes before their effects. `since_boot` is in seconds.
-pub fn findings(document: &Document, is_bootstrap: bool, since_boot: u64) -> Vec<Finding> {
+/// The findings in `document`, causes before their effects.
+pub fn findings(document: &Document, is_bootstrap: bool, uptime: Time) -> Vec<Finding> {
     let error = |key, message: String| Finding::from_message(Severity::Error, Kind::Mesh, key, message);
     let Own { interface, mode, .. } = &document.own;
     let has_interface = mode != Mode::word(None);
 
-    let mut all = Vec::from_iter(document.news.stale(since_boot).map(|why| error("stale", why)));
+    let mut all = Vec::from_iter(document.news.stale(uptime).map(|why| error("stale", why)));
     all.extend(
         document
             .expelled_by
@@ -71,12 +72,12 @@ fn connection(document: &Document, is_bootstrap: bool) -> Connection {
 }
 
 /// The state of a healthy node, as one line.
-pub fn summary(document: &Document, since_boot: u64) -> String {
+pub fn summary(document: &Document, uptime: Time) -> String {
     let Own { address, interface, .. } = &document.own;
     let Connection { alive, connected, .. } = connection(document, false);
     let parts = [
         Some(format!("{address} on {interface}, {connected} of {} peers connected", alive.len())),
-        document.searched(since_boot).map(|duration| format!("searching for other nodes for {duration}")),
+        document.searched(uptime).map(|duration| format!("searching for other nodes for {duration}")),
         document.firewall.as_ref().filter(|status| status.mesh == firewall::Mesh::Open).map(firewall::Status::text),
         document.kubernetes.as_ref().map(|condition| format!("in Kubernetes it is {}", condition.text())),
     ];
@@ -84,21 +85,21 @@ pub fn summary(document: &Document, since_boot: u64) -> String {
 }
 
 /// The explanations in `document`, by their label.
-pub fn notes(document: &Document, since_boot: u64) -> Vec<(&'static str, String)> {
+pub fn notes(document: &Document, uptime: Time) -> Vec<(&'static str, String)> {
     let mut notes: Vec<_> = document.membership.notes().into_iter().map(|note| ("note", note)).collect();
     notes.extend(document.reasons.iter().map(|reason| ("because", reason.clone())));
     notes.extend(document.peers.iter().filter_map(crate::probe::path_mtu::note).map(|note| ("mtu", note)));
     notes.extend(document.overlap.iter().map(|clash| ("overlap", clash.to_string())));
     if document.expelled_by.is_none() && document.gossip.get(Status::Alive.word()).is_none_or(|alive| *alive < 2) {
-        notes.push(("alone", search(document, since_boot)));
+        notes.push(("alone", search(document, uptime)));
     }
     notes
 }
 
 /// What this node does to find others while it is alone.
-fn search(document: &Document, since_boot: u64) -> String {
+fn search(document: &Document, uptime: Time) -> String {
     let asking = document.asking.join(", ");
-    match document.searched(since_boot) {
+    match document.searched(uptime) {
         Some(duration) => {
             let asking = if asking.is_empty() { String::new() } else { format!("asking {asking}, and ") };
             format!(
@@ -126,7 +127,10 @@ mod tests {
     use mesh::peers::{Observed, ObservedPeer};
 
     fn last(document: &Document, kind: &Kind) -> Option<String> {
-        findings(document, true, 0).iter().rfind(|finding| finding.kind == *kind).map(ToString::to_string)
+        findings(document, true, base::Time::ZERO)
+            .iter()
+            .rfind(|finding| finding.kind == *kind)
+            .map(ToString::to_string)
     }
 
     #[test]

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::firewall::drops::Drops;
 use crate::wg::LinkStatus;
 use crate::{Paths, files};
+use base::Time;
 use base::duration::format_secs;
 use cluster::member::claimed_id;
 pub use cluster::reconciler::Lost;
@@ -46,9 +47,9 @@ pub struct Document {
     pub gossip: BTreeMap<String, usize>,
     /// The addresses at which this node searches for others; empty if another node is alive.
     pub asking: Vec<String>,
-    /// Since when no other node has answered, in seconds since boot; `None` if one answers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub alone_since: Option<u64>,
+    /// Since when no other node has answered; `None` if one answers.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "base::time::seconds")]
+    pub alone_since: Option<Time>,
     /// Whether gossip searches the local networks for other nodes while this node is alone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub searching: bool,
@@ -264,10 +265,9 @@ impl Document {
         }
     }
 
-    /// How long this node has been searching its networks for others; `None` if it does not. `since_boot`: seconds
-    /// since boot.
-    pub fn searched(&self, since_boot: u64) -> Option<String> {
-        self.alone_since.filter(|_| self.searching).map(|since| format_secs(since_boot.saturating_sub(since)))
+    /// How long this node has been searching its networks for others; `None` if it does not.
+    pub fn searched(&self, uptime: Time) -> Option<String> {
+        self.alone_since.filter(|_| self.searching).map(|since| format_secs(uptime.since(since).as_secs()))
     }
 
     /// The number of peers, and of those that are connected.

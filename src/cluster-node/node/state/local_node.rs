@@ -357,7 +357,6 @@ impl StoredState {
 #[cfg(test)]
 mod tests {
     use super::{DAMAGE_ADVICE, StoredState};
-    use crate::clock::since_boot;
     use crate::failure::unreadable;
     use std::io::{Error, ErrorKind};
     use std::path::Path;
@@ -398,6 +397,6 @@ mod tests {
     fn the_time_of_a_grace_is_that_of_the_host_and_not_of_its_clock() {
         let text = std::fs::read_to_string("/proc/uptime").unwrap();
         let uptime: u64 = text.split('.').next().unwrap().parse().unwrap();
-        assert!((uptime..uptime + 60).contains(&since_boot()), "{uptime}");
+        assert!((uptime..uptime + 60).contains(&crate::clock::uptime().secs()), "{uptime}");
     }
 }

@@ -135,7 +135,7 @@ fn add_findings(facts: &mut Facts, Survey { findings, report, .. }: &Survey) {
 fn add_report(facts: &mut Facts, document: &Document) {
     facts.details.extend(document.firewall.as_ref().map(|firewall| ("firewall", firewall.text())));
     facts.details.extend(document.kubernetes.as_ref().map(|condition| ("kubernetes", condition.text())));
-    let notes = node::health::notes(document, facts.uptime.secs()).into_iter();
+    let notes = node::health::notes(document, facts.uptime).into_iter();
     facts.notes.extend(notes.map(|(label, text)| (label, Platform::Machine.advice(&text))));
     for own in &mut facts.addresses {
         own.is_mesh = own.interface == document.own.interface;

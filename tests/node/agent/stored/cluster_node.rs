@@ -133,7 +133,7 @@ fn the_file_of_a_guest_still_fits_its_gateway() {
             ephemeral: false,
             generator: Generator::new(|bytes| bytes.fill(1)),
         };
-        let gateway = Membership::new(Now { boot_ms: 0, unix_ms: 1_900_000_000_000 }, setup);
+        let gateway = Membership::new(Now::from_millis(0, 1_900_000_000_000), setup);
         let [guest] = gateway.guests()[..] else { panic!("{release:?} has not one guest") };
         assert_eq!(guest.name, "laptop");
         assert!(file.contains(&format!("\nAddress = {}/32\n", guest.address)));

@@ -2,6 +2,7 @@
 
 use log::warn;
 
+use base::Time;
 use base::text::printable;
 use cluster::Status;
 use config::Config;
@@ -31,11 +32,11 @@ const PEER_METRICS: &[PeerMetric] = &[
 pub(crate) fn print(paths: &Paths, config: &Config) -> Result<(), Failure> {
     let Survey { findings, report, .. } = Survey::take(paths, Ok(config), Depth::Check);
     let document = report.inspect_err(|failure| warn!("{}", failure.text)).ok();
-    print_text(&families(document.as_ref(), &findings, &image::version(paths), clock::since_boot()).concat())
+    print_text(&families(document.as_ref(), &findings, &image::version(paths), clock::uptime()).concat())
 }
 
 /// The text of each metric; empty for one without a value.
-fn families(document: Option<&Document>, findings: &Findings, version: &str, since_boot: u64) -> Vec<String> {
+fn families(document: Option<&Document>, findings: &Findings, version: &str, uptime: Time) -> Vec<String> {
     let single = |name, help, value: Option<f64>| family(name, help, value.map(|value| (String::new(), value)));
     let found = findings
         .iter()
@@ -50,7 +51,7 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, sin
     let address = own.address.to_string();
     let info = labels(&[("node", &own.name), ("address", &address), ("wireguard", &own.mode), ("version", version)]);
     all.push(family("info", "This node, and its implementation of WireGuard.", [(info, 1.0)]));
-    let age = document.news.heard.map(|at| since_boot.saturating_sub(at) as f64);
+    let age = document.news.heard.map(|at| uptime.since(at).as_secs() as f64);
     all.push(single("membership_age_seconds", "Time since the agent last read the members from gossip.", age));
     all.push(single("mtu_bytes", "MTU of the WireGuard interface.", own.mtu.map(f64::from)));
     all.push(single("warnings", "Problems that leave the node healthy.", Some(findings.warnings().count() as f64)));
@@ -148,13 +149,17 @@ mod tests {
         let state = State::Held { interface: "eth0".to_owned() };
         document.virtual_ip = Some(Status { address: [192, 168, 1, 50].into(), state });
         let findings = [Finding::event(Kind::Upgrade, "done 2 3 0", "done", "")].into_iter().collect();
-        let all = families(Some(&document), &findings, "0.1.0", 100);
+        let all = families(Some(&document), &findings, "0.1.0", base::Time::from_secs(100));
         // The manual's table is generated from the golden file.
         assert!(!all.contains(&String::new()), "the report of this test needs a value for every metric: {all:#?}");
         let metrics = all.concat();
         assert_golden("node-agent-metrics.txt", &metrics);
         let findings = [Finding::error(Kind::Agent, "no-report", "no report", "")].into_iter().collect();
-        assert!(families(None, &findings, "0.1.0", 100).concat().ends_with("\nclusteros_mesh_healthy 0\n"));
+        assert!(
+            families(None, &findings, "0.1.0", base::Time::from_secs(100))
+                .concat()
+                .ends_with("\nclusteros_mesh_healthy 0\n")
+        );
         // Debian has promtool only in the package of the server, so the tests use it where it is installed.
         if let Ok(mut promtool) = Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).spawn() {
             promtool.stdin.take().unwrap().write_all(metrics.as_bytes()).unwrap();

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use log::warn;
 use serde::Serialize;
 
+use base::Time;
 use base::duration::format_secs;
 use base::render::columns::table;
 use base::render::size;
@@ -42,7 +43,7 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
         View::Peers => {
             let mut document = current_report(paths, now)?;
             let mut findings = health::local(paths, None);
-            findings.extend(node::health::findings(&document, true, clock::since_boot()));
+            findings.extend(node::health::findings(&document, true, clock::uptime()));
             document.findings = findings;
             document
         }
@@ -63,13 +64,13 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
     if json {
         return print_json(&document);
     }
-    let since_boot = clock::since_boot();
-    if let Some(why) = document.news.stale(since_boot) {
+    let uptime = clock::uptime();
+    if let Some(why) = document.news.stale(uptime) {
         warn!("the membership is old: {why}");
     }
     print_text(&match view {
         View::Peers => peers(&document, now),
-        View::Status => config_file::platform(paths).advice(&status(&document, now, since_boot)),
+        View::Status => config_file::platform(paths).advice(&status(&document, now, uptime)),
     })
 }
 
@@ -122,7 +123,7 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
 }
 
 /// The text of `node-agent status`.
-fn status(document: &Document, now: u64, since_boot: u64) -> String {
+fn status(document: &Document, now: u64, uptime: Time) -> String {
     let own = &document.own;
     let (all, connected) = document.counts();
     let mtu = own.mtu.map(|mtu| format!(", MTU {mtu}")).unwrap_or_default();
@@ -163,7 +164,7 @@ fn status(document: &Document, now: u64, since_boot: u64) -> String {
     }
     text.push_str(&labelled("virtual ip", &document.virtual_ip.as_ref().map(|status| status.text())));
 
-    let mut end: String = notes(document, since_boot).iter().map(|(label, note)| labelled(label, [note])).collect();
+    let mut end: String = notes(document, uptime).iter().map(|(label, note)| labelled(label, [note])).collect();
     end.push_str(&labelled("expelled", &document.expelled_by.as_deref().map(expelled)));
     // Some findings have a line with a label of their own.
     let known: BTreeSet<String> =
@@ -225,15 +226,15 @@ fn row(peer: &Peer, now: u64) -> [String; 11] {
 
 #[cfg(test)]
 mod tests {
-    use super::{Document, Finding, Kind, peers, status};
+    use super::{Document, Finding, Kind, Time, peers, status};
     use crate::sample_report::document;
     use k3s_policy::condition::Condition;
     use mesh::overlap::Overlap;
 
     /// The summary of a healthy node, or its first error.
-    fn mesh(document: &Document, is_bootstrap: bool, since_boot: u64) -> Result<String, String> {
-        let error = node::health::findings(document, is_bootstrap, since_boot).into_iter().find(Finding::is_error);
-        error.map_or_else(|| Ok(node::health::summary(document, since_boot)), |error| Err(error.to_string()))
+    fn mesh(document: &Document, is_bootstrap: bool, uptime: Time) -> Result<String, String> {
+        let error = node::health::findings(document, is_bootstrap, uptime).into_iter().find(Finding::is_error);
+        error.map_or_else(|| Ok(node::health::summary(document, uptime)), |error| Err(error.to_string()))
     }
 
     #[test]
@@ -243,7 +244,7 @@ mod tests {
         node.peers[0].commit = Some("1a2b3c4".to_owned());
         node.peers[1].version = Some("0.1.0".to_owned());
         assert_eq!(
-            status(&node, 1012, 0),
+            status(&node, 1012, Time::ZERO),
             "node       node1\n\
              node id    FAe4sisG95oZ42w7buUn5qEE4TAnfTTFPiguZUHmhiF\n\
              address    10.42.133.224\n\
@@ -263,7 +264,7 @@ mod tests {
     fn a_node_with_k3s_shows_its_state_in_kubernetes() {
         let mut node = document();
         node.kubernetes = Condition::parse("False|KubeletNotReady: no network");
-        let text = status(&node, 1012, 0);
+        let text = status(&node, 1012, Time::ZERO);
         assert!(text.contains("1 refused\nkubernetes not ready; KubeletNotReady: no network\n"), "{text}");
     }
 
@@ -271,15 +272,15 @@ mod tests {
     fn a_warning_is_shown_and_leaves_the_node_healthy() {
         let mut node = document();
         node.findings.push(Finding::warning(Kind::Mesh, "stick", "a\u{1b} stick", ""));
-        assert!(status(&node, 1012, 0).contains("1 refused\nwarning    a? stick\n"));
-        assert!(mesh(&node, false, 0).is_ok());
+        assert!(status(&node, 1012, Time::ZERO).contains("1 refused\nwarning    a? stick\n"));
+        assert!(mesh(&node, false, Time::ZERO).is_ok());
     }
 
     #[test]
     fn a_machine_that_fell_back_says_why() {
         let mut node = document();
         node.system = Some("0.1.0-1 again, because 0.1.0-2 did not become good".to_owned());
-        let text = status(&node, 1012, 0);
+        let text = status(&node, 1012, Time::ZERO);
         assert!(text.contains("1 refused\nsystem     0.1.0-1 again, because 0.1.0-2 did not become good\n"), "{text}");
     }
 
@@ -290,7 +291,7 @@ mod tests {
         alone.gossip = [("alive".to_owned(), 1)].into();
         alone.asking = vec!["10.0.0.1:7946".to_owned(), "node1".to_owned()];
         alone.own.mode = "absent".to_owned();
-        let text = status(&alone, 0, 0);
+        let text = status(&alone, 0, Time::ZERO);
         assert!(text.ends_with(
             "wireguard  wg0 is not there: waiting for it\ngossip     1 alive\npeers      0, 0 connected, 0 refused\n\
              alone      asking 10.0.0.1:7946, node1; if they have other addresses now: 'node-agent join ADDRESS', or \
@@ -299,7 +300,7 @@ mod tests {
         assert_eq!(peers(&alone, 0), "no peers\n");
         alone.asking.clear();
         alone.findings.push(Finding::error(Kind::Mesh, "copy", "a copied\u{1b} disk", ""));
-        let text = status(&alone, 0, 0);
+        let text = status(&alone, 0, Time::ZERO);
         assert!(text.contains("\nwrong      a copied? disk\nalone "), "{text}");
         assert!(
             text.ends_with(
@@ -314,67 +315,73 @@ mod tests {
         let mut first = document();
         first.peers.clear();
         first.gossip = [("alive".to_owned(), 1)].into();
-        first.alone_since = Some(100);
+        first.alone_since = Some(Time::from_secs(100));
         first.searching = true;
         let searching = "searching the networks of this host for nodes with the same cluster key, for 25s; a node of \
                          another network: 'node-agent join ADDRESS'\n";
-        assert!(status(&first, 0, 125).ends_with(&format!("\nalone      {searching}")));
+        assert!(status(&first, 0, Time::from_secs(125)).ends_with(&format!("\nalone      {searching}")));
         // This may be the first node, and the others may wait until it is healthy.
         assert_eq!(
-            mesh(&first, false, 125).unwrap(),
+            mesh(&first, false, Time::from_secs(125)).unwrap(),
             "10.42.133.224 on wg0, 0 of 0 peers connected; searching for other nodes for 25s"
         );
         first.asking = vec!["10.0.0.1:7946".to_owned()];
-        assert!(status(&first, 0, 125).ends_with(&format!("\nalone      asking 10.0.0.1:7946, and {searching}")));
-        assert!(mesh(&first, false, 125).is_err());
+        assert!(
+            status(&first, 0, Time::from_secs(125))
+                .ends_with(&format!("\nalone      asking 10.0.0.1:7946, and {searching}"))
+        );
+        assert!(mesh(&first, false, Time::from_secs(125)).is_err());
     }
 
     #[test]
     fn a_node_that_was_expelled_says_so() {
         let mut node = document();
         node.expelled_by = Some("node2".to_owned());
-        assert!(status(&node, 0, 0).contains("\nexpelled   node2 has expelled this node: the others refuse "));
-        assert!(mesh(&node, true, 0).unwrap_err().starts_with("node2 has expelled this node: "));
+        assert!(status(&node, 0, Time::ZERO).contains("\nexpelled   node2 has expelled this node: the others refuse "));
+        assert!(mesh(&node, true, Time::ZERO).unwrap_err().starts_with("node2 has expelled this node: "));
     }
 
     #[test]
     fn a_node_says_whether_it_is_in_the_mesh() {
         let mut node = document();
-        assert_eq!(mesh(&node, false, 0).unwrap(), "10.42.133.224 on wg0, 1 of 1 peers connected");
+        assert_eq!(mesh(&node, false, Time::ZERO).unwrap(), "10.42.133.224 on wg0, 1 of 1 peers connected");
         node.peers[0].connected = false;
-        assert_eq!(mesh(&node, true, 0).unwrap_err(), "no tunnel to any of 1 peers; is udp open between the nodes?");
+        assert_eq!(
+            mesh(&node, true, Time::ZERO).unwrap_err(),
+            "no tunnel to any of 1 peers; is udp open between the nodes?"
+        );
         // A peer that gossip has lost does not make this node unhealthy.
         node.peers[0].status = "failed".to_owned();
-        assert_eq!(mesh(&node, false, 0).unwrap(), "10.42.133.224 on wg0, 0 of 0 peers connected");
+        assert_eq!(mesh(&node, false, Time::ZERO).unwrap(), "10.42.133.224 on wg0, 0 of 0 peers connected");
         node.asking = vec!["10.0.0.1:7946".to_owned()];
         assert_eq!(
-            mesh(&node, false, 0).unwrap_err(),
+            mesh(&node, false, Time::ZERO).unwrap_err(),
             "no verified peer is alive, and 10.0.0.1:7946 does not answer; 'node-agent peers' says why one stays out"
         );
         node.reasons = vec!["unable to join 10.0.0.1: no route to host".to_owned()];
         assert_eq!(
-            mesh(&node, false, 0).unwrap_err(),
+            mesh(&node, false, Time::ZERO).unwrap_err(),
             "no verified peer is alive: unable to join 10.0.0.1: no route to host"
         );
         // A lone node is healthy if it is the bootstrap node, or if it has no addresses to join.
-        assert!(mesh(&node, true, 0).is_ok());
+        assert!(mesh(&node, true, Time::ZERO).is_ok());
         node.asking.clear();
-        assert!(mesh(&node, false, 0).is_ok());
+        assert!(mesh(&node, false, Time::ZERO).is_ok());
         let mut clash =
             Overlap { what: "10.42.126.0/24 is routed over eth0".to_owned(), hides: vec!["node2".to_owned()] };
         node.overlap = Some(clash.clone());
         let message = "10.42.126.0/24 is routed over eth0, which hides node2: take that away";
-        assert_eq!(mesh(&node, true, 0).unwrap_err(), message);
-        assert!(status(&node, 0, 0).contains(&format!("\noverlap    {message}\n")));
+        assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), message);
+        assert!(status(&node, 0, Time::ZERO).contains(&format!("\noverlap    {message}\n")));
         clash.hides.clear();
         node.overlap = Some(clash);
         assert!(
-            mesh(&node, true, 0).is_ok()
-                && status(&node, 0, 0).contains("\noverlap    10.42.126.0/24 is routed over eth0, which ")
+            mesh(&node, true, Time::ZERO).is_ok()
+                && status(&node, 0, Time::ZERO).contains("\noverlap    10.42.126.0/24 is routed over eth0, which ")
         );
         node.own.mode = "absent".to_owned();
-        assert_eq!(mesh(&node, true, 0).unwrap_err(), "wg0 is not there; look at the unit wg0");
+        assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), "wg0 is not there; look at the unit wg0");
         node.findings.push(Finding::error(Kind::Mesh, "a-copied-disk", "a copied disk", ""));
-        assert_eq!(mesh(&node, true, 0).unwrap_err(), "a copied disk");
+        assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), "a copied disk");
     }
 }

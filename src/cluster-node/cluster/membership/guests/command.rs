@@ -54,7 +54,7 @@ impl Membership {
         let joined_with = self.ledger.join_of(&author).ok_or(Refused::NotYet)?.key.clone();
         let entries = nodes.iter().map(|node| node.node_id.clone()).collect();
         // A replacement must not have the digest of the addition that it removes.
-        let at_ms = self.now.unix_ms.max(earlier.map_or(0, |one| one.at_ms.saturating_add(1)));
+        let at_ms = self.now.unix().millis().max(earlier.map_or(0, |one| one.at_ms.saturating_add(1)));
         let mut statements = self.removals(&name);
         let guest = Guest { author, joined_with, at_ms, name, key, key_made_by, address, services, entries, endpoint };
         statements.extend([Change::Add(guest.clone()).sign(&self.identity)]);

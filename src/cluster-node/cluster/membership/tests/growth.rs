@@ -350,7 +350,7 @@ fn an_invited_node_brings_no_expulsion_when_its_clock_is_set_after_its_start() {
     network.add(false);
     let Host { node, member, .. } = &mut network.hosts[1];
     node.0.stored = Stored::arriving(key(7), &former.0.ledger);
-    let unset = Now { unix_ms: 0, ..node.at(network.now_ms).0.now };
+    let unset = Now::from_millis(node.at(network.now_ms).0.now.boot().millis(), 0);
     node.0.set_expelled_file(unset, former.0.expelled());
     node.0.set_members(unset, Some(std::slice::from_ref(member)));
     node.drain();

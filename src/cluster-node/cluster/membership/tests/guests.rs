@@ -54,7 +54,7 @@ fn run(nodes: &mut [Node], secs: u64, passes: impl Fn(usize, usize) -> bool) -> 
     let mut requests = 0;
     for _ in 0..secs {
         for node in nodes.iter_mut() {
-            node.at(node.0.now.boot_ms - super::START.boot_ms + 1000);
+            node.at(node.0.now.boot().millis() - super::START.boot().millis() + 1000);
         }
         for from in 0..nodes.len() {
             let mut actions = nodes[from].drain();
