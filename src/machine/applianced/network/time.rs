@@ -122,7 +122,7 @@ fn poll(paths: &Paths, chronyd: &mut Chronyd, detector: &mut Detector) -> bool {
         // The time servers get the first chance.
         Some(Jump::Behind(lost)) if chronyd.servers.is_empty() || before != Progress::Starting => {
             let now = clock::reading(paths);
-            let to = now.unix() + lost;
+            let to = UnixTime::from_millis(now.unix_ms) + lost;
             if let Err(error) =
                 clocks::set(paths, to, "the hardware clock after a pause", now.source.min(Source::Hardware))
             {

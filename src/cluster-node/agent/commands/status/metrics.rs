@@ -124,7 +124,7 @@ mod tests {
         let mut document = document();
         document.peers[1].name = "a\"} 1\n\\".to_owned();
         document.peers[0].mtu = Some(1392);
-        document.news.heard = Some(90);
+        document.news.heard = Some(base::Time::from_secs(90));
         document.kubernetes = Condition::parse("True|");
         let name = "node4".to_owned();
         let node_id = mesh::Identity::from_seed(&[4; 32]).node_id().clone();
