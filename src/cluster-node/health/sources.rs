@@ -2,7 +2,7 @@
 
 use crate::{disks, machine};
 use config::Config;
-use findings::{Finding, Findings, Kind};
+use findings::{Finding, Findings, Kind, Severity, legacy_key};
 use node::state::{alert_urls, backup, boots, stored, time_zone};
 use node::{Paths, clock, supervisor};
 use units::control::status::UnitStatus;
@@ -53,13 +53,13 @@ fn stored_files(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 }
 
 fn units(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
-    unit_findings(paths, &supervisor::status().unwrap_or_default().units)
+    unit_findings(paths, &supervisor::units())
 }
 
 pub(crate) fn unit_findings(paths: &Paths, units: &[UnitStatus]) -> Vec<Finding> {
     let earlier = stored::FAILED_JOBS.intact(paths).unwrap_or_default();
-    let now_ms = clock::clocks().unix_ms;
-    units.iter().filter_map(|unit| findings::unit::finding(unit, now_ms).or_else(|| earlier.finding(unit))).collect()
+    let now = clock::clocks().unix();
+    units.iter().filter_map(|unit| findings::unit::finding(unit, now).or_else(|| earlier.finding(unit))).collect()
 }
 
 fn alerts(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
@@ -76,5 +76,5 @@ fn virtual_ip(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 
 fn removals(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     let text = std::fs::read_to_string(paths.k3s_removals()).unwrap_or_default();
-    text.lines().map(|line| Finding::warning(Kind::Removal, line).cluster_wide()).collect()
+    text.lines().map(|line| legacy_key::finding(Severity::Warning, Kind::Removal, line).cluster_wide()).collect()
 }

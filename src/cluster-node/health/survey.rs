@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::{clocks, sources};
 use base::text::printable;
 use config::Config;
-use findings::{Finding, Findings, Kind};
+use findings::{Finding, Findings, Kind, Severity};
 use k3s::inspection::{self, Inspection};
 use k3s_policy::condition::Condition;
 use node::health::current::current_report;
@@ -92,7 +92,7 @@ impl Survey {
     pub(crate) fn without_kubernetes(paths: &Paths, config: Result<&Config, &Failure>) -> Survey {
         let mut findings = sources::local(paths, config.ok());
         let mut report = current_report(paths, clock::now());
-        let failed = |kind, failure: &Failure| Finding::error(kind, &failure.text).with_key("");
+        let failed = |kind, failure: &Failure| Finding::from_message(Severity::Error, kind, "", &failure.text);
         findings.extend(report.as_ref().err().map(|failure| failed(Kind::Agent, failure)));
         findings.extend(config.err().map(|failure| failed(Kind::InvalidConfig, failure)));
 
@@ -106,8 +106,7 @@ impl Survey {
             let platform = config_file::platform(paths);
             let reword =
                 |it: Finding| Finding { text: platform.advice(&it.text), remedy: platform.advice(&it.remedy), ..it };
-            findings
-                .extend(node::health::findings(document, is_bootstrap, clock::since_boot()).into_iter().map(reword));
+            findings.extend(node::health::findings(document, is_bootstrap, clock::uptime()).into_iter().map(reword));
         }
         Survey { findings, report, kubernetes: None, inspected: None, config_code: config.err().map(|it| it.code) }
     }
@@ -120,7 +119,8 @@ impl Survey {
 
         if depth == Depth::Status || self.findings.iter().any(|finding| finding.kind == Kind::Clock) {
             let obstacle = config.and_then(|config| k3s::clock_obstacle(paths, config));
-            self.findings.extend(obstacle.map(|message| Finding::error(Kind::K3s, message).with_key("clock")));
+            self.findings
+                .extend(obstacle.map(|message| Finding::from_message(Severity::Error, Kind::K3s, "clock", message)));
         }
     }
 
@@ -132,7 +132,7 @@ impl Survey {
         };
         let Some(problem) = self.findings.problem() else {
             let document = self.report.as_ref().map_err(Failure::clone)?;
-            return Ok(with_warnings(node::health::summary(document, clock::since_boot())));
+            return Ok(with_warnings(node::health::summary(document, clock::uptime())));
         };
 
         let code = match self.findings.errors().next().map(|error| &error.kind) {
@@ -165,12 +165,12 @@ mod tests {
         let add = |finding| appliance_status::update(&paths, |status| status.problems.push(finding)).unwrap();
         let check = || Survey::take(&paths, Ok(&Config::default()), Depth::Check).check().unwrap_err();
 
-        add(Finding::warning(Kind::Clock, "late"));
+        add(Finding::warning(Kind::Clock, "late", "late", ""));
         let text = check().text;
         assert!(text.ends_with("the node is not up: 'initctl status' says why; warning: late"), "{text}");
 
-        add(Finding::error(Kind::Config, "a tab"));
-        add(Finding::error(Kind::Network, "no route"));
+        add(Finding::error(Kind::Config, "a-tab", "a tab", ""));
+        add(Finding::error(Kind::Network, "no-route", "no route", ""));
         let expected = "this machine is not healthy: a tab; also: no route; warning: late";
         assert_eq!((check().code, &*check().text), (1, expected));
         fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();

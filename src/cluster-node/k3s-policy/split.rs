@@ -20,7 +20,7 @@ impl Authority {
     pub fn parse(pem: &str) -> Option<Authority> {
         let bodies = pem.split("-----BEGIN CERTIFICATE-----").filter_map(|part| part.split_once("-----END"));
         let certificates = bodies.map(|(body, _)| body.split_whitespace().collect()).collect();
-        Some(Authority { created: Validity::parse(pem)?.not_before, certificates })
+        Some(Authority { created: Validity::parse(pem)?.not_before.secs(), certificates })
     }
 
     /// Whether both are of one cluster. A rotated CA may share only its root with the former one.
@@ -56,8 +56,7 @@ pub fn finding((name, own): (&str, &Authority), (other, theirs): (&str, &Authori
     let remedy = "give up one of them, usually the newer; on each of its servers, type: initctl stop k3s-pods --wait \
                   && cd /var/lib/rancher/k3s && mv server/db server/tls server/cred agent/server-ca.crt \
                   $(mktemp -d -p .); then on each: initctl start k3s-pods";
-    (!own.is_same(theirs))
-        .then(|| Finding::warning(Kind::K3s, text).with_key("split").with_remedy(remedy).cluster_wide())
+    (!own.is_same(theirs)).then(|| Finding::warning(Kind::K3s, "split", text, remedy).cluster_wide())
 }
 
 #[cfg(test)]

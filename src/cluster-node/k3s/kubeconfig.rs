@@ -12,14 +12,14 @@ use crate::{lan_address, settings, subprocess, virtual_ip};
 use base::text::printable;
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::kubeconfig::{ARGUMENTS, for_address};
-use node::{Failure, Node, Paths, firewall, print_text};
+use node::{Failure, Node, Paths, firewall, print_text, run};
 
 const KUBECTL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prints the kubeconfig for the virtual IP, or else for this server's LAN address. With `mesh` it is for the server's
 /// mesh address.
 pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
-    let failed = |cause: String| Failure { code: 1, text: format!("unable to print a kubeconfig: {cause}") };
+    let failed = |cause: String| Failure::failed(format!("unable to print a kubeconfig: {cause}"));
     let (config, binary) = crate::installation::server(paths, "print a kubeconfig")?;
     let node = Node::with_config(paths, &config)?;
     let source = paths.resolve(Path::new(ADMIN_KUBECONFIG));
@@ -35,7 +35,7 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     let mut command = Command::new(&binary);
     command.arg("kubectl").args(ARGUMENTS).env("KUBECONFIG", &source);
     subprocess::prepare_environment(&mut command);
-    let output = subprocess::output(&mut command, "", Instant::now() + KUBECTL_TIMEOUT).ok().flatten();
+    let output = run::output(&mut command, "", Instant::now() + KUBECTL_TIMEOUT).ok().flatten();
     let output = output.ok_or_else(|| failed("'k3s kubectl config view' does not answer; try again".to_owned()))?;
     let text = for_address(&output.out, address, API_PORT).ok_or_else(|| {
         let cause = printable(output.err.lines().last().unwrap_or("it has no client certificate"));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::UnixTime;
 use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::Renewal;
@@ -23,6 +24,7 @@ use crate::kubernetes::Process;
 use crate::machine::{Agent, Machine, NAMES, System};
 use crate::release::Flaw;
 use crate::world::{Timer, World};
+use base::Time;
 
 impl World {
     /// The boot loader.
@@ -69,7 +71,7 @@ impl World {
         if let (UpgradeStatus::RolledBack(..), Some(soak), Some(baseline)) = (&status, &mut disk.soak, &disk.baseline)
             && soak.version > version
         {
-            soak.rolled_back(self.now, baseline, has_panicked);
+            soak.rolled_back(UnixTime::from_secs(self.now), baseline, has_panicked);
         }
 
         disk.history = History::parse(&serde_json::to_vec(&disk.history).expect("JSON")).expect("a valid history");
@@ -104,15 +106,15 @@ impl World {
 
     pub fn start_agent(&mut self, at: usize) {
         let machine = &mut self.machines[at];
-        machine.disk.boots.start(&machine.system().boot(self.now), self.now, "");
+        machine.disk.boots.start(&machine.system().boot(self.now), base::UnixTime::from_secs(self.now), "");
         self.audit.machines[at].agent_started(machine.system().booted);
 
         let alerts = machine.system().active.alerts;
         let channel = machine.system().active.channel.clone();
         let alerts = machine.script.settings.unwrap_or(alerts);
-        let uptime_ms = (self.now - machine.system().booted) * 1000;
+        let uptime = Time::from_secs(self.now - machine.system().booted);
         machine.agent = Some(Agent {
-            alerts: Alerts::new(uptime_ms, NAMES[at].to_owned(), alerts, machine.disk.journal.clone()),
+            alerts: Alerts::new(uptime, NAMES[at].to_owned(), alerts, machine.disk.journal.clone()),
             answer: None,
             look: None,
             smart_checked: None,

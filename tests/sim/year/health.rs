@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use base::UnixTime;
 use clusteros_init::cluster::alerts::message::Health;
 use clusteros_init::cluster::alerts::smart::CHECK_INTERVAL_SECS;
 use clusteros_init::cluster::clocks::{Comparison, Reading, Source};
 use clusteros_init::control::status::{HistoryEntry, UnitStatus};
 use clusteros_init::findings::connection::Connection;
 use clusteros_init::findings::file_system::{FileSystem, STATE_DIRECTORY};
-use clusteros_init::findings::{Finding, Findings, Kind, unit};
+use clusteros_init::findings::{Findings, Kind, Severity, legacy_key, unit};
 use clusteros_init::logs::line::stamp;
 use clusteros_init::unit::UnitState::{self, Backoff, Done, Failed, Starting, Up};
 use clusteros_init::upkeep::checks::{Check, Results};
@@ -43,16 +44,20 @@ impl World {
 
         let mut all = Vec::from_iter(self.file_systems(at).iter().flat_map(FileSystem::findings));
         all.extend(disk.smart.findings());
-        all.extend(disk.boots.findings(&system.boot(now), now, |secs| stamp(secs * 1000).to_string()));
+        all.extend(
+            disk.boots.findings(&system.boot(now), UnixTime::from_secs(now), |at| stamp(at.millis()).to_string()),
+        );
         all.extend(system.config_view.findings());
-        all.extend(image_findings::findings(&system.version, Some(&system.status), 0, now));
-        all.extend(channel.flat_map(|settings| disk.scheduler.findings(now, settings, &disk.ledger)));
-        all.extend(self.units(at).iter().filter_map(|it| unit::finding(it, now * 1000)));
-        all.extend(disk.certificates.findings(now, disk.renewal.is_some()));
+        all.extend(image_findings::findings(&system.version, Some(&system.status), 0, UnixTime::from_secs(now)));
+        all.extend(
+            channel.flat_map(|settings| disk.scheduler.findings(UnixTime::from_secs(now), settings, &disk.ledger)),
+        );
+        all.extend(self.units(at).iter().filter_map(|it| unit::finding(it, UnixTime::from_secs(now))));
+        all.extend(disk.certificates.findings(UnixTime::from_secs(now), disk.renewal.is_some()));
         all.extend(self.connection(at).findings());
         all.extend(self.role(at).and_then(|_| self.condition(at).finding()));
         all.extend(system.binary.problem.clone());
-        all.extend(disk.soak.as_ref().and_then(|soak| soak.finding(&system.version, None, now)));
+        all.extend(disk.soak.as_ref().and_then(|soak| soak.finding(&system.version, None, UnixTime::from_secs(now))));
         all.extend(self.clocks(at).finding());
         all.extend(machine.agent.iter().flat_map(|agent| &agent.look).flat_map(|look| look.findings.clone()));
         all.into_iter().collect()
@@ -61,7 +66,7 @@ impl World {
     /// Runs all checks of a trial, or `only` these.
     pub fn run_checks(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Results {
         let units = self.units(at);
-        let findings = units.iter().filter_map(|it| unit::finding(it, self.now * 1000)).collect();
+        let findings = units.iter().filter_map(|it| unit::finding(it, UnixTime::from_secs(self.now))).collect();
         let mut results = Results::of_units(&units, &findings);
 
         let probes = [
@@ -72,7 +77,11 @@ impl World {
             (Check::PodTraffic, self.is_ready(at) && !self.shows(at, Flaw::PodTraffic)),
         ];
         for (check, works) in probes {
-            let result = if works { Ok(()) } else { Err(Finding::error(Kind::Unhealthy, format!("{check:?} fails"))) };
+            let result = if works {
+                Ok(())
+            } else {
+                Err(legacy_key::finding(Severity::Error, Kind::Unhealthy, format!("{check:?} fails")))
+            };
             results.0.insert(check, result);
         }
 
@@ -83,7 +92,7 @@ impl World {
     pub fn examine(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Examination {
         Examination {
             results: self.run_checks(at, only),
-            k3s_failure: unit::finding(&self.k3s_unit(at), self.now * 1000).map(|finding| finding.text),
+            k3s_failure: unit::finding(&self.k3s_unit(at), UnixTime::from_secs(self.now)).map(|finding| finding.text),
             switch: self.machines[at].system().binary.switch.clone(),
         }
     }

@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use super::responder;
 use super::{Outcome, REQUEST, RESPONSE};
-use crate::envelope;
+use crate::envelope::{self, Question};
 use crate::gossip_client;
-use crate::membership::direct;
 use base::text::printable;
 use cluster::{Member, Status};
 use k3s_policy::Role;
@@ -38,47 +37,41 @@ pub(crate) struct Server {
 impl Server {
     fn of(peer: Peer, members: &[Member], node: &Node) -> Option<Server> {
         let address = peer.address.filter(|_| peer.verified)?;
-        let member = members.iter().find(|member| member.name == peer.name);
-        let port = member.map_or(node.config.discovery.bind_port, |member| member.port);
-        // The tunnel also passes NAT, but gossip may be bound to one outer address.
-        let hosts = [address.into()].into_iter().chain(member.map(|member| member.addr));
         Some(Server {
             id: peer.node_id?.parse().ok()?,
             address,
             is_alive: peer.status == Status::Alive.word(),
             key: peer.key?.parse().ok()?,
-            sockets: hosts.map(|host| SocketAddr::new(host, port)).collect(),
+            sockets: envelope::sockets(&peer.name, Some(address), members, node.config.discovery.bind_port),
             name: peer.name,
         })
     }
 
-    fn ask(&self, own: &Node, request: &Request) -> Result<Answer, String> {
+    fn ask(&self, own: &Node, request: &Request) -> base::Result<Answer> {
         let identity = &own.identity;
         let mut nonce = [0; 32];
-        let runtime = random(&mut nonce).and_then(|()| runtime()).map_err(|failure| failure.text)?;
-        let sealed = envelope::seal(REQUEST, identity, self.key, nonce, request).ok_or("its key is not valid")?;
-        let exchange = |socket: &SocketAddr| {
-            let bytes = runtime.block_on(direct::send(*socket, &sealed)).ok()?;
-            let (from, response) = envelope::open::<Outcome>(RESPONSE, identity, &bytes)?;
-            (from == self.key && response.nonce == nonce).then_some(response.body)
-        };
+        let runtime = random(&mut nonce).and_then(|()| runtime())?;
+        let question = Question::new(REQUEST, identity, self.key, nonce, request).ok_or("its key is not valid")?;
+        let exchange =
+            |socket: &SocketAddr| runtime.block_on(question.ask::<Outcome>(*socket, RESPONSE)).ok().flatten();
+
         let started = Instant::now();
         while started.elapsed() < ANSWER_TIMEOUT {
             let outcome = self.sockets.iter().find_map(exchange);
             match outcome.ok_or("its node-agent does not answer, or is of an older version")? {
-                Some(result) => return result,
+                Some(result) => return Ok(result?),
                 None => sleep(POLL_INTERVAL),
             }
         }
-        Err("it was not done in time".to_owned())
+        Err("it was not done in time".into())
     }
 }
 
 /// Asks the member `id`, which need not be a server of k3s.
-pub(super) fn ask_peer(paths: &Paths, id: &NodeId, request: &Request) -> Result<Answer, String> {
-    let node = Node::load(paths).map_err(|failure| failure.text)?;
+pub(super) fn ask_peer(paths: &Paths, id: &NodeId, request: &Request) -> base::Result<Answer> {
+    let node = Node::load(paths)?;
     let members = gossip_client::members(paths).unwrap_or_default();
-    let peers = current::read(paths).map_err(|failure| failure.text)?.peers;
+    let peers = current::read(paths)?.peers;
     let peer = peers.into_iter().filter_map(|peer| Server::of(peer, &members, &node)).find(|peer| peer.id == *id);
     peer.ok_or("it is not a peer")?.ask(&node, request)
 }
@@ -92,8 +85,8 @@ pub(crate) struct Servers<'a> {
 
 impl<'a> Servers<'a> {
     /// Finds the servers. The `members` of gossip have their ports.
-    pub(crate) fn find(paths: &'a Paths, members: &[Member]) -> Result<Servers<'a>, String> {
-        let node = Node::load(paths).map_err(|failure| failure.text)?;
+    pub(crate) fn find(paths: &'a Paths, members: &[Member]) -> base::Result<Servers<'a>> {
+        let node = Node::load(paths)?;
         let own = k3s::removal::Server::find(paths).map(|_| Server {
             name: node.name.clone(),
             id: node.identity.node_id().clone(),
@@ -102,12 +95,12 @@ impl<'a> Servers<'a> {
             key: node.identity.wireguard_key(),
             sockets: Vec::new(),
         });
-        let peers = current::read(paths).map_err(|failure| failure.text)?.peers;
+        let peers = current::read(paths)?.peers;
         let others = peers.into_iter().filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
         let mut all: Vec<Server> = others.filter_map(|peer| Server::of(peer, members, &node)).collect();
         if let Some(own) = own {
             // A k3s that is still joining lets each request time out.
-            let is_up = supervisor::state("k3s") == Some(supervisor::ActiveState::Active);
+            let is_up = supervisor::is_active("k3s");
             all.insert(if is_up { 0 } else { all.len() }, own);
         }
         Ok(Servers { paths, node, all })
@@ -119,20 +112,21 @@ impl<'a> Servers<'a> {
     }
 
     /// Asks the living servers in turn, except those that are `leaving`. The error has the cause for each server.
-    pub(crate) fn ask(&self, request: &Request, leaving: &[NodeId]) -> Result<Answer, String> {
+    pub(crate) fn ask(&self, request: &Request, leaving: &[NodeId]) -> base::Result<Answer> {
         let mut causes = Vec::new();
         let mut refusal = None;
         for server in self.all.iter().filter(|server| server.is_alive && !leaving.contains(&server.id)) {
-            match if self.is_own(server) {
+            let answer = if self.is_own(server) {
                 responder::answer(self.paths, request)
             } else {
                 server.ask(&self.node, request)
-            } {
+            };
+            match answer {
                 Ok(answer @ Answer::Refused(Refusal::Leaving | Refusal::Unknown)) => refusal = Some(answer),
                 Ok(answer) => return Ok(answer),
                 Err(cause) => causes.push(printable(&format!("{}: {cause}", server.name))),
             }
         }
-        if causes.is_empty() { refusal.ok_or_else(|| "none is up".to_owned()) } else { Err(causes.join("; ")) }
+        if causes.is_empty() { refusal.ok_or_else(|| "none is up".into()) } else { Err(causes.join("; ").into()) }
     }
 }

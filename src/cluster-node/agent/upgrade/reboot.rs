@@ -5,9 +5,8 @@ use std::fs::{self, File};
 use log::warn;
 
 use config::Config;
-use node::files::{self, Location};
 use node::machine::upgrade_state;
-use node::{Paths, supervisor};
+use node::{Paths, lock, supervisor};
 use upkeep::upgrade::coordinator::{DRAIN_TIMEOUT, not_rebooted};
 
 /// Drains this node, passes the outcome to `announce`, and reboots. The error is the cause.
@@ -15,8 +14,8 @@ pub(crate) fn drain_and_reboot(
     paths: &Paths,
     config: &Config,
     is_unattended: bool,
-    announce: impl FnOnce(Option<String>) -> Result<(), String>,
-) -> Result<(), String> {
+    announce: impl FnOnce(Option<String>) -> base::Result<()>,
+) -> base::Result<()> {
     // A node that the owner has drained stays so. The drain of a failed turn must not be undone during this one.
     let _mark = (paths.rollout_drain().exists() || !paths.k3s_drained().exists()).then(|| mark(paths));
     // Without Kubernetes no drain can succeed, and the image may be the fix.
@@ -30,7 +29,7 @@ pub(crate) fn drain_and_reboot(
         let lacks_baseline = condition.is_some_and(|it| !it.off);
         let is_needed = k3s::etcd::quorum::needs_own(paths, config);
         if let Some(cause) = ledger.objection(lacks_baseline, is_needed) {
-            return Err(not_rebooted(cause.to_owned()));
+            return Err(not_rebooted(cause));
         }
     }
     announce(outcome)?;
@@ -41,8 +40,7 @@ pub(crate) fn drain_and_reboot(
 
 /// Creates the file by which [`undo_drain`] recognises a drain whose process has ended.
 fn mark(paths: &Paths) -> Option<File> {
-    files::create_parent(&paths.rollout_drain(), Location::Run).ok()?;
-    let create = || File::create(paths.rollout_drain()).ok().filter(|file| file.lock().is_ok());
+    let create = || lock::take(&paths.rollout_drain()).ok();
     // The former holder of the lock may have removed the file.
     create().filter(|_| paths.rollout_drain().exists()).or_else(create)
 }
@@ -53,6 +51,6 @@ pub(super) fn undo_drain(paths: &Paths, config: &Config) {
     // The owner drains a node by stopping that unit.
     match if supervisor::is_inactive("k3s-node") { Ok(()) } else { k3s::uncordon(paths, config) } {
         Ok(()) => drop(fs::remove_file(paths.rollout_drain())),
-        Err(failure) => warn!("{}", failure.text),
+        Err(failure) => warn!("{failure}"),
     }
 }

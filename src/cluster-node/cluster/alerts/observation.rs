@@ -1,6 +1,7 @@
 //! Enters the result of a round into the journal, and decides which node is to blame.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::health::Health;
 use super::journal::{Entry, FLAP_WEIGHT, Journal, MAX_ENTRIES, Subject};
@@ -15,8 +16,8 @@ pub(super) struct Round<'a> {
     /// The answers, by the names of their nodes.
     pub answers: &'a BTreeMap<String, Health>,
     /// The time since the previous round of any sender.
-    pub elapsed_ms: u64,
-    pub after_ms: u64,
+    pub elapsed: Duration,
+    pub after: Duration,
 }
 
 /// A finding and its node.
@@ -50,13 +51,13 @@ impl Round<'_> {
         for (subject, Seen { node, finding, weight, .. }) in seen.into_iter().take(MAX_ENTRIES / 2) {
             let message = if finding.is_error() { format!("{ERROR_PREFIX}{finding}") } else { finding.to_string() };
             if !finding.is_event {
-                journal.update(&subject, |entry| entry.see(node, &message, weight, self.elapsed_ms, self.after_ms));
+                journal.update(&subject, |entry| entry.see(node, &message, weight, self.elapsed, self.after));
             } else if !journal.entries().contains_key(&subject) {
                 journal.update(&subject, |entry| *entry = Entry::event(node, &message));
             }
             messages.insert(subject, message);
         }
-        journal.age(self.elapsed_ms);
+        journal.age(self.elapsed);
 
         if journal.entries().len() > MAX_ENTRIES {
             // An event that is dropped while it is still seen would be reported again.
@@ -76,9 +77,9 @@ impl Round<'_> {
     fn miss(&self, subject: &Subject, entry: &mut Entry) {
         if subject.kind.is_of_kubernetes() {
             if self.has_inspected(&subject.kind) {
-                entry.miss(self.elapsed_ms, self.after_ms);
+                entry.miss(self.elapsed, self.after);
             } else {
-                entry.doubt(self.elapsed_ms, self.after_ms);
+                entry.doubt(self.elapsed, self.after);
             }
             return;
         }
@@ -99,15 +100,15 @@ impl Round<'_> {
             Kind::K3s if subject.node.is_empty() && self.has_inspected(&Kind::Kubernetes) => true,
             // A node that still runs no pods has not recovered because the cause is another one now.
             Kind::K3s if entry.is_open() && answer.is_some_and(Health::runs_no_pods) => {
-                entry.for_ms = 0;
+                entry.lasted = Duration::ZERO;
                 false
             }
             _ => answer.is_some_and(|health| !health.is_partial),
         };
         if has_ended || matches!(member.presence, Presence::Left | Presence::Lost) && !entry.is_open() {
-            entry.miss(self.elapsed_ms, self.after_ms);
+            entry.miss(self.elapsed, self.after);
         } else {
-            entry.doubt(self.elapsed_ms, self.after_ms);
+            entry.doubt(self.elapsed, self.after);
         }
     }
 
@@ -149,27 +150,27 @@ impl Round<'_> {
 
     /// The finding that a node cannot report by itself: that it is gone, or silent.
     fn outage(&self, node: &str, presence: Presence) -> Option<Finding> {
-        let missing = |what| format!("{what}; if it is gone for good: node-agent remove {}", plain_name(node));
-        let (kind, message) = match presence {
-            Presence::Mute | Presence::Unknown => return None,
-            Presence::Left => (Kind::Missing, missing("missing since it was shut down; switch it on")),
-            Presence::Lost => (Kind::Missing, missing("missing; check its power and its network")),
-            Presence::Alive if self.is_deaf() => {
-                let message = "gets no answer from any other member; check that its UDP port for WireGuard is open, \
-                               and run 'node-agent nodes' there";
-                (Kind::Unhealthy, (node == self.own).then(|| message.to_owned())?)
-            }
-            Presence::Alive if self.answers.contains_key(node) => return None,
-            Presence::Alive if self.unreachable_from(self.own).any(|peers| peers.iter().any(|peer| peer == node)) => {
-                let message = "alive, but its tunnel is down; check that its UDP port for WireGuard is open, and run \
-                               'node-agent status' there";
-                (Kind::Unhealthy, message.to_owned())
-            }
-            Presence::Alive => {
-                (Kind::Unhealthy, "alive, but its node-agent does not answer; run 'node-agent status' there".to_owned())
-            }
+        let missing = |text: &str, step: &str| {
+            let remedy = format!("{step}; if it is gone for good: node-agent remove {}", plain_name(node));
+            Some(Finding::warning(Kind::Missing, "", text, remedy))
         };
-        Some(Finding::warning(kind, message).with_key(""))
+        let unhealthy = |text: &str, remedy: &str| Some(Finding::warning(Kind::Unhealthy, "", text, remedy));
+
+        match presence {
+            Presence::Mute | Presence::Unknown => None,
+            Presence::Left => missing("missing since it was shut down", "switch it on"),
+            Presence::Lost => missing("missing", "check its power and its network"),
+            Presence::Alive if self.is_deaf() => {
+                let remedy = "check that its UDP port for WireGuard is open, and run 'node-agent nodes' there";
+                unhealthy("gets no answer from any other member", remedy).filter(|_| node == self.own)
+            }
+            Presence::Alive if self.answers.contains_key(node) => None,
+            Presence::Alive if self.unreachable_from(self.own).any(|peers| peers.iter().any(|peer| peer == node)) => {
+                let remedy = "check that its UDP port for WireGuard is open, and run 'node-agent status' there";
+                unhealthy("alive, but its tunnel is down", remedy)
+            }
+            Presence::Alive => unhealthy("alive, but its node-agent does not answer", "run 'node-agent status' there"),
+        }
     }
 
     /// The peers in each finding of `node` about its tunnels.
@@ -208,15 +209,14 @@ impl Round<'_> {
             if is_baseline || !knows_members && kind == Kind::NewMember && node == self.own {
                 journal.update(&subject, told);
             }
-            let text = match kind {
-                _ if journal.entries().contains_key(&subject) => String::new(),
-                Kind::NewMember => format!("a new member; if it is not yours: node-agent expel {}", plain_name(node)),
-                _ => format!("a new guest; if it is not yours: node-agent guest remove {}", plain_name(node)),
+            let name = plain_name(node);
+            let (text, remedy) = match kind {
+                _ if journal.entries().contains_key(&subject) => ("", String::new()),
+                Kind::NewMember => ("a new member", format!("if it is not yours: node-agent expel {name}")),
+                _ => ("a new guest", format!("if it is not yours: node-agent guest remove {name}")),
             };
-            seen.insert(
-                subject,
-                Seen { node, finding: Finding::event(kind, "", text), weight: 0, is_explained: false },
-            );
+            let finding = Finding::event(kind, "", text, remedy);
+            seen.insert(subject, Seen { node, finding, weight: 0, is_explained: false });
         }
     }
 }

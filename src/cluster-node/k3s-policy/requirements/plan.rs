@@ -167,7 +167,7 @@ mod tests {
         drop_right(&mut facts, 27);
         todo(&facts, "kmsg", &["write /dev/kmsg"]);
         let file = Fix::File { path: "/dev/kmsg", text: String::new() };
-        let failed = Failures::from([(file, "read-only file system".to_owned())]);
+        let failed = Failures::from([(file, "read-only file system".into())]);
         assert_eq!(find(&facts, &failed, "kmsg").state, State::ToDo);
         drop_right(&mut facts, 21);
         assert_eq!(find(&facts, &failed, "kmsg").state, State::Cannot);
@@ -565,7 +565,7 @@ mod tests {
     fn what_was_tried_in_vain_is_not_tried_again() {
         let facts = with(|facts| facts.kmsg = Err(libc::EPERM));
         let bind = Fix::Bind { from: "/dev/null", over: "/dev/kmsg" };
-        let failed = Failures::from([(bind, "permission denied".to_owned())]);
+        let failed = Failures::from([(bind, "permission denied".into())]);
         let finding = find(&facts, &failed, "kmsg");
         assert!(finding.is_obstacle() && finding.fixes.is_empty());
         let seen = "/dev/kmsg does not open: operation not permitted; unable to bind /dev/null over /dev/kmsg: permission denied";

@@ -15,9 +15,9 @@ use crate::subprocess;
 use base::logging::reason;
 use config::k3s_binary::Checksum;
 use k3s_policy::version::Version;
-use node::Paths;
 use node::files::{self, Location};
 use node::http::Stream;
+use node::{Paths, run};
 use upkeep::k3s_binary::{ARCHITECTURE, Fault, program};
 
 /// The store is outside of `/var/lib/cluster-os`, which a machine with a failing disk copies to memory.
@@ -75,7 +75,7 @@ impl Store {
     /// The checksum of the program `k3s`, if that is the image's own.
     pub fn built_in(&self) -> Option<Checksum> {
         let mut file = File::open(&self.program).ok().filter(|_| self.selected().is_none())?;
-        copy(&mut |buffer| file.read(buffer).map_err(|error| reason(&error)), &mut |_| Ok(())).ok()
+        copy(&mut |buffer| file.read(buffer).map_err(|error| reason(&error).into()), &mut |_| Ok(())).ok()
     }
 
     /// The binary that was last selected, perhaps in an earlier boot.
@@ -128,7 +128,7 @@ impl Store {
         let Some((binary, mut file)) = binary.and_then(|it| Some((it, File::open(self.path(it)).ok()?))) else {
             return;
         };
-        if copy(&mut |buffer| file.read(buffer).map_err(|error| reason(&error)), &mut |_| Ok(())) != Ok(binary) {
+        if copy(&mut |buffer| file.read(buffer).map_err(|error| reason(&error).into()), &mut |_| Ok(())) != Ok(binary) {
             drop(fs::remove_file(self.path(binary)));
         }
     }
@@ -205,13 +205,13 @@ fn linked(link: &Path) -> Option<Checksum> {
 
 /// Passes all that `read` returns to `write`. Returns its checksum.
 fn copy(
-    read: &mut dyn FnMut(&mut [u8]) -> Result<usize, String>,
+    read: &mut dyn FnMut(&mut [u8]) -> base::Result<usize>,
     write: &mut dyn FnMut(&[u8]) -> Result<(), Fault>,
 ) -> Result<Checksum, Fault> {
     let mut sum = Sha256::new();
     let mut buffer = vec![0; 1 << 16];
     loop {
-        let count = read(&mut buffer).map_err(Fault::Unavailable)?;
+        let count = read(&mut buffer).map_err(|error| Fault::Unavailable(error.into()))?;
         let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else {
             return Ok(Checksum(sum.finalize().into()));
         };
@@ -224,7 +224,7 @@ fn copy(
 fn version(binary: &Path) -> Result<Version, Fault> {
     let mut command = Command::new(binary);
     subprocess::prepare_environment(command.arg("--version"));
-    match subprocess::output(&mut command, "", Instant::now() + VERSION_TIMEOUT) {
+    match run::output(&mut command, "", Instant::now() + VERSION_TIMEOUT) {
         Ok(Some(output)) => Version::parse(&output.out)
             .ok_or_else(|| Fault::Unusable(format!("--version prints no version of k3s ({})", output.status))),
         Ok(None) => Err(Fault::Unusable("--version does not end".to_owned())),
@@ -245,7 +245,7 @@ mod tests {
         let store = Store::new(&Paths::new(root.clone()));
         let page = Checksum(Sha256::digest("<html>").into());
         let fault = |wanted, total, end: Result<usize, String>| {
-            let mut results = [Ok(6), end].into_iter();
+            let mut results = [Ok(6), end.map_err(base::Error::from)].into_iter();
             let read = Box::new(move |buffer: &mut [u8]| {
                 buffer[..6].copy_from_slice(b"<html>");
                 results.next().unwrap()

@@ -16,13 +16,12 @@ use nix::sched::{CloneFlags, setns};
 use super::http_hook;
 use super::killed_pods::Report;
 use super::running::{DATABASE, Running};
-use crate::subprocess;
 use k3s_policy::containers::{Container, Hook, first_share};
 use k3s_policy::drain::outcome::names;
 use k3s_policy::environment;
 use k3s_policy::killed_pods::Cause;
 use node::state::config_file;
-use node::{Node, Paths};
+use node::{Node, Paths, run};
 use sys::signal;
 use units::boot::proc_stat::ProcStat;
 
@@ -84,7 +83,8 @@ impl Running {
         if let Some(hook) = self.container.hook.as_ref().filter(|_| !grace.is_zero())
             && let Err(cause) = self.run_hook(paths, node, hook, started + self.container.hook_timeout(within))
         {
-            warn!("unable to complete the preStop hook of {pod}: {}; it stops anyway", base::text::printable(&cause));
+            let cause = base::text::printable(&cause.to_string());
+            warn!("unable to complete the preStop hook of {pod}: {cause}; it stops anyway");
         }
         self.send(self.container.signal);
         let kill_time = started + self.container.kill_time(started.elapsed(), within);
@@ -116,7 +116,7 @@ impl Running {
         }
     }
 
-    fn run_hook(&self, paths: &Paths, node: Option<Ipv4Addr>, hook: &Hook, until: Instant) -> Result<(), String> {
+    fn run_hook(&self, paths: &Paths, node: Option<Ipv4Addr>, hook: &Hook, until: Instant) -> base::Result<()> {
         match hook {
             Hook::Exec(command) => self.exec(paths, command, until),
             Hook::Http(get) => {
@@ -131,7 +131,7 @@ impl Running {
     }
 
     /// Runs a command with the user, environment and limits of the main process.
-    fn exec(&self, paths: &Paths, arguments: &[String], until: Instant) -> Result<(), String> {
+    fn exec(&self, paths: &Paths, arguments: &[String], until: Instant) -> base::Result<()> {
         let named = fs::read_to_string(self.bundle.join("runtime")).unwrap_or_default();
         let runtime = if named.is_empty() { "runc" } else { &named };
         // The parent is the shim, and k3s has unpacked runc beside it.
@@ -142,18 +142,20 @@ impl Running {
         let mut command = Command::new(runtime);
         command.env_clear().env("PATH", path).arg("--root").arg(paths.resolve(Path::new(RUNC_ROOT)));
         command.args(["exec", &self.id]).args(arguments);
-        match subprocess::output(&mut command, "", until).map_err(|error| format!("{runtime}: {error}"))? {
+        match run::output(&mut command, "", until).map_err(|error| format!("{runtime}: {error}"))? {
             Some(output) if output.status.success() || !self.is_alive() => Ok(()),
-            Some(output) => Err(output.err.lines().last().map_or_else(|| output.status.to_string(), str::to_owned)),
-            None => Err("it was not done in time".to_owned()),
+            Some(output) => {
+                Err(output.err.lines().last().map_or_else(|| output.status.to_string(), str::to_owned).into())
+            }
+            None => Err("it was not done in time".into()),
         }
     }
 
     /// The address of the pod: that of `eth0` in its network namespace, or the node's.
-    fn address(&self, node: Option<Ipv4Addr>) -> Result<Ipv4Addr, String> {
+    fn address(&self, node: Option<Ipv4Addr>) -> base::Result<Ipv4Addr> {
         let namespace = format!("/proc/{}/ns/net", self.pid);
         if fs::read_link(&namespace).ok() == fs::read_link("/proc/self/ns/net").ok() {
-            return node.ok_or_else(|| "the address of this node is unknown".to_owned());
+            return node.ok_or_else(|| "the address of this node is unknown".into());
         }
         // setns moves only the calling thread. The request comes from the node, as kubelet's would.
         let find = move || {
@@ -161,6 +163,6 @@ impl Running {
             let mut own = nix::ifaddrs::getifaddrs().ok()?.filter(|it| it.interface_name == "eth0");
             own.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip()))
         };
-        thread::spawn(find).join().ok().flatten().ok_or_else(|| "the pod has no IPv4 address".to_owned())
+        thread::spawn(find).join().ok().flatten().ok_or_else(|| "the pod has no IPv4 address".into())
     }
 }

@@ -6,20 +6,24 @@ pub mod start_failure;
 use crate::firewall;
 use crate::report::{Document, Own, Peer, expelled, missing};
 use crate::wg::Mode;
+use base::Time;
 use cluster::Status;
 use cluster::membership::Standing;
 use findings::connection::Connection;
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 
-/// The findings in `document`, causes before their effects. `since_boot` is in seconds.
-pub fn findings(document: &Document, is_bootstrap: bool, since_boot: u64) -> Vec<Finding> {
-    let error = |key, message: String| Finding::error(Kind::Mesh, message).with_key(key);
+/// The findings in `document`, causes before their effects.
+pub fn findings(document: &Document, is_bootstrap: bool, uptime: Time) -> Vec<Finding> {
+    let error = |key, message: String| Finding::from_message(Severity::Error, Kind::Mesh, key, message);
     let Own { interface, mode, .. } = &document.own;
     let has_interface = mode != Mode::word(None);
 
-    let mut all = Vec::from_iter(document.news.stale(since_boot).map(|why| error("stale", why)));
+    let mut all = Vec::from_iter(document.news.stale(uptime).map(|why| error("stale", why)));
     all.extend(
-        document.expelled_by.iter().map(|by| Finding::error(Kind::Membership, expelled(by)).with_key("expelled")),
+        document
+            .expelled_by
+            .iter()
+            .map(|by| Finding::from_message(Severity::Error, Kind::Membership, "expelled", expelled(by))),
     );
     all.extend(document.findings.iter().cloned());
     all.extend((!has_interface).then(|| error("interface", format!("{interface} is not there; look at the unit wg0"))));
@@ -33,18 +37,20 @@ pub fn findings(document: &Document, is_bootstrap: bool, since_boot: u64) -> Vec
     }
 
     let drops = document.host_firewall_drops.warning(interface);
-    all.extend(drops.map(|message| Finding::warning(Kind::Firewall, message).with_key("host")));
+    all.extend(drops.map(|message| Finding::from_message(Severity::Warning, Kind::Firewall, "host", message)));
     all.extend(document.firewall.iter().flat_map(of_firewall));
     all
 }
 
 fn of_firewall(status: &firewall::Status) -> Vec<Finding> {
     let open = if status.is_unhealthy() {
-        Some(Finding::error(Kind::Firewall, status.text()).with_key("ports"))
+        Some(Finding::from_message(Severity::Error, Kind::Firewall, "ports", status.text()))
     } else {
-        (status.mesh == firewall::Mesh::Open).then(|| Finding::warning(Kind::Firewall, status.text()).with_key("mesh"))
+        (status.mesh == firewall::Mesh::Open)
+            .then(|| Finding::from_message(Severity::Warning, Kind::Firewall, "mesh", status.text()))
     };
-    let mistake = |mistake| Finding::warning(Kind::Firewall, format!("node.yaml, {mistake}")).with_key("mistake");
+    let mistake =
+        |mistake| Finding::from_message(Severity::Warning, Kind::Firewall, "mistake", format!("node.yaml, {mistake}"));
     open.into_iter().chain(status.mistakes.iter().map(mistake)).collect()
 }
 
@@ -66,12 +72,12 @@ fn connection(document: &Document, is_bootstrap: bool) -> Connection {
 }
 
 /// The state of a healthy node, as one line.
-pub fn summary(document: &Document, since_boot: u64) -> String {
+pub fn summary(document: &Document, uptime: Time) -> String {
     let Own { address, interface, .. } = &document.own;
     let Connection { alive, connected, .. } = connection(document, false);
     let parts = [
         Some(format!("{address} on {interface}, {connected} of {} peers connected", alive.len())),
-        document.searched(since_boot).map(|duration| format!("searching for other nodes for {duration}")),
+        document.searched(uptime).map(|duration| format!("searching for other nodes for {duration}")),
         document.firewall.as_ref().filter(|status| status.mesh == firewall::Mesh::Open).map(firewall::Status::text),
         document.kubernetes.as_ref().map(|condition| format!("in Kubernetes it is {}", condition.text())),
     ];
@@ -79,21 +85,21 @@ pub fn summary(document: &Document, since_boot: u64) -> String {
 }
 
 /// The explanations in `document`, by their label.
-pub fn notes(document: &Document, since_boot: u64) -> Vec<(&'static str, String)> {
+pub fn notes(document: &Document, uptime: Time) -> Vec<(&'static str, String)> {
     let mut notes: Vec<_> = document.membership.notes().into_iter().map(|note| ("note", note)).collect();
     notes.extend(document.reasons.iter().map(|reason| ("because", reason.clone())));
     notes.extend(document.peers.iter().filter_map(crate::probe::path_mtu::note).map(|note| ("mtu", note)));
     notes.extend(document.overlap.iter().map(|clash| ("overlap", clash.to_string())));
     if document.expelled_by.is_none() && document.gossip.get(Status::Alive.word()).is_none_or(|alive| *alive < 2) {
-        notes.push(("alone", search(document, since_boot)));
+        notes.push(("alone", search(document, uptime)));
     }
     notes
 }
 
 /// What this node does to find others while it is alone.
-fn search(document: &Document, since_boot: u64) -> String {
+fn search(document: &Document, uptime: Time) -> String {
     let asking = document.asking.join(", ");
-    match document.searched(since_boot) {
+    match document.searched(uptime) {
         Some(duration) => {
             let asking = if asking.is_empty() { String::new() } else { format!("asking {asking}, and ") };
             format!(
@@ -121,7 +127,10 @@ mod tests {
     use mesh::peers::{Observed, ObservedPeer};
 
     fn last(document: &Document, kind: &Kind) -> Option<String> {
-        findings(document, true, 0).iter().rfind(|finding| finding.kind == *kind).map(ToString::to_string)
+        findings(document, true, base::Time::ZERO)
+            .iter()
+            .rfind(|finding| finding.kind == *kind)
+            .map(ToString::to_string)
     }
 
     #[test]

@@ -91,8 +91,8 @@ pub fn store_held(paths: &Paths, lock: &Lock) {
 /// The finding while the versions are only in memory.
 pub(crate) fn unstored(paths: &Paths) -> Option<Finding> {
     let text = "cluster.yaml is only in memory, because /var is full or cannot be written";
-    let finding = Finding::warning(Kind::StoredFile, text).with_key("unstored-versions");
-    UNSTORED.path(paths).exists().then(|| finding.with_remedy("free space and inodes there, or check the disk"))
+    let remedy = "free space and inodes there, or check the disk";
+    UNSTORED.path(paths).exists().then(|| Finding::warning(Kind::StoredFile, "unstored-versions", text, remedy))
 }
 
 /// The state of a machine that boots with the node.yaml `content`.
@@ -115,7 +115,7 @@ pub fn failure(paths: &Paths, error: &io::Error) -> Failure {
 /// The cluster in which this machine is.
 pub fn cluster(paths: &Paths) -> Result<Cluster, Failure> {
     let text = "unable to find this machine's cluster: it has not started in one yet; see 'node-agent status'";
-    let stored = membership_file::read(&paths.membership())?.ok_or(Failure { code: 1, text: text.to_owned() })?;
+    let stored = membership_file::read(&paths.membership())?.ok_or(Failure::failed(text))?;
     let (id, lineage) = stored.lineage();
     Ok(Cluster { id, lineage })
 }
@@ -135,7 +135,7 @@ pub fn publish_view(paths: &Paths, view: &View) -> io::Result<()> {
 pub fn confirm(paths: &Paths, lock: &Lock, state: &mut State) -> Result<(), Failure> {
     let mut history = try_history(paths).map_err(|error| failure(paths, &error))?;
     authoring::confirm(&mut history, state, &cluster(paths)?)
-        .map_err(|cause| Failure { code: 1, text: format!("unable to confirm a change: {cause}") })?;
+        .map_err(|cause| Failure::failed(format!("unable to confirm a change: {cause}")))?;
     store_or_hold(paths, lock, &history).map_err(|error| failure(paths, &error))?;
     lock.publish(paths, state).map_err(config_state::failure)
 }

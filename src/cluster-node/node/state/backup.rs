@@ -1,6 +1,5 @@
 //! The settings, the state and the lock of this node's backups, and the directories of its volumes.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -8,12 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::{config_file, expelled, local_node, node_restore, time_zone};
 use crate::files::{self, json::JsonFile};
 use crate::machine::shared_config;
-use crate::{Paths, clock};
+use crate::{Paths, clock, lock};
+use base::bail;
 use base::url::redacted;
 use config::backup::Backup;
 use config::disks::LOCAL_PATH_DIRECTORY;
 use config::{Config, Mistake, NodeYaml, joined, placeholders};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity};
 use upkeep::backup::state::{self, State, Timetable};
 use upkeep::backup::volume;
 
@@ -50,24 +50,24 @@ pub struct Settings {
 
 impl Settings {
     /// The settings; `None` if backups are off. The error is the cause for which they cannot be used.
-    pub fn of(paths: &Paths, config: &Config) -> Result<Option<Settings>, String> {
+    pub fn of(paths: &Paths, config: &Config) -> base::Result<Option<Settings>> {
         let Some(backup) = config.backup().map_err(|mistakes| joined(&mistakes))? else { return Ok(None) };
         if is_of_former_cluster(paths, &backup) {
             let remedy = "set this cluster's with 'node-agent config edit --all'";
-            return Err(format!("backup.to is that of this machine's former cluster; {remedy}"));
+            bail!("backup.to is that of this machine's former cluster; {remedy}");
         }
-        Ok(Some(Settings { backup, node: local_node::name(config).map_err(|failure| failure.text)? }))
+        Ok(Some(Settings { backup, node: local_node::name(config)? }))
     }
 
     /// The same for making a backup, which has more conditions than reading one.
-    pub fn for_writing(paths: &Paths, config: &Config) -> Result<Option<Settings>, String> {
+    pub fn for_writing(paths: &Paths, config: &Config) -> base::Result<Option<Settings>> {
         let Some(settings) = Settings::of(paths, config)? else { return Ok(None) };
         if placeholders::is_in("backup.password", &settings.backup.password) {
             let remedy = format!("write your own, and if a repository was made with it, {CHANGE_OF_PASSWORD}");
-            return Err(format!("backup.password has the placeholder of the example; {remedy}"));
+            bail!("backup.password has the placeholder of the example; {remedy}");
         }
         if is_expelled(paths, config) {
-            return Err("this node was expelled, and its successor may use its backups".to_owned());
+            bail!("this node was expelled, and its successor may use its backups");
         }
         Ok(Some(settings))
     }
@@ -124,7 +124,7 @@ pub fn lock_path(paths: &Paths) -> PathBuf {
 
 /// Whether a run or a restore is under way.
 pub fn is_running(paths: &Paths) -> bool {
-    File::open(lock_path(paths)).is_ok_and(|lock| lock.try_lock_shared().is_err())
+    lock::is_held(&lock_path(paths))
 }
 
 /// The directory in which k3s creates local volumes.
@@ -165,18 +165,24 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
             // A run may begin or end between the two looks at its lock.
             let was_running = is_running(paths);
             let state = settings.state(paths);
-            let mut all = state.findings(&settings.timetable(paths), clock::now(), was_running || is_running(paths));
+            let mut all =
+                state.findings(&settings.timetable(paths), clock::unix_time(), was_running || is_running(paths));
 
             let ignored = Some(ignored_settings(paths)).filter(|ignored| !ignored.is_empty());
             let text = ignored
                 .map(|ignored| format!("no old backup is removed until this is corrected: {}", joined(&ignored)));
-            all.extend(text.map(|text| Finding::warning(Kind::Backup, text).with_key("settings")));
+            all.extend(text.map(|text| Finding::from_message(Severity::Warning, Kind::Backup, "settings", text)));
             all
         }
         Ok(None) => {
             let names = Vec::from_iter(volumes(paths, config).iter().map(|it| volume::name(&it.to_string_lossy())));
             Vec::from_iter(state::unsaved(&names, volume_directory(config), config_file::platform(paths)))
         }
-        Err(cause) => vec![Finding::warning(Kind::Backup, format!("no backup is made: {cause}")).with_key("settings")],
+        Err(cause) => vec![Finding::from_message(
+            Severity::Warning,
+            Kind::Backup,
+            "settings",
+            format!("no backup is made: {cause}"),
+        )],
     }
 }

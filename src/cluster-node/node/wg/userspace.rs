@@ -49,8 +49,8 @@ const REKEY_AFTER_TIME: Duration = Duration::from_secs(120);
 /// Timeout for sending handshake initiations. The answers are not waited for.
 const HANDSHAKE_SEND_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// If a tick comes this many seconds too late, the host or this process was suspended.
-const SUSPEND_THRESHOLD_SECS: u64 = 30;
+/// If a tick comes this much too late, the host or this process was suspended.
+const SUSPEND_THRESHOLD: Duration = Duration::from_secs(30);
 
 type Wireguard = Device<(Sockets, Writer, Reader)>;
 
@@ -202,7 +202,7 @@ async fn event_loop(
     let (asks, mut asked) = mpsc::channel::<UapiRequest>(16);
     let mut ticks = tokio::time::interval(IDLE_CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut ticked = clock::since_boot();
+    let mut ticked = clock::uptime();
     // This future outlives the iterations of the loop: if another event dropped it during a read, the change would be
     // lost.
     let lost = served_link.lost();
@@ -230,8 +230,10 @@ async fn event_loop(
                 let _ = answer.send(answered(&device, &client, &text).await);
             }
             _ = ticks.tick() => {
-                let now = clock::since_boot();
-                if now.saturating_sub(std::mem::replace(&mut ticked, now)) > IDLE_CHECK_INTERVAL.as_secs() + SUSPEND_THRESHOLD_SECS {
+                let now = clock::uptime();
+                let was_suspended = now > ticked + IDLE_CHECK_INTERVAL + SUSPEND_THRESHOLD;
+                ticked = now;
+                if was_suspended {
                     reset_sessions(&device).await?;
                 }
                 renew_idle_sessions(&device).await;

@@ -4,13 +4,14 @@
 //! The disk becomes bootable only after the commit, and the stick is emptied only after that. So there is always exactly
 //! one place from which the node can run.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 
 use super::state::{Boot, Outcome, RelocationPhase};
 use crate::action::{Action, Range, Step};
 use crate::facts::{Disk, Facts, Marker};
 use crate::layout::{CONFIG, DATA, ESP, SECTOR_BYTES, partition_path};
-use findings::{Finding, Kind};
+use findings::{Kind, Severity, legacy_key};
 
 /// How often the boot waits 100 ms for the other disk, which may need another driver.
 const MAX_TARGET_WAITS: u32 = 150;
@@ -32,7 +33,7 @@ impl Boot {
         &mut self,
         facts: &Facts,
         phase: RelocationPhase,
-        result: Result<(), String>,
+        result: base::Result<()>,
     ) -> Step<Outcome> {
         match (phase, result) {
             (RelocationPhase::FindTarget { waits }, _) => self.find_target(facts, waits),
@@ -40,7 +41,7 @@ impl Boot {
                 let commit = vec![Action::RenameMarker(Marker::Prepared, Marker::Installed), Action::Sync];
                 self.relocate(RelocationPhase::Commit(target), commit)
             }
-            (RelocationPhase::Copy(target), Err(cause)) => self.abandon(&target, &cause),
+            (RelocationPhase::Copy(target), Err(cause)) => self.abandon(&target, cause),
             (RelocationPhase::Commit(_), Ok(())) => self.find_target(facts, MAX_TARGET_WAITS),
             // The next boot may find either name. Until then neither copy of the node may change.
             (RelocationPhase::Commit(target), Err(cause)) => {
@@ -92,7 +93,7 @@ impl Boot {
     }
 
     fn notify(&mut self, text: String) {
-        self.problems.push(Finding::warning(Kind::Install, text));
+        self.problems.push(legacy_key::finding(Severity::Warning, Kind::Install, text));
     }
 
     fn find_target(&mut self, facts: &Facts, waits: u32) -> Step<Outcome> {
@@ -148,7 +149,7 @@ impl Boot {
     }
 
     /// Leaves the node on the stick. The marker keeps a unit from installing and rebooting again.
-    fn abandon(&mut self, target: &std::path::Path, cause: &str) -> Step<Outcome> {
+    fn abandon(&mut self, target: &std::path::Path, cause: impl Display) -> Step<Outcome> {
         self.notify(format!("unable to move this node to {}: {cause}; it stays on the stick", target.display()));
         self.relocate(
             RelocationPhase::StayOnStick,

@@ -87,7 +87,7 @@ impl Applied {
 ///
 /// # Errors
 /// The syntax errors of `current`.
-pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> Result<Vec<u8>, String> {
+pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<Vec<u8>> {
     let after = before.after(seed);
     let nothing = Applied::default();
     let (base, before) = match &seed.file {

@@ -17,7 +17,7 @@ use appliance::data::disks::{self, Drive, Facts, Obstacle, Step, Volume};
 use base::logging::reason;
 use base::text::printable;
 use config::disks::{WantedDisk, WantedDisks};
-use findings::{Finding, Kind};
+use findings::{Finding, Kind, Severity, legacy_key};
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::appliance_status::publish;
@@ -48,7 +48,7 @@ pub struct Mounter {
     listed: Option<Vec<Listed>>,
     drives: Vec<Drive>,
     /// Why a format or a mount has failed, by mount point. It is tried again when the disks change.
-    failures: BTreeMap<String, String>,
+    failures: BTreeMap<String, base::Error>,
     /// The mount points whose disks were found to be new. A full `/var` cannot record that.
     new_disks: BTreeSet<String>,
 }
@@ -73,8 +73,10 @@ impl Mounter {
         let mut outcome = Outcome::default();
         for point in mount_points::guarded().iter().rev().filter(|point| !self.wanted.contains_key(*point)) {
             if let Err(errno) = release(point) {
-                let text = format!("unable to unmount {point}: {}; stop what uses it, or reboot", errno.desc());
-                outcome.problems.push(Finding::warning(Kind::DataDisks, text));
+                let key = format!("unable-to-unmount-{point}");
+                let text = format!("unable to unmount {point}: {}", errno.desc());
+                let remedy = "stop what uses it, or reboot";
+                outcome.problems.push(Finding::warning(Kind::DataDisks, key, text, remedy));
             }
         }
         if self.wanted.is_empty() {
@@ -96,9 +98,11 @@ impl Mounter {
             let result = self.converge_entry(&point, &wanted, &mut outcome.is_missing);
             let name = printable(&disks::name(&wanted));
             outcome.problems.extend(match result {
-                Err(_) if outcome.is_missing && is_early => {
-                    Some(Finding::warning(Kind::DataDisks, format!("waiting for the disk of {point} ({name})")))
-                }
+                Err(_) if outcome.is_missing && is_early => Some(legacy_key::finding(
+                    Severity::Warning,
+                    Kind::DataDisks,
+                    format!("waiting for the disk of {point} ({name})"),
+                )),
                 // The files of a disk that cannot take them go back into use.
                 Err(_) if self.lift_guard(&point, &wanted) => Some(self.unused_disk(&point, &wanted)),
                 Err(cause) => {
@@ -106,7 +110,7 @@ impl Mounter {
                         Some(disk) => format!("the disk of {point} ({name}), mounted from {}", disk.source),
                         None => format!("unable to mount {point} ({name})"),
                     };
-                    Some(Finding::error(Kind::DataDisks, format!("{what}: {cause}")))
+                    Some(legacy_key::finding(Severity::Error, Kind::DataDisks, format!("{what}: {cause}")))
                 }
                 Ok(()) => {
                     self.record(&point, &wanted, Stage::Established);
@@ -118,14 +122,16 @@ impl Mounter {
         outcome
     }
 
-    /// A full `/var` must not keep a disk from its users. The next pass tries again.
+    /// Stores the stage of a disk. A failed write is ignored, so that a full `/var` does not keep the disk from being
+    /// used. The next pass writes again.
     fn record(&self, point: &str, wanted: &WantedDisk, stage: Stage) {
         if takeover::stage(&self.paths, point, wanted) != stage {
             drop(takeover::record(&self.paths, point, wanted, stage));
         }
     }
 
-    /// Whether the files on the data partition are known to count.
+    /// Whether the disk is known never to have been in use here. The files that the data partition has in its mount
+    /// point are then the current ones, and not leftovers from before the disk.
     fn is_new(&self, point: &str, wanted: &WantedDisk) -> bool {
         match takeover::stage(&self.paths, point, wanted) {
             Stage::Unknown => self.new_disks.contains(point),
@@ -133,7 +139,8 @@ impl Mounter {
         }
     }
 
-    /// Unmounts the guard if it hides files that count, and returns whether it did.
+    /// Unmounts the guard if the disk is new, and the guard hides files in its mount point, which are still the current
+    /// ones. Returns whether it did.
     fn lift_guard(&self, point: &str, wanted: &WantedDisk) -> bool {
         let is_on_top = mount_points::is_guarded(point) && mount_points::disk_at(point).is_none();
         let hides_files = is_on_top && mount_points::hiding_marker(point).exists();
@@ -150,7 +157,8 @@ impl Mounter {
         };
         let name = printable(&disks::name(wanted));
         let text = format!("the disk of {point} ({name}) is unused, and the files there stay on the system disk");
-        Finding::warning(Kind::DataDisks, text).with_remedy(remedy)
+        // Only the key is derived: the name of the disk is free text.
+        Finding { text: text.clone(), remedy, ..legacy_key::finding(Severity::Warning, Kind::DataDisks, text) }
     }
 
     fn read_drives(&mut self) {
@@ -160,7 +168,7 @@ impl Mounter {
     }
 
     /// Performs the steps of one entry. The error has a cause and a remedy.
-    fn converge_entry(&mut self, point: &str, wanted: &WantedDisk, is_missing: &mut bool) -> Result<(), String> {
+    fn converge_entry(&mut self, point: &str, wanted: &WantedDisk, is_missing: &mut bool) -> base::Result<()> {
         mount_points::guard(point).map_err(|error| format!("{}; choose another mount point", reason(&error)))?;
         let mut has_formatted = false;
         for _ in 0..MAX_STEPS {
@@ -170,7 +178,7 @@ impl Mounter {
             let mounted = mount_points::disk_at(point);
             // The owner may have mounted the partition `config` there, to correct the entry.
             if mounted.as_ref().is_some_and(|mount| !matches!(mount.fstype.as_str(), "ext4" | "xfs")) {
-                return Err("that is another mount; unmount it".to_owned());
+                base::bail!("that is another mount; unmount it");
             }
             let number = mounted.as_ref().map(|mount| storage::mapping::disk_number(&mount.device));
             let facts =
@@ -178,28 +186,26 @@ impl Mounter {
             let unmount = |flags| umount2(point, flags).map_err(|errno| format!("{}; stop what uses it", errno.desc()));
             let performed = match disks::next(wanted, facts) {
                 Step::Keep if mounted.as_ref().is_some_and(|mount| mount.read_only()) => {
-                    return Err("it has become read-only; see 'initctl logs kernel-events', and reboot".to_owned());
+                    base::bail!("it has become read-only; see 'initctl logs kernel-events', and reboot");
                 }
                 Step::Keep => return Ok(()),
                 Step::Report(obstacle @ Obstacle::Missing(_)) => {
                     *is_missing = true;
-                    return Err(obstacle.to_string());
+                    return Err(obstacle.to_string().into());
                 }
-                Step::Report(obstacle) => return Err(format!("{obstacle}; then {RETRY}")),
+                Step::Report(obstacle) => base::bail!("{obstacle}; then {RETRY}"),
                 Step::Unmount => Ok(unmount(MntFlags::empty())?),
                 Step::Detach => Ok(unmount(MntFlags::MNT_DETACH)?),
                 Step::Mount(volume) => self.mount(point, wanted, &volume.clone()),
                 Step::Format(disk) if has_formatted => {
-                    Err(format!("{} does not keep what is written; replace it", disk.path))
+                    Err(format!("{} does not keep what is written; replace it", disk.path).into())
                 }
-                Step::Format(_) if !self.is_on_disk => {
-                    Err("a machine that runs from memory formats no disk".to_owned())
-                }
+                Step::Format(_) if !self.is_on_disk => Err("a machine that runs from memory formats no disk".into()),
                 // The check of an earlier entry may have taken minutes, and another disk may have this name now. The
                 // change has caused an event, and so another pass.
                 Step::Format(_) if self.listed != Some(probe::list()) => {
                     *is_missing = true;
-                    return Err(format!("the disks have changed; {RETRY}"));
+                    base::bail!("the disks have changed; {RETRY}");
                 }
                 Step::Format(disk) => {
                     let formatted = format(wanted, disk);
@@ -213,7 +219,7 @@ impl Mounter {
         self.failures.get(point).cloned().map_or(Ok(()), Err)
     }
 
-    fn mount(&mut self, point: &str, wanted: &WantedDisk, volume: &Volume) -> Result<(), String> {
+    fn mount(&mut self, point: &str, wanted: &WantedDisk, volume: &Volume) -> base::Result<()> {
         let device = &volume.path;
         let kind = volume.signature.as_deref().unwrap_or_default();
         let drive = self.drives.iter().find(|drive| drive.volumes().any(|own| own == volume));
@@ -232,7 +238,11 @@ impl Mounter {
 
         let stage = takeover::stage(&self.paths, point, wanted);
         if stage == Stage::Copied || stage.may_be_new() && mount_points::hiding_marker(point).exists() {
-            let note = Finding::note(Kind::DataDisks, format!("moving the files in {point} to {device}"));
+            let note = legacy_key::finding(
+                Severity::Note,
+                Kind::DataDisks,
+                format!("moving the files in {point} to {device}"),
+            );
             publish(&self.paths, &Kind::DataDisks, vec![note]);
 
             let mut is_new = self.is_new(point, wanted);
@@ -246,9 +256,9 @@ impl Mounter {
         }
         match storage::mapping::mount_disk(device.as_ref(), |device| mount_on(device, point)) {
             Ok(()) => info!("mounted {device} on {point}"),
-            Err(Errno::ENODEV) => return Err(format!("this image has no driver for {kind}; build it with --k3s")),
+            Err(Errno::ENODEV) => base::bail!("this image has no driver for {kind}; build it with --k3s"),
             Err(errno) => {
-                return Err(format!("{device}: {}; see 'initctl logs kernel-events', then {RETRY}", errno.desc()));
+                base::bail!("{device}: {}; see 'initctl logs kernel-events', then {RETRY}", errno.desc());
             }
         }
         Ok(())
@@ -268,22 +278,24 @@ fn release(point: &str) -> Result<(), Errno> {
 fn hidden_files(point: &str) -> Option<Finding> {
     // No other path leads to the files below a mount in /var.
     if point.starts_with("/var/") {
-        let text = format!(
-            "the disk of {point} hides the files that were there; give it another mount point with 'node-agent config \
-             edit', move them to it, and change it back"
-        );
-        return mount_points::hiding_marker(point).exists().then(|| Finding::warning(Kind::DataDisks, text));
+        let key = format!("the-disk-of-{point}-hides-the-files-that-were-there");
+        let text = format!("the disk of {point} hides the files that were there");
+        let remedy = "give it another mount point with 'node-agent config edit', move them to it, and change it back";
+        return mount_points::hiding_marker(point)
+            .exists()
+            .then(|| Finding::warning(Kind::DataDisks, key, text, remedy));
     }
     let kept = mount_points::kept(point);
     entries(&kept).next()?;
-    let text = format!("the disk of {point} hides the files in {}; move or delete them", kept.display());
-    Some(Finding::warning(Kind::DataDisks, text))
+    let key = format!("the-disk-of-{point}-hides-the-files-in-{}", kept.display());
+    let text = format!("the disk of {point} hides the files in {}", kept.display());
+    Some(Finding::warning(Kind::DataDisks, key, text, "move or delete them"))
 }
 
-fn format(wanted: &WantedDisk, disk: &Volume) -> Result<(), String> {
+fn format(wanted: &WantedDisk, disk: &Volume) -> base::Result<()> {
     let device = Path::new(&disk.path);
     if storage::block::is_in_use(device) {
-        return Err(format!("{} is in use; release it, then {RETRY}", disk.path));
+        base::bail!("{} is in use; release it, then {RETRY}", disk.path);
     }
     record_format(wanted.serial.as_deref().unwrap_or_default(), true)?;
     info!("formatting {}, which is empty", disk.path);
@@ -291,7 +303,7 @@ fn format(wanted: &WantedDisk, disk: &Volume) -> Result<(), String> {
     let arguments = ["-q", "-t", "ext4", "-b", "4096", "-m", "0", "-L", wanted.label.as_deref().unwrap_or_default()];
     let made = storage::tools::tool("mke2fs", &arguments, device).and_then(storage::tools::succeed);
     made.and_then(|()| File::open(device)?.sync_all()).map_err(|error| {
-        format!("formatting {} has failed: {}; check the disk, then {RETRY}", disk.path, reason(&error))
+        format!("formatting {} has failed: {}; check the disk, then {RETRY}", disk.path, reason(&error)).into()
     })
 }
 
@@ -304,12 +316,12 @@ fn formatting() -> io::Result<BTreeSet<String>> {
 }
 
 /// Stores durably whether a disk is being formatted.
-fn record_format(serial: &str, is_formatting: bool) -> Result<(), String> {
+fn record_format(serial: &str, is_formatting: bool) -> base::Result<()> {
     let record = || {
         let mut serials = formatting()?;
         let has_changed = if is_formatting { serials.insert(serial.to_owned()) } else { serials.remove(serial) };
         let text: String = serials.iter().map(|serial| format!("{serial}\n")).collect();
         if has_changed { files::replace(Path::new(FORMATTING), &text, false, Location::State) } else { Ok(()) }
     };
-    record().map_err(|error| format!("{FORMATTING}: {}; make room in /var, then {RETRY}", reason(&error)))
+    record().map_err(|error| format!("{FORMATTING}: {}; make room in /var, then {RETRY}", reason(&error)).into())
 }

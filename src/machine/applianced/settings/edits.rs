@@ -14,7 +14,7 @@ use super::partition::{Partition, explain};
 use super::state::{self, Lock};
 use super::units::{self, Files};
 use config::NodeYaml;
-use findings::{Finding, Kind};
+use findings::{Kind, Severity, legacy_key};
 use node::machine::appliance_status;
 use node::{Failure, Paths};
 use upkeep::settings::change::State;
@@ -93,7 +93,8 @@ pub fn warnings(paths: &Paths, state: &State) -> Vec<String> {
 
 /// Shows the edits in the status.
 pub fn publish(paths: &Paths, state: &State) {
-    let problems = warnings(paths, state).into_iter().map(|text| Finding::warning(Kind::Edits, text));
+    let problems =
+        warnings(paths, state).into_iter().map(|text| legacy_key::finding(Severity::Warning, Kind::Edits, text));
     appliance_status::publish(paths, &Kind::Edits, problems.collect());
 }
 
@@ -162,7 +163,7 @@ pub fn store_keys_now(paths: &Paths) -> Result<(), Failure> {
     if state.has_shared_keys() {
         let text = "unable to keep the key beyond a reboot: the SSH keys are those of cluster.yaml; add the key with \
                     'node-agent config edit --all'";
-        return Err(Failure { code: 1, text: text.to_owned() });
+        return Err(Failure::failed(text));
     }
     let cause = match state.deadline().is_some() || state::may_roll_back(paths) {
         true => "a change is on trial",
@@ -172,5 +173,5 @@ pub fn store_keys_now(paths: &Paths) -> Result<(), Failure> {
         "unable to keep the key beyond a reboot: {cause}; add the key to login.ssh_authorized_keys with 'node-agent \
          config edit'"
     );
-    Err(Failure { code: 1, text })
+    Err(Failure::failed(text))
 }

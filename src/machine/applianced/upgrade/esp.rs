@@ -12,7 +12,7 @@ use nix::unistd::syncfs;
 
 use super::payload::Payload;
 use base::logging::reason;
-use node::Paths;
+use node::{Paths, lock};
 use upkeep::upgrade::boot_loader::BootLoader;
 use upkeep::upgrade::esp::{ENTRY_DIRECTORY, EspAction, EspFacts, IMAGE_DIRECTORY};
 use upkeep::upgrade::{Version, kernel_arguments, legacy_grub, uki};
@@ -42,12 +42,11 @@ pub(super) struct Esp {
 
 impl Esp {
     /// Mounts `device`. A directory counts as a mounted ESP, for hosts without vfat. The error names the device.
-    pub fn open(paths: &Paths, device: &Path, is_writable: bool) -> Result<Esp, String> {
+    pub fn open(paths: &Paths, device: &Path, is_writable: bool) -> base::Result<Esp> {
         let open = || -> io::Result<Esp> {
             let root = paths.resolve(Path::new("/run/cluster-os/esp"));
             fs::create_dir_all(&root)?;
-            let lock = File::create(root.with_extension("lock"))?;
-            lock.lock()?;
+            let lock = lock::take(&root.with_extension("lock"))?;
             let arguments = kernel_arguments::added(&command_line(paths));
             if device.is_dir() {
                 return Ok(Esp { root: device.to_owned(), is_mounted: false, arguments, _lock: lock });
@@ -59,7 +58,7 @@ impl Esp {
             mount(Some(device), &root, Some("vfat"), flags, Some(MOUNT_OPTIONS))?;
             Ok(Esp { root, is_mounted: true, arguments, _lock: lock })
         };
-        open().map_err(|error| format!("unable to mount the ESP {}: {}", device.display(), reason(&error)))
+        open().map_err(|error| format!("unable to mount the ESP {}: {}", device.display(), reason(&error)).into())
     }
 
     /// Reads the boot entries, and the names of the images.

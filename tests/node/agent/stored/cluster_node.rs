@@ -1,5 +1,7 @@
 //! The files of `node-agent` and `gossipd`.
 
+use std::time::Duration;
+
 use clusteros_init::cluster::alerts::machine::{self as alerts, Alerts};
 use clusteros_init::cluster::alerts::message::{Delivery, Message};
 use clusteros_init::cluster::alerts::view::Settings;
@@ -12,6 +14,7 @@ use serde_json::Value;
 
 use super::{Release, assert_keeps};
 use crate::{ADDRESS, IDENTITY, KEYRING, Node, YAML};
+use base::Time;
 
 #[test]
 fn a_node_keeps_its_identity_address_and_key() {
@@ -57,7 +60,10 @@ fn the_seeds_and_the_clock_are_read() {
         assert_eq!(seeds::read(&release.paths()), ["198.51.100.10:7946"], "{release:?}");
 
         let clock = release.state("clock");
-        assert_eq!(node::clock::read(&clock, None), Ok(clock.trim().parse().expect("seconds")));
+        assert_eq!(
+            node::clock::read(&clock, None).map(base::UnixTime::secs),
+            Ok(clock.trim().parse().expect("seconds"))
+        );
     }
 }
 
@@ -127,7 +133,7 @@ fn the_file_of_a_guest_still_fits_its_gateway() {
             ephemeral: false,
             generator: Generator::new(|bytes| bytes.fill(1)),
         };
-        let gateway = Membership::new(Now { boot_ms: 0, unix_ms: 1_900_000_000_000 }, setup);
+        let gateway = Membership::new(Now::from_millis(0, 1_900_000_000_000), setup);
         let [guest] = gateway.guests()[..] else { panic!("{release:?} has not one guest") };
         assert_eq!(guest.name, "laptop");
         assert!(file.contains(&format!("\nAddress = {}/32\n", guest.address)));
@@ -160,9 +166,9 @@ fn a_missing_member_keeps_its_time_and_its_alert() {
         assert_keeps(&stored::LAST_SEEN.read(&release.paths()).unwrap(), &release.json("last-seen.json"));
 
         // A node sends its whole journal to a sender that has another.
-        let settings = Settings { has_url: true, has_heartbeat: false, after_ms: 10_000, urls_digest: 0 };
-        let mut node = Alerts::new(0, "node1".to_owned(), settings, stored::ALERTS.intact(&release.paths()));
-        node.handle(0, alerts::Event::Message("node2".to_owned(), Message::Poll(1, 0, Delivery::Ok)));
+        let settings = Settings { has_url: true, has_heartbeat: false, after: Duration::from_secs(10), urls_digest: 0 };
+        let mut node = Alerts::new(Time::ZERO, "node1".to_owned(), settings, stored::ALERTS.intact(&release.paths()));
+        node.handle(Time::ZERO, alerts::Event::Message("node2".to_owned(), Message::Poll(1, 0, Delivery::Ok)));
         let Some(alerts::Action::Send(_, Message::Entries(entries))) = node.next_action() else { panic!("no journal") };
         assert_keeps(&entries, &release.json("alerts.json")["entries"]);
     }

@@ -19,7 +19,7 @@ use config::backup::Destination;
 use config::placeholders;
 use k3s::subprocess;
 use node::state::backup::{self, Settings};
-use node::{Paths, clock, files};
+use node::{Paths, clock, files, run};
 use process::{Ending, MIN_VERSION, OPEN_TIMEOUT, Timeout};
 pub(crate) use process::{Error, Restic};
 use upkeep::backup::copy::{Kind, Snapshot};
@@ -71,7 +71,7 @@ pub(super) enum Gap {
 
 impl<'a> Restic<'a> {
     /// Prepares the directories of restic. Without the lock, the caller may only read.
-    pub(crate) fn new(paths: &'a Paths, settings: &'a Settings, lock: Option<&'a Lock>) -> Result<Restic<'a>, String> {
+    pub(crate) fn new(paths: &'a Paths, settings: &'a Settings, lock: Option<&'a Lock>) -> base::Result<Restic<'a>> {
         let restic = Restic { paths, settings, password: &settings.backup.password, lock };
         let temporary = backup::temporary_directory(paths);
         if lock.is_some() {
@@ -148,7 +148,7 @@ impl<'a> Restic<'a> {
             let text = self.output(&["cat", "lock", id, "--no-lock"], Timeout::None).unwrap_or_default();
             serde_json::from_str::<lock::Lock>(&text).is_ok_and(|lock| {
                 let runs_restic = fs::read(format!("/proc/{}/comm", lock.pid)).is_ok_and(|name| name == b"restic\n");
-                lock.is_stale(clock::now(), &host.to_string_lossy(), runs_restic)
+                lock.is_stale(clock::unix_time(), &host.to_string_lossy(), runs_restic)
             })
         };
 
@@ -276,7 +276,7 @@ fn dropbearkey(arguments: &[&str], key: &Path) -> Option<String> {
     let mut command = Command::new("dropbearkey");
     command.args(arguments).args([OsStr::new("-f"), key.as_os_str()]);
 
-    let output = subprocess::output(&mut command, "", Instant::now() + OPEN_TIMEOUT);
+    let output = run::output(&mut command, "", Instant::now() + OPEN_TIMEOUT);
     let output = output.inspect_err(|error| warn!("unable to run dropbearkey: {}", reason(error))).ok()??;
     output.status.success().then_some(output.out)
 }

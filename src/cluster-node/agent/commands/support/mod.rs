@@ -20,9 +20,8 @@ use base::logging::reason;
 use base::render::size;
 use base::text;
 use config::{Config, NodeYaml};
-use k3s::subprocess;
 use node::state::config_file;
-use node::{Failure, Paths, clock, files, print_text, underlay};
+use node::{Failure, Paths, clock, files, print_text, run, underlay};
 use redactor::Redactor;
 use secrets::COMMAND_TIMEOUT;
 
@@ -67,10 +66,8 @@ type Entry = (String, String);
 pub(super) fn write(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
     let now = clock::now();
     let path = file.map_or_else(|| PathBuf::from(format!("{DIRECTORY}-{now}.tar")), Path::to_owned);
-    let failed = |cause: &str, next: &str| Failure {
-        code: 1,
-        text: format!("unable to write {}: {cause}; {next}", path.display()),
-    };
+    let failed =
+        |cause: &str, next: &str| Failure::failed(format!("unable to write {}: {cause}; {next}", path.display()));
     // A user who cannot read the secrets could not have them removed from the logs.
     let is_denied = |path: PathBuf| File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     if [paths.node_yaml(), paths.keyring()].into_iter().any(is_denied) {
@@ -176,7 +173,7 @@ fn commands(paths: &Paths, runs_k3s: bool) -> Vec<Entry> {
         if is_own && root != Path::new("/") {
             command.arg("--root").arg(&root);
         }
-        let content = match subprocess::output(command.args(arguments), "", Instant::now() + COMMAND_TIMEOUT) {
+        let content = match run::output(command.args(arguments), "", Instant::now() + COMMAND_TIMEOUT) {
             Ok(Some(output)) if output.status.success() => output.out + &output.err,
             Ok(Some(output)) => format!("{}{}{}\n", output.out, output.err, output.status),
             Ok(None) => format!("no answer within {} s\n", COMMAND_TIMEOUT.as_secs()),
