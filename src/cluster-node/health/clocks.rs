@@ -21,7 +21,7 @@ pub(crate) fn finding(paths: &Paths, document: &Document, max_age: Duration) -> 
     let now = clock::uptime();
     let agreed = || files::read(&file).ok()??.parse().ok().map(Time::from_secs);
     let is_recent = |at: Time| at <= now && now.since(at).as_secs() < max_age.as_secs();
-    if paths.appliance_json().exists() || agreed().is_some_and(is_recent) {
+    if paths.is_machine() || agreed().is_some_and(is_recent) {
         return None;
     }
 

@@ -47,7 +47,7 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let settings = config
         .and_then(|config| upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths)))
-        .filter(|_| paths.appliance_json().exists());
+        .filter(|_| paths.is_machine());
     let Some(settings) = settings else { return Vec::new() };
 
     upgrade_state::scheduler(paths).findings(clock::unix_time(), &settings, &upgrade_state::ledger(paths).ledger)
@@ -55,7 +55,7 @@ pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
 
 /// A key of node.yaml with which an expelled node can make a repair stick.
 pub(crate) fn repair_keys(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    let config = config.filter(|_| paths.appliance_json().exists() && paths.expelled().exists());
+    let config = config.filter(|_| paths.is_machine() && paths.expelled().exists());
     let finding = config.and_then(|config| {
         upkeep::settings::repair::leaked_key(config, &membership_file::read(&paths.membership()).ok()??)
     });

@@ -12,8 +12,7 @@ use k3s_policy::condition::Condition;
 use node::health::current::current_report;
 use node::machine::image;
 use node::report::Document;
-use node::state::config_file;
-use node::{Failure, Paths, clock, firewall};
+use node::{Failure, Host, Paths, clock, firewall};
 
 /// A health check compares the clocks at least this often.
 const MAX_CLOCKS_AGE: Duration = Duration::from_secs(240);
@@ -46,23 +45,21 @@ pub struct Survey {
 
 impl Survey {
     /// Asks all sources.
-    pub fn take(paths: &Paths, config: Result<&Config, &Failure>, depth: Depth) -> Survey {
-        Survey::in_stages(paths, config, depth, |_, _| {})
+    pub fn take(host: &Host, depth: Depth) -> Survey {
+        Survey::in_stages(host, depth, |_, _| {})
     }
 
     /// Like [`Survey::take`]. Before each wait, `show` gets what is known, and whether that decides the health.
-    pub fn in_stages(
-        paths: &Paths,
-        config: Result<&Config, &Failure>,
-        depth: Depth,
-        show: impl Fn(&Survey, bool),
-    ) -> Survey {
-        let with_k3s = config.ok().filter(|config| config.is_k3s_enabled());
+    pub fn in_stages(host: &Host, depth: Depth, show: impl Fn(&Survey, bool)) -> Survey {
+        let paths = &host.paths;
+        // `without_kubernetes` makes a finding of the error.
+        let config = host.config().ok();
+        let with_k3s = config.filter(|config| config.is_k3s_enabled());
         thread::scope(|scope| {
             let condition = with_k3s.map(|it| scope.spawn(move || k3s::condition(paths, it, depth != Depth::Status)));
             let inspection = with_k3s.map(|config| scope.spawn(move || inspect(paths, config, depth)));
 
-            let mut survey = Survey::without_kubernetes(paths, config);
+            let mut survey = Survey::without_kubernetes(host);
             show(&survey, with_k3s.is_none() || survey.findings.problem().is_some());
 
             survey.kubernetes = condition.and_then(|thread| thread.join().ok()?);
@@ -75,7 +72,7 @@ impl Survey {
             }
             show(&interim, true);
 
-            survey.add_clocks(paths, config.ok(), depth);
+            survey.add_clocks(paths, config, depth);
             if let Some(thread) = inspection {
                 let Inspection { kinds, findings } = thread.join().ok().filter(|_| has_api).unwrap_or_default();
                 survey.inspected = Some(kinds);
@@ -89,7 +86,10 @@ impl Survey {
         })
     }
 
-    pub(crate) fn without_kubernetes(paths: &Paths, config: Result<&Config, &Failure>) -> Survey {
+    pub(crate) fn without_kubernetes(host: &Host) -> Survey {
+        let paths = &host.paths;
+        let loaded = host.config();
+        let config = loaded.as_ref().copied();
         let mut findings = sources::local(paths, config.ok());
         let mut report = current_report(paths, clock::now());
         let failed = |kind, failure: &Failure| Finding::from_message(Severity::Error, kind, "", &failure.text);
@@ -103,7 +103,7 @@ impl Survey {
 
             // Without the configuration, a node gets the benefit of the doubt that it may be alone.
             let is_bootstrap = config.ok().is_none_or(|config| config.discovery.bootstrap == Some(true));
-            let platform = config_file::platform(paths);
+            let platform = host.platform();
             let reword =
                 |it: Finding| Finding { text: platform.advice(&it.text), remedy: platform.advice(&it.remedy), ..it };
             findings.extend(node::health::findings(document, is_bootstrap, clock::uptime()).into_iter().map(reword));
@@ -156,14 +156,14 @@ fn inspect(paths: &Paths, config: &Config, depth: Depth) -> Inspection {
 mod tests {
     use std::fs;
 
-    use super::{Config, Depth, Finding, Kind, Paths, Survey};
+    use super::{Config, Depth, Finding, Host, Kind, Paths, Survey};
     use node::machine::appliance_status;
 
     #[test]
     fn every_finding_reaches_the_check_of_a_node_that_is_not_up() {
         let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-health-{}", std::process::id())));
         let add = |finding| appliance_status::update(&paths, |status| status.problems.push(finding)).unwrap();
-        let check = || Survey::take(&paths, Ok(&Config::default()), Depth::Check).check().unwrap_err();
+        let check = || Survey::take(&Host::with_config(&paths, Config::default()), Depth::Check).check().unwrap_err();
 
         add(Finding::warning(Kind::Clock, "late", "late", ""));
         let text = check().text;

@@ -9,22 +9,22 @@ use crate::k3s_binary;
 use crate::plan::Plan;
 use base::bail;
 use base::logging::reason;
-use config::{Config, Platform};
+use config::Config;
 use findings::{Finding, Kind, Severity};
 use k3s_policy::Role;
 use node::files::{self, Location};
-use node::state::config_file;
-use node::{Paths, supervisor};
+use node::{Host, Paths, supervisor};
 use units::control::status::SWITCH_DIR;
 
 /// The variable in the `when` of the units.
 const VARIABLE: &str = "NODE_K3S_ENABLED";
 
 /// Has PID 1 start the units of k3s, if node.yaml enables it and the variable is not set.
-pub fn enable(paths: &Paths, config: &Config) {
+pub fn enable(host: &Host, config: &Config) {
+    let paths = &host.paths;
     let has_variable = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty());
     let Some(role) = enabled_role(config) else { return publish(paths, None) };
-    if has_variable || config_file::platform(paths) == Platform::Machine || !supervisor::is_inactive("k3s") {
+    if has_variable || host.is_machine() || !supervisor::is_inactive("k3s") {
         return;
     }
 

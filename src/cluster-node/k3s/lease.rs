@@ -13,6 +13,7 @@ use config::Config;
 use node::files::json::JsonFile;
 use node::machine::{appliance_status, upgrade_state};
 use node::report::Document;
+use node::state::config_file;
 use node::supervisor::{self, ActiveState};
 use node::upgrade_queries::Queries;
 use node::{Node, Paths, clock, lock};
@@ -69,7 +70,7 @@ pub fn await_turn(paths: &Paths, config: &Config, reason: Reason) -> Result<Gran
 
 /// Whether each living member answers. A node that has lost all its peers may be cut off itself.
 pub(crate) fn do_members_answer(paths: &Paths) -> bool {
-    let mut cluster = Cluster::open(paths, Node::load(paths).ok());
+    let mut cluster = Cluster::open(paths, config_file::or_warn(Node::load(paths)));
     let living = cluster.living();
     if living.is_empty() {
         return Document::read(paths).ok().flatten().is_none_or(|report| report.peers.is_empty());
@@ -91,7 +92,7 @@ pub fn reasons(paths: &Paths) -> Vec<Reason> {
 
 /// Handles the request of another member. `is_upgrading`: whether this node takes an image.
 pub fn answer(paths: &Paths, request: &Request, is_upgrading: bool) -> Option<Answer> {
-    let own = Node::load(paths).ok()?;
+    let own = config_file::or_warn(Node::load(paths))?;
     Some(Answer {
         is_busy: is_upgrading
             || supervisor::is_shutting_down()

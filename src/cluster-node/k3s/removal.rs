@@ -61,7 +61,7 @@ fn deadline() -> Instant {
 impl<'a> Server<'a> {
     /// `None` if this node is not a server, or never ran as one.
     pub fn find(paths: &'a Paths) -> Option<Server<'a>> {
-        let config = config_file::load(paths).ok()?;
+        let config = config_file::or_warn(config_file::load(paths))?;
         Some(Server { paths, kubectl: Kubectl::find(paths, &config).ok()??, config })
     }
 

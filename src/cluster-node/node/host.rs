@@ -8,17 +8,30 @@ use config::{Config, Platform};
 
 /// The paths, the platform and the configuration of this node.
 ///
-/// The configuration is loaded at its first use, and then stays the same. So a command that must work with a broken
-/// node.yaml has a `Host`, too.
+/// The platform and the configuration are each read at their first use, and then stay the same. So a command that must
+/// work with a broken node.yaml has a `Host`, too. Code that must see a change, as after a long wait, makes a new one.
 pub struct Host {
     pub paths: Paths,
-    pub platform: Platform,
+    platform: OnceLock<Platform>,
     config: OnceLock<Result<Config, Failure>>,
 }
 
 impl Host {
     pub fn new(paths: &Paths) -> Host {
-        Host { paths: paths.clone(), platform: config_file::platform(paths), config: OnceLock::new() }
+        Host { paths: paths.clone(), platform: OnceLock::new(), config: OnceLock::new() }
+    }
+
+    /// A host whose configuration is not read from its files.
+    pub fn with_config(paths: &Paths, config: Config) -> Host {
+        Host { config: OnceLock::from(Ok(config)), ..Host::new(paths) }
+    }
+
+    pub fn platform(&self) -> Platform {
+        *self.platform.get_or_init(|| self.paths.platform())
+    }
+
+    pub fn is_machine(&self) -> bool {
+        self.platform() == Platform::Machine
     }
 
     /// node.yaml if it exists, overridden by the environment.

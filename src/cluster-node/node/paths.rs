@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use config::Platform;
+
 /// The paths of the agent's files, all below one root.
 #[derive(Clone, Debug)]
 pub struct Paths {
@@ -133,6 +135,16 @@ impl Paths {
     /// boot writes can be there.
     pub fn appliance_json(&self) -> PathBuf {
         self.root.join("run/appliance/status.json")
+    }
+
+    /// The kind of this node, for code that has no [`crate::Host`]. Only a machine has the status document.
+    pub fn platform(&self) -> Platform {
+        if self.appliance_json().exists() { Platform::Machine } else { Platform::Container }
+    }
+
+    /// Whether [`Paths::platform`] is a machine.
+    pub fn is_machine(&self) -> bool {
+        self.platform() == Platform::Machine
     }
 
     /// The ids of the last rollouts in which this node has taken part.

@@ -64,7 +64,7 @@ use std::process::ExitCode;
 
 use log::{LevelFilter, error};
 
-use node::{Failure, Paths};
+use node::{Failure, Host, Paths};
 
 /// Runs a command. `arguments` begins with the program's name, which is the command if the program is called through a
 /// link, such as `/init`.
@@ -112,12 +112,12 @@ fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         ["reset", options @ ..] => {
             reset::run(paths, options.contains(&"--rejoin"), options.contains(&"--yes"), options.contains(&"--force"))
         }
-        ["new-identity"] => new_identity::run(paths),
+        ["new-identity"] => new_identity::run(&Host::new(paths)),
         [name @ ("reboot" | "poweroff" | "halt" | "shutdown"), arguments @ ..] => power::command(name, arguments),
         ["config", rest @ ..] => settings::command(paths, rest),
 
         ["disks"] => data::serve(paths),
-        ["iscsid"] => data::iscsid(paths),
+        ["iscsid"] => data::iscsid(&Host::new(paths)),
 
         ["dhcp"] => network::dhcp(paths),
         ["lease", event] => network::lease(paths, event),

@@ -14,9 +14,9 @@ use base::logging::reason;
 use mesh::Identity;
 use node::files::{self, Location};
 use node::machine::{appliance_status, disk_facts};
-use node::state::{config_file, local_node};
+use node::state::local_node;
 use node::supervisor::{self, Request};
-use node::{Failure, Paths, print_text, random};
+use node::{Failure, Host, Paths, print_text, random};
 use units::unit::Goal;
 
 /// k3s stops first, and then the pods get their grace periods.
@@ -32,12 +32,13 @@ const K3S_DIR: &str = "/var/lib/rancher/k3s";
 pub const BACKUP_PREFIX: &str = "copied-";
 
 /// Replaces the identity, and reboots.
-pub fn run(paths: &Paths) -> Result<(), Failure> {
+pub fn run(host: &Host) -> Result<(), Failure> {
+    let paths = &host.paths;
     let refused = |cause: String| Failure::failed(format!("unable to make a new identity: {cause}"));
     if let Some(trouble) = disk_facts::trouble(paths) {
         return Err(refused(trouble));
     }
-    let config = config_file::load(paths)?;
+    let config = host.config()?;
     let path = paths.resolve(&config.identity.path);
     let old = local_node::identity(&path)?.ok_or_else(|| {
         refused(format!("there is no {} to replace; 'initctl status identity' says why", path.display()))

@@ -34,6 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Lets the unit run if it is due. Returns whether it will, or the finding about an ignored key.
 pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Finding]) -> Result<bool, Box<Finding>> {
+    // The boot reports the error among `config_problems`.
     let Some(permission) = config_file::load(paths).ok().and_then(|config| config.install) else { return Ok(false) };
     let disks = status.disks.as_ref().filter(|_| status.in_memory.is_none());
     let refused = last_refusal();

@@ -24,9 +24,9 @@ use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT};
 use config::Config;
 use health::{Depth, Survey};
 use mesh::Keyring;
+use node::state::alert_urls;
 use node::state::stored::{ALERT_STATUS, ALERTS};
-use node::state::{alert_urls, config_file};
-use node::{Paths, clock};
+use node::{Host, Paths, clock};
 
 /// Further datagrams are dropped, and the next round makes up for them.
 const MAX_QUEUED_DATAGRAMS: usize = 256;
@@ -232,6 +232,6 @@ impl Performer {
 }
 
 fn inspect(paths: &Paths) -> Health {
-    let survey = Survey::take(paths, config_file::load(paths).as_ref(), Depth::Check);
+    let survey = Survey::take(&Host::new(paths), Depth::Check);
     Health::new(&survey.findings, survey.inspected)
 }

@@ -8,14 +8,14 @@ use std::path::Path;
 use super::lock::Lock;
 use super::placement;
 use base::logging::reason;
-use node::Paths;
-use node::state::config_file;
 use node::state::node_restore::{self, FILE};
+use node::{Host, Paths};
 use upkeep::backup::node_restore::{Intent, Item, Stage};
 
 /// Returns the report for the owner.
-pub(crate) fn cancel(paths: &Paths) -> base::Result<String> {
-    let runs_k3s = config_file::load(paths).map_or(true, |config| config.is_k3s_enabled());
+pub(crate) fn cancel(host: &Host) -> base::Result<String> {
+    let paths = &host.paths;
+    let runs_k3s = host.config_or_warn().is_none_or(|config| config.is_k3s_enabled());
     let has_begun = !node_restore::pending_path(paths).exists();
     let has_missing_files = |intent: &Intent| intent.items.iter().any(Item::is_missing);
 

@@ -7,14 +7,14 @@ use std::{fs, io};
 
 use zeroize::Zeroizing;
 
+use config::Config;
 use config::auth_key::AuthKey;
-use config::{Config, Platform};
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::config_state;
 use node::report::Document;
 use node::state::stored::K3S_SETUP;
-use node::state::{config_file, host_address, keyring, seeds};
+use node::state::{host_address, keyring, seeds};
 use upkeep::backup::node_restore::{MANIFEST, Manifest};
 
 const REGISTRIES: (&str, &str) = ("/etc/rancher/k3s/registries.yaml", "registries.yaml");
@@ -38,7 +38,7 @@ pub(super) fn stage_settings(
         content => write(name, &content?),
     };
 
-    if config_file::platform(paths) == Platform::Machine {
+    if paths.is_machine() {
         let state = config_state::peek(paths)?;
         write("node.yaml", state.confirmed())?;
         state.shared().map_or(Ok(()), |layer| write("cluster.yaml", layer.file.as_bytes()))?;

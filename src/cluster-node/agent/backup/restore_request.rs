@@ -23,7 +23,7 @@ use node::machine::{appliance_status, config_state};
 use node::report::Document;
 use node::state::backup::{self, Settings};
 use node::state::node_restore::{self, FILE};
-use node::state::{config_file, seeds};
+use node::state::seeds;
 use node::supervisor::{self, ActiveState, Request};
 use node::{Paths, confirm, print_text};
 use upkeep::backup::copy::Snapshot;
@@ -284,7 +284,7 @@ fn fetch(paths: &Paths, restic: &Restic, settings: &Snapshot) -> base::Result<Sa
 }
 
 fn present_node_yaml(paths: &Paths) -> base::Result<Zeroizing<Vec<u8>>> {
-    let content = match config_file::platform(paths) {
+    let content = match paths.platform() {
         Platform::Machine => config_state::peek(paths).map(|state| Zeroizing::new(state.confirmed().to_vec())),
         Platform::Container => files::read_bytes(&paths.node_yaml()).map(Option::unwrap_or_default),
     };
@@ -317,7 +317,7 @@ fn restart(paths: &Paths) -> base::Result<()> {
     }
 
     // The restart follows even if the terminal is gone.
-    let requested = if config_file::platform(paths) == Platform::Machine {
+    let requested = if paths.is_machine() {
         drop(print_text(&format!("this machine reboots; {goes_on}\n")));
         supervisor::reboot()
     } else {

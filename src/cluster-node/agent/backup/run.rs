@@ -17,10 +17,10 @@ use super::tree::Tree;
 use super::{mount_table, placement};
 use base::logging::reason;
 use base::render::size;
-use config::{Config, Platform};
+use config::Config;
 use mesh::NodeId;
 use node::state::backup::{self, FILE, Settings};
-use node::state::{config_file, local_node, node_restore};
+use node::state::{local_node, node_restore};
 use node::{Paths, clock};
 use upkeep::backup::copy::{self, Kind, Snapshot};
 use upkeep::backup::line::{self, Line};
@@ -311,7 +311,7 @@ impl<'a> Run<'a> {
     fn live_cause(&self, source: &Source, obstacle: Option<Obstacle>) -> LiveCause {
         let device = mount_table::device(&source.path);
         let mut points = self.config.disks.keys().map(String::as_str).chain(["/var"]);
-        let is_on_own_disk = config_file::platform(self.paths) == Platform::Machine
+        let is_on_own_disk = self.paths.is_machine()
             && points.any(|point| device == mount_table::device(&self.paths.resolve(Path::new(point))));
 
         match obstacle {

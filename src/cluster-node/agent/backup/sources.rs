@@ -13,7 +13,6 @@ use config::{Config, Platform};
 use node::Paths;
 use node::machine::appliance_status;
 use node::state::backup::{self, KEPT};
-use node::state::config_file;
 use upkeep::backup::copy::{ETCD, SETTINGS};
 
 /// The disks below this kept directory are saved only if `backup.disks` names them.
@@ -118,7 +117,7 @@ pub(super) fn require_destination(paths: &Paths, config: &Config, settings: &Bac
     if let Some(source) = saved.find(|source| to.starts_with(source)) {
         bail!("backup.to is within {source}, which is saved itself");
     }
-    match config_file::platform(paths) {
+    match paths.platform() {
         Platform::Machine if !config.disks.keys().any(|point| to.starts_with(point)) => {
             Err("backup.to is on no disk of 'disks:', so it would be lost with the volumes".into())
         }

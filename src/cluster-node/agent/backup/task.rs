@@ -10,12 +10,11 @@ use log::warn;
 use tokio::task::spawn_blocking;
 
 use base::Time;
-use config::Platform;
 use node::files::watch::FileWatch;
 use node::machine::appliance_status;
 use node::state::backup::{self, Settings};
-use node::state::{config_file, node_restore};
-use node::{Paths, clock, supervisor};
+use node::state::node_restore;
+use node::{Host, Paths, clock, supervisor};
 
 /// The job of a machine.
 const JOB: &str = "node-backup";
@@ -35,7 +34,7 @@ pub(crate) async fn run(paths: Paths) {
         let is_restoring = node_restore::unfinished(&paths).is_some();
         if !is_restoring
             && command.is_none()
-            && config_file::load(&paths).is_ok_and(|config| config.backup() == Ok(None))
+            && Host::new(&paths).config_or_warn().is_some_and(|config| config.backup() == Ok(None))
         {
             node_yaml.changed().await;
             continue;
@@ -48,7 +47,7 @@ pub(crate) async fn run(paths: Paths) {
         }
         if command.is_none() {
             let paths = paths.clone();
-            command = spawn_blocking(move || start_if_due(&paths)).await.ok().flatten();
+            command = spawn_blocking(move || start_if_due(&Host::new(&paths))).await.ok().flatten();
         }
     }
 }
@@ -63,19 +62,19 @@ pub(crate) fn is_due(paths: &Paths, settings: &Settings) -> bool {
         && !is_early
 }
 
-fn should_begin(paths: &Paths) -> bool {
-    let settings = config_file::load(paths).ok().and_then(|config| Settings::for_writing(paths, &config).ok()?);
-    settings.is_some_and(|settings| is_due(paths, &settings) || super::frozen::exists())
+fn should_begin(host: &Host) -> bool {
+    let settings = host.config_or_warn().and_then(|config| Settings::for_writing(&host.paths, config).ok()?);
+    settings.is_some_and(|settings| is_due(&host.paths, &settings) || super::frozen::exists())
 }
 
-fn start_if_due(paths: &Paths) -> Option<Child> {
+fn start_if_due(host: &Host) -> Option<Child> {
+    let paths = &host.paths;
     let is_restoring = node_restore::unfinished(paths).is_some();
-    if backup::is_running(paths) || !is_restoring && !should_begin(paths) {
+    if backup::is_running(paths) || !is_restoring && !should_begin(host) {
         return None;
     }
 
-    let is_machine = config_file::platform(paths) == Platform::Machine;
-    if is_machine
+    if host.is_machine()
         && !is_restoring
         && let Some(started) = supervisor::run_job(JOB, FAILURE_PAUSE)
     {

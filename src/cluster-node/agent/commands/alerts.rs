@@ -14,8 +14,8 @@ use cluster::summary::PORT;
 use node::health::current;
 use node::report::Document;
 use node::state::stored::ALERT_STATUS;
-use node::state::{alert_urls, config_file, keyring};
-use node::{Failure, Paths, print_json, print_text};
+use node::state::{alert_urls, keyring};
+use node::{Failure, Host, Paths, print_json, print_text};
 
 /// How long `mute` waits for the agent, and how often it asks.
 const MUTE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,16 +32,16 @@ pub(super) enum Action {
     Send,
 }
 
-pub(super) fn command(paths: &Paths, action: Option<Action>, id: Option<&str>) -> Result<(), Failure> {
+pub(super) fn command(host: &Host, action: Option<Action>, id: Option<&str>) -> Result<(), Failure> {
     match (action, id) {
-        (None, _) => show(paths),
-        (Some(Action::Mute), Some(id)) => set_muted(paths, id, true),
-        (Some(Action::Unmute), Some(id)) => set_muted(paths, id, false),
-        (Some(Action::Test), None) => test(paths),
+        (None, _) => show(&host.paths),
+        (Some(Action::Mute), Some(id)) => set_muted(host, id, true),
+        (Some(Action::Unmute), Some(id)) => set_muted(host, id, false),
+        (Some(Action::Test), None) => test(host),
         (Some(Action::Send), None) => {
             let request = serde_json::from_reader(io::stdin())
                 .map_err(|error| Failure::internal(format!("unable to read stdin: {error}; nothing was sent")))?;
-            print_json(&delivery::send(paths, &request))
+            print_json(&delivery::send(&host.paths, &request))
         }
         _ => {
             let text = "unable to use the ID: only 'mute' and 'unmute' take one; leave it out".to_owned();
@@ -66,13 +66,14 @@ fn show(paths: &Paths) -> Result<(), Failure> {
 }
 
 /// Has the agent of this node change its journal. The other nodes with a URL get the change in the next round.
-fn set_muted(paths: &Paths, id: &str, is_muted: bool) -> Result<(), Failure> {
+fn set_muted(host: &Host, id: &str, is_muted: bool) -> Result<(), Failure> {
+    let paths = &host.paths;
     let verb = if is_muted { "mute" } else { "unmute" };
     let failed = |cause: &str| Failure::failed(printable(&format!("unable to {verb} {id}: {cause}")));
     let status = || ALERT_STATUS.intact(paths).unwrap_or_default();
     let is_listed = || status().muted.iter().any(|muted| muted == id);
 
-    if config_file::load(paths)?.alerts().url.is_none() {
+    if host.config()?.alerts().url.is_none() {
         let other = status().sender.unwrap_or_else(|| "one that has it".to_owned());
         return Err(failed(&format!("this node has no alerts.url; run the command on {other}")));
     }
@@ -96,15 +97,16 @@ fn set_muted(paths: &Paths, id: &str, is_muted: bool) -> Result<(), Failure> {
 }
 
 /// Sends a post and a heartbeat, as far as this node has their URLs.
-fn test(paths: &Paths) -> Result<(), Failure> {
-    let config = config_file::load(paths)?;
-    let (alerts, withheld) = alert_urls::usable(paths, &config);
+fn test(host: &Host) -> Result<(), Failure> {
+    let paths = &host.paths;
+    let config = host.config()?;
+    let (alerts, withheld) = alert_urls::usable(paths, config);
     if let Some(finding) = withheld {
         return Err(Failure::failed(format!("unable to send a test alert: {finding}")));
     }
 
     let running = Document::read(paths).ok().flatten();
-    let name = running.map(|document| document.own.name).or(config.discovery.node_name);
+    let name = running.map(|document| document.own.name).or_else(|| config.discovery.node_name.clone());
 
     let post = Request { url: alerts.url, text: Some(test_text(name.as_deref().unwrap_or("node-agent"))) };
     let post = (post.url.is_some() || alerts.heartbeat.is_none()).then_some(("a test alert", post));

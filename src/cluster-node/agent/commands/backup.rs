@@ -15,27 +15,27 @@ use base::text::printable;
 use config::Config;
 use mesh::NodeId;
 use node::state::backup::{self, PROGRESS, Settings};
-use node::state::config_file;
 use node::state::node_restore::{FILE as RESTORE, unfinished};
-use node::{Failure, Paths, clock, print_json, print_text};
+use node::{Failure, Host, Paths, clock, print_json, print_text};
 use upkeep::backup::copy::Snapshot;
 use upkeep::backup::{date, volume};
 
-pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: bool) -> Result<(), Failure> {
-    let config = config_file::load(paths)?;
+pub(super) fn command(host: &Host, action: Action, from: Option<&str>, json: bool) -> Result<(), Failure> {
+    let paths = &host.paths;
+    let config = host.config()?;
     let failed =
         |cause: base::Error| failure(if action == Action::List { "list the backups" } else { "back up" }, &cause);
 
     match action {
         Action::List => {
-            let all = snapshots(paths, &config, from).map_err(failed)?;
+            let all = snapshots(paths, config, from).map_err(failed)?;
             if json { print_json(&json!({"version": 1, "backups": all})) } else { print_text(&listed(&all)) }
         }
         _ if from.is_some() => {
             let text = "unable to use --from: only 'list' reads another node's backups; leave it out".to_owned();
             Err(Failure::usage(text))
         }
-        Action::Status => status(paths, &config, json),
+        Action::Status => status(paths, config, json),
         _ if json => {
             let text = "unable to use --json: only 'list' and 'status' print a document; leave it out".to_owned();
             Err(Failure::usage(text))
@@ -43,11 +43,11 @@ pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: b
         Action::Scheduled if unfinished(paths).is_none() && config.backup() == Ok(None) => Ok(()),
         Action::Scheduled if unfinished(paths).is_some() => {
             let remove = |id: &NodeId| remove::predecessor(paths, id);
-            let advanced = Lock::take(paths).and_then(|lock| node_restore::advance(paths, &config, &lock, remove));
+            let advanced = Lock::take(paths).and_then(|lock| node_restore::advance(paths, config, &lock, remove));
             advanced.map_err(|cause| failure("restore this node", &cause))
         }
         Action::Now | Action::Scheduled => {
-            let settings = required(Settings::for_writing(paths, &config)).map_err(failed)?;
+            let settings = required(Settings::for_writing(paths, config)).map_err(failed)?;
             let lock = Lock::take(paths).map_err(failed)?;
             frozen::release(&lock);
             if unfinished(paths).is_some() {
@@ -56,7 +56,7 @@ pub(super) fn command(paths: &Paths, action: Action, from: Option<&str>, json: b
             if action == Action::Scheduled && !task::is_due(paths, &settings) {
                 return Ok(());
             }
-            run::run(paths, &config, &settings, &lock).map_err(failed)
+            run::run(paths, config, &settings, &lock).map_err(failed)
         }
     }
 }

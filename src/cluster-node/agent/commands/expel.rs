@@ -19,8 +19,7 @@ use k3s_policy::removal::messages::{Answer, Request};
 use k3s_policy::removal::quorum::{EtcdMember, Shortfall};
 use mesh::NodeId;
 use mesh::keyring::Fingerprint;
-use node::state::config_file;
-use node::{Failure, Paths, firewall, print_json, print_text};
+use node::{Failure, Host, Paths, firewall, print_json, print_text};
 
 /// The port of Kubernetes's API.
 const API_PORT: u16 = 6443;
@@ -100,7 +99,8 @@ struct LeftResult {
 }
 
 /// Expels the node with this name or node id, waits for the cluster, and prints the result, as JSON if `json`.
-pub(super) fn expel(paths: &Paths, wanted: &str, force: bool, json: bool) -> Result<(), Failure> {
+pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Result<(), Failure> {
+    let paths = &host.paths;
     let failed = |cause: base::Error| Failure::failed(format!("unable to expel {}: {cause}", printable(wanted)));
     let members = members(paths).unwrap_or_default();
     if !force {
@@ -119,7 +119,7 @@ pub(super) fn expel(paths: &Paths, wanted: &str, force: bool, json: bool) -> Res
     let mut changed = key_change::follow(paths, progress).map_err(failed)?;
     changed.strangers.retain(|stranger| *stranger != name);
     let tags = members.iter().find(|member| member.name == name && !is_taken).map(|member| &*member.tags);
-    let config = config_file::or_warn(config_file::load(paths)).unwrap_or_default();
+    let config = host.config_or_warn().cloned().unwrap_or_default();
     let exposure = k3s::exposure(paths, &config, &name, tags, is_api_closed(paths));
     let node_ids: Vec<NodeId> = recorded.expelled.into_iter().map(|one| one.node_id).collect();
     // Only the name leads to the Node of a member without a record.
@@ -161,7 +161,8 @@ pub(super) fn expel(paths: &Paths, wanted: &str, force: bool, json: bool) -> Res
 }
 
 /// Expels all members that have left, waits for the cluster, and prints the result. `dry_run` only lists them.
-pub(super) fn expel_left(paths: &Paths, dry_run: bool, force: bool, json: bool) -> Result<(), Failure> {
+pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) -> Result<(), Failure> {
+    let paths = &host.paths;
     let failed = |cause: base::Error| Failure::failed(format!("unable to expel the nodes that left: {cause}"));
     let members = members(paths).unwrap_or_default();
     let (recorded, progress) = key_change::record(paths, &Command::ExpelLeft { dry_run, force }).map_err(failed)?;
@@ -175,7 +176,7 @@ pub(super) fn expel_left(paths: &Paths, dry_run: bool, force: bool, json: bool) 
         let changed = key_change::follow(paths, progress.clone()).map_err(failed)?;
         done.key = Some(changed.key);
         done.changed = Some(changed);
-        let config = config_file::or_warn(config_file::load(paths)).unwrap_or_default();
+        let config = host.config_or_warn().cloned().unwrap_or_default();
         // If a member has the same name, the Kubernetes node belongs to that member.
         for name in done.left.iter().filter(|name| progress.nodes.iter().all(|node| node.name != **name)) {
             let tags = members.iter().find(|member| member.name == *name).map(|member| &*member.tags);

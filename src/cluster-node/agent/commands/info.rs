@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use serde::Serialize;
 
 use mesh::ula;
-use node::{Failure, Node, Paths, print_json, print_text};
+use node::{Failure, Host, Node, print_json, print_text};
 
 /// This node's identity, as printed by `--json`.
 #[derive(Serialize)]
@@ -23,8 +23,8 @@ struct Info<'a> {
 }
 
 /// Prints this node's identity, as JSON if `json`. Prints no secrets.
-pub fn info(paths: &Paths, json: bool) -> Result<(), Failure> {
-    let node = Node::load(paths)?;
+pub fn info(host: &Host, json: bool) -> Result<(), Failure> {
+    let node = Node::with_config(&host.paths, host.config()?)?;
     if json {
         return print_json(&Info {
             version: 1,

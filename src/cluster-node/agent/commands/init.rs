@@ -19,18 +19,19 @@ use node::files::{self, Location, restrict_secret_file};
 use node::machine::{appliance_status, disk_facts};
 use node::state::host_address::reachable;
 use node::state::{advertised_name, config_file, keyring, local_node, node_restore, serf_config};
-use node::{Failure, Node, Paths, random};
+use node::{Failure, Host, Node, Paths, random};
 
 /// Timeout for the host's first IP address. DHCP takes a few seconds, and so does an interface that has just come up.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates identity.json, node.yaml, address.json, the keyring and serf.json, where they are missing or outdated.
-pub fn init(paths: &Paths) -> Result<(), Failure> {
+pub fn init(host: &Host) -> Result<(), Failure> {
+    let paths = &host.paths;
     // Without its disk a machine also lacks node.yaml, and advice about that file would mislead.
     if let Some(cause) = appliance_status::read(paths).filter(|it| it.disks.is_none()).and_then(|it| it.in_memory) {
         return Err(Failure::configuration(format!("unable to start the node: {cause}")));
     }
-    if config_file::platform(paths) == Platform::Container {
+    if host.platform() == Platform::Container {
         let path = paths.node_yaml();
         node_restore::adopt(paths, |content| files::replace_bytes(&path, content, true, Location::Configuration))
             .unwrap_or_else(|error| warn!("unable to write the restored settings to {}: {error}", path.display()));
@@ -66,7 +67,7 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
     if k3s::is_missing(&node.config) {
         info!("K3S: skipped: there is no k3s in PATH");
     }
-    k3s::container::enable(paths, &node.config);
+    k3s::container::enable(host, &node.config);
     Ok(())
 }
 

@@ -15,9 +15,9 @@ use config::GOSSIP_PORT;
 use gossip::problem::{Cause, JoinFailure};
 use mesh::keyring::Fingerprint;
 use node::rpc::{Client, Error};
+use node::state::seeds;
 use node::state::serf_config::Gossip;
-use node::state::{config_file, seeds};
-use node::{Failure, Paths, print_json, print_text, runtime, underlay};
+use node::{Failure, Host, Paths, print_json, print_text, runtime, underlay};
 
 /// Interval and time limit of repeated joins. Gossip accepts a lost node at a new address 10 s after it has lost the
 /// node, and a `serf agent` after half a minute.
@@ -43,12 +43,13 @@ struct Joined {
 }
 
 /// Tells gossip to join through `targets`, and prints how many answered, as JSON if `json`. Exit code 1 if none did.
-pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure> {
+pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> {
+    let paths = &host.paths;
     let all = targets.join(", ");
     let failed = |cause: String, next: &str| Failure::failed(format!("unable to join {all}: {cause}; {next}"));
     let running = "is the unit gossip up?";
     let own = "that is this node itself";
-    let port = config_file::or_warn(config_file::load(paths)).map_or(GOSSIP_PORT, |config| config.discovery.bind_port);
+    let port = host.config_or_warn().map_or(GOSSIP_PORT, |config| config.discovery.bind_port);
     let addresses = underlay::own();
     let is_own = |target: &String| {
         reconciler::socket(target, port)

@@ -12,8 +12,8 @@ use base::Context;
 use base::stop_env::{REASON_VARIABLE, Reason, TIMEOUT_VARIABLE};
 use node::rpc::{Client, Error};
 use node::state::serf_config::Gossip;
-use node::state::{boots, config_file, hosts, local_node};
-use node::{Failure, Paths, print_json, print_text, runtime};
+use node::state::{boots, hosts, local_node};
+use node::{Failure, Host, print_json, print_text, runtime};
 
 /// Timeout for leaving. Serf takes 1.3 to 1.6 s, and longer only if packets are lost.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,7 +21,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Tells gossip to leave, and waits until the other nodes are informed; gossip then exits. As the `stop` command of a
 /// unit it does this only when the host shuts down: if only the unit restarts or stops, the tunnels must stay open.
 /// Prints the result as JSON if `json`.
-pub fn leave(paths: &Paths, json: bool) -> Result<(), Failure> {
+pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
+    let paths = &host.paths;
     let [reason, span] = [REASON_VARIABLE, TIMEOUT_VARIABLE].map(|name| env::var(name).ok());
     let by_hand = reason.is_none();
     if reason.is_some_and(|reason| reason != Reason::Shutdown.word()) {
@@ -45,7 +46,7 @@ pub fn leave(paths: &Paths, json: bool) -> Result<(), Failure> {
         .map_err(failed)?;
     info!("left the cluster");
     // A member that only shuts down keeps its claims, and an etcd is registered under the address for good.
-    if (by_hand || config_file::load(paths).is_ok_and(|config| config.roles.is_ephemeral()))
+    if (by_hand || host.config_or_warn().is_some_and(|config| config.roles.is_ephemeral()))
         && !k3s::has_etcd(paths)
         && let Err(error) = local_node::unsettle(paths)
     {

@@ -34,8 +34,7 @@ use arguments::{Command, CommandLine, KeysAction, KeysArgs, UpgradeArgs};
 use cli::{Invocation, help};
 use keys::{Origin, Step, rotation};
 use node::health::start_failure;
-use node::state::config_file;
-use node::{Failure, Paths, netconf, print_text};
+use node::{Failure, Host, Paths, netconf, print_text};
 use status::{View, metrics};
 use upgrade::rollout;
 
@@ -46,51 +45,52 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Invocation::Version => CommandLine { root: None, command: Command::Version },
         Invocation::Run(line) => line,
     };
-    let paths = &Paths::new(root.clone().unwrap_or_else(|| "/".into()));
-    let config = || config_file::load(paths);
+    let host = &Host::new(&Paths::new(root.clone().unwrap_or_else(|| "/".into())));
+    let paths = &host.paths;
+
     match command {
         Command::Init => {
-            let result = init::init(paths);
+            let result = init::init(host);
             start_failure::Step::Init.record(paths, result.as_ref().err());
             result
         }
         Command::Wg0 { down, userspace } => wg0::command(paths, down, userspace),
         Command::Network { dhcp } => netconf::network(paths, dhcp),
-        Command::Config(args) => config::command(paths, &args, root.is_some()),
+        Command::Config(args) => config::command(host, &args, root.is_some()),
         Command::Install { disk, erase } => install::install(paths, disk.as_slice(), erase),
-        Command::Rollback => upgrade::rollback(paths),
-        Command::NewIdentity => new_identity::new_identity(paths),
-        Command::Reset { rejoin, yes, force } => reset::reset(paths, rejoin, yes, force),
+        Command::Rollback => upgrade::rollback(host),
+        Command::NewIdentity => new_identity::new_identity(host),
+        Command::Reset { rejoin, yes, force } => reset::reset(host, rejoin, yes, force),
         Command::Start => event_loop::start(paths),
-        Command::K3s(args) if args.down => k3s::down(paths),
+        Command::K3s(args) if args.down => k3s::down(host),
         Command::K3s(args) if args.clear => k3s::clear(paths),
         Command::K3s(args) if args.free_ports => {
-            k3s::free_gossip_ports(paths);
+            k3s::free_gossip_ports(host);
             Ok(())
         }
         Command::K3s(args) if args.fetch => k3s::k3s_binary::fetch(paths, health::checks::run, nodes::k3s_versions),
-        Command::K3s(args) if args.drain => k3s::drain(paths, &config()?),
-        Command::K3s(args) if args.uncordon => k3s::uncordon(paths, &config()?),
-        Command::K3s(args) if args.check => k3s::command(paths, config()?, true, args.json),
+        Command::K3s(args) if args.drain => k3s::drain(paths, host.config()?),
+        Command::K3s(args) if args.uncordon => k3s::uncordon(paths, host.config()?),
+        Command::K3s(args) if args.check => k3s::command(paths, host.config()?.clone(), true, args.json),
         Command::K3s(_) => {
-            let result = config().and_then(|config| k3s::command(paths, config, false, false));
+            let result = host.config().and_then(|config| k3s::command(paths, config.clone(), false, false));
             start_failure::Step::K3s.record(paths, result.as_ref().err());
             result
         }
-        Command::Leave(format) => leave::leave(paths, format.json),
-        Command::Info(format) => info::info(paths, format.json),
-        Command::Peers(format) => status::show(paths, View::Peers, format.json),
-        Command::Status { check: true, .. } => status::check(paths),
-        Command::Status { json, .. } => status::show(paths, View::Status, json),
+        Command::Leave(format) => leave::leave(host, format.json),
+        Command::Info(format) => info::info(host, format.json),
+        Command::Peers(format) => status::show(host, View::Peers, format.json),
+        Command::Status { check: true, .. } => status::check(host),
+        Command::Status { json, .. } => status::show(host, View::Status, json),
         Command::Mesh(args) if args.svg => status::mesh_svg(paths),
         Command::Mesh(_) => status::mesh_json(paths),
         Command::Nodes { watch: true, json } => nodes::watch(paths, json),
         Command::Nodes { watch: false, json } => nodes::show(paths, json),
-        Command::Alerts { action, id } => alerts::command(paths, action, id.as_deref()),
-        Command::Backup { action, from, json } => backup::command(paths, action, from.as_deref(), json),
-        Command::Restore(args) => restore::command(paths, &args),
-        Command::Metrics => metrics::print(paths, &config()?),
-        Command::Support { file } => support::write(paths, file.as_deref()),
+        Command::Alerts { action, id } => alerts::command(host, action, id.as_deref()),
+        Command::Backup { action, from, json } => backup::command(host, action, from.as_deref(), json),
+        Command::Restore(args) => restore::command(host, &args),
+        Command::Metrics => metrics::print(host),
+        Command::Support { file } => support::write(host, file.as_deref()),
         Command::Kubeconfig { mesh } => k3s::kubeconfig(paths, mesh),
         Command::Etcd(args) => match args.action {
             arguments::EtcdAction::Save => k3s::etcd::save(paths, args.file.as_deref()),
@@ -98,17 +98,19 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
             arguments::EtcdAction::Restore => k3s::etcd::restore(paths, args.file.as_deref(), args.yes),
         },
         Command::Invite { env: true, ephemeral } => {
-            invite::invite(paths, &config()?, invite::Form::Variables, ephemeral)
+            invite::invite(paths, host.config()?, invite::Form::Variables, ephemeral)
         }
-        Command::Invite { env: false, ephemeral } => invite::invite(paths, &config()?, invite::Form::Yaml, ephemeral),
-        Command::Join { addresses, json } => join::join(paths, &addresses, json),
+        Command::Invite { env: false, ephemeral } => {
+            invite::invite(paths, host.config()?, invite::Form::Yaml, ephemeral)
+        }
+        Command::Join { addresses, json } => join::join(host, &addresses, json),
         Command::Keys(args) => run_keys(paths, &args),
         Command::Guest(args) => guest::command(paths, &args),
-        Command::Remove(args) => remove::remove(paths, &args),
-        Command::Expel { name: Some(name), force, json, .. } => expel::expel(paths, &name, force, json),
-        Command::Expel { name: None, dry_run, force, json, .. } => expel::expel_left(paths, dry_run, force, json),
+        Command::Remove(args) => remove::remove(host, &args),
+        Command::Expel { name: Some(name), force, json, .. } => expel::expel(host, &name, force, json),
+        Command::Expel { name: None, dry_run, force, json, .. } => expel::expel_left(host, dry_run, force, json),
         Command::Upgrade(UpgradeArgs { confirm: Some(timeout), .. }) => upgrade::confirm(paths, timeout),
-        Command::Upgrade(args) if args.channel => upgrade::channel::follow(paths),
+        Command::Upgrade(args) if args.channel => upgrade::channel::follow(host),
         Command::Upgrade(args) if args.all => {
             rollout::all(paths, &Vec::from_iter(args.file.into_iter().chain(args.more)), &args.without)
         }

@@ -4,12 +4,12 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use node::{Failure, Paths};
+use node::{Failure, Host};
 
 /// Executes `applianced`. Returns only if it fails.
-pub fn new_identity(paths: &Paths) -> Result<(), Failure> {
+pub fn new_identity(host: &Host) -> Result<(), Failure> {
     // With `--root`, the user does not mean the machine that runs the command.
-    if !paths.appliance_json().exists() || paths.resolve(Path::new("/")) != Path::new("/") {
+    if !host.is_machine() || host.paths.resolve(Path::new("/")) != Path::new("/") {
         let text = "unable to make a new identity: this node did not boot from a disk with clusteros.img; on a copy, \
                     'node-agent status' says what to type";
         return Err(Failure::failed(text.to_owned()));

@@ -23,8 +23,7 @@ use k3s_policy::removal::messages::{Answer, Departure, LocalVolume, Request};
 use k3s_policy::removal::record::Stage;
 use mesh::NodeId;
 use node::health::current;
-use node::state::config_file;
-use node::{Failure, Paths, confirm, print_json, print_text};
+use node::{Failure, Host, Paths, confirm, print_json, print_text};
 
 /// Interval between requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -60,20 +59,21 @@ enum State {
 }
 
 /// Performs the command, and prints its result.
-pub(super) fn remove(paths: &Paths, args: &RemoveArgs) -> Result<(), Failure> {
+pub(super) fn remove(host: &Host, args: &RemoveArgs) -> Result<(), Failure> {
     let verb = if args.cancel { "cancel the removal of" } else { "remove" };
     let failed = |cause| Failure::failed(printable(&format!("unable to {verb} {}: {cause}", args.name)));
-    let done = run(paths, args, true).map_err(failed)?;
+    let done = run(host, args, true).map_err(failed)?;
     if args.json { print_json(&done) } else { print_text(&done.text()) }
 }
 
 /// Removes the node whose successor this one is. Its volumes are not lost, because they are restored here.
 pub(super) fn predecessor(paths: &Paths, id: &NodeId) -> base::Result<()> {
     let args = RemoveArgs { name: id.to_string(), dry_run: false, cancel: false, force: false, yes: true, json: false };
-    run(paths, &args, false).map(drop)
+    run(&Host::new(paths), &args, false).map(drop)
 }
 
-fn run(paths: &Paths, args: &RemoveArgs, loses_volumes: bool) -> base::Result<RemoveResult> {
+fn run(host: &Host, args: &RemoveArgs, loses_volumes: bool) -> base::Result<RemoveResult> {
+    let paths = &host.paths;
     let before = key_change::record(paths, &Command::Progress)?.1;
     let census = census::with(paths, &before)?;
     let hosts = census.resolve(&args.name).map_err(unchanged)?;
@@ -84,7 +84,7 @@ fn run(paths: &Paths, args: &RemoveArgs, loses_volumes: bool) -> base::Result<Re
         RemoveArgs { dry_run: true, .. } => (State::Removable, Request::Check(ids.clone())),
         _ => (State::Removed, Request::Remove(ids.clone())),
     };
-    let config = config_file::load(paths)?;
+    let config = host.config()?;
     let is_own = ids.contains(&census.own);
     let mut lost_volumes = Vec::new();
     let servers = find_servers(paths)?;
@@ -96,7 +96,7 @@ fn run(paths: &Paths, args: &RemoveArgs, loses_volumes: bool) -> base::Result<Re
     for id in ids.iter().filter(|_| !is_own && !args.cancel) {
         key_change::record(paths, &removal(id, true))?;
     }
-    if !servers.all.is_empty() || k3s::is_in_cluster(paths, &config, report.as_ref()) && !k3s::is_missing(&config) {
+    if !servers.all.is_empty() || k3s::is_in_cluster(paths, config, report.as_ref()) && !k3s::is_missing(config) {
         if state == State::Removed && loses_volumes {
             confirm_loss(&submit(&servers, &Request::Check(ids.clone()), &ids)?, &name, args)?;
         }

@@ -4,12 +4,12 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use node::{Failure, Paths};
+use node::{Failure, Host};
 
 /// Executes `applianced`. Returns only if it fails.
-pub fn reset(paths: &Paths, rejoin: bool, yes: bool, force: bool) -> Result<(), Failure> {
+pub fn reset(host: &Host, rejoin: bool, yes: bool, force: bool) -> Result<(), Failure> {
     // With `--root`, the user does not mean the machine that runs the command.
-    if !paths.appliance_json().exists() || paths.resolve(Path::new("/")) != Path::new("/") {
+    if !host.is_machine() || host.paths.resolve(Path::new("/")) != Path::new("/") {
         let text = "unable to reset this node: it did not boot from clusteros.img; run 'node-agent remove NAME' on \
                     another node; then delete a container with its volumes, or on Debian run \
                     'apt purge clusteros-node' and delete /var/lib/rancher and /etc/rancher";

@@ -5,24 +5,24 @@ use super::backup::{failure, required};
 use crate::backup::restore_request::{self, RestoreRequest};
 use crate::backup::{cancel, volume_restore};
 use node::state::backup::Settings;
-use node::state::config_file;
-use node::{Failure, Paths, clock, print_text};
+use node::{Failure, Host, clock, print_text};
 use upkeep::backup::line::Moment;
 
-pub(super) fn command(paths: &Paths, args: &RestoreArgs) -> Result<(), Failure> {
+pub(super) fn command(host: &Host, args: &RestoreArgs) -> Result<(), Failure> {
+    let paths = &host.paths;
     let Some(name) = args.name.as_ref().or(args.volume.as_ref()) else {
-        return print_text(&cancel::cancel(paths).map_err(|cause| failure("cancel a restore", &cause))?);
+        return print_text(&cancel::cancel(host).map_err(|cause| failure("cancel a restore", &cause))?);
     };
     let failed = |cause: base::Error| failure(&format!("restore {name}"), &cause);
-    let config = config_file::load(paths)?;
-    let settings = required(Settings::of(paths, &config)).map_err(failed)?;
+    let config = host.config()?;
+    let settings = required(Settings::of(paths, config)).map_err(failed)?;
     let from = args.from.as_deref();
     let moment = Moment { until: args.at, now: clock::unix_time() };
 
     if args.volume.is_some() {
         let request = volume_restore::Request { source: name, from, moment };
-        return print_text(&volume_restore::volume(paths, &config, settings, &request).map_err(failed)?);
+        return print_text(&volume_restore::volume(paths, config, settings, &request).map_err(failed)?);
     }
     let request = RestoreRequest { name, from, is_new_cluster: args.new_cluster, moment, is_confirmed: args.yes };
-    restore_request::place(paths, &config, settings, &request).map_err(failed)
+    restore_request::place(paths, config, settings, &request).map_err(failed)
 }

@@ -15,7 +15,6 @@ use cluster::membership as machine;
 use cluster::reconciler::{Action, Event, Host};
 use config::Config;
 use node::probe::peer_clocks;
-use node::state::config_file::OnDemand;
 use node::state::{host_address, seeds, stored};
 use node::wg::{self, Changes, Mode, Settings};
 use node::{Node, clock, underlay};
@@ -41,12 +40,12 @@ impl Agent<'_> {
 
     /// The present configuration, or that of the start while node.yaml is unusable.
     fn present_config(&self) -> &Config {
-        self.config.get(self.paths).unwrap_or(&self.node.config)
+        self.host.config_or_warn().unwrap_or(&self.node.config)
     }
 
     /// Performs actions until the reconciler has none.
     pub(super) async fn drain(&mut self) -> ControlFlow<End> {
-        self.config = OnDemand::default();
+        self.host = node::Host::new(self.paths);
         while let Some(action) = self.reconciler.next() {
             self.perform(action).await?;
         }
@@ -129,7 +128,7 @@ impl Agent<'_> {
             }
             Action::Report { device_failed, new_members } => {
                 self.publish(device_failed, new_members).await;
-                self.alerts.update(&self.reconciler, self.config.get(self.paths));
+                self.alerts.update(&self.reconciler, self.host.config_or_warn());
                 super::outputs::store_failed_jobs(self.paths);
                 self.handle(Event::Reported);
             }

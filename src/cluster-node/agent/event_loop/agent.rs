@@ -21,19 +21,18 @@ use mesh::record::Tags;
 use node::firewall::GuestTable;
 use node::probe::path_mtu;
 use node::probe::udp_server::UdpServer;
-use node::state::config_file::OnDemand;
 use node::state::hosts::HostsFile;
 use node::state::{advertised_name, expelled, keyring, serf_config};
 use node::wg::{Changes, Settings};
-use node::{Node, Paths, clock};
+use node::{Host, Node, Paths, clock};
 
 /// The reconciler, and the files, sockets and tasks with which its actions are performed.
 pub(crate) struct Agent<'a> {
     pub reconciler: Reconciler,
     pub paths: &'a Paths,
     pub node: &'a mut Node,
-    /// The configuration in this iteration. k3s may have been enabled since `node` was loaded.
-    pub config: OnDemand,
+    /// The host in this iteration. k3s may have been enabled since `node` was loaded.
+    pub host: Host,
     pub interface: &'a str,
     /// The channel on which tasks report to the reconciler.
     pub events: mpsc::Sender<Event>,
@@ -73,11 +72,11 @@ impl<'a> Agent<'a> {
         setup: Setup,
         events: mpsc::Sender<Event>,
     ) -> Agent<'a> {
-        let config = OnDemand::default();
+        let host = Host::new(paths);
         let reconciler = Reconciler::new(
             clock::clocks(),
             node.own(),
-            own_record::k3s_tags(paths, config.get(paths).unwrap_or(&node.config)),
+            own_record::k3s_tags(paths, host.config_or_warn().unwrap_or(&node.config)),
             own_record::discovery(node),
             setup,
         );
@@ -100,7 +99,7 @@ impl<'a> Agent<'a> {
             reconciler,
             paths,
             node,
-            config,
+            host,
             interface,
             events,
             advertise,

@@ -90,7 +90,7 @@ impl Agent<'_> {
 
     /// Follows a restore of etcd on another server, and adds its warning.
     fn follow_restores(&mut self, document: &mut Document) {
-        let restore = self.outputs.restores.follow(self.paths, &self.config, document);
+        let restore = self.outputs.restores.follow(&self.host, document);
         document
             .findings
             .extend(restore.map(|message| Finding::from_message(Severity::Warning, Kind::K3s, "restore", message)));

@@ -91,12 +91,12 @@ impl Agent<'_> {
 
         document.name_conflict = reasons.iter().find(|one| one.kind == ReasonKind::Name).map(|one| one.text.clone());
         // A copy of a machine's disk also has its name, so the roster cannot recognise it.
-        if document.name_conflict.is_some() && self.paths.appliance_json().exists() {
+        if document.name_conflict.is_some() && self.host.is_machine() {
             document.findings.push(Finding::from_message(Severity::Warning, Kind::Mesh, "name", SAME_NAME_ADVICE));
         }
 
         let predecessors = self.reconciler.sightings().predecessors();
-        if !predecessors.is_empty() && self.config.get(self.paths).is_some_and(|config| config.is_k3s_enabled()) {
+        if !predecessors.is_empty() && self.host.config_or_warn().is_some_and(|config| config.is_k3s_enabled()) {
             document.findings.extend(predecessors.iter().map(missing::predecessor));
         }
     }
@@ -196,7 +196,7 @@ const SAME_NAME_ADVICE: &str = "two machines have this name; if one is a copy of
 
 /// The command line that gives a copy of a disk its own identity. `identity` is the path of identity.json.
 pub fn advice(paths: &Paths, identity: &Path) -> String {
-    if paths.appliance_json().exists() {
+    if paths.is_machine() {
         return "node-agent new-identity".to_owned();
     }
     let identity = paths.resolve(identity);

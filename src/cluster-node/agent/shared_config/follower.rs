@@ -84,7 +84,7 @@ impl FollowerDriver {
         let peers = self.peers.iter().map(|(id, peer)| (id.clone(), exchange::facts(peer))).collect();
         let cluster = self.cluster.get(&paths.membership(), || shared_config::cluster(paths))?;
         let status = appliance_status::read(paths).unwrap_or_default();
-        let config = status.runs_k3s.then(|| config_file::load(paths).ok()).flatten();
+        let config = status.runs_k3s.then(|| config_file::or_warn(config_file::load(paths))).flatten();
         let unusable = |error| shared_config::failure(paths, &error);
 
         let lock = Lock::take(paths).map_err(config_state::failure)?;

@@ -15,14 +15,12 @@ use tokio::time::sleep;
 use crate::envelope;
 use crate::gossip_client;
 use base::Time;
-use config::Platform;
 use exchange::{REQUEST, RESPONSE, Route};
 use follower::FollowerDriver;
 use mesh::Identity;
 use node::files::watch::FileWatch;
 use node::machine::config_state::{self, STATE_FILE};
 use node::machine::shared_config;
-use node::state::config_file;
 use node::{Node, Paths, clock};
 use upkeep::settings::shared_config::follower::Step;
 use upkeep::settings::shared_config::history::Chain;
@@ -57,7 +55,7 @@ pub(crate) struct Task {
 impl Task {
     /// Starts the task on a machine. Any other node only answers that it has no version.
     pub(crate) fn spawn(paths: &Paths, node: &Node) -> Task {
-        let is_machine = config_file::platform(paths) == Platform::Machine;
+        let is_machine = paths.is_machine();
         let (sender, answers) = watch::channel((!is_machine).then(Default::default));
         let (polls, received) = mpsc::channel(MAX_QUEUED_POLLS);
         let identity = Arc::clone(&node.identity);

@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use cluster::summary::SharedConfig;
-use config::{Platform, common_values};
+use config::common_values;
 use node::machine::{config_state, shared_config};
-use node::state::config_file;
-use node::{Paths, files};
+use node::{Host, files};
 use upkeep::settings::shared_config::link::{Link, digest_of};
 
 /// The file that dropbear reads. It also has the keys that were added by hand.
 const AUTHORIZED_KEYS: &str = "/etc/dropbear/authorized_keys";
 
 /// The versions and the logins of this node.
-pub(crate) fn own(paths: &Paths) -> SharedConfig {
-    if config_file::platform(paths) != Platform::Machine {
+pub(crate) fn own(host: &Host) -> SharedConfig {
+    let paths = &host.paths;
+    if !host.is_machine() {
         return SharedConfig::default();
     }
     let history = shared_config::history(paths);

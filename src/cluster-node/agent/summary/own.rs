@@ -9,8 +9,7 @@ use cluster::summary::{Kubernetes, Summary, Usage};
 use findings::file_system::STATE_DIRECTORY;
 use health::{Depth, Survey, disks};
 use node::machine::image;
-use node::state::config_file;
-use node::{Paths, clock};
+use node::{Host, Paths, clock};
 
 /// A summary, and whether it is the last one of its collection.
 pub(crate) type Stage = (bool, Summary);
@@ -40,12 +39,13 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
 
     let disk = disks::file_system(paths, STATE_DIRECTORY, true);
     summary.disk = disk.map(|disk| Usage { used_bytes: disk.used_bytes, total_bytes: disk.total_bytes });
-    summary.config = Some(crate::shared_config::summary::own(paths));
-    let config = config_file::load(paths);
-    let config = config.as_ref();
-    summary.k3s = config.ok().and_then(|config| k3s::k3s_binary::version_report(paths, config));
-    summary.kubernetes =
-        config.ok().and_then(|config| k3s::kubernetes_node(paths, config)).map(|_| Kubernetes::Unknown);
+
+    let host = &Host::new(paths);
+    summary.config = Some(crate::shared_config::summary::own(host));
+    // The survey makes a finding of the error.
+    let config = host.config().ok();
+    summary.k3s = config.and_then(|config| k3s::k3s_binary::version_report(paths, config));
+    summary.kubernetes = config.and_then(|config| k3s::kubernetes_node(paths, config)).map(|_| Kubernetes::Unknown);
     send((false, summary.clone()));
 
     let stage = |survey: &Survey, is_decided: bool| {
@@ -54,8 +54,7 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
         let waiting = Some("Kubernetes has not answered yet".to_owned());
         if is_decided { stage } else { Summary { healthy: None, problem: waiting, ..stage } }
     };
-    let survey =
-        Survey::in_stages(paths, config, Depth::Overview, |it, is_decided| send((false, stage(it, is_decided))));
+    let survey = Survey::in_stages(host, Depth::Overview, |it, is_decided| send((false, stage(it, is_decided))));
     send((true, stage(&survey, true)));
 }
 

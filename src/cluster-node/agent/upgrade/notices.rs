@@ -5,21 +5,23 @@ use config::Config;
 use findings::{Finding, Kind};
 use node::machine::soak_state;
 use node::machine::upgrade_state::{ledger, lost_ledger, scheduler};
-use node::{Paths, clock};
+use node::{Host, Paths, clock};
 use upkeep::upgrade::channel_settings;
 use upkeep::upgrade::scheduler::Settings;
 use upkeep::upgrade::soak::Standing;
 
 fn settings(paths: &Paths, config: Option<&Config>) -> Option<Settings> {
-    channel_settings::settings(config?, || node::state::time_zone::local(paths))
-        .filter(|_| paths.appliance_json().exists())
+    channel_settings::settings(config?, || node::state::time_zone::local(paths)).filter(|_| paths.is_machine())
 }
 
 /// The lines `upgrade` of the status.
-pub(crate) fn lines(paths: &Paths, config: Option<&Config>, findings: &[Finding]) -> Vec<String> {
+pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
+    let paths = &host.paths;
+    // The error is among the `findings`.
+    let config = host.config().ok();
     let advice = || format!("; no rollout goes on until they do, or you delete {}", paths.trial().display());
     let unproven = unproven(paths).map(|baseline| lack_of_proof(baseline) + &advice());
-    let soak = soak_state::standing(paths).and_then(|standing| match standing {
+    let soak = soak_state::standing(host).and_then(|standing| match standing {
         Standing::Soaking(left) => {
             Some(format!("this image soaks for {} more min", left.as_secs().div_ceil(60).max(1)))
         }

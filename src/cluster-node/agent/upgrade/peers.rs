@@ -6,7 +6,7 @@ use std::fmt::Display;
 use super::report::{report, shared};
 use cluster::{Member, Status};
 use node::upgrade_queries::{Queries, is_node};
-use node::{Failure, Node, Paths, random};
+use node::{Failure, Host, Node, Paths, random};
 use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::rollout::{MemberState, RemoteAction, Report, Request};
 
@@ -46,7 +46,7 @@ impl Peers<'_> {
     pub fn members(&self) -> Result<Vec<(String, MemberState)>, Failure> {
         let see = |member: Member| {
             let seen = match member.status {
-                _ if member.name == self.own.name => MemberState::Report(Box::new(report(self.paths))),
+                _ if member.name == self.own.name => MemberState::Report(Box::new(report(&Host::new(self.paths)))),
                 _ if !is_node(&self.own, &member) => MemberState::Stranger,
                 Status::Alive => self
                     .ask(&member.name, RemoteAction::Report)
@@ -76,7 +76,7 @@ impl Peers<'_> {
     /// Has `node` merge `ledger` into its own. A node of an earlier version answers without a ledger.
     pub fn share(&self, node: &str, ledger: &Ledger) -> Option<Report> {
         if node == self.own.name {
-            return Some(shared(self.paths, ledger));
+            return Some(shared(&Host::new(self.paths), ledger));
         }
         (0..2).find_map(|_| self.ask(node, RemoteAction::Share(ledger.clone())))
     }

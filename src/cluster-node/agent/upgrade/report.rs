@@ -6,8 +6,7 @@ use findings::Kind;
 use health::{Depth, Survey};
 use node::machine::image::RunningImage;
 use node::machine::{appliance_status, config_state, soak_state, upgrade_state};
-use node::state::config_file;
-use node::{Paths, clock, lock};
+use node::{Host, Paths, clock, lock};
 use upkeep::lease::Reason;
 use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::rollout::Report;
@@ -48,7 +47,8 @@ fn is_changing(paths: &Paths) -> bool {
 }
 
 /// Merges `other` into this node's ledger, and returns the answer. A node that cannot store it reports no ledger.
-pub(super) fn shared(paths: &Paths, other: &Ledger) -> Report {
+pub(super) fn shared(host: &Host, other: &Ledger) -> Report {
+    let paths = &host.paths;
     let merged = upgrade_state::update_ledger(paths, |own| own.ledger.merge(other));
     let ledger =
         merged.inspect_err(|error| warn!("unable to write {}: {error}", paths.upgrade_ledger().display())).ok();
@@ -57,7 +57,7 @@ pub(super) fn shared(paths: &Paths, other: &Ledger) -> Report {
         is_busy: is_changing(paths),
         version: running_image(paths).map(|(version, _)| version.to_string()),
         architecture: Architecture::from(std::env::consts::ARCH),
-        has_channel: has_disk(paths) && config_file::load(paths).is_ok_and(|config| config.upgrade().channel.is_some()),
+        has_channel: has_disk(paths) && host.config_or_warn().is_some_and(|config| config.upgrade().channel.is_some()),
         ..Report::default()
     }
 }
@@ -69,22 +69,23 @@ pub(super) fn running_image(paths: &Paths) -> Option<(Version, Option<UpgradeSta
 }
 
 /// The state of this node.
-pub(super) fn report(paths: &Paths) -> Report {
+pub(super) fn report(host: &Host) -> Report {
+    let paths = &host.paths;
     let mut report = Report { is_coordinator: lock::is_held(&paths.rollout_lock()), ..Report::default() };
-    let config = config_file::load(paths);
-    let budgets = || k3s::inspection::strict_budgets(paths, config.as_ref().ok()?).map(first_names);
+    let config = host.config_or_warn();
+    let budgets = || k3s::inspection::strict_budgets(paths, config?).map(first_names);
     // A server that gets no image still knows the budgets that stop the drains of the machines.
     let Some((version, status)) = running_image(paths) else { return Report { strict_budgets: budgets(), ..report } };
     report.running(&version, status);
     if let Some(record) = soak_state::FILE.intact(paths) {
-        report.add_soak(&record.soak, &version, soak_state::length(paths), clock::unix_time());
+        report.add_soak(&record.soak, &version, soak_state::length(host), clock::unix_time());
     }
     report.architecture = Architecture::from(std::env::consts::ARCH);
     report.drains_itself = true;
     report.is_busy = is_changing(paths);
     report.rolled_back = report.rolled_back.map(|(version, why)| (version, truncated(&why, MAX_CAUSE_CHARS)));
 
-    let survey = Survey::take(paths, config.as_ref(), Depth::Check);
+    let survey = Survey::take(host, Depth::Check);
     report.judge(&survey.findings, unproven(paths).map(lack_of_proof));
     report.problem = report.problem.map(|problem| truncated(&problem, MAX_CAUSE_CHARS));
 
@@ -97,8 +98,8 @@ pub(super) fn report(paths: &Paths) -> Report {
     if report.problem.is_none() {
         report.strict_budgets = budgets();
     }
-    if let Ok(config) = config
-        && let Some((name, is_server)) = k3s::kubernetes_node(paths, &config)
+    if let Some(config) = config
+        && let Some((name, is_server)) = k3s::kubernetes_node(paths, config)
     {
         report.kubernetes = Some(name);
         report.is_server = is_server;

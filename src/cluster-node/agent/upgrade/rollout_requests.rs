@@ -23,7 +23,7 @@ use node::http::Route;
 use node::rpc::{Client, Error};
 use node::state::config_file;
 use node::state::stored::ROLLOUTS;
-use node::{Failure, Paths};
+use node::{Failure, Host, Paths};
 use upkeep::upgrade::UpgradeStatus;
 use upkeep::upgrade::coordinator::not_rebooted;
 use upkeep::upgrade::participant::{ImageFacts, Participant, Reaction, coordinator};
@@ -103,14 +103,14 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
         return Report { phase: Phase::Refused(why), ..Report::default() };
     };
     match &request.act {
-        RemoteAction::Share(ledger) => shared(paths, ledger),
+        RemoteAction::Share(ledger) => shared(&Host::new(paths), ledger),
         RemoteAction::Lease(request) => {
             let is_upgrading = lock_task(task).participant.is_busy();
             Report { lease: k3s::lease::answer(paths, request, is_upgrading), ..Report::default() }
         }
         RemoteAction::CountEtcd => {
-            let config = config_file::load(paths).ok();
-            let is_needed_by_etcd = config.map(|config| k3s::etcd::quorum::needs_own(paths, &config));
+            let host = Host::new(paths);
+            let is_needed_by_etcd = host.config_or_warn().map(|config| k3s::etcd::quorum::needs_own(paths, config));
             Report { is_needed_by_etcd, ..Report::default() }
         }
         RemoteAction::Report | RemoteAction::Install { .. } | RemoteAction::Restart => take_part(paths, task, request),
@@ -152,7 +152,8 @@ fn take_part(paths: &Paths, task: &Arc<Mutex<Task>>, request: Request) -> Report
     drop(held);
 
     if phase == Phase::Idle {
-        let report = if is_unattended { report(paths).with_soak_as_trial() } else { report(paths) };
+        let report = report(&Host::new(paths));
+        let report = if is_unattended { report.with_soak_as_trial() } else { report };
         Report { is_busy: is_busy || report.is_busy, ..report }
     } else {
         Report { phase, transfer, drained, ..Report::default() }

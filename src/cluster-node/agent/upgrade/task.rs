@@ -40,7 +40,7 @@ struct Task {
 
 /// Runs for ever on a machine.
 pub(crate) async fn run(paths: Paths) {
-    if !paths.appliance_json().exists() {
+    if !paths.is_machine() {
         return;
     }
 
@@ -70,7 +70,7 @@ impl Task {
         let paths = &host.paths;
         tell_rollback(paths);
         discard_orphan(paths);
-        self.end_needless_soak(paths);
+        self.end_needless_soak(host);
         self.gather_evidence(paths);
         self.command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
         let Some(config) = host.config_or_warn() else { return };
@@ -93,8 +93,9 @@ impl Task {
     }
 
     /// Ends the soak if another machine has done it.
-    fn end_needless_soak(&mut self, paths: &Paths) {
-        if self.is_first || !matches!(soak_state::standing(paths), Some(Standing::Soaking(_))) {
+    fn end_needless_soak(&mut self, host: &Host) {
+        let paths = &host.paths;
+        if self.is_first || !matches!(soak_state::standing(host), Some(Standing::Soaking(_))) {
             return;
         }
         let Ok(peers) = Peers::open(paths) else { return };

@@ -22,7 +22,7 @@ use base::text::printable;
 use findings::{Finding, Kind};
 use mesh::firewall::reserved::SSH_PORT;
 use node::state::config_file;
-use node::{Paths, files};
+use node::{Host, files};
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
 use upkeep::checks::describe;
@@ -38,12 +38,12 @@ const SHELL_INPUT: &str = "echo logged' 'in\n";
 const SHELL_OUTPUT: &str = "logged in";
 
 /// It applies to a machine that has a key for logins, unless the owner has stopped the unit `ssh`.
-pub(super) fn check(paths: &Paths, units: &[UnitStatus]) -> Option<Result<(), Finding>> {
+pub(super) fn check(host: &Host, units: &[UnitStatus]) -> Option<Result<(), Finding>> {
     let unit = units.iter().find(|unit| unit.name == "ssh");
     let is_off = unit.is_some_and(|unit| unit.state == UnitState::Off);
-    let has_keys = paths.resolve(Path::new(AUTHORIZED_KEYS)).metadata().is_ok_and(|file| file.len() > 0);
-    let wants_keys = || config_file::read(paths).ok().flatten().is_none_or(|file| !file.login.keys.is_empty());
-    if is_off || !paths.appliance_json().exists() || !has_keys && !wants_keys() {
+    let has_keys = host.paths.resolve(Path::new(AUTHORIZED_KEYS)).metadata().is_ok_and(|file| file.len() > 0);
+    let wants_keys = || config_file::read(&host.paths).ok().flatten().is_none_or(|file| !file.login.keys.is_empty());
+    if is_off || !host.is_machine() || !has_keys && !wants_keys() {
         return None;
     }
 

@@ -11,8 +11,7 @@ use crate::{Survey, sources};
 use config::Config;
 use findings::{Finding, Findings, Kind, Severity, legacy_key};
 use k3s::k3s_binary;
-use node::state::config_file;
-use node::{Paths, supervisor};
+use node::{Host, Paths, supervisor};
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
 use upkeep::checks::{Check, Results, describe};
@@ -25,7 +24,8 @@ type Outcome = Option<Result<(), Finding>>;
 /// must not run within an async task.
 pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
     let is_wanted = |check: &Check| only.is_none_or(|only| only.contains(check));
-    let config = config_file::load(paths);
+    let host = &Host::new(paths);
+    let config = host.config();
     let units = supervisor::fresh_status().unwrap_or_default().units;
     let findings = Findings::from_iter(sources::unit_findings(paths, &units));
 
@@ -44,14 +44,14 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
         Err(failure) => Some(Err(Finding::from_message(Severity::Error, Kind::InvalidConfig, "", &failure.text))),
     };
     let mesh_fault = || {
-        let findings = Survey::without_kubernetes(paths, config.as_ref()).findings;
+        let findings = Survey::without_kubernetes(host).findings;
         findings.errors().find(|it| matches!(it.kind, Kind::Agent | Kind::Mesh | Kind::Tunnel)).cloned()
     };
     let unit = |name: &str| units.iter().find(|unit| unit.name == name && unit.state != UnitState::Off);
     let checks: [(Check, &dyn Fn() -> Outcome); 7] = [
         (Check::Address, &|| Some(network::address())),
-        (Check::K3sSupply, &|| k3s_supply(paths)),
-        (Check::Login, &|| login::check(paths, &units)),
+        (Check::K3sSupply, &|| k3s_supply(host)),
+        (Check::Login, &|| login::check(host, &units)),
         (Check::Peer, &|| Some(network::peer(paths).map_err(|silence| mesh_fault().unwrap_or(silence)))),
         (Check::Kubernetes, &|| with_config(&|config| kubernetes(paths, config, unit("k3s")?))),
         (Check::PodTraffic, &|| with_config(&|config| unit("k3s").and_then(|_| network::pods(paths, config)))),
@@ -72,9 +72,9 @@ pub fn examine(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Examination {
     Examination { results, k3s_failure, switch }
 }
 
-fn k3s_supply(paths: &Paths) -> Outcome {
-    let lack =
-        paths.appliance_json().exists().then(|| k3s_binary::supply(paths).shortfall(k3s_binary::demand(paths)))?;
+fn k3s_supply(host: &Host) -> Outcome {
+    let paths = &host.paths;
+    let lack = host.is_machine().then(|| k3s_binary::supply(paths).shortfall(k3s_binary::demand(paths)))?;
     let lack = lack.or_else(|| k3s::built_in_refusal(paths));
     Some(lack.map_or(Ok(()), |message| Err(legacy_key::finding(Severity::Error, Kind::K3sBinary, message))))
 }

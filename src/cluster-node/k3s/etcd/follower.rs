@@ -6,8 +6,7 @@ use super::state::{is_converging, runs_etcd, store_history, view};
 use crate::installation::enabled_role;
 use k3s_policy::restore::{Epoch, History};
 use node::report::Document;
-use node::state::config_file::OnDemand;
-use node::{Paths, supervisor};
+use node::{Host, supervisor};
 
 /// Restarts k3s when a restore needs that. `node-agent start` calls it with each report.
 #[derive(Default)]
@@ -18,14 +17,15 @@ pub struct Follower {
 
 impl Follower {
     /// Acts on the servers in `document`, and returns the warning for the status.
-    pub fn follow(&mut self, paths: &Paths, config: &OnDemand, document: &Document) -> Option<String> {
+    pub fn follow(&mut self, host: &Host, document: &Document) -> Option<String> {
+        let paths = &host.paths;
         // Nearly every cluster was never restored, and then no further file is read.
         let is_concerned = paths.k3s_restore().exists() || paths.k3s_etcd().exists();
         if !is_concerned && document.peers.iter().all(|peer| peer.etcd.is_none()) {
             self.interrupted = None;
             return None;
         }
-        let config = config.get(paths)?;
+        let config = host.config_or_warn()?;
         let role = enabled_role(config)?;
         let view = view(paths, Some(document)).ok()?;
         if !runs_etcd(config, role) {

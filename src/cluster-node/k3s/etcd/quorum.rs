@@ -8,10 +8,9 @@ use cluster::Status;
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::removal::quorum::{EtcdMember, is_needed};
-use node::Paths;
 use node::report::{Document, Peer};
-use node::state::config_file;
 use node::supervisor;
+use node::{Host, Paths};
 use upkeep::lease::Quorum;
 
 /// What a stop of this node's k3s means for etcd. The members in `down` do not count as up. If etcd names no members,
@@ -44,7 +43,7 @@ pub fn needs_own(paths: &Paths, config: &Config) -> bool {
 /// The number of servers that gossip knows, with this node.
 pub fn count_servers(paths: &Paths) -> usize {
     let peers = Document::read(paths).ok().flatten().map(|report| report.peers).unwrap_or_default();
-    let is_server = config_file::load(paths).is_ok_and(|config| enabled_role(&config) == Some(Role::Server));
+    let is_server = Host::new(paths).config_or_warn().and_then(enabled_role) == Some(Role::Server);
     usize::from(is_server)
         + peers.iter().filter(|it| it.verified && it.k3s.as_deref() == Some(Role::Server.word())).count()
 }

@@ -88,7 +88,7 @@ pub fn judge_settings(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()
 
     // A refused binary that is named already must not block the change of another setting.
     let named = new.k3s_binary.of(ARCHITECTURE).filter(|binary| active.k3s_binary.of(ARCHITECTURE) != Some(binary));
-    let version = match config_file::platform(paths) {
+    let version = match paths.platform() {
         Platform::Machine => match named {
             Some(binary) => expected_version(&Store::new(paths), binary),
             None => pinned_version(paths, &active, &new)?,
@@ -106,6 +106,7 @@ pub fn judge_settings(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()
 /// The warning for a node.yaml that changes `node-taint`, which k3s applies only when a node first joins.
 pub fn ignored_taints(paths: &Paths, merged_node_yaml: &[u8]) -> Option<String> {
     let taints = |config: Config| [config.k3s.server, config.k3s.agent].map(|mut options| options.remove("node-taint"));
+    // A node.yaml that does not load is no error here: the change may be its repair.
     let is_changed = taints(config_file::load(paths).ok()?) != taints(parse(paths, merged_node_yaml)?.config);
     let text =
         "node-taint has no effect on a node that has joined Kubernetes; for such a node, use 'kubectl taint node'";

@@ -50,7 +50,7 @@ pub(super) fn has_own_k3s(paths: &Paths) -> bool {
 
 /// The list, if it chooses the k3s of a node with this node.yaml.
 pub(super) fn in_force(paths: &Paths, file: &NodeYaml) -> Option<Releases> {
-    let has_own = || match config_file::platform(paths) {
+    let has_own = || match paths.platform() {
         Platform::Machine => Store::new(paths).has_built_in(),
         Platform::Container => has_own_k3s(paths),
     };
@@ -124,7 +124,7 @@ impl<'a> Chooser<'a> {
 
     /// Chooses again.
     pub fn update(&mut self, store: &Store, trial: Option<&Trial>) {
-        if let Ok(Config { discovery, roles, .. }) = config_file::load(self.paths) {
+        if let Some(Config { discovery, roles, .. }) = config_file::or_warn(config_file::load(self.paths)) {
             self.config.discovery = discovery;
             self.config.roles.k3s = roles.k3s;
             self.config.roles.enabled = roles.enabled;
@@ -140,7 +140,7 @@ impl<'a> Chooser<'a> {
 
         let discovery = &self.config.discovery;
         // In a container, the time since the boot is the host's.
-        let is_machine = config_file::platform(self.paths) == Platform::Machine;
+        let is_machine = self.paths.is_machine();
         let searched = if is_machine { clock::uptime().since(Time::ZERO) } else { self.began.elapsed() };
         let has_searched = searched >= SEARCH_PERIOD || self.peers().iter().any(|peer| peer.connected);
         let recorded = transition::record(self.paths).and_then(|setup| setup.version);
@@ -178,7 +178,7 @@ impl<'a> Chooser<'a> {
     }
 
     fn is_calm(&self) -> bool {
-        (config_file::platform(self.paths) == Platform::Container || self.has_no_trial())
+        (self.paths.platform() == Platform::Container || self.has_no_trial())
             && is_k3s_up()
             && lease::reasons(self.paths).iter().all(|reason| *reason == Reason::K3sBinary)
     }

@@ -164,7 +164,7 @@ pub fn has_minor_of_data(paths: &Paths) -> bool {
 
 /// Runs the unit. A change of the key restarts it.
 pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<(), Failure> {
-    let is_machine = config_file::platform(paths) == Platform::Machine;
+    let is_machine = paths.is_machine();
     let file = config_file::read(paths)?.unwrap_or_default();
     if !is_machine && !prepare_container(paths, &file)? {
         return Ok(());
@@ -287,7 +287,7 @@ impl Host<'_> {
             stored: self.store.list(),
             selected: self.store.selected(),
             has_program: self.store.has_program(),
-            has_tools: self.path(TOOL).exists() || config_file::platform(self.paths) == Platform::Container,
+            has_tools: self.path(TOOL).exists() || self.paths.platform() == Platform::Container,
             has_run: self.paths.k3s_address().exists(),
             service: match supervisor::state("k3s") {
                 Some(ActiveState::Active) => Service::Up,

@@ -97,7 +97,7 @@ pub(super) fn inspect(
 /// The kind of this node. A command that enters a lab's node lacks PID 1's environment, so that is read too.
 fn kind(paths: &Paths) -> NodeKind {
     let of_pid_1 = fs::read("/proc/1/environ").unwrap_or_default();
-    if paths.appliance_json().exists() {
+    if paths.is_machine() {
         NodeKind::Appliance
     } else if of_pid_1.split(|byte| *byte == 0).any(|variable| variable == b"container=clusteros-lab") {
         NodeKind::Lab

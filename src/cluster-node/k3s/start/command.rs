@@ -12,7 +12,7 @@ use crate::transition;
 use config::Config;
 use k3s_policy::checker::Failures;
 use k3s_policy::{Facts, plan, table};
-use node::state::{config_file, node_restore};
+use node::state::node_restore;
 use node::{Failure, Paths, notify, print_json, print_text};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,7 +76,7 @@ fn show(paths: &Paths, shown: &Plan, facts: &Facts, json: bool) -> Result<(), Fa
             "findings": findings,
         }))?;
     } else {
-        print_text(&config_file::platform(paths).advice(&table::table(&findings)))?;
+        print_text(&paths.platform().advice(&table::table(&findings)))?;
     }
     match findings.iter().filter(|finding| shown.stops(finding)).count() {
         0 => Ok(()),

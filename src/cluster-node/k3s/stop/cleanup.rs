@@ -20,9 +20,8 @@ use base::stop_env;
 use k3s_policy::cgroups;
 use k3s_policy::leftovers::{LEASES, LINKS, NAMESPACES, is_k3s, is_k3s_name, is_lease, mounts, rules};
 use k3s_policy::stop_budget::StopBudget;
-use node::state::config_file;
 use node::wg::Links;
-use node::{Failure, Paths, files};
+use node::{Failure, Host, Paths, files};
 
 /// Upper limit of the time between TERM and KILL for processes of pods that k3s's containerd does not know.
 const MAX_UNKNOWN_GRACE: Duration = Duration::from_secs(10);
@@ -36,7 +35,8 @@ pub(crate) fn stop_budget() -> StopBudget {
 }
 
 /// Removes everything. Logs what cannot be removed, and then fails with exit code 1.
-pub fn down(paths: &Paths) -> Result<(), Failure> {
+pub fn down(host: &Host) -> Result<(), Failure> {
+    let paths = &host.paths;
     let pods = Pods::new(paths);
     if let Some(cause) = refusal_reason(paths, &pods) {
         return Err(Failure::failed(format!("unable to end the pods of k3s: {cause}")));
@@ -48,7 +48,7 @@ pub fn down(paths: &Paths) -> Result<(), Failure> {
     let all = running.as_deref().unwrap_or_default();
     let time_left = || budget.pods().saturating_sub(started.elapsed());
     // The pods also have to stop without a configuration.
-    let mut farewell = config_file::load(paths).ok().and_then(|config| Farewell::new(paths, &config));
+    let mut farewell = host.config_or_warn().and_then(|config| Farewell::new(paths, config));
     killed_pods::record(paths, all, budget.is_shutdown(), |reports| {
         if let Some(farewell) = &mut farewell {
             farewell.withdraw_after_stop(paths, started + budget.withdrawal());

@@ -11,16 +11,16 @@ use log::warn;
 use super::pods::Pods;
 use base::text::printable;
 use mesh::firewall::ports::Protocol;
-use node::state::config_file;
-use node::{Paths, files};
+use node::{Host, Paths, files};
 
 /// `TCP_LISTEN` in `/proc/net/tcp`.
 const LISTENING: &str = "0A";
 
 /// Frees the ports of gossip, which must not be running.
-pub fn free_gossip_ports(paths: &Paths) {
+pub fn free_gossip_ports(host: &Host) {
+    let paths = &host.paths;
     if Pods::new(paths).exist()
-        && let Some(config) = config_file::or_warn(config_file::load(paths))
+        && let Some(config) = host.config_or_warn()
     {
         let address = SocketAddr::new(config.discovery.bind_addr, config.discovery.bind_port);
         free_port(paths, Protocol::Tcp, address);

@@ -16,9 +16,9 @@ use config::Config;
 use k3s_policy::drain::objects::{List, Node, Pod};
 use k3s_policy::drain::requests;
 use k3s_policy::{Role, probe};
-use node::Paths;
 use node::state::config_file;
 use node::supervisor::{self, ActiveState};
+use node::{Host, Paths};
 use units::logs::line::stamp;
 use upkeep::upgrade::pod_evidence::{Expectation, Observation, PodState, Pods, SETTLED_TIME};
 
@@ -117,7 +117,7 @@ fn sandbox_image(paths: &Paths) -> Option<String> {
 /// What should work by the configuration; `None` if k3s is off, or has never run.
 pub fn implied(paths: &Paths) -> Option<Expectation> {
     let demand = Some(k3s_binary::demand(paths)).filter(|demand| demand.is_in_use)?;
-    let role = config_file::load(paths).ok().and_then(|config| enabled_role(&config));
+    let role = Host::new(paths).config_or_warn().and_then(enabled_role);
 
     // A k3s that is part of the image may have changed.
     let server_program = (role != Some(Role::Agent) && !demand.has_own_program).then(|| "unknown".to_owned());
@@ -126,7 +126,7 @@ pub fn implied(paths: &Paths) -> Option<Expectation> {
 
 /// What works in Kubernetes before an upgrade, and the observer, whose probe still runs; `None` if k3s is off or broken.
 pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
-    let config = config_file::load(paths).ok()?;
+    let config = config_file::or_warn(config_file::load(paths))?;
     let role = enabled_role(&config)?;
     Kubectl::of_kubelet(paths, &config).ok()??;
     supervisor::state("k3s").filter(|state| matches!(state, ActiveState::Active | ActiveState::Activating))?;

@@ -5,8 +5,6 @@ use netlink_packet_netfilter::NetfilterProtoFamily as Family;
 
 use super::nftables::{Nftables, cause, is_transient};
 use crate::Paths;
-use crate::state::config_file;
-use config::Platform;
 use mesh::firewall::{Host, reserved, unblocking};
 
 /// The name of the table, in the family `inet`.
@@ -19,7 +17,7 @@ pub(super) fn load(paths: &Paths, nftables: &Nftables, host: &Host) -> bool {
     if !host.k3s {
         return false;
     }
-    let is_machine = config_file::platform(paths) == Platform::Machine;
+    let is_machine = paths.is_machine();
     let own = if is_machine { reserved::untracked(host).to_vec() } else { vec![reserved::inbound(host)] };
     let all = [own.as_slice(), &[reserved::outbound(host)]].concat();
     let Err(error) = nftables.replace_named(TABLE, Family::Inet, &all) else { return false };

@@ -13,7 +13,6 @@ use crate::machine::disk_facts;
 use crate::probe::passage::{self, Passage};
 use crate::report::{Document, Peer, VERSION};
 use crate::rpc::{self, Client};
-use crate::state::config_file;
 use crate::state::serf_config::Gossip;
 use crate::wg::{self, Device, LinkStatus, Mode};
 use crate::{Failure, Paths, runtime};
@@ -115,11 +114,11 @@ pub fn read(paths: &Paths) -> Result<Document, Failure> {
     let path = paths.peers_json();
     let start_failure = || {
         let text = Step::Init.failure(paths).or_else(|| Step::Interface.failure(paths))?;
-        Some(format!("the node is not up: {}", config_file::platform(paths).advice(&text)))
+        Some(format!("the node is not up: {}", paths.platform().advice(&text)))
     };
     let failed = |cause: String| {
         let next = disk_facts::trouble(paths).or_else(start_failure).unwrap_or_else(|| {
-            let is_machine = paths.appliance_json().exists();
+            let is_machine = paths.is_machine();
             if is_machine { "the node is not up: 'initctl status' says why" } else { "is 'node-agent start' running?" }
                 .to_owned()
         });

@@ -46,7 +46,7 @@ pub fn read_manifest(file: &File) -> io::Result<Vec<u8>> {
 
 /// The version of the image on a disk appliance, otherwise that of the programs.
 pub fn version(paths: &Paths) -> String {
-    let file = paths.appliance_json().exists().then(|| paths.resolve(Path::new("/etc/os-release")));
+    let file = paths.is_machine().then(|| paths.resolve(Path::new("/etc/os-release")));
     let text = file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default();
     text.lines().find_map(|line| line.strip_prefix("VERSION_ID=")).unwrap_or(env!("CARGO_PKG_VERSION")).to_owned()
 }

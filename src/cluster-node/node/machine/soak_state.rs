@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::appliance_status;
 use super::image::RunningImage;
 use crate::files::json::JsonFile;
-use crate::state::config_file;
-use crate::{Paths, clock};
+use crate::{Host, Paths, clock};
 use config::upgrade::DEFAULT_SOAK;
 use upkeep::upgrade::soak::{Soak, Standing};
 
@@ -44,14 +43,15 @@ impl Record {
     }
 }
 
-/// The value of `upgrade.soak`.
-pub fn length(paths: &Paths) -> Duration {
-    config_file::load(paths).map_or(DEFAULT_SOAK, |config| config.upgrade().soak)
+/// The value of `upgrade.soak`. The default applies while the configuration does not load, which is a finding.
+pub fn length(host: &Host) -> Duration {
+    host.config().map_or(DEFAULT_SOAK, |config| config.upgrade().soak)
 }
 
 /// The standing of this machine. It has none during a trial boot.
-pub fn standing(paths: &Paths) -> Option<Standing> {
+pub fn standing(host: &Host) -> Option<Standing> {
+    let paths = &host.paths;
     let soak = FILE.intact(paths)?.soak;
     appliance_status::read(paths).filter(|status| !status.may_roll_back())?;
-    soak.standing(&RunningImage::read(paths)?.version, length(paths), clock::unix_time())
+    soak.standing(&RunningImage::read(paths)?.version, length(host), clock::unix_time())
 }

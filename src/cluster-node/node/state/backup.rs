@@ -176,7 +176,7 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
         }
         Ok(None) => {
             let names = Vec::from_iter(volumes(paths, config).iter().map(|it| volume::name(&it.to_string_lossy())));
-            Vec::from_iter(state::unsaved(&names, volume_directory(config), config_file::platform(paths)))
+            Vec::from_iter(state::unsaved(&names, volume_directory(config), paths.platform()))
         }
         Err(cause) => vec![Finding::from_message(
             Severity::Warning,

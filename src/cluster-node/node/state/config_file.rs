@@ -1,8 +1,7 @@
 //! Reads the node.yaml that is in force, and words its errors for this kind of node.
 //!
-//! A command loads the configuration once, at its top, and passes it on. A loop loads it once in each iteration.
+//! A command, or an iteration of a loop, gets the configuration from its [`crate::Host`].
 
-use std::cell::OnceCell;
 use std::io::{self, Write};
 use std::sync::{Mutex, PoisonError};
 
@@ -21,19 +20,14 @@ pub fn read(paths: &Paths) -> Result<Option<NodeYaml>, Failure> {
     Ok(bytes.map(|bytes| NodeYaml::parse(&bytes)))
 }
 
-/// The kind of this node. Only a machine has the status document.
-pub fn platform(paths: &Paths) -> Platform {
-    if paths.appliance_json().exists() { Platform::Machine } else { Platform::Container }
-}
-
 /// The error for mistakes in the node's own file.
 pub fn unusable(paths: &Paths, mistakes: &[Mistake]) -> Failure {
-    Failure::configuration(platform(paths).unusable(&paths.node_yaml(), mistakes))
+    Failure::configuration(paths.platform().unusable(&paths.node_yaml(), mistakes))
 }
 
 /// The target of the log: stderr, with advice in the words for this host.
 pub fn log_target() -> Target {
-    match platform(&Paths::new("/".into())) {
+    match Paths::new("/".into()).platform() {
         Platform::Machine => Target::Pipe(Box::new(MachineLog)),
         Platform::Container => Target::Stderr,
     }
@@ -84,15 +78,4 @@ pub fn or_warn<T>(loaded: Result<T, Failure>) -> Option<T> {
         }
     };
     loaded.map_err(warn).ok()
-}
-
-/// The configuration for one iteration of a loop that seldom needs it.
-#[derive(Default)]
-pub struct OnDemand(OnceCell<Option<Config>>);
-
-impl OnDemand {
-    /// Loads the configuration at the first call; `None` if it is unusable.
-    pub fn get(&self, paths: &Paths) -> Option<&Config> {
-        self.0.get_or_init(|| or_warn(load(paths))).as_ref()
-    }
 }

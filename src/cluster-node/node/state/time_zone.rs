@@ -7,7 +7,7 @@ use std::{fs, io};
 use super::config_file;
 use crate::Paths;
 use config::time_zone::KEY;
-use config::{Config, NodeYaml, Platform};
+use config::{Config, NodeYaml};
 use findings::{Finding, Kind, Severity};
 use upkeep::zone::Zone;
 
@@ -48,13 +48,14 @@ fn unknown(paths: &Paths, config: &Config) -> Option<String> {
 /// Fails with the cause and the remedy if this node.yaml changes the zone to one that the image lacks.
 pub fn judge(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()> {
     let new = NodeYaml::parse(merged_node_yaml).config;
+    // A node.yaml that does not load is no error here: the change may be its repair.
     let is_new = config_file::load(paths).ok().and_then(|active| active.time_zone()) != new.time_zone();
     unknown(paths, &new).filter(|_| is_new).map_or(Ok(()), |cause| Err(cause.into()))
 }
 
 /// The warning of a machine that runs by UTC against its settings.
 pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    let config = config.filter(|_| config_file::platform(paths) == Platform::Machine);
+    let config = config.filter(|_| paths.is_machine());
     let text = config.and_then(|config| unknown(paths, config));
     Vec::from_iter(text.map(|text| Finding::from_message(Severity::Warning, Kind::Config, KEY, text)))
 }

@@ -20,7 +20,7 @@ use node::machine::{appliance_status, image};
 use node::report::tunnel_state::State;
 use node::report::{self, Document};
 use node::state::config_file;
-use node::{Paths, clock, supervisor};
+use node::{Host, Paths, clock, supervisor};
 use units::logs::line::TIMESTAMP_PREFIX_BYTES;
 use units::unit::UnitState;
 
@@ -93,7 +93,7 @@ impl Inputs {
             return facts;
         }
 
-        let survey = Survey::take(paths, config_file::load(paths).as_ref(), Depth::Check);
+        let survey = Survey::take(&Host::new(paths), Depth::Check);
         add_findings(&mut facts, &survey);
         if let Ok(document) = &survey.report {
             add_report(&mut facts, document);

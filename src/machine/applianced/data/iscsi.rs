@@ -13,8 +13,8 @@ use sha2::{Digest, Sha256};
 use crate::drivers::{entries, modprobe};
 use base::logging::reason;
 use node::files::{self, Location};
-use node::state::{config_file, local_node};
-use node::{Failure, Paths};
+use node::state::local_node;
+use node::{Failure, Host};
 
 /// Longhorn checks that these are loaded. The kernel loads all others on demand.
 const MODULES: [&str; 3] = ["iscsi_tcp", "dm_crypt", "nfs"];
@@ -23,10 +23,10 @@ const NAME_FILE: &str = "/etc/iscsi/initiatorname.iscsi";
 const LINK_DIRECTORY: &str = "/dev/disk/by-path";
 
 /// Returns only if it fails.
-pub fn iscsid(paths: &Paths) -> Result<(), Failure> {
+pub fn iscsid(host: &Host) -> Result<(), Failure> {
     let failed = |cause: String| Failure::internal(format!("unable to start iscsid: {cause}; trying again"));
-    let config = config_file::load(paths)?;
-    let identity = local_node::identity(&paths.resolve(&config.identity.path))?;
+    let config = host.config()?;
+    let identity = local_node::identity(&host.paths.resolve(&config.identity.path))?;
     let identity = identity.ok_or_else(|| failed("this node has no identity".to_owned()))?;
     let line = format!("InitiatorName={}\n", initiator_name(identity.node_id().as_str()));
     files::replace(Path::new(NAME_FILE), &line, false, Location::Configuration)

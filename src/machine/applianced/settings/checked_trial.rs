@@ -46,6 +46,7 @@ impl Drop for UnusedLease<'_> {
 /// machine that has lost its peers, or the correction of a trial.
 pub fn spare_quorum(paths: &Paths, state: &State, working: &BTreeSet<Check>) -> Result<(), Obstacle> {
     let is_connected = working.contains(&Check::Peer) && !state.tries_node_yaml();
+    // A node.yaml that does not load is no error here: the change may be its repair.
     let Some(config) = config_file::load(paths).ok().filter(|_| is_connected) else { return Ok(()) };
     if quorum::without_own(paths, &config, &[]).servers == 0 {
         return Ok(());
@@ -69,6 +70,7 @@ pub fn spare_quorum(paths: &Paths, state: &State, working: &BTreeSet<Check>) -> 
 pub fn prepare(paths: &Paths, state: &State, content: &[u8], is_forced: bool) -> Result<Option<Examination>, Obstacle> {
     let restarts_k3s = appliance_status::read(paths).is_some_and(|status| status.runs_k3s)
         && Difference::between(state.effective(), &state.effective_with(content)).effects.contains(&Effect::K3s);
+    // A node.yaml that does not load is no error here: the change may be its repair.
     let Some(config) = config_file::load(paths).ok().filter(|_| restarts_k3s) else { return Ok(None) };
 
     if is_forced || !supervisor::is_active("k3s") {

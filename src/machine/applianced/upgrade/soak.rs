@@ -15,7 +15,7 @@ use node::machine::image::RunningImage;
 use node::machine::soak_state::{self, FILE, Record};
 use node::machine::{appliance_status, config_state, pstore, upgrade_state};
 use node::state::{boots, config_file};
-use node::{Failure, Paths, clock, supervisor};
+use node::{Failure, Host, Paths, clock, supervisor};
 use upkeep::checks::{Check, Results};
 use upkeep::lease::{Reason, Urgency};
 use upkeep::upgrade::soak::{Faults, Look, Soak, Stage};
@@ -49,7 +49,7 @@ pub(super) fn prepare(paths: &Paths, running: &Version) {
 /// 0.2.0 stores neither a record nor checks. Its ledger shows that a rollout has brought the image.
 fn legacy_record(paths: &Paths, running: &Version, baseline: &Baseline) -> Option<Record> {
     let is_rolled_out = upgrade_state::ledger(paths).ledger.open_attempt().is_some_and(|it| it.version == *running);
-    let has_window = config_file::load(paths).is_ok_and(|config| config.upgrade().window.is_some());
+    let has_window = Host::new(paths).config_or_warn().is_some_and(|config| config.upgrade().window.is_some());
     (baseline.checks.is_empty() && is_rolled_out && has_window)
         .then(|| Record::new(Soak::installed(running.clone(), None), None))
 }
@@ -112,7 +112,7 @@ fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
             without_peers += look.elapsed;
         } else if !is_changing(paths) {
             let before = record.soak.clone();
-            record.soak.observe(&mut faults, &look, soak_state::length(paths));
+            record.soak.observe(&mut faults, &look, soak_state::length(&Host::new(paths)));
 
             // An outage of the channel must not bar the release, and the keepers wait for a success that is stored.
             let awaits_channel = !can_be_excused(&record) && record.soak.doubted_check() == Some(&Check::Channel);
@@ -131,7 +131,7 @@ fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
 fn count_crashes(paths: &Paths, record: &mut Record) {
     let mut soak = record.soak.clone();
     let look = look_with(paths, Results::default(), Duration::ZERO);
-    soak.observe(&mut Faults::default(), &look, soak_state::length(paths));
+    soak.observe(&mut Faults::default(), &look, soak_state::length(&Host::new(paths)));
 
     if soak != record.soak && soak.stage != Stage::Passed {
         record.soak = soak;
@@ -202,7 +202,7 @@ fn go_back(paths: &Paths, mut record: Record) {
 
 /// Takes the lease, if etcd can spare this machine, or has had to do without it for the upgrade too.
 fn may_reboot(paths: &Paths) -> bool {
-    let Ok(config) = config_file::load(paths) else { return true };
+    let Some(config) = config_file::or_warn(config_file::load(paths)) else { return true };
     let is_needed = k3s::etcd::quorum::needs_own(paths, &config);
     upgrade_state::ledger(paths).ledger.objection(false, is_needed).is_none()
         && lease::take(paths, &config, Reason::Image, Urgency::Routine).is_ok()
@@ -227,7 +227,7 @@ fn compare(paths: &Paths, mut record: Record) {
 }
 
 fn pause(paths: &Paths) -> Duration {
-    (soak_state::length(paths) / LOOKS_PER_SOAK).clamp(MIN_PAUSE, MAX_PAUSE)
+    (soak_state::length(&Host::new(paths)) / LOOKS_PER_SOAK).clamp(MIN_PAUSE, MAX_PAUSE)
 }
 
 fn baseline(paths: &Paths, version: &Version) -> Baseline {

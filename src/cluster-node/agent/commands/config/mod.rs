@@ -12,25 +12,26 @@ use std::process::{Command, Stdio};
 use super::arguments::{ConfigArgs, Query, Request, usage_error};
 use base::logging::reason;
 use base::render::columns::table;
-use config::{NodeYaml, Platform, joined, value};
+use config::{NodeYaml, joined, value};
 use node::machine::config_state;
 use node::state::config_file;
 use node::state::config_summary::{summary, unreadable};
-use node::{Failure, Paths, files, print_text};
+use node::{Failure, Host, Paths, files, print_text};
 use source::{name_of, open};
 use upkeep::settings::origins;
 
 /// Performs `node-agent config`. With `has_root`, the option `--root` was given, so the files are not this machine's.
-pub(super) fn command(paths: &Paths, args: &ConfigArgs, has_root: bool) -> Result<(), Failure> {
-    let is_machine = config_file::platform(paths) == Platform::Machine && !has_root;
+pub(super) fn command(host: &Host, args: &ConfigArgs, has_root: bool) -> Result<(), Failure> {
+    let paths = &host.paths;
+    let is_machine = host.is_machine() && !has_root;
     let applianced = |words: &[&str], stdin| applianced(words, args.force, stdin);
     match Request::parse(args).map_err(usage_error)? {
         Request::Check(Some(source)) => check_file(source),
         Request::Check(None) if is_machine => Err(applianced(&["check"], Stdio::inherit())),
         Request::Check(None) => check_own(paths),
         Request::Print(query, source) => print_value(paths, query, source),
-        Request::Show => show(paths),
-        Request::SharedConfig(request) => shared_config::command(paths, request, args.force),
+        Request::Show => show(host),
+        Request::SharedConfig(request) => shared_config::command(host, request, args.force),
         _ if !is_machine => Err(Failure::failed(format!(
             "unable to change node.yaml: this node did not boot from clusteros.img; edit {}, check it with \
                  'node-agent config', and start the node again",
@@ -46,18 +47,18 @@ pub(super) fn command(paths: &Paths, args: &ConfigArgs, has_root: bool) -> Resul
 }
 
 /// Prints each setting that is in force, and its source.
-fn show(paths: &Paths) -> Result<(), Failure> {
+fn show(host: &Host) -> Result<(), Failure> {
     let variable = |name: &str| std::env::var(name).ok();
     let mut rows = vec![["KEY", "FROM", "VALUE"].map(str::to_owned)];
-    if config_file::platform(paths) == Platform::Machine {
-        let state = config_state::peek(paths).map_err(config_state::failure)?;
+    if host.is_machine() {
+        let state = config_state::peek(&host.paths).map_err(config_state::failure)?;
         let mut settings = origins::rows(state.wanted(), state.wanted_shared(), variable);
         if state.has_shared_keys() {
             origins::show_shared_keys(&mut settings, state.effective());
         }
         rows.extend(settings);
     } else {
-        let path = paths.node_yaml();
+        let path = host.paths.node_yaml();
         let content = files::read_bytes(&path).map_err(|error| unreadable(&path.to_string_lossy(), &error))?;
         rows.extend(origins::rows(&content.unwrap_or_default(), None, variable));
     }

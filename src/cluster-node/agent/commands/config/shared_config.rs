@@ -7,13 +7,13 @@ use super::{source, ssh_agent};
 use crate::commands::arguments::SharedConfigRequest;
 use crate::commands::nodes::{self, Verifiers};
 use config::shared_config::{Layer, effective, mistakes, with_keys};
-use config::{NodeYaml, Platform, common_values};
+use config::{NodeYaml, common_values};
 use node::files::{self, Location};
 use node::machine::config_editor::{self, refusal};
 use node::machine::config_state::{self, Lock};
 use node::machine::{appliance_status, shared_config};
-use node::state::{config_file, config_summary, node_restore, time_zone};
-use node::{Failure, Paths, clock, print_text};
+use node::state::{config_summary, node_restore, time_zone};
+use node::{Failure, Host, Paths, clock, print_text};
 use upkeep::settings::change::{Procedure, State};
 use upkeep::settings::origins;
 use upkeep::settings::shared_config::authoring::{self, Draft};
@@ -27,8 +27,9 @@ use upkeep::upgrade::ssh_signature::{self, SshSignature};
 const LAST_EDIT_FILE: &str = "last-edit.yaml";
 
 /// Performs a request.
-pub(super) fn command(paths: &Paths, request: SharedConfigRequest, is_forced: bool) -> Result<(), Failure> {
-    if config_file::platform(paths) != Platform::Machine {
+pub(super) fn command(host: &Host, request: SharedConfigRequest, is_forced: bool) -> Result<(), Failure> {
+    let paths = &host.paths;
+    if !host.is_machine() {
         let text =
             "unable to use cluster.yaml: this node did not boot from clusteros.img; type the command on a machine";
         return Err(refusal(text.to_owned()));

@@ -5,13 +5,12 @@ use log::warn;
 use base::Time;
 use base::text::printable;
 use cluster::Status;
-use config::Config;
 use findings::Findings;
 use health::{Depth, Survey};
 use node::machine::image;
 use node::report::tunnel_state::State;
 use node::report::{Document, Peer};
-use node::{Failure, Paths, clock, firewall, print_text};
+use node::{Failure, Host, clock, firewall, print_text};
 
 /// The name of a metric after its prefix, its help, and its value for a peer. The name of a counter ends in `_total`.
 type PeerMetric = (&'static str, &'static str, fn(&Peer) -> Option<f64>);
@@ -29,10 +28,12 @@ const PEER_METRICS: &[PeerMetric] = &[
 
 /// Prints the metrics. A node that is not up is reported as unhealthy, so that a collector does not keep older values.
 /// A user who cannot read the configuration gets no metrics, because the health is then unknown.
-pub(crate) fn print(paths: &Paths, config: &Config) -> Result<(), Failure> {
-    let Survey { findings, report, .. } = Survey::take(paths, Ok(config), Depth::Check);
+pub(crate) fn print(host: &Host) -> Result<(), Failure> {
+    host.config()?;
+
+    let Survey { findings, report, .. } = Survey::take(host, Depth::Check);
     let document = report.inspect_err(|failure| warn!("{}", failure.text)).ok();
-    print_text(&families(document.as_ref(), &findings, &image::version(paths), clock::uptime()).concat())
+    print_text(&families(document.as_ref(), &findings, &image::version(&host.paths), clock::uptime()).concat())
 }
 
 /// The text of each metric; empty for one without a value.

@@ -20,8 +20,7 @@ use node::health::notes;
 use node::machine::image;
 use node::report::tunnel_state::State;
 use node::report::{Document, Peer, VERSION, expelled};
-use node::state::config_file;
-use node::{Failure, Paths, clock, print_json, print_text};
+use node::{Failure, Host, Paths, clock, print_json, print_text};
 use picture::Mesh;
 
 /// The columns that the label of a line takes.
@@ -37,27 +36,26 @@ pub enum View {
 }
 
 /// Prints the table, or the whole document as JSON if `json`.
-pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
+pub fn show(host: &Host, view: View, json: bool) -> Result<(), Failure> {
     let now = clock::now();
     let document = match view {
         View::Peers => {
-            let mut document = current_report(paths, now)?;
-            let mut findings = health::local(paths, None);
+            let mut document = current_report(&host.paths, now)?;
+            let mut findings = health::local(&host.paths, None);
             findings.extend(node::health::findings(&document, true, clock::uptime()));
             document.findings = findings;
             document
         }
         View::Status => {
-            let config = config_file::load(paths);
-            let Survey { findings, report, .. } = Survey::take(paths, config.as_ref(), Depth::Status);
+            let Survey { findings, report, .. } = Survey::take(host, Depth::Status);
 
             // Any user may ask for the status, but only root may read node.yaml.
             let is_shown = |it: &&Finding| it.kind != Kind::InvalidConfig || nix::unistd::geteuid().is_root();
             let findings: Findings = findings.iter().filter(is_shown).cloned().collect();
             if report.is_err() {
-                show_without_report(paths, &findings, json)?;
+                show_without_report(host, &findings, json)?;
             }
-            let upgrade = crate::upgrade::notices::lines(paths, config.as_ref().ok(), &findings);
+            let upgrade = crate::upgrade::notices::lines(host, &findings);
             Document { findings, upgrade, ..report? }
         }
     };
@@ -70,12 +68,12 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
     }
     print_text(&match view {
         View::Peers => peers(&document, now),
-        View::Status => config_file::platform(paths).advice(&status(&document, now, uptime)),
+        View::Status => host.platform().advice(&status(&document, now, uptime)),
     })
 }
 
 /// Prints what is known of a node that has not come up, under the keys of the [`Document`].
-fn show_without_report(paths: &Paths, findings: &Findings, json: bool) -> Result<(), Failure> {
+fn show_without_report(host: &Host, findings: &Findings, json: bool) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct Machine<'a> {
         version: u32,
@@ -89,10 +87,10 @@ fn show_without_report(paths: &Paths, findings: &Findings, json: bool) -> Result
     // The command's own error says that there is no report.
     let trouble: Vec<_> = findings.errors().filter(|error| error.kind != Kind::Agent).map(Finding::to_string).collect();
     let warnings = findings.warnings().map(Finding::to_string).collect::<Vec<_>>();
-    let system = image::state(paths);
+    let system = image::state(&host.paths);
     if !json {
         print_text(&(labelled("system", &system) + &labelled("wrong", &trouble) + &labelled("warning", &warnings)))
-    } else if paths.appliance_json().exists() {
+    } else if host.is_machine() {
         print_json(&Machine { version: VERSION, trouble, warnings, findings, system })
     } else {
         Ok(())
@@ -118,8 +116,8 @@ pub fn mesh_json(paths: &Paths) -> Result<(), Failure> {
 
 /// Prints one line about this node's connection to the mesh, and its state in Kubernetes if k3s runs here. Fails if it
 /// is not connected, or not ready.
-pub fn check(paths: &Paths) -> Result<(), Failure> {
-    print_text(&(Survey::take(paths, config_file::load(paths).as_ref(), Depth::Check).check()? + "\n"))
+pub fn check(host: &Host) -> Result<(), Failure> {
+    print_text(&(Survey::take(host, Depth::Check).check()? + "\n"))
 }
 
 /// The text of `node-agent status`.

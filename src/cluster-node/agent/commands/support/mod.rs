@@ -20,8 +20,7 @@ use base::logging::reason;
 use base::render::size;
 use base::text;
 use config::{Config, NodeYaml};
-use node::state::config_file;
-use node::{Failure, Paths, clock, files, print_text, run, underlay};
+use node::{Failure, Host, Paths, clock, files, print_text, run, underlay};
 use redactor::Redactor;
 use secrets::COMMAND_TIMEOUT;
 
@@ -63,21 +62,21 @@ const FILES: &[&str] = &[
 type Entry = (String, String);
 
 /// Writes the archive to `file`, to stdout if that is `-`, or else to a new file in the working directory.
-pub(super) fn write(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
+pub(super) fn write(host: &Host, file: Option<&Path>) -> Result<(), Failure> {
     let now = clock::now();
     let path = file.map_or_else(|| PathBuf::from(format!("{DIRECTORY}-{now}.tar")), Path::to_owned);
     let failed =
         |cause: &str, next: &str| Failure::failed(format!("unable to write {}: {cause}; {next}", path.display()));
     // A user who cannot read the secrets could not have them removed from the logs.
     let is_denied = |path: PathBuf| File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
-    if [paths.node_yaml(), paths.keyring()].into_iter().any(is_denied) {
+    if [host.paths.node_yaml(), host.paths.keyring()].into_iter().any(is_denied) {
         return Err(failed("only root can read this node's files", "run as root"));
     }
     let is_stdout = path == Path::new("-");
     if is_stdout && io::stdout().is_terminal() {
         return Err(failed("stdout is a terminal", "redirect it, or name a file"));
     }
-    let archive = tar::archive(&entries(paths), now);
+    let archive = tar::archive(&entries(host), now);
     if is_stdout {
         let written = io::stdout().write_all(&archive).and_then(|()| io::stdout().flush());
         written.map_err(|error| failed(&reason(&error), "name a file instead"))?;
@@ -97,12 +96,13 @@ fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// All files of the archive, without secrets.
-fn entries(paths: &Paths) -> Vec<Entry> {
+fn entries(host: &Host) -> Vec<Entry> {
+    let paths = &host.paths;
     let mut redactor = Redactor::default();
     secrets::of_state(paths, &mut redactor);
-    let config = config_file::or_warn(config_file::load(paths));
-    let mut entries = configuration(paths, config.as_ref(), &mut redactor);
-    entries.extend(commands(paths, config.is_some_and(|config| config.is_k3s_enabled())));
+    let config = host.config_or_warn();
+    let mut entries = configuration(paths, config, &mut redactor);
+    entries.extend(commands(host, config.is_some_and(|config| config.is_k3s_enabled())));
     let addresses = underlay::addresses().into_iter().map(|(interface, address)| format!("{interface} {address}\n"));
     entries.push(("addresses.txt".to_owned(), addresses.collect()));
     for path in FILES.iter().map(PathBuf::from).chain(logs(paths)) {
@@ -157,15 +157,15 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
 }
 
 /// The outputs of the commands, which run at the same time.
-fn commands(paths: &Paths, runs_k3s: bool) -> Vec<Entry> {
-    let root = paths.resolve(Path::new("/"));
+fn commands(host: &Host, runs_k3s: bool) -> Vec<Entry> {
+    let root = host.paths.resolve(Path::new("/"));
     let own = OWN_COMMANDS.iter().copied().chain(runs_k3s.then_some(&["k3s", "--check"][..]));
     let mut all: Vec<(&str, &[&str])> = own.map(|arguments| ("node-agent", arguments)).collect();
     all.extend([("ip", &["-4", "route"][..]), ("ip", &["-6", "route"])]);
     if root == Path::new("/") {
         all.push(("initctl", &["status"]));
         // The kernel's log is this node's own only on a machine.
-        all.extend(paths.appliance_json().exists().then_some(("dmesg", &[][..])));
+        all.extend(host.is_machine().then_some(("dmesg", &[][..])));
     }
     let run = |program: &str, arguments: &[&str]| {
         let is_own = program == "node-agent";

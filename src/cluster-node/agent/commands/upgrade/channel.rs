@@ -19,8 +19,7 @@ use node::machine::image::NOT_AN_APPLIANCE;
 use node::machine::upgrade_state;
 use node::probe::peer_clocks;
 use node::report::Document;
-use node::state::config_file;
-use node::{Failure, Paths, clock, lock, runtime};
+use node::{Failure, Host, clock, lock, runtime};
 use upkeep::lease::{Reason, Urgency};
 use upkeep::upgrade::channel::Listing;
 use upkeep::upgrade::ledger::Ledger;
@@ -37,8 +36,9 @@ fn failed(cause: impl Display) -> Failure {
 }
 
 /// Performs what is due. If the owner has typed the command, the channel is read first.
-pub fn follow(paths: &Paths) -> Result<(), Failure> {
-    if !paths.appliance_json().exists() {
+pub fn follow(host: &Host) -> Result<(), Failure> {
+    let paths = &host.paths;
+    if !host.is_machine() {
         return Err(failed(NOT_AN_APPLIANCE));
     }
     let path = paths.rollout_lock().with_file_name("upgrade-channel.lock");
@@ -51,9 +51,10 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
     let mut outcome = Ok(());
     loop {
         // The owner may end a rollout by changing node.yaml.
-        let config = config_file::load(paths)?;
+        let host = Host::new(paths);
+        let config = host.config()?;
         let (settings, url) =
-            upkeep::upgrade::channel_settings::settings(&config, || node::state::time_zone::local(paths))
+            upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths))
                 .zip(config.upgrade().channel)
                 .ok_or_else(|| failed("upgrade.channel is not set; add it with 'node-agent config edit'"))?;
         let ledger = upgrade_state::ledger(paths).ledger;

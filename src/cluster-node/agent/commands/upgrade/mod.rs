@@ -20,7 +20,7 @@ use base::logging::reason;
 use node::http::Route;
 use node::machine::appliance_status;
 use node::machine::image::{NOT_AN_APPLIANCE, RunningImage};
-use node::{Failure, Paths, print_text};
+use node::{Failure, Host, Paths, print_text};
 
 /// Installs the image in `operand`, a file or a URL. The next boot is its trial boot.
 pub fn upgrade(paths: &Paths, operand: &OsStr) -> Result<(), Failure> {
@@ -49,12 +49,12 @@ pub fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
 }
 
 /// `node-agent rollback`, which `applianced` performs.
-pub fn rollback(paths: &Paths) -> Result<(), Failure> {
+pub fn rollback(host: &Host) -> Result<(), Failure> {
     // With `--root`, the user does not mean the machine that would reboot.
-    if !paths.appliance_json().exists() || paths.resolve(Path::new("/")) != Path::new("/") {
+    if !host.is_machine() || host.paths.resolve(Path::new("/")) != Path::new("/") {
         return Err(Failure::failed(format!("unable to roll back: {NOT_AN_APPLIANCE}")));
     }
-    execute(paths, &["upgrade", "rollback"])
+    execute(&host.paths, &["upgrade", "rollback"])
 }
 
 /// Executes `applianced`. Returns only if that fails.
