@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::Paths;
+use crate::files::json::JsonFile;
 use crate::files::{self, Location};
 use base::{Time, UnixTime};
 use cluster::clocks::{ESTABLISHED_SECS, Reading, Source};
@@ -55,10 +56,12 @@ struct LastStep {
     lead: Duration,
 }
 
+const LAST_STEP: JsonFile<LastStep> = JsonFile::volatile(Paths::clock_json).written_by(serde_json::to_string);
+
 impl LastStep {
     /// Reads the step; `None` if there was none, or if another program has set the clock since.
     fn read(paths: &Paths) -> Option<LastStep> {
-        let step: LastStep = serde_json::from_str(&files::read(&paths.clock_json()).ok()??).ok()?;
+        let step = LAST_STEP.intact(paths)?;
         // chronyd slews the clock, which has no effect on the boot time.
         (step.boot_time.abs_diff(boot_time()) < MIN_STEP).then_some(step)
     }
@@ -66,8 +69,7 @@ impl LastStep {
     fn write(paths: &Paths, source: Source, lead: Duration) {
         let path = paths.clock_json();
         let step = LastStep { source, boot_time: boot_time(), to: unix_time(), lead };
-        let text = serde_json::to_string(&step).map_err(io::Error::from);
-        if let Err(error) = text.and_then(|text| files::replace(&path, &text, false, Location::Run)) {
+        if let Err(error) = LAST_STEP.write(paths, &step) {
             warn!("unable to write {}: {error}; the peers take this clock for a hardware clock", path.display());
         }
     }
