@@ -47,9 +47,11 @@ fn find() -> Result<CgroupBase, String> {
     let whole = |line: &&str| line.contains(" - cgroup2 ") && line.split(' ').nth(3) == Some("/");
     let mount = mountinfo.lines().find(whole).and_then(|line| line.split(' ').nth(4));
     let mount = PathBuf::from(mount.ok_or("no cgroup tree of version 2 is mounted here")?);
+
     let own = text("/proc/self/cgroup")?;
     let own = own.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
     let base = mount.join(own);
+
     let controllers = read(&base, "cgroup.controllers");
     if !controllers.trim().is_empty() && !own.is_empty() {
         // A cgroup with enabled controllers must not contain processes, so they are moved into a child.
@@ -67,6 +69,7 @@ fn find() -> Result<CgroupBase, String> {
             eprintln!("{}: not all of its controllers can be enabled: {}", base.display(), controllers.trim());
         }
     }
+
     Ok(CgroupBase { mount, base })
 }
 
@@ -81,7 +84,6 @@ pub const EMPTY: [i32; 0] = [];
 /// A shell command that mounts the tree as a container sees it: its root is the current cgroup.
 pub const MOUNTED: &str = "mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 1\n";
 
-/// The cgroup of one node.
 pub struct Tree {
     pub path: PathBuf,
 }

@@ -175,6 +175,7 @@ impl World {
             due: None,
             connections: BTreeMap::new(),
         });
+
         self.restart(at, change);
         at
     }
@@ -278,6 +279,7 @@ impl World {
                     let mut keys = keys.iter().map(|key| Key::from_base64(key).expect("a key"));
                     let mut ring = Keyring::new(keys.next().expect("a primary key")).expect("a ring");
                     keys.for_each(|key| assert_eq!(ring.install(key), Ok(true)));
+
                     let is_written = host.writes();
                     if is_written {
                         host.keyring = Some(ring);
@@ -293,6 +295,7 @@ impl World {
                 }
                 Some(Action::Snapshot(_)) => {}
             }
+
             if let Some(line) = lines.pop_front() {
                 let host = &mut self.hosts[at];
                 if let Some(node) = &mut host.node {
@@ -300,6 +303,7 @@ impl World {
                 }
             }
         }
+
         self.write(at);
         self.arm(at);
     }
@@ -324,6 +328,7 @@ impl World {
             node.wrote(conn_id, bytes.len());
             host.sent_bytes += bytes.len() as u64;
             let over = node.is_finished(conn_id);
+
             if !bytes.is_empty() {
                 self.send(Delivery::Bytes { end: other, bytes });
             }
@@ -332,6 +337,7 @@ impl World {
                 self.handle(at, Event::Disconnected { conn_id, why: None, refused: false });
             }
         }
+
         let clients: Vec<_> = self.client_received.keys().filter(|end| end.0 == at).copied().collect();
         for end in clients {
             let Some(node) = &mut self.hosts[at].node else { return };
@@ -385,6 +391,7 @@ impl World {
                     }
                     return;
                 }
+
                 if let Some(at) = self.at(to, side) {
                     self.handle(at, Event::Datagram { from, bytes: &bytes });
                 } else if self.host(to, side).is_some()
@@ -398,6 +405,7 @@ impl World {
                     let conn_id = self.hosts[at].node.as_mut()?.accept(self.now, address(from.0))?;
                     Some((at, conn_id))
                 });
+
                 match conn_id {
                     Some(end) => {
                         self.hosts[end.0].is_called |= self.hosts[from.0].is_at_home;

@@ -214,6 +214,7 @@ impl Plan {
         for part in ["run", "log", "lib"] {
             fs::create_dir(dir.join(part)).expect("a part of the node's directory");
         }
+
         let at = dir.display().to_string();
         let mut argv: Vec<String> = Vec::new();
         if let Some(text) = &self.table {
@@ -221,11 +222,13 @@ impl Plan {
             argv.extend(["--units".to_owned(), format!("{at}/units.toml")]);
         }
         argv.extend(self.arguments.iter().map(|word| word.replace('@', &at)));
+
         let call = if self.before.is_empty() { "{}".to_owned() } else { self.before.clone() };
         let call = call.replace("@/", &format!("{at}/")).replace("{}", "\"$@\"");
         let script = format!(
             "mount --bind /tmp /tmp && mount --bind {at}/run /run && mount --bind {at}/log /var/log && mount --bind {at}/lib /var/lib && exec {call}"
         );
+
         let mut command = Command::new("unshare");
         command.args(["--mount", "--uts", "--ipc", "--fork", "--kill-child"]);
         if self.pid_namespace {
@@ -235,11 +238,13 @@ impl Plan {
             }
         }
         command.args(["sh", "-c", &script, "sh"]).arg(&self.program).args(&argv).stdin(Stdio::null());
+
         let out = File::create(dir.join("out")).expect("the output");
         match self.stdout {
             Some(stdout) => command.stdout(stdout).stderr(Stdio::null()),
             None => command.stderr(out.try_clone().expect("the output twice")).stdout(out),
         };
+
         let outer = command.spawn().expect("unshare");
         Node { outer, pid: 0, dir, ended: None, program: self.program }
     }
@@ -250,7 +255,6 @@ pub struct Node {
     outer: Child,
     /// The pid of its PID 1 in the namespace of the test.
     pub pid: i32,
-    /// The directory with its files.
     pub dir: PathBuf,
     ended: Option<ExitStatus>,
     program: PathBuf,
@@ -294,7 +298,6 @@ impl Node {
         status.expect("ended")
     }
 
-    /// Sends a signal to its PID 1.
     pub fn signal(&self, signal: i32) {
         kill(self.pid, signal);
     }

@@ -30,6 +30,7 @@ fn pass_lingering_sockets() {
         // SAFETY: the unit has `ready = "fd:3"`, and nothing else in this process uses that descriptor.
         Err(_) => unsafe { OwnedFd::from_raw_fd(3) },
     };
+
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     for _ in 0..3 {
         let mut passed = TcpStream::connect(listener.local_addr().expect("its port")).expect("connected");
@@ -39,6 +40,7 @@ fn pass_lingering_sockets() {
         setsockopt(&passed, sockopt::Linger, &day).expect("set");
         passed.set_nonblocking(true).expect("set");
         while passed.write(&[0; 65_536]).is_ok() {}
+
         let text = [IoSlice::new(b"STATUS=x")];
         let rights = [passed.as_raw_fd()];
         let rights = [ControlMessage::ScmRights(&rights)];
@@ -68,6 +70,7 @@ pub fn speak() {
             std::thread::park();
         }
     }
+
     let socket = std::env::var("NOTIFY_SOCKET");
     match (std::env::var("SPEAK_TO"), socket) {
         // `SPEAK_TO` is the socket of another unit.
@@ -80,9 +83,11 @@ pub fn speak() {
             let address = address.expect("an address");
             speaker.send_to_addr(b"", &address).expect("nothing said");
             speaker.send_to_addr(text.as_bytes(), &address).expect("said");
+
             if std::env::var_os("SPEAK_ONCE").is_some() {
                 return;
             }
+
             // Sends a watchdog message at this interval.
             let pause: Option<u64> = std::env::var("SPEAK_EVERY").ok().and_then(|millis| millis.parse().ok());
             while let Some(millis) = pause {
@@ -100,6 +105,7 @@ pub fn speak() {
         }
         (Err(_), Err(_)) => panic!("no NOTIFY_SOCKET"),
     }
+
     loop {
         std::thread::park();
     }

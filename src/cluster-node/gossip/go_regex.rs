@@ -29,6 +29,7 @@ fn translate(text: &str, max_bytes: usize) -> Option<String> {
     let mut letters = text.chars().peekable();
     let mut out = String::with_capacity(text.len());
     let mut in_class = false;
+
     while let Some(letter) = letters.next() {
         match letter {
             '\\' => match letters.next()? {
@@ -76,6 +77,7 @@ fn translate(text: &str, max_bytes: usize) -> Option<String> {
             letter => out.push(letter),
         }
     }
+
     Some(out)
 }
 
@@ -104,6 +106,7 @@ fn category(letters: &mut Peekable<Chars<'_>>, mut negated: bool) -> Option<Stri
     if !CATEGORIES.iter().any(of) {
         return None;
     }
+
     let mut ranges = String::new();
     let mut start = 0_u32;
     let mut end = 0_u32;
@@ -115,6 +118,7 @@ fn category(letters: &mut Peekable<Chars<'_>>, mut negated: bool) -> Option<Stri
             }
         }
     };
+
     for (length, kind) in runs() {
         if CATEGORIES.get(kind).is_some_and(&of) == negated {
             put(start, end);
@@ -123,6 +127,7 @@ fn category(letters: &mut Peekable<Chars<'_>>, mut negated: bool) -> Option<Stri
         end += length;
     }
     put(start, end);
+
     // `regex-lite` rejects an empty class, so a negated full range stands in for it.
     Some(if ranges.is_empty() { "^\\x{0}-\\x{10ffff}".to_owned() } else { ranges })
 }
@@ -176,6 +181,7 @@ mod tests {
             let regex = compile(expression, 256 << 10).unwrap_or_else(|| panic!("{expression}"));
             assert_eq!(regex.is_match(text), fits, "{expression} {text}");
         }
+
         assert!(compile(&r"\pL".repeat(1000), 64 << 10).is_none());
         for wrong in [r"\p", r"\p{", r"\p{L", r"\pX", r"\p{}", r"\", "[", "(", r"\E"] {
             assert!(compile(wrong, 256 << 10).is_none(), "{wrong}");

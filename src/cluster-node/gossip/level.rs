@@ -47,7 +47,6 @@ impl fmt::Display for Level {
 /// A log line without its newline: `2026/11/22 21:19:13 [INFO] serf: EventMemberJoin: d1 127.0.0.1`.
 #[derive(Clone, Debug)]
 pub struct Line {
-    /// Its level.
     pub level: Level,
     /// The whole line.
     pub text: Arc<str>,

@@ -15,7 +15,6 @@ impl Name {
         &self.0
     }
 
-    /// Whether the name is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

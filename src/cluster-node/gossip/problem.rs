@@ -52,7 +52,6 @@ pub struct JoinFailure {
     pub target: String,
     /// Whether the host accepted the TCP connection.
     pub connected: bool,
-    /// The error.
     pub cause: Cause,
 }
 record!(JoinFailure { "Target" => target, "Connected" => connected, "Cause" => cause });
@@ -139,6 +138,7 @@ impl From<Problem> for ProblemRecord {
             Problem::NoTcp(member, address) => ("no-tcp", Some(member), Some(address), None),
             Problem::JoinFailed(failure) => ("join-failed", None, None, Some(failure)),
         };
+
         ProblemRecord {
             kind: kind.to_owned(),
             member,
@@ -189,6 +189,7 @@ mod tests {
             Problem::OtherTags([("id".into(), "other".into())].into()),
             Problem::NoTcp("node2".into(), address),
         ];
+
         for problem in joins.map(Problem::JoinFailed).into_iter().chain(others) {
             assert_eq!(decoded(problem.clone().into()), Some(problem));
         }

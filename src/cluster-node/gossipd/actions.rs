@@ -28,7 +28,6 @@ impl EventLoop {
         self.deliver(Event::Logged(line));
     }
 
-    /// Performs an action of the node.
     pub(super) fn perform(&mut self, action: Action) {
         match action {
             Action::Send { to, bytes } => {
@@ -116,6 +115,7 @@ impl EventLoop {
                 self.deliver(Event::Respond { key, payload: outcome.output });
             }
         }
+
         match self.resources.scripts.dropped() {
             0 => {}
             count => self.log(Level::Warn, &format!("agent: {count} scripts were not run: too many wait")),
@@ -129,7 +129,6 @@ impl EventLoop {
         self.perform_actions();
     }
 
-    /// Handles a caught signal.
     pub(super) fn signal(&mut self, signal: Signal) {
         let (interrupt, terminate) = self.resources.leaves;
         match signal {

@@ -147,6 +147,7 @@ fn network(interface: &InterfaceAddress, v6: bool) -> Option<Network> {
     if !interface.flags.contains(InterfaceFlags::IFF_UP) || interface.flags.intersects(single) {
         return None;
     }
+
     let address = interface.address?;
     let mask = interface.netmask?;
     if let (Some(own), Some(mask)) = (address.as_sockaddr_in(), mask.as_sockaddr_in()) {
@@ -159,6 +160,7 @@ fn network(interface: &InterfaceAddress, v6: bool) -> Option<Network> {
         let fits = interface.flags.contains(InterfaceFlags::IFF_BROADCAST) && length <= 30;
         return fits.then(|| Network { own: own.into(), length, all: (all, 0).into() });
     }
+
     let own = address.as_sockaddr_in6()?.ip();
     let mask = mask.as_sockaddr_in6()?.ip();
     // Link-local addresses are excluded: they need a scope id, which gossip does not transmit.

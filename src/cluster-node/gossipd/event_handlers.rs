@@ -21,9 +21,7 @@ const MAX_QUEUED_SCRIPTS: usize = 512;
 /// The data of this node that is passed to scripts.
 #[derive(Clone, Debug, Default)]
 pub struct LocalNode {
-    /// Its name.
     pub name: Name,
-    /// Its tags.
     pub tags: Tags,
 }
 
@@ -55,7 +53,6 @@ impl Script {
 /// The result of a script.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The command.
     pub command: String,
     /// The key of the query that it handled.
     pub query: Option<u64>,
@@ -136,6 +133,7 @@ impl Scripts {
                 if matches!(ended, Ok(None)) {
                     return;
                 }
+
                 // The script may have written more before it exited.
                 running.drain();
                 let failure = match ended {
@@ -148,6 +146,7 @@ impl Scripts {
                     self.outcomes.push(Outcome { command, query, output, failure });
                 }
             }
+
             let Some(job) = self.waiting.pop_front() else { return };
             let query = match &*job.event {
                 Event::Query { key, .. } => Some(*key),
@@ -237,6 +236,7 @@ fn environment(own: &LocalNode, event: &Event) -> Vec<(String, std::ffi::OsStrin
         let bytes = name.bytes().iter().copied().take_while(|byte| *byte != 0).collect();
         std::ffi::OsString::from_vec(bytes)
     };
+
     let role = own.tags.get(&Name::from("role")).cloned().unwrap_or_default();
     let mut all = vec![("SERF_SELF_NAME".to_owned(), text(&own.name)), ("SERF_SELF_ROLE".to_owned(), text(&role))];
     for (tag, value) in &own.tags {
@@ -245,6 +245,7 @@ fn environment(own: &LocalNode, event: &Event) -> Vec<(String, std::ffi::OsStrin
         let tag: String = tag.bytes().iter().map(upper).collect();
         all.push((format!("SERF_TAG_{tag}"), text(value)));
     }
+
     let mut put = |key: &str, value: std::ffi::OsString| all.push((key.to_owned(), value));
     match event {
         Event::Members { kind, .. } => put("SERF_EVENT", kind.as_str().into()),
@@ -327,8 +328,10 @@ mod tests {
         let meta = tags::encode(&[("role".into(), "db".into()), ("z".into(), "1".into())].into());
         let record = Record { name: "a\tb".into(), addr: Addr(vec![10, 0, 0, 1]), meta, ..Record::default() };
         let node = Member { record: record.into(), ..Member::default() };
+
         scripts.enqueue(&own(), &Event::Members { kind: MemberEventKind::Leave, members: vec![node.clone()] });
         assert!(run(&mut scripts).is_empty());
+
         scripts.enqueue(&own(), &Event::Members { kind: MemberEventKind::Join, members: vec![node] });
         let outcome = run(&mut scripts).remove(0);
         assert_eq!(
@@ -337,6 +340,7 @@ mod tests {
              SERF_TAG_DATA_CENTER=east\nSERF_TAG_ROLE=web\n"
         );
         assert_eq!((outcome.query, outcome.failure), (None, None));
+
         let until = Time::ZERO;
         let from = "x".into();
         let payload = b"how?".to_vec();

@@ -33,7 +33,6 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Size of the read buffer: no datagram is longer.
 const READ_BUFFER_BYTES: usize = 65_536;
 
-/// One connection.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub stream: Stream,
@@ -43,7 +42,6 @@ pub(super) struct Connection {
 /// The settings that a reload changes.
 #[derive(Debug)]
 pub struct Reloaded {
-    /// The log level.
     pub level: Level,
     /// Whether SIGINT and SIGTERM, respectively, cause a graceful leave.
     pub leaves: (bool, bool),
@@ -67,29 +65,21 @@ pub struct Resources {
     pub node: Node,
     /// Its random generator.
     pub rng: KernelRng,
-    /// The log.
     pub logger: Logger,
     /// The event handlers.
     pub scripts: Scripts,
     /// This node, as its scripts see it.
     pub own: LocalNode,
-    /// The socket for datagrams.
     pub udp: UdpSocket,
     /// The socket for datagrams to the broadcast address, if `udp` does not receive them.
     pub broadcast: Option<UdpSocket>,
-    /// The listener for other nodes.
     pub tcp: TcpListener,
     /// The listeners for clients.
     pub clients: Vec<RpcListener>,
-    /// The caught signals.
     pub signals: Signals,
-    /// The resolver for host names.
     pub resolver: Resolver,
-    /// The snapshot file.
     pub snapshot: Option<Snapshot>,
-    /// The file for the keys.
     pub keyring_file: Option<PathBuf>,
-    /// The file for the tags.
     pub tags_file: Option<PathBuf>,
     /// Whether SIGINT and SIGTERM, respectively, cause a graceful leave.
     pub leaves: (bool, bool),
@@ -107,7 +97,6 @@ fn advertised(node: &Node) -> Option<SocketAddr> {
     node.serf().member(node.name())?.socket()
 }
 
-/// The loop and its state.
 pub struct EventLoop {
     pub(super) resources: Resources,
     pub(super) connections: BTreeMap<ConnectionId, Connection>,
@@ -139,7 +128,6 @@ struct Watched {
 }
 
 impl EventLoop {
-    /// Creates the loop.
     pub fn new(resources: Resources) -> EventLoop {
         EventLoop {
             v6: resources.udp.local_addr().is_ok_and(|own| own.is_ipv6()),
@@ -164,6 +152,7 @@ impl EventLoop {
                 self.dispatch(Event::Tick);
             }
             self.report_address();
+
             let now = now();
             if self.grace.is_some_and(|until| until <= now) {
                 self.log(Level::Err, "agent: Graceful leave timed out, quitting");
@@ -175,6 +164,7 @@ impl EventLoop {
             {
                 return ExitCode::from(code);
             }
+
             let watched = self.watch(now);
             let deadlines = [
                 self.resources.node.deadline(),
@@ -183,6 +173,7 @@ impl EventLoop {
                 self.end.map(|(until, _)| until),
             ];
             let limit = deadlines.into_iter().flatten().min().map(|until| until.since(now));
+
             if let Err(errno) = self.wait.sleep(limit) {
                 self.log(Level::Err, &format!("agent: unable to wait: {errno}"));
                 return ExitCode::from(70);
@@ -242,6 +233,7 @@ impl EventLoop {
                 }
                 return wrote;
             }
+
             match connection.stream.write(output) {
                 Ok(count) => {
                     wrote = true;
@@ -255,6 +247,7 @@ impl EventLoop {
                 }
             }
         }
+
         wrote
     }
 
@@ -263,11 +256,13 @@ impl EventLoop {
         if self.accept_paused_until.is_some_and(|until| until <= now) {
             self.accept_paused_until = None;
         }
+
         let Resources { node, signals, resolver, udp, broadcast, tcp, clients, scripts, .. } = &self.resources;
         let wait = &mut self.wait;
         wait.clear();
         let accepting = self.accept_paused_until.is_none();
         let (reads, writes) = scripts.fds();
+
         Watched {
             signals: wait.watch(signals.fd(), true, false),
             resolver: wait.watch(resolver.fd(), true, false),
@@ -305,6 +300,7 @@ impl EventLoop {
         if watched.broadcast.is_some_and(|index| is_ready(&self.wait, index)) {
             self.receive(true);
         }
+
         for (conn_id, index) in &watched.connections {
             match self.wait.found(*index) {
                 (false, false) => {}
@@ -317,6 +313,7 @@ impl EventLoop {
                 }
             }
         }
+
         if watched.tcp.is_some_and(|index| is_ready(&self.wait, index)) {
             self.accept();
         }
@@ -325,6 +322,7 @@ impl EventLoop {
                 self.accept_clients(at);
             }
         }
+
         if is_ready(&self.wait, watched.resolver) {
             for (id, found) in self.resources.resolver.take() {
                 self.dispatch(Event::Resolved { lookup: id, found });
@@ -349,6 +347,7 @@ impl EventLoop {
                 Err(_) => break,
             }
         }
+
         for _ in 0..MAX_BATCH {
             let socket = self.resources.broadcast.as_ref().filter(|_| is_broadcast).unwrap_or(&self.resources.udp);
             match receive(socket, &mut self.buffer) {
@@ -389,6 +388,7 @@ impl EventLoop {
             }
             return;
         }
+
         if readable && self.resources.node.wants_input(conn_id) {
             match connection.stream.read(&mut self.buffer) {
                 Ok(0) => self.disconnect(conn_id, None),

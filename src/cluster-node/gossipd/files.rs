@@ -68,12 +68,10 @@ pub fn keys(text: &[u8]) -> Result<Vec<Zeroizing<String>>, String> {
     serde_json::from_str(&text).map_err(describe)
 }
 
-/// Parses a tags file.
 pub fn tags(text: &[u8]) -> Result<BTreeMap<String, String>, String> {
     json(text)
 }
 
-/// Parses a JSON file.
 pub fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let text = Zeroizing::new(text::decode(bytes).map_err(|foreign| foreign.to_string())?.into_owned());
     serde_json::from_str(&text).map_err(|error| format!("{error}{}", text::advice(&text, error.line())))

@@ -78,6 +78,7 @@ fn system_error(text: String) -> Failure {
 pub fn run(arguments: impl Iterator<Item = OsString>, build: &str) -> ExitCode {
     seccomp::force_clone_fallback();
     clock::load_time_zone();
+
     let arguments: Vec<_> = arguments.collect();
     let started = match options::parse(arguments.iter().cloned()) {
         Ok(Invocation::Print(text)) => {
@@ -94,6 +95,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>, build: &str) -> ExitCode {
         }
         Err(OptionsError::Config(text)) => Err(config_error(format!("unable to start: {text}; correct it"))),
     };
+
     match started {
         Ok(mut event_loop) => event_loop.run(),
         Err(Failure { code, text }) => {
@@ -109,9 +111,11 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
     for what in &settings.warnings {
         logger.write(Level::Warn, &format!("agent: {what}"));
     }
+
     // The signal handlers are installed first, so that no signal interrupts a later step halfway.
     let signals =
         Signals::catch().map_err(|error| system_error(format!("unable to catch signals: {}", reason(&error))))?;
+
     let (bind, advertise) = addresses(&settings)?;
     let unable = |what: &str, error: &io::Error| system_error(format!("unable to listen on {what}: {}", reason(error)));
     let (udp, tcp) = sockets::gossip(bind).map_err(|error| unable(&format!("{bind}, UDP and TCP"), &error))?;
@@ -119,6 +123,7 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
     let advertised = address::advertised(bound, advertise).ok_or_else(|| {
         system_error("unable to find an address of this host: it has none; give one with -advertise".to_owned())
     })?;
+
     let mut clients = Vec::new();
     if !settings.rpc_addr.is_empty() {
         let address = address("-rpc-addr", &settings.rpc_addr, 7373)?;
@@ -127,6 +132,7 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
     if let Some(path) = &settings.rpc_socket {
         clients.push(RpcListener::unix(path).map_err(|error| unable(&path.display().to_string(), &error))?);
     }
+
     let keyring = keyring(&settings).map_err(config_error)?;
     let searches = settings.retry_join.iter().any(|target| node::discovery_port(target).is_some());
     if searches && keyring.is_none() {
@@ -137,6 +143,7 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
         ));
     }
     let broadcast = if searches { broadcast(&udp, &mut logger) } else { None };
+
     let tags = tags(&settings).map_err(config_error)?;
     let scripts = scripts(&settings).map_err(config_error)?;
     let (snapshot, past) = match &settings.snapshot {
@@ -147,6 +154,7 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
         }
         None => (None, SnapshotState::default()),
     };
+
     let name = match settings.node.as_str() {
         "" => nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()),
         name => Ok(name.to_owned()),
@@ -159,12 +167,14 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
              128; give another one with -node"
         )));
     }
+
     let own = LocalNode { name: Name::from(name.as_str()), tags };
     let setup = setup(&settings, &own, bound.port(), advertised, keyring, &scripts);
     let mut rng = KernelRng::new();
     let mut node = Node::new(setup, past, event_loop::now(), &mut rng)
         .map_err(|refusal| config_error(format!("unable to start: {refusal}")))?;
     let resolver = Resolver::new().map_err(|error| system_error(format!("unable to start: {}", reason(&error))))?;
+
     let mut lines = vec![
         logger.write(Level::Info, "agent: Serf agent starting"),
         logger.write(Level::Info, &format!("agent: {name} {advertised}, RPC {}", settings.rpc_addr)),
@@ -175,6 +185,7 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
     for line in lines {
         node.handle(event_loop::now(), Event::Logged(line), &mut rng);
     }
+
     let mut running = Scripts::default();
     running.set(scripts);
     let has_tags_file = settings.tags_file.is_some();
@@ -261,6 +272,7 @@ fn keyring(settings: &Settings) -> Result<Option<Keyring>, String> {
         None if settings.encrypt.is_empty() => return Ok(None),
         None => vec![Zeroizing::new(settings.encrypt.to_string())],
     };
+
     let mut ring: Option<Keyring> = None;
     for text in &texts {
         let key = Key::from_base64(text).map_err(|error| format!("Invalid encryption key: {error}"))?;
@@ -269,6 +281,7 @@ fn keyring(settings: &Settings) -> Result<Option<Keyring>, String> {
             Some(ring) => drop(ring.install(key).map_err(|error| error.to_string())?),
         }
     }
+
     ring.map(Some).ok_or_else(|| "Keyring file contains no keys".to_owned())
 }
 
@@ -288,7 +301,6 @@ fn tags(settings: &Settings) -> Result<Tags, String> {
     Ok(tags.iter().map(|(tag, value)| (Name::from(tag.as_str()), Name::from(value.as_str()))).collect())
 }
 
-/// Parses the event handlers.
 fn scripts(settings: &Settings) -> Result<Vec<Script>, String> {
     let read = |text: &String| Script::read(text).map_err(|cause| format!("-event-handler: {cause}"));
     settings.event_handlers.iter().map(read).collect()
@@ -315,6 +327,7 @@ fn setup(
         snapshot: settings.snapshot.is_some(),
         ..settings.serf.clone()
     };
+
     let handler = |script: &Script| (Name::from(script.events.as_str()), Name::from(script.command.as_str()));
     NodeConfig {
         serf,

@@ -13,7 +13,6 @@ use sys::clock;
 /// Size limit of a line: `PIPE_BUF`, which a writable pipe takes without blocking.
 const MAX_LINE_BYTES: usize = 4096;
 
-/// Writes log lines.
 #[derive(Debug)]
 pub struct Logger {
     /// The lowest level that is written to standard output. Monitors have their own levels.

@@ -18,7 +18,6 @@ const SIGNALS: [(&str, &str); 4] = [
     ("SIGUSR1", "prints the counters to standard error"),
 ];
 
-/// The exit statuses.
 const EXIT_CODES: [(u8, &str); 5] = [
     (0, "it has left the cluster"),
     (1, "it exited without leaving the cluster, lost its name to another node, or lacked a resource"),
@@ -75,8 +74,10 @@ pub fn version(build: &str) -> String {
 /// The man page as roff.
 pub fn page() -> String {
     let mut roff = Roff::new("gossipd", 8, "membership of a cluster, by Serf's protocol");
+
     roff.heading("SYNOPSIS");
     roff.line("\\fBgossipd\\fR [OPTION...]");
+
     roff.heading("DESCRIPTION");
     roff.paragraph(
         "Tracks which nodes are members of a cluster, and reports them through Serf's RPC interface. It uses the \
@@ -85,12 +86,14 @@ pub fn page() -> String {
          word `agent` may precede them.",
     );
     roff.paragraph("A TIME has the format of Go: 30s, 500ms, 1m30s. Options have one or two dashes, and a space or an equals sign before the value.");
+
     roff.heading("OPTIONS");
     EXTRA_OPTIONS.iter().for_each(|(flag, what)| roff.tagged(flag, what));
     for key in flags() {
         roff.tagged(&flag(key), &description_with_key(key));
     }
     roff.tagged("-man, -version, -help", "Print this page, the version, or the options, and end.");
+
     roff.heading("CONFIGURATION");
     roff.paragraph(
         "A file contains a JSON object. Its keys are listed with the options above. An option that may be repeated is \
@@ -102,6 +105,7 @@ pub fn page() -> String {
         let (value, what) = parts(key);
         roff.tagged(format!("{} {value}", key.key).trim_end(), what);
     }
+
     roff.heading("SETTINGS WITHOUT EFFECT");
     roff.paragraph("These settings of Serf are accepted, and cause a warning in the log:");
     for key in SETTINGS.iter().filter(|key| !key.has_effect) {
@@ -112,12 +116,16 @@ pub fn page() -> String {
                 .collect();
         roff.tagged(&names.join(", "), parts(key).1);
     }
+
     roff.heading("SIGNALS");
     SIGNALS.iter().for_each(|(signal, what)| roff.tagged(signal, what));
+
     roff.heading("ENVIRONMENT");
     roff.tagged("NOTIFY_SOCKET", "gossipd sends READY=1 to this socket once it is listening.");
+
     roff.heading("EXIT STATUS");
     roff.codes(&EXIT_CODES);
+
     roff.heading("FILES");
     roff.tagged(
         "/run/cluster-os/serf.json",
@@ -128,8 +136,10 @@ pub fn page() -> String {
         "The keys of the cluster, the one in use first. `node-agent init` creates the file from the configured key, \
          and gossipd saves every change.",
     );
+
     roff.heading("EXAMPLES");
     roff.example("gossipd -node=a -bind=10.0.0.1 -encrypt=\"$KEY\" -retry-join=10.0.0.2\nserf members");
+
     roff.see_also([("initctl", 1), ("clusteros-init", 8), ("units", 5)].into_iter())
 }
 

@@ -51,27 +51,32 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, Op
     let mut given = Vec::new();
     let mut chosen = Vec::new();
     let mut unread = Vec::new();
+
     // Allows the same command line as `serf agent`.
     if arguments.peek().is_some_and(|first| first == "agent") {
         arguments.next();
     }
+
     while let Some(argument) = arguments.next() {
         let Some(flag) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')) else {
             return Err(OptionsError::Usage(format!("{argument} is not an option")));
         };
         let (name, value) = flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value.to_owned())));
+
         match name {
             "help" | "h" => return Ok(Invocation::Print(manual::help())),
             "man" => return Ok(Invocation::Print(manual::page())),
             "version" => return Ok(Invocation::Version),
             _ => {}
         }
+
         let key = SETTINGS.iter().find(|key| !key.flag.is_empty() && key.flag == name);
         let takes_next = key.is_none_or(|key| key.kind != ValueKind::Switch);
         let known = key.is_some() || matches!(name, "config-file" | "config-dir");
         if !known {
             return Err(OptionsError::Usage(format!("there is no option -{name}")));
         }
+
         let value = match value {
             Some(value) => value,
             None if takes_next => {
@@ -79,6 +84,7 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, Op
             }
             None => "true".to_owned(),
         };
+
         match key {
             Some(key) => given.push(Given { key, text: Zeroizing::new(value) }),
             // As in Serf, both options take a file or a directory.
@@ -88,10 +94,12 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, Op
             None => chosen.push(PathBuf::from(value)),
         }
     }
+
     let mut settings = Settings { warnings: unread, ..Settings::default() };
     for path in &chosen {
         file(path, &mut settings)?;
     }
+
     // The values of a list are added to those from the files, as in Serf.
     for Given { key, text } in given.iter().filter(|given| is_set(given.key, &given.text)) {
         (key.set)(&mut settings, text).map_err(|cause| OptionsError::Usage(format!("-{}: {cause}", key.flag)))?;
@@ -158,6 +166,7 @@ fn texts(value: &Value, kind: ValueKind) -> Option<Vec<Zeroizing<String>>> {
         Value::Number(number) => Some(number.to_string()),
         _ => None,
     };
+
     let texts = match (kind, value) {
         (_, Value::Null) => Vec::new(),
         (ValueKind::Switch, Value::Bool(on)) => vec![on.to_string()],
@@ -177,6 +186,7 @@ fn texts(value: &Value, kind: ValueKind) -> Option<Vec<Zeroizing<String>>> {
         (ValueKind::Text, value) => vec![one(value)?],
         _ => return None,
     };
+
     Some(texts.into_iter().map(Zeroizing::new).collect())
 }
 
@@ -209,12 +219,14 @@ mod tests {
              -profile=wan -replay -rejoin=false -retry-interval=2s -log-level=debug -event-handler=user:deploy=./a -protocol 4",
         )
         .unwrap();
+
         assert_eq!((settings.node.as_str(), settings.bind.as_str()), ("a", "127.0.0.1:7946"));
         assert_eq!(settings.tags.get("dc").map(String::as_str), Some("a=b"));
         assert_eq!((settings.join.len(), settings.profile, settings.serf.protocol), (2, swim::WAN, 4));
         assert!(settings.replay && !settings.serf.rejoin);
         assert_eq!((settings.log_level, settings.retry_interval.as_secs()), (Level::Debug, 2));
         assert_eq!(settings.event_handlers, ["user:deploy=./a"]);
+
         for (text, cause) in [
             ("-colour=red", "there is no option -colour"),
             ("-node", "-node needs a value"),

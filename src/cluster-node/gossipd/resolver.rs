@@ -10,7 +10,6 @@ use std::thread;
 
 /// Maximum number of lookups, and so of threads, at once.
 const MAX_THREADS: usize = 4;
-/// Maximum number of queued names.
 const MAX_QUEUED_LOOKUPS: usize = 1024;
 /// Stack size of a thread: a lookup needs little.
 const STACK_BYTES: usize = 128 << 10;
@@ -65,6 +64,7 @@ impl Resolver {
             let Ok(waker) = self.waker.try_clone() else {
                 return Some((id, Err("no descriptor is free".to_owned())));
             };
+
             let look = move || {
                 let found = (host.as_str(), port).to_socket_addrs();
                 let found = found.map(Iterator::collect::<Vec<_>>).map_err(|error| {
@@ -75,6 +75,7 @@ impl Resolver {
                 drop(sender.send((id, found)));
                 drop((&waker).write(&[1]));
             };
+
             match thread::Builder::new().stack_size(STACK_BYTES).spawn(look) {
                 Ok(_) => self.running += 1,
                 Err(error) => return Some((id, Err(error.to_string()))),

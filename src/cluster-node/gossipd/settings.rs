@@ -26,7 +26,6 @@ pub struct Settings {
     pub advertise: Option<String>,
     /// The key in base64; empty: no encryption.
     pub encrypt: Zeroizing<String>,
-    /// The file for the keys.
     pub keyring_file: Option<PathBuf>,
     /// `[TYPE[:NAME]=]COMMAND`
     pub event_handlers: Vec<String>,
@@ -42,13 +41,10 @@ pub struct Settings {
     pub keep_joining: bool,
     /// Whether user events from before a join are reported.
     pub replay: bool,
-    /// The lowest log level.
     pub log_level: Level,
     /// The timing of the protocol.
     pub profile: Profile,
-    /// The tags of this node.
     pub tags: BTreeMap<String, String>,
-    /// The file for the tags.
     pub tags_file: Option<PathBuf>,
     /// `ADDRESS:PORT` of the RPC.
     pub rpc_addr: String,
@@ -118,13 +114,11 @@ pub enum ValueKind {
     Switch,
 }
 
-/// One setting.
 pub struct Setting {
     /// The name of the option; empty if there is none.
     pub flag: &'static str,
     /// The name in a configuration file; empty if there is none.
     pub key: &'static str,
-    /// The kind of its value.
     pub kind: ValueKind,
     /// The text for `-help` and the man page. For a setting that takes a value: its form, two spaces, and the
     /// description.
@@ -154,7 +148,6 @@ impl Setting {
     }
 }
 
-/// The table of settings.
 #[rustfmt::skip]
 pub const SETTINGS: &[Setting] = &[
     key("node", "node_name", ValueKind::Text, "NAME  a unique name; default: the host name", |to, text| put(&mut to.node, text.to_owned())),
@@ -312,6 +305,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
+
     let mut rest = text;
     let mut all = Duration::ZERO;
     while !rest.is_empty() {
@@ -319,6 +313,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
         let (count, unit) = rest.split_at(digits);
         let letters = unit.find(|letter: char| letter.is_ascii_digit()).unwrap_or(unit.len());
         let (unit, next) = unit.split_at(letters);
+
         let seconds = match unit {
             "h" => 3600.0,
             "m" => 60.0,
@@ -328,10 +323,12 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
             "ns" => 1e-9,
             _ => return Err(wrong()),
         };
+
         let count: f64 = count.parse().map_err(|_| wrong())?;
         all += Duration::try_from_secs_f64(count * seconds).map_err(|_| wrong())?;
         rest = next;
     }
+
     if text.is_empty() { Err(wrong()) } else { Ok(all) }
 }
 

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use signal_hook::consts::{SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGIO, SIGTERM, SIGUSR1, SIGUSR2};
 
-/// A caught signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signal {
     /// SIGINT: exit. By default, leave the cluster first.
@@ -23,7 +22,6 @@ pub enum Signal {
     Counters,
 }
 
-/// The caught signals.
 #[derive(Debug)]
 pub struct Signals {
     flags: [(Signal, Arc<AtomicBool>); 5],

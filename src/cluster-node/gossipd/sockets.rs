@@ -46,6 +46,7 @@ pub fn gossip(address: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
                 setsockopt(&socket, sockopt::Ipv4RecvErr, &true).unwrap_or_default();
                 setsockopt(&socket, sockopt::Ipv6RecvErr, &true).unwrap_or_default();
                 fragmentation::allow(&socket).unwrap_or_default();
+
                 if address.ip().is_unspecified() {
                     reply_source::enable(&socket);
                 }
@@ -102,14 +103,11 @@ fn peer(address: &SockaddrStorage) -> Option<SocketAddr> {
 /// A listener for clients of the RPC interface.
 #[derive(Debug)]
 pub enum RpcListener {
-    /// On a TCP address.
     Tcp(TcpListener),
-    /// On a Unix socket.
     Unix(UnixListener),
 }
 
 impl RpcListener {
-    /// Listens on a TCP address.
     pub fn tcp(address: SocketAddr) -> io::Result<RpcListener> {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
@@ -152,9 +150,7 @@ impl RpcListener {
 /// A non-blocking connection.
 #[derive(Debug)]
 pub enum Stream {
-    /// Over TCP.
     Tcp(TcpStream),
-    /// Over a Unix socket.
     Unix(UnixStream),
 }
 
@@ -230,11 +226,13 @@ mod tests {
                 kit::skip::skip("port_unreachable_is_read_from_the_error_queue", format!("no {own} here"));
                 continue;
             };
+
             let free =
                 UdpSocket::bind(other).and_then(|socket| socket.local_addr()).expect("a port that is free again");
             assert_eq!(next_unreachable(&udp), Err(Errno::EAGAIN), "nothing was sent");
             let to = to.map_or(free, |ip| SocketAddr::from((ip, free.port())));
             udp.send_to(b"x", to).expect("it goes out");
+
             // On the loopback interface the error arrives at once.
             assert_eq!(next_unreachable(&udp), Ok(Some(free)));
             assert_eq!(next_unreachable(&udp), Err(Errno::EAGAIN), "it is said once");

@@ -65,6 +65,7 @@ mod tests {
         for name in ["10-web.toml", "a b.toml", "ä.toml"] {
             assert_eq!(DropIn::of(name, ".toml"), DropIn::Read, "{name}");
         }
+
         let other =
             [".web.toml", "._web.toml", ".#web.toml", ".web.toml.swp", "#web.toml#", "web.toml~", "web.toml.bak"];
         for name in
@@ -73,6 +74,7 @@ mod tests {
         {
             assert_eq!(DropIn::of(name, ".toml"), DropIn::Other, "{name}");
         }
+
         for (name, right) in [
             ("web.toml.txt", "web.toml"),
             ("Web.TOML", "Web.toml"),

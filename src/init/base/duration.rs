@@ -48,7 +48,6 @@ pub fn short(span: Duration) -> String {
     }
 }
 
-/// Formats a duration in seconds.
 pub fn format_secs(seconds: u64) -> String {
     if seconds == 0 { "0s".to_owned() } else { short(Duration::from_secs(seconds)) }
 }
@@ -66,6 +65,7 @@ mod tests {
         assert_eq!(parse("0s"), Some(Duration::ZERO));
         assert_eq!(parse("1m10s"), Some(Duration::from_secs(70)));
         assert_eq!(parse("2h5m1s9ms"), Some(Duration::from_millis(7_501_009)));
+
         for bad in [
             "",
             "s",

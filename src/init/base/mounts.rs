@@ -8,7 +8,6 @@ pub struct Line<'a> {
     device: &'a str,
     /// The part of the file system that is mounted.
     pub root: &'a str,
-    /// The mount point.
     pub point: &'a str,
     /// Options of the mount, separated by commas.
     pub options: &'a str,
@@ -23,7 +22,6 @@ impl<'a> Line<'a> {
         Some(Line { device: next()?, root: next()?, point: next()?, options: next()?, rest: next()? })
     }
 
-    /// The type of the file system.
     pub fn fstype(&self) -> Option<&'a str> {
         self.after_separator(1)
     }
@@ -43,20 +41,16 @@ pub fn lines(mountinfo: &str) -> impl DoubleEndedIterator<Item = Line<'_>> {
     mountinfo.lines().filter_map(Line::parse)
 }
 
-/// One mount.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mount {
     /// The device number of the file system, as `MAJOR:MINOR`.
     pub device: String,
     /// The part of the file system that is mounted.
     pub root: String,
-    /// The mount point.
     pub point: String,
-    /// Options of the mount.
     pub options: Vec<String>,
     /// Whether mounts below it propagate to its copies in other namespaces.
     pub shared: bool,
-    /// The type of the file system.
     pub fstype: String,
     /// What is mounted, such as `/dev/sda1`.
     pub source: String,
@@ -65,12 +59,10 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Whether it is read-only.
     pub fn read_only(&self) -> bool {
         self.has("ro") || self.super_options.iter().any(|option| option == "ro")
     }
 
-    /// Whether the mount has this option.
     pub fn has(&self, option: &str) -> bool {
         self.options.iter().any(|known| known == option)
     }

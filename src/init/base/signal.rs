@@ -103,15 +103,10 @@ fn offset(text: &str, sign: char) -> Option<i32> {
 pub struct Signal(pub i32);
 
 impl Signal {
-    /// SIGHUP.
     pub const HUP: Signal = Signal(1);
-    /// SIGABRT.
     pub const ABRT: Signal = Signal(6);
-    /// SIGKILL.
     pub const KILL: Signal = Signal(9);
-    /// SIGTERM.
     pub const TERM: Signal = Signal(15);
-    /// SIGCONT.
     pub const CONT: Signal = Signal(18);
 }
 

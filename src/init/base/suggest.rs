@@ -45,6 +45,7 @@ fn distance(left: &[char], right: &[char]) -> usize {
     let mut before: Vec<usize> = Vec::new();
     let mut above: Vec<usize> = (0..=right.len()).collect();
     let mut left_before = None;
+
     for (row, &l) in left.iter().enumerate() {
         let mut line = vec![row + 1];
         let mut right_before = None;
@@ -54,15 +55,18 @@ fn distance(left: &[char], right: &[char]) -> usize {
             let added = at(&line, column) + 1;
             let removed = at(&above, column + 1) + 1;
             let mut least = replaced.min(added).min(removed);
+
             if left_before == Some(r) && right_before == Some(l) && column > 0 {
                 least = least.min(at(&before, column - 1) + 1);
             }
             line.push(least);
             right_before = Some(r);
         }
+
         left_before = Some(l);
         before = std::mem::replace(&mut above, line);
     }
+
     above.last().copied().unwrap_or(usize::MAX)
 }
 

@@ -34,7 +34,6 @@ pub fn is_plain_http(source: &str) -> bool {
 
 /// An http or https URL, split for a request. It has no `Debug`, because of its secrets.
 pub struct Url {
-    /// Whether the scheme is https.
     pub is_https: bool,
     /// The URL without credentials and fragment.
     pub location: String,
@@ -98,6 +97,7 @@ mod tests {
             assert_eq!(redacted(source), shown);
             assert!(!is_plain_http(source), "{source}");
         }
+
         for source in ["http://host:80/a", "http://[fd00::1]/a", "http://host/@me/a", "/var/a@b?c", "a.upgrade"] {
             assert_eq!(redacted(source), source);
             assert_eq!([is_plain_http(source), is_url(source)], [source.starts_with("http"); 2]);

@@ -92,17 +92,20 @@ pub fn completions(program: Command, shell: Shell) -> String {
     let program = program.mut_subcommands(|command| command.long_about(None));
     let name = program.get_name().to_owned();
     let mut program = built(program);
+
     let mut script = Vec::new();
     match shell {
         Shell::Bash => clap_complete::generate(clap_complete::aot::Bash, &mut program, &name, &mut script),
         Shell::Zsh => clap_complete::generate(clap_complete::aot::Zsh, &mut program, &name, &mut script),
         Shell::Fish => clap_complete::generate(clap_complete::aot::Fish, &mut program, &name, &mut script),
     }
+
     let mut script = String::from_utf8_lossy(&script).into_owned();
     // For bash, clap_complete 4.6 spells a hyphen of the program's name in two ways, and then finds no command.
     if shell == Shell::Bash {
         script = script.replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__"));
     }
+
     // clap_complete leaves out the words of operands for fish.
     for command in program.get_subcommands().filter(|_| shell == Shell::Fish) {
         let values: Vec<_> = command.get_positionals().flat_map(|operand| operand.get_possible_values()).collect();
@@ -112,6 +115,7 @@ pub fn completions(program: Command, shell: Shell) -> String {
             script += &format!("complete -c {name} -n '{condition}' -f -a '{}'\n", words.join(" "));
         }
     }
+
     script
 }
 
@@ -124,9 +128,11 @@ pub fn append_commands(roff: &mut Roff, program: Command, exit_codes: fn(&str) -
             let is_common = option.is_global_set() || option.get_id() == "help";
             if is_common { option.hide(true) } else { option }
         });
+
         append(roff, &command, Man::render_synopsis_section);
         append(roff, &command, Man::render_description_section);
         append(roff, &command, Man::render_options_section);
+
         let codes = exit_codes(command.get_name());
         if !codes.is_empty() {
             roff.paragraph("Exit status:");

@@ -19,9 +19,7 @@ use base::text::printable;
 pub enum Invocation<T> {
     /// Asks for the help of the command with this name. Any other name stands for the program.
     Help(String),
-    /// Asks for the version.
     Version,
-    /// Runs a command.
     Run(T),
 }
 
@@ -29,6 +27,7 @@ pub enum Invocation<T> {
 pub fn parse<T: Parser>(mut arguments: Vec<OsString>) -> Result<Invocation<T>, String> {
     let mut program = T::command().no_binary_name(true).args_override_self(true).disable_help_subcommand(true);
     let mut name = program.get_name().to_owned();
+
     if program.has_subcommands() {
         let position = first_operand(&program, &arguments);
         if contains_option(&arguments[..position.unwrap_or(arguments.len())], VERSION) {
@@ -40,17 +39,20 @@ pub fn parse<T: Parser>(mut arguments: Vec<OsString>) -> Result<Invocation<T>, S
             name = arguments[0].to_string_lossy().into_owned();
         }
     }
+
     let matches = program.try_get_matches_from_mut(&arguments);
     let error = match matches.and_then(|mut matches| T::from_arg_matches_mut(&mut matches)) {
         Ok(parsed) => return Ok(Invocation::Run(parsed)),
         Err(error) => error,
     };
+
     let invalid = context(&error, ContextKind::InvalidArg).first().copied().unwrap_or_default();
     // The help and the version need no valid operands or values, but a valid command and valid options before them.
     let is_unknown_name = match error.kind() {
         ErrorKind::UnknownArgument => is_option(invalid) && !VERSION.contains(&invalid),
         kind => kind == ErrorKind::InvalidSubcommand,
     };
+
     if error.kind() == ErrorKind::DisplayHelp || !is_unknown_name && contains_option(&arguments, HELP) {
         Ok(Invocation::Help(name))
     } else if VERSION.contains(&invalid) || !is_unknown_name && contains_option(&arguments, VERSION) {
@@ -68,6 +70,7 @@ fn message(error: &clap::Error, command: &Command, name: &str) -> String {
     let operand = command.get_positionals().find(|operand| operand.to_string() == invalid);
     let values = operand.map(Arg::get_possible_values).unwrap_or_default();
     let words: Vec<&str> = values.iter().map(PossibleValue::get_name).collect();
+
     match error.kind() {
         ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             "no command is given".to_owned()
@@ -112,9 +115,7 @@ fn is_option(word: &str) -> bool {
     word.starts_with('-') && word != "-"
 }
 
-/// The options that ask for the help.
 pub const HELP: &[&str] = &["--help", "-h"];
-/// The options that ask for the version.
 pub const VERSION: &[&str] = &["--version", "-V"];
 
 /// Whether one of `options` is among the `arguments` before `--`.
@@ -152,6 +153,7 @@ pub fn takes_next_word(program: &Command, option: &OsStr) -> bool {
         };
         in_command(program).or_else(|| program.get_subcommands().find_map(in_subcommand)).unwrap_or(false)
     };
+
     let option = option.to_string_lossy();
     match (option.strip_prefix("--"), option.strip_prefix('-')) {
         (Some(long), _) => {

@@ -105,6 +105,7 @@ fn has_users(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut P
     let mut user = None;
     let mut command = None;
     let mut unknown = None;
+
     for (place, line) in lines {
         if let Some(("PATH", value)) = assignment(line) {
             search = Some(value);
@@ -123,6 +124,7 @@ fn has_users(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut P
             first.get_or_insert((place, word));
         }
     }
+
     let is_system = path == "/etc/crontab" || file_name(parent(path)) == "cron.d";
     match (user, command) {
         (Some((place, word)), Some((other, _))) => {
@@ -140,6 +142,7 @@ fn has_users(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut P
         }
         _ => {}
     }
+
     Ok(user.is_some() || is_system && command.is_none())
 }
 
@@ -172,6 +175,7 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
     let real = (host.resolve)(path).unwrap_or_default();
     let is_busybox = [parent(path), parent(&real)].contains(&"/etc/crontabs") || owner.is_some() && is_alpine;
     let is_supercronic = lines.iter().any(|(_, line)| is_job(line) && split_schedule(line).0.year.is_some());
+
     let former = former_names(path, &lines, host);
     let mut new_names =
         (1..).map(|number| format!("{}-{number}", file_name(path))).filter(|name| !former.contains(&Some(name)));
@@ -181,6 +185,7 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
         if let Some(text) = lookalike(line) {
             plan.note(&place, text);
         }
+
         if let Some((name, value)) = assignment(line) {
             if ["MAILTO", "RANDOM_DELAY"].contains(&name) && !value.is_empty() {
                 plan.note(&place, &format!("{name} has no effect"));
@@ -191,6 +196,7 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
             variables.insert(name.to_owned(), value.to_owned());
             continue;
         }
+
         let (fields, rest) = split_schedule(line);
         let (schedule, delay) = fields.translate().map_err(|text| format!("{place}: {text}"))?;
         if fields.year.is_some() && fields.seconds.is_none() {
@@ -200,10 +206,12 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
             plan.note(&place, "is skipped, because its day never comes");
             continue;
         }
+
         let (user, command) = if has_users { (Some(first_word(rest).0), first_word(rest).1) } else { (owner, rest) };
         if is_field(first_word(command).0) {
             return Err(format!("{place}: the schedule has too many fields, or no command; {FIVE_FIELDS}"));
         }
+
         let name = former.cloned().or_else(|| new_names.next()).unwrap_or_default();
         let mut job = Program { is_task: true, line: Some(line.to_owned()), ..Program::new(path, &name) };
         if schedule == AT_START {
@@ -216,11 +224,13 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
                 job.set_text("time-zone", zone);
             }
         }
+
         let mut variables = variables.clone();
         let mut script = if is_busybox || is_supercronic { command.to_owned() } else { script(command, &place, plan) };
         if delay > 0 {
             script = format!("sleep {delay}; {script}");
         }
+
         if let Some(name) = user {
             let found =
                 host.user(name).ok_or_else(|| format!("{place}: /etc/passwd has no user {name}; add the user"))?;
@@ -235,11 +245,13 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
                 variables.insert("LOGNAME".to_owned(), name.to_owned());
             }
         }
+
         job.set("exec", list([&variables["SHELL"], "-c", &script]));
         let home = variables.get("HOME").filter(|home| (host.exists)(home));
         job.set_surroundings(home.unwrap_or(&host.context.directory), &variables);
         plan.add(&name, job).map_err(|cause| format!("{place}: {cause}"))?;
     }
+
     Ok(())
 }
 

@@ -13,9 +13,7 @@ use units::unit::table::attributes::DEFAULT_PATH;
 pub struct Context {
     /// The environment.
     pub variables: BTreeMap<String, String>,
-    /// The working directory.
     pub directory: String,
-    /// The host name.
     pub host_name: String,
     /// The uid.
     pub user: u32,
@@ -97,6 +95,7 @@ impl Host<'_> {
             }
             paths = below;
         }
+
         paths
             .into_iter()
             .filter(|path| (self.exists)(path))

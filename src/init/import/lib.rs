@@ -19,7 +19,6 @@ mod tests;
 use host::{Context, Host};
 use plan::Plan;
 
-/// The kind of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// A configuration of supervisord, or a part of one.
@@ -38,6 +37,7 @@ impl Format {
         let lines = || text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let has = |starts: &[&str]| lines().any(|line| starts.iter().any(|start| line.starts_with(start)));
         let name = host::file_name(path).to_ascii_lowercase();
+
         if name.ends_with(".toml") || has(&["[unit.", "[Service]", "[Timer]"]) {
             Format::Table
         } else if has(&["[supervisord]", "[program:", "[include]", "[group:", "[eventlistener:"]) {
@@ -73,13 +73,16 @@ impl Format {
 pub fn translate(files: &[(String, String)], host: &Host<'_>) -> Result<Plan, String> {
     let mut plan = Plan::default();
     plan.former_units.clone_from(&host.context.units);
+
     let files = files.iter().map(|(path, text)| (host::join(&host.context.directory, path), text.as_str()));
     let (configurations, others): (Vec<_>, Vec<_>) =
         files.partition(|(path, text)| Format::of(path, text) == Format::Supervisor);
+
     // These come first, because `[supervisord]` may change the user of PID 1.
     if !configurations.is_empty() {
         supervisor::configuration::translate(&configurations, host, &mut plan)?;
     }
+
     let user = plan.process.user.filter(|_| host.context.helper.is_some()).unwrap_or(host.context.user);
     let host = &Host { context: &Context { user, ..host.context.clone() }, ..*host };
     for (path, text) in others {
@@ -89,6 +92,7 @@ pub fn translate(files: &[(String, String)], host: &Host<'_>) -> Result<Plan, St
             Format::Table | Format::Supervisor => plan.tables.push((path, text.to_owned())),
         }
     }
+
     let is_known = |name: &&String| plan.programs.iter().any(|one| one.priority.is_none() && one.group == **name);
     match host.context.only.iter().find(|name| !is_known(name)) {
         Some(name) => Err(format!("--only: no Procfile has a process {name}; write the name before a colon")),

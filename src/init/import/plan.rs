@@ -143,12 +143,14 @@ impl Plan {
         if self.programs.iter().any(|other| other.group == program.group && other.name == program.name) {
             return Err(format!("there are two programs called {full_name}; rename one"));
         }
+
         let stem = stem.to_ascii_lowercase().replace(|letter: char| !is_word(letter) && letter != '.', "-");
         let stem = Some(stem.trim_matches(['-', '_', '.'])).filter(|stem| !stem.is_empty()).unwrap_or("program");
         let mut unit = stem.get(..MAX_STEM_BYTES).unwrap_or(stem).to_owned();
         if !is_valid_name(&unit) || [JOBD, LOG_FILES, SERVER].contains(&unit.as_str()) {
             unit.push_str("-program");
         }
+
         if let Some(former) = self.former_units.get(&full_name) {
             unit.clone_from(former);
         } else if self
@@ -160,6 +162,7 @@ impl Plan {
         {
             unit = format!("{unit}-{:08x}", hash(full_name.bytes()) as u32);
         }
+
         self.programs.push(Program { unit: unit.clone(), ..program });
         Ok(unit)
     }
@@ -248,6 +251,7 @@ impl Plan {
             }
             units.push(text);
         }
+
         units.extend(server);
         units.join("\n")
     }

@@ -30,6 +30,7 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
     if !file_name(path).to_ascii_lowercase().contains("procfile") {
         plan.note(path, "is taken for a Procfile, because each line is NAME: COMMAND");
     }
+
     for (place, line) in lines::entries(path, text)? {
         if line.strip_suffix(':').is_some_and(|name| name.chars().all(is_word)) {
             plan.note(&place, "has no command, and is skipped");
@@ -39,6 +40,7 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
         let (name, command) = entry(line).ok_or_else(wrong)?;
         entries.insert(if name == RELEASE { 0 } else { entries.len() }, (place, name, command));
     }
+
     let env_file = Some(join(parent(path), ".env")).filter(|file| (host.exists)(file));
     let in_file = env_file.as_ref().map_or(Ok(None), |file| inspect_env_file(file, host, plan))?;
     let chosen = in_file.or_else(|| host.context.variables.get("PORT").cloned());
@@ -47,14 +49,17 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
     if chosen.is_some() {
         entries.sort_by_key(|(_, name, _)| (*name != RELEASE, *name != WEB));
     }
+
     let mut release = None;
     for (place, name, command) in entries {
         if let Some(text) = lookalike(command) {
             plan.note(&place, text);
         }
+
         let mut program = Program { is_task: name == RELEASE, ..Program::new(name, name) };
         let argv = shell_line_to_argv(command).map(|words| format!("[{}]", words.join(", ")));
         program.set("exec", argv.unwrap_or_else(|| list(["sh", "-c", command])));
+
         let mut variables = BTreeMap::new();
         if program.is_task {
             program.set_text("type", "oneshot");
@@ -62,11 +67,13 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
         } else {
             variables.extend(ports.next().map(|port| ("PORT".to_owned(), port.to_string())));
         }
+
         // A process keeps its port, whichever others are chosen.
         let only = &host.context.only;
         if !program.is_task && !only.is_empty() && !only.iter().any(|chosen| chosen == name) {
             continue;
         }
+
         if let Some(release) = &release {
             program.set("needs", list([release]));
         }
@@ -74,11 +81,13 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
             program.set_text("env-file", file);
         }
         program.set_surroundings(parent(path), &variables);
+
         let unit = plan.add(name, program).map_err(|cause| format!("{place}: {cause}"))?;
         if name == RELEASE {
             release = Some(unit);
         }
     }
+
     Ok(())
 }
 
@@ -88,11 +97,13 @@ fn inspect_env_file(path: &str, host: &Host<'_>, plan: &mut Plan) -> Result<Opti
     let lines: Vec<&str> = text.lines().collect();
     let mut bytes = [text.as_bytes(), &[0]].concat();
     let mut port = None;
+
     for assignment in Assignments::new(&mut bytes) {
         let assignment = assignment.map_err(|mistake| format!("{path}: {mistake}"))?;
         let whole = assignment.text.to_string_lossy();
         let (name, value) = whole.split_once('=').unwrap_or_default();
         let line = lines.get(assignment.line.saturating_sub(1) as usize).unwrap_or(&"");
+
         if host.context.variables.get(name).is_some_and(|own| own != value) {
             plan.note(
                 path,
@@ -105,9 +116,11 @@ fn inspect_env_file(path: &str, host: &Host<'_>, plan: &mut Plan) -> Result<Opti
         if line.contains(" #") && !value.contains(" #") {
             plan.note(path, "a # after a blank begins a comment; put the value in quotes to keep the #");
         }
+
         if name == "PORT" {
             port = Some(value.to_owned());
         }
     }
+
     Ok(port)
 }

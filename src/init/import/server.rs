@@ -95,7 +95,6 @@ impl Address {
         Some(Address::Tcp(if host == "*" { "" } else { host }.to_owned(), port))
     }
 
-    /// Parses a `serverurl`.
     pub fn from_url(url: &str) -> Option<Address> {
         match url.split_once("://")? {
             ("unix", path) => Some(Address::Unix(path.to_owned())),

@@ -42,11 +42,13 @@ fn translated_in(path: &str, text: &str, adjust: &dyn Fn(&mut Context)) -> Resul
         ..Context::default()
     };
     adjust(&mut context);
+
     let read = |path: &str| FILES.iter().find(|file| file.0 == path).map(|file| file.1.to_owned()).ok_or(String::new());
     let list = |path: &str| {
         let names = FILES.iter().filter(|file| parent(file.0) == path).map(|file| file_name(file.0).to_owned());
         Some(names.collect::<Vec<_>>()).filter(|names| !names.is_empty())
     };
+
     let host = Host {
         context: &context,
         read: &read,
@@ -55,6 +57,7 @@ fn translated_in(path: &str, text: &str, adjust: &dyn Fn(&mut Context)) -> Resul
         is_stream: &|path| path.starts_with("/dev"),
         resolve: &|path| Some(path.replace("/linked/", "/etc/")),
     };
+
     let plan = translate(&[(path.to_owned(), text.to_owned())], &host)?;
     let mut table = parse_table(&[(String::new(), plan.table(context.helper.as_ref()))]).unwrap();
     table.units.retain(|unit| unit.name != SERVER);
@@ -255,6 +258,7 @@ fn a_setting_that_changes_its_meaning_is_named() {
     let (plan, _) =
         program("command=x\nstartsecs=0\nstopsignal=3\nstopwaitsecs=0\numask=2\n[supervisord]\nnodaemon=true");
     assert!(plan.notes().next().is_none());
+
     for (lines, word) in [
         ("depends_on=db", "depends_on is ignored: give the other program a lower priority"),
         ("envFiles=.env", "envFiles is ignored: pass the file with docker run --env-file"),
@@ -379,6 +383,7 @@ fn the_state_depends_on_startsecs() {
             failed_starts: (seconds < 5).then_some(1),
             ..UnitStatus::default()
         };
+
         let status = Status { written, units: vec![unit], ..Status::default() };
         let process = Process::find(&plan.programs[0], &status).unwrap();
         assert_eq!(process.state(), expected);

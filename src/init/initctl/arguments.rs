@@ -336,6 +336,7 @@ pub(crate) fn exit_codes(name: &str) -> ExitCodes {
     const NO_STATUS: (u8, &str) = (UNAVAILABLE, "there is no status");
     const NO_UNIT: (u8, &str) = (USAGE, "there is no such unit");
     const UNREADABLE: (u8, &str) = (FAILURE, "the status cannot be read");
+
     match name {
         "status" => &[
             (OK, "all units that should run, or all that you named, are up, done or skipped"),

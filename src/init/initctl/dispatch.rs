@@ -38,11 +38,13 @@ pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
             Invocation::Help(_) | Invocation::Version => print_ok(&help_page("run")),
         };
     }
+
     let command = match arguments::parse(arguments)? {
         Invocation::Help(name) => return print_ok(&help_page(&name)),
         Invocation::Version => return print_ok(&format!("initctl {} ({build})\n", env!("CARGO_PKG_VERSION"))),
         Invocation::Run(command) => command,
     };
+
     match command {
         Command::Status(options) => status::run(&StatusOptions { units: without_duplicates(options.units), ..options }),
         Command::Start(args) => send_request(Operation::Start, args),

@@ -6,7 +6,6 @@ use log::error;
 
 use base::text::printable;
 
-/// Success.
 pub(super) const OK: u8 = 0;
 /// The request was refused, failed or timed out; a unit is not up; or the output cannot be shown.
 pub(super) const FAILURE: u8 = 1;
@@ -19,7 +18,6 @@ pub(super) const CONFIGURATION: u8 = 78;
 /// PID 1 is missing, is not clusteros-init or does not answer; or the system lacks a resource now.
 pub(super) const UNAVAILABLE: u8 = 111;
 
-/// Every exit code and what it means.
 pub(super) const CODES: &[(u8, &str)] = &[
     (OK, "success"),
     (FAILURE, "the request was refused, failed or timed out, or a unit is not up"),

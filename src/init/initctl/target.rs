@@ -44,7 +44,6 @@ impl Target {
     }
 }
 
-/// Parses the value of `--pid`.
 fn parse_pid(text: &str) -> Result<i32, &'static str> {
     text.parse().ok().filter(|pid| *pid > 0).ok_or("it is not a pid")
 }

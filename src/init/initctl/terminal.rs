@@ -7,15 +7,12 @@ use sys::terminal;
 /// The width in columns if the output is not a terminal.
 const DEFAULT_COLUMNS: usize = 80;
 
-/// The properties of standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Terminal {
-    /// The width in columns.
     pub width: usize,
     /// The height in lines; unlimited if the output is not a terminal.
     pub height: usize,
     pub colours: bool,
-    /// The output is a terminal.
     pub is_tty: bool,
 }
 

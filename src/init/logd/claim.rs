@@ -58,7 +58,6 @@ impl Claim {
         }
     }
 
-    /// The path of the log directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -75,11 +74,13 @@ impl Claim {
             return (false, None);
         }
         self.next_check = Some(now + CHECK_INTERVAL);
+
         let path = self.index_of(&self.suffix);
         if let Some(index) = self.index.as_mut().filter(|index| is_same_file(&index.file, &path)) {
             index.write_owner(&self.owner);
             return (false, None);
         }
+
         self.index = None;
         let (suffix, index, choice) = match self.known() {
             Some((suffix, index)) => {
@@ -92,6 +93,7 @@ impl Claim {
                 (suffix, index, is_new.then_some(choice))
             }
         };
+
         let moved = suffix != self.suffix;
         self.suffix = suffix;
         self.index = index;
@@ -165,6 +167,7 @@ impl Index {
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).read(true).write(true).mode(0o640);
         let file = options.custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
+
         if !file.metadata()?.is_file() {
             return Err(io::Error::other("it is not a regular file"));
         }
@@ -175,10 +178,12 @@ impl Index {
         if !is_same_file(&file, path) {
             return Err(io::Error::other("it was deleted"));
         }
+
         let mut text = vec![0; usize::try_from(file.metadata()?.len()).unwrap_or(0)];
         file.read_exact_at(&mut text, 0)?;
         let lines = start_index::units(&text).map(|(number, name, _)| (name.to_owned(), number)).collect();
         let has_owner = start_index::owner(&text) == Some(owner);
+
         let mut index = Index { file, lines, next: text.len().div_ceil(LINE_BYTES).max(1), has_owner };
         index.write_owner(owner);
         Ok(Some(index))

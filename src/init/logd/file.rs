@@ -104,6 +104,7 @@ impl LogFile {
             write_failure.lost += lines;
             return None;
         }
+
         match (self.write(text, now, mark), self.write_failure.take()) {
             (Ok(()), None) => {
                 let cause = self.rotation_failure.as_mut()?.cause.take()?;

@@ -5,7 +5,6 @@ use units::logs::line::{self, Line};
 use units::logs::output::{self, INIT, Output};
 use units::unit::JOBD;
 
-/// The name of logd's own lines.
 pub const OWN_NAME: &str = "logd";
 
 /// A stream of the container.

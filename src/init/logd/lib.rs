@@ -75,6 +75,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     if let Some(text) = help_or_version(&arguments) {
         return if io::stdout().write_all(text.as_bytes()).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
+
     let options = match parse(arguments.into_iter()) {
         Ok(options) => options,
         Err(error) => {
@@ -82,6 +83,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(64);
         }
     };
+
     seccomp::force_clone_fallback();
     // Caught, not ignored, because an ignored signal is inherited. Calls of poll and write continue after it.
     let caught = Arc::new(AtomicBool::new(false));
@@ -91,6 +93,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             messages.push(format!("warning: unable to catch signal {signal}: {}; it would end logd", reason(&error)));
         }
     }
+
     let hand_over = match hand_over_socket() {
         Ok(hand_over) => Some(hand_over),
         Err(error) => {
@@ -101,6 +104,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             None
         }
     };
+
     let mut pipes = Vec::new();
     let mut sources = Vec::new();
     for Pipe { number, name, retention, bare } in options.pipes {
@@ -115,6 +119,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             )),
         }
     }
+
     // A unit named `syslog` is a log service that binds `/dev/log` itself.
     let has_syslog_unit = pipes.iter().any(|(pipe, name, _)| name == syslog::NAME && !syslog::is_socket(pipe));
     if options.stdout
@@ -129,12 +134,14 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             }
         }
     }
+
     if let Some(value) = std::env::var_os(output::VARIABLE).filter(|value| !value.is_empty() && output().is_none()) {
         messages.push(format!(
             "warning: unable to use {}={value:?}: it is none of stdout, stderr and json; it is ignored",
             output::VARIABLE
         ));
     }
+
     let open_writer = || StdoutWriter::open(Layout::new(sources, has_syslog_unit, output()), options.reader);
     let mut writer = match options.stdout.then(open_writer).transpose() {
         Ok(writer) => writer,
@@ -150,6 +157,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             None
         }
     };
+
     let given = options.stage.map(|number| inherited::take(number).and_then(Stage::open));
     if let Some(Err(error)) = &given {
         messages.push(format!(
@@ -158,11 +166,13 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         ));
     }
     let stage = given.and_then(Result::ok).or_else(|| Stage::own().ok());
+
     if let Some(writer) = &mut writer {
         writer.set_heartbeat(stage.as_ref().and_then(Stage::heartbeat));
         let init = pipes.first().filter(|(_, name, _)| name == output::INIT);
         writer.set_init_pipe(init.and_then(|(pipe, ..)| pipe.try_clone().ok()));
     }
+
     let spare = std::env::var_os(SPARE_DIRECTORY);
     if spare.is_some() {
         pipes.iter_mut().for_each(|(.., retention)| *retention = SPARE_RETENTION);
@@ -170,11 +180,13 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let dir = spare.map_or(options.dir, PathBuf::from);
     // If this fails, the first write to a file reports the cause.
     let dir = safe_directory::pin(&dir).unwrap_or(dir);
+
     let mut logd = Logd::new(pipes, &dir, writer, stage);
     logd.set_hand_over_socket(hand_over);
     for text in messages {
         logd.log(&text);
     }
+
     logd.run();
     ExitCode::SUCCESS
 }
@@ -206,11 +218,11 @@ fn help_or_version(arguments: &[OsString]) -> Option<String> {
     })
 }
 
-/// Parses the command line.
 fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Options, String> {
     let mut options =
         Options { dir: PathBuf::new(), stdout: false, reader: Reader::detect(), stage: None, pipes: Vec::new() };
     let mut arguments = arguments;
+
     while let Some(argument) = arguments.next() {
         let text = argument.to_string_lossy();
         match text.as_ref() {
@@ -225,6 +237,7 @@ fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Options, String> {
             pipe => options.pipes.push(parse_pipe(pipe)?),
         }
     }
+
     if options.dir.as_os_str().is_empty() {
         return Err("--dir is missing".into());
     }
@@ -240,6 +253,7 @@ fn parse_pipe(text: &str) -> Result<Pipe, String> {
     let (number, name) = text.split_once('=').ok_or_else(wrong)?;
     let number = descriptor(number).ok_or_else(wrong)?;
     let (name, bare) = name.strip_suffix(":bare").map_or((name, false), |name| (name, true));
+
     let (name, retention) = match name.split_once(':') {
         None => (name, Retention::default()),
         Some((name, retention)) => {
@@ -249,6 +263,7 @@ fn parse_pipe(text: &str) -> Result<Pipe, String> {
             (name, Retention { size, keep })
         }
     };
+
     // The name becomes part of a path.
     let fits = |letter: char| letter.is_ascii_alphanumeric() || "-_.@".contains(letter);
     if name.is_empty() || name.len() > 64 || name.starts_with('.') || !name.chars().all(fits) {

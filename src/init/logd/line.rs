@@ -162,6 +162,7 @@ mod tests {
         for pieces in 1..3 {
             let last_line = vec![b'x'; pieces * MAX_LINE_BYTES];
             let text = [&last_line, PROCESS_MARKER, b"next\n"].concat();
+
             // Read at once, and with the separator split between two reads.
             for cut in (last_line.len() - 1..=last_line.len() + PROCESS_MARKER.len()).chain([0]) {
                 let (first, second) = text.split_at(cut);
@@ -169,6 +170,7 @@ mod tests {
                 let [.., last, start, next] = all_items.as_slice() else { panic!("{cut}: {} items", all_items.len()) };
                 assert!(!last.ends_with('\\'), "cut at {cut}: it goes on");
                 assert_eq!([start, next], ["START", "next"], "cut at {cut}");
+
                 let whole: String = all_items
                     .iter()
                     .filter(|item| item.starts_with('x'))

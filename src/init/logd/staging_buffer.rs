@@ -115,9 +115,7 @@ impl SlotTable<'_> {
 /// A turn that a killed logd did not complete.
 #[derive(Debug, PartialEq, Eq)]
 pub struct UnfinishedTurn {
-    /// The slot of the pipe.
     pub slot: Slot,
-    /// The name of the pipe.
     pub name: String,
     /// The time of its lines, in milliseconds since the Unix epoch.
     pub millis: u64,
@@ -332,6 +330,7 @@ mod tests {
         let (reader, mut writer) = pipe().expect("a pipe");
         let slot = slot_of(&first, "b").expect("a slot");
         assert_eq!(first.unfinished_turn().expect("read"), None);
+
         writer.write_all(b"one\ntw").expect("written");
         let mut buffer = vec![0; MAX_LINE_BYTES];
         first.begin(slot, 5).expect("written");
@@ -352,8 +351,10 @@ mod tests {
             mark: None,
         };
         assert_eq!(next.unfinished_turn().expect("read"), Some(left));
+
         let mark = FileState { inode: 9, size: 100 };
         first.mark(mark).expect("written");
+
         // Killed during the commit: the new text is in the other buffer, but the old buffer is still the valid one.
         first.file.write_all_at(b"thr", slot.rest(0)).expect("written");
         first.set(slot.at(), &[0]).expect("written");
@@ -366,6 +367,7 @@ mod tests {
             mark: Some(mark),
         };
         assert_eq!(next.unfinished_turn().expect("read"), Some(left));
+
         next.commit(slot, b"thr").expect("written");
         assert_eq!(next.rest(slot).expect("read"), b"thr");
         assert_eq!(next.unfinished_turn().expect("read"), None);

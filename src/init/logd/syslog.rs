@@ -77,6 +77,7 @@ pub fn read(socket: &OwnedFd, buffer: &mut [u8]) -> Result<usize, Errno> {
             Err(_) => break,
         }
     }
+
     let Some(target) = buffer.get_mut(..lines.len()).filter(|target| !target.is_empty()) else {
         return Err(Errno::EAGAIN);
     };

@@ -1,6 +1,5 @@
 //! Exit statuses of our own, as opposed to those of the command.
 
-/// Success.
 pub const OK: u8 = 0;
 /// The command line is wrong.
 pub const USAGE: u8 = 64;

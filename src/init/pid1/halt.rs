@@ -25,6 +25,7 @@ pub fn halt(verdict: Verdict) -> u8 {
         Goal::Reboot => RebootMode::RB_AUTOBOOT,
         Goal::Halt => RebootMode::RB_HALT_SYSTEM,
     };
+
     let mut log_progress = |left: u64| log::info!("writing to disk: {} MiB are left", left / 1024);
     if !power::sync_with_timeout(SYNC_TIMEOUT, &mut log_progress) {
         log::warn!(
@@ -32,10 +33,12 @@ pub fn halt(verdict: Verdict) -> u8 {
             SYNC_TIMEOUT.as_secs()
         );
     }
+
     // `--mode appliance` can also be set in a container, where the disks belong to another machine.
     if detect_container::detect() == Platform::Appliance {
         unmount_disks();
     }
+
     if process::own_pid() != 1 {
         log::error!("unable to shut down the machine: this process is not its PID 1; exiting");
         return verdict.status;

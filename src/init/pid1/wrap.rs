@@ -22,6 +22,7 @@ pub fn run(version: &'static str) -> u8 {
             return options::usage_status(exit::USAGE);
         }
     };
+
     let foreign = options.foreign_children();
 
     match options.task {

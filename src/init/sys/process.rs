@@ -116,7 +116,6 @@ fn wait(of: libc::idtype_t, id: libc::id_t, flags: libc::c_int) -> Option<(i32, 
     (pid > 0).then_some((pid, reason))
 }
 
-/// Our own pid.
 pub fn own_pid() -> i32 {
     // SAFETY: getpid always succeeds.
     unsafe { libc::getpid() }

@@ -23,8 +23,10 @@ pub fn refuse(call: libc::c_long, errno: Errno) -> Result<(), Errno> {
     const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
     const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
     const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
+
     let instruction = |code, k| libc::sock_filter { code, jt: 0, jf: 0, k };
     let call = u32::try_from(call).map_err(|_| Errno::EINVAL)?;
+
     // The number of the system call is at offset 0 of the data that the filter reads.
     let mut instructions = [
         instruction(LOAD, 0),
@@ -33,10 +35,12 @@ pub fn refuse(call: libc::c_long, errno: Errno) -> Result<(), Errno> {
         instruction(RETURN, libc::SECCOMP_RET_ALLOW),
     ];
     let program = libc::sock_fprog { len: instructions.len() as u16, filter: instructions.as_mut_ptr() };
+
     // SAFETY: the kernel copies the program and its steps, which exist for longer than the call.
     let set = || unsafe {
         check(libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program, 0, 0).into())
     };
+
     let set = match set() {
         // Without CAP_SYS_ADMIN, the kernel requires that no exec grants more rights: a refused call could make a
         // privileged program do harm.

@@ -15,10 +15,8 @@ use units::unit::snapshot::codec::{Codec, Record};
 pub struct SignalSet(pub u64);
 
 impl SignalSet {
-    /// The empty set.
     pub const EMPTY: SignalSet = SignalSet(0);
 
-    /// The set of these signals.
     pub const fn of(signals: &[i32]) -> SignalSet {
         let mut bits = 0;
         let mut remaining = signals;
@@ -29,7 +27,6 @@ impl SignalSet {
         SignalSet(bits)
     }
 
-    /// Whether the set contains `signal`.
     pub const fn has(self, signal: i32) -> bool {
         signal >= 1 && signal <= MAX_SIGNAL && self.0 & (1 << (signal - 1)) != 0
     }
@@ -70,9 +67,7 @@ pub(crate) const SIGSET_BYTES: usize = 8;
 /// The signal state with which this process was started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SignalState {
-    /// The blocked signals.
     pub mask: SignalSet,
-    /// The ignored signals.
     pub ignored: SignalSet,
 }
 
@@ -198,7 +193,6 @@ pub(super) fn relay(signal: i32) {
 /// A received signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Received {
-    /// Its number.
     pub signal: i32,
     /// The sender's pid in our PID namespace; 0 for the kernel and for processes outside.
     pub pid: i32,
@@ -228,6 +222,7 @@ impl Signals {
     pub fn next(&self) -> Option<Received> {
         let mask = !FAULTS.0;
         let now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+
         // SAFETY: all-zero is a valid siginfo_t, and any bytes are valid for the fields that are read. The kernel reads
         // a set of 8 bytes and a time.
         let received = unsafe {
@@ -241,6 +236,7 @@ impl Signals {
             let value = (info.si_code == libc::SI_QUEUE).then_some(i32::from_ne_bytes([a, b, c, d]));
             Received { signal: info.si_signo, pid, user, value, kernel }
         };
+
         let relayed = received.signal == RELAY_SIGNAL && received.pid == crate::process::own_pid();
         Some(match received.value.filter(|signal| relayed && FAULTS.has(*signal)) {
             Some(signal) => Received { signal, value: None, ..received },

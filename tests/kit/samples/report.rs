@@ -36,6 +36,7 @@ pub fn document() -> Document {
         rx: 1536,
         tx: 42,
     };
+
     let refused = Peer {
         verified: false,
         connected: false,
@@ -45,6 +46,7 @@ pub fn document() -> Document {
         reason: Some("its WireGuard key is held by member node2".to_owned()),
         ..peer("no\u{1b}de9")
     };
+
     let mut document = Document {
         version: VERSION,
         own: Own {
@@ -83,6 +85,7 @@ pub fn document() -> Document {
         upgrade: Vec::new(),
         firewall: None,
     };
+
     for peer in &mut document.peers {
         State::of(peer).word().clone_into(&mut peer.state);
         peer.why = why(peer, &document.own, 1012);

@@ -77,6 +77,7 @@ fn banned(source: &Source) -> Vec<Finding> {
         }
         code = code.replacen(allowed, "", 1);
     }
+
     for (number, line) in code.lines().enumerate() {
         for ban in BANNED {
             let whole = |at: usize| {
@@ -87,6 +88,7 @@ fn banned(source: &Source) -> Vec<Finding> {
                 found.push(finding(source, number + 1, &format!("{ban} in PID 1")));
             }
         }
+
         // rustfmt puts a space before every bracket that is not an index.
         let mut before = ' ';
         for letter in line.chars() {
@@ -96,6 +98,7 @@ fn banned(source: &Source) -> Vec<Finding> {
             before = letter;
         }
     }
+
     found
 }
 
@@ -174,6 +177,7 @@ fn planted_breaches_are_found() {
     ] {
         assert!(!banned(&Source::planted("src/init/pid1/a.rs", text)).is_empty(), "{text}");
     }
+
     for text in [
         "x.unwrap_or(1); // panic!()",
         "let [a, b] = c; let d: &[u8] = vec![1];",
@@ -185,6 +189,7 @@ fn planted_breaches_are_found() {
     ] {
         assert_eq!(banned(&Source::planted("src/init/pid1/a.rs", text)), [], "{text}");
     }
+
     let excepted = "const { assert!(N <= 6) };\n";
     for (path, text, count) in [
         ("src/init/sys/raw_syscall.rs", excepted.to_owned(), 0),
@@ -195,6 +200,7 @@ fn planted_breaches_are_found() {
     ] {
         assert_eq!(banned(&Source::planted(path, &text)).len(), count, "{path}: {text}");
     }
+
     let path = format!("cd {}/x\n", concat!("/wo", "rk"));
     assert_eq!(machine_paths(&Source::planted("a.sh", &path)).len(), 1);
     assert_eq!(machine_paths(&Source::planted("a.sh", concat!("lower,upper,$dir/wo", "rk/x"))), []);

@@ -54,6 +54,7 @@ fn in_cycles(sources: &[Source]) -> Vec<String> {
         };
         (module.clone(), paths.iter().map(resolve).zip(is_exported).collect())
     };
+
     let imports: Imports = sources.iter().filter(|source| !source.path.contains("tests")).map(absolute).collect();
     let mut edges = BTreeSet::new();
     for (module, paths) in &imports {
@@ -64,6 +65,7 @@ fn in_cycles(sources: &[Source]) -> Vec<String> {
             .filter(|used| used != module);
         edges.extend(used.map(|used| (module.as_str(), used)));
     }
+
     for source in sources {
         let module = source.module().join("::");
         for (_, home, machine) in MACHINES.iter().filter(|(name, ..)| *name == source.crate_name()) {
@@ -75,6 +77,7 @@ fn in_cycles(sources: &[Source]) -> Vec<String> {
             }
         }
     }
+
     loop {
         let (users, used): (BTreeSet<_>, BTreeSet<_>) = edges.iter().copied().unzip();
         let before = edges.len();

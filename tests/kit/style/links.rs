@@ -46,6 +46,7 @@ fn broken(page: &Source) -> Vec<Finding> {
             }
         }
     }
+
     found
 }
 

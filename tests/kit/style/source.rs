@@ -22,7 +22,6 @@ pub fn finding(source: &Source, line: usize, what: &str) -> Finding {
     Finding(format!("{}:{line}: {what}", source.path))
 }
 
-/// The root of the repository.
 pub fn repo() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
@@ -148,12 +147,14 @@ fn trees(code: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     let mut line = 1;
     let mut at = 0;
+
     while let Some(&letter) = letters.get(at) {
         if !(letter.is_alphabetic() || letter == '_') {
             line += usize::from(letter == '\n');
             at += 1;
             continue;
         }
+
         let start = at;
         let first = line;
         let mut depth = 0_usize;
@@ -168,11 +169,13 @@ fn trees(code: &str) -> Vec<(usize, String)> {
             line += usize::from(letter == '\n');
             at += 1;
         }
+
         let tree: String = letters[start..at].iter().collect();
         if tree.contains("::") {
             found.push((first, tree));
         }
     }
+
     found
 }
 
@@ -186,6 +189,7 @@ fn expand(prefix: &str, tree: &str, flat: &mut Vec<String>) {
         }
         return;
     };
+
     let rest = rest.strip_suffix('}').unwrap_or(rest);
     let mut depth = 0_usize;
     let mut start = 0;
@@ -227,12 +231,14 @@ fn literal_end(letters: &[char], at: usize) -> usize {
     let until = |from: usize, end: &[char]| {
         (from..letters.len()).find(|&index| letters[index..].starts_with(end)).map_or(letters.len(), |p| p + end.len())
     };
+
     if is(0, '/') && is(1, '/') {
         return until(at, &['\n']).saturating_sub(1).max(at);
     }
     if is(0, '/') && is(1, '*') {
         return until(at + 2, &['*', '/']);
     }
+
     let after_a_name = at > 0 && letters.get(at - 1).is_some_and(|&l| l.is_alphanumeric() || l == '_');
     if is(0, 'r') && !after_a_name || is(0, 'b') && is(1, 'r') && !after_a_name {
         let start = at + if is(0, 'b') { 2 } else { 1 };
@@ -243,6 +249,7 @@ fn literal_end(letters: &[char], at: usize) -> usize {
             return until(start + hashes + 1, &end);
         }
     }
+
     if is(0, '"') {
         let mut index = at + 1;
         while index < letters.len() && letters[index] != '"' {
@@ -250,6 +257,7 @@ fn literal_end(letters: &[char], at: usize) -> usize {
         }
         return (index + 1).min(letters.len());
     }
+
     if is(0, '\'') && (is(1, '\\') || is(2, '\'')) {
         return if is(1, '\\') { until(at + 3, &['\'']) } else { at + 3 };
     }

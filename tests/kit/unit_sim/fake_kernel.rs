@@ -35,7 +35,6 @@ enum ProcessAction {
     Die(Signal),
 }
 
-/// A process on the fake kernel.
 #[derive(Clone, Debug)]
 pub struct Process {
     pub unit: Option<UnitId>,
@@ -124,6 +123,7 @@ impl FakeKernel {
         if role == Role::Main {
             self.resource_failure[id.index()] = false;
         }
+
         // Only 24 pids, so that the pid of a reaped process is soon reused.
         loop {
             self.last_pid = if self.last_pid >= 25 { 2 } else { self.last_pid + 1 };
@@ -132,6 +132,7 @@ impl FakeKernel {
                 break;
             }
         }
+
         let mut process = Process {
             unit: Some(id),
             role,
@@ -152,6 +153,7 @@ impl FakeKernel {
             spared: false,
             actions: Vec::new(),
         };
+
         let mut at = now + Duration::from_micros(1 + self.random.below(3000));
         if !self.calm && self.random.chance(8) {
             let errno = if self.random.chance(50) { 2 } else { self.random.pick(&RESOURCE_ERRORS) };
@@ -164,6 +166,7 @@ impl FakeKernel {
             let speaks = role == Role::Main && matches!(unit.ready, Ready::Notify | Ready::Fd(_));
             let watched = role == Role::Main && process.watchdog.is_some();
             let restart_always = unit.restart == Restart::Always;
+
             if speaks && !ends && (self.calm || self.random.chance(85)) {
                 at = at + self.short();
                 process.actions.push((at, ProcessAction::Ready));
@@ -171,6 +174,7 @@ impl FakeKernel {
             if watched && (self.calm || self.random.chance(85)) {
                 process.actions.push((at, ProcessAction::Feed));
             }
+
             if ends {
                 // Some take longer than the timeout of a probe.
                 let quick = self.calm && role == Role::Probe;
@@ -196,6 +200,7 @@ impl FakeKernel {
                 process.actions.push((at + self.short(), ProcessAction::Exit(0)));
             }
         }
+
         process.actions.sort_by_key(|(at, _)| *at);
         self.processes.insert(self.last_pid, process);
         Ok(Pid(self.last_pid))
@@ -269,15 +274,18 @@ impl FakeKernel {
             |process: &Process| process.cgroup == Some(id) && process.unit.is_none() && process.zombie.is_none();
         let members: Vec<i32> = self.processes.iter().filter(|(_, p)| all && other(p)).map(|(pid, _)| *pid).collect();
         let in_group = self.group_has_members(group);
+
         if scope == SignalScope::None {
             let new_main = members.first().copied().filter(|_| self.random.chance(70));
             let new_main = new_main
                 .map(|pid| NewMainProcess { pid: Pid(pid), group: Pid(self.processes[&pid].group.unwrap_or(pid)) });
             return (unit.waits_for(in_group, !members.is_empty()), new_main);
         }
+
         if scope == SignalScope::All && unit.waits_for(in_group, false) {
             self.signal_rest(now, group, unit.stop_signal);
         }
+
         let others: Vec<i32> =
             members.into_iter().filter(|pid| self.processes[pid].group != Some(group.0) && *pid != group.0).collect();
         for pid in &others {
@@ -302,6 +310,7 @@ impl FakeKernel {
         let Some(before) = self.processes.get_mut(&old.0) else { return };
         before.actions = vec![(leaves, ProcessAction::Exit(0))];
         before.former = true;
+
         let Some(next) = self.processes.get_mut(&new.0) else { return };
         assert_eq!(after.unit, Some(unit), "it was the main process");
         next.unit = after.unit;
@@ -311,6 +320,7 @@ impl FakeKernel {
         if next.watchdog.is_some() {
             next.actions.push((now + Duration::from_micros(1), ProcessAction::Feed));
         }
+
         // The old process exits before it can report that the service is ready, so the new one does that.
         if self.calm {
             next.actions.push((now + Duration::from_secs(4), ProcessAction::Ready));
@@ -321,15 +331,18 @@ impl FakeKernel {
     /// Delivers a signal to one process, and schedules its end if the signal ends it.
     fn deliver(&mut self, now: Time, pid: i32, signal: Signal) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
+
         let passed = signal == Signal(18) || HARMLESS_SIGNALS.contains(&signal);
         let own = process.unit.is_some_and(|unit| self.table.units[unit.index()].last) || process.role != Role::Main;
         if signal == Signal(9) && !process.asked && !own && process.zombie.is_none() && !process.dying() {
             self.killed_unasked.get_or_insert(pid);
         }
+
         process.asked |= !passed;
         if process.zombie.is_some() || process.stuck || process.dying() || passed {
             return;
         }
+
         let last = process.unit.is_some_and(|unit| self.table.units[unit.index()].last);
         let after = match (signal.0, process.term_delay) {
             (9, _) => Some(Duration::from_micros(10)),
@@ -394,6 +407,7 @@ impl FakeKernel {
         let mut exits = Vec::new();
         let mut orphans = Vec::new();
         let mut new_mains = Vec::new();
+
         for (&pid, process) in &mut self.processes {
             while let Some((_, action)) = process.actions.first().copied().filter(|(at, _)| *at <= now) {
                 process.actions.remove(0);
@@ -493,11 +507,13 @@ impl FakeKernel {
                 }
             }
         }
+
         for (cgroup, leader, signal, asked) in orphans {
             if let (Some(pid), Some(signal)) = (self.orphan(now, cgroup, leader, asked), signal) {
                 self.deliver(now, pid, signal);
             }
         }
+
         for (unit, cgroup, leader, pid, asked) in new_mains {
             // The child leads its own group, or stays in its parent's.
             if let Some(new_main) = self.orphan(now, cgroup, leader, asked) {
@@ -510,11 +526,13 @@ impl FakeKernel {
                 events.push(Event::Notify { unit, pid: Pid(pid), kin: false, notices });
             }
         }
+
         if !self.calm && self.random.chance(3) {
             // A message on a unit's socket from a process outside the unit.
             let unit = UnitId(self.random.below(self.table.units.len() as u64) as u16);
             events.push(Event::Notify { unit, pid: Pid(9999), kin: false, notices: vec![Notice::Ready] });
         }
+
         events.extend(exits);
         events
     }
@@ -528,6 +546,7 @@ impl FakeKernel {
         let stuck = self.random.chance(5) && !self.calm;
         let until = now + Duration::from_millis(self.random.below(60_000));
         let actions = if self.random.chance(50) && !stuck { vec![(until, ProcessAction::Exit(0))] } else { Vec::new() };
+
         let unit = None;
         let role = Role::Main;
         let zombie = None;
@@ -536,6 +555,7 @@ impl FakeKernel {
         let not_execed = false;
         let triggered = false;
         let spared = false;
+
         self.processes.insert(
             pid,
             Process {
@@ -570,6 +590,7 @@ impl FakeKernel {
                 process.stuck = false;
                 process.actions = vec![(now + Duration::from_millis(1), ProcessAction::Die(Signal(9)))];
             }
+
             process.term_delay = Some(Duration::from_millis(10));
             process.actions.retain(|(_, action)| {
                 matches!(
@@ -581,6 +602,7 @@ impl FakeKernel {
                         | ProcessAction::Reloaded
                 )
             });
+
             // Units that have not reported readiness do so now.
             if process.unit.is_some() && process.role == Role::Main && process.zombie.is_none() {
                 process.actions.push((now + Duration::from_secs(4), ProcessAction::Ready));

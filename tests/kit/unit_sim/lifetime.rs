@@ -92,15 +92,18 @@ fn lived_dice(mut random: RandomSource, seed: u64, trace: bool, resumer: Resumer
     let table = tables::table(&mut random);
     let skips =
         table.units.iter().map(|unit| (!unit.main && !unit.last && random.chance(5)).then(|| "no".into())).collect();
+
     if trace {
         for unit in &table.units {
             eprintln!("{unit:?}");
         }
     }
+
     let count = table.units.len();
     let budget = Duration::from_millis(500 + random.below(60_000));
     let now = Time::from_nanos(1 + random.below(1_000_000_000));
     let options = Options { seed, budget, goal: Goal::Exit };
+
     let mut life = Lifetime {
         machine: Machine::new(table.clone(), skips, options, now),
         kernel: FakeKernel::new(table, RandomSource::new(random.next())),
@@ -151,6 +154,7 @@ impl Resumer {
         if !random.chance(20) {
             return Ok(());
         }
+
         let kept = match self.kept.take() {
             Some(SavedSnapshot { order, mut text }) if order == machine.order() => {
                 machine.write_delta(&mut text);
@@ -164,9 +168,11 @@ impl Resumer {
         };
         machine.snapshot_saved();
         let text = &self.kept.insert(kept).text;
+
         if !random.chance(10) {
             return Ok(());
         }
+
         let mut whole = String::new();
         machine.write(&mut whole);
         let refused = |why| format!("a snapshot is refused: {why}\n{text}");
@@ -176,6 +182,7 @@ impl Resumer {
         if whole != again {
             return Err(format!("the copy is another one:\n{whole}\n{again}\nfrom\n{text}"));
         }
+
         self.kept = None;
         std::mem::swap(machine, &mut copy);
         self.count += 1;
@@ -199,11 +206,13 @@ impl Lifetime {
         let recovers = random.chance(50);
         let mut last_asked = None;
         let mut next_request = self.now + Duration::from_millis(random.below(20_000));
+
         while !self.halted {
             steps += 1;
             if steps > 200_000 {
                 return Err("no end after 200,000 steps: a busy loop".into());
             }
+
             let stop_at = if recovers && self.shutdowns == 0 {
                 storm_ends + REQUEST_PERIOD + RECOVERY_TIMEOUT
             } else {
@@ -217,6 +226,7 @@ impl Lifetime {
                 .filter(|at| *at > self.now)
                 .min()
                 .unwrap_or(self.now + Duration::from_secs(1));
+
             // A suspended host: time passes, but neither PID 1 nor any other process runs.
             if self.shutdowns == 0 && random.chance(1) {
                 let began = self.now;
@@ -226,6 +236,7 @@ impl Lifetime {
                     self.machine.extend_deadlines_after_suspend(began, later);
                 }
             }
+
             if recovers && self.shutdowns == 0 && self.now >= storm_ends && !self.kernel.calm {
                 self.kernel.end_faults(self.now);
                 // Starts most units, regardless of earlier requests.
@@ -234,12 +245,14 @@ impl Lifetime {
                     self.event(Event::Request(Request { unit: UnitId(unit), wish }))?;
                 }
             }
+
             for event in self.kernel.run_due_actions(self.now) {
                 self.event(event)?;
                 if self.halted {
                     return Ok(steps);
                 }
             }
+
             if self.now >= next_request && (!self.kernel.calm || self.now < storm_ends + REQUEST_PERIOD) {
                 if random.chance(15) {
                     self.reload(random)?;
@@ -247,6 +260,7 @@ impl Lifetime {
                         return Ok(steps);
                     }
                 }
+
                 // Often the same unit as before, while its last request is still in progress.
                 let count = self.kernel.table.units.len() as u64;
                 let unit = last_asked.filter(|unit: &UnitId| random.chance(50) && u64::from(unit.0) < count);
@@ -262,16 +276,19 @@ impl Lifetime {
                     next_request = self.now + Duration::from_millis(random.below(3_000));
                 }
             }
+
             if self.now >= stop_at && self.shutdowns == 0 {
                 if recovers {
                     self.recovered()?;
                 }
                 self.event(Event::Shutdown(Goal::Exit))?;
             }
+
             self.event(Event::Tick)?;
             self.in_time()?;
             self.check_leftovers()?;
         }
+
         Ok(steps)
     }
 
@@ -280,6 +297,7 @@ impl Lifetime {
         if self.trace {
             eprintln!("{:>14} {event:?}", self.now.nanos());
         }
+
         let retry = self.expected_retry(&event);
         let reaped = match &event {
             Event::Exited { pid, how } => {
@@ -325,6 +343,7 @@ impl Lifetime {
             }
             _ => None,
         };
+
         let ended = matches!(event, Event::Exited { .. });
         let asked = match &event {
             Event::Request(request) => self.before_request(*request),
@@ -337,6 +356,7 @@ impl Lifetime {
             }),
             _ => None,
         };
+
         self.machine.handle(self.now, event);
         retry.map_or(Ok(()), |retry| self.check_retry(&retry))?;
         if let Some((unit, old, new)) = named
@@ -347,15 +367,18 @@ impl Lifetime {
         if let Some(asked) = &asked {
             self.note_request(asked);
         }
+
         self.note_give_up()?;
         self.drain(ended)?;
         self.check_worked()?;
         if let Some(asked) = asked.filter(|_| self.shutdowns == 0) {
             self.check_request(&asked)?;
         }
+
         if let Some(pid) = reaped {
             self.kernel.processes.remove(&pid.0);
         }
+
         // PID 1 gets no event when a leftover process exits, so the state machine polls for that.
         let looks = |view: &UnitView<'_>| {
             view.why.as_deref().is_some_and(|why| why.ends_with("others of its processes have not"))
@@ -442,9 +465,11 @@ impl Lifetime {
     fn note_exit(&mut self, pid: Pid, how: ExitReason) {
         let Some(process) = self.kernel.processes.get(&pid.0) else { return };
         let Some(id) = process.unit.filter(|_| process.role == Role::Main) else { return };
+
         self.ended[id.index()] = !process.not_execed;
         self.finish_due[id.index()] = self.started(id).is_some_and(|unit| unit.finish.is_some()) && !process.not_execed;
         let unit = &self.kernel.table.units[id.index()];
+
         let success = match (&unit.success_exit, how) {
             (_, ExitReason::Code(0)) => true,
             (Some(_), how) => how == ExitReason::Code(3),
@@ -458,6 +483,7 @@ impl Lifetime {
             (_, Restart::OnFailure) => success && self.up[id.index()],
             (_, Restart::Always) => false,
         };
+
         let ran = !process.not_execed;
         let works_on = success && self.up[id.index()] && unit.restart == Restart::Always && unit.kind == Kind::Service;
         // The main process may be a child of an earlier main process. PID 1 counts its uptime from the last start of
@@ -469,11 +495,13 @@ impl Lifetime {
         let is_failed_start =
             unit.supervisor.as_ref().is_some_and(|rules| !self.up[id.index()] || uptime < rules.start_time);
         let [stays, ran, worked] = [stays, ran, worked].map(|holds| holds && !is_failed_start);
+
         // A unit that is being stopped after a failure has not exited by itself.
         if works_on && worked && !self.finish_due[id.index()] && self.state(&unit.name) == "up" {
             let pause = started_at + unit.backoff.first * 9 / 8 + Duration::from_millis(1);
             self.worked = Some((id, pause.max(self.now)));
         }
+
         self.up[id.index()] = stays;
         let main = unit.main;
         self.note_end(id, stays, ran);
@@ -487,12 +515,14 @@ impl Lifetime {
     pub fn drain(&mut self, ended: bool) -> Result<(), String> {
         let mut actions = 0;
         self.resumer.maybe_resume(&mut self.machine)?;
+
         loop {
             let non_log = if ended { self.machine.next_non_log_action(self.now) } else { None };
             let Some(action) = non_log.or_else(|| self.machine.next(self.now)) else { break };
             self.resumer.see(self.now, &action);
             self.resumer.maybe_resume(&mut self.machine)?;
             self.note_give_up()?;
+
             actions += 1;
             if actions > 2_000 {
                 return Err(format!("one event led to 2,000 actions; the last: {action:?}"));
@@ -503,6 +533,7 @@ impl Lifetime {
             if self.trace {
                 eprintln!("{:>14}   -> {action:?}", self.now.nanos());
             }
+
             self.note_action(&action);
             let kills_group = self.is_kill_of_group(&action);
             self.perform(action)?;
@@ -511,6 +542,7 @@ impl Lifetime {
                 return Err(format!("pid {pid} is killed, and was not asked to end before"));
             }
         }
+
         if let Some(found) = self.machine.missed_change(self.now) {
             return Err(found);
         }
@@ -581,6 +613,7 @@ impl Lifetime {
                 if self.shutdowns == 0 {
                     return Err("halted without a request".into());
                 }
+
                 let expected = match self.cause.unwrap_or(self.main_ended) {
                     Some(ExitReason::Code(0)) | None if self.cause.is_some() => 1,
                     Some(ExitReason::Code(code)) => code,
@@ -612,6 +645,7 @@ impl Lifetime {
         if let Some(pid) = self.kernel.process_of(id, role) {
             return Err(format!("a second {role:?} process of {} beside {pid:?}", unit.name));
         }
+
         match role {
             Role::Stop => return Ok(()),
             Role::Finish if self.started(id).is_none_or(|unit| unit.finish.is_none()) || !self.ended[id.index()] => {
@@ -636,10 +670,12 @@ impl Lifetime {
             }
             Role::Main => {}
         }
+
         // Exception: a logd that a reload was restarting starts again, to store the log lines of the shutdown.
         if self.shutdowns > 0 && !unit.last {
             return Err(format!("{} starts after the shutdown was asked for", unit.name));
         }
+
         let name = |id: UnitId| self.kernel.table.units[id.index()].name.as_str();
         let runs = |other: UnitId, role| {
             let pid = self.kernel.process_of(other, role)?;
@@ -650,11 +686,13 @@ impl Lifetime {
         if command(Role::Stop).is_some() || command(Role::Finish).is_some() {
             return Err(format!("{} starts while its stop or finish command runs", unit.name));
         }
+
         for (at, other) in self.kernel.table.units.iter().enumerate() {
             if other.binds.contains(&id) && runs(UnitId(at as u16), Role::Main).is_some() {
                 return Err(format!("{} starts while {}, which binds to it, still runs", unit.name, other.name));
             }
         }
+
         for need in &unit.needs {
             let absent = || need.optional && matches!(self.state(name(need.unit)), "skipped" | "off");
             if !self.up[need.unit.index()] && !absent() {
@@ -666,6 +704,7 @@ impl Lifetime {
                 return Err(format!("{} starts before {}, which it binds to", unit.name, name(*bind)));
             }
         }
+
         Ok(())
     }
 
@@ -678,6 +717,7 @@ impl Lifetime {
         let Some(id) = process.unit else {
             return Err(format!("{signal:?} to {pid:?}, which is no unit's process"));
         };
+
         let unit = &self.kernel.table.units[id.index()];
         if signal == Signal(6) {
             let silent = process.fed.is_none_or(|fed| self.now.since(fed) >= process.watchdog.unwrap_or(Duration::MAX));
@@ -687,12 +727,14 @@ impl Lifetime {
                 Err(format!("{} is ended by its watchdog, which was fed", unit.name))
             };
         }
+
         if tables::HARMLESS_SIGNALS.contains(&signal) {
             return Ok(());
         }
         if tables::STOP_SIGNALS.contains(&signal) && self.started(id).is_some_and(|unit| unit.stop_signal != signal) {
             return Err(format!("{} is stopped by {signal:?}, and was started with another", unit.name));
         }
+
         let forced = self.shutdowns >= 3 || self.over_budget();
         if self.shutdowns > 0 && process.zombie.is_none() && process.role == Role::Main && !forced && !unit.last {
             for (at, other) in self.kernel.table.units.iter().enumerate() {
@@ -742,23 +784,27 @@ impl Lifetime {
         let mut states = None;
         let ran = |process: &Process| process.unit.filter(|_| process.role == Role::Main && process.execed);
         let ran: Vec<UnitId> = self.kernel.processes.values().filter_map(ran).collect();
+
         for (pid, process) in &mut self.kernel.processes {
             let orphan = process.unit.is_none() && process.zombie.is_none();
             let Some(id) = process.cgroup.filter(|_| orphan && !process.stuck && !process.dying()) else {
                 continue;
             };
+
             let unit = &self.kernel.table.units[id.index()];
             let states = states.get_or_insert_with(|| self.machine.views(self.now));
             // Looks up by name: the views omit forgotten units, so their indexes are not unit ids.
             let state = states.iter().find(|view| view.name == unit.name).map_or("off", |view| view.state.word());
             let down = !matches!(state, "starting" | "up" | "stopping" | "stuck");
             let ends_all = unit.kill == Kill::Cgroup && !unit.main && !unit.last;
+
             // If a reload has changed `kill`, the new value applies only after the unit has run again.
             process.spared = if down { process.spared || !ends_all } else { process.spared && !ran.contains(&id) };
             if down && !process.spared {
                 return Err(format!("{} is {}, and pid {pid} is left of it", unit.name, state));
             }
         }
+
         Ok(())
     }
 
@@ -796,6 +842,7 @@ impl Lifetime {
             if !own && !self.names_now.is_empty() && !self.names_now.iter().any(|name| name == view.name) {
                 return Err(format!("long after it was removed: {view:?}"));
             }
+
             let fine = match view.state.word() {
                 "up" | "done" | "skipped" => true,
                 "off" => view.pending.is_none(),
@@ -805,6 +852,7 @@ impl Lifetime {
                 }
                 _ => false,
             };
+
             if !fine || view.failed_probes.is_some_and(|failed| failed > 0) {
                 return Err(format!("long after the last fault: {view:?}"));
             }

@@ -19,17 +19,20 @@ pub fn run_random_events(mut random: RandomSource) -> Result<(), String> {
     let mut now = Time::ZERO;
     let mut machine = Machine::new(table, Vec::new(), options, now);
     let mut halts = 0;
+
     for _ in 0..random.below(300) {
         if random.chance(60) {
             now = now + Duration::from_micros(random.below(40_000_000));
         }
         machine.handle(now, event(&mut random));
+
         let mut actions = 0;
         while let Some(action) = machine.next(now) {
             actions += 1;
             if actions > 2_000 {
                 return Err(format!("one event led to 2,000 actions; the last: {action:?}"));
             }
+
             // Most spawns and sweeps get the answer that the state machine needs; some get none.
             match action {
                 Action::Spawn { unit, role } if random.chance(90) => {
@@ -56,6 +59,7 @@ pub fn run_random_events(mut random: RandomSource) -> Result<(), String> {
                 | Action::Log(..) => {}
             }
         }
+
         if let Some(found) = machine.missed_change(now) {
             return Err(found);
         }
@@ -67,6 +71,7 @@ pub fn run_random_events(mut random: RandomSource) -> Result<(), String> {
             return Err(format!("a deadline that passed is still asked for: {:?}", machine.views(now)));
         }
     }
+
     for view in machine.views(now) {
         let count = view.history.transitions().len();
         if count > MAX_TRANSITIONS || view.history.transitions().last().is_some_and(|one| one.state != view.state) {
@@ -107,7 +112,6 @@ fn unit(random: &mut RandomSource) -> UnitId {
     UnitId(if random.chance(95) { random.below(10) as u16 } else { random.next() as u16 })
 }
 
-/// A random event with random contents.
 fn event(random: &mut RandomSource) -> Event {
     match random.below(14) {
         0 => Event::Spawned { unit: unit(random), role: random.pick(&ROLES), outcome: Ok(pid(random)) },

@@ -25,18 +25,21 @@ impl Lifetime {
         if self.halted {
             return Ok(());
         }
+
         let table = changed(random, &self.kernel.table, &mut self.names);
         let skips: Vec<Option<String>> = table
             .units
             .iter()
             .map(|unit| (unit.when.path.is_some() && random.chance(60)).then(|| "no".into()))
             .collect();
+
         if self.trace {
             eprintln!("{:>14} a new table", self.now.nanos());
             for unit in &table.units {
                 eprintln!("{unit:?}");
             }
         }
+
         self.check_leftovers()?;
         let before: Vec<VisibleState> = self.seen();
         // A unit that was stopping only because of `binds` keeps running if the new table removes the bind. Its
@@ -44,21 +47,25 @@ impl Lifetime {
         let bound = |unit: &Unit| !unit.binds.is_empty();
         let bound: Vec<String> =
             self.kernel.table.units.iter().filter(|unit| bound(unit)).map(|unit| unit.name.clone()).collect();
+
         let reloaded = match (self.machine.reload(self.now, table.clone(), skips.clone()), self.shutdowns) {
             (Ok(reloaded), 0) => reloaded,
             (Err(_), 1..) => return Ok(()),
             (Ok(_), _) => return Err("a new table was taken in a shutdown".into()),
             (Err(why), 0) => return Err(format!("a new table was refused: {why}")),
         };
+
         if random.chance(50) {
             self.machine.restart_builtin_units();
         }
+
         self.renumber(&reloaded.moves)?;
         let state = |name: &str| before.iter().find(|seen| seen.name == name).map(|seen| seen.state);
         self.note_reload(&reloaded.differences, (&table, &skips), state);
         self.names_now = table.units.iter().map(|unit| unit.name.clone()).collect();
         self.signalled.clear();
         self.drain(false)?;
+
         let after = self.seen();
         for found in reloaded.differences {
             let Some(then) = before.iter().find(|seen| seen.name == found.unit) else { continue };
@@ -89,6 +96,7 @@ impl Lifetime {
                 _ => {}
             }
         }
+
         Ok(())
     }
 
@@ -108,6 +116,7 @@ impl Lifetime {
     fn renumber(&mut self, moves: &IdMap) -> Result<(), String> {
         self.kernel.table = self.machine.table().clone();
         let count = self.kernel.table.units.len();
+
         for (pid, process) in &mut self.kernel.processes {
             process.cgroup = process.cgroup.and_then(|id| moves.of(id));
             let Some(id) = process.unit else { continue };
@@ -116,6 +125,7 @@ impl Lifetime {
                 return Err(format!("pid {pid} belongs to no unit any more"));
             }
         }
+
         let up = std::mem::take(&mut self.up);
         let failure = std::mem::take(&mut self.kernel.resource_failure);
         let finish_due = std::mem::replace(&mut self.finish_due, vec![false; count]);
@@ -123,6 +133,7 @@ impl Lifetime {
         self.up = vec![false; count];
         self.kernel.resource_failure = vec![false; count];
         let finish_due = finish_due.into_iter().zip(ended);
+
         for (at, ((up, failure), (finish_due, ended))) in (0u16..).zip(up.into_iter().zip(failure).zip(finish_due)) {
             if let Some(id) = moves.of(UnitId(at)) {
                 self.up[id.index()] = up;
@@ -155,6 +166,7 @@ fn changed(random: &mut RandomSource, running: &Table, names: &mut u16) -> Table
     let kept: Vec<usize> = (0..running.units.len())
         .filter(|at| !running.units[*at].main && !running.units[*at].last && !random.chance(12))
         .collect();
+
     let mut units: Vec<Unit> = Vec::new();
     let added = random.below(3) as u16;
     for _ in 0..added {
@@ -168,6 +180,7 @@ fn changed(random: &mut RandomSource, running: &Table, names: &mut u16) -> Table
             units.push(Unit { needs: vec![], binds: vec![], wants: vec![], ..unit });
         }
     }
+
     let first = units.len() as u16;
     let new_id = |id: UnitId| kept.iter().position(|at| *at == id.index()).map(|at| UnitId(at as u16 + first));
     for (at, before) in kept.iter().map(|at| &running.units[*at]).enumerate() {
@@ -175,11 +188,13 @@ fn changed(random: &mut RandomSource, running: &Table, names: &mut u16) -> Table
         unit.needs = unit.needs.iter().filter_map(|need| Some(Need { unit: new_id(need.unit)?, ..*need })).collect();
         unit.binds = unit.binds.iter().filter_map(|id| new_id(*id)).collect();
         unit.wants = unit.wants.iter().filter_map(|id| new_id(*id)).collect();
+
         // A re-added unit may now precede the units that it refers to. Such references are removed to avoid cycles.
         let earlier = |id: &UnitId| id.0 < at as u16 + first;
         unit.needs.retain(|need| earlier(&need.unit));
         unit.binds.retain(earlier);
         unit.wants.retain(earlier);
+
         if random.chance(15) {
             unit.exec.push("x".into());
         }
@@ -218,6 +233,7 @@ fn changed(random: &mut RandomSource, running: &Table, names: &mut u16) -> Table
         }
         units.push(unit);
     }
+
     if units.is_empty() {
         units.push(Unit { needs: vec![], binds: vec![], wants: vec![], ..tables::unit(random, 0) });
     }

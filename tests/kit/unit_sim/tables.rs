@@ -19,6 +19,7 @@ pub const STOP_SIGNALS: [Signal; 3] = [Signal(15), Signal(2), Signal(3)];
 pub fn table(random: &mut RandomSource) -> Table {
     let count = 1 + random.below(8);
     let mut units: Vec<Unit> = (0..count).map(|at| unit(random, at as u16)).collect();
+
     // This draws no random number, so that the other tables stay as their seeds have recorded them.
     if units[0].stop_timeout.as_millis() % 8 == 5 {
         for unit in units.iter_mut().filter(|unit| unit.kind == Kind::Service) {
@@ -32,6 +33,7 @@ pub fn table(random: &mut RandomSource) -> Table {
             }));
         }
     }
+
     if random.chance(40) {
         let mut logd = Unit::new("logd", vec!["logd".into()]);
         logd.last = true;
@@ -46,6 +48,7 @@ pub fn table(random: &mut RandomSource) -> Table {
             }
         }
     }
+
     if random.chance(30) {
         let mut main = Unit::new("main", vec!["cmd".into()]);
         main.main = true;
@@ -53,13 +56,14 @@ pub fn table(random: &mut RandomSource) -> Table {
         main.wants = (0..units.len() as u16).filter(|at| !units[usize::from(*at)].last).map(UnitId).collect();
         units.push(main);
     }
+
     Table { units }
 }
 
-/// A random unit with the id `at`.
 pub fn unit(random: &mut RandomSource, at: u16) -> Unit {
     let mut unit = Unit::new(&format!("u{at}"), vec!["program".into()]);
     unit.kind = if random.chance(25) { Kind::Oneshot } else { Kind::Service };
+
     let every = Duration::from_millis(10 + random.below(4_000));
     unit.ready = match random.below(8) {
         0..3 => Ready::Notify,
@@ -67,12 +71,14 @@ pub fn unit(random: &mut RandomSource, at: u16) -> Unit {
         4 => Ready::Probe(Probe { argv: vec!["probe".into()], every, ..Probe::default() }),
         _ => Ready::Exec,
     };
+
     unit.restart = random.pick(&[Restart::Always, Restart::OnFailure, Restart::Never]);
     unit.backoff =
         Backoff { first: Duration::from_millis(1 + random.below(500)), cap: Duration::from_secs(1 + random.below(30)) };
     if random.chance(40) {
         unit.start_timeout = Some(Duration::from_millis(100 + random.below(20_000)));
     }
+
     unit.stop_timeout = Duration::from_millis(random.below(15_000));
     unit.stop_signal = random.pick(&STOP_SIGNALS);
     if random.chance(25) {
@@ -82,6 +88,7 @@ pub fn unit(random: &mut RandomSource, at: u16) -> Unit {
     if random.chance(20) {
         unit.permanent_exit = vec![ExitRule::Code(78), ExitRule::Signal(Signal(11))];
     }
+
     if random.chance(20) {
         unit.success_exit = Some(vec![ExitRule::Code(3)]);
     }
@@ -94,12 +101,14 @@ pub fn unit(random: &mut RandomSource, at: u16) -> Unit {
         let within = Duration::from_millis(1 + random.below(60_000));
         unit.give_up = Some(GiveUp { after: 1 + random.below(6) as u32, within, then });
     }
+
     if random.chance(20) {
         unit.finish = Some(vec!["finish".into()]);
     }
     if random.chance(15) && unit.kind == Kind::Service {
         unit.watchdog = Some(Duration::from_millis(10_000 + random.below(30_000)));
     }
+
     unit.notify_from = random.pick(&[NotifyFrom::Main, NotifyFrom::Main, NotifyFrom::Cgroup]);
     if random.chance(30) {
         unit.reload_signal = Some(Signal(1));
@@ -108,11 +117,13 @@ pub fn unit(random: &mut RandomSource, at: u16) -> Unit {
     if random.chance(30) {
         unit.rewrite = vec![Rewrite { from: Signal(28), to: random.pick(&[None, Some(Signal(12))]) }];
     }
+
     if random.chance(15) && unit.kind == Kind::Service {
         let every = Duration::from_millis(500 + random.below(8_000));
         let probe = Probe { argv: vec!["health".into()], every, ..Probe::default() };
         unit.health = Some(Health { probe, fails: 1 + random.below(3) as u32 });
     }
+
     unit.enabled = random.chance(92);
     // This draws no random number, so that recorded seeds still replay the same lifetimes.
     if unit.kind == Kind::Oneshot && unit.stop.is_none() && unit.stop_timeout.as_millis().is_multiple_of(4) {

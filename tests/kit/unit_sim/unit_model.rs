@@ -123,6 +123,7 @@ impl Lifetime {
     pub fn before_request(&self, request: Request) -> Option<PendingRequest> {
         let views = self.machine.views(self.now);
         let view = views.iter().find(|view| view.name == self.unit(request.unit).name)?;
+
         let bound = |(unit, view): (&Unit, &UnitView<'_>)| {
             unit.binds.contains(&request.unit) && matches!(view.state.word(), "starting" | "up" | "done" | "stopping")
         };
@@ -135,6 +136,7 @@ impl Lifetime {
                 .units
                 .iter()
                 .any(|unit| views.iter().any(|view| view.name == unit.name && bound((unit, view))));
+
         let runs_again = request.wish == Operation::Start && view.state.word() == "done" && !keeps;
         Some(PendingRequest {
             request,
@@ -217,6 +219,7 @@ impl Lifetime {
         if matches!(role, Role::Stop | Role::Finish) {
             self.check_stop_settings(id)?;
         }
+
         let stop_reason = self.machine.stopping(self.now, id).map(|stop_context| stop_context.reason);
         let started_at = self.now;
         let model = self.model(id);
@@ -248,6 +251,7 @@ impl Lifetime {
             }
             Role::Finish | Role::Probe => {}
         }
+
         Ok(())
     }
 
@@ -287,6 +291,7 @@ impl Lifetime {
                 };
                 continue;
             };
+
             let enabled = table.units[at].enabled;
             let switched = keys.contains(&"enabled");
             let runs = matches!(before(name), Some("starting" | "up" | "done"));
@@ -298,6 +303,7 @@ impl Lifetime {
             {
                 model.skipped = Some(skips[at].is_some());
             }
+
             // A job waits for a request.
             let is_job = table.units[at].schedule.is_some();
             let is_new = if is_job { keys.contains(&"type") } else { enabled && keys.contains(&"schedule") };
@@ -324,12 +330,14 @@ impl Lifetime {
         let unit = &self.kernel.table.units[at];
         let unknown = UnitModel::default();
         let model = self.model.get(view.name).unwrap_or(&unknown);
+
         let state = |id: UnitId| self.state(&self.unit(id).name);
         let there = |id: &UnitId| matches!(state(*id), "up" | "done");
         let met = |need: &Need| there(&need.unit) || (need.optional && matches!(state(need.unit), "off" | "skipped"));
         let bound = unit.binds.iter().all(there);
         let runs = matches!(view.state.word(), "up" | "done");
         let down = matches!(view.state.word(), "off" | "failed");
+
         let wrong = [
             (
                 runs && unit.schedule.is_none()
@@ -367,6 +375,7 @@ impl Lifetime {
             ),
             (self.finish_due[at], "its finish command did not run"),
         ];
+
         match wrong.into_iter().find(|(wrong, _)| *wrong) {
             Some((_, why)) => Err(format!("long after the last fault {why}: {model:?}, {view:?}")),
             None => Ok(()),

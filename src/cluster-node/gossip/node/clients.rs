@@ -8,7 +8,6 @@ use crate::wire::coordinate::Coordinate;
 use crate::wire::message::Addr;
 use base::Time;
 
-/// Maximum number of concurrent RPC clients.
 const MAX_CLIENTS: usize = 256;
 
 impl Node {
@@ -47,6 +46,7 @@ impl Node {
             Ok(()) => NodeResponse::Done,
             Err(refusal) => NodeResponse::Refused(refusal.to_string()),
         };
+
         Some(match request {
             NodeRequest::Event(NewEvent { name, payload, coalesce }) => {
                 self.log(Level::Debug, format!("agent: Requesting user event send: {name}. Coalesced: {coalesce}."));
@@ -71,6 +71,7 @@ impl Node {
                 if let Err(refusal) = self.serf.check_tags(&tags) {
                     return Some(NodeResponse::Refused(refusal.to_string()));
                 }
+
                 self.tag_requests.push_back((conn_id, tags.clone()));
                 self.actions.push_back(Action::Tags(tags));
                 return None;

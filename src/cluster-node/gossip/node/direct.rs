@@ -32,7 +32,6 @@ impl Node {
         }
     }
 
-    /// Whether `key` belongs to a direct request.
     pub(super) const fn is_direct(key: u64) -> bool {
         key & DIRECT_KEY_FLAG != 0
     }

@@ -39,7 +39,6 @@ pub fn discovery_port(target: &str) -> Option<u16> {
     (host.parse() == Ok(Ipv4Addr::BROADCAST)).then_some(port)
 }
 
-/// The state of discovery.
 #[derive(Debug)]
 pub struct Discovery {
     port: u16,
@@ -128,9 +127,11 @@ impl Node {
             self.lan.pings = self.lan.pings.min(INITIAL_PING_DELAYS.len() - 1);
             return;
         }
+
         let seq = rng.next() as u32;
         self.lan.seq = Some(seq);
         self.lan.own.clear();
+
         let port = if self.lan.port == 0 { self.port } else { self.lan.port };
         let before: Vec<IpAddr> =
             self.present().filter(|member| member.name < self.name).filter_map(|member| member.addr.ip()).collect();
@@ -138,6 +139,7 @@ impl Node {
             if before.iter().any(|ip| network.contains(*ip)) {
                 continue;
             }
+
             let source = PingSource { addr: network.own.into(), port: self.port, node: self.name.clone() };
             let ping = Message::Ping(Ping { seq, source: Some(source), ..Ping::default() });
             let layers = Layers { keyring: self.keyring.as_ref(), compress: self.compress };
@@ -150,10 +152,12 @@ impl Node {
                 }
                 _ => to,
             };
+
             for bytes in packet::encode(&[ping.encode()], None, &layers, rng) {
                 self.lan.own.extend(bytes.last_chunk::<{ size_of::<AuthTag>() }>());
                 self.actions.push_back(Action::Send { to, bytes });
             }
+
             let level = if self.lan.pings == 1 { Level::Info } else { Level::Debug };
             self.log(level, format!("agent: looking for nodes on {}/{}", network.own, network.length));
         }

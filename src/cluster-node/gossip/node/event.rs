@@ -12,7 +12,6 @@ use crate::wire::tags::Tags;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub(super) u64);
 
-/// An event for the node.
 #[derive(Debug)]
 pub enum Event<'a> {
     /// A deadline has passed. Send this at [`super::Node::deadline`], after all pending events: otherwise an ack that
@@ -59,7 +58,6 @@ pub enum Event<'a> {
     Networks(&'a [Network]),
     /// An event handler has responded to a query.
     Respond {
-        /// The key of the query.
         key: u64,
         /// The response.
         payload: Vec<u8>,
@@ -98,7 +96,6 @@ pub enum Action {
     Connect {
         /// The id of the new connection.
         conn_id: ConnectionId,
-        /// The address to connect to.
         to: SocketAddr,
     },
     /// Close a connection and drop its unwritten output. No event follows.

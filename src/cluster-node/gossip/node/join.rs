@@ -12,7 +12,6 @@ const MAX_PARALLEL_ATTEMPTS: usize = 8;
 /// Maximum number of addresses that a join tries.
 const MAX_JOIN_ADDRESSES: usize = 1024;
 
-/// What started a join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// A client, which waits for the answer.
@@ -25,13 +24,11 @@ pub enum Origin {
     Found,
 }
 
-/// Identifies a join.
 pub type JoinId = u64;
 
 /// An address to try.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// The join.
     pub join: JoinId,
     /// The index of the target in the join's list.
     pub target: usize,
@@ -44,7 +41,6 @@ pub struct Attempt {
 pub struct StreamError {
     /// The address of the other node, if no connection was established.
     pub dialing: Option<SocketAddr>,
-    /// The error.
     pub cause: Cause,
     /// The mismatch of keys for which the reply was refused.
     pub mismatch: Option<Problem>,
@@ -122,6 +118,7 @@ impl Joins {
             errors: Vec::new(),
             mismatch: None,
         };
+
         let mut lookups = Vec::new();
         for (at, target) in targets.iter().enumerate().take(MAX_JOIN_ADDRESSES) {
             match host(target, port) {
@@ -135,6 +132,7 @@ impl Joins {
                 None => join.unresolved(at, target.clone(), "it is not a host".to_owned()),
             }
         }
+
         self.joins.insert(id, join);
         (id, lookups)
     }
@@ -270,11 +268,13 @@ mod tests {
             let targets = ["nowhere", "127.0.0.1:1", "x y"].map(str::to_owned);
             let (id, lookups) = joins.begin(Origin::Start, &targets, 7946);
             assert_eq!((lookups.len(), joins.outcome(id)), (2, None));
+
             joins.found(lookups[1].0, Ok(vec!["127.0.0.1:1".parse().unwrap()]));
             joins.found(lookups[0].0, Err("lookup nowhere: no such host".to_owned()));
             let attempt = joins.attempt(id).unwrap();
             assert_eq!(attempt, Attempt { join: id, target: 1, to: "127.0.0.1:1".parse().unwrap() });
             assert_eq!((joins.attempt(id), joins.outcome(id)), (None, None));
+
             let refused = Err(StreamError { dialing: Some(attempt.to), cause: Cause::Refused, mismatch: None });
             joins.tried(attempt, if works { Ok(()) } else { refused });
             let outcome = joins.outcome(id).unwrap();

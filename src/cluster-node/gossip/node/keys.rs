@@ -26,6 +26,7 @@ impl Node {
             }
             None => KeyOutcome::Failed("No keyring to modify (encryption not enabled)".to_owned()),
         };
+
         match (&outcome, &self.keyring) {
             (KeyOutcome::Done, Some(ring)) => {
                 let keys = listed(ring, &self.unlisted_keys).map(Key::base64).collect();
@@ -59,6 +60,7 @@ impl Node {
         let Some(ring) = &mut self.keyring else {
             return Some(NodeResponse::Refused("No keyring to modify (encryption not enabled)".to_owned()));
         };
+
         let mut fallback = ring.clone();
         let done = match step {
             OwnKey::Hear => match ring.install(key.clone()) {
@@ -79,12 +81,14 @@ impl Node {
                 fallback = alone;
             }),
         };
+
         if let Err(error) = done {
             return Some(NodeResponse::Refused(error.to_string()));
         }
         if step == OwnKey::SwitchUnsaved {
             return Some(NodeResponse::Done);
         }
+
         self.actions
             .push_back(Action::Keyring { key: OWN_KEYS_OPERATION, keys: ring.keys().map(Key::base64).collect() });
         self.own_keys = Some((conn_id, fallback, std::mem::take(&mut self.unlisted_keys)));

@@ -61,7 +61,6 @@ pub const UPGRADE_QUERY: &str = "clusteros-upgrade";
 pub struct NodeConfig {
     /// Serf's configuration, which includes the name, the address and the tags.
     pub serf: serf::Config,
-    /// The timing of the failure detection.
     pub profile: Profile,
     /// The keys; `None` for a cluster without encryption.
     pub keyring: Option<Keyring>,
@@ -146,6 +145,7 @@ impl Node {
         let port = setup.serf.port;
         let keeps = setup.keep_joining;
         let tombstone = setup.serf.tombstone_timeout;
+
         let mut serf = Serf::new(setup.serf, past, now, rng)?;
         let local = Local { name: name.clone(), addr, port, meta: serf.meta(), vsn: serf.versions() };
         let profile = setup.profile;
@@ -153,8 +153,10 @@ impl Node {
         let config =
             swim::Config { profile, encrypted, tombstone, validate_names: setup.validate_names, ..Default::default() };
         let swim = Swim::new(config, local, now, rng, &mut serf);
+
         let searched = setup.seeds.iter().find_map(|target| discovery_port(target)).filter(|_| encrypted);
         let seeds = setup.seeds.into_iter().filter(|target| discovery_port(target).is_none()).collect();
+
         let mut node = Node {
             swim,
             serf,
@@ -188,6 +190,7 @@ impl Node {
             last_conn_id: 0,
             ended: false,
         };
+
         if !setup.join.is_empty() {
             node.join(now, Origin::Start, &setup.join, setup.replay);
         }
@@ -197,12 +200,10 @@ impl Node {
         Ok(node)
     }
 
-    /// The name of this node.
     pub fn name(&self) -> &Name {
         &self.name
     }
 
-    /// Serf's state.
     pub fn serf(&self) -> &Serf {
         &self.serf
     }
@@ -212,7 +213,6 @@ impl Node {
         self.refusals.total()
     }
 
-    /// Handles an event.
     pub fn handle(&mut self, now: Time, event: Event<'_>, rng: &mut dyn Rng) {
         match event {
             Event::Tick => {
@@ -266,6 +266,7 @@ impl Node {
             }
             Event::Leave => self.serf.leave(now),
         }
+
         self.drain_outputs(now, rng);
     }
 
@@ -313,7 +314,6 @@ impl Node {
         }
     }
 
-    /// Creates the id of a new connection.
     fn next_conn_id(&mut self) -> ConnectionId {
         self.last_conn_id += 1;
         ConnectionId(self.last_conn_id)
@@ -353,6 +353,7 @@ impl Node {
                 return self.refuse_and_report(now, kind(refusal), Some(from), &refusal.to_string(), problem);
             }
         };
+
         let seal = self.keyring.as_ref().and_then(|_| bytes.last_chunk());
         if seal.is_some_and(|seal| self.lan.is_own(seal)) {
             return;
@@ -360,6 +361,7 @@ impl Node {
         if seal.is_some_and(|seal| !self.replay_filter.is_new(seal)) {
             return self.refuse(now, kind(Refusal::Replayed), Some(from), &Refusal::Replayed.to_string());
         }
+
         for message in packet.messages {
             match message {
                 Message::Ack(ack) if self.lan.is_answer(ack.seq) => self.found(now, from),
@@ -372,6 +374,7 @@ impl Node {
                 }
             }
         }
+
         if let Some(reason) = packet.reason {
             self.refuse(now, "Packet in part refused", Some(from), reason.0);
         }

@@ -28,11 +28,9 @@ pub enum Awaiting {
     InboundRequest(Incoming<Request>),
     /// The reply to this node's request, which is sent once the connection is established.
     OutboundReply {
-        /// The purpose of the connection.
         purpose: Purpose,
         /// The request. `None` stands for a push/pull, whose state is read when the connection is established.
         request: Option<Request>,
-        /// Whether the connection is established.
         connected: bool,
         /// The part of the reply that has arrived.
         reply: Incoming<Reply>,
@@ -59,7 +57,6 @@ pub struct PeerConnection {
 }
 
 impl PeerConnection {
-    /// Creates a connection without output.
     pub fn new(address: SocketAddr, until: Time, awaiting: Awaiting) -> PeerConnection {
         PeerConnection { address, until, awaiting, refused: false, out: Vec::new(), written: 0 }
     }

@@ -157,10 +157,12 @@ impl Node {
         while let Some(attempt) = self.joins.attempt(id) {
             self.connect(now, attempt.to, Purpose::Join(attempt), None, None);
         }
+
         let Some(Outcome { origin, joined, error, failures, mismatch }) = self.joins.outcome(id) else { return };
         if self.joins.is_empty() {
             self.serf.ignore_old(false);
         }
+
         let known = origin == Origin::Seeds && self.seeds.answered == joined;
         let level = if known { Level::Debug } else { Level::Info };
         if joined > 0 {
@@ -182,6 +184,7 @@ impl Node {
                 problems.into_iter().for_each(|problem| self.report(now, problem));
             }
         }
+
         match origin {
             Origin::Client(conn_id) => self.answer_deferred(conn_id, NodeResponse::Joined(joined, error, failures)),
             Origin::Start if joined == 0 => {
@@ -200,12 +203,14 @@ impl Node {
         let alone = self.is_alone();
         let seeds = &mut self.seeds;
         seeds.answered = joined;
+
         // If this node is still alone, the seed that answered may be the node itself. Otherwise the retries stop: a
         // seed may leave and return in another cluster, and one more join would merge the two clusters.
         if joined > 0 && !alone && !seeds.keep {
             self.log(level, format!("agent: Join completed. Synced with {joined} initial agents"));
             return;
         }
+
         let pause = if joined == 0 && (alone || !seeds.exchanged) {
             // A node that has joined once had valid seeds, so it does not give up.
             if seeds.max > 0 && seeds.tries >= seeds.max && alone && !seeds.exchanged {
@@ -220,6 +225,7 @@ impl Node {
             seeds.backoff
         };
         seeds.due = Some(now + pause);
+
         if joined > 0 {
             self.log(level, format!("agent: Join completed. Synced with {joined} initial agents"));
         } else {

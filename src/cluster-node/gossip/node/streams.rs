@@ -108,6 +108,7 @@ impl Node {
     /// Decodes bytes from another node, and handles the message once it is complete.
     pub(super) fn receive_stream(&mut self, now: Time, conn_id: ConnectionId, bytes: &[u8], rng: &mut dyn Rng) {
         self.enforce_memory_limit(now, rng);
+
         let layers = Layers { keyring: self.keyring.as_ref(), compress: self.compress };
         let Some(peer) = self.peers.get_mut(&conn_id) else { return };
         match &mut peer.awaiting {
@@ -172,6 +173,7 @@ impl Node {
                 None
             }
         };
+
         match reply {
             Some(reply) => self.send_reply(conn_id, &reply, rng),
             None => self.finish(conn_id),
@@ -236,6 +238,7 @@ impl Node {
     fn ended(&mut self, now: Time, conn_id: ConnectionId, result: Result<(), StreamError>, rng: &mut dyn Rng) {
         let Some(peer) = self.peers.remove(&conn_id) else { return };
         self.actions.push_back(Action::Close(conn_id));
+
         let Awaiting::OutboundReply { purpose, .. } = peer.awaiting else { return };
         match purpose {
             Purpose::Join(attempt) => self.tried(now, attempt, result),

@@ -16,7 +16,6 @@ const MEMBER_EVENT_KINDS: [MemberEventKind; 5] = [
 
 /// Size limit of a compiled regular expression: enough for one with thousands of characters.
 const MAX_REGEX_BYTES: usize = 256 * 1024;
-/// Maximum number of tags in a filter.
 const MAX_FILTER_TAGS: usize = 64;
 
 /// A filter for members. The default admits all members.
@@ -99,7 +98,6 @@ impl EventFilter {
         }
     }
 
-    /// Whether an event passes the filter.
     pub fn matches(&self, event: &Event) -> bool {
         let named = |wanted: &Option<Name>, name: &Name| wanted.as_ref().is_none_or(|wanted| wanted == name);
         match (self, event) {
@@ -130,6 +128,7 @@ mod tests {
         let meta = tags::encode(&[("role".into(), "web".into())].into());
         let record = Record { name: "web1".into(), meta, ..Record::default() };
         let web = Member { record: record.into(), status: Status::Alive };
+
         for (name, status, tags, fits) in [
             ("", "", &[][..], true),
             ("web", "", &[], false),
@@ -143,6 +142,7 @@ mod tests {
         ] {
             assert_eq!(filter(name, status, tags).unwrap().matches(&web), fits, "{name} {status} {tags:?}");
         }
+
         assert!(filter("", "(", &[]).is_none());
         assert!(filter("", "", &[("a", "[")]).is_none());
     }

@@ -71,7 +71,6 @@ impl Outbox {
         }
     }
 
-    /// Whether nothing is pending.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }

@@ -209,9 +209,7 @@ fn detour(members: Tags) -> Command {
 /// A user event to send.
 #[derive(Debug, Default)]
 pub struct NewEvent {
-    /// Its name.
     pub name: Name,
-    /// Its payload.
     pub payload: Vec<u8>,
     /// Whether members may report only the newest event of this name.
     pub coalesce: bool,
@@ -228,7 +226,6 @@ pub struct ForceLeave {
 }
 record!(ForceLeave { "Node" => node, "Prune" => prune });
 
-/// A cluster to join.
 #[derive(Debug, Default)]
 pub struct Join {
     /// Nodes of the cluster as `[NAME/]HOST[:PORT]`.
@@ -243,16 +240,12 @@ record!(Join { "Existing" => targets, "Replay" => replay, "Failures" => failures
 /// The filters for a list of members: regular expressions that are not compiled yet.
 #[derive(Debug, Default)]
 pub struct MemberPatterns {
-    /// For the members' tags.
     pub tags: Tags,
-    /// For the members' status.
     pub status: Vec<u8>,
-    /// For the members' names.
     pub name: Vec<u8>,
 }
 record!(MemberPatterns { "Tags" => tags, "Status" => status, "Name" => name });
 
-/// A change of the node's tags.
 #[derive(Debug, Default)]
 pub struct TagChange {
     /// Tags to set.

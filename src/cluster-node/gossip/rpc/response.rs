@@ -18,9 +18,7 @@ pub enum NodeResponse {
     Refused(String),
     /// The number of joined nodes, and if that is zero the errors: as a text, and typed.
     Joined(usize, String, Vec<JoinFailure>),
-    /// Members.
     Members(Vec<Member>),
-    /// Statistics.
     Stats(Box<Stats>),
     /// The coordinate of a member, if it is known.
     Coordinate(Option<Coordinate>),

@@ -133,11 +133,13 @@ impl Session {
                     }
                 },
             };
+
             if !self.handshake_done && header.command != b"handshake" {
                 self.send_header(header.seq, "Handshake required");
                 self.closing = true;
                 return None;
             }
+
             match self.input.command(&header) {
                 Ok(Some(command)) => {
                     if let Some(request) = self.execute(now, header.seq, command) {
@@ -151,6 +153,7 @@ impl Session {
                 Err(_) => self.closing = true,
             }
         }
+
         None
     }
 
@@ -170,6 +173,7 @@ impl Session {
         if !self.authenticated && !free {
             return self.send_header(seq, "Authentication required");
         }
+
         let (pending, request) = match command {
             Command::Handshake(version) => {
                 let error = if version != RPC_VERSION {
@@ -239,6 +243,7 @@ impl Session {
             Command::NodeRequest(request @ NodeRequest::Keys(_)) => (ResponseKind::Keys, request),
             Command::NodeRequest(request) => (ResponseKind::Plain, request),
         };
+
         self.pending = Some((seq, pending));
         Some(request)
     }
@@ -259,6 +264,7 @@ impl Session {
     /// Sends the node's answer to the last request.
     pub fn answer(&mut self, answer: NodeResponse) {
         let Some((seq, pending)) = self.pending.take() else { return };
+
         let bytes = match answer {
             NodeResponse::Done => {
                 // The query stays open after a refused response: the client may send a shorter one.
@@ -299,6 +305,7 @@ impl Session {
                 return;
             }
         };
+
         self.outbox.answer(bytes);
     }
 
@@ -533,6 +540,7 @@ mod tests {
         session.receive(&request("query", 3, Some(&body)));
         assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Query(_))));
         session.answer(NodeResponse::QuerySent(8));
+
         for _ in 0..10_000 {
             session.event(Time::ZERO, &query(Time::ZERO + Duration::from_secs(1)));
             session.reply(8, &Reply::Response("a".into(), vec![0; 1024]));
@@ -540,6 +548,7 @@ mod tests {
         session.reply(8, &Reply::Done);
         session.reply(8, &Reply::Done);
         assert!(!session.wants_input());
+
         session.receive(&request("stats", 4, None));
         assert!(session.next(Time::ZERO).is_none(), "it is full");
         let text = take_output(&mut session);

@@ -4,10 +4,8 @@ use crate::Name;
 use crate::serf::SerfStats;
 use crate::wire::tags::Tags;
 
-/// The statistics of a node.
 #[derive(Clone, Debug, Default)]
 pub struct Stats {
-    /// The name of the node.
     pub name: Name,
     /// Facts about the program and its system, with the keys of Serf's agent: `os`, `arch`, `version`, ...
     pub runtime: Vec<(&'static str, String)>,
@@ -15,9 +13,7 @@ pub struct Stats {
     pub serf: SerfStats,
     /// memberlist's health score; 0 is healthy.
     pub health: u32,
-    /// Whether the cluster is encrypted.
     pub encrypted: bool,
-    /// The tags of the node.
     pub tags: Tags,
     /// The event handlers: the events, and the command for them.
     pub event_handlers: Tags,
@@ -42,6 +38,7 @@ impl Stats {
             ("encrypted", self.encrypted.to_string()),
             ("coordinate_resets", stats.coordinate_resets.to_string()),
         ];
+
         [
             ("agent", [("name".into(), self.name.clone())].into()),
             ("event_handlers", self.event_handlers.clone()),

@@ -73,6 +73,7 @@ impl Coalescer {
             Event::User { ltime, ref name, coalesce: true, .. } => {
                 self.users.extend(now, USER_EVENT_WINDOW);
                 let (time, events) = self.newest.entry(name.clone()).or_default();
+
                 if ltime > *time {
                     self.delayed -= events.len();
                     *time = ltime;
@@ -82,6 +83,7 @@ impl Coalescer {
                     events.push(event);
                     self.delayed += 1;
                 }
+
                 if self.delayed > MAX_DELAYED_EVENTS {
                     self.users = Timer(Some((now, now)));
                 }
@@ -126,6 +128,7 @@ impl Coalescer {
                 .is_some_and(|(last, _)| matches!(last, MemberEventKind::Join | MemberEventKind::Update));
             // The member joined and changed its tags within the delay. Serf reports only the update.
             let kind = if kind == MemberEventKind::Update && !known { MemberEventKind::Join } else { kind };
+
             let last = match kind {
                 MemberEventKind::Reap => self.reported.remove(&name),
                 _ => self.reported.insert(name, (kind, member.record.clone())),
@@ -139,8 +142,10 @@ impl Coalescer {
                 },
                 _ => kind,
             };
+
             of.entry(kind).or_default().push(member);
         }
+
         due.extend(of.into_iter().map(|(kind, members)| Event::Members { kind, members }));
     }
 }
@@ -229,6 +234,7 @@ mod tests {
                 let members = vec![Member { record: record.into(), ..Member::default() }];
                 assert_eq!(coalescer.take(at(0), Event::Members { kind: *kind, members }), None);
             }
+
             let due = coalescer.due(at(5000));
             let queued = |event: &Event| match event {
                 Event::Members { kind, members } => {
@@ -239,6 +245,7 @@ mod tests {
             };
             due.iter().map(queued).collect::<Vec<_>>()
         };
+
         assert_eq!(run(&[(MemberEventKind::Join, 1, 1)]), ["member-join [([1], 1)]"]);
         for gone in [MemberEventKind::Failed, MemberEventKind::Leave] {
             assert_eq!(run(&[(gone, 1, 1), (MemberEventKind::Join, 2, 1)]), ["member-update [([2], 1)]"]);

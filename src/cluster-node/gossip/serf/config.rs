@@ -29,9 +29,7 @@ pub const MAX_QUEUE_DEPTH: usize = 4096;
 pub const QUERY_TIMEOUT_MULTIPLIER: u32 = 16;
 /// Size limit of a user event, even if the configured limit is higher.
 pub const MAX_EVENT_BYTES: usize = 9 * 1024;
-/// Size limit of an encoded query.
 pub const MAX_QUERY_BYTES: usize = 1024;
-/// Size limit of an encoded response.
 pub const MAX_RESPONSE_BYTES: usize = 1024;
 /// Limit in bytes for the remembered user events. Serf has no limit.
 pub const MAX_RECENT_EVENT_BYTES: usize = 2 * 1024 * 1024;
@@ -42,16 +40,13 @@ pub const MAX_PENDING_QUERIES: usize = 1024;
 /// The names of Serf's internal queries start with this.
 pub const INTERNAL_QUERY_PREFIX: &[u8] = b"_serf_";
 
-/// The configuration of Serf.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The name of this node.
     pub name: Name,
     /// The address that other members use.
     pub addr: Addr,
     /// The port that other members use.
     pub port: u16,
-    /// The tags of this node.
     pub tags: Tags,
     /// The version of Serf's protocol, 2 to 5.
     pub protocol: u8,

@@ -37,7 +37,6 @@ pub struct Coordinate {
     pub error: f64,
     /// The latency of the node's access link, which every path includes, in seconds.
     pub height: f64,
-    /// The position.
     pub vec: [f64; DIMENSIONS],
 }
 
@@ -77,7 +76,6 @@ fn difference(one: &[f64; DIMENSIONS], other: &[f64; DIMENSIONS]) -> [f64; DIMEN
 }
 
 impl Coordinate {
-    /// Whether every number is finite.
     pub fn is_finite(&self) -> bool {
         [self.adjustment, self.error, self.height].iter().chain(&self.vec).all(|number| number.is_finite())
     }
@@ -107,12 +105,14 @@ impl Coordinate {
             // The two positions coincide, so the direction is random.
             unit.iter_mut().for_each(|part| *part = rng.fraction() - 0.5);
         }
+
         let length = magnitude(&unit);
         if length > ZERO_THRESHOLD {
             unit.iter_mut().for_each(|part| *part /= length);
         } else {
             unit = [1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0];
         }
+
         let mut apply_force = *self;
         apply_force.vec.iter_mut().zip(unit).for_each(|(part, unit)| *part += unit * force);
         if apart > ZERO_THRESHOLD {
@@ -135,7 +135,6 @@ pub struct Vivaldi {
 }
 
 impl Vivaldi {
-    /// This node's coordinate.
     pub fn coordinate(&self) -> &Coordinate {
         &self.coordinate
     }
@@ -282,6 +281,7 @@ mod tests {
             let y = (one / side).abs_diff(other / side) as f64;
             0.01 * (x * x + y * y).sqrt()
         };
+
         let mut nodes: Vec<Vivaldi> = (0..count).map(|_| Vivaldi::default()).collect();
         for _ in 0..1000 {
             for one in 0..count {
@@ -294,6 +294,7 @@ mod tests {
                 nodes[one].learn(&Name::from(other.to_string().as_str()), &coordinate, rtt, &mut rng);
             }
         }
+
         let pairs = (0..count).flat_map(|one| (0..one).map(move |other| (one, other)));
         let errors = pairs.map(|(one, other)| {
             let found = nodes[one].coordinate().distance(nodes[other].coordinate());

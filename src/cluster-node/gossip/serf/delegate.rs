@@ -29,6 +29,7 @@ impl Delegate for Serf {
             ..=MAX_MESSAGE_BYTES => SerfMessage::decode(bytes),
             _ => Err(Malformed("it is longer than a datagram")),
         };
+
         // Each `handle_*` returns whether to rebroadcast the message. It is rebroadcast unchanged.
         match message {
             Ok(SerfMessage::Leave(intent)) => {
@@ -65,6 +66,7 @@ impl Delegate for Serf {
                 self.warn(now, WarningKind::Malformed, || format!("serf: unable to read a message: {malformed}"));
             }
         }
+
         self.record_clock(now);
     }
 

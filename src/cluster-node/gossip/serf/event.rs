@@ -4,12 +4,9 @@ use super::member::Member;
 use crate::Name;
 use base::Time;
 
-/// The kind of a change of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberEventKind {
-    /// The members joined.
     Join,
-    /// The members left.
     Leave,
     /// The members failed: they do not answer, and had not announced a leave.
     Failed,
@@ -64,17 +61,13 @@ pub enum Event {
         /// Whether a newer event of the same name may replace this one before it is reported.
         coalesce: bool,
     },
-    /// A query.
     Query {
-        /// The key for [`Serf::respond`](super::Serf::respond).
         key: u64,
         /// The time after which responses are refused.
         until: Time,
         /// Its Lamport time.
         ltime: u64,
-        /// Its name.
         name: Name,
-        /// Its payload.
         payload: Vec<u8>,
         /// The member that sent it.
         from: Name,

@@ -47,13 +47,10 @@ pub struct SerfStats {
     pub intent_queue: usize,
     /// Number of queued user events.
     pub event_queue: usize,
-    /// Number of queued queries.
     pub query_queue: usize,
-    /// How often the coordinate was reset.
     pub coordinate_resets: u64,
 }
 
-/// Serf's layer above memberlist.
 #[derive(Debug)]
 pub struct Serf {
     pub(super) config: Config,
@@ -96,16 +93,20 @@ impl Serf {
     /// Creates a node that knows no other member. `past` comes from its snapshot; empty without one.
     pub fn new(config: Config, past: SnapshotState, now: Time, rng: &mut dyn Rng) -> Result<Serf, Refusal> {
         encode_tags(config.protocol, &config.tags)?;
+
         let mut rejoin: Vec<_> = past.alive.iter().map(|(name, address)| (name.clone(), *address)).collect();
         rejoin.retain(|(name, _)| *name != config.name);
         shuffle(rng, &mut rejoin);
+
         let mut clocks = [Clock::default(); 3];
         clocks.iter_mut().zip([past.clock, past.event_clock, past.query_clock]).for_each(|(c, time)| c.follow(time));
         let [clock, event_clock, query_clock] = clocks;
+
         let mut events = Ring::new(MAX_RECENT_EVENT_BYTES);
         let mut queries = Ring::new(MAX_RECENT_QUERIES);
         events.ignore_before(past.event_clock.saturating_add(1));
         queries.ignore_before(past.query_clock.saturating_add(1));
+
         let mut serf = Serf {
             rng: SplitMix64(rng.next()),
             clock,
@@ -133,6 +134,7 @@ impl Serf {
             out: VecDeque::new(),
             config,
         };
+
         serf.try_rejoin();
         Ok(serf)
     }
@@ -168,7 +170,6 @@ impl Serf {
         self.out.push_back(Output::Relocate(to));
     }
 
-    /// The tags of this node.
     pub fn tags(&self) -> &Tags {
         &self.config.tags
     }
@@ -211,17 +212,14 @@ impl Serf {
         [coalesced, noted, asked, self.maintenance_deadline(), self.leave.deadline()].into_iter().flatten().min()
     }
 
-    /// All members.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().map(|(_, entry)| &entry.member)
     }
 
-    /// A member by its name.
     pub fn member(&self, name: &Name) -> Option<&Member> {
         self.members.get(name).map(|entry| &entry.member)
     }
 
-    /// Replaces the detours.
     pub fn set_detours(&mut self, detours: Detours) {
         self.detours = detours;
     }
@@ -298,6 +296,7 @@ impl Serf {
             }
         };
         self.log(Level::Info, text);
+
         if let Some(snapshot) = &mut self.snapshot {
             match (kind, member.socket()) {
                 (MemberEventKind::Join, Some(address)) => snapshot.alive(&member.name, address, self.clock.time()),
@@ -307,6 +306,7 @@ impl Serf {
                 (MemberEventKind::Join, None) | (MemberEventKind::Update | MemberEventKind::Reap, _) => {}
             }
         }
+
         self.emit(now, Event::Members { kind, members: vec![member.clone()] });
     }
 }

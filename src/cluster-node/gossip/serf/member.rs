@@ -14,10 +14,8 @@ use base::Time;
 /// The status of a member. The numbers are those that Serf sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Status {
-    /// Unknown.
     #[default]
     None = 0,
-    /// Alive.
     Alive = 1,
     /// The member has announced its leave.
     Leaving = 2,
@@ -28,7 +26,6 @@ pub enum Status {
 }
 
 impl Status {
-    /// The name of the status.
     pub const fn as_str(self) -> &'static str {
         match self {
             Status::None => "none",
@@ -45,7 +42,6 @@ impl Status {
 pub struct Member {
     /// Its record, shared with memberlist: a large cluster has thousands of members.
     pub record: Arc<Record>,
-    /// Its status.
     pub status: Status,
 }
 
@@ -81,7 +77,6 @@ pub(super) struct MemberEntry {
     pub status_ltime: u64,
     /// When it failed or left; `None` if it did not.
     pub gone: Option<Time>,
-    /// Its last network coordinate.
     pub coordinate: Option<Coordinate>,
 }
 

@@ -22,7 +22,6 @@ pub enum Output {
     },
     /// Join through this member, and report the result by [`Serf::join_ended`](super::Serf::join_ended).
     Join {
-        /// Its name.
         node: Name,
         /// Its address.
         to: SocketAddr,
@@ -35,20 +34,17 @@ pub enum Output {
     Leave,
     /// The node has left: answer the waiting clients, and exit.
     Left,
-    /// Report this event to handlers and clients.
     Event(Event),
     /// A reply to a query of this node.
     Reply {
         /// The key that [`Serf::query`](super::Serf::query) returned.
         key: u64,
-        /// The reply.
         reply: Reply,
     },
     /// The result of a cluster-wide key operation.
     Keys {
         /// The key that [`Serf::keys`](super::Serf::keys) returned.
         key: u64,
-        /// The result.
         report: KeyReport,
     },
     /// Change this node's keyring, and report the result by [`Serf::key_changed`](super::Serf::key_changed).
@@ -62,16 +58,12 @@ pub enum Output {
     NameConflict(SocketAddr),
     /// Exit at once, without leaving the cluster.
     Shutdown {
-        /// The reason.
         why: String,
     },
     /// Apply this record to the snapshot file.
     Snapshot(SnapshotWrite),
-    /// Write a line to the log.
     Log {
-        /// Its level.
         level: Level,
-        /// The line, in Serf's wording.
         text: String,
     },
 }
@@ -92,11 +84,9 @@ pub enum Reply {
 pub enum KeyOperation {
     /// Add the key.
     Install(Zeroizing<Vec<u8>>),
-    /// Encrypt with the key.
     Use(Zeroizing<Vec<u8>>),
     /// Remove the key.
     Remove(Zeroizing<Vec<u8>>),
-    /// List all keys.
     List,
 }
 
@@ -117,11 +107,9 @@ impl fmt::Debug for KeyOperation {
 pub enum KeyChange {
     /// Add the key.
     Install(Zeroizing<Vec<u8>>),
-    /// Encrypt with the key.
     Use(Zeroizing<Vec<u8>>),
     /// Remove the key.
     Remove(Zeroizing<Vec<u8>>),
-    /// List all keys.
     List,
 }
 
@@ -137,7 +125,6 @@ impl fmt::Debug for KeyChange {
     }
 }
 
-/// The result of a cluster-wide key operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyReport {
     /// The summary of the errors; empty on success.

@@ -18,12 +18,14 @@ impl Serf {
                 .map(|(name, payload)| PastEvent { name: name.clone(), payload: payload.clone() })
                 .collect(),
         };
+
         // Older events are omitted: the other node would refuse them with a warning at each push/pull.
         let oldest = self.event_clock.time().saturating_sub(SLOT_COUNT as u64);
         let left = self.members.iter().filter(|(_, entry)| entry.member.status == Status::Left);
         // The other node takes each time for that of a join, and would then ignore a leave intent that is on its way.
         let join_time =
             |entry: &MemberEntry| entry.status_ltime.saturating_sub(u64::from(entry.member.status == Status::Leaving));
+
         let state = UserState {
             ltime: self.clock.time(),
             status_ltimes: self.members.iter().map(|(name, entry)| (name.clone(), join_time(entry))).collect(),
@@ -42,6 +44,7 @@ impl Serf {
             Ok(_) => return self.not_a_state(now, wire::Malformed("another message")),
             Err(malformed) => return self.not_a_state(now, malformed),
         };
+
         // A clock holds the time of the next event, so the last event was one earlier.
         let clocks = [&mut self.clock, &mut self.event_clock, &mut self.query_clock];
         for (clock, time) in clocks.into_iter().zip([state.ltime, state.event_ltime, state.query_ltime]) {
@@ -51,8 +54,10 @@ impl Serf {
                 _ => clock.follow(time - 1),
             }
         }
+
         // A seed can be this node itself. Its own state does not count as that of another node.
         self.has_merged_state |= state.status_ltimes.keys().any(|name| *name != self.config.name);
+
         // A leave gets the Lamport time after the node's last known intent. memberlist's part of the push/pull is
         // merged first: a member that it reports as alive has returned, even if the join intent is not newer than the
         // leave. So only failed members are marked as left. A leave of this node itself is handled too, so that the
@@ -65,15 +70,18 @@ impl Serf {
             let ltime = state.status_ltimes.get(node).copied().unwrap_or_default().saturating_add(1);
             self.handle_leave_intent(now, &LeaveIntent { ltime, node: node.clone(), prune: false });
         }
+
         let left: std::collections::BTreeSet<&Name> = state.left.iter().collect();
         for (node, ltime) in &state.status_ltimes {
             if !left.contains(node) {
                 self.handle_join_intent(now, &JoinIntent { ltime: *ltime, node: node.clone() });
             }
         }
+
         if join && self.ignore_old {
             self.events.ignore_before(state.event_ltime.min(self.event_clock.time()));
         }
+
         // `serf agent` also sends events that are too old to be accepted. They are skipped without a warning.
         let oldest = self.event_clock.time().saturating_sub(SLOT_COUNT as u64);
         for Slot { ltime, events } in state.events.0.into_iter().filter(|slot| slot.ltime >= oldest) {
@@ -126,6 +134,7 @@ mod tests {
         let mut serf = serf(&["a", "b", "c"]);
         serf.notice(at(0), &Notice::Left(known("c", 4)));
         drain(&mut serf);
+
         let state = UserState {
             ltime: 20,
             status_ltimes: [("a", 9), ("b", 7), ("stranger", 3)].map(|(name, time)| (name.into(), time)).into(),
@@ -135,6 +144,7 @@ mod tests {
             query_ltime: 30,
         };
         serf.merge_state(at(0), &SerfMessage::State(state.clone()).encode(), true);
+
         let numbers = serf.stats();
         assert_eq!((numbers.member_time, numbers.event_time, numbers.query_time), (20, 6, 30));
         let of = |name: &str| serf.members.get(&name.into()).map(|entry| (entry.member.status, entry.status_ltime));
@@ -142,6 +152,7 @@ mod tests {
         assert_eq!((of("b"), of("c")), (Some((Status::Alive, 0)), Some((Status::Left, 1))));
         assert_eq!((of("a"), of("stranger"), serf.intents.len()), (Some((Status::Alive, 9)), None, 1));
         assert_eq!(events(&mut serf), ["member-leave c", "user one 2", "user two 5", "user three 5"]);
+
         // State from a push/pull is not forwarded, and a second push/pull does not report it again.
         assert_eq!(queued(&mut serf), []);
         serf.merge_state(at(0), &SerfMessage::State(state).encode(), true);

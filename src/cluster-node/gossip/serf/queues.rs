@@ -10,7 +10,6 @@ const MAX_BROADCAST_BYTES: usize = 1400 - 29 - 5;
 /// A queue with more messages is pruned at once to half of this number. The periodic check would be too late.
 const HARD_QUEUE_LIMIT: usize = 8192;
 
-/// The three queues.
 #[derive(Debug)]
 pub(super) struct Queues {
     pub intents: Queue,
@@ -58,7 +57,6 @@ impl Queues {
         [("Intent", &mut self.intents), ("Event", &mut self.events), ("Query", &mut self.queries)]
     }
 
-    /// Number of queued messages.
     pub fn len(&self) -> usize {
         self.intents.len() + self.queries.len() + self.events.len()
     }

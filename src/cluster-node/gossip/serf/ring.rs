@@ -58,9 +58,11 @@ impl<T: Ord + Clone> Ring<T> {
         if time < clock.saturating_sub(SLOT_COUNT as u64) || time > clock {
             return Admission::Old;
         }
+
         if self.slots.is_empty() {
             self.slots.resize_with(SLOT_COUNT, || Slot { time: 0, items: BTreeSet::new(), weight: 0 });
         }
+
         let index = (time % SLOT_COUNT as u64) as usize;
         if let Some(slot) = self.slots.get_mut(index)
             && slot.time != time
@@ -71,6 +73,7 @@ impl<T: Ord + Clone> Ring<T> {
             self.weight -= slot.weight;
             *slot = Slot { time, items: BTreeSet::new(), weight: 0 };
         }
+
         if self.slots.get(index).is_some_and(|slot| slot.items.contains(item)) {
             return Admission::Seen;
         }
@@ -79,6 +82,7 @@ impl<T: Ord + Clone> Ring<T> {
                 return Admission::Full;
             }
         }
+
         if let Some(slot) = self.slots.get_mut(index) {
             slot.items.insert(item.clone());
             slot.weight += weight;

@@ -38,11 +38,13 @@ impl Serf {
     pub(super) fn handle_user_event(&mut self, now: Time, event: UserEvent) -> bool {
         let UserEvent { ltime, name, payload, coalesce } = event;
         self.event_clock.witness(ltime);
+
         let clock = self.event_clock.time();
         let weight = name.bytes().len() + payload.len() + EVENT_OVERHEAD_BYTES;
         let item = (name, payload);
         let admission = self.events.admit(ltime, clock, &item, weight);
         let (name, payload) = item;
+
         match admission {
             Admission::New => {}
             Admission::Seen | Admission::BeforeMinimum => return false,
@@ -59,6 +61,7 @@ impl Serf {
                 return false;
             }
         }
+
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.event(ltime);
         }

@@ -34,7 +34,6 @@ pub enum WarningKind {
 }
 
 impl WarningKind {
-    /// The level of its line.
     pub const fn level(self) -> Level {
         match self {
             WarningKind::OwnConflict => Level::Err,

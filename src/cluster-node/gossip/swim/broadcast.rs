@@ -132,12 +132,10 @@ impl Queue {
         !self.was_sent(ticket, u32::MAX)
     }
 
-    /// Number of queued messages.
     pub fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Whether no message is queued.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }

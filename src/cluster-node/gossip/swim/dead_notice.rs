@@ -138,10 +138,12 @@ impl Swim {
         if member.state != State::Alive || incarnation >= member.incarnation || from == node {
             return;
         }
+
         let Some(accuser) = self.member(from) else { return };
         if self.route(accuser) != Some(to) {
             return;
         }
+
         let alive = Message::Alive(member.alive(member.incarnation)).encode();
         let node_pmax = accuser.protocol_max();
         if self.dead_notices.may_correct(cx.now, self.config.profile.probe_interval) {
@@ -194,6 +196,7 @@ mod tests {
         fixture.receive(Message::Alive(alive("b", 1)));
         fixture.receive(dead("b", 1, "x"));
         fixture.reset();
+
         let slot = fixture.swim.table.find(&"b".into()).expect("it is known");
         let mut times = 0;
         for _ in 0..2000 {
@@ -206,6 +209,7 @@ mod tests {
             fixture.handle(Event::Tick);
             times += fixture.sent().iter().filter(|(to, _)| *to == address_of("b")).count();
         }
+
         // 2000 rounds x 3 / 302 nodes.
         assert!((10..=30).contains(&times), "{times}");
     }
@@ -250,6 +254,7 @@ mod tests {
         let mut fixture = Fixture::among(&["c"]);
         fixture.receive(Message::Alive(alive("b", 3)));
         fixture.reset();
+
         let answer = [(address_of("c"), vec![Message::Alive(alive("b", 3))])];
         for old in [suspect("b", 2, "c"), dead("b", 2, "c")] {
             fixture.receive_from(address_of("c"), old.clone());
@@ -260,10 +265,12 @@ mod tests {
             assert_eq!(fixture.sent(), []);
         }
         assert_eq!(fixture.state("b"), Some((State::Alive, 3)));
+
         // An outdated accusation against this node is answered, too.
         let mine = Message::Alive(fixture.swim.me().expect("it knows").alive(1));
         fixture.receive_from(address_of("c"), dead("me", 0, "c"));
         assert_eq!(fixture.sent(), [(address_of("c"), vec![mine])]);
+
         // An accusation with the current incarnation is accepted. After that the member is dead, and outdated
         // accusations are not answered.
         fixture.receive_from(address_of("c"), dead("b", 3, "c"));

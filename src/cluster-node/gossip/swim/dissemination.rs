@@ -26,6 +26,7 @@ impl Swim {
         if self.queue.is_empty() && !cx.delegate.pending() {
             return;
         }
+
         let now = cx.now;
         let profile = self.config.profile;
         let receives_gossip = |state, since| match state {
@@ -33,12 +34,14 @@ impl Swim {
             State::Dead => now.since(since) <= profile.gossip_to_the_dead,
             State::Left => false,
         };
+
         for slot in
             self.table.pick(profile.gossip_nodes, cx.rng, |_, member| receives_gossip(member.state, member.since))
         {
             let Some(member) = self.table.get(slot) else { continue };
             let to = self.route(member);
             let node_pmax = member.protocol_max();
+
             let parts = self.fill(cx, Vec::new());
             if parts.is_empty() {
                 return;
@@ -72,22 +75,27 @@ impl Swim {
         let overhead = COMPOUND_OVERHEAD_BYTES + if self.config.encrypted { ENCRYPTION_OVERHEAD_BYTES } else { 0 };
         let used =
             |parts: &[Vec<u8>]| overhead + parts.iter().map(|part| PART_OVERHEAD_BYTES + part.len()).sum::<usize>();
+
         let is_congested = self.congestion.is_detected(cx.now) && !self.is_leaving() && !cx.delegate.is_leaving();
         if is_congested && self.congestion.is_over_budget(cx.now) {
             return parts;
         }
+
         let limit = retransmit_limit(self.config.profile.retransmit_multiplier, self.table.len_without_left());
         let limit = if is_congested { (limit * CONGESTED_RETRANSMIT_PERCENT).div_ceil(100) } else { limit };
         let own_bytes = used(&parts);
+
         let reserved = if cx.delegate.is_leaving() { LEAVE_INTENT_BYTES } else { 0 };
         let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts) + reserved);
         parts.extend(self.queue.take(PART_OVERHEAD_BYTES, max_bytes, limit));
+
         let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts));
         if max_bytes > PART_OVERHEAD_BYTES + 1 {
             let queued = cx.delegate.broadcasts(PART_OVERHEAD_BYTES + 1, max_bytes);
             let messages = queued.into_iter().filter(|message| !message.is_empty());
             parts.extend(messages.map(|message| [&[kind::USER], message.as_slice()].concat()));
         }
+
         self.congestion.count_sent(cx.now, used(&parts) - own_bytes);
         parts
     }

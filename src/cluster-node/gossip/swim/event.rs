@@ -35,7 +35,6 @@ pub enum Event {
     Message {
         /// The sender of the datagram.
         from: SocketAddr,
-        /// The message.
         message: Message,
     },
     /// The result of an [`Action::StreamPing`].

@@ -89,6 +89,7 @@ mod tests {
         fixture.handle(Event::Leave { within: TIMEOUT });
         assert_eq!(fixture.queued(), [dead("me", 1, "me")]);
         assert_eq!(fixture.notices(), [("left", "me".into())]);
+
         let mut times = 0;
         let mut disseminated = None;
         let start = fixture.now;
@@ -101,6 +102,7 @@ mod tests {
                 _ => {}
             }
         }
+
         assert_eq!(times, 12);
         assert!(
             disseminated.is_some_and(|(after, disseminated)| disseminated && after <= Duration::from_millis(600)),

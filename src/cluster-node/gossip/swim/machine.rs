@@ -113,6 +113,7 @@ impl Swim {
         let Local { name, addr, port, meta, vsn } = local;
         let record = Arc::new(Record { name, addr, port, meta, vsn });
         let me = Member { record, incarnation: 1, state: State::Alive, since: now };
+
         let profile = config.profile;
         let mut stagger = |interval: Duration| now + interval.mul_f64(rng.fraction());
         let mut swim = Swim {
@@ -139,6 +140,7 @@ impl Swim {
             warnings: 0,
             config,
         };
+
         swim.announce();
         delegate.notice(now, &Notice::Joined(me));
         swim
@@ -200,7 +202,6 @@ impl Swim {
         self.table.iter()
     }
 
-    /// Replaces the detours.
     pub fn set_detours(&mut self, detours: Detours) {
         self.origins.retain(|name, _| detours.0.contains_key(name));
         self.challenges.retain(|name, _| detours.0.contains_key(name));
@@ -219,7 +220,6 @@ impl Swim {
         member.and_then(|member| self.route(member)).unwrap_or(address)
     }
 
-    /// The member of this name.
     pub fn member(&self, name: &Name) -> Option<&Member> {
         self.table.get(self.table.find(name)?)
     }
@@ -266,15 +266,18 @@ impl Swim {
         self.end_relays(cx);
         self.advance_probe(cx);
         self.send_dead_notices(cx);
+
         let profile = self.config.profile;
         if self.probe_at <= cx.now && self.probe.is_none() {
             self.probe_at = after(self.probe_at, profile.probe_interval, cx.now);
             self.start_probe(cx);
         }
+
         if self.gossip_at <= cx.now {
             self.gossip_at = after(self.gossip_at, profile.gossip_interval, cx.now);
             self.gossip(cx);
         }
+
         if self.push_pull_at <= cx.now {
             self.push_pull_at = cx.now + profile.push_pull_every(self.table.len_without_left());
             if !self.skips_push_pull(cx.now, cx.rng) {
@@ -291,7 +294,6 @@ impl Swim {
         self.push_pull_at = after(self.push_pull_at, profile.push_pull_interval, now);
     }
 
-    /// The name of this node.
     pub(super) fn my_name(&self) -> Name {
         self.me().map(|me| me.name.clone()).unwrap_or_default()
     }

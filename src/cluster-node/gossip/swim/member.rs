@@ -17,7 +17,6 @@ pub struct Record {
     pub name: Name,
     /// Its address, with the same bytes as received.
     pub addr: Addr,
-    /// Its port.
     pub port: u16,
     /// The metadata of the delegate: Serf's tags.
     pub meta: Vec<u8>,
@@ -50,10 +49,8 @@ impl Record {
     }
 }
 
-/// The state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
-    /// Alive.
     Alive,
     /// The member has not answered a probe, and can still refute the suspicion.
     Suspect,
@@ -91,7 +88,6 @@ pub struct Member {
     pub record: Arc<Record>,
     /// The version of the record: a higher one replaces it.
     pub incarnation: u32,
-    /// Its state.
     pub state: State,
     /// The time since which it has this state.
     pub since: Time,

@@ -27,7 +27,6 @@ pub(super) struct Retention<'a> {
     pub is_listed: &'a dyn Fn(&Name) -> bool,
 }
 
-/// All members.
 #[derive(Clone, Debug)]
 pub(super) struct MemberTable {
     slots: Vec<Option<Member>>,
@@ -83,7 +82,6 @@ impl MemberTable {
         self.names.get(name).copied()
     }
 
-    /// The member with this index.
     pub fn get(&self, slot: Slot) -> Option<&Member> {
         self.slots.get(slot.0 as usize)?.as_ref()
     }
@@ -101,7 +99,6 @@ impl MemberTable {
         }
     }
 
-    /// All members.
     pub fn iter(&self) -> impl Iterator<Item = &Member> {
         self.ring.iter().filter_map(|slot| self.get(*slot))
     }
@@ -111,9 +108,11 @@ impl MemberTable {
         if self.len() >= self.capacity || self.names.contains_key(&member.name) {
             return None;
         }
+
         self.present += usize::from(!member.state.is_gone());
         self.left += usize::from(member.state == State::Left);
         let name = member.name.clone();
+
         let slot = match self.free.pop() {
             Some(slot) => slot,
             None => {
@@ -125,6 +124,7 @@ impl MemberTable {
             *entry = Some(member);
         }
         self.names.insert(name, slot);
+
         let last = self.ring.len();
         let position = rng.below(last);
         self.ring.push(slot);
@@ -154,9 +154,11 @@ impl MemberTable {
                 State::Left if (keep.is_listed)(&member.name) => now.since(member.since) > keep.left,
                 State::Dead | State::Left => now.since(member.since) > keep.dead,
             };
+
             if *slot == ME || !entry.as_ref().is_some_and(old) {
                 return true;
             }
+
             if let Some(member) = entry.take() {
                 names.remove(&member.name);
                 *left -= usize::from(member.state == State::Left);
@@ -191,6 +193,7 @@ impl MemberTable {
     pub fn pick(&self, count: usize, rng: &mut dyn Rng, fits: impl Fn(Slot, &Member) -> bool) -> Vec<Slot> {
         let suits = |slot: Slot| slot != ME && self.get(slot).is_some_and(|member| fits(slot, member));
         let mut picked = Vec::with_capacity(count.min(8));
+
         if self.ring.len() <= MAX_SCANNED_MEMBERS {
             let mut fitting: Vec<_> = self.ring.iter().copied().filter(|slot| suits(*slot)).collect();
             while picked.len() < count && !fitting.is_empty() {
@@ -198,6 +201,7 @@ impl MemberTable {
             }
             return picked;
         }
+
         for _ in 0..3 * self.ring.len() {
             if picked.len() >= count {
                 break;
@@ -271,6 +275,7 @@ mod tests {
             table.change(slot, |member| member.state = state);
         }
         assert_eq!((table.present_others(), table.len_without_left()), (1, 3));
+
         let second = Duration::from_secs(1);
         for (after, known) in [
             (RETENTION.dead, [true, true]),
@@ -283,6 +288,7 @@ mod tests {
             assert_eq!(["1", "2"].map(|name| table.find(&name.into()).is_some()), known, "{after:?}");
         }
         assert_eq!((table.len(), table.len_without_left()), (2, 2));
+
         // The indices of forgotten members are reused.
         assert!(table.insert(member(9, State::Alive), &mut rng).is_some_and(|slot| slot.0 <= 2));
         assert_eq!(table.iter().count(), 3);

@@ -93,14 +93,17 @@ impl Swim {
         let announced =
             self.was_disseminated(pending.ticket) || pending.until <= cx.now || self.table.present_others() == 0;
         let Some(pending) = self.relocation.pending.take_if(|_| announced) else { return };
+
         if let Some((addr, port)) = self.me().map(|me| (me.addr.clone(), me.port)) {
             self.relocation.former.insert(0, (addr, port));
             self.relocation.former.truncate(MAX_FORMER_ADDRESSES);
         }
+
         self.table.change(ME, |me| {
             me.incarnation = me.incarnation.max(pending.accused).saturating_add(1);
             me.record = Arc::new(Record { addr: pending.to, ..(*me.record).clone() });
         });
+
         self.announce();
         // A member that missed one of the two broadcasts learns the new address sooner by a push/pull.
         self.push_pull_at = cx.now;

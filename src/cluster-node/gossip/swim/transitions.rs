@@ -18,7 +18,6 @@ use base::Time;
 
 /// Size limit of a name. A longer one would not fit into every datagram.
 const MAX_NAME_BYTES: usize = 512;
-/// Size limit of a member's metadata.
 const MAX_META_BYTES: usize = 512;
 /// Above this, an incarnation is accepted only if it is close to the known one: an accusation with `u32::MAX` could not
 /// be refuted.
@@ -82,7 +81,6 @@ impl Suspicions {
 }
 
 impl Swim {
-    /// Handles an alive message.
     pub(super) fn alive(&mut self, cx: &mut Context, alive: Alive) {
         let known = self.table.find(&alive.node);
         if known == Some(ME) && self.is_leaving() {
@@ -108,14 +106,17 @@ impl Swim {
             return self
                 .warn(Warning::Unusable { node: alive.node, why: "it does not say which versions it understands" });
         };
+
         // An unknown node counts as having incarnation 0, and only a higher one is accepted.
         if alive.incarnation == 0 {
             return;
         }
+
         if !self.table.has_capacity() {
             let short = self.config.profile.gossip_to_the_dead;
             self.table.forget(cx.now, Retention { dead: short, left: short, is_listed: &|_| true });
         }
+
         let Alive { incarnation, node: name, addr, port, meta, .. } = alive;
         let record = Arc::new(Record { name, addr, port, meta, vsn });
         let member = Member { record, incarnation, state: State::Alive, since: cx.now };
@@ -131,18 +132,21 @@ impl Swim {
         let vsn = versions(&alive.vsn).unwrap_or(member.vsn);
         let same = |record: &Record| record.addr == alive.addr && record.port == alive.port;
         let moved = !same(member);
+
         if moved && slot == ME && self.relocation.was_at(&alive.addr, alive.port) {
             if alive.incarnation >= member.incarnation {
                 self.refute(alive.incarnation);
             }
             return self.repeat_relocation(alive.incarnation);
         }
+
         if moved && !self.may_move(cx.now, member) {
             let Alive { incarnation, node: name, addr, port, meta, .. } = alive;
             let record = Arc::new(Record { name, addr, port, meta, vsn });
             let other = Member { record, incarnation, state: State::Alive, since: cx.now };
             return cx.delegate.notice(cx.now, &Notice::Conflict { known: member.clone(), other });
         }
+
         if slot == ME {
             let equal = alive.incarnation == member.incarnation && alive.meta == member.meta && alive.vsn == member.vsn;
             if alive.incarnation < member.incarnation || equal {
@@ -153,9 +157,11 @@ impl Swim {
             }
             return self.refute(alive.incarnation);
         }
+
         if alive.incarnation <= member.incarnation && !moved {
             return;
         }
+
         self.suspicions.drop(slot);
         let Alive { incarnation, addr, port, meta, .. } = alive;
         let updated = Record { name: member.name.clone(), addr, port, meta, vsn };
@@ -163,6 +169,7 @@ impl Swim {
         let since = if member.state == State::Alive { member.since } else { cx.now };
         let now = Member { record, incarnation, state: State::Alive, since };
         self.table.change(slot, |entry| *entry = now.clone());
+
         if member.state.is_gone() {
             return self.arrived(cx, now);
         }
@@ -207,6 +214,7 @@ impl Swim {
         if suspect.incarnation < member.incarnation {
             return;
         }
+
         let name = member.name.clone();
         if let Some(is_new) = self.suspicions.confirm(slot, &suspect.from) {
             if is_new {
@@ -214,12 +222,14 @@ impl Swim {
             }
             return;
         }
+
         if member.state != State::Alive {
             return;
         }
         if slot == ME {
             return self.refute(suspect.incarnation);
         }
+
         let profile = self.config.profile;
         let nodes = self.table.len_without_left();
         let min = profile.suspicion_min(nodes);
@@ -227,6 +237,7 @@ impl Swim {
         let accuser = self.member(&suspect.from).map_or_else(|| suspect.from.clone(), |member| member.name.clone());
         let suspicion = Suspicion::new(accuser, profile.confirmations(nodes), min, max, cx.now);
         self.suspicions.start(slot, suspicion);
+
         self.table.change(slot, |member| {
             member.incarnation = suspect.incarnation;
             member.state = State::Suspect;
@@ -267,12 +278,14 @@ impl Swim {
         if dead.incarnation < member.incarnation {
             return None;
         }
+
         let gone = member.state.is_gone();
         let name = member.name.clone();
         self.suspicions.drop(slot);
         if gone {
             return None;
         }
+
         if slot == ME && !self.is_leaving() {
             if dead.from != dead.node {
                 self.evidence.declared_failed(cx.now, self.config.profile.probe_interval);
@@ -280,11 +293,13 @@ impl Swim {
             self.refute(dead.incarnation);
             return None;
         }
+
         self.table.change(slot, |member| {
             member.incarnation = dead.incarnation;
             member.state = if dead.node == dead.from { State::Left } else { State::Dead };
             member.since = cx.now;
         });
+
         let ticket = self.broadcast(&name, &Message::Dead(dead));
         if let Some(member) = self.table.get(slot) {
             if member.state == State::Dead {
@@ -596,6 +611,7 @@ mod tests {
             assert_eq!(fixture.state("b"), Some((State::Alive, 2)), "{forged}");
             assert_eq!(fixture.state("new"), Some((State::Alive, 1)), "{forged}");
         }
+
         // This node cannot refute the accusation: others would not accept the higher incarnation.
         let mut fixture = Fixture::among(&["b"]);
         fixture.receive(suspect("me", HIGH_INCARNATION + MAX_INCARNATION_STEP, "b"));
@@ -603,6 +619,7 @@ mod tests {
         // A node that was accused like this before its restart does refute it.
         fixture.receive(dead("me", HIGH_INCARNATION + 1, "b"));
         assert_eq!(fixture.state("me"), Some((State::Alive, HIGH_INCARNATION + 2)));
+
         let mut fixture = Fixture::among(&["b"]);
         fixture.receive(suspect("b", HIGH_INCARNATION + 1, "c"));
         assert_eq!(fixture.state("b"), Some((State::Alive, 1)));
@@ -664,6 +681,7 @@ mod tests {
         fixture.receive(dead("b", 0, "c"));
         fixture.receive(dead("x", 1, "c"));
         assert_eq!((fixture.queued(), fixture.notices()), (vec![], vec![]));
+
         fixture.receive(suspect("b", 1, "c"));
         fixture.receive(dead("b", 1, "c"));
         assert_eq!(fixture.state("b"), Some((State::Dead, 1)));
@@ -671,12 +689,14 @@ mod tests {
         fixture.receive(dead("c", 3, "c"));
         assert_eq!(fixture.state("c"), Some((State::Left, 3)));
         assert_eq!(fixture.notices(), [("failed", "b".into()), ("left", "c".into())]);
+
         // A dead member does not become a suspect.
         fixture.reset();
         fixture.receive(dead("b", 9, "b"));
         fixture.receive(suspect("c", 9, "b"));
         assert_eq!((fixture.state("b"), fixture.state("c")), (Some((State::Dead, 1)), Some((State::Left, 3))));
         assert_eq!((fixture.queued(), fixture.notices()), (vec![], vec![]));
+
         // Both can come back.
         fixture.receive(Message::Alive(alive("b", 2)));
         fixture.receive(Message::Alive(alive("c", 3)));

@@ -11,7 +11,6 @@ const VERSION: u8 = 1;
 /// The network coordinate of a node. The distance between two coordinates is the estimated round-trip time in seconds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Coordinate {
-    /// The position.
     pub vec: Vec<f64>,
     /// The estimated error of the position.
     pub error: f64,

@@ -64,7 +64,6 @@ impl std::error::Error for KeyError {}
 pub struct Key(Zeroizing<Vec<u8>>);
 
 impl Key {
-    /// Creates a key from its bytes.
     pub fn new(bytes: &[u8]) -> Result<Key, KeyError> {
         match bytes.len() {
             16 | 24 | 32 => Ok(Key(Zeroizing::new(bytes.to_vec()))),
@@ -81,7 +80,6 @@ impl Key {
         Key::new(&bytes)
     }
 
-    /// Its bytes.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
@@ -210,10 +208,12 @@ impl Keyring {
         sealed.push(version as u8);
         sealed.extend_from_slice(&nonce);
         sealed.extend_from_slice(bytes);
+
         if version == Version::Padded {
             let padding = BLOCK_BYTES - bytes.len() % BLOCK_BYTES;
             sealed.resize(sealed.len() + padding, padding as u8);
         }
+
         let tag = match (self.keys.first(), sealed.get_mut(1 + NONCE_BYTES..)) {
             (Some((_, cipher)), Some(body)) => cipher.encrypt(nonce, aad, body),
             _ => None,
@@ -275,14 +275,17 @@ mod tests {
             let mut ring = Keyring::new(key(length, 1)).unwrap();
             let old = ring.seal(Version::Plain, [7; 12], b"", b"hello");
             assert_eq!(old.len(), 5 + ENCRYPTION_OVERHEAD_BYTES);
+
             assert_eq!(ring.install(key(16, 2)), Ok(true));
             assert_eq!(ring.install(key(16, 2)), Ok(false));
             assert_eq!(ring.seal(Version::Plain, [7; 12], b"", b"hello"), old);
+
             ring.use_key(&[2; 16]).unwrap();
             let new = ring.seal(Version::Plain, [7; 12], b"", b"hello");
             assert_eq!(opened(&ring, b"", &old).unwrap(), b"hello");
             assert_eq!(opened(&ring, b"", &new).unwrap(), b"hello");
             assert_eq!(opened(&ring, b"x", &new), None);
+
             assert_eq!(ring.remove(&[2; 16]), Err(KeyError::Primary));
             assert_eq!(ring.remove(&vec![1; length]), Ok(true));
             assert_eq!(ring.remove(&vec![1; length]), Ok(false));
@@ -310,6 +313,7 @@ mod tests {
             for version in [Version::Padded, Version::Plain] {
                 let sealed = ring.seal(version, [0; 12], b"a", &bytes);
                 assert_eq!(opened(&ring, b"a", &sealed), Some(bytes.clone()));
+
                 for cut in 0..sealed.len() {
                     assert_eq!(opened(&ring, b"a", &sealed[..cut]), None);
                 }

@@ -78,17 +78,21 @@ impl Check {
             let version = if vector.bytes[0] == 0 { Version::Padded } else { Version::Plain };
             self.same("seal", &ring.seal(version, nonce, b"", &bytes), &vector.bytes);
         }
+
         if bytes[0] == kind::CRC {
             let inside = bytes.split_off(5);
             self.same("checksum", &crc32fast::hash(&inside).to_be_bytes(), &bytes[1..]);
             bytes = inside;
         }
+
         if bytes[0] == kind::COMPRESS {
             bytes = self.decompressed(&bytes);
         }
+
         if bytes[0] != kind::COMPOUND {
             return vec![bytes];
         }
+
         let count = usize::from(bytes[1]);
         let mut at = 2 + 2 * count;
         let parts: Vec<Vec<u8>> = bytes[2..at]
@@ -99,6 +103,7 @@ impl Check {
                 bytes[from..at].to_vec()
             })
             .collect();
+
         let again = packet::encode(&parts, None, &Layers::default(), &mut SplitMix64(0));
         self.same("compound", &again[0], &bytes);
         parts
@@ -183,6 +188,7 @@ fn captures_of_serf_survive_a_round_trip() {
     let mut check = Check::default();
     let vectors = vectors();
     assert_eq!(vectors.len(), 44);
+
     for vector in &vectors {
         check.name = vector.name;
         if !vector.tcp {
@@ -193,6 +199,7 @@ fn captures_of_serf_survive_a_round_trip() {
             assert_eq!((whole.messages, whole.broken), (messages, 0), "{}", vector.name);
             continue;
         }
+
         let bytes = check.stream(vector);
         let plain = Layers::default();
         let rng = &mut SplitMix64(0);
@@ -214,5 +221,6 @@ fn captures_of_serf_survive_a_round_trip() {
             }
         }
     }
+
     assert_eq!((check.same, check.other), (179, KNOWN_DIFFERENCES.map(str::to_owned).to_vec()));
 }

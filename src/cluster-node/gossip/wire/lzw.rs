@@ -55,6 +55,7 @@ pub fn decompress(
     let mut chunk = vec![0; CHUNK_BYTES.min(max_bytes.saturating_add(1))];
     let mut rest = body;
     let mut total = 0;
+
     loop {
         let made = decoder.decode_bytes(rest, &mut chunk);
         rest = rest.get(made.consumed_in..).unwrap_or_default();
@@ -62,6 +63,7 @@ pub fn decompress(
         if total > max_bytes {
             return Err(Malformed("a compressed message that expands to too many bytes"));
         }
+
         if !take(chunk.get(..made.consumed_out).unwrap_or_default())? {
             return Ok(());
         }

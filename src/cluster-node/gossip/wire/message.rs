@@ -7,17 +7,11 @@ use crate::Name;
 
 /// The type bytes of messages.
 pub mod kind {
-    /// [`super::Ping`].
     pub const PING: u8 = 0;
-    /// [`super::IndirectPing`].
     pub const INDIRECT_PING: u8 = 1;
-    /// [`super::Ack`].
     pub const ACK: u8 = 2;
-    /// [`super::Suspect`].
     pub const SUSPECT: u8 = 3;
-    /// [`super::Alive`].
     pub const ALIVE: u8 = 4;
-    /// [`super::Dead`].
     pub const DEAD: u8 = 5;
     /// [`crate::wire::push_pull::PushPull`]; only in streams.
     pub const PUSH_PULL: u8 = 6;
@@ -29,7 +23,6 @@ pub mod kind {
     pub const COMPRESS: u8 = 9;
     /// An encrypted stream.
     pub const ENCRYPT: u8 = 10;
-    /// [`super::Nack`].
     pub const NACK: u8 = 11;
     /// A datagram with a checksum.
     pub const CRC: u8 = 12;
@@ -91,9 +84,7 @@ impl Unpack for Addr {
 pub struct PingSource {
     /// Its address.
     pub addr: Addr,
-    /// Its port.
     pub port: u16,
-    /// Its name.
     pub node: Name,
 }
 
@@ -233,9 +224,7 @@ record!(Nack { "SeqNo" => seq });
 /// The message that a node is suspected: it does not answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Suspect {
-    /// The node's incarnation.
     pub incarnation: u32,
-    /// The suspected node.
     pub node: Name,
     /// The node that suspects it.
     pub from: Name,
@@ -245,25 +234,18 @@ record!(Suspect { "Incarnation" => incarnation, "Node" => node, "From" => from }
 /// The message that a node is dead. If `from` is the node itself, it has left gracefully.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dead {
-    /// The node's incarnation.
     pub incarnation: u32,
-    /// The dead node.
     pub node: Name,
     /// The node that reports it.
     pub from: Name,
 }
 record!(Dead { "Incarnation" => incarnation, "Node" => node, "From" => from });
 
-/// The message that a node is alive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alive {
-    /// The node's incarnation.
     pub incarnation: u32,
-    /// Its name.
     pub node: Name,
-    /// Its address.
     pub addr: Addr,
-    /// Its port.
     pub port: u16,
     /// The metadata of the delegate: Serf's tags.
     pub meta: Vec<u8>,
@@ -285,11 +267,8 @@ pub enum Message {
     Ack(Ack),
     /// Reports that the other node of an indirect ping does not answer.
     Nack(Nack),
-    /// Reports that a node is suspected.
     Suspect(Suspect),
-    /// Reports that a node is alive.
     Alive(Alive),
-    /// Reports that a node is dead.
     Dead(Dead),
     /// A message of the delegate; never empty.
     User(Vec<u8>),

@@ -86,6 +86,7 @@ pub fn decode(bytes: &[u8], layers: &Layers<'_>) -> Result<Packet, Refusal> {
     if first == kind::LABEL {
         return Err(Refusal::Label);
     }
+
     let mut opened = Vec::new();
     let bytes = match layers.keyring {
         Some(ring) => {
@@ -97,6 +98,7 @@ pub fn decode(bytes: &[u8], layers: &Layers<'_>) -> Result<Packet, Refusal> {
         }
         None => bytes,
     };
+
     let bytes = match bytes {
         [kind::CRC, rest @ ..] => {
             let (sum, rest) = rest.split_first_chunk().ok_or(Malformed("half a checksum"))?;
@@ -107,6 +109,7 @@ pub fn decode(bytes: &[u8], layers: &Layers<'_>) -> Result<Packet, Refusal> {
         }
         _ => bytes,
     };
+
     let mut unpacking = Unpacking { packet: Packet::default(), remaining_bytes: MAX_DECOMPRESSED_BYTES };
     unpacking.take(bytes, MAX_DEPTH)?;
     Ok(unpacking.packet)

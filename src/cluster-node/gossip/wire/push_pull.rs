@@ -7,10 +7,8 @@ use crate::Name;
 /// Maximum number of nodes in a state: about 1.5 times the limit of members, to allow for dead and left ones.
 pub const MAX_NODES: usize = 16_384;
 
-/// The state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
-    /// Alive.
     #[default]
     Alive,
     /// Suspected: the node does not answer.
@@ -62,17 +60,12 @@ impl Unpack for State {
 /// What the sender of a state knows about one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeState {
-    /// Its name.
     pub name: Name,
-    /// Its address.
     pub addr: Addr,
-    /// Its port.
     pub port: u16,
     /// The metadata of the delegate: Serf's tags.
     pub meta: Vec<u8>,
-    /// Its incarnation.
     pub incarnation: u32,
-    /// Its state.
     pub state: State,
     /// Its versions, as [`super::message::VSN`].
     pub vsn: Vec<u8>,

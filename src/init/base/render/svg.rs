@@ -91,9 +91,7 @@ pub struct Rect {
     pub x: f64,
     /// Its top edge.
     pub y: f64,
-    /// Its width.
     pub width: f64,
-    /// Its height.
     pub height: f64,
 }
 

@@ -3,14 +3,11 @@
 use std::borrow::Cow;
 use std::fmt;
 
-/// The encoding of a text file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     /// UTF-8, or an older encoding that contains ASCII.
     Utf8,
-    /// UTF-16, little-endian.
     Utf16Little,
-    /// UTF-16, big-endian.
     Utf16Big,
 }
 
@@ -63,6 +60,7 @@ pub fn in_place<'a, E>(
         }
         into.get_mut(..=end).unwrap_or_default()
     };
+
     if has_bare_returns(text) {
         text.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
     }
@@ -98,7 +96,6 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, InvalidUtf8> {
 pub struct InvalidUtf8 {
     /// The number of its line, from 1.
     pub line: usize,
-    /// The byte.
     pub byte: u8,
 }
 
@@ -121,6 +118,7 @@ mod tests {
         let units: Vec<u16> = text.encode_utf16().collect();
         let little: Vec<u8> = units.iter().flat_map(|unit| unit.to_le_bytes()).collect();
         let big: Vec<u8> = units.iter().flat_map(|unit| unit.to_be_bytes()).collect();
+
         for bytes in [
             text.as_bytes(),
             &[b"\xef\xbb\xbf", text.as_bytes()].concat(),
@@ -130,6 +128,7 @@ mod tests {
             &big,
         ] {
             assert_eq!(decode(bytes).as_deref(), Ok(text), "{bytes:?}");
+
             let mut own = [bytes, &[0]].concat();
             let mut more = Vec::new();
             let allocate = &mut more;
@@ -139,6 +138,7 @@ mod tests {
             });
             assert_eq!(decoded.as_deref(), Ok([text.as_bytes(), &[0]].concat().as_slice()), "{bytes:?}");
         }
+
         for (bytes, text) in [
             (&b""[..], ""),
             (b"\xef\xbb\xbf", ""),

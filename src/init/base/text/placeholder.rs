@@ -16,6 +16,7 @@ pub fn variable_length(text: &str) -> Option<usize> {
     let letter = |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit() || letter == '_';
     let name = bare.find(|other| !letter(other)).unwrap_or(bare.len());
     let named = name > 0 && !bare.starts_with(|first: char| first.is_ascii_digit());
+
     match (named, bare.len() == rest.len()) {
         (false, _) => None,
         (true, true) if bare.get(name..)?.starts_with(|next: char| next.is_ascii_lowercase()) => None,

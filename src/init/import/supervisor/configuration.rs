@@ -25,17 +25,21 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
         [(path, text)] => defaults::preceding(path, text, host, plan)?,
         _ => Ini::default(),
     };
+
     for (path, text) in files {
         ini.read(path, text)?;
         include(&mut ini, parent(path), host, plan)?;
     }
+
     let index = ini.open(MAIN, "the command line");
     for (key, value) in &host.context.options {
         ini.set(index, key, value.replace('%', "%%"), "the command line".to_owned());
     }
+
     let mut main = Settings::new(&ini, &ini.sections[index], &host.context.variables);
     main.define("host_node_name", &host.context.host_name);
     let context = own_process(&main, host, plan)?;
+
     // Supervisor expands this value twice.
     let mut variables =
         main.define_variables(&main.expand("environment", &main.text("environment")?.unwrap_or_default())?)?;
@@ -67,11 +71,13 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
         umask: main.umask()?.or(Some(0o22)).filter(|_| plan.process.detaches),
         prints_log_events: of_kind(&ini, "eventlistener").any(|section| listener::prints_log_events(&main.of(section))),
     };
+
     for ((priority, group), members) in groups(&ini, &main)? {
         for section in members {
             program::translate(main.of(section), &group, priority, &shared, plan)?;
         }
     }
+
     if context.helper.is_none() {
         plan.note(
             &main.header(),
@@ -81,6 +87,7 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
             plan.note(&main.header(), &format!("stopwaitsecs needs clusteros-init --budget {seconds}s"));
         }
     }
+
     ini.sections.iter().for_each(|section| note_the_rest(section, host, plan));
     Ok(())
 }
@@ -101,8 +108,10 @@ fn include(ini: &mut Ini, directory: &str, host: &Host<'_>, plan: &mut Plan) -> 
     settings.define("host_node_name", &host.context.host_name);
     let patterns = settings.required("files")?;
     let place = section.place.clone();
+
     note_the_rest(section, host, plan);
     ini.sections.retain(|section| section.name != "include");
+
     for pattern in patterns.split_whitespace().map(|pattern| join(directory, pattern)) {
         let paths = host.glob(&pattern);
         // An empty conf.d is usual, and so is a pattern for directories that come later.
@@ -116,6 +125,7 @@ fn include(ini: &mut Ini, directory: &str, host: &Host<'_>, plan: &mut Plan) -> 
             ini.read(path, &(host.read)(path).map_err(|cause| format!("{place}: unable to include {cause}"))?)?;
         }
     }
+
     if let Some(nested) = ini.section("include").filter(|nested| nested.place != place) {
         plan.note(&nested.place, "[include] has no effect in an included file, as under supervisord");
     }
@@ -133,11 +143,13 @@ fn own_process(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> Result<
         min_processes: main.count("minprocs", 0)?,
         detaches: !main.flag("nodaemon", false)? && context.may_detach,
     };
+
     for key in ["user", "pidfile", "minfds", "minprocs"] {
         if context.helper.is_none() && main.take(key) && (key != "user" || plan.process.user.is_some()) {
             plan.note(&main.header(), &format!("only initctl run applies {key}; it is not in this table"));
         }
     }
+
     if context.helper.is_some() {
         context.user = plan.process.user.unwrap_or(context.user);
     }
@@ -202,6 +214,7 @@ fn groups<'a>(ini: &'a Ini, main: &Settings<'a>) -> Result<Groups<'a>, String> {
     let mut listed = Vec::new();
     let key =
         |settings: &Settings<'_>| Ok::<_, String>((settings.integer("priority", DEFAULT_PRIORITY)?, settings.name()?));
+
     for group in of_kind(ini, "group").map(|section| main.of(section)) {
         let members = groups.entry(key(&group)?).or_default();
         for name in group.text("programs")?.unwrap_or_default().split_terminator(',').map(str::trim) {
@@ -215,13 +228,16 @@ fn groups<'a>(ini: &'a Ini, main: &Settings<'a>) -> Result<Groups<'a>, String> {
             }
         }
     }
+
     for section in of_kind(ini, "program").filter(|section| !listed.contains(&&section.name)) {
         groups.entry(key(&main.of(section))?).or_default().push(section);
     }
+
     for listener in of_kind(ini, "eventlistener").map(|section| main.of(section)) {
         let key = (listener.integer("priority", LISTENER_PRIORITY)?, listener.name()?);
         groups.entry(key).or_default().push(listener.section);
     }
+
     Ok(groups)
 }
 
@@ -251,6 +267,7 @@ fn note_the_rest(section: &Section, host: &Host<'_>, plan: &mut Plan) {
                     ));
                 }
             }
+
             // supervisord ignores these silently, so only `initctl check` names them.
             if !unused.is_empty() && host.context.helper.is_none() {
                 note(&format!("ignored: {}", unused.join(", ")));

@@ -57,15 +57,12 @@ impl State {
 /// A program and its unit, at the time of a status document.
 #[derive(Clone, Copy)]
 pub struct Process<'a> {
-    /// The program.
     pub program: &'a Program,
-    /// The unit.
     pub unit: &'a UnitStatus,
     now: u64,
 }
 
 impl<'a> Process<'a> {
-    /// Finds `program` in `status`.
     pub fn find(program: &'a Program, status: &'a Status) -> Option<Process<'a>> {
         let unit = status.units.iter().find(|unit| unit.name == program.unit)?;
         Some(Process { program, unit, now: status.written })
@@ -133,11 +130,13 @@ impl<'a> Process<'a> {
         let runs = |state| matches!(state, UnitState::Starting | UnitState::Up | UnitState::Stopping);
         let end = unit.history.windows(2).rfind(|pair| runs(pair[0].state) && !runs(pair[1].state));
         let has_failed = matches!(state, State::Backoff | State::Fatal);
+
         let exit_status = match unit.last_exit.filter(|_| unit.pid.is_none() && !has_failed) {
             Some(ExitReason::Code(code)) => i32::from(code),
             Some(_) => -1,
             None => 0,
         };
+
         let [stdout, stderr] = self.program.log_files.each_ref().map(|log| log.as_ref().map_or("", |log| &log.path));
         json!({
             "name": self.program.name,
@@ -204,7 +203,6 @@ pub fn status_lines(processes: &[Process<'_>], offset: i64) -> Vec<String> {
 /// A name on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Selector<'a> {
-    /// `all`.
     All,
     /// `GROUP:*` or `GROUP:`.
     Group(&'a str),

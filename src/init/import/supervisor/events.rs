@@ -15,7 +15,6 @@ use units::unit::{ExitReason, UnitState, shell_status};
 /// The periods of the ticks, in seconds.
 pub const TICK_SECONDS: [u64; 3] = [5, 60, 3600];
 
-/// An event for listeners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// Its type, such as `TICK_5`.
@@ -208,12 +207,14 @@ impl Run {
             Some(ExitReason::Signal { signal, .. }) => (format!("terminated by SIG{}", signal::name(signal)), false),
             other => (other.unwrap_or(ExitReason::Lost).notation(), false),
         };
+
         let details = match state {
             State::Starting | State::Backoff => format!(" tries:{}", self.tries),
             State::Exited => format!(" expected:{} pid:{}", u8::from(is_expected), self.pid),
             State::Running | State::Stopping | State::Stopped => format!(" pid:{}", self.pid),
             State::Fatal => String::new(),
         };
+
         let line = match state {
             // PID 1 may have reaped the process before a status had its pid.
             State::Starting if self.pid == 0 => (Level::Info, format!("spawned: '{name}'")),
@@ -232,6 +233,7 @@ impl Run {
                 (Level::Info, format!("gave up: {name} entered FATAL state, too many start retries too quickly"))
             }
         };
+
         let payload = format!("processname:{name} groupname:{group} from_state:{from}{details}");
         Event { name: format!("PROCESS_STATE_{}", state.name()), payload, line: Some(line), exit_status }
     }

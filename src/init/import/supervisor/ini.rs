@@ -58,16 +58,19 @@ impl Ini {
     pub fn read(&mut self, path: &str, text: &str) -> Result<(), String> {
         let here = parent(path).replace('%', "%%");
         let located = |value: &str| value.trim().replace("%(here)s", &here);
+
         let mut section = None::<usize>;
         let mut key = String::new();
         let mut level = 0;
         let mut blanks = 0;
+
         for (whole, number) in text.lines().zip(1..) {
             let line = without_comment(whole).trim();
             if line.is_empty() {
                 blanks += usize::from(whole.trim().is_empty());
                 continue;
             }
+
             let gap = "\n".repeat(1 + std::mem::take(&mut blanks));
             let indent = whole.chars().take_while(|letter| letter.is_whitespace()).count();
             if indent > level
@@ -76,6 +79,7 @@ impl Ini {
                 entry.value.push_str(&(gap + &located(line)));
                 continue;
             }
+
             level = indent;
             let place = format!("{path}:{number}");
             let wrong = |text: &str| format!("{place}: {text}{}", advice(line, 1));
@@ -83,11 +87,13 @@ impl Ini {
             if self.count > MAX_ENTRIES {
                 return Err(wrong(&format!("there are more than {MAX_ENTRIES} settings; is this the right file?")));
             }
+
             if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.rsplit_once(']')) {
                 section = Some(self.open(name, &place));
                 key = String::new();
                 continue;
             }
+
             let index =
                 section.ok_or_else(|| wrong("this line is in no section; begin with one such as [supervisord]"))?;
             let setting = line.split_once(['=', ':']).filter(|(name, _)| !name.is_empty());
@@ -96,6 +102,7 @@ impl Ini {
             key = name.trim().to_lowercase();
             self.set(index, &key, located(value), place);
         }
+
         Ok(())
     }
 }

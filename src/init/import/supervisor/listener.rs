@@ -31,6 +31,7 @@ pub fn pool(settings: &Settings<'_>, plan: &mut Plan) -> Result<Option<Pool>, St
             return Err(settings.mistake("events", &text));
         }
     }
+
     if settings.flag("redirect_stderr", false)? {
         return Err(settings.mistake("redirect_stderr", "the stdout of a listener is for the protocol; remove it"));
     }

@@ -35,6 +35,7 @@ pub fn translate(
     let is_merged = settings.flag("redirect_stderr", false)?;
     let errors = if is_merged { out.clone() } else { errors };
     let sinks = [if program.pool.is_some() { Sink::Nothing } else { out }, errors];
+
     if sinks == [Sink::Nothing, Sink::Nothing] {
         program.set_text("log", "none");
         program.has_no_log = true;
@@ -99,6 +100,7 @@ fn sink(
     let backups = settings.count(&backups_key, 10)?;
     // This is for a listener, which has its own note.
     settings.size(&format!("{stream}_capture_maxbytes"))?;
+
     let word = path.to_lowercase();
     let has_events = settings.flag(&format!("{stream}_events_enabled"), false)?;
     let has_syslog = settings.flag(&format!("{stream}_syslog"), false)? || word == "syslog";

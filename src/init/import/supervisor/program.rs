@@ -27,11 +27,13 @@ pub fn translate(
     settings.define("program_name", &name);
     settings.define("group_name", group);
     let own_priority = settings.integer("priority", 999)?;
+
     let is_listener = settings.section.name.starts_with("eventlistener:");
     if is_listener && listener::prints_log_events(&settings) {
         settings.take_all();
         return Ok(());
     }
+
     let pool = if is_listener { listener::pool(&settings, plan)? } else { None };
     if is_listener && (pool.is_none() || shared.host.context.helper.is_none()) {
         plan.note(&settings.header(), if pool.is_none() { "is not run" } else { "only initctl run runs a listener" });
@@ -47,6 +49,7 @@ pub fn translate(
     if count == 0 {
         settings.take_all();
     }
+
     settings.define("numprocs", &count.to_string());
     let mut processes = BTreeMap::new();
     for number in first..first.saturating_add(count.into()) {
@@ -62,6 +65,7 @@ pub fn translate(
             return Err(settings.mistake("process_name", text));
         }
     }
+
     for (own, process) in processes {
         let stem = if own.contains(&name) { own } else { format!("{name}-{own}") };
         plan.add(&stem, process).map_err(|cause| format!("{}: {cause}", settings.section.place))?;
@@ -90,9 +94,11 @@ fn process(
     if let Some(name) = settings.text("process_name")? {
         program.name = settings.valid_name("process_name", &name)?;
     }
+
     let mut argv =
         split_command(&settings.required("command")?).map_err(|cause| settings.mistake("command", &cause))?;
     let user = other_user(&settings, &shared.host, plan)?;
+
     // This script of Supervisor is gone with Python.
     let is_proxied = argv.len() > 2 && file_name(&argv[0]) == "pidproxy";
     if is_proxied && let Some(helper) = &context.helper {
@@ -104,6 +110,7 @@ fn process(
         );
         argv.drain(..2);
     }
+
     let has_shell = argv.iter().any(|word| file_name(word).ends_with("sh") && !word.ends_with(".sh") || word == "-c");
     let is_shell_syntax =
         |word: &String| ["&&", "||", "|", ">", ">>", "2>&1"].contains(&word.as_str()) || variable(word).is_some();
@@ -116,14 +123,17 @@ fn process(
     if own_variables.values().any(|value| variable(value).is_some()) {
         plan.note(&settings.header(), "$X in environment is not expanded, as under supervisord; write %(ENV_X)s");
     }
+
     let mut options = output::translate(&settings, shared, &mut program, plan)?;
     if let Some(mask) = settings.umask()?.or(shared.umask) {
         program.set_text("umask", &format!("{:03o}", mask & 0o777));
     }
+
     program.is_manual = !settings.flag("autostart", true)?;
     if program.is_manual {
         program.set("enabled", false);
     }
+
     restarts::translate(&settings, &mut program)?;
     start_and_stop(&settings, is_proxied && context.helper.is_none(), &mut program)?;
 
@@ -141,8 +151,10 @@ fn process(
     }
     variables.extend(shared.variables.clone());
     variables.extend(own_variables);
+
     let directory = join(&context.directory, settings.text("directory")?.as_deref().unwrap_or("."));
     program.executable.clone_from(&argv[0]);
+
     if let Some(helper) = &context.helper {
         if program.pool.is_some() {
             options.push(format!("--listener={}/{}", helper.directory, program.group));
@@ -163,6 +175,7 @@ fn process(
         }
         program.set_surroundings(&directory, &variables);
     }
+
     program.keys.insert_str(0, &format!("exec = {}\n", list(&argv)));
     Ok(program)
 }

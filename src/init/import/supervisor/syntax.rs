@@ -14,6 +14,7 @@ const MAX_VALUE_BYTES: usize = 128 << 10;
 pub fn expand<'a>(text: &str, value_of: &dyn Fn(&str) -> Option<&'a String>) -> Result<String, String> {
     let mut expanded = String::new();
     let mut rest = text;
+
     while let Some((before, after)) = rest.split_once('%').filter(|_| expanded.len() <= MAX_VALUE_BYTES) {
         expanded.push_str(before);
         if let Some(after) = after.strip_prefix('%') {
@@ -21,12 +22,14 @@ pub fn expand<'a>(text: &str, value_of: &dyn Fn(&str) -> Option<&'a String>) -> 
             rest = after;
             continue;
         }
+
         let named = after.strip_prefix('(').and_then(|after| after.split_once(')'));
         let (name, after) = named.ok_or("a % begins no expansion; write %% for a percent sign")?;
         let value = value_of(name).ok_or_else(|| match name.strip_prefix("ENV_") {
             Some(variable) => format!("the variable {variable} is not set; set it in the container's environment"),
             None => format!("%({name}) cannot be expanded here; for a variable, write %(ENV_{name})s"),
         })?;
+
         let mut tail =
             after.trim_start_matches(|letter: char| letter.is_ascii_digit() || "-.".contains(letter)).chars();
         let layout = &after[..after.len() - tail.as_str().len()];
@@ -38,6 +41,7 @@ pub fn expand<'a>(text: &str, value_of: &dyn Fn(&str) -> Option<&'a String>) -> 
         expanded.push_str(&shown.ok_or_else(|| format!("%({name}) has no valid format; write %({name})s"))?);
         rest = tail.as_str();
     }
+
     if expanded.len() + rest.len() > MAX_VALUE_BYTES {
         return Err("it is longer than 128 KiB; shorten it".to_owned());
     }
@@ -65,11 +69,13 @@ pub fn split_command(text: &str) -> Result<Vec<String>, String> {
     let mut word = None::<String>;
     let mut quote = None;
     let mut letters = text.chars();
+
     while let Some(letter) = letters.next() {
         if quote.is_none() && BLANKS.contains(&letter) {
             words.extend(word.take());
             continue;
         }
+
         let word = word.get_or_insert_default();
         match (quote, letter) {
             (None | Some('"'), '\\') => {
@@ -84,6 +90,7 @@ pub fn split_command(text: &str) -> Result<Vec<String>, String> {
             _ => word.push(letter),
         }
     }
+
     words.extend(word);
     match quote {
         Some(_) => Err(UNCLOSED.to_owned()),
@@ -98,6 +105,7 @@ pub fn variables(text: &str) -> Result<BTreeMap<String, String>, String> {
     let mut tokens = Vec::<String>::new();
     let mut in_word = false;
     let mut letters = text.chars();
+
     while let Some(letter) = letters.next() {
         match tokens.last_mut() {
             _ if letter == '#' => letters = letters.as_str().split_once('\n').unwrap_or_default().1.chars(),
@@ -114,6 +122,7 @@ pub fn variables(text: &str) -> Result<BTreeMap<String, String>, String> {
             }
         }
     }
+
     let mut variables = BTreeMap::new();
     for tokens in tokens.chunks(4) {
         match tokens {
@@ -123,5 +132,6 @@ pub fn variables(text: &str) -> Result<BTreeMap<String, String>, String> {
             _ => return Err("it is no list of variables; write A=\"1\",B=\"2\", with each value in quotes".to_owned()),
         };
     }
+
     Ok(variables)
 }

@@ -53,7 +53,6 @@ impl Code {
 /// Why a call has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Its kind.
     pub code: Code,
     /// A name or a cause; it may be empty.
     pub detail: String,
@@ -116,13 +115,11 @@ fn read(value: Node<'_, '_>) -> Option<Value> {
     }
 }
 
-/// The text of a call.
 pub fn call(method: &str, parameters: &[Value]) -> String {
     let parameters: String = parameters.iter().map(|value| format!("<param>{}</param>", write(value))).collect();
     format!("<methodCall><methodName>{method}</methodName><params>{parameters}</params></methodCall>")
 }
 
-/// The text of a response.
 pub fn response(result: &Result<Value, Fault>) -> String {
     let content = match result {
         Ok(value) => format!("<params>\n<param>\n{}</param>\n</params>", write(value)),

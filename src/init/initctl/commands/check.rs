@@ -28,9 +28,11 @@ pub(crate) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Error> {
     let known: Vec<PathBuf> = own.iter().flatten().filter_map(real).collect();
     let all_own = files.iter().all(|file| real(file).is_some_and(|file| known.contains(&file)));
     let paths = if all_own { own } else { Ok(files.to_vec()) };
+
     let unable = |text| Error::new(CONFIGURATION, text);
     let texts = paths.and_then(|paths| read_files(&paths));
     let texts = texts.map_err(|cause| unable(format!("unable to read {cause}; nothing was checked")))?;
+
     match parse_table(&texts) {
         Ok(table) => {
             let are_valid = inspect(root, &texts, &table, &mut |level, text| log!(level, "{text}"));

@@ -15,6 +15,7 @@ pub(crate) fn script(shell: Shell) -> String {
     let program = help::built(Command::command());
     let takes_units = |command: &&clap::Command| command.get_positionals().any(|operand| operand.get_id() == UNITS);
     let commands: Vec<&str> = program.get_subcommands().filter(takes_units).map(clap::Command::get_name).collect();
+
     match shell {
         Shell::Bash => generated + &BASH.replace("COMMANDS", &commands.join(" ")),
         Shell::Fish => generated + &FISH.replace("COMMANDS", &commands.join(" ")),

@@ -29,6 +29,7 @@ pub(crate) fn check(root: &Path, table: &Table, report: &mut dyn FnMut(Level, St
                 report(Level::Warn, format!("unable to read {what}: {cause}; without it the unit does not start"));
             }
         }
+
         let Some(file) = &unit.attributes.env_file else { continue };
         let path = root.join(file.path.trim_start_matches('/'));
         let subject = format!("{}, the env-file of unit {}", printable(&path.display().to_string()), unit.name);
@@ -41,6 +42,7 @@ pub(crate) fn check(root: &Path, table: &Table, report: &mut dyn FnMut(Level, St
             }
             Ok(bytes) => bytes,
         };
+
         let Findings { mistakes, warnings } = validate(bytes);
         are_valid &= mistakes.is_empty();
         warnings
@@ -55,6 +57,7 @@ pub(crate) fn check(root: &Path, table: &Table, report: &mut dyn FnMut(Level, St
             report(Level::Error, format!("unable to read {subject}: {more} more lines are wrong"));
         }
     }
+
     are_valid
 }
 
@@ -74,9 +77,11 @@ fn validate(mut bytes: Vec<u8>) -> Findings {
         found.mistakes.push(format!("it is larger than {} MiB", MAX_FILE_BYTES >> 20));
         return found;
     }
+
     if let Err(foreign) = text::decode(&bytes) {
         found.warnings.push(foreign.to_string());
     }
+
     bytes.push(0);
     let mut more = Vec::new();
     let buffer = &mut more;
@@ -84,6 +89,7 @@ fn validate(mut bytes: Vec<u8>) -> Findings {
         buffer.resize(size, 0);
         Ok::<_, std::convert::Infallible>(buffer.as_mut_slice())
     });
+
     let written = String::from_utf8_lossy(text).into_owned();
     let lines: Vec<&str> = written.split('\n').collect();
     for read in Assignments::new(text) {
@@ -111,6 +117,7 @@ fn validate(mut bytes: Vec<u8>) -> Findings {
             }
         }
     }
+
     found
 }
 

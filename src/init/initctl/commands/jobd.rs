@@ -55,9 +55,11 @@ pub(crate) fn run() -> Result<u8, Error> {
         |errno: nix::Error| Error::new(FAILURE, format!("unable to wait for the next job: {}", reason(&errno.into())));
     let alarm = Alarm::new().map_err(unable)?;
     let mut daemon = Daemon { stored: load_state(), ..Daemon::default() };
+
     loop {
         let next = daemon.handle(&parsed.status, Some(&document));
         alarm.set(next).map_err(unable)?;
+
         // A status change or the alarm ends the wait. The alarm takes the slot of the output pipe, so it is reported as
         // `BrokenPipe`.
         match document.wait_for_change_or_hangup(Some(TIME_ZONE_INTERVAL), Some(alarm.epoll.0.as_raw_fd())) {
@@ -65,6 +67,7 @@ pub(crate) fn run() -> Result<u8, Error> {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
             Err(error) => return Err(Error::new(UNAVAILABLE, format!("unable to start jobs: {}", reason(&error)))),
         }
+
         if alarm.is_terminated() {
             return daemon.record_last_runs(&document).map(|()| OK);
         }
@@ -77,6 +80,7 @@ fn wait_for_document() -> (Document, ParsedStatus) {
     let began = Instant::now();
     let mut delay = Duration::ZERO;
     let mut is_logged = false;
+
     loop {
         let document = Document::open(&Target::default());
         let has_directory = document.as_ref().is_ok_and(Document::is_locked);
@@ -87,12 +91,14 @@ fn wait_for_document() -> (Document, ParsedStatus) {
                 return (document, parsed);
             }
         }
+
         if (!has_directory || began.elapsed() >= BUSY_TIMEOUT) && !std::mem::replace(&mut is_logged, true) {
             error!(
                 "unable to start any job: PID 1 has written no status; it needs free space in /run, /dev/shm or /tmp \
                  (docker run --tmpfs /tmp)"
             );
         }
+
         delay = (delay * 2).clamp(Duration::from_millis(250), MAX_RETRY_DELAY);
         std::thread::sleep(delay);
     }
@@ -140,6 +146,7 @@ impl Daemon {
         if !self.jobs.awaits_an_end() || document.refresh().is_err() {
             return Ok(());
         }
+
         loop {
             let status = document.read()?.status;
             let jobs = || status.units.iter().filter(|unit| unit.catch_up.is_some());
@@ -147,12 +154,14 @@ impl Daemon {
                 |pid| read_proc(pid, "status").is_ok_and(|text| lists_signal(&text, "SigIgn:", libc::SIGTERM));
             self.deaf.extend(jobs().filter(|job| job.pid.is_some_and(ignores_term)).map(|job| job.name.clone()));
             self.handle(&status, None);
+
             let may_end = |job: &UnitStatus| {
                 job.state == UnitState::Starting || (job.state == UnitState::Stopping && self.deaf.contains(&job.name))
             };
             let killed = status.units.iter().find(|unit| unit.name == JOBD).and_then(|own| own.until);
             let left = Duration::from_millis(killed.unwrap_or(0).saturating_sub(status.written));
             let left = left.saturating_sub(age(&status) + STOP_MARGIN);
+
             if status.goal.is_none()
                 || !jobs().any(may_end)
                 || left.is_zero()
@@ -167,6 +176,7 @@ impl Daemon {
     fn log_news(&mut self, status: &Status, zones: &mut Zones, now: i64) {
         let mut zone_warnings = BTreeSet::new();
         let mut failed = BTreeSet::new();
+
         for unit in &status.units {
             let (Some(schedule), zone) = (unit.schedule.as_deref(), unit.time_zone.as_deref()) else { continue };
             zone_warnings.extend(zones.warning(&unit.name, schedule, zone));
@@ -180,6 +190,7 @@ impl Daemon {
                 failed.insert(run);
             }
         }
+
         zone_warnings.difference(&self.zone_warnings).for_each(|warning| warn!("{warning}"));
         self.zone_warnings = zone_warnings;
         self.failed = failed;
@@ -216,12 +227,14 @@ fn start(mut due: Vec<String>, status: &Status, document: &Document) {
         }
         false
     });
+
     // The unit table may be replaced between reading its generation and sending the requests. PID 1 then refuses them,
     // and those that it has not counted for their unit are sent once more.
     for _ in 0..2 {
         if due.is_empty() {
             return;
         }
+
         let units = due.clone();
         let target = Target::default();
         match request::run(&UnitRequest { operation: Operation::Start, units, wait: None, quiet: true, target }) {
@@ -229,6 +242,7 @@ fn start(mut due: Vec<String>, status: &Status, document: &Document) {
             Ok(_) => {}
             Err(error) => warn!("{error}"),
         }
+
         let Ok(ParsedStatus { status: now, .. }) = document.read() else { return };
         let is_uncounted = |job: &String| {
             find(&now, job).zip(find(status, job)).is_some_and(|(new, old)| new.requests == old.requests)
@@ -258,6 +272,7 @@ fn known_jobs(status: &Status, deaf: &BTreeSet<String>) -> Vec<JobSpec> {
             Run::CutOff if has_succeeded && deaf.contains(&unit.name) => Run::EndedBeforeShutdown,
             run => run,
         };
+
         Some(JobSpec {
             name: unit.name.clone(),
             schedule: unit.schedule.clone()?,

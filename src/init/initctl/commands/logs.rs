@@ -30,7 +30,6 @@ use units::unit::is_valid_name;
 /// The size at which the output buffer is flushed.
 const OUTPUT_BUFFER_BYTES: usize = 64 * 1024;
 
-/// The options of `logs`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct LogOptions {
     /// The units; empty for all.
@@ -63,7 +62,6 @@ pub(crate) fn parse_since(text: &str) -> Result<u64, String> {
     moment.ok_or_else(|| format!("it is not a time (a time is \"10m\", {TIME_FORMATS})"))
 }
 
-/// Parses the value of `-n`.
 pub(crate) fn parse_count(text: &str) -> Result<u64, &'static str> {
     let count = if text == "all" { Some(u64::MAX) } else { base::text::number(text) };
     count.ok_or("it is neither a number of lines nor \"all\"")
@@ -95,7 +93,6 @@ struct Printer {
     coloured: bool,
     /// At least one line was printed.
     has_printed: bool,
-    /// The output buffer.
     buffer: Vec<u8>,
 }
 
@@ -105,6 +102,7 @@ impl Printer {
         let files = files(&options.target);
         let escape_controls = io::stdout().is_terminal();
         let coloured = Terminal::detect().colours;
+
         let mut printer = Printer {
             options,
             files,
@@ -117,16 +115,19 @@ impl Printer {
             has_printed: false,
             buffer: Vec::new(),
         };
+
         if printer.options.follow {
             // Start the watch before any file is read, so that no later line is missed.
             printer.watch = Some(printer.watch().map_err(|errno| printer.unable(&errno.into()))?);
             printer.pidfd = printer.options.target.pid.and_then(|pid| Pidfd::of(pid).ok());
         }
+
         let known = names(&printer.files).map_err(|cause| printer.unable(&cause))?;
         printer.options.names = expand_patterns(&printer.options.names, &known, &printer.options.target);
         for name in &mut printer.options.names {
             *name = resolve_name(name, &known, &printer.options.target).unwrap_or_else(|| name.clone());
         }
+
         let all = if printer.options.names.is_empty() { &known } else { &printer.options.names };
         for name in all {
             let mut log_reader = LogReader::open(&printer.files, name).map_err(|cause| printer.unable(&cause))?;
@@ -134,9 +135,11 @@ impl Printer {
                 // The file in the directory is not a log.
                 continue;
             }
+
             if !printer.options.follow {
                 log_reader.stop_at_current_end().map_err(|cause| printer.unable(&cause))?;
             }
+
             if log_reader.is_empty() && printer.options.journal.is_none() {
                 let status = Document::open(&printer.options.target).and_then(|document| document.read());
                 let silent = status.is_ok_and(|read| read.status.units.iter().any(|unit| unit.name == *name));
@@ -156,8 +159,10 @@ impl Printer {
                     }
                 }
             }
+
             printer.log_readers.push(log_reader);
         }
+
         Ok(printer)
     }
 
@@ -180,6 +185,7 @@ impl Printer {
         } else {
             self.print_range()?;
         }
+
         loop {
             self.drain(&mut skip)?;
             if !self.wait()? {
@@ -187,6 +193,7 @@ impl Printer {
             }
             self.refresh()?;
         }
+
         // An incomplete last line is printed as it is: this process exits before the rest is written.
         let range = self.options.range;
         let ends: Vec<(usize, Entry)> = self
@@ -198,6 +205,7 @@ impl Printer {
         for (index, entry) in ends.into_iter().filter(|(_, entry)| range.contains(&entry.time)) {
             self.print_line(index, &entry)?;
         }
+
         if !self.has_printed && !self.options.follow && self.options.journal.is_some_and(|journal| !journal.quiet) {
             self.buffer.extend_from_slice(b"-- No entries --\n");
         }
@@ -208,6 +216,7 @@ impl Printer {
     fn print_range(&mut self) -> Result<(), Error> {
         let range = self.options.range;
         let max_lines = usize::try_from(self.options.count).unwrap_or(usize::MAX);
+
         let mut lines = VecDeque::new();
         while let Some((index, entry)) = self.next()? {
             if !range.contains(&entry.time) {
@@ -222,6 +231,7 @@ impl Printer {
                 lines.pop_front();
             }
         }
+
         for (index, entry) in &lines {
             self.print_line(*index, entry)?;
         }
@@ -234,15 +244,18 @@ impl Printer {
         let starts = previous_logs::starts(&self.options.target, &self.options.names)?;
         let path = self.files.index();
         let watch = self.watch().map_err(|errno| self.unable(&errno.into()))?;
+
         let mut all = Vec::new();
         for (index, last) in starts.iter().enumerate() {
             let own =
                 self.with_reader(index, |log_reader| previous_logs::lines(log_reader, &path, last, &watch, count))?;
             all.extend(own.into_iter().map(|entry| (index, entry)));
         }
+
         if starts.len() > 1 {
             all.sort_by(|(_, left), (_, right)| left.time.cmp(&right.time));
         }
+
         let skip = all.len().saturating_sub(usize::try_from(count).unwrap_or(usize::MAX));
         for (index, entry) in all.iter().skip(skip) {
             self.print_line(*index, entry)?;
@@ -280,12 +293,14 @@ impl Printer {
     fn print_line(&mut self, index: usize, entry: &Entry) -> Result<(), Error> {
         self.has_printed = true;
         let cat = self.options.journal.is_some_and(|journal| journal.cat);
+
         if self.options.names.len() != 1 && !cat {
             let width = self.log_readers.iter().map(|log_reader| log_reader.name.len()).max().unwrap_or(0);
             let name = self.log_readers.get(index).map_or("", |log_reader| &log_reader.name);
             let name = if self.escape_controls { printable(name) } else { name.to_owned() };
             self.buffer.extend_from_slice(format!("{name:width$} | ").as_bytes());
         }
+
         let text = entry.text.strip_suffix(b"\n").unwrap_or(&entry.text);
         let text = if cat { text_after_time(text, &entry.time) } else { text };
         if self.escape_controls {
@@ -295,6 +310,7 @@ impl Printer {
             self.buffer.extend_from_slice(text);
         }
         self.buffer.push(b'\n');
+
         if self.buffer.len() >= OUTPUT_BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
@@ -305,12 +321,14 @@ impl Printer {
     /// Waits until a log file changes or PID 1 exits. Returns whether there may be more lines.
     fn wait(&mut self) -> Result<bool, Error> {
         let Some(watch) = &self.watch else { return Ok(false) };
+
         let mut wait = Wait::default();
         let reader = stdout_pipe();
         watch.descriptor().into_iter().for_each(|fd| wait.add(fd));
         let pidfd = self.pidfd.as_ref().map(|pidfd| pidfd.as_fd().as_raw_fd());
         pidfd.into_iter().chain(reader).for_each(|other| wait.add(other));
         wait.sleep(watch.poll_interval()).map_err(|errno| self.unable(&errno.into()))?;
+
         if reader.is_some_and(|out| wait.ready(out)) {
             return Ok(false);
         }
@@ -320,6 +338,7 @@ impl Printer {
             self.watch = None;
             return Ok(true);
         }
+
         watch.read_events().map_err(|errno| self.unable(&errno.into()))?;
         if watch.is_removed() || self.directory_missing {
             let watch = self.watch();
@@ -327,6 +346,7 @@ impl Printer {
             let watch = if self.directory_missing { Ok(Watch::polling()) } else { watch };
             self.watch = Some(watch.map_err(|errno| self.unable(&errno.into()))?);
         }
+
         Ok(true)
     }
 
@@ -341,6 +361,7 @@ impl Printer {
                 );
             }
         }
+
         if self.options.names.is_empty() {
             let names = match names(&self.files) {
                 // The directory was removed. It is created again when there is a line to write.
@@ -354,6 +375,7 @@ impl Printer {
                 }
             }
         }
+
         Ok(())
     }
 

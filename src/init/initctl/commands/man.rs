@@ -51,18 +51,23 @@ fn finish_page(roff: Roff, page: &str) -> String {
 
 fn initctl_page() -> String {
     let mut roff = begin_page("initctl", "show and control the units of PID 1");
+
     roff.heading("SYNOPSIS");
     roff.line("\\fBinitctl\\fR COMMAND [OPTION...] [ARGUMENT...]");
+
     roff.heading("DESCRIPTION");
     roff.paragraph(
         "Reads the status document that `clusteros-init` writes, and sends requests by signals. There is no socket: every user that may \
          signal PID 1 may use it.",
     );
+
     append_commands(&mut roff, Command::command(), exit_codes);
     roff.heading("EXIT STATUS");
     roff.codes(CODES);
+
     roff.heading("ENVIRONMENT");
     roff.tagged("NO_COLOR", "If it is set and not empty, the output has no colours.");
+
     roff.heading("FILES");
     roff.tagged("/run/cluster-os/status.json", "The status document, written by PID 1 at every change.");
     roff.tagged(
@@ -70,17 +75,22 @@ fn initctl_page() -> String {
         "The output of a unit, written by `logd`. Older files end in .1, .2 and so on.",
     );
     roff.tagged("/etc/cluster-os/units.toml, /etc/cluster-os/units.d/*.toml", "The unit table.");
+
     roff.heading("EXAMPLES");
     roff.example("initctl status\ninitctl restart web --wait\ninitctl logs -f web\ninitctl graph --svg >units.svg");
+
     finish_page(roff, "initctl")
 }
 
 fn init_page() -> String {
     let mut roff = begin_page("clusteros-init", "PID 1 for containers and machines");
+
     roff.heading("SYNOPSIS");
     roff.line(&escape(init::USAGE));
+
     roff.heading("DESCRIPTION");
     roff.paragraph(init::DESCRIPTION);
+
     roff.heading("OPTIONS");
     for (names, text) in init::OPTIONS {
         roff.tagged(names, text);
@@ -90,6 +100,7 @@ fn init_page() -> String {
         roff.tagged(names, text);
     }
     roff.paragraph(init::NOTES);
+
     roff.heading("SIGNALS");
     roff.paragraph(
         "With a unit table, PID 1 handles the signals below itself. It forwards any other signal to the \
@@ -107,6 +118,7 @@ fn init_page() -> String {
         roff.tagged(&names::name(Signal(row.signal)), &text);
     }
     roff.paragraph("A second shutdown request cuts every timeout to 1 s. A third request kills all units.");
+
     roff.heading("EXIT STATUS");
     roff.paragraph(
         "PID 1 exits with the status of its command. That is 128 + N if signal N ended the command, 127 if \
@@ -121,11 +133,14 @@ fn init_page() -> String {
     ] {
         roff.tagged(code, text);
     }
+
     roff.heading("FILES");
     roff.tagged("/etc/cluster-os/units.toml, /etc/cluster-os/units.d/*.toml", "The unit table.");
     roff.tagged("/run/cluster-os/status.json", "The status document.");
+
     roff.heading("EXAMPLES");
     roff.example("ENTRYPOINT [\"/clusteros-init\", \"--\"]\nCMD [\"my-service\"]");
+
     finish_page(roff, "clusteros-init")
 }
 
@@ -149,8 +164,10 @@ fn describe(meaning: SignalAction) -> String {
 
 fn logd_page() -> String {
     let mut roff = begin_page("logd", "lines of units to standard output and to files");
+
     roff.heading("SYNOPSIS");
     roff.line(&escape(logd::USAGE));
+
     roff.heading("DESCRIPTION");
     roff.paragraph(
         "`clusteros-init` starts logd before all units, and ends it after them. logd reads the pipes of the units, and appends each line, \
@@ -158,14 +175,17 @@ fn logd_page() -> String {
          lines in shared memory that PID 1 keeps open. So if logd is killed, no line of a file is lost, torn or \
          repeated.",
     );
+
     roff.heading("OPTIONS");
     for (names, text) in logd::OPTIONS {
         roff.tagged(names, text);
     }
+
     roff.heading("EXIT STATUS");
     roff.tagged("0", "Every pipe has ended.");
     roff.tagged("64", "The command line is wrong.");
     roff.tagged("75", "It lacked a resource; PID 1 starts it again.");
+
     roff.heading("ENVIRONMENT");
     roff.tagged(
         "CLUSTEROS_LOG",
@@ -175,8 +195,10 @@ fn logd_page() -> String {
          `unit` and `message`. Lines of PID 1, logd and jobd also have a `level`. The field `partial` marks a long \
          line that was split.",
     );
+
     roff.heading("FILES");
     roff.tagged("/var/log/cluster-os/UNIT.log", "The output of a unit; `initctl logs` shows it.");
+
     finish_page(roff, "logd")
 }
 
@@ -202,24 +224,31 @@ fn units_page() -> String {
 
 fn systemctl_page() -> String {
     let mut roff = begin_page("systemctl", "initctl in systemd's words");
+
     roff.heading("SYNOPSIS");
     roff.line("\\fBsystemctl\\fR [OPTION...] COMMAND [UNIT...]");
+
     roff.heading("DESCRIPTION");
     roff.paragraph(systemctl::SYSTEMCTL);
+
     roff.heading("COMMANDS");
     for (usage, text) in systemctl::commands() {
         roff.tagged(&usage, &text);
     }
+
     append_options(&mut roff, systemctl::CommandLine::command());
     roff.heading("PROPERTIES");
     let of_unit: Vec<&str> = property::UNIT.iter().map(|(name, _)| *name).collect();
     let of_node: Vec<&str> = property::NODE.iter().map(|(name, _)| *name).collect();
     roff.paragraph(&format!("Of a unit: {}.", of_unit.join(", ")));
     roff.paragraph(&format!("Of the node: {}.", of_node.join(", ")));
+
     roff.heading("MISSING");
     append_unsupported(&mut roff, &[unsupported::COMMANDS, unsupported::OPTIONS]);
+
     roff.heading("EXIT STATUS");
     roff.codes(systemd::CODES);
+
     finish_page(roff, "systemctl")
 }
 

@@ -95,9 +95,11 @@ fn line_range(
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text?,
         };
+
         let known = start_index::units(text.as_bytes()).find(|(_, name, _)| *name == unit);
         let Some((_, _, starts)) = known else { return Ok(None) };
         let Some((last, before)) = starts.split_last() else { return Ok(None) };
+
         if booted.is_none_or(|booted| last.booted + MAX_ROUNDING_MS >= booted) {
             return Ok(Some((before.last().copied().unwrap_or_default(), Some(*last))));
         }
@@ -106,6 +108,7 @@ fn line_range(
             // one.
             return Ok(Some((*last, None)));
         };
+
         let mut wait = Wait::default();
         watch.descriptor().into_iter().for_each(|fd| wait.add(fd));
         wait.sleep(watch.poll_interval().into_iter().chain([left]).min())?;

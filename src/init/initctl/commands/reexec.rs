@@ -29,8 +29,10 @@ pub(crate) fn reexec(target: &Target, timeout: Duration) -> Result<u8, Error> {
     let document = Document::open(target)?;
     document.probe_or_send(libc::SIGUSR2, "for a re-exec")?;
     let before = document.read()?.status;
+
     document.send_signal(libc::SIGUSR2, "for a re-exec")?;
     let sent = Instant::now();
+
     loop {
         let status = document.read()?.status;
         let was = &before.renewals;
@@ -39,10 +41,12 @@ pub(crate) fn reexec(target: &Target, timeout: Duration) -> Result<u8, Error> {
             let why = is.refusal.as_deref().unwrap_or("unable to upgrade PID 1: it gave no reason; see its log");
             return Err(Error::new(FAILURE, why.to_owned()));
         }
+
         // The upgrade includes `logd` and `jobd`: wait until the new ones run.
         if is.done > was.done && (!daemon_is_restarting(&status) || sent.elapsed() >= timeout) {
             return print_ok(&format!("went on as {}\n", printable(&status.program)));
         }
+
         let Some(left) = timeout.checked_sub(sent.elapsed()).filter(|left| !left.is_zero()) else {
             let text = format!(
                 "unable to tell whether PID 1 was upgraded: no outcome within {}; PID 1 may still do it",
@@ -50,6 +54,7 @@ pub(crate) fn reexec(target: &Target, timeout: Duration) -> Result<u8, Error> {
             );
             return Err(Error::new(UNAVAILABLE, text));
         };
+
         let cannot = |error: std::io::Error| {
             Error::new(FAILURE, format!("unable to wait for a change: {}; PID 1 may still do it", reason(&error)))
         };

@@ -42,12 +42,15 @@ pub(crate) fn apply(target: &Target) -> Result<Vec<Change>, Error> {
     document.probe_or_send(libc::SIGHUP, "for a reload")?;
     let before = document.read()?.status.table;
     document.send_signal(libc::SIGHUP, "for a reload")?;
+
     let unable =
         |code, cause: String| Error::new(code, format!("unable to tell whether the unit table was reloaded: {cause}"));
+
     // A reload that was already in progress may have read the old files: wait for the next one.
     let ended = before.ended + 1 + u64::from(before.reading);
     let since = Instant::now();
     let mut resend_at = RESEND_INTERVAL;
+
     loop {
         let status = document.read()?.status;
         let table = &status.table;
@@ -55,11 +58,13 @@ pub(crate) fn apply(target: &Target) -> Result<Vec<Change>, Error> {
             warn_of_replaced(target, &status);
             return outcome(table);
         }
+
         // The signal may be lost: the kernel keeps only one pending HUP, and that may have been one for a unit.
         if !table.reading && since.elapsed() >= resend_at {
             document.send_signal(libc::SIGHUP, "for a reload")?;
             resend_at = since.elapsed() + RESEND_INTERVAL;
         }
+
         let Some(left) = RELOAD_TIMEOUT.checked_sub(since.elapsed()).filter(|left| !left.is_zero()) else {
             let text = format!(
                 "no outcome within {}; PID 1 may still do it: are its files on a disk that is stuck?",
@@ -67,6 +72,7 @@ pub(crate) fn apply(target: &Target) -> Result<Vec<Change>, Error> {
             );
             return Err(unable(UNAVAILABLE, text));
         };
+
         document
             .wait_for_change(Some(left.min(RESEND_INTERVAL)))
             .map_err(|cause| unable(FAILURE, format!("{}; PID 1 may still do it", reason(&cause))))?;

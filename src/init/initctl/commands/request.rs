@@ -55,10 +55,12 @@ pub(crate) fn shut_down(name: &str, target: &Target) -> Result<u8, Error> {
     let unable = |code, cause: &str| {
         Error::new(code, format!("unable to ask process {pid} for a shutdown: {cause}; nothing was changed"))
     };
+
     let answers = document.as_ref().is_ok_and(|document| document.refresh().is_ok());
     // A PID 1 that could not write a document, for example without /run, is recognised by its name.
     let ours = answers || is_clusteros_init(pid).unwrap_or(false);
     let is_machine = pid == 1 && process::is_in_initial_namespace("1").unwrap_or(false);
+
     // In a container, a PID 1 that runs a single command writes no document and passes signals on to the command. TERM
     // makes the command exit; the other signals would kill it.
     let signal = if answers || is_machine { shutdown_signal(name) } else { libc::SIGTERM };
@@ -66,6 +68,7 @@ pub(crate) fn shut_down(name: &str, target: &Target) -> Result<u8, Error> {
     if !ours || !expected {
         return Err(unable(UNAVAILABLE, "it is not clusteros-init, or does not answer"));
     }
+
     signal::send(pid, signal).map(|()| OK).map_err(|errno| match errno {
         Errno::EPERM => Error::new(
             FAILURE,
@@ -140,6 +143,7 @@ impl<'a> PendingRequests<'a> {
         let mut done = String::new();
         let replaced = status.generation != self.before.generation;
         let refused = status.requests.refused > self.before.requests.refused;
+
         let mut code = OK;
         self.open.retain(|(unit, before)| match outcome(operation, unit, *before, status) {
             Outcome::Sent if replaced && refused => {
@@ -171,6 +175,7 @@ impl<'a> PendingRequests<'a> {
                 false
             }
         });
+
         self.code = self.code.max(code);
         if done.is_empty() {
             return Ok(());
@@ -197,6 +202,7 @@ impl<'a> PendingRequests<'a> {
                 Some(why) => why.clone(),
                 None => unit.state.to_string(),
             });
+
             let has_unread = outcome(self.options.operation, name, *before, status) == Outcome::Sent;
             if has_unread {
                 error!("unable to {word} {name}: no answer within {}; PID 1 may still do it", short(timeout));
@@ -236,6 +242,7 @@ fn queue_request(document: &Document, pid: i32, number: i32) -> Result<(), Error
     let unable = |code, cause: &str| Error::new(code, format!("unable to send a request to process {pid}: {cause}"));
     let end = Instant::now() + QUEUE_FULL_TIMEOUT;
     let mut warned = false;
+
     loop {
         match signal::queue(pid, SIGNAL, number) {
             Ok(()) => return Ok(()),
@@ -278,12 +285,14 @@ pub(crate) fn resolve_names(typed: &[String], status: &Status) -> Result<Vec<Str
         if found.is_empty() {
             return Err(unknown_unit(word, status));
         }
+
         for name in found {
             if !names.contains(name) {
                 names.push(name.clone());
             }
         }
     }
+
     Ok(names)
 }
 

@@ -40,13 +40,16 @@ pub(crate) fn metrics(target: &Target) -> Result<u8, Error> {
 pub(crate) fn run(options: &StatusOptions) -> Result<u8, Error> {
     let (document, mut parsed) = Document::latest(&options.target)?;
     let options = &StatusOptions { units: resolve_names(&options.units, &parsed.status)?, ..options.clone() };
+
     loop {
         let code = show(&parsed, options)?;
         // A stale document shows an earlier state. A healthcheck must not take it for the current one.
         let code = if parsed.stale { UNAVAILABLE } else { code };
+
         if !options.watch {
             return Ok(code);
         }
+
         loop {
             match document.wait_for_change_or_hangup(None, stdout_pipe()) {
                 Ok(true) => break,
@@ -74,6 +77,7 @@ fn show(parsed: &ParsedStatus, options: &StatusOptions) -> Result<u8, Error> {
     } else {
         parsed
     };
+
     let mut text = match (options.json, options.units.is_empty()) {
         (true, true) => parsed.text.clone(),
         (true, false) => only_units(&parsed.status, &options.units).to_json(),
@@ -87,10 +91,12 @@ fn show(parsed: &ParsedStatus, options: &StatusOptions) -> Result<u8, Error> {
         (false, true) => status_table::fitted(&parsed.status, terminal.width, terminal.colours),
         (false, false) => details(&parsed.status, options, &terminal),
     };
+
     if options.watch && !options.json {
         text = if terminal.is_tty { format!("{CLEAR_SCREEN}{text}") } else { format!("{text}\n") };
     }
     print(&text)?;
+
     let units = &parsed.status.units;
     let well = units.iter().all(|unit| unit.off() || unit.well());
     let named = options.units.iter().all(|name| units.iter().any(|unit| unit.name == *name && unit.well()));

@@ -91,6 +91,7 @@ pub fn parse(text: &str, now: u64) -> Option<u64> {
         "tomorrow" => return midnight.checked_add(DAY_MS),
         _ => {}
     }
+
     if let Some(seconds) = text.strip_prefix('@') {
         // `parse_decimal` returns thousandths of a second, which are milliseconds.
         return parse_decimal(seconds).filter(|(_, rest)| rest.is_empty()).map(|(millis, _)| millis);
@@ -114,11 +115,13 @@ fn parse_date_time(text: &str, midnight: u64) -> Option<u64> {
         }
         _ => (None, text),
     };
+
     let (day, time) = match bare.split_once([' ', 'T']) {
         Some((day, time)) => (parse_date(day)?.checked_mul(DAY_MS)?, parse_time_of_day(time.trim_start())?),
         None if bare.contains(':') => (midnight, parse_time_of_day(bare)?),
         None => (parse_date(bare)?.checked_mul(DAY_MS)?, 0),
     };
+
     let right = |word: &str| {
         let name = weekday(day / DAY_MS);
         word.eq_ignore_ascii_case(name) || name.get(..3).is_some_and(|short| word.eq_ignore_ascii_case(short))
@@ -266,6 +269,7 @@ mod tests {
                 assert_eq!(parse(&format_time(time), NOW_MS), Some(time), "{text}");
             }
         }
+
         assert_eq!(parse("-100y", NOW_MS), Some(0));
         for text in [
             "",

@@ -12,6 +12,7 @@ pub fn excerpt(text: &str, name: &str) -> Option<String> {
     let starts = line_starts(text);
     let line = |byte: usize| starts.partition_point(|start| *start <= byte).saturating_sub(1);
     let lines: Vec<&str> = text.lines().collect();
+
     let mut found: Vec<LineOwner> = vec![LineOwner::None; starts.len()];
     // The lines with `[unit]` alone, above keys that define the unit.
     let mut headers = Vec::new();
@@ -32,11 +33,13 @@ pub fn excerpt(text: &str, name: &str) -> Option<String> {
             }
         }
     }
+
     for header in headers {
         if let Some(owner @ LineOwner::None) = found.get_mut(header) {
             *owner = LineOwner::Requested;
         }
     }
+
     let mut out = String::new();
     let mut before = None;
     // The comments and empty lines since the last line that belongs to any unit.
@@ -66,6 +69,7 @@ pub fn excerpt(text: &str, name: &str) -> Option<String> {
             }
         }
     }
+
     before.map(|_| out)
 }
 

@@ -3,7 +3,6 @@
 use UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, Up, Waiting};
 use units::unit::UnitState;
 
-/// The health of a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
     /// The unit is up or done.

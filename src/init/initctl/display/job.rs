@@ -53,6 +53,7 @@ mod tests {
             assert_eq!(restarts, "-", "a run is no restart");
             format!("{state}: {why}")
         };
+
         assert_eq!(job(UnitState::Off, None, "", None), "job: next in 3h");
         assert_eq!(job(UnitState::Done, Some(79 * hour), "exit 0", None), "job: ran 21h ago: exit 0; next in 3h");
         assert_eq!(job(UnitState::Starting, Some(99 * hour), "exit 0", Some("not ready yet")), "running: next in 3h");

@@ -28,11 +28,13 @@ pub(super) fn check(draft: &Draft, drafts: &[Draft], found: &mut Vec<RawDiagnost
             });
         }
     }
+
     let Some(Ok(schedule)) = unit.schedule.as_deref().map(Schedule::parse) else { return };
     let mut warn = |key: &str, text: String, next: String| {
         let position = draft.key_positions.get(key).copied().unwrap_or(draft.name_position);
         found.push(RawDiagnostic { position, text, suggestion: Some(next) });
     };
+
     if unit.time_zone.is_none()
         && matches!(schedule, Schedule::At(_))
         && let Some((variable, zone)) = ["CRON_TZ", "TZ"].into_iter().find_map(|key| unit.env.get_key_value(key))
@@ -40,6 +42,7 @@ pub(super) fn check(draft: &Draft, drafts: &[Draft], found: &mut Vec<RawDiagnost
         let text = format!("env of unit {name} has {variable}, which does not move its schedule");
         warn("env", text, format!("write time-zone = {}, too", literal(zone)));
     }
+
     if let Some(rule) = unit.give_up.filter(|_| unit.counts_failed_runs())
         && let Some(span) = shortest_span(&schedule, rule.after).filter(|span| *span > rule.within)
     {

@@ -3,7 +3,6 @@
 use base::duration;
 use units::unit::parser::keys::{KEYS, Key};
 
-/// Formats the help text.
 pub fn help() -> String {
     let width = KEYS.iter().map(|key| key.name.len()).max().unwrap_or(0);
     let mut page = String::from(

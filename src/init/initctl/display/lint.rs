@@ -68,6 +68,7 @@ fn commands(unit: &Unit) -> [(&'static str, &'static str, Option<&Vec<String>>);
 fn check_shell_syntax(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
     let Unit { name, env, .. } = &draft.unit;
     let position = |key: &str| draft.key_positions.get(key).copied().unwrap_or(draft.name_position);
+
     for (key, own, command) in commands(&draft.unit) {
         let is_plain = |argv: &&Vec<String>| !argv.iter().any(|word| is_shell(word)) && unsplit(argv).is_none();
         let Some(argv) = command.filter(is_plain) else { continue };
@@ -78,6 +79,7 @@ fn check_shell_syntax(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
             }
             (None, None) => continue,
         };
+
         let next = match argv.as_slice() {
             // Suggest the command without `&`: PID 1 does not wait for a service, and loses one that goes into the
             // background.
@@ -88,12 +90,14 @@ fn check_shell_syntax(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
             }
             _ => ["sh", "-c", &script(argv)].map(literal).join(", "),
         };
+
         found.push(RawDiagnostic {
             position: position(key),
             text,
             suggestion: Some(format!("write {own} = [{next}]")),
         });
     }
+
     for (variable, value) in env.iter().filter_map(|(own, value)| Some((variable(value)?, own))) {
         let text = format!("env of unit {name} has {variable} in the value of {value}, and nothing expands it");
         found.push(RawDiagnostic {
@@ -114,10 +118,12 @@ fn check_placeholders(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
             suggestion: Some("write the value itself".to_owned()),
         }));
     };
+
     for (key, _, command) in commands(&draft.unit) {
         warn(key, command.into_iter().flatten().find_map(|word| expansion(word)));
     }
     warn("env", env.values().find_map(|value| expansion(value)));
+
     let wanted = when.env.as_ref().and_then(|condition| Some(condition.split_once('=')?.1.to_owned()));
     let values: [(&str, Vec<&String>); 10] = [
         ("user", names(attributes.user.as_slice())),

@@ -88,8 +88,10 @@ pub fn metrics(status: &Status) -> String {
         text.push_str(&format!("# HELP clusteros_{name} {help}\n# TYPE clusteros_{name} gauge\n"));
         text.push_str(&format!("clusteros_{name}{sample}\n"));
     };
+
     node("info", "The program that runs as PID 1.", &format!("{{program=\"{}\"}} 1", escaped(&status.program)));
     node("start_time_seconds", "Unix time of the start of PID 1.", &format!(" {}", seconds(status.started)));
+
     for Metric { name, kind, help, value } in METRICS {
         let sample = |unit: &UnitStatus| {
             let value = value(unit)?;
@@ -101,6 +103,7 @@ pub fn metrics(status: &Status) -> String {
             text.push_str(&samples);
         }
     }
+
     text
 }
 
@@ -128,12 +131,10 @@ fn exit_code(last_exit: ExitReason) -> Option<u8> {
     (last_exit != ExitReason::Lost).then(|| shell_status(last_exit))
 }
 
-/// Formats milliseconds as seconds.
 fn seconds(millis: u64) -> String {
     format!("{}.{:03}", millis / 1000, millis % 1000)
 }
 
-/// Escapes the value of a label.
 fn escaped(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

@@ -28,6 +28,7 @@ pub fn outcome(operation: Operation, unit: &str, before: u64, status: &Status) -
     if let Some(refusal) = &unit.refusal {
         return Outcome::Failed(format!("{refusal}; nothing was changed"));
     }
+
     use UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, Up, Waiting};
     match (operation, unit.state, unit.pending) {
         (Operation::Reload, Up, Some(Operation::Reload)) => Outcome::Accepted,
@@ -143,6 +144,7 @@ mod tests {
             outcome(Operation::Start, "gone", 2, &status),
             failed("it was removed from the unit table; ask again")
         );
+
         for unit in &mut status.units {
             unit.refusal = Some("its `when` does not hold".into());
         }

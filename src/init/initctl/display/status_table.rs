@@ -16,7 +16,6 @@ const GAP_COLUMNS: usize = 2;
 /// The columns UNIT and WHY keep at least this width as long as another column can be left out.
 const MIN_READABLE_COLUMNS: usize = 14;
 
-/// One column of the table.
 struct Column {
     header: &'static str,
     /// The cells under the header.
@@ -38,6 +37,7 @@ pub fn fitted_to_height(status: &Status, limit: usize, rows: usize, colours: boo
     let summary = wrap_words(status.summary().split(' '), limit, "", "  ");
     let hidden = hidden(status, rows.saturating_sub(1 + summary.lines().count()));
     let columns = fit(columns(status), limit);
+
     let mut text = header(&columns, limit);
     for (index, unit) in status.units.iter().enumerate().filter(|(index, _)| !hidden.contains(index)) {
         let cells = columns.iter().map(|column| {
@@ -49,6 +49,7 @@ pub fn fitted_to_height(status: &Status, limit: usize, rows: usize, colours: boo
         text.push_str(line.join(&" ".repeat(GAP_COLUMNS)).trim_end());
         text.push('\n');
     }
+
     if !hidden.is_empty() {
         text.push_str(&format!("and {} more\n", hidden.len()));
     }
@@ -99,11 +100,13 @@ fn fit(mut columns: Vec<Column>, limit: usize) -> Vec<Column> {
         }
         columns.retain(|column| column.header != spare);
     }
+
     let natural = |name: &str| columns.iter().find(|column| column.header == name).map_or(0, |column| column.width);
     let name = natural(NAME);
     let why = natural(WHY);
     let available = limit
         .saturating_sub(total(&columns, |column| if [NAME, WHY].contains(&column.header) { 0 } else { column.width }));
+
     if name + why > available {
         let why = why.min(available.saturating_sub(name).max(available / 2));
         for column in &mut columns {
@@ -114,6 +117,7 @@ fn fit(mut columns: Vec<Column>, limit: usize) -> Vec<Column> {
             }
         }
     }
+
     columns
 }
 
@@ -122,7 +126,6 @@ fn total(columns: &[Column], width_of: impl Fn(&Column) -> usize) -> usize {
     columns.iter().map(width_of).sum::<usize>() + GAP_COLUMNS * columns.len().saturating_sub(1)
 }
 
-/// Formats the header line of the table.
 fn header(columns: &[Column], limit: usize) -> String {
     let cells: Vec<String> =
         columns.iter().map(|column| padded(&truncated(column.header, column.width), column.width)).collect();

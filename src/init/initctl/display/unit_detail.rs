@@ -27,6 +27,7 @@ pub fn detail(status: &Status, unit: &UnitStatus, limit: usize, colours: bool) -
     let state = unit.state_word();
     let coloured = if colours { coloured(state, unit.state) } else { state.to_owned() };
     let mut page = Page { text: String::new(), limit };
+
     let elapsed = short(Duration::from_millis(status.written.saturating_sub(unit.since)));
     page.text.push_str(&format!("{}: {coloured} for {elapsed}\n", printable(&unit.name)));
     page.optional_line("description", Some(unit.description.as_str()).filter(|text| !text.is_empty()));
@@ -37,22 +38,26 @@ pub fn detail(status: &Status, unit: &UnitStatus, limit: usize, colours: bool) -
     page.optional_line("says", unit.status.as_deref());
     page.optional_line("pid", unit.pid.map(|pid| pid.to_string()).as_deref());
     page.optional_line("uses", unit.usage.as_ref().map(usage_text).filter(|text| !text.is_empty()).as_deref());
+
     page.optional_line("schedule", unit.schedule.as_deref());
     page.optional_line("time zone", unit.time_zone.as_deref());
     page.optional_line("last run", unit.last_start.map(timestamp).as_deref());
     page.optional_line("next run", unit.next_start.map(timestamp).as_deref());
+
     if unit.schedule.is_none() {
         page.line("restarts", &unit.restarts.to_string());
     }
     page.optional_line("last exit", unit.last_exit.map(ExitReason::notation).as_deref());
     let ready = unit.ready_ms.map(|millis| format!("{} after its start", short(Duration::from_millis(millis))));
     page.optional_line("ready", ready.as_deref());
+
     for (label, names) in [("needs", &unit.needs), ("binds", &unit.binds), ("wants", &unit.wants)] {
         page.optional_line(label, with_states(status, names.iter().map(String::as_str)).as_deref());
     }
     page.optional_line("needed by", with_states(status, dependents(status, &unit.name)).as_deref());
     page.optional_line("pending", unit.pending.map(|operation| format!("asked to {operation}")).as_deref());
     page.optional_line("refused", unit.refusal.as_deref());
+
     if !unit.history.is_empty() {
         page.text.push_str("  history\n");
     }
@@ -60,6 +65,7 @@ pub fn detail(status: &Status, unit: &UnitStatus, limit: usize, colours: bool) -
         let next = unit.history.get(index + 1).map_or(status.written, |next| next.at);
         page.entry(entry, next, colours);
     }
+
     page.text
 }
 
@@ -158,6 +164,7 @@ mod tests {
             pid: Some(i32::MAX),
             why: Some("bound to wg0, which goes down; and so on, for more than one line of it".into()),
         };
+
         let unit = UnitStatus {
             name: "web".into(),
             description: "what people see".into(),
@@ -168,6 +175,7 @@ mod tests {
             history: vec![entry.clone(), entry],
             ..UnitStatus::default()
         };
+
         let wg0 = UnitStatus { name: "wg0".into(), state: UnitState::Up, ..UnitStatus::default() };
         let status = Status {
             phase: "running".into(),
@@ -175,6 +183,7 @@ mod tests {
             units: vec![unit.clone(), wg0.clone()],
             ..Status::default()
         };
+
         for limit in 60..100 {
             for line in detail(&status, &unit, limit, false).lines() {
                 assert!(width(line) <= limit && line == line.trim_end(), "{limit}: {line}");

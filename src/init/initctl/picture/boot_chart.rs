@@ -68,7 +68,6 @@ impl<'a> Chart<'a> {
         }
     }
 
-    /// The chart as SVG.
     pub fn svg(&self) -> String {
         let names = self.boots.iter().map(|boot| text_width(&boot.unit.name, FONT_SIZE_PX)).fold(60.0, f64::max);
         let left = MARGIN_PX + names + NAME_GAP_PX;
@@ -77,19 +76,23 @@ impl<'a> Chart<'a> {
         let total_width = left + AXIS_WIDTH_PX + 8.0 + label_width + 2.0 * MARGIN_PX;
         let top = MARGIN_PX + 52.0;
         let total_height = top + to_f64(self.boots.len()) * ROW_HEIGHT_PX + 2.0 * MARGIN_PX + 14.0;
+
         let mut svg = Svg::new(total_width, total_height, &self.title());
         svg.text("head", MARGIN_PX, MARGIN_PX + 2.0, "font-weight=\"bold\"", &self.title());
+
         let x = |at: u64| left + AXIS_WIDTH_PX * self.fraction(at);
         let bottom = top + to_f64(self.boots.len()) * ROW_HEIGHT_PX;
         for tick in ticks(self.end, 8) {
             svg.path("rule", &format!("M{:.1} {:.1} V{bottom:.1}", x(tick), top - 6.0), "");
             svg.text("small", x(tick), top - 12.0, "text-anchor=\"middle\"", &format_micros(tick));
         }
+
         for (index, boot) in self.boots.iter().enumerate() {
             let y = top + to_f64(index) * ROW_HEIGHT_PX + (ROW_HEIGHT_PX - BAR_HEIGHT_PX) / 2.0;
             let bar =
                 |from: u64, to: u64| Rect { x: x(from), y, width: (x(to) - x(from)).max(1.0), height: BAR_HEIGHT_PX };
             svg.text("name", left - NAME_GAP_PX, y + BAR_HEIGHT_PX - 4.0, "text-anchor=\"end\"", &boot.unit.name);
+
             let started = boot.starting.unwrap_or(self.end);
             svg.rect("wait", bar(boot.waiting, started), "", &format!("{} waits", boot.unit.name));
             if let Some(from) = boot.starting {
@@ -102,8 +105,10 @@ impl<'a> Chart<'a> {
                 let (class, does) = if boot.fails { ("fail", "fails") } else { ("ready", "is up") };
                 svg.rect(class, bar(from, self.end), "", &format!("{} {does}", boot.unit.name));
             }
+
             svg.text("small", x(self.end) + 8.0, y + BAR_HEIGHT_PX - 4.0, "", &boot.label());
         }
+
         let y = bottom + MARGIN_PX + 4.0;
         let mut classes = vec![("wait", "waiting"), ("begin", "starting"), ("ready", "up or done")];
         classes.extend(Some(("fail", "failing")).filter(|_| self.boots.iter().any(|boot| boot.fails)));
@@ -112,6 +117,7 @@ impl<'a> Chart<'a> {
             svg.rect(class, Rect { x: at, y: y - 10.0, width: 22.0, height: 12.0 }, "", name);
             svg.text("small", at + 30.0, y, "", name);
         }
+
         svg.finish()
     }
 
@@ -122,6 +128,7 @@ impl<'a> Chart<'a> {
         let names = widest.min(limit / 4);
         let label_width = self.boots.iter().map(|boot| width(&boot.label())).max().unwrap_or(0).min(limit / 4);
         let cells = limit.saturating_sub(names + label_width + 4);
+
         let mut text = truncated(&self.title(), limit) + "\n";
         text.push_str(&self.axis(names + 2, cells));
         for boot in &self.boots {
@@ -131,6 +138,7 @@ impl<'a> Chart<'a> {
             text.push_str(line.trim_end());
             text.push('\n');
         }
+
         let failing = if self.boots.iter().any(|boot| boot.fails) { "  × failing" } else { "" };
         text.push_str(&truncated(&format!("░ waiting  █ starting  ─ up or done{failing}"), limit));
         text.push('\n');
@@ -223,7 +231,6 @@ fn ticks(end: u64, max_count: usize) -> impl Iterator<Item = u64> {
     (0..).map_while(move |tick: u64| step.checked_mul(tick)).take_while(move |at| *at <= end)
 }
 
-/// Formats microseconds as a short duration.
 fn format_micros(micros: u64) -> String {
     match micros {
         0 => "0".to_owned(),
@@ -250,6 +257,7 @@ mod tests {
             history: history.iter().map(passage).collect(),
             ..UnitStatus::default()
         };
+
         for (history, soon, later) in [
             (&["waiting", "starting", "up"][..], false, false),
             (&["starting", "up", "starting", "up"], true, false),

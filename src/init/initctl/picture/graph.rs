@@ -15,7 +15,6 @@ pub struct Graph {
 /// A unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
-    /// Its name.
     pub name: String,
     /// Its state, if the graph is that of a running node.
     pub state: Option<UnitState>,
@@ -34,7 +33,6 @@ pub struct Edge {
     pub kind: EdgeKind,
 }
 
-/// The kinds of dependencies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EdgeKind {
     /// `needs`.
@@ -42,9 +40,7 @@ pub enum EdgeKind {
         /// Written with a trailing `?`: a unit that is skipped or disabled also fulfils it.
         optional: bool,
     },
-    /// `binds`.
     Binds,
-    /// `wants`.
     Wants,
 }
 
@@ -61,7 +57,6 @@ impl EdgeKind {
 }
 
 impl Graph {
-    /// The graph of a running node.
     pub fn of_status(status: &Status) -> Graph {
         let index_of = |name: &str| status.units.iter().position(|unit| unit.name == name);
         let node = |unit: &UnitStatus| {
@@ -70,9 +65,11 @@ impl Graph {
                 let kind = EdgeKind::Needs { optional: bare.is_some() };
                 Some(Edge { to: index_of(bare.unwrap_or(name))?, kind })
             });
+
             let of = |names: &[String], kind| -> Vec<Edge> {
                 names.iter().filter_map(|name| Some(Edge { to: index_of(name)?, kind })).collect()
             };
+
             let note = [Some(unit.description.as_str()), unit.why.as_deref()];
             let note: Vec<&str> = note.into_iter().flatten().filter(|part| !part.is_empty()).collect();
             Node {
@@ -82,10 +79,10 @@ impl Graph {
                 edges: needs.chain(of(&unit.binds, EdgeKind::Binds)).chain(of(&unit.wants, EdgeKind::Wants)).collect(),
             }
         };
+
         Graph { nodes: status.units.iter().map(node).collect() }
     }
 
-    /// The graph of a table.
     pub fn of_table(table: &Table) -> Graph {
         let node = |unit: &Unit| {
             let needs = unit.needs.iter();
@@ -114,6 +111,7 @@ impl Graph {
                 Some(Health::Bad) => "lightpink",
                 Some(Health::Idle) => "lightgrey",
             };
+
             let name = quoted(&[&node.name]);
             let note = quoted(&[&node.note]);
             let label = match &node.state {
@@ -122,6 +120,7 @@ impl Graph {
             };
             text.push_str(&format!("  {name} [label={label}, fillcolor={colour}, tooltip={note}];\n"));
         }
+
         for node in &self.nodes {
             for edge in &node.edges {
                 let Some(to) = self.nodes.get(edge.to) else { continue };
@@ -134,6 +133,7 @@ impl Graph {
                 text.push_str(&format!("  {} -> {}{style};\n", quoted(&[&node.name]), quoted(&[&to.name])));
             }
         }
+
         text + "}\n"
     }
 }

@@ -22,7 +22,6 @@ pub(super) struct Layout {
     pub rows: f64,
 }
 
-/// The route of an edge.
 #[derive(Debug)]
 pub(super) struct Route {
     /// The index of the unit that has the edge.
@@ -44,24 +43,26 @@ struct Vertex {
 }
 
 impl Layout {
-    /// Computes the layout of `graph`.
     pub fn new(graph: &Graph) -> Layout {
         let depth = depths(graph);
         let mut vertices: Vec<Vertex> = depth
             .iter()
             .map(|layer| Vertex { layer: *layer, unit: true, before: Vec::new(), after: Vec::new(), y: 0.0 })
             .collect();
+
         let mut chains = Vec::new();
         for (unit, node) in graph.nodes.iter().enumerate() {
             for (number, edge) in node.edges.iter().enumerate() {
                 chains.push((unit, number, chain(&mut vertices, unit, edge.to)));
             }
         }
+
         let count = depth.iter().max().map_or(0, |deepest| deepest + 1);
         let mut layers: Vec<Vec<usize>> = vec![Vec::new(); count];
         for (index, vertex) in vertices.iter().enumerate() {
             layers[vertex.layer].push(index);
         }
+
         arrange(&mut vertices, &mut layers);
         let top = vertices.iter().map(|vertex| vertex.y).fold(f64::INFINITY, f64::min);
         let bottom = vertices.iter().map(|vertex| vertex.y).fold(f64::NEG_INFINITY, f64::max);
@@ -103,12 +104,14 @@ fn depths(graph: &Graph) -> Vec<usize> {
 fn chain(vertices: &mut Vec<Vertex>, unit: usize, to: usize) -> Vec<usize> {
     let from = vertices[unit].layer;
     let end = vertices.get(to).map_or(0, |vertex| vertex.layer);
+
     let mut chain = vec![unit];
     for layer in (end + 1..from).rev() {
         vertices.push(Vertex { layer, unit: false, before: Vec::new(), after: Vec::new(), y: 0.0 });
         chain.push(vertices.len() - 1);
     }
     chain.push(to);
+
     for pair in chain.windows(2) {
         if let [right, left] = *pair
             && left < vertices.len()
@@ -117,6 +120,7 @@ fn chain(vertices: &mut Vec<Vertex>, unit: usize, to: usize) -> Vec<usize> {
             vertices[left].after.push(right);
         }
     }
+
     chain.retain(|vertex| *vertex < vertices.len());
     chain
 }
@@ -127,12 +131,14 @@ fn arrange(vertices: &mut [Vertex], layers: &mut [Vec<usize>]) {
     for layer in layers.iter() {
         stack(vertices, layer);
     }
+
     for sweep in 0..SWEEPS * 2 {
         let forward = sweep % 2 == 0;
         for index in 0..layers.len() {
             let layer = &mut layers[if forward { index } else { layers.len() - 1 - index }];
             let targets: Vec<(usize, f64)> =
                 layer.iter().map(|vertex| (*vertex, barycentre(vertices, *vertex, Some(forward)))).collect();
+
             if sweep < SWEEPS {
                 let mut targets = targets;
                 targets.sort_by(|(_, left), (_, right)| left.total_cmp(right));
@@ -183,12 +189,14 @@ fn position_near(vertices: &mut [Vertex], layer: &[usize], targets: &[f64]) {
                 groups.push((members, last, sum));
                 break;
             }
+
             let moved = group.2 - gap * group.0.len() as f64;
             let joined: Vec<usize> = members.into_iter().chain(group.0).collect();
             group = (joined, gap + group.1, sum + moved);
         }
         groups.push(group);
     }
+
     for (members, _, sum) in groups {
         let mut y = sum / members.len() as f64;
         for (index, vertex) in members.iter().enumerate() {
@@ -222,6 +230,7 @@ mod tests {
         for graph in [graph(&[]), graph(&[&[]]), graph(&[&[], &[0], &[0, 1], &[0, 2], &[]]), graph(&many)] {
             let layout = Layout::new(&graph);
             assert_eq!(layout.positions.len(), graph.nodes.len());
+
             for (unit, node) in graph.nodes.iter().enumerate() {
                 let (layer, y) = layout.positions[unit];
                 assert!(y >= 0.0 && y < layout.rows && layer < layout.layers);
@@ -230,6 +239,7 @@ mod tests {
                     assert!(other == unit || *beside != layer || (y - height).abs() > 0.99, "{unit} on {other}");
                 }
             }
+
             for Route { unit, edge, points } in &layout.routes {
                 let layers: Vec<usize> = points.iter().map(|(layer, _)| *layer).collect();
                 assert_eq!(points.first(), Some(&layout.positions[*unit]));

@@ -28,8 +28,10 @@ impl Graph {
         let width = (right + MARGIN_PX).max(560.0).max(text_width(title, FONT_SIZE_PX) + 2.0 * MARGIN_PX);
         let height =
             2.0 * MARGIN_PX + FONT_SIZE_PX + (layout.rows * ROW_HEIGHT_PX).max(ROW_HEIGHT_PX) + LEGEND_HEIGHT_PX;
+
         let mut svg = Svg::new(width, height, title);
         svg.text("head", MARGIN_PX, MARGIN_PX + 2.0, "font-weight=\"bold\"", title);
+
         let top = MARGIN_PX + 2.0 * FONT_SIZE_PX;
         let y = |row: f64| top + row * ROW_HEIGHT_PX + BOX_HEIGHT_PX / 2.0;
         for Route { unit, edge, points } in &layout.routes {
@@ -37,6 +39,7 @@ impl Graph {
                 draw_edge(&mut svg, edge.kind, points, &columns, y);
             }
         }
+
         for (node, (layer, row)) in self.nodes.iter().zip(&layout.positions) {
             if let Some((x, width)) = columns.get(*layer) {
                 draw_box(
@@ -46,6 +49,7 @@ impl Graph {
                 );
             }
         }
+
         draw_legend(&mut svg, height - MARGIN_PX);
         svg.finish()
     }
@@ -75,10 +79,12 @@ fn draw_box(svg: &mut Svg, node: &Node, bounds: Rect) {
         Some(Health::Bad) => "bad",
         Some(Health::Idle) => "none",
     };
+
     let state = node.state.map_or("", UnitState::word);
     let parts = [node.name.as_str(), state, &node.note];
     let note: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     svg.rect(class, bounds, "rx=\"6\"", &note.join(": "));
+
     let middle = bounds.x + bounds.width / 2.0;
     let centred = "text-anchor=\"middle\" pointer-events=\"none\"";
     if state.is_empty() {
@@ -105,6 +111,7 @@ fn draw_edge(svg: &mut Svg, kind: EdgeKind, points: &[(usize, f64)], columns: &[
     let mut data = String::new();
     let last = points.len().saturating_sub(1);
     let mut here = (0.0, 0.0);
+
     for (index, (layer, row)) in points.iter().enumerate() {
         let Some((left, width)) = columns.get(*layer) else { return };
         let centre_y = y(*row);
@@ -113,6 +120,7 @@ fn draw_edge(svg: &mut Svg, kind: EdgeKind, points: &[(usize, f64)], columns: &[
             data.push_str(&format!("M{:.1} {centre_y:.1}", here.0));
             continue;
         }
+
         // The arrowhead covers the last pixels.
         let right = left + width + if index == last { ARROWHEAD_PX } else { 0.0 };
         let middle = f64::midpoint(here.0, right);
@@ -123,6 +131,7 @@ fn draw_edge(svg: &mut Svg, kind: EdgeKind, points: &[(usize, f64)], columns: &[
             here = (*left, centre_y);
         }
     }
+
     svg.path("line", &data, stroke(kind));
     let x = here.0 - ARROWHEAD_PX;
     let y = here.1;

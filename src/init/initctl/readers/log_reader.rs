@@ -83,6 +83,7 @@ impl LogReader {
         let mut newer: VecDeque<OpenFile> = VecDeque::new();
         let mut found = false;
         let mut oldest = 0;
+
         // From the newest to the oldest: a file that a rotation renames meanwhile is found twice, not missed.
         for rotation in 0..=highest_rotation(&self.log_files, &self.name)? + 1 {
             let Some(open) = self.open_file(rotation)? else { continue };
@@ -95,6 +96,7 @@ impl LogReader {
                 oldest = rotation;
             }
         }
+
         // If no older files are kept, a rotation deletes the file that is open here. It can still be read to its end,
         // so no line is missed.
         let deleted = match self.files.back() {
@@ -103,6 +105,7 @@ impl LogReader {
         };
         let joined = found || (deleted && oldest == 0);
         let missed = known.is_some() && !joined && !newer.is_empty();
+
         self.files.append(&mut newer);
         if let Some(OpenFile { file, .. }) = self.files.back_mut() {
             let length = file.get_ref().metadata()?.len();
@@ -113,6 +116,7 @@ impl LogReader {
                 file.seek(SeekFrom::Start(if length < start { 0 } else { start }))?;
             }
         }
+
         Ok(missed)
     }
 
@@ -375,12 +379,14 @@ mod tests {
         fs::create_dir_all(&directory).expect("a directory");
         fs::write(directory.join("a.log"), "1\n2\n3\n").expect("written");
         let mut file = File::options().append(true).open(directory.join("a.log")).expect("open");
+
         for (count, expected) in [(u64::MAX, "1\n2\n3\n"), (2, "2\n3\n")] {
             fs::write(directory.join("a.log"), "1\n2\n3\n").expect("written");
             let mut log_reader = LogReader::open(&log_files(&directory), "a").expect("open");
             log_reader.stop_at_current_end().expect("known");
             file.write_all(b"4\n").expect("written");
             log_reader.keep_last(count).expect("found");
+
             let mut text = Vec::new();
             while log_reader.peek().expect("read").is_some() {
                 text.extend(log_reader.take().expect("a line").text);
@@ -389,6 +395,7 @@ mod tests {
             }
             assert_eq!(String::from_utf8_lossy(&text), expected, "{count}");
         }
+
         drop(fs::remove_dir_all(directory));
     }
 
@@ -397,6 +404,7 @@ mod tests {
         let directory = std::env::temp_dir().join(format!("ctl-log-reader-deleted-{}", std::process::id()));
         fs::create_dir_all(&directory).expect("a directory");
         let path = directory.join("a.log");
+
         let rotate = |older: Option<&str>| {
             fs::write(&path, "1\n").expect("written");
             let mut log_reader = LogReader::open(&log_files(&directory), "a").expect("open");
@@ -404,6 +412,7 @@ mod tests {
             fs::remove_file(&path).expect("deleted");
             fs::write(&path, "3\n").expect("written");
             older.iter().for_each(|text| fs::write(directory.join("a.log.1"), text).expect("written"));
+
             let missed = log_reader.refresh().expect("read");
             let mut text = String::new();
             while log_reader.peek().expect("read").is_some() {
@@ -411,9 +420,11 @@ mod tests {
             }
             (missed, text)
         };
+
         assert_eq!(rotate(None), (false, "1\n2\n3\n".to_owned()));
         // If older files are kept, the file was renamed before it was deleted, so lines may be missing.
         assert_eq!(rotate(Some("2.5\n")), (true, "1\n2\n2.5\n3\n".to_owned()));
+
         drop(fs::remove_dir_all(directory));
     }
 
@@ -421,6 +432,7 @@ mod tests {
     fn unit_name_ends_at_the_last_dot_log() {
         let directory = std::env::temp_dir().join(format!("ctl-log-reader-names-{}", std::process::id()));
         fs::create_dir_all(&directory).expect("a directory");
+
         for name in [
             "web.login.log",
             "web.login.log.1",
@@ -433,9 +445,11 @@ mod tests {
         ] {
             fs::write(directory.join(name), "").expect("written");
         }
+
         assert_eq!(names(&log_files(&directory)).expect("listed"), ["a.log", "web.login"]);
         // The files of another PID 1 that writes into the same directory.
         assert_eq!(names(&LogFiles { suffix: "-2".into(), ..log_files(&directory) }).expect("listed"), ["d"]);
+
         drop(fs::remove_dir_all(directory));
     }
 }

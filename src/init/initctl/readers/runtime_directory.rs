@@ -37,12 +37,14 @@ pub(crate) fn find(target: &Target) -> (PathBuf, Owner) {
     let within = |path: &str| target.root().join(path.trim_start_matches('/'));
     let mut all = directories(within(RUNTIME_DIR));
     let mut user_directories = user_directories(&within(USER_RUNTIME_DIR_PREFIX));
+
     let is_served = all.iter().any(|(_, owner)| match *owner {
         Owner::Process(pid) | Owner::Container(pid) => {
             target.pid.map_or(*owner == Owner::Process(pid), |wanted| wanted == pid)
         }
         _ => false,
     });
+
     for prefix in FALLBACK_RUNTIME_DIR_PREFIXES {
         // `/tmp` may be large, so it is listed only if no PID 1 uses `/run`. A user's own PID 1 may run below one that does.
         if !is_served {
@@ -51,6 +53,7 @@ pub(crate) fn find(target: &Target) -> (PathBuf, Owner) {
             user_directories.extend(Some(within(&format!("{prefix}{user}"))).filter(|own| own.is_dir()));
         }
     }
+
     let ancestors = if all.len() > 1 || !user_directories.is_empty() { process::ancestors() } else { Vec::new() };
     // Any user can create such a directory and lock it. So only those of PID 1, of our ancestors, of this container's
     // user and of `--pid` count.
@@ -59,12 +62,14 @@ pub(crate) fn find(target: &Target) -> (PathBuf, Owner) {
         (Owner::Process(pid), None) => pid == 1 || ancestors.contains(&pid) || is_of_this_container(directory, pid),
         _ => false,
     };
+
     for first in user_directories {
         let is_genuine = |directory: &Path| belongs_to_lock_owner(&first, directory);
         all.extend(
             directories(first.clone()).into_iter().filter(|(at, owner)| is_trusted(at, owner) && is_genuine(at)),
         );
     }
+
     choose(all, target.pid, &ancestors)
 }
 
@@ -182,6 +187,7 @@ mod tests {
             let (directory, owner) = choose(all, wanted, &[40, 30, 1]);
             (directory.to_str().unwrap().parse::<usize>().unwrap(), owner)
         };
+
         for (owners, wanted, expected) in [
             (&[Process(1)][..], None, (0, Process(1))),
             (&[OtherNamespace, Process(1)], None, (1, Process(1))),

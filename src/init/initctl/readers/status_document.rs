@@ -76,6 +76,7 @@ impl Document {
         let elsewhere = |cause: String| {
             Err(Error::new(UNAVAILABLE, format!("unable to use the status in {}: {cause}", directory.display())))
         };
+
         let writer = match (&target.root, target.pid, owner) {
             (Some(_), None, _) => Writer::Offline,
             (.., Owner::Process(pid)) => Writer::LockHolder(pid),
@@ -97,6 +98,7 @@ impl Document {
             (_, Some(pid), Owner::Unknown | Owner::Exited) => Writer::Unverified(pid),
             (None, None, Owner::Unknown | Owner::Exited) => Writer::FromDocument,
         };
+
         access(&directory, AccessFlags::R_OK).map_err(|errno| {
             let cause = errno_text(errno);
             let next = hint(&errno.into(), target);
@@ -105,6 +107,7 @@ impl Document {
                 format!("unable to read {}: {cause}; {next}", directory.display()),
             )
         })?;
+
         Ok(Document { directory, watch: RefCell::new(None), pidfd: OnceCell::new(), writer, last_pid: Cell::new(None) })
     }
 
@@ -113,6 +116,7 @@ impl Document {
     pub fn latest(target: &Target) -> Result<(Document, ParsedStatus), Error> {
         let document = Document::open(target)?;
         let no_answer = document.refresh().err();
+
         let mut parsed = match (document.read(), &no_answer) {
             (Ok(parsed), _) => parsed,
             // There is no document because PID 1 did not write it: report that cause.
@@ -123,6 +127,7 @@ impl Document {
             }
             (Err(error), None) => return Err(error),
         };
+
         if let Some(no_answer) = no_answer {
             warn!("{no_answer}; showing what was written {} ago", short(age(&parsed.status)));
             parsed.stale = no_answer.code == UNAVAILABLE;
@@ -132,6 +137,7 @@ impl Document {
                 mark_logd_as_stalled(&mut parsed);
             }
         }
+
         Ok((document, parsed))
     }
 
@@ -226,9 +232,11 @@ impl Document {
             Writer::Gone(cause) => return Err(Error::new(UNAVAILABLE, format!("unable to ask PID 1 {what}: {cause}"))),
             Writer::Unverified(_) | Writer::FromDocument | Writer::Offline => {}
         }
+
         let pid = self.pid().unwrap_or(1);
         let unable = |code, cause: String| Error::new(code, format!("unable to ask process {pid} {what}: {cause}"));
         let refused = |error: io::Error| unable(exit_code(error.raw_os_error()), reason(&error));
+
         // The document may be a leftover. Its pid may now be another process, and pid 1 may now be another init.
         let proc_status = read_proc(pid, "status").map_err(refused)?;
         if matches!(self.writer, Writer::FromDocument) && !has_init_name(&proc_status) {
@@ -238,6 +246,7 @@ impl Document {
             let name = name(Signal(signal));
             return Err(unable(UNAVAILABLE, format!("it does not wait for {name}, so it is not clusteros-init")));
         }
+
         Ok(pid)
     }
 
@@ -372,7 +381,6 @@ const LOGD: &str = "logd";
 /// What is wrong with a stalled `logd`.
 pub(crate) const LOGD_STALL: &str = "it makes no progress, and blocks the units that print";
 
-/// The text of `errno` for a message.
 pub(crate) fn errno_text(errno: Errno) -> String {
     reason(&errno.into())
 }

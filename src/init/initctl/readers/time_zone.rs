@@ -175,12 +175,15 @@ mod tests {
             zones.load(job).then(|| [WINTER, SUMMER].map(|at| zones.offset(job, at) / 3600))
         };
         let warning = |schedule| Zones::new(&root, Some("Asia/Tokio".into()), None).warning("a", schedule, None);
+
         fs::create_dir_all(root.join("etc")).unwrap();
         assert_eq!([None, Some(""), Some("UTC"), Some(":Etc/UTC")].map(|node| offsets(node, None)), [Some([0, 0]); 4]);
         assert!(warning("@daily").is_some_and(|text| text.contains("Asia/Tokio") && text.ends_with("tzdata")));
         assert_eq!(warning("every 1h"), None);
+
         std::os::unix::fs::symlink("/usr/share/zoneinfo/Far/East", root.join("etc/localtime")).unwrap();
         assert_eq!(offsets(None, None), None, "the link leads nowhere");
+
         fs::create_dir_all(root.join("usr/share/zoneinfo/Far")).unwrap();
         fs::write(root.join("usr/share/zoneinfo/Far/East"), zone_file(11 * 3600)).unwrap();
         assert!(warning("@daily").is_some_and(|text| text.contains("spelling")));
@@ -188,10 +191,12 @@ mod tests {
             [None, Some("Far/East"), Some(":/etc/localtime")].map(|node| offsets(node, None)),
             [Some([11, 11]); 3]
         );
+
         assert_eq!(offsets(Some("Far/East"), Some("JST-9")), Some([9, 9]));
         assert_eq!(offsets(None, Some("CET-1CEST,M3.5.0,M10.5.0/3")), Some([1, 2]));
         assert_eq!(offsets(None, Some("CET-1CEST")), Some([1, 2]));
         assert_eq!([Some("Far"), Some("far/east"), Some("CEST")].map(|job| offsets(None, job)), [None; 3]);
+
         fs::remove_dir_all(root).unwrap();
     }
 }

@@ -39,6 +39,7 @@ impl Action<'_> {
     fn perform(&self, words: &[&str]) -> Result<(), Fault> {
         let session = self.session;
         let default_amount = format!("-{}", tail::DEFAULT_BYTES);
+
         match words {
             ["status", names @ ..] => self.status(names)?,
             ["start"] => self.fail(USAGE, "Error: start requires a process name"),
@@ -82,6 +83,7 @@ impl Action<'_> {
                 return Err(Code::FAILED.of("\"supervisorctl help\" lists the actions that exist here"));
             }
         }
+
         Ok(())
     }
 

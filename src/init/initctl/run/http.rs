@@ -116,6 +116,7 @@ pub(super) fn read_request(
             return Err((limited.limit() == 0).then_some("431 Request Header Fields Too Large"));
         }
     }
+
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
     request.parse(&head).ok().filter(httparse::Status::is_complete).ok_or(BAD_REQUEST)?;
@@ -129,9 +130,11 @@ pub(super) fn read_request(
     if length > MAX_BODY_BYTES {
         return Err(Some("413 Content Too Large"));
     }
+
     if header("expect").eq_ignore_ascii_case("100-continue") {
         reader.get_mut().write_all(b"HTTP/1.1 100 Continue\r\n\r\n").map_err(|_| None)?;
     }
+
     if login.is_some_and(|login| !login.admits(header("authorization"))) {
         // A client that is still writing would not see the refusal.
         drop(io::copy(&mut reader.take(length), &mut io::sink()));

@@ -34,16 +34,20 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &Lau
     let unable = |code, verb: &str, path: &str, cause: io::Error| {
         Error::new(code, format!("unable to {verb} {path}: {}", reason(&cause)))
     };
+
     let argv = split_command(&env::var(COMMAND_VARIABLE).unwrap_or_default()).unwrap_or_default();
     let (program, arguments) = argv.split_first().ok_or_else(|| "no program is given".to_owned())?;
+
     let mut command = Command::new(program);
     match silent_pipe() {
         Ok(pipe) => _ = command.stdin(pipe),
         Err(cause) => warn!("unable to open a pipe in /proc: {}; stdin is /dev/null", reason(&cause)),
     }
+
     // Node.js makes its output non-blocking. A program that shared that flag would lose lines to a slow reader.
     let _ = reopened(libc::STDOUT_FILENO).map(dup2_stdout);
     let _ = reopened(libc::STDERR_FILENO).map(dup2_stderr);
+
     let open = |path| open_sink(path).map_err(|cause| unable(FAILURE, "open", path, cause));
     if let Some(path) = stdout {
         command.stdout(open(path)?);
@@ -51,19 +55,23 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &Lau
     if let Some(path) = stderr {
         command.stderr(open(path)?);
     }
+
     if let Some((directory, pool)) = listener.as_ref().and_then(|path| path.rsplit_once('/')) {
         let pipes = listeners::join(Path::new(directory), pool);
         let (events, answers) = pipes.map_err(|cause| unable(FAILURE, "get the events of", pool, cause))?;
         command.stdin(events).stdout(answers);
     }
+
     user.map_or(Ok(()), become_user)?;
     env::set_current_dir(directory).map_err(|cause| unable(FAILURE, "enter the directory", directory, cause))?;
     check(program).map_err(|(code, errno)| unable(code, "execute", program, io::Error::from_raw_os_error(errno)))?;
+
     let own_errors = io::stderr().as_fd().try_clone_to_owned();
     report_ready();
     for name in [COMMAND_VARIABLE, spare_logs::VARIABLE, syslog::DISABLING_VARIABLE] {
         command.env_remove(name);
     }
+
     let cause = command.args(arguments).exec();
     // The message belongs into the container's output.
     let _ = own_errors.map(dup2_stderr);
@@ -87,6 +95,7 @@ fn open_sink(path: &str) -> io::Result<File> {
         };
         own.map(File::from)
     };
+
     let link = Path::new(path).read_link().unwrap_or_default();
     for name in [path, &link.to_string_lossy()] {
         match name {
@@ -101,6 +110,7 @@ fn open_sink(path: &str) -> io::Result<File> {
         private_directory::restore(directory)?;
         create_fifo(Path::new(path))?;
     }
+
     // This waits for the reader of a FIFO. Without one, the output of a short program would be lost at its exit.
     let file = open()?;
     // A program that is also a reader gets no SIGPIPE while the real reader restarts.

@@ -55,6 +55,7 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
     signals.thread_block()?;
     let stop = SignalFd::new(&signals)?;
     let mut removals = RemovalWatch::new(Path::new(&directory))?;
+
     let removed_outputs = removed_outputs();
     let mut streams = Vec::new();
     for log in files {
@@ -66,6 +67,7 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
         fifo.open()?;
         streams.push((fifo, writer));
     }
+
     let mut copy = copy.map(Writer::new);
     let mut stderr = StreamCopy::new(libc::STDERR_FILENO, "supervisorctl tail");
     let is_automatic = |writer: &Writer| parent(&writer.log.path) == directory;
@@ -89,9 +91,11 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
                 let Some(Ok(length)) = is_ready.then(|| reader.read(&mut buffer)) else { return true };
                 let bytes = &buffer[..length];
                 let is_written = writer.write(bytes);
+
                 if let Some(copy) = &mut copy {
                     copy.write(bytes);
                 }
+
                 // A full or read-only disk must not block the program. An automatic log is shown, as `logd` does.
                 if show || writer.log.is_shown || !is_written {
                     drop(print(bytes));
@@ -128,7 +132,6 @@ fn removed_outputs() -> Vec<(PathBuf, PathBuf)> {
     by_inode.into_iter().map(|((former, _), link)| (former, link)).collect()
 }
 
-/// The FIFO of a log file.
 struct Fifo {
     path: PathBuf,
     /// The read ends of the removed FIFOs that programs still have, and last that of the present one.
@@ -151,7 +154,6 @@ impl Fifo {
     }
 }
 
-/// One log file.
 pub(super) struct Writer {
     log: LogFile,
     /// Keeps a FIFO or a device open between two writes, so that its reader sees no end of file.
@@ -163,7 +165,6 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Creates the file.
     pub fn new(log: LogFile) -> Writer {
         // Supervisor's package has created directories such as /var/log/supervisor. A failure shows at the first write.
         drop(fs::create_dir_all(parent(&log.path)));

@@ -50,13 +50,11 @@ impl<'a> Parameters<'a> {
         self.word()?.parse().map_err(|_| Code::INCORRECT_PARAMETERS.of(""))
     }
 
-    /// The optional parameter `wait`.
     fn waits(&mut self) -> bool {
         self.0.next().is_none_or(|value| *value != false && *value != 0)
     }
 }
 
-/// Performs a call.
 pub(super) fn call(session: &Session, method: &str, mut parameters: Parameters<'_>) -> Result<Value, Fault> {
     let name = match method.strip_prefix("supervisor.") {
         Some(name) if NAMES.split(' ').any(|known| known == name) => name,
@@ -67,6 +65,7 @@ pub(super) fn call(session: &Session, method: &str, mut parameters: Parameters<'
         }
         _ => return Err(Code::UNKNOWN_METHOD.of("")),
     };
+
     let status = session.last_status()?;
     if status.goal.is_some() {
         return Err(Code::SHUTDOWN_STATE.of(""));

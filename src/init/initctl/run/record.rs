@@ -63,12 +63,14 @@ pub(super) fn target(directory: &Path) -> Option<Target> {
 pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: bool) -> Option<(Target, PathBuf)> {
     let ancestors = process::ancestors();
     let file = file.and_then(|file| file.canonicalize().ok());
+
     let rank = |directory: PathBuf| {
         let owner = directory.symlink_metadata().ok()?.uid();
         let is_foreign = owner != geteuid().as_raw();
         let target = as_user(owner, || target(&directory))?;
         let text = as_user(owner, || read_text(&directory.join(RECORD), libc::O_NOFOLLOW)).ok()?;
         let record: Record = serde_json::from_str(&text).ok()?;
+
         let sockets = &record.plan.server.sockets;
         let is_named = sockets.iter().any(|socket| address.is_some_and(|address| leads_to(address, &socket.address)))
             || file.is_some() && record.files.iter().any(|own| fs::canonicalize(own).ok() == file);
@@ -78,6 +80,7 @@ pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: boo
             || (address.is_none() || sockets.is_empty()) && has_programs_of(&record.plan, file.as_deref());
         (is_named || !is_exact || may_be_meant()).then_some((rank, owner, target, directory))
     };
+
     let mut found: Vec<_> = private_directory::list().filter_map(rank).collect();
     found.sort_by_key(|(rank, ..)| *rank);
     // The directory of a killed instance is still there.

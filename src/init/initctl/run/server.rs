@@ -216,6 +216,7 @@ impl Server {
         loop {
             let status = read_when_present(document)?;
             let mut journal = self.journal();
+
             // If the record was removed, the next turn reads the restored one.
             if journal.generation != Some(status.generation)
                 && let Ok(record) = Record::read(&self.directory)
@@ -227,6 +228,7 @@ impl Server {
                 self.pools.configure(&record.plan);
                 journal.configure(record, status.generation);
             }
+
             if status.goal.is_some() {
                 // The programs may take long to stop, so the status is decided now.
                 self.pools.exit_status();
@@ -245,6 +247,7 @@ impl Server {
             let running = next_running(plan, &status).map(|time| time.saturating_sub(age(&status)));
             let pause = journal.pause();
             drop(journal);
+
             if running.is_some_and(|time| time.is_zero()) && document.refresh().is_ok() {
                 continue;
             }
@@ -428,8 +431,10 @@ impl Server {
             ["", "logtail", name, "stderr"] => session.log(methods::one(&session, name).ok()?, 1)?,
             _ => return None,
         };
+
         let send = |bytes: &[u8]| { stream }.write_all(bytes).is_ok();
         send(b"HTTP/1.1 200 OK\r\nContent-Type: text/plain;charset=utf-8\r\nTransfer-Encoding: chunked\r\n\r\n");
+
         drop(log.follow(&|text| {
             let mut wait = Wait::default();
             wait.add(stream.as_raw_fd());
@@ -439,6 +444,7 @@ impl Server {
             !has_left
                 && (text.is_empty() || send(&[format!("{:x}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat()))
         }));
+
         Some(())
     }
 }

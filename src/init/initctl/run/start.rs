@@ -73,6 +73,7 @@ fn start_in(
         context.helper = helper(directory);
         plan = import::translate(&texts, &host(&context)).map_err(|text| Error::new(CONFIGURATION, text))?;
     }
+
     let directory = directory.as_path();
     if let Some(socket) = plan.server.sockets.iter().find(|socket| http::is_in_use(&socket.address)) {
         let cause = format!("another supervisord or another program listens on {}", socket.address.url());
@@ -89,6 +90,7 @@ fn start_in(
         // A failure of this start must still be seen.
         log::set_max_level(level.max(LevelFilter::Error));
     }
+
     plan.notes().for_each(|note| warn!("{note}"));
     init.arg("--units").arg(directory.join(TABLE));
     // Under supervisord only `stopwaitsecs` limits a shutdown, also for programs that an update adds.
@@ -108,6 +110,7 @@ fn start_in(
 
     context.variables.clear();
     Record { files, context, plan }.write(directory)?;
+
     let publish = |pid: u32| {
         if is_supervisord && own.pid_file.is_none() {
             // Listeners read this default. The file has not asked for it, so a read-only directory is no mistake.
@@ -119,12 +122,14 @@ fn start_in(
             }
         }
     };
+
     let name = name.map_or_else(|| init.get_program().to_owned(), |name| name.into());
     if own.detaches {
         detach(&initctl, name, &init, &publish)
             .map_err(|cause| unable("start clusteros-init in the background", &cause))?;
         return Ok(OK);
     }
+
     publish(process::id());
     Err(unable("execute clusteros-init", &init.arg0(name).exec()))
 }

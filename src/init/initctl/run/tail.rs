@@ -25,7 +25,6 @@ const FOLLOW_BYTES: u64 = 64 << 10;
 
 /// The log of a program, or of supervisord.
 pub(super) enum Log<'a> {
-    /// A file with this path.
     File(&'a str),
     /// What `logd` keeps of a unit.
     Unit(&'a Target, &'a str),
@@ -43,7 +42,6 @@ impl Log<'_> {
         }
     }
 
-    /// Its length.
     pub fn size(&self) -> io::Result<u64> {
         match *self {
             Log::File(path) => Ok(fs::metadata(path)?.len()),

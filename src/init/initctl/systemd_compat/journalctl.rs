@@ -25,7 +25,6 @@ const FAILURE: u8 = 1;
 /// The number of lines for `-n` without a number, and for `-f` without `-n`.
 const DEFAULT_LINES: u64 = 10;
 
-/// Every exit code and its meaning.
 pub(crate) const CODES: &[(u8, &str)] = &[
     (OK, "success, even if there are no lines"),
     (FAILURE, "there is no such unit, the logs cannot be read, or the command line is wrong"),
@@ -120,16 +119,19 @@ impl Invocation {
         if let Some(field) = line.matches.first() {
             return Err(format!("lines have no fields to look for {field:?} in (did you mean -u?)"));
         }
+
         let count = line.lines.unwrap_or(if follow && line.since.is_none() { DEFAULT_LINES } else { u64::MAX });
         let time = |text: String| {
             calendar::parse(&text, now).ok_or_else(|| format!("{text:?} is not a time (it is {TIME_FORMATS})"))
         };
         let range = TimeRange { since: line.since.map(time).transpose()?, until: line.until.map(time).transpose()? };
+
         let boot = match line.boot.as_deref() {
             None | Some("all") => false,
             Some("" | "0" | "-0") => true,
             Some(_) => return Err("lines do not say which boot they are of: -b takes no number".to_owned()),
         };
+
         let cat = match line.output.as_ref().and_then(|format| format.to_str()) {
             Some("cat") => true,
             Some(format) if !format.starts_with("short") => {
@@ -137,6 +139,7 @@ impl Invocation {
             }
             _ => false,
         };
+
         let names = without_duplicates(line.unit);
         let journal = Some(JournalOptions { cat, quiet });
         let options = LogOptions { names, follow, previous: false, count, range, journal, target };
@@ -176,7 +179,6 @@ This is initctl of clusteros-init under the name journalctl. It shows the output
 line has its time in UTC. If several units are shown, it also has the unit's name. -u init shows the lines of PID 1 \
 itself.";
 
-/// The output of `journalctl --help`.
 fn help() -> String {
     let sections = missing(&[unsupported::JOURNALCTL_OPTIONS]) + &section("Exit codes", CODES);
     page(CommandLine::command(), "", &sections)

@@ -54,6 +54,7 @@ mod tests {
             }
             names
         };
+
         for (supported, missing) in [
             (systemctl::Verb::value_variants().iter().map(|verb| verb.name()).collect(), unsupported::COMMANDS),
             (options(systemctl::CommandLine::command()), unsupported::OPTIONS),

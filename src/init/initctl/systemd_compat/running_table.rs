@@ -45,6 +45,7 @@ impl RunningTable {
             .map(|path| (path.clone(), read_text(&path, 0).ok()))
             .collect();
         let table = parse_table(&texts).ok();
+
         // PID 1 stores copies of the files. The original of a copy is the file with the same text. If there is none,
         // the file was changed: then the order decides, unless files were added or removed.
         let as_many = now.len() == texts.len();
@@ -56,6 +57,7 @@ impl RunningTable {
             let path = path.unwrap_or_else(|| PathBuf::from(copy));
             TableFile { name: on_node(&root, &path), text, changed: same.is_none() }
         });
+
         Ok(RunningTable { files: files.collect(), table })
     }
 

@@ -174,6 +174,7 @@ impl CommandLine {
         let refuse = |option: &str, instead: &str| {
             Err(Error::new(FAILURE, format!("unable to take {option}: {name} has no such option here; {instead}")))
         };
+
         match verb.unit_count().contains(&self.units.len()) {
             false if self.units.is_empty() => return Err(usage_error(format!("{name} needs the name of a unit"))),
             false => return Err(usage_error(format!("one argument too many after {name}"))),
@@ -185,6 +186,7 @@ impl CommandLine {
             }
             true => {}
         }
+
         let value = self.value || !self.value_of.is_empty();
         let options = SystemctlOptions {
             units: self.units,
@@ -211,12 +213,10 @@ impl CommandLine {
     }
 }
 
-/// Splits each of `lists` at its commas.
 fn split_lists(lists: &[String]) -> Vec<String> {
     lists.iter().flat_map(|list| list.split(',')).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-/// The output of `--version`.
 const VERSION: &str = concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (systemctl)\n");
 
 /// Runs `systemctl` with `arguments`. Returns the exit code.
@@ -248,7 +248,6 @@ fn usage_error(mistake: String) -> Error {
     Error::new(FAILURE, format!("unable to read the command line: {mistake}; {next}"))
 }
 
-/// Runs the command `verb`.
 fn dispatch(verb: Verb, options: &SystemctlOptions) -> CommandResult {
     match verb {
         Verb::Status => systemctl_commands::status(options),
@@ -297,7 +296,6 @@ This systemctl is a link to the initctl of clusteros-init. It has the output and
 alternative for everything that is missing. NAME and NAME.service are the same unit. In names, * matches any text, and \
 ? any one character.";
 
-/// The output of `systemctl --help`.
 fn help() -> String {
     let commands = section("Commands", &commands());
     let sections = commands + &missing(&[unsupported::COMMANDS, unsupported::OPTIONS]) + &section("Exit codes", CODES);

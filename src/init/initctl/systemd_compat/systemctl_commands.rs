@@ -46,6 +46,7 @@ pub(super) fn status(options: &SystemctlOptions) -> CommandResult {
         let list = page::list(&matching_units(&status, options), Style { all: true, legend: false, ..style });
         return print_ok(&format!("{}\n{list}", page::node_page(&status, &host(&options.target), style)));
     }
+
     let running_table = RunningTable::read(&options.target, &status).ok();
     let mut code = OK;
     let mut first = true;
@@ -55,6 +56,7 @@ pub(super) fn status(options: &SystemctlOptions) -> CommandResult {
             code = if code == OK { NO_SUCH_UNIT } else { code };
             continue;
         };
+
         let origin = running_table.as_ref().map(|running_table| running_table.origin(&unit.name));
         let log = log_reader::tail(&options.target, &unit.name, options.lines, status.started);
         let page = page::unit_page(&status, unit, origin.as_ref(), &log, style);
@@ -62,6 +64,7 @@ pub(super) fn status(options: &SystemctlOptions) -> CommandResult {
         first = false;
         code = if code == OK { systemd::status(unit) } else { code };
     }
+
     Ok(code)
 }
 
@@ -73,12 +76,15 @@ pub(super) fn show(options: &SystemctlOptions) -> CommandResult {
     } else {
         UNIT.iter().map(|(name, _)| *name).collect()
     };
+
     for name in options.filter.unknown(&known) {
         warn!("unable to show {name}: there is no such property here; it is left out");
     }
+
     if options.units.is_empty() {
         return print_ok(&options.filter.format(node_properties(&status)));
     }
+
     let running_table = RunningTable::read(&options.target, &status).ok();
     let pages: Vec<String> = select_units(&status, options)
         .iter()
@@ -96,6 +102,7 @@ pub(super) fn cat(options: &SystemctlOptions) -> CommandResult {
     let status = read_status(options, true)?;
     let running_table =
         RunningTable::read(&options.target, &status).map_err(|error| Error::new(FAILURE, error.to_string()))?;
+
     let mut code = OK;
     let mut pages = Vec::new();
     let is_tty = Terminal::detect().is_tty;
@@ -105,11 +112,13 @@ pub(super) fn cat(options: &SystemctlOptions) -> CommandResult {
             code = FAILURE;
             continue;
         };
+
         let fragments = running_table.fragments(&unit.name);
         if fragments.is_empty() {
             error!("unable to show the table of {}: no file has it; PID 1 adds that unit itself", unit.name);
             code = FAILURE;
         }
+
         for fragment in fragments {
             if fragment.changed {
                 let next = "this is the text that it has read; systemctl daemon-reload reads the new one";
@@ -119,6 +128,7 @@ pub(super) fn cat(options: &SystemctlOptions) -> CommandResult {
             pages.push(format!("# {}\n{text}", printable(&fragment.file)));
         }
     }
+
     print(pages.join("\n"))?;
     Ok(code)
 }
@@ -180,6 +190,7 @@ pub(super) fn enable_or_disable(verb: &str, options: &SystemctlOptions) -> Comma
     let status = read_status(options, true)?;
     let running_table =
         RunningTable::read(&options.target, &status).map_err(|error| Error::new(FAILURE, error.to_string()))?;
+
     let mut code = OK;
     let mut units = Vec::new();
     for (typed, unit) in select_units(&status, options) {
@@ -188,6 +199,7 @@ pub(super) fn enable_or_disable(verb: &str, options: &SystemctlOptions) -> Comma
             code = FAILURE;
             continue;
         };
+
         if running_table.origin(&unit.name).state == if on { "disabled" } else { "enabled" } {
             let table = format!("the unit table switches it {}", if on { "off" } else { "on" });
             let next =
@@ -198,9 +210,11 @@ pub(super) fn enable_or_disable(verb: &str, options: &SystemctlOptions) -> Comma
         }
         units.push(unit.name.clone());
     }
+
     if !options.now || units.is_empty() {
         return Ok(code);
     }
+
     let options =
         SystemctlOptions { units, wait: options.wait, target: options.target.clone(), ..SystemctlOptions::default() };
     Ok(code.max(request(if on { "start" } else { "stop" }, &options)?))
@@ -258,6 +272,7 @@ pub(super) fn request(verb: &str, options: &SystemctlOptions) -> CommandResult {
     require_pid(options)?;
     let status = read_status(options, true)?;
     let running_table = if verb.contains("reload-") { RunningTable::read(&options.target, &status).ok() } else { None };
+
     let mut operations: Vec<(Operation, Vec<String>)> = Vec::new();
     let mut missing = OK;
     for (typed, unit) in select_units(&status, options) {
@@ -267,6 +282,7 @@ pub(super) fn request(verb: &str, options: &SystemctlOptions) -> CommandResult {
             missing = NOT_INSTALLED;
             continue;
         };
+
         let Some(operation) = operation(
             verb,
             unit,
@@ -281,12 +297,14 @@ pub(super) fn request(verb: &str, options: &SystemctlOptions) -> CommandResult {
             }
             continue;
         };
+
         match operations.iter_mut().find(|(known, _)| *known == operation) {
             Some((_, units)) if units.contains(&unit.name) => {}
             Some((_, units)) => units.push(unit.name.clone()),
             None => operations.push((operation, vec![unit.name.clone()])),
         }
     }
+
     let ask = |(operation, units)| {
         let wait = Some(REQUEST_TIMEOUT).filter(|_| options.wait);
         report_as_systemd(request::run(&UnitRequest {
@@ -297,6 +315,7 @@ pub(super) fn request(verb: &str, options: &SystemctlOptions) -> CommandResult {
             target: options.target.clone(),
         }))
     };
+
     let code = operations.into_iter().map(ask).max().unwrap_or(OK);
     Ok(if missing == OK { code } else { missing })
 }
@@ -475,6 +494,7 @@ mod tests {
         let stop = Some(Operation::Stop);
         let restart = Some(Operation::Restart);
         let reload = Some(Operation::Reload);
+
         // For a unit that is up with a reload-signal, up without one, off, and skipped.
         for (verb, operations) in [
             ("start", [start, start, start, None]),
@@ -492,6 +512,7 @@ mod tests {
                     reloads,
                 )
             };
+
             assert_eq!(
                 [
                     operation_for("up", true),

@@ -16,7 +16,6 @@ enum Piece {
     Words(String),
 }
 
-/// One command.
 #[derive(Clone)]
 pub struct Command {
     /// The key that it comes from.
@@ -43,10 +42,12 @@ impl Command {
         let statuses = file.take_all("Service", "SuccessExitStatus").into_iter().flat_map(str::split_whitespace);
         let codes: Vec<String> = statuses.filter_map(exit_code).map(|code| code.to_string()).collect();
         let commands = words.split(|word| word.source == ";").filter_map(|words| words.split_first());
+
         let command = |(first, arguments): (&Word<'_>, &[Word<'_>])| {
             let program = first.text.trim_start_matches(['@', '-', ':', '+', '!']);
             let prefix = first.text.strip_suffix(program)?;
             let is_renamed = prefix.contains('@');
+
             let mut words = vec![vec![Piece::Text(file.expand(program))]];
             for word in arguments.iter().skip(is_renamed.into()) {
                 let text = if word.source == "\\;" { ";".to_owned() } else { file.expand(&word.text) };
@@ -56,6 +57,7 @@ impl Command {
                     words.extend(substitute(&text, known));
                 }
             }
+
             // `!!` has an effect only on kernels without ambient capabilities.
             let may_fail = prefix.contains('-');
             let is_unconfined = prefix.contains('+');
@@ -69,9 +71,11 @@ impl Command {
                 is_unconfined,
                 is_renamed,
             };
+
             // `|` asks for the user's login shell.
             (!program.is_empty() && !program.starts_with('|')).then_some(command)
         };
+
         commands.map(command).collect()
     }
 
@@ -152,7 +156,6 @@ impl Command {
     }
 }
 
-/// Variables and their values.
 pub type Variables = BTreeMap<String, String>;
 
 /// The arguments that run `commands` in order until one fails. With `keeps_pid` the last one replaces the shell, even if
@@ -164,6 +167,7 @@ pub fn invocation(commands: &[Command], keeps_pid: bool, defaults: &Variables, g
     if let Some(argv) = last.argv().filter(|_| is_alone && replaces_shell) {
         return argv;
     }
+
     let mut script = guard.to_owned();
     // systemd does not expand `*` in the value of a variable.
     if commands.iter().flat_map(Command::split_variables).next().is_some() {
@@ -172,6 +176,7 @@ pub fn invocation(commands: &[Command], keeps_pid: bool, defaults: &Variables, g
     for (name, value) in defaults {
         script.push_str(&format!("[ \"${{{name}+set}}\" ] || export {name}={}; ", quoted(value)));
     }
+
     script.extend(first.iter().map(|command| command.step() + " && "));
     script.push_str(&if replaces_shell { format!("exec {}", last.shell()) } else { last.step() });
     // The unit's own `PATH` may lack the shell.
@@ -199,11 +204,13 @@ fn substitute(word: &str, known: &Variables) -> Vec<Vec<Piece>> {
             None => Vec::new(),
         };
     }
+
     let mut pieces = Vec::new();
     let mut text = String::new();
     let mut rest = word;
     while let Some((before, after)) = rest.split_once('$') {
         text.push_str(before);
+
         // systemd leaves `${NAME:-default}` to the program.
         let braced = after.strip_prefix('{').and_then(|inner| Some(inner.split_at(inner.find(['}', ':'])?)));
         match braced.and_then(|(name, later)| Some((name, later.strip_prefix('}')?))) {
@@ -222,6 +229,7 @@ fn substitute(word: &str, known: &Variables) -> Vec<Vec<Piece>> {
             }
         }
     }
+
     text.push_str(rest);
     if pieces.is_empty() || !text.is_empty() {
         pieces.push(Piece::Text(text));

@@ -23,6 +23,7 @@ pub fn convert(file: &UnitFile, is_job: bool, unit: &mut Draft) -> String {
             let path = file.expand(&condition.value);
             let when = format!("{{ path = {} }}", literal(&path));
             let fits = !is_job && key == "ConditionPathExists" && path.starts_with('/') && !unit.has("when");
+
             if let Some(test) = shell_test(file, condition).filter(|_| is_job) {
                 guard.push_str(&test);
                 unit.note(format!("{key}: the command tests it, as its user; a skipped run counts as a success"));
@@ -33,6 +34,7 @@ pub fn convert(file: &UnitFile, is_job: bool, unit: &mut Draft) -> String {
             }
         }
     }
+
     guard
 }
 

@@ -15,12 +15,14 @@ pub fn convert(file: &UnitFile, names: &[String], mut needs: Vec<String>, unit: 
     let mut binds = Vec::new();
     let mut wants = Vec::new();
     let mut covered = Vec::new();
+
     for key in ["BindsTo", "Requires", "Wants", "After"] {
         let (table_key, live) = match key {
             "BindsTo" => ("binds", &mut binds),
             "Requires" => ("needs", &mut needs),
             _ => ("wants", &mut wants),
         };
+
         let mut absent = Vec::new();
         for other in file.take_units(key).into_iter().filter(|other| !covered.contains(other)).collect::<Vec<_>>() {
             match other.strip_suffix(".service").map(unit_name) {
@@ -31,15 +33,18 @@ pub fn convert(file: &UnitFile, names: &[String], mut needs: Vec<String>, unit: 
             }
             covered.extend((key != "After" && other.ends_with(".service")).then_some(other));
         }
+
         if !absent.is_empty() {
             unit.note(format!("{key}: if these units exist here, add {table_key} = {}", list(absent)));
         }
     }
+
     for (key, mut units) in [("needs", needs), ("binds", binds), ("wants", wants)] {
         units.sort();
         units.dedup();
         unit.refer(key, &units);
     }
+
     start_limit(file, unit);
     if let Some(text) = file.take_all("Unit", "Description").pop() {
         unit.set("Description", "description", word(&file.expand(text)));

@@ -9,7 +9,6 @@ use units::unit::{is_valid_name, literal, parse_table};
 /// The longest name that leaves space for a suffix such as `-pre12`.
 const MAX_STEM_BYTES: usize = 48;
 
-/// One unit of the output.
 #[derive(Clone, Default)]
 pub struct Draft {
     pub name: String,

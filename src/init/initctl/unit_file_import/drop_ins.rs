@@ -27,6 +27,7 @@ pub fn read(path: &str) -> DropIns {
     let real = fs::canonicalize(Path::new(".").join(parent)).unwrap_or_default();
     let installed = UNIT_PATH.map(Path::new);
     let parents = if installed.contains(&real.as_path()) { &installed[..] } else { &[parent] };
+
     let mut found = DropIns::new();
     for directory in directories(parents, &path.file_name().unwrap_or_default().to_string_lossy()) {
         let entries = match fs::read_dir(&directory) {
@@ -37,6 +38,7 @@ pub fn read(path: &str) -> DropIns {
                 continue;
             }
         };
+
         for entry in entries.flatten() {
             let name = entry.file_name();
             if name.as_encoded_bytes().ends_with(b".conf") && !name.as_encoded_bytes().starts_with(b".") {
@@ -44,6 +46,7 @@ pub fn read(path: &str) -> DropIns {
             }
         }
     }
+
     found
 }
 

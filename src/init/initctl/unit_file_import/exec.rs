@@ -51,6 +51,7 @@ impl Commands {
     /// Reads the commands, and gives `unit` its environment. `variables` are those that systemd sets itself.
     pub fn read(file: &UnitFile, is_oneshot: bool, mut variables: Variables, unit: &mut Draft) -> Commands {
         let has_file = environment_file(file, unit);
+
         let mut assigned = Variables::new();
         for value in file.take_all("Service", "Environment") {
             let words = split_words(value);
@@ -62,6 +63,7 @@ impl Commands {
                 unit.note(format!("Environment={value} is not only NAME=VALUE: the rest is left out, as by systemd"));
             }
         }
+
         let mut known = variables.clone();
         known.extend(assigned.clone());
         known.retain(|name, _| !has_file || !assigned.contains_key(name));
@@ -69,6 +71,7 @@ impl Commands {
         let has_account = unit.has("user") || unit.has("group") || unit.has("capabilities");
         let is_confined = unit.has("no-new-privileges");
         let is_start_only = file.take("PermissionsStartOnly").is_some_and(is_true);
+
         let mut read = |keys: &[&'static str]| {
             let mut commands = Vec::new();
             for (key, line) in keys.iter().flat_map(|key| file.take_all("Service", key).into_iter().map(|a| (*key, a)))
@@ -80,6 +83,7 @@ impl Commands {
                 commands
                     .extend(parsed.or_else(|| Command::parse(file, key, "/bin/false", &known)).into_iter().flatten());
             }
+
             for command in &mut commands {
                 command.is_unconfined |= is_start_only && command.key != "ExecStart";
                 command.is_privileged = has_account && (command.is_privileged || command.is_unconfined)
@@ -87,12 +91,14 @@ impl Commands {
             }
             commands
         };
+
         let mut start = read(&["ExecCondition", "ExecStartPre", "ExecStart"]);
         let mut post = read(&["ExecStartPost"]);
         if is_oneshot {
             start.append(&mut post);
         }
         let [reload, mut stop, mut finish] = ["ExecReload", "ExecStop", "ExecStopPost"].map(|key| read(&[key]));
+
         // `finish` would run as soon as the oneshot is done, and undo its work.
         if is_oneshot && !finish.is_empty() && file.take("RemainAfterExit").is_some_and(is_true) {
             unit.note("ExecStopPost: it is the end of stop, so it does not run after a failure".to_owned());
@@ -108,6 +114,7 @@ impl Commands {
                 ));
             }
         }
+
         let used = used_variables(commands.all());
         let is_default = |name: &String| used.contains(name.as_str()) && !INHERITED_VARIABLES.contains(&name.as_str());
         let (defaults, fixed): (Variables, Variables) = assigned.into_iter().partition(|(name, _)| is_default(name));
@@ -116,14 +123,17 @@ impl Commands {
             unit.note(format!("Environment: the container's environment overrides {names}, as env-file does"));
         }
         commands.defaults = defaults;
+
         if has_file && !fixed.is_empty() {
             unit.note("Environment: here env overrides env-file; remove from env what that file is to set".to_owned());
         }
+
         variables.extend(fixed);
         let pairs: Vec<String> = variables.iter().map(|(name, value)| format!("{name} = {}", literal(value))).collect();
         if !pairs.is_empty() {
             unit.set("Environment", "env", Some(format!("{{ {} }}", pairs.join(", "))));
         }
+
         commands
     }
 
@@ -145,6 +155,7 @@ impl Commands {
     /// that run after it, in order.
     pub fn convert(&self, file: &UnitFile, is_job: bool, guard: &str, unit: &mut Draft) -> (Vec<Draft>, Vec<Draft>) {
         self.note_changes(unit);
+
         let template = unit.clone();
         let oneshot = |suffix: &str, commands: &[Command]| {
             let mut draft = Draft::new(format!("{}-{suffix}", template.name));
@@ -159,12 +170,14 @@ impl Commands {
             lift_restrictions(&mut draft, commands);
             draft
         };
+
         let groups: Vec<&[Command]> = self.start.chunk_by(|a, b| a.is_privileged == b.is_privileged).collect();
         // Only what follows the job can share its schedule, so the job is the first `ExecStart`.
         let has_start = |group: &&[Command]| is_job && group.iter().any(|command| command.key == "ExecStart");
         let (earlier, rest) =
             groups.split_at(groups.iter().position(has_start).unwrap_or(groups.len().saturating_sub(1)));
         let (main, later) = rest.split_first().map_or((&[][..], &[][..]), |(main, later)| (*main, later));
+
         let numbered = |word: &str, index| if index == 0 { word.to_owned() } else { format!("{word}{}", index + 1) };
         let mut before: Vec<Draft> = Vec::new();
         // A unit gives its `folders` to its own user, so one that runs as root cannot create them for the service.
@@ -174,6 +187,7 @@ impl Commands {
             draft.note("This unit creates the directories, which belong to User and Group".to_owned());
             before.push(draft);
         }
+
         for (index, commands) in earlier.iter().enumerate() {
             let mut draft = oneshot(&numbered("pre", index), commands);
             draft.refer("needs", before.last().map(|last| last.name.clone()).as_slice());
@@ -185,6 +199,7 @@ impl Commands {
             }
             before.push(draft);
         }
+
         let is_privileged = main.iter().any(|command| command.is_privileged);
         lift_restrictions(unit, main);
         self.note_script(file, main, unit);
@@ -206,6 +221,7 @@ impl Commands {
             }
             after.push(draft);
         }
+
         let is_uniform = self.post.chunk_by(|a, b| a.is_privileged == b.is_privileged).count() == 1;
         if is_uniform && !self.post.iter().any(Command::needs_main_pid) {
             let mut draft = oneshot("post", &self.post);
@@ -216,6 +232,7 @@ impl Commands {
         } else if !self.post.is_empty() {
             unit.leave_out("ExecStartPost");
         }
+
         (before, after)
     }
 
@@ -236,9 +253,11 @@ impl Commands {
         } else if let Some(name) = kill_signal {
             unit.set("KillSignal", "stop-signal", one_signal(name));
         }
+
         if !self.reload.is_empty() {
             unit.set("ExecReload", "reload-signal", signal(&self.reload).as_deref().and_then(word));
         }
+
         let stop: &[Command] = if stop_signal.is_some() { &[] } else { &self.stop };
         for (key, commands) in [("stop", stop), ("finish", &self.finish)] {
             let Some(first) = commands.first() else { continue };
@@ -249,6 +268,7 @@ impl Commands {
             }
             unit.set(first.key, key, value);
         }
+
         if unit.has("stop") && !self.is_oneshot {
             unit.note("ExecStop: it gets no MAINPID, and does not run if the program exits by itself".to_owned());
         }
@@ -261,6 +281,7 @@ impl Commands {
         let reports_readiness = kind.starts_with("notify") || kind == "forking" && file.take("PIDFile").is_some();
         let mut successes = file.take_all("Service", "SuccessExitStatus").into_iter().flat_map(str::split_whitespace);
         let has_signal = successes.any(|status| exit_code(status).is_none());
+
         for Command { key, .. } in earlier {
             if !self.is_oneshot && !reports_readiness {
                 unit.note(format!(
@@ -286,6 +307,7 @@ impl Commands {
             for name in command.split_variables().filter(|name| *name != "MAINPID") {
                 unit.note(format!("{key}: ${name} is split at every blank, also between quotes in its value"));
             }
+
             match key {
                 "ExecCondition" => unit.note(format!("{key}: if it fails, the unit fails, and is not skipped")),
                 "ExecStart" if command.may_fail && !self.is_oneshot => {

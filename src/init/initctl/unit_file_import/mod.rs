@@ -31,6 +31,7 @@ pub(super) fn translate(files: &[(String, String)]) -> String {
             services.push(UnitFile::parse(&name, ""));
         }
     }
+
     let names: Vec<String> = services.iter().map(|service| draft::unit_name(service.stem())).collect();
     let mut used_names = BTreeSet::new();
     let convert = |service: &UnitFile| {
@@ -41,11 +42,13 @@ pub(super) fn translate(files: &[(String, String)]) -> String {
             let file = printable(service.file_name());
             return format!("# {what} {file} is left out, as there is a unit {name} already: convert it alone\n");
         }
+
         let (own, others) = timers.drain(..).partition(|timer| timer::service_name(timer) == service.file_name());
         timers = others;
         let own: Vec<UnitFile> = own;
         service::convert(service, &own, &names)
     };
+
     services.iter().map(convert).collect::<Vec<_>>().join("\n")
 }
 

@@ -48,12 +48,14 @@ pub fn convert(file: &UnitFile, timers: &[UnitFile], names: &[String]) -> String
         }
         kind = "oneshot";
     }
+
     if kind == "oneshot" {
         unit.try_set("type", literal("oneshot"));
     }
     if !has_command && !timers.is_empty() {
         unit.note(format!("{} was not found: write its command as exec", file.file_name()));
     }
+
     timer::convert(timers, unit);
     restarts(file, kind, unit);
     timeouts(file, unit);
@@ -61,16 +63,19 @@ pub fn convert(file: &UnitFile, timers: &[UnitFile], names: &[String]) -> String
     if unit.has("schedule") && !unit.has("kill") {
         unit.set("KillMode", "kill", word("cgroup"));
     }
+
     user(file, unit);
     attributes(file, unit);
     let mut variables = directories(file, unit);
     let pid_file = file.take("PIDFile").map(|path| file.expand(path));
     let pid_file = pid_file.map(|path| if path.starts_with('/') { path } else { format!("/run/{path}") });
     variables.extend(pid_file.clone().map(|path| ("PIDFILE".to_owned(), path)));
+
     let commands = Commands::read(file, kind == "oneshot", variables, unit);
     let is_job = !timers.is_empty();
     let guard = conditions::convert(file, is_job, unit);
     let (before, after) = commands.convert(file, is_job, &guard, unit);
+
     readiness(file, kind, pid_file, &commands, unit);
     dependencies::convert(file, names, before.last().map(|last| last.name.clone()).into_iter().collect(), unit);
     [file].into_iter().chain(timers).for_each(|file| dependencies::name_the_rest(file, unit));
@@ -89,6 +94,7 @@ fn readiness(file: &UnitFile, kind: &str, pid_file: Option<String>, commands: &C
     if pid_file.is_some() && kind != "forking" {
         unit.note("PIDFile: it is neither read nor removed".to_owned());
     }
+
     match kind {
         "simple" | "exec" | "idle" => {}
         "oneshot" => {
@@ -119,6 +125,7 @@ fn readiness(file: &UnitFile, kind: &str, pid_file: Option<String>, commands: &C
         },
         _ => unit.note(format!("Type={kind}: the unit is up as soon as its program is executed")),
     }
+
     match file.take("NotifyAccess") {
         Some("all" | "exec") => unit.set("NotifyAccess", "notify-from", word("cgroup")),
         Some("main") if unit.has("ready") || unit.has("watchdog") => {}
@@ -135,15 +142,18 @@ fn restarts(file: &UnitFile, kind: &str, unit: &mut Draft) {
         "on-abnormal" | "on-abort" | "on-watchdog" => ("on-failure", false),
         _ => ("never", false),
     };
+
     if policy.is_some() || !file.is_drop_in {
         unit.set("Restart", "restart", word(restart));
     }
     if !is_same {
         unit.note(format!("Restart={}: the nearest policy is {restart}", policy.unwrap_or_default()));
     }
+
     if let Some(delay) = file.take("RestartSec") {
         unit.set("RestartSec", "backoff", duration(delay));
     }
+
     let clean_signals: &[&str] = if kind == "oneshot" { &[] } else { &["TERM", "INT", "HUP", "PIPE"] };
     for (source, key, defaults) in
         [("RestartPreventExitStatus", "permanent-exit", &[][..]), ("SuccessExitStatus", "success-exit", clean_signals)]
@@ -161,6 +171,7 @@ fn timeouts(file: &UnitFile, unit: &mut Draft) {
     if let Some(start) = last("TimeoutStartSec") {
         unit.set(&start.key, "start-timeout", timeout(&start.value));
     }
+
     if let Some(stop) = last("TimeoutStopSec") {
         let value = if is_unlimited(&stop.value) { word(LONGEST_TIMEOUT) } else { duration(&stop.value) };
         unit.set(&stop.key, "stop-timeout", value);
@@ -168,6 +179,7 @@ fn timeouts(file: &UnitFile, unit: &mut Draft) {
             unit.note(format!("{}: a shutdown waits only as long as its budget, which --budget sets", stop.key));
         }
     }
+
     match file.take("KillMode") {
         None | Some("control-group") => {}
         Some("process") => unit.set("KillMode", "kill", word("main")),
@@ -189,6 +201,7 @@ fn user(file: &UnitFile, unit: &mut Draft) {
         unit.note(format!("User={id}: a numeric user needs a group; correct it if /etc/passwd has another"));
         unit.try_set("group", account(id));
     }
+
     if is_dynamic {
         unit.note("DynamicUser: the unit runs as nobody, not as User or Group; better make a user for it".to_owned());
         unit.try_set("user", literal("nobody"));
@@ -201,12 +214,14 @@ fn user(file: &UnitFile, unit: &mut Draft) {
     if user.is_some() {
         unit.note("User: it does not set SHELL".to_owned());
     }
+
     let groups = file.take_all("Service", "SupplementaryGroups").into_iter().flat_map(str::split_whitespace);
     let groups: Vec<String> = groups.map(|name| account(&file.expand(name))).collect();
     if !groups.is_empty() {
         unit.set("SupplementaryGroups", "groups", Some(format!("[{}]", groups.join(", "))));
         unit.note("SupplementaryGroups: these replace the user's groups of /etc/group".to_owned());
     }
+
     // `capabilities` limits root, and is granted to any other user. Root has the ambient ones anyway.
     let is_root = !is_dynamic && user.is_none_or(|user| user == "root" || user == "0");
     let source = if is_root { "CapabilityBoundingSet" } else { "AmbientCapabilities" };
@@ -229,12 +244,14 @@ fn attributes(file: &UnitFile, unit: &mut Draft) {
     if file.take("NoNewPrivileges").is_some_and(is_true) {
         unit.set("NoNewPrivileges", "no-new-privileges", Some("true".to_owned()));
     }
+
     if let Some(directory) = file.take("WorkingDirectory") {
         unit.set("WorkingDirectory", "cwd", word(&file.expand(directory.trim_start_matches('-'))));
         if directory.starts_with('-') {
             unit.note("WorkingDirectory: in spite of the prefix -, the directory must exist".to_owned());
         }
     }
+
     limits(file, unit);
     let is_logged = |target: &str| ["journal", "syslog", "kmsg"].contains(&target.trim_end_matches("+console"));
     let output = file.take("StandardOutput").unwrap_or("journal");
@@ -243,6 +260,7 @@ fn attributes(file: &UnitFile, unit: &mut Draft) {
         unit.set("StandardOutput", "log", word("none"));
         return;
     }
+
     for (key, target) in [("StandardOutput", Some(output)), ("StandardError", errors)] {
         target
             .filter(|target| !is_logged(target))
@@ -272,6 +290,7 @@ fn limits(file: &UnitFile, unit: &mut Draft) {
 fn directories(file: &UnitFile, unit: &mut Draft) -> Variables {
     let mut folders = Vec::new();
     let mut variables = Variables::new();
+
     for (key, parent, variable) in DIRECTORY_KEYS {
         let mode = file.take(&format!("{key}Mode"));
         let mut paths = Vec::new();
@@ -281,6 +300,7 @@ fn directories(file: &UnitFile, unit: &mut Draft) -> Variables {
                 Some(mode) => format!("{{ path = {}, mode = {} }}", literal(&path), literal(mode)),
                 None => literal(&path),
             };
+
             // `NAME:LINK` also asks for a symlink.
             if !name.text.contains(':') && Draft::default().try_set("folders", format!("[{folder}]")) {
                 folders.push(folder);
@@ -291,11 +311,13 @@ fn directories(file: &UnitFile, unit: &mut Draft) -> Variables {
         }
         variables.extend((!paths.is_empty()).then(|| (variable.to_owned(), paths.join(":"))));
     }
+
     if variables.contains_key("RUNTIME_DIRECTORY") && !file.take("RuntimeDirectoryPreserve").is_some_and(is_true) {
         unit.note("RuntimeDirectory: it is not removed at a stop".to_owned());
     }
     if !folders.is_empty() && !unit.try_set("folders", format!("[{}]", folders.join(", "))) {
         DIRECTORY_KEYS.iter().for_each(|(key, ..)| unit.leave_out(key));
     }
+
     variables
 }

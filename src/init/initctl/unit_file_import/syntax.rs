@@ -46,6 +46,7 @@ impl UnitFile {
         let own = components.next().unwrap_or_default();
         let overridden = components.next().and_then(|directory| directory.strip_suffix(".d"));
         let overridden = overridden.filter(|name| name.ends_with(".service") || name.ends_with(".timer"));
+
         let mut settings = Vec::new();
         let mut section = "";
         let lines = logical_lines(text);
@@ -59,6 +60,7 @@ impl UnitFile {
                 settings.push(Setting { section, key, value, is_taken });
             }
         }
+
         UnitFile {
             file_name: overridden.unwrap_or(own).to_owned(),
             is_drop_in: overridden.is_some(),
@@ -219,6 +221,7 @@ fn split(text: &str, escape: Escape) -> Option<Vec<Word<'_>>> {
         let mut bytes = Vec::new();
         let mut quote = None;
         let mut at = 0;
+
         while let Some(&byte) = rest.as_bytes().get(at).filter(|byte| quote.is_some() || !byte.is_ascii_whitespace()) {
             at += 1;
             match (byte, quote) {
@@ -228,10 +231,12 @@ fn split(text: &str, escape: Escape) -> Option<Vec<Word<'_>>> {
                 _ => bytes.push(byte),
             }
         }
+
         let (source, later) = rest.split_at_checked(at).filter(|_| quote.is_none())?;
         words.push(Word { text: String::from_utf8(bytes).ok()?, source });
         rest = later.trim_ascii_start();
     }
+
     Some(words)
 }
 

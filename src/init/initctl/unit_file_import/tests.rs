@@ -88,6 +88,7 @@ fn programs_get_the_arguments_that_systemd_gives_them() {
             "in a script: {arguments}"
         );
     }
+
     let script = r#"ExecStart=/bin/sh -c 'for d in a b; do echo "cache/$$d"; done; false; echo "$?"'"#;
     assert_eq!(run(script).0, "cache/a\ncache/b\n1\n");
     assert_eq!(run("ExecStart=:printf <%%s> $A $$ ${A}").0, "<$A><$$><${A}>");
@@ -171,11 +172,13 @@ fn a_comment_names_a_setting_that_changes() {
                     AmbientCapabilities=CAP_KILL CapabilityBoundingSet=~CAP_KILL EnvironmentFile=/a/* Environment=a \
                     Type=forking PIDFile=/a ExecStartPost=/a ExecCondition=/a SupplementaryGroups=a ExecOwn=/a \
                     ExecStop=/a ExecStartPre=/a EnvironmentFile=/a CapabilityBoundingSet=CAP_KILL";
+
     for setting in settings.split_whitespace().map(|setting| setting.replace("/a$", "/a $")) {
         let key = setting.split('=').next().unwrap();
         let lines = service(&setting);
         assert!(lines.split('|').any(|line| line.starts_with('#') && line.contains(key)), "{setting}: {lines}");
     }
+
     assert!(service("TimeoutStopSec=0").ends_with("stop-timeout = \"8760h\""));
     assert!(service("[Unit]\nConditionPathExists=%E/a").ends_with("not at each start|when = { path = \"/etc/a\" }"));
     assert!(service("ExecStop=/a 'b c'\nExecStop=/d").ends_with(r#"|stop = ["/bin/sh", "-c", "/a 'b c' && exec /d"]"#));
@@ -269,8 +272,10 @@ fn a_timer_becomes_a_schedule() {
         ])
         .0
     };
+
     let expected = "[unit.b]\ntype = \"oneshot\"\nexec = [\"/b\"]\nschedule = \"0 0 * * 1\"\ncatch-up = true\nrestart = \"never\"\nkill = \"cgroup\"\n";
     assert_eq!(job("OnCalendar=weekly\nPersistent=true"), expected);
+
     for (event, schedule) in [
         ("*-*-* 6,18:00", "0 6,18 * * *"),
         ("Mon..Fri,Sunday 07..23:30:00", "30 7-23 * * 1-5,7"),
@@ -279,9 +284,11 @@ fn a_timer_becomes_a_schedule() {
     ] {
         assert!(job(&format!("OnCalendar={event}")).contains(&format!("schedule = \"{schedule}\"\n")), "{event}");
     }
+
     assert!(job("OnBootSec=1\nOnUnitActiveSec=1d").contains("schedule = \"every 24h\"\nrun-at-start = true\n"));
     assert!(job("OnCalendar=Mon 3:00 Europe/Berlin").contains("\"0 3 * * 1\"\ntime-zone = \"Europe/Berlin\"\n"));
     assert!(job("OnCalendar=daily UTC").contains("\"0 0 * * *\"\ntime-zone = \"UTC\"\n"));
+
     for event in ["Sun *-*-1..7 3:00", "*:*:30", "2030-01-01", "*-*~01", "25:00"] {
         let text = job(&format!("OnCalendar={event}"));
         assert!(text.contains(&format!("OnCalendar={event}\n")) && text.contains("\nenabled = false"), "{text}");
@@ -349,10 +356,12 @@ fn drop_ins_are_merged_in_the_order_of_their_names() {
         fs::write(dir.join(name), text).unwrap();
     }
     std::os::unix::fs::symlink("/dev/null", dir.join("a-.service.d/4.conf")).unwrap();
+
     let [timer, service] = ["t.timer", "a-b@c.service"].map(|name| dir.join(name).display().to_string());
     assert_eq!(super::service_of_timer(&timer, DAILY.1), Some(service.clone().into()));
     let (text, _) = convert(&[(&timer, DAILY.1), (&service, "[Service]\nExecStart=/old")]);
     fs::remove_dir_all(dir).unwrap();
+
     for part in
         ["exec = [\"/new\"]", "\"0 * * * *\"", "user = \"www\"", "nice = 2", "t.timer.d/1.conf is merged", "5.conf: "]
     {

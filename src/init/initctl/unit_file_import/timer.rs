@@ -31,9 +31,11 @@ pub fn service_name(timer: &UnitFile) -> String {
 pub fn convert(timers: &[UnitFile], unit: &mut Draft) {
     for timer in timers {
         timer.take_all("Unit", "Description");
+
         let is_time = |key: &str| key == "OnCalendar" || key.starts_with("On") && key.ends_with("Sec");
         let mut times = timer.take_where(|setting| setting.section == "Timer" && is_time(&setting.key));
         times.sort_by_key(|time| (time.key != "OnCalendar", AT_START_KEYS.contains(&time.key.as_str())));
+
         for time in times {
             if AT_START_KEYS.contains(&time.key.as_str())
                 && unit.has("schedule")
@@ -42,12 +44,14 @@ pub fn convert(timers: &[UnitFile], unit: &mut Draft) {
                 unit.note(format!("{}={}: the job runs at the start, without this delay", time.key, time.value));
                 continue;
             }
+
             let (event, zone) = split_zone(&time.value);
             let schedule = match time.key.as_str() {
                 "OnCalendar" => crontab(event),
                 "OnUnitActiveSec" | "OnUnitInactiveSec" => span(&time.value).map(|span| format!("every {span}")),
                 _ => None,
             };
+
             if unit.has("schedule") || !schedule.is_some_and(|schedule| unit.try_set("schedule", literal(&schedule))) {
                 unit.leave_out(&format!("{}={}", time.key, time.value));
             } else if time.key != "OnCalendar" {
@@ -56,10 +60,12 @@ pub fn convert(timers: &[UnitFile], unit: &mut Draft) {
                 unit.set(&format!("the time zone of OnCalendar={}", time.value), "time-zone", Some(literal(zone)));
             }
         }
+
         if timer.take_all("Timer", "Persistent").pop().is_some_and(is_true) && !unit.has("catch-up") {
             unit.set("Persistent", "catch-up", Some("true".to_owned()));
         }
     }
+
     if !timers.is_empty() && !unit.has("schedule") {
         unit.note("The timer has no time that fits a schedule: write one, and remove enabled = false".to_owned());
         unit.try_set("enabled", "false".to_owned());

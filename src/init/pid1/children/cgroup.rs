@@ -35,7 +35,6 @@ const MAX_MAIN_CGROUPS: usize = 64;
 /// meantime, so one pass is enough.
 const MAX_KILL_PASSES: usize = 8;
 
-/// The state of the units' cgroups.
 #[derive(Debug)]
 pub struct Cgroups {
     delegation: Delegation,
@@ -60,6 +59,7 @@ impl Cgroups {
             pending_removal: BTreeSet::new(),
             unkilled: BTreeSet::new(),
         };
+
         if let Some(root) = cgroups.root() {
             let init = root.join(INIT_SCOPE);
             let knobs = Knob::ALL.iter().copied().filter(|knob| init.join(knob.file()).exists()).collect();
@@ -70,11 +70,13 @@ impl Cgroups {
             cgroups.knobs = knobs;
             cgroups.pending_removal = left;
             cgroups.remove_empty(|_| false);
+
             // The remaining cgroups have processes, which were started before a re-exec.
             let names = cgroups.pending_removal.iter().cloned();
             let counted = names.filter_map(|name| Some((cgroups.unit_path(&name)?, name)));
             cgroups.oom_kills_at_start = counted.map(|(directory, name)| (name, count_oom_kills(&directory))).collect();
         }
+
         cgroups
     }
 
@@ -115,10 +117,12 @@ impl Cgroups {
         if is_unmarked {
             log::warn!("unable to follow or stop programs that go into the background: {WITHOUT_MARKS}");
         }
+
         // A supervisord.conf cannot ask for anything that needs cgroups.
         if self.warn(table) || is_unmarked || table.units.iter().any(|unit| unit.supervisor.is_some()) {
             return;
         }
+
         match &self.delegation {
             Delegation::Without(Reason::NotInit | Reason::Before) => {}
             Delegation::Without(reason) => {
@@ -170,6 +174,7 @@ impl Cgroups {
         let directory = self.unit_path(&unit.name)?;
         self.pending_removal.remove(&unit.name);
         let old = exists(&directory);
+
         let mut target = directory.clone();
         if role == Role::Main {
             let count = if old { count_oom_kills(&directory) } else { 0 };
@@ -182,6 +187,7 @@ impl Cgroups {
             // cgroups must not be disturbed.
             return None;
         }
+
         let text = |path: &Path| CString::new(path.as_os_str().as_bytes()).ok();
         let mut settings = Vec::new();
         for knob in &self.knobs {
@@ -194,6 +200,7 @@ impl Cgroups {
             };
             settings.push((text(&directory.join(knob.file()))?, CString::new(value).ok()?, detail));
         }
+
         if !old {
             self.unkilled.insert(unit.name.clone());
         }
@@ -337,6 +344,7 @@ fn choose_cgroup(directory: &Path, all_killed: bool) -> PathBuf {
         }
         !has_enabled_controllers(target)
     };
+
     let target = if accepts_processes(directory, all_killed) {
         directory.to_owned()
     } else {
@@ -344,6 +352,7 @@ fn choose_cgroup(directory: &Path, all_killed: bool) -> PathBuf {
         let mut candidates = (1..=MAX_MAIN_CGROUPS).map(|number| directory.join(format!("main-{number}")));
         candidates.find(|target| accepts_processes(target, false)).unwrap_or_else(|| directory.to_owned())
     };
+
     // A process created in a frozen cgroup never reaches its exec.
     for frozen in [directory, &target] {
         // Fails if the cgroup does not exist yet; then it is not frozen.

@@ -82,11 +82,13 @@ fn prepare_tree(root: &Path, read_only: bool) -> Result<Delegation, Reason> {
         let none: Option<&str> = None;
         mount(none, root, none, flags, none).map_err(|errno| Reason::ReadOnly(errno as i32))?;
     }
+
     let init = root.join(INIT_SCOPE);
     match fs::create_dir(&init) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(Reason::NotDelegated(errno_of(&error))),
         Ok(()) | Err(_) => {}
     }
+
     write_control(&init.join("cgroup.procs"), "0").map_err(|error| Reason::NotDelegated(errno_of(&error)))?;
     let refused = enable_controllers(root, &init);
     Ok(Delegation::Done { root: root.to_owned(), refused })
@@ -97,6 +99,7 @@ fn prepare_tree(root: &Path, read_only: bool) -> Result<Delegation, Reason> {
 fn enable_controllers(root: &Path, init: &Path) -> Vec<(String, i32)> {
     let text = kernel_files::read_text(root.join("cgroup.controllers")).unwrap_or_default();
     let mut refused: Vec<(String, i32)> = controllers(&text).iter().map(|name| ((*name).to_owned(), 0)).collect();
+
     let mut immovable = BTreeSet::new();
     for _ in 0..MAX_ENABLE_ATTEMPTS {
         let moved = move_processes(root, init, &mut immovable);
@@ -109,6 +112,7 @@ fn enable_controllers(root: &Path, init: &Path) -> Vec<(String, i32)> {
                 }
             }
         });
+
         // EBUSY: a process has entered the root since it was emptied. Only this error is worth another attempt.
         if !refused.iter().any(|(_, errno)| *errno == Errno::EBUSY as i32) {
             break;
@@ -118,6 +122,7 @@ fn enable_controllers(root: &Path, init: &Path) -> Vec<(String, i32)> {
             let _ = Wait::default().sleep(Some(ENABLE_RETRY_DELAY));
         }
     }
+
     refused
 }
 
@@ -132,6 +137,7 @@ fn move_processes(root: &Path, init: &Path, immovable: &mut BTreeSet<i32>) -> us
         if pids.is_empty() {
             break;
         }
+
         for pid in pids {
             // Kernel threads stay in the root cgroup of a machine: most cannot be moved, and none should be charged to
             // a cgroup.
@@ -148,6 +154,7 @@ fn move_processes(root: &Path, init: &Path, immovable: &mut BTreeSet<i32>) -> us
             }
         }
     }
+
     moved
 }
 

@@ -19,7 +19,6 @@ use units::unit::{Event, IdMap, Notice, NotifyFrom, Pid, Ready, Role, Table, Uni
 /// others.
 const MAX_DATAGRAMS_PER_TURN: usize = 32;
 
-/// The notify socket of one unit.
 struct UnitSocket {
     unit: UnitId,
     path: PathBuf,
@@ -208,7 +207,6 @@ impl NotifySockets {
         self.all.iter().find(|unit_socket| unit_socket.unit == unit).map(|unit_socket| unit_socket.path.as_path())
     }
 
-    /// The descriptors to poll.
     pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
         let descriptor = |unit_socket: &UnitSocket| match &unit_socket.receiver_done {
             Some(receiver_done) => Some(receiver_done.as_raw_fd()),
@@ -257,6 +255,7 @@ impl NotifySockets {
         let mut events = Vec::new();
         let mut with_descriptors = Vec::new();
         let mut bytes = [0; 4096];
+
         for unit_socket in self.all.iter().filter(|unit_socket| unit_socket.receiver_done.is_none()) {
             if !unit_socket.stuck && !chosen(unit_socket.unit, unit_socket.socket.as_raw_fd()) {
                 continue;
@@ -275,6 +274,7 @@ impl NotifySockets {
                 }
             }
         }
+
         (events, with_descriptors)
     }
 }

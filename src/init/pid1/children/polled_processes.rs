@@ -26,7 +26,6 @@ impl PolledProcesses {
         self.all.push((pid, started));
     }
 
-    /// Stops polling `pid`.
     pub fn remove(&mut self, pid: i32) {
         self.all.retain(|(known, _)| *known != pid);
     }

@@ -21,7 +21,6 @@ pub struct Process {
     pub shared_with_child: Option<SharedWithChild>,
 }
 
-/// The processes by pid.
 #[derive(Default)]
 pub struct Processes {
     all: BTreeMap<i32, Process>,
@@ -46,7 +45,6 @@ impl Deref for Processes {
 }
 
 impl Processes {
-    /// Adds a new process.
     pub fn insert(&mut self, pid: i32, process: Process) {
         self.changed(pid);
         self.starting.push(pid);

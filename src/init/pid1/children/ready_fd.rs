@@ -31,7 +31,6 @@ pub enum ReadOutcome {
     Nothing,
     /// A newline.
     Newline,
-    /// EOF without a newline.
     End,
     /// Too much data without a newline, or passed descriptors.
     Noise,
@@ -58,7 +57,6 @@ impl ReadyFd {
         Ok((ReadyFd::from(read), write))
     }
 
-    /// The descriptor to poll.
     pub fn descriptor(&self) -> RawFd {
         self.read.as_ref().map_or(-1, AsRawFd::as_raw_fd)
     }
@@ -67,6 +65,7 @@ impl ReadyFd {
     pub fn read_once(&mut self) -> ReadOutcome {
         let mut bytes = [0; 512];
         let Some(from) = &self.read else { return ReadOutcome::End };
+
         // Data that comes with descriptors is not read: PID 1 expects no descriptors, and would have to close them.
         let mut read = || match received_fds::peek(from, &mut bytes, false)? {
             PeekedMessage { has_descriptors: true, .. } => Ok(None),
@@ -74,6 +73,7 @@ impl ReadyFd {
                 descriptor::read_once(from, bytes.get_mut(..length).unwrap_or_default()).map(Some)
             }
         };
+
         // An error closes the descriptor, so a failed read is retried first.
         let read = read().or_else(|errno| if would_block(errno) { Err(errno) } else { read() });
         match read {
@@ -123,6 +123,7 @@ impl Node {
         if self.processes.get(&pid).is_none_or(|process| process.ready_fd.is_none()) {
             return;
         }
+
         let Some(process) = self.processes.get_mut(pid) else { return };
         let Some(ready_fd) = &mut process.ready_fd else { return };
         match ready_fd.read_once() {

@@ -37,7 +37,6 @@ pub fn prefers_kernel() -> bool {
     !log::log_enabled!(log::Level::Debug) && std::env::var_os(VARIABLE).is_none_or(|value| value != "loop")
 }
 
-/// Pidfds by pid.
 pub type Pidfds = Vec<(i32, OwnedFd)>;
 
 /// The pidfds of our own processes, and whether the kernel reaps.
@@ -67,6 +66,7 @@ impl Reaping {
         if held.is_empty() && !wanted {
             return reaping;
         }
+
         reaping.epoll = retry_once(|| Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)).ok();
         let mut missing = false;
         // These pids are not reused yet: a child that exits now is reaped by the loop.
@@ -76,12 +76,14 @@ impl Reaping {
             descriptor => Ok(descriptor),
         };
         let others: Vec<(i32, Result<Pidfd, Errno>)> = others.map(|pid| (pid, open(pid))).collect();
+
         for (pid, descriptor) in held.into_iter().map(|(pid, held)| (pid, Ok(held.into()))).chain(others) {
             match descriptor.and_then(|descriptor| reaping.watch(pid, &descriptor, false).map(|()| descriptor)) {
                 Ok(descriptor) => reaping.hold(pid, descriptor),
                 Err(_) => missing = true,
             }
         }
+
         if wanted && !missing && reaping.epoll.is_some() {
             signal::enable_kernel_reaping();
             reaping.kernel = true;
@@ -118,22 +120,26 @@ impl Reaping {
             }
             made => made?,
         };
+
         // There are too few descriptors for a pidfd of each process, so the loop reaps from now on.
         if made.pidfd.as_ref().is_some_and(|descriptor| own_limits::is_scarce(&descriptor.as_fd())) {
             self.disable_kernel_reaping();
         }
+
         let descriptor = made.pidfd.take().map(|descriptor| descriptor.move_high(fd_slot));
         let known = match &descriptor {
             _ if self.of(made.pid).is_some() || self.polled.start_time(made.pid).is_some() => Err(Errno::EAGAIN),
             Some(descriptor) => self.watch(made.pid, descriptor, true),
             None => Ok(()),
         };
+
         if let Err(errno) = known {
             // Without a pidfd, the child is reaped by the loop, so its pid is not reused yet.
             let by_number = || signal::send(made.pid, SIGKILL);
             let _ = descriptor.as_ref().map_or_else(by_number, |descriptor| descriptor.send(SIGKILL));
             return Err(errno);
         }
+
         if let Some(descriptor) = descriptor {
             self.hold(made.pid, descriptor);
         }
@@ -145,12 +151,10 @@ impl Reaping {
         self.held.binary_search_by_key(&pid, |(pid, _)| *pid)
     }
 
-    /// The pidfd of `pid`.
     fn of(&self, pid: i32) -> Option<&Pidfd> {
         self.index_of(pid).ok().and_then(|at| self.held.get(at)).map(|(_, descriptor)| descriptor)
     }
 
-    /// Stores the pidfd of `pid`.
     fn hold(&mut self, pid: i32, descriptor: Pidfd) {
         if let Err(at) = self.index_of(pid) {
             self.held.insert(at, (pid, descriptor));
@@ -168,7 +172,6 @@ impl Reaping {
         retry_once(|| epoll.add(descriptor, event))
     }
 
-    /// The descriptor to poll.
     pub fn descriptor(&self) -> Option<RawFd> {
         self.epoll.as_ref().filter(|_| !self.held.is_empty()).map(|epoll| epoll.0.as_raw_fd())
     }

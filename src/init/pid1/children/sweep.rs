@@ -14,7 +14,6 @@ use units::boot::proc_stat::ProcStat;
 /// `exec`. It is never signalled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ForeignChild {
-    /// Its pid.
     pub pid: i32,
     /// Its start time in clock ticks since boot, which distinguishes it from another process with the same pid.
     pub started: u64,
@@ -76,16 +75,19 @@ impl Sweep {
             self.left.clear();
             return Some(0);
         }
+
         let Some(children) = children() else {
             if self.signalled.insert((0, wanted)) {
                 let _ = signal::send_all(wanted);
             }
             return None;
         };
+
         // A child that the kernel is reaping is still listed for a moment, but its exit is never reported.
         let spares = |pid: i32| self.foreign.iter().any(|one| one.pid == pid && start_time(pid) == Some(one.started));
         let ours = |pid: &i32| !spared(*pid) && !spares(*pid) && process::is_child(*pid);
         self.left = children.into_iter().filter(ours).collect();
+
         for pid in &self.left {
             if self.signalled.insert((*pid, wanted)) {
                 // The child is not reaped yet, so its pid cannot be reused. It may be a zombie already, which is no
@@ -93,6 +95,7 @@ impl Sweep {
                 let _ = signal::send(*pid, wanted);
             }
         }
+
         Some(self.left.len())
     }
 

@@ -134,6 +134,7 @@ impl Node {
         let own = process::own_pid();
         let mark = mark::of_unit(&unit.name);
         let main = self.machine.main_process(id).map(|pid| pid.0);
+
         let mut living = Vec::new();
         let mut ended = BTreeSet::new();
         for _ in 0..MAX_LIST_PASSES {
@@ -152,6 +153,7 @@ impl Node {
                     descendants(marked.into_iter().chain(main).collect())
                 }
             };
+
             living.clear();
             for pid in pids.into_iter().filter(|pid| *pid != own && !self.is_tracked(*pid)) {
                 match Member::find(pid) {
@@ -159,11 +161,13 @@ impl Node {
                     None => drop(ended.insert(pid)),
                 }
             }
+
             if ended.len() == known {
                 break;
             }
             *orphans = Orphans::default();
         }
+
         living
     }
 
@@ -181,15 +185,18 @@ impl Node {
     ) -> Result<Option<NewMainProcess>, ()> {
         let file = self.machine.unit(id).and_then(|unit| unit.attributes.pid_file.as_deref()).map(Path::new);
         let named = file.filter(|file| !members.is_empty() && is_nonblocking(file)).and_then(pid_file::read);
+
         let claim = |one: &Member| {
             let joined = one.group == group.0;
             let in_pid_file = named == Some(one.pid);
             let left = Leftover { name: &one.name, joined, execed: one.execed, in_pid_file };
             self.machine.continues_as(id, left)
         };
+
         let claims = members.iter().filter_map(|one| Some((claim(one)?, one.started, one.pid)));
         let first = claims.filter(|(.., pid)| orphans.get(self).contains(pid)).min().map(|(.., pid)| pid);
         let new_main = first.and_then(|pid| Some(NewMainProcess { pid: Pid(pid), group: Pid(self.track(id, pid)?) }));
+
         let all_exist = || members.iter().all(|one| Member::exists(one.pid, one.started));
         if new_main.is_some() || all_exist() { Ok(new_main) } else { Err(()) }
     }
@@ -205,6 +212,7 @@ impl Node {
     ) -> Event {
         let searched = self.machine.unit(id).is_some_and(|unit| unit.searches_whole_unit(scope));
         let mut members = if searched { self.members(id, orphans) } else { Vec::new() };
+
         let mut new_main = None;
         if scope == SignalScope::None {
             for _ in 0..MAX_LIST_PASSES {
@@ -216,22 +224,26 @@ impl Node {
                 members = self.members(id, orphans);
             }
         }
+
         let Some(unit) = self.machine.unit(id) else {
             return Event::LeftoversFound { unit: id, left: false, new_main: None };
         };
         let wanted = [self.machine.stop_signal(id).unwrap_or(unit.stop_signal).0, libc::SIGCONT];
         let in_group = self.group_is_alive(id, group) || members.iter().any(|one| one.group == group.0);
+
         if scope == SignalScope::None {
             // Any of them may still write the `pid-file`, whatever `kill` says.
             let may_write = unit.attributes.pid_file.is_some() && !members.is_empty();
             let left = may_write || unit.waits_for(in_group, !members.is_empty());
             return Event::LeftoversFound { unit: id, left, new_main };
         }
+
         if scope == SignalScope::All && unit.waits_for(in_group, false) {
             for wanted in wanted {
                 let _ = signal::send_group(group.0, wanted);
             }
         }
+
         let others: Vec<Member> = members.into_iter().filter(|one| one.group != group.0).collect();
         let left = unit.waits_for(in_group, !others.is_empty());
         let known = std::mem::take(&mut self.stop_signalled);
@@ -241,6 +253,7 @@ impl Node {
                 wanted.into_iter().for_each(|wanted| one.signal(wanted));
             }
         }
+
         Event::LeftoversFound { unit: id, left, new_main: None }
     }
 

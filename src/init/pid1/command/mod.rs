@@ -104,6 +104,7 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
             return exit::INTERNAL;
         }
     };
+
     // It is never dropped: the bare reaper closes its descriptors, and otherwise the process exits next.
     let wrapper = Box::leak(Box::new(Wrapper {
         limits: Limits::new(&options.wrap, options.budget),

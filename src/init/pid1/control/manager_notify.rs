@@ -18,7 +18,6 @@ use sys::socket::sd_notify;
 /// The pause before a message is sent again, if the manager's socket was full.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The manager's socket.
 #[derive(Default)]
 pub struct Manager {
     address: Option<SocketAddr>,
@@ -58,6 +57,7 @@ impl Node {
         if stopping || self.manager.retry_at.is_some_and(|retry_at| time() < retry_at) {
             return;
         }
+
         let is_stopping = self.machine.goal().is_some();
         let text = if is_stopping {
             "STOPPING=1"
@@ -68,6 +68,7 @@ impl Node {
         } else {
             return;
         };
+
         self.manager.retry_at = None;
         match sd_notify::send(address, text) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -81,6 +82,7 @@ impl Node {
             ),
             Ok(()) => {}
         }
+
         self.manager.announced = Announced { ready: ready || !is_stopping, stopping: is_stopping };
         self.save_snapshot();
     }

@@ -77,6 +77,7 @@ impl RuntimeDirectory {
                 if let Err(error) = clear(&held.directory) {
                     log::warn!("unable to clear {}: {}; going on", held.name(), logger::cause(&error));
                 }
+
                 if !held.name().starts_with(RUNTIME_DIR) {
                     log::info!("unable to write to /run; the status is in {}", held.name());
                 } else if held.name() != RUNTIME_DIR {
@@ -99,6 +100,7 @@ impl RuntimeDirectory {
                 runtime.try_later(now, &error);
             }
         }
+
         runtime
     }
 
@@ -217,6 +219,7 @@ impl Node {
         if !in_doubt && self.runtime.due.is_none_or(|due| due > now) {
             return;
         }
+
         self.runtime.due = None;
         let mut former = None;
         if !self.runtime.held.as_ref().is_some_and(LockedDirectory::is_ours) {
@@ -230,10 +233,12 @@ impl Node {
                 Err(error) => return self.runtime.try_later(now, &error),
             }
         }
+
         let Some(held) = &self.runtime.held else { return };
         if !held.owns_lock() {
             self.runtime.due = Some(now + MIN_RETRY_DELAY);
         }
+
         let directory = held.directory.as_path();
         if !directory.join(PUBLISHED_DIRECTORY).join(self.status_writer.node.table.generation.to_string()).exists() {
             self.publish();
@@ -241,6 +246,7 @@ impl Node {
         if !directory.join(status_file::NAME).exists() {
             self.status_writer.write_again(now);
         }
+
         self.restore_sockets();
         // The last snapshot names the lock of the former directory. So that lock is closed after the next snapshot.
         self.save_snapshot();
@@ -359,6 +365,7 @@ fn try_lock(number: u32, directory: PathBuf) -> io::Result<Option<LockedDirector
             Ok(()) | Err(_) => {}
         }
     }
+
     // Daemons of other users can reach their sockets by name, but cannot list or replace them.
     let _ = fs::set_permissions(&notify, Permissions::from_mode(0o711));
     let path = directory.join(LOCK_FILE);
@@ -367,6 +374,7 @@ fn try_lock(number: u32, directory: PathBuf) -> io::Result<Option<LockedDirector
         let lock = File::options().read(true).write(true).create(true).mode(0o644).custom_flags(flags).open(&path)?;
         // The descriptor is moved before the file is locked: closing any descriptor of the file releases the lock.
         let lock = File::from(descriptor::move_high(lock.into()));
+
         let lock = match lock::take(&lock) {
             // Another PID 1 that starts at this moment may have removed the file.
             Ok(true) if !is_same_file(&lock, &path) => continue,
@@ -385,6 +393,7 @@ fn try_lock(number: u32, directory: PathBuf) -> io::Result<Option<LockedDirector
                 None
             }
         };
+
         return Ok(Some(LockedDirectory { number, _watch: watch(&directory), directory, lock }));
     }
     Err(io::Error::other("its lock is removed again and again"))
@@ -412,6 +421,7 @@ fn clear(directory: &Path) -> io::Result<()> {
         let other = entry.file_name().to_str().and_then(number_of).is_some() && holder(&entry.path()).is_some();
         entries.push((entry, other));
     }
+
     let shared = entries.iter().any(|(_, other)| *other);
     for (entry, other) in entries {
         let name = entry.file_name();
@@ -423,6 +433,7 @@ fn clear(directory: &Path) -> io::Result<()> {
             remove(&entry)?;
         }
     }
+
     Ok(())
 }
 

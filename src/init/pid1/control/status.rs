@@ -35,7 +35,6 @@ pub struct StatusWriter {
     file: Option<StatusFile>,
     /// Set after a failed write, which was logged: when to try again at the latest.
     retry: Option<Time>,
-    /// The pause between two attempts.
     pause: Duration,
     /// The node's part of the document.
     pub node: Node,
@@ -136,9 +135,11 @@ impl StatusWriter {
             self.skips_debounce = false;
             self.write(now, machine, &usage, self.hashed(machine.digest()), print);
         }
+
         if self.file.is_none() {
             return;
         }
+
         let stamp = self.hashed(machine.stamp());
         let requests = machine.request_counts().count();
         let due = match self.retry {
@@ -161,14 +162,17 @@ impl StatusWriter {
                 return;
             }
         };
+
         if due > now {
             self.due = Some(due);
             return;
         }
+
         self.stamp = stamp;
         self.requests = requests;
         self.first_change = None;
         self.skips_debounce = false;
+
         let seen = self.hashed(machine.digest());
         if seen != self.written || self.retry.is_some() {
             self.write(now, machine, &|_| None, seen, false);
@@ -207,12 +211,15 @@ impl StatusWriter {
         let views = machine.views(now);
         let goal = machine.goal();
         let wall_clock_millis = wall_clock_millis(now);
+
         if print {
             logger::text(&Status::new(&views, goal, now, wall_clock_millis, &node).table());
         }
+
         self.due = None;
         self.last = Some(now);
         self.written = seen;
+
         let Some(file) = &mut self.file else { return };
         let written = file.replace(&Status::text(&views, goal, now, wall_clock_millis, &node, usage));
         if let Err(error) = &written
@@ -224,6 +231,7 @@ impl StatusWriter {
                 logger::cause(error)
             );
         }
+
         self.pause = if written.is_ok() { MIN_RETRY_DELAY } else { MAX_RETRY_DELAY.min(self.pause.saturating_mul(2)) };
         self.retry = written.is_err().then(|| now + self.pause);
         self.due = self.retry;

@@ -22,7 +22,6 @@ pub const SPARES: [&str; 2] = ["status.spare0", "status.spare1"];
 /// A spare file has space for this many times the document, which grows with the history of the units.
 const RESERVE_FACTOR: usize = 4;
 
-/// The status document in one directory.
 pub struct StatusFile {
     path: PathBuf,
     /// The size of each spare file.

@@ -70,15 +70,18 @@ impl LogPipes {
         let log = Log::default();
         let write = Some(write);
         let own = Pipe { owner: Owner::Own, name: OWN_LOG_NAME.to_owned(), log, read, write, used: true };
+
         let stage = memory::file(c"logd")
             .inspect_err(|errno| {
                 log::warn!("unable to create a memfd for logd: {}; lines are lost if it is killed", errno.desc());
             })
             .ok();
+
         let mut logs = LogPipes { pipes: vec![own], stage, ..LogPipes::default() };
         if let Err(errno) = logs.create_missing(table) {
             warn(errno, table);
         }
+
         // Further down than directly below another init, this process may run beside the log service of a host.
         if process::parent() <= 1
             && !has_syslog_unit(table)
@@ -87,6 +90,7 @@ impl LogPipes {
             let name = syslog::NAME.to_owned();
             logs.pipes.push(Pipe { owner: Owner::Syslog, name, log, read, write: None, used: true });
         }
+
         Ok(logs)
     }
 
@@ -145,6 +149,7 @@ impl LogPipes {
         let mut changed = false;
         self.changes = self.changes.wrapping_add(1);
         let left = self.pipes.iter().any(|pipe| pipe.owner == Owner::Gone);
+
         let mut has_one = vec![false; table.units.len()];
         for pipe in &self.pipes {
             if let Owner::Unit(unit) = pipe.owner
@@ -153,11 +158,13 @@ impl LogPipes {
                 *has_one = true;
             }
         }
+
         for ((number, unit), has_one) in (0..).zip(&table.units).zip(has_one) {
             let owner = Owner::Unit(UnitId(number));
             if !needs_pipe(unit) || has_one {
                 continue;
             }
+
             // The unit was removed and is back. Its pipe may still contain lines.
             let former = |pipe: &&mut Pipe| pipe.owner == Owner::Gone && pipe.name == unit.name && pipe.write.is_some();
             if left && let Some(pipe) = self.pipes.iter_mut().find(former) {
@@ -166,10 +173,12 @@ impl LogPipes {
                 pipe.log = unit.log;
                 continue;
             }
+
             let (read, write) = descriptor::pipe()?;
             if own_limits::is_scarce(&write) {
                 return Err(Errno::EMFILE);
             }
+
             let read = descriptor::move_high(read);
             let write = descriptor::move_high(write);
             let name = unit.name.clone();
@@ -178,6 +187,7 @@ impl LogPipes {
             self.pipes.push(Pipe { owner, name, log, read, write, used: false });
             changed = true;
         }
+
         Ok(changed)
     }
 
@@ -188,12 +198,14 @@ impl LogPipes {
         if self.pipes.is_empty() {
             return false;
         }
+
         let mut changed = false;
         self.changes = self.changes.wrapping_add(1);
         let read = |pipe: &Pipe| pipe.write.is_none() && descriptor::is_at_eof(&pipe.read);
         while let Some(at) = self.pipes.iter().position(read) {
             self.retired.push(self.pipes.remove(at).read);
         }
+
         changed |= has_syslog_unit(table) && self.release_syslog();
         let was_gone: Vec<bool> = self.pipes.iter().map(|pipe| pipe.owner == Owner::Gone).collect();
         for pipe in &mut self.pipes {
@@ -208,6 +220,7 @@ impl LogPipes {
                 Some(_) | None => Owner::Gone,
             };
         }
+
         match self.create_missing(table) {
             Ok(more) => changed |= more,
             Err(errno) => {
@@ -215,6 +228,7 @@ impl LogPipes {
                 changed = true;
             }
         }
+
         for (pipe, was_gone) in self.pipes.iter_mut().zip(was_gone) {
             // The unit is still missing after another reload. Without our write end, `logd` reads to the end of the
             // pipe, and the next reload removes it.
@@ -222,6 +236,7 @@ impl LogPipes {
                 self.retired.extend(pipe.write.take());
             }
         }
+
         changed
     }
 

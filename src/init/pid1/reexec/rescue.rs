@@ -19,7 +19,6 @@ use sys::{Signals, Wait, clock, descriptor, signal};
 
 /// The time from SIGTERM to SIGKILL: within the 10 s that container managers give.
 const TERM_GRACE: Duration = Duration::from_secs(9);
-/// The maximum wait after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The exit status: an internal error.
 const EXIT_STATUS: u8 = 70;
@@ -28,12 +27,14 @@ const EXIT_STATUS: u8 = 70;
 /// if there is one, or becomes a minimal reaper under the same pid, which does not signal `foreign`.
 pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
     reexec::install_fault_handler(reaper_arguments(platform, foreign), crate::logs::logger::console());
+
     let foreign = foreign.to_vec();
     std::panic::set_hook(Box::new(move |panic| {
         crate::logs::logger::to_console();
         let cause = panic.payload();
         let cause = cause.downcast_ref::<&str>().copied().or(cause.downcast_ref::<String>().map(String::as_str));
         let at = panic.location().map_or_else(String::new, |at| format!(" at {}:{}", at.file(), at.line()));
+
         let next = if reexec::can_resume() {
             "taking up where it was"
         } else {
@@ -44,6 +45,7 @@ pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
             crate::logs::logger::PROGRAM,
             cause.unwrap_or("a panic"),
         ));
+
         let errno = reexec::recover_from_panic();
         crate::logs::logger::text(&format!(
             "{}: warning: unable to run our own program again: {}; reaping in the broken one\n",
@@ -80,18 +82,22 @@ pub fn reap(platform: Platform, foreign: Vec<ForeignChild>) -> u8 {
     if process::own_pid() != 1 {
         let _ = process::become_subreaper();
     }
+
     // In the crashed program itself, the kernel may still reap the children, and would not report their exits.
     signal::disable_kernel_reaping();
+
     let signals = Signals::open();
     let mut wait = Wait::default();
     let mut sweep = Sweep::new(BTreeSet::new(), foreign);
     let mut deadline = None;
     let mut killing = false;
+
     loop {
         while let Some((pid, _)) = process::peek_exited() {
             process::reap(pid);
             sweep.forget(pid);
         }
+
         if let Some(until) = deadline {
             let wanted = if killing { SIGKILL } else { SIGTERM };
             if sweep.signal(wanted, |_| false).map_or_else(|| !sweep::any_process_left(), |left| left == 0) {
@@ -106,6 +112,7 @@ pub fn reap(platform: Platform, foreign: Vec<ForeignChild>) -> u8 {
                 continue;
             }
         }
+
         let limit = deadline.map(|until| Duration::from_nanos(until.saturating_sub(clock::boottime())));
         wait.clear();
         match &signals {
@@ -119,6 +126,7 @@ pub fn reap(platform: Platform, foreign: Vec<ForeignChild>) -> u8 {
         if signals.is_ok() {
             let _ = wait.sleep(limit);
         }
+
         while let Some(received) = signals.as_ref().ok().and_then(Signals::next) {
             if is_shutdown_signal(received.signal) && deadline.is_none() {
                 deadline = Some(clock::deadline_after(TERM_GRACE));
@@ -128,6 +136,7 @@ pub fn reap(platform: Platform, foreign: Vec<ForeignChild>) -> u8 {
             }
         }
     }
+
     match platform {
         Platform::Container => EXIT_STATUS,
         Platform::Appliance => {

@@ -223,7 +223,6 @@ impl SavedNode {
     }
 }
 
-/// Appends the section `name` to `out`.
 pub fn write_section(name: &str, part: &mut impl Record, table: &Table, out: &mut String) {
     out.extend(["[", name, "]\n"]);
     part.visit(&mut Codec::write(out, table));
@@ -232,9 +231,7 @@ pub fn write_section(name: &str, part: &mut impl Record, table: &Table, out: &mu
 /// The messages already sent to the manager.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Announced {
-    /// `READY=1`.
     pub ready: bool,
-    /// `STOPPING=1`.
     pub stopping: bool,
 }
 
@@ -331,8 +328,10 @@ mod tests {
             sweep_again: Some(Signal(9)),
             ignored: LogThrottle([(12, Time::from_nanos(8))].into()),
         };
+
         let texts: FileTexts = vec![("/a".into(), "[unit.a]\n# \"é\"\n".into())];
         let mut source = TableFiles { chosen: None, former: vec![texts.clone(), FileTexts::default()], texts };
+
         let mut text = "version = 2\n".to_owned();
         write_section(NODE_SECTION, &mut saved_state, &table, &mut text);
         write_section(SOCKETS_AND_PIPES_SECTION, &mut saved_state.sockets_and_pipes, &table, &mut text);
@@ -345,6 +344,7 @@ mod tests {
             SavedProcess::write(pid, saved_process, &table, &mut text);
         }
         write_section(FILES_SECTION, &mut source, &table, &mut text);
+
         let mut read = SavedNode::default();
         let mut again = TableFiles::default();
         let snapshot = Snapshot::parse(&text).unwrap();
@@ -353,8 +353,10 @@ mod tests {
         let take = &mut |name: &str, codec: &mut Codec<'_>| read.processes.extend(SavedProcess::read(name, codec));
         snapshot.sections(PROCESS_SECTION, &table, take).unwrap();
         snapshot.section(FILES_SECTION, &table, &mut |codec| again.visit(codec)).unwrap();
+
         assert_eq!(read, saved_state);
         assert_eq!((again.texts, again.former), (source.texts, source.former));
+
         let mut open: Vec<RawFd> = saved_state.descriptors().collect();
         open.sort_unstable();
         assert_eq!(open, [3, 4, 5, 6, 8, 9, 12, 13, 17, 18, 19]);

@@ -24,7 +24,6 @@ use sys::program::{arguments, reexec};
 use sys::{descriptor, process};
 use units::unit::{Event, Table};
 
-/// The directory of the units' log files.
 pub(crate) const LOG_DIRECTORY: &str = "/var/log/cluster-os";
 
 /// Starts a new node with the table that was `read`. Not inlined: the stack frame of the caller exists as long as the

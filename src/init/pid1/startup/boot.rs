@@ -43,11 +43,13 @@ fn facts(appliance: bool) -> (Facts, Option<String>) {
     let select = |paths: &[&str], is: fn(&str) -> bool| {
         paths.iter().filter(|path| is(path)).map(|path| (*path).to_owned()).collect::<BTreeSet<_>>()
     };
+
     let writable = select(WRITABLE_CHECKS, |path| access(path, AccessFlags::W_OK).is_ok());
     let is_usable = |path: &&str| writable.contains(*path) || is_mounted(path);
     let lacks_none = !appliance && MOUNT_CHECKS.iter().all(is_usable);
     let mounts = if lacks_none { None } else { kernel_files::read_text(MOUNTINFO) };
     let modules = if appliance { fs::read_to_string(MODULES_FILE).unwrap_or_default() } else { String::new() };
+
     let facts = Facts {
         appliance,
         mounted: match &mounts {
@@ -164,6 +166,7 @@ impl Modules {
         if name.starts_with('/') {
             return insert(Path::new(name), &wanted.parameters);
         }
+
         if self.index.is_none() {
             self.read();
         }
@@ -172,9 +175,11 @@ impl Modules {
             Some(Err(why)) => return Err(format!("unable to load the module {name}: {why}")),
             None => return Ok(()),
         };
+
         let Some(order) = index.order(name) else {
             return Err(format!("unable to load the module {name}: {}/modules.dep does not name it", self.directory));
         };
+
         for file in order {
             if self.loaded.insert(file.to_owned()) {
                 let own = index.order(name).is_some_and(|order| order.last() == Some(&file));
@@ -182,6 +187,7 @@ impl Modules {
                 insert(&Path::new(&self.directory).join(file), parameters)?;
             }
         }
+
         Ok(())
     }
 
@@ -237,6 +243,7 @@ mod tests {
             kit::skip::skip(name, "namespaces and mounts need root");
             return None;
         }
+
         let root = std::env::temp_dir().join(format!("boot-{name}-{}", std::process::id()));
         fs::create_dir_all(&root).expect("a root");
         let inside = root.clone();
@@ -249,6 +256,7 @@ mod tests {
             chdir("/").expect("inside");
             test()
         });
+
         let answer = entered.join().expect("the test inside");
         fs::remove_dir(&root).expect("nothing is left mounted");
         Some(answer)
@@ -262,9 +270,11 @@ mod tests {
             let hostname =
                 BootStep { severity: Severity::Should, action: BootAction::Hostname("node7".into()), consequence: "" };
             steps.push(hostname);
+
             let failed = perform(steps);
             let cgroups_elsewhere = |failure: &&String| !failure.starts_with("unable to mount cgroup2");
             assert_eq!(failed.iter().filter(cgroups_elsewhere).count(), 0, "{failed:?}");
+
             let mounted = mount_points(&fs::read_to_string(MOUNTINFO).expect("mounted"));
             for point in ["/proc", "/sys", "/dev", "/dev/pts", "/dev/shm", "/run", "/tmp"] {
                 assert!(mounted.contains(point), "{point} in {mounted:?}");
@@ -324,15 +334,18 @@ mod tests {
             let wanted = |name: &str| ModuleSpec { name: name.into(), parameters: String::new() };
             let load = |name: &str| Modules::default().load(&wanted(name)).expect_err("there is none");
             let no_proc = load("wireguard");
+
             fs::create_dir_all("/proc/sys/kernel").expect("made");
             fs::write("/proc/sys/kernel/osrelease", "6.1.0\n").expect("written");
             let no_index = load("wireguard");
+
             fs::create_dir_all("/lib/modules/6.1.0").expect("made");
             fs::write("/lib/modules/6.1.0/modules.dep", "a.ko:\n").expect("written");
             fs::write("/lib/modules/6.1.0/modules.builtin", "kernel/fs/ext4.ko\n").expect("written");
             assert_eq!(Modules::default().load(&wanted("ext4")), Ok(()));
             [no_proc, no_index, load("wireguard"), load("a"), load("/lib/x.ko")]
         });
+
         let Some(output) = output else { return };
         assert_eq!(
             output,

@@ -32,6 +32,7 @@ fn skip(when: &When, context: &SpawnContext, platform: Platform, switches: Optio
             return Some(format!("the variable {name} is not set, or says no"));
         }
     }
+
     if let Some(name) = &when.program
         && !program_exists(name, context)
     {
@@ -42,6 +43,7 @@ fn skip(when: &When, context: &SpawnContext, platform: Platform, switches: Optio
     {
         return Some(format!("there is no {path}"));
     }
+
     match (when.container, platform) {
         (Some(true), Platform::Appliance) => Some("this is not a container".to_owned()),
         (Some(false), Platform::Container) => Some("this is a container".to_owned()),

@@ -71,12 +71,15 @@ impl Node {
                 return Err(Refusal::Files(format!("there is no {}", table_files::TABLE_FILE)));
             }
         }
+
         let table = table_files::table(&texts).map_err(Refusal::Mistakes)?;
         // A table without units stops every unit: the file may have been read while an editor wrote it.
         table_loader::warn_if_empty(&table, &texts);
         let skips = table.units.iter().map(|unit| skips.remove(&unit.name)).collect();
+
         let ReloadResult { moves, differences } =
             self.machine.reload(time(), table, skips).map_err(|why| Refusal::Other(why.to_owned()))?;
+
         self.processes.renumber(&moves);
         self.state.pending_searches.retain_mut(|(unit, ..)| moves.of(*unit).inspect(|now| *unit = *now).is_some());
         let table = self.machine.table();
@@ -85,9 +88,11 @@ impl Node {
         self.cgroups.warn(table);
         self.notify_sockets.renumber(&moves);
         self.notify_sockets.create_missing(table, notify.as_deref());
+
         if self.logs.renumber(&moves, table) {
             self.machine.restart_builtin_units();
         }
+
         self.source.replace(texts, &self.machine.removed_units());
         Ok(differences)
     }

@@ -14,9 +14,7 @@ use units::unit::Table;
 use units::unit::parser::{self, MAX_TABLE_BYTES, TOO_LARGE_MESSAGE};
 use units::unit::table::SHIPPED_TABLE;
 
-/// The directory of the table.
 pub const TABLE_DIRECTORY: &str = "/etc/cluster-os";
-/// The main file of the table.
 pub const TABLE_FILE: &str = "/etc/cluster-os/units.toml";
 /// The directory of further files, which are read in the order of their names.
 pub const DROP_IN_DIRECTORY: &str = "/etc/cluster-os/units.d";
@@ -82,6 +80,7 @@ pub fn texts(chosen: Option<&Path>) -> Result<FileTexts, String> {
             paths.append(&mut drop_ins);
         }
     }
+
     let mut left = MAX_TABLE_BYTES;
     let read = |path: PathBuf| match retry_once(|| read_at_most(&path, left)) {
         Ok(bytes) if bytes.len() > left => Err(format!("unable to read {}: {TOO_LARGE_MESSAGE}", path.display())),
@@ -98,6 +97,7 @@ pub fn texts(chosen: Option<&Path>) -> Result<FileTexts, String> {
             Err(format!("unable to read {}: {cause}{hint}", path.display()))
         }
     };
+
     paths.into_iter().map(read).collect()
 }
 
@@ -154,9 +154,11 @@ pub fn save_last_good(texts: &FileTexts) -> io::Result<()> {
     let directory = Path::new(LAST_GOOD_DIRECTORY);
     // The files may contain secrets.
     let _ = fs::set_permissions(directory, fs::Permissions::from_mode(0o700));
+
     if read_last_good().iter().map(|(_, text)| text).eq(texts.iter().map(|(_, text)| text)) {
         return Ok(());
     }
+
     let new = directory.with_extension("new");
     if new.exists() {
         fs::remove_dir_all(&new)?;
@@ -165,6 +167,7 @@ pub fn save_last_good(texts: &FileTexts) -> io::Result<()> {
     for (number, (_, text)) in texts.iter().enumerate() {
         fs::write(new.join(format!("{number:03}.toml")), text)?;
     }
+
     if directory.exists() {
         fs::remove_dir_all(directory)?;
     }

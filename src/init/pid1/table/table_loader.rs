@@ -76,6 +76,7 @@ impl Host {
         {
             return Ok(None);
         }
+
         let is_nonblocking = are_nonblocking(chosen);
         let chosen: Option<PathBuf> = chosen.map(Path::to_owned);
         let read = move || {
@@ -86,6 +87,7 @@ impl Host {
         let read = if is_nonblocking { Ok(read()) } else { self.in_worker(read) };
         let Some((table, texts)) = read.map_err(Failure::from)?.map_err(Failure::Mistakes)? else { return Ok(None) };
         warn_if_empty(&table, &texts);
+
         let needs_disk = table.units.iter().any(|unit| unit.when.program.is_some() || unit.when.path.is_some());
         let evaluate_conditions = move || self.evaluate_conditions(table, texts);
         let loaded = if needs_disk { self.in_worker(evaluate_conditions) } else { Ok(evaluate_conditions()) };

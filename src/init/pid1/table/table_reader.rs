@@ -87,6 +87,7 @@ impl Reader {
         {
             return Err(format!("its reader could not be run: {}", errno_text(unit::Errno(errno))));
         }
+
         match how {
             ExitReason::Code(0) => {}
             ExitReason::Signal { signal, .. } if signal.0 == nix::libc::SIGALRM => {
@@ -94,12 +95,14 @@ impl Reader {
             }
             how => return Err(format!("its reader {}", describe_exit(how))),
         }
+
         let mut bytes = Vec::new();
         let mut file = File::from(self.found);
         // Texts in UTF-16 are larger in UTF-8, and the result also contains the reasons for skipped units.
         let read =
             file.seek(SeekFrom::Start(0)).and_then(|_| file.take(4 * MAX_TABLE_BYTES as u64).read_to_end(&mut bytes));
         read.map_err(|error| logger::cause(&error))?;
+
         let text = std::str::from_utf8(&bytes).unwrap_or_default();
         let found: ReadResult =
             codec::parse(text, &Table::default()).map_err(|_| "its reader wrote an incomplete result")?;
@@ -132,6 +135,7 @@ fn read_and_evaluate(context: &SpawnContext, platform: Platform, chosen: Option<
         Ok(texts) => texts,
         Err(failure) => return ReadResult { failure: Some(failure), complete: true, ..ReadResult::default() },
     };
+
     let mut skips = BTreeMap::new();
     // PID 1 parses the files again, and logs the errors. Without files, it may be running the built-in table.
     let table =
@@ -148,6 +152,7 @@ fn read_and_evaluate(context: &SpawnContext, platform: Platform, chosen: Option<
             );
         }
     }
+
     ReadResult { texts, skips, failure: None, complete: true }
 }
 

@@ -67,9 +67,11 @@ mod tests {
         if Command::new("python3").arg("--version").output().is_err() {
             return kit::skip::skip("a_lock_names_its_holder", "no python3");
         }
+
         let path = std::env::temp_dir().join(format!("lock-{}", std::process::id()));
         let file = File::create(&path).expect("a file");
         assert_eq!(holder(&file), Ok(Holder::Free));
+
         let script = "import fcntl,sys; f=open(sys.argv[1],'w'); fcntl.lockf(f, fcntl.LOCK_EX); print(flush=True); sys.stdin.read()";
         let mut other = Command::new("python3")
             .args(["-c", script])
@@ -81,10 +83,12 @@ mod tests {
         std::io::Read::read_exact(other.stdout.as_mut().expect("its output"), &mut [0]).expect("it holds the lock");
         assert_eq!(holder(&file), Ok(Holder::Process(other.id().cast_signed())));
         assert_eq!(take(&file), Ok(false));
+
         drop(other.stdin.take());
         other.wait().expect("ended");
         assert_eq!(take(&file), Ok(true));
         assert_eq!(take(&file), Ok(true));
+
         std::fs::remove_file(path).expect("removed");
     }
 }

@@ -25,20 +25,24 @@ fn resolve(path: &Path, mountinfo: &str, lookups_left: &mut u32) -> Option<PathB
         if component == Component::ParentDir {
             resolved.pop();
         }
+
         let Component::Normal(name) = component else { continue };
         *lookups_left = lookups_left.checked_sub(1)?;
+
         let next = resolved.join(name);
         let point = next.to_str()?;
         let mount = mounts::lines(mountinfo).rfind(|mount| mounts::unescape(mount.point) == point);
         if mount.is_some_and(|mount| !matches!(mount.fstype(), Some("tmpfs" | "ramfs" | "devtmpfs"))) {
             return None;
         }
+
         resolved = match fs::read_link(&next) {
             Ok(target) => resolve(&resolved.join(target), mountinfo, lookups_left)?,
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => next,
             Err(_) => return None,
         };
     }
+
     Some(resolved)
 }
 
@@ -51,6 +55,7 @@ pub fn is_in_memory(file: &impl AsRawFd) -> bool {
     const STATMOUNT_SB_BASIC: u64 = 1;
     /// `RAMFS_MAGIC`. The type of tmpfs is in libc.
     const RAMFS_MAGIC: u64 = 0x8584_58f6;
+
     // SAFETY: all-zero is a valid statx. The kernel writes to it and to `reply`, a `struct statmount` of 512 bytes,
     // whose second word says what was answered, and whose fourth is the type. `request` is a `struct mnt_id_req`.
     unsafe {
@@ -65,6 +70,7 @@ pub fn is_in_memory(file: &impl AsRawFd) -> bool {
             libc::STATX_MNT_ID_UNIQUE,
             &raw mut found,
         ) == 0;
+
         let request = [24, found.stx_mnt_id, STATMOUNT_SB_BASIC];
         let mut reply = [0_u64; 64];
         known
@@ -88,15 +94,18 @@ mod tests {
         for (link, target) in [("var/run", "../run".into()), ("run/far", base.join("n s")), ("loop", "loop".into())] {
             std::os::unix::fs::symlink::<PathBuf, _>(target, base.join(link)).unwrap();
         }
+
         let mounts = [("run", "nfs"), ("run", "tmpfs"), (r"n\040s", "nfs")];
         let mountinfo = mounts.map(|(point, kind)| format!("2 1 0:1 / {}/{point} rw - {kind} x rw\n", base.display()));
         let resolved = |path| resolve(&base.join(path), &mountinfo.concat(), &mut { MAX_LOOKUPS });
+
         for path in ["run/a", "var/run/a", "var/run/../run/./a"] {
             assert_eq!(resolved(path), Some(base.join("run/a")), "{path}");
         }
         for path in ["n s/a", "var/run/far/a", "n s/../run", "loop", "run/missing"] {
             assert_eq!(resolved(path), None, "{path}");
         }
+
         assert!(!is_local_file(Path::new("/proc/version")) && !is_local_file(Path::new("/dev/null")));
         fs::remove_dir_all(base).unwrap();
     }

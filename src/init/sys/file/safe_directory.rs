@@ -59,16 +59,19 @@ fn pin_by_descriptor(path: &Path) -> io::Result<PathBuf> {
     if metadata.uid() != process::own_user() {
         return Err(io::Error::other("it belongs to another user"));
     }
+
     let path_of = |number: RawFd| Path::new(PROC_SELF_FD).join(number.to_string());
     let mut pinned = PINNED.lock().unwrap_or_else(PoisonError::into_inner);
     let same = pinned.iter().find(|(device, inode, _)| (*device, *inode) == (metadata.dev(), metadata.ino()));
     if let Some((_, _, number)) = same {
         return Ok(path_of(*number));
     }
+
     let seen = fs::metadata(path_of(directory.as_raw_fd()))?;
     if (seen.dev(), seen.ino()) != (metadata.dev(), metadata.ino()) {
         return Err(io::Error::other("others may rename it, and there is no /proc of ours to hold it by"));
     }
+
     let number = directory.into_raw_fd();
     pinned.push((metadata.dev(), metadata.ino(), number));
     Ok(path_of(number))

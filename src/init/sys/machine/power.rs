@@ -78,6 +78,7 @@ fn run_while_progressing(
 ) -> Result<bool, Errno> {
     // This function reaps the child, so the kernel must not.
     signal::disable_kernel_reaping();
+
     // SAFETY: this process has one thread, so the child may run any code.
     let child = unsafe { libc::fork() };
     if child == 0 {
@@ -88,6 +89,7 @@ fn run_while_progressing(
     if child == -1 {
         return Err(Errno::last());
     }
+
     let mut deadline = clock::deadline_after(timeout);
     loop {
         while let Some((pid, _)) = process::peek_exited() {
@@ -96,12 +98,14 @@ fn run_while_progressing(
                 return Ok(true);
             }
         }
+
         if clock::boottime() >= deadline {
             if !makes_progress() {
                 return Ok(false);
             }
             deadline = clock::deadline_after(timeout);
         }
+
         // SIGCHLD is blocked, and may have been read already, so this checks 20 times a second.
         // SAFETY: no descriptors; returns after 50 ms.
         unsafe { libc::poll(std::ptr::null_mut(), 0, 50) };

@@ -125,11 +125,13 @@ impl SnapshotFile {
             }
             retry(|| check(libc::fcntl(number, libc::F_SETFD, libc::FD_CLOEXEC).into()))?;
         }
+
         // SAFETY: the descriptor is open, was inherited, and has no other owner.
         let mut store = SnapshotFile::map_header(unsafe { OwnedFd::from_raw_fd(number) })?;
         if store.header().magic.load(Ordering::Relaxed) != MAGIC {
             return Err(Errno::EPROTO);
         }
+
         let newest = store.header().records.iter().max_by_key(|record| record.number.load(Ordering::Acquire));
         let state = newest.map(|newest| {
             let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
@@ -198,11 +200,13 @@ impl SnapshotFile {
             return Err(Errno::EFBIG);
         }
         self.write(bytes, *VOLATILE_OFFSETS.get(half as usize).ok_or(Errno::EINVAL)? + before.length)?;
+
         let number = self.number + 1;
         // The other record is that of the last snapshot, which stays valid until this one is complete.
         let [even, odd] = &self.header().records;
         let record = if number.is_multiple_of(2) { even } else { odd };
         let [stable_half, stable_length, stable_sum] = stable;
+
         record.number.store(0, Ordering::Release);
         record.stable_half.store(stable_half, Ordering::Relaxed);
         record.stable_length.store(stable_length, Ordering::Relaxed);
@@ -211,6 +215,7 @@ impl SnapshotFile {
         record.volatile_length.store(sum.length, Ordering::Relaxed);
         record.volatile_sum.store(sum.finish(), Ordering::Relaxed);
         record.number.store(number, Ordering::Release);
+
         self.number = number;
         self.stable = stable;
         self.volatile_half = half;
@@ -424,14 +429,17 @@ mod tests {
         assert_eq!(store.save(b"one ", Some(b"table")), Ok(1));
         assert_eq!(store.save(b"two ", None), Ok(2));
         assert_eq!(text(&store), (2, "two table".to_owned()));
+
         // The program crashes while it writes the third snapshot.
         store.header().records[1].number.store(0, Ordering::Relaxed);
         store.write(b"thr", VOLATILE_OFFSETS[1 - store.volatile_half as usize]).unwrap();
         assert_eq!(text(&store), (2, "two table".to_owned()));
+
         let again = SnapshotFile::adopt(nix::unistd::dup(&store.file).unwrap().into_raw_fd()).unwrap();
         assert_eq!(text(&again), (2, "two table".to_owned()));
         assert_eq!(store.save(b"3 ", Some(b"other")), Ok(3));
         assert_eq!(text(&again), (3, "3 other".to_owned()));
+
         // A stray write damages the newest snapshot. The one before it is valid, with the table that it had.
         store.write(b"x", VOLATILE_OFFSETS[1]).unwrap();
         assert_eq!(text(&store), (2, "two table".to_owned()));
@@ -445,6 +453,7 @@ mod tests {
         let mut store = SnapshotFile::new().unwrap();
         assert_eq!(store.append(b"x"), Err(Errno::ENODATA));
         store.save(b"first ", Some(b"table")).unwrap();
+
         // Additions of every length, across the boundaries of words.
         let mut all = "first ".to_owned();
         for length in (0..20).chain([100, 1]) {
@@ -453,14 +462,17 @@ mod tests {
             all.push_str(&more);
             assert_eq!(text(&store).1, format!("{all}table"));
         }
+
         // The program crashes while it writes the next addition.
         store.write(b"bro", VOLATILE_OFFSETS[store.volatile_half as usize] + all.len() as u64).unwrap();
         let (number, before) = text(&store);
         assert_eq!(before, format!("{all}table"));
+
         // A stray write damages the last addition. The snapshot before it is valid.
         store.append(b"more").unwrap();
         store.write(b"M", VOLATILE_OFFSETS[store.volatile_half as usize] + all.len() as u64).unwrap();
         assert_eq!(text(&store), (number, before));
+
         let mut again = SnapshotFile::adopt(nix::unistd::dup(&store.file).unwrap().into_raw_fd()).unwrap();
         assert_eq!(again.append(b"x"), Err(Errno::ENODATA));
         again.save(b"whole ", None).unwrap();

@@ -95,6 +95,7 @@ mod tests {
         let socket = NotifySocket::with_credentials(ours).expect("a socket");
         let pid = i32::try_from(std::process::id()).expect("a pid");
         let user = Some(crate::process::own_user());
+
         for count in [0, 1, 17, 253] {
             let rights = vec![theirs.as_raw_fd(); count];
             let message = [IoSlice::new(b"READY=1")];
@@ -102,6 +103,7 @@ mod tests {
             let rights = if count == 0 { &[][..] } else { &rights };
             sendmsg::<()>(theirs.as_raw_fd(), &message, rights, MsgFlags::empty(), None).expect("sent");
             theirs.send(b"next").expect("sent");
+
             let mut into = [0; 99];
             let next = PeekedMessage { length: 7, pid, user, has_descriptors: count > 0 };
             assert_eq!(socket.receive(&mut into).as_ref(), Ok(&next));
@@ -113,6 +115,7 @@ mod tests {
             }
             assert_eq!(socket.receive(&mut into), Ok(PeekedMessage { length: 4, pid, user, has_descriptors: false }));
         }
+
         assert_eq!(socket.receive(&mut [0; 9]), Err(Errno::EAGAIN));
     }
 }

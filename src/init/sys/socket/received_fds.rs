@@ -31,6 +31,7 @@ pub fn peek(socket: &impl AsRawFd, into: &mut [u8], passes_credentials: bool) ->
     // space would be received.
     let mut control = [0_usize; 4];
     let control_bytes = if passes_credentials { size_of_val(&control) } else { 0 };
+
     // SAFETY: all-zero is a valid msghdr. The kernel writes only to the buffers that it names, within their lengths,
     // and they exist for longer than the call. A header that CMSG_FIRSTHDR finds is within `control`, and so is the
     // data of the length that it has.
@@ -42,6 +43,7 @@ pub fn peek(socket: &impl AsRawFd, into: &mut [u8], passes_credentials: bool) ->
         message.msg_controllen = control_bytes as _;
         let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
         let length = check(libc::recvmsg(socket.as_raw_fd(), &raw mut message, flags) as i64)?;
+
         let first = libc::CMSG_FIRSTHDR(&raw const message);
         let whole = libc::CMSG_LEN(size_of::<libc::ucred>() as u32) as usize;
         let has_credentials =
@@ -64,6 +66,7 @@ pub fn receive_in_child(socket: &impl AsRawFd) -> Result<(i32, OwnedFd), Errno> 
     let socket = socket.as_raw_fd();
     let done = write.as_raw_fd();
     let keeps = [socket.min(done), socket.max(done)];
+
     let receiver = run_in_child(&|| {
         descriptor::close_all_except(&keeps);
         // Space for more than 253 descriptors, the most that a message can have (SCM_MAX_FD).
@@ -71,6 +74,7 @@ pub fn receive_in_child(socket: &impl AsRawFd) -> Result<(i32, OwnedFd), Errno> 
         // gVisor keeps the datagram after a read of no bytes.
         let mut byte = 0_u8;
         let mut part = libc::iovec { iov_base: (&raw mut byte).cast(), iov_len: 1 };
+
         // SAFETY: all-zero is a valid msghdr, and the kernel writes only to these buffers. The received descriptors
         // are closed when this process exits, which may block without harm.
         unsafe {
@@ -83,6 +87,7 @@ pub fn receive_in_child(socket: &impl AsRawFd) -> Result<(i32, OwnedFd), Errno> 
             libc::close(done);
         }
     })?;
+
     Ok((receiver, read))
 }
 
@@ -116,11 +121,13 @@ pub fn close_pending() {
     if pending.is_empty() {
         return;
     }
+
     let Ok((read, write)) = descriptor::pipe() else { return };
     let mut keeps: Vec<RawFd> = pending.iter().chain([&read]).map(AsRawFd::as_raw_fd).collect();
     keeps.sort_unstable();
     let until = read.as_raw_fd();
     let ours = write.as_raw_fd();
+
     let closer = run_in_child(&|| {
         descriptor::close_all_except(&keeps);
         let mut byte = 0_u8;
@@ -131,6 +138,7 @@ pub fn close_pending() {
             libc::read(until, (&raw mut byte).cast(), 1)
         };
     });
+
     if closer.is_ok() {
         pending.clear();
     }

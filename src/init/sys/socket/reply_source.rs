@@ -112,6 +112,7 @@ pub fn send(
         }
         None => None,
     };
+
     let control: Vec<_> = segment_bytes.iter().map(ControlMessage::UdpGsoSegments).chain(source).collect();
     let fd = socket.as_fd().as_raw_fd();
     let target = SockaddrStorage::from(to);

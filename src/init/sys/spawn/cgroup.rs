@@ -9,10 +9,8 @@ use crate::Errno;
 use crate::errno::{check, owned_fd};
 use units::unit::table::attributes::Stage;
 
-/// The cgroup of a new process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// The directory of the cgroup.
     pub directory: CString,
     /// Its `cgroup.procs`.
     pub procs: CString,

@@ -24,6 +24,7 @@ pub(crate) fn read(path: &CStr, into: &mut [u8]) -> Result<usize, Errno> {
     let flags = libc::O_RDONLY | libc::O_CLOEXEC | libc::O_NONBLOCK | libc::O_NOCTTY;
     // SAFETY: the path is a C string.
     let fd = check(unsafe { libc::syscall(libc::SYS_openat, libc::AT_FDCWD, path.as_ptr(), flags) })?;
+
     let mut length = 0;
     let result = loop {
         let Some(unfilled) = into.get_mut(length..).filter(|unfilled| !unfilled.is_empty()) else {
@@ -38,6 +39,7 @@ pub(crate) fn read(path: &CStr, into: &mut [u8]) -> Result<usize, Errno> {
             Err(errno) => break Err(errno),
         }
     };
+
     // SAFETY: the descriptor was opened above, and is used nowhere else.
     unsafe { libc::syscall(libc::SYS_close, fd) };
     result

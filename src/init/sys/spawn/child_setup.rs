@@ -74,7 +74,6 @@ pub(crate) const REPORT_BYTES: usize = 12;
 /// The report that the process now has its own descriptor table.
 pub(crate) const UNSHARED_REPORT: [u8; REPORT_BYTES] = [u8::MAX; REPORT_BYTES];
 
-/// A parsed report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Report {
     /// The process now has its own descriptor table.
@@ -91,7 +90,6 @@ const NOT_GRANTED_TAG: u8 = 0x55;
 /// Stands for an unknown value.
 const UNKNOWN_VALUE: i64 = i64::MIN;
 
-/// Encodes a failure.
 fn encode_failure(failure: Failure) -> [u8; REPORT_BYTES] {
     let Failure { stage, errno, detail } = failure;
     let numbers = [stage as u32, errno.cast_unsigned(), detail].map(u32::to_le_bytes);
@@ -112,12 +110,12 @@ fn filled<'a>(from: impl Iterator<Item = &'a u8>) -> [u8; REPORT_BYTES] {
     bytes
 }
 
-/// Parses a report.
 pub(crate) fn parse_report(bytes: [u8; REPORT_BYTES]) -> Report {
     let [a, b, c, d, e, f, g, h, i, j, k, l] = bytes;
     if bytes == UNSHARED_REPORT {
         return Report::Unshared;
     }
+
     if d == NOT_GRANTED_TAG {
         let granted = i64::from_le_bytes([e, f, g, h, i, j, k, l]);
         let granted = Some(granted).filter(|value| *value != UNKNOWN_VALUE);
@@ -128,6 +126,7 @@ pub(crate) fn parse_report(bytes: [u8; REPORT_BYTES]) -> Report {
             granted,
         });
     }
+
     Report::Failed(Failure {
         stage: Stage::from_number(i32::from_le_bytes([a, b, c, d])),
         errno: i32::from_le_bytes([e, f, g, h]),
@@ -203,6 +202,7 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             inherits_environment,
             limit,
         } = setup;
+
         if let Some(first) = unshare_from {
             // This comes first: as long as the table is shared, each change of a descriptor also changes PID 1's.
             let unshared =
@@ -215,6 +215,7 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
                 );
             }
         }
+
         let own = call(libc::SYS_getpid, []) as i32;
         let attributes = attributes.map(|(attributes, scratch)| (&*attributes, &mut *scratch));
         if let Some(cgroup) =
@@ -223,9 +224,11 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
         {
             exit_with_error(failure, *report, EXIT_CANNOT_EXECUTE);
         }
+
         if let Some((at, text)) = own_pid {
             *environment.add(*at) = text.of(own);
         }
+
         match group {
             Group::Ours => 0,
             Group::Own => call(libc::SYS_setpgid, []),
@@ -238,9 +241,11 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
                 _ => call(libc::SYS_ioctl, [0, libc::TIOCSPGRP as usize, (&raw const own).expose_provenance()]),
             };
         }
+
         if let Some(directory) = directory {
             call(libc::SYS_fchdir, [*directory as usize]);
         }
+
         let put = |source: RawFd, number: RawFd| call(libc::SYS_dup3, [source as usize, number as usize, 0]);
         let open = |fd: RawFd| call(libc::SYS_fcntl, [fd as usize, libc::F_SETFD as usize, 0]);
         for (number, source) in (0..).zip(stdio) {
@@ -248,6 +253,7 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
                 put(*source, number);
             }
         }
+
         if unshare_from.is_some() {
             // Closes the descriptors of other processes that are starting at the same time: this process would keep
             // their exec pipes open. Also closes descriptors of PID 1 that are not close-on-exec because PID 1 was
@@ -264,10 +270,12 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             call(libc::SYS_fcntl, [*report as usize, libc::F_SETFD as usize, libc::FD_CLOEXEC as usize]);
             send_report(UNSHARED_REPORT, *report);
         }
+
         log_pipe::prepare(*log);
         for fd in &**keep {
             open(*fd);
         }
+
         if let Some((source, number)) = *ready_fd {
             let there = if source == number { open(number) } else { put(source, number) };
             if there < 0 {
@@ -278,11 +286,13 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
                 );
             }
         }
+
         if let Some((soft, hard)) = *limit {
             let limit = libc::rlimit64 { rlim_cur: soft, rlim_max: hard };
             let limit = (&raw const limit).expose_provenance();
             call(libc::SYS_prlimit64, [0, libc::RLIMIT_NOFILE as usize, limit, 0]);
         }
+
         let daemon = attributes.as_ref().and_then(|(attributes, _)| attributes.daemon.as_ref());
         if let Some((attributes, scratch)) = attributes {
             if let Err(failure) =
@@ -292,12 +302,14 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             }
             *environment = scratch.environment().cast_mut();
         }
+
         for signal in inherited_ignored.iter() {
             set_default(signal);
         }
         for signal in signals.ignored.iter() {
             set_ignored(signal);
         }
+
         if let Some(Err(errno)) = daemon.map(|daemon| daemon.fork(*report)) {
             exit_with_error(
                 Failure { stage: Stage::Exec, errno: errno as i32, detail: 0 },
@@ -305,9 +317,11 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
                 EXIT_CANNOT_EXECUTE,
             );
         }
+
         set_mask(signals.mask);
         let environment =
             if *inherits_environment { environ.expose_provenance() } else { environment.expose_provenance() };
+
         let mut file = *files;
         let mut why = Errno::ENOENT;
         let mut interpreter = MissingInterpreter::NONE;
@@ -332,6 +346,7 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             }
             file = file.add(1);
         }
+
         exit_after_exec(why, &interpreter, *report)
     }
 }

@@ -39,6 +39,7 @@ impl Environment {
         let count = self.list().len() + spare;
         let mapped = map_zeroed(count * size_of::<usize>())?.as_mut_ptr().cast::<*const c_char>();
         let buckets = map_zeroed((2 * count).next_power_of_two() * size_of::<u32>())?;
+
         // SAFETY: the pages belong to us, and are mapped as long as these lists exist. Null pointers and zeros are
         // valid entries.
         let (mapped, buckets) = unsafe {
@@ -48,9 +49,11 @@ impl Environment {
                 std::slice::from_raw_parts_mut(buckets.as_mut_ptr().cast::<u32>(), bucket_count),
             )
         };
+
         mapped.iter_mut().zip(self.list()).for_each(|(to, from)| *to = *from);
         self.mapped = mapped;
         self.buckets = buckets;
+
         for at in 0..self.used {
             let name = self.variable(at).map(name).unwrap_or_default();
             if let Ok(free) = self.find(name)
@@ -59,6 +62,7 @@ impl Environment {
                 *bucket = u32::try_from(at + 1).unwrap_or(0);
             }
         }
+
         Ok(())
     }
 
@@ -69,10 +73,12 @@ impl Environment {
             Err(at) => (at, None),
             Ok(free) => (self.used, Some(free)),
         };
+
         // The last entry stays null, as exec requires.
         if known + 1 >= self.list().len() {
             return Err(Errno::E2BIG);
         }
+
         if let Some(slot) = self.list_mut().get_mut(known) {
             *slot = assignment.as_ptr();
         }

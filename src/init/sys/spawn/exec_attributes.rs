@@ -36,10 +36,8 @@ pub enum Groups {
     OfUser,
 }
 
-/// A file with additional environment variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnvironmentFile {
-    /// The path of the file.
     pub path: CString,
     /// Whether a missing file is ignored.
     pub optional: bool,
@@ -52,15 +50,11 @@ pub struct ExecAttributes {
     pub user: Option<UserOrGroup>,
     /// The group. `None` for the primary group of a user given by name, otherwise for that of PID 1.
     pub group: Option<UserOrGroup>,
-    /// Its supplementary groups.
     pub groups: Groups,
-    /// Its umask.
     pub umask: Option<u32>,
     /// Its working directory.
     pub cwd: Option<CString>,
-    /// Its nice value.
     pub nice: Option<i32>,
-    /// Its `oom_score_adj`.
     pub oom_score_adj: Option<i32>,
     /// The resource limits: resource, soft limit, hard limit.
     pub limits: Vec<(u32, u64, u64)>,
@@ -68,7 +62,6 @@ pub struct ExecAttributes {
     pub capabilities: Option<u64>,
     /// Sets `no_new_privs`: an exec of a set-user-ID program then grants no privileges.
     pub no_new_privileges: bool,
-    /// A file with additional environment variables.
     pub environment_file: Option<EnvironmentFile>,
     /// Variables whose values are in files: `NAME=` and the path of each.
     pub secrets: Vec<(CString, CString)>,
@@ -85,7 +78,6 @@ pub struct ExecAttributes {
 }
 
 impl ExecAttributes {
-    /// Whether the process gets its own cgroup.
     pub fn has_cgroup(&self) -> bool {
         self.cgroup.is_some()
     }
@@ -183,6 +175,7 @@ pub(crate) fn apply(
     if let Some(cgroup) = &attributes.cgroup {
         cgroup.write_settings()?;
     }
+
     let ids = look_up(attributes, scratch)?;
     if let Some(file) = &attributes.environment_file {
         read_environment(file, &attributes.fixed_variables, &mut scratch.environment)?;
@@ -194,6 +187,7 @@ pub(crate) fn apply(
             detail,
         })?;
     }
+
     // These steps run as PID 1's user, because they may need its privileges.
     // SAFETY: both always succeed.
     let (user, group) = unsafe { (libc::geteuid(), libc::getegid()) };
@@ -202,6 +196,7 @@ pub(crate) fn apply(
     if let Some(user) = ids.user.filter(|_| attributes.has_log_pipe) {
         log_pipe::allow_reopening(user);
     }
+
     // For each folder, the error if it has kept another owner or mode. A report has one byte for the index.
     let mut unchanged = [0_u8; 256];
     for (detail, directory) in (0..).zip(&attributes.folders) {
@@ -210,9 +205,11 @@ pub(crate) fn apply(
             *unchanged.get_mut(detail as usize).ok_or(failure(errno))? = errno as u8;
         }
     }
+
     let limits = (0..).zip(&attributes.limits).map(|(detail, limit)| rlimits::resource(*limit, detail));
     let scores = [attributes.oom_score_adj.map(rlimits::oom_score), attributes.nice.map(rlimits::nice)];
     scores.into_iter().flatten().chain(limits).filter_map(Result::err).for_each(&report);
+
     if let Some(wanted) = attributes.capabilities {
         restrict_bounding_set(wanted).map_err(Failure::at(Stage::Capabilities))?;
     }
@@ -222,6 +219,7 @@ pub(crate) fn apply(
         let root = unsafe { libc::geteuid() } == 0;
         set_capabilities(wanted, root).map_err(Failure::at(Stage::Capabilities))?;
     }
+
     // These steps run as the new user, and have to succeed with its permissions.
     for ((detail, directory), errno) in (0..=u8::MAX).zip(&attributes.folders).zip(unchanged.map(i32::from)) {
         match errno {
@@ -232,6 +230,7 @@ pub(crate) fn apply(
             _ => return Err(Failure { stage: Stage::Folder, errno, detail: detail.into() }),
         }
     }
+
     if let Some(mask) = attributes.umask {
         // SAFETY: umask always succeeds.
         unsafe { libc::syscall(libc::SYS_umask, mask) };
@@ -244,6 +243,7 @@ pub(crate) fn apply(
     if attributes.no_new_privileges {
         prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0).map_err(Failure::at(Stage::NoNewPrivileges))?;
     }
+
     Ok(())
 }
 
@@ -282,6 +282,7 @@ fn look_up(attributes: &ExecAttributes, scratch: &mut Scratch) -> Result<Ids, Fa
             set_login_variables(found.home, &attributes.fixed_variables, scratch)?;
         }
     }
+
     let listed = match &attributes.groups {
         Groups::Listed(groups) => groups.as_slice(),
         Groups::Ours | Groups::OfUser => &[],
@@ -293,6 +294,7 @@ fn look_up(attributes: &ExecAttributes, scratch: &mut Scratch) -> Result<Ids, Fa
         // Without `/etc/group`, a user has only its own group.
         text = read_account_file(c"/etc/group", Stage::GroupFile, !attributes.group.iter().chain(listed).any(named))?;
     }
+
     let number = |id: &UserOrGroup| match id {
         UserOrGroup::Number(number) => Some(*number),
         UserOrGroup::Name(name) => account::group(text, name.as_bytes()),
@@ -300,6 +302,7 @@ fn look_up(attributes: &ExecAttributes, scratch: &mut Scratch) -> Result<Ids, Fa
     if let Some(group) = &attributes.group {
         ids.group = Some(number(group).ok_or(Failure::absent(Stage::Group, 0))?);
     }
+
     if attributes.groups != Groups::Ours {
         let mut groups = GroupList::new(if of_user.is_some() { MAX_GROUPS } else { listed.len() })?;
         for (detail, id) in (0..).zip(listed) {
@@ -311,6 +314,7 @@ fn look_up(attributes: &ExecAttributes, scratch: &mut Scratch) -> Result<Ids, Fa
         }
         ids.groups = Some(groups.into_bytes());
     }
+
     Ok(ids)
 }
 
@@ -377,10 +381,12 @@ fn read_environment(
         Err(Errno::ENOENT) if file.optional => return Ok(()),
         other => other.map_err(&failed)?,
     };
+
     let bytes = bytes.get_mut(..=length).unwrap_or_default();
     let text = text::in_place(bytes, map_zeroed).map_err(&failed)?;
     let lines = text.iter().filter(|byte| **byte == b'\n').count();
     environment.grow(lines + 1).map_err(&failed)?;
+
     for found in Assignments::new(text) {
         let found = found.map_err(|mistake| Failure::absent(Stage::EnvFile, mistake.number()))?;
         if !fixed_variables.iter().any(|known| known.as_bytes() == found.name()) {
@@ -392,6 +398,7 @@ fn read_environment(
             })?;
         }
     }
+
     Ok(())
 }
 
@@ -432,6 +439,7 @@ fn change_identity(attributes: &ExecAttributes, ids: &Ids, report: impl Fn(Denie
         // SAFETY: `current` has space for this many.
         let mut count =
             || check(unsafe { libc::syscall(libc::SYS_getgroups, MAX_COMPARED_GROUPS, current.as_mut_ptr()) });
+
         match set {
             // A process without `CAP_SETGID` keeps its present ones, if the unit lists none. It must then have none, or
             // already have the requested user and group.
@@ -445,12 +453,14 @@ fn change_identity(attributes: &ExecAttributes, ids: &Ids, report: impl Fn(Denie
             set => drop(set.map_err(Failure::at(Stage::Groups))?),
         }
     }
+
     if let Some(group) = ids.group {
         // SAFETY: touches no memory. This is a raw call: the libc function signals all threads, which do not exist in a
         // copy of this process.
         let set = unsafe { libc::syscall(libc::SYS_setresgid, group, group, group) };
         check(set).map_err(Failure::at(Stage::Group))?;
     }
+
     if let Some(user) = ids.user {
         if attributes.capabilities.is_some_and(|wanted| wanted != 0) {
             prctl(libc::PR_SET_KEEPCAPS, 1, 0).map_err(Failure::at(Stage::Capabilities))?;
@@ -463,5 +473,6 @@ fn change_identity(attributes: &ExecAttributes, ids: &Ids, report: impl Fn(Denie
             return Err(Failure::at(Stage::User)(Errno::EPERM));
         }
     }
+
     Ok(())
 }

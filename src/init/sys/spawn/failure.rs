@@ -6,7 +6,6 @@ use units::unit::table::attributes::Stage;
 /// The step that failed, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The step.
     pub stage: Stage,
     /// The kernel's error; 0 if a requested entry is missing or invalid.
     pub errno: i32,

@@ -41,11 +41,9 @@ use units::unit::table::attributes::DeniedAttribute;
 /// A new process.
 #[derive(Debug)]
 pub struct Spawned {
-    /// Its pid.
     pub pid: i32,
     /// Its exec pipe, for [`exec_outcome`]. The pipe reaches EOF when exec has succeeded.
     pub exec: OwnedFd,
-    /// Its pidfd, if one was requested.
     pub pidfd: Option<Pidfd>,
     /// Memory and descriptors of PID 1 that it uses until its exec.
     pub shared_with_child: Option<SharedWithChild>,
@@ -92,12 +90,14 @@ pub fn spawn(program: &Program, spawn_record: &SpawnRecord, pidfd: Option<&Atomi
     {
         report = descriptor::duplicate_above(&report, number)?;
     }
+
     // If the cgroup cannot be opened here, the new process tries to enter it, and reports the error.
     let cgroup = program.attributes.cgroup.as_ref();
     let directory = cgroup.and_then(|cgroup| cgroup.open());
     let stack = if raw_syscall::can_share_memory() && program.shares_memory { Stack::take() } else { None };
     let stack = stack.filter(|_| directory.is_some() == cgroup.is_some());
     let table = stack.as_ref().and_then(|_| SharedFdTable::lend(program, &report));
+
     let shared = match &stack {
         Some(stack) => clone_sharing_memory(
             program,
@@ -110,6 +110,7 @@ pub fn spawn(program: &Program, spawn_record: &SpawnRecord, pidfd: Option<&Atomi
         )?,
         None => None,
     };
+
     let (pid, shared_with_child) = match shared.zip(stack) {
         Some((pid, stack)) => {
             let descriptors = table.map_or_else(Vec::new, |table| table.copy.into_iter().chain([report]).collect());
@@ -117,6 +118,7 @@ pub fn spawn(program: &Program, spawn_record: &SpawnRecord, pidfd: Option<&Atomi
         }
         None => (clone_copying_memory(program, report.as_raw_fd(), spawn_record, pidfd, directory.as_ref())?, None),
     };
+
     // SAFETY: the kernel has just opened this descriptor and written its number there. Nothing else owns it.
     let pidfd = pidfd.map(|number| unsafe { OwnedFd::from_raw_fd(number.load(Ordering::Relaxed)) }.into());
     Ok(Spawned { pid, exec, pidfd, shared_with_child })
@@ -216,6 +218,7 @@ fn clone_copying_memory(
     let attributes = Some((&raw const program.attributes, &raw mut scratch));
     let child = ChildSetup::new(program, texts, &raw const *program.keep, report);
     let mut child = ChildSetup { attributes, is_in_cgroup: directory.is_some(), ..child };
+
     match directory.map(|directory| clone(&mut child, None, spawn_record, pidfd, Some(directory))) {
         None => {}
         Some(Ok(pid)) => return Ok(pid),
@@ -245,12 +248,14 @@ fn clone_sharing_memory(
     let ([Some(files), Some(arguments), Some(environment)], Some(keep)) = (texts, arena.copy(&program.keep)) else {
         return Ok(None);
     };
+
     let child = ChildSetup::new(program, [files, arguments, environment], keep, report);
     let stdio = table.map_or(child.setup.stdio, |table| table.stdio);
     let unshare_from = table.map(|table| table.first).or(child.unshare_from);
     let child =
         ChildSetup { is_in_cgroup: directory.is_some(), setup: Setup { stdio, ..child.setup }, unshare_from, ..child };
     let Some(child) = arena.put(child) else { return Ok(None) };
+
     let share_flags = libc::CLONE_VM | if table.is_some() { libc::CLONE_FILES } else { 0 };
     match clone(child, Some((share_flags, arena.below())), spawn_record, pidfd, directory) {
         // The process has to enter its cgroup by itself. That is done through libc, which needs a copy of the memory.
@@ -280,6 +285,7 @@ fn clone(
         wanted.parent_tid = spawn_record.pid.as_ptr() as u64;
         wanted.stack = stack as u64;
         wanted.stack_size = size as u64;
+
         if let Some(directory) = directory {
             cgroup::clone_into(&mut wanted, directory);
         }
@@ -287,6 +293,7 @@ fn clone(
             wanted.flags |= libc::CLONE_PIDFD as u64;
             wanted.pidfd = number.as_ptr() as u64;
         }
+
         let wanted = [(&raw mut wanted).expose_provenance(), size_of::<libc::clone_args>(), 0, 0, 0];
         match raw_syscall::clone(libc::SYS_clone3, wanted, child_main, child) {
             // Old kernels lack clone3. The seccomp rules of containers refuse it, because they cannot check its

@@ -106,6 +106,7 @@ impl Daemon {
         let parent = process::own_pid();
         // PID 1 may let the kernel reap its children.
         signal::disable_kernel_reaping();
+
         // SAFETY: this process has one thread and a copy of PID 1's memory. It uses no descriptor of PID 1 above 2, and
         // exits without running any other code.
         unsafe {
@@ -117,6 +118,7 @@ impl Daemon {
                 }
                 return Ok(());
             }
+
             libc::close(report);
             descriptor::close_all_except(&[0, 1, 2]);
             (1..32).for_each(set_default);
@@ -167,6 +169,7 @@ impl Daemon {
         let mut foreground = None;
         let mut reads = 0;
         let mut pause = READ_INTERVAL;
+
         while attempts > 0 {
             let mut status = 0;
             // SAFETY: the kernel writes the status only.
@@ -177,6 +180,7 @@ impl Daemon {
                     ExitReason::OutOfMemory | ExitReason::Lost => 1,
                 });
             }
+
             let named = self.new_process(former);
             let report = || named.is_some_and(|pid| self.report_main_pid(pid));
             // With `kill = "main"`, a script around the main process would get no stop signal.
@@ -184,6 +188,7 @@ impl Daemon {
             let found = named.filter(|pid| code.is_none() && !stop_requested && is_in_foreground(*pid));
             reads = if found.is_some() && found == foreground { FOREGROUND_READS.min(reads + 1) } else { 0 };
             foreground = found;
+
             match code {
                 None if reads == FOREGROUND_READS && report() => {
                     self.outlive(program);
@@ -193,6 +198,7 @@ impl Daemon {
                 Some(code) if (code != 0 && !stop_requested) || report() => return code,
                 Some(_) => attempts -= 1,
             }
+
             match signal::next(if code.is_some() || found.is_some() { READ_INTERVAL } else { pause }) {
                 None | Some(libc::SIGCHLD) => {}
                 Some(signal) => {
@@ -205,6 +211,7 @@ impl Daemon {
                 }
             }
         }
+
         if !stop_requested {
             let file = self.pid_file.display();
             let _ = writeln!(

@@ -76,6 +76,7 @@ impl PathWalk {
             text.fill(0);
             text.iter_mut().zip(name).for_each(|(to, from)| *to = *from);
             let name = CStr::from_bytes_until_nul(text).map_err(|_| Errno::ENAMETOOLONG)?;
+
             let parent = stat(&at)?;
             let closed = has_trusted_owner(&parent) && parent.st_mode & 0o022 == 0;
             // With this bit only the owner of a directory can replace it.
@@ -83,6 +84,7 @@ impl PathWalk {
             if !closed && !sticky {
                 self.drop_privileges();
             }
+
             let next = match open(at.as_raw_fd(), name, libc::O_PATH) {
                 Err(Errno::ENOENT) => {
                     // SAFETY: the name is a C string.
@@ -96,16 +98,19 @@ impl PathWalk {
                     next?
                 }
             };
+
             let status = stat(&next)?;
             if !closed && !has_trusted_owner(&status) {
                 self.drop_privileges();
             }
+
             at = match status.st_mode & libc::S_IFMT {
                 libc::S_IFDIR => next,
                 libc::S_IFLNK => self.follow(at, &next)?,
                 _ => return Err(Errno::ENOTDIR),
             };
         }
+
         Ok(at)
     }
 

@@ -80,9 +80,11 @@ unsafe fn spawn(task: *mut Option<Work>) -> Result<Worker, Errno> {
         }
         0
     }
+
     let (end, held) = descriptor::pipe()?;
     let protection = libc::PROT_READ | libc::PROT_WRITE;
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+
     // SAFETY: this is a new mapping, whose end is a multiple of 16. The new process has a copy of our descriptors. It
     // sends no signal when it exits, so no other code waits for it. All that it uses exists until it has exited.
     unsafe {
@@ -91,6 +93,7 @@ unsafe fn spawn(task: *mut Option<Work>) -> Result<Worker, Errno> {
         if stack == libc::MAP_FAILED {
             return Err(Errno::last());
         }
+
         let made = check(libc::clone(perform, stack.byte_add(STACK_BYTES), libc::CLONE_VM, task.cast()).into());
         if made.is_err() {
             libc::munmap(stack, STACK_BYTES);
@@ -123,6 +126,7 @@ impl Worker {
                 (false, true) => Some(Aborted::Interrupted),
             }
         };
+
         // SAFETY: the process is our child, and nothing has waited for it yet.
         unsafe {
             if aborted.is_some() {

@@ -7,7 +7,6 @@ use crate::unit::Errno;
 use crate::unit::messages::errno_text;
 use base::mounts;
 
-/// The mount point of the cgroup hierarchy.
 pub const MOUNT_POINT: &str = "/sys/fs/cgroup";
 /// The cgroup for PID 1 and for all other processes that were in the root. The name is fixed: if PID 1 is
 /// in a cgroup of another name, k3s moves itself out of the cgroup of its unit.
@@ -46,7 +45,6 @@ pub enum Verdict {
     Without(Reason),
 }
 
-/// Why units get no cgroups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// This process is not PID 1, so the hierarchy belongs to another process.
@@ -116,10 +114,12 @@ pub fn verdict(facts: &Facts) -> Verdict {
     if !facts.version_2 {
         return without(if facts.mounted { Reason::Version1 } else { Reason::NotMounted });
     }
+
     let (Some(mountinfo), Some(own)) = (&facts.mountinfo, &facts.own) else { return without(Reason::Unknown) };
     let Some(mount) = mount(mountinfo) else { return without(Reason::NotMounted) };
     let read_only = mount.options.split(',').any(|option| option == "ro");
     let own = own.lines().find_map(|line| line.strip_prefix("0::"));
+
     match own {
         _ if mount.root != "/" => without(Reason::HostTree),
         Some("/") if facts.appliance || !facts.true_root => Verdict::Ours { read_only },
@@ -248,6 +248,7 @@ mod tests {
             Reason::ReadOnly(1),
             Reason::NotDelegated(13),
         ];
+
         for reason in reasons {
             let (cause, remedy) = reason.cause_and_remedy();
             assert!(

@@ -52,6 +52,7 @@ impl Index {
         let Some((file, _)) = self.files.get(&module).and_then(|file| self.dependencies.get_key_value(file)) else {
             return self.built_in.contains(&module).then(Vec::new);
         };
+
         let mut order: Vec<&str> = Vec::new();
         let mut seen = BTreeSet::new();
         // Each entry is a file, and whether its dependencies are already in `order`. `seen` ends the loop if a damaged
@@ -65,6 +66,7 @@ impl Index {
                 todo.extend(self.dependencies.get(file).into_iter().flatten().map(|file| (file.as_str(), false)));
             }
         }
+
         Some(order)
     }
 }

@@ -19,7 +19,6 @@ pub enum Severity {
 pub struct BootStep {
     /// How severe its failure is.
     pub severity: Severity,
-    /// The action.
     pub action: BootAction,
     /// What is missing if it fails, for the log line.
     pub consequence: &'static str,
@@ -34,9 +33,7 @@ pub enum BootAction {
         source: &'static str,
         /// The mount point.
         target: &'static str,
-        /// The type of the file system.
         fstype: &'static str,
-        /// Restrictions of the mount.
         flags: &'static [MountFlag],
         /// Options of the file system.
         data: &'static str,
@@ -53,11 +50,9 @@ pub enum BootAction {
     },
     /// Creates a character device.
     Device {
-        /// Its path.
         path: &'static str,
         /// Its major number (Documentation/admin-guide/devices.txt of the kernel).
         major: u32,
-        /// Its minor number.
         minor: u32,
         /// Its permissions.
         mode: u32,
@@ -172,15 +167,16 @@ pub fn plan(facts: &Facts) -> Vec<BootStep> {
     if facts.appliance { appliance(facts) } else { container(facts) }
 }
 
-/// The steps of a machine.
 fn appliance(facts: &Facts) -> Vec<BootStep> {
     let mut steps = Vec::new();
     let mut add = |severity, action, consequence| steps.push(BootStep { severity, action, consequence });
+
     for (severity, action, consequence, _) in MOUNTS {
         if !is_mounted(action, facts) {
             add(*severity, action.clone(), *consequence);
         }
     }
+
     for (path, target) in LINKS {
         add(Severity::Should, BootAction::Symlink { path, target }, "programs that use it fail");
     }
@@ -189,13 +185,16 @@ fn appliance(facts: &Facts) -> Vec<BootStep> {
         add(Severity::May, action, "wg does not find WireGuard in user space");
     }
     add(Severity::Should, BootAction::Dir { path: "/run/cluster-os", mode: 0o755 }, "there is no status file");
+
     for wanted in &facts.modules {
         add(Severity::Should, BootAction::Module(wanted.clone()), "what needs it fails");
     }
+
     // These follow the modules, because loading tun creates /dev/net/tun by itself.
     add(Severity::Should, BootAction::Dir { path: "/dev/net", mode: 0o755 }, "there is no WireGuard in user space");
     let tun = BootAction::Device { path: "/dev/net/tun", major: 10, minor: 200, mode: 0o666 };
     add(Severity::Should, tun, "there is no WireGuard in user space");
+
     if let Some(name) = &facts.node_name {
         add(Severity::Should, BootAction::Hostname(name.clone()), "the machine keeps the name that it has");
     }
@@ -208,6 +207,7 @@ fn appliance(facts: &Facts) -> Vec<BootStep> {
 fn container(facts: &Facts) -> Vec<BootStep> {
     let mut steps = Vec::new();
     let mut add = |action, consequence| steps.push(BootStep { severity: Severity::May, action, consequence });
+
     for (_, action, consequence, given) in MOUNTS {
         let BootAction::Mount { target, .. } = action else { continue };
         // A new mount would hide the mounts below it, which are mostly secrets below /run.
@@ -218,6 +218,7 @@ fn container(facts: &Facts) -> Vec<BootStep> {
             add(action.clone(), *consequence);
         }
     }
+
     for (path, target) in LINKS.iter().filter(|(path, _)| !facts.present.contains(*path)) {
         add(BootAction::Symlink { path, target }, "programs that use it fail");
     }

@@ -53,7 +53,6 @@ impl ProcStat<'_> {
         self.flags & PF_FORKNOEXEC == 0
     }
 
-    /// Whether the process is a kernel thread.
     pub fn is_kernel_thread(&self) -> bool {
         self.flags & PF_KTHREAD != 0
     }

@@ -54,7 +54,6 @@ impl Step {
 /// A shutdown in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shutdown {
-    /// When it began.
     pub began: Time,
     /// How often it was requested again, up to twice.
     pub repeats: u8,
@@ -80,7 +79,6 @@ impl Shutdown {
         }
     }
 
-    /// Goes on with the orphans.
     pub fn command_exited(&mut self, now: Time, limits: Limits) {
         if matches!(self.step, Step::StopCommand | Step::KillCommand) {
             self.enter(Step::StopOrphans, now, limits);

@@ -42,7 +42,6 @@ pub enum LogEvent<'a> {
         /// Its pid.
         pid: i32,
     },
-    /// The command leads its own session.
     Session,
     /// The command could not be executed.
     ExecFailed {
@@ -61,7 +60,6 @@ pub enum LogEvent<'a> {
     Forwarded(Signal, Option<Signal>),
     /// The init stops itself until it receives CONT.
     Suspended,
-    /// A child has exited.
     Ended {
         /// Its pid.
         pid: i32,
@@ -156,6 +154,7 @@ fn tini(own: i32, verbosity: usize, event: LogEvent<'_>) -> String {
             let _ = writeln!(lines, "[{name} tini ({own})] {text}");
         }
     };
+
     match event {
         LogEvent::ExecFailed { command, cause } => line(0, format_args!("exec {command} failed: {cause}")),
         LogEvent::NoReaper => {
@@ -187,6 +186,7 @@ fn tini(own: i32, verbosity: usize, event: LogEvent<'_>) -> String {
         | LogEvent::Suspended
         | LogEvent::Exits(_) => {}
     }
+
     lines
 }
 
@@ -196,6 +196,7 @@ fn dumb_init(debug: bool, event: LogEvent<'_>) -> String {
     let mut line = |text: fmt::Arguments<'_>| {
         let _ = writeln!(lines, "[dumb-init] {text}");
     };
+
     match event {
         LogEvent::ExecFailed { command, cause } => line(format_args!("{command}: {cause}")),
         _ if !debug => {}
@@ -222,6 +223,7 @@ fn dumb_init(debug: bool, event: LogEvent<'_>) -> String {
         LogEvent::Exits(status) => line(format_args!("Child exited with status {status}. Goodbye.")),
         LogEvent::NoReaper | LogEvent::Reaped(_) => {}
     }
+
     lines
 }
 
@@ -323,6 +325,7 @@ mod tests {
         let ended = ExitReason::Code(3);
         let killed = ExitReason::Signal { signal: Signal(15), core: false };
         let made = LogEvent::Spawned { command: "sh", pid: 7 };
+
         for (peer, verbosity, event, expected) in [
             (CompatInit::Tini, 1, made, ""),
             (CompatInit::Tini, 2, made, "[INFO  tini (1)] Spawned child process 'sh' with pid '7'\n"),

@@ -32,7 +32,6 @@ pub struct Reload {
 /// The effect of a reload on one unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
 pub struct Change {
-    /// The name of the unit.
     pub unit: String,
     /// What the reload does with the unit.
     pub fate: ReloadEffect,

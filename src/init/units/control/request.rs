@@ -56,15 +56,18 @@ pub fn read(number: Option<i32>, generation: u64, units: usize) -> Result<Reques
         NEXT_LAYOUT => return Err(UNKNOWN_LAYOUT.to_owned()),
         _ => return Err(NOT_A_REQUEST.to_owned()),
     }
+
     let wish = match bits >> OPERATION_SHIFT & OPERATION_MASK {
         0 => Operation::Start,
         1 => Operation::Stop,
         2 => Operation::Restart,
         _ => Operation::Reload,
     };
+
     if bits >> GENERATION_SHIFT & GENERATION_MASK != low(generation) {
         return Err(STALE_GENERATION.to_owned());
     }
+
     let unit = UnitId((bits & 0xffff) as u16);
     if unit.index() >= units {
         return Err(format!("there is no unit number {}; nothing was changed", unit.0));

@@ -47,7 +47,6 @@ pub const FORCE_RELOAD: i32 = 1;
 
 /// One signal's action in a container and on an appliance.
 pub struct SignalRow {
-    /// Its number.
     pub signal: i32,
     /// Its action in a container.
     pub container: SignalAction,

@@ -75,7 +75,6 @@ pub struct Node {
 /// The document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Status {
-    /// [`VERSION`].
     pub version: u32,
     /// Program and version, such as `clusteros-init 0.1.0`.
     pub program: String,
@@ -120,11 +119,9 @@ pub struct Status {
 /// One unit in the document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct UnitStatus {
-    /// Its name.
     pub name: String,
     /// Its description; empty if it has none.
     pub description: String,
-    /// Its state.
     pub state: UnitState,
     /// The reason for the state as a text for people, if there is one to report.
     pub why: Option<String>,
@@ -267,6 +264,7 @@ impl Status {
             name(known, &mut text);
             value.write(&mut text);
         };
+
         member("version", &self.version);
         member("program", &self.program);
         member("pid", &self.pid);
@@ -279,6 +277,7 @@ impl Status {
         member("requests", &self.requests);
         member("table", &self.table);
         member("renewals", &self.renewals);
+
         let optional = [
             ("lock", &self.lock),
             ("time_zone", &self.time_zone),
@@ -291,6 +290,7 @@ impl Status {
         if let Some(time) = &self.logd_idle_since {
             member("logd_idle_since", time);
         }
+
         name("units", &mut text);
         list(units, "\n", &mut text);
         text + "}\n"

@@ -9,15 +9,11 @@ use base::text::printable as plain;
 
 /// The columns of the table.
 pub const COLUMNS: [&str; 6] = [NAME, STATE, PID, SINCE, RESTARTS, WHY];
-/// The heading of the unit's name.
 pub const NAME: &str = "UNIT";
-/// The heading of its state.
 pub const STATE: &str = "STATE";
-/// The heading of its main process.
 pub const PID: &str = "PID";
 /// The heading of the time in that state.
 pub const SINCE: &str = "SINCE";
-/// The heading of its number of restarts.
 pub const RESTARTS: &str = "RESTARTS";
 /// The heading of the reason for its state.
 pub const WHY: &str = "WHY";
@@ -31,6 +27,7 @@ impl Status {
         let head = COLUMNS.map(str::to_owned);
         let rows: Vec<[String; 6]> =
             std::iter::once(head).chain(self.units.iter().map(|unit| self.row(unit))).collect();
+
         // Widths count characters, not terminal columns: PID 1 prints this, and would otherwise need the Unicode width
         // tables.
         let mut widths = [0; 6];
@@ -39,12 +36,14 @@ impl Status {
                 *width = cell.chars().count().max(*width);
             }
         }
+
         let mut text = String::new();
         for row in rows {
             let cells: Vec<String> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
             text.push_str(cells.join("  ").trim_end());
             text.push('\n');
         }
+
         text.push_str(&self.summary());
         text.push('\n');
         text
@@ -59,6 +58,7 @@ impl Status {
             Some(goal) => format!("stopping ({}): {settled} of {on} units up", plain(goal)),
             None => format!("{settled} of {on} units up"),
         };
+
         let others: Vec<&UnitStatus> = wanted().filter(|unit| !unit.well()).collect();
         for unit in others.iter().take(MAX_NAMED_UNITS) {
             text.push_str(&format!("; {} is ", plain(&unit.name)));
@@ -70,6 +70,7 @@ impl Status {
                 None => text.push_str(phrase(unit)),
             }
         }
+
         if others.len() > MAX_NAMED_UNITS {
             text.push_str(&format!("; and {} more", others.len() - MAX_NAMED_UNITS));
         }

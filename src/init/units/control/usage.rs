@@ -3,7 +3,6 @@
 /// The line that follows "usage:".
 pub const USAGE: &str = "clusteros-init [options] [--] [COMMAND ARGUMENT...]";
 
-/// What the program does.
 pub const DESCRIPTION: &str = "\
 PID 1 for a container or a machine. With a command it runs that command,
 forwards signals, reaps orphans, and exits with the status of the command. With
@@ -47,7 +46,6 @@ pub const NOTES: &str = "\
 this program to the name tini, docker-init, dumb-init, catatonit or
 podman-init, it behaves like that init.";
 
-/// The text of `--help`.
 pub fn help() -> String {
     let mut page = format!("usage: {USAGE}\n\n{DESCRIPTION}\n\n");
     rows(&mut page, OPTIONS);
@@ -57,7 +55,6 @@ pub fn help() -> String {
     page
 }
 
-/// The text of `clusteros-wrap --help`.
 pub fn wrap_help() -> String {
     let mut page = String::from(
         "usage: clusteros-wrap [options] [--] COMMAND [ARGUMENT...]\n\n\

@@ -53,10 +53,12 @@ impl Times {
         let later = start + 2 * DAY_SECS;
         let old = offset(before);
         let new = offset(later);
+
         let clock = self.clock().map(|second| start + second);
         if old == new {
             return clock.map(|local| local - old).find(|time| *time > after);
         }
+
         let real = |local: i64| {
             let [first, second] = [old, new].map(|known| Some(local - known).filter(|time| offset(*time) == known));
             match (first, second) {

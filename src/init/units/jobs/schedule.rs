@@ -86,6 +86,7 @@ impl Schedule {
             let next = "write a whole number and s, m or h, such as \"every 15m\"".to_owned();
             return seconds.map(Schedule::Every).ok_or_else(|| (format!("{text:?} has no duration of seconds"), next));
         }
+
         if text == "@reboot" {
             let next = "remove it: a oneshot runs at each start, and a job with run-at-start = true";
             return Err(("@reboot is not a time".to_owned(), next.to_owned()));
@@ -93,6 +94,7 @@ impl Schedule {
         if text.starts_with("cron_tz=") || text.starts_with("tz=") {
             return Err(("it begins with a time zone".to_owned(), "write that as time-zone = \"NAME\"".to_owned()));
         }
+
         let text = NICKNAMES.iter().find(|(name, _)| *name == text).map_or(text.as_str(), |(_, fields)| fields);
         let tokens: Vec<&str> = text.split_ascii_whitespace().collect();
         let [minute, hour, day, month, weekday] = tokens.as_slice() else {
@@ -102,6 +104,7 @@ impl Schedule {
             };
             return Err((cause, SYNTAX_HINT.to_owned()));
         };
+
         let [minutes, hours, days, months, weekdays] = &FIELDS;
         let is_open = |word: &str| word.starts_with('*');
         let weekdays = weekdays.read(weekday)?;
@@ -114,6 +117,7 @@ impl Schedule {
             either: !is_open(day) && !is_open(weekday),
             follows_clock: is_open(minute) || is_open(hour),
         };
+
         let first = times.days.trailing_zeros();
         let comes = (1..).zip(MAX_MONTH_DAYS).any(|(month, length)| times.months >> month & 1 == 1 && first <= length);
         if !comes && !times.either {
@@ -138,12 +142,14 @@ impl Field {
             None if step.is_some() => (self.value(range)?, self.max),
             None => (self.value(range)?, self.value(range)?),
         };
+
         // Sunday ends a week as well as it begins one.
         let last = if self.max == 7 && last == 0 && first > 0 { 7 } else { last };
         if first > last {
             let next = format!("write it as two ranges, such as \"{first}-{},{}-{last}\"", self.max, self.min);
             return Err((format!("{range:?} ends before it begins"), next));
         }
+
         let step = match step.map(str::parse::<usize>) {
             None => 1,
             Some(Ok(step)) if step > 0 => step,
@@ -188,10 +194,12 @@ mod tests {
         assert_eq!((night.minutes, night.hours), (set([0]), set([3])));
         assert_eq!((night.days, night.months, night.weekdays), (set(1..=31), set(1..=12), set(0..=6)));
         assert!(!night.either && !night.follows_clock);
+
         let odd = times("*/20,5 8-18/5 1,15 Jan-mar,DEC Mon-Fri");
         assert_eq!((odd.minutes, odd.hours), (set([0, 5, 20, 40]), set([8, 13, 18])));
         assert_eq!((odd.days, odd.months, odd.weekdays), (set([1, 15]), set([1, 2, 3, 12]), set(1..=5)));
         assert!(odd.either && odd.follows_clock);
+
         assert_eq!(times("5/20 * * * *").minutes, set([5, 25, 45]));
         for sunday in ["0", "7", "sun"] {
             assert_eq!(times(&format!("0 0 * * {sunday}")).weekdays, set([0]), "{sunday}");
@@ -200,6 +208,7 @@ mod tests {
             assert_eq!(times(&format!("0 0 * * {weekend}")).weekdays, set([0, 6]), "{weekend}");
         }
         assert_eq!(times("0 0 * * */2").weekdays, set([0, 2, 4, 6]));
+
         assert_eq!(times("@Daily"), times("0 0 * * *"));
         assert_eq!(times("@hourly"), times("0 * * * *"));
         assert_eq!(times("0 0 31 2 mon").weekdays, set([1]));

@@ -17,13 +17,10 @@ pub type ZoneOffset<'a> = &'a dyn Fn(Option<&str>, i64) -> i64;
 /// A job of the unit table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JobSpec {
-    /// The name of its unit.
     pub name: String,
     /// `schedule`.
     pub schedule: String,
-    /// `time-zone`.
     pub zone: Option<String>,
-    /// The progress of its last run.
     pub run: Run,
     /// The number of its starts.
     pub starts: u32,
@@ -54,7 +51,6 @@ pub struct Job {
     ended_runs: u32,
 }
 
-/// All jobs by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Jobs {
     jobs: BTreeMap<String, Job>,
@@ -71,6 +67,7 @@ impl Jobs {
         for JobSpec { name, schedule: text, zone, run, starts, catch_up, started, since } in known {
             let Ok(schedule) = Schedule::parse(&text) else { continue };
             let ended_runs = starts.saturating_sub((run == Run::Running).into());
+
             let (handled, before, unfinished) = match before.remove(&name) {
                 Some(job) if job.text == text && job.zone == zone => (job.handled, job.before, job.unfinished),
                 None if !self.has_followed => {
@@ -82,15 +79,18 @@ impl Jobs {
                 }
                 _ => (now, 0, None),
             };
+
             let unfinished = unfinished.filter(|(_, earlier_runs)| match run {
                 Run::Idle => false,
                 Run::Requested | Run::Running | Run::CutOff => true,
                 // The shutdown may have come before the start.
                 Run::EndedBeforeShutdown => starts == *earlier_runs,
             });
+
             let handled = if catch_up { handled } else { handled.max(up_since.min(now)) };
             self.jobs.insert(name, Job { text, zone, schedule, catch_up, handled, before, unfinished, ended_runs });
         }
+
         self.has_followed = true;
     }
 
@@ -139,10 +139,12 @@ impl Job {
             }
             return false;
         }
+
         // Only a step past `before` restores it. If the clock reaches it gradually, the job runs again.
         if now > self.before + MAX_DELAY_SECS {
             self.handled = self.handled.max(self.before);
         }
+
         let within = |span: i64| {
             let next = self.schedule.next(self.handled.max(now.saturating_sub(span)), offset);
             next.is_some_and(|time| time <= now)
@@ -150,6 +152,7 @@ impl Job {
         if !within(now) {
             return false;
         }
+
         let is_due = self.catch_up || within(MAX_DELAY_SECS) || moved && within(CLOCK_CORRECTION_SECS);
         self.handled = now;
         is_due
@@ -255,9 +258,11 @@ mod tests {
             jobs.follow(vec![known], now, up_since, &kept);
             jobs.due(now, &berlin).len()
         };
+
         assert_eq!(first(job(true, None), start + 5 * DAY, start + 5 * DAY), 1);
         assert_eq!(first(job(false, None), start + 5 * DAY, start + 5 * DAY), 0);
         assert_eq!(first(job(true, None), start + HOUR, start + HOUR), 0);
+
         // Only the program that starts the jobs was away for a moment.
         let run = start + 2 * HOUR;
         assert_eq!(first(job(false, None), run + 20, start), 1);
@@ -269,6 +274,7 @@ mod tests {
     fn a_clock_that_is_wrong_until_the_network_is_up() {
         let start = AUTUMN + 30 * DAY;
         let run = AUTUMN + 30 * DAY + 2 * HOUR;
+
         // The job ran at 3:00. The node starts at 3:10, and its clock is five hours behind for two minutes.
         let kept = BTreeMap::from([("job".to_owned(), run)]);
         for (catch_up, kept) in [(true, kept), (false, BTreeMap::new())] {
@@ -281,6 +287,7 @@ mod tests {
             });
             assert_eq!(starts.count(), 0, "{catch_up}");
         }
+
         // A job that is new in a table without others does not run for the minute that has begun.
         let new = JobSpec { name: "job".into(), schedule: "* * * * *".into(), since: start + 20, ..JobSpec::default() };
         let mut jobs = Jobs::default();
@@ -298,6 +305,7 @@ mod tests {
             vec![JobSpec { name, schedule, catch_up: true, run, starts, ..JobSpec::default() }]
         };
         let stored = BTreeMap::from([("a".to_owned(), start)]);
+
         for (later, expected) in [
             (&[(Run::Running, 5)][..], start),
             (&[(Run::Running, 5), (Run::CutOff, 5)], start),
@@ -311,6 +319,7 @@ mod tests {
             later.iter().for_each(|run| jobs.follow(job(*run), time + 1, start, &stored));
             assert_eq!((jobs.kept()["a"], jobs.due(time + 1, &berlin).len()), (expected, 0), "{later:?}");
         }
+
         // The caller is restarted during the run.
         let mut jobs = Jobs::default();
         let running = JobSpec { started: Some(time), ..job((Run::Running, 5)).remove(0) };

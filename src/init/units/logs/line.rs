@@ -10,7 +10,6 @@ pub const PROCESS_MARKER: &[u8] = b"\x1e\x04\n";
 /// A line without its newline, or a piece of a line that is too long to be kept whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Line<'a> {
-    /// The bytes.
     pub text: &'a [u8],
     /// The line continues in the next piece. Written as a backslash at the end.
     pub goes_on: bool,
@@ -50,6 +49,7 @@ pub fn escape_keeping_colours(text: &[u8], out: &mut Vec<u8>) {
         out.extend_from_slice(text);
         return;
     }
+
     let mut rest = text;
     let mut on = false;
     while let Some(at) = rest.iter().position(|&byte| byte == ESCAPE) {
@@ -65,6 +65,7 @@ pub fn escape_keeping_colours(text: &[u8], out: &mut Vec<u8>) {
         }
         rest = after;
     }
+
     escape(rest, out);
     if on {
         out.extend_from_slice(b"\x1b[0m");

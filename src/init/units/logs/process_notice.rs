@@ -5,10 +5,8 @@
 const STARTED: &str = "\x1e\x02";
 const EXITED: &str = "\x1e\x03";
 
-/// A notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessNotice<'a> {
-    /// The name of the unit.
     pub unit: &'a str,
     /// Whether its main process starts, or has exited.
     pub is_running: bool,

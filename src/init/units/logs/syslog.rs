@@ -11,6 +11,7 @@ pub fn format(message: &[u8], out: &mut Vec<u8>) {
     let end = message.iter().rposition(|byte| !matches!(byte, 0 | b'\n' | b'\r' | b' ')).map_or(0, |last| last + 1);
     let message = message.get(..end).unwrap_or_default();
     let rest = without_priority(message);
+
     let before = out.len();
     match rfc_5424(rest) {
         Some((tag, text)) => {
@@ -19,6 +20,7 @@ pub fn format(message: &[u8], out: &mut Vec<u8>) {
         }
         None => out.extend_from_slice(without_time(rest)),
     }
+
     // A line of the log is one message. `logd` uses control characters for marks of its own.
     for byte in out.iter_mut().skip(before).filter(|byte| **byte < b' ' && **byte != b'\t' && **byte != 0x1b) {
         *byte = b' ';
@@ -64,6 +66,7 @@ fn rfc_5424(message: &[u8]) -> Option<(Vec<u8>, &[u8])> {
         rest = after.get(1..)?;
         Some(word)
     };
+
     let time = word()?;
     let _host = word()?;
     let name = word()?;
@@ -72,9 +75,11 @@ fn rfc_5424(message: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     if time != b"-" && !(time.contains(&b'T') && time.first().is_some_and(u8::is_ascii_digit)) {
         return None;
     }
+
     let text = after_data(rest)?;
     let text = text.strip_prefix(b" ").unwrap_or(text);
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+
     let mut tag = Vec::new();
     if name != b"-" {
         tag.extend_from_slice(name);

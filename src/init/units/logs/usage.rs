@@ -17,7 +17,6 @@ pub const OPTIONS: &[(&str, &str)] = &[
     ("-h, --help", "Print the usage."),
 ];
 
-/// The text of `--help`.
 pub fn help() -> String {
     let mut page = format!(
         "usage: {USAGE}\n\nclusteros-init starts it: it reads the pipes of the units, shows their lines\n\

@@ -48,7 +48,6 @@ pub struct Assignment<'a> {
 }
 
 impl<'a> Assignment<'a> {
-    /// The name of the variable.
     pub fn name(&self) -> &'a [u8] {
         self.text.to_bytes().split(|byte| *byte == b'=').next().unwrap_or_default()
     }
@@ -57,13 +56,10 @@ impl<'a> Assignment<'a> {
 /// An invalid line, which sets nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParseError {
-    /// The line, from 1.
     pub line: u32,
-    /// What is wrong with it.
     pub cause: ErrorKind,
 }
 
-/// What is wrong with a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
     /// It is not `NAME=VALUE`.
@@ -151,17 +147,20 @@ impl<'a> Iterator for Assignments<'a> {
             // The spare byte at the end is not a line.
             let text = buffer.split_last().map(|(_, text)| text).filter(|text| !text.is_empty())?;
             let first = line_end(text);
+
             // The first pass writes nothing, because an error must not change the lines after it.
             let read = StatementParser { text: buffer, from: 0, to: 0, writes: false }.statement();
             let (end, is_set) = match read {
                 Ok(Some(end)) => (end, true),
                 Ok(None) | Err(_) => (first, false),
             };
+
             let line = self.line;
             let lines = buffer.get(..=end).unwrap_or_default().iter().filter(|byte| **byte == b'\n').count();
             self.line = line.saturating_add(u32::try_from(lines).unwrap_or(u32::MAX));
             let (own, rest) = buffer.split_at_mut_checked(end + 1)?;
             self.rest = rest;
+
             if let Err(cause) = read {
                 return Some(Err(ParseError { line, cause }));
             }
@@ -195,12 +194,14 @@ impl StatementParser<'_> {
         if matches!(self.peek(), None | Some(b'\n' | b'#' | b';')) {
             return Ok(None);
         }
+
         for word in [b"export", DECLARE] {
             if self.rest().strip_prefix(word).is_some_and(|rest| blank_len(rest) > 0) {
                 self.from += word.len();
                 self.skip_blanks();
             }
         }
+
         let may_be_alone = self.name()?;
         self.skip_blanks();
         match self.peek() {
@@ -209,6 +210,7 @@ impl StatementParser<'_> {
             _ => return Err(ErrorKind::NotAnAssignment),
         }
         self.put(b'=');
+
         let after_blank = self.skip_blanks();
         match self.peek() {
             Some(b'\'' | b'"') => self.quoted()?,
@@ -285,6 +287,7 @@ impl StatementParser<'_> {
         let line = rest.get(..line_end(rest)).unwrap_or_default();
         let mut at = 0;
         let mut length = 0;
+
         while let Some(after @ [first, ..]) = line.get(at..) {
             if after_blank && *first == b'#' {
                 break;
@@ -296,6 +299,7 @@ impl StatementParser<'_> {
                 length = at;
             }
         }
+
         let end = line.len();
         let value = line.get(..length).unwrap_or_default();
         if value.contains(&0) {
@@ -306,6 +310,7 @@ impl StatementParser<'_> {
         {
             return Err(ErrorKind::LineContinuation);
         }
+
         let end = self.from + end;
         self.copy(length);
         self.from = end;
@@ -330,6 +335,7 @@ impl StatementParser<'_> {
                 _ => break,
             }
         }
+
         self.skip_blanks();
         match self.peek() {
             None | Some(b'\n' | b'#') => {

@@ -8,11 +8,9 @@ use super::named_enum::named;
 use super::{Stage, UnitId};
 use base::signal::Signal;
 
-/// A process id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Pid(pub i32);
 
-/// An errno value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Errno(pub i32);
 
@@ -133,30 +131,23 @@ named! {
 /// A request of a user for one unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// The unit.
     pub unit: UnitId,
-    /// The operation.
     pub wish: Operation,
 }
 
-/// The number of accepted and refused requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
 pub struct RequestCounts {
-    /// Accepted requests.
     pub taken: u64,
-    /// Refused requests.
     pub refused: u64,
     /// Why the last refused request was refused. In the counts of one unit: `None` if the last request was accepted.
     pub refusal: Option<String>,
 }
 
 impl RequestCounts {
-    /// The number of all requests.
     pub fn count(&self) -> u64 {
         self.taken.saturating_add(self.refused)
     }
 
-    /// Counts an accepted request.
     pub(super) fn take(&mut self) {
         self.taken = self.taken.saturating_add(1);
     }
@@ -173,9 +164,7 @@ impl RequestCounts {
 pub enum Event {
     /// The result of [`Action::Spawn`]. It is the next event after that action.
     Spawned {
-        /// The unit.
         unit: UnitId,
-        /// The role of the process.
         role: Role,
         /// Its pid, or the error of fork.
         outcome: Result<Pid, Errno>,
@@ -198,7 +187,6 @@ pub enum Event {
     Exited {
         /// Any child of PID 1, also one that belongs to no unit.
         pid: Pid,
-        /// How it exited.
         how: ExitReason,
     },
     /// A datagram on the notify socket of `unit`. The kernel names `pid` as its sender.
@@ -266,7 +254,6 @@ pub struct NewMainProcess {
 /// The target of a signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// One process.
     Process(Pid),
     /// The process group that this pid leads; only the process, if there is no such group yet.
     Group(Pid),
@@ -280,7 +267,6 @@ pub enum Target {
 }
 
 impl Target {
-    /// The pid that identifies the target.
     pub const fn pid(self) -> Pid {
         match self {
             Target::Process(pid) | Target::Group(pid) | Target::Joined { pid, .. } => pid,
@@ -317,7 +303,6 @@ pub struct Verdict {
 pub enum Action {
     /// Fork a process. The answer [`Event::Spawned`] must be the next event.
     Spawn {
-        /// The unit.
         unit: UnitId,
         /// The role of the process: it runs `exec`, `stop`, `finish` or a probe.
         role: Role,
@@ -337,7 +322,6 @@ pub enum Action {
     /// Look for remaining processes of `group`, the process group of a main process that has exited, or, with `kill =
     /// "cgroup"`, of the whole unit. The answer is [`Event::LeftoversFound`].
     FindLeftovers {
-        /// The unit.
         unit: UnitId,
         /// The process group id. Once the group is empty, the kernel may reuse the id.
         group: Pid,

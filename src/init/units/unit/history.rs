@@ -22,16 +22,13 @@ pub struct History {
     pub(crate) previous_exit: Option<ExitReason>,
 }
 
-/// A change of state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transition {
-    /// The time of the change.
     pub at: Time,
     /// The new state.
     pub state: UnitState,
     /// Its main process at that time, if known.
     pub pid: Option<Pid>,
-    /// The reason, if there is one.
     pub why: Option<Box<str>>,
 }
 
@@ -63,6 +60,7 @@ impl History {
         if let Some(first) = first {
             first.get_or_insert(at);
         }
+
         if self.last.len() >= MAX_TRANSITIONS {
             self.last.remove(0);
         }
@@ -81,7 +79,6 @@ impl History {
         }
     }
 
-    /// The transitions, oldest first.
     pub fn transitions(&self) -> impl ExactSizeIterator<Item = &Transition> {
         self.last.iter()
     }

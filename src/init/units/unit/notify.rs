@@ -27,6 +27,7 @@ fn line(line: &[u8]) -> Option<Notice> {
         b"WATCHDOG=trigger" => return Some(Notice::WatchdogTrigger),
         _ => {}
     }
+
     if let Some(text) = line.strip_prefix(b"STATUS=") {
         return Some(Notice::Status(status(text)));
     }

@@ -5,14 +5,10 @@ use std::time::Duration;
 use super::{DependencyNames, ExitReason, History, Operation, Pid, Reason, RequestCounts, UnitState};
 use base::Time;
 
-/// The status of one unit.
 #[derive(Clone, Debug, PartialEq)]
 pub struct UnitView<'a> {
-    /// Its name.
     pub name: &'a str,
-    /// Its description.
     pub description: &'a str,
-    /// Its state.
     pub state: UnitState,
     /// The reason for the state, if there is one: what it waits for, how it exited.
     pub why: Option<String>,

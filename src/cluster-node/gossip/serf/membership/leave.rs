@@ -43,19 +43,23 @@ impl Serf {
         if self.leave != Leave::No {
             return;
         }
+
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.leave();
         }
+
         let intent = LeaveIntent { ltime: self.clock.stamp(), node: self.config.name.clone(), prune: false };
         let message = SerfMessage::Leave(intent.clone()).encode();
         let until = now + self.config.broadcast_timeout;
         self.leave = Leave::Intent { ticket: None, until };
         self.handle_leave_intent(now, &intent);
+
         let ticket = if self.others_alive() { push(&mut self.queues.intents, message) } else { None };
         if let Some(ticket) = ticket {
             self.queues.intents.make_urgent(ticket);
         }
         self.leave = Leave::Intent { ticket, until };
+
         self.continue_leave_if_intent_sent();
         self.record_clock(now);
     }
@@ -84,6 +88,7 @@ impl Serf {
         if self.leave.deadline().is_none_or(|until| until > now) {
             return;
         }
+
         match self.leave {
             Leave::Intent { .. } => {
                 let within = self.config.broadcast_timeout;
@@ -126,6 +131,7 @@ mod tests {
         serf.leave(at(0));
         assert_eq!(serf.member(&"me".into()).map(|member| member.status), Some(Status::Leaving));
         assert_eq!((drain(&mut serf), serf.deadline()), (vec![], Some(at(5000))));
+
         // Two members: each message is sent four times.
         let intent = LeaveIntent { ltime: 1, node: "me".into(), prune: false };
         for round in 0..4 {
@@ -134,15 +140,18 @@ mod tests {
             assert_eq!(messages, [Ok(SerfMessage::Leave(intent.clone()))]);
         }
         assert_eq!(drain(&mut serf), [Output::Leave]);
+
         serf.notice(at(400), &Notice::Left(known("me", 1)));
         serf.departed(at(400));
         serf.departed(at(900));
         assert_eq!(serf.deadline(), Some(at(1400)));
         drain(&mut serf);
+
         serf.tick(at(1400));
         assert_eq!(drain(&mut serf), [Output::Left]);
         assert_eq!(serf.member(&"me".into()).map(|member| member.status), Some(Status::Left));
         assert!(!serf.is_staying());
+
         serf.tick(at(9000));
         assert_eq!(drain(&mut serf), []);
     }

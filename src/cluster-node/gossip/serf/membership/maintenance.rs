@@ -251,6 +251,7 @@ mod tests {
                 serf.notice(at(60_000), &Notice::Joined(known("a", 1)));
                 lost(&mut serf, 60_000, "a");
                 drain(&mut serf);
+
                 let mut due = at(0);
                 while !drain(&mut serf).iter().any(|output| matches!(output, Output::Join { .. })) {
                     due = serf.deadline().expect("something to do");
@@ -259,6 +260,7 @@ mod tests {
                 due
             })
             .collect();
+
         assert!(firsts.iter().all(|due| (at(60_000)..=at(90_000)).contains(due)), "{firsts:?}");
         let early = firsts.iter().filter(|due| **due < at(75_000)).count();
         assert!((4..=16).contains(&early), "{firsts:?}");

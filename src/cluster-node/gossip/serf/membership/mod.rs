@@ -34,6 +34,7 @@ impl Serf {
                 MemberEntry { member: member(node, status), status_ltime, ..MemberEntry::default() }
             }
         };
+
         if !self.evict_if_full(now, &node.name) {
             let name = node.name.clone();
             let limit = self.config.members;
@@ -41,6 +42,7 @@ impl Serf {
                 format!("serf: unable to take the member {name}: there are {limit} already; see whether all of them belong here")
             });
         }
+
         self.prunes.remove(&node.name);
         self.members.insert(entry.clone());
         self.emit_member_event(now, MemberEventKind::Join, false, &entry);
@@ -69,6 +71,7 @@ impl Serf {
             entry.gone = Some(now);
             Ok((kind, entry.clone()))
         });
+
         match change {
             Some(Ok((kind, entry))) => {
                 let failed = self.members.of(Status::Failed);
@@ -101,6 +104,7 @@ impl Serf {
         if intent.ltime > self.clock.time() {
             return false;
         }
+
         let is_new = self.members.change(&intent.node, |entry| {
             if intent.ltime <= entry.status_ltime {
                 return false;
@@ -111,6 +115,7 @@ impl Serf {
             }
             true
         });
+
         if is_new == Some(true) {
             self.prunes.remove(&intent.node);
         }
@@ -123,17 +128,20 @@ impl Serf {
         if intent.ltime > self.clock.time() {
             return false;
         }
+
         let Some(known) = self.members.get(&intent.node) else {
             return self.intents.take(now, &intent.node, IntentKind::Leave, intent.ltime);
         };
         if intent.ltime <= known.status_ltime {
             return false;
         }
+
         if intent.node == self.config.name && self.leave == Leave::No {
             self.log(Level::Debug, "serf: Refuting an older leave intent".to_owned());
             self.broadcast_join(now);
             return false;
         }
+
         let change = self.members.change(&intent.node, |entry| {
             entry.status_ltime = intent.ltime;
             let before = entry.member.status;
@@ -145,6 +153,7 @@ impl Serf {
             (before, entry.clone())
         });
         let Some((before, entry)) = change else { return false };
+
         if before == Status::Failed {
             self.emit_member_event(now, MemberEventKind::Leave, true, &entry);
         }
@@ -433,13 +442,16 @@ mod tests {
             (events(&mut serf), queued(&mut serf)),
             (vec!["member-leave a".to_owned()], vec![leave("a", 1, false)])
         );
+
         serf.force_leave(at(0), "a".into(), true);
         assert_eq!(
             (events(&mut serf), queued(&mut serf)),
             (vec!["member-reap a".to_owned()], vec![leave("a", 2, true)])
         );
+
         serf.force_leave(at(0), "stranger".into(), false);
         assert_eq!((drain(&mut serf), queued(&mut serf).len(), serf.stats().member_time), (vec![], 1, 4));
+
         // No other member is alive to receive it.
         lost(&mut serf, 0, "b");
         serf.force_leave(at(0), "b".into(), false);

@@ -16,6 +16,7 @@ impl Serf {
         let shown = |member: &swim::Member| {
             member.addr.socket(member.port).map_or_else(|| "<nil>".to_owned(), |socket| socket.to_string())
         };
+
         if known.name != self.config.name {
             return self.warn(now, WarningKind::Conflict, || {
                 format!(
@@ -26,6 +27,7 @@ impl Serf {
                 )
             });
         }
+
         let resolves = self.config.resolve_conflicts;
         if let Some(more) = self.warnings.count(now, WarningKind::OwnConflict) {
             let at = shown(other);
@@ -35,6 +37,7 @@ impl Serf {
             self.log(WarningKind::OwnConflict.level(), text);
             self.out.extend(other.addr.socket(other.port).map(Output::NameConflict));
         }
+
         let running = self.sent_queries.values().any(|sent| matches!(sent.purpose, Purpose::Conflict(_)));
         if resolves && !running && self.is_staying() {
             let name = self.config.name.bytes().to_vec();

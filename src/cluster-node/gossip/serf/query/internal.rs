@@ -80,6 +80,7 @@ impl Serf {
                     self.log(Level::Err, format!("serf: {message}"));
                     return self.send_keys(now, &received, failed(message));
                 }
+
                 self.log(Level::Info, format!("serf: Received {name} query"));
                 let change = match &*name {
                     "install-key" => KeyChange::Install(request.key),
@@ -121,6 +122,7 @@ impl Serf {
             let length = SerfMessage::Response(response.clone()).encode().len();
             (response, length)
         };
+
         let mut packed = pack(self, &response);
         let mut shown = all.min(MAX_LISTED_KEYS + 1);
         while packed.1 > self.config.response_size && shown > 0 {
@@ -132,6 +134,7 @@ impl Serf {
             response.message = message.as_str().into();
             packed = pack(self, &response);
         }
+
         if shown < all && received.lists_keys {
             self.log(Level::Warn, format!("serf: {}", response.message));
         }
@@ -259,12 +262,14 @@ mod tests {
             let mut serf = encrypted();
             let outputs = ask(&mut serf, &format!("_serf_{name}"), request(&key));
             assert_eq!(outputs, [Output::Ring { key: 1, change }]);
+
             serf.key_changed(at(0), 1, KeyOutcome::Done);
             let done = KeyResponse { result: true, ..KeyResponse::default() };
             assert_eq!(payload(&drain(&mut serf)), SerfMessage::KeyResponse(done));
             serf.key_changed(at(0), 1, KeyOutcome::Done);
             assert_eq!(drain(&mut serf), []);
         }
+
         let mut serf = encrypted();
         ask(&mut serf, "_serf_remove-key", request(&key));
         serf.key_changed(at(0), 1, KeyOutcome::Failed("Removing the primary key is not allowed".to_owned()));

@@ -15,11 +15,13 @@ pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {
     let mut word: u32 = 0;
     let mut held: usize = 0;
     let mut padding: usize = 0;
+
     for (at, letter) in text.iter().enumerate().filter(|(_, letter)| !b"\r\n".contains(letter)) {
         // No bytes may follow the padding.
         if held + padding == 4 && padding > 0 {
             return Err(at);
         }
+
         let value = match letter {
             b'A'..=b'Z' => letter - b'A',
             b'a'..=b'z' => letter - b'a' + 26,
@@ -36,6 +38,7 @@ pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {
             // Another `=` was expected. Go reports the offset before it.
             return Err(at - 1);
         }
+
         word = word << 6 | u32::from(value);
         held = held + 1;
         if held == 4 {
@@ -45,6 +48,7 @@ pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {
             held = 0;
         }
     }
+
     match (held, padding) {
         (0, _) => Ok(bytes),
         (2, 2) | (3, 1) => {
@@ -82,6 +86,7 @@ impl Serf {
     pub(in crate::serf) fn handle_key_response(&mut self, now: Time, ltime: u64, from: Name, payload: &[u8]) {
         let purpose = self.sent_queries.get_mut(&ltime).map(|sent| &mut sent.purpose);
         let Some(Purpose::Keys(KeyResponses(report))) = purpose else { return };
+
         report.responses += 1;
         let mut warning = None;
         match SerfMessage::decode(payload) {
@@ -107,6 +112,7 @@ impl Serf {
                 report.messages.insert(from, message.as_str().into());
             }
         }
+
         let whole = report.responses == report.nodes;
         if let Some(text) = warning {
             self.log(Level::Warn, text);
@@ -177,9 +183,11 @@ mod tests {
             ("AB\nCD E", 5),
             ("YWJjZA=====", 8),
         ];
+
         for (text, at) in wrong {
             assert_eq!(base64(text.as_bytes()).err().unwrap_or(usize::MAX), at, "{text}");
         }
+
         assert_eq!(base64(b""), Ok(vec![].into()));
         assert_eq!(base64(KEY), Ok(b"testkey16bytes!!".to_vec().into()));
         assert_eq!(base64(b"YWJj\r\nZA\n=\n="), Ok(b"abcd".to_vec().into()));

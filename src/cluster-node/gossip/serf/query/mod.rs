@@ -23,12 +23,9 @@ use purpose::Purpose;
 /// A query accepts at least this many responses, however small the cluster.
 const MIN_REPLY_LIMIT: usize = 256;
 
-/// A query to send.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueryParams {
-    /// Its name.
     pub name: Name,
-    /// Its payload, if there is one.
     pub payload: Option<Vec<u8>>,
     /// The names of the members that handle the query; empty: all.
     pub nodes: Vec<Name>,
@@ -86,16 +83,19 @@ impl Serf {
         if self.config.protocol < 4 {
             return Err(Refusal::Feature);
         }
+
         let ltime = self.query_clock.time();
         if self.sent_queries.len() >= MAX_PENDING_QUERIES || self.sent_queries.contains_key(&ltime) {
             return Err(Refusal::Crowded(MAX_PENDING_QUERIES));
         }
+
         let timeout = if request.timeout.is_zero() { self.query_timeout() } else { request.timeout };
         let mut filters = Vec::new();
         if !request.nodes.is_empty() {
             filters.push(Filter::Nodes(request.nodes));
         }
         filters.extend(request.tags.into_iter().map(|(tag, expression)| Filter::Tag { tag, expression }));
+
         let query = Query {
             ltime,
             // 31 bits, as in Serf.
@@ -110,10 +110,12 @@ impl Serf {
             name: request.name,
             payload: request.payload.unwrap_or_default(),
         };
+
         let bytes = SerfMessage::Query(query.clone()).encode();
         if bytes.len() > self.config.query_size {
             return Err(Refusal::Query(self.config.query_size));
         }
+
         let sent = SentQuery {
             id: query.id,
             until: now + timeout,
@@ -125,6 +127,7 @@ impl Serf {
             purpose,
         };
         self.sent_queries.insert(ltime, sent);
+
         self.handle_query(now, query, true);
         push(&mut self.queues.queries, bytes);
         Ok(ltime)
@@ -144,11 +147,13 @@ impl Serf {
                 format!("serf: query reply ID mismatch (Local: {local}, Response: {id})")
             });
         }
+
         let ack = flags & flag::ACK != 0;
         let senders = if ack { &mut sent.acks } else { &mut sent.responses };
         if ack && !sent.wants_acks || senders.len() >= sent.max_replies || !senders.insert(from.clone()) {
             return;
         }
+
         match (&mut sent.purpose, ack) {
             (Purpose::Client, true) => self.out.push_back(Output::Reply { key: ltime, reply: Reply::Ack(from) }),
             (Purpose::Client, false) => {
@@ -224,6 +229,7 @@ mod tests {
             ..load()
         };
         assert_eq!(serf.query(at(0), request), Ok(1));
+
         let query = asked(&mut serf);
         assert!(query.id < 1 << 31);
         let filters = vec![
@@ -244,6 +250,7 @@ mod tests {
             payload: b"hello".to_vec(),
         };
         assert_eq!((query, serf.stats().query_time), (expected, 2));
+
         let outputs = drain(&mut serf);
         // Its own ack does not use the network.
         let ack = Output::Reply { key: 1, reply: Reply::Ack("me".into()) };
@@ -259,6 +266,7 @@ mod tests {
         let key = serf.query(at(0), load()).expect("a query");
         let query = asked(&mut serf);
         drain(&mut serf);
+
         for (from, flags) in [("a", 1), ("a", 1), ("a", 0), ("a", 0), ("b", 0), ("b", 1)] {
             receive(&mut serf, at(1), response(&query, from, flags));
         }
@@ -267,9 +275,11 @@ mod tests {
             replies(&mut serf),
             [Reply::Ack("a".into()), response_from("a"), response_from("b"), Reply::Ack("b".into())]
         );
+
         assert_eq!(serf.deadline(), Some(at(3200)));
         serf.tick(at(3200));
         assert_eq!(drain(&mut serf), [Output::Reply { key, reply: Reply::Done }]);
+
         receive(&mut serf, at(3201), response(&query, "c", 0));
         let output = lines(&mut serf);
         assert_eq!(output, [format!("serf: reply for non-running query (LTime: 1, ID: {}) From: c", query.id)]);

@@ -2,7 +2,6 @@
 
 use crate::serf::output::KeyReport;
 
-/// The purpose of a query.
 #[derive(Debug)]
 pub(in crate::serf) enum Purpose {
     /// A client of this node requested it.

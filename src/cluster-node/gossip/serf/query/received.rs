@@ -55,6 +55,7 @@ impl Serf {
     pub(in crate::serf) fn handle_query(&mut self, now: Time, query: Query, own: bool) -> bool {
         let ltime = query.ltime;
         let id = query.id;
+
         self.query_clock.witness(ltime);
         let clock = self.query_clock.time();
         match self.queries.admit(ltime, clock, &id, 1) {
@@ -73,20 +74,24 @@ impl Serf {
                 return false;
             }
         }
+
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.query(ltime);
         }
+
         let rebroadcast = query.flags & flag::NO_BROADCAST == 0;
         let filters = &query.filters.0;
         if filters.len() > MAX_FILTERS || !filters.iter().all(|filter| self.passes_filter(filter)) {
             return rebroadcast;
         }
+
         let to = query.addr.socket(query.port).filter(|to| to.port() != 0);
         if to.is_none() && !own {
             self.warn(now, WarningKind::NoAddress, || {
                 format!("serf: unable to respond to the query {} of {}: its address is none", query.name, query.source)
             });
         }
+
         let received = ReceivedQuery {
             ltime,
             id,
@@ -100,11 +105,13 @@ impl Serf {
             answered: false,
             lists_keys: false,
         };
+
         if query.flags & flag::ACK != 0 {
             let ack =
                 QueryResponse { ltime, id, from: self.config.name.clone(), flags: flag::ACK, payload: Vec::new() };
             self.send_response(now, &received, ack);
         }
+
         self.log(Level::Debug, format!("serf: messageQueryType: {}", query.name));
         if let Some(internal) = query.name.bytes().strip_prefix(INTERNAL_QUERY_PREFIX) {
             self.handle_internal_query(now, internal, received, &query.payload);
@@ -144,6 +151,7 @@ impl Serf {
     /// Responds to the query with this key. A query takes one response, until its deadline.
     pub fn respond(&mut self, now: Time, key: u64, payload: Vec<u8>) -> Result<(), Refusal> {
         let Some(received) = self.received_queries.get(&key) else { return Err(Refusal::Deadline) };
+
         let response = self.response(received, payload);
         if SerfMessage::Response(response.clone()).encode().len() > self.config.response_size {
             return Err(Refusal::Response(self.config.response_size));
@@ -155,6 +163,7 @@ impl Serf {
             self.received_queries.remove(&key);
             return Err(Refusal::Deadline);
         }
+
         let received = received.clone();
         if let Some(kept) = self.received_queries.get_mut(&key) {
             kept.answered = true;
@@ -175,8 +184,10 @@ impl Serf {
         if received.own {
             return self.handle_response(now, response);
         }
+
         let Some(to) = received.to.map(|to| self.route(&received.source, to)) else { return };
         let message = SerfMessage::Response(response).encode();
+
         if received.relay > 0 && self.members.len() > usize::from(received.relay) {
             let relay = Relay {
                 addr: received.addr.clone(),
@@ -194,6 +205,7 @@ impl Serf {
                 return;
             }
         }
+
         self.out.push_back(Output::Send { to, bytes: message });
     }
 
@@ -323,6 +335,7 @@ mod tests {
         let mut serf = serf_with(Config { tags: web, ..config() }, &["a"]);
         let nodes = |names: &[&str]| Filter::Nodes(names.iter().map(|name| (*name).into()).collect());
         let tag = |tag: &str, expression: &str| Filter::Tag { tag: tag.into(), expression: expression.into() };
+
         let cases = [
             (vec![], true),
             (vec![nodes(&["a", "me"])], true),
@@ -337,6 +350,7 @@ mod tests {
             (vec![Filter::Other(vec![2, 0x90])], false),
             (vec![Filter::Other(vec![])], false),
         ];
+
         for (id, (filters, meant)) in (1..).zip(cases) {
             let outputs = ask(&mut serf, Query { flags: 1, filters: Filters(filters.clone()), ..query(id) });
             assert_eq!(outputs.len(), if meant { 2 } else { 0 }, "{filters:?}");
@@ -373,6 +387,7 @@ mod tests {
         let ack = SerfMessage::Response(ack);
         let sends = sent(&outputs);
         assert_eq!(sends[0], ("10.0.0.9:7946".to_owned(), ack.clone()));
+
         let relay = Relay {
             addr: Addr(vec![10, 0, 0, 9]),
             port: 7946,
@@ -383,6 +398,7 @@ mod tests {
         assert!(sends[1..].iter().all(|(_, message)| *message == SerfMessage::Relay(relay.clone())), "{sends:?}");
         assert_eq!(sends.len(), 3);
         assert_ne!(sends[1].0, sends[2].0);
+
         // Not relayed: there are too few members.
         let outputs = ask(&mut serf, Query { flags: 1, relay_factor: 4, ..query(8) });
         assert_eq!(sent(&outputs).len(), 1);

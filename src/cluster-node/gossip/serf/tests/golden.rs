@@ -49,6 +49,7 @@ fn node(name: &str, role: &str, others: &[(&str, u16)]) -> Serf {
         tags: [("role".into(), role.into())].into(),
         ..Config::new(name.into(), Addr(vec![127, 0, 0, 1]), 17946)
     };
+
     let mut serf = Serf::new(config, SnapshotState::default(), at(0), &mut SplitMix64(1)).expect("a node");
     for (name, port) in [(name, 17946)].iter().chain(others) {
         let record = Record {
@@ -59,6 +60,7 @@ fn node(name: &str, role: &str, others: &[(&str, u16)]) -> Serf {
         };
         serf.notice(at(0), &Notice::Joined(Member { record: record.into(), ..known(name, 1) }));
     }
+
     drain(&mut serf);
     serf
 }

@@ -310,14 +310,17 @@ fn run_random_steps(seed: u64, steps: usize) {
         members: MAX_MEMBERS,
         ..Config::new("me".into(), Addr(vec![10, 0, 0, 1]), 7946)
     };
+
     let past = SnapshotState::read(&any.bytes(), false);
     let mut serf = Serf::new(config, past, at(0), &mut any.0).expect("a node");
     serf.notice(at(0), &Notice::Joined(known("me", 1)));
+
     let mut now = at(0);
     for _ in 0..steps {
         let millis = any.one(&[0, 0, 0, 1, 200, 5000]);
         now = now + Duration::from_millis(if any.below(500) == 0 { 90_000_000 } else { millis });
         any.random_step(&mut serf, now);
+
         let mut outputs = 0;
         while let Some(output) = serf.next() {
             outputs += 1;

@@ -111,6 +111,7 @@ impl Cluster {
             self.now = self.now + Duration::from_millis(200);
             for index in 0..self.nodes.len() {
                 self.nodes[index].tick(self.now);
+
                 let mut others: Vec<usize> = (0..self.nodes.len()).filter(|other| *other != index).collect();
                 shuffle(&mut self.rng, &mut others);
                 for other in others.iter().take(3) {
@@ -120,6 +121,7 @@ impl Cluster {
                         }
                     }
                 }
+
                 if round % 150 == index
                     && let Some(other) = others.first()
                 {
@@ -128,6 +130,7 @@ impl Cluster {
                     self.nodes[index].merge_state(self.now, &theirs, false);
                     self.nodes[*other].merge_state(self.now, &ours, false);
                 }
+
                 self.perform();
             }
         }
@@ -145,6 +148,7 @@ fn every_event_reaches_every_node_once() {
             assert_eq!(sent, Ok(()));
             cluster.rounds(2);
         }
+
         cluster.rounds(600);
         for events_seen in &cluster.events_seen {
             assert!(
@@ -219,11 +223,13 @@ fn a_node_that_takes_a_used_name_quits() {
     cluster.nodes[1].notice(cluster.now, &conflict);
     cluster.rounds(20);
     assert_eq!(cluster.shut_down, [0; 0]);
+
     // No response reaches the new address of this node. Without votes it stays.
     let there = std::mem::replace(&mut cluster.nodes[1].config.addr, Addr(vec![10, 0, 0, 99]));
     cluster.nodes[1].notice(cluster.now, &conflict);
     cluster.rounds(20);
     assert_eq!(cluster.shut_down, [0; 0]);
+
     // All other members know the name n1 at the address of the other node: this one quits.
     cluster.nodes[1].config.addr = there;
     let now = cluster.now;

@@ -15,7 +15,6 @@ impl Awareness {
         Awareness { score: 0, limit }
     }
 
-    /// The score.
     pub fn score(self) -> u32 {
         self.score
     }

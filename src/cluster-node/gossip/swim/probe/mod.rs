@@ -73,8 +73,10 @@ impl Swim {
         let Some(slot) = self.table.next_to_probe(cx.now, keep, cx.rng) else { return };
         let Some(target) = self.table.get(slot).cloned() else { return };
         let Some((to, source)) = self.route(&target).zip(self.me().map(|me| source_of(me))) else { return };
+
         let seq = self.unused_seq(cx.rng);
         self.congestion.request_sent(cx.now, seq);
+
         // Indirect pings and the TCP ping would wait in the same queue as a slow ack, and make it longer.
         let max = profile.probe_interval * profile.awareness_limit;
         let slow_ack = (self.congestion.round_trip(cx.now) * 3 / 2).min(max * 2 / 3);
@@ -86,6 +88,7 @@ impl Swim {
             stage: Stage::Direct { until: cx.now + profile.probe_timeout.max(slow_ack) },
             until: cx.now + self.awareness.scale_timeout(profile.probe_interval).max(slow_ack * 3 / 2),
         });
+
         let from = source.node.clone();
         let ping = Message::Ping(Ping { seq, node: target.name.clone(), source: Some(source) });
         if target.state == State::Alive {
@@ -94,6 +97,7 @@ impl Swim {
             let parts = self.fill(cx, first);
             return self.send(to, None, parts);
         }
+
         // The suspect message goes with the ping, so that the target can refute it.
         let suspect = Suspect { incarnation: target.incarnation, node: target.name.clone(), from };
         let parts = vec![ping.encode(), Message::Suspect(suspect).encode()];
@@ -122,6 +126,7 @@ impl Swim {
         };
         self.congestion.request_sent(cx.now, seq);
         self.ping_origin(&name, seq);
+
         let slot = self.table.find(&name);
         let target = slot.and_then(|slot| self.table.get(slot)).map(|member| member.record.clone());
         let mut nacks_wanted = 0;
@@ -137,6 +142,7 @@ impl Swim {
                 let ping = IndirectPing { seq, target: addr, port, node: name.clone(), nack, source };
                 self.send_message(cx, to, Some(&peer.name), &Message::IndirectPing(ping));
             }
+
             if target.protocol_max() >= MIN_TCP_PING_VERSION
                 && let Some(to) = self.route(&target)
             {
@@ -144,6 +150,7 @@ impl Swim {
                 self.act(Action::StreamPing { probe: ProbeId(seq), to, ping, deadline: until });
             }
         }
+
         if let Some(probe) = &mut self.probe {
             probe.stage = Stage::Indirect { nacks_wanted, nacks: 0, stream: Outcome::Silent };
         }
@@ -168,6 +175,7 @@ impl Swim {
             }
             Stage::Indirect { stream: Outcome::Silent, .. } | Stage::Direct { .. } => (1, 0),
         };
+
         // Missing nacks mean that this node's own connectivity is bad. A refused connection proves that it is good.
         self.awareness.worsen(wanted.saturating_sub(nacks));
         let from = self.my_name();
@@ -183,6 +191,7 @@ impl Swim {
             }
             return self.relay(cx, ack.seq);
         };
+
         self.evidence.answered_over_udp(&probe.node);
         self.awareness.improve();
         match probe.stage {
@@ -431,17 +440,20 @@ mod tests {
             streamed(fixture, probe, Outcome::Refused);
             (seq, probe)
         };
+
         let (seq, _) = refuse(&mut fixture);
         fixture.now = fixture.now + millis(99);
         ack(&mut fixture, seq);
         fixture.now = fixture.now + millis(1);
         fixture.handle(Event::Tick);
         assert_eq!(fixture.state("b"), Some((State::Alive, 1)));
+
         // From now on the member's refusals are ignored: it is suspected only at the end of the interval.
         let (_, probe) = refuse(&mut fixture);
         assert_eq!(fixture.deadline(), Some(fixture.now + millis(500)));
         assert_eq!(fixture.pass(millis(499)).len(), 0);
         assert_eq!(fixture.state("b"), Some((State::Alive, 1)));
+
         // Its refusals count again once it accepts a TCP connection, or returns after a failure.
         streamed(&mut fixture, probe, Outcome::Answered);
         fixture.pass(millis(1));
@@ -457,14 +469,17 @@ mod tests {
         streamed(&mut fixture, probe, Outcome::Refused);
         fixture.pass(millis(100));
         assert_eq!(fixture.state("b"), Some((State::Suspect, 1)));
+
         ack(&mut fixture, seq);
         assert_eq!(fixture.state("b"), Some((State::Suspect, 1)), "it is told of it, and objects");
         fixture.receive(Message::Alive(alive("b", 2)));
+
         fixture.reset();
         until_ping(&mut fixture);
         let (probe, ..) = indirect(&mut fixture).1.expect("a stream is asked for");
         streamed(&mut fixture, probe, Outcome::Refused);
         assert_eq!(fixture.deadline(), Some(fixture.now + millis(500)));
+
         // A member that was gone and has returned starts afresh.
         fixture.receive(dead("b", 2, "x"));
         fixture.receive(Message::Alive(alive("b", 3)));
@@ -482,6 +497,7 @@ mod tests {
         let (to, seq) = until_ping(&mut fixture);
         fixture.handle(Event::PortUnreachable { to: address_of("e") });
         assert_eq!(fixture.actions(), [], "no member was asked there");
+
         fixture.handle(Event::PortUnreachable { to });
         let actions = fixture.actions();
         let [Action::Send { .. }, Action::Send { .. }, Action::StreamPing { probe, ping, .. }] = &actions[..] else {
@@ -489,11 +505,13 @@ mod tests {
         };
         assert_eq!(ping.seq, seq);
         streamed(&mut fixture, *probe, Outcome::Refused);
+
         // A second report changes nothing.
         fixture.handle(Event::PortUnreachable { to });
         assert_eq!(fixture.actions(), []);
         fixture.pass(millis(100));
         assert_eq!(fixture.state(member_at(to)), Some((State::Suspect, 1)));
+
         // The report can be forged, so it proves nothing.
         let mut fixture = Fixture::among(&["b"]);
         let (to, _) = until_ping(&mut fixture);

@@ -39,9 +39,11 @@ pub(super) fn head(bytes: &[u8]) -> Result<Option<(Head, usize)>, Malformed> {
         0xcb | 0xcf | 0xd3 => 8,
         _ => 0,
     };
+
     let Some(argument) = rest.get(..size) else { return Ok(None) };
     let number = argument.iter().fold(0, |number: u64, byte| number << 8 | u64::from(*byte));
     let low = number as u32;
+
     let head = match *first {
         0xc0 => Head::Nil,
         0xc1 => return Err(Malformed("a byte that begins no value")),

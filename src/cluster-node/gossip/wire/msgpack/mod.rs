@@ -302,6 +302,7 @@ mod tests {
             let value = vec![b'x'; length];
             let head =
                 |bytes: &[u8]| bytes[..bytes.len() - length].iter().map(|b| format!("{b:02x}")).collect::<String>();
+
             assert_eq!(head(&gossiped(&value)), gossip);
             assert_eq!(head(&gossiped(&Name::from(value.as_slice()))), gossip);
             assert_eq!(head(&written(Flavour::Rpc, &Name::from(value.as_slice()))), text);
@@ -310,6 +311,7 @@ mod tests {
                 assert_eq!(read(&written(flavour, &value)), Ok(value.clone()));
             }
         }
+
         round(vec![Name::default(); 15], &format!("9f{}", "a0".repeat(15)));
         round(vec![Name::default(); 16], &format!("dc0010{}", "a0".repeat(16)));
         round(Vec::<u8>::new(), "c0");
@@ -321,6 +323,7 @@ mod tests {
         let bytes = gossiped(&thing);
         assert_eq!(bytes, b"\x83\xa5Alpha\xa1a\xa4Data\xa1\x01\xa4Zeta\x07");
         assert_eq!(read(&bytes), Ok(thing));
+
         let whole = |bytes: &[u8]| read::<Thing>(bytes).unwrap();
         // The decoder accepts any order, unknown fields, nil fields and other encodings of a value. Instead of the map
         // it accepts an array or nil.
@@ -331,6 +334,7 @@ mod tests {
         assert_eq!(whole(b"\x94\x07\xa1a\xa1\x01\xc3"), Thing { zeta: 7, alpha: Name::from("a"), data: vec![1] });
         assert_eq!(whole(b"\xc0"), Thing::default());
         assert_eq!(whole(b"\x80"), Thing::default());
+
         for broken in
             [&b"\x81\xa4Zeta\xff"[..], b"\x81\xa4Zeta\xa1x", b"\x81\xa4Zeta\xcf\0\0\0\x01\0\0\0\0", b"\x81\x01\x01"]
         {
@@ -354,6 +358,7 @@ mod tests {
             objects.feed(bytes);
             objects.take().unwrap_err();
         }
+
         let deep = vec![0x91; 1 << 20];
         assert_eq!(Reader::new(&deep).skip(), Err(Malformed("it ends in the middle of a value")));
         let many = [&[0xdd, 0, 2, 0, 0][..], &vec![0xa0; 1 << 17]].concat();
@@ -365,6 +370,7 @@ mod tests {
         let values: &[&[u8]] =
             &[b"\x01", b"\x82\xa1a\x93\x01\x02\xc0\xa1b\xda\x00\x03xyz", b"\xd5\x01ab", b"\xc7\x01\x05x", b"\xa0"];
         let stream = values.concat();
+
         for size in 1..=stream.len() {
             let mut objects = Objects::new(100);
             let mut seen = Vec::new();
@@ -377,6 +383,7 @@ mod tests {
             assert_eq!(seen, values);
             assert_eq!(objects.waiting(), 0);
         }
+
         let mut objects = Objects::new(100);
         objects.feed(&[0xda, 0x00, 0x80]);
         assert_eq!(objects.take(), Err(Malformed("a value that is too long")));

@@ -37,7 +37,6 @@ pub struct Reader<'a> {
 const TRUNCATED: Malformed = Malformed("it ends in the middle of a value");
 
 impl<'a> Reader<'a> {
-    /// Creates a reader for `bytes`.
     pub const fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { bytes, items: MAX_ITEMS }
     }
@@ -59,7 +58,6 @@ impl<'a> Reader<'a> {
         rest.is_some()
     }
 
-    /// Decodes a boolean.
     pub fn bool(&mut self) -> Result<bool, Malformed> {
         match self.head()? {
             Head::Bool(yes) => Ok(yes),
@@ -67,7 +65,6 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Decodes an unsigned number.
     pub fn uint(&mut self) -> Result<u64, Malformed> {
         match self.head()? {
             Head::Uint(number) => Ok(number),
@@ -76,7 +73,6 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Decodes a signed number.
     pub fn int(&mut self) -> Result<i64, Malformed> {
         match self.head()? {
             Head::Uint(number) => i64::try_from(number).map_err(|_| Malformed("a number that is too large")),

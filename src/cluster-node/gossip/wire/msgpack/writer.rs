@@ -9,9 +9,7 @@ pub enum Flavour {
     Rpc,
 }
 
-/// A type that can be encoded.
 pub trait Pack: Sync {
-    /// Encodes the value.
     fn pack(&self, out: &mut Writer);
 
     /// Encodes a list: as an array, or as bytes for `u8`.
@@ -32,7 +30,6 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Creates an empty writer.
     pub const fn new(flavour: Flavour) -> Writer {
         Writer { flavour, out: Vec::new() }
     }
@@ -42,7 +39,6 @@ impl Writer {
         self.out.reserve_exact(more);
     }
 
-    /// The encoded bytes.
     pub fn into_bytes(self) -> Vec<u8> {
         self.out
     }
@@ -52,17 +48,14 @@ impl Writer {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Writes a nil.
     pub fn nil(&mut self) {
         self.out.push(0xc0);
     }
 
-    /// Writes a boolean.
     pub fn bool(&mut self, yes: bool) {
         self.out.push(if yes { 0xc3 } else { 0xc2 });
     }
 
-    /// Writes an unsigned number.
     pub fn uint(&mut self, number: u64) {
         match number {
             0..=0x7f => self.out.push(number as u8),
@@ -73,7 +66,6 @@ impl Writer {
         }
     }
 
-    /// Writes a signed number.
     pub fn int(&mut self, number: i64) {
         match number {
             0.. => self.uint(number as u64),
@@ -85,12 +77,10 @@ impl Writer {
         }
     }
 
-    /// Writes a floating-point number.
     pub fn float(&mut self, number: f64) {
         self.headed(0xcb, &number.to_be_bytes());
     }
 
-    /// Writes a string.
     pub fn text(&mut self, text: &[u8]) {
         match (text.len(), self.flavour) {
             (length @ 0..32, _) => self.out.push(0xa0 | length as u8),

@@ -42,11 +42,8 @@ record!(JoinIntent { "LTime" => ltime, "Node" => node });
 /// A user event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserEvent {
-    /// The Lamport time.
     pub ltime: u64,
-    /// Its name.
     pub name: Name,
-    /// Its payload.
     pub payload: Vec<u8>,
     /// Whether a newer event of the same name may replace it before it is reported.
     pub coalesce: bool,
@@ -56,13 +53,9 @@ record!(UserEvent { "LTime" => ltime, "Name" => name, "Payload" => payload, "CC"
 /// The answer in a vote on a name that two nodes claim: the member that the voter knows by this name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConflictMember {
-    /// Its name.
     pub name: Name,
-    /// Its address.
     pub addr: Addr,
-    /// Its port.
     pub port: u16,
-    /// Its tags.
     pub tags: Tags,
     /// Serf's status: 0 none, 1 alive, 2 leaving, 3 left, 4 failed.
     pub status: i64,
@@ -85,7 +78,6 @@ record!(ConflictMember {
     "DelegateCur" => delegate_cur,
 });
 
-/// One of Serf's messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SerfMessage {
     /// A node leaves.
@@ -94,9 +86,7 @@ pub enum SerfMessage {
     Join(JoinIntent),
     /// The state in a push/pull.
     State(UserState),
-    /// A user event.
     Event(UserEvent),
-    /// A query.
     Query(Query),
     /// An ack of a query, or a response.
     Response(QueryResponse),

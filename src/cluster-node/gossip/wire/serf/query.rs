@@ -107,9 +107,7 @@ pub struct Query {
     pub relay_factor: u8,
     /// How long the sender waits for responses.
     pub timeout: Duration,
-    /// Its name.
     pub name: Name,
-    /// Its payload.
     pub payload: Vec<u8>,
 }
 record!(Query {
@@ -128,7 +126,6 @@ pub struct QueryResponse {
     pub from: Name,
     /// See [`flag`].
     pub flags: u32,
-    /// Its payload.
     pub payload: Vec<u8>,
 }
 record!(QueryResponse { "LTime" => ltime, "ID" => id, "From" => from, "Flags" => flags, "Payload" => payload });

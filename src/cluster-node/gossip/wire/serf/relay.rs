@@ -10,7 +10,6 @@ use crate::wire::msgpack::{Malformed, Reader, record};
 pub struct Relay {
     /// The address of the receiver.
     pub addr: Addr,
-    /// Its port.
     pub port: u16,
     /// The zone of a link-local IPv6 address.
     pub zone: Name,

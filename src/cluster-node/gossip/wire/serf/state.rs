@@ -11,9 +11,7 @@ pub const RING_SLOTS: usize = 512;
 /// A recent event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PastEvent {
-    /// Its name.
     pub name: Name,
-    /// Its payload.
     pub payload: Vec<u8>,
 }
 record!(PastEvent { "Name" => name, "Payload" => payload });
@@ -23,7 +21,6 @@ record!(PastEvent { "Name" => name, "Payload" => payload });
 pub struct Slot {
     /// The Lamport time.
     pub ltime: u64,
-    /// The events.
     pub events: Vec<PastEvent>,
 }
 record!(Slot { "LTime" => ltime, "Events" => events });

@@ -55,6 +55,7 @@ impl Body {
         if self.taken > MAX_STREAM_BYTES {
             return Err(Malformed("a stream that is too long"));
         }
+
         self.bytes.feed(bytes);
         loop {
             match self.expected {

@@ -183,6 +183,7 @@ fn opened(buffer: &mut Vec<u8>, layers: &Layers<'_>) -> Result<Option<(Vec<u8>, 
     let Some((front, rest)) = buffer.split_first_chunk::<5>() else { return Ok(None) };
     let [_, length @ ..] = *front;
     let length = u32::from_be_bytes(length) as usize;
+
     if length > MAX_ENCRYPTED_BYTES {
         return Err(Malformed("a stream that is too long").into());
     }
@@ -192,6 +193,7 @@ fn opened(buffer: &mut Vec<u8>, layers: &Layers<'_>) -> Result<Option<(Vec<u8>, 
     if rest.len() < length {
         return Ok(None);
     }
+
     let mut sealed = std::mem::take(buffer);
     sealed.truncate(5 + length);
     sealed.drain(..5);
@@ -308,6 +310,7 @@ mod tests {
         let foreign = Layers { keyring: Some(&theirs), ..PLAIN };
         let request = Request::Ping(Ping::default());
         let sent = |layers: &Layers<'_>| request.encode(layers, &mut SplitMix64(1));
+
         assert_eq!(fed(&sent(&PLAIN), 1, &keyed), Err(Refusal::Plain));
         assert_eq!(fed(&sent(&keyed), 1, &PLAIN), Err(Refusal::Encrypted));
         assert_eq!(fed(&sent(&foreign), 1, &keyed), Err(Refusal::Key));
@@ -315,6 +318,7 @@ mod tests {
         assert!(Refusal::Encrypted.answer().is_some_and(|error_text| error_text.ends_with("is not configured")));
         assert_eq!(Refusal::Key.answer(), None);
         assert_eq!(fed(&[b"\xf4\x04blue", &sent(&PLAIN)[..]].concat(), 1, &PLAIN), Err(Refusal::Label));
+
         // The length is authenticated.
         let mut longer = sent(&keyed);
         longer[4] += 1;
@@ -332,6 +336,7 @@ mod tests {
         assert!(fed(b"\x0a\0\0\0\x1c", 1, &keyed).is_err());
         assert_eq!(fed(b"\x09\x82\xa4Algo\0\xa3Buf\xdb\x01\x40\0\0", 1, &PLAIN), long);
         assert_eq!(fed(b"\x09\xdf\xff\xff\xff\xff", 1, &PLAIN), long);
+
         for stream in [
             &b"\x06\x81\xa5Nodes\xcd\x40\x01"[..],
             b"\x06\x81\xa5Nodes\xff",

@@ -138,6 +138,7 @@ pub fn is_starting_up(status: &Status) -> bool {
                 Health::Good | Health::Changing => first_start_fails(unit) || blocked.contains(name),
             })
         };
+
         let waits = |unit: &&UnitStatus| {
             unit.state == UnitState::Waiting && unit.needs.iter().chain(&unit.binds).any(is_blocked)
         };
@@ -147,6 +148,7 @@ pub fn is_starting_up(status: &Status) -> bool {
         }
         blocked = found;
     }
+
     let comes =
         |unit: &UnitStatus| in_first_start(unit) && !first_start_fails(unit) && !blocked.contains(unit.name.as_str());
     status.goal.is_none() && status.units.iter().any(comes)
@@ -316,6 +318,7 @@ mod tests {
         let named = |name: &str, unit: UnitStatus| UnitStatus { name: name.into(), ..unit };
         let crashes = || UnitStatus { restarts: 3, ..unit("backoff", None) };
         let back = || UnitStatus { first_ready_us: Some(1), ..crashes() };
+
         for (units, expected, word) in [
             (vec![unit("up", None), unit("off", None), unit("skipped", None)], false, "running"),
             (vec![unit("up", None), unit("starting", None)], true, "starting"),
@@ -350,6 +353,7 @@ mod tests {
             assert_eq!(MainExit::of(&unit), expected, "{text}");
             assert_eq!(result(&unit), word, "{text}");
         }
+
         for (why, word) in [
             ("it was not ready within 30 s; again in 2 s", "timeout"),
             ("gave up after 3 failures in 1m: it exited with status 1", "start-limit-hit"),
@@ -378,6 +382,7 @@ mod tests {
             (unit_id("web"), unit_id("web.service"), unit_id("a.b")),
             ("web.service".into(), "web.service".into(), "a.b.service".into())
         );
+
         assert_eq!(
             (
                 strip_service_suffix("web.service"),
@@ -387,6 +392,7 @@ mod tests {
             ),
             ("web", "web", ".service", "a.timer")
         );
+
         assert_eq!(
             (
                 unsupported_type("a.timer"),
@@ -396,6 +402,7 @@ mod tests {
             ),
             (Some("timer"), None, None, None)
         );
+
         let unit = |name: &str| UnitStatus { name: name.into(), ..UnitStatus::default() };
         let status = Status { units: ["a", "a.service", "b"].map(unit).to_vec(), ..Status::default() };
         let find_unit = |typed| super::find_unit(&status, typed).map(|unit| unit.name.as_str());

@@ -17,7 +17,6 @@ use units::unit::UnitState;
 /// The width of the labels.
 const LABEL_COLUMNS: usize = 11;
 
-/// Formatting options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Style {
     /// The maximum line width, in columns.
@@ -76,12 +75,14 @@ impl Page {
 pub fn unit_page(status: &Status, unit: &UnitStatus, origin: Option<&Origin>, log: &[String], style: Style) -> String {
     let systemd = systemd_state(unit);
     let mut page = Page { text: String::new(), style };
+
     let mark = glyph(systemd).to_string();
     let description = Some(unit.description.as_str()).filter(|text| !text.is_empty());
     let title = description.map_or_else(String::new, |text| format!(" - {}", printable(text)));
     page.text.push_str(&truncated(&format!("{mark} {}{title}", printable(&unit_id(&unit.name))), style.limit));
     page.text.push('\n');
     page.colour_last(&mark, unit.state);
+
     page.line("Loaded", &loaded(origin));
     page.optional_line("Drop-In", origin.and_then(|origin| origin.files.get(1..)).map(|files| files.join(", ")));
     let state = match (systemd.active, result(unit)) {
@@ -92,6 +93,7 @@ pub fn unit_page(status: &Status, unit: &UnitStatus, origin: Option<&Origin>, lo
     let elapsed = calendar::format_duration(status.written.saturating_sub(unit.since));
     page.line("Active", &format!("{state} since {}; {elapsed} ago", calendar::format_time(unit.since)));
     page.colour_last(&state, unit.state);
+
     page.optional_line("Why", unit.why.clone());
     page.optional_line("Pending", unit.pending.map(|operation| operation.to_string()));
     page.optional_line("Main PID", main_pid(unit));
@@ -100,6 +102,7 @@ pub fn unit_page(status: &Status, unit: &UnitStatus, origin: Option<&Origin>, lo
         Some(unit.restarts).filter(|restarts| *restarts > 0).map(|restarts| restarts.to_string()),
     );
     page.optional_line("Status", unit.status.as_deref().map(|text| format!("\"{text}\"")));
+
     if let Some(usage) = &unit.usage {
         page.optional_line("Tasks", usage.pids.map(|pids| pids.to_string()));
         let peak = usage.memory_peak.map_or_else(String::new, |peak| format!(" (peak: {})", size::format(peak)));
@@ -107,6 +110,7 @@ pub fn unit_page(status: &Status, unit: &UnitStatus, origin: Option<&Origin>, lo
         page.optional_line("CPU", usage.cpu_us.map(|micros| short(Duration::from_micros(micros))));
         page.line("CGroup", &format!("/{}.service", unit.name));
     }
+
     if !log.is_empty() {
         page.text.push('\n');
     }
@@ -114,6 +118,7 @@ pub fn unit_page(status: &Status, unit: &UnitStatus, origin: Option<&Origin>, lo
         page.text.push_str(&truncated(&printable(line), style.limit));
         page.text.push('\n');
     }
+
     page.text
 }
 
@@ -148,10 +153,12 @@ pub fn list(units: &[&UnitStatus], style: Style) -> String {
         let description = if unit.description.is_empty() { id.clone() } else { printable(&unit.description) };
         [id, "loaded".to_owned(), systemd.active.to_owned(), systemd.sub.to_owned(), description]
     };
+
     let head = ["UNIT", "LOAD", "ACTIVE", "SUB", "DESCRIPTION"].map(str::to_owned);
     let heads = usize::from(style.legend && !shown.is_empty());
     let rows: Vec<[String; 5]> = [head].into_iter().take(heads).chain(shown.iter().map(row)).collect();
     let units = std::iter::repeat_n(None, heads).chain(shown.iter().map(Some));
+
     let mut text = String::new();
     for (line, unit) in aligned(&rows, " ").iter().zip(units) {
         let failed = unit.is_some_and(|unit| systemd_state(unit).active == "failed");
@@ -161,12 +168,14 @@ pub fn list(units: &[&UnitStatus], style: Style) -> String {
         text.push_str(&if failed && style.colours { coloured(cut, UnitState::Failed) } else { cut.to_owned() });
         text.push('\n');
     }
+
     if style.legend {
         let more = if style.all { "" } else { " Pass --all to see loaded but inactive units, too." };
         let count = shown.len();
         let gap = if shown.is_empty() { "" } else { "\n" };
         text.push_str(&format!("{gap}{count} loaded {} listed.{more}\n", if count == 1 { "unit" } else { "units" }));
     }
+
     text
 }
 

@@ -46,7 +46,6 @@ impl Origin {
 pub struct UnitContext<'a> {
     /// The name as the user typed it.
     pub typed: &'a str,
-    /// The status document.
     pub status: &'a Status,
     /// The unit in the document; `None` if there is no such unit.
     pub unit: Option<&'a UnitStatus>,
@@ -62,7 +61,6 @@ pub type NodeProperty = (&'static str, fn(&Status) -> String);
 
 const NOT_SET: &str = "[not set]";
 
-/// The properties of a unit.
 pub const UNIT: &[Property] = &[
     ("Type", |context| context.origin.map_or("", |origin| origin.kind).to_owned()),
     ("Restart", |context| context.origin.map_or("", |origin| origin.restart).to_owned()),
@@ -114,7 +112,6 @@ pub const UNIT: &[Property] = &[
     ("ConditionResult", |context| yes_no(context.unit.is_some_and(|unit| unit.state != UnitState::Skipped))),
 ];
 
-/// The properties of the node.
 pub const NODE: &[NodeProperty] = &[
     ("Version", |status| status.program.clone()),
     ("SystemState", |status| system_state(status).to_owned()),

@@ -46,6 +46,7 @@ fn branch<'a>(
             .collect()
     };
     let next: Vec<&UnitStatus> = next.into_iter().filter(|other| !path.contains(&other.name.as_str())).collect();
+
     for (index, other) in next.iter().enumerate() {
         let last = index + 1 == next.len();
         let name = printable(&unit_id(&other.name));
@@ -56,6 +57,7 @@ fn branch<'a>(
             let mark = if style.colours { coloured(&mark, other.state) } else { mark };
             text.push_str(&format!("{mark} {prefix}{}{name}\n", if last { "└─" } else { "├─" }));
         }
+
         if expanded.contains(&other.name.as_str()) {
             continue;
         }

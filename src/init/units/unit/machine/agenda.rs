@@ -110,6 +110,7 @@ impl Machine {
             self.agenda = Agenda { alarms: Alarms::of(self.runtimes.len()), epoch: Some(epoch), ..Agenda::default() };
             self.runtimes.mark_all_changed();
         }
+
         let Agenda { due, recheck_leaving, alarms, .. } = &mut self.agenda;
         while let Some(unit) = self.runtimes.next_unevaluated() {
             let position = self.dependency_index.position(unit);
@@ -130,6 +131,7 @@ impl Machine {
                 .iter()
                 .for_each(|bound| recheck_leaving.add(self.dependency_index.position(*bound)));
         }
+
         // Bound units come later in the order, so that one pass is enough.
         let mut from = 0;
         while let Some(position) = recheck_leaving.next(from) {
@@ -151,6 +153,7 @@ impl Machine {
                     .for_each(|bound| recheck_leaving.add(self.dependency_index.position(*bound)));
             }
         }
+
         while let Some(position) = alarms.due_unit(now) {
             alarms.set(position, NEVER);
             due.add(position);

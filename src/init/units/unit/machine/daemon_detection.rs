@@ -124,10 +124,12 @@ impl Machine {
         if !matches!(runtime.state, State::Stopping(Stop { ended: Some(ExitReason::Code(0)), .. })) {
             return None;
         }
+
         if unit.kind == Kind::Oneshot {
             // A process in the group of a oneshot is a job for which the oneshot did not wait, not a service.
             return exec_evidence(unit, left).filter(|_| !left.joined);
         }
+
         let ready = matches!(
             &runtime.state,
             State::Stopping(Stop { after_stop: Some(AfterStop { why: DownReason::Ended(_), .. }), .. })
@@ -212,6 +214,7 @@ mod tests {
         let script = unit(&["/srv/run.sh"]);
         let npm = unit(&["npm", "start"]);
         let sshd = unit(&["/usr/sbin/sshd", "-D"]);
+
         // The unit, the name of the process, whether it is in the group, whether it has executed a program, and the
         // highest age at which it is the service.
         for (unit, name, joined, execed, until) in [

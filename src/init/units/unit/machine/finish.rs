@@ -62,6 +62,7 @@ impl Machine {
     ) -> bool {
         let Some(unit) = self.table.units.get(id.index()) else { return false };
         let deadline = now + self.time_limit(now, id, unit.stop_timeout);
+
         let open = match self.phase {
             NodePhase::Running => true,
             NodePhase::Stopping(progress) => !progress.forced && progress.until > now,
@@ -71,6 +72,7 @@ impl Machine {
         if !open || !owed {
             return false;
         }
+
         let Some(runtime) = self.runtimes.touch(id) else { return false };
         let asked = how == ExitReason::Signal { signal: runtime.stop_signal(unit), core: false };
         let step = StopStep::Finish(None);
@@ -95,6 +97,7 @@ impl Machine {
                 runtime.enter_because(State::Stopping(stop), now, &because);
             }
         }
+
         self.queue.push_back(Action::Spawn { unit: id, role: Role::Finish });
         true
     }
@@ -120,9 +123,11 @@ impl Machine {
             let text = messages::finish_failed(unit, &format!("it {}", messages::describe_exit(how)));
             self.log(Level::Warning, text);
         }
+
         if self.unit(id).is_some_and(|unit| unit.keeps_tasks) && !forced {
             return self.finish_stop(now, id);
         }
+
         // The processes that the command has left behind also belong to the unit.
         let all = self.unit(id).is_some_and(Unit::kills_cgroup);
         if let Some((_, UnitRuntime { state: State::Stopping(stop), .. })) =
@@ -153,6 +158,7 @@ mod tests {
         let mut unit = Unit::new("web", vec!["web".to_owned()]);
         unit.success_exit = Some(vec![crate::unit::table::ExitRule::Code(3)]);
         let signal = |number, core| ExitReason::Signal { signal: Signal(number), core };
+
         let stop = |step, why: Option<DownReason>| Stop {
             main: None,
             step,
@@ -167,6 +173,7 @@ mod tests {
         let late = stop(StopStep::Signalled(None), Some(DownReason::StartTimeout(std::time::Duration::ZERO)));
         let silent = stop(StopStep::Signalled(None), Some(DownReason::Watchdog(None)));
         let killed = stop(StopStep::Killed(None), None);
+
         for (how, stop, expected) in [
             (ExitReason::Code(0), None, "success exited 0"),
             (ExitReason::Code(3), None, "success exited 3"),

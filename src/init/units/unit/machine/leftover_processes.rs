@@ -115,6 +115,7 @@ impl Machine {
         let min_wait = if matches!(self.phase, NodePhase::Running) { pause } else { Duration::ZERO };
         let deadline = now + self.stop_step_timeout(now, id).max(min_wait);
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
+
         // After exit 0 the service may continue in the background: do not stop it, unless it sent `STOPPING=1`.
         // The successor that a `pid-file` names may also have killed the old process.
         let may_continue = how == ExitReason::Code(0)
@@ -123,6 +124,7 @@ impl Machine {
         let may_continue = may_continue && unit.supervisor.is_none();
         let scope =
             if may_continue && runtime.stopping_deadline.is_none() { SignalScope::None } else { SignalScope::All };
+
         let because = messages::cause(unit, &after_stop.why);
         let stop = Stop {
             deadline,
@@ -182,12 +184,14 @@ impl Machine {
     pub(crate) fn leftovers_found(&mut self, now: Time, id: UnitId, left: bool, new_main: Option<NewMainProcess>) {
         let leaving = self.must_leave(id) || !matches!(self.phase, NodePhase::Running);
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
+
         let [min_wait, max_wait] = POLL_INTERVAL_BOUNDS;
         let pause = (now.since(runtime.since) / POLL_DIVISOR).clamp(min_wait, max_wait);
         let awaits_pid_file = runtime.may_be_replaced(unit) && now.since(runtime.since) < PID_FILE_GRACE && !leaving;
         let State::Stopping(stop) = &mut runtime.state else { return };
         let unrequested = stop.is_unrequested();
         let StopStep::GroupLeftovers { next_poll, scope, .. } = &mut stop.step else { return };
+
         match new_main.filter(|_| unrequested && stop.quiet && !leaving) {
             Some(_) if unit.kind == Kind::Oneshot => {
                 runtime.background = true;
@@ -231,6 +235,7 @@ impl Machine {
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let is_successor = runtime.may_be_replaced(unit);
         let State::Stopping(stop) = &mut runtime.state else { return };
+
         let deadline = unit.start_timeout.map(|limit| runtime.last_start + limit);
         let state = match stop.after_stop.take() {
             Some(AfterStop { why: DownReason::EarlyEnd(_), .. }) => {
@@ -241,6 +246,7 @@ impl Machine {
         if !free {
             return;
         }
+
         runtime.resume(state);
         runtime.group = Some(new_main.group).filter(|group| *group != new_main.pid);
         let news = if is_successor {
@@ -249,6 +255,7 @@ impl Machine {
             let is_new = !std::mem::replace(&mut runtime.background, true);
             is_new.then(|| (Level::Warning, messages::went_into_the_background(unit, new_main.pid)))
         };
+
         if unit.attributes.pid_file.is_some() {
             runtime.other_ready = Some(new_main.pid);
         }
@@ -256,6 +263,7 @@ impl Machine {
         if let Some((level, text)) = news {
             self.log(level, text);
         }
+
         self.begin_probing(now, id);
         self.count_earlier_ready(now, id, new_main.pid);
     }
@@ -280,6 +288,7 @@ impl Machine {
         let forced = self.phase.forced();
         let limit = self.time_limit(now, id, super::transitions::KILL_TIMEOUT);
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
+
         if unit.kill == Kill::Main {
             return self.leftovers_gone(now, id);
         }
@@ -290,11 +299,13 @@ impl Machine {
             }
             return self.leftovers_gone(now, id);
         }
+
         let text = messages::killing(&unit.name, now.since(runtime.since), forced);
         let all = unit.kills_cgroup();
         // The sweep of the shutdown waits for the leftovers of the main command.
         let waits = !forced && !unit.main;
         let mut unasked = false;
+
         if let State::Stopping(stop) = &mut runtime.state {
             unasked = matches!(stop.step, StopStep::GroupLeftovers { scope: SignalScope::All, .. });
             let command = stop.step.command();
@@ -310,12 +321,14 @@ impl Machine {
             stop.quiet = false;
             runtime.deadline_extended = false;
         }
+
         self.killed |= !matches!(self.phase, NodePhase::Running);
         self.log(Level::Warning, text);
         if unasked {
             // With a `stop-timeout` of 0 they did not get the stop signal yet, and nothing is killed without it.
             self.queue.push_back(Action::FindLeftovers { unit: id, group, scope: SignalScope::All });
         }
+
         self.queue.push_back(Action::KillLeftovers { unit: id, group });
         if all {
             self.queue.push_back(Action::KillCgroup { unit: id });
@@ -363,6 +376,7 @@ mod tests {
         let mut machine = Machine::new(table, Vec::new(), options, now(0));
         let unit = UnitId(0);
         let mut looks = Vec::new();
+
         let mut drain = |machine: &mut Machine, at: Time| {
             while let Some(action) = machine.next(at) {
                 match action {
@@ -376,12 +390,15 @@ mod tests {
             }
             looks.clone()
         };
+
         drain(&mut machine, now(0));
         machine.handle(now(10), Event::Exited { pid: Pid(20), how: ExitReason::Code(0) });
         assert_eq!(drain(&mut machine, now(10)), [SignalScope::None]);
+
         // The caller still handles the ends of other units.
         machine.handle(now(500), Event::Tick);
         assert_eq!(drain(&mut machine, now(500)), [SignalScope::None]);
+
         let new_main = Some(NewMainProcess { pid: Pid(30), group: Pid(30) });
         machine.handle(now(500), Event::LeftoversFound { unit, left: true, new_main });
         assert_eq!(drain(&mut machine, now(500)), [SignalScope::None]);

@@ -151,7 +151,6 @@ impl Machine {
         self.units_deadline().into_iter().chain(self.phase.deadline()).min()
     }
 
-    /// The number of requests so far.
     pub fn request_counts(&self) -> &RequestCounts {
         &self.request_counts
     }
@@ -283,7 +282,6 @@ impl Machine {
         self.table.units.get(id.index())
     }
 
-    /// The state of the unit `id`.
     pub(super) fn runtime(&self, id: UnitId) -> Option<&UnitRuntime> {
         self.runtimes.get(id.index())
     }

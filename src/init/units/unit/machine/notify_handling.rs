@@ -46,6 +46,7 @@ impl Machine {
             }
             return;
         }
+
         for notice in notices {
             // The main pid is looked up for each message: `MAINPID=` may come before `READY=1` in one datagram.
             let Some(main) = self.runtime(id).and_then(UnitRuntime::main_pid) else { return };
@@ -106,6 +107,7 @@ impl Machine {
             _ => now,
         };
         let until = (now + span).min(began + self.time_limit(began, id, Duration::MAX));
+
         let Some((_, runtime)) = self.unit_mut(id) else { return };
         let deadline = match &mut runtime.state {
             State::Starting { deadline: Some(deadline), .. } => deadline,
@@ -143,6 +145,7 @@ impl Machine {
             }
             return;
         };
+
         let asked = match &mut runtime.state {
             State::Starting { pid: Some(pid), .. } | State::Up { pid } => {
                 *pid = new;
@@ -159,21 +162,25 @@ impl Machine {
             // The main process was killed or has exited, and the unit's other processes are searched for.
             _ => return,
         };
+
         runtime.group = Some(group).filter(|group| *group != new);
         if unit.attributes.pid_file.is_some() {
             runtime.other_ready = Some(new);
         }
         // `STOPPING=1` was about the old main process.
         runtime.stopping_deadline = None;
+
         let text = messages::handed_over(unit, old, new);
         let signal = runtime.stop_signal(unit);
         self.remove_process(old);
         self.add_process(id, new);
         self.log(Level::Info, text);
+
         if asked {
             // `new` may have been forked after the stop signal was sent.
             self.queue.push_back(Action::Signal { target: Target::Process(new), signal });
         }
+
         self.count_earlier_ready(now, id, new);
     }
 

@@ -125,6 +125,7 @@ impl Machine {
         if runtime.probing != Probing::Asked {
             return;
         }
+
         match outcome {
             Ok(pid) => {
                 let limit = runtime.probe(unit).map_or(Duration::ZERO, |probe| probe.timeout);

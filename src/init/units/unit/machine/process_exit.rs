@@ -57,6 +57,7 @@ impl Machine {
         runtime.command_error_logged |= matches!(role, Role::Stop | Role::Finish);
         let unit = if role == Role::Main { Cow::Borrowed(unit) } else { runtime.as_started(unit) };
         let unit = &*unit;
+
         match role {
             Role::Main => runtime.exec_error = Some(error),
             Role::Stop => {
@@ -108,16 +109,19 @@ impl Machine {
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let main = unit.main;
         let sets_status = unit.supervisor.as_ref().is_some_and(|rules| rules.sets_status);
+
         if unit.supervisor.is_some() {
             runtime.history.previous_exit = runtime.last_exit;
         }
         runtime.last_exit = Some(how);
         let exec_error = runtime.exec_error.take();
+
         let runs = matches!(runtime.state, State::Starting { .. } | State::Up { .. });
         // The main process exited with status 0, and no stop was in progress.
         let unrequested = how == ExitReason::Code(0) && runs && runtime.stopping_deadline.is_none() && !forced;
         let background = unrequested && unit.kind == Kind::Service && !unit.last;
         let keeps_tasks = unit.keeps_tasks && runs && matches!(how, ExitReason::Code(_)) && !forced;
+
         // Whether leftover processes must be handled. `kill = "main"` ignores them, unless the service may have
         // daemonized: then its daemon is searched for among them. A failed exec leaves none.
         let follows_others = match unit.supervisor {
@@ -126,10 +130,12 @@ impl Machine {
         };
         let handles_leftovers = follows_others && !main && !keeps_tasks && exec_error.is_none();
         let kills = handles_leftovers && (forced || matches!(runtime.state, State::Stuck { .. }));
+
         let scope = if runtime.group_was_signalled(unit) { SignalScope::Others } else { SignalScope::All };
         let target = runtime.target(unit, pid);
         let group = runtime.group.take().unwrap_or(pid);
         let leftovers = (handles_leftovers && !kills).then_some((group, scope));
+
         if main {
             self.main_status = Some(exec_error.as_ref().map_or(status(how), SpawnError::shell_status));
         }
@@ -137,6 +143,7 @@ impl Machine {
             self.queue.push_back(Action::Signal { target, signal: Signal::KILL });
             self.kill_cgroup(id);
         }
+
         match self.runtime(id).map(|runtime| runtime.state.clone()) {
             Some(State::Starting { .. }) => match exec_error {
                 Some(error) => self.enter_next_state(now, id, Policy::Retry, DownReason::Exec(error)),
@@ -168,6 +175,7 @@ impl Machine {
             )
             | None => {}
         }
+
         if main && matches!(self.phase, NodePhase::Running) {
             let goal = self.options.goal;
             self.shut_down(now, goal);
@@ -207,6 +215,7 @@ impl Machine {
         if policy == Policy::Done && unit.schedule.is_some() {
             runtime.history.last_success = Some(now);
         }
+
         // A unit with a `stop` command always enters `done` first: the effects of its start must be undone.
         let undo = policy == Policy::Done && runtime.stop_command(unit).is_some();
         // A unit that is to be skipped enters `off`, too.
@@ -239,6 +248,7 @@ impl Machine {
                     } else {
                         runtime.background = false;
                     }
+
                     runtime.failures = 0;
                     if unit.give_up.is_some_and(|rule| rule.within == IN_A_ROW) {
                         runtime.failed.forget();
@@ -280,6 +290,7 @@ impl Machine {
             runtime.enter(State::Off, now);
             return;
         }
+
         if let Some(rule) = unit.give_up
             && !is_resource_shortage(&why)
             && runtime.failed.count(now, &rule)
@@ -289,6 +300,7 @@ impl Machine {
         if let Some(retries) = unit.supervisor.as_ref().map(|rules| rules.start_retries) {
             return self.retry_as_supervisor(now, id, retries, why);
         }
+
         let was_up = match why {
             DownReason::Ended(_) | DownReason::Watchdog(_) | DownReason::Lingered(_) | DownReason::Unhealthy(_) => {
                 runtime.ready_after.map_or(Duration::ZERO, |after| now.since(runtime.last_start + after))
@@ -299,6 +311,7 @@ impl Machine {
             | DownReason::StartTimeout(_)
             | DownReason::GaveUp { .. } => Duration::ZERO,
         };
+
         // With a `finish` command the main process exited when the unit entered `stopping`, not now.
         let ended = if matches!(runtime.state, State::Stopping(_)) { runtime.since } else { now };
         let worked = ended.since(runtime.last_start);
@@ -311,11 +324,13 @@ impl Machine {
             }
             _ => None,
         };
+
         if success.is_some() || was_up >= RECOVERED_AFTER.max(runtime.delay.saturating_mul(2)) {
             runtime.failures = 0;
         }
         let failures = runtime.failures.saturating_add(1);
         runtime.failures = if success.is_some() { 0 } else { failures };
+
         runtime.delay = match why {
             // The first exit of a unit that was up restarts it at once, unless `backoff` is set.
             DownReason::Ended(_) | DownReason::Watchdog(_) | DownReason::Lingered(_) | DownReason::Unhealthy(_)
@@ -329,6 +344,7 @@ impl Machine {
             DownReason::Exec(ref error) if needs_operator(error) => unit.backoff.cap,
             _ => unit.backoff.delay(failures, seed, &unit.name),
         };
+
         // The delay counts from the last start, so a unit that ran for long starts again at once.
         let until = (runtime.last_start + runtime.delay).max(now);
         let (level, text) = match success {
@@ -344,16 +360,19 @@ impl Machine {
     pub(super) fn give_up(&mut self, now: Time, id: UnitId, rule: GiveUp, last: DownReason) {
         let goal = self.options.goal;
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
+
         let why = DownReason::GaveUp { after: rule.after, within: rule.within, last: Box::new(last) };
         let text = messages::gave_up(unit, &why, rule.then);
         if unit.counts_failed_runs() {
             runtime.failed.forget();
         }
+
         // Giving up is a failure, even after an exit status of 0.
         let status = runtime.last_exit.map(status).filter(|status| *status != 0).unwrap_or(1);
         let because = messages::cause(unit, &why);
         runtime.enter_because(State::Failed(why), now, &because);
         self.log(Level::Error, text);
+
         let goal = match rule.then {
             GiveUpAction::Stay => return,
             // A container cannot reboot the machine, so it only exits.
@@ -414,6 +433,7 @@ impl Machine {
         let all = unit.kills_cgroup();
         let State::Stopping(stop) = &mut runtime.state else { return };
         let in_time = matches!(stop.step, StopStep::Command(_));
+
         stop.step = match stop.step {
             StopStep::Command(_) | StopStep::Signalled(_) => StopStep::Signalled(None),
             StopStep::Killed(_) => StopStep::Killed(None),
@@ -423,6 +443,7 @@ impl Machine {
             }
             StopStep::Finish(_) | StopStep::FinishKilled(_) => return,
         };
+
         match stop.main {
             None if forced => {
                 self.kill_cgroup(id);
@@ -450,6 +471,7 @@ impl Machine {
         let again = std::mem::take(&mut runtime.restart_pending);
         let text = messages::stopped(unit, now.since(runtime.since));
         let quiet = unit.main || unit.last;
+
         match after_stop {
             Some(AfterStop { policy, why })
                 if (runtime.wanted && !again) || (policy == Policy::Done && runtime.stop_command(unit).is_some()) =>

@@ -24,7 +24,6 @@ impl IdMap {
 /// The result of a reload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReloadResult {
-    /// The new ids of the units.
     pub moves: IdMap,
     /// The effect on each unit.
     pub differences: Vec<Difference>,
@@ -50,6 +49,7 @@ impl Machine {
         if still_there > MAX_UNITS {
             return Err("too many units that were removed before are still stopping");
         }
+
         let mut differences = difference(&self.table, &table);
         let known = self.table.index();
         differences.retain_mut(|found| match known.get(found.unit.as_str()) {
@@ -62,6 +62,7 @@ impl Machine {
             }
             Some(_) | None => true,
         });
+
         let mut skips = skips.into_iter().chain(std::iter::repeat(None));
         let table = self.with_builtin_units(table);
         let moves = self.moves(&table);
@@ -69,6 +70,7 @@ impl Machine {
             table.units.iter().map(|unit| known.get(unit.name.as_str()).copied()).collect();
         let mut old: Vec<Option<(Unit, UnitRuntime)>> =
             std::mem::take(&mut self.table.units).into_iter().zip(self.runtimes.take()).map(Some).collect();
+
         let mut runtimes = Vec::with_capacity(table.units.len());
         // The differences are in the order of the table, and without the built-in units.
         let mut found = differences.iter_mut();
@@ -84,6 +86,7 @@ impl Machine {
                     let idle = skipped || matches!(runtime.state, State::Off | State::Waiting);
                     let wanted = runtime.wanted;
                     runtime.adopt(unit, found, skip, now);
+
                     if old.health != unit.health {
                         self.queue.extend(runtime.restart_health_probe(unit, now));
                     }
@@ -95,6 +98,7 @@ impl Machine {
                     {
                         found.fate = ReloadEffect::Changed;
                     }
+
                     if runtime.skip.is_some() {
                         found.fate = ReloadEffect::Skipped;
                     } else if skipped && !matches!(runtime.state, State::Skipped(_)) && runtime.wanted {
@@ -107,6 +111,7 @@ impl Machine {
                 (None, _) => UnitRuntime::new(unit.starts_automatically(), skip, now),
             });
         }
+
         self.table = table;
         for (mut unit, runtime) in old.into_iter().flatten() {
             if !runtime.forgotten {
@@ -115,10 +120,12 @@ impl Machine {
                 runtimes.push(runtime.left_behind(now));
             }
         }
+
         self.runtimes.replace(runtimes);
         self.leaving = vec![false; self.table.units.len()];
         self.dependency_index = DependencyIndex::new(&self.table);
         self.rebuild_pid_index();
+
         // Actions for a unit that is now forgotten are dropped. The others get its new id.
         self.queue.retain_mut(|action| match action {
             Action::Spawn { unit, .. }
@@ -225,6 +232,7 @@ impl UnitRuntime {
             | ReloadEffect::Skipped
             | ReloadEffect::Unskipped => {}
         }
+
         // A job uses its new keys at its next run. A service that became a job stops.
         if unit.schedule.is_none() || (unit.run_at_start && found.keys.contains(&"type")) {
             if found.stale {
@@ -234,11 +242,13 @@ impl UnitRuntime {
             self.wanted = false;
             self.restart_pending = false;
         }
+
         if found.keys.contains(&"start-timeout")
             && let State::Starting { deadline, .. } = &mut self.state
         {
             *deadline = unit.start_timeout.map(|limit| self.last_start + limit);
         }
+
         let down = self.down() || matches!(self.state, State::Stopping(_));
         match (&mut self.state, skip) {
             (State::Skipped(why), Some(still)) => *why = still,
@@ -292,6 +302,7 @@ impl UnitRuntime {
         if !self.wanted {
             return;
         }
+
         match self.state {
             State::Starting { .. } | State::Up { .. } | State::Done | State::Stopping(_) | State::Stuck { .. } => {
                 self.failures = 0;
@@ -353,6 +364,7 @@ mod tests {
         let options = Options { seed: 7, budget: Duration::MAX, goal: Goal::Exit };
         let mut machine = Machine::new(table(&["web", "old", "top"]), Vec::new(), options, now);
         drain(&mut machine, now);
+
         machine.reload(now, table(&["top"]), Vec::new()).unwrap();
         drain(&mut machine, now);
         for unit in [0, 1] {
@@ -360,10 +372,12 @@ mod tests {
             machine.handle(now, Event::LeftoversFound { unit: UnitId(1 + unit as u16), left: false, new_main: None });
         }
         while machine.next(now) != Some(Action::Forget { unit: UnitId(1) }) {}
+
         let reloaded = machine.reload(now, table(&["top", "a", "b"]), Vec::new()).unwrap();
         // `web` is forgotten. `old` is down, but not forgotten yet.
         let moves: Vec<_> = (0..3).map(|old| reloaded.moves.of(UnitId(old))).collect();
         assert_eq!(moves, [Some(UnitId(0)), None, Some(UnitId(3))]);
+
         let mut actions = drain(&mut machine, now);
         actions.retain(|action| matches!(action, Action::Forget { .. }));
         assert_eq!(actions, [Action::Forget { unit: UnitId(3) }]);

@@ -48,6 +48,7 @@ impl Machine {
         let running = matches!(self.phase, NodePhase::Running);
         let runs_again = request.wish == Operation::Start && self.runs_again(request.unit);
         let Some((unit, runtime)) = self.unit_mut(request.unit) else { return };
+
         let refusal = match &runtime.state {
             _ if !running => Some("the node is shutting down"),
             _ if unit.main => Some("its end would end the node; send the node a SIGTERM for that"),
@@ -67,6 +68,7 @@ impl Machine {
             | State::Stuck { .. }
             | State::Failed(_) => Some("it is not up"),
         };
+
         if let Some(cause) = refusal {
             let text = messages::refused(unit, request.wish, cause);
             runtime.requests.refuse(cause.to_owned());
@@ -74,6 +76,7 @@ impl Machine {
             self.log(Level::Warning, text);
             return;
         }
+
         runtime.requests.take();
         runtime.requests.refusal = None;
         match request.wish {
@@ -97,11 +100,13 @@ impl Machine {
                     runtime.wanted_since = now;
                     runtime.wants_over = false;
                 }
+
                 runtime.failures = 0;
                 // Each run of a job begins with a request.
                 if !unit.counts_failed_runs() {
                     runtime.failed.forget();
                 }
+
                 match &runtime.state {
                     State::Backoff { .. } | State::Failed(_) => {
                         runtime.enter_because(State::Waiting, now, messages::asked(request.wish));
@@ -127,6 +132,7 @@ impl Machine {
                 }
             }
         }
+
         self.request_counts.take();
     }
 }

@@ -15,7 +15,6 @@ pub(crate) struct BitSet {
 }
 
 impl BitSet {
-    /// Adds `number`.
     pub fn add(&mut self, number: usize) {
         let (at, bit) = word_and_bit(number);
         if self.words.len() <= at {
@@ -32,7 +31,6 @@ impl BitSet {
         *word |= bit;
     }
 
-    /// Removes `number`.
     pub fn remove(&mut self, number: usize) {
         let (at, bit) = word_and_bit(number);
         let Some(word) = self.words.get_mut(at) else { return };
@@ -62,7 +60,6 @@ impl BitSet {
         self.words.get(at).map(|word| first(at, *word))
     }
 
-    /// Removes all numbers.
     pub fn clear(&mut self) {
         self.words.fill(0);
         self.used.fill(0);

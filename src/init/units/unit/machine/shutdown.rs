@@ -19,7 +19,6 @@ const MAX_LOG_DRAIN: Duration = Duration::from_secs(10);
 /// The time that `logd` gets again and again while it waits for a slow reader.
 const LOGD_EXTENSION: Duration = Duration::from_secs(1);
 
-/// The phase of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) enum NodePhase {
     #[default]
@@ -137,12 +136,14 @@ impl Machine {
             let text = if progress.hurried { messages::FORCED } else { messages::HURRIED };
             progress.forced |= progress.hurried;
             progress.hurried = true;
+
             let hurry = now + HURRIED_TIMEOUT;
             match &mut self.phase {
                 NodePhase::Sweeping { until, .. } => *until = (*until).min(hurry),
                 NodePhase::Logs { until, .. } => *until = (*until).min(now + FINAL_KILL_TIMEOUT),
                 NodePhase::Running | NodePhase::Stopping(_) | NodePhase::Halted(_) => {}
             }
+
             for runtime in self.runtimes.touch_all() {
                 if let State::Stopping(Stop { step, deadline, .. }) = &mut runtime.state
                     && !matches!(step, StopStep::Killed(_) | StopStep::FinishKilled(_))
@@ -223,6 +224,7 @@ impl Machine {
             Kind::Oneshot if unit.stop.is_none() => ShutdownRole::Idle,
             Kind::Oneshot | Kind::Service => ShutdownRole::Stops,
         };
+
         let mut short: Vec<(&str, Duration)> = Vec::new();
         let mut needed = Duration::ZERO;
         for ((id, unit), runtime) in numbered(&self.table).zip(&*self.runtimes) {
@@ -237,6 +239,7 @@ impl Machine {
                 needed = needed.max(unit.stop_timeout.saturating_mul(parts));
             }
         }
+
         (!short.is_empty()).then(|| messages::budget_warning(&short, budget, needed, self.options.goal))
     }
 

@@ -16,6 +16,7 @@ impl Machine {
     /// Enters `backoff`, or gives up after more than `retries` failed starts in a row.
     pub(super) fn retry_as_supervisor(&mut self, now: Time, id: UnitId, retries: u32, why: DownReason) {
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
+
         let until = match why {
             _ if is_resource_shortage(&why) => now + RETRY_STEP,
             DownReason::EarlyEnd(_) | DownReason::Exec(_) | DownReason::StartTimeout(_) => {

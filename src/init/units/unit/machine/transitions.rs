@@ -63,6 +63,7 @@ impl Machine {
         if matches!(self.phase, NodePhase::Halted(_)) {
             return false;
         }
+
         let mut changed = false;
         self.update_agenda(now);
         while let Some(position) = self.agenda.next() {
@@ -72,6 +73,7 @@ impl Machine {
                 self.agenda.set_alarm(position, until);
                 continue;
             };
+
             self.apply(now, id, step);
             changed = true;
             if !self.queue.is_empty() {
@@ -79,6 +81,7 @@ impl Machine {
             }
             self.update_agenda(now);
         }
+
         changed
     }
 
@@ -96,6 +99,7 @@ impl Machine {
         if probe.is_some() {
             return probe;
         }
+
         match &runtime.state {
             State::Off if runtime.removed => (!runtime.forgotten).then_some(Decision::Forget),
             State::Off | State::Waiting | State::Backoff { .. } | State::Failed(_) if runtime.skip.is_some() => {
@@ -231,7 +235,6 @@ impl Machine {
         before.iter().all(|other| self.runtime(*other).is_none_or(UnitRuntime::down))
     }
 
-    /// Performs the decision for a unit.
     fn apply(&mut self, now: Time, id: UnitId, step: Decision) {
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         if runtime.state == State::Done && unit.schedule.is_some() && !runtime.restart_pending {
@@ -239,6 +242,7 @@ impl Machine {
             // scheduled time.
             runtime.wanted = false;
         }
+
         match step {
             Decision::TurnOff => runtime.enter(State::Off, now),
             Decision::Wait => {
@@ -315,11 +319,13 @@ impl Machine {
         let phase = self.phase;
         let because = self.why_stop(id, failure.as_ref()).unwrap_or_default();
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
+
         let text = match &failure {
             Some(why) => Some((Level::Warning, messages::stopping_failed(unit, why))),
             None if unit.main || unit.last => None,
             None => Some((Level::Info, messages::stopping(unit))),
         };
+
         let main = runtime.main_pid();
         // After a missed watchdog the unit gets no `stop` command, but SIGABRT: the core dump shows what it was doing.
         let silent = matches!(failure, Some(DownReason::Watchdog(_)));
@@ -331,6 +337,7 @@ impl Machine {
             self.stop_step_timeout(now, id)
         };
         let deadline = now + timeout;
+
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let policy = if unit.restart == Restart::Never { Policy::Fail } else { Policy::Retry };
         let after_stop = failure.map(|why| AfterStop { policy, why });
@@ -340,6 +347,7 @@ impl Machine {
         if let Some((level, text)) = text {
             self.log(level, text);
         }
+
         match (command, main) {
             (true, _) => self.queue.push_back(Action::Spawn { unit: id, role: Role::Stop }),
             (false, Some(pid)) if silent => self.signal_both(Target::Process(pid), Signal::ABRT),
@@ -379,6 +387,7 @@ impl Machine {
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let asked = runtime.group_was_signalled(unit);
         let State::Stopping(stop) = &mut runtime.state else { return };
+
         let (next, command) = match (stop.step, stop.main) {
             (StopStep::Command(Some(command)), Some(main)) if !forced => {
                 stop.step = StopStep::Signalled(Some(command));
@@ -394,11 +403,13 @@ impl Machine {
             (StopStep::Finish(Some(pid)) | StopStep::FinishKilled(pid), _) => (StopStep::FinishKilled(pid), Some(pid)),
             (StopStep::Finish(None), _) => return,
         };
+
         stop.step = next;
         stop.deadline = now + limit;
         // Allow another extension of the deadline: the node may be suspended again.
         runtime.deadline_extended = false;
         let main = stop.main;
+
         // If the process group did not get the stop signal before, only the main process is killed now.
         let target = |pid| match &unit.supervisor {
             Some(rules) if rules.kills_group && runtime.group.is_none() => Target::Group(pid),
@@ -406,6 +417,7 @@ impl Machine {
             _ => Target::Process(pid),
         };
         let targets = [main.map(target), command.map(Target::Group)];
+
         let all = unit.kills_cgroup();
         let others = unit.kill != Kill::Main && !unit.main;
         let group = main.map(|pid| runtime.group.unwrap_or(pid)).filter(|_| all || (others && !asked));
@@ -414,6 +426,7 @@ impl Machine {
             // The scan below sends the stop signal to the rest of the group.
             stop.group_signalled |= group.is_some();
         }
+
         let text = match next {
             StopStep::FinishKilled(_) => messages::killing_finish(unit, forced),
             _ => messages::killing(&unit.name, now.since(runtime.since), forced),
@@ -422,6 +435,7 @@ impl Machine {
         let is_failure = in_shutdown && unit.supervisor.is_none();
         self.killed |= is_failure;
         self.log(Level::Warning, text);
+
         for target in targets.into_iter().flatten() {
             self.queue.push_back(Action::Signal { target, signal: Signal::KILL });
         }

@@ -20,6 +20,7 @@ impl Machine {
         if in_time || !matches!(self.phase, NodePhase::Running) {
             return;
         }
+
         let span = now.since(began);
         let limited = |runtime: &UnitRuntime| match &runtime.state {
             State::Starting { deadline, .. } => {
@@ -33,6 +34,7 @@ impl Machine {
             State::Waiting => !runtime.deadline_extended && !runtime.wants_over,
             _ => false,
         };
+
         let all = (0..=u16::MAX).map(UnitId).zip(&*self.runtimes);
         let late: Vec<UnitId> = all.filter(|(_, runtime)| limited(runtime)).map(|(id, _)| id).collect();
         for id in late {
@@ -48,6 +50,7 @@ impl Machine {
                     *until = *until + span;
                 }
             }
+
             if runtime.watchdog.can_extend() {
                 runtime.watchdog.feed(now);
                 runtime.watchdog.extended = true;

@@ -115,6 +115,7 @@ fn absolute_at<'a>(field: &mut Field<'a>, at: &'a Value<'a>) -> Option<&'a str> 
 pub fn folders(field: &mut Field<'_>, draft: &mut Draft) {
     let Some(items) = field.list() else { return };
     draft.unit.attributes.folders.clear();
+
     for item in items {
         let mut path = Some(item);
         let mut mode = None;
@@ -128,6 +129,7 @@ pub fn folders(field: &mut Field<'_>, draft: &mut Draft) {
                 }
             }
         }
+
         match path {
             None => field.reject(item, "it has no path"),
             Some(at) => match absolute_at(field, at) {
@@ -144,6 +146,7 @@ pub fn folders(field: &mut Field<'_>, draft: &mut Draft) {
 pub fn rlimits(field: &mut Field<'_>, draft: &mut Draft) {
     let DeValue::Table(limits) = field.value.get_ref() else { return field.wrong(field.value) };
     draft.unit.attributes.rlimits.clear();
+
     for (name, value) in limits {
         let name = name.get_ref().as_ref();
         let Some(resource) = RESOURCES.iter().position(|known| *known == name) else {
@@ -154,6 +157,7 @@ pub fn rlimits(field: &mut Field<'_>, draft: &mut Draft) {
             field.refuse(value, format!("{} is not a limit", quoted(name)), next);
             continue;
         };
+
         let text = value.get_ref().as_str();
         let bounds = match text.and_then(|text| text.split_once(':')) {
             Some((soft, hard)) => bound(soft).zip(bound(hard)),
@@ -163,6 +167,7 @@ pub fn rlimits(field: &mut Field<'_>, draft: &mut Draft) {
             }
             .map(|both| (both, both)),
         };
+
         match bounds {
             Some((soft, hard)) if soft > hard => {
                 field.refuse(

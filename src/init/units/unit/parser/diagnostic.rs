@@ -13,7 +13,6 @@ pub struct Diagnostic {
     pub column: usize,
     /// What is wrong: `unable to read KEY of unit NAME: CAUSE`.
     pub text: String,
-    /// The advice.
     pub suggestion: Option<String>,
 }
 
@@ -39,9 +38,7 @@ pub struct Position {
 /// An error whose line and column are not computed yet.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RawDiagnostic {
-    /// Where the error is.
     pub position: Position,
-    /// What is wrong.
     pub text: String,
     /// What was probably meant.
     pub suggestion: Option<String>,

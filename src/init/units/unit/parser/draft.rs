@@ -63,6 +63,7 @@ impl Draft {
         self.check_process(found);
         self.check_restarts(found);
         self.check_job(found);
+
         if self.unit.kind == Kind::Service {
             if self.unit.attributes.pid_file.is_some() {
                 if self.unit.watchdog.is_some() {
@@ -76,6 +77,7 @@ impl Draft {
             }
             return;
         }
+
         if self.unit.restart == Restart::Always {
             self.refuse(
                 found,
@@ -84,6 +86,7 @@ impl Draft {
                 "write \"on-failure\" or \"never\"",
             );
         }
+
         for (key, is_set) in [
             ("watchdog", self.unit.watchdog.is_some()),
             ("pid-file", self.unit.attributes.pid_file.is_some()),
@@ -96,6 +99,7 @@ impl Draft {
                 self.refuse(found, key, "a oneshot is never up", "remove it, or write type = \"service\"");
             }
         }
+
         if self.unit.ready != Ready::Exec {
             self.refuse(found, "ready", "a oneshot is ready when it exits 0", "remove it, or write type = \"service\"");
         }
@@ -121,9 +125,11 @@ impl Draft {
         if matches!(attributes.user, Some(UserOrGroup::Number(_))) && !self.key_positions.contains_key("group") {
             self.refuse(found, "user", "a number is not looked up, so its group is not known", "write group, too");
         }
+
         if let Some(name) = attributes.secrets.keys().find(|name| self.unit.env.contains_key(*name)) {
             self.refuse(found, "secrets", &format!("{} is in env, too", quoted(name)), "remove it from one of them");
         }
+
         // Non-root units do not inherit this variable by default, so `pass-env` may name it without `clear-env`.
         let secret = |name: &String| name == AUTH_KEY_VARIABLE && !attributes.is_root();
         if self.key_positions.contains_key("pass-env")

@@ -38,6 +38,7 @@ pub(crate) fn detect_format(text: &str) -> Option<ForeignFormat> {
         if plain.starts_with("[unit") {
             return None;
         }
+
         // These signatures only count in the first line that is neither empty nor a comment.
         let counts = |sign: &str| first || !matches!(sign, "#!" | "{" | "FROM ");
         // Timers and sockets begin with `[Unit]`, too, so the section of their type decides.
@@ -46,9 +47,11 @@ pub(crate) fn detect_format(text: &str) -> Option<ForeignFormat> {
         if let Some((_, what, next)) = SIGNATURES.iter().find(|(sign, ..)| counts(sign) && plain.starts_with(sign)) {
             return Some(ForeignFormat { what, next, byte });
         }
+
         first &= plain.is_empty() || (plain.starts_with('#') && !plain.starts_with("#!"));
         byte += line.len();
     }
+
     is_procfile(text).then_some(ForeignFormat { what: "a Procfile", next: RUN_IT, byte: 0 })
 }
 

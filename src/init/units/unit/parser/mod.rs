@@ -114,15 +114,18 @@ impl Parser {
             }
             return;
         }
+
         let length = text.len();
         let text = part_to_parse(text);
         self.broken |= text.len() < length;
         let (root, mut errors) = DeTable::parse_recoverable(text);
         errors.sort_by_key(|error| error.span().map_or(0, |span| span.start));
+
         let mut inside = Vec::new();
         std::mem::swap(&mut inside, &mut self.found);
         self.root(number, root.get_ref());
         std::mem::swap(&mut inside, &mut self.found);
+
         let starts = line_starts(text);
         let line = |byte: usize| starts.partition_point(|start| *start <= byte);
         let lines: Vec<&str> = if errors.is_empty() { Vec::new() } else { text.split('\n').collect() };
@@ -135,6 +138,7 @@ impl Parser {
             if !bad_lines.insert(line(byte)) {
                 continue;
             }
+
             let open = error.message().starts_with(UNCLOSED_LIST_ERROR);
             let own = lines.get(line(byte).saturating_sub(1)).copied().unwrap_or_default();
             let (cause, suggestion) = match error.message() {
@@ -148,6 +152,7 @@ impl Parser {
                 }
                 _ => (None, syntax_hints::meant(own)),
             };
+
             let text = format!("unable to read this line: {}", cause.as_deref().unwrap_or(error.message()));
             self.found.push(RawDiagnostic { position: Position { file: number, byte }, text, suggestion });
             // The parser reads the rest of the file as items of an open list.
@@ -156,8 +161,10 @@ impl Parser {
                 break;
             }
         }
+
         inside.retain(|found| !bad_lines.contains(&line(found.position.byte)));
         self.found.append(&mut inside);
+
         let is_bad = self.found.iter().any(|found| found.position.file == number);
         if let Some(ForeignFormat { what, next, byte }) = if is_bad { detect_format(text) } else { None } {
             // All other errors in the file follow from this one.
@@ -196,6 +203,7 @@ impl Parser {
         let earlier = index(&earlier);
         let mut in_order: Vec<_> = units.iter().collect();
         in_order.sort_by_key(|(name, _)| name.span().start);
+
         for (name, value) in in_order {
             let position = Position { file, byte: name.span().start };
             let name = name.get_ref().as_ref();
@@ -211,11 +219,13 @@ impl Parser {
                 );
                 continue;
             };
+
             let known = earlier.get(name).copied();
             if known.is_none() && self.drafts.len() == MAX_UNITS {
                 let cause = format!("unable to read unit {name}: there are more than {MAX_UNITS} units");
                 return self.report(position, cause, "remove some");
             }
+
             let mut draft = match known {
                 Some(at) => self.drafts.remove(at),
                 None => Draft::new(name, position),
@@ -241,10 +251,12 @@ impl Parser {
                 Some(key) => Some(key.name),
                 None => nearest(name, KEYS.iter().map(|key| key.name)),
             };
+
             if meant == Some("exec") {
                 // Count `exec` as given: it must not be reported as missing, too.
                 draft.key_positions.insert("exec", position);
             }
+
             let next = match meant {
                 Some(meant) => format!("did you mean \"{meant}\"?"),
                 None if matches!(value.get_ref(), DeValue::Table(_)) && is_valid_name(&format!("{unit}.{name}")) => {
@@ -266,12 +278,14 @@ impl Parser {
         for draft in &mut drafts {
             draft.finish(&mut self.found);
         }
+
         let jobs = drafts.iter().filter(|draft| draft.unit.schedule.is_some());
         let jobs: Vec<String> = jobs.map(|draft| draft.unit.name.clone()).collect();
         if let Some(other) = drafts.iter().find(|draft| draft.unit.name == JOBD && !jobs.is_empty()) {
             let text = format!("unable to read unit {JOBD}: PID 1 adds that unit itself if another one has a schedule");
             self.report(other.name_position, text, "choose another name");
         }
+
         for draft in if self.broken { &[] } else { drafts.as_slice() } {
             self.check_exec(draft, &names);
             self.check_references(draft, &names, &index, &jobs);
@@ -279,9 +293,11 @@ impl Parser {
         if !self.broken {
             self.check_cycles(&drafts, &names, &index);
         }
+
         if !self.found.is_empty() {
             return Err(self.found);
         }
+
         // Reserve capacity for the built-in units. `collect` would keep the larger allocation of the drafts forever.
         let mut units = Vec::with_capacity(drafts.len() + RESERVED_NAMES.len());
         units.extend(drafts.into_iter().map(|draft| resolved(draft, &index)));
@@ -374,7 +390,6 @@ fn shown(name: &str) -> String {
     if name.len() <= MAX_NAME_BYTES && name.bytes().all(plain) { name.to_owned() } else { quoted(name) }
 }
 
-/// Whether a unit can have this name.
 pub fn is_valid_name(name: &str) -> bool {
     validate_name(name).is_ok()
 }

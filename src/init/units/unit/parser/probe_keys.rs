@@ -25,6 +25,7 @@ pub(crate) fn ready(field: &mut Field<'_>, draft: &mut Draft) {
         }
         return;
     }
+
     match field.value.get_ref().as_str() {
         Some("exec") => draft.unit.ready = Ready::Exec,
         Some("notify") => draft.unit.ready = Ready::Notify,
@@ -41,7 +42,6 @@ pub(crate) fn ready(field: &mut Field<'_>, draft: &mut Draft) {
     }
 }
 
-/// Parses `health`.
 pub(crate) fn health(field: &mut Field<'_>, draft: &mut Draft) {
     let DeValue::Table(parts) = field.value.get_ref() else { return field.wrong(field.value) };
     let mut fails = 3;
@@ -61,6 +61,7 @@ fn probe<'a>(
 ) -> Option<Probe> {
     let mut argv = None;
     let mut probe = defaults;
+
     for (name, value) in parts {
         let name = name.get_ref().as_ref();
         match (name, &mut fails) {
@@ -83,6 +84,7 @@ fn probe<'a>(
             (other, None) => field.unknown(value, "word", other, &["probe", "every", "timeout"]),
         }
     }
+
     if !parts.contains_key("probe") {
         field.refuse(field.value, "it has no probe", "write { probe = [\"prog\", \"arg\"] }");
     }

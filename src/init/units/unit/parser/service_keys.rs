@@ -18,6 +18,7 @@ use base::{Signal, duration, signal, suggest};
 pub fn references(field: &mut Field<'_>, may_be_optional: bool) -> Option<Vec<Reference>> {
     let mut references: Vec<Reference> = Vec::new();
     let items = field.list()?;
+
     for item in items {
         let Some(text) = field.text_at(item) else { continue };
         let (name, optional) = text.strip_suffix('?').map_or((text, false), |name| (name, true));
@@ -33,12 +34,14 @@ pub fn references(field: &mut Field<'_>, may_be_optional: bool) -> Option<Vec<Re
             references.push(Reference { name: name.to_owned(), optional, position: field.position(item) });
         }
     }
+
     Some(references)
 }
 
 pub fn when(field: &mut Field<'_>, draft: &mut Draft) {
     let DeValue::Table(conditions) = field.value.get_ref() else { return field.wrong(field.value) };
     let mut when = When::default();
+
     for (name, value) in conditions {
         let text = |field: &mut Field<'_>| match value.get_ref().as_str() {
             Some(text) if !text.is_empty() && !text.contains('\0') => Some(text.to_owned()),
@@ -47,6 +50,7 @@ pub fn when(field: &mut Field<'_>, draft: &mut Draft) {
                 None
             }
         };
+
         match name.get_ref().as_ref() {
             "env" => when.env = text(field),
             "program" => when.program = text(field),
@@ -62,6 +66,7 @@ pub fn when(field: &mut Field<'_>, draft: &mut Draft) {
             }
         }
     }
+
     draft.unit.when = when;
 }
 
@@ -104,12 +109,14 @@ pub fn exit_rules(field: &mut Field<'_>) -> Option<Vec<ExitRule>> {
                 None
             }
         };
+
         match rule {
             Some(rule) if rules.contains(&rule) => field.refuse(item, "it is listed twice", "remove one"),
             Some(rule) => rules.push(rule),
             None => {}
         }
     }
+
     Some(rules)
 }
 
@@ -126,7 +133,6 @@ pub fn optional_timeout(field: &mut Field<'_>, why: &str) -> Option<Option<Durat
     Some(Some(timeout))
 }
 
-/// Parses a duration.
 pub fn timeout(field: &mut Field<'_>) -> Option<Duration> {
     if let DeValue::Integer(number) = field.value.get_ref() {
         field.refuse(field.value, format!("{number} has no unit of time"), format!("write \"{number}s\" for seconds"));
@@ -240,8 +246,10 @@ pub(crate) fn give_up(field: &mut Field<'_>, draft: &mut Draft) {
         return;
     }
     let DeValue::Table(parts) = field.value.get_ref() else { return field.wrong(field.value) };
+
     let mut rule = GiveUp::default();
     draft.give_up_parts = (parts.contains_key("after"), parts.contains_key("within"));
+
     for (name, value) in parts {
         match name.get_ref().as_ref() {
             "after" => match integer(value).filter(|number| (1..=MAX_FAILURES).contains(number)) {
@@ -259,13 +267,14 @@ pub(crate) fn give_up(field: &mut Field<'_>, draft: &mut Draft) {
             other => field.unknown(value, "word", other, &["after", "within", "then"]),
         }
     }
+
     draft.unit.give_up = Some(rule);
 }
 
-/// Parses `supervisor`.
 pub(crate) fn supervisor(field: &mut Field<'_>, draft: &mut Draft) {
     let DeValue::Table(parts) = field.value.get_ref() else { return field.wrong(field.value) };
     let mut rules = Supervisor::default();
+
     for (name, value) in parts {
         match name.get_ref().as_ref() {
             "start-time" => match value.get_ref().as_str().and_then(duration::parse) {
@@ -293,6 +302,7 @@ pub(crate) fn supervisor(field: &mut Field<'_>, draft: &mut Draft) {
             ),
         }
     }
+
     draft.unit.supervisor = Some(Box::new(rules));
 }
 
@@ -316,6 +326,7 @@ pub(crate) fn log(field: &mut Field<'_>, draft: &mut Draft) {
         }
         return;
     };
+
     let Log::File { mut size, mut keep, mut bare } = Log::default() else { return };
     for (name, value) in parts {
         match name.get_ref().as_ref() {
@@ -348,5 +359,6 @@ pub(crate) fn log(field: &mut Field<'_>, draft: &mut Draft) {
             other => field.unknown(value, "word", other, &["size", "keep", "prefix"]),
         }
     }
+
     draft.unit.log = Log::File { size, keep, bare };
 }

@@ -9,7 +9,6 @@ use super::value::Field;
 use crate::unit::table::Rewrite;
 use base::signal;
 
-/// Parses the key `forward`.
 pub(crate) fn forward(field: &mut Field<'_>, draft: &mut Draft) {
     let Some(names) = field.texts() else { return };
     let mut signals = Vec::new();
@@ -26,10 +25,10 @@ pub(crate) fn forward(field: &mut Field<'_>, draft: &mut Draft) {
     draft.unit.forward = signals;
 }
 
-/// Parses the key `rewrite`.
 pub(crate) fn rewrite(field: &mut Field<'_>, draft: &mut Draft) {
     let DeValue::Table(rules) = field.value.get_ref() else { return field.wrong(field.value) };
     let mut rewrite: Vec<Rewrite> = Vec::new();
+
     for (name, value) in rules {
         let Some(from) = signal_named(field, value, name.get_ref()) else { continue };
         let to = match value.get_ref().as_str() {
@@ -43,11 +42,13 @@ pub(crate) fn rewrite(field: &mut Field<'_>, draft: &mut Draft) {
                 continue;
             }
         };
+
         if rewrite.iter().any(|rule| rule.from == from) {
             field.refuse(value, format!("{} is rewritten twice", signal::name(from)), "remove one");
         } else {
             rewrite.push(Rewrite { from, to });
         }
     }
+
     draft.unit.rewrite = rewrite;
 }

@@ -22,7 +22,6 @@ pub type Value<'a> = Spanned<DeValue<'a>>;
 /// One key of a unit.
 #[derive(Debug)]
 pub struct Key {
-    /// Its name.
     pub name: &'static str,
     /// The accepted values, as they follow "write" in a message.
     pub values: &'static str,
@@ -128,6 +127,7 @@ impl<'a> Field<'a> {
             self.refuse(self.value, "it is one text, and no shell will split it", next);
             return None;
         }
+
         let quoted = self.texts()?;
         match quoted.first() {
             None => {
@@ -204,6 +204,7 @@ fn is_one_command(line: &str) -> Option<bool> {
     let mut quote = None;
     let mut before = ' ';
     let mut letters = line.chars();
+
     while let Some(letter) = letters.next() {
         match (quote, letter) {
             (None | Some('"'), '\\') => {
@@ -219,5 +220,6 @@ fn is_one_command(line: &str) -> Option<bool> {
         }
         before = letter;
     }
+
     quote.is_none().then_some(one)
 }

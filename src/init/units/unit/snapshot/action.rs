@@ -25,6 +25,7 @@ impl Record for Action {
             Action::Log(..) => "say",
             Action::Halt(_) => "halt",
         };
+
         if let Some(read) = codec.tag("is", word) {
             let unit = UnitId::default();
             let group = Pid::default();
@@ -44,6 +45,7 @@ impl Record for Action {
                 _ => return codec.invalid("is"),
             };
         }
+
         match self {
             Action::Spawn { unit, role } => {
                 unit.visit(codec);

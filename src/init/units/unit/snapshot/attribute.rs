@@ -123,6 +123,7 @@ mod tests {
             groups = []
         "#;
         let table = parse_table(&[("t".to_owned(), text.to_owned())]).unwrap();
+
         for unit in &table.units {
             let mut stop_settings = StopSettings::of(unit);
             let mut written = String::new();

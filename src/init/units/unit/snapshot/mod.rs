@@ -81,6 +81,7 @@ impl Machine {
             killed,
             request_counts,
         } = self;
+
         options.visit(codec);
         codec.nested("life", phase);
         let mut actions = Vec::from(std::mem::take(queue));
@@ -114,7 +115,6 @@ choice! {
     }
 }
 
-/// A parsed snapshot.
 pub struct Snapshot<'a>(DeTable<'a>);
 
 impl<'a> Snapshot<'a> {
@@ -137,9 +137,11 @@ impl<'a> Snapshot<'a> {
                 }
             }
         }
+
         let mut version = 0;
         let mut refusal = None;
         Codec::read(&root, "the snapshot", &mut refusal, &Table::default()).required("version", &mut version);
+
         match (refusal, version) {
             (Some(refusal), _) => Err(refusal),
             (None, VERSION) => Ok(Snapshot(root)),
@@ -189,22 +191,26 @@ impl<'a> Snapshot<'a> {
         let Some(DeValue::Table(units)) = self.0.get("unit").map(|found| found.get_ref()) else {
             return Err("it has no units".to_owned());
         };
+
         let index = table.index();
         if let Some(name) = units.keys().find(|name| !index.contains_key(name.get_ref().as_ref())) {
             return Err(format!("the unit table has no unit {}", name.get_ref()));
         }
+
         let mut runtimes: Vec<UnitRuntime> = Vec::with_capacity(table.units.len());
         let mut pid_index = PidIndex::default();
         for (id, unit) in numbered(&table) {
             let Some(DeValue::Table(found)) = units.get(unit.name.as_str()).map(|found| found.get_ref()) else {
                 return Err(format!("it knows nothing of unit {}", unit.name));
             };
+
             let mut runtime = UnitRuntime::default();
             let mut refusal = None;
             runtime.visit(&mut Codec::read(found, &unit.name, &mut refusal, &table));
             if let Some(refusal) = refusal {
                 return Err(refusal);
             }
+
             // Earlier versions stored an implicit start deadline for oneshots and for services with a probe. It is
             // dropped unless the table has a `start-timeout`.
             if let (State::Starting { deadline, .. }, None) = (&mut runtime.state, unit.start_timeout) {
@@ -215,6 +221,7 @@ impl<'a> Snapshot<'a> {
             }
             runtimes.push(runtime);
         }
+
         let leaving = vec![false; table.units.len()];
         let dependency_index = DependencyIndex::new(&table);
         let mut machine = Machine {
@@ -224,6 +231,7 @@ impl<'a> Snapshot<'a> {
             pid_index,
             ..Machine::default()
         };
+
         self.section("machine", &table, &mut |codec| machine.visit(codec))?;
         machine.table = table;
         machine.clear_wanted();
@@ -258,6 +266,7 @@ impl Machine {
             | State::Stuck { .. }
             | State::Failed(_) => None,
         };
+
         let queued = |(unit, role): &(UnitId, Role)| self.queue.contains(&Action::Spawn { unit: *unit, role: *role });
         let probed =
             |(id, runtime): (UnitId, &UnitRuntime)| (runtime.probing == Probing::Asked).then_some((id, Role::Probe));
@@ -307,6 +316,7 @@ mod tests {
     fn machine() -> Machine {
         let options = Options { seed: u64::MAX, budget: Duration::MAX, goal: Goal::Exit };
         let mut machine = Machine::new(table(), Vec::new(), options, Time::from_nanos(1));
+
         let mut now = Time::from_nanos(2);
         for (pid, how) in [(6, Some(ExitReason::Signal { signal: Signal(11), core: true })), (7, None)] {
             while let Some(action) = machine.next(now) {
@@ -324,6 +334,7 @@ mod tests {
                 now = machine.deadline().unwrap();
             }
         }
+
         let status = Notice::Status("50 \"%\"\u{1b}".to_owned());
         machine.handle(now, Event::Notify { unit: UnitId(0), pid: Pid(7), kin: false, notices: vec![status] });
         machine.handle(now, Event::Request(Request { unit: UnitId(9), wish: Operation::Stop }));
@@ -364,19 +375,23 @@ mod tests {
                 machine.handle(now, Event::Spawned { unit, role, outcome: Ok(Pid(20 + i32::from(unit.0))) });
             }
         }
+
         machine.reload(now, Table { units: vec![units[2].clone()] }, Vec::new()).unwrap();
         while machine.next(now).is_some() {}
         assert_eq!(machine.removed_units(), ["web", "old"]);
+
         for unit in [0, 1] {
             machine.handle(now, Event::Exited { pid: Pid(20 + unit), how: ExitReason::Code(0) });
             machine.handle(now, Event::LeftoversFound { unit: UnitId(1 + unit as u16), left: false, new_main: None });
         }
         while machine.next(now) != Some(Action::Forget { unit: UnitId(1) }) {}
         machine.queue.push_back(Action::Forget { unit: UnitId(2) });
+
         let text = written(&mut machine);
         assert!(text.contains("queue=[{is=\"forget\",unit=\"old\"},]"), "{text}");
         assert!(text.contains("[unit.\"web\"]") && text.contains("[unit.\"old\"]"), "{text}");
         assert_eq!(machine.removed_units(), ["web", "old"]);
+
         let mut copy = Snapshot::parse(&text).unwrap().machine(machine.table().clone()).unwrap();
         assert_eq!(written(&mut copy), text);
     }
@@ -433,6 +448,7 @@ mod tests {
             let error = read(&changed).map(|mut machine| written(&mut machine)).unwrap_err();
             assert!(error.starts_with(why), "{from:?} to {to:?}: {error}");
         }
+
         assert!(read("").is_err() && read("\0").is_err() && read("[unit]").is_err());
     }
 }

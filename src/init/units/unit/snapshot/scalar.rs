@@ -9,7 +9,6 @@ use base::{Signal, Time};
 
 /// A value that is stored as a single TOML value.
 pub trait Scalar: Sized {
-    /// Writes the value.
     fn write(&self, out: &mut String);
     /// Reads a value; `None` if it is invalid.
     fn read(value: &DeValue<'_>) -> Option<Self>;
@@ -25,6 +24,7 @@ pub fn quote(text: &str, out: &mut String) {
         *out += "\"";
         return;
     }
+
     for letter in text.chars() {
         match letter {
             '"' => out.push_str("\\\""),

@@ -26,19 +26,14 @@ pub struct Attributes {
     pub rlimits: Vec<Limit>,
     /// `capabilities`: bit N is capability N. `None`: those of PID 1, without the ones that a change of `user` drops.
     pub capabilities: Option<u64>,
-    /// `no-new-privileges`.
     pub no_new_privileges: bool,
-    /// `env-file`.
     pub env_file: Option<EnvFile>,
     /// `secrets`: the path of the file with the value of each variable.
     pub secrets: BTreeMap<String, String>,
-    /// `folders`.
     pub folders: Vec<Directory>,
-    /// `pid-file`.
     pub pid_file: Option<String>,
     /// `clear-env`: the process gets only the variables of `pass-env` from PID 1's environment.
     pub clear_env: bool,
-    /// `pass-env`.
     pub pass_env: Vec<String>,
     /// The settings of its cgroup, each knob at most once.
     pub cgroup: Vec<Setting>,
@@ -67,7 +62,6 @@ impl Attributes {
     }
 }
 
-/// A user or a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserOrGroup<N = String> {
     /// By uid or gid, without a lookup.
@@ -94,10 +88,8 @@ pub struct Limit {
     pub hard: u64,
 }
 
-/// `env-file`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EnvFile {
-    /// Its path.
     pub path: String,
     /// Written with a trailing `?`: a missing file is not an error.
     pub optional: bool,
@@ -106,7 +98,6 @@ pub struct EnvFile {
 /// One entry of `folders`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Directory<P = String> {
-    /// Its path.
     pub path: P,
     /// Its mode; `None`: 0755 for a new directory, and no change of an existing one.
     pub mode: Option<u32>,

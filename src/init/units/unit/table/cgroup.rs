@@ -45,10 +45,8 @@ impl Knob {
     }
 }
 
-/// A knob and its value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Setting {
-    /// The knob.
     pub knob: Knob,
     /// The value in the syntax of the kernel.
     pub text: String,

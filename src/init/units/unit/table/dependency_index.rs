@@ -24,6 +24,7 @@ impl DependencyIndex {
             dependents: vec![Vec::new(); table.units.len()],
             bound: vec![Vec::new(); table.units.len()],
         };
+
         for (id, unit) in numbered(table) {
             for on in edges(unit) {
                 push(&mut dependency_index.dependents, on, id);
@@ -32,6 +33,7 @@ impl DependencyIndex {
                 push(&mut dependency_index.bound, *on, id);
             }
         }
+
         dependency_index.sort(table);
         for (position, id) in (0..=u16::MAX).zip(&dependency_index.order) {
             if let Some(known) = dependency_index.positions.get_mut(id.index()) {
@@ -62,6 +64,7 @@ impl DependencyIndex {
         let mut free: Vec<UnitId> =
             numbered(table).filter(|(_, unit)| edges(unit).count() == 0).map(|(id, _)| id).collect();
         free.sort_unstable_by_key(|id| (table.units.get(id.index()).is_some_and(|unit| unit.last), *id));
+
         let mut at = 0;
         while let Some(&id) = free.get(at) {
             at += 1;
@@ -78,6 +81,7 @@ impl DependencyIndex {
                 }
             }
         }
+
         for ((id, _), sorted) in numbered(table).zip(sorted) {
             if !sorted {
                 self.order.push(id);

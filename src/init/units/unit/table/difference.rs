@@ -34,9 +34,7 @@ named! {
 /// The effect of a reload on one unit, and the changed keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Difference {
-    /// Its name.
     pub unit: String,
-    /// The effect.
     pub fate: ReloadEffect,
     /// The keys that changed, in the order of the list of keys.
     pub keys: Vec<&'static str>,
@@ -138,8 +136,10 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
         main: _,
         last: _,
     } = old;
+
     found.compare("type", Restart, kind, &new.kind);
     found.compare("exec", Restart, exec, &new.exec);
+
     // Compare by name: the index of a unit can differ between the tables.
     let needed = |table: &Table, needs: &[Need]| -> Vec<(Option<String>, bool)> {
         needs.iter().map(|need| (name(table, need.unit), need.optional)).collect()
@@ -150,6 +150,7 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
     found.compare("needs", InPlace, &needed(old_table, needs), &needed(new_table, &new.needs));
     found.compare("binds", InPlace, &names(old_table, binds), &names(new_table, &new.binds));
     found.compare("wants", InPlace, &names(old_table, wants), &names(new_table, &new.wants));
+
     found.compare("when", InPlace, when, &new.when);
     found.compare("ready", Restart, ready, &new.ready);
     found.compare("health", InPlace, health, &new.health);
@@ -164,6 +165,7 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
     found.compare("reload-signal", InPlace, reload_signal, &new.reload_signal);
     found.compare("stop", InPlace, stop, &new.stop);
     found.compare("finish", InPlace, finish, &new.finish);
+
     let ends_tasks = |is_job: bool, keeps_tasks: bool| is_job && !keeps_tasks;
     let new_kill = (&new.kill, ends_tasks(new.schedule.is_some(), new.keeps_tasks));
     found.compare("kill", InPlace, &(kill, ends_tasks(schedule.is_some(), *keeps_tasks)), &new_kill);
@@ -171,12 +173,14 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
     found.compare("watchdog", Restart, watchdog, &new.watchdog);
     found.compare("env", Restart, env, &new.env);
     process(found, attributes, &new.attributes);
+
     // `logd` applies a new size or number of files. The stdout of a running process cannot be changed.
     let kept = |log: &Log| matches!(log, Log::File { .. });
     let effect = if kept(log) && kept(&new.log) { InPlace } else { Restart };
     found.compare("log", effect, log, &new.log);
     found.compare("forward", InPlace, forward, &new.forward);
     found.compare("rewrite", InPlace, rewrite, &new.rewrite);
+
     // Without its schedule a oneshot runs at once, with the keys that it has now.
     let effect = if new.schedule.is_some() { InPlace } else { Restart };
     found.compare("schedule", effect, schedule, &new.schedule);

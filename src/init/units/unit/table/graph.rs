@@ -7,6 +7,7 @@ pub fn order(after: &[Vec<usize>]) -> Result<Vec<usize>, Vec<Vec<usize>>> {
     let mut settled = vec![false; after.len()];
     let mut order = Vec::with_capacity(after.len());
     let mut cycles = Vec::new();
+
     loop {
         settle(after, &mut settled, &mut order);
         let Some(cycle) = find_cycle(after, &settled) else { break };
@@ -17,6 +18,7 @@ pub fn order(after: &[Vec<usize>]) -> Result<Vec<usize>, Vec<Vec<usize>>> {
         }
         cycles.push(cycle);
     }
+
     if cycles.is_empty() {
         Ok(order)
     } else {

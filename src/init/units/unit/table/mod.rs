@@ -58,7 +58,6 @@ impl Table {
 pub struct Unit {
     /// The name in the table: lower-case letters, digits, `-`, `_`, `.`; at most 64 bytes.
     pub name: String,
-    /// `type`.
     pub kind: Kind,
     /// `exec`: program and arguments; never empty.
     pub exec: Vec<String>,
@@ -70,13 +69,9 @@ pub struct Unit {
     pub wants: Vec<UnitId>,
     /// `when`: conditions. If one does not hold, the unit is skipped.
     pub when: When,
-    /// `ready`.
     pub ready: Ready,
-    /// `health`.
     pub health: Option<Health>,
-    /// `restart`.
     pub restart: Restart,
-    /// `backoff`.
     pub backoff: Backoff,
     /// `give-up`; `None`: the unit is always restarted.
     pub give_up: Option<GiveUp>,
@@ -97,9 +92,7 @@ pub struct Unit {
     pub stop: Option<Vec<String>>,
     /// `finish`: a command that runs after each exit of the main process.
     pub finish: Option<Vec<String>>,
-    /// `kill`.
     pub kill: Kill,
-    /// `notify-from`.
     pub notify_from: NotifyFrom,
     /// `watchdog`: a unit that is up and sends no `WATCHDOG=1` for this long gets SIGABRT.
     pub watchdog: Option<Duration>,
@@ -107,7 +100,6 @@ pub struct Unit {
     pub env: BTreeMap<String, String>,
     /// The keys for the attributes of its processes.
     pub attributes: Attributes,
-    /// `log`.
     pub log: Log,
     /// `forward`: signals to PID 1 that are forwarded to this unit while it is up.
     pub forward: Vec<Signal>,
@@ -123,11 +115,8 @@ pub struct Unit {
     pub time_zone: Option<String>,
     /// Not a key: the processes that a run leaves behind continue, as under cron. True for a job without `kill`.
     pub keeps_tasks: bool,
-    /// `supervisor`.
     pub supervisor: Option<Box<Supervisor>>,
-    /// `enabled`.
     pub enabled: bool,
-    /// `description`.
     pub description: String,
     /// Not a key: this unit is the command given on the command line. Its exit shuts the node down.
     pub main: bool,
@@ -202,7 +191,6 @@ impl Unit {
 /// One entry of `needs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Need {
-    /// The unit needed.
     pub unit: UnitId,
     /// Written with a trailing `?`: a skipped or disabled unit satisfies it.
     pub optional: bool,

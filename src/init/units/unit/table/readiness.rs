@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-/// `ready`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ready {
     /// Its exec succeeded.
@@ -22,7 +21,6 @@ pub struct Probe {
     pub argv: Vec<String>,
     /// The pause between the end of one run and the start of the next.
     pub every: Duration,
-    /// The timeout of a run.
     pub timeout: Duration,
 }
 
