@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests a node with k3s in containers that are started as the guide describes, on cgroup v2 and with --privileged. They
-# run in Debian's Podman, in a QEMU guest with Debian's cloud kernel and clusteros-init as PID 1. tests/kit/k3s-daemon stands
-# in for k3s, and the checks are in tests/lab/k3s-checks.sh.
+# run in Debian's Podman, in a QEMU guest with Debian's cloud kernel and clusteros-init as PID 1. tests/kit/k3s-daemon
+# stands in for k3s, and the checks are in tests/lab/k3s-checks.sh.
 #
 #   images/appliance/build && tests/lab/privileged.sh
 #

@@ -1,8 +1,8 @@
 //! The decisions of a machine that boots from `clusteros.img`. The crate is pure: `applianced` performs them.
 //!
 //! The state machines of boot and install return lists of `Action`s, in which only `Flush` and `Sync` make a write
-//! durable. `tests/machine/disks` performs them on simulated disks, and cuts the power after each write, with every subset of
-//! the writes since the last flush.
+//! durable. `tests/machine/disks` performs them on simulated disks, and cuts the power after each write, with every
+//! subset of the writes since the last flush.
 #![forbid(unsafe_code)]
 
 pub mod action;

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the chaos test with a wall clock that jumps, under Debian's cloud kernel in QEMU. clusteros-init is the machine's
-# PID 1, and the test is one of its units. tests/init/chaos/main.rs describes CHAOS and CHAOS_SEED. LAB_BIN names a directory
-# of release programs; debug builds are too slow for 200 units.
+# PID 1, and the test is one of its units. tests/init/chaos/main.rs describes CHAOS and CHAOS_SEED. LAB_BIN names a
+# directory of release programs; debug builds are too slow for 200 units.
 #
 #   images/appliance/build && tests/init/chaos/machine.sh
 #

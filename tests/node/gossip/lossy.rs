@@ -1,6 +1,6 @@
-//! Tests clusters of six agents on networks with faults, in a machine that `tests/node/gossip/machine.sh` boots. One cluster
-//! has three agents of `gossipd` and three of `serf agent`. Another has six of `serf agent`, and shows how the protocol
-//! itself behaves there. Every packet is encrypted.
+//! Tests clusters of six agents on networks with faults, in a machine that `tests/node/gossip/machine.sh` boots. One
+//! cluster has three agents of `gossipd` and three of `serf agent`. Another has six of `serf agent`, and shows how the
+//! protocol itself behaves there. Every packet is encrypted.
 //!
 //! `MINUTES` (default 1) sets for how long packets are lost. From 3 on, a partition lasts three minutes, and a third
 //! cluster, of six `gossipd`, is partitioned too.

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs the gossip tests on networks with loss, delay and reordering, in a QEMU guest with Debian's cloud kernel, which
 # has netem. clusteros-init is the guest's PID 1, and the tests are one of its units. MINUTES is described in
-# tests/node/gossip/lossy.rs, and UNDER_TEST in tests/node/gossip/cluster.rs. LAB_BIN names a directory of release programs;
-# without it they are built. On an emulated CPU, a debug build encrypts so slowly that the other agents consider it
-# dead.
+# tests/node/gossip/lossy.rs, and UNDER_TEST in tests/node/gossip/cluster.rs. LAB_BIN names a directory of release
+# programs; without it they are built. On an emulated CPU, a debug build encrypts so slowly that the other agents
+# consider it dead.
 #
 #   images/appliance/build --initramfs && tests/node/gossip/machine.sh [TAG...]     the default is the tag `guest`
 #

@@ -1,5 +1,5 @@
-//! Tests that need a machine with all controllers of cgroup v2, which `tests/node/k3s/machine.sh` boots. No preflight check
-//! is overridden, and kubelet's own checks run. Each test removes one requirement.
+//! Tests that need a machine with all controllers of cgroup v2, which `tests/node/k3s/machine.sh` boots. No preflight
+//! check is overridden, and kubelet's own checks run. Each test removes one requirement.
 //!
 //! Tags: guest
 

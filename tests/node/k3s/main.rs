@@ -1,6 +1,6 @@
 //! Tests `node-agent k3s` in its own namespaces: what it repairs, what it rejects, how it configures k3s, and that it
-//! replaces itself by k3s. The k3s here is a stand-in (`tests/node/k3s/k3s.rs`). Tests that need cgroup v2 run in a machine,
-//! by `tests/node/k3s/machine.sh`.
+//! replaces itself by k3s. The k3s here is a stand-in (`tests/node/k3s/k3s.rs`). Tests that need cgroup v2 run in a
+//! machine, by `tests/node/k3s/machine.sh`.
 
 mod container;
 mod drain;

@@ -1,8 +1,8 @@
 //! Measures the cost of peers with node-agent, `wg` and `wg-quick` in turn, on the same kernel. Prints the samples as
 //! JSON (`tests/bench/report.rs`), of which `tests/bench/run wg` makes tables.
 //!
-//! `tests/node/mesh/figures.sh` runs it with many peers; a normal test run only checks that it works. `BENCH_PEERS` is a
-//! list of sizes (`8`), and `BENCH_ROUNDS` the number of rounds for each size (1).
+//! `tests/node/mesh/figures.sh` runs it with many peers; a normal test run only checks that it works. `BENCH_PEERS` is
+//! a list of sizes (`8`), and `BENCH_ROUNDS` the number of rounds for each size (1).
 //!
 //! Tags: guest
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Fuzzes every target for a fixed time, starting from the seeds in tests/sim/fuzz/corpus. It needs a C++ compiler, but no
-# nightly Rust, since LLVM's SanitizerCoverage pass instruments the code.
+# Fuzzes every target for a fixed time, starting from the seeds in tests/sim/fuzz/corpus. It needs a C++ compiler, but
+# no nightly Rust, since LLVM's SanitizerCoverage pass instruments the code.
 #
 #   tests/sim/fuzz/run.sh                 every target for FUZZ_SECONDS (4) each
 #   tests/sim/fuzz/run.sh TARGET...       only these

@@ -1,6 +1,6 @@
 //! Fuzz targets: functions that take arbitrary bytes, and check properties that must hold for all of them.
-//! tests/sim/properties calls them with proptest, which shrinks a failing input. tests/sim/fuzz calls them with libFuzzer,
-//! which is coverage-guided.
+//! tests/sim/properties calls them with proptest, which shrinks a failing input. tests/sim/fuzz calls them with
+//! libFuzzer, which is coverage-guided.
 
 #[cfg(feature = "mesh")]
 #[path = "alerts.rs"]

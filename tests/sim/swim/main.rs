@@ -3,8 +3,8 @@
 //! `SWIM_SEED` replays a run. `SWIM_NODES="20 10000"` simulates clusters of these sizes instead of 10, 100 and 1,000,
 //! with every scene; above 1,000 nodes scenes that take hours are left out. `SWIM_SCENES="joins,killed"` runs only
 //! scenes whose names contain one of these words, however long they take. Memory grows with the square of the number of
-//! nodes: one scene with 10,000 takes 7 GB, or 13 GB with 20 % loss. `SWIM_FIGURES=tests/sim/swim` writes the results to
-//! `figures.tsv` there, and prints the table for `src/docs/figures.md`.
+//! nodes: one scene with 10,000 takes 7 GB, or 13 GB with 20 % loss. `SWIM_FIGURES=tests/sim/swim` writes the results
+//! to `figures.tsv` there, and prints the table for `src/docs/figures.md`.
 
 mod figures;
 mod scenes;

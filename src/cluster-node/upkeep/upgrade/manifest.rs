@@ -1,5 +1,6 @@
 //! The signed manifest of an upgrade file. The file begins with six lines of text, of which the last is the signature
-//! of the other five. The image follows: one EFI file. An owner may append [another signature](crate::upgrade::ssh_signature).
+//! of the other five. The image follows: one EFI file. An owner may append [another
+//! signature](crate::upgrade::ssh_signature).
 //!
 //! ```text
 //! clusteros upgrade 1

@@ -1,5 +1,5 @@
-//! The configuration and the process states of Supervisor 4.2. `tests/init/supervisor/compare.py` compares the translation
-//! with the real supervisord.
+//! The configuration and the process states of Supervisor 4.2. `tests/init/supervisor/compare.py` compares the
+//! translation with the real supervisord.
 
 pub(crate) mod configuration;
 pub mod control;

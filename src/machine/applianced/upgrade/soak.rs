@@ -1,5 +1,5 @@
-//! The unit `upgrade-soak`: performs the decisions of [`upkeep::upgrade::soak`]. It needs neither gossip nor the agent, since
-//! the image may break those.
+//! The unit `upgrade-soak`: performs the decisions of [`upkeep::upgrade::soak`]. It needs neither gossip nor the agent,
+//! since the image may break those.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;

@@ -1,5 +1,5 @@
-//! Opens the files that each release has written, from `tests/data/stored`. Many readers take a damaged file for an empty
-//! one, so each test checks the contents.
+//! Opens the files that each release has written, from `tests/data/stored`. Many readers take a damaged file for an
+//! empty one, so each test checks the contents.
 
 mod cluster_node;
 #[cfg(feature = "ctl")]

@@ -1,4 +1,5 @@
-//! Checks the state machine against packets of real agents (`tests/data/golden/serf`): it must answer with the same bytes.
+//! Checks the state machine against packets of real agents (`tests/data/golden/serf`): it must answer with the same
+//! bytes.
 
 use std::time::Duration;
 
