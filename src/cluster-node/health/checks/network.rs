@@ -70,14 +70,14 @@ pub(super) fn channel(paths: &Paths, config: &Config) -> Option<Result<(), Findi
 
     // A download waits minutes for a silent server, so its thread is left to end by itself.
     drop(thread::Builder::new().spawn(move || sender.send(read_index(&paths, &url))));
-    let read = receiver.recv_timeout(CHANNEL_TIMEOUT).unwrap_or_else(|_| Err("no answer; check its server".to_owned()));
+    let read = receiver.recv_timeout(CHANNEL_TIMEOUT).unwrap_or_else(|_| Err("no answer; check its server".into()));
     Some(read.map_err(|cause| {
         let message = format!("unable to read the channel: {cause}");
         Finding::from_message(Severity::Warning, Kind::Upgrade, "unable-to-read-the-channel", message)
     }))
 }
 
-fn read_index(paths: &Paths, url: &str) -> Result<(), String> {
+fn read_index(paths: &Paths, url: &str) -> base::Result<()> {
     let mut stream = open_url(paths, url, Route::Environment)?;
     let mut index = Vec::new();
     let mut buffer = [0; 1024];
@@ -85,7 +85,8 @@ fn read_index(paths: &Paths, url: &str) -> Result<(), String> {
         let count = (stream.read)(&mut buffer)?;
         index.extend(buffer.iter().take(count));
         if count == 0 || index.len() as u64 > MAX_INDEX_BYTES {
-            return parse_index(&index).map(drop);
+            parse_index(&index)?;
+            return Ok(());
         }
     }
 }
