@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use base::UnixTime;
 use clusteros_init::cluster::alerts::message::Health;
 use clusteros_init::cluster::alerts::smart::CHECK_INTERVAL_SECS;
 use clusteros_init::cluster::clocks::{Comparison, Reading, Source};
@@ -44,17 +45,19 @@ impl World {
         let mut all = Vec::from_iter(self.file_systems(at).iter().flat_map(FileSystem::findings));
         all.extend(disk.smart.findings());
         all.extend(
-            disk.boots.findings(&system.boot(now), base::UnixTime::from_secs(now), |at| stamp(at.millis()).to_string()),
+            disk.boots.findings(&system.boot(now), UnixTime::from_secs(now), |at| stamp(at.millis()).to_string()),
         );
         all.extend(system.config_view.findings());
-        all.extend(image_findings::findings(&system.version, Some(&system.status), 0, now));
-        all.extend(channel.flat_map(|settings| disk.scheduler.findings(now, settings, &disk.ledger)));
-        all.extend(self.units(at).iter().filter_map(|it| unit::finding(it, base::UnixTime::from_secs(now))));
-        all.extend(disk.certificates.findings(base::UnixTime::from_secs(now), disk.renewal.is_some()));
+        all.extend(image_findings::findings(&system.version, Some(&system.status), 0, UnixTime::from_secs(now)));
+        all.extend(
+            channel.flat_map(|settings| disk.scheduler.findings(UnixTime::from_secs(now), settings, &disk.ledger)),
+        );
+        all.extend(self.units(at).iter().filter_map(|it| unit::finding(it, UnixTime::from_secs(now))));
+        all.extend(disk.certificates.findings(UnixTime::from_secs(now), disk.renewal.is_some()));
         all.extend(self.connection(at).findings());
         all.extend(self.role(at).and_then(|_| self.condition(at).finding()));
         all.extend(system.binary.problem.clone());
-        all.extend(disk.soak.as_ref().and_then(|soak| soak.finding(&system.version, None, now)));
+        all.extend(disk.soak.as_ref().and_then(|soak| soak.finding(&system.version, None, UnixTime::from_secs(now))));
         all.extend(self.clocks(at).finding());
         all.extend(machine.agent.iter().flat_map(|agent| &agent.look).flat_map(|look| look.findings.clone()));
         all.into_iter().collect()
@@ -63,7 +66,7 @@ impl World {
     /// Runs all checks of a trial, or `only` these.
     pub fn run_checks(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Results {
         let units = self.units(at);
-        let findings = units.iter().filter_map(|it| unit::finding(it, base::UnixTime::from_secs(self.now))).collect();
+        let findings = units.iter().filter_map(|it| unit::finding(it, UnixTime::from_secs(self.now))).collect();
         let mut results = Results::of_units(&units, &findings);
 
         let probes = [
@@ -89,8 +92,7 @@ impl World {
     pub fn examine(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Examination {
         Examination {
             results: self.run_checks(at, only),
-            k3s_failure: unit::finding(&self.k3s_unit(at), base::UnixTime::from_secs(self.now))
-                .map(|finding| finding.text),
+            k3s_failure: unit::finding(&self.k3s_unit(at), UnixTime::from_secs(self.now)).map(|finding| finding.text),
             switch: self.machines[at].system().binary.switch.clone(),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::UnixTime;
 use clusteros_init::upkeep::upgrade::boot_entry::{BOOT_ATTEMPTS, is_retained};
 use clusteros_init::upkeep::upgrade::participant::{ImageFacts, Reaction, coordinator};
 use clusteros_init::upkeep::upgrade::pod_evidence::{Expectation, STEADY_TIME};
@@ -53,7 +54,9 @@ impl World {
         };
         report.judge(&findings, is_unproven.then(|| "it has run no pods".to_owned()));
         report.running(&system.version, Some(system.status.clone()));
-        disk.soak.iter().for_each(|soak| report.add_soak(soak, &system.version, system.active.soak, self.now));
+        disk.soak
+            .iter()
+            .for_each(|soak| report.add_soak(soak, &system.version, system.active.soak, UnixTime::from_secs(self.now)));
         report
     }
 
@@ -134,7 +137,7 @@ impl World {
     fn refuse(&mut self, at: usize, cause: &str) {
         if self.install(at).0 == at {
             self.discard_image(at);
-            return self.end_turn(at, Err(cause.to_owned()));
+            return self.end_turn(at, Err(cause.into()));
         }
         self.machines[at].parts().2.participant.finish(Phase::Refused(cause.to_owned()));
     }

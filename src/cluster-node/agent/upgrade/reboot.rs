@@ -14,8 +14,8 @@ pub(crate) fn drain_and_reboot(
     paths: &Paths,
     config: &Config,
     is_unattended: bool,
-    announce: impl FnOnce(Option<String>) -> Result<(), String>,
-) -> Result<(), String> {
+    announce: impl FnOnce(Option<String>) -> base::Result<()>,
+) -> base::Result<()> {
     // A node that the owner has drained stays so. The drain of a failed turn must not be undone during this one.
     let _mark = (paths.rollout_drain().exists() || !paths.k3s_drained().exists()).then(|| mark(paths));
     // Without Kubernetes no drain can succeed, and the image may be the fix.
@@ -23,13 +23,13 @@ pub(crate) fn drain_and_reboot(
     let condition = was_broken.then(|| k3s::condition(paths, config, false)).flatten();
     let is_broken = condition.as_ref().is_some_and(|it| it.ready != Some(true));
     let outcome = if is_broken { Ok(None) } else { k3s::drain_for_upgrade(paths, config, DRAIN_TIMEOUT) };
-    let outcome = outcome.map_err(|cause| not_rebooted(cause.to_string()))?;
+    let outcome = outcome.map_err(not_rebooted)?;
     if is_unattended {
         let ledger = upgrade_state::ledger(paths).ledger;
         let lacks_baseline = condition.is_some_and(|it| !it.off);
         let is_needed = k3s::etcd::quorum::needs_own(paths, config);
         if let Some(cause) = ledger.objection(lacks_baseline, is_needed) {
-            return Err(not_rebooted(cause.to_owned()));
+            return Err(not_rebooted(cause));
         }
     }
     announce(outcome)?;
@@ -51,6 +51,6 @@ pub(super) fn undo_drain(paths: &Paths, config: &Config) {
     // The owner drains a node by stopping that unit.
     match if supervisor::is_inactive("k3s-node") { Ok(()) } else { k3s::uncordon(paths, config) } {
         Ok(()) => drop(fs::remove_file(paths.rollout_drain())),
-        Err(failure) => warn!("{}", failure.text),
+        Err(failure) => warn!("{failure}"),
     }
 }

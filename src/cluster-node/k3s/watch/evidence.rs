@@ -57,11 +57,11 @@ impl Observer {
         let config = config_file::load(&self.paths).map_err(base::Error::from);
         let config = match config.and_then(|config| config.k3s_role().map(|_| config)) {
             Ok(config) => config,
-            Err(cause) => return Some(Observation { servers: usize::from(u8::MAX), pods: Err(cause.into()) }),
+            Err(cause) => return Some(Observation { servers: usize::from(u8::MAX), pods: Err(cause) }),
         };
         let own = usize::from(enabled_role(&config)? == Role::Server);
         let servers = own + living_servers(&self.paths).unwrap_or_default().len();
-        Some(Observation { servers, pods: self.pods(&config).map_err(Into::into) })
+        Some(Observation { servers, pods: self.pods(&config) })
     }
 
     fn pods(&self, config: &Config) -> base::Result<Pods> {
