@@ -85,8 +85,7 @@ fn read_index(paths: &Paths, url: &str) -> base::Result<()> {
         let count = (stream.read)(&mut buffer)?;
         index.extend(buffer.iter().take(count));
         if count == 0 || index.len() as u64 > MAX_INDEX_BYTES {
-            parse_index(&index)?;
-            return Ok(());
+            return parse_index(&index).map(drop);
         }
     }
 }
