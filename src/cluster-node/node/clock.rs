@@ -28,22 +28,31 @@ use sys::process;
 const STORE_INTERVAL: Duration = Duration::from_secs(300);
 
 /// A stored time more than ten years after the build of this program is ignored: the clock that wrote it was wrong.
-const MAX_SECS_AFTER_BUILD: u64 = 10 * 31_556_952;
+const MAX_AFTER_BUILD: Duration = Duration::from_secs(10 * 31_556_952);
 
 /// The largest difference between two local times, which is the largest error of a hardware clock that runs in one.
-const MAX_ZONE_SECS: u64 = 26 * 3600;
+const MAX_ZONE_OFFSET: Duration = Duration::from_hours(26);
+
+/// No clock that was set shows an earlier time.
+const EARLIEST: UnixTime = UnixTime::from_secs(MIN_UNIX_SECONDS);
+
+/// A boot time that changes by this much shows that the clock was set.
+const MIN_STEP: Duration = Duration::from_secs(CLOCK_STEP_SECS);
 
 /// The last step of the clock in this boot: the content of `/run/cluster-os/clock.json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 struct LastStep {
     /// Where the new time came from.
     source: Source,
-    /// The boot time according to the clock after the step, in seconds since 1970.
-    boot_time: u64,
+    /// The boot time according to the clock after the step.
+    #[serde(with = "base::time::seconds")]
+    boot_time: UnixTime,
     /// The time that was set.
-    to: u64,
+    #[serde(with = "base::time::seconds")]
+    to: UnixTime,
     /// How far [`restore`] has set the clock ahead of a hardware clock that may be right.
-    lead_secs: u64,
+    #[serde(rename = "lead_secs", with = "base::time::seconds")]
+    lead: Duration,
 }
 
 impl LastStep {
@@ -51,12 +60,12 @@ impl LastStep {
     fn read(paths: &Paths) -> Option<LastStep> {
         let step: LastStep = serde_json::from_str(&files::read(&paths.clock_json()).ok()??).ok()?;
         // chronyd slews the clock, which has no effect on the boot time.
-        (step.boot_time.abs_diff(boot_time()) < CLOCK_STEP_SECS).then_some(step)
+        (step.boot_time.abs_diff(boot_time()) < MIN_STEP).then_some(step)
     }
 
-    fn write(paths: &Paths, source: Source, lead_secs: u64) {
+    fn write(paths: &Paths, source: Source, lead: Duration) {
         let path = paths.clock_json();
-        let step = LastStep { source, boot_time: boot_time(), to: now(), lead_secs };
+        let step = LastStep { source, boot_time: boot_time(), to: unix_time(), lead };
         let text = serde_json::to_string(&step).map_err(io::Error::from);
         if let Err(error) = text.and_then(|text| files::replace(&path, &text, false, Location::Run)) {
             warn!("unable to write {}: {error}; the peers take this clock for a hardware clock", path.display());
@@ -65,55 +74,55 @@ impl LastStep {
 
     /// The time to store when the clock shows `now`. If the hardware clock is right, the stored time was wrong. It then
     /// waits for the hardware clock to catch up, or every later boot would inherit the error.
-    fn time_to_store(self, now: u64) -> u64 {
-        now.saturating_sub(self.lead_secs).max(self.to.min(now))
+    fn time_to_store(self, now: UnixTime) -> UnixTime {
+        (now - self.lead).max(self.to.min(now))
     }
 }
 
-fn boot_time() -> u64 {
-    now().saturating_sub(since_boot())
+fn boot_time() -> UnixTime {
+    unix_time() - uptime().since(Time::ZERO)
 }
 
-/// How far a step from `from` to `to` puts the clock ahead of a hardware clock that may be right; 0 for one that cannot.
-fn lead_secs(from: u64, to: u64, built: Option<u64>) -> u64 {
-    let lead = to.saturating_sub(from);
-    if from >= built.unwrap_or(MIN_UNIX_SECONDS) && lead <= MAX_ZONE_SECS { lead } else { 0 }
+/// How far a step from `from` to `to` puts the clock ahead of a hardware clock that may be right; otherwise zero.
+fn lead(from: UnixTime, to: UnixTime, built: Option<UnixTime>) -> Duration {
+    let lead = to.since(from);
+    if from >= built.unwrap_or(EARLIEST) && lead <= MAX_ZONE_OFFSET { lead } else { Duration::ZERO }
 }
 
 /// The present state of this host's clock.
 pub fn reading(paths: &Paths) -> Reading {
-    let unset = if check_present(now()).is_ok() { Source::Hardware } else { Source::Guess };
+    let unset = if check_present(unix_time()).is_ok() { Source::Hardware } else { Source::Guess };
     let recorded = LastStep::read(paths).map_or(unset, |step| step.source);
     let source = if is_synchronized() { Source::Server } else { recorded };
     let now = clocks();
-    Reading { unix_ms: now.unix_ms, source, is_established: since_boot() >= ESTABLISHED_SECS }
+    Reading { unix_ms: now.unix().millis(), source, is_established: uptime() >= Time::from_secs(ESTABLISHED_SECS) }
 }
 
 /// Rejects a time that cannot be the present one for this program.
-fn check_present(time: u64) -> Result<(), String> {
-    if time < built().unwrap_or(MIN_UNIX_SECONDS) {
-        return Err("that is before this program was built".to_owned());
+fn check_present(time: UnixTime) -> base::Result<()> {
+    if time < built().unwrap_or(EARLIEST) {
+        return Err("that is before this program was built".into());
     }
     check_plausible(time, built())
 }
 
 /// Sets the clock to `to_ms` since 1970, also back. Fails for a time that cannot be the present one.
 pub fn step(to_ms: u64) -> io::Result<()> {
-    check_present(to_ms / 1000).map_err(io::Error::other)?;
+    check_present(UnixTime::from_secs(to_ms / 1000)).map_err(io::Error::other)?;
     set_clock(Duration::from_millis(to_ms))
 }
 
 /// Records that the clock has just been set from `source`. The stored time is replaced at once: if it is ahead, the
 /// next boot would return to it.
 pub fn record_step(paths: &Paths, source: Source) {
-    LastStep::write(paths, source, 0);
+    LastStep::write(paths, source, Duration::ZERO);
     TimeStore::new(paths).write();
 }
 
 /// Records that no time server keeps the clock right any more.
 pub fn lose_server(paths: &Paths) {
     if LastStep::read(paths).is_some_and(|step| step.source == Source::Server) {
-        LastStep::write(paths, Source::Hardware, 0);
+        LastStep::write(paths, Source::Hardware, Duration::ZERO);
     }
 }
 
@@ -121,26 +130,25 @@ pub fn lose_server(paths: &Paths) {
 /// handshake, so live sessions would look expired.
 #[derive(Default)]
 pub struct HandshakeTimeCorrection {
-    /// The boot time according to the clock, in seconds since 1970.
-    boot_time: Option<u64>,
+    /// The boot time according to the clock.
+    boot_time: Option<UnixTime>,
     /// Handshake times up to this one predate the clock step, and `offset` is added to them.
-    before: u64,
-    offset: u64,
+    before: UnixTime,
+    offset: Duration,
 }
 
 impl HandshakeTimeCorrection {
-    /// Converts the handshake times of a device to the present setting of the clock. `now` is the clock's time,
-    /// `since_boot` the seconds since boot.
-    pub fn correct(&mut self, observed: &mut Observed, now: u64, since_boot: u64) {
-        let boot_time = now.saturating_sub(since_boot);
+    /// Converts the handshake times of a device to the present setting of the clock.
+    pub fn correct(&mut self, observed: &mut Observed, now: UnixTime, uptime: Time) {
+        let boot_time = now - uptime.since(Time::ZERO);
         let last = self.boot_time.replace(boot_time).unwrap_or(boot_time);
-        if last.abs_diff(boot_time) >= CLOCK_STEP_SECS {
-            self.offset = boot_time.saturating_sub(last);
-            self.before = now.saturating_sub(self.offset);
+        if last.abs_diff(boot_time) >= MIN_STEP {
+            self.offset = boot_time.since(last);
+            self.before = now - self.offset;
         }
         for at in observed.peers.iter_mut().filter_map(|peer| peer.handshake.as_mut()) {
-            if *at <= self.before {
-                *at += self.offset;
+            if *at <= self.before.secs() {
+                *at += self.offset.as_secs();
             }
         }
     }
@@ -178,7 +186,7 @@ impl TimeStore {
     /// Writes the present time, unless the clock is implausible. Only the first failure is logged.
     fn write(&mut self) {
         let path = self.paths.clock();
-        let now = now();
+        let now = unix_time();
         let now = LastStep::read(&self.paths).map_or(now, |step| step.time_to_store(now));
         if check_plausible(now, built()).is_err() {
             return;
@@ -202,19 +210,19 @@ pub fn restore(paths: &Paths) {
         return;
     }
     let path = paths.clock();
-    let stored = files::read(&path).map_err(|error| error.to_string());
+    let stored = files::read(&path).map_err(base::Error::new);
     let stored = stored.and_then(|text| text.map(|text| read(&text, built())).transpose()).unwrap_or_else(|cause| {
         warn!("unable to use the time in {}: {cause}; it is ignored, and written again", path.display());
         None
     });
-    let now = now();
+    let now = unix_time();
     let Some((to, why)) = correction_target(now, stored, built()) else { return };
-    let from = date(now);
-    let then = date(to);
-    match set_clock(Duration::from_secs(to)) {
+    let from = date(now.secs());
+    let then = date(to.secs());
+    match set_clock(to.since(UnixTime::EPOCH)) {
         Ok(()) => {
             info!("the clock was behind: it is set forward from {from} to {then}, {why}");
-            LastStep::write(paths, Source::Guess, lead_secs(now, to, built()));
+            LastStep::write(paths, Source::Guess, lead(now, to, built()));
         }
         Err(cause) => warn!(
             "unable to set the clock forward from {from} to {then}, {why}: {cause}; set it on the host, or other nodes may not hear this one \
@@ -224,47 +232,52 @@ pub fn restore(paths: &Paths) {
 }
 
 /// The time to which the clock must be set forward, with the reason; `None` if the clock is not behind.
-fn correction_target(now: u64, stored: Option<u64>, built: Option<u64>) -> Option<(u64, &'static str)> {
+fn correction_target(
+    now: UnixTime,
+    stored: Option<UnixTime>,
+    built: Option<UnixTime>,
+) -> Option<(UnixTime, &'static str)> {
     let stored = stored.map(|stored| (stored, "when this node was up last"));
     let built = built.map(|built| (built, "when this program was built"));
     stored.into_iter().chain(built).filter(|(to, _)| *to > now).max_by_key(|(to, _)| *to)
 }
 
 /// Parses a stored time. Fails if it is damaged or implausible.
-pub fn read(text: &str, built: Option<u64>) -> Result<u64, String> {
+pub fn read(text: &str, built: Option<UnixTime>) -> base::Result<UnixTime> {
     let digits = text.strip_suffix('\n').filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
-    let time =
+    let seconds =
         digits.and_then(|digits| digits.parse().ok()).ok_or("it is damaged: not a number of seconds since 1970")?;
+    let time = UnixTime::from_secs(seconds);
     check_plausible(time, built).map(|()| time)
 }
 
 /// The content of the file: seconds since 1970.
-fn text(time: u64) -> String {
-    format!("{time}\n")
+fn text(time: UnixTime) -> String {
+    format!("{}\n", time.secs())
 }
 
 /// Rejects a time more than ten years after the build: a clock that was once wrong must not set this one forever.
-fn check_plausible(time: u64, built: Option<u64>) -> Result<(), String> {
-    let built = built.unwrap_or(MIN_UNIX_SECONDS).max(MIN_UNIX_SECONDS);
-    if time > built.saturating_add(MAX_SECS_AFTER_BUILD) {
-        return Err(format!("{time} seconds since 1970 are more than ten years after this program was built"));
+fn check_plausible(time: UnixTime, built: Option<UnixTime>) -> base::Result<()> {
+    let built = built.unwrap_or(EARLIEST).max(EARLIEST);
+    if time > built + MAX_AFTER_BUILD {
+        base::bail!("{} seconds since 1970 are more than ten years after this program was built", time.secs());
     }
     Ok(())
 }
 
-/// The date of the sources, in seconds since 1970.
-static SOURCE_TIME: OnceLock<u64> = OnceLock::new();
+/// The date of the sources.
+static SOURCE_TIME: OnceLock<UnixTime> = OnceLock::new();
 
 /// Sets the date of the sources, if the build knows it. The program passes it in, so that a new commit does not rebuild
 /// this crate.
 pub fn set_source_time(seconds: Option<&str>) {
     if let Some(seconds) = seconds.and_then(|text| text.parse().ok()) {
-        SOURCE_TIME.get_or_init(|| seconds);
+        SOURCE_TIME.get_or_init(|| UnixTime::from_secs(seconds));
     }
 }
 
-/// The build time of this program, in seconds since 1970: the date of its sources. `None` if the build did not know it.
-fn built() -> Option<u64> {
+/// The build time of this program: the date of its sources. `None` if the build did not know it.
+fn built() -> Option<UnixTime> {
     SOURCE_TIME.get().copied()
 }
 
@@ -289,10 +302,9 @@ pub fn date(time: u64) -> String {
 /// Reads both clocks. A clock that shows a time before 1970 counts as 0.
 pub fn clocks() -> Now {
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    Now {
-        boot_ms: clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| millis(time.into())),
-        unix_ms: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis),
-    }
+    let boot = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| millis(time.into()));
+    let unix = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis);
+    Now::from_millis(boot, unix)
 }
 
 /// The wall clock in whole seconds, as files store it. A time before 1970 counts as 1970.
@@ -317,15 +329,22 @@ pub fn since_boot() -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::{
-        HandshakeTimeCorrection, LastStep, MAX_SECS_AFTER_BUILD, MIN_UNIX_SECONDS, Source, check_plausible,
-        correction_target, lead_secs, read, text,
+        EARLIEST, HandshakeTimeCorrection, LastStep, MAX_AFTER_BUILD, Source, check_plausible, correction_target, lead,
+        read, text,
     };
+    use base::{Time, UnixTime};
     use mesh::peers::{Observed, ObservedPeer, WgKey};
     use mesh::{Psk, endpoints};
 
     const NOW: u64 = 1_800_000_000;
     const DAY: u64 = 86_400;
+
+    fn at(seconds: u64) -> UnixTime {
+        UnixTime::from_secs(seconds)
+    }
 
     #[test]
     fn the_clock_goes_to_the_latest_of_all_and_never_back() {
@@ -340,21 +359,22 @@ mod tests {
             (Some(NOW - DAY), Some(NOW + 1), Some((NOW + 1, built))),
             (None, Some(NOW + DAY), Some((NOW + DAY, built))),
         ] {
-            assert_eq!(correction_target(NOW, stored, source), expected, "{stored:?} {source:?}");
+            let expected = expected.map(|(to, why)| (at(to), why));
+            assert_eq!(correction_target(at(NOW), stored.map(at), source.map(at)), expected, "{stored:?} {source:?}");
         }
         // A host without a hardware clock starts in 1970.
-        assert_eq!(correction_target(0, Some(NOW), Some(NOW - DAY)), Some((NOW, up)));
+        assert_eq!(correction_target(at(0), Some(at(NOW)), Some(at(NOW - DAY))), Some((at(NOW), up)));
     }
 
     /// Reboots a host once a day, which takes a minute, and returns the error of its clock at each boot.
     fn errors_at_boot(mut stored: u64, hardware_clock: impl Fn(u64) -> u64) -> Vec<i64> {
-        let built = Some(NOW - DAY);
+        let built = Some(at(NOW - DAY));
         let boot = |real: u64| {
-            let from = hardware_clock(real);
-            let to = correction_target(from, Some(stored), built).map_or(from, |(to, _)| to);
-            let step = LastStep { source: Source::Guess, boot_time: to, to, lead_secs: lead_secs(from, to, built) };
-            stored = step.time_to_store(to + DAY - 60);
-            to.cast_signed() - real.cast_signed()
+            let from = at(hardware_clock(real));
+            let to = correction_target(from, Some(at(stored)), built).map_or(from, |(to, _)| to);
+            let step = LastStep { source: Source::Guess, boot_time: to, to, lead: lead(from, to, built) };
+            stored = step.time_to_store(at(to.secs() + DAY - 60)).secs();
+            to.secs().cast_signed() - real.cast_signed()
         };
         (0..3).map(|day| NOW + day * DAY).map(boot).collect()
     }
@@ -382,7 +402,7 @@ mod tests {
         let mut lives = |handshake: u64, now: u64, since_boot: u64| {
             let peers = vec![ObservedPeer { handshake: Some(handshake), ..peer.clone() }];
             let mut observed = Observed { peers, ..Observed::default() };
-            forward.correct(&mut observed, now, since_boot);
+            forward.correct(&mut observed, at(now), Time::from_secs(since_boot));
             endpoints::has_live_session(&observed.peers[0], now)
         };
         assert!(lives(NOW, NOW + 10, 10));
@@ -397,9 +417,9 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read_and_what_is_damaged_is_refused() {
-        assert_eq!(read(&text(NOW), None), Ok(NOW));
-        assert_eq!(read("0\n", None), Ok(0));
-        let damaged = Err("it is damaged: not a number of seconds since 1970".to_owned());
+        assert_eq!(read(&text(at(NOW)), None), Ok(at(NOW)));
+        assert_eq!(read("0\n", None), Ok(at(0)));
+        let damaged = Err("it is damaged: not a number of seconds since 1970".into());
         for text in
             ["", "\n", "1800000000", "1800000000\n\n", "18000x0000\n", "-1\n", "+1\n", " 1\n", "99999999999999999999\n"]
         {
@@ -409,13 +429,13 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_once_far_ahead_does_not_count() {
-        for built in [None, Some(0), Some(MIN_UNIX_SECONDS)] {
-            assert_eq!(check_plausible(MIN_UNIX_SECONDS + MAX_SECS_AFTER_BUILD, built), Ok(()));
-            assert!(check_plausible(MIN_UNIX_SECONDS + MAX_SECS_AFTER_BUILD + 1, built).is_err());
+        for built in [None, Some(at(0)), Some(EARLIEST)] {
+            assert_eq!(check_plausible(EARLIEST + MAX_AFTER_BUILD, built), Ok(()));
+            assert!(check_plausible(EARLIEST + MAX_AFTER_BUILD + Duration::from_secs(1), built).is_err());
         }
-        assert_eq!(check_plausible(NOW + MAX_SECS_AFTER_BUILD, Some(NOW)), Ok(()));
+        assert_eq!(check_plausible(at(NOW) + MAX_AFTER_BUILD, Some(at(NOW))), Ok(()));
         let message = "4294967295 seconds since 1970 are more than ten years after this program was built";
-        assert_eq!(read("4294967295\n", Some(NOW)), Err(message.to_owned()));
-        assert!(read(&text(u64::MAX), Some(NOW)).is_err());
+        assert_eq!(read("4294967295\n", Some(at(NOW))), Err(message.into()));
+        assert!(read(&text(at(u64::MAX)), Some(at(NOW))).is_err());
     }
 }

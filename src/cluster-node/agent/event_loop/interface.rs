@@ -148,7 +148,7 @@ async fn read_device(
     known: Option<&Observed>,
 ) -> Result<Observed, wg::Error> {
     let mut observed = device.dump().await?;
-    clock.correct(&mut observed, clock::now(), clock::since_boot());
+    clock.correct(&mut observed, clock::unix_time(), clock::uptime());
     if let Some(known) = known {
         carry_over_handshakes(known, &mut observed);
     }

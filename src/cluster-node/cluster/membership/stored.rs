@@ -13,6 +13,7 @@ use super::legacy_past::LegacyPast;
 use super::mark::Marks;
 use super::secret::{KeyId, Secret};
 use super::statement::Digest;
+use base::UnixTime;
 use mesh::NodeId;
 use mesh::keyring::Fingerprint;
 
@@ -73,15 +74,17 @@ pub struct Stored {
     /// The members at the time of the cluster's first invitation; empty before that.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) founders: BTreeSet<NodeId>,
-    /// When the ledger began, in milliseconds since 1970. It is stored only if the clock was set afterwards.
+    /// When the ledger began. It is stored only if the clock was set afterwards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) began_ms: Option<u64>,
+    #[serde(rename = "began_ms", with = "base::time::millis")]
+    pub(super) began: Option<UnixTime>,
     /// The receipts of the former keys that an absent member may still have.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) receipts: BTreeSet<Digest>,
-    /// Since when each member has been absent, in milliseconds since 1970. Empty unless a member is ephemeral.
+    /// Since when each member has been absent. Empty unless a member is ephemeral.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) absent_ms: BTreeMap<NodeId, u64>,
+    #[serde(rename = "absent_ms", with = "base::time::millis")]
+    pub(super) absent_since: BTreeMap<NodeId, UnixTime>,
 }
 
 /// What a node that has started over knows about its new cluster.
@@ -161,9 +164,9 @@ impl Stored {
             takes_summaries: BTreeMap::new(),
             arrival: None,
             founders: BTreeSet::new(),
-            began_ms: None,
+            began: None,
             receipts: BTreeSet::new(),
-            absent_ms: BTreeMap::new(),
+            absent_since: BTreeMap::new(),
         }
     }
 
@@ -194,19 +197,19 @@ impl Stored {
     }
 
     /// Parses the file. The error never contains a value, which may be a key.
-    pub fn parse(bytes: &[u8]) -> Result<Stored, String> {
+    pub fn parse(bytes: &[u8]) -> base::Result<Stored> {
         let stored: Stored = serde_json::from_slice(bytes)
             .map_err(|error| format!("line {}, column {}: not the state of a cluster", error.line(), error.column()))?;
         if stored.version != VERSION {
-            return Err(format!("it is of version {}, not {VERSION}", stored.version));
+            base::bail!("it is of version {}, not {VERSION}", stored.version);
         }
         let summed = positions(bytes, CHECKSUM).next_back().and_then(|at| bytes.split_at_checked(at));
         if summed.is_some_and(|(content, rest)| field(rest, "checksum") != Some(Digest::of([content]))) {
-            return Err("its checksum is wrong".to_owned());
+            return Err("its checksum is wrong".into());
         }
         // A file of version 0.1.0 has no checksum, but it has the fingerprint of its key.
         if !stored.former.contains(&stored.key.fingerprint()) {
-            return Err("its key does not match the stored fingerprint".to_owned());
+            return Err("its key does not match the stored fingerprint".into());
         }
         Ok(stored)
     }
@@ -220,7 +223,7 @@ impl Stored {
         let cause = match Stored::parse(bytes) {
             Ok(stored) if is_authentic(&stored) => return (stored, None),
             Ok(_) => "a statement does not match its signature".to_owned(),
-            Err(cause) => cause,
+            Err(cause) => cause.to_string(),
         };
         (Stored::salvage(bytes, primary), Some(cause))
     }

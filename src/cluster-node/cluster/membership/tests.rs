@@ -18,7 +18,7 @@ use crate::sample_members::{identity, member, record};
 use crate::{Member, Status};
 use mesh::{Identity, Record};
 
-const START: Now = Now { boot_ms: 100_000, unix_ms: 1_800_000_000_000 };
+const START: Now = Now::from_millis(100_000, 1_800_000_000_000);
 
 /// The sequence from which the key in the golden `membership.json` was drawn.
 fn chain(mut state: [u8; 32]) -> Generator {
@@ -75,7 +75,7 @@ impl Node {
 
     /// Sets the clocks to this many milliseconds after the start.
     fn at(&mut self, ms: u64) -> &mut Node {
-        self.0.now = Now { boot_ms: START.boot_ms + ms, unix_ms: START.unix_ms + ms };
+        self.0.now = Now::from_millis(START.boot().millis() + ms, START.unix().millis() + ms);
         self
     }
 
@@ -235,7 +235,7 @@ fn a_cycle_of_expulsions_ends_the_same_in_every_order() {
         let mut ledger = Ledger::default();
         // Nodes offer their statements again and again.
         for index in order.repeat(3) {
-            ledger.merge(parts[index].clone(), None, 0);
+            ledger.merge(parts[index].clone(), None, base::UnixTime::EPOCH);
         }
         ledger.expelled().iter().map(|one| one.name.clone()).collect::<Vec<_>>()
     });
@@ -412,7 +412,7 @@ fn the_stored_format_stays_readable() {
     );
     let (released, _) = text.split_once(",\"checksum\"").unwrap();
     assert_eq!(Stored::load(format!("{released}}}").as_bytes(), &key(7)), (read.clone(), None));
-    let damaged = Stored::parse(text.replace("\"key\":\"Bw", "\"key\":\"!w").as_bytes()).unwrap_err();
+    let damaged = Stored::parse(text.replace("\"key\":\"Bw", "\"key\":\"!w").as_bytes()).unwrap_err().to_string();
     assert!(damaged.starts_with("line 1, column ") && !damaged.contains("wcH"), "{damaged}");
 
     // The key 7 is the cluster's first one.
