@@ -120,6 +120,12 @@ impl Finding {
         Finding { peers: peers.into_iter().collect(), ..self }
     }
 
+    /// Sets [`Finding::severity`].
+    #[must_use]
+    pub fn with_severity(self, severity: Severity) -> Finding {
+        Finding { severity, ..self }
+    }
+
     /// Marks it as a matter of the whole cluster.
     #[must_use]
     pub fn cluster_wide(self) -> Finding {

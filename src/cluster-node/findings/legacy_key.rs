@@ -1,27 +1,25 @@
-//! Keys that are derived from the wording of a message.
+//! Keys that are derived from the wording of a message that arrives as text: from an older version, from the file of
+//! another process, or as an error of any origin.
 //!
 //! Released nodes have stored mutes and alerts under these keys, so the derivation cannot change. Rewording the start
 //! of such a message ends its mute. A new finding names its key instead.
 
 use std::fmt::Display;
 
-use crate::finding::{Finding, Severity, split};
+use crate::finding::{Finding, Severity};
+use crate::key::key_of;
 use crate::kind::Kind;
 
 /// Like [`Finding::from_message`], where only the message says what the finding is about. The key is the start of the
 /// text, without numbers.
 pub fn finding(severity: Severity, kind: Kind, message: impl Display) -> Finding {
     let message = message.to_string();
-    let (text, remedy) = split(&message);
-    Finding::new(severity, kind, key_of(text), text, remedy)
+    Finding::from_message(severity, kind, of(&message), message)
 }
 
-/// What follows a colon is a cause, which may change while the fault stays. So may a count or a duration.
-fn key_of(text: &str) -> String {
-    let start = text.split(": ").next().unwrap_or_default();
-    let words =
-        start.split([' ', ',', '(', ')', '\'']).filter(|word| word.starts_with(|it: char| !it.is_ascii_digit()));
-    words.collect::<Vec<_>>().join("-")
+/// The key of [`finding`]. What follows a colon is a cause, which may change while the fault stays. So may a count.
+pub fn of(message: &str) -> String {
+    key_of(message)
 }
 
 #[cfg(test)]

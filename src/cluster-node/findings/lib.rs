@@ -10,11 +10,13 @@ pub mod boot;
 pub mod connection;
 pub mod file_system;
 mod finding;
+mod key;
 mod kind;
 pub mod legacy_key;
 mod list;
 pub mod unit;
 
 pub use finding::{Finding, MAX_KEY_CHARS, Severity, short_key};
+pub use key::key_of;
 pub use kind::Kind;
 pub use list::Findings;

@@ -108,16 +108,27 @@ pub enum Objection {
     /// It is allowed once the other servers are upgraded.
     ServersFirst(String),
     /// It is allowed only together with a restore of etcd.
-    NeedsRestore(String),
+    NeedsRestore(Refusal),
     /// It is not allowed.
-    Refused(String),
+    Refused(Refusal),
+}
+
+/// An objection that waiting does not end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// The key of its finding.
+    pub key: &'static str,
+    /// The cause and the remedy.
+    pub message: String,
 }
 
 impl Objection {
     /// The cause and the remedy.
     pub fn text(&self) -> &str {
-        let (Objection::ServersFirst(text) | Objection::NeedsRestore(text) | Objection::Refused(text)) = self;
-        text
+        match self {
+            Objection::ServersFirst(text) => text,
+            Objection::NeedsRestore(refusal) | Objection::Refused(refusal) => &refusal.message,
+        }
     }
 }
 
@@ -153,21 +164,27 @@ pub fn judge(change: &Transition) -> Result<(), Objection> {
 }
 
 fn judge_options(change: &Transition, last: Setup) -> Result<(), Objection> {
-    let refuse = |key: &str, cause: &str| match change.ignored.contains(key) {
-        true => Ok(()),
-        false => Err(Objection::Refused(format!("k3s.server.{key} {cause}, or add {key} to k3s.ignore"))),
+    let refuse = |key: &'static str, option: &str, cause: &str| {
+        if change.ignored.contains(option) {
+            return Ok(());
+        }
+        let message = format!("k3s.server.{option} {cause}, or add {option} to k3s.ignore");
+        Err(Objection::Refused(Refusal { key, message }))
     };
 
     if change.new.flannel_external_ip && !last.flannel_external_ip {
-        refuse(FLANNEL_EXTERNAL_IP, &format!("{FLANNEL_HARM}; remove it"))?;
+        let key = "k3s.server.flannel-external-ip-sends-the-pods-traffic-outside-the-mesh-unencrypted";
+        refuse(key, FLANNEL_EXTERNAL_IP, &format!("{FLANNEL_HARM}; remove it"))?;
     }
     match (last.secrets_encryption, change.new.secrets_encryption, change.keys) {
         (false, true, EncryptionKeys::Missing) => refuse(
+            "k3s.server.secrets-encryption-would-give-each-server-a-key-of-its-own-which-no-snapshot-has",
             SECRETS_ENCRYPTION,
             "would give each server a key of its own, which no snapshot has; follow k3s's procedure for a running \
              cluster, which begins with 'k3s secrets-encrypt enable'",
         ),
         (true, false, EncryptionKeys::InUse) => refuse(
+            "k3s.server.secrets-encryption-is-needed-to-read-the-stored-Secrets",
             SECRETS_ENCRYPTION,
             "is needed to read the stored Secrets; follow k3s's procedure, which begins with 'k3s secrets-encrypt \
              disable'",
@@ -186,7 +203,11 @@ fn judge_version(change: &Transition, old: Version, new: Version) -> Result<(), 
     let newest_of = |minor: u32| format!("first upgrade to the newest k3s 1.{minor}");
     let next = old.minor.saturating_add(1);
     let lacks_etcd_step = old.minor == ETCD_STEP.minor && old < ETCD_STEP;
-    let skip = |step: &str| text(&format!("skips a minor version, because this node last ran {old}"), step);
+    let refusal = |key: &'static str, cause: &str, step: &str| Refusal { key, message: text(cause, step) };
+    let skip = |step: &str| {
+        let cause = format!("skips a minor version, because this node last ran {old}");
+        refusal("k3s-skips-a-minor-version-because-this-node-last-ran", &cause, step)
+    };
     let servers_first = |server: Version| {
         let cause = format!("is too new for a server that runs {server}");
         Objection::ServersFirst(text(&cause, "upgrade each server first"))
@@ -197,9 +218,10 @@ fn judge_version(change: &Transition, old: Version, new: Version) -> Result<(), 
         (Role::Agent, _) if new < old => return Ok(()),
         (Role::Agent, Some(server)) if new.minor > server.minor => servers_first(server),
         (Role::Agent, None) if new.minor > next => {
-            Objection::ServersFirst(skip("wait until a server shows that version"))
+            Objection::ServersFirst(skip("wait until a server shows that version").message)
         }
-        (Role::Server, _) if new < old => Objection::NeedsRestore(text(
+        (Role::Server, _) if new < old => Objection::NeedsRestore(refusal(
+            "k3s-cannot-use-data-that-has-run-with",
             &format!("cannot use data that {old} has run with"),
             &format!(
                 "to go back, stop k3s on each node, put k3s {new} in place, and run 'node-agent etcd restore \
@@ -210,7 +232,8 @@ fn judge_version(change: &Transition, old: Version, new: Version) -> Result<(), 
             Objection::Refused(skip(&format!("{}, and then to 1.{next}", newest_of(old.minor))))
         }
         (Role::Server, _) if new.minor > next => Objection::Refused(skip(&newest_of(next))),
-        (Role::Server, _) if lacks_etcd_step => Objection::Refused(text(
+        (Role::Server, _) if lacks_etcd_step => Objection::Refused(refusal(
+            "k3s-has-etcd-which-can-bring-removed-members-back-unless-or-later-ran-before",
             &format!("has etcd 3.6, which can bring removed members back unless {ETCD_STEP}+k3s3 or later ran before"),
             &newest_of(old.minor),
         )),

@@ -62,7 +62,7 @@ pub fn messages(bytes: &[u8]) {
         assert!(has_member_spoken || node.valid_statements() == before, "an outsider has changed the ledger");
 
         let status = node.membership.status();
-        for line in status.problems().iter().chain(&status.notes()) {
+        for line in status.problems().iter().map(ToString::to_string).chain(status.notes()) {
             assert!(!line.contains(char::is_control), "{line:?}");
         }
     }

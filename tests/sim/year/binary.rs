@@ -131,7 +131,7 @@ impl World {
         move |merged| {
             let build = Some(Build::named_in(merged)).filter(|it| *it != named && it.patch.is_multiple_of(2));
             match build.zip(role).map(|(build, role)| build.judge(role, last, None)) {
-                Some(Err(Objection::Refused(text) | Objection::NeedsRestore(text))) => Err(text.into()),
+                Some(Err(Objection::Refused(it) | Objection::NeedsRestore(it))) => Err(it.message.into()),
                 _ => Ok(()),
             }
         }
@@ -228,7 +228,7 @@ impl World {
         let judge = |binary| {
             self.judge_build(at, Build::of(binary)).map_err(|objection| match objection {
                 Objection::ServersFirst(text) => Fault::Unavailable(text),
-                Objection::NeedsRestore(text) | Objection::Refused(text) => Fault::Refused(text),
+                Objection::NeedsRestore(refusal) | Objection::Refused(refusal) => Fault::Refused(refusal),
             })
         };
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::agent::Agent;
 use crate::diagnostics::{REASON_LIFETIME, Reason, ReasonKind, closed_ports, isolation, nat_advice};
 use cluster::{Member, Original, Status};
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity};
 use node::report::staleness::Freshness;
 use node::report::{Document, missing};
 use node::{Paths, clock, underlay};
@@ -53,9 +53,7 @@ impl Agent<'_> {
         document.searching = is_alone && self.node.config.discovery.lan == Some(true);
 
         document.findings.extend(self.copied_disk());
-        for problem in document.membership.problems() {
-            document.findings.push(legacy_key::finding(Severity::Error, Kind::Membership, &problem));
-        }
+        document.findings.extend(document.membership.problems());
 
         let reasons = self.reasons.borrow().current(is_alone, clock::uptime());
         Some(Draft { document, reasons })

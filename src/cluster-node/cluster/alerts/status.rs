@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, key_of};
 
 /// The state of alerts on one node. It has no URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -35,8 +35,9 @@ impl Status {
             let message = format!("posts of alerts from this node fail: {cause}; 'node-agent alerts test' tries one");
             notes.push(Finding::from_message(Severity::Note, Kind::Alerts, key, message));
         } else if let Some(sender) = self.sender.as_ref().filter(|_| self.is_failing) {
+            let key = key_of(format!("posts-of-alerts-fail-on {sender}"));
             let message = format!("posts of alerts fail on {sender}; 'node-agent status' there says why");
-            notes.push(legacy_key::finding(Severity::Note, Kind::Alerts, message));
+            notes.push(Finding::from_message(Severity::Note, Kind::Alerts, key, message));
         }
         if let Some(cause) = &self.heartbeat_failure {
             let message = format!("heartbeats from this node fail: {cause}");
@@ -44,8 +45,9 @@ impl Status {
         }
         if !self.older.is_empty() {
             let names = self.older.join(", ");
+            let key = key_of(format!("alerts-do-not-cover-the-disks-certificates-and-images-of {names}"));
             let message = format!("alerts do not cover the disks, certificates and images of {names}; upgrade them");
-            notes.push(legacy_key::finding(Severity::Note, Kind::Alerts, message));
+            notes.push(Finding::from_message(Severity::Note, Kind::Alerts, key, message));
         }
         notes
     }

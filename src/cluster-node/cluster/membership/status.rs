@@ -11,6 +11,7 @@ use super::Membership;
 use super::guests::Review;
 use super::ledger::MAX_ROUTINE_BYTES;
 use base::Time;
+use findings::{Finding, Kind, Severity, key_of, legacy_key};
 use mesh::keyring::Fingerprint;
 
 /// How long a dispute or a probe's answer stays valid. The other node is asked again well before that.
@@ -187,24 +188,37 @@ impl Display for Dispute {
 
 impl Status {
     /// The problems that fail a health check, each with its remedy. An expulsion of this node is not among them.
-    pub fn problems(&self) -> Vec<String> {
+    pub fn problems(&self) -> Vec<Finding> {
         let mut all = Vec::new();
+        let mut add = |key: &str, message: &str| {
+            all.push(Finding::from_message(Severity::Error, Kind::Membership, key, message));
+        };
+
         if let Standing::Superseded { says } = &self.standing {
-            all.push(format!(
-                "this node's key is superseded, says {says}: the cluster has changed it without this node; {INVITE}"
-            ));
+            let key = key_of(format!("this-node-s-key-is-superseded-says {says}"));
+            let text =
+                format!("this node's key is superseded, says {says}: the cluster has changed it without this node");
+            add(&key, &format!("{text}; {INVITE}"));
         }
-        all.extend(self.disputes.iter().filter(|dispute| dispute.member).map(ToString::to_string));
+        for dispute in self.disputes.iter().filter(|dispute| dispute.member) {
+            let key = key_of(format!("{} and {} have-expelled-each-other", dispute.ours, dispute.theirs));
+            add(&key, &dispute.to_string());
+        }
         if let (false, Standing::Member) = (self.exposed_to.is_empty(), &self.standing) {
             let names = self.exposed_to.join(", ");
             let wait = self.waiting.as_ref().unwrap_or(&Wait::Key);
             let alone = if self.waiting.is_none() { "; without another member, expel that node again" } else { "" };
-            all.push(format!("the expelled {names} may know the key in use: waiting for {wait}{alone}"));
+            let key = key_of(format!("the-expelled {names} may-know-the-key-in-use"));
+            add(&key, &format!("the expelled {names} may know the key in use: waiting for {wait}{alone}"));
         }
-        all.extend(self.unsaved.iter().map(|cause| format!("{cause}; repair the disk, and it is tried again")));
-        all.extend(self.damaged.then(|| DAMAGED.to_owned()));
+        if let Some(cause) = &self.unsaved {
+            add(&legacy_key::of(cause), &format!("{cause}; repair the disk, and it is tried again"));
+        }
+        if self.damaged {
+            add("membership.json-was-damaged-and-this-node-waits-for-the-statements-of-another-member", DAMAGED);
+        }
         if self.full {
-            all.push(FULL.to_owned());
+            add("the-record-of-this-cluster-s-members-is-full", FULL);
         }
         all
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::{Survey, sources};
 use config::Config;
-use findings::{Finding, Findings, Kind, Severity, legacy_key};
+use findings::{Finding, Findings, Kind, Severity};
 use k3s::k3s_binary;
 use node::state::config_file;
 use node::{Paths, supervisor};
@@ -75,8 +75,7 @@ pub fn examine(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Examination {
 fn k3s_supply(paths: &Paths) -> Outcome {
     let lack =
         paths.appliance_json().exists().then(|| k3s_binary::supply(paths).shortfall(k3s_binary::demand(paths)))?;
-    let lack = lack.or_else(|| k3s::built_in_refusal(paths));
-    Some(lack.map_or(Ok(()), |message| Err(legacy_key::finding(Severity::Error, Kind::K3sBinary, message))))
+    Some(lack.or_else(|| k3s::built_in_refusal(paths)).map_or(Ok(()), Err))
 }
 
 fn kubernetes(paths: &Paths, config: &Config, unit: &UnitStatus) -> Outcome {

@@ -6,8 +6,9 @@ use crate::installation::{enabled_role, extra, program};
 use crate::{subprocess, transition};
 use config::k3s_binary::{Binary, K3sBinary, KEY, Source};
 use config::{Config, NodeYaml, Platform};
+use findings::{Finding, Kind, Severity};
 use k3s_policy::Role;
-use k3s_policy::transition::{Objection, Setup, Transition, judge};
+use k3s_policy::transition::{Objection, Refusal, Setup, Transition, judge};
 use k3s_policy::version::Version;
 use node::state::config_file;
 use node::{Paths, supervisor};
@@ -37,19 +38,21 @@ pub(super) fn judge_binary(paths: &Paths, config: &Config, version: Version) -> 
     judge(&change).or_else(|objection| match objection {
         Objection::NeedsRestore(_) if may_prepare_restore(paths) => Ok(()),
         Objection::ServersFirst(text) => Err(Fault::Unavailable(text)),
-        Objection::NeedsRestore(text) | Objection::Refused(text) => Err(Fault::Refused(text)),
+        Objection::NeedsRestore(refusal) | Objection::Refused(refusal) => Err(Fault::Refused(refusal)),
     })
 }
 
 /// Why the k3s that is built into the image must not start on this node's data. A trial boot can still go back from it.
-pub fn built_in_refusal(paths: &Paths) -> Option<String> {
+pub fn built_in_refusal(paths: &Paths) -> Option<Finding> {
     let store = Store::new(paths);
     transition::record(paths).filter(|_| store.selected().is_none())?;
 
     // A trial boot may have turned k3s off by the environment, so only the file counts.
     let config = config_file::read(paths).ok()??.config;
     match judge(&transition::to(paths, &config, enabled_role(&config)?, store.running_version())).err()? {
-        Objection::Refused(text) => Some(text),
+        Objection::Refused(Refusal { key, message }) => {
+            Some(Finding::from_message(Severity::Error, Kind::K3sBinary, key, message))
+        }
         Objection::ServersFirst(_) | Objection::NeedsRestore(_) => None,
     }
 }
@@ -72,7 +75,8 @@ fn pinned_version(paths: &Paths, active: &NodeYaml, new: &NodeYaml) -> base::Res
     let releases = listed::in_force(paths, new).ok_or_else(|| {
         format!("k3s_version needs an image with a list of k3s, and without a k3s of its own; use {KEY} instead")
     })?;
-    releases.of_minor(minor).map(|release| Some(release.version))
+    let release = releases.of_minor(minor).map_err(|lack| lack.to_string())?;
+    Ok(Some(release.version))
 }
 
 fn parse(paths: &Paths, content: &[u8]) -> Option<NodeYaml> {
@@ -99,7 +103,7 @@ pub fn judge_settings(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()
     judge(&change(paths, &active.config, &new.config, role, version)).or_else(|objection| match objection {
         Objection::NeedsRestore(_) if may_prepare_restore(paths) => Ok(()),
         Objection::ServersFirst(_) => Ok(()),
-        Objection::NeedsRestore(text) | Objection::Refused(text) => Err(text.into()),
+        Objection::NeedsRestore(refusal) | Objection::Refused(refusal) => Err(refusal.message.into()),
     })
 }
 

@@ -19,7 +19,7 @@ use crate::wg::{self, Device, LinkStatus, Mode};
 use crate::{Failure, Paths, runtime};
 use cluster::Status;
 use cluster::pathfinder::Outage;
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, key_of, legacy_key};
 
 /// Timeout for a query to the device or to gossip. On a busy host an answer can take a few seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,8 +35,9 @@ pub fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
     match runtime.block_on(observe(&mut document, now)) {
         Ok(()) | Err(wg::Error::Absent(_)) => {}
         Err(wg::Error::Refused(_, error)) if error.kind() == ErrorKind::TimedOut => {
+            let key = key_of(format!("{} does-not-answer", document.own.interface));
             let message = format!("{} does not answer; look at the unit wg0", document.own.interface);
-            document.findings.push(legacy_key::finding(Severity::Error, Kind::Mesh, message));
+            document.findings.push(Finding::from_message(Severity::Error, Kind::Mesh, key, message));
         }
         Err(error) => warn!("unable to look at {}: {error}; this is what was seen last", document.own.interface),
     }

@@ -13,7 +13,7 @@ use crate::{Failure, Paths, firewall, print_text};
 use base::logging::reason;
 use config::Part;
 use config::network::{Selector, Settings};
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity};
 use upkeep::network::NetworkState;
 use upkeep::network::assignment::Interface;
 use upkeep::network::kernel_state::{Item, Route};
@@ -227,7 +227,7 @@ fn failure(name: &str, step: &Step, cause: io::Error) -> Finding {
         Step::Set(Item::Vlan(_) | Item::Address(_)) => Severity::Error,
         _ => Severity::Warning,
     };
-    legacy_key::finding(severity, Kind::Network, message)
+    Finding::from_message(severity, Kind::Network, step.failure_key(name), message)
 }
 
 /// Logs the addresses of an interface that has gained one.

@@ -3,10 +3,13 @@
 //! The minor version changes only by `k3s_version`, and cluster.yaml orders those turns. A patch release comes by
 //! itself once its image is proven: on the servers first, one at a time under the lease, until it fails on one machine.
 
+use std::fmt::{self, Display, Formatter};
+
 use super::releases::{Release, Releases};
 use base::text::printable;
 use config::k3s_binary::Checksum;
 use config::k3s_version::KEY;
+use findings::{Finding, Kind, Severity, key_of};
 use k3s_policy::version::Version;
 use k3s_policy::version_report::VersionReport;
 
@@ -51,8 +54,8 @@ pub enum Choice {
     Stay,
     /// It has no k3s, or one of another minor version than it is to run, and takes this one.
     Needed(Release),
-    /// It needs another k3s, and has none to take. The text has the cause and the remedy.
-    Lacking(String),
+    /// It needs another k3s, and has none to take. The finding is a warning.
+    Lacking(Finding),
     /// It takes this patch release.
     Patch(Release),
     /// A patch release waits, for this cause.
@@ -72,9 +75,9 @@ impl Choice {
 /// Chooses. `members` asks the other nodes, which a machine at rest does not do.
 pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() -> Vec<Member>) -> Choice {
     let Situation { pinned, own, former, tried, chosen, is_server, may_found, is_calm } = situation;
-    let needed = |release: base::Result<&Release>| match release {
+    let needed = |release: Result<&Release, Finding>| match release {
         Ok(release) => Choice::Needed(release.clone()),
-        Err(cause) => Choice::Lacking(cause.into()),
+        Err(lack) => Choice::Lacking(lack),
     };
     let own = match (own, pinned) {
         (Some(own), Some(pinned)) if own.minor != pinned => return needed(releases.of_minor(pinned)),
@@ -96,7 +99,7 @@ pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() 
     // A new choice would forget the delays after failed downloads and drains, so only a failure ends this one.
     let members = members();
     let cause = match chosen == Some(patch.binary.sha256) {
-        true => failure(patch.version, &members),
+        true => failure(patch.version, &members).map(|failure| failure.to_string()),
         false => hold(patch.version, is_server, &members),
     };
     cause.map_or_else(|| Choice::Patch(patch.clone()), Choice::Held)
@@ -108,30 +111,50 @@ fn first_release<'a>(
     minor: Option<u32>,
     may_found: bool,
     members: &[Member],
-) -> base::Result<&'a Release> {
+) -> Result<&'a Release, Finding> {
     let release = releases.of_minor(minor.map_or_else(|| first_minor(releases, may_found, members), Ok)?)?;
+    let Some(failure) = failure(release.version, members) else { return Ok(release) };
+
+    let key = key_of(format!("k3s-has-failed-on {}", failure.member));
     let remedy = format!("name the k3s of the servers in {}, or upgrade the image", config::k3s_binary::KEY);
-    failure(release.version, members).map_or(Ok(release), |cause| Err(format!("{cause}; {remedy}").into()))
+    Err(Finding::from_message(Severity::Warning, Kind::K3sBinary, key, format!("{failure}; {remedy}")))
 }
 
 /// The minor version of a machine that has never run k3s.
-fn first_minor(releases: &Releases, may_found: bool, members: &[Member]) -> base::Result<u32> {
+fn first_minor(releases: &Releases, may_found: bool, members: &[Member]) -> Result<u32, Finding> {
     let servers = || members.iter().filter(|member| member.is_server);
     match servers().filter_map(|server| server.report?.version).min() {
         Some(oldest) => Ok(oldest.minor),
         None if servers().next().is_some() => {
-            Err(format!("no server tells the version of its k3s yet; if that lasts, set {KEY} to theirs").into())
+            let key = "no-server-tells-the-version-of-its-k3s-yet";
+            let text = "no server tells the version of its k3s yet";
+            Err(Finding::warning(Kind::K3sBinary, key, text, format!("if that lasts, set {KEY} to theirs")))
         }
         None if may_found => Ok(releases.for_new_cluster().version.minor),
-        None => Err("k3s waits for a server, whose version it takes".into()),
+        None => {
+            let key = "k3s-waits-for-a-server-whose-version-it-takes";
+            Err(Finding::warning(Kind::K3sBinary, key, "k3s waits for a server, whose version it takes", ""))
+        }
+    }
+}
+
+/// A release that has failed its trial on a member.
+struct Failure {
+    version: Version,
+    member: String,
+}
+
+impl Display for Failure {
+    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        write!(out, "k3s {} has failed on {}", self.version, self.member)
     }
 }
 
 /// A member tells only its last failure, so that also stands for the earlier releases of the same minor version.
-fn failure(patch: Version, members: &[Member]) -> Option<String> {
+fn failure(patch: Version, members: &[Member]) -> Option<Failure> {
     members.iter().find_map(|member| {
         let failed = member.report?.failed.filter(|failed| failed.minor == patch.minor && *failed >= patch)?;
-        Some(format!("k3s {failed} has failed on {}", printable(&member.name)))
+        Some(Failure { version: failed, member: printable(&member.name) })
     })
 }
 
@@ -147,7 +170,8 @@ pub fn hold(patch: Version, is_server: bool, members: &[Member]) -> Option<Strin
         let is_ahead = servers().any(has_it) && living().filter(|member| member.is_server).all(has_it);
         (!is_server && !is_ahead).then(|| format!("the servers take k3s {patch} first"))
     };
-    failure(patch, members).or_else(|| silent().map(|text| printable(&text))).or_else(behind)
+    let failed = failure(patch, members).map(|failure| failure.to_string());
+    failed.or_else(|| silent().map(|text| printable(&text))).or_else(behind)
 }
 
 #[cfg(test)]
@@ -181,7 +205,8 @@ mod tests {
             Choice::Stay => "stay".to_owned(),
             Choice::Needed(release) => format!("needs {}", release.version),
             Choice::Patch(release) => format!("patch {}", release.version),
-            Choice::Lacking(text) | Choice::Held(text) => text,
+            Choice::Lacking(lack) => lack.to_string(),
+            Choice::Held(text) => text,
         }
     }
 

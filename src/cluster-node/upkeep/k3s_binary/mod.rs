@@ -20,6 +20,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use config::k3s_binary::{Checksum, K3sBinary};
+use k3s_policy::transition::Refusal;
 pub use keeper::Keeper;
 
 /// The architecture of this program, as node.yaml names it.
@@ -122,7 +123,7 @@ pub enum Fault {
     /// The content has the right checksum, and is no k3s for this machine.
     Unusable(String),
     /// The judge does not let the binary run on this node's data.
-    Refused(String),
+    Refused(Refusal),
 }
 
 /// How far a machine is with the binary that its node.yaml names. Each text has a cause and a remedy.

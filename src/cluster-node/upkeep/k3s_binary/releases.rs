@@ -68,14 +68,15 @@ impl Releases {
     }
 
     /// The release of a minor version. The error has the cause and the remedy.
-    pub fn of_minor(&self, minor: u32) -> base::Result<&Release> {
+    pub fn of_minor(&self, minor: u32) -> Result<&Release, Finding> {
         self.all.iter().rfind(|release| release.version.minor == minor).ok_or_else(|| {
             let listed = Vec::from_iter(self.all.iter().map(|release| format!("1.{}", release.version.minor)));
             let remedy = match minor > self.default.version.minor {
                 true => "upgrade the image first".to_owned(),
                 false => format!("name its file in {}", config::k3s_binary::KEY),
             };
-            format!("this image lists no k3s 1.{minor}, but {}; {remedy}", listed.join(", ")).into()
+            let text = format!("this image lists no k3s 1.{minor}, but {}", listed.join(", "));
+            Finding::warning(Kind::K3sBinary, "this-image-lists-no-k3s-but", text, remedy)
         })
     }
 

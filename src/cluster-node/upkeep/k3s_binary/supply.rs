@@ -3,6 +3,7 @@
 
 use super::ARCHITECTURE;
 use config::k3s_binary::KEY;
+use findings::{Finding, Kind};
 
 /// What an image has of k3s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,14 +38,22 @@ impl Supply {
 
     /// Why the machine loses Kubernetes with such an image, and the remedy. An older image shows this text after a
     /// rollback, so it names no command.
-    pub fn shortfall(self, demand: Demand) -> Option<String> {
-        let lack = match self {
-            Supply::Nothing => "lacks the tools for it; take a release, or a build with --k3s-tools".to_owned(),
-            Supply::Tools if !demand.has_own_program => {
-                format!("has none; name a k3s for {ARCHITECTURE} as {KEY} in node.yaml, and upgrade again")
-            }
+    pub fn shortfall(self, demand: Demand) -> Option<Finding> {
+        let shortfall = match self {
+            Supply::Nothing => Finding::error(
+                Kind::K3sBinary,
+                "this-machine-runs-k3s-and-the-new-image-lacks-the-tools-for-it",
+                "this machine runs k3s, and the new image lacks the tools for it",
+                "take a release, or a build with --k3s-tools",
+            ),
+            Supply::Tools if !demand.has_own_program => Finding::error(
+                Kind::K3sBinary,
+                "this-machine-runs-k3s-and-the-new-image-has-none",
+                "this machine runs k3s, and the new image has none",
+                format!("name a k3s for {ARCHITECTURE} as {KEY} in node.yaml, and upgrade again"),
+            ),
             Supply::Tools | Supply::Program => return None,
         };
-        demand.is_in_use.then(|| format!("this machine runs k3s, and the new image {lack}"))
+        demand.is_in_use.then_some(shortfall)
     }
 }

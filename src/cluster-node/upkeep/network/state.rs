@@ -8,7 +8,7 @@ use super::advertisement::Advertised;
 use super::kernel_state::KernelState;
 use super::lease::Lease;
 use super::plan::Plan;
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, key_of, legacy_key};
 
 /// The content of `/run/cluster-os/network.json`. Links are identified by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -58,22 +58,28 @@ impl NetworkState {
 
     /// Everything that the owner should know.
     pub fn problems(&self) -> Vec<Finding> {
-        let silent = self.silent.iter().map(|link| match self.leases.get(link) {
-            Some(lease) => format!("no DHCP server answers on {link}; it keeps the address {}", lease.address),
-            None => format!("no DHCP server answers on {link}; check the router, or set network.address in node.yaml"),
+        let warning = |key, message| Finding::from_message(Severity::Warning, Kind::Network, key, message);
+
+        // The stored plan has only the messages.
+        let missing = self.plan.missing.iter().map(|text| legacy_key::finding(Severity::Warning, Kind::Network, text));
+        let silent = self.silent.iter().map(|link| {
+            let remedy = match self.leases.get(link) {
+                Some(lease) => format!("it keeps the address {}", lease.address),
+                None => "check the router, or set network.address in node.yaml".to_owned(),
+            };
+            let key = key_of(format!("no-DHCP-server-answers-on {link}"));
+            warning(key, format!("no DHCP server answers on {link}; {remedy}"))
         });
         let diverting = self.leases.iter().filter_map(|(link, lease)| {
             let (address, prefix) = lease.routes.iter().find(|route| self.plan.is_protected(route.to))?.to;
-            Some(format!(
+            let key =
+                key_of(format!("the-DHCP-server-on {link} offers-a-route-to {address}/{prefix} which-is-ignored"));
+            let message = format!(
                 "the DHCP server on {link} offers a route to {address}/{prefix}, which is ignored: it would divert the \
                  cluster's traffic; correct the server"
-            ))
+            );
+            Some(warning(key, message))
         });
-        let warnings = self.plan.missing.iter().cloned().chain(silent).chain(diverting);
-        self.failures
-            .iter()
-            .cloned()
-            .chain(warnings.map(|text| legacy_key::finding(Severity::Warning, Kind::Network, text)))
-            .collect()
+        self.failures.iter().cloned().chain(missing).chain(silent).chain(diverting).collect()
     }
 }

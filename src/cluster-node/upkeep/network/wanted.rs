@@ -110,4 +110,22 @@ impl Step {
             }
         }
     }
+
+    /// The key of the finding that the kernel has refused this step.
+    pub fn failure_key(&self, link: &str) -> String {
+        let (start, item) = match self {
+            Step::Set(item) => ("unable-to-set", item),
+            Step::Remove(item) => ("unable-to-remove", item),
+        };
+        findings::key_of(match item {
+            Item::Vlan(Vlan { parent, .. }) => format!("{start}-VLAN-on {parent}"),
+            Item::Mtu(_) => format!("{start}-the-MTU-on {link}"),
+            Item::Address((address, prefix)) => format!("{start}-the-address {address}/{prefix} on {link}"),
+            Item::Route(Route { hop: NextHop { to: (address, prefix), via }, .. }) => {
+                let to = if *prefix == 0 { "default-route".to_owned() } else { format!("route-to {address}/{prefix}") };
+                let over = via.map(|gateway| format!(" over {gateway}")).unwrap_or_default();
+                format!("{start}-the-{to}{over} on {link}")
+            }
+        })
+    }
 }

@@ -20,7 +20,7 @@ use crate::machine_status::ApplianceStatus;
 use base::Time;
 use config::shared_config::{self, Layer};
 use config::{Mistake, NodeYaml, common_values};
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity};
 
 /// The seconds after which an unconfirmed change is rolled back.
 pub const CONFIRM_TIMEOUT_SECONDS: u64 = 120;
@@ -529,14 +529,11 @@ impl State {
         };
 
         let overrides = self.wanted_shared().and_then(|layer| origins::overrides(self.wanted(), layer));
-        let ignored = NodeYaml::parse(&self.merged)
-            .ignored_keys()
-            .into_iter()
-            .map(|it| legacy_key::finding(Severity::Warning, Kind::Config, it));
+        let ignored = NodeYaml::parse(&self.merged).ignored_keys().map(|message| {
+            Finding::from_message(Severity::Warning, Kind::Config, "this-version-ignores-a-part-of-node.yaml", message)
+        });
         // The owner has chosen these, or has seen them at the terminal.
-        let notes = trial
-            .into_iter()
-            .chain(overrides.into_iter().map(|it| legacy_key::finding(Severity::Note, Kind::Config, it)));
+        let notes = trial.into_iter().chain(overrides);
         self.file_problems.iter().chain(&self.unit_problems).cloned().chain(ignored).chain(notes).collect()
     }
 }

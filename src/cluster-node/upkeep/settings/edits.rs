@@ -7,6 +7,7 @@ use serde_json::json;
 
 use base::text::printable;
 use config::{NodeYaml, tree};
+use findings::{Finding, Kind, Severity, key_of};
 
 /// A change that the next boot would forget.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +29,21 @@ pub enum Edit {
 }
 
 impl Edit {
+    /// The warning for the status.
+    pub fn finding(&self) -> Finding {
+        let key = match self {
+            Edit::NodeYaml => "a-reboot-forgets-the-edit-of-/etc/cluster-os/node.yaml".to_owned(),
+            Edit::Password => "a-reboot-forgets-the-new-password".to_owned(),
+            Edit::SshKeys | Edit::SharedSshKeys => "a-reboot-forgets-the-edit-of-authorized_keys".to_owned(),
+            Edit::Unit(name) => key_of(format!("a-reboot-forgets-the-edit-of /etc/cluster-os/units.d/{name}")),
+            Edit::RemovedUnit(name) => {
+                key_of(format!("a-reboot-forgets-the-removal-of /etc/cluster-os/units.d/{name}"))
+            }
+            Edit::Other(name) => key_of(format!("a-reboot-forgets-the-edit-of /etc/cluster-os/{name}")),
+        };
+        Finding::from_message(Severity::Warning, Kind::Edits, key, self.warning())
+    }
+
     /// The warning, with the remedy.
     pub fn warning(&self) -> String {
         let copy = |file: &str, directory: &str| {

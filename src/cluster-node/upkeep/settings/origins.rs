@@ -8,6 +8,7 @@ use super::difference::{as_written, flatten, shown, values};
 use base::text::printable;
 use config::shared_config::{self, Layer};
 use config::{Mistake, NodeYaml, inherited, tree};
+use findings::{Finding, Kind, Severity, key_of};
 
 /// A row for each setting: its key, its source, and its value unless that is a secret. `variable` reads the environment.
 pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option<String>) -> Vec<[String; 3]> {
@@ -46,15 +47,16 @@ pub fn show_shared_keys(rows: &mut Vec<[String; 3]>, effective: &[u8]) {
 
 /// The warning about the values of cluster.yaml that node.yaml overrides. They may be older than cluster.yaml, so the
 /// owner may have forgotten them.
-pub(super) fn overrides(own: &[u8], layer: &Layer) -> Option<String> {
+pub(super) fn overrides(own: &[u8], layer: &Layer) -> Option<Finding> {
     let own = chosen_values(own);
     let mut shared = written_values(layer.file.as_bytes());
     shared.retain(|key, value| key != "login.ssh_authorized_keys" && own.get(key).is_some_and(|own| own != value));
     let keys = printable(&Vec::from_iter(shared.into_keys()).join(", "));
     (!keys.is_empty()).then(|| {
-        format!(
-            "node.yaml overrides {keys} of cluster.yaml; unless you want that, delete it with 'node-agent config edit'"
-        )
+        let key = key_of(format!("node.yaml-overrides {keys} of-cluster.yaml"));
+        let remedy = "unless you want that, delete it with 'node-agent config edit'";
+        let message = format!("node.yaml overrides {keys} of cluster.yaml; {remedy}");
+        Finding::from_message(Severity::Note, Kind::Config, key, message)
     })
 }
 

@@ -1,9 +1,11 @@
 //! Chooses the file that a boot uses: node.yaml, a misnamed one, or the last good one.
 
+use std::fmt::{self, Display, Formatter};
+
 use super::store::FILE;
 use base::text::printable;
 use config::{Mistake, NodeYaml, Platform, joined, tree, value};
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, key_of, legacy_key};
 
 /// A file in the top directory of a partition `config`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,9 +16,46 @@ pub struct Listed {
     pub modified: i64,
 }
 
+/// A file whose name is almost node.yaml.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Misnamed {
+    /// It is used, because there is no node.yaml.
+    Used(String),
+    /// It is not used, although it is newer than node.yaml.
+    Newer(String),
+}
+
+impl Misnamed {
+    /// The key of its finding, at full length.
+    pub fn key(&self) -> String {
+        match self {
+            Misnamed::Used(_) => "there-is-no-node.yaml-on-the-partition-config".to_owned(),
+            Misnamed::Newer(name) => {
+                key_of(format!("{name} on-the-partition-config-is-newer-than-node.yaml-and-not-used"))
+            }
+        }
+    }
+
+    /// The warning for the status.
+    pub fn finding(&self) -> Finding {
+        Finding::from_message(Severity::Warning, Kind::Config, self.key(), self)
+    }
+}
+
+impl Display for Misnamed {
+    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        out.write_str(&printable(&match self {
+            Misnamed::Used(name) => format!("there is no node.yaml on the partition config: {name} is used; rename it"),
+            Misnamed::Newer(name) => {
+                format!("{name} on the partition config is newer than node.yaml, and not used: is it meant? Rename it")
+            }
+        }))
+    }
+}
+
 /// The name of the file to read, and a warning about the others. Notepad saves `node.yaml.txt`, and a browser
 /// `node (1).yaml`.
-pub fn select(files: &[Listed]) -> (Option<&str>, Option<Finding>) {
+pub fn select(files: &[Listed]) -> (Option<&str>, Option<Misnamed>) {
     let is_similar = |file: &&Listed| {
         let name = file.name.to_ascii_lowercase();
         name.strip_prefix("node").and_then(|rest| rest.split_once(".y")).is_some_and(|(_, end)| end.contains("ml"))
@@ -28,16 +67,10 @@ pub fn select(files: &[Listed]) -> (Option<&str>, Option<Finding>) {
     let rival = files.iter().filter(is_similar).filter(|file| !is_backup(file)).max_by_key(|file| file.modified);
 
     let warning = match (exact, newest, rival) {
-        (None, Some(other), _) => {
-            Some(format!("there is no node.yaml on the partition config: {} is used; rename it", other.name))
-        }
-        (Some(exact), _, Some(other)) if other.modified > exact.modified => Some(format!(
-            "{} on the partition config is newer than node.yaml, and not used: is it meant? Rename it",
-            other.name
-        )),
+        (None, Some(other), _) => Some(Misnamed::Used(other.name.clone())),
+        (Some(exact), _, Some(other)) if other.modified > exact.modified => Some(Misnamed::Newer(other.name.clone())),
         _ => None,
     };
-    let warning = warning.map(|text| legacy_key::finding(Severity::Warning, Kind::Config, printable(&text)));
     (exact.or(newest).map(|file| file.name.as_str()), warning)
 }
 
@@ -56,8 +89,8 @@ pub struct Choice<'a> {
 pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_key_variable: bool) -> Choice<'a> {
     // Another image may have stored the file, with values that this one refuses.
     let last_good = last_good.filter(|content| NodeYaml::parse(content).is_bootable());
-    let fault = match own {
-        Err(cause) => cause.to_owned(),
+    let (key, fault) = match own {
+        Err(cause) => (legacy_key::of(cause), cause.to_owned()),
         Ok(content) => {
             let file = NodeYaml::parse(content);
             // An unknown key may be the wrong name of the section that is gone.
@@ -65,10 +98,14 @@ pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_
             let is_valid = !is_misnamed && !file.mistakes.iter().any(Mistake::invalidates);
             match (is_valid, file.missing_key().filter(|_| !has_key_variable)) {
                 (true, None) => return Choice { content, problem: None },
-                (true, Some(_)) => {
-                    format!("{} has no auth_key below cluster; {}", Platform::MACHINE_FILE, value::KEY_ADVICE)
-                }
-                (false, _) => format!("{} has a mistake: {}", Platform::MACHINE_FILE, joined(&file.mistakes_alone())),
+                (true, Some(_)) => (
+                    "node.yaml-on-the-partition-config-has-no-auth_key-below-cluster".to_owned(),
+                    format!("{} has no auth_key below cluster; {}", Platform::MACHINE_FILE, value::KEY_ADVICE),
+                ),
+                (false, _) => (
+                    "node.yaml-on-the-partition-config-has-a-mistake".to_owned(),
+                    format!("{} has a mistake: {}", Platform::MACHINE_FILE, joined(&file.mistakes_alone())),
+                ),
             }
         }
     };
@@ -82,7 +119,7 @@ pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_
         }
         None => (own.unwrap_or_default(), fault),
     };
-    Choice { content, problem: Some(legacy_key::finding(Severity::Error, Kind::Config, text)) }
+    Choice { content, problem: Some(Finding::from_message(Severity::Error, Kind::Config, key, text)) }
 }
 
 /// Whether `own` lacks a section of `last` that decides who reaches the machine.

@@ -7,7 +7,7 @@ use crate::action::{Action, Step, write_table};
 use crate::facts::{DataArea, Disk, Facts};
 use crate::gpt::Copy;
 use crate::layout::{DATA, DATA_NAME, ESP, Table, UNFORMATTED_NAME};
-use findings::{Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, key_of};
 
 /// The partition grows if the disk has more unused sectors than these behind it.
 const MIN_GROWTH_SECTORS: u64 = 4096;
@@ -59,7 +59,7 @@ impl Boot {
             }
             (DataPhase::Grow, result) => {
                 if let Err(cause) = result {
-                    self.warn(format!("unable to give the data all of {name}: {cause}; the next boot tries again"));
+                    self.warn_of_unused_space(&name, &cause);
                 }
                 self.step(DataPhase::Mount, vec![Action::Mount(data)])
             }
@@ -75,9 +75,7 @@ impl Boot {
                 .run_from_memory(disk, format!("unable to mount the data on {data_name}: {cause}; 'dmesg' shows more")),
             (DataPhase::Resize, result) => {
                 if let Err(cause) = result {
-                    self.warn(format!(
-                        "unable to give the data all of {data_name}: {cause}; the next boot tries again"
-                    ));
+                    self.warn_of_unused_space(&data_name, &cause);
                 }
                 self.follow_node(facts, disk)
             }
@@ -88,8 +86,13 @@ impl Boot {
         self.perform(super::state::Phase::Data(phase), actions)
     }
 
-    fn warn(&mut self, text: String) {
-        self.problems.push(legacy_key::finding(Severity::Warning, Kind::Disk, text));
+    fn warn(&mut self, key: &str, message: String) {
+        self.problems.push(Finding::from_message(Severity::Warning, Kind::Disk, key, message));
+    }
+
+    fn warn_of_unused_space(&mut self, device: impl Display, cause: &base::Error) {
+        let key = key_of(format!("unable-to-give-the-data-all-of {device}"));
+        self.warn(&key, format!("unable to give the data all of {device}: {cause}; the next boot tries again"));
     }
 
     fn find_partition(&mut self, disk: &Disk) -> Step<Outcome> {
@@ -110,7 +113,8 @@ impl Boot {
             }
             // A partition editor deletes only the entry. The file system with the identity is still there.
             None => {
-                self.warn(format!("the partition for data was missing in the GPT of {name}: it is added again"));
+                let key = key_of(format!("the-partition-for-data-was-missing-in-the-GPT-of {name}"));
+                self.warn(&key, format!("the partition for data was missing in the GPT of {name}: it is added again"));
                 let table = table.with_data(disk.sectors, self.guids.data, DATA_NAME);
                 self.change_table(disk, table, DataPhase::AddPartition, format!("repairing the GPT of {name}"))
             }

@@ -11,7 +11,7 @@ use super::state::{Boot, Outcome, RelocationPhase};
 use crate::action::{Action, Range, Step};
 use crate::facts::{Disk, Facts, Marker};
 use crate::layout::{CONFIG, DATA, ESP, SECTOR_BYTES, partition_path};
-use findings::{Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, key_of};
 
 /// How often the boot waits 100 ms for the other disk, which may need another driver.
 const MAX_TARGET_WAITS: u32 = 150;
@@ -52,7 +52,9 @@ impl Boot {
             (RelocationPhase::MakeBootable(target), Ok(())) => self.empty_stick(facts, target),
             (RelocationPhase::MakeBootable(target), Err(cause)) => {
                 let name = target.display();
-                self.notify(format!("this node is on {name} now, which does not boot: {cause}; leave the stick in"));
+                let key = key_of(format!("this-node-is-on {name} now-which-does-not-boot"));
+                let message = format!("this node is on {name} now, which does not boot: {cause}; leave the stick in");
+                self.notify(&key, message);
                 self.relocate(RelocationPhase::LeaveStick(target), vec![Action::Unmount])
             }
             // The secrets go first, because deleted files could not be overwritten.
@@ -62,14 +64,18 @@ impl Boot {
             }
             (RelocationPhase::CheckTarget(target), Err(cause)) => {
                 let name = target.display();
-                self.notify(format!("the data on {name} is damaged: {cause}; keep the stick, which has an older copy"));
+                let key = key_of(format!("the-data-on {name} is-damaged"));
+                let message =
+                    format!("the data on {name} is damaged: {cause}; keep the stick, which has an older copy");
+                self.notify(&key, message);
                 self.relocate(RelocationPhase::LeaveStick(target), vec![Action::Unmount])
             }
             (RelocationPhase::EmptyStick(target), result) => {
                 if let Err(cause) = result {
-                    self.notify(format!(
-                        "the stick may still have this node's private key: {cause}; overwrite all of it"
-                    ));
+                    self.notify(
+                        "the-stick-may-still-have-this-node-s-private-key",
+                        format!("the stick may still have this node's private key: {cause}; overwrite all of it"),
+                    );
                 }
                 self.relocate(RelocationPhase::LeaveStick(target), vec![Action::Unmount])
             }
@@ -92,8 +98,8 @@ impl Boot {
         self.perform(super::state::Phase::Relocation(phase), actions)
     }
 
-    fn notify(&mut self, text: String) {
-        self.problems.push(legacy_key::finding(Severity::Warning, Kind::Install, text));
+    fn notify(&mut self, key: &str, message: String) {
+        self.problems.push(Finding::from_message(Severity::Warning, Kind::Install, key, message));
     }
 
     fn find_target(&mut self, facts: &Facts, waits: u32) -> Step<Outcome> {
@@ -110,6 +116,7 @@ impl Boot {
             (Marker::Prepared, [target]) => self.copy(facts, target),
             (Marker::Prepared, _) => {
                 self.notify(
+                    "the-disk-to-install-on-is-missing",
                     "the disk to install on is missing: this node stays on the stick until it is back".to_owned(),
                 );
                 self.use_mounted_data(facts)
@@ -150,7 +157,9 @@ impl Boot {
 
     /// Leaves the node on the stick. The marker keeps a unit from installing and rebooting again.
     fn abandon(&mut self, target: &std::path::Path, cause: impl Display) -> Step<Outcome> {
-        self.notify(format!("unable to move this node to {}: {cause}; it stays on the stick", target.display()));
+        let name = target.display();
+        let key = key_of(format!("unable-to-move-this-node-to {name}"));
+        self.notify(&key, format!("unable to move this node to {name}: {cause}; it stays on the stick"));
         self.relocate(
             RelocationPhase::StayOnStick,
             vec![Action::RenameMarker(Marker::Prepared, Marker::Failed), Action::Sync],

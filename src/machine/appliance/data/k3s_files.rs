@@ -2,6 +2,7 @@
 //! a file that is removed from the partition is removed there, too, and the owner's other files stay.
 
 use base::text::{self, printable};
+use findings::{Finding, Kind, Severity, key_of};
 
 /// The directory of the copies of `registries.yaml` and `certs`. It is in memory, because they have passwords.
 pub const REGISTRY_DIRECTORY: &str = "/run/appliance/k3s";
@@ -23,10 +24,14 @@ const IMAGE_ENDINGS: [&str; 9] =
 ///
 /// # Errors
 /// A warning about a file that k3s would ignore.
-pub fn destination(path: &str) -> base::Result<Option<String>> {
+pub fn destination(path: &str) -> Result<Option<String>, Finding> {
     let lower = path.to_ascii_lowercase();
     let has_ending = |endings: &[&str]| endings.iter().any(|ending| lower.ends_with(ending));
-    let unused = |remedy: &str| Err(printable(&format!("{path} on the partition config is not used; {remedy}")).into());
+    let unused = |remedy: &str| {
+        let key = key_of(format!("{path} on-the-partition-config-is-not-used"));
+        let message = printable(&format!("{path} on the partition config is not used; {remedy}"));
+        Err(Finding::from_message(Severity::Warning, Kind::K3sFiles, key, message))
+    };
     let (top, _) = lower.split_once('/').unwrap_or((&lower, ""));
     let (_, rest) = path.split_once('/').unwrap_or_default();
     match (top, rest) {
@@ -48,17 +53,19 @@ pub fn destination(path: &str) -> base::Result<Option<String>> {
 }
 
 /// The problem of a `registries.yaml` that is no YAML. It quotes nothing, since the file has passwords.
-pub fn registries_mistake(content: &[u8]) -> Option<String> {
+pub fn registries_mistake(content: &[u8]) -> Option<Finding> {
     let place = match text::decode(content).map(|text| serde_saphyr::from_str::<serde::de::IgnoredAny>(&text)) {
         Ok(Ok(_)) => return None,
         Ok(Err(error)) => error.without_snippet().location().map(|at| format!(" near line {}", at.line())),
         Err(_) => None,
     };
-    Some(format!(
-        "{REGISTRIES} on the partition config is no valid YAML{}; correct it, then run 'initctl reload' and \
-         'initctl restart k3s'",
-        place.unwrap_or_default()
-    ))
+    let key = match place {
+        Some(_) => "registries.yaml-on-the-partition-config-is-no-valid-YAML-near-line",
+        None => "registries.yaml-on-the-partition-config-is-no-valid-YAML",
+    };
+    let text = format!("{REGISTRIES} on the partition config is no valid YAML{}", place.unwrap_or_default());
+    let remedy = "correct it, then run 'initctl reload' and 'initctl restart k3s'";
+    Some(Finding::error(Kind::K3sFiles, key, text, remedy))
 }
 
 #[cfg(test)]
@@ -89,7 +96,7 @@ mod tests {
         for good in ["", "# none\n", "\u{feff}mirrors:\r\n  \"*\":\r\n"] {
             assert_eq!(registries_mistake(good.as_bytes()), None, "{good}");
         }
-        let text = registries_mistake(b"configs:\n  a:\n    password: hunter2: x\n").unwrap();
+        let text = registries_mistake(b"configs:\n  a:\n    password: hunter2: x\n").unwrap().to_string();
         assert!(text.contains("line 3") && !text.contains("hunter2"), "{text}");
     }
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use base::mounts::{self, Mount};
 use base::text::printable;
+use findings::{Finding, Kind, Severity, key_of};
 
 /// The machine, k3s or a CNI plugin writes these anew at each boot.
 const REWRITTEN: [&str; 9] = [
@@ -37,11 +38,13 @@ pub fn is_lost(file: &Path) -> bool {
 }
 
 /// The warning about a volume with such a file.
-pub fn warning(pod: &str, path: &str) -> String {
-    printable(&format!(
+pub fn warning(pod: &str, path: &str) -> Finding {
+    let key = key_of(format!("the-pod {pod} writes-to {path}, which-is-in-memory-and-is-lost-at-a-reboot"));
+    let message = printable(&format!(
         "the pod {pod} writes to {path}, which is in memory, and is lost at a reboot; choose a hostPath in /mnt, /opt, \
          /srv, /data or /var"
-    ))
+    ));
+    Finding::from_message(Severity::Warning, Kind::PodFiles, key, message)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use appliance::data::disks::{self, Drive, Facts, Obstacle, Step, Volume};
 use base::logging::reason;
 use base::text::printable;
 use config::disks::{WantedDisk, WantedDisks};
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, key_of};
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::appliance_status::publish;
@@ -98,20 +98,10 @@ impl Mounter {
             let result = self.converge_entry(&point, &wanted, &mut outcome.is_missing);
             let name = printable(&disks::name(&wanted));
             outcome.problems.extend(match result {
-                Err(_) if outcome.is_missing && is_early => Some(legacy_key::finding(
-                    Severity::Warning,
-                    Kind::DataDisks,
-                    format!("waiting for the disk of {point} ({name})"),
-                )),
+                Err(_) if outcome.is_missing && is_early => Some(awaited_disk(&point, &name)),
                 // The files of a disk that cannot take them go back into use.
                 Err(_) if self.lift_guard(&point, &wanted) => Some(self.unused_disk(&point, &wanted)),
-                Err(cause) => {
-                    let what = match mount_points::disk_at(&point) {
-                        Some(disk) => format!("the disk of {point} ({name}), mounted from {}", disk.source),
-                        None => format!("unable to mount {point} ({name})"),
-                    };
-                    Some(legacy_key::finding(Severity::Error, Kind::DataDisks, format!("{what}: {cause}")))
-                }
+                Err(cause) => Some(failed_disk(&point, &name, &cause)),
                 Ok(()) => {
                     self.record(&point, &wanted, Stage::Established);
                     hidden_files(&point)
@@ -157,8 +147,8 @@ impl Mounter {
         };
         let name = printable(&disks::name(wanted));
         let text = format!("the disk of {point} ({name}) is unused, and the files there stay on the system disk");
-        // Only the key is derived: the name of the disk is free text.
-        Finding { text: text.clone(), remedy, ..legacy_key::finding(Severity::Warning, Kind::DataDisks, text) }
+        let key = key_of(format!("the-disk-of {point} ({name}) is-unused-and-the-files-there-stay-on-the-system-disk"));
+        Finding::warning(Kind::DataDisks, key, text, remedy)
     }
 
     fn read_drives(&mut self) {
@@ -238,11 +228,9 @@ impl Mounter {
 
         let stage = takeover::stage(&self.paths, point, wanted);
         if stage == Stage::Copied || stage.may_be_new() && mount_points::hiding_marker(point).exists() {
-            let note = legacy_key::finding(
-                Severity::Note,
-                Kind::DataDisks,
-                format!("moving the files in {point} to {device}"),
-            );
+            let key = key_of(format!("moving-the-files-in {point} to {device}"));
+            let message = format!("moving the files in {point} to {device}");
+            let note = Finding::from_message(Severity::Note, Kind::DataDisks, key, message);
             publish(&self.paths, &Kind::DataDisks, vec![note]);
 
             let mut is_new = self.is_new(point, wanted);
@@ -272,6 +260,22 @@ fn release(point: &str) -> Result<(), Errno> {
     }
     info!("unmounted {point}");
     Ok(())
+}
+
+fn awaited_disk(point: &str, name: &str) -> Finding {
+    let key = key_of(format!("waiting-for-the-disk-of {point} ({name})"));
+    Finding::from_message(Severity::Warning, Kind::DataDisks, key, format!("waiting for the disk of {point} ({name})"))
+}
+
+fn failed_disk(point: &str, name: &str, cause: &base::Error) -> Finding {
+    let (key, what) = match mount_points::disk_at(point) {
+        Some(disk) => (
+            key_of(format!("the-disk-of {point} ({name}) mounted-from {}", disk.source)),
+            format!("the disk of {point} ({name}), mounted from {}", disk.source),
+        ),
+        None => (key_of(format!("unable-to-mount {point} ({name})")), format!("unable to mount {point} ({name})")),
+    };
+    Finding::from_message(Severity::Error, Kind::DataDisks, key, format!("{what}: {cause}"))
 }
 
 /// The warning about files on the data partition that are hidden by a disk which may have been in use before.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::mount_points;
 use crate::drivers::entries;
 use appliance::data::pod_files;
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::Finding;
 
 /// A file that has the mtime of all files of the image.
 const FILE_OF_IMAGE: &str = "/usr/bin/busybox";
@@ -46,8 +46,7 @@ impl Volumes {
                 .any(|(file, found)| found.modified().ok() != built && pod_files::is_lost(&file))
         };
         let used = self.pods.iter().filter(|(path, _)| has_files(path));
-        used.map(|(path, pod)| legacy_key::finding(Severity::Warning, Kind::PodFiles, pod_files::warning(pod, path)))
-            .collect()
+        used.map(|(path, pod)| pod_files::warning(pod, path)).collect()
     }
 }
 

@@ -127,6 +127,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
         state::keep_as_last_good(paths, content);
     }
     let mut state = shared_config::boot(paths, lock, content);
+    let warning = warning.map(|misnamed| misnamed.finding());
     state.file_problems = problem.into_iter().chain(warning).chain(file_problems).collect();
     state.unit_problems = unit_problems;
     state

@@ -14,7 +14,7 @@ use super::partition::{Partition, explain};
 use super::state::{self, Lock};
 use super::units::{self, Files};
 use config::NodeYaml;
-use findings::{Kind, Severity, legacy_key};
+use findings::Kind;
 use node::machine::appliance_status;
 use node::{Failure, Paths};
 use upkeep::settings::change::State;
@@ -69,8 +69,13 @@ fn differing(found: &Files, expected: &Files) -> BTreeSet<(String, bool)> {
     names.map(|name| (name.to_string_lossy().into_owned(), found.contains_key(name))).collect()
 }
 
-/// A warning for each edit. There are none while the unit `node-yaml` writes the files.
+/// A warning for each edit.
 pub fn warnings(paths: &Paths, state: &State) -> Vec<String> {
+    find(paths, state).iter().map(Edit::warning).collect()
+}
+
+/// There are no edits while the unit `node-yaml` writes the files.
+fn find(paths: &Paths, state: &State) -> Vec<Edit> {
     if !state.is_converged() {
         return Vec::new();
     }
@@ -88,14 +93,12 @@ pub fn warnings(paths: &Paths, state: &State) -> Vec<String> {
     }
     let others = differing(&present(SETTINGS), &saved(IMAGE_SETTINGS)).into_iter().map(|(name, _)| name);
     found.extend(others.filter(|name| !name.starts_with("node.yaml")).map(Edit::Other));
-    found.iter().map(Edit::warning).collect()
+    found
 }
 
 /// Shows the edits in the status.
 pub fn publish(paths: &Paths, state: &State) {
-    let problems =
-        warnings(paths, state).into_iter().map(|text| legacy_key::finding(Severity::Warning, Kind::Edits, text));
-    appliance_status::publish(paths, &Kind::Edits, problems.collect());
+    appliance_status::publish(paths, &Kind::Edits, find(paths, state).iter().map(Edit::finding).collect());
 }
 
 /// Warns of the edits that this login session has not been shown. It takes no lock, so a disk that hangs does not hang

@@ -16,7 +16,7 @@ use appliance::data::k3s_files::{
 };
 use base::logging::reason;
 use base::text::printable;
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, key_of};
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::appliance_status::{self, publish};
@@ -39,39 +39,45 @@ pub fn update(paths: &Paths) {
 }
 
 fn mirror(partition: &Partition, problems: &mut Vec<Finding>) -> io::Result<()> {
-    let failed = |what: String, error: io::Error| {
-        let text = format!("unable to {what}: {}; check /var and that file, and run 'initctl reload'", reason(&error));
-        legacy_key::finding(Severity::Error, Kind::K3sFiles, printable(&text))
-    };
     let mut names = Vec::new();
     let mut wanted = BTreeSet::new();
     list(partition, "", &mut names)?;
     for name in names {
         match k3s_files::destination(&name) {
             Ok(Some(destination)) => {
-                let copied = copy(&partition.path(&name), Path::new(&destination));
-                problems
-                    .extend(copied.err().map(|error| failed(format!("copy {name} of the partition config"), error)));
+                if let Err(error) = copy(&partition.path(&name), Path::new(&destination)) {
+                    let key = key_of(format!("unable-to-copy {name} of-the-partition-config"));
+                    problems.push(failure(&key, &format!("copy {name} of the partition config"), &error));
+                }
                 wanted.insert(PathBuf::from(destination));
             }
             Ok(None) => {}
-            Err(warning) => problems.push(legacy_key::finding(Severity::Warning, Kind::K3sFiles, warning.to_string())),
+            Err(warning) => problems.push(warning),
         }
     }
     let images = files_below(Path::new(IMAGE_DIRECTORY))
         .filter(|(path, _)| path.to_string_lossy().starts_with(&format!("{IMAGE_DIRECTORY}/{IMAGE_PREFIX}")));
     let copies = [REGISTRY_DIRECTORY, MANIFEST_DIRECTORY].into_iter().flat_map(|path| files_below(Path::new(path)));
     for (stale, _) in copies.chain(images).filter(|(path, _)| !wanted.contains(path)) {
-        problems
-            .extend(fs::remove_file(&stale).err().map(|error| failed(format!("remove {}", stale.display()), error)));
+        if let Err(error) = fs::remove_file(&stale) {
+            let key = key_of(format!("unable-to-remove {}", stale.display()));
+            problems.push(failure(&key, &format!("remove {}", stale.display()), &error));
+        }
     }
     for name in [REGISTRIES, "certs"] {
-        problems.extend(link(name).err().map(|error| failed(format!("link {K3S_CONFIG_DIRECTORY}/{name}"), error)));
+        if let Err(error) = link(name) {
+            let key = key_of(format!("unable-to-link {K3S_CONFIG_DIRECTORY}/{name}"));
+            problems.push(failure(&key, &format!("link {K3S_CONFIG_DIRECTORY}/{name}"), &error));
+        }
     }
     let registries = files::read_bytes(&Path::new(REGISTRY_DIRECTORY).join(REGISTRIES)).ok().flatten();
-    let mistake = registries.and_then(|content| k3s_files::registries_mistake(&content));
-    problems.extend(mistake.map(|text| legacy_key::finding(Severity::Error, Kind::K3sFiles, text)));
+    problems.extend(registries.and_then(|content| k3s_files::registries_mistake(&content)));
     Ok(())
+}
+
+fn failure(key: &str, what: &str, error: &io::Error) -> Finding {
+    let message = format!("unable to {what}: {}; check /var and that file, and run 'initctl reload'", reason(error));
+    Finding::from_message(Severity::Error, Kind::K3sFiles, key, printable(&message))
 }
 
 /// Adds the files below a directory of the partition. It fails at any error, or a file would count as removed.

@@ -17,7 +17,7 @@ use appliance::nocloud::{self, Applied, Files, Seed};
 use base::Context;
 use base::logging::reason;
 use base::text::printable;
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, key_of};
 use node::Paths;
 use upkeep::settings::source;
 use upkeep::settings::store::Write;
@@ -43,18 +43,26 @@ pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> 
     let current = source::choose(stored.ok_or(""), last_good.as_deref().map(Vec::as_slice), has_key_variable).content;
     let mut problems = Vec::new();
     for (volume, verdict) in volume::choose(volumes, stored, has_had_key) {
-        let name = format!("the volume cidata on {}", volume.device.display());
+        let device = volume.device.display();
         let result = verdict.map_err(base::Error::from).and_then(|()| read(lock, &volume)).and_then(|mut seed| {
             if paths.k3s_address().exists() {
                 seed.keep_name_of(current);
             }
             store(paths, lock, own, current, &mut seed).map(|()| seed.ignored)
         });
-        let texts = match result {
-            Ok(ignored) => ignored.iter().map(|text| format!("{name}: {text}")).collect(),
-            Err(cause) => vec![format!("unable to use {name}: {cause}")],
+        let mut warn = |key: &str, message: String| {
+            problems.push(Finding::from_message(Severity::Warning, Kind::Config, key, printable(&message)));
         };
-        problems.extend(texts.iter().map(|text| legacy_key::finding(Severity::Warning, Kind::Config, printable(text))));
+        match result {
+            Ok(ignored) => {
+                let key = key_of(format!("the-volume-cidata-on {device}"));
+                ignored.iter().for_each(|text| warn(&key, format!("the volume cidata on {device}: {text}")));
+            }
+            Err(cause) => {
+                let key = key_of(format!("unable-to-use-the-volume-cidata-on {device}"));
+                warn(&key, format!("unable to use the volume cidata on {device}: {cause}"));
+            }
+        }
     }
     problems
 }

@@ -13,7 +13,6 @@ use zeroize::Zeroizing;
 use super::state::Lock;
 use base::logging::reason;
 use config::Platform;
-use findings::Finding;
 use node::files;
 use upkeep::settings::source::{self, Listed};
 use upkeep::settings::store::{self, JOURNAL, Write};
@@ -33,7 +32,7 @@ pub struct Stored {
     /// The content, or why there is none.
     pub content: base::Result<Zeroizing<Vec<u8>>>,
     /// A warning about a misnamed file.
-    pub warning: Option<Finding>,
+    pub warning: Option<source::Misnamed>,
 }
 
 impl Partition {

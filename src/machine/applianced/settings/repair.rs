@@ -13,7 +13,7 @@ use super::{activation, stick};
 use base::logging::reason;
 use base::text::printable;
 use config::NodeYaml;
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, key_of};
 use node::machine::shared_config;
 use node::state::keyring;
 use node::{Paths, files};
@@ -23,6 +23,8 @@ use upkeep::settings::store::Write;
 
 /// The name under which a repair keeps the file that it replaces.
 const REPLACED: &str = "before-repair.yaml";
+/// Stands for the stick's node.yaml in the key of a finding.
+const STICK_KEY: &str = "the-stick-s-node.yaml";
 
 /// Repairs the partition `own` from the first acceptable file on `others`. Returns the new node.yaml, and adds what the
 /// owner should know to `problems`.
@@ -33,7 +35,9 @@ pub fn repair(
     others: &[PathBuf],
     problems: &mut Vec<Finding>,
 ) -> Option<Zeroizing<Vec<u8>>> {
-    let mut warn = |text: String| problems.push(legacy_key::finding(Severity::Warning, Kind::Config, printable(&text)));
+    let mut warn = |key: &str, message: String| {
+        problems.push(Finding::from_message(Severity::Warning, Kind::Config, key, printable(&message)));
+    };
     for device in others {
         let Ok(found) = Partition::open(lock, device) else { continue };
         let files = Vec::from_iter(repair_files(&found).into_iter().chain(correction(paths, &found, &mut warn)));
@@ -41,6 +45,7 @@ pub fn repair(
 
         for File { name, target, content } in files {
             let source = format!("{name} on {}", device.display());
+            let subject = format!("{} on {}", if target.is_some() { &name } else { STICK_KEY }, device.display());
             let previous = Partition::open(lock, own).ok().and_then(|own| own.node_yaml().content.ok());
             let machine = machine(paths, previous.as_deref());
             let verdict = match &target {
@@ -48,7 +53,7 @@ pub fn repair(
                 None => accepts_correction(&machine, &content),
             };
             if let Err(cause) = verdict {
-                warn(format!("{source} is not used: {cause}"));
+                warn(&key_of(format!("{subject} is-not-used")), format!("{source} is not used: {cause}"));
                 continue;
             }
 
@@ -58,12 +63,15 @@ pub fn repair(
                 own.store(&content).inspect(|()| drop(backup.map(|writes| own.perform(&writes))))
             });
             if let Err(error) = stored {
-                warn(format!("unable to store {source} on the partition config: {}", explain(&error)));
+                let key = key_of(format!("unable-to-store {subject} on-the-partition-config"));
+                warn(&key, format!("unable to store {source} on the partition config: {}", explain(&error)));
                 continue;
             }
             state::keep_as_last_good(paths, &content);
             if let Err(error) = shared_config::repair(paths, lock, &content) {
-                warn(format!("the SSH keys of cluster.yaml still replace those of {source}: /var: {}", reason(&error)));
+                let key = key_of(format!("the-SSH-keys-of-cluster.yaml-still-replace-those-of {subject}"));
+                let cause = reason(&error);
+                warn(&key, format!("the SSH keys of cluster.yaml still replace those of {source}: /var: {cause}"));
             }
 
             // A correction beside a repair file must not replace that at the next boot.
@@ -75,7 +83,8 @@ pub fn repair(
                 partition.sync()
             });
             let risk = if marked.is_ok() { "" } else { ", or each boot does that again" };
-            warn(format!("{source} has replaced node.yaml of this machine: take the stick out{risk}"));
+            let key = key_of(format!("{subject} has-replaced-node.yaml-of-this-machine"));
+            warn(&key, format!("{source} has replaced node.yaml of this machine: take the stick out{risk}"));
             return Some(content);
         }
     }
@@ -99,17 +108,18 @@ fn repair_files(partition: &Partition) -> Vec<File> {
 }
 
 /// The node.yaml of the stick that has installed this machine, if the owner has corrected it since.
-fn correction(paths: &Paths, partition: &Partition, warn: &mut impl FnMut(String)) -> Option<File> {
+fn correction(paths: &Paths, partition: &Partition, warn: &mut impl FnMut(&str, String)) -> Option<File> {
     let Stored { content, warning } = partition.node_yaml();
     let Some(record) = stick::own_record(paths, partition) else {
         if stick::record(partition)?.is_outdated(&content.ok()?) {
             let remedy = "to use it for this one, save it as repair-NAME.yaml";
-            warn(format!("the stick's node.yaml is not used: the stick has installed another machine; {remedy}"));
+            let text = "the stick's node.yaml is not used: the stick has installed another machine";
+            warn("the-stick-s-node.yaml-is-not-used", format!("{text}; {remedy}"));
         }
         return None;
     };
     if let Some(misnamed) = warning {
-        warn(format!("on the stick, {misnamed}"));
+        warn(&format!("on-the-stick-{}", misnamed.key()), format!("on the stick, {misnamed}"));
     }
 
     let content = content.ok().filter(|content| record.is_outdated(content))?;

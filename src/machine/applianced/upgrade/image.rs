@@ -77,7 +77,9 @@ impl<'a> NewImage<'a> {
             return Ok(());
         }
         let supply = uki::os_release(&self.start()).and_then(Supply::from_os_release);
-        supply.and_then(|supply| supply.shortfall(self.demand)).map_or(Ok(()), |shortfall| Err(shortfall.into()))
+        supply
+            .and_then(|supply| supply.shortfall(self.demand))
+            .map_or(Ok(()), |shortfall| Err(shortfall.to_string().into()))
     }
 
     /// The start of the image, with its small sections.

@@ -149,7 +149,11 @@ fn both_sides_show_a_mutual_expulsion_and_the_key_of_one_side_ends_it() {
         scenario.repair();
         let names_remedy = |scenario: &Scenario, at: usize| {
             let status = scenario.status(at);
-            status.problems().iter().any(|line| line.contains("expelled each other") && line.contains("invite"))
+            status
+                .problems()
+                .iter()
+                .map(ToString::to_string)
+                .any(|line| line.contains("expelled each other") && line.contains("invite"))
         };
         let silent = |scenario: &mut Scenario| (0..5).find(|at| !names_remedy(scenario, *at));
         scenario

@@ -15,6 +15,7 @@ use super::{ARCHITECTURE, Action, Facts, Service, Switch};
 use crate::checks::Check;
 use config::k3s_binary::{Binary, Checksum, K3sBinary};
 use fetcher::Fetcher;
+use findings::Finding;
 use timers::{Timer, Timers};
 
 /// How long a binary that is not wanted stays. A postponed version of cluster.yaml will want it again.
@@ -49,6 +50,15 @@ struct Preparation {
     waiting_since: Option<Duration>,
 }
 
+/// An action that has failed.
+struct Failure {
+    action: Action,
+    /// What that means for the switch.
+    verdict: Switch,
+    /// The same for the status, as an error.
+    finding: Finding,
+}
+
 /// The state machine for one node.yaml, or for one [`Choice`](super::choice::Choice).
 pub struct Keeper {
     named: K3sBinary,
@@ -61,8 +71,8 @@ pub struct Keeper {
     observation: Option<Observation>,
     /// Whether the node may hold the lease. A predecessor may have left it.
     holds_lease: bool,
-    /// The action that has last failed, and what that means for the switch.
-    failure: Option<(Action, Switch)>,
+    /// The action that has last failed.
+    failure: Option<Failure>,
 }
 
 impl Keeper {

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use super::timers::Timer;
-use super::{IDLE_INTERVAL, Keeper, START_TIMEOUT, Stage};
+use super::{Failure, IDLE_INTERVAL, Keeper, START_TIMEOUT, Stage};
 use crate::checks::Results;
 use crate::k3s_binary::trial::Phase;
 use crate::k3s_binary::{ARCHITECTURE, Action, Fault, Origin, Switch};
 use config::k3s_binary::KEY;
+use findings::{Finding, Kind, Severity, key_of};
 
 /// The delay after a failed drain, which may have evicted some pods.
 const DRAIN_RETRY_DELAY: Duration = Duration::from_secs(600);
@@ -46,13 +47,13 @@ impl Keeper {
             (_, Ok(())) => self.succeeded(action, elapsed),
             // Most peers lack the binary, and the source is asked in the same round.
             (Action::Fetch(Origin::Peer(_)), Err(Fault::Unavailable(_) | Fault::WrongContent(_))) => {}
-            (Action::GoBack(_), Err(Fault::Refused(obstacle))) => self.stay(&obstacle, elapsed),
+            (Action::GoBack(_), Err(Fault::Refused(obstacle))) => self.stay(&obstacle.message, elapsed),
             (Action::GoBack(_), Err(Fault::Unusable(_))) => {
                 self.stay(&format!("the previous k3s is lost; name it in {KEY}"), elapsed);
             }
             (_, Err(fault)) => {
                 self.schedule_retry(action, &fault, elapsed);
-                self.failure = Some((action, self.verdict(action, fault)));
+                self.failure = Some(self.failure_of(action, fault));
                 self.preparation.stage = Stage::Idle;
             }
         }
@@ -60,7 +61,7 @@ impl Keeper {
 
     fn succeeded(&mut self, action: Action, elapsed: Duration) {
         let ends_all = matches!(action, Action::Fetch(_) | Action::Select(_));
-        self.failure.take_if(|(failed, _)| ends_all || *failed == action);
+        self.failure.take_if(|failure| ends_all || failure.action == action);
 
         let stage = &mut self.preparation.stage;
         match action {
@@ -126,31 +127,45 @@ impl Keeper {
         self.fetcher.forget_asked();
     }
 
-    /// What the fault of an action means for the switch.
-    fn verdict(&self, action: Action, fault: Fault) -> Switch {
+    /// What the fault of an action means for the switch and the status.
+    fn failure_of(&self, action: Action, fault: Fault) -> Failure {
+        let failure = |verdict: fn(String) -> Switch, key: &str, message: String| {
+            let finding = Finding::from_message(Severity::Error, Kind::K3sBinary, key, &message);
+            Failure { action, verdict: verdict(message), finding }
+        };
         let source = self.wanted().map(|binary| binary.source.to_string()).unwrap_or_default();
+        let unusable_key = key_of(format!("unable-to-use-k3s-from {source}"));
 
         match (action, fault) {
-            (_, Fault::Refused(cause)) => Switch::Failed(cause),
-            (_, Fault::Unusable(cause)) => Switch::Failed(format!(
-                "unable to use k3s from {source}: {cause}; name a k3s for {ARCHITECTURE} in {KEY}"
-            )),
-            (_, Fault::WrongContent(found)) => Switch::Postponed(format!(
-                "unable to use k3s from {source}: its SHA-256 is {found}, not the expected one; correct {KEY}, or \
-                 replace the file and run 'initctl restart k3s-binary'"
-            )),
+            (_, Fault::Refused(refusal)) => failure(Switch::Failed, refusal.key, refusal.message),
+            (_, Fault::Unusable(cause)) => {
+                let message =
+                    format!("unable to use k3s from {source}: {cause}; name a k3s for {ARCHITECTURE} in {KEY}");
+                failure(Switch::Failed, &unusable_key, message)
+            }
+            (_, Fault::WrongContent(found)) => {
+                let message = format!(
+                    "unable to use k3s from {source}: its SHA-256 is {found}, not the expected one; correct {KEY}, or \
+                     replace the file and run 'initctl restart k3s-binary'"
+                );
+                failure(Switch::Postponed, &unusable_key, message)
+            }
             (Action::Fetch(_), Fault::Unavailable(cause)) => {
-                Switch::Postponed(format!("unable to fetch k3s from {source}: {cause}"))
+                let key = key_of(format!("unable-to-fetch-k3s-from {source}"));
+                failure(Switch::Postponed, &key, format!("unable to fetch k3s from {source}: {cause}"))
             }
             (Action::Judge(_) | Action::TakeLease, Fault::Unavailable(cause)) => {
-                Switch::Postponed(format!("the new k3s waits: {cause}"))
+                failure(Switch::Postponed, "the-new-k3s-waits", format!("the new k3s waits: {cause}"))
             }
-            (Action::Drain, Fault::Unavailable(cause)) => Switch::Postponed(format!(
-                "unable to drain this node for the new k3s: {cause}; the old one keeps running. Correct that, or stop \
-                 k3s, and run 'initctl restart k3s-binary'"
-            )),
+            (Action::Drain, Fault::Unavailable(cause)) => {
+                let message = format!(
+                    "unable to drain this node for the new k3s: {cause}; the old one keeps running. Correct that, or \
+                     stop k3s, and run 'initctl restart k3s-binary'"
+                );
+                failure(Switch::Postponed, "unable-to-drain-this-node-for-the-new-k3s", message)
+            }
             (_, Fault::Unwritable(cause) | Fault::Unavailable(cause)) => {
-                Switch::Postponed(format!("unable to install k3s: {cause}"))
+                failure(Switch::Postponed, "unable-to-install-k3s", format!("unable to install k3s: {cause}"))
             }
         }
     }

@@ -1,11 +1,18 @@
 //! What the [`Keeper`] reports: how far the switch is, and the finding for the status. Nothing here changes it.
 
-use super::Keeper;
+use super::{Failure, Keeper};
 use crate::k3s_binary::choice::Choice;
 use crate::k3s_binary::trial::Phase;
 use crate::k3s_binary::{ARCHITECTURE, Action, Facts, Switch};
 use config::k3s_binary::{K3sBinary, KEY};
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, key_of};
+
+impl Failure {
+    /// Whether the judge or the lease is in the way, and not a fault of this machine or of the binary.
+    fn is_objection(&self) -> bool {
+        matches!(self.action, Action::Judge(_) | Action::TakeLease)
+    }
+}
 
 impl Keeper {
     /// The text for a trial that has failed, once it is known whether the machine goes back.
@@ -27,7 +34,7 @@ impl Keeper {
             _ if self.is_trying(facts) || facts.must_restart => Switch::Running,
             (Some(text), _) if is_about_wanted => Switch::Failed(text),
             _ if self.pending(facts).is_none() => Switch::Done,
-            (_, Some((_, verdict))) => verdict.clone(),
+            (_, Some(failure)) => failure.verdict.clone(),
             _ => Switch::Running,
         }
     }
@@ -36,7 +43,7 @@ impl Keeper {
     pub fn listed_switch(&self, facts: &Facts, choice: &Choice) -> Switch {
         match choice {
             Choice::Stay | Choice::Patch(_) | Choice::Held(_) => Switch::Done,
-            Choice::Lacking(text) => Switch::Postponed(text.clone()),
+            Choice::Lacking(lack) => Switch::Postponed(lack.to_string()),
             Choice::Needed(_) => self.switch(facts),
         }
     }
@@ -44,21 +51,20 @@ impl Keeper {
     /// Like [`Keeper::problem`], for a binary from the list. A machine that lacks only a patch release is healthy.
     pub fn listed_problem(&self, facts: &Facts, choice: &Choice) -> Option<Finding> {
         match (choice, &self.failure) {
-            (Choice::Lacking(text), _) if facts.has_run && !facts.has_program => {
-                Some(legacy_key::finding(Severity::Error, Kind::K3sBinary, text))
+            (Choice::Lacking(lack), _) if facts.has_run && !facts.has_program => {
+                Some(lack.clone().with_severity(Severity::Error))
             }
-            (Choice::Lacking(text), _) => Some(legacy_key::finding(Severity::Warning, Kind::K3sBinary, text)),
+            (Choice::Lacking(lack), _) => Some(lack.clone()),
             _ if self.trial.is_some() => self.problem(facts),
             (Choice::Held(cause), _) => {
                 let message = format!("the new k3s waits: {cause}");
                 Some(Finding::from_message(Severity::Note, Kind::K3sBinary, "the-new-k3s-waits", message))
             }
             (Choice::Stay, None) => None,
-            (Choice::Patch(_), Some((Action::Judge(_) | Action::TakeLease, Switch::Postponed(text)))) => {
-                Some(legacy_key::finding(Severity::Note, Kind::K3sBinary, text))
-            }
-            (Choice::Patch(_), Some((_, Switch::Postponed(text) | Switch::Failed(text)))) => {
-                Some(legacy_key::finding(Severity::Warning, Kind::K3sBinary, text))
+            (Choice::Patch(_), Some(failure)) => {
+                let is_waiting = failure.is_objection() && matches!(failure.verdict, Switch::Postponed(_));
+                let severity = if is_waiting { Severity::Note } else { Severity::Warning };
+                Some(failure.finding.clone().with_severity(severity))
             }
             _ => self.problem(facts),
         }
@@ -66,8 +72,6 @@ impl Keeper {
 
     /// The problem that the status shows. Without a program `k3s` a machine is unhealthy, which stops a rollout.
     pub fn problem(&self, facts: &Facts) -> Option<Finding> {
-        let error = |text: String| Some(legacy_key::finding(Severity::Error, Kind::K3sBinary, text));
-        let warning = |text: String| Some(legacy_key::finding(Severity::Warning, Kind::K3sBinary, text));
         let progress = if facts.has_program { Severity::Note } else { Severity::Error };
         let step = |key: &str, text: &str| Some(Finding::new(progress, Kind::K3sBinary, key, text, ""));
         let unnamed = |severity| {
@@ -80,13 +84,15 @@ impl Keeper {
         // A machine that still runs its previous k3s does its job.
         let is_stuck = self.selected_trial(facts).is_some();
         match (&self.failure, self.trial_failure(facts)) {
-            (Some((Action::Judge(_) | Action::TakeLease, Switch::Postponed(text) | Switch::Failed(text))), None)
-                if facts.has_program =>
-            {
-                return warning(text.clone());
+            (Some(failure), None) if failure.is_objection() && facts.has_program => {
+                return Some(failure.finding.clone().with_severity(Severity::Warning));
             }
-            (Some((_, Switch::Postponed(text) | Switch::Failed(text))), _) => return error(text.clone()),
-            (_, Some(text)) => return if is_stuck { error(text) } else { warning(text) },
+            (Some(failure), _) => return Some(failure.finding.clone()),
+            (None, Some(message)) => {
+                let severity = if is_stuck { Severity::Error } else { Severity::Warning };
+                let key = "the-new-k3s-has-failed-its-trial";
+                return Some(Finding::from_message(severity, Kind::K3sBinary, key, message));
+            }
             _ if self.is_trying(facts) => return step("the-new-k3s-is-on-trial", "the new k3s is on trial"),
             _ => {}
         }
@@ -104,8 +110,9 @@ impl Keeper {
             (None, _) => unnamed(Severity::Error),
             (Some(wanted), _) if facts.selected == Some(wanted.sha256) => None,
             (Some(wanted), _) if !facts.stored.contains(&wanted.sha256) => {
+                let key = key_of(format!("k3s-is-being-fetched-from-a-peer-or-from {}", wanted.source));
                 let message = format!("k3s is being fetched from a peer, or from {}", wanted.source);
-                Some(legacy_key::finding(progress, Kind::K3sBinary, message))
+                Some(Finding::from_message(progress, Kind::K3sBinary, key, message))
             }
             (Some(_), _) if !facts.is_confirmed => step(
                 "the-new-k3s-waits-for-node-agent-config-confirm",

@@ -219,8 +219,10 @@ fn a_full_disk_prevents_a_trial_but_not_the_way_back() {
 
 #[test]
 fn a_failed_minor_version_stays_until_the_judge_lets_it_go() {
-    let judge =
-        |action| matches!(action, Action::GoBack(_) | Action::Judge(OLD)).then(|| Fault::Refused("restore".into()));
+    let judge = |action| {
+        matches!(action, Action::GoBack(_) | Action::Judge(OLD))
+            .then(|| Fault::Refused(k3s_policy::transition::Refusal { key: "restore", message: "restore".into() }))
+    };
     let mut keeper = Keeper::new(named(CRASHING));
     let mut facts = running();
     for binary in [CRASHING, OLD, CRASHING, OLD] {
