@@ -18,7 +18,7 @@ use base::bail;
 use base::text::printable;
 use cluster::membership::{Command, Progress, Reach, Refused, Review, Standing};
 use k3s_policy::removal::Refusal;
-use k3s_policy::removal::census::Presence;
+use k3s_policy::removal::census::{Census, Presence};
 use k3s_policy::removal::messages::{Answer, Departure, LocalVolume, Request};
 use k3s_policy::removal::record::Stage;
 use mesh::NodeId;
@@ -75,66 +75,138 @@ pub(super) fn predecessor(paths: &Paths, id: &NodeId) -> base::Result<()> {
 fn run(host: &Host, args: &RemoveArgs, loses_volumes: bool) -> base::Result<RemoveResult> {
     let paths = &host.paths;
     let before = key_change::record(paths, &Command::Progress)?.1;
-    let census = census::with(paths, &before)?;
-    let hosts = census.resolve(&args.name).map_err(unchanged)?;
-    let name = hosts.first().map_or(&args.name, |host| &host.name).clone();
-    let ids: Vec<NodeId> = hosts.iter().map(|host| host.id.clone()).collect();
-    let (state, request) = match args {
-        RemoveArgs { cancel: true, .. } => (State::Cancelled, Request::Cancel(ids.clone())),
-        RemoveArgs { dry_run: true, .. } => (State::Removable, Request::Check(ids.clone())),
-        _ => (State::Removed, Request::Remove(ids.clone())),
-    };
+    let job = Job::new(paths, args, &census::with(paths, &before)?)?;
     let config = host.config()?;
-    let is_own = ids.contains(&census.own);
-    let mut lost_volumes = Vec::new();
     let servers = find_servers(paths)?;
     let report = current::read(paths).ok();
-    let removal = |id: &NodeId, dry_run| Command::Remove { node: id.clone(), force: args.force, dry_run };
-    if is_own && !args.cancel && !args.force && !before.absent_majority.is_empty() {
-        return Err(unchanged(Refused::Isolated(before.absent_majority)));
+
+    job.check_membership(&before)?;
+
+    let has_kubernetes =
+        !servers.all.is_empty() || k3s::is_in_cluster(paths, config, report.as_ref()) && !k3s::is_missing(config);
+    let lost_volumes = if has_kubernetes {
+        job.perform_by_server(&servers, loses_volumes)?
+    } else {
+        job.perform_without_kubernetes()?;
+        Vec::new()
+    };
+    Ok(job.result(&before, lost_volumes))
+}
+
+/// What the command is to do, and with which node.
+struct Job<'a> {
+    paths: &'a Paths,
+    args: &'a RemoveArgs,
+    /// The state after a success.
+    goal: State,
+    name: String,
+    ids: Vec<NodeId>,
+    /// Whether this node is among them.
+    is_own: bool,
+    /// Whether all of them are expelled already.
+    is_expelled: bool,
+    /// Whether a remaining member has the same name.
+    has_successor: bool,
+}
+
+impl<'a> Job<'a> {
+    fn new(paths: &'a Paths, args: &'a RemoveArgs, census: &Census) -> base::Result<Job<'a>> {
+        let goal = match args {
+            RemoveArgs { cancel: true, .. } => State::Cancelled,
+            RemoveArgs { dry_run: true, .. } => State::Removable,
+            _ => State::Removed,
+        };
+        let hosts = census.resolve(&args.name).map_err(unchanged)?;
+        let name = hosts.first().map_or(&args.name, |host| &host.name).clone();
+        let ids: Vec<NodeId> = hosts.iter().map(|host| host.id.clone()).collect();
+
+        let is_own = ids.contains(&census.own);
+        let is_expelled = hosts.iter().all(|host| host.presence == Presence::Expelled);
+        let has_successor =
+            census.hosts.iter().any(|host| host.name == name && host.is_up() && !ids.contains(&host.id));
+        Ok(Job { paths, args, goal, name, ids, is_own, is_expelled, has_successor })
     }
-    for id in ids.iter().filter(|_| !is_own && !args.cancel) {
-        key_change::record(paths, &removal(id, true))?;
+
+    fn command(&self, id: &NodeId, dry_run: bool) -> Command {
+        Command::Remove { node: id.clone(), force: self.args.force, dry_run }
     }
-    if !servers.all.is_empty() || k3s::is_in_cluster(paths, config, report.as_ref()) && !k3s::is_missing(config) {
-        if state == State::Removed && loses_volumes {
-            confirm_loss(&submit(&servers, &Request::Check(ids.clone()), &ids)?, &name, args)?;
+
+    /// Fails if the membership does not allow the removal. Changes nothing.
+    fn check_membership(&self, before: &Progress) -> base::Result<()> {
+        if self.goal == State::Cancelled {
+            return Ok(());
         }
-        lost_volumes = submit(&servers, &request, if args.cancel { &[] } else { &ids })?;
-        if state == State::Removed {
-            match hosts.iter().all(|host| host.presence == Presence::Expelled) {
-                true => info!("{} is expelled already; checking that Kubernetes has deleted it", printable(&name)),
-                false => info!("the removal of {} is recorded, and goes on if this command ends", printable(&name)),
+
+        if !self.is_own {
+            for id in &self.ids {
+                key_change::record(self.paths, &self.command(id, true))?;
             }
-            follow(paths, &ids, is_own)?;
+        } else if !self.args.force && !before.absent_majority.is_empty() {
+            return Err(unchanged(Refused::Isolated(before.absent_majority.clone())));
         }
-    } else if args.cancel {
-        return Err(unchanged(Refusal::NotRecorded));
-    } else if is_own {
-        return Err(unchanged(Refused::Own));
-    } else if state == State::Removed {
-        for id in &ids {
-            key_change::follow(paths, key_change::record(paths, &removal(id, false))?.1)?;
+        Ok(())
+    }
+
+    /// Has a server of k3s do it, and returns the volumes that are lost.
+    fn perform_by_server(&self, servers: &Servers<'_>, loses_volumes: bool) -> base::Result<Vec<LocalVolume>> {
+        let ids = &self.ids;
+        let check = || submit(servers, &Request::Check(ids.clone()), ids);
+
+        match self.goal {
+            State::Cancelled => submit(servers, &Request::Cancel(ids.clone()), &[]),
+            State::Removable => check(),
+            State::Removed => {
+                if loses_volumes {
+                    confirm_loss(&check()?, &self.name, self.args)?;
+                }
+                let lost_volumes = submit(servers, &Request::Remove(ids.clone()), ids)?;
+
+                let name = printable(&self.name);
+                match self.is_expelled {
+                    true => info!("{name} is expelled already; checking that Kubernetes has deleted it"),
+                    false => info!("the removal of {name} is recorded, and goes on if this command ends"),
+                }
+                follow(self.paths, ids, self.is_own)?;
+                Ok(lost_volumes)
+            }
         }
     }
-    let reply = control::ask(paths, &Command::Progress).ok().filter(|_| state == State::Removed);
-    let after = reply.as_ref().filter(|_| !is_own).map(|reply| &reply.progress);
-    let was_member = hosts.iter().any(|host| host.presence != Presence::Expelled);
-    let is_forgotten = was_member && after.is_some_and(|after| after.target == before.target);
-    let away = after.filter(|_| !is_forgotten).map(|after| away(after, &ids)).unwrap_or_default();
-    let guests_to_review = reply.map(|reply| reply.progress.status.guests_to_review).unwrap_or_default();
-    let has_successor = census.hosts.iter().any(|host| host.name == name && host.is_up() && !ids.contains(&host.id));
-    Ok(RemoveResult {
-        version: 1,
-        name,
-        node_ids: ids,
-        state,
-        lost_volumes,
-        guests_to_review,
-        away,
-        is_forgotten,
-        has_successor,
-    })
+
+    /// Only the membership changes, and nobody records a removal that could be cancelled.
+    fn perform_without_kubernetes(&self) -> base::Result<()> {
+        match self.goal {
+            State::Cancelled => Err(unchanged(Refusal::NotRecorded)),
+            _ if self.is_own => Err(unchanged(Refused::Own)),
+            State::Removable => Ok(()),
+            State::Removed => {
+                for id in &self.ids {
+                    let (_, progress) = key_change::record(self.paths, &self.command(id, false))?;
+                    key_change::follow(self.paths, progress)?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Asks the agent what has changed since `before`.
+    fn result(self, before: &Progress, lost_volumes: Vec<LocalVolume>) -> RemoveResult {
+        let reply = control::ask(self.paths, &Command::Progress).ok().filter(|_| self.goal == State::Removed);
+        let after = reply.as_ref().filter(|_| !self.is_own).map(|reply| &reply.progress);
+        let is_forgotten = !self.is_expelled && after.is_some_and(|after| after.target == before.target);
+        let away = after.filter(|_| !is_forgotten).map(|after| away(after, &self.ids)).unwrap_or_default();
+
+        RemoveResult {
+            version: 1,
+            name: self.name,
+            node_ids: self.ids,
+            state: self.goal,
+            lost_volumes,
+            guests_to_review: reply.map(|reply| reply.progress.status.guests_to_review).unwrap_or_default(),
+            away,
+            is_forgotten,
+            has_successor: self.has_successor,
+        }
+    }
 }
 
 /// The names of the members that stay, and were not reached. A reinstalled machine is a member twice.

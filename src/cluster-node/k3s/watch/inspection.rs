@@ -140,43 +140,67 @@ pub(super) fn look(
     let Some(mut members) = members(paths) else { return Ok(Inspection::default()) };
     members.outer.extend(own_addresses(config));
     let at = clock::uptime();
-    let after = config.alerts().after;
 
     let last = Stored::read(paths).filter(|_| scope == Scope::Suspects);
-    let with_rest = last.as_ref().is_none_or(|it| it.inspection.findings.iter().any(|it| it.kind == Kind::Kubernetes));
-    let mut objects = reader.objects(last.is_none(), with_rest)?;
-    let workloads = if scope == Scope::NoWorkloads { None } else { reader.workloads() };
-    if let Some(Stored { mut focus, .. }) = last {
-        let known = workloads.as_ref().and_then(|result| result.as_ref().ok());
-        focus.extend(known.into_iter().flat_map(Workloads::suspects).chain(warnings::suspects(&objects, &members)));
-        objects.pods = reader.pods(focus::requests(&focus, known.map_or(&[], |it| &it.all)))?;
-    }
+    let reading = Reading::take(reader, scope, last, &members)?;
+    let (inspection, focus) = reading.judge(config, &members, refusal.clone());
 
-    let ports = own_ports(config);
-    let findings = refusal.iter().cloned().chain(warnings::of(&objects, &members, &ports)).collect();
-    let mut inspection = Inspection { kinds: vec![Kind::Etcd, Kind::Kubernetes], findings };
-    let mut focus = warnings::port_users(&objects, &ports);
-    match workloads {
-        Some(Ok(workloads)) => {
-            let (findings, pods) = workloads.judge(&objects, &members, Moment { now: clock::unix_time(), after });
-            inspection.kinds.push(Kind::Workload);
-            inspection.findings.extend(findings);
-            focus.extend(pods);
-        }
-        Some(Err(cause)) => {
-            let text = format!("unable to check the workloads: {cause}");
-            let remedy = "see 'initctl logs k3s' on a server";
-            inspection.findings.push(Finding::warning(Kind::Kubernetes, "workloads", text, remedy));
-        }
-        None => {}
-    }
-
-    let stored = Stored { at, validity: validity(after), scope, inspection, focus, refusal };
+    let stored = Stored { at, validity: validity(config.alerts().after), scope, inspection, focus, refusal };
     if reader.admin.is_some() {
         // Without the file, the health checks say that nothing was inspected.
         drop(files::replace(&paths.k3s_warnings(), &serde_json::json!(stored).to_string(), true, Location::Run));
     }
     Ok(stored.inspection)
+}
+
+/// What a look has read of the cluster.
+struct Reading {
+    objects: Objects,
+    /// `None` if they were not asked for.
+    workloads: Option<Result<Workloads, api::Error>>,
+}
+
+impl Reading {
+    /// After a `last` look, reads only what is suspect or had a finding.
+    fn take(reader: &Reader, scope: Scope, last: Option<Stored>, members: &Members) -> Result<Reading, api::Error> {
+        let had_finding = |last: &Stored| last.inspection.findings.iter().any(|it| it.kind == Kind::Kubernetes);
+        let with_rest = last.as_ref().is_none_or(had_finding);
+        let mut objects = reader.objects(last.is_none(), with_rest)?;
+        let workloads = if scope == Scope::NoWorkloads { None } else { reader.workloads() };
+
+        if let Some(Stored { mut focus, .. }) = last {
+            let known = workloads.as_ref().and_then(|result| result.as_ref().ok());
+            focus.extend(known.into_iter().flat_map(Workloads::suspects).chain(warnings::suspects(&objects, members)));
+            objects.pods = reader.pods(focus::requests(&focus, known.map_or(&[], |it| &it.all)))?;
+        }
+        Ok(Reading { objects, workloads })
+    }
+
+    /// The findings, beginning with `refusal`, and the pods on which they rest.
+    fn judge(self, config: &Config, members: &Members, refusal: Option<Finding>) -> (Inspection, Focus) {
+        let Reading { objects, workloads } = self;
+        let ports = own_ports(config);
+        let findings = refusal.into_iter().chain(warnings::of(&objects, members, &ports)).collect();
+        let mut inspection = Inspection { kinds: vec![Kind::Etcd, Kind::Kubernetes], findings };
+        let mut focus = warnings::port_users(&objects, &ports);
+
+        match workloads {
+            Some(Ok(workloads)) => {
+                let moment = Moment { now: clock::unix_time(), after: config.alerts().after };
+                let (findings, pods) = workloads.judge(&objects, members, moment);
+                inspection.kinds.push(Kind::Workload);
+                inspection.findings.extend(findings);
+                focus.extend(pods);
+            }
+            Some(Err(cause)) => {
+                let text = format!("unable to check the workloads: {cause}");
+                let remedy = "see 'initctl logs k3s' on a server";
+                inspection.findings.push(Finding::warning(Kind::Kubernetes, "workloads", text, remedy));
+            }
+            None => {}
+        }
+        (inspection, focus)
+    }
 }
 
 fn own_addresses(config: &Config) -> Vec<String> {
