@@ -27,7 +27,7 @@ pub(crate) fn seal(kind: u8, from: &Identity, to: WgKey, nonce: Nonce, body: imp
     let mut text = vec![kind];
     let mut salt = [0; 32];
     random(&mut salt).ok()?;
-    serde_json::to_writer(&mut text, &Envelope { nonce, at: clock::now(), body }).ok()?;
+    serde_json::to_writer(&mut text, &Envelope { nonce, at: clock::unix_time().secs(), body }).ok()?;
     Some([vec![kind], sealed::seal(from, to, &salt, &text)?].concat())
 }
 

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 
 use crate::member::Verified;
 use crate::roster::Roster;
+use base::UnixTime;
 use mesh::WgKey;
 use mesh::endpoints::EndpointSelector;
 use mesh::peers::{NAT_KEEPALIVE_SECS, Observed, Operation, PeerSpec, diff};
@@ -50,8 +51,8 @@ pub struct Difference {
 }
 
 impl Peering {
-    /// Takes the changed peers' endpoints and boot ids from the roster. `now` is in seconds since 1970.
-    pub fn update(&mut self, roster: &mut Roster, now: u64) {
+    /// Takes the changed peers' endpoints and boot ids from the roster.
+    pub fn update(&mut self, roster: &mut Roster, now: UnixTime) {
         let touched = roster.touched();
         if touched.is_empty() {
             return;
@@ -68,9 +69,16 @@ impl Peering {
     }
 
     /// The operations that give the device the roster's peers. `known` is the device's state, `keepalive` is in
-    /// seconds, and `now` in seconds since 1970. `alone`: gossip shows no other member, since it has just started. Then
-    /// tunnels that an earlier agent opened are not closed.
-    pub fn difference(&self, known: &Observed, roster: &Roster, keepalive: u16, alone: bool, now: u64) -> Difference {
+    /// seconds. `alone`: gossip shows no other member, since it has just started. Then tunnels that an earlier agent
+    /// opened are not closed.
+    pub fn difference(
+        &self,
+        known: &Observed,
+        roster: &Roster,
+        keepalive: u16,
+        alone: bool,
+        now: UnixTime,
+    ) -> Difference {
         // A change of a redirected peer is also one of its relay.
         let is_partial = self.compared == Some(keepalive) && (self.redirects.is_empty() || self.touched.is_empty());
         let keys = is_partial.then(|| self.touched.clone());
@@ -181,11 +189,11 @@ mod tests {
     use crate::delta::GRACE;
     use crate::sample_members::{identity, local, member, record};
     use crate::{Member, Roster, Status};
-    use base::Time;
+    use base::{Time, UnixTime};
     use mesh::device_cache::apply_operations;
     use mesh::peers::{Observed, Operation};
 
-    const NOW: u64 = 1_800_000_000;
+    const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
     fn joined(seed: u8) -> Member {
         member(&record(&identity(seed), &format!("node{seed}")), &identity(seed))

@@ -3,16 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::membership::{Membership, Secret, Stored};
 use crate::{Member, Roster, Status};
+use base::UnixTime;
 use mesh::keyring::Fingerprint;
 use mesh::{NodeId, Subnet, other_addresses};
 
 /// While no member comes or goes, the times are stored at this interval. A power failure loses the later ones.
-const STORE_INTERVAL_SECS: u64 = 3600;
+const STORE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The content of `last-seen.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -28,14 +30,15 @@ pub struct Sightings {
     /// The other members with this node's name.
     #[serde(skip)]
     predecessors: Vec<NodeId>,
-    /// When an update last asked to be stored, in seconds since 1970.
+    /// When an update last asked to be stored.
     #[serde(skip)]
-    stored_at: u64,
+    stored_at: UnixTime,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 struct Sighting {
-    last_seen: Option<u64>,
+    #[serde(default, with = "base::time::seconds")]
+    last_seen: Option<UnixTime>,
     left: bool,
     /// Where its gossip may listen.
     addresses: Vec<SocketAddr>,
@@ -51,8 +54,9 @@ pub struct Missing {
     pub name: String,
     /// Its id.
     pub node_id: NodeId,
-    /// When this node last saw it alive, in seconds since 1970; `None` if this node has no record of that.
-    pub last_seen: Option<u64>,
+    /// When this node last saw it alive; `None` if this node has no record of that.
+    #[serde(default, with = "base::time::seconds")]
+    pub last_seen: Option<UnixTime>,
     /// Whether it announced its leave, as a node does that shuts down.
     pub left: bool,
     /// Whether a change of the key has shut it out, because the node that made the change did not know it.
@@ -63,7 +67,7 @@ pub struct Missing {
 }
 
 impl Sightings {
-    /// Compares the members of the ledger with those of gossip, for the node `own`. `now` is in seconds since 1970.
+    /// Compares the members of the ledger with those of gossip, for the node `own`.
     /// Returns whether the result has to be stored.
     pub(crate) fn update(
         &mut self,
@@ -72,7 +76,7 @@ impl Sightings {
         membership: &Membership,
         roster: &Roster,
         members: &[Member],
-        now: u64,
+        now: UnixTime,
     ) -> bool {
         let is_up = |status| matches!(status, Status::Alive | Status::Leaving);
         let listed: BTreeMap<&str, &Member> = members.iter().map(|member| (member.name.as_str(), member)).collect();
@@ -129,7 +133,7 @@ impl Sightings {
         self.missing.sort_by(|one, other| (other.last_seen, &one.name).cmp(&(one.last_seen, &other.name)));
         let mut names = BTreeSet::new();
         self.missing.retain(|member| names.insert(member.name.clone()));
-        let is_due = has_changed || !living.is_empty() && now.abs_diff(self.stored_at) >= STORE_INTERVAL_SECS;
+        let is_due = has_changed || !living.is_empty() && now.abs_diff(self.stored_at) >= STORE_INTERVAL;
         if is_due {
             self.stored_at = now;
         }

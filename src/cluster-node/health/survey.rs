@@ -91,7 +91,7 @@ impl Survey {
 
     pub(crate) fn without_kubernetes(paths: &Paths, config: Result<&Config, &Failure>) -> Survey {
         let mut findings = sources::local(paths, config.ok());
-        let mut report = current_report(paths, clock::now());
+        let mut report = current_report(paths, clock::unix_time());
         let failed = |kind, failure: &Failure| Finding::from_message(Severity::Error, kind, "", &failure.text);
         findings.extend(report.as_ref().err().map(|failure| failed(Kind::Agent, failure)));
         findings.extend(config.err().map(|failure| failed(Kind::InvalidConfig, failure)));

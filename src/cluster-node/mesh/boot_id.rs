@@ -2,13 +2,16 @@
 //! keys, and its clock may be behind: WireGuard then refuses its handshakes until the peer is replaced (removed and
 //! added again).
 
+use std::time::Duration;
+
 use crate::observed::{ObservedPeer, has_live_session};
+use base::UnixTime;
 
-/// A peer is replaced at most once in this many seconds, however often its host reports a reboot.
-pub const MIN_REPLACE_INTERVAL_SECS: u64 = 60;
+/// A peer is replaced at most once in this interval, however often its host reports a reboot.
+pub const MIN_REPLACE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A rebooted host can make its first handshake at most this many seconds before gossip reports the new boot id.
-pub const HANDSHAKE_LEAD_SECS: u64 = 2;
+/// A rebooted host can make its first handshake at most this long before gossip reports the new boot id.
+pub const HANDSHAKE_LEAD: Duration = Duration::from_secs(2);
 
 /// What is known of the boots of a peer's host.
 #[derive(Clone, Debug, Default)]
@@ -16,21 +19,21 @@ pub(super) struct BootTracker {
     last: Option<u32>,
     /// A new boot id. It is pending until the peer has a session of that boot or has been replaced.
     new_boot: Option<NewBoot>,
-    /// When the peer was last replaced, in seconds since 1970.
-    replaced_at: Option<u64>,
+    /// When the peer was last replaced.
+    replaced_at: Option<UnixTime>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct NewBoot {
-    /// When gossip reported it, in seconds since 1970.
-    at: u64,
+    /// When gossip reported it.
+    at: UnixTime,
     /// Whether another boot id was known before, so that the host has certainly rebooted.
     is_reboot: bool,
 }
 
 impl BootTracker {
-    /// Records the boot id from the peer's signed record; `now` is in seconds since 1970.
-    pub(super) fn observe(&mut self, boot_id: u32, now: u64) {
+    /// Records the boot id from the peer's signed record.
+    pub(super) fn observe(&mut self, boot_id: u32, now: UnixTime) {
         if self.last != Some(boot_id) {
             self.new_boot = Some(NewBoot { at: now, is_reboot: self.last.is_some() });
             self.last = Some(boot_id);
@@ -46,14 +49,14 @@ impl BootTracker {
     /// boot id.
     ///
     /// If no earlier boot id is known, a live session counts as one of the current boot.
-    pub(super) fn needs_replacing(&mut self, peer: &ObservedPeer, now: u64) -> bool {
+    pub(super) fn needs_replacing(&mut self, peer: &ObservedPeer, now: UnixTime) -> bool {
         let Some(new_boot) = self.new_boot else { return false };
-        let since = new_boot.at.saturating_sub(HANDSHAKE_LEAD_SECS)..=now.saturating_add(HANDSHAKE_LEAD_SECS);
+        let since = new_boot.at - HANDSHAKE_LEAD..=now + HANDSHAKE_LEAD;
         if peer.handshake.is_some_and(|at| since.contains(&at)) {
             self.new_boot = None;
             return false;
         }
-        let too_soon = self.replaced_at.is_some_and(|at| now.abs_diff(at) < MIN_REPLACE_INTERVAL_SECS);
+        let too_soon = self.replaced_at.is_some_and(|at| now.abs_diff(at) < MIN_REPLACE_INTERVAL);
         if too_soon || !new_boot.is_reboot && has_live_session(peer, now) {
             return false;
         }
@@ -65,14 +68,21 @@ impl BootTracker {
 
 #[cfg(test)]
 mod tests {
-    use super::{BootTracker, HANDSHAKE_LEAD_SECS, MIN_REPLACE_INTERVAL_SECS};
+    use super::{BootTracker, HANDSHAKE_LEAD, MIN_REPLACE_INTERVAL};
     use crate::endpoints::SESSION_TIMEOUT_SECS;
     use crate::keyring::Psk;
     use crate::observed::ObservedPeer;
     use crate::wg_key::WgKey;
+    use base::UnixTime;
     use proptest::prelude::{Strategy, any, prop_assert, prop_oneof, proptest};
 
     const NOW: u64 = 1_800_000_000;
+    const HANDSHAKE_LEAD_SECS: u64 = HANDSHAKE_LEAD.as_secs();
+    const MIN_REPLACE_INTERVAL_SECS: u64 = MIN_REPLACE_INTERVAL.as_secs();
+
+    fn unix(seconds: u64) -> UnixTime {
+        UnixTime::from_secs(seconds)
+    }
 
     fn peer(handshake: Option<u64>) -> ObservedPeer {
         ObservedPeer {
@@ -81,7 +91,7 @@ mod tests {
             allowed: Vec::new(),
             keepalive: 0,
             psk: Psk::none(),
-            handshake,
+            handshake: handshake.map(unix),
             rx: 0,
             tx: 0,
         }
@@ -90,7 +100,7 @@ mod tests {
     /// A peer whose first boot id has been known for long.
     fn known() -> BootTracker {
         let mut boots = BootTracker::default();
-        boots.observe(1, NOW - 10_000);
+        boots.observe(1, unix(NOW - 10_000));
         boots.peer_added();
         boots
     }
@@ -101,13 +111,13 @@ mod tests {
             [None, Some(NOW - HANDSHAKE_LEAD_SECS - 1), Some(NOW - SESSION_TIMEOUT_SECS - 1), Some(NOW + 86_400)]
         {
             let mut boots = known();
-            boots.observe(1, NOW);
-            assert!(!boots.needs_replacing(&peer(before), NOW), "the same run: {before:?}");
-            boots.observe(2, NOW);
-            assert!(boots.needs_replacing(&peer(before), NOW), "{before:?}");
+            boots.observe(1, unix(NOW));
+            assert!(!boots.needs_replacing(&peer(before), unix(NOW)), "the same run: {before:?}");
+            boots.observe(2, unix(NOW));
+            assert!(boots.needs_replacing(&peer(before), unix(NOW)), "{before:?}");
             for later in [NOW, NOW + 1, NOW + MIN_REPLACE_INTERVAL_SECS, NOW + 10_000] {
-                boots.observe(2, later);
-                assert!(!boots.needs_replacing(&peer(None), later), "twice: {before:?}");
+                boots.observe(2, unix(later));
+                assert!(!boots.needs_replacing(&peer(None), unix(later)), "twice: {before:?}");
             }
         }
     }
@@ -116,10 +126,10 @@ mod tests {
     fn a_session_that_the_new_run_began_stays() {
         for made in [NOW - HANDSHAKE_LEAD_SECS, NOW, NOW + 3] {
             let mut boots = known();
-            boots.observe(2, NOW);
-            assert!(!boots.needs_replacing(&peer(Some(made)), NOW + 3), "{made}");
+            boots.observe(2, unix(NOW));
+            assert!(!boots.needs_replacing(&peer(Some(made)), unix(NOW + 3)), "{made}");
             // The peer is not replaced when that session ends, either.
-            assert!(!boots.needs_replacing(&peer(Some(made)), NOW + 1000), "{made}");
+            assert!(!boots.needs_replacing(&peer(Some(made)), unix(NOW + 1000)), "{made}");
         }
     }
 
@@ -127,7 +137,7 @@ mod tests {
     fn a_boot_that_was_never_announced_is_no_change() {
         let mut boots = BootTracker::default();
         for now in [NOW, NOW + 1000] {
-            assert!(!boots.needs_replacing(&peer(Some(NOW)), now));
+            assert!(!boots.needs_replacing(&peer(Some(NOW)), unix(now)));
         }
     }
 
@@ -136,30 +146,30 @@ mod tests {
         // A restarted agent finds the peer as the earlier agent left it.
         let first = || {
             let mut boots = BootTracker::default();
-            boots.observe(2, NOW);
+            boots.observe(2, unix(NOW));
             boots
         };
         let mut boots = first();
         for now in [NOW, NOW + SESSION_TIMEOUT_SECS - 100] {
-            assert!(!boots.needs_replacing(&peer(Some(NOW - 100)), now));
+            assert!(!boots.needs_replacing(&peer(Some(NOW - 100)), unix(now)));
         }
-        assert!(boots.needs_replacing(&peer(Some(NOW - 100)), NOW + SESSION_TIMEOUT_SECS - 99));
-        assert!(!boots.needs_replacing(&peer(None), NOW + 1000));
-        assert!(first().needs_replacing(&peer(None), NOW));
+        assert!(boots.needs_replacing(&peer(Some(NOW - 100)), unix(NOW + SESSION_TIMEOUT_SECS - 99)));
+        assert!(!boots.needs_replacing(&peer(None), unix(NOW + 1000)));
+        assert!(first().needs_replacing(&peer(None), unix(NOW)));
         // A peer that this agent has added has no earlier session.
         let mut boots = first();
         boots.peer_added();
-        assert!(!boots.needs_replacing(&peer(None), NOW));
-        boots.observe(3, NOW + 1);
-        assert!(boots.needs_replacing(&peer(None), NOW + 1));
+        assert!(!boots.needs_replacing(&peer(None), unix(NOW)));
+        boots.observe(3, unix(NOW + 1));
+        assert!(boots.needs_replacing(&peer(None), unix(NOW + 1)));
     }
 
     #[test]
     fn a_peer_with_ever_new_runs_is_renewed_once_a_minute() {
         let mut boots = known();
         let replaced_at = (NOW..NOW + 600).filter(|now| {
-            boots.observe(if now % 2 == 0 { 8 } else { 9 }, *now);
-            boots.needs_replacing(&peer(None), *now)
+            boots.observe(if now % 2 == 0 { 8 } else { 9 }, unix(*now));
+            boots.needs_replacing(&peer(None), unix(*now))
         });
         let replaced_at: Vec<u64> = replaced_at.map(|now| now - NOW).collect();
         assert_eq!(replaced_at, (0..10).map(|minute| minute * MIN_REPLACE_INTERVAL_SECS).collect::<Vec<_>>());
@@ -200,12 +210,12 @@ mod tests {
                     Step::Boot(boot_id) => {
                         observed_at = if last == Some(boot_id) { observed_at } else { now };
                         last = Some(boot_id);
-                        boots.observe(boot_id, now);
+                        boots.observe(boot_id, unix(now));
                     }
-                    Step::Handshake => held.handshake = Some(now),
+                    Step::Handshake => held.handshake = Some(unix(now)),
                     Step::Pass(seconds) => now += seconds,
-                    Step::Check if boots.needs_replacing(&held, now) => {
-                        prop_assert!(held.handshake.is_none_or(|at| at < observed_at), "{held:?}, the news at {observed_at}");
+                    Step::Check if boots.needs_replacing(&held, unix(now)) => {
+                        prop_assert!(held.handshake.is_none_or(|at| at < unix(observed_at)), "{held:?}, the news at {observed_at}");
                         prop_assert!(replaced_at.last().is_none_or(|last| *last < observed_at && now - last >= MIN_REPLACE_INTERVAL_SECS), "{replaced_at:?}");
                         replaced_at.push(now);
                         held.handshake = None;

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use crate::observed::{ObservedPeer, has_live_session};
 use crate::peers::{Observed, Operation, PeerSpec};
 use crate::wg_key::WgKey;
+use base::UnixTime;
 
 /// Applies `operations` to the state of a device.
 pub fn apply_operations(observed: &mut Observed, operations: &[Operation]) {
@@ -60,8 +61,7 @@ fn new_peer(spec: &PeerSpec) -> ObservedPeer {
 
 /// Whether the device must be re-read before `operations` are applied: they change the endpoint of a peer with no live
 /// session in the cache, or remove and re-add a peer. The peer may have completed a handshake since the last read.
-/// `now` is Unix time in seconds.
-pub fn needs_fresh_read(observed: &Observed, operations: &[Operation], now: u64) -> bool {
+pub fn needs_fresh_read(observed: &Observed, operations: &[Operation], now: UnixTime) -> bool {
     let moved: BTreeSet<&WgKey> = operations
         .iter()
         .filter_map(|operation| match operation {
@@ -100,7 +100,7 @@ pub fn force_keepalives(observed: &Observed, wanted: impl Fn(&ObservedPeer) -> b
 
 /// Keeps the last handshake of peers whose session has ended: a device in user space forgets it with the session.
 pub fn carry_over_handshakes(before: &Observed, observed: &mut Observed) {
-    let known: BTreeMap<WgKey, u64> =
+    let known: BTreeMap<WgKey, UnixTime> =
         before.peers.iter().filter_map(|peer| Some((peer.key, peer.handshake?))).collect();
     for peer in observed.peers.iter_mut().filter(|peer| peer.handshake.is_none()) {
         peer.handshake = known.get(&peer.key).copied();
@@ -128,14 +128,17 @@ pub fn restore_endpoints(before: &Observed, after: &Observed) -> Vec<Operation> 
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::{apply_operations, carry_over_handshakes, force_keepalives, needs_fresh_read, restore_endpoints};
     use crate::endpoints::EndpointSelector;
     use crate::keyring::Psk;
     use crate::observed::ObservedPeer;
     use crate::peers::{Observed, Operation, PeerSpec, diff};
     use crate::wg_key::WgKey;
+    use base::UnixTime;
 
-    const NOW: u64 = 1_800_000_000;
+    const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
     fn spec(n: u8, endpoint: &str, allowed: &[&str]) -> PeerSpec {
         PeerSpec {
@@ -147,7 +150,7 @@ mod tests {
         }
     }
 
-    fn seen(spec: &PeerSpec, handshake: Option<u64>, rx: u64) -> ObservedPeer {
+    fn seen(spec: &PeerSpec, handshake: Option<UnixTime>, rx: u64) -> ObservedPeer {
         ObservedPeer { handshake, rx, ..super::new_peer(spec) }
     }
 
@@ -202,7 +205,7 @@ mod tests {
     #[test]
     fn a_peer_that_is_made_anew_is_made_anew() {
         let one = spec(1, "192.0.2.1:1", &["10.42.0.1"]);
-        let mut held = device(vec![seen(&one, Some(NOW - 3600), 7)]);
+        let mut held = device(vec![seen(&one, Some(NOW - Duration::from_secs(3600)), 7)]);
         apply_operations(&mut held, &[Operation::Remove(one.key), Operation::Add(one.clone())]);
         assert_eq!(held, device(vec![seen(&one, None, 0)]));
     }
@@ -212,12 +215,12 @@ mod tests {
         let one = spec(1, "192.0.2.1:1", &["10.42.0.1"]);
         let held = |handshake| device(vec![seen(&one, handshake, 7)]);
         let moved = [to(1, "192.0.2.9:1")];
-        assert!(!needs_fresh_read(&held(Some(NOW - 100)), &moved, NOW));
+        assert!(!needs_fresh_read(&held(Some(NOW - Duration::from_secs(100))), &moved, NOW));
         assert!(needs_fresh_read(&held(None), &moved, NOW));
-        assert!(needs_fresh_read(&held(Some(NOW - 181)), &moved, NOW));
+        assert!(needs_fresh_read(&held(Some(NOW - Duration::from_secs(181))), &moved, NOW));
         let anew = [Operation::Remove(one.key), Operation::Add(one.clone())];
-        assert!(needs_fresh_read(&held(Some(NOW - 181)), &anew, NOW));
-        assert!(!needs_fresh_read(&held(Some(NOW - 181)), &[Operation::Remove(one.key)], NOW));
+        assert!(needs_fresh_read(&held(Some(NOW - Duration::from_secs(181))), &anew, NOW));
+        assert!(!needs_fresh_read(&held(Some(NOW - Duration::from_secs(181))), &[Operation::Remove(one.key)], NOW));
         assert!(!needs_fresh_read(&held(None), &[Operation::Add(spec(2, "192.0.2.2:1", &[]))], NOW));
     }
 
@@ -225,7 +228,7 @@ mod tests {
     fn an_endpoint_that_moved_by_itself_stays_and_one_that_was_moved_goes_back() {
         let here = spec(1, "192.0.2.1:1", &["10.42.0.1"]);
         let there = spec(1, "198.51.100.7:40000", &["10.42.0.1"]);
-        let back = |before: (Option<u64>, u64), after: (Option<u64>, u64)| {
+        let back = |before: (Option<UnixTime>, u64), after: (Option<UnixTime>, u64)| {
             restore_endpoints(
                 &device(vec![seen(&here, before.0, before.1)]),
                 &device(vec![seen(&there, after.0, after.1)]),
@@ -233,7 +236,7 @@ mod tests {
         };
         assert_eq!(back((Some(NOW), 7), (Some(NOW), 7)), [to(1, "192.0.2.1:1")]);
         assert_eq!(back((Some(NOW), 7), (Some(NOW), 8)), []);
-        assert_eq!(back((Some(NOW), 7), (Some(NOW + 120), 7)), []);
+        assert_eq!(back((Some(NOW), 7), (Some(NOW + Duration::from_secs(120)), 7)), []);
         assert_eq!(back((None, 0), (None, 0)), [to(1, "192.0.2.1:1")]);
         assert_eq!(restore_endpoints(&device(vec![]), &device(vec![seen(&there, None, 0)])), []);
         let same = device(vec![seen(&here, None, 0)]);
@@ -246,11 +249,14 @@ mod tests {
         let other = spec(2, "10.0.0.2:1", &[]);
         let before = device(vec![seen(&one, Some(NOW), 0), seen(&other, Some(NOW), 0)]);
         let mut after = device(vec![
-            seen(&other, Some(NOW + 9), 0),
+            seen(&other, Some(NOW + Duration::from_secs(9)), 0),
             seen(&one, None, 0),
             seen(&spec(3, "10.0.0.3:1", &[]), None, 0),
         ]);
         carry_over_handshakes(&before, &mut after);
-        assert_eq!(after.peers.iter().map(|peer| peer.handshake).collect::<Vec<_>>(), [Some(NOW + 9), Some(NOW), None]);
+        assert_eq!(
+            after.peers.iter().map(|peer| peer.handshake).collect::<Vec<_>>(),
+            [Some(NOW + Duration::from_secs(9)), Some(NOW), None]
+        );
     }
 }

@@ -9,21 +9,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use crate::boot_id::BootTracker;
 use crate::observed::ObservedPeer;
-pub use crate::observed::{SESSION_TIMEOUT_SECS, has_live_session};
+pub use crate::observed::{SESSION_TIMEOUT, SESSION_TIMEOUT_SECS, has_live_session};
 use crate::wg_key::WgKey;
+use base::UnixTime;
 
 /// Duration of one attempt at an endpoint. It covers two handshakes: WireGuard sends one every five seconds.
 pub const ATTEMPT_SECS: u64 = 10;
+pub const ATTEMPT: Duration = Duration::from_secs(ATTEMPT_SECS);
 
-/// After this many attempts each one lasts [`SLOW_ATTEMPT_SECS`]: a peer that is gone for hours must not wake this node
+/// After this many attempts each one lasts [`SLOW_ATTEMPT`]: a peer that is gone for hours must not wake this node
 /// often.
 const MAX_FAST_ATTEMPTS: u32 = 30;
 
 /// Duration of a slow attempt. It equals the interval at which an idle agent reads the device.
-const SLOW_ATTEMPT_SECS: u64 = 60;
+const SLOW_ATTEMPT: Duration = Duration::from_secs(60);
 
 /// The announced endpoints of a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,8 +66,8 @@ struct PeerState {
     announced: Announced,
     /// The peer's endpoint during its last live session.
     last_source: Option<SocketAddr>,
-    /// When the current attempt began, in seconds since 1970; `None` during a live session.
-    since: Option<u64>,
+    /// When the current attempt began; `None` during a live session.
+    since: Option<UnixTime>,
     attempts: u32,
     /// Whether a new attempt has started, so that all endpoints are to be probed.
     probe_due: bool,
@@ -108,8 +111,8 @@ impl EndpointSelector {
         self.0.extend(part.0);
     }
 
-    /// Records the boot ids from the peers' signed records; `now` is in seconds since 1970. Unknown peers are ignored.
-    pub fn observe_boots(&mut self, boots: impl IntoIterator<Item = (WgKey, u32)>, now: u64) {
+    /// Records the boot ids from the peers' signed records. Unknown peers are ignored.
+    pub fn observe_boots(&mut self, boots: impl IntoIterator<Item = (WgKey, u32)>, now: UnixTime) {
         for (key, boot_id) in boots {
             if let Some(state) = self.0.get_mut(&key) {
                 state.boots.observe(boot_id, now);
@@ -159,7 +162,7 @@ impl EndpointSelector {
     }
 
     /// The endpoint at which `peer` answered a probe. It is returned once, and the next attempt begins with it.
-    pub(super) fn take_answer(&mut self, key: &WgKey, now: u64) -> Option<SocketAddr> {
+    pub(super) fn take_answer(&mut self, key: &WgKey, now: UnixTime) -> Option<SocketAddr> {
         let state = self.0.get_mut(key)?;
         let endpoint = state.answered.take()?;
         state.since = Some(now);
@@ -185,7 +188,7 @@ impl EndpointSelector {
 
     /// Whether `peer` must be removed and added again, because its host has rebooted. True once for each reboot. Its
     /// endpoints are then tried from the first one on.
-    pub(super) fn needs_replacing(&mut self, peer: &ObservedPeer, now: u64) -> bool {
+    pub(super) fn needs_replacing(&mut self, peer: &ObservedPeer, now: UnixTime) -> bool {
         let Some(state) = self.0.get_mut(&peer.key) else { return false };
         let needs_replacing = state.boots.needs_replacing(peer, now);
         if needs_replacing {
@@ -195,26 +198,31 @@ impl EndpointSelector {
         needs_replacing
     }
 
-    /// Whether another endpoint of any peer is to be tried within [`ATTEMPT_SECS`] seconds.
+    /// Whether another endpoint of any peer is to be tried within [`ATTEMPT`].
     pub fn pending(&self) -> bool {
         let waits = |state: &PeerState| state.since.is_some() && state.attempts < MAX_FAST_ATTEMPTS;
         self.0.values().any(|state| waits(state) && state.announced.endpoints(state.last_source).len() > 1)
     }
 
     /// Whether `peer` has a live session, but from an address that it does not announce: the peer is behind NAT.
-    pub(super) fn is_behind_nat(&self, peer: &ObservedPeer, now: u64) -> bool {
+    pub(super) fn is_behind_nat(&self, peer: &ObservedPeer, now: UnixTime) -> bool {
         let announced = self.0.get(&peer.key).map(|state| &state.announced);
         let known = announced.filter(|announced| **announced != Announced::default());
         has_live_session(peer, now)
             && known.is_some_and(|known| peer.endpoint.is_some_and(|at| !known.endpoints(None).contains(&at)))
     }
 
-    /// The endpoint to set for `peer`; `None` to keep the current one. `now` is in seconds since 1970. `fallback` is
+    /// The endpoint to set for `peer`; `None` to keep the current one. `fallback` is
     /// used if the peer has announced no endpoint.
-    pub(super) fn choose(&mut self, peer: &ObservedPeer, fallback: Option<SocketAddr>, now: u64) -> Option<SocketAddr> {
+    pub(super) fn choose(
+        &mut self,
+        peer: &ObservedPeer,
+        fallback: Option<SocketAddr>,
+        now: UnixTime,
+    ) -> Option<SocketAddr> {
         let state = self.0.entry(peer.key).or_default();
         if has_live_session(peer, now) && state.abandoned.is_some() && state.abandoned == peer.endpoint {
-            if state.since.is_none_or(|since| now.abs_diff(since) >= ATTEMPT_SECS) {
+            if state.since.is_none_or(|since| now.abs_diff(since) >= ATTEMPT) {
                 state.since = Some(now);
                 state.probe_due = true;
             }
@@ -235,7 +243,7 @@ impl EndpointSelector {
             return None;
         }
         let tried = endpoints.iter().position(|endpoint| Some(*endpoint) == peer.endpoint);
-        let duration = if state.attempts < MAX_FAST_ATTEMPTS { ATTEMPT_SECS } else { SLOW_ATTEMPT_SECS };
+        let duration = if state.attempts < MAX_FAST_ATTEMPTS { ATTEMPT } else { SLOW_ATTEMPT };
         let next = match (state.since, tried) {
             (Some(since), Some(_)) if now.abs_diff(since) < duration => return None,
             (Some(_), Some(tried)) => {
@@ -268,14 +276,15 @@ impl PeerState {
 #[cfg(test)]
 mod tests {
     use super::{
-        ATTEMPT_SECS, Announced, EndpointSelector, MAX_FAST_ATTEMPTS, ObservedPeer, SESSION_TIMEOUT_SECS,
-        SLOW_ATTEMPT_SECS,
+        ATTEMPT_SECS, Announced, EndpointSelector, MAX_FAST_ATTEMPTS, ObservedPeer, SESSION_TIMEOUT_SECS, SLOW_ATTEMPT,
     };
     use crate::keyring::Psk;
     use crate::wg_key::WgKey;
+    use base::UnixTime;
     use std::net::SocketAddr;
+    use std::time::Duration;
 
-    const NOW: u64 = 1_800_000_000;
+    const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
     const KEY: WgKey = WgKey([1; 32]);
 
     fn at(text: &str) -> SocketAddr {
@@ -292,7 +301,7 @@ mod tests {
         selector
     }
 
-    fn peer(endpoint: &str, handshake: Option<u64>) -> ObservedPeer {
+    fn peer(endpoint: &str, handshake: Option<UnixTime>) -> ObservedPeer {
         ObservedPeer {
             key: KEY,
             endpoint: Some(at(endpoint)),
@@ -309,7 +318,7 @@ mod tests {
     fn changes(selector: &mut EndpointSelector, mut peer: ObservedPeer, seconds: u64) -> Vec<(u64, String)> {
         let mut changes = Vec::new();
         for second in 0..seconds {
-            if let Some(endpoint) = selector.choose(&peer, None, NOW + second) {
+            if let Some(endpoint) = selector.choose(&peer, None, NOW + Duration::from_secs(second)) {
                 peer.endpoint = Some(endpoint);
                 changes.push((second, endpoint.to_string()));
             }
@@ -320,7 +329,7 @@ mod tests {
     #[test]
     fn what_is_announced_never_moves_a_live_session() {
         let mut selector = selector(announced(&["192.0.2.1:51820"], "192.0.2.1:51820"));
-        let roamed = peer("198.51.100.7:40000", Some(NOW - SESSION_TIMEOUT_SECS));
+        let roamed = peer("198.51.100.7:40000", Some(NOW - Duration::from_secs(SESSION_TIMEOUT_SECS)));
         assert_eq!(selector.choose(&roamed, None, NOW), None);
         // Any node with the cluster's key, and the peer itself, may announce other endpoints.
         for elsewhere in
@@ -335,9 +344,9 @@ mod tests {
     #[test]
     fn the_signed_ones_come_first_and_each_has_its_turn() {
         let mut selector = selector(announced(&["192.0.2.1:1", "192.0.2.2:2"], "203.0.113.66:1"));
-        let last_source = peer("198.51.100.7:40000", Some(NOW - 10));
+        let last_source = peer("198.51.100.7:40000", Some(NOW - Duration::from_secs(10)));
         assert_eq!(selector.choose(&last_source, None, NOW), None);
-        let silent = peer("198.51.100.7:40000", Some(NOW - SESSION_TIMEOUT_SECS - 1));
+        let silent = peer("198.51.100.7:40000", Some(NOW - Duration::from_secs(SESSION_TIMEOUT_SECS + 1)));
         let expected = [
             (0, "192.0.2.1:1"),
             (ATTEMPT_SECS, "192.0.2.2:2"),
@@ -349,7 +358,14 @@ mod tests {
         assert_eq!(changes, expected.map(|(second, endpoint)| (second, endpoint.to_owned())));
         assert!(selector.pending());
         // After one handshake the endpoint stays.
-        assert_eq!(selector.choose(&peer("203.0.113.66:1", Some(NOW + 41)), None, NOW + 41), None);
+        assert_eq!(
+            selector.choose(
+                &peer("203.0.113.66:1", Some(NOW + Duration::from_secs(41))),
+                None,
+                NOW + Duration::from_secs(41)
+            ),
+            None
+        );
         assert!(!selector.pending());
     }
 
@@ -360,12 +376,12 @@ mod tests {
         let silent = peer("192.0.2.1:1", None);
         for attempt in 0..3 {
             assert_eq!(selector.take_due_probes(), []);
-            selector.choose(&silent, None, NOW + attempt * ATTEMPT_SECS);
+            selector.choose(&silent, None, NOW + Duration::from_secs(attempt * ATTEMPT_SECS));
             assert_eq!(selector.take_due_probes(), all);
-            selector.choose(&silent, None, NOW + attempt * ATTEMPT_SECS + 1);
+            selector.choose(&silent, None, NOW + Duration::from_secs(attempt * ATTEMPT_SECS + 1));
         }
-        selector.choose(&silent, None, NOW + 3 * ATTEMPT_SECS);
-        selector.choose(&peer("192.0.2.1:1", Some(NOW + 30)), None, NOW + 31);
+        selector.choose(&silent, None, NOW + Duration::from_secs(3 * ATTEMPT_SECS));
+        selector.choose(&peer("192.0.2.1:1", Some(NOW + Duration::from_secs(30))), None, NOW + Duration::from_secs(31));
         assert_eq!(selector.take_due_probes(), [], "it lives meanwhile");
     }
 
@@ -382,10 +398,10 @@ mod tests {
     #[test]
     fn a_new_endpoint_is_tried_at_once_if_the_old_one_is_gone() {
         let mut selector = selector(announced(&["192.0.2.1:1"], "192.0.2.1:1"));
-        let silent = peer("192.0.2.1:1", Some(NOW - 1000));
+        let silent = peer("192.0.2.1:1", Some(NOW - Duration::from_secs(1000)));
         assert_eq!(selector.choose(&silent, None, NOW), None);
         selector.announce([(KEY, announced(&["192.0.2.9:1"], "192.0.2.9:1"))]);
-        assert_eq!(selector.choose(&silent, None, NOW + 1), Some(at("192.0.2.9:1")));
+        assert_eq!(selector.choose(&silent, None, NOW + Duration::from_secs(1)), Some(at("192.0.2.9:1")));
     }
 
     #[test]
@@ -394,10 +410,10 @@ mod tests {
         let changes = changes(
             &mut selector,
             peer("192.0.2.1:1", None),
-            ATTEMPT_SECS * u64::from(MAX_FAST_ATTEMPTS) + 10 * SLOW_ATTEMPT_SECS,
+            ATTEMPT_SECS * u64::from(MAX_FAST_ATTEMPTS) + 10 * SLOW_ATTEMPT.as_secs(),
         );
         let last: Vec<u64> = changes.iter().rev().take(5).map(|(second, _)| *second).collect();
-        assert!(last.windows(2).all(|pair| pair[0] - pair[1] == SLOW_ATTEMPT_SECS), "{last:?}");
+        assert!(last.windows(2).all(|pair| pair[0] - pair[1] == SLOW_ATTEMPT.as_secs()), "{last:?}");
         assert!(!selector.pending());
     }
 
@@ -411,6 +427,9 @@ mod tests {
         // A clock that is set back does not delay the next try.
         let mut silent = selector(announced(&["192.0.2.1:1"], "192.0.2.2:1"));
         assert_eq!(silent.choose(&peer("192.0.2.1:1", None), None, NOW), None);
-        assert_eq!(silent.choose(&peer("192.0.2.1:1", None), None, NOW - 86_400), Some(at("192.0.2.2:1")));
+        assert_eq!(
+            silent.choose(&peer("192.0.2.1:1", None), None, NOW - Duration::from_secs(86_400)),
+            Some(at("192.0.2.2:1"))
+        );
     }
 }

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use crate::{Psk, WgKey};
+use base::UnixTime;
 
 /// The state of a peer in the device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,8 +21,8 @@ pub struct ObservedPeer {
     pub keepalive: u16,
     /// The preshared key.
     pub psk: Psk,
-    /// The time of the last handshake in seconds since 1970; `None` if there was none.
-    pub handshake: Option<u64>,
+    /// The time of the last handshake; `None` if there was none.
+    pub handshake: Option<UnixTime>,
     /// Bytes received.
     pub rx: u64,
     /// Bytes sent.
@@ -48,8 +50,9 @@ impl Observed {
 
 /// A session is dead this many seconds after its last handshake (WireGuard's Reject-After-Time).
 pub const SESSION_TIMEOUT_SECS: u64 = 180;
+pub const SESSION_TIMEOUT: Duration = Duration::from_secs(SESSION_TIMEOUT_SECS);
 
-/// Whether `peer` has a live session at `now`, in seconds since 1970. A handshake in the far future does not count.
-pub fn has_live_session(peer: &ObservedPeer, now: u64) -> bool {
-    peer.handshake.is_some_and(|at| at.abs_diff(now) <= SESSION_TIMEOUT_SECS)
+/// Whether `peer` has a live session at `now`. A handshake in the far future does not count.
+pub fn has_live_session(peer: &ObservedPeer, now: UnixTime) -> bool {
+    peer.handshake.is_some_and(|at| at.abs_diff(now) <= SESSION_TIMEOUT)
 }

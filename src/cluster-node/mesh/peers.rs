@@ -12,6 +12,7 @@ use crate::keyring::Psk;
 use crate::observed::has_live_session;
 pub use crate::observed::{Observed, ObservedPeer};
 pub use crate::wg_key::{NotAKey, WgKey};
+use base::UnixTime;
 
 /// Seconds between keepalives through NAT: most routers drop a mapping after 30.
 pub const NAT_KEEPALIVE_SECS: u16 = 25;
@@ -70,7 +71,7 @@ impl Operation {
 
 /// Returns the operations that turn `observed` into `desired`: removals first, then updates, then additions.
 ///
-/// `selector` chooses the endpoints at `now_unix`, in seconds since 1970. The endpoint of a live session only changes
+/// `selector` chooses the endpoints at `now`. The endpoint of a live session only changes
 /// if the peer has left it and answers elsewhere. A peer whose packets come from an address that it does not announce
 /// is behind NAT, and gets a keepalive every [`NAT_KEEPALIVE_SECS`]. After a new endpoint the keepalive is turned off
 /// and on again, which makes WireGuard try it at once.
@@ -85,7 +86,7 @@ pub fn diff(
     observed: &Observed,
     desired: &[PeerSpec],
     selector: &mut EndpointSelector,
-    now_unix: u64,
+    now: UnixTime,
 ) -> Vec<Operation> {
     let wanted = normalized(observed.public_key, desired);
     let keys: BTreeSet<WgKey> = wanted.iter().map(|spec| spec.key).collect();
@@ -108,13 +109,13 @@ pub fn diff(
             additions.push(Operation::Add(spec));
             continue;
         }
-        if selector.needs_replacing(peer, now_unix) {
+        if selector.needs_replacing(peer, now) {
             removals.push(Operation::Remove(spec.key));
             additions.push(Operation::Add(PeerSpec { endpoint: spec.endpoint.or(peer.endpoint), ..spec }));
             continue;
         }
-        let answered = selector.take_answer(&spec.key, now_unix);
-        if answered.is_some() && !has_live_session(peer, now_unix) {
+        let answered = selector.take_answer(&spec.key, now);
+        if answered.is_some() && !has_live_session(peer, now) {
             removals.push(Operation::Remove(spec.key));
             additions.push(Operation::Add(PeerSpec { endpoint: answered, ..spec }));
             continue;
@@ -122,9 +123,9 @@ pub fn diff(
         let followed = answered.filter(|answered| selector.should_follow(peer, *answered));
         let endpoint = match steered {
             Some(_) => None,
-            None => followed.or_else(|| selector.choose(peer, spec.endpoint, now_unix)),
+            None => followed.or_else(|| selector.choose(peer, spec.endpoint, now)),
         };
-        let behind_nat = spec.keepalive != 0 && selector.is_behind_nat(peer, now_unix);
+        let behind_nat = spec.keepalive != 0 && selector.is_behind_nat(peer, now);
         let interval = if behind_nat { spec.keepalive.min(NAT_KEEPALIVE_SECS) } else { spec.keepalive };
         let has: BTreeSet<(IpAddr, u8)> =
             peer.allowed.iter().filter_map(|(address, prefix)| network(*address, *prefix)).collect();
@@ -191,9 +192,11 @@ mod tests {
     use crate::endpoints::{ATTEMPT_SECS, Announced};
     use crate::observed::ObservedPeer;
     use crate::wg_key::WgKey;
+    use base::UnixTime;
     use std::net::{IpAddr, SocketAddr};
+    use std::time::Duration;
 
-    const NOW: u64 = 1_800_000_000;
+    const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
     fn key(n: u8) -> WgKey {
         WgKey([n; 32])
@@ -223,7 +226,7 @@ mod tests {
             allowed: nets(allowed),
             keepalive: 0,
             psk: Psk::none(),
-            handshake: Some(NOW - 10),
+            handshake: Some(NOW - Duration::from_secs(10)),
             rx: 1,
             tx: 1,
         }
@@ -309,9 +312,9 @@ mod tests {
     fn a_roamed_endpoint_is_written_again_once_the_session_is_dead() {
         let mut roamed = peer(1, "198.51.100.7:40000", &["10.42.0.1/32"]);
         let wanted = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])];
-        roamed.handshake = Some(NOW - 180);
+        roamed.handshake = Some(NOW - Duration::from_secs(180));
         assert_eq!(steady(&device(vec![roamed.clone()]), &wanted), []);
-        roamed.handshake = Some(NOW - 181);
+        roamed.handshake = Some(NOW - Duration::from_secs(181));
         let expected = [with_endpoint(update(1), "192.0.2.1:51820")];
         assert_eq!(steady(&device(vec![roamed.clone()]), &wanted), expected);
         roamed.handshake = None;
@@ -321,7 +324,7 @@ mod tests {
     #[test]
     fn a_handshake_far_in_the_future_is_no_sign_of_life() {
         let mut roamed = peer(1, "198.51.100.7:40000", &["10.42.0.1/32"]);
-        roamed.handshake = Some(NOW + 86_400);
+        roamed.handshake = Some(NOW + Duration::from_secs(86_400));
         let wanted = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])];
         assert_eq!(steady(&device(vec![roamed]), &wanted), [with_endpoint(update(1), "192.0.2.1:51820")]);
     }
@@ -346,7 +349,7 @@ mod tests {
         moved.keepalive = 25;
         let wanted = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.9:51820", &["10.42.0.1/32"]) }];
         assert_eq!(steady(&device(vec![moved.clone()]), &wanted), []);
-        moved.handshake = Some(NOW - 181);
+        moved.handshake = Some(NOW - Duration::from_secs(181));
         let step = |endpoint: Option<&str>, keepalive: u16| Operation::Update {
             key: key(1),
             endpoint: endpoint.map(at),
@@ -391,8 +394,8 @@ mod tests {
         selector.announce([announced(1), announced(2)]);
         let all_wanted = [wanted.clone(), other];
         // The boot ids of both hosts are known, and both have a live session.
-        selector.observe_boots([(key(1), 7), (key(2), 7)], NOW - 11);
-        drop(diff(&observed, &all_wanted, &mut selector, NOW - 1));
+        selector.observe_boots([(key(1), 7), (key(2), 7)], NOW - Duration::from_secs(11));
+        drop(diff(&observed, &all_wanted, &mut selector, NOW - Duration::from_secs(1)));
         selector.observe_boots([(key(1), 8), (key(2), 7)], NOW);
         let made = diff(&observed, &all_wanted, &mut selector, NOW);
         assert_eq!(made, [Operation::Remove(key(1)), Operation::Add(wanted.clone())]);
@@ -400,14 +403,14 @@ mod tests {
             apply(&mut observed, operation);
         }
         for later in [0, 1, 60, 1000] {
-            selector.observe_boots([(key(1), 8), (key(2), 7)], NOW + later);
-            observed.peers.iter_mut().for_each(|peer| peer.handshake = Some(NOW + later));
-            assert_eq!(diff(&observed, &all_wanted, &mut selector, NOW + later), [], "{later} s");
+            selector.observe_boots([(key(1), 8), (key(2), 7)], NOW + Duration::from_secs(later));
+            observed.peers.iter_mut().for_each(|peer| peer.handshake = Some(NOW + Duration::from_secs(later)));
+            assert_eq!(diff(&observed, &all_wanted, &mut selector, NOW + Duration::from_secs(later)), [], "{later} s");
         }
         // A peer without an announced endpoint keeps its last one.
-        selector.observe_boots([(key(2), 9)], NOW + 1003);
+        selector.observe_boots([(key(2), 9)], NOW + Duration::from_secs(1003));
         let nowhere = [wanted, PeerSpec { endpoint: None, ..all_wanted[1].clone() }];
-        let made = diff(&observed, &nowhere, &mut selector, NOW + 1003);
+        let made = diff(&observed, &nowhere, &mut selector, NOW + Duration::from_secs(1003));
         assert_eq!(made, [Operation::Remove(key(2)), Operation::Add(all_wanted[1].clone())]);
     }
 
@@ -424,10 +427,13 @@ mod tests {
         selector.announce(announced(new));
         // The peer is probed again until it answers.
         for later in [1, 1 + ATTEMPT_SECS] {
-            assert_eq!(diff(&observed, &wanted, &mut selector, NOW + later), []);
+            assert_eq!(diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(later)), []);
             assert_eq!(selector.take_due_probes(), [(key(1), vec![at(new), at(old)])]);
             assert_eq!(
-                (diff(&observed, &wanted, &mut selector, NOW + later + 1), selector.take_due_probes()),
+                (
+                    diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(later + 1)),
+                    selector.take_due_probes()
+                ),
                 (vec![], vec![])
             );
             assert!(selector.pending());
@@ -440,14 +446,20 @@ mod tests {
             keepalive: Some(keepalive),
             psk: None,
         };
-        let made = diff(&observed, &wanted, &mut selector, NOW + 20);
+        let made = diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(20));
         assert_eq!(made, [step(Some(at(new)), 0), step(None, 25)]);
         observed.peers[0].endpoint = Some(at(new));
-        assert_eq!((diff(&observed, &wanted, &mut selector, NOW + 30), selector.take_due_probes()), (vec![], vec![]));
+        assert_eq!(
+            (diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(30)), selector.take_due_probes()),
+            (vec![], vec![])
+        );
         // A peer that sent traffic from its new endpoint is not probed.
         selector.announce(announced(old));
         observed.peers[0].endpoint = Some(at(old));
-        assert_eq!((diff(&observed, &wanted, &mut selector, NOW + 40), selector.take_due_probes()), (vec![], vec![]));
+        assert_eq!(
+            (diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(40)), selector.take_due_probes()),
+            (vec![], vec![])
+        );
         assert!(!selector.pending());
     }
 
@@ -455,14 +467,14 @@ mod tests {
     fn a_silent_peer_begins_anew_where_it_answered_and_one_that_lives_gets_our_traffic() {
         let wanted = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.1:1", &["10.42.0.1/32"]) }];
         let announced = Announced { signed: vec![at("192.0.2.1:1"), at("192.0.2.2:2")], gossip: None };
-        for (handshake, lives) in [(None, false), (Some(NOW - 181), false), (Some(NOW), true)] {
+        for (handshake, lives) in [(None, false), (Some(NOW - Duration::from_secs(181)), false), (Some(NOW), true)] {
             let mut selector = EndpointSelector::default();
             selector.announce([(key(1), announced.clone())]);
             let seen = ObservedPeer { keepalive: 25, handshake, ..peer(1, "192.0.2.1:1", &["10.42.0.1/32"]) };
             let observed = device(vec![seen]);
             drop(diff(&observed, &wanted, &mut selector, NOW));
             selector.record_answer(&key(1), at("192.0.2.2:2"));
-            let made = diff(&observed, &wanted, &mut selector, NOW + 1);
+            let made = diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(1));
             if lives {
                 let step = |keepalive: u16| Operation::Update {
                     key: key(1),
@@ -476,7 +488,7 @@ mod tests {
                 let there = PeerSpec { endpoint: Some(at("192.0.2.2:2")), ..wanted[0].clone() };
                 assert_eq!(made, [Operation::Remove(key(1)), Operation::Add(there)]);
             }
-            assert_eq!(diff(&observed, &wanted, &mut selector, NOW + 2), [], "once");
+            assert_eq!(diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(2)), [], "once");
         }
     }
 

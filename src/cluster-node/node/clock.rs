@@ -147,8 +147,8 @@ impl HandshakeTimeCorrection {
             self.before = now - self.offset;
         }
         for at in observed.peers.iter_mut().filter_map(|peer| peer.handshake.as_mut()) {
-            if *at <= self.before.secs() {
-                *at += self.offset.as_secs();
+            if *at <= self.before {
+                *at += self.offset;
             }
         }
     }
@@ -217,8 +217,8 @@ pub fn restore(paths: &Paths) {
     });
     let now = unix_time();
     let Some((to, why)) = correction_target(now, stored, built()) else { return };
-    let from = date(now.secs());
-    let then = date(to.secs());
+    let from = date(now);
+    let then = date(to);
     match set_clock(to.since(UnixTime::EPOCH)) {
         Ok(()) => {
             info!("the clock was behind: it is set forward from {from} to {then}, {why}");
@@ -294,8 +294,8 @@ fn set_clock(to: Duration) -> io::Result<()> {
 }
 
 /// Formats a time as local date and time, for log messages.
-pub fn date(time: u64) -> String {
-    let [year, month, day, hour, minute, second] = local(i64::try_from(time).unwrap_or(i64::MAX));
+pub fn date(time: UnixTime) -> String {
+    let [year, month, day, hour, minute, second] = local(i64::try_from(time.secs()).unwrap_or(i64::MAX));
     format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}")
 }
 
@@ -309,22 +309,12 @@ pub fn clocks() -> Now {
 
 /// The wall clock in whole seconds, as files store it. A time before 1970 counts as 1970.
 pub fn unix_time() -> UnixTime {
-    UnixTime::from_secs(now())
+    UnixTime::from_secs(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |span| span.as_secs()))
 }
 
 /// The time since the boot in whole seconds, as files store it.
 pub fn uptime() -> Time {
-    Time::from_secs(since_boot())
-}
-
-/// Seconds since 1970; 0 if the clock shows an earlier time.
-pub fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |span| span.as_secs())
-}
-
-/// Seconds since boot, including suspend. Setting the clock has no effect.
-pub fn since_boot() -> u64 {
-    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.tv_sec().try_into().unwrap_or(0))
+    Time::from_secs(clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.tv_sec().try_into().unwrap_or(0)))
 }
 
 #[cfg(test)]
@@ -400,10 +390,10 @@ mod tests {
         };
         let mut forward = HandshakeTimeCorrection::default();
         let mut lives = |handshake: u64, now: u64, since_boot: u64| {
-            let peers = vec![ObservedPeer { handshake: Some(handshake), ..peer.clone() }];
+            let peers = vec![ObservedPeer { handshake: Some(at(handshake)), ..peer.clone() }];
             let mut observed = Observed { peers, ..Observed::default() };
             forward.correct(&mut observed, at(now), Time::from_secs(since_boot));
-            endpoints::has_live_session(&observed.peers[0], now)
+            endpoints::has_live_session(&observed.peers[0], at(now))
         };
         assert!(lives(NOW, NOW + 10, 10));
         for since_boot in [20, endpoints::SESSION_TIMEOUT_SECS] {

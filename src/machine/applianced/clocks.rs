@@ -27,8 +27,7 @@ pub fn sample(paths: &Paths) -> Option<Sample> {
 
 /// Steps the clock to `to`, which is the time of `origin`.
 pub fn set(paths: &Paths, to: UnixTime, origin: &str, source: Source) -> base::Result<()> {
-    let step =
-        format!("from {} to {}, the time of {origin}", clock::date(clock::unix_time().secs()), clock::date(to.secs()));
+    let step = format!("from {} to {}, the time of {origin}", clock::date(clock::unix_time()), clock::date(to));
     clock::step(to.millis()).map_err(|error| format!("unable to set the clock {step}: {}", reason(&error)))?;
     info!("the clock is set {step}");
     keep(paths, source);

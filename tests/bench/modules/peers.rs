@@ -8,6 +8,7 @@ use clusteros_init::mesh::peers::{IDLE_KEEPALIVE_SECS, Observed, ObservedPeer, O
 use clusteros_init::mesh::{Psk, WgKey};
 
 use crate::Step;
+use base::UnixTime;
 
 /// The current time of the scenario, in seconds since 1970.
 const NOW: u64 = 1_750_000_000;
@@ -34,7 +35,7 @@ pub fn diff_of(count: u32) -> Step {
         allowed,
         keepalive,
         psk: if key == desired_peer(count / 2).key { Psk::none() } else { psk },
-        handshake: Some(NOW - 60),
+        handshake: Some(UnixTime::from_secs(NOW - 60)),
         rx: 1000,
         tx: 1000,
     });
@@ -44,7 +45,7 @@ pub fn diff_of(count: u32) -> Step {
         desired.iter().map(|spec| (spec.key, Announced { signed: Vec::from_iter(spec.endpoint), gossip: None }));
     selector.announce(announced);
     Box::new(move || {
-        let operations = diff(black_box(&observed), black_box(&desired), &mut selector, NOW);
+        let operations = diff(black_box(&observed), black_box(&desired), &mut selector, UnixTime::from_secs(NOW));
         assert!(matches!(operations.as_slice(), [Operation::Update { psk: Some(_), .. }]), "{operations:?}");
     })
 }

@@ -1,5 +1,6 @@
 //! A report of `node-agent start`, for the unit tests of several crates.
 
+use base::UnixTime;
 use node::report::staleness::Freshness;
 use node::report::tunnel_state::{State, why};
 use node::report::{Document, Own, Peer, VERSION};
@@ -23,7 +24,7 @@ pub fn document() -> Document {
         round_trip_us: Some(1340),
         present: true,
         connected: true,
-        handshake: Some(1000),
+        handshake: Some(UnixTime::from_secs(1000)),
         k3s: None,
         etcd: None,
         version: None,
@@ -85,7 +86,7 @@ pub fn document() -> Document {
     };
     for peer in &mut document.peers {
         State::of(peer).word().clone_into(&mut peer.state);
-        peer.why = why(peer, &document.own, 1012);
+        peer.why = why(peer, &document.own, UnixTime::from_secs(1012));
     }
     document
 }

@@ -295,7 +295,7 @@ impl Sessions {
             let held: Vec<_> = running.node.dump().peers.into_iter().filter(|peer| keys.contains(&peer.key)).collect();
             assert_eq!(held.len(), quiet.len() - 1, "a peer was removed: {}", running.log());
             for peer in held {
-                let new = Session { handshake: peer.handshake.expect("a session"), rx: peer.rx };
+                let new = Session { handshake: peer.handshake.expect("a session").secs(), rx: peer.rx };
                 let old = self.0.insert((at, peer.key), new).unwrap_or(new);
                 assert!(new.rx >= old.rx, "a peer was recreated: {}", running.log());
                 let apart = new.handshake.abs_diff(old.handshake);

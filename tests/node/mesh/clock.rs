@@ -54,12 +54,12 @@ impl Drop for Clock {
 /// Makes `node` initiate a handshake with `other`. WireGuard stores the peer's timestamp only on the responder's side.
 fn initiate_session(node: &Node, other: &Node) {
     let ObservedPeer { key, endpoint, allowed, keepalive, psk, .. } = node.dump().peers.remove(0);
-    let before = other.dump().peers[0].handshake.expect("a session");
+    let before = other.dump().peers[0].handshake.expect("a session").secs();
     wait_until("a later second", SOON, || now() > before);
     let spec = PeerSpec { key, endpoint, allowed, keepalive, psk };
     let anew = [Operation::Remove(key), Operation::Add(spec)];
     node.with_device(async |device| device.apply(&anew).await.expect("changed"));
-    wait_until("another session", SOON, || other.dump().peers[0].handshake.is_some_and(|at| at > before));
+    wait_until("another session", SOON, || other.dump().peers[0].handshake.is_some_and(|at| at.secs() > before));
 }
 
 /// Kills all programs of the node, and deletes the saved time.

@@ -21,6 +21,7 @@ use clusteros_init::mesh::{Expelled, Identity, Keyring, Record, Subnet, address}
 use crate::insider;
 use crate::namespaces::{Node, block_on, no_kernel_wireguard};
 use crate::tunnels::many;
+use base::UnixTime;
 use kit::need;
 
 /// The measured steps.
@@ -301,8 +302,8 @@ fn membership(count: usize) -> Membership {
     let mut follow = |members: &[Member]| {
         let started = Instant::now();
         roster.update(members, base::Time::ZERO);
-        peering.update(&mut roster, 0);
-        let difference = peering.difference(&known, &roster, IDLE_KEEPALIVE_SECS, false, 0);
+        peering.update(&mut roster, UnixTime::EPOCH);
+        let difference = peering.difference(&known, &roster, IDLE_KEEPALIVE_SECS, false, UnixTime::EPOCH);
         let bytes = wg::weight(&difference.operations);
         apply_operations(&mut known, &difference.operations);
         let done = difference.operations.len();

@@ -64,7 +64,7 @@ fn the_own_key_as_the_kernel_keeps_it_is_no_new_one() {
     need!("the_own_key_as_the_kernel_keeps_it_is_no_new_one", no_kernel_wireguard());
     let (one, two, _agents, _) = pair();
     assert!(one.reaches(&two));
-    let handshake = || one.dump().peers[0].handshake.expect("a handshake");
+    let handshake = || one.dump().peers[0].handshake.expect("a handshake").secs();
     let before = handshake();
     let text = std::fs::read_to_string(one.root.join("var/lib/cluster-os/identity.json")).expect("an identity");
     let mut key: Zeroizing<[u8; 32]> = Identity::parse(&text).expect("an identity").wireguard_secret();

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use base::UnixTime;
 use clusteros_init::agent::wg::{self, Device, Links, Settings};
 use clusteros_init::mesh::endpoints::EndpointSelector;
 use clusteros_init::mesh::peers::{Observed, Operation, PeerSpec, WgKey, diff};
@@ -329,8 +330,12 @@ impl Node {
     /// Sets the peers of the device, like `node-agent start`. Returns the operations.
     pub fn reconcile(&self, desired: &[PeerSpec]) -> Vec<Operation> {
         self.with_device(async |device| {
-            let operations =
-                diff(&device.dump().await.expect("a dump"), desired, &mut EndpointSelector::default(), now());
+            let operations = diff(
+                &device.dump().await.expect("a dump"),
+                desired,
+                &mut EndpointSelector::default(),
+                UnixTime::from_secs(now()),
+            );
             device.apply(&operations).await.expect("applied");
             operations
         })

@@ -136,8 +136,8 @@ fn a_changed_peer_keeps_its_session() {
     let last = one.dump().peers.remove(0);
     assert!(last.rx >= after.rx && after.rx >= before.rx && before.rx > 0, "made anew: {before:?} {after:?} {last:?}");
     // In user space the time of the handshake is computed from its age, so it may differ by a second.
-    let first = before.handshake.expect("a handshake");
-    let last = last.handshake.expect("a handshake");
+    let first = before.handshake.expect("a handshake").secs();
+    let last = last.handshake.expect("a handshake").secs();
     assert!(first.abs_diff(last) <= 1, "a new session: {first} {last}");
 }
 

@@ -233,7 +233,7 @@ impl Agent {
         whole.compare_all_next();
         let known = self.reconciler.observed().expect("the device is open");
         let again = whole
-            .difference(known, self.reconciler.roster(), NAT_KEEPALIVE_SECS, members < 2, now.unix_secs())
+            .difference(known, self.reconciler.roster(), NAT_KEEPALIVE_SECS, members < 2, now.whole_seconds().unix())
             .operations;
         let twice = again.iter().find(|again| operations.iter().any(|done| done.key() == again.key()));
         assert!(twice.is_none(), "what was done need not be done again: {twice:?}");

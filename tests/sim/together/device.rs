@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use base::UnixTime;
 use clusteros_init::mesh::WgKey;
 use clusteros_init::mesh::device_cache::apply_operations;
 use clusteros_init::mesh::peers::{Observed, ObservedPeer, Operation};
@@ -33,7 +34,7 @@ impl Device {
     pub fn receive_packet(&mut self, key: &WgKey, port: u16, now: u64) {
         if let Some(at) = self.index(key) {
             let peer = &mut self.seen.peers[at];
-            peer.handshake = Some(now);
+            peer.handshake = Some(UnixTime::from_secs(now));
             if let Some(endpoint) = &mut peer.endpoint {
                 endpoint.set_port(port);
             }

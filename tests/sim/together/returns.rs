@@ -10,6 +10,7 @@ use crate::agent::{GOSSIP_PORT, clocks, primary};
 use crate::cluster::Cluster;
 use crate::regression::Regression;
 use crate::{MINUTE, number};
+use base::UnixTime;
 use kit::gossip_world::{address, keyring};
 
 const NAME: &str = "server.example";
@@ -120,7 +121,7 @@ fn play(cluster: &mut Cluster, absence: &Absence) {
         let missing = agent.reconciler.sightings().missing();
         let is_timely = |at: u64| (began..began + 60).contains(&at);
         assert!(
-            matches!(missing, [one] if one.last_seen.is_some_and(is_timely)),
+            matches!(missing, [one] if one.last_seen.map(UnixTime::secs).is_some_and(is_timely)),
             "{absence:?} at {began}: {missing:?}"
         );
     }

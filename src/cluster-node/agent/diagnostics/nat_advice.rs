@@ -2,20 +2,20 @@
 //! unanswered gossip is an effect there, and the cause is the missing tunnel.
 
 use super::reasons::{Reason, ReasonKind};
+use base::UnixTime;
 use cluster::pathfinder::is_private;
 use cluster::{Member, Status};
 use node::report::Document;
-use node::report::tunnel_state::FIRST_HANDSHAKE_GRACE_SECS;
+use node::report::tunnel_state::FIRST_HANDSHAKE_GRACE;
 
 /// Replaces the advice about gossip's UDP port by that about WireGuard's. `port` is this node's WireGuard port, and
-/// `now` is in seconds since 1970.
-pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &[Member], port: u16, now: u64) {
+pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &[Member], port: u16, now: UnixTime) {
     let is_inside =
         |name: &str| members.iter().any(|member| member.name == name && is_private(member.addr.to_canonical()));
     let is_own_inside = is_inside(&document.own.name);
     let never_connected =
         document.peers.iter().filter(|peer| peer.present && peer.via.is_none() && peer.handshake.is_none());
-    let is_overdue = |since: u64| now >= since + FIRST_HANDSHAKE_GRACE_SECS;
+    let is_overdue = |since: UnixTime| now >= since + FIRST_HANDSHAKE_GRACE;
     let across: Vec<_> = never_connected.filter(|peer| is_inside(&peer.name) != is_own_inside).collect();
     let text = across.iter().filter(|peer| peer.since.is_some_and(is_overdue)).find_map(|peer| {
         let name = &peer.name;

@@ -75,7 +75,7 @@ impl Interface {
         if self.wakeups_left > 0 {
             // At the first read peers without a live session are left out: they are about to be removed and added
             // again, and a peer ignores a handshake that follows another one at once.
-            let now = clock::now();
+            let now = clock::unix_time();
             device.apply(&force_keepalives(&observed, |peer| !is_first_read || has_live_session(peer, now))).await?;
             self.wakeups_left -= 1;
         }

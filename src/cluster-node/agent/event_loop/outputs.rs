@@ -110,7 +110,7 @@ impl Agent<'_> {
     /// Adds the state of the interface and its tunnels, and sends the test packets that are due.
     async fn probe_tunnels(&mut self, document: &mut Document) {
         let link_status = wg::link_status(self.interface, self.node.ula()).await;
-        document.observe(Mode::word(self.link.mode()), link_status, self.reconciler.observed(), clock::now());
+        document.observe(Mode::word(self.link.mode()), link_status, self.reconciler.observed(), clock::unix_time());
 
         self.path_mtu.follow(document);
         self.host_firewall.report(document);

@@ -111,7 +111,7 @@ impl Agent<'_> {
     /// that is isolated.
     pub(super) fn finish_report(&self, Draft { mut document, mut reasons }: Draft) -> Document {
         let members = self.members();
-        nat_advice::correct(&mut reasons, &document, members, self.reconciler.local().record.port, clock::now());
+        nat_advice::correct(&mut reasons, &document, members, self.reconciler.local().record.port, clock::unix_time());
         reasons.extend(closed_ports::advice(&self.reasons.borrow(), &document, members));
         reasons.sort();
 

@@ -187,7 +187,7 @@ impl Pathfinder {
 
     /// Takes the state of the device, which was just read.
     pub fn observe(&mut self, now: Now, device: &Observed) {
-        let live = device.peers.iter().filter(|peer| has_live_session(peer, now.unix_secs()));
+        let live = device.peers.iter().filter(|peer| has_live_session(peer, now.whole_seconds().unix()));
         let sessions: BTreeMap<WgKey, SocketAddr> = live.filter_map(|peer| Some((peer.key, peer.endpoint?))).collect();
         let counters: HashMap<WgKey, _> = device.peers.iter().map(|peer| (peer.key, (peer.rx, peer.tx))).collect();
         let mut has_new_session = false;

@@ -84,7 +84,7 @@ impl Reconciler {
         let (Some(members), Some(known)) = (&self.members, self.observed()) else { return Step::Report };
         let is_translated = self.own.endpoints.iter().any(|at| !self.host.addresses.contains(&at.ip().to_canonical()));
         let keepalive = if is_translated || self.device.userspace { NAT_KEEPALIVE_SECS } else { IDLE_KEEPALIVE_SECS };
-        let now = self.now.unix_secs();
+        let now = self.now.whole_seconds().unix();
         let mut difference = self.device.peering.difference(known, &self.roster, keepalive, members.len() < 2, now);
         for removal in self.leftovers(known).into_iter().map(Operation::Remove) {
             if !difference.operations.contains(&removal) {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Now;
 use crate::{Roster, Status};
-use base::Time;
+use base::{Time, UnixTime};
 use mesh::WgKey;
 use mesh::peers::Observed;
 
@@ -21,8 +21,8 @@ pub struct History {
     pub alone_since: Option<Time>,
     /// When this node last had failed peers and no living one.
     pub lost_all_at: Option<Time>,
-    /// When each member became a peer, by name, in seconds since 1970.
-    pub peer_since: BTreeMap<String, u64>,
+    /// When each member became a peer, by name.
+    pub peer_since: BTreeMap<String, UnixTime>,
     /// The state of the tunnels to members that gossip has lost, by name.
     pub lost: BTreeMap<String, Lost>,
 }
@@ -30,8 +30,9 @@ pub struct History {
 /// The state of a tunnel at the first read of the device after gossip lost the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Lost {
-    /// The time of that read, in seconds since 1970.
-    pub at: u64,
+    /// The time of that read.
+    #[serde(with = "base::time::seconds")]
+    pub at: UnixTime,
     /// Bytes received until then.
     pub rx: u64,
 }
@@ -39,7 +40,8 @@ pub struct Lost {
 impl History {
     /// Records a membership, with which `roster` has been updated.
     pub(super) fn note_members(&mut self, roster: &Roster, alone: bool, now: Now) {
-        let since = |name: &String| (name.clone(), self.peer_since.get(name).copied().unwrap_or(now.unix_secs()));
+        let since =
+            |name: &String| (name.clone(), self.peer_since.get(name).copied().unwrap_or(now.whole_seconds().unix()));
         self.peer_since = roster.verified().map(|peer| since(&peer.record().name)).collect();
         if alone && roster.verified().any(|peer| peer.status() == Status::Failed) {
             self.lost_all_at = Some(now.whole_seconds().boot());
@@ -61,7 +63,7 @@ impl History {
             failed.map(|peer| (peer.record().key, peer.record().name.as_str())).collect();
         let lost = device.peers.iter().filter_map(|peer| {
             let name = (*failed.get(&peer.key)?).to_owned();
-            let lost = self.lost.get(&name).copied().unwrap_or(Lost { at: now.unix_secs(), rx: peer.rx });
+            let lost = self.lost.get(&name).copied().unwrap_or(Lost { at: now.whole_seconds().unix(), rx: peer.rx });
             Some((name, lost))
         });
         self.lost = lost.collect();

@@ -392,7 +392,14 @@ impl Reconciler {
         let own = self.own.identity.node_id();
         let sightings = &mut self.joins.sightings;
         let missing = sightings.missing().len();
-        if sightings.update(own, self.own.subnet, &self.membership, &self.roster, members, self.now.unix_secs()) {
+        if sightings.update(
+            own,
+            self.own.subnet,
+            &self.membership,
+            &self.roster,
+            members,
+            self.now.whole_seconds().unix(),
+        ) {
             self.actions.push_back(Action::StoreSightings);
         }
         let has_changed = self.turn.new_members || sightings.missing().len() != missing;

@@ -194,7 +194,7 @@ impl Reconciler {
         let outdated = self.roster.seen_generations();
         self.pending.membership |= !outdated.is_empty();
         self.membership.set_outdated(outdated);
-        self.device.peering.update(&mut self.roster, self.now.unix_secs());
+        self.device.peering.update(&mut self.roster, self.now.whole_seconds().unix());
         self.pathfinder.set_peers(self.now, &self.roster, self.own.subnet, members, self.device.known.as_ref());
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::Time;
-use mesh::endpoints::ATTEMPT_SECS;
+use mesh::endpoints::ATTEMPT;
 
 /// The interval between checks starts at this value after a change, and doubles up to [`MAX_INTERVAL`].
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -12,7 +12,7 @@ pub(super) const MAX_INTERVAL: Duration = Duration::from_secs(60);
 const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest interval while another endpoint of a peer is to be tried.
-pub(super) const MAX_ATTEMPT_INTERVAL: Duration = Duration::from_secs(ATTEMPT_SECS);
+pub(super) const MAX_ATTEMPT_INTERVAL: Duration = ATTEMPT;
 
 /// After a check the device is not read for this many times the duration of the check, even if its interface changes.
 const COOLDOWN_FACTOR: u32 = 2;

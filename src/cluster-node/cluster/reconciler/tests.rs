@@ -10,6 +10,7 @@ use crate::membership::{Generator, Secret, Setup, Stored};
 use crate::roster::SETTLE_TIME;
 use crate::sample_members::{identity, keyring, member, record};
 use crate::{Member, Status};
+use base::UnixTime;
 use base::rng::{Rng, SplitMix64};
 use mesh::device_cache::apply_operations;
 use mesh::peers::{Observed, Operation};
@@ -313,7 +314,10 @@ fn a_name_is_looked_up_only_while_a_member_is_missing_and_gossip_need_not_rememb
     fake.handle(Event::Members(vec![node(1), node(2)]));
     fake.pass(3600);
     let [missing] = fake.reconciler.sightings().missing() else { panic!("not one missing member") };
-    assert_eq!((missing.name.as_str(), missing.last_seen), ("node3", Some(START.unix_secs() + 60)));
+    assert_eq!(
+        (missing.name.as_str(), missing.last_seen),
+        ("node3", Some(UnixTime::from_secs(START.unix_secs() + 60)))
+    );
     assert!((120..160).contains(&fake.take(|action| *action == lookup).len()));
     fake.handle(Event::LookedUp("server.example".to_owned(), vec![(ip(2), 7946).into(), (ip(9), 7946).into()]));
     assert_eq!([2, 9].map(|host| fake.has_done(&Action::Seek(format!("{}:7946", ip(host))))), [false, true]);

@@ -110,5 +110,5 @@ pub fn killed_pod_findings(paths: &Paths, _: Option<&config::Config>) -> Vec<Fin
     let Some(boot) = present_boot() else { return Vec::new() };
 
     record.enter(&boot, clock::unix_time());
-    record.findings(&boot, clock::unix_time(), |at| clock::date(at.secs()))
+    record.findings(&boot, clock::unix_time(), clock::date)
 }

@@ -17,6 +17,7 @@ use crate::state::config_file;
 use crate::state::serf_config::Gossip;
 use crate::wg::{self, Device, LinkStatus, Mode};
 use crate::{Failure, Paths, runtime};
+use base::UnixTime;
 use cluster::Status;
 use cluster::pathfinder::Outage;
 use findings::{Finding, Kind, Severity, legacy_key};
@@ -25,7 +26,7 @@ use findings::{Finding, Kind, Severity, legacy_key};
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads the last report, and adds the present state of gossip and of the device.
-pub fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
+pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure> {
     let mut document = read(paths)?;
     let drops = &mut document.host_firewall_drops;
     *drops = Counts::read().map_or(*drops, |counts| drops.after(counts));
@@ -92,7 +93,7 @@ async fn round_trips(mut client: Client, document: &mut Document) -> Result<(), 
 }
 
 /// Adds the present state of the WireGuard device.
-async fn observe(document: &mut Document, now: u64) -> Result<(), wg::Error> {
+async fn observe(document: &mut Document, now: UnixTime) -> Result<(), wg::Error> {
     match Device::open(&document.own.interface).await {
         Ok(mut device) => {
             let observed = timeout(QUERY_TIMEOUT, device.dump()).await;

@@ -121,6 +121,7 @@ mod tests {
     use super::{Document, Kind, Peer, Standing, Status, findings};
     use crate::sample_report::document;
     use crate::wg::LinkStatus;
+    use base::UnixTime;
     use cluster::pathfinder::Outage;
     use cluster::sightings::Missing;
     use mesh::WgKey;
@@ -149,7 +150,7 @@ mod tests {
     fn a_recent_handshake_does_not_hide_an_outage_and_a_name_conflict_explains_it() {
         let key: WgKey = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=".parse().unwrap();
         let psk = mesh::keyring::Psk::none();
-        let handshake = Some(1000);
+        let handshake = Some(UnixTime::from_secs(1000));
         let peer =
             ObservedPeer { key, endpoint: None, allowed: Vec::new(), keepalive: 0, psk, handshake, rx: 0, tx: 0 };
         let device = Observed { peers: vec![peer], ..Observed::default() };
@@ -157,11 +158,11 @@ mod tests {
             let mut document = document();
             document.peers[0].key = Some(key.to_string());
             document.peers[0].outage = outage;
-            document.observe("kernel", LinkStatus::default(), Some(&device), 1030);
+            document.observe("kernel", LinkStatus::default(), Some(&device), UnixTime::from_secs(1030));
             assert_eq!(document.peers[0].connected, outage.is_none());
             assert_eq!(last(&document, &Kind::Tunnel).is_some(), outage.is_some());
             document.name_conflict = Some("the same name".to_owned());
-            document.observe("kernel", LinkStatus::default(), Some(&device), 1030);
+            document.observe("kernel", LinkStatus::default(), Some(&device), UnixTime::from_secs(1030));
             assert_eq!(document.peers[0].why.as_deref(), outage.map(|_| "the same name"));
         }
     }

@@ -18,6 +18,7 @@ use crate::Paths;
 use crate::clock::date;
 use crate::files;
 use crate::state::config_file;
+use base::UnixTime;
 use base::logging::reason;
 use base::url::Url;
 use config::proxy::Proxies;
@@ -186,13 +187,13 @@ fn explain_tls(error: &rustls::Error) -> String {
     match error {
         CertificateError::NotValidYetContext { time, not_before } => format!(
             "this node's clock says {}, and the server's certificate is valid only from {}; set the clock",
-            date(time.as_secs()),
-            date(not_before.as_secs())
+            date(UnixTime::from_secs(time.as_secs())),
+            date(UnixTime::from_secs(not_before.as_secs()))
         ),
         CertificateError::ExpiredContext { time, not_after } => format!(
             "the server's certificate expired at {}, and this node's clock says {}; renew the certificate, or set the clock",
-            date(not_after.as_secs()),
-            date(time.as_secs())
+            date(UnixTime::from_secs(not_after.as_secs())),
+            date(UnixTime::from_secs(time.as_secs()))
         ),
         CertificateError::UnknownIssuer => format!(
             "the server's certificate is self-signed, or this node does not know its CA; copy the CA's certificate to \

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::firewall::drops::Drops;
 use crate::wg::LinkStatus;
 use crate::{Paths, files};
-use base::Time;
 use base::duration::format_secs;
+use base::{Time, UnixTime};
 use cluster::member::claimed_id;
 pub use cluster::reconciler::Lost;
 use cluster::reconciler::Reconciler;
@@ -24,7 +24,7 @@ use cluster::{LocalNode, Member, Roster, Status, membership};
 use findings::Findings;
 use k3s_policy::condition::Condition;
 use mesh::WgKey;
-use mesh::endpoints::{SESSION_TIMEOUT_SECS, has_live_session};
+use mesh::endpoints::{SESSION_TIMEOUT, has_live_session};
 use mesh::overlap::Overlap;
 use mesh::peers::{Observed, ObservedPeer};
 use mesh::record::{self, Tags};
@@ -192,8 +192,8 @@ impl Document {
         }
     }
 
-    /// Adds the state of the device, at the time `now` in seconds since 1970. Without a device no tunnel is connected.
-    pub fn observe(&mut self, mode: &str, link_status: LinkStatus, observed: Option<&Observed>, now: u64) {
+    /// Adds the state of the device, at the time `now`. Without a device no tunnel is connected.
+    pub fn observe(&mut self, mode: &str, link_status: LinkStatus, observed: Option<&Observed>, now: UnixTime) {
         mode.clone_into(&mut self.own.mode);
         self.own.mtu = link_status.mtu;
         self.own.ipv6 = link_status.ipv6;
@@ -206,9 +206,7 @@ impl Document {
             peer.endpoint = seen.and_then(|seen| seen.endpoint).or(peer.endpoint);
             // After the clock was set forward the device has too early a time, and the agent's document the right one.
             let corrected = seen.and_then(|seen| seen.handshake).and_then(|at| {
-                peer.handshake.filter(|known| {
-                    *known > at && now.checked_sub(*known).is_some_and(|age| age <= SESSION_TIMEOUT_SECS)
-                })
+                peer.handshake.filter(|known| *known > at && *known <= now && now.since(*known) <= SESSION_TIMEOUT)
             });
             // A device in user space forgets the handshake with the session. Then the value from the agent's document
             // stays.
@@ -259,7 +257,7 @@ impl Document {
     }
 
     /// Adds since when each peer has been one, by name.
-    pub fn since(&mut self, since: &BTreeMap<String, u64>) {
+    pub fn since(&mut self, since: &BTreeMap<String, UnixTime>) {
         for peer in self.peers.iter_mut().filter(|peer| peer.verified) {
             peer.since = since.get(&peer.name).copied();
         }

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
+use base::UnixTime;
 use cluster::Status;
 use cluster::pathfinder::Outage;
 use cluster::reconciler::Lost;
@@ -65,9 +66,9 @@ pub struct Peer {
     /// Why the tunnel is not connected.
     #[serde(default)]
     pub why: Option<String>,
-    /// Since when it has been a peer, in seconds since 1970, as far as the running agent knows.
-    #[serde(default)]
-    pub since: Option<u64>,
+    /// Since when it has been a peer, as far as the running agent knows.
+    #[serde(default, with = "base::time::seconds")]
+    pub since: Option<UnixTime>,
     /// The state of its tunnel when gossip lost the member; `None` if it has not, or if the device was not read since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<Lost>,
@@ -92,8 +93,9 @@ pub struct Peer {
     /// Why it has not answered on any path for a while, although it is alive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<Outage>,
-    /// The last handshake, in seconds since 1970.
-    pub handshake: Option<u64>,
+    /// The last handshake.
+    #[serde(default, with = "base::time::seconds")]
+    pub handshake: Option<UnixTime>,
     /// Its k3s tag: `server`, or its state in the election of the first server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub k3s: Option<String>,

@@ -1,14 +1,17 @@
 //! The state of the tunnel to a member as one word, and the reason if it is not connected.
 
+use std::time::Duration;
+
 use super::peer::{Own, Peer};
+use base::UnixTime;
 use base::duration::format_secs;
 use cluster::Status;
 use cluster::pathfinder::{Outage, is_private};
-use mesh::endpoints::SESSION_TIMEOUT_SECS;
+use mesh::endpoints::SESSION_TIMEOUT;
 
-/// Seconds without a first handshake that are not yet a problem. WireGuard retries every five seconds (Rekey-Timeout),
+/// The time without a first handshake that is not yet a problem. WireGuard retries every five seconds (Rekey-Timeout),
 /// and a packet may be lost.
-pub const FIRST_HANDSHAKE_GRACE_SECS: u64 = 15;
+pub const FIRST_HANDSHAKE_GRACE: Duration = Duration::from_secs(15);
 
 /// The state of a tunnel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +56,8 @@ impl State {
     }
 }
 
-/// Why the tunnel to `peer` is not connected; `None` if it is. `now`: seconds since 1970.
-pub fn why(peer: &Peer, own: &Own, now: u64) -> Option<String> {
+/// Why the tunnel to `peer` is not connected; `None` if it is.
+pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
     let interface = &own.interface;
     if let Some(reason) = &peer.reason {
         return Some(reason.clone());
@@ -90,12 +93,12 @@ pub fn why(peer: &Peer, own: &Own, now: u64) -> Option<String> {
     }
     let silent = match (peer.handshake, peer.since) {
         // A tunnel that works one way still has handshakes.
-        (Some(at), _) if peer.outage.is_some() && now < at + SESSION_TIMEOUT_SECS => "pings get no answer".to_owned(),
-        (Some(at), _) => format!("nothing was heard for {}", format_secs(now.saturating_sub(at))),
-        (None, Some(since)) if now.saturating_sub(since) < FIRST_HANDSHAKE_GRACE_SECS => {
-            return Some(format!("waiting for the first one for {}", format_secs(now.saturating_sub(since))));
+        (Some(at), _) if peer.outage.is_some() && now < at + SESSION_TIMEOUT => "pings get no answer".to_owned(),
+        (Some(at), _) => format!("nothing was heard for {}", format_secs(now.since(at).as_secs())),
+        (None, Some(since)) if now.since(since) < FIRST_HANDSHAKE_GRACE => {
+            return Some(format!("waiting for the first one for {}", format_secs(now.since(since).as_secs())));
         }
-        (None, Some(since)) => format!("none for {}", format_secs(now.saturating_sub(since))),
+        (None, Some(since)) => format!("none for {}", format_secs(now.since(since).as_secs())),
         (None, None) => return Some("waiting for the first one".to_owned()),
     };
     // Received bytes without a completed handshake: the peer began one, but our answer did not reach it or was not
@@ -118,17 +121,25 @@ pub fn why(peer: &Peer, own: &Own, now: u64) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::{State, why};
     use crate::report::peer::{Own, Peer};
     use crate::sample_report::document;
+    use base::UnixTime;
 
-    const NOW: u64 = 10_000;
+    const NOW: UnixTime = UnixTime::from_secs(10_000);
 
     /// A peer that answers gossip, but from which WireGuard has received nothing.
     fn peer() -> (Peer, Own) {
         let document = document();
-        let peer =
-            Peer { connected: false, handshake: None, since: Some(NOW - 40), rx: 0, ..document.peers[0].clone() };
+        let peer = Peer {
+            connected: false,
+            handshake: None,
+            since: Some(NOW - Duration::from_secs(40)),
+            rx: 0,
+            ..document.peers[0].clone()
+        };
         (peer, document.own)
     }
 
@@ -147,10 +158,13 @@ mod tests {
         let is = |state, why: &str| (state, why.to_owned());
         let open = "it answers gossip, is UDP open to 172.30.0.12:51820, is its unit wg0 up?";
         assert_eq!(outcome(|_, _| {}), is("waiting", &format!("none for 40s; {open}")));
-        assert_eq!(outcome(|peer, _| peer.since = Some(NOW - 3)), is("waiting", "waiting for the first one for 3s"));
+        assert_eq!(
+            outcome(|peer, _| peer.since = Some(NOW - Duration::from_secs(3))),
+            is("waiting", "waiting for the first one for 3s")
+        );
         assert_eq!(outcome(|peer, _| peer.since = None), is("waiting", "waiting for the first one"));
         assert_eq!(
-            outcome(|peer, _| peer.handshake = Some(NOW - 300)),
+            outcome(|peer, _| peer.handshake = Some(NOW - Duration::from_secs(300))),
             is("silent", &format!("nothing was heard for 5m; {open}"))
         );
         assert_eq!(
@@ -183,7 +197,7 @@ mod tests {
     fn a_tunnel_that_stands_needs_no_reason_also_when_gossip_failed() {
         let outcome = outcome(|peer, _| {
             peer.connected = true;
-            peer.handshake = Some(NOW - 20);
+            peer.handshake = Some(NOW - Duration::from_secs(20));
             peer.status = "failed".to_owned();
         });
         assert_eq!(outcome, ("connected", None));

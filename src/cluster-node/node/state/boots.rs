@@ -63,5 +63,5 @@ pub fn stop(paths: &Paths) {
 pub fn findings(paths: &Paths) -> Vec<Finding> {
     let Some((mut boots, boot)) = FILE.intact(paths).zip(present_boot()) else { return Vec::new() };
     enter(paths, &mut boots, &boot);
-    boots.findings(&boot, clock::unix_time(), |at| clock::date(at.secs()))
+    boots.findings(&boot, clock::unix_time(), clock::date)
 }

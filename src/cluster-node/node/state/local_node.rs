@@ -8,7 +8,7 @@ use log::warn;
 use serde::{Deserialize, Serialize};
 
 use super::{config_file, expelled, host_address, keyring, serf_config};
-use crate::clock::now;
+use crate::clock::unix_time;
 use crate::failure::unreadable;
 use crate::files::json::JsonFile;
 use crate::files::{self, Location};
@@ -178,7 +178,7 @@ impl Node {
     /// Increases the generation of the record, so that it is newer than all earlier ones.
     pub fn renew(&mut self) {
         let mut own = self.own();
-        own.renew(now());
+        own.renew(unix_time().secs());
         self.set_own(own);
     }
 

@@ -93,7 +93,8 @@ async fn probe(
         if getrandom::fill(&mut *ephemeral).and_then(|()| getrandom::fill(&mut number)).is_err() {
             return;
         }
-        let (first, handshake) = Handshake::begin(&own, &key, &psk, &ephemeral, number, ahead + clock::now());
+        let (first, handshake) =
+            Handshake::begin(&own, &key, &psk, &ephemeral, number, ahead + clock::unix_time().secs());
         for endpoint in endpoints {
             if let Some(socket) = if endpoint.is_ipv4() { &v4 } else { &v6 } {
                 // An endpoint to which nothing can be sent does not answer.

@@ -24,6 +24,7 @@ use netlink_sys::Socket;
 use tokio::task::JoinHandle;
 use zeroize::Zeroizing;
 
+use base::UnixTime;
 use mesh::Psk;
 use mesh::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey};
 
@@ -342,7 +343,7 @@ fn read(peer: &mut ObservedPeer, attributes: Vec<WireguardPeerAttribute>) {
             WireguardPeerAttribute::Endpoint(endpoint) => peer.endpoint = Some(endpoint),
             WireguardPeerAttribute::PersistentKeepalive(seconds) => peer.keepalive = seconds,
             WireguardPeerAttribute::LastHandshake(at) => {
-                peer.handshake = u64::try_from(at.seconds).ok().filter(|seconds| *seconds > 0);
+                peer.handshake = u64::try_from(at.seconds).ok().filter(|seconds| *seconds > 0).map(UnixTime::from_secs);
             }
             WireguardPeerAttribute::RxBytes(bytes) => peer.rx = bytes,
             WireguardPeerAttribute::TxBytes(bytes) => peer.tx = bytes,
@@ -369,6 +370,7 @@ fn network(attributes: &WireguardAllowedIp) -> Option<(IpAddr, u8)> {
 #[cfg(test)]
 mod tests {
     use super::{MAX_BATCH_BYTES, batches, consistent_dump, merge_dump, pieces};
+    use base::UnixTime;
     use mesh::Psk;
     use mesh::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey};
     use netlink_packet_core::{NLM_F_DUMP, NLM_F_DUMP_INTR, NetlinkMessage, Nla};
@@ -510,7 +512,7 @@ mod tests {
                     allowed: vec![v4(1), v4(2)],
                     keepalive: 25,
                     psk: Psk::new([5; 32]),
-                    handshake: Some(1_800_000_000),
+                    handshake: Some(UnixTime::from_secs(1_800_000_000)),
                     rx: 7,
                     tx: 0,
                 },

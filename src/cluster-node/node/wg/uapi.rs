@@ -12,6 +12,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 use zeroize::{Zeroize, Zeroizing};
 
+use base::UnixTime;
 use mesh::Psk;
 use mesh::peers::{Observed, ObservedPeer, Operation, WgKey};
 
@@ -194,7 +195,9 @@ fn read(peer: &mut ObservedPeer, name: &str, value: &str) -> io::Result<()> {
         "endpoint" => peer.endpoint = Some(number(name, value)?),
         "preshared_key" => peer.psk = Psk::new(unhex(value).ok_or_else(|| wrong(name))?),
         "persistent_keepalive_interval" => peer.keepalive = number(name, value)?,
-        "last_handshake_time_sec" => peer.handshake = Some(number(name, value)?).filter(|seconds| *seconds > 0),
+        "last_handshake_time_sec" => {
+            peer.handshake = Some(number(name, value)?).filter(|seconds| *seconds > 0).map(UnixTime::from_secs)
+        }
         "rx_bytes" => peer.rx = number(name, value)?,
         "tx_bytes" => peer.tx = number(name, value)?,
         "allowed_ip" => {
@@ -238,6 +241,7 @@ fn unhex(text: &str) -> Option<[u8; 32]> {
 #[cfg(test)]
 mod tests {
     use super::{parsed, requests};
+    use base::UnixTime;
     use mesh::Psk;
     use mesh::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey};
 
@@ -364,7 +368,7 @@ errno=0
                     ],
                     keepalive: 25,
                     psk: Psk::new([0x5a; 32]),
-                    handshake: Some(1_800_000_000),
+                    handshake: Some(UnixTime::from_secs(1_800_000_000)),
                     rx: 7,
                     tx: 8,
                 },

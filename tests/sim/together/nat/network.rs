@@ -9,6 +9,7 @@ use clusteros_init::mesh::device_cache::apply_operations;
 use clusteros_init::mesh::peers::{Observed, ObservedPeer, Operation};
 
 use crate::agent::{GOSSIP_PORT, START_UNIX_SECS};
+use base::UnixTime;
 
 /// The port of every device, and that from which endpoints are probed.
 pub const WIREGUARD_PORT: u16 = 51820;
@@ -219,7 +220,7 @@ impl Network {
         self.counter += 1;
         for (at, other) in [(from, to), (to, from)] {
             let key = self.hosts[other].device.public_key?;
-            self.peer(at, key)?.handshake = Some(START_UNIX_SECS + self.now_ms / 1000);
+            self.peer(at, key)?.handshake = Some(UnixTime::from_secs(START_UNIX_SECS + self.now_ms / 1000));
             let tunnel = self.hosts[at].tunnels.entry(key).or_default();
             tunnel.session = Some((self.counter, self.now_ms));
             tunnel.lost_ms = None;

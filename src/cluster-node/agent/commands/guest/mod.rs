@@ -19,6 +19,7 @@ use super::keys::key_change;
 use crate::membership::control;
 use arguments::GuestAction;
 pub(super) use arguments::GuestArgs;
+use base::UnixTime;
 use base::duration::format_secs;
 use base::render::columns;
 use base::text::printable;
@@ -57,7 +58,7 @@ pub(super) fn command(paths: &Paths, args: &GuestArgs) -> Result<(), Failure> {
             }
             warn_of_failures(&overview);
             let document = Document { version: 1, overview: &overview };
-            if args.json { print_json(&document) } else { print_text(&table(&overview.guests, clock::now())) }
+            if args.json { print_json(&document) } else { print_text(&table(&overview.guests, clock::unix_time())) }
         }
     }
 }
@@ -203,12 +204,12 @@ fn warn_of_failures(overview: &Overview) {
     }
 }
 
-/// The text of `guest list`. `now` is in seconds since 1970.
-fn table(guests: &[GuestLine], now: u64) -> String {
+/// The text of `guest list`.
+fn table(guests: &[GuestLine], now: UnixTime) -> String {
     if guests.is_empty() {
         return "no guests; 'node-agent guest add NAME' adds one\n".to_owned();
     }
-    let ago = |at: u64| format!("{} ago", format_secs(now.saturating_sub(at)));
+    let ago = |at: UnixTime| format!("{} ago", format_secs(now.since(at).as_secs()));
     let mut rows = vec![["NAME", "ADDRESS", "HANDSHAKE", "VIA", "SERVICES", "ADDED", "KEY"].map(str::to_owned)];
     rows.extend(guests.iter().map(|guest| {
         [

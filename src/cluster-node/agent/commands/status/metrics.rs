@@ -20,7 +20,9 @@ const PEER_METRICS: &[PeerMetric] = &[
     ("connected", "Whether the peer is reached through the mesh.", |peer| Some(flag(peer.connected))),
     ("forwarded", "Whether another node forwards its packets.", |peer| Some(flag(peer.via.is_some()))),
     ("alive", "Whether gossip shows the peer as alive.", |peer| Some(flag(peer.status == Status::Alive.word()))),
-    ("last_handshake_time_seconds", "Unix time of the last WireGuard handshake.", |peer| Some(peer.handshake? as f64)),
+    ("last_handshake_time_seconds", "Unix time of the last WireGuard handshake.", |peer| {
+        Some(peer.handshake?.secs() as f64)
+    }),
     ("round_trip_seconds", "Round-trip time, as gossip estimates it.", |peer| Some(peer.round_trip_us? as f64 / 1e6)),
     ("path_mtu_bytes", "MTU of the path, if it is below that of the interface.", |peer| peer.mtu.map(f64::from)),
     ("received_bytes_total", "Bytes received through the peer's tunnel.", |peer| Some(peer.rx as f64)),
@@ -75,7 +77,7 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, upt
     let help = "The number of members that were not removed, and that gossip does not show as alive.";
     all.push(single("missing_members", help, Some(document.missing.len() as f64)));
     let last_seen = document.missing.iter().filter_map(|member| {
-        Some((labels(&[("peer", &member.name), ("node_id", member.node_id.as_str())]), member.last_seen? as f64))
+        Some((labels(&[("peer", &member.name), ("node_id", member.node_id.as_str())]), member.last_seen?.secs() as f64))
     });
     let help = "When this node last saw a missing member, in Unix time.";
     all.push(family("missing_member_last_seen_time_seconds", help, last_seen));
@@ -114,6 +116,7 @@ mod tests {
 
     use super::{families, firewall};
     use crate::sample_report::document;
+    use base::UnixTime;
     use findings::{Finding, Kind};
     use k3s_policy::condition::Condition;
     use k3s_policy::virtual_ip::status::{State, Status};
@@ -128,7 +131,7 @@ mod tests {
         document.kubernetes = Condition::parse("True|");
         let name = "node4".to_owned();
         let node_id = mesh::Identity::from_seed(&[4; 32]).node_id().clone();
-        let last_seen = Some(800);
+        let last_seen = Some(UnixTime::from_secs(800));
         let addresses = Vec::new();
         document.missing.push(cluster::sightings::Missing {
             name,

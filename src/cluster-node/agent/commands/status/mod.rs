@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use log::warn;
 use serde::Serialize;
 
-use base::Time;
 use base::duration::format_secs;
 use base::render::columns::table;
 use base::render::size;
 use base::text::printable;
+use base::{Time, UnixTime};
 use findings::{Finding, Findings, Kind};
 use health::{Depth, Survey};
 use node::health::current::current_report;
@@ -38,7 +38,7 @@ pub enum View {
 
 /// Prints the table, or the whole document as JSON if `json`.
 pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
-    let now = clock::now();
+    let now = clock::unix_time();
     let document = match view {
         View::Peers => {
             let mut document = current_report(paths, now)?;
@@ -106,13 +106,13 @@ fn labelled<'a>(label: &str, texts: impl IntoIterator<Item = &'a String>) -> Str
 
 /// Prints the cluster as seen by this node, as an SVG image.
 pub fn mesh_svg(paths: &Paths) -> Result<(), Failure> {
-    let now = clock::now();
+    let now = clock::unix_time();
     print_text(&picture::svg(&current_report(paths, now)?, now))
 }
 
 /// Prints the cluster as seen by this node, as JSON.
 pub fn mesh_json(paths: &Paths) -> Result<(), Failure> {
-    let now = clock::now();
+    let now = clock::unix_time();
     print_json(&Mesh::new(&current_report(paths, now)?, now))
 }
 
@@ -123,7 +123,7 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
 }
 
 /// The text of `node-agent status`.
-fn status(document: &Document, now: u64, uptime: Time) -> String {
+fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
     let own = &document.own;
     let (all, connected) = document.counts();
     let mtu = own.mtu.map(|mtu| format!(", MTU {mtu}")).unwrap_or_default();
@@ -183,7 +183,7 @@ fn status(document: &Document, now: u64, uptime: Time) -> String {
 }
 
 /// The table of `node-agent peers`.
-fn peers(document: &Document, now: u64) -> String {
+fn peers(document: &Document, now: UnixTime) -> String {
     if document.peers.is_empty() {
         return "no peers\n".to_owned();
     }
@@ -195,7 +195,7 @@ fn peers(document: &Document, now: u64) -> String {
 }
 
 /// The row of the table for one peer.
-fn row(peer: &Peer, now: u64) -> [String; 11] {
+fn row(peer: &Peer, now: UnixTime) -> [String; 11] {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let word = match (State::of(peer), peer.handshake) {
         (State::Failed, _) if peer.via.is_some() => State::Silent.word(),
@@ -216,7 +216,7 @@ fn row(peer: &Peer, now: u64) -> [String; 11] {
         or_dash(peer.endpoint.map(|endpoint| endpoint.to_string())),
         peer.status.clone(),
         or_dash(peer.round_trip_us.map(|micros| format!("{}.{} ms", micros / 1000, micros % 1000 / 100))),
-        or_dash(peer.handshake.map(|at| format_secs(now.saturating_sub(at)) + " ago")),
+        or_dash(peer.handshake.map(|at| format_secs(now.since(at).as_secs()) + " ago")),
         tunnel(size::format(peer.rx)),
         tunnel(size::format(peer.tx)),
         or_dash(node::commit::with_version(peer.version.as_deref(), peer.commit.as_deref())),
@@ -228,6 +228,7 @@ fn row(peer: &Peer, now: u64) -> [String; 11] {
 mod tests {
     use super::{Document, Finding, Kind, Time, peers, status};
     use crate::sample_report::document;
+    use base::UnixTime;
     use k3s_policy::condition::Condition;
     use mesh::overlap::Overlap;
 
@@ -244,7 +245,7 @@ mod tests {
         node.peers[0].commit = Some("1a2b3c4".to_owned());
         node.peers[1].version = Some("0.1.0".to_owned());
         assert_eq!(
-            status(&node, 1012, Time::ZERO),
+            status(&node, UnixTime::from_secs(1012), Time::ZERO),
             "node       node1\n\
              node id    FAe4sisG95oZ42w7buUn5qEE4TAnfTTFPiguZUHmhiF\n\
              address    10.42.133.224\n\
@@ -264,7 +265,7 @@ mod tests {
     fn a_node_with_k3s_shows_its_state_in_kubernetes() {
         let mut node = document();
         node.kubernetes = Condition::parse("False|KubeletNotReady: no network");
-        let text = status(&node, 1012, Time::ZERO);
+        let text = status(&node, UnixTime::from_secs(1012), Time::ZERO);
         assert!(text.contains("1 refused\nkubernetes not ready; KubeletNotReady: no network\n"), "{text}");
     }
 
@@ -272,7 +273,7 @@ mod tests {
     fn a_warning_is_shown_and_leaves_the_node_healthy() {
         let mut node = document();
         node.findings.push(Finding::warning(Kind::Mesh, "stick", "a\u{1b} stick", ""));
-        assert!(status(&node, 1012, Time::ZERO).contains("1 refused\nwarning    a? stick\n"));
+        assert!(status(&node, UnixTime::from_secs(1012), Time::ZERO).contains("1 refused\nwarning    a? stick\n"));
         assert!(mesh(&node, false, Time::ZERO).is_ok());
     }
 
@@ -280,7 +281,7 @@ mod tests {
     fn a_machine_that_fell_back_says_why() {
         let mut node = document();
         node.system = Some("0.1.0-1 again, because 0.1.0-2 did not become good".to_owned());
-        let text = status(&node, 1012, Time::ZERO);
+        let text = status(&node, UnixTime::from_secs(1012), Time::ZERO);
         assert!(text.contains("1 refused\nsystem     0.1.0-1 again, because 0.1.0-2 did not become good\n"), "{text}");
     }
 

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde::Serialize;
 
+use base::UnixTime;
 use base::duration::format_secs;
 use base::render::columns::{truncated, width};
 use base::render::svg::{FONT_SIZE_PX, Rect, Svg, text_width, to_f64};
@@ -33,8 +34,8 @@ struct NodeBox {
     from: usize,
 }
 
-/// The picture as SVG. `now` is in seconds since 1970.
-pub fn svg(document: &Document, now: u64) -> String {
+/// The picture as SVG.
+pub fn svg(document: &Document, now: UnixTime) -> String {
     let own = &document.own;
     let mut nodes = vec![NodeBox {
         lines: [truncated(&own.name, MAX_NAME_COLUMNS), own.address.to_string(), "this node".to_owned()],
@@ -98,9 +99,9 @@ pub fn svg(document: &Document, now: u64) -> String {
 }
 
 /// The box of a peer: its name, its address, and its state.
-fn peer_box(document: &Document, peer: &Peer, now: u64) -> NodeBox {
+fn peer_box(document: &Document, peer: &Peer, now: UnixTime) -> NodeBox {
     let state = State::of(peer);
-    let age = peer.handshake.map(|at| format_secs(now.saturating_sub(at)));
+    let age = peer.handshake.map(|at| format_secs(now.since(at).as_secs()));
     let via = peer.via.as_ref().map(|via| format!("through {}", truncated(via, MAX_NAME_COLUMNS)));
     let last = match (state, age) {
         (State::Connected, _) if let Some(via) = &via => via.clone(),
@@ -120,7 +121,7 @@ fn peer_box(document: &Document, peer: &Peer, now: u64) -> NodeBox {
 }
 
 /// The description of the picture as text, for people who cannot see it.
-fn description(document: &Document, now: u64) -> String {
+fn description(document: &Document, now: UnixTime) -> String {
     if document.peers.is_empty() {
         return "No other node is known.".to_owned();
     }
@@ -187,8 +188,8 @@ struct Edge<'a> {
 }
 
 impl<'a> Mesh<'a> {
-    /// The nodes of `document`, and the tunnels of the node that wrote it. `now` is in seconds since 1970.
-    pub fn new(document: &'a Document, now: u64) -> Mesh<'a> {
+    /// The nodes of `document`, and the tunnels of the node that wrote it.
+    pub fn new(document: &'a Document, now: UnixTime) -> Mesh<'a> {
         let own = &document.own;
         let this = Node {
             name: &own.name,
@@ -212,7 +213,7 @@ impl<'a> Mesh<'a> {
             state: State::of(peer).word(),
             why: peer.why.as_deref(),
             via: peer.via.as_deref(),
-            handshake_age: peer.handshake.map(|at| now.saturating_sub(at)),
+            handshake_age: peer.handshake.map(|at| now.since(at).as_secs()),
         });
         Mesh { nodes: std::iter::once(this).chain(others).collect(), edges: edges.collect() }
     }
@@ -222,6 +223,7 @@ impl<'a> Mesh<'a> {
 mod tests {
     use super::{Mesh, svg};
     use crate::sample_report::document;
+    use base::UnixTime;
     use kit::golden::assert_golden;
     use node::report::Peer;
 
@@ -231,25 +233,30 @@ mod tests {
         let peer = all.peers[0].clone();
         let more = [
             Peer { name: "node4".to_owned(), handshake: None, connected: false, ..peer.clone() },
-            Peer { name: "node5".to_owned(), handshake: Some(100), connected: false, ..peer.clone() },
+            Peer {
+                name: "node5".to_owned(),
+                handshake: Some(UnixTime::from_secs(100)),
+                connected: false,
+                ..peer.clone()
+            },
             Peer { name: "</title><script>alert('&')</script>".to_owned(), ..peer },
         ];
         all.peers.extend(more);
         for peer in &mut all.peers {
-            peer.why = node::report::tunnel_state::why(peer, &all.own, 1012);
+            peer.why = node::report::tunnel_state::why(peer, &all.own, UnixTime::from_secs(1012));
         }
         all
     }
 
     #[test]
     fn the_picture_is_as_it_was() {
-        let text = svg(&every(), 1012);
+        let text = svg(&every(), UnixTime::from_secs(1012));
         assert_golden("mesh.svg", &text);
     }
 
     #[test]
     fn no_name_is_markup() {
-        let text = svg(&every(), 1012);
+        let text = svg(&every(), UnixTime::from_secs(1012));
         assert!(
             !text.contains("<script")
                 && text.contains("&lt;/title&gt;&lt;script&gt;alert(&#39;&amp;&#39;)&lt;/script&gt;")
@@ -262,16 +269,16 @@ mod tests {
         let mut one = document();
         one.peers.truncate(1);
         let peer = one.peers.remove(0);
-        let alone = svg(&one, 1012);
+        let alone = svg(&one, UnixTime::from_secs(1012));
         assert!(alone.contains("<desc>No other node is known.</desc>") && alone.ends_with("</svg>\n"));
         one.peers = vec![peer; 3000];
-        assert_eq!(svg(&one, 1012).matches("<rect class=\"good\"").count(), 3000);
+        assert_eq!(svg(&one, UnixTime::from_secs(1012)).matches("<rect class=\"good\"").count(), 3000);
     }
 
     #[test]
     fn the_same_is_reported_as_json() {
         let all = every();
-        let json = serde_json::to_value(Mesh::new(&all, 1012)).unwrap();
+        let json = serde_json::to_value(Mesh::new(&all, UnixTime::from_secs(1012))).unwrap();
         assert_eq!(json["nodes"][0]["own"], true);
         assert_eq!(json["nodes"].as_array().unwrap().len(), 7);
         assert_eq!(

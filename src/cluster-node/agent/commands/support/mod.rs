@@ -64,7 +64,7 @@ type Entry = (String, String);
 
 /// Writes the archive to `file`, to stdout if that is `-`, or else to a new file in the working directory.
 pub(super) fn write(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
-    let now = clock::now();
+    let now = clock::unix_time().secs();
     let path = file.map_or_else(|| PathBuf::from(format!("{DIRECTORY}-{now}.tar")), Path::to_owned);
     let failed =
         |cause: &str, next: &str| Failure::failed(format!("unable to write {}: {cause}; {next}", path.display()));

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::member::contributes;
 use crate::membership::statement::{Bytes, Digest};
 use crate::membership::{KeyId, Ledger};
+use base::UnixTime;
 use mesh::{Identity, NodeId, Subnet, WgKey};
 
 /// The prefix of the signed bytes, for domain separation.
@@ -81,8 +82,9 @@ pub struct GuestLedger {
     /// The removals, and the additions without a valid removal. An invalidated addition stays until the owner removes
     /// it.
     statements: BTreeMap<Digest, Signed>,
-    /// The last handshake of each guest with any node, in seconds since 1970.
-    pub(super) handshakes: BTreeMap<WgKey, u64>,
+    /// The last handshake of each guest with any node.
+    #[serde(with = "base::time::seconds")]
+    pub(super) handshakes: BTreeMap<WgKey, UnixTime>,
 }
 
 impl Change {

@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use super::Membership;
 use super::statement::Digest;
 use crate::now::Now;
-use base::Time;
+use base::{Time, UnixTime};
 pub use entries::{EntryNode, Profile};
 pub(super) use ledger::GuestLedger;
 pub use ledger::{Guest, is_guest_name};
@@ -58,8 +58,8 @@ impl Guests {
 /// The state of the guests on this node's device.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GuestDevice {
-    /// The last handshake with each guest, in seconds since 1970.
-    pub handshakes: BTreeMap<WgKey, u64>,
+    /// The last handshake with each guest.
+    pub handshakes: BTreeMap<WgKey, UnixTime>,
     /// The guests whose address a node or an earlier guest has.
     pub displaced: BTreeSet<WgKey>,
     /// Why the rules for guests are not in force, so that none is admitted.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::ledger::{Guest, is_guest_name};
 use crate::membership::Membership;
 use crate::membership::statement::Digest;
+use base::UnixTime;
 use mesh::{NodeId, Subnet, WgKey};
 
 /// After gossip has started, a member that it does not list counts as down only after this time.
@@ -44,10 +45,12 @@ pub struct GuestLine {
     pub via: Vec<String>,
     /// The node on which it was added.
     pub added_by: String,
-    /// When it was added, in seconds since 1970.
-    pub added: u64,
-    /// Its last handshake with any node, in seconds since 1970.
-    pub handshake: Option<u64>,
+    /// When it was added.
+    #[serde(with = "base::time::seconds")]
+    pub added: UnixTime,
+    /// Its last handshake with any node.
+    #[serde(default, with = "base::time::seconds")]
+    pub handshake: Option<UnixTime>,
     /// Why the owner should review it.
     pub review: Option<Concern>,
     /// The renewal that ends the review, if one does.
@@ -259,7 +262,7 @@ impl Membership {
             services: guest.services,
             via: guest.entries.iter().map(|node| self.name_of(node)).collect(),
             added_by: self.name_of(&guest.author),
-            added: guest.at_ms / 1000,
+            added: UnixTime::from_secs(guest.at_ms / 1000),
             handshake: self.stored.guests.handshakes.get(&guest.key).copied(),
             review: self.concern(digest, guest),
             renewal: self.concern(digest, guest).and_then(|concern| self.renewal(guest, &concern)),

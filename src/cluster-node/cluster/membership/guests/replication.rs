@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use log::Level;
 use serde::{Deserialize, Serialize};
@@ -11,18 +12,20 @@ use super::ledger::{Change, Signed, state_of};
 use crate::membership::Membership;
 use crate::membership::statement::Digest;
 use crate::span::millis;
+use base::UnixTime;
 use mesh::{NodeId, WgKey};
 
 /// A handshake this far in the future comes from a wrong clock, and would hide all later ones.
-const MAX_CLOCK_LEAD_SECS: u64 = 300;
+const MAX_CLOCK_LEAD: Duration = Duration::from_secs(300);
 /// The handshakes of a guest cause at most one write of the stored state in this interval.
-const HANDSHAKE_STORE_SECS: u64 = 3_600;
+const HANDSHAKE_STORE_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The part on guests of a member's report. A version without guests sends none.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct GuestReport {
     pub(super) statements: BTreeMap<Digest, Signed>,
-    handshakes: BTreeMap<WgKey, u64>,
+    #[serde(with = "base::time::seconds")]
+    handshakes: BTreeMap<WgKey, UnixTime>,
     /// The endpoints through which the sender has joined other nodes, and which those do not announce.
     #[serde(default)]
     joined_endpoints: BTreeMap<WgKey, SocketAddr>,
@@ -132,14 +135,15 @@ impl Membership {
     }
 
     /// Keeps the latest handshake of each guest.
-    pub(super) fn record_handshakes(&mut self, seen: &BTreeMap<WgKey, u64>) {
+    pub(super) fn record_handshakes(&mut self, seen: &BTreeMap<WgKey, UnixTime>) {
         let guests = &mut self.stored.guests;
-        let latest = self.now.unix_secs() + MAX_CLOCK_LEAD_SECS;
+        let latest = self.now.whole_seconds().unix() + MAX_CLOCK_LEAD;
+        let interval_of = |time: UnixTime| time.secs() / HANDSHAKE_STORE_INTERVAL.as_secs();
         for (key, at) in seen.iter().filter(|(_, at)| **at <= latest) {
-            let known = guests.handshakes.get(key).copied().filter(|known| *known <= latest).unwrap_or(0);
+            let known = guests.handshakes.get(key).copied().filter(|known| *known <= latest).unwrap_or(UnixTime::EPOCH);
             if *at > known && guests.additions().any(|(_, guest)| guest.key == *key) {
                 guests.handshakes.insert(*key, *at);
-                self.storage.outdated |= at / HANDSHAKE_STORE_SECS != known / HANDSHAKE_STORE_SECS;
+                self.storage.outdated |= interval_of(*at) != interval_of(known);
             }
         }
     }

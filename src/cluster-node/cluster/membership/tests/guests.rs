@@ -13,6 +13,7 @@ use crate::membership::{
     Setup, Stored, TAG,
 };
 use crate::sample_members::identity;
+use base::UnixTime;
 use mesh::{Record, Subnet, WgKey};
 
 pub(super) fn request(name: &str, seed: u8) -> GuestRequest {
@@ -381,7 +382,7 @@ fn guests_outlive_a_restart_and_are_only_extra_fields_to_a_version_without_them(
     let [mut one, mut two] = public();
     let statements = one.statements();
     one.add(request("laptop", 21)).unwrap();
-    let handshakes = [(identity(21).wireguard_key(), 1_800_000_000)].into();
+    let handshakes = [(identity(21).wireguard_key(), UnixTime::from_secs(1_800_000_000))].into();
     one.0.set_guest_device(one.0.now, GuestDevice { handshakes, ..GuestDevice::default() });
     assert_eq!(one.statements(), statements);
     let Some(Action::Store(stored)) = one.drain().into_iter().next() else { panic!("nothing is stored") };
@@ -398,7 +399,7 @@ fn guests_outlive_a_restart_and_are_only_extra_fields_to_a_version_without_them(
     };
     let restarted = Node(Membership::new(one.0.now, setup));
     assert_eq!(restarted.guests(), ["laptop"]);
-    assert_eq!(restarted.0.progress().guests.guests[0].handshake, Some(1_800_000_000));
+    assert_eq!(restarted.0.progress().guests.guests[0].handshake, Some(UnixTime::from_secs(1_800_000_000)));
 
     let mut older = two.message_to(&one);
     older["report"].as_object_mut().unwrap().remove("guests").unwrap();
