@@ -40,7 +40,7 @@ pub struct Script {
 impl Script {
     /// Parses `[EVENTS=]COMMAND`. `EVENTS` is a comma-separated list of `TYPE[:NAME]`; without it the script handles
     /// all events.
-    pub fn read(text: &str) -> Result<Script, String> {
+    pub fn read(text: &str) -> base::Result<Script> {
         let (events, command) = text.split_once('=').unwrap_or(("", text));
         let filters = EventFilter::list(events.as_bytes());
         let filters = filters.ok_or_else(|| format!("{events} is not an event"))?;

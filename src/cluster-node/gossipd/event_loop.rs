@@ -94,7 +94,7 @@ pub struct Resources {
     /// Whether SIGINT and SIGTERM, respectively, cause a graceful leave.
     pub leaves: (bool, bool),
     /// Reads the configuration again.
-    pub reload: Box<dyn Fn() -> Result<Reloaded, String>>,
+    pub reload: Box<dyn Fn() -> base::Result<Reloaded>>,
 }
 
 /// The current time of the boot-time clock, which all events of the node use.

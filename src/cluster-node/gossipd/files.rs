@@ -59,24 +59,24 @@ pub fn keyring(keys: &[Zeroizing<String>]) -> Zeroizing<String> {
 }
 
 /// Parses a keyring file. The primary key comes first. The error does not quote the text, which may be a key.
-pub fn keys(text: &[u8]) -> Result<Vec<Zeroizing<String>>, String> {
-    let text = Zeroizing::new(text::decode(text).map_err(|foreign| foreign.to_string())?.into_owned());
+pub fn keys(text: &[u8]) -> base::Result<Vec<Zeroizing<String>>> {
+    let text = Zeroizing::new(text::decode(text).map_err(base::Error::new)?.into_owned());
     let describe = |error: serde_json::Error| {
         let advice = text::advice(&text, error.line());
-        format!("line {}, column {}: not a list of keys in base64{advice}", error.line(), error.column())
+        format!("line {}, column {}: not a list of keys in base64{advice}", error.line(), error.column()).into()
     };
     serde_json::from_str(&text).map_err(describe)
 }
 
 /// Parses a tags file.
-pub fn tags(text: &[u8]) -> Result<BTreeMap<String, String>, String> {
+pub fn tags(text: &[u8]) -> base::Result<BTreeMap<String, String>> {
     json(text)
 }
 
 /// Parses a JSON file.
-pub fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let text = Zeroizing::new(text::decode(bytes).map_err(|foreign| foreign.to_string())?.into_owned());
-    serde_json::from_str(&text).map_err(|error| format!("{error}{}", text::advice(&text, error.line())))
+pub fn json<T: DeserializeOwned>(bytes: &[u8]) -> base::Result<T> {
+    let text = Zeroizing::new(text::decode(bytes).map_err(base::Error::new)?.into_owned());
+    serde_json::from_str(&text).map_err(|error| format!("{error}{}", text::advice(&text, error.line())).into())
 }
 
 /// Formats tags for a tags file.

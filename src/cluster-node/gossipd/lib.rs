@@ -28,6 +28,7 @@ use std::process::ExitCode;
 use zeroize::Zeroizing;
 
 use address::LookupError;
+use base::Context;
 use base::logging::reason;
 use event_handlers::{LocalNode, Script, Scripts};
 use event_loop::{EventLoop, Reloaded, Resources};
@@ -61,8 +62,8 @@ fn usage_error(text: String) -> Failure {
 }
 
 /// An error in the configuration: a retry would not help.
-fn config_error(text: String) -> Failure {
-    Failure { code: 78, text }
+fn config_error(text: impl Into<String>) -> Failure {
+    Failure { code: 78, text: text.into() }
 }
 
 /// A system error: a retry may help.
@@ -247,50 +248,50 @@ fn broadcast(udp: &UdpSocket, logger: &mut Logger) -> Option<UdpSocket> {
 }
 
 /// Reads the keys from the keyring file or from `-encrypt`. `None` without encryption.
-fn keyring(settings: &Settings) -> Result<Option<Keyring>, String> {
+fn keyring(settings: &Settings) -> base::Result<Option<Keyring>> {
     let texts = match &settings.keyring_file {
         Some(_) if !settings.encrypt.is_empty() => {
-            return Err("Encryption key not allowed while using a keyring; give -encrypt or -keyring-file".to_owned());
+            return Err("Encryption key not allowed while using a keyring; give -encrypt or -keyring-file".into());
         }
         Some(path) => {
             let read =
                 files::read(path).map_err(|error| format!("unable to read {}: {}", path.display(), reason(&error)))?;
             let text = read.ok_or_else(|| format!("unable to read {}: there is no such file", path.display()))?;
-            files::keys(&text).map_err(|cause| format!("{}: {cause}", path.display()))?
+            files::keys(&text).context(path.display())?
         }
         None if settings.encrypt.is_empty() => return Ok(None),
         None => vec![Zeroizing::new(settings.encrypt.to_string())],
     };
     let mut ring: Option<Keyring> = None;
     for text in &texts {
-        let key = Key::from_base64(text).map_err(|error| format!("Invalid encryption key: {error}"))?;
+        let key = Key::from_base64(text).context("Invalid encryption key")?;
         match &mut ring {
-            None => ring = Some(Keyring::new(key).map_err(|error| error.to_string())?),
-            Some(ring) => drop(ring.install(key).map_err(|error| error.to_string())?),
+            None => ring = Some(Keyring::new(key).map_err(base::Error::new)?),
+            Some(ring) => drop(ring.install(key).map_err(base::Error::new)?),
         }
     }
-    ring.map(Some).ok_or_else(|| "Keyring file contains no keys".to_owned())
+    ring.map(Some).ok_or_else(|| "Keyring file contains no keys".into())
 }
 
 /// Reads this node's tags from the settings or the tags file.
-fn tags(settings: &Settings) -> Result<Tags, String> {
+fn tags(settings: &Settings) -> base::Result<Tags> {
     let mut tags = settings.tags.clone();
     if let Some(path) = &settings.tags_file {
         if !tags.is_empty() {
-            return Err("Tags config not allowed while using tag files; give -tag or -tags-file".to_owned());
+            return Err("Tags config not allowed while using tag files; give -tag or -tags-file".into());
         }
         let read =
             files::read(path).map_err(|error| format!("unable to read {}: {}", path.display(), reason(&error)))?;
         if let Some(text) = read {
-            tags = files::tags(&text).map_err(|cause| format!("{}: {cause}", path.display()))?;
+            tags = files::tags(&text).context(path.display())?;
         }
     }
     Ok(tags.iter().map(|(tag, value)| (Name::from(tag.as_str()), Name::from(value.as_str()))).collect())
 }
 
 /// Parses the event handlers.
-fn scripts(settings: &Settings) -> Result<Vec<Script>, String> {
-    let read = |text: &String| Script::read(text).map_err(|cause| format!("-event-handler: {cause}"));
+fn scripts(settings: &Settings) -> base::Result<Vec<Script>> {
+    let read = |text: &String| Script::read(text).context("-event-handler");
     settings.event_handlers.iter().map(read).collect()
 }
 
@@ -355,11 +356,11 @@ fn runtime() -> Vec<(&'static str, String)> {
 }
 
 /// Parses the arguments and files again for a reload. With a tags file, the tags stay unchanged.
-fn reloaded(arguments: &[OsString], has_tags_file: bool) -> Result<Reloaded, String> {
+fn reloaded(arguments: &[OsString], has_tags_file: bool) -> base::Result<Reloaded> {
     let settings = match options::parse(arguments.iter().cloned()) {
         Ok(Invocation::Run(settings)) => settings,
-        Ok(Invocation::Print(_) | Invocation::Version) => return Err("there is nothing to run".to_owned()),
-        Err(OptionsError::Usage(cause) | OptionsError::Config(cause)) => return Err(cause),
+        Ok(Invocation::Print(_) | Invocation::Version) => return Err("there is nothing to run".into()),
+        Err(OptionsError::Usage(cause) | OptionsError::Config(cause)) => return Err(cause.into()),
     };
     let tags = if has_tags_file { None } else { Some(tags(&settings)?) };
     Ok(Reloaded { level: settings.log_level, leaves: leaves(&settings), tags, scripts: scripts(&settings)? })

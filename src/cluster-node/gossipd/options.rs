@@ -13,6 +13,7 @@ use zeroize::Zeroizing;
 
 use crate::settings::{SETTINGS, Setting, Settings, ValueKind};
 use crate::{files, manual};
+use base::Context;
 use base::drop_in::{self, DropIn};
 use base::logging::reason;
 
@@ -126,20 +127,20 @@ fn file(path: &Path, settings: &mut Settings) -> Result<(), OptionsError> {
         return Err(unable("it is too long"));
     }
     let bytes = Zeroizing::new(fs::read(path).map_err(|error| unable(&reason(&error)))?);
-    let value: Value = files::json(&bytes).map_err(|cause| unable(&cause))?;
+    let value: Value = files::json(&bytes).map_err(|cause| unable(&cause.to_string()))?;
     keys(&value, settings).map_err(|cause| OptionsError::Config(format!("{}: {cause}", path.display())))
 }
 
 /// Applies the keys of a configuration file.
-fn keys(value: &Value, settings: &mut Settings) -> Result<(), String> {
-    let Value::Object(pairs) = value else { return Err("it is not a JSON object".to_owned()) };
+fn keys(value: &Value, settings: &mut Settings) -> base::Result<()> {
+    let Value::Object(pairs) = value else { return Err("it is not a JSON object".into()) };
     for (name, value) in pairs {
         // Go ignores the case of keys.
         let key = SETTINGS.iter().find(|key| !key.key.is_empty() && key.key.eq_ignore_ascii_case(name));
         let key = key.ok_or_else(|| format!("there is no key {name}"))?;
         let texts = texts(value, key.kind).ok_or_else(|| format!("{name}: it has the wrong type"))?;
         for text in texts.iter().filter(|text| is_set(key, text)) {
-            (key.set)(settings, text).map_err(|cause| format!("{name}: {cause}"))?;
+            (key.set)(settings, text).context(name)?;
         }
     }
     Ok(())
@@ -242,7 +243,7 @@ mod tests {
             (r#"{"bind": true}"#, "bind: it has the wrong type"),
             ("[]", "it is not a JSON object"),
         ] {
-            assert_eq!(keys(&serde_json::from_str(text).unwrap(), &mut settings), Err(cause.to_owned()));
+            assert_eq!(keys(&serde_json::from_str(text).unwrap(), &mut settings), Err(cause.into()));
         }
     }
 

@@ -133,7 +133,7 @@ pub struct Setting {
     pub has_effect: bool,
     /// Sets the value. The error describes what is wrong with the text. For [`ValueKind::Text`] the text is never
     /// empty, except for the address of the RPC.
-    pub set: fn(&mut Settings, &str) -> Result<(), String>,
+    pub set: fn(&mut Settings, &str) -> base::Result<()>,
 }
 
 /// Creates a setting that has an effect.
@@ -142,7 +142,7 @@ const fn key(
     key: &'static str,
     kind: ValueKind,
     help: &'static str,
-    set: fn(&mut Settings, &str) -> Result<(), String>,
+    set: fn(&mut Settings, &str) -> base::Result<()>,
 ) -> Setting {
     Setting { flag, key, kind, help, has_effect: true, set }
 }
@@ -180,7 +180,7 @@ pub const SETTINGS: &[Setting] = &[
     key("rpc-socket", "rpc_socket", ValueKind::Text, "PATH  also serve the RPC on this Unix socket", |to, text| put(&mut to.rpc_socket, Some(text.into()))),
     key("snapshot", "snapshot_path", ValueKind::Text, "FILE  keep the members and logical clocks in this file", |to, text| put(&mut to.snapshot, Some(text.into()))),
     key("event-handler", "event_handlers", ValueKind::Many, "[TYPE[:NAME]=]COMMAND  run COMMAND at each event of TYPE; may be repeated", |to, text| push(&mut to.event_handlers, text)),
-    key("log-level", "log_level", ValueKind::Text, "trace|debug|info|warn|err  log messages of this level and above", |to, text| Level::parse(text).map(|level| to.log_level = level).ok_or_else(|| "it is none of trace, debug, info, warn, err".to_owned())),
+    key("log-level", "log_level", ValueKind::Text, "trace|debug|info|warn|err  log messages of this level and above", |to, text| Level::parse(text).map(|level| to.log_level = level).ok_or_else(|| "it is none of trace, debug, info, warn, err".into())),
     key("broadcast-timeout", "broadcast_timeout", ValueKind::Text, "TIME  the time limit for a broadcast; default: 5s", |to, text| pause(&mut to.serf.broadcast_timeout, text)),
     key("disable-compression", "disable_compression", ValueKind::Switch, "do not compress messages", |to, text| switch(text).map(|on| to.compression = !on)),
     key("", "enable_compression", ValueKind::Switch, "the opposite of `disable_compression`", |to, text| switch(text).map(|on| to.compression = on)),
@@ -207,12 +207,12 @@ pub const SETTINGS: &[Setting] = &[
     key("", "statsd_addr", ValueKind::Text, "ADDRESS  send metrics to a statsd", |to, _| warn_without_effect(to, METRICS)).without_effect(),
 ];
 
-fn put<T>(to: &mut T, value: T) -> Result<(), String> {
+fn put<T>(to: &mut T, value: T) -> base::Result<()> {
     *to = value;
     Ok(())
 }
 
-fn push(to: &mut Vec<String>, text: &str) -> Result<(), String> {
+fn push(to: &mut Vec<String>, text: &str) -> base::Result<()> {
     to.push(text.to_owned());
     Ok(())
 }
@@ -222,46 +222,46 @@ const SYSLOG: &str = "unable to log to syslog: gossipd does not; its lines are o
 const METRICS: &str = "unable to send metrics: gossipd has none; 'serf info' shows its counters";
 
 /// Checks a setting of Serf's section `mdns`, which has no effect here.
-fn mdns(to: &mut Settings, text: &str) -> Result<(), String> {
+fn mdns(to: &mut Settings, text: &str) -> base::Result<()> {
     match text.split_once('=').unwrap_or((text, "")) {
         (key, "") if key.eq_ignore_ascii_case("interface") => Ok(()),
         (key, _) if key.eq_ignore_ascii_case("interface") => warn_without_effect(to, MDNS),
         (key, on) if ["disable_ipv4", "disable_ipv6"].iter().any(|known| key.eq_ignore_ascii_case(known)) => {
             without_mdns(to, on)
         }
-        (key, _) => Err(format!("there is no key {key}")),
+        (key, _) => Err(format!("there is no key {key}").into()),
     }
 }
 
-fn without_mdns(to: &mut Settings, text: &str) -> Result<(), String> {
+fn without_mdns(to: &mut Settings, text: &str) -> base::Result<()> {
     if switch(text)? { warn_without_effect(to, MDNS) } else { Ok(()) }
 }
 
 /// Adds a warning about a setting without an effect, unless it is there already.
-fn warn_without_effect(to: &mut Settings, what: &str) -> Result<(), String> {
+fn warn_without_effect(to: &mut Settings, what: &str) -> base::Result<()> {
     if !to.warnings.iter().any(|warning| warning == what) {
         to.warnings.push(what.to_owned());
     }
     Ok(())
 }
 
-fn tag(to: &mut Settings, text: &str) -> Result<(), String> {
+fn tag(to: &mut Settings, text: &str) -> base::Result<()> {
     let (key, value) = text.split_once('=').filter(|(key, _)| !key.is_empty()).ok_or("it is not KEY=VALUE")?;
     to.tags.insert(key.to_owned(), value.to_owned());
     Ok(())
 }
 
-fn profile(to: &mut Settings, text: &str) -> Result<(), String> {
+fn profile(to: &mut Settings, text: &str) -> base::Result<()> {
     to.profile = match text {
         "lan" => swim::LAN,
         "wan" => swim::WAN,
         "local" => swim::LOCAL,
-        _ => return Err("it is neither lan, wan nor local".to_owned()),
+        _ => return Err("it is neither lan, wan nor local".into()),
     };
     Ok(())
 }
 
-fn protocol(to: &mut Settings, text: &str) -> Result<(), String> {
+fn protocol(to: &mut Settings, text: &str) -> base::Result<()> {
     // Serf uses these numbers for the default.
     if matches!(text, "0" | "-1") {
         return Ok(());
@@ -272,7 +272,7 @@ fn protocol(to: &mut Settings, text: &str) -> Result<(), String> {
 }
 
 /// Sets a duration. As in Serf, zero stands for the default, so that no action repeats in a busy loop.
-fn time(to: &mut Duration, text: &str) -> Result<(), String> {
+fn time(to: &mut Duration, text: &str) -> base::Result<()> {
     parse_duration(text).map(|duration| {
         if !duration.is_zero() {
             *to = duration
@@ -281,12 +281,12 @@ fn time(to: &mut Duration, text: &str) -> Result<(), String> {
 }
 
 /// Sets a duration as `time` does, but to one second at least.
-fn pause(to: &mut Duration, text: &str) -> Result<(), String> {
+fn pause(to: &mut Duration, text: &str) -> base::Result<()> {
     time(to, text).map(|()| *to = (*to).max(Duration::from_secs(1)))
 }
 
 /// Sets a size. As in Serf, zero stands for the default.
-fn size(to: &mut usize, text: &str) -> Result<(), String> {
+fn size(to: &mut usize, text: &str) -> base::Result<()> {
     number(text).map(|number| {
         if number != 0 {
             *to = number
@@ -294,21 +294,21 @@ fn size(to: &mut usize, text: &str) -> Result<(), String> {
     })
 }
 
-fn number(text: &str) -> Result<usize, String> {
-    text.parse().map_err(|_| "it is not a number".to_owned())
+fn number(text: &str) -> base::Result<usize> {
+    text.parse().map_err(|_| "it is not a number".into())
 }
 
-fn switch(text: &str) -> Result<bool, String> {
+fn switch(text: &str) -> base::Result<bool> {
     match text {
         "true" | "1" | "t" | "T" | "TRUE" | "True" => Ok(true),
         "false" | "0" | "f" | "F" | "FALSE" | "False" => Ok(false),
-        _ => Err("it is neither true nor false".to_owned()),
+        _ => Err("it is neither true nor false".into()),
     }
 }
 
 /// Parses a duration in Go's format: `1m30s`, `500ms`, `1.5h`, `0`.
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || "it is not a time such as 30s, 500ms or 1m30s".to_owned();
+fn parse_duration(text: &str) -> base::Result<Duration> {
+    let wrong = || base::Error::new("it is not a time such as 30s, 500ms or 1m30s");
     if text == "0" {
         return Ok(Duration::ZERO);
     }

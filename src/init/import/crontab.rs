@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::host::{Host, candidates, file_name, parent};
 use crate::lines;
 use crate::plan::{Plan, Program, is_word, list};
+use base::Context;
 use base::text::lookalike::{advice, lookalike};
 use base::text::placeholder::variable;
 use units::jobs::Schedule;
@@ -60,9 +61,9 @@ fn split_schedule(line: &str) -> (Fields<'_>, &str) {
 
 impl Fields<'_> {
     /// The `schedule` of the unit, and the seconds that the job then waits.
-    fn translate(&self) -> Result<(String, u8), String> {
+    fn translate(&self) -> base::Result<(String, u8)> {
         if self.year.is_some_and(|year| year != "*") {
-            return Err(format!("the last of six or seven fields is the year, and must be *; or {FIVE_FIELDS}"));
+            base::bail!("the last of six or seven fields is the year, and must be *; or {FIVE_FIELDS}");
         }
         let seconds = self.seconds.unwrap_or("0");
         let step = if seconds == "*" { Some("1") } else { seconds.strip_prefix("*/").or(seconds.strip_prefix("0/")) };
@@ -72,7 +73,7 @@ impl Fields<'_> {
             (_, Some(step)) if self.schedule == "* * * * *" => Ok((format!("every {step}s"), 0)),
             _ => Err("unable to schedule these seconds; write one from 0 to 59, or a divisor of 60 as in \
                       \"*/15 * * * * * *\""
-                .to_owned()),
+                .into()),
         }
     }
 }
@@ -99,7 +100,7 @@ fn assignment(line: &str) -> Option<(&str, &str)> {
 
 /// Whether the jobs name a user. Images keep files of both kinds anywhere, even in `cron.d`, so the words have to tell.
 /// A word such as `node` may be both a user and a program.
-fn has_users(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> Result<bool, String> {
+fn has_users(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> base::Result<bool> {
     let mut search = host.context.variables.get("PATH").map(String::as_str);
     // The first word that is only a user, only a command, and neither, each with its place.
     let mut user = None;
@@ -127,7 +128,7 @@ fn has_users(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut P
     match (user, command) {
         (Some((place, word)), Some((other, _))) => {
             let next = format!("name a user in every job; if {word} is a program, write its path");
-            return Err(format!("{place}: this job names the user {word}, but that at {other} names none; {next}"));
+            base::bail!("{place}: this job names the user {word}, but that at {other} names none; {next}");
         }
         (Some((place, word)), None) if !is_system => {
             plan.note(place, &format!("{word} is taken for a user; if it is a program, write its path"));
@@ -144,7 +145,7 @@ fn has_users(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut P
 }
 
 /// Checks the `schedule` of `line`. Returns false for a day that never comes, which is a usual way to disable a job.
-fn is_ever_due(schedule: &str, line: &str) -> Result<bool, String> {
+fn is_ever_due(schedule: &str, line: &str) -> base::Result<bool> {
     let Some((cause, next)) = Schedule::parse(schedule).err().filter(|_| schedule != AT_START) else { return Ok(true) };
     let fields: Vec<&str> = schedule.split(' ').collect();
     let is_valid_without = |field: usize| {
@@ -155,14 +156,14 @@ fn is_ever_due(schedule: &str, line: &str) -> Result<bool, String> {
     if is_valid_without(2) && is_valid_without(3) {
         Ok(false)
     } else if fields.iter().any(|field| field.is_empty() || field.starts_with('/')) {
-        Err(format!("the schedule has too few fields; {FIVE_FIELDS}{}", advice(line, 1)))
+        Err(format!("the schedule has too few fields; {FIVE_FIELDS}{}", advice(line, 1)).into())
     } else {
-        Err(format!("{cause}; {next}{}", advice(line, 1)))
+        Err(format!("{cause}; {next}{}", advice(line, 1)).into())
     }
 }
 
 /// Adds the jobs of the crontab at `path` to `plan`.
-pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan) -> Result<(), String> {
+pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan) -> base::Result<()> {
     let lines = lines::entries(path, text)?;
     let owner = Some(file_name(path)).filter(|name| {
         SPOOLS.contains(&parent(path)) || file_name(parent(path)) == "crontabs" && host.user(name).is_some()
@@ -192,17 +193,17 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
             continue;
         }
         let (fields, rest) = split_schedule(line);
-        let (schedule, delay) = fields.translate().map_err(|text| format!("{place}: {text}"))?;
+        let (schedule, delay) = fields.translate().context(&place)?;
         if fields.year.is_some() && fields.seconds.is_none() {
             plan.note(&place, "the last of six fields is the year, as in supercronic; for seconds, write seven");
         }
-        if !is_ever_due(&schedule, line).map_err(|text| format!("{place}: {text}"))? {
+        if !is_ever_due(&schedule, line).context(&place)? {
             plan.note(&place, "is skipped, because its day never comes");
             continue;
         }
         let (user, command) = if has_users { (Some(first_word(rest).0), first_word(rest).1) } else { (owner, rest) };
         if is_field(first_word(command).0) {
-            return Err(format!("{place}: the schedule has too many fields, or no command; {FIVE_FIELDS}"));
+            base::bail!("{place}: the schedule has too many fields, or no command; {FIVE_FIELDS}");
         }
         let name = former.cloned().or_else(|| new_names.next()).unwrap_or_default();
         let mut job = Program { is_task: true, line: Some(line.to_owned()), ..Program::new(path, &name) };
@@ -238,7 +239,7 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
         job.set("exec", list([&variables["SHELL"], "-c", &script]));
         let home = variables.get("HOME").filter(|home| (host.exists)(home));
         job.set_surroundings(home.unwrap_or(&host.context.directory), &variables);
-        plan.add(&name, job).map_err(|cause| format!("{place}: {cause}"))?;
+        plan.add(&name, job).context(&place)?;
     }
     Ok(())
 }

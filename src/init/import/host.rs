@@ -50,7 +50,7 @@ pub struct Host<'a> {
     /// The state at the start.
     pub context: &'a Context,
     /// Reads a text file. The error has its path and the cause.
-    pub read: &'a dyn Fn(&str) -> Result<String, String>,
+    pub read: &'a dyn Fn(&str) -> base::Result<String>,
     /// The names in a directory; `None` if the path is no readable directory.
     pub list: &'a dyn Fn(&str) -> Option<Vec<String>>,
     /// Whether a path exists.

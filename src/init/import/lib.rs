@@ -70,7 +70,7 @@ impl Format {
 ///
 /// # Errors
 /// The first mistake, with its place, its cause and the remedy.
-pub fn translate(files: &[(String, String)], host: &Host<'_>) -> Result<Plan, String> {
+pub fn translate(files: &[(String, String)], host: &Host<'_>) -> base::Result<Plan> {
     let mut plan = Plan::default();
     plan.former_units.clone_from(&host.context.units);
     let files = files.iter().map(|(path, text)| (host::join(&host.context.directory, path), text.as_str()));
@@ -91,7 +91,7 @@ pub fn translate(files: &[(String, String)], host: &Host<'_>) -> Result<Plan, St
     }
     let is_known = |name: &&String| plan.programs.iter().any(|one| one.priority.is_none() && one.group == **name);
     match host.context.only.iter().find(|name| !is_known(name)) {
-        Some(name) => Err(format!("--only: no Procfile has a process {name}; write the name before a colon")),
+        Some(name) => Err(format!("--only: no Procfile has a process {name}; write the name before a colon").into()),
         None => Ok(plan),
     }
 }

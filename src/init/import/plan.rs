@@ -135,13 +135,13 @@ impl Program {
 
 impl Plan {
     /// Adds `program` as a unit whose name resembles `stem`, and returns that name.
-    pub(crate) fn add(&mut self, stem: &str, program: Program) -> Result<String, String> {
+    pub(crate) fn add(&mut self, stem: &str, program: Program) -> base::Result<String> {
         if self.programs.len() >= MAX_UNITS {
-            return Err(format!("there are more than {MAX_UNITS} programs; run fewer"));
+            base::bail!("there are more than {MAX_UNITS} programs; run fewer");
         }
         let full_name = program.full_name();
         if self.programs.iter().any(|other| other.group == program.group && other.name == program.name) {
-            return Err(format!("there are two programs called {full_name}; rename one"));
+            base::bail!("there are two programs called {full_name}; rename one");
         }
         let stem = stem.to_ascii_lowercase().replace(|letter: char| !is_word(letter) && letter != '.', "-");
         let stem = Some(stem.trim_matches(['-', '_', '.'])).filter(|stem| !stem.is_empty()).unwrap_or("program");

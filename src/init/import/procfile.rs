@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::host::{Host, file_name, join, parent};
 use crate::lines;
 use crate::plan::{Plan, Program, is_word, list};
+use base::Context;
 use base::text::lookalike::{advice, lookalike};
 use base::text::placeholder::variable;
 use units::unit::env_file::Assignments;
@@ -25,7 +26,7 @@ pub(crate) fn entry(line: &str) -> Option<(&str, &str)> {
 }
 
 /// Adds the programs of the Procfile at `path` to `plan`.
-pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan) -> Result<(), String> {
+pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan) -> base::Result<()> {
     let mut entries = Vec::new();
     if !file_name(path).to_ascii_lowercase().contains("procfile") {
         plan.note(path, "is taken for a Procfile, because each line is NAME: COMMAND");
@@ -74,7 +75,7 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
             program.set_text("env-file", file);
         }
         program.set_surroundings(parent(path), &variables);
-        let unit = plan.add(name, program).map_err(|cause| format!("{place}: {cause}"))?;
+        let unit = plan.add(name, program).context(&place)?;
         if name == RELEASE {
             release = Some(unit);
         }
@@ -83,13 +84,13 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
 }
 
 /// Notes the lines of the `.env` at `path` that may surprise. Returns its value of `PORT`.
-fn inspect_env_file(path: &str, host: &Host<'_>, plan: &mut Plan) -> Result<Option<String>, String> {
+fn inspect_env_file(path: &str, host: &Host<'_>, plan: &mut Plan) -> base::Result<Option<String>> {
     let text = (host.read)(path).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     let mut bytes = [text.as_bytes(), &[0]].concat();
     let mut port = None;
     for assignment in Assignments::new(&mut bytes) {
-        let assignment = assignment.map_err(|mistake| format!("{path}: {mistake}"))?;
+        let assignment = assignment.context(path)?;
         let whole = assignment.text.to_string_lossy();
         let (name, value) = whole.split_once('=').unwrap_or_default();
         let line = lines.get(assignment.line.saturating_sub(1) as usize).unwrap_or(&"");

@@ -30,11 +30,11 @@ const FILES: &[(&str, &str)] = &[
 ];
 
 /// Translates one file as the user `user`. The units are without the server, which every table has.
-fn translated(path: &str, text: &str, user: u32) -> Result<(Plan, Vec<Unit>), String> {
+fn translated(path: &str, text: &str, user: u32) -> base::Result<(Plan, Vec<Unit>)> {
     translated_in(path, text, &|context| context.user = user)
 }
 
-fn translated_in(path: &str, text: &str, adjust: &dyn Fn(&mut Context)) -> Result<(Plan, Vec<Unit>), String> {
+fn translated_in(path: &str, text: &str, adjust: &dyn Fn(&mut Context)) -> base::Result<(Plan, Vec<Unit>)> {
     let mut context = Context {
         variables: [("X".to_owned(), "a b".to_owned())].into(),
         directory: "/app".to_owned(),
@@ -42,7 +42,7 @@ fn translated_in(path: &str, text: &str, adjust: &dyn Fn(&mut Context)) -> Resul
         ..Context::default()
     };
     adjust(&mut context);
-    let read = |path: &str| FILES.iter().find(|file| file.0 == path).map(|file| file.1.to_owned()).ok_or(String::new());
+    let read = |path: &str| FILES.iter().find(|file| file.0 == path).map(|file| file.1.to_owned()).ok_or("".into());
     let list = |path: &str| {
         let names = FILES.iter().filter(|file| parent(file.0) == path).map(|file| file_name(file.0).to_owned());
         Some(names.collect::<Vec<_>>()).filter(|names| !names.is_empty())
@@ -234,7 +234,7 @@ fn chosen_processes_keep_their_ports_and_the_release() {
     let units = only("b").unwrap().1;
     assert!(units.iter().map(|unit| &unit.name).eq(["release", "b"]));
     assert_eq!(units[1].env["PORT"], "5100");
-    assert!(only("c").unwrap_err().contains("no Procfile has a process c"));
+    assert!(only("c").unwrap_err().to_string().contains("no Procfile has a process c"));
 }
 
 #[test]
@@ -315,7 +315,7 @@ fn a_mistake_has_its_place_and_its_cause() {
         ("/etc/cron.d/a", "@daily /bin/x\n@daily www x", "names none"),
         ("/etc/cron.d/a", "\n* * * * * nobody a", "no user"),
     ] {
-        let mistake = translated(path, text, 0).unwrap_err();
+        let mistake = translated(path, text, 0).unwrap_err().to_string();
         assert!(mistake.starts_with(&format!("{path}:2: ")) && mistake.contains(cause), "{mistake}");
     }
 }
@@ -409,7 +409,9 @@ fn a_guess_or_a_skipped_line_is_named() {
     ] {
         assert!(translated(path, text, 0).unwrap().0.notes().any(|note| note.contains(word)), "{text}");
     }
-    assert!(translated("/crontab", &"MAILTO=x\n".repeat(2001), 0).unwrap_err().starts_with("/crontab:2001: "));
+    assert!(
+        translated("/crontab", &"MAILTO=x\n".repeat(2001), 0).unwrap_err().to_string().starts_with("/crontab:2001: ")
+    );
 }
 
 #[test]

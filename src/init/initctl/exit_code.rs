@@ -38,9 +38,9 @@ pub(super) struct Error {
 }
 
 impl Error {
-    pub fn new(code: u8, text: String) -> Error {
+    pub fn new(code: u8, text: impl Into<String>) -> Error {
         // Parts of the text may come from another container: control characters must not reach the terminal.
-        Error { code, text: printable(&text) }
+        Error { code, text: printable(&text.into()) }
     }
 
     /// Appends `next`, the consequence or the advice, to the message.

@@ -27,9 +27,9 @@ pub(super) struct Recipient {
 
 impl Target {
     /// Fails if only `--root` is given: it names no process to send a request to.
-    pub fn require_pid(&self) -> Result<(), String> {
+    pub fn require_pid(&self) -> base::Result<()> {
         match self {
-            Target { pid: None, root: Some(_) } => Err("--root alone names no PID 1; add --pid".to_owned()),
+            Target { pid: None, root: Some(_) } => Err("--root alone names no PID 1; add --pid".into()),
             _ => Ok(()),
         }
     }

@@ -21,7 +21,7 @@ use clusteros_init::mesh::{Expelled, Identity, Keyring, Record, Subnet, address}
 use crate::insider;
 use crate::namespaces::{Node, block_on, no_kernel_wireguard};
 use crate::tunnels::many;
-use base::UnixTime;
+use base::{Time, UnixTime};
 use kit::need;
 
 /// The measured steps.
@@ -301,7 +301,7 @@ fn membership(count: usize) -> Membership {
     let mut peering = Peering::default();
     let mut follow = |members: &[Member]| {
         let started = Instant::now();
-        roster.update(members, base::Time::ZERO);
+        roster.update(members, Time::ZERO);
         peering.update(&mut roster, UnixTime::EPOCH);
         let difference = peering.difference(&known, &roster, IDLE_KEEPALIVE_SECS, false, UnixTime::EPOCH);
         let bytes = wg::weight(&difference.operations);

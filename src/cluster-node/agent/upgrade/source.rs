@@ -82,7 +82,7 @@ impl Source {
     /// Opens the file, or downloads the URL.
     pub fn open(self, paths: &Paths, route: Route, progress: &mut dyn FnMut(Transfer)) -> Result<UpgradeFile, Failure> {
         let file = match self.url() {
-            Some(url) => download(paths, url, route, progress).map_err(String::from),
+            Some(url) => download(paths, url, route, progress),
             None => File::open(&self.whole).map_err(|error| unreadable(&error)),
         };
         let upgrade = UpgradeFile { file: file.map_err(|cause| refused(&self.name, cause))?, source: self };
@@ -104,8 +104,8 @@ impl UpgradeFile {
     }
 }
 
-fn unreadable(error: &io::Error) -> String {
-    format!("{}; name a file, or an http or https URL", reason(error))
+fn unreadable(error: &io::Error) -> base::Error {
+    format!("{}; name a file, or an http or https URL", reason(error)).into()
 }
 
 /// The error for a refused upgrade. `name` has no password.

@@ -408,13 +408,11 @@ impl Host<'_> {
             (Origin::Peer(peer), _) => {
                 (format!("the peer {peer}"), sharing::ask(self.paths, &self.config()?, peer, wanted.sha256))
             }
-            (_, source @ Source::Url(url)) => {
-                (source.to_string(), http::open_url(self.paths, url, Route::Environment).map_err(String::from))
-            }
+            (_, source @ Source::Url(url)) => (source.to_string(), http::open_url(self.paths, url, Route::Environment)),
             (_, source @ Source::File(path)) => (source.to_string(), open_file(&self.path(path))),
             (_, source @ Source::Partition(name)) => (source.to_string(), open_on_partition(name)),
         };
-        let version = self.store.receive(stream.map_err(Fault::Unavailable)?, wanted.sha256)?;
+        let version = self.store.receive(stream.map_err(|cause| Fault::Unavailable(cause.into()))?, wanted.sha256)?;
         info!("stored k3s {version} from {name}");
         Ok(())
     }
@@ -430,21 +428,21 @@ fn restart() -> base::Result<()> {
     restarted.map_err(base::Error::new)
 }
 
-fn unreadable(cause: &str) -> String {
-    format!("{cause}; copy the file there, or correct {KEY}")
+fn unreadable(cause: &str) -> base::Error {
+    format!("{cause}; copy the file there, or correct {KEY}").into()
 }
 
-fn open_file(path: &Path) -> Result<Stream, String> {
+fn open_file(path: &Path) -> base::Result<Stream> {
     let failed = |error| unreadable(&reason(&error));
     // A device or a FIFO might never end.
     let metadata = fs::metadata(path).map_err(failed)?;
     let mut file =
         if metadata.is_file() { File::open(path).map_err(failed)? } else { Err(unreadable("it is no file"))? };
-    Ok(Stream { total: Some(metadata.len()), read: Box::new(move |buffer| Ok(file.read(buffer).map_err(failed)?)) })
+    Ok(Stream { total: Some(metadata.len()), read: Box::new(move |buffer| file.read(buffer).map_err(failed)) })
 }
 
 /// Reads a file of the partition `config`, which only `applianced` mounts. That partition is small.
-fn open_on_partition(name: &str) -> Result<Stream, String> {
+fn open_on_partition(name: &str) -> base::Result<Stream> {
     let mut command = Command::new("/usr/bin/applianced");
     let output = command.args(["config", "read", name]).stdin(Stdio::null()).stderr(Stdio::inherit()).output();
     let output = output.ok().filter(|output| output.status.success());

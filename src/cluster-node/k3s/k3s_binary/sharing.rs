@@ -37,10 +37,10 @@ fn requested(keys: &Keyring, path: &str, client: IpAddr, server: Ipv4Addr) -> Op
 }
 
 /// Asks a peer for a binary.
-pub(super) fn ask(paths: &Paths, config: &Config, peer: Ipv4Addr, binary: Checksum) -> Result<Stream, String> {
-    let node = Node::with_config(paths, config).map_err(|failure| failure.text)?;
+pub(super) fn ask(paths: &Paths, config: &Config, peer: Ipv4Addr, binary: Checksum) -> base::Result<Stream> {
+    let node = Node::with_config(paths, config)?;
     let path = request_path(&node.keyring, binary, node.address, peer);
-    http::open_url(paths, &format!("http://{peer}:{PORT}{path}"), Route::Peer).map_err(String::from)
+    http::open_url(paths, &format!("http://{peer}:{PORT}{path}"), Route::Peer)
 }
 
 /// Serves the stored binaries at this node's mesh address, until the program ends.

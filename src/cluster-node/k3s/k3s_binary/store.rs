@@ -244,8 +244,8 @@ mod tests {
         let root = std::env::temp_dir().join(format!("clusteros-init-k3s-refused-{}", std::process::id()));
         let store = Store::new(&Paths::new(root.clone()));
         let page = Checksum(Sha256::digest("<html>").into());
-        let fault = |wanted, total, end: Result<usize, String>| {
-            let mut results = [Ok(6), end.map_err(base::Error::from)].into_iter();
+        let fault = |wanted, total, end: base::Result<usize>| {
+            let mut results = [Ok(6), end].into_iter();
             let read = Box::new(move |buffer: &mut [u8]| {
                 buffer[..6].copy_from_slice(b"<html>");
                 results.next().unwrap()

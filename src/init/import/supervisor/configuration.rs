@@ -20,7 +20,7 @@ const DEFAULT_PRIORITY: i64 = 999;
 const LISTENER_PRIORITY: i64 = -1;
 
 /// Adds the programs of `files` to `plan`. Each file is given as its absolute path and its text.
-pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> Result<(), String> {
+pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> base::Result<()> {
     let mut ini = match files {
         [(path, text)] => defaults::preceding(path, text, host, plan)?,
         _ => Ini::default(),
@@ -95,7 +95,7 @@ fn of_kind<'a>(ini: &'a Ini, wanted: &'a str) -> impl Iterator<Item = &'a Sectio
 }
 
 /// Reads the files that `[include]` names, relative to `directory`, and removes that section.
-fn include(ini: &mut Ini, directory: &str, host: &Host<'_>, plan: &mut Plan) -> Result<(), String> {
+fn include(ini: &mut Ini, directory: &str, host: &Host<'_>, plan: &mut Plan) -> base::Result<()> {
     let Some(section) = ini.section("include") else { return Ok(()) };
     let mut settings = Settings::new(ini, section, &host.context.variables);
     settings.define("host_node_name", &host.context.host_name);
@@ -124,7 +124,7 @@ fn include(ini: &mut Ini, directory: &str, host: &Host<'_>, plan: &mut Plan) -> 
 }
 
 /// Reads the settings for PID 1 itself. Returns the context in which it starts the programs.
-fn own_process(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> Result<Context, String> {
+fn own_process(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> base::Result<Context> {
     let mut context = host.context.clone();
     plan.process = Process {
         user: other_user(main, host, plan)?.map(|user| user.uid),
@@ -149,7 +149,7 @@ fn own_process(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> Result<
 }
 
 /// Reads the settings for the log of supervisord.
-fn own_log(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> Result<(), String> {
+fn own_log(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> base::Result<()> {
     let level = main.parsed("loglevel", "critical, error, warn, info, debug, trace or blather", |text| match text {
         "critical" | "error" => Some(Level::Error),
         "warn" | "warning" => Some(Level::Warn),
@@ -184,7 +184,7 @@ fn own_log(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> Result<(), 
 ///
 /// # Errors
 /// The first mistake.
-pub fn client(path: &str, text: &str, host: &Host<'_>) -> Result<(Option<Address>, Option<Login>), String> {
+pub fn client(path: &str, text: &str, host: &Host<'_>) -> base::Result<(Option<Address>, Option<Login>)> {
     let mut ini = defaults::preceding(path, text, host, &mut Plan::default())?;
     ini.read(path, text)?;
     include(&mut ini, parent(path), host, &mut Plan::default())?;
@@ -197,7 +197,7 @@ pub fn client(path: &str, text: &str, host: &Host<'_>) -> Result<(Option<Address
 type Groups<'a> = BTreeMap<(i64, String), Vec<&'a Section>>;
 
 /// Finds the groups. A program that no `[group:x]` lists is a group by itself.
-fn groups<'a>(ini: &'a Ini, main: &Settings<'a>) -> Result<Groups<'a>, String> {
+fn groups<'a>(ini: &'a Ini, main: &Settings<'a>) -> base::Result<Groups<'a>> {
     let mut groups = Groups::new();
     let mut listed = Vec::new();
     let key =
@@ -210,7 +210,7 @@ fn groups<'a>(ini: &'a Ini, main: &Settings<'a>) -> Result<Groups<'a>, String> {
                 listed.push(&section.name);
             } else if ini.section(&format!("fcgi-program:{name}")).is_none() {
                 return Err(
-                    group.mistake("programs", &format!("there is no [program:{name}]; add it, or remove the name"))
+                    group.mistake("programs", format!("there is no [program:{name}]; add it, or remove the name"))
                 );
             }
         }

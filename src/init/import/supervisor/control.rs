@@ -226,7 +226,7 @@ impl<'a> Selector<'a> {
     ///
     /// # Errors
     /// The line that `supervisorctl` prints for an unknown name.
-    pub fn select(self, plan: &Plan) -> Result<Vec<&Program>, String> {
+    pub fn select(self, plan: &Plan) -> base::Result<Vec<&Program>> {
         let is_selected = |program: &&Program| match self {
             _ if program.is_task => false,
             Selector::All => true,
@@ -235,8 +235,8 @@ impl<'a> Selector<'a> {
         };
         let programs: Vec<_> = plan.programs.iter().filter(is_selected).collect();
         match self {
-            Selector::Group(group) if programs.is_empty() => Err(format!("{group}: ERROR (no such group)")),
-            Selector::One(name) if programs.is_empty() => Err(format!("{name}: ERROR (no such process)")),
+            Selector::Group(group) if programs.is_empty() => Err(format!("{group}: ERROR (no such group)").into()),
+            Selector::One(name) if programs.is_empty() => Err(format!("{name}: ERROR (no such process)").into()),
             _ => Ok(programs),
         }
     }

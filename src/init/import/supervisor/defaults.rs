@@ -29,7 +29,7 @@ pub fn packaged_file(path: &str, host: &Host<'_>) -> Option<&'static str> {
 
 /// The settings that precede `text`, the main file at `path`. A script that appends to the missing file of the package
 /// creates one without `[supervisord]`, which Supervisor would refuse, or one without anything to run.
-pub(super) fn preceding(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan) -> Result<Ini, String> {
+pub(super) fn preceding(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan) -> base::Result<Ini> {
     let mut own = Ini::default();
     let mut before = Ini::default();
     let package = PACKAGES.iter().find(|(file, pattern, _)| *file == path && (host.exists)(parent(pattern)));

@@ -55,7 +55,7 @@ impl Ini {
     }
 
     /// Adds the file at `path`, and replaces `%(here)s` by its directory.
-    pub fn read(&mut self, path: &str, text: &str) -> Result<(), String> {
+    pub fn read(&mut self, path: &str, text: &str) -> base::Result<()> {
         let here = parent(path).replace('%', "%%");
         let located = |value: &str| value.trim().replace("%(here)s", &here);
         let mut section = None::<usize>;
@@ -78,7 +78,7 @@ impl Ini {
             }
             level = indent;
             let place = format!("{path}:{number}");
-            let wrong = |text: &str| format!("{place}: {text}{}", advice(line, 1));
+            let wrong = |text: &str| base::Error::from(format!("{place}: {text}{}", advice(line, 1)));
             self.count += 1;
             if self.count > MAX_ENTRIES {
                 return Err(wrong(&format!("there are more than {MAX_ENTRIES} settings; is this the right file?")));

@@ -19,7 +19,7 @@ pub fn prints_log_events(settings: &Settings<'_>) -> bool {
 }
 
 /// Reads `events` and `buffer_size`. Returns `None` if the listener would never get an event.
-pub fn pool(settings: &Settings<'_>, plan: &mut Plan) -> Result<Option<Pool>, String> {
+pub fn pool(settings: &Settings<'_>, plan: &mut Plan) -> base::Result<Option<Pool>> {
     let mut events = Vec::new();
     for name in settings.required("events")?.to_uppercase().split_terminator(',').map(str::trim) {
         if SENT.split(' ').any(|known| known == name) {
@@ -28,7 +28,7 @@ pub fn pool(settings: &Settings<'_>, plan: &mut Plan) -> Result<Option<Pool>, St
             plan.note(&settings.header(), &format!("gets no {name}: that output goes to the program's log"));
         } else {
             let text = format!("there is no event {name:?}; write types such as PROCESS_STATE_FATAL,TICK_60");
-            return Err(settings.mistake("events", &text));
+            return Err(settings.mistake("events", text));
         }
     }
     if settings.flag("redirect_stderr", false)? {

@@ -28,7 +28,7 @@ pub fn translate(
     shared: &Shared<'_>,
     program: &mut Program,
     plan: &mut Plan,
-) -> Result<Vec<String>, String> {
+) -> base::Result<Vec<String>> {
     let [out, errors] = STREAMS.map(|stream| sink(settings, stream, shared, program, plan));
     let out = out?;
     let errors = errors?;
@@ -90,7 +90,7 @@ fn sink(
     shared: &Shared<'_>,
     program: &Program,
     plan: &mut Plan,
-) -> Result<Sink, String> {
+) -> base::Result<Sink> {
     let context = shared.host.context;
     let [key, size_key, backups_key] = ["", "_maxbytes", "_backups"].map(|end| format!("{stream}_logfile{end}"));
     // Supervisor expands this value twice.

@@ -9,6 +9,7 @@ use super::syntax::split_command;
 use super::{listener, output, restarts};
 use crate::host::{Host, User, file_name, join};
 use crate::plan::{COMMAND_VARIABLE, MAX_SECONDS, Plan, Program, READY_FD, STOP_SECONDS, list};
+use base::Context;
 use base::signal;
 use base::text::placeholder::variable;
 use units::unit::literal;
@@ -22,7 +23,7 @@ pub fn translate(
     priority: i64,
     shared: &Shared<'_>,
     plan: &mut Plan,
-) -> Result<(), String> {
+) -> base::Result<()> {
     let name = settings.name()?;
     settings.define("program_name", &name);
     settings.define("group_name", group);
@@ -42,7 +43,7 @@ pub fn translate(
     let count = settings.count("numprocs", 1)?;
     let first = settings.integer("numprocs_start", 0)?;
     if count as usize > MAX_UNITS {
-        return Err(settings.mistake("numprocs", &format!("it is too large; write at most {MAX_UNITS}")));
+        return Err(settings.mistake("numprocs", format!("it is too large; write at most {MAX_UNITS}")));
     }
     if count == 0 {
         settings.take_all();
@@ -64,16 +65,16 @@ pub fn translate(
     }
     for (own, process) in processes {
         let stem = if own.contains(&name) { own } else { format!("{name}-{own}") };
-        plan.add(&stem, process).map_err(|cause| format!("{}: {cause}", settings.section.place))?;
+        plan.add(&stem, process).context(&settings.section.place)?;
     }
     Ok(())
 }
 
 /// The `user` of a section, if a process that runs as the user of `host` has to change to it.
-pub fn other_user(settings: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> Result<Option<User>, String> {
+pub fn other_user(settings: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> base::Result<Option<User>> {
     let own = host.context.user;
     let Some(name) = settings.text("user")?.filter(|name| *name != own.to_string()) else { return Ok(None) };
-    let unknown = || settings.mistake("user", &format!("/etc/passwd has no user {name:?}; add the user to the image"));
+    let unknown = || settings.mistake("user", format!("/etc/passwd has no user {name:?}; add the user to the image"));
     let user = host.user(&name).ok_or_else(unknown)?;
     Ok(plan.change_of_user(&settings.header(), own, user.uid).map(|_| user))
 }
@@ -84,14 +85,13 @@ fn process(
     mut program: Program,
     shared: &Shared<'_>,
     plan: &mut Plan,
-) -> Result<Program, String> {
+) -> base::Result<Program> {
     let context = shared.host.context;
     let own_variables = settings.define_variables(&settings.text("environment")?.unwrap_or_default())?;
     if let Some(name) = settings.text("process_name")? {
         program.name = settings.valid_name("process_name", &name)?;
     }
-    let mut argv =
-        split_command(&settings.required("command")?).map_err(|cause| settings.mistake("command", &cause))?;
+    let mut argv = split_command(&settings.required("command")?).map_err(|cause| settings.mistake("command", cause))?;
     let user = other_user(&settings, &shared.host, plan)?;
     // This script of Supervisor is gone with Python.
     let is_proxied = argv.len() > 2 && file_name(&argv[0]) == "pidproxy";
@@ -168,7 +168,7 @@ fn process(
 }
 
 /// Sets the keys for a start and a stop. `stops_all`: all processes of the program get the stop signal.
-fn start_and_stop(settings: &Settings<'_>, stops_all: bool, program: &mut Program) -> Result<(), String> {
+fn start_and_stop(settings: &Settings<'_>, stops_all: bool, program: &mut Program) -> base::Result<()> {
     if let Some(signal) = settings.parsed("stopsignal", "a signal such as TERM or QUIT", parse_signal)? {
         program.set_text("stop-signal", &signal::name(signal));
     }

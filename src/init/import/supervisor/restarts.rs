@@ -6,7 +6,7 @@ use super::settings::{Settings, boolean};
 use crate::plan::Program;
 
 /// Sets the keys for that decision.
-pub fn translate(settings: &Settings<'_>, program: &mut Program) -> Result<(), String> {
+pub fn translate(settings: &Settings<'_>, program: &mut Program) -> base::Result<()> {
     let parse = |text: &str| if text == "unexpected" { Some(None) } else { boolean(text).map(Some) };
     let always = settings.parsed("autorestart", "true, false or unexpected", parse)?.flatten();
     let parse = |text: &str| text.split_terminator(',').map(|code| code.trim().parse().ok()).collect();

@@ -1,6 +1,7 @@
 //! Reads the settings of one section as typed values, with their expansions.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use super::ini::{DEFAULTS, Entry, Ini, Section};
 use super::syntax;
@@ -54,47 +55,47 @@ impl<'a> Settings<'a> {
     }
 
     /// The message that `key` is wrong. It does not quote the value, which may be a secret.
-    pub fn mistake(&self, key: &str, text: &str) -> String {
+    pub fn mistake(&self, key: &str, text: impl Display) -> base::Error {
         let entry = self.entry(key);
         let advice = entry.and_then(|entry| lookalike(&entry.value)).map(|advice| format!("; {advice}"));
         let place = entry.map_or(&self.section.place, |entry| &entry.place);
-        format!("{place}: unable to read {key} of {}: {text}{}", self.header(), advice.unwrap_or_default())
+        format!("{place}: unable to read {key} of {}: {text}{}", self.header(), advice.unwrap_or_default()).into()
     }
 
     /// Expands `text`, which comes from `key`.
-    pub fn expand(&self, key: &str, text: &str) -> Result<String, String> {
+    pub fn expand(&self, key: &str, text: &str) -> base::Result<String> {
         let value_of = |name: &str| self.names.get(name).or_else(|| self.environment.get(name.strip_prefix("ENV_")?));
-        syntax::expand(text, &value_of).map_err(|cause| self.mistake(key, &cause))
+        syntax::expand(text, &value_of).map_err(|cause| self.mistake(key, cause))
     }
 
-    pub fn text(&self, key: &str) -> Result<Option<String>, String> {
+    pub fn text(&self, key: &str) -> base::Result<Option<String>> {
         self.entry(key).map(|entry| self.expand(key, &entry.value)).transpose()
     }
 
-    pub fn required(&self, key: &str) -> Result<String, String> {
+    pub fn required(&self, key: &str) -> base::Result<String> {
         self.text(key)?.ok_or_else(|| self.mistake(key, "it is missing; add it"))
     }
 
     /// The value of `key`, which `parse` gets in lower case. `expected` describes a valid one.
-    pub fn parsed<T>(&self, key: &str, expected: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, String> {
-        let wrong = || self.mistake(key, &format!("its value is not valid; write {expected}"));
+    pub fn parsed<T>(&self, key: &str, expected: &str, parse: fn(&str) -> Option<T>) -> base::Result<Option<T>> {
+        let wrong = || self.mistake(key, format!("its value is not valid; write {expected}"));
         self.text(key)?.map(|text| parse(text.to_lowercase().trim()).ok_or_else(wrong)).transpose()
     }
 
-    pub fn flag(&self, key: &str, default: bool) -> Result<bool, String> {
+    pub fn flag(&self, key: &str, default: bool) -> base::Result<bool> {
         Ok(self.parsed(key, "true or false", boolean)?.unwrap_or(default))
     }
 
-    pub fn integer(&self, key: &str, default: i64) -> Result<i64, String> {
+    pub fn integer(&self, key: &str, default: i64) -> base::Result<i64> {
         Ok(self.parsed(key, "a whole number", |text| text.parse().ok())?.unwrap_or(default))
     }
 
     /// A number of things or of seconds. A negative one acts as 0 in Supervisor.
-    pub fn count(&self, key: &str, default: u32) -> Result<u32, String> {
+    pub fn count(&self, key: &str, default: u32) -> base::Result<u32> {
         Ok(u32::try_from(self.integer(key, default.into())?.max(0)).unwrap_or(u32::MAX))
     }
 
-    pub fn size(&self, key: &str) -> Result<Option<u64>, String> {
+    pub fn size(&self, key: &str) -> base::Result<Option<u64>> {
         self.parsed(key, "a size such as 0, 500KB or 50MB", |text| {
             let units = [("kb", 10), ("mb", 20), ("gb", 30), ("", 0)];
             let (digits, shift) = units.iter().find_map(|(unit, shift)| Some((text.strip_suffix(unit)?, shift)))?;
@@ -102,21 +103,21 @@ impl<'a> Settings<'a> {
         })
     }
 
-    pub fn umask(&self) -> Result<Option<u64>, String> {
+    pub fn umask(&self) -> base::Result<Option<u64>> {
         self.parsed("umask", "an octal number such as 022", |text| {
             u64::from_str_radix(text.trim_start_matches("0o"), 8).ok()
         })
     }
 
     /// Parses `text`, the value of `environment`, and adds its variables to the expansions.
-    pub fn define_variables(&mut self, text: &str) -> Result<BTreeMap<String, String>, String> {
-        let variables = syntax::variables(text).map_err(|cause| self.mistake("environment", &cause))?;
+    pub fn define_variables(&mut self, text: &str) -> base::Result<BTreeMap<String, String>> {
+        let variables = syntax::variables(text).map_err(|cause| self.mistake("environment", cause))?;
         variables.iter().for_each(|(name, value)| self.define(&format!("ENV_{name}"), value));
         Ok(variables)
     }
 
     /// Checks the name of a program, a process or a group.
-    pub fn valid_name(&self, key: &str, name: &str) -> Result<String, String> {
+    pub fn valid_name(&self, key: &str, name: &str) -> base::Result<String> {
         let name = name.trim();
         if name.is_empty() || name.contains([' ', ':', '/']) || name.contains(char::is_control) {
             return Err(self.mistake(key, "it is empty, or has a blank, a colon or a slash; choose another name"));
@@ -125,7 +126,7 @@ impl<'a> Settings<'a> {
     }
 
     /// The name after the colon in the header.
-    pub fn name(&self) -> Result<String, String> {
+    pub fn name(&self) -> base::Result<String> {
         self.valid_name("the name", self.section.name.split_once(':').unwrap_or_default().1)
     }
 }

@@ -5,7 +5,7 @@ use crate::host::{Host, join};
 use crate::server::{Address, Login, Socket};
 
 /// Reads the section of a server.
-pub fn socket(settings: &Settings<'_>, host: &Host<'_>) -> Result<Socket, String> {
+pub fn socket(settings: &Settings<'_>, host: &Host<'_>) -> base::Result<Socket> {
     let address = if settings.section.name.starts_with("unix") {
         Address::Unix(join(&host.context.directory, &settings.required("file")?))
     } else {
@@ -20,7 +20,7 @@ pub fn socket(settings: &Settings<'_>, host: &Host<'_>) -> Result<Socket, String
 }
 
 /// Reads `username` and `password`. As in Supervisor, an empty name stands for no login.
-pub fn login(settings: &Settings<'_>) -> Result<Option<Login>, String> {
+pub fn login(settings: &Settings<'_>) -> base::Result<Option<Login>> {
     if !settings.take("username") && !settings.take("password") {
         return Ok(None);
     }

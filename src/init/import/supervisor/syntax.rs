@@ -11,7 +11,7 @@ const NUMBERS: [&str; 2] = ["process_num", "numprocs"];
 const MAX_VALUE_BYTES: usize = 128 << 10;
 
 /// Replaces `%%`, and each expansion such as `%(ENV_HOME)s` or `%(process_num)02d`.
-pub fn expand<'a>(text: &str, value_of: &dyn Fn(&str) -> Option<&'a String>) -> Result<String, String> {
+pub fn expand<'a>(text: &str, value_of: &dyn Fn(&str) -> Option<&'a String>) -> base::Result<String> {
     let mut expanded = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('%').filter(|_| expanded.len() <= MAX_VALUE_BYTES) {
@@ -39,7 +39,7 @@ pub fn expand<'a>(text: &str, value_of: &dyn Fn(&str) -> Option<&'a String>) -> 
         rest = tail.as_str();
     }
     if expanded.len() + rest.len() > MAX_VALUE_BYTES {
-        return Err("it is longer than 128 KiB; shorten it".to_owned());
+        return Err("it is longer than 128 KiB; shorten it".into());
     }
     Ok(expanded + rest)
 }
@@ -60,7 +60,7 @@ fn padded(value: &str, layout: &str, is_number: bool) -> Option<String> {
 }
 
 /// Splits a command into its arguments, as `shlex.split` does.
-pub fn split_command(text: &str) -> Result<Vec<String>, String> {
+pub fn split_command(text: &str) -> base::Result<Vec<String>> {
     let mut words = Vec::new();
     let mut word = None::<String>;
     let mut quote = None;
@@ -86,14 +86,14 @@ pub fn split_command(text: &str) -> Result<Vec<String>, String> {
     }
     words.extend(word);
     match quote {
-        Some(_) => Err(UNCLOSED.to_owned()),
-        None if words.is_empty() => Err("it is empty; name a program".to_owned()),
+        Some(_) => Err(UNCLOSED.into()),
+        None if words.is_empty() => Err("it is empty; name a program".into()),
         None => Ok(words),
     }
 }
 
 /// Parses `environment`. Like Supervisor, it takes any token for the comma, and knows no escapes.
-pub fn variables(text: &str) -> Result<BTreeMap<String, String>, String> {
+pub fn variables(text: &str) -> base::Result<BTreeMap<String, String>> {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_/.+-():".contains(letter);
     let mut tokens = Vec::<String>::new();
     let mut in_word = false;
@@ -120,7 +120,7 @@ pub fn variables(text: &str) -> Result<BTreeMap<String, String>, String> {
             [name, sign, value, ..] if sign == "=" => {
                 variables.insert(name.clone(), value.trim_matches(QUOTES).to_owned())
             }
-            _ => return Err("it is no list of variables; write A=\"1\",B=\"2\", with each value in quotes".to_owned()),
+            _ => return Err("it is no list of variables; write A=\"1\",B=\"2\", with each value in quotes".into()),
         };
     }
     Ok(variables)

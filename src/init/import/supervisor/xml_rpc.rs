@@ -75,13 +75,13 @@ impl Fault {
 ///
 /// # Errors
 /// What is wrong with the text.
-pub fn parse(text: &str) -> Result<(String, Vec<Value>), String> {
+pub fn parse(text: &str) -> base::Result<(String, Vec<Value>)> {
     let has_attributes = |tag: &&str| tag.chars().take_while(|letter| *letter != '>').any(|letter| letter == '=');
     if text.split('<').filter(has_attributes).filter(|tag| tag.contains("xmlns")).count() > MAX_DECLARATIONS {
-        return Err("it declares too many namespaces".to_owned());
+        return Err("it declares too many namespaces".into());
     }
 
-    let document = Document::parse(text.trim_start()).map_err(|cause| cause.to_string())?;
+    let document = Document::parse(text.trim_start()).map_err(base::Error::new)?;
     let root = document.root_element();
 
     let method = child(root, "methodName").and_then(|name| name.text()).unwrap_or_default();

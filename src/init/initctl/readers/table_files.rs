@@ -19,7 +19,7 @@ use units::unit::parser::{MAX_TABLE_BYTES, TOO_LARGE_MESSAGE};
 use units::unit::{Table, parse_table};
 
 /// The paths of the node's own unit table, in the order in which PID 1 reads them.
-pub(crate) fn node_table_paths(root: &Path, warn: &mut dyn FnMut(String)) -> Result<Vec<PathBuf>, String> {
+pub(crate) fn node_table_paths(root: &Path, warn: &mut dyn FnMut(String)) -> base::Result<Vec<PathBuf>> {
     let directory = root.join("etc/cluster-os");
     let parts = directory.join("units.d");
     let mut more: Vec<PathBuf> = match fs::read_dir(&parts) {
@@ -27,7 +27,7 @@ pub(crate) fn node_table_paths(root: &Path, warn: &mut dyn FnMut(String)) -> Res
             entries.flatten().map(|entry| entry.path()).filter(|path| is_table_file(&parts, path, warn)).collect()
         }
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(cause) => return Err(format!("{}: {}", parts.display(), reason(&cause))),
+        Err(cause) => base::bail!("{}: {}", parts.display(), reason(&cause)),
     };
     more.sort();
     let first = directory.join("units.toml");
@@ -49,7 +49,7 @@ fn is_table_file(directory: &Path, path: &Path, warn: &mut dyn FnMut(String)) ->
 }
 
 /// Reads each file; returns names and texts, or the first error. Files from the command line may be pipes.
-pub(crate) fn read_files(paths: &[PathBuf]) -> Result<Vec<(String, String)>, String> {
+pub(crate) fn read_files(paths: &[PathBuf]) -> base::Result<Vec<(String, String)>> {
     read_within_limit(paths, |path, limit| {
         let mut bytes = Vec::new();
         fs::File::open(path)?.take(limit as u64 + 1).read_to_end(&mut bytes).map(|_| bytes)
@@ -60,12 +60,12 @@ pub(crate) fn read_files(paths: &[PathBuf]) -> Result<Vec<(String, String)>, Str
 fn read_within_limit(
     paths: &[PathBuf],
     read: impl Fn(&Path, usize) -> io::Result<Vec<u8>>,
-) -> Result<Vec<(String, String)>, String> {
+) -> base::Result<Vec<(String, String)>> {
     let mut left = MAX_TABLE_BYTES;
     let read_one = |path: &PathBuf| {
         let too_large = || format!("{}: {TOO_LARGE_MESSAGE} (is it a unit table?)", path.display());
         if fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() > left as u64) {
-            return Err(too_large());
+            return Err(too_large().into());
         }
         let bytes = read(path, left);
         left = left.checked_sub(bytes.as_ref().map_or(0, Vec::len)).ok_or_else(too_large)?;
@@ -76,22 +76,22 @@ fn read_within_limit(
 
 /// Like [`read_files`], for the files of a node. In a container these may be pipes: they are refused, since reading
 /// would block.
-pub(crate) fn read_node_files(paths: &[PathBuf]) -> Result<Vec<(String, String)>, String> {
+pub(crate) fn read_node_files(paths: &[PathBuf]) -> base::Result<Vec<(String, String)>> {
     read_within_limit(paths, |path, _| read_bytes(path, 0))
 }
 
 /// Decodes the `bytes` of the file at `path`; returns its name and text.
-fn decode(path: &Path, bytes: io::Result<Vec<u8>>) -> Result<(String, String), String> {
+fn decode(path: &Path, bytes: io::Result<Vec<u8>>) -> base::Result<(String, String)> {
     let name = path.display().to_string();
     let bytes = bytes.map_err(|cause| format!("{name}: {}", unreadable(path, &cause)))?;
     match text::decode(&bytes) {
         Ok(text) => Ok((name, text.into_owned())),
-        Err(foreign) => Err(format!("{name}: {foreign}")),
+        Err(foreign) => Err(format!("{name}: {foreign}").into()),
     }
 }
 
 /// The paths of the files that a reload reads.
-pub(crate) fn paths(root: &Path, status: &Status) -> Result<Vec<PathBuf>, String> {
+pub(crate) fn paths(root: &Path, status: &Status) -> base::Result<Vec<PathBuf>> {
     match &status.table.file {
         Some(file) => Ok(vec![root.join(file.strip_prefix('/').unwrap_or(file))]),
         None => node_table_paths(root, &mut |text| warn!("{text}")),
@@ -117,7 +117,7 @@ pub(crate) fn running_texts(target: &Target, status: &Status) -> Result<Vec<(Str
             _ => format!("{}; is the node older than initctl?", reason(&cause)),
         })
     })?;
-    read_node_files(&files).map_err(unable)
+    read_node_files(&files).map_err(|cause| unable(cause.into()))
 }
 
 /// The directory in which PID 1 keeps the copies of the running table.

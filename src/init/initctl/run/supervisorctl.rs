@@ -143,23 +143,24 @@ impl Client {
             Some((target, directory)) => Session::open(target, &directory, true)
                 .map_err(Into::into)
                 .and_then(|session| actions::perform(&session, &words, &show))
-                .map_err(|fault| fault.detail),
+                .map_err(|fault| fault.detail.into()),
             None => self.ask_server(line),
         };
         let code = if words.first() == Some(&"status") { STATUS_UNKNOWN } else { FAILURE };
         report(result.map_err(|text| Error::new(code, text)))
     }
 
-    fn ask_server(&self, line: &str) -> Result<u8, String> {
+    fn ask_server(&self, line: &str) -> base::Result<u8> {
         let address = self.address.as_ref().filter(|address| is_local(address)).ok_or(
             "unable to reach supervisord: it does not run, does not answer, or belongs to another user; try initctl status",
         )?;
         let unable = |cause: String| format!("unable to reach supervisord at {}: {cause}", address.url());
         let text = http::post(address, self.login.as_ref(), &xml_rpc::call(ACTION, &[line.into()]));
-        let (_, mut values) = xml_rpc::parse(&text.map_err(|cause| unable(reason(&cause)))?).map_err(unable)?;
+        let (_, mut values) =
+            xml_rpc::parse(&text.map_err(|cause| unable(reason(&cause)))?).map_err(|cause| unable(cause.into()))?;
         let result: ActionResult = serde_json::from_value(values.pop().unwrap_or_default())
             .map_err(|_| unable("it is shutting down, or is not clusteros-init".to_owned()))?;
         show(result.output.as_bytes());
-        result.code
+        Ok(result.code?)
     }
 }

@@ -88,7 +88,7 @@ pub(super) fn table(plan: &Plan, context: &Context) -> Result<String, Error> {
 pub(super) fn read_all(
     paths: &[String],
     context: &Context,
-    read: impl Fn(&[PathBuf]) -> Result<Vec<(String, String)>, String>,
+    read: impl Fn(&[PathBuf]) -> base::Result<Vec<(String, String)>>,
 ) -> Result<Vec<(String, String)>, Error> {
     match paths {
         [path] if let Some(text) = packaged_file(path, &host(context)) => Ok(vec![(path.clone(), text.to_owned())]),

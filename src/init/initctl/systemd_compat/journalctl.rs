@@ -99,26 +99,26 @@ enum Invocation {
 
 impl Invocation {
     /// Parses `arguments`. `now` is the time in milliseconds since 1970. The error is a whole sentence.
-    fn parse(arguments: &[OsString], now: u64) -> Result<Invocation, String> {
-        let usage_error = |mistake: String| {
+    fn parse(arguments: &[OsString], now: u64) -> base::Result<Invocation> {
+        let usage_error = |mistake: base::Error| {
             format!("unable to read the command line: {mistake}; \"journalctl --help\" lists what there is")
         };
         let parsed = cli::parse(arguments.to_vec());
         match parsed.map_err(|mistake| match unsupported::option(unsupported::JOURNALCTL_OPTIONS, arguments) {
             Some((name, instead)) => format!("unable to take {name}: this option is not supported; {instead}"),
-            None => usage_error(mistake),
+            None => usage_error(mistake.into()),
         })? {
             cli::Invocation::Help(_) => Ok(Invocation::Help),
             cli::Invocation::Version => Ok(Invocation::Version),
-            cli::Invocation::Run(line) => Invocation::logs(line, now).map_err(usage_error),
+            cli::Invocation::Run(line) => Ok(Invocation::logs(line, now).map_err(usage_error)?),
         }
     }
 
     /// Translates the options to those of `initctl logs`.
-    fn logs(line: CommandLine, now: u64) -> Result<Invocation, String> {
+    fn logs(line: CommandLine, now: u64) -> base::Result<Invocation> {
         let CommandLine { follow, quiet, target, .. } = line;
         if let Some(field) = line.matches.first() {
-            return Err(format!("lines have no fields to look for {field:?} in (did you mean -u?)"));
+            base::bail!("lines have no fields to look for {field:?} in (did you mean -u?)");
         }
         let count = line.lines.unwrap_or(if follow && line.since.is_none() { DEFAULT_LINES } else { u64::MAX });
         let time = |text: String| {
@@ -128,12 +128,12 @@ impl Invocation {
         let boot = match line.boot.as_deref() {
             None | Some("all") => false,
             Some("" | "0" | "-0") => true,
-            Some(_) => return Err("lines do not say which boot they are of: -b takes no number".to_owned()),
+            Some(_) => return Err("lines do not say which boot they are of: -b takes no number".into()),
         };
         let cat = match line.output.as_ref().and_then(|format| format.to_str()) {
             Some("cat") => true,
             Some(format) if !format.starts_with("short") => {
-                return Err(format!("there is no output {format:?}, only short and cat"));
+                base::bail!("there is no output {format:?}, only short and cat");
             }
             _ => false,
         };

@@ -18,7 +18,7 @@ const UNIT_PATH: [&str; 5] = [
 ];
 
 /// Drop-ins by their file names, which decide the order. Each is a path and a text, or the reason why it is unreadable.
-pub type DropIns = BTreeMap<OsString, Result<(String, String), String>>;
+pub type DropIns = BTreeMap<OsString, base::Result<(String, String)>>;
 
 /// Reads the drop-ins beside the unit file `path`. If that is installed, also reads those in systemd's other directories.
 pub fn read(path: &str) -> DropIns {
@@ -47,7 +47,7 @@ pub fn read(path: &str) -> DropIns {
     found
 }
 
-fn read_one(path: PathBuf) -> Result<(String, String), String> {
+fn read_one(path: PathBuf) -> base::Result<(String, String)> {
     // A symlink to /dev/null masks the drop-ins of its name.
     if fs::canonicalize(&path).is_ok_and(|real| real == Path::new("/dev/null")) {
         return Ok((path.display().to_string(), String::new()));

@@ -35,7 +35,7 @@ pub struct UnitFile {
     /// Whether it only overrides settings of another file.
     pub is_drop_in: bool,
     /// The path of each merged drop-in, or the reason why one is unreadable.
-    pub drop_ins: Vec<Result<String, String>>,
+    pub drop_ins: Vec<base::Result<String>>,
     settings: Vec<Setting>,
 }
 
@@ -68,7 +68,7 @@ impl UnitFile {
     }
 
     /// Appends the settings of a drop-in, which is given as its path and its text.
-    pub fn merge(&mut self, drop_in: Result<(String, String), String>) {
+    pub fn merge(&mut self, drop_in: base::Result<(String, String)>) {
         if let Ok((path, text)) = &drop_in {
             self.settings.extend(UnitFile::parse(path, text).settings);
         }
