@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn released_command_lines_keep_their_meaning() {
-        let parse = |line: &str| Invocation::parse(&words(line), NOW_MS);
+        let parse = |line: &str| Invocation::parse(&words(line), NOW_MS).map_err(String::from);
         assert_golden("command-lines/journalctl.txt", &meanings(&golden("command-lines/journalctl.txt"), parse));
     }
 }
