@@ -77,7 +77,7 @@ fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(), Refusal> {
     let disks = own_disks(paths)?;
     let Some(typed) = typed else {
         pci::devices().iter().filter_map(PciDevice::obstacle).for_each(|obstacle| warn!("{obstacle}"));
-        return print_text(&list(&disks)).map_err(base::Error::from);
+        return print_text(&list(&disks)).map_err(|failure| failure.text.into());
     };
     if was_installed(paths) {
         return Ok(());

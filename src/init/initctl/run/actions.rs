@@ -98,7 +98,10 @@ impl Action<'_> {
 
     /// The programs of `selector`. An unknown name is reported with the exit `code`.
     fn select(&self, selector: Selector<'_>, code: u8) -> Vec<&Program> {
-        selector.select(&self.session.record.plan).inspect_err(|line| self.fail(code, line)).unwrap_or_default()
+        selector
+            .select(&self.session.record.plan)
+            .inspect_err(|line| self.fail(code, &line.to_string()))
+            .unwrap_or_default()
     }
 
     fn status(&self, names: &[&str]) -> Result<(), Fault> {

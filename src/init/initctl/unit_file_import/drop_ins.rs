@@ -33,7 +33,10 @@ pub fn read(path: &str) -> DropIns {
             Ok(entries) => entries,
             Err(cause) if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&cause.kind()) => continue,
             Err(cause) => {
-                found.insert(directory.clone().into(), Err(format!("{}: {}", directory.display(), reason(&cause))));
+                found.insert(
+                    directory.clone().into(),
+                    Err(format!("{}: {}", directory.display(), reason(&cause)).into()),
+                );
                 continue;
             }
         };
