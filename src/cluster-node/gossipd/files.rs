@@ -165,7 +165,7 @@ mod tests {
         assert_eq!(keys(&read(&path).unwrap().unwrap()).unwrap(), ring);
         assert_eq!(read(&directory.join("none")).unwrap(), None);
         let error = keys(b"\"AAAA\"").unwrap_err();
-        assert_eq!(error, "line 1, column 6: not a list of keys in base64");
+        assert_eq!(error.to_string(), "line 1, column 6: not a list of keys in base64");
         fs::remove_dir_all(directory).unwrap();
     }
 

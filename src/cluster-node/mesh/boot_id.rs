@@ -215,7 +215,8 @@ mod tests {
                     Step::Handshake => held.handshake = Some(unix(now)),
                     Step::Pass(seconds) => now += seconds,
                     Step::Check if boots.needs_replacing(&held, unix(now)) => {
-                        prop_assert!(held.handshake.is_none_or(|at| at < unix(observed_at)), "{held:?}, the news at {observed_at}");
+                        let is_older = held.handshake.is_none_or(|at| at < unix(observed_at));
+                        prop_assert!(is_older, "{held:?}, the news at {observed_at}");
                         prop_assert!(replaced_at.last().is_none_or(|last| *last < observed_at && now - last >= MIN_REPLACE_INTERVAL_SECS), "{replaced_at:?}");
                         replaced_at.push(now);
                         held.handshake = None;

@@ -212,8 +212,8 @@ impl EndpointSelector {
             && known.is_some_and(|known| peer.endpoint.is_some_and(|at| !known.endpoints(None).contains(&at)))
     }
 
-    /// The endpoint to set for `peer`; `None` to keep the current one. `fallback` is
-    /// used if the peer has announced no endpoint.
+    /// The endpoint to set for `peer`; `None` to keep the current one. `fallback` is used if the peer has announced no
+    /// endpoint.
     pub(super) fn choose(
         &mut self,
         peer: &ObservedPeer,

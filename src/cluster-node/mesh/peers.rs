@@ -71,10 +71,10 @@ impl Operation {
 
 /// Returns the operations that turn `observed` into `desired`: removals first, then updates, then additions.
 ///
-/// `selector` chooses the endpoints at `now`. The endpoint of a live session only changes
-/// if the peer has left it and answers elsewhere. A peer whose packets come from an address that it does not announce
-/// is behind NAT, and gets a keepalive every [`NAT_KEEPALIVE_SECS`]. After a new endpoint the keepalive is turned off
-/// and on again, which makes WireGuard try it at once.
+/// `selector` chooses the endpoints at `now`. The endpoint of a live session only changes if the peer has left it and
+/// answers elsewhere. A peer whose packets come from an address that it does not announce is behind NAT, and gets a
+/// keepalive every [`NAT_KEEPALIVE_SECS`]. After a new endpoint the keepalive is turned off and on again, which makes
+/// WireGuard try it at once.
 ///
 /// A peer whose host has rebooted since the last handshake is removed and added again: its session is dead, and the
 /// device may refuse the host's packets. So is a silent peer that has answered a probe: WireGuard then sends a

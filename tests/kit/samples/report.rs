@@ -19,7 +19,7 @@ pub fn document() -> Document {
         reason: None,
         state: "connected".to_owned(),
         why: None,
-        since: Some(900),
+        since: Some(UnixTime::from_secs(900)),
         lost: None,
         round_trip_us: Some(1340),
         present: true,

@@ -392,14 +392,8 @@ impl Reconciler {
         let own = self.own.identity.node_id();
         let sightings = &mut self.joins.sightings;
         let missing = sightings.missing().len();
-        if sightings.update(
-            own,
-            self.own.subnet,
-            &self.membership,
-            &self.roster,
-            members,
-            self.now.whole_seconds().unix(),
-        ) {
+        let now = self.now.whole_seconds().unix();
+        if sightings.update(own, self.own.subnet, &self.membership, &self.roster, members, now) {
             self.actions.push_back(Action::StoreSightings);
         }
         let has_changed = self.turn.new_members || sightings.missing().len() != missing;

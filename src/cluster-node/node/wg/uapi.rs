@@ -196,7 +196,7 @@ fn read(peer: &mut ObservedPeer, name: &str, value: &str) -> io::Result<()> {
         "preshared_key" => peer.psk = Psk::new(unhex(value).ok_or_else(|| wrong(name))?),
         "persistent_keepalive_interval" => peer.keepalive = number(name, value)?,
         "last_handshake_time_sec" => {
-            peer.handshake = Some(number(name, value)?).filter(|seconds| *seconds > 0).map(UnixTime::from_secs)
+            peer.handshake = Some(number(name, value)?).filter(|seconds| *seconds > 0).map(UnixTime::from_secs);
         }
         "rx_bytes" => peer.rx = number(name, value)?,
         "tx_bytes" => peer.tx = number(name, value)?,

@@ -290,16 +290,16 @@ mod tests {
         alone.gossip = [("alive".to_owned(), 1)].into();
         alone.asking = vec!["10.0.0.1:7946".to_owned(), "node1".to_owned()];
         alone.own.mode = "absent".to_owned();
-        let text = status(&alone, 0, Time::ZERO);
+        let text = status(&alone, UnixTime::EPOCH, Time::ZERO);
         assert!(text.ends_with(
             "wireguard  wg0 is not there: waiting for it\ngossip     1 alive\npeers      0, 0 connected, 0 refused\n\
              alone      asking 10.0.0.1:7946, node1; if they have other addresses now: 'node-agent join ADDRESS', or \
              NODE_JOIN=lan on one network\n"
         ));
-        assert_eq!(peers(&alone, 0), "no peers\n");
+        assert_eq!(peers(&alone, UnixTime::EPOCH), "no peers\n");
         alone.asking.clear();
         alone.findings.push(Finding::error(Kind::Mesh, "copy", "a copied\u{1b} disk", ""));
-        let text = status(&alone, 0, Time::ZERO);
+        let text = status(&alone, UnixTime::EPOCH, Time::ZERO);
         assert!(text.contains("\nwrong      a copied? disk\nalone "), "{text}");
         assert!(
             text.ends_with(
@@ -318,7 +318,7 @@ mod tests {
         first.searching = true;
         let searching = "searching the networks of this host for nodes with the same cluster key, for 25s; a node of \
                          another network: 'node-agent join ADDRESS'\n";
-        assert!(status(&first, 0, Time::from_secs(125)).ends_with(&format!("\nalone      {searching}")));
+        assert!(status(&first, UnixTime::EPOCH, Time::from_secs(125)).ends_with(&format!("\nalone      {searching}")));
         // This may be the first node, and the others may wait until it is healthy.
         assert_eq!(
             mesh(&first, false, Time::from_secs(125)).unwrap(),
@@ -326,7 +326,7 @@ mod tests {
         );
         first.asking = vec!["10.0.0.1:7946".to_owned()];
         assert!(
-            status(&first, 0, Time::from_secs(125))
+            status(&first, UnixTime::EPOCH, Time::from_secs(125))
                 .ends_with(&format!("\nalone      asking 10.0.0.1:7946, and {searching}"))
         );
         assert!(mesh(&first, false, Time::from_secs(125)).is_err());
@@ -336,7 +336,8 @@ mod tests {
     fn a_node_that_was_expelled_says_so() {
         let mut node = document();
         node.expelled_by = Some("node2".to_owned());
-        assert!(status(&node, 0, Time::ZERO).contains("\nexpelled   node2 has expelled this node: the others refuse "));
+        let text = status(&node, UnixTime::EPOCH, Time::ZERO);
+        assert!(text.contains("\nexpelled   node2 has expelled this node: the others refuse "));
         assert!(mesh(&node, true, Time::ZERO).unwrap_err().starts_with("node2 has expelled this node: "));
     }
 
@@ -371,12 +372,13 @@ mod tests {
         node.overlap = Some(clash.clone());
         let message = "10.42.126.0/24 is routed over eth0, which hides node2: take that away";
         assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), message);
-        assert!(status(&node, 0, Time::ZERO).contains(&format!("\noverlap    {message}\n")));
+        assert!(status(&node, UnixTime::EPOCH, Time::ZERO).contains(&format!("\noverlap    {message}\n")));
         clash.hides.clear();
         node.overlap = Some(clash);
         assert!(
             mesh(&node, true, Time::ZERO).is_ok()
-                && status(&node, 0, Time::ZERO).contains("\noverlap    10.42.126.0/24 is routed over eth0, which ")
+                && status(&node, UnixTime::EPOCH, Time::ZERO)
+                    .contains("\noverlap    10.42.126.0/24 is routed over eth0, which ")
         );
         node.own.mode = "absent".to_owned();
         assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), "wg0 is not there; look at the unit wg0");
