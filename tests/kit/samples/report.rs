@@ -1,5 +1,6 @@
 //! A report of `node-agent start`, for the unit tests of several crates.
 
+use base::UnixTime;
 use node::report::staleness::Freshness;
 use node::report::tunnel_state::{State, why};
 use node::report::{Document, Own, Peer, VERSION};
@@ -18,12 +19,12 @@ pub fn document() -> Document {
         reason: None,
         state: "connected".to_owned(),
         why: None,
-        since: Some(900),
+        since: Some(UnixTime::from_secs(900)),
         lost: None,
         round_trip_us: Some(1340),
         present: true,
         connected: true,
-        handshake: Some(1000),
+        handshake: Some(UnixTime::from_secs(1000)),
         k3s: None,
         etcd: None,
         version: None,
@@ -88,7 +89,7 @@ pub fn document() -> Document {
 
     for peer in &mut document.peers {
         State::of(peer).word().clone_into(&mut peer.state);
-        peer.why = why(peer, &document.own, 1012);
+        peer.why = why(peer, &document.own, UnixTime::from_secs(1012));
     }
     document
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::{Survey, sources};
 use config::Config;
-use findings::{Finding, Findings, Kind, Severity, legacy_key};
+use findings::{Finding, Findings, Kind, Severity};
 use k3s::k3s_binary;
 use node::{Host, Paths, supervisor};
 use units::control::status::UnitStatus;
@@ -75,8 +75,7 @@ pub fn examine(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Examination {
 fn k3s_supply(host: &Host) -> Outcome {
     let paths = &host.paths;
     let lack = host.is_machine().then(|| k3s_binary::supply(paths).shortfall(k3s_binary::demand(paths)))?;
-    let lack = lack.or_else(|| k3s::built_in_refusal(paths));
-    Some(lack.map_or(Ok(()), |message| Err(legacy_key::finding(Severity::Error, Kind::K3sBinary, message))))
+    Some(lack.or_else(|| k3s::built_in_refusal(paths)).map_or(Ok(()), Err))
 }
 
 fn kubernetes(paths: &Paths, config: &Config, unit: &UnitStatus) -> Outcome {

@@ -16,15 +16,16 @@ use crate::rpc::{self, Client};
 use crate::state::serf_config::Gossip;
 use crate::wg::{self, Device, LinkStatus, Mode};
 use crate::{Failure, Paths, runtime};
+use base::UnixTime;
 use cluster::Status;
 use cluster::pathfinder::Outage;
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, key_of, legacy_key};
 
 /// Timeout for a query to the device or to gossip. On a busy host an answer can take a few seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads the last report, and adds the present state of gossip and of the device.
-pub fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
+pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure> {
     let mut document = read(paths)?;
     let drops = &mut document.host_firewall_drops;
     *drops = Counts::read().map_or(*drops, |counts| drops.after(counts));
@@ -34,8 +35,9 @@ pub fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
     match runtime.block_on(observe(&mut document, now)) {
         Ok(()) | Err(wg::Error::Absent(_)) => {}
         Err(wg::Error::Refused(_, error)) if error.kind() == ErrorKind::TimedOut => {
+            let key = key_of(format!("{} does-not-answer", document.own.interface));
             let message = format!("{} does not answer; look at the unit wg0", document.own.interface);
-            document.findings.push(legacy_key::finding(Severity::Error, Kind::Mesh, message));
+            document.findings.push(Finding::from_message(Severity::Error, Kind::Mesh, key, message));
         }
         Err(error) => warn!("unable to look at {}: {error}; this is what was seen last", document.own.interface),
     }
@@ -91,7 +93,7 @@ async fn round_trips(mut client: Client, document: &mut Document) -> Result<(), 
 }
 
 /// Adds the present state of the WireGuard device.
-async fn observe(document: &mut Document, now: u64) -> Result<(), wg::Error> {
+async fn observe(document: &mut Document, now: UnixTime) -> Result<(), wg::Error> {
     match Device::open(&document.own.interface).await {
         Ok(mut device) => {
             let observed = timeout(QUERY_TIMEOUT, device.dump()).await;

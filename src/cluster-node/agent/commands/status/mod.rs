@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use log::warn;
 use serde::Serialize;
 
-use base::Time;
 use base::duration::format_secs;
 use base::render::columns::table;
 use base::render::size;
 use base::text::printable;
+use base::{Time, UnixTime};
 use findings::{Finding, Findings, Kind};
 use health::{Depth, Survey};
 use node::health::current::current_report;
@@ -37,7 +37,7 @@ pub enum View {
 
 /// Prints the table, or the whole document as JSON if `json`.
 pub fn show(host: &Host, view: View, json: bool) -> Result<(), Failure> {
-    let now = clock::now();
+    let now = clock::unix_time();
     let document = match view {
         View::Peers => {
             let mut document = current_report(&host.paths, now)?;
@@ -104,13 +104,13 @@ fn labelled<'a>(label: &str, texts: impl IntoIterator<Item = &'a String>) -> Str
 
 /// Prints the cluster as seen by this node, as an SVG image.
 pub fn mesh_svg(paths: &Paths) -> Result<(), Failure> {
-    let now = clock::now();
+    let now = clock::unix_time();
     print_text(&picture::svg(&current_report(paths, now)?, now))
 }
 
 /// Prints the cluster as seen by this node, as JSON.
 pub fn mesh_json(paths: &Paths) -> Result<(), Failure> {
-    let now = clock::now();
+    let now = clock::unix_time();
     print_json(&Mesh::new(&current_report(paths, now)?, now))
 }
 
@@ -121,7 +121,7 @@ pub fn check(host: &Host) -> Result<(), Failure> {
 }
 
 /// The text of `node-agent status`.
-fn status(document: &Document, now: u64, uptime: Time) -> String {
+fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
     let own = &document.own;
     let (all, connected) = document.counts();
     let mtu = own.mtu.map(|mtu| format!(", MTU {mtu}")).unwrap_or_default();
@@ -181,7 +181,7 @@ fn status(document: &Document, now: u64, uptime: Time) -> String {
 }
 
 /// The table of `node-agent peers`.
-fn peers(document: &Document, now: u64) -> String {
+fn peers(document: &Document, now: UnixTime) -> String {
     if document.peers.is_empty() {
         return "no peers\n".to_owned();
     }
@@ -193,7 +193,7 @@ fn peers(document: &Document, now: u64) -> String {
 }
 
 /// The row of the table for one peer.
-fn row(peer: &Peer, now: u64) -> [String; 11] {
+fn row(peer: &Peer, now: UnixTime) -> [String; 11] {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let word = match (State::of(peer), peer.handshake) {
         (State::Failed, _) if peer.via.is_some() => State::Silent.word(),
@@ -214,7 +214,7 @@ fn row(peer: &Peer, now: u64) -> [String; 11] {
         or_dash(peer.endpoint.map(|endpoint| endpoint.to_string())),
         peer.status.clone(),
         or_dash(peer.round_trip_us.map(|micros| format!("{}.{} ms", micros / 1000, micros % 1000 / 100))),
-        or_dash(peer.handshake.map(|at| format_secs(now.saturating_sub(at)) + " ago")),
+        or_dash(peer.handshake.map(|at| format_secs(now.since(at).as_secs()) + " ago")),
         tunnel(size::format(peer.rx)),
         tunnel(size::format(peer.tx)),
         or_dash(node::commit::with_version(peer.version.as_deref(), peer.commit.as_deref())),
@@ -226,6 +226,7 @@ fn row(peer: &Peer, now: u64) -> [String; 11] {
 mod tests {
     use super::{Document, Finding, Kind, Time, peers, status};
     use crate::sample_report::document;
+    use base::UnixTime;
     use k3s_policy::condition::Condition;
     use mesh::overlap::Overlap;
 
@@ -242,7 +243,7 @@ mod tests {
         node.peers[0].commit = Some("1a2b3c4".to_owned());
         node.peers[1].version = Some("0.1.0".to_owned());
         assert_eq!(
-            status(&node, 1012, Time::ZERO),
+            status(&node, UnixTime::from_secs(1012), Time::ZERO),
             "node       node1\n\
              node id    FAe4sisG95oZ42w7buUn5qEE4TAnfTTFPiguZUHmhiF\n\
              address    10.42.133.224\n\
@@ -262,7 +263,7 @@ mod tests {
     fn a_node_with_k3s_shows_its_state_in_kubernetes() {
         let mut node = document();
         node.kubernetes = Condition::parse("False|KubeletNotReady: no network");
-        let text = status(&node, 1012, Time::ZERO);
+        let text = status(&node, UnixTime::from_secs(1012), Time::ZERO);
         assert!(text.contains("1 refused\nkubernetes not ready; KubeletNotReady: no network\n"), "{text}");
     }
 
@@ -270,7 +271,7 @@ mod tests {
     fn a_warning_is_shown_and_leaves_the_node_healthy() {
         let mut node = document();
         node.findings.push(Finding::warning(Kind::Mesh, "stick", "a\u{1b} stick", ""));
-        assert!(status(&node, 1012, Time::ZERO).contains("1 refused\nwarning    a? stick\n"));
+        assert!(status(&node, UnixTime::from_secs(1012), Time::ZERO).contains("1 refused\nwarning    a? stick\n"));
         assert!(mesh(&node, false, Time::ZERO).is_ok());
     }
 
@@ -278,7 +279,7 @@ mod tests {
     fn a_machine_that_fell_back_says_why() {
         let mut node = document();
         node.system = Some("0.1.0-1 again, because 0.1.0-2 did not become good".to_owned());
-        let text = status(&node, 1012, Time::ZERO);
+        let text = status(&node, UnixTime::from_secs(1012), Time::ZERO);
         assert!(text.contains("1 refused\nsystem     0.1.0-1 again, because 0.1.0-2 did not become good\n"), "{text}");
     }
 
@@ -289,16 +290,16 @@ mod tests {
         alone.gossip = [("alive".to_owned(), 1)].into();
         alone.asking = vec!["10.0.0.1:7946".to_owned(), "node1".to_owned()];
         alone.own.mode = "absent".to_owned();
-        let text = status(&alone, 0, Time::ZERO);
+        let text = status(&alone, UnixTime::EPOCH, Time::ZERO);
         assert!(text.ends_with(
             "wireguard  wg0 is not there: waiting for it\ngossip     1 alive\npeers      0, 0 connected, 0 refused\n\
              alone      asking 10.0.0.1:7946, node1; if they have other addresses now: 'node-agent join ADDRESS', or \
              NODE_JOIN=lan on one network\n"
         ));
-        assert_eq!(peers(&alone, 0), "no peers\n");
+        assert_eq!(peers(&alone, UnixTime::EPOCH), "no peers\n");
         alone.asking.clear();
         alone.findings.push(Finding::error(Kind::Mesh, "copy", "a copied\u{1b} disk", ""));
-        let text = status(&alone, 0, Time::ZERO);
+        let text = status(&alone, UnixTime::EPOCH, Time::ZERO);
         assert!(text.contains("\nwrong      a copied? disk\nalone "), "{text}");
         assert!(
             text.ends_with(
@@ -317,7 +318,7 @@ mod tests {
         first.searching = true;
         let searching = "searching the networks of this host for nodes with the same cluster key, for 25s; a node of \
                          another network: 'node-agent join ADDRESS'\n";
-        assert!(status(&first, 0, Time::from_secs(125)).ends_with(&format!("\nalone      {searching}")));
+        assert!(status(&first, UnixTime::EPOCH, Time::from_secs(125)).ends_with(&format!("\nalone      {searching}")));
         // This may be the first node, and the others may wait until it is healthy.
         assert_eq!(
             mesh(&first, false, Time::from_secs(125)).unwrap(),
@@ -325,7 +326,7 @@ mod tests {
         );
         first.asking = vec!["10.0.0.1:7946".to_owned()];
         assert!(
-            status(&first, 0, Time::from_secs(125))
+            status(&first, UnixTime::EPOCH, Time::from_secs(125))
                 .ends_with(&format!("\nalone      asking 10.0.0.1:7946, and {searching}"))
         );
         assert!(mesh(&first, false, Time::from_secs(125)).is_err());
@@ -335,7 +336,8 @@ mod tests {
     fn a_node_that_was_expelled_says_so() {
         let mut node = document();
         node.expelled_by = Some("node2".to_owned());
-        assert!(status(&node, 0, Time::ZERO).contains("\nexpelled   node2 has expelled this node: the others refuse "));
+        let text = status(&node, UnixTime::EPOCH, Time::ZERO);
+        assert!(text.contains("\nexpelled   node2 has expelled this node: the others refuse "));
         assert!(mesh(&node, true, Time::ZERO).unwrap_err().starts_with("node2 has expelled this node: "));
     }
 
@@ -370,12 +372,13 @@ mod tests {
         node.overlap = Some(clash.clone());
         let message = "10.42.126.0/24 is routed over eth0, which hides node2: take that away";
         assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), message);
-        assert!(status(&node, 0, Time::ZERO).contains(&format!("\noverlap    {message}\n")));
+        assert!(status(&node, UnixTime::EPOCH, Time::ZERO).contains(&format!("\noverlap    {message}\n")));
         clash.hides.clear();
         node.overlap = Some(clash);
         assert!(
             mesh(&node, true, Time::ZERO).is_ok()
-                && status(&node, 0, Time::ZERO).contains("\noverlap    10.42.126.0/24 is routed over eth0, which ")
+                && status(&node, UnixTime::EPOCH, Time::ZERO)
+                    .contains("\noverlap    10.42.126.0/24 is routed over eth0, which ")
         );
         node.own.mode = "absent".to_owned();
         assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), "wg0 is not there; look at the unit wg0");
