@@ -81,7 +81,7 @@ pub(crate) fn do_members_answer(paths: &Paths) -> bool {
 /// See [`lease::release`].
 pub fn release(paths: &Paths, reason: Reason) {
     if reasons(paths).contains(&reason) {
-        lease::release(&mut Cluster::open(paths, Node::load(paths).ok()), reason);
+        lease::release(&mut Cluster::open(paths, config_file::or_warn(Node::load(paths))), reason);
     }
 }
 

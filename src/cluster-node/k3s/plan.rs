@@ -101,7 +101,7 @@ impl Plan {
     pub(crate) fn proxy_variables(&self, paths: &Paths) -> Vec<(&'static str, String)> {
         let direct =
             [self.config.networking.subnet.to_string(), self.ranges.pods.to_string(), self.ranges.services.to_string()];
-        let file = config_file::read(paths).ok().flatten().unwrap_or_default();
+        let file = config_file::read_or_warn(paths).unwrap_or_default();
         file.proxies.for_k3s(&direct, |name| std::env::var(name).ok())
     }
 

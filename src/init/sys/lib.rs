@@ -53,3 +53,8 @@ pub use nix::errno::Errno;
 pub use pidfd::Pidfd;
 pub use poll::Wait;
 pub use signal::{SignalSet, SignalState, Signals};
+
+// The crate `kit` links this one, whose exported symbols would then be defined twice.
+#[cfg(test)]
+#[path = "../../../tests/kit/skip.rs"]
+mod skip;

@@ -73,6 +73,9 @@ impl Task {
         self.end_needless_soak(host);
         self.gather_evidence(paths);
         self.command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
+
+        // The survey takes seconds, in which the owner may have set or removed the channel.
+        let host = &Host::new(paths);
         let Some(config) = host.config_or_warn() else { return };
         undo_drain(paths, config);
         let Some(settings) =

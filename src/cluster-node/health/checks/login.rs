@@ -42,7 +42,7 @@ pub(super) fn check(host: &Host, units: &[UnitStatus]) -> Option<Result<(), Find
     let unit = units.iter().find(|unit| unit.name == "ssh");
     let is_off = unit.is_some_and(|unit| unit.state == UnitState::Off);
     let has_keys = host.paths.resolve(Path::new(AUTHORIZED_KEYS)).metadata().is_ok_and(|file| file.len() > 0);
-    let wants_keys = || config_file::read(&host.paths).ok().flatten().is_none_or(|file| !file.login.keys.is_empty());
+    let wants_keys = || config_file::read_or_warn(&host.paths).is_none_or(|file| !file.login.keys.is_empty());
     if is_off || !host.is_machine() || !has_keys && !wants_keys() {
         return None;
     }

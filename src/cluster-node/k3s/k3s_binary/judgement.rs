@@ -48,7 +48,7 @@ pub fn built_in_refusal(paths: &Paths) -> Option<Finding> {
     transition::record(paths).filter(|_| store.selected().is_none())?;
 
     // A trial boot may have turned k3s off by the environment, so only the file counts.
-    let config = config_file::read(paths).ok()??.config;
+    let config = config_file::read_or_warn(paths)?.config;
     match judge(&transition::to(paths, &config, enabled_role(&config)?, store.running_version())).err()? {
         Objection::Refused(Refusal { key, message }) => {
             Some(Finding::from_message(Severity::Error, Kind::K3sBinary, key, message))
@@ -88,7 +88,7 @@ fn parse(paths: &Paths, content: &[u8]) -> Option<NodeYaml> {
 pub fn judge_settings(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()> {
     let Some(new) = parse(paths, merged_node_yaml) else { return Ok(()) };
     let Some(role) = enabled_role(&new.config) else { return Ok(()) };
-    let active = config_file::read(paths).ok().flatten().unwrap_or_default();
+    let active = config_file::read_or_warn(paths).unwrap_or_default();
 
     // A refused binary that is named already must not block the change of another setting.
     let named = new.k3s_binary.of(ARCHITECTURE).filter(|binary| active.k3s_binary.of(ARCHITECTURE) != Some(binary));

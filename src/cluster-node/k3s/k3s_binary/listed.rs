@@ -82,7 +82,7 @@ pub fn version_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> 
     let finding = || {
         let running = version_report(paths, config?)?.version?;
         let releases = read(paths)?;
-        let file = config_file::read(paths).ok()??;
+        let file = config_file::read_or_warn(paths)?;
         releases.end_of_patches(running, in_force(paths, &file).is_some())
     };
     Vec::from_iter(finding())

@@ -97,7 +97,7 @@ pub fn select_at_boot(paths: &Paths, file: &NodeYaml) {
 
 /// What this machine needs of an image to keep its Kubernetes.
 pub fn demand(paths: &Paths) -> Demand {
-    let file = config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default();
+    let file = config_file::read_or_warn(paths).unwrap_or_default();
     Demand {
         is_in_use: file.config.is_k3s_enabled() && paths.k3s_address().exists(),
         has_own_program: file.k3s_binary.of(ARCHITECTURE).is_some() || Store::new(paths).selected().is_some(),
@@ -131,7 +131,7 @@ pub fn switch(paths: &Paths) -> Switch {
         return Switch::Done;
     }
 
-    let wanted = Request::of(&config_file::read(paths).ok().flatten().unwrap_or_default());
+    let wanted = Request::of(&config_file::read_or_warn(paths).unwrap_or_default());
     let reported = REPORT.intact(paths).filter(|(request, _)| *request == wanted).map(|(_, switch)| switch);
     let is_off = || {
         matches!(

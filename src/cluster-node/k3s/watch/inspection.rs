@@ -18,7 +18,7 @@ use k3s_policy::inspection::workloads::{Moment, Workloads};
 use k3s_policy::steward::REST_INTERVAL;
 use k3s_policy::warnings::{self, Members, Objects, OwnPort};
 use mesh::firewall::reserved::SSH_PORT;
-use node::files::{self, Location};
+use node::files::json::JsonFile;
 use node::report::Document;
 use node::{Paths, clock};
 
@@ -61,11 +61,9 @@ struct Stored {
     refusal: Option<Finding>,
 }
 
-impl Stored {
-    fn read(paths: &Paths) -> Option<Stored> {
-        serde_json::from_str(&files::read(&paths.k3s_warnings()).ok()??).ok()
-    }
+const STORED: JsonFile<Stored> = JsonFile::volatile(Paths::k3s_warnings).secret();
 
+impl Stored {
     fn is_younger_than(&self, limit: Duration) -> bool {
         let now = clock::uptime();
         self.at <= now && now.since(self.at).as_secs() < limit.as_secs()
@@ -74,7 +72,7 @@ impl Stored {
 
 /// The last inspection. An old one has only notes, so that it causes neither an alert nor a recovery.
 pub fn stored(paths: &Paths) -> Inspection {
-    match Stored::read(paths) {
+    match STORED.intact(paths) {
         Some(last) if last.is_younger_than(last.validity) => last.inspection,
         Some(last) if last.is_younger_than(REST_INTERVAL * 2) => {
             let lasting = last.inspection.findings.into_iter().filter(|finding| finding.kind != Kind::Workload);
@@ -87,14 +85,14 @@ pub fn stored(paths: &Paths) -> Inspection {
 
 /// A whole inspection of the last seconds, or else a new one.
 pub fn recent(paths: &Paths, config: &Config) -> Inspection {
-    let last = Stored::read(paths).filter(|last| last.scope == Scope::Everything && last.is_younger_than(FRESH_AGE));
+    let last = STORED.intact(paths).filter(|last| last.scope == Scope::Everything && last.is_younger_than(FRESH_AGE));
     last.map_or_else(|| fresh(paths, config), |last| last.inspection)
 }
 
 /// A new inspection.
 pub fn fresh(paths: &Paths, config: &Config) -> Inspection {
     let Some(reader) = Reader::find(paths, config, INSPECTION_TIMEOUT) else { return Inspection::default() };
-    let refusal = Stored::read(paths).filter(|last| last.is_younger_than(last.validity)).and_then(|last| last.refusal);
+    let refusal = STORED.intact(paths).filter(|last| last.is_younger_than(last.validity)).and_then(|last| last.refusal);
 
     look(paths, config, &reader, Scope::Everything, refusal).unwrap_or_else(|cause| {
         let key = "unable-to-check-the-Kubernetes-cluster";
@@ -141,14 +139,14 @@ pub(super) fn look(
     members.outer.extend(own_addresses(config));
     let at = clock::uptime();
 
-    let last = Stored::read(paths).filter(|_| scope == Scope::Suspects);
+    let last = STORED.intact(paths).filter(|_| scope == Scope::Suspects);
     let reading = Reading::take(reader, scope, last, &members)?;
     let (inspection, focus) = reading.judge(config, &members, refusal.clone());
 
     let stored = Stored { at, validity: validity(config.alerts().after), scope, inspection, focus, refusal };
     if reader.admin.is_some() {
         // Without the file, the health checks say that nothing was inspected.
-        drop(files::replace(&paths.k3s_warnings(), &serde_json::json!(stored).to_string(), true, Location::Run));
+        drop(STORED.write(paths, &stored));
     }
     Ok(stored.inspection)
 }

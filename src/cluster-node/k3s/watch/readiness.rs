@@ -13,7 +13,8 @@ use config::Config;
 use k3s_policy::Role;
 use k3s_policy::condition::{self, Condition};
 use k3s_policy::configuration::API_PORT;
-use node::files::{self, Location};
+use node::files;
+use node::files::json::JsonFile;
 use node::health::start_failure::Step;
 use node::supervisor::ActiveState;
 use node::{Paths, clock, supervisor};
@@ -104,18 +105,20 @@ fn ask(paths: &Paths, role: Role, kubectl: &Kubectl) -> Option<Condition> {
         }
     };
     if condition.problem().is_none() {
-        let text = serde_json::json!([clock::uptime().secs(), condition]).to_string();
         // Without the file, the next healthcheck asks again.
-        drop(files::replace(&paths.k3s_ready(), &text, false, Location::Run));
+        drop(LAST_READY.write(paths, &(clock::uptime().secs(), condition.clone())));
     } else {
         forget(paths);
     }
     Some(condition)
 }
 
+/// The seconds since the boot at which the node was last seen to be ready, and its state then.
+const LAST_READY: JsonFile<(u64, Condition)> = JsonFile::volatile(Paths::k3s_ready);
+
 /// The state of the node, if it was ready at most [`READY_CACHE_TIME`] ago.
 fn last_ready(paths: &Paths) -> Option<Condition> {
-    let (secs, condition) = serde_json::from_str(&files::read(&paths.k3s_ready()).ok()??).ok()?;
+    let (secs, condition) = LAST_READY.intact(paths)?;
     let at = Time::from_secs(secs);
     (at..at + READY_CACHE_TIME).contains(&clock::uptime()).then_some(condition)
 }

@@ -98,7 +98,7 @@ pub(crate) struct Outcome {
 
 /// The section as it is in node.yaml now; `None` if the file cannot be used.
 pub(crate) fn configured(paths: &Paths) -> Option<Section> {
-    let file = config_file::or_warn(config_file::read(paths))??;
+    let file = config_file::read_or_warn(paths)?;
     let (file, _) = config_file::or_warn(config_file::effective(paths, file))?;
     section(&file)
 }

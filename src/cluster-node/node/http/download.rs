@@ -101,7 +101,7 @@ pub fn is_proxied(paths: &Paths, url: &str) -> bool {
 }
 
 fn proxies(paths: &Paths) -> Proxies {
-    let file = config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default();
+    let file = config_file::read_or_warn(paths).unwrap_or_default();
     file.proxies.with_environment(|name| std::env::var(name).ok())
 }
 

@@ -45,7 +45,7 @@ impl Record {
 
 /// The value of `upgrade.soak`. The default applies while the configuration does not load, which is a finding.
 pub fn length(host: &Host) -> Duration {
-    host.config().map_or(DEFAULT_SOAK, |config| config.upgrade().soak)
+    host.config_or_warn().map_or(DEFAULT_SOAK, |config| config.upgrade().soak)
 }
 
 /// The standing of this machine. It has none during a trial boot.

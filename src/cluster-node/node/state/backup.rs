@@ -149,7 +149,7 @@ pub fn volumes(paths: &Paths, config: &Config) -> Vec<PathBuf> {
 
 /// What is ignored in the section `backup`. A misspelt `keep_daily` must not cost any backup.
 pub fn ignored_settings(paths: &Paths) -> Vec<Mistake> {
-    let file = config_file::read(paths).ok().flatten().unwrap_or_default();
+    let file = config_file::read_or_warn(paths).unwrap_or_default();
     let is_ours = |it: &Mistake| it.key.trim_start_matches("roles.capabilities.").starts_with("backup.");
     file.warnings.into_iter().chain(file.mistakes).filter(is_ours).map(|it| Mistake { line: None, ..it }).collect()
 }

@@ -20,6 +20,11 @@ pub fn read(paths: &Paths) -> Result<Option<NodeYaml>, Failure> {
     Ok(bytes.map(|bytes| NodeYaml::parse(&bytes)))
 }
 
+/// Like [`read`], for a caller that continues without the file. See [`or_warn`].
+pub fn read_or_warn(paths: &Paths) -> Option<NodeYaml> {
+    or_warn(read(paths)).flatten()
+}
+
 /// The error for mistakes in the node's own file.
 pub fn unusable(paths: &Paths, mistakes: &[Mistake]) -> Failure {
     Failure::configuration(paths.platform().unusable(&paths.node_yaml(), mistakes))

@@ -65,7 +65,7 @@ mod tests {
     #[test]
     fn a_lock_names_its_holder_and_ends_with_it() {
         if Command::new("python3").arg("--version").output().is_err() {
-            return kit::skip::skip("a_lock_names_its_holder", "no python3");
+            return crate::skip::skip("a_lock_names_its_holder", "no python3");
         }
 
         let path = std::env::temp_dir().join(format!("lock-{}", std::process::id()));

@@ -121,7 +121,7 @@ mod tests {
         let is_new = (numbers.next(), numbers.next()) >= (Some(6), Some(8));
         let is_filtered = !std::fs::read_to_string("/proc/self/status").expect("there").contains("Seccomp:\t0");
         if is_filtered {
-            return kit::skip::skip("memory_and_no_memory", "seccomp may refuse statmount");
+            return crate::skip::skip("memory_and_no_memory", "seccomp may refuse statmount");
         }
         assert_eq!(is_in_memory(&open("/dev/shm")), is_new && shm == nix::sys::statfs::TMPFS_MAGIC);
     }

@@ -70,7 +70,7 @@ impl Inputs {
         let version = image::version(paths);
         let system = image::state(paths).filter(|system| *system != version);
         let status = appliance_status::read(paths).unwrap_or_default();
-        let file = config_file::read(paths).ok().flatten().unwrap_or_default();
+        let file = config_file::read_or_warn(paths).unwrap_or_default();
         let mut facts = Facts {
             name: host_name(),
             version,

@@ -41,7 +41,7 @@ const PARTITION_SCAN_TIME: Duration = Duration::from_millis(500);
 /// the mount points of disks.
 pub fn prepare(paths: &Paths, is_on_disk: bool, is_trial: bool) -> Vec<Finding> {
     let problems = if is_on_disk { mount_points::bind_kept_directories() } else { Vec::new() };
-    let file = config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default();
+    let file = config_file::read_or_warn(paths).unwrap_or_default();
     if is_on_disk {
         k3s::k3s_binary::select_at_boot(paths, &file);
     }

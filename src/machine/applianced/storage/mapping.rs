@@ -40,7 +40,7 @@ pub(super) fn interpose(data: &Path, display: Display) -> io::Result<()> {
 /// Maps `/var` at the first boot with the settings of backups, which are read only after its mount. No process may use
 /// it yet. After an error it is not mounted.
 pub(crate) fn interpose_for_new_settings(paths: &Paths) -> io::Result<()> {
-    let has_settings = config_file::read(paths).is_ok_and(|file| file.is_some_and(|it| it.config.backup() != Ok(None)));
+    let has_settings = config_file::read_or_warn(paths).is_some_and(|file| file.config.backup() != Ok(None));
     if !has_settings || backup::FILE.path(paths).exists() || backup::FILE.write(paths, &Default::default()).is_err() {
         return Ok(());
     }

@@ -23,9 +23,7 @@ pub(super) fn trusted_keys(paths: &Paths) -> base::Result<TrustedKeys> {
             TrustedKeys::parse(&text)
                 .map_err(|cause| format!("upgrade.pub on the partition config: {cause}; {}", settings::EDIT_ADVICE))?,
         ),
-        None => {
-            image.or_logins(&config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default().login.keys)
-        }
+        None => image.or_logins(&config_file::read_or_warn(paths).unwrap_or_default().login.keys),
     };
     trusted.require_any()?;
     Ok(trusted)
