@@ -41,7 +41,6 @@ const INHERITED_DETOURS_LIFETIME: Duration = Duration::from_secs(10);
 /// What this node announces in gossip, and how it reaches gossip.
 #[derive(Clone)]
 pub struct Own {
-    /// The address of gossip's RPC.
     pub rpc: String,
     /// The password of the RPC; empty if it has none.
     pub password: Zeroizing<String>,
@@ -78,6 +77,7 @@ pub async fn follow(own: Own, mut detours: watch::Receiver<Tags>, out: Sender<Ev
             }
             Err(error) => error,
         };
+
         if !std::mem::replace(&mut logged, true) {
             info!("waiting for gossip at {}: {error}; the peers stay as they are", own.rpc);
             drop(out.send(Event::GossipLost).await);
@@ -98,11 +98,13 @@ async fn listen(
     if out.send(Event::GossipConnected).await.is_err() {
         return Ok(());
     }
+
     let mut tags = own.tags.clone();
     loop {
         let started = Instant::now();
         let members = client.members().await?;
         let burst = (started.elapsed() * 4).clamp(MIN_DEBOUNCE, MAX_DEBOUNCE);
+
         // `out` is closed when this node has changed its address and the agent has restarted its loop. Another task
         // then watches gossip, and the tags here are stale.
         if out.is_closed() {
@@ -114,6 +116,7 @@ async fn listen(
         if out.send(Event::Members(members)).await.is_err() {
             return Ok(());
         }
+
         tokio::select! {
             event = client.next_event() => {
                 event?;
@@ -165,6 +168,7 @@ async fn announce_tags(client: &mut Client, own: &Own, members: &[Member]) -> Re
         .chain([mesh::other_addresses::TAG])
         .filter(|tag| me.tags.contains_key(*tag) && !tags.contains_key(*tag))
         .collect();
+
     if gone.is_empty() && tags.iter().all(|(key, value)| me.tags.get(key) == Some(value)) {
         return Ok(());
     }
@@ -193,11 +197,13 @@ async fn announce_address(
     if *restarted_for == Some(address) {
         return Ok(());
     }
+
     // A gossip that has started on a host without IPv6 does not listen on it.
     let is_refused = |error: std::io::Error| error.kind() == std::io::ErrorKind::ConnectionRefused;
     let is_deaf = address.is_ipv6() && TcpStream::connect(("::1", own.port)).await.is_err_and(is_refused);
     let moved =
         if is_deaf { Err(Error::Rejected("it listens only on IPv4".into())) } else { client.advertise(address).await };
+
     match moved {
         Err(Error::Rejected(cause)) => {
             *restarted_for = Some(address);

@@ -119,6 +119,7 @@ fn advertised(node: &Node) -> Result<IpAddr, Failure> {
     } else if let Some(address) = configured {
         return Ok(address);
     }
+
     let address = reachable(&node.config, node.subnet).ok_or_else(|| {
         let holdings = node::wg::holdings(&node.config.networking.interface).unwrap_or_default();
         if let Some(clash) = mesh::overlap::overlap(node.subnet, &holdings) {
@@ -134,6 +135,7 @@ fn advertised(node: &Node) -> Result<IpAddr, Failure> {
                 .to_owned(),
         )
     })?;
+
     info!("announcing {address} to the other nodes");
     Ok(address)
 }

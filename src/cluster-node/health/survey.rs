@@ -31,7 +31,6 @@ pub enum Depth {
 /// The findings of this node, and the state from which they were made.
 #[derive(Clone, Debug)]
 pub struct Survey {
-    /// The list.
     pub findings: Findings,
     /// The agent's report, with the present state of the node.
     pub report: Result<Document, Failure>,

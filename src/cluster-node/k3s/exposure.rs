@@ -25,6 +25,7 @@ pub fn exposure(
     if !is_in_cluster(paths, config, report.as_ref()) && !tags.is_some_and(|tags| tags.contains_key(TAG)) {
         return None;
     }
+
     let peers = report.iter().flat_map(|report| &report.peers);
     let servers = peers.filter(|peer| peer.verified && peer.k3s.as_deref() == Some(Role::Server.word()));
     let servers: Vec<&str> = servers.map(|peer| peer.name.as_str()).collect();

@@ -26,12 +26,14 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     if !source.exists() {
         return Err(failed(format!("k3s has not written {ADMIN_KUBECONFIG} yet; see 'initctl status k3s'")));
     }
+
     let shared = config.roles.virtual_ip().filter(|_| !mesh);
     let address = match shared.map(IpAddr::V4).or_else(|| lan_address::present(&config, node.subnet)) {
         _ if mesh => IpAddr::V4(node.address),
         Some(address) => address,
         None => return Err(failed("this host has no address outside of the mesh; add --mesh".to_owned())),
     };
+
     let mut command = Command::new(&binary);
     command.arg("kubectl").args(ARGUMENTS).env("KUBECONFIG", &source);
     subprocess::prepare_environment(&mut command);
@@ -41,6 +43,7 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
         let cause = printable(output.err.lines().last().unwrap_or("it has no client certificate"));
         failed(format!("{ADMIN_KUBECONFIG}: {cause}; 'initctl restart k3s' writes it again"))
     })?;
+
     if !mesh && firewall::Status::present(paths).is_some_and(|status| status.closes_tcp(API_PORT)) {
         warn!(
             "the firewall closes port {API_PORT} at {address}; add {API_PORT} to firewall.allow in node.yaml, or use \
@@ -50,6 +53,7 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     if shared.is_some() && !virtual_ip::report::read(paths).is_some_and(|status| status.has_holder()) {
         warn!("this node knows of no holder of the virtual IP {address}; see 'node-agent status'");
     }
+
     let is_certified = match shared {
         Some(address) => settings::lists(paths, address),
         None => mesh || lan_address::started_with(paths) == Some(Some(address)),
@@ -57,5 +61,6 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     if !is_certified {
         warn!("k3s was not started with {address}, so its certificate may lack it; run 'initctl restart k3s'");
     }
+
     print_text(&text)
 }

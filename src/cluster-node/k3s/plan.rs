@@ -45,6 +45,7 @@ impl Plan {
             // A newer k3s may have more keys.
             mistakes = configuration::mistakes(role, extra, &subprocess::stdout_of(binary, &[role.word(), "--help"]));
         }
+
         let values = config_values::mistakes(extra, config.networking.listen_port, config.discovery.bind_port);
         let values = values.iter().map(|(key, cause)| format!("k3s.{}.{key}: {cause}", role.word()));
         // Some of these values work on a server that has always been alone, and an upgrade must not stop it.
@@ -53,6 +54,7 @@ impl Plan {
         } else {
             mistakes.extend(values);
         }
+
         let mesh = config.networking.subnet;
         let ranges = match Ranges::configured(mesh, &config.k3s.server) {
             // An agent gets its ranges from a server, so a mistake in them must not stop it.
@@ -61,6 +63,7 @@ impl Plan {
         };
         let ignored = ignored(&config);
         mistakes.extend(ranges.as_ref().err().map(|cause| format!("k3s.{}.{cause}", role.word())));
+
         if let (Role::Server, Ok(new), Some(old)) = (role, &ranges, k3s_ranges::stored(paths))
             && has_data(paths)
             && !ignored.contains("ranges")
@@ -68,10 +71,12 @@ impl Plan {
             let way = "or add ranges to k3s.ignore if the cluster's data really has the other range";
             mistakes.extend(new.moves_from(&old).iter().map(|error| format!("{error}, {way}")));
         }
+
         for name in &ignored {
             let place = if config.k3s.ignore.contains(name) { "k3s.ignore in node.yaml" } else { IGNORE_VARIABLE };
             mistakes.extend(catalog::validate(name).err().map(|cause| format!("{place}: {cause}")));
         }
+
         let ranges = match ranges {
             Ok(ranges) if mistakes.is_empty() => ranges,
             _ => {
@@ -81,6 +86,7 @@ impl Plan {
                 )));
             }
         };
+
         // A token file that cannot be used is reported before the host is changed, and by `--check`.
         token::in_file(paths, &config)?;
         let bootstrap = config.discovery.bootstrap == Some(true);
@@ -89,6 +95,7 @@ impl Plan {
             Err(failure) if !check => return Err(failure),
             Err(_) => (local_node::name(&config)?, None),
         };
+
         let version = binary.and_then(subprocess::version);
         Ok(Plan { role, bootstrap, name: name.to_ascii_lowercase(), own, ranges, ignored, version, config })
     }

@@ -163,6 +163,7 @@ impl<'a> Server<'a> {
                 Ok(record) => record,
                 Err(refusal) => return Ok(Answer::Refused(refusal)),
             };
+
             let volumes = self.volumes(&seen, leaving)?;
             let written = if record == seen.view.record { Ok(()) } else { self.store(record) };
             writes += 1;
@@ -198,6 +199,7 @@ impl<'a> Server<'a> {
                 let kubectl = Kubectl { node: name, ..self.kubectl.clone() };
                 let client = Client::new(self.paths, &kubectl, Cordoner::Coordinator);
                 let (outcome, _) = client.drain(Purpose::Removal, DRAIN_TIMEOUT, DRAIN_TIMEOUT, |_| ());
+
                 // Without the Node, a StatefulSet would replace a pod that is still terminating.
                 let has_succeeded = outcome.allows_reboot() && outcome.terminating.is_empty();
                 let text = outcome.text(&kubectl.node);
@@ -291,6 +293,7 @@ pub(crate) fn check_rejoin(paths: &Paths, plan: &Plan, start: &Start) -> Result<
     let Some(kubectl) = Kubectl::find(paths, &plan.config)?.filter(|_| has_tombstone(paths)) else { return Ok(()) };
     let node = Node::with_config(paths, &plan.config)?;
     let own = node.identity.node_id();
+
     let read = || {
         let Start::Join(server) = start else {
             return Err(Failure::internal(format!(
@@ -308,6 +311,7 @@ pub(crate) fn check_rejoin(paths: &Paths, plan: &Plan, start: &Start) -> Result<
             ))
         })
     };
+
     if node.expelled.of(own).is_some() || read()?.removes(own) {
         let text = "unable to start k3s: this server was removed from the cluster; it can return only as a new node";
         return Err(Failure::configuration(text.to_owned()));

@@ -27,10 +27,12 @@ pub(super) fn configure(paths: &Paths, plan: &Plan, facts: &Facts, begin: &Start
             "unable to start k3s: this node has no address; run 'node-agent init' first",
         ));
     };
+
     // The token is read only now, because the operator may have changed it during the wait for a server.
     let token = required_token(paths, &plan.config)?;
     let path = paths.resolve(Path::new(TOKEN_PATH));
     files::replace(&path, token.as_str(), true, Location::Run).map_err(|error| unwritable(&path, &error))?;
+
     let lan = lan_address::present(&plan.config, plan.config.networking.subnet);
     let text = configuration::text(&Inputs {
         role: plan.role,
@@ -46,6 +48,7 @@ pub(super) fn configure(paths: &Paths, plan: &Plan, facts: &Facts, begin: &Start
         arguments: &facts.arguments,
         extra: plan.extra(),
     });
+
     write_configuration(paths, &text)?;
     k3s_ranges::store(paths, plan.ranges);
     lan_address::store(paths, lan);
@@ -68,6 +71,7 @@ fn write_configuration(paths: &Paths, text: &str) -> Result<(), Failure> {
         }
         Failure::configuration(format!("{text}; make /etc/rancher writable"))
     };
+
     let now = files::read(&path).map_err(failed)?;
     if now.as_ref().is_some_and(|now| !now.starts_with(HEADER) && !now.trim().is_empty()) {
         return Err(Failure::configuration(format!(
@@ -79,6 +83,7 @@ fn write_configuration(paths: &Paths, text: &str) -> Result<(), Failure> {
     if now.is_some_and(|now| *now == text) && files::restrict_permissions(&path).is_ok() {
         return Ok(());
     }
+
     files::replace(&path, text, true, Location::Configuration).map_err(failed)?;
     info!("wrote {}", path.display());
     Ok(())

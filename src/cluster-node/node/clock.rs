@@ -211,12 +211,14 @@ pub fn restore(paths: &Paths) {
     if LastStep::read(paths).is_some_and(|step| step.source != Source::Guess) {
         return;
     }
+
     let path = paths.clock();
     let stored = files::read(&path).map_err(base::Error::new);
     let stored = stored.and_then(|text| text.map(|text| read(&text, built())).transpose()).unwrap_or_else(|cause| {
         warn!("unable to use the time in {}: {cause}; it is ignored, and written again", path.display());
         None
     });
+
     let now = unix_time();
     let Some((to, why)) = correction_target(now, stored, built()) else { return };
     let from = date(now);
@@ -390,6 +392,7 @@ mod tests {
             rx: 0,
             tx: 0,
         };
+
         let mut forward = HandshakeTimeCorrection::default();
         let mut lives = |handshake: u64, now: u64, since_boot: u64| {
             let peers = vec![ObservedPeer { handshake: Some(at(handshake)), ..peer.clone() }];
@@ -397,6 +400,7 @@ mod tests {
             forward.correct(&mut observed, at(now), Time::from_secs(since_boot));
             endpoints::has_live_session(&observed.peers[0], at(now))
         };
+
         assert!(lives(NOW, NOW + 10, 10));
         for since_boot in [20, endpoints::SESSION_TIMEOUT_SECS] {
             assert!(lives(NOW, NOW + DAY + since_boot, since_boot), "{since_boot}");

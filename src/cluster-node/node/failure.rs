@@ -10,13 +10,11 @@ pub const EXIT_CONFIG: u8 = 78;
 /// Exit code for an internal error or a missing resource of the system: trying again may help.
 pub const EXIT_INTERNAL: u8 = 70;
 
-/// Exit code for an invalid command line.
 pub const EXIT_USAGE: u8 = 64;
 
 /// The error that ended a command.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// The exit code.
     pub code: u8,
     /// The message, as `unable to VERB OBJECT: CAUSE; NEXT STEP`.
     pub text: String,
@@ -33,7 +31,6 @@ impl Failure {
         Failure { code: 1, text: text.into() }
     }
 
-    /// An invalid command line.
     pub fn usage(text: impl Into<String>) -> Failure {
         Failure { code: EXIT_USAGE, text: text.into() }
     }

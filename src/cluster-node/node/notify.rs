@@ -10,7 +10,6 @@ pub fn ready(status: &str) {
     notify(&format!("READY=1\nSTATUS={status}"));
 }
 
-/// Reports a status text.
 pub fn status(status: &str) {
     notify(&format!("STATUS={status}"));
 }

@@ -19,7 +19,6 @@ pub fn print_text(text: &str) -> Result<(), Failure> {
     }
 }
 
-/// Writes a document to stdout as JSON.
 pub fn print_json(document: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(document)
         .map_err(|error| Failure::internal(format!("unable to write JSON: {error}; nothing else was changed")))?;

@@ -44,7 +44,6 @@ pub enum ActiveState {
     Active,
     /// Waiting, starting or in backoff.
     Activating,
-    /// Stopping.
     Deactivating,
     /// Off or skipped: PID 1 will not start it, for example because an operator has stopped it.
     Inactive,
@@ -158,7 +157,6 @@ pub fn start_unless_up(unit: &str) {
     }
 }
 
-/// Whether a shutdown is in progress.
 pub fn is_shutting_down() -> bool {
     status().is_some_and(|status| status.goal.is_some())
 }
@@ -171,11 +169,8 @@ pub fn reboot() -> Result<(), Error> {
 /// What [`request`] asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Starts the units.
     Start,
-    /// Restarts the units.
     Restart,
-    /// Stops the units.
     Stop,
     /// Stops the units, and waits at most this many seconds until they are down.
     StopAndWait(u32),

@@ -24,10 +24,12 @@ impl Drivers {
         if new.is_empty() {
             return;
         }
+
         let release = nix::sys::utsname::uname().map(|name| name.release().to_owned()).unwrap_or_default();
         let text = fs::read(Path::new("/lib/modules").join(release).join("modules.alias")).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let aliases = Aliases::parse(&text);
+
         loop {
             let mut seen = BTreeSet::new();
             let mut modules: Vec<&str> = new.iter().flat_map(|alias| aliases.modules(alias)).collect();
@@ -46,7 +48,6 @@ impl Drivers {
     }
 }
 
-/// Loads the drivers of all present devices.
 pub fn load_for_present_devices() {
     Drivers::default().load();
 }

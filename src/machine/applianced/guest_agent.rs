@@ -59,22 +59,26 @@ fn serve(paths: &Paths) -> io::Result<()> {
     let terminate = SigSet::from(Signal::SIGTERM);
     terminate.thread_block()?;
     let signals = SignalFd::with_flags(&terminate, SfdFlags::SFD_NONBLOCK)?;
+
     let path = Path::new(PORTS).join(PORT_NAME);
     let mut port = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(path)?;
     let events = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
     events.add(&signals, EpollEvent::new(EpollFlags::EPOLLIN, 0))?;
     // The port reports a hangup for as long as the host has no client, so only changes may wake this process.
     events.add(&port, EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLOUT | EpollFlags::EPOLLET, 0))?;
+
     let mut agent = Agent::default();
     let began = Instant::now();
     let mut buffer = [0; 4096];
     let mut output = Vec::new();
     let now = || Duration::from_secs(began.elapsed().as_secs());
+
     while signals.read_signal()?.is_none() {
         while let Some(action) = agent.next(now()) {
             perform(paths, action, &mut agent, &mut output, now);
         }
         flush(&mut port, &mut output)?;
+
         match port.read(&mut buffer) {
             // The host has no client.
             Ok(0) => {}
@@ -85,6 +89,7 @@ fn serve(paths: &Paths) -> io::Result<()> {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),
         }
+
         let left = agent.deadline().map(|deadline| deadline.saturating_sub(now()));
         let timeout = left.map_or(PollTimeout::NONE, |left| left.try_into().unwrap_or(PollTimeout::MAX));
         match events.wait(&mut [EpollEvent::empty(); 2], timeout) {
@@ -187,6 +192,7 @@ fn interfaces() -> base::Result<BTreeMap<String, Interface>> {
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
         v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())))
     };
+
     let mut interfaces = BTreeMap::<String, Interface>::new();
     for entry in nix::ifaddrs::getifaddrs().map_err(|errno| format!("unable to list addresses: {}", errno.desc()))? {
         if entry.interface_name == node::underlay::VIRTUAL_IP_LABEL {

@@ -45,6 +45,7 @@ pub fn run() -> Result<(), Failure> {
     let failed =
         |what: &str, error: io::Error| Failure::internal(format!("unable to {what}: {}; trying again", reason(&error)));
     let uevents = subscribe().map_err(|errno| failed("receive the kernel's uevents", errno.into()))?;
+
     let (loader, requests) = mpsc::channel();
     let log = || {
         if let Err(error) = copy_messages() {
@@ -53,10 +54,12 @@ pub fn run() -> Result<(), Failure> {
     };
     thread::Builder::new().spawn(log).map_err(|error| failed("start a thread", error))?;
     thread::Builder::new().spawn(move || load_drivers(&requests)).map_err(|error| failed("start a thread", error))?;
+
     // A device may have appeared between the boot's last scan and the subscription.
     drop(loader.send(Load::All));
     let mut buttons = Buttons::default();
     buttons.scan();
+
     loop {
         let mut wait = Wait::default();
         buttons.descriptors().chain([uevents.as_raw_fd()]).for_each(|descriptor| wait.add(descriptor));
@@ -122,6 +125,7 @@ fn load_drivers(requests: &Receiver<Load>) {
                 Load::Links => {}
             }
         }
+
         if needs_links {
             device_nodes::update();
         }
@@ -140,6 +144,7 @@ fn copy_messages() -> io::Result<()> {
     let booted = booted_ms.map_or_else(node::clock::uptime, base::Time::from_millis);
     let mut filter = Filter::new(next.unwrap_or(0), booted);
     let mut buffer = [0; MAX_MESSAGE_BYTES];
+
     loop {
         let length = match kmsg.read(&mut buffer) {
             // EPIPE says that records were overwritten. The filter counts them by the next sequence number.
@@ -147,6 +152,7 @@ fn copy_messages() -> io::Result<()> {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             other => other?,
         };
+
         let text = String::from_utf8_lossy(buffer.get(..length).unwrap_or_default());
         let Some(lines) = Record::parse(&text).and_then(|record| filter.lines(record)) else { continue };
         io::stdout().write_all(lines.as_bytes())?;

@@ -75,6 +75,7 @@ pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     }
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let words = words.strip_prefix(&["applianced"]).unwrap_or(&words);
+
     // The owner types these commands as those of node-agent, and reads their messages.
     let is_typed = matches!(words, ["config" | "install" | "new-identity" | "reset" | "upgrade", ..])
         && !matches!(words, ["config", "serve" | "k3s-files"] | ["upgrade", "soak"]);
@@ -82,6 +83,7 @@ pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     // The hook inherits udhcpc's stderr, which is discarded.
     let target = if matches!(words, ["lease", ..]) { env_logger::Target::Stdout } else { env_logger::Target::Stderr };
     sys::logger::init(program, target, LevelFilter::Info);
+
     match run(&Paths::new("/".into()), words) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

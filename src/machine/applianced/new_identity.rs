@@ -38,22 +38,27 @@ pub fn run(host: &Host) -> Result<(), Failure> {
     if let Some(trouble) = disk_facts::trouble(paths) {
         return Err(refused(trouble));
     }
+
     let config = host.config()?;
     let path = paths.resolve(&config.identity.path);
     let old = local_node::identity(&path)?.ok_or_else(|| {
         refused(format!("there is no {} to replace; 'initctl status identity' says why", path.display()))
     })?;
+
     let mut seed = Zeroizing::new([0; 32]);
     random(&mut seed)?;
     let new = Identity::from_seed(&seed);
+
     // A running k3s would write its files again. PID 1 stops k3s before its pods.
     if appliance_status::read(paths).is_some_and(|status| status.runs_k3s)
         && supervisor::request(Request::StopAndWait(STOP_TIMEOUT_SECS), &["k3s", "k3s-pods"]).is_err()
     {
         return Err(refused("k3s does not stop; see 'initctl status k3s-pods', and repeat the command".to_owned()));
     }
+
     let backup = replace(paths, &path, &old, &new)
         .map_err(|error| refused(format!("{}; this node keeps its identity: repeat the command", reason(&error))))?;
+
     let name = match &config.discovery.node_name {
         Some(name) => format!(
             "node.yaml names it {name}. If the original has that name, too, change discovery.node_name with \

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use crate::drivers::entries;
 use appliance::install_target::PciDevice;
 
-/// All of them.
 pub fn devices() -> Vec<PciDevice> {
     let device = |path: PathBuf| {
         let read = |name: &str| fs::read_to_string(path.join(name)).unwrap_or_default().trim().to_owned();

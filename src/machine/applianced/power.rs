@@ -46,6 +46,7 @@ pub fn request(goal: Goal, urgency: Urgency) -> Result<(), Failure> {
         Goal::PowerOff | Goal::Exit => (RTMIN + 4, RebootMode::RB_POWER_OFF),
         Goal::Reboot => (RTMIN + 5, RebootMode::RB_AUTOBOOT),
     };
+
     let send = || sys::signal::send(1, signal);
     let result = match urgency {
         Urgency::Orderly => send(),
@@ -56,6 +57,7 @@ pub fn request(goal: Goal, urgency: Urgency) -> Result<(), Failure> {
             Err(sys::machine::power::reboot_with(mode))
         }
     };
+
     result.map_err(|errno| {
         let next = if errno == Errno::EPERM { "run it as root" } else { "the machine stays up" };
         Failure::failed(format!("unable to shut down: {}; {next}", reason(&errno.into())))
@@ -109,6 +111,7 @@ impl Buttons {
                 Err(error) => matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted),
             }
         });
+
         if is_pressed && self.last_press.is_none_or(|at| at.elapsed() > BUTTON_DEBOUNCE) {
             self.last_press = Some(Instant::now());
             // PID 1 stops this unit at once, so the line is written first. A hung disk may block that write.

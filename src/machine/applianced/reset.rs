@@ -101,16 +101,19 @@ fn invitation() -> base::Result<Zeroizing<Vec<u8>>> {
 fn consequences(paths: &Paths, rejoin: bool) -> String {
     let mut text =
         "A reset wipes this node's identity, its SSH host key, and all else on its data partition.\n".to_owned();
+
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     for volume in files::entries(LOCAL_PATH_DIRECTORY).filter(|it| device(&it.path()) == device(Path::new("/var"))) {
         text += &format!("This local volume is lost: {}\n", printable(&volume.file_name().to_string_lossy()));
     }
+
     if k3s::removal::has_only_etcd(paths) {
         text += "This is the only server: etcd and its snapshots are lost, and with them all objects of Kubernetes.\n";
     } else if k3s::has_etcd(paths) {
         text +=
             "This server's copy of etcd and its snapshots are lost. Kubernetes needs more than half of its servers.\n";
     }
+
     text += match rejoin {
         true => "The settings and further disks stay. The machine joins its cluster as a new node.\n",
         false => {
@@ -118,6 +121,7 @@ fn consequences(paths: &Paths, rejoin: bool) -> String {
              upgrade.pub.\nnode.yaml keeps only login, network and firewall. Further disks keep their data.\n"
         }
     };
+
     if let Ok(node) = Node::load(paths) {
         let when = if rejoin { "When it has joined" } else { "If this node is still a member" };
         text += &format!("{when}, run this on another node: node-agent remove {}\n", node.identity.node_id());

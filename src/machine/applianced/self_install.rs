@@ -62,7 +62,6 @@ fn last_refusal() -> Option<String> {
     Some(install_target::last_refusal(word, fs::read_to_string(REFUSAL_RECORD).ok()))
 }
 
-/// Runs the unit.
 pub fn run(paths: &Paths) -> Result<(), Failure> {
     if install::was_installed(paths) {
         return Ok(());

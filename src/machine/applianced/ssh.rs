@@ -43,6 +43,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
             )
         }
     };
+
     info!("the key of this machine is {fingerprint}");
     let published = appliance_status::update(paths, |status| {
         status.ssh_fingerprint = Some(fingerprint);
@@ -51,6 +52,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
     if let Err(error) = published {
         warn!("unable to write {}: {}; the screen lacks the key", paths.appliance_json().display(), reason(&error));
     }
+
     // dropbear complains at each login if this file is missing.
     drop(File::options().append(true).create(true).open("/var/log/lastlog"));
     k3s::free_port(paths, Protocol::Tcp, (Ipv6Addr::UNSPECIFIED, SSH_PORT).into());

@@ -46,8 +46,10 @@ fn feed() -> io::Result<()> {
     let terminate = SigSet::from(Signal::SIGTERM);
     terminate.thread_block()?;
     let signals = SignalFd::new(&terminate)?;
+
     drop(fs::remove_file(DISARM_FILE));
     let mut device = open()?;
+
     loop {
         // PID 1 has the whole interval to answer, so a busy machine is not reset.
         let ping = Ping::send();

@@ -87,6 +87,7 @@ impl Task {
             status: ALERT_STATUS.intact(paths).unwrap_or_default(),
             is_unsaved: false,
         };
+
         let (input, inputs) = watch::channel(input);
         let (datagrams, received) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
         tokio::spawn(performer.run(inputs, received));
@@ -140,6 +141,7 @@ impl Performer {
                 () = sleep(left.unwrap_or_default()), if left.is_some() => Some(Event::Wake),
             };
             let Some(event) = event else { continue };
+
             self.smart.check_if_due(&self.paths);
             self.machine.handle(clock::clocks().boot(), event);
             while let Some(action) = self.machine.next_action() {

@@ -19,7 +19,6 @@ use upkeep::backup::node_restore::{MANIFEST, Manifest};
 
 const REGISTRIES: (&str, &str) = ("/etc/rancher/k3s/registries.yaml", "registries.yaml");
 
-/// The key that gossip uses.
 pub(super) fn gossip_key(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
     keyring::read(&paths.keyring()).ok()??.keys().next().map(|key| Zeroizing::new(key.to_vec()))
 }

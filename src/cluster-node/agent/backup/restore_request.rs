@@ -35,7 +35,6 @@ use upkeep::backup::successor_settings::{self, Files};
 /// The units that read the settings of a node, or wait for its restore.
 const UNITS: [&str; 5] = ["identity", "wg0", "gossip", "node-agent", "k3s"];
 
-/// What the owner has asked for.
 pub(crate) struct RestoreRequest<'a> {
     pub name: &'a str,
     /// The id of the node whose line is taken.

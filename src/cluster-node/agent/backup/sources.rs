@@ -33,7 +33,6 @@ enum Origin {
     Etcd,
 }
 
-/// All sources.
 pub(crate) fn all(paths: &Paths, config: &Config, backup: &Backup) -> Vec<Source> {
     [settings(paths)].into_iter().chain(etcd(paths)).chain(files(paths, config, backup)).collect()
 }

@@ -19,7 +19,6 @@ use upkeep::backup::line::{Line, Moment};
 use upkeep::backup::volume::Wanted;
 use upkeep::backup::{date, volume};
 
-/// What the owner has asked for.
 pub(crate) struct Request<'a> {
     /// A claim, or a path.
     pub source: &'a str,

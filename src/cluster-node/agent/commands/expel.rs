@@ -21,7 +21,6 @@ use mesh::NodeId;
 use mesh::keyring::Fingerprint;
 use node::{Failure, Host, Paths, firewall, print_json, print_text};
 
-/// The port of Kubernetes's API.
 const API_PORT: u16 = 6443;
 /// How long the command waits for a server to delete a Node, and how often it asks.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -102,10 +101,12 @@ struct LeftResult {
 pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Result<(), Failure> {
     let paths = &host.paths;
     let failed = |cause: base::Error| Failure::failed(format!("unable to expel {}: {cause}", printable(wanted)));
+
     let members = members(paths).unwrap_or_default();
     if !force {
         check_unneeded(paths, &members, wanted).map_err(failed)?;
     }
+
     let (recorded, progress) =
         key_change::record(paths, &Command::Expel { node: wanted.to_owned(), force }).map_err(failed)?;
     let name = recorded.expelled.first().map_or(wanted, |one| &one.name).to_owned();
@@ -113,15 +114,18 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
         warn!("{} shows no valid record: the nodes get another key, but cannot refuse its identity", printable(&name));
     }
     info!("{}", key_change::recipients_line(&progress));
+
     // If an earlier identity was expelled by id, the tags under that name are those of a current member.
     let is_taken = progress.nodes.iter().any(|node| node.name.eq_ignore_ascii_case(&name));
     let guests_to_review = progress.status.guests_to_review.clone();
     let mut changed = key_change::follow(paths, progress).map_err(failed)?;
     changed.strangers.retain(|stranger| *stranger != name);
+
     let tags = members.iter().find(|member| member.name == name && !is_taken).map(|member| &*member.tags);
     let config = host.config_or_warn().cloned().unwrap_or_default();
     let exposure = k3s::exposure(paths, &config, &name, tags, is_api_closed(paths));
     let node_ids: Vec<NodeId> = recorded.expelled.into_iter().map(|one| one.node_id).collect();
+
     // Only the name leads to the Node of a member without a record.
     let node = name.to_ascii_lowercase();
     let deleted = k3s::removal::Server::find(paths).filter(|_| !is_taken).map(|server| server.delete_node(&node));
@@ -137,11 +141,13 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
         (Deletion::Pending, Some(failure)) => (Deletion::Pending, failure),
         (other, _) => (other, Ok(())),
     };
+
     if let Some(address) = config.roles.virtual_ip().filter(|_| exposure.is_some()) {
         warn!(
             "agents forward port {API_PORT} of the virtual IP {address}; to close the API, close that port on agents too"
         );
     }
+
     let done = ExpelResult {
         version: 1,
         expelled: name,
@@ -164,11 +170,13 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
 pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) -> Result<(), Failure> {
     let paths = &host.paths;
     let failed = |cause: base::Error| Failure::failed(format!("unable to expel the nodes that left: {cause}"));
+
     let members = members(paths).unwrap_or_default();
     let (recorded, progress) = key_change::record(paths, &Command::ExpelLeft { dry_run, force }).map_err(failed)?;
     let (left, node_ids) = recorded.expelled.into_iter().map(|one| (one.name, one.node_id)).unzip();
     let mut done = LeftResult { version: 1, left, node_ids, ..LeftResult::default() };
     done.names = done.describe(&progress.nodes);
+
     let mut deleted = None;
     if !dry_run && !done.left.is_empty() {
         info!("expelling {}", done.names);
@@ -176,6 +184,7 @@ pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) ->
         let changed = key_change::follow(paths, progress.clone()).map_err(failed)?;
         done.key = Some(changed.key);
         done.changed = Some(changed);
+
         let config = host.config_or_warn().cloned().unwrap_or_default();
         // If a member has the same name, the Kubernetes node belongs to that member.
         for name in done.left.iter().filter(|name| progress.nodes.iter().all(|node| node.name != **name)) {
@@ -187,6 +196,7 @@ pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) ->
         }
         done.guests_to_review = progress.status.guests_to_review;
     }
+
     if json { print_json(&done) } else { print_text(&done.text()) }
 }
 
@@ -197,6 +207,7 @@ fn check_unneeded(paths: &Paths, members: &[Member], wanted: &str) -> base::Resu
     let is_wanted = |server: &&Server| server.name == wanted || server.id.as_str() == wanted;
     let living = || servers.all.iter().filter(|server| server.is_alive);
     let Some(target) = living().find(is_wanted).filter(|server| !servers.is_own(server)) else { return Ok(()) };
+
     let cause = if living().count() == 1 {
         "it is the only server of k3s that is up; to retire it, first start or add another server".to_owned()
     } else {
@@ -324,6 +335,7 @@ mod tests {
             k3s: None,
             guests_to_review: Vec::new(),
         };
+
         assert_eq!(
             done.text(),
             "Node3 is expelled: 2 of 2 nodes refuse its identity for good, and use another key, 45e4cf33\n\
@@ -334,6 +346,7 @@ mod tests {
              Kubernetes: no server has deleted the node yet; if none does, type on one: k3s kubectl delete node node3\n\
              a new node needs the new key: 'node-agent invite' prints its configuration\n"
         );
+
         let released = serde_json::json!({
             "version": 1, "expelled": "Node3", "node_id": node_id, "node_ids": [node_id], "key": "45e4cf33",
             "nodes": ["node1", "node2"], "away": ["node4", "node5"], "strangers": ["printer"], "kubernetes": "by hand",

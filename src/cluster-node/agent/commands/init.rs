@@ -31,11 +31,13 @@ pub fn init(host: &Host) -> Result<(), Failure> {
     if let Some(cause) = appliance_status::read(paths).filter(|it| it.disks.is_none()).and_then(|it| it.in_memory) {
         return Err(Failure::configuration(format!("unable to start the node: {cause}")));
     }
+
     if host.platform() == Platform::Container {
         let path = paths.node_yaml();
         node_restore::adopt(paths, |content| files::replace_bytes(&path, content, true, Location::Configuration))
             .unwrap_or_else(|error| warn!("unable to write the restored settings to {}: {error}", path.display()));
     }
+
     let (file, changes) = config_file::effective(paths, config_file::read(paths)?.unwrap_or_default())?;
     file.ignored_keys().iter().for_each(|text| warn!("{text}"));
     let mut config = file.config;
@@ -44,6 +46,7 @@ pub fn init(host: &Host) -> Result<(), Failure> {
     }
     serf_config::gossip_key(&config)
         .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
+
     let identity = identity(paths, &paths.resolve(&config.identity.path))?;
     let starts_over = keyring::ensure(paths, &config, local_node::keyring_source(paths))? == Some(Configured::New);
     // A member of the new cluster may have this node's address, and must keep it. An etcd cannot change its address.
@@ -54,6 +57,7 @@ pub fn init(host: &Host) -> Result<(), Failure> {
         let path = paths.address_json();
         warn!("unable to write {}: {error}; this node keeps its address even if a member has it", path.display());
     }
+
     advertised_name::resolve(paths, &mut config);
     let mut node = Node::new(paths, config, identity)?;
     node.follow_configured();
@@ -84,6 +88,7 @@ fn identity(paths: &Paths, path: &Path) -> Result<Identity, Failure> {
             path.display()
         )));
     }
+
     let mut seed = Zeroizing::new([0; 32]);
     random(&mut seed)?;
     let identity = Identity::from_seed(&seed);
@@ -118,12 +123,14 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
     if exists && changes.is_empty() {
         return move_virtual_ip(&path);
     }
+
     if is_partial {
         return warn!(
             "{} has a syntax error or an unknown key, and is not updated; run 'node-agent config'",
             path.display()
         );
     }
+
     let written = config.text().and_then(|text| {
         let old = files::read_bytes(&path).ok().flatten().unwrap_or_default();
         let content = config::comments::keep(&old, text.as_bytes());

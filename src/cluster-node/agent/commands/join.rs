@@ -49,6 +49,7 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
     let failed = |cause: String, next: &str| Failure::failed(format!("unable to join {all}: {cause}; {next}"));
     let running = "is the unit gossip up?";
     let own = "that is this node itself";
+
     let port = host.config_or_warn().map_or(GOSSIP_PORT, |config| config.discovery.bind_port);
     let addresses = underlay::own();
     let is_own = |target: &String| {
@@ -63,6 +64,7 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
     if others.is_empty() {
         return Err(failed(own.to_owned(), OWN_ADDRESS_ADVICE));
     }
+
     let gossip = Gossip::read(paths).map_err(|cause| failed(cause.to_string(), running))?;
     let asked = async {
         let mut client = Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?;
@@ -89,6 +91,7 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
             }
             sleep(RETRY_INTERVAL).await;
         };
+
         if outcome.is_ok()
             && let Err(error) = seeds::add_joined(paths, &others)
         {
@@ -98,12 +101,14 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
         drop(client.broadcast_refresh().await);
         Ok((joined, outcome))
     };
+
     let (joined, outcome) = runtime()?.block_on(asked).map_err(|error| match error {
         Error::NotJoined(failures) => failed(one_line(&failures), NO_ANSWER_ADVICE),
         Error::Rejected(cause) => failed(cause, NO_ANSWER_ADVICE),
         error => failed(format!("gossip at {}: {error}", gossip.rpc_addr), running),
     })?;
     outcome.map_err(|(cause, next)| failed(cause.to_owned(), next))?;
+
     if json {
         return print_json(&Joined { version: 1, asked: targets.len(), answered: joined });
     }

@@ -45,6 +45,7 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
         .with_context(|| format!("gossip at {}", gossip.rpc_addr))
         .map_err(failed)?;
     info!("left the cluster");
+
     // A member that only shuts down keeps its claims, and an etcd is registered under the address for good.
     if (by_hand || host.config_or_warn().is_some_and(|config| config.roles.is_ephemeral()))
         && !k3s::has_etcd(paths)
@@ -58,6 +59,7 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
     if let Err(error) = hosts::clear(paths) {
         warn!("unable to take the names of the mesh out of /etc/hosts: {error}; they lead nowhere now");
     }
+
     if json {
         return print_json(&Left { version: 1, left: true });
     }

@@ -41,6 +41,7 @@ pub(super) fn page() -> String {
     let mut roff = Roff::new("node-agent", 8, "identity, WireGuard interface and peers of a node");
     roff.heading("SYNOPSIS");
     roff.line("\\fBnode\\-agent\\fR COMMAND [OPTION...] [ARGUMENT...]");
+
     roff.heading("DESCRIPTION");
     roff.paragraph(
         "Manages a node of a cluster: its identity, its WireGuard interface, the peers, and the requirements of k3s. `clusteros-init` runs \
@@ -48,20 +49,25 @@ pub(super) fn page() -> String {
     );
     help::append_commands(&mut roff, CommandLine::command(), |_| &[]);
     help::append_options(&mut roff, CommandLine::command());
+
     roff.heading("EXIT STATUS");
     roff.codes(EXIT_CODES);
+
     roff.heading("ENVIRONMENT");
     for (variable, key) in VARIABLES {
         roff.tagged(variable, &format!("Sets `{key}` of node.yaml."));
     }
     OTHERS.iter().for_each(|(variable, text)| roff.tagged(variable, text));
+
     roff.heading("FILES");
     FILES.iter().for_each(|(file, text)| roff.tagged(file, text));
+
     roff.heading("EXAMPLES");
     roff.example(
         "node-agent peers\nnode-agent status --check\nnode-agent mesh --svg >mesh.svg\nnode-agent keys rotate\n\
          (umask 077; node-agent invite >node.yaml)",
     );
+
     roff.see_also([("clusteros-init", 8), ("gossipd", 8), ("initctl", 1), ("units", 5)].into_iter())
 }
 

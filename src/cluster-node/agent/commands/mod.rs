@@ -38,7 +38,6 @@ use node::{Failure, Host, Paths, netconf, print_text};
 use status::{View, metrics};
 use upgrade::rollout;
 
-/// Performs a command line.
 pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
     let CommandLine { root, command } = match arguments::parse(words).map_err(arguments::usage_error)? {
         Invocation::Help(name) => CommandLine { root: None, command: Command::Help { command: Some(name) } },
@@ -122,7 +121,6 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
     }
 }
 
-/// Performs `node-agent keys`.
 fn run_keys(paths: &Paths, args: &KeysArgs) -> Result<(), Failure> {
     let step = match args.action {
         KeysAction::List => return keys::list(paths, args.json),

@@ -263,15 +263,18 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
     };
     let stage = |one: &Departure| one.removal.as_ref().map(|removal| removal.stage);
     let mut asked = Instant::now();
+
     loop {
         // A server that answers slowly needs its time for the removal.
         sleep(asked.elapsed().clamp(POLL_INTERVAL, MAX_POLL_INTERVAL));
         asked = Instant::now();
+
         // No server answers an expelled node.
         let standing = || control::ask(paths, &Command::Progress).map(|reply| reply.progress.status.standing);
         if is_own && matches!(standing(), Ok(Standing::Expelled { .. })) {
             return Ok(());
         }
+
         let wait = match find_servers(paths).and_then(|servers| servers.ask(&Request::Progress(ids.to_vec()), ids)) {
             Ok(Answer::Progress(all)) => {
                 all.iter().filter_map(|one| one.removal.as_ref()?.drain.as_deref()).for_each(&mut log);
@@ -286,6 +289,7 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
             Ok(_) => None,
             Err(cause) => Some(format!("a server of k3s ({cause})")),
         };
+
         if started.elapsed() >= REMOVAL_TIMEOUT {
             let wait = wait.as_deref().unwrap_or("a server; see 'initctl logs node-agent' on the servers");
             bail!("it is recorded, and goes on by itself, but waits for {wait}");
@@ -316,6 +320,7 @@ impl RemoveResult {
             State::Removable => ("can be removed (nothing was changed)", "would lose", ""),
             State::Cancelled => ("stays: its removal is cancelled", "", ""),
         };
+
         let (which, hint) = if self.has_successor { ("the earlier ", "") } else { ("", hint) };
         let mut text = format!("{which}{} {outcome}\n", printable(&self.name));
         if !self.away.is_empty() {

@@ -17,6 +17,7 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
     let (file, _) = config_file::effective(paths, config_file::read(paths)?.unwrap_or_default())?;
     let node = Node::with_config(paths, &file.config)?;
     let settings = Settings::of(&node);
+
     if down {
         node::wg::down(&settings)?;
         // Pods and listening sockets outlive a restart of the unit, so their rules do, too.
@@ -29,6 +30,7 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
                 );
             }
         }
+
         if let Err(error) = hosts::clear(paths) {
             log::warn!(
                 "unable to take the names of the mesh out of /etc/hosts: {error}; they lead nowhere until wg0 is back"
@@ -36,11 +38,13 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
         }
         return Ok(());
     }
+
     // In user space a successful start does not return, so the last error is removed first.
     Step::Interface.record(paths, None);
     let record = |failure: &Failure| Step::Interface.record(paths, Some(failure));
     check_overlap(&node).inspect_err(record)?;
     clock::restore(paths);
+
     // Load the firewall rules before the interface gets its address. Skip them if another program owns the interface.
     if runtime()?.block_on(node::wg::presence(&settings)).ok() != Some(Presence::Foreign) {
         firewall::load(paths, &node, &file);
@@ -61,6 +65,7 @@ fn check_overlap(node: &Node) -> Result<(), Failure> {
              the same on every node"
         )));
     }
+
     let holdings = node::wg::holdings(interface).unwrap_or_else(|cause| {
         log::warn!(
             "unable to read the addresses and routes of this host: {cause}; what overlaps the mesh is not found"
@@ -69,6 +74,7 @@ fn check_overlap(node: &Node) -> Result<(), Failure> {
     });
     let Some(clash) = overlap::overlap(mesh, &holdings) else { return Ok(()) };
     let cause = format!("the mesh {mesh} overlaps what this host has: {clash}");
+
     // The overlap appeared after this node joined the mesh, and must not exclude the node permanently.
     if node.settled && overlap::can_continue(mesh, &holdings) {
         log::warn!("{cause}; nodes there are not reached until that is gone; going on without them");
@@ -78,6 +84,7 @@ fn check_overlap(node: &Node) -> Result<(), Failure> {
         let text = format!("unable to bring up {interface}: {cause}; take that away; trying again");
         return Err(Failure::failed(text));
     }
+
     Err(Failure::configuration(format!(
         "unable to bring up {interface}: {cause}; choose another range for the mesh with NODE_SUBNET, the same on every node"
     )))

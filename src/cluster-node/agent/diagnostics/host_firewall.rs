@@ -34,11 +34,13 @@ impl Monitor {
             self.drops = Drops::default();
             return counts.into_iter().for_each(|_| drops::delete());
         }
+
         if counts.is_none_or(Counts::has_drops) {
             self.dropped_at = now;
             // A kernel without counters only loses this advice.
             drop(drops::reset(interface));
         }
+
         let recent = counts.filter(|_| now < self.dropped_at + FINDING_LIFETIME);
         let found = recent.map(|counts| self.drops.after(counts)).unwrap_or_default();
         if std::mem::replace(&mut self.drops, found) != found

@@ -17,6 +17,7 @@ pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &
         document.peers.iter().filter(|peer| peer.present && peer.via.is_none() && peer.handshake.is_none());
     let is_overdue = |since: UnixTime| now >= since + FIRST_HANDSHAKE_GRACE;
     let across: Vec<_> = never_connected.filter(|peer| is_inside(&peer.name) != is_own_inside).collect();
+
     let text = across.iter().filter(|peer| peer.since.is_some_and(is_overdue)).find_map(|peer| {
         let name = &peer.name;
         let endpoint = peer.endpoint?;
@@ -31,12 +32,14 @@ pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &
             ),
         })
     });
+
     if !across.is_empty() || document.own.public_address.is_some() {
         reasons.retain(|reason| reason.kind != ReasonKind::Udp);
     }
     let detoured = || document.peers.iter().filter(|peer| peer.nat || peer.other_address || peer.via.is_some());
     reasons.retain(|reason| !detoured().any(|peer| reason.member.as_ref() == Some(&peer.name)));
     reasons.extend(text.map(|text| Reason::new(ReasonKind::Udp, text)));
+
     // A missing interface or a second node with this name also silences UDP, and a member that is off answers nothing.
     let has_cause = document.own.mode == "absent" || reasons.iter().any(|reason| reason.kind == ReasonKind::Name);
     let is_alive = |name: &String| members.iter().any(|member| member.name == *name && member.status == Status::Alive);

@@ -34,9 +34,7 @@ pub enum ReasonKind {
 /// A reason why nodes cannot communicate, with the remedy. Reasons are sorted by kind.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reason {
-    /// Its kind.
     pub kind: ReasonKind,
-    /// The text to show.
     pub text: String,
     /// The host that has another key, if that is the reason.
     pub host: Option<IpAddr>,
@@ -180,9 +178,11 @@ mod tests {
         ] {
             assert!(reason(&problem).unwrap().text.starts_with(start), "{problem:?}");
         }
+
         // The host may be an expelled node, so the advice must not be to copy the keyring to it.
         let other_key = reason(&unknown_key(1)).unwrap();
         assert!(other_key.host == Some([10, 0, 0, 1].into()) && !other_key.text.contains("keyring"), "{other_key:?}");
+
         for (cause, text) in [
             (Cause::Refused, "connection refused; is that host up, and its gossip port open for TCP?"),
             (Cause::Closed, "it closes the connection; is its cluster key the same?"),

@@ -20,7 +20,6 @@ use node::wg::{self, Changes, Mode, Settings};
 use node::{Node, clock, underlay};
 
 impl Agent<'_> {
-    /// Passes an event to the reconciler.
     pub(super) fn handle(&mut self, event: Event) {
         if matches!(event, Event::Membership(machine::Event::Command(..))) {
             // The command may follow a key operation that has just changed the keyring.
@@ -191,9 +190,11 @@ impl Agent<'_> {
         if let (Some(changes), Some(below)) = (&mut self.changes, &self.settings.underlay) {
             changes.watch_underlay(below);
         }
+
         let key = self.reconciler.local().record.key;
         let known = self.reconciler.last_observed();
         let observed = self.link.check(&self.settings, key, known).await?;
+
         self.clock.store_if_due();
         peer_clocks::serve(&mut self.time_requests, self.paths, self.node.address, self.node.subnet).await;
         self.path_io.check(self.paths, &self.settings).await;
@@ -201,6 +202,7 @@ impl Agent<'_> {
         responder::serve(&mut self.summary_requests, self.paths, self.node.address, self.node.subnet, alerts).await;
         self.check_overlap().await;
         self.host_firewall.check(self.paths, self.interface);
+
         if !std::mem::replace(&mut self.k3s_follows, true) {
             k3s::follow_address(self.paths, &self.node.config, &self.node.name, self.node.address);
         }

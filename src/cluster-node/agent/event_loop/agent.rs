@@ -80,10 +80,12 @@ impl<'a> Agent<'a> {
             own_record::discovery(node),
             setup,
         );
+
         let tags = watch::Sender::new(reconciler.tags().clone());
         let advertise = watch::Sender::default();
         let mut responder = Responder::new(paths, &node.identity);
         let shared = shared_config::Task::spawn(paths, node);
+
         Agent {
             membership: Performer::start(
                 paths,

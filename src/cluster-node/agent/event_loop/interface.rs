@@ -53,6 +53,7 @@ impl Interface {
             Some(device) => device,
             None => self.device.insert(Device::open(name).await?),
         };
+
         let mut observed = read_device(device, &mut self.clock, known).await?;
         let changed = wg::repair(settings, own, device, &observed).await?;
         if !changed.is_empty() {
@@ -63,11 +64,13 @@ impl Interface {
             }
             observed = read_device(device, &mut self.clock, known).await?;
         }
+
         if let (Some(before), Mode::Kernel, false) = (known, device.mode(), is_first_read) {
             let back = restore_endpoints(before, &observed);
             device.apply(&back).await?;
             apply_operations(&mut observed, &back);
         }
+
         if is_first_read && !observed.peers.is_empty() {
             // An earlier process held the device, and this host may have another address since then.
             self.wakeups_left = WAKEUP_COUNT;
@@ -79,6 +82,7 @@ impl Interface {
             device.apply(&force_keepalives(&observed, |peer| !is_first_read || has_live_session(peer, now))).await?;
             self.wakeups_left -= 1;
         }
+
         self.kernel = false;
         Ok(observed)
     }

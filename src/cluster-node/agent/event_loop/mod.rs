@@ -48,6 +48,7 @@ fn serve(paths: &Paths, mut node: Node) -> Result<(), Failure> {
     runtime.spawn(k3s::steward(paths.clone()));
     runtime.spawn(k3s::replicate_addons(paths.clone()));
     runtime.spawn(removal::remover::run(paths.clone()));
+
     let ended = loop {
         let setup = membership::setup(paths, &node)?;
         let moved = match runtime.block_on(run(paths, &mut node, setup)) {
@@ -62,6 +63,7 @@ fn serve(paths: &Paths, mut node: Node) -> Result<(), Failure> {
             break moved;
         }
     };
+
     // A join that still waits for an answer must not delay the exit.
     runtime.shutdown_background();
     ended
@@ -77,6 +79,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
     let mut files =
         FileWatch::new(&[paths.keyring(), paths.expelled(), paths.k3s_tag(), paths.k3s_restore(), paths.k3s_etcd()]);
     let mut clock_steps = FileWatch::new(&[paths.clock_json()]);
+
     let _firewall = node::firewall::Watcher::spawn(paths, node);
     let mut agent = Agent::new(paths, node, &interface, setup, sender);
     let mut follower =
@@ -84,6 +87,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
     tokio::spawn(upgrade::rollout_requests::serve(paths.clone(), agent.own()));
     let mut reasons = agent.reasons.subscribe();
     tokio::spawn(diagnostics::follow(agent.own(), agent.node.identity.node_id().clone(), agent.reasons.clone()));
+
     agent.handle(Event::Sightings(stored::LAST_SEEN.intact(paths).unwrap_or_default()));
     agent.listen();
     let mut most_members = 0;
@@ -96,6 +100,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
                 return Ok(end);
             },
         }
+
         // malloc keeps the heap of a burst of ephemeral nodes, unless it is told to return it.
         if let Some(members) = agent.reconciler.members().map(<[_]>::len) {
             most_members = most_members.max(members);
@@ -104,6 +109,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
                 sys::memory::trim();
             }
         }
+
         let left = agent.reconciler.deadline().since(clock::clocks().boot());
         let event = tokio::select! {
             _ = terminate.recv() => break,
@@ -132,6 +138,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
         };
         agent.handle(event);
     }
+
     agent.clock.store_at_exit();
     if !agent.reconciler.sightings().is_empty() {
         agent.store_sightings();

@@ -24,7 +24,6 @@ use node::Paths;
 use node::files::{self, Location};
 use node::rpc::Client;
 
-/// Size limit of a command in bytes.
 const MAX_COMMAND_BYTES: u64 = 64 << 10;
 /// Timeout for either side. The agent may be waiting for its device for ten seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -76,9 +75,11 @@ async fn answer(mut stream: UnixStream, own: Own, mailbox: Mailbox) -> io::Resul
     if ![0, geteuid().as_raw()].contains(&stream.peer_cred()?.uid()) {
         return Ok(());
     }
+
     let mut text = Vec::new();
     (&mut stream).take(MAX_COMMAND_BYTES).read_to_end(&mut text).await?;
     let command = serde_json::from_slice(&text)?;
+
     if !matches!(command, Command::Progress | Command::Invite | Command::Probe { .. }) {
         // Gossip reports a new member up to a second late, and a barrier excludes every member that its author does not
         // know.
@@ -87,6 +88,7 @@ async fn answer(mut stream: UnixStream, own: Own, mailbox: Mailbox) -> io::Resul
             drop(mailbox.events.send(reconciler::Event::Members(members)).await);
         }
     }
+
     if let Some(Action::Reply(_, reply)) = mailbox.ask(|ticket| Event::Command(ticket, command)).await {
         stream.write_all(&serde_json::to_vec(&reply)?).await?;
     }

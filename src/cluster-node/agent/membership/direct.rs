@@ -73,6 +73,7 @@ async fn listen(mut client: Client, own: &Own, mailbox: &Mailbox, other: &mut Ha
         // This gossip will never support the request. An idle connection detects when it exits.
         return Client::connect(&own.rpc, &own.password).await?.next_event().await;
     }
+
     subscribed?;
     mailbox.post(Event::Direct(true)).await;
     loop {
@@ -80,6 +81,7 @@ async fn listen(mut client: Client, own: &Own, mailbox: &Mailbox, other: &mut Ha
             question = client.question() => question?,
             () = mailbox.closed() => return Ok(()),
         };
+
         if let Some(response) = other(&question.payload) {
             client.respond(question.id, &response).await?;
         } else if let Some(Action::Respond(_, response)) =

@@ -25,7 +25,6 @@ const DONE: &str = "done";
 
 /// Size limit of an answer in bytes: Serf allows 1,024, including its own fields.
 const MAX_ANSWER_BYTES: usize = 800;
-/// Timeout for the answer to a query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sends a sealed order to the node `name`. The error is the cause; `None` if no answer came.
@@ -72,6 +71,7 @@ async fn listen(mut client: Client, paths: &Paths, own: &Own, mailbox: &Mailbox)
             question = client.question() => question?,
             () = mailbox.closed() => return Ok(()),
         };
+
         let answer = if question.name == LIST_QUERY {
             Reader::new(paths)
                 .read()
@@ -84,6 +84,7 @@ async fn listen(mut client: Client, paths: &Paths, own: &Own, mailbox: &Mailbox)
             refusal
                 .map_or_else(|| DONE.to_owned(), |cause| cause.to_string().chars().take(MAX_ANSWER_BYTES / 4).collect())
         };
+
         client.respond(question.id, answer.as_bytes()).await?;
     }
 }

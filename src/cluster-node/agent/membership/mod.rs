@@ -28,6 +28,7 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
         let cause = serf_config::gossip_key(&node.config).err().map(String::from).unwrap_or_default();
         return Err(Failure::configuration(format!("unable to start: {cause}")));
     };
+
     let lost = || {
         let stored = stored::LAST_SEEN.intact(paths)?.lost_state(&primary)?;
         warn!("{} is missing; this node fetches the lost statements from the others", paths.membership().display());
@@ -41,14 +42,17 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
             None => Stored::new(primary.clone()),
         },
     };
+
     if let Ok(Some(previous)) = previous {
         stored.recall_previous(previous);
     }
     legacy_keys::recall(paths, node, &primary, &mut stored)?;
+
     // `discovery.encrypt_key` overrides the key of `auth_key`, which applies again if node.yaml is lost.
     let hidden = node.config.cluster.auth_key.as_ref().map(|key| key.gossip_key());
     let configured = serf_config::gossip_key(&node.config).into_iter().chain(hidden);
     let configured = configured.filter_map(|key| Some(Secret::new(&key)?.fingerprint())).collect();
+
     // A kernel that gives no random bytes is reported here, since a later draw cannot return an error.
     random(&mut [0; 32])?;
     let identity = Arc::clone(&node.identity);

@@ -23,6 +23,7 @@ pub(crate) fn with(paths: &Paths, progress: &Progress) -> base::Result<Census> {
     if progress.status.damaged {
         return Err(base::Error::new(Refused::Damaged));
     }
+
     let node = Node::load(paths)?;
     let peers = current::read(paths)?.peers;
     let own = node.identity.node_id();
@@ -32,10 +33,12 @@ pub(crate) fn with(paths: &Paths, progress: &Progress) -> base::Result<Census> {
         let address = if node_id == own { Some(node.address) } else { peer.and_then(|peer| peer.address) };
         Host { id: node_id.clone(), name: name.clone(), presence: address.map_or(Presence::Away, Presence::Up) }
     };
+
     let expelled = node.expelled.iter().filter(|one| progress.nodes.iter().all(|it| it.node_id != one.node_id));
     let expelled =
         expelled.map(|one| Host { id: one.node_id.clone(), name: one.name.clone(), presence: Presence::Expelled });
     let away = |(id, name): &(NodeId, String)| Host { id: id.clone(), name: name.clone(), presence: Presence::Away };
+
     Ok(Census {
         own: own.clone(),
         subnet: node.subnet,

@@ -95,6 +95,7 @@ impl<'a> Servers<'a> {
             key: node.identity.wireguard_key(),
             sockets: Vec::new(),
         });
+
         let peers = current::read(paths)?.peers;
         let others = peers.into_iter().filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
         let mut all: Vec<Server> = others.filter_map(|peer| Server::of(peer, members, &node)).collect();
@@ -103,6 +104,7 @@ impl<'a> Servers<'a> {
             let is_up = supervisor::is_active("k3s");
             all.insert(if is_up { 0 } else { all.len() }, own);
         }
+
         Ok(Servers { paths, node, all })
     }
 

@@ -69,6 +69,7 @@ impl Remover {
         if supervisor::is_inactive("k3s") {
             return Pace::Waiting;
         }
+
         // The health check reports an API that does not answer.
         let Ok(record) = server.record() else { return Pace::Waiting };
         let is_open = record.open().next().is_some();
@@ -76,6 +77,7 @@ impl Remover {
             publish(paths, "");
             return Pace::Idle;
         }
+
         let result = server.observe(record, || census::read(paths)).and_then(|seen| {
             let activity = Some(seen.view.activity());
             if activity != self.activity {
@@ -91,6 +93,7 @@ impl Remover {
                 None => Ok(if is_open { Pace::Waiting } else { Pace::Idle }),
             }
         });
+
         let cause = result.as_ref().err().map(|cause| printable(&cause.to_string()));
         if let Some(cause) = cause.as_ref().filter(|_| cause != self.logged) {
             warn!("unable to take the next step for the nodes that leave: {cause}; trying again");

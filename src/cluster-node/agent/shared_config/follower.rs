@@ -97,11 +97,13 @@ impl FollowerDriver {
             k3s: config.as_ref().and_then(k3s::enabled_role),
             judge_k3s: &|merged| k3s::judge_settings(paths, merged),
         };
+
         let old_state = lock.load().map_err(config_state::failure)?;
         let old_history = self.history.restored(paths, &lock)?;
         let mut history = old_history.clone();
         let mut state = old_state.clone();
         let step = self.follower.step(&facts, &mut history, &mut state);
+
         if history != *old_history {
             shared_config::store_or_hold(paths, &lock, &history).map_err(unusable)?;
             log_change("has arrived", old_history.head(), history.head());
@@ -115,9 +117,11 @@ impl FollowerDriver {
                 state.shared_trial().map(|it| &it.link),
             );
         }
+
         let view = self.follower.view(&facts, &history, &state);
         self.history.1 = history;
         drop(lock);
+
         if self.view.as_ref() != Some(&view) {
             shared_config::publish_view(paths, &view).map_err(config_state::failure)?;
             appliance_status::publish(paths, &Kind::SharedConfig, Vec::new());

@@ -31,7 +31,6 @@ use upkeep::settings::shared_config::peers::{Report, Request, Response};
 const MAX_RUNNING_POLLS: usize = 8;
 /// The number of received polls that wait for the next step. A further one is only answered.
 const MAX_QUEUED_POLLS: usize = 256;
-/// The delay after a step has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The pause after an event, which lets more of them gather.
 const DEBOUNCE: Duration = Duration::from_millis(250);
@@ -101,10 +100,12 @@ async fn follow(
     let mut files =
         FileWatch::new(&[paths.peers_json(), paths.membership(), shared_config::history_path(&paths), state]);
     let mut driver = FollowerDriver::default();
+
     loop {
         while let Ok((peer, head)) = polls.try_recv() {
             driver.follower.was_polled(&peer, head);
         }
+
         let own_paths = paths.clone();
         let name = name.clone();
         let stepped = spawn_blocking(move || {
@@ -120,12 +121,14 @@ async fn follow(
             sleep(RETRY_DELAY).await;
             continue;
         };
+
         if step.is_some() {
             let report = driver.follower.report().clone();
             // A machine that has moved reports no version, and keeps the secrets of its former cluster.
             let chain = if report.head.is_some() { driver.history().chain().clone() } else { Chain::default() };
             answers.send_replace(Some((report, chain)));
         }
+
         let ask = |id: String, request| {
             let route = driver.peers.get(&id).and_then(|peer| Route::to(peer, &members, port));
             let identity = Arc::clone(&identity);

@@ -48,6 +48,7 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet,
     let mut finished: Option<(Instant, Summary)> = None;
     let mut running: Option<Summary> = None;
     let mut waiting: BTreeMap<SocketAddr, Nonce> = BTreeMap::new();
+
     loop {
         let receivers = tokio::select! {
             received = socket.recv_from(&mut buffer) => {
@@ -58,6 +59,7 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet,
                     continue;
                 }
                 let Some(nonce) = request.and_then(|request| authenticate(&paths, from, own, request)) else { continue };
+
                 if running.is_none() && finished.as_ref().is_none_or(|(at, _)| at.elapsed() > FRESH_AGE) {
                     running = Some(Summary::default());
                     own::collect(&paths, &sender);
@@ -77,6 +79,7 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet,
                 continue;
             },
         };
+
         let recent = finished.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE).map(|(_, summary)| summary);
         let decided = running.as_ref().filter(|stage| stage.healthy.is_some());
         let Some(summary) = decided.or(recent).or(running.as_ref()) else { continue };

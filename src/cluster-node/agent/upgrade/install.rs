@@ -95,6 +95,7 @@ pub(crate) fn call(
         Step::Verify => "verify",
         Step::Install => "install",
     };
+
     let mut run = || -> io::Result<base::Result<()>> {
         let mut child =
             applianced(paths, &["upgrade", step]).stdin(upgrade.file.try_clone()?).stdout(Stdio::piped()).spawn()?;
@@ -107,9 +108,11 @@ pub(crate) fn call(
                 Err(_) => {}
             }
         }
+
         let status = child.wait()?;
         Ok(result.unwrap_or_else(|| Err(format!("applianced ended with {status}; run the command again").into())))
     };
+
     let result = run().unwrap_or_else(|error| {
         Err(format!("unable to run applianced: {}; nothing was changed", reason(&error)).into())
     });

@@ -18,12 +18,14 @@ pub(crate) fn drain_and_reboot(
 ) -> base::Result<()> {
     // A node that the owner has drained stays so. The drain of a failed turn must not be undone during this one.
     let _mark = (paths.rollout_drain().exists() || !paths.k3s_drained().exists()).then(|| mark(paths));
+
     // Without Kubernetes no drain can succeed, and the image may be the fix.
     let was_broken = upgrade_state::stored_baseline(paths).is_some_and(|baseline| baseline.kubernetes.is_none());
     let condition = was_broken.then(|| k3s::condition(paths, config, false)).flatten();
     let is_broken = condition.as_ref().is_some_and(|it| it.ready != Some(true));
     let outcome = if is_broken { Ok(None) } else { k3s::drain_for_upgrade(paths, config, DRAIN_TIMEOUT) };
     let outcome = outcome.map_err(not_rebooted)?;
+
     if is_unattended {
         let ledger = upgrade_state::ledger(paths).ledger;
         let lacks_baseline = condition.is_some_and(|it| !it.off);
@@ -32,6 +34,7 @@ pub(crate) fn drain_and_reboot(
             return Err(not_rebooted(cause));
         }
     }
+
     announce(outcome)?;
     supervisor::reboot().map_err(|cause| format!("unable to reboot: {cause}; type: initctl reboot"))?;
     drop(fs::remove_file(paths.rollout_drain()));

@@ -80,6 +80,7 @@ async fn listen(
                 Err(_) => return Ok(()),
             },
         };
+
         let paths = paths.clone();
         let task = Arc::clone(task);
         let answer = spawn_blocking(move || answer(&paths, &task, &question.payload)).await;

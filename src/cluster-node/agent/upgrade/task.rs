@@ -84,6 +84,7 @@ impl Task {
             drop(std::fs::remove_dir_all(paths.channel_files()));
             return;
         };
+
         let step =
             upgrade_state::scheduler(paths).step(clock::unix_time(), &settings, &upgrade_state::ledger(paths).ledger);
         // A machine that runs without its disk would download into its memory.
@@ -120,6 +121,7 @@ impl Task {
             self.evidence = None;
             return;
         };
+
         let begin = || (Observer::new(paths, expectation.probe_image.clone()), Instant::now(), Streak::default());
         let (observer, began, streak) = self.evidence.get_or_insert_with(begin);
         let verdict = expectation.assess(observer.observe().as_ref());
@@ -131,6 +133,7 @@ impl Task {
             Verdict::Broken(problem) => Baseline { wrong: Some(problem), ..baseline.clone() },
             Verdict::Working | Verdict::Unknown => return,
         };
+
         // An install may have replaced the baseline meanwhile.
         if changed != baseline && unproven(paths) == Some(baseline) {
             upgrade_state::store_baseline(paths, &changed);

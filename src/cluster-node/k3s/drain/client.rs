@@ -27,7 +27,6 @@ const MAX_PARALLEL_REQUESTS: usize = 4;
 pub(crate) enum Step {
     /// The cordon is about to be sent. The API may perform it even if no answer arrives.
     Cordoning,
-    /// The node is cordoned.
     Cordoned,
     /// The API has accepted the eviction or deletion of the pod with this name.
     Removed(String),
@@ -65,6 +64,7 @@ impl<'a> Client<'a> {
         let kubectl = self.kubectl;
         let mut own = None;
         let (mut drain, mut action) = Drain::start(&kubectl.node, purpose, within, limit);
+
         loop {
             let deadline = started + drain.deadline();
             let until = || (Instant::now() + KUBECTL_TIMEOUT.min(within * 2 / 3)).min(deadline);

@@ -97,6 +97,7 @@ fn run(paths: &Paths, kubectl: &Kubectl, purpose: Purpose, within: Duration, lim
     let started = Instant::now();
     handover::begin(paths);
     let [within, limit] = [within, limit].map(|time| time.saturating_sub(started.elapsed()));
+
     let record = |path: &Path, text: &str| {
         if let Err(error) = files::replace(path, text, false, Location::State) {
             warn!("unable to write {}: {error}; the status does not show the drain", path.display());
@@ -104,6 +105,7 @@ fn run(paths: &Paths, kubectl: &Kubectl, purpose: Purpose, within: Duration, lim
     };
     let had_marker = paths.k3s_drained().exists();
     let client = Client::new(paths, kubectl, Cordoner::Itself);
+
     // Before a stop the drain waits for the pods that it evicts, so it sees which of them kubelet kills.
     let containers = (purpose != Purpose::Maintenance).then(|| Running::all(paths)).flatten().unwrap_or_default();
     let (outcome, node) = killed_pods::record(paths, &containers, purpose == Purpose::Shutdown, |reports| {
@@ -113,6 +115,7 @@ fn run(paths: &Paths, kubectl: &Kubectl, purpose: Purpose, within: Duration, lim
             Step::Removed(pod) => drop(reports.send(Report::Removed(pod, Instant::now()))),
         })
     });
+
     if node.is_some_and(|node| requests::is_cordoned_by_drain(&node, had_marker)) {
         record(&paths.k3s_drained(), &outcome.text(&kubectl.node));
     }

@@ -47,6 +47,7 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
     let (config, binary) = super::state::server(paths, "restore etcd")?;
     let own = Node::with_config(paths, &config)?.address;
     let token = required_token(paths, &config)?;
+
     let lock = open_lock(&paths.k3s_etcd_lock().with_extension("command"))?;
     if lock.try_lock().is_err() || paths.k3s_restore().exists() {
         return Err(refused(
@@ -54,10 +55,12 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
              resumes it",
         ));
     }
+
     match file {
         Some(file) => stage(paths, file, &token, is_confirmed).map_err(refused)?,
         None => check_own_data(paths, &binary, own, &present_view(paths)?)?,
     }
+
     let view = present_view(paths)?;
     if !is_confirmed {
         let lost = if file.is_some() { "all changes since the snapshot" } else { "changes that this server lacks" };
@@ -66,12 +69,14 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
             "the checks have passed, but it would replace etcd here{others}, and lose {lost}; add --yes to do that"
         )));
     }
+
     let epoch = order(paths, &view, if file.is_some() { Source::Snapshot } else { Source::OwnData })?;
     drop(lock);
     if !is_converging(paths) {
         supervisor::restart("k3s")
             .map_err(|cause| refused(format!("{cause}; the restore begins at the next start of k3s")))?;
     }
+
     print_text("restoring etcd; this goes on if you interrupt the command, and after a reboot\n")?;
     await_reset(paths, epoch)?;
     print_text(&format!("restored; the old data is in {}\n", Data::new(paths, epoch).old_etcd().display()))?;
@@ -171,6 +176,7 @@ fn await_reset(paths: &Paths, epoch: Epoch) -> Result<(), Failure> {
             ));
         }
     }
+
     Err(refused("it has not finished yet, and goes on; 'initctl status k3s' shows its step"))
 }
 
@@ -181,6 +187,7 @@ fn await_servers(paths: &Paths, binary: &Path, own: Ipv4Addr, token: &Token, oth
     if !missing.is_empty() {
         print_text(&format!("waiting for {} to join again\n", names(&missing)))?;
     }
+
     while Instant::now() < until {
         if let Some(members) = api::members(paths, binary, own, token) {
             missing.retain(|server| !members.has_voter(server.address));
@@ -193,6 +200,7 @@ fn await_servers(paths: &Paths, binary: &Path, own: Ipv4Addr, token: &Token, oth
         }
         sleep(POLL_INTERVAL);
     }
+
     let text = if missing.is_empty() {
         "unable to reach the API after the restore: it does not answer; see 'initctl logs k3s'".to_owned()
     } else {

@@ -56,6 +56,7 @@ pub fn converge(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) -> Res
     if present_view(paths)?.step() == Step::Start {
         return Ok(None);
     }
+
     let mut unit =
         Unit { paths, plan, binary, facts, lock: lock(paths)?, status: String::new(), start: None, listed_since: None };
     let mut waiting_since = None;
@@ -74,10 +75,12 @@ pub fn converge(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) -> Res
             }
             continue;
         }
+
         waiting_since = None;
         if !matches!(step, Step::Follow(..)) {
             unit.listed_since = None;
         }
+
         match step {
             Step::Start => return Ok(unit.start),
             Step::SetAside(_) => unit.set_aside(view)?,
@@ -160,6 +163,7 @@ impl Unit<'_> {
     fn reset(&mut self, view: View) -> Result<(), Failure> {
         let Some(mut intent) = view.intent else { return Ok(()) };
         self.report("restoring etcd");
+
         // k3s refuses a reset while its configuration has `server`.
         let own = settings::configure(self.paths, self.plan, self.facts, &Start::ClusterInit)?;
         let data = Data::new(self.paths, intent.mark.epoch);
@@ -176,6 +180,7 @@ impl Unit<'_> {
             data.sync().map_err(|error| format!("unable to write the data: {}", reason(&error)))?;
             Ok(after)
         });
+
         match result {
             Ok(after) => {
                 address_change::store(self.paths, own);
@@ -202,10 +207,12 @@ impl Unit<'_> {
         if source == Source::Snapshot {
             command.arg("--cluster-reset-restore-path").arg(staged_snapshot(self.paths));
         }
+
         subprocess::prepare_environment(command.envs(self.plan.proxy_variables(self.paths)));
         // On a new disk a current k3s refuses a restore whose token is only in `token-file`.
         let token = token::required_token(self.paths, &self.plan.config)?;
         command.env("K3S_TOKEN", token.as_str()).env_remove("NOTIFY_SOCKET");
+
         let mut run = || -> io::Result<base::Result<()>> {
             let mut child = command.stdin(self.lock.try_clone()?).stderr(Stdio::piped()).spawn()?;
             drop(self.lock.write_all_at(child.id().to_string().as_bytes(), 0));
@@ -213,6 +220,7 @@ impl Unit<'_> {
             let last_line = spawn(move || log.map(copy_log).unwrap_or_default());
             run::wait(&mut child, Instant::now() + RESET_TIMEOUT)?;
             drop(self.lock.set_len(0));
+
             let is_late = child.try_wait()?.is_none();
             child.kill()?;
             let status = child.wait()?;
@@ -223,6 +231,7 @@ impl Unit<'_> {
                 (false, false) => Err(format!("k3s ended with {status}: {line}").into()),
             })
         };
+
         run().map_err(|error| format!("unable to run {}: {}", self.binary.display(), reason(&error)))?
     }
 
@@ -257,14 +266,17 @@ impl Unit<'_> {
             self.wait(&format!("waiting until the restored etcd on {} answers", server.name));
             return Ok(());
         };
+
         // Without this file a bootstrap node that has no data would begin a new cluster after a power cut.
         let path = self.paths.k3s_server();
         files::replace(&path, &format!("{}\n", server.address), false, Location::State)
             .map_err(|error| unwritable(&path, &error))?;
+
         if verdict == Verdict::Rejoin {
             data.set_aside().map_err(|error| unwritable(&data.old_etcd(), &error))?;
             info!("{} has the restored etcd; the old data is in {}", server.name, data.old_etcd().display());
         }
+
         self.start = Some(Start::Join(server.address));
         store_history(self.paths, &History { current: Some(mark), awaited: None, ..view.history })
     }

@@ -133,9 +133,11 @@ mod tests {
             fs::write(server.join(path), text).unwrap();
         };
         let read = |path: &str| fs::read_to_string(server.join(path)).unwrap_or_default();
+
         let files = ["db/etcd/member/wal/0", "tls/ca", "db/snapshots/a", "db/joined-1"];
         files.iter().for_each(|path| write(path, "old"));
         assert!(data.prepare_reset(Source::Snapshot).is_err(), "nothing is aside yet");
+
         // The power failed after the first rename.
         fs::rename(server.join("db/etcd"), data.old_etcd()).unwrap();
         for (source, expected) in [(Source::OwnData, "old"), (Source::Snapshot, ""), (Source::OwnData, "old")] {
@@ -145,6 +147,7 @@ mod tests {
             assert!(!data.reset_flag().exists());
             ["db/etcd/member/wal/0", "tls/ca", "cred/new", "db/reset-flag"].iter().for_each(|path| write(path, "new"));
         }
+
         for _ in 0..2 {
             data.put_back().unwrap();
             assert_eq!(

@@ -25,9 +25,11 @@ impl Follower {
             self.interrupted = None;
             return None;
         }
+
         let config = host.config_or_warn()?;
         let role = enabled_role(config)?;
         let view = view(paths, Some(document)).ok()?;
+
         if !runs_etcd(config, role) {
             // If the history cannot be stored, each report would otherwise restart k3s again.
             let mark = view.completed().filter(|mark| self.interrupted != Some(mark.epoch))?;
@@ -39,6 +41,7 @@ impl Follower {
             }
             return None;
         }
+
         let due = view.interruption();
         if due.is_none() || due != self.interrupted && !is_converging(paths) && restart("etcd is being restored") {
             self.interrupted = due;

@@ -38,6 +38,7 @@ pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
     if let Some(file) = file.filter(|file| !is_stdout && file.symlink_metadata().is_ok()) {
         return Err(failed(format!("{} exists; name a new file", file.display()).into()));
     }
+
     let token = required_token(paths, &config)?;
     let saved = run_k3s(paths, &config, &binary).map_err(failed)?;
     let copy = |to: &mut dyn Write| {
@@ -49,6 +50,7 @@ pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
         Some(_) if is_stdout => copy(&mut io::stdout().lock()),
         Some(file) => write_new(file, copy).context(file.display()),
     };
+
     // k3s never prunes such snapshots, so a daily backup would fill the disk.
     if file.is_some() || result.is_err() {
         drop(fs::remove_file(&saved));
@@ -110,6 +112,7 @@ fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> base::Result<PathBu
         bail!("this server has no etcd yet; 'initctl status k3s' says why");
     }
     fs::create_dir_all(&directory).map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;
+
     // k3s appends the node's name and the time.
     let name = format!("saved-{}-{}", clock::unix_time().secs(), std::process::id());
     let mut command = Command::new(binary);
@@ -126,10 +129,12 @@ fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> base::Result<PathBu
         command.arg("--etcd-s3=false");
     }
     prepare_environment(&mut command);
+
     let advice = "k3s must be running: see 'initctl status k3s'";
     let output = run::output(&mut command, "", Instant::now() + SAVE_TIMEOUT)
         .map_err(|error| format!("{}: {}", binary.display(), reason(&error)))?
         .ok_or_else(|| format!("k3s did not finish in {} s; {advice}", SAVE_TIMEOUT.as_secs()))?;
+
     let mut entries = files::entries(&directory);
     let saved = entries.find(|entry| entry.file_name().to_string_lossy().starts_with(&format!("{name}-")));
     saved.filter(|_| output.status.success()).map(|entry| entry.path()).ok_or_else(|| {

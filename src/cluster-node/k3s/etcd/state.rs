@@ -64,7 +64,6 @@ pub(super) fn store_history(paths: &Paths, history: &History) -> Result<(), Fail
     K3S_ETCD.write(paths, history).map_err(|error| unwritable(&paths.k3s_etcd(), &error))
 }
 
-/// Opens a lock file.
 pub(super) fn open_lock(path: &Path) -> Result<File, Failure> {
     lock::open_with_content(path).map_err(|error| unwritable(path, &error))
 }

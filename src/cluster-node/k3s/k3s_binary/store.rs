@@ -36,7 +36,6 @@ const RESERVE_BYTES: u64 = 64 << 20;
 /// Timeout for `k3s --version` on a slow and busy machine.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The stored binaries.
 #[derive(Clone)]
 pub(super) struct Store {
     directory: PathBuf,
@@ -170,6 +169,7 @@ impl Store {
             Err(Fault::Unwritable(format!("/var lacks {lack} MB for it; delete files there, or enlarge the disk")))
         };
         needs(stream.total.unwrap_or_default())?;
+
         let mut options = OpenOptions::new();
         let mut file = options.read(true).write(true).create_new(true).mode(0o755).open(path).map_err(unwritable)?;
         let found = copy(&mut *stream.read, &mut |chunk| {
@@ -179,6 +179,7 @@ impl Store {
         if found != wanted {
             return Err(Fault::WrongContent(found));
         }
+
         let mut header = [0; program::HEADER_BYTES];
         file.read_at(&mut header, 0).and_then(|_| file.sync_all()).map_err(unwritable)?;
         program::obstacle(&header, ARCHITECTURE).map_or(Ok(()), |cause| Err(Fault::Unusable(cause)))
@@ -254,6 +255,7 @@ mod tests {
             assert_eq!(fs::read_dir(&store.directory).unwrap().count(), 0);
             fault
         };
+
         assert_eq!(fault(Checksum([0; 32]), None, Ok(0)), Fault::WrongContent(page));
         assert_eq!(fault(page, None, Err("cut".into())), Fault::Unavailable("cut".into()));
         assert!(matches!(fault(page, None, Ok(0)), Fault::Unusable(cause) if cause.contains("no program")));

@@ -19,8 +19,10 @@ pub fn probe(paths: &Paths) -> Result<base::Result<()>, Failure> {
     // Removes what a killed start left behind.
     umount2(&scratch.join("merged"), MntFlags::MNT_DETACH).unwrap_or_default();
     drop(fs::remove_dir_all(&scratch));
+
     let tried = attempt(&scratch);
     drop(fs::remove_dir_all(&scratch));
+
     let cause = |error: &io::Error| match error.raw_os_error() {
         Some(number) => Errno::from_raw(number).desc().to_owned(),
         None => error.to_string(),

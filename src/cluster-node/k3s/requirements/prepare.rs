@@ -43,10 +43,12 @@ impl Plan {
         let mut failed = Failures::new();
         let mut done = BTreeSet::new();
         let mut arguments = Vec::new();
+
         // If there is an obstacle that cannot be repaired, nothing is changed.
         self.judge(&plan(&self.inspect(paths, None, Vec::new()), &failed), false)?;
         let mut overlay = overlayfs_probe::probe(paths)?;
         let mut facts = self.inspect(paths, Some(overlay.clone()), Vec::new());
+
         for _ in 0..MAX_REPAIR_ROUNDS {
             let findings = plan(&facts, &failed).into_iter();
             let wanted = findings.filter(|finding| !self.ignored.contains(finding.name));
@@ -54,6 +56,7 @@ impl Plan {
             if acts.is_empty() {
                 break;
             }
+
             for act in acts {
                 let result = if done.contains(&act) {
                     Err("it had no effect".into())
@@ -71,11 +74,13 @@ impl Plan {
                     Err(cause) => drop(failed.insert(act, cause)),
                 }
             }
+
             if overlay.is_err() && !arguments.iter().any(|(key, _)| *key == "snapshotter") {
                 overlay = overlayfs_probe::probe(paths)?;
             }
             facts = self.inspect(paths, Some(overlay.clone()), arguments.clone());
         }
+
         self.judge(&plan(&facts, &failed), true)?;
         if let Some(act) = accept_v1(&facts).filter(|_| self.ignored.contains("cgroup-v2")) {
             let change_line = changes::perform(paths, &act).map_err(|cause| {

@@ -78,6 +78,7 @@ fn show(paths: &Paths, shown: &Plan, facts: &Facts, json: bool) -> Result<(), Fa
     } else {
         print_text(&paths.platform().advice(&table::table(&findings)))?;
     }
+
     match findings.iter().filter(|finding| shown.stops(finding)).count() {
         0 => Ok(()),
         count => Err(Failure {

@@ -53,12 +53,14 @@ impl Election<'_> {
             self.report_waiting("gossip has not shown the other nodes yet");
             return Ok(Err(None));
         };
+
         let others = others(document);
         let mut present: Vec<_> = others.iter().filter(|other| other.alive).map(|other| other.id.clone()).collect();
         present.sort_unstable();
         if self.present.0 != present {
             self.present = (present, Instant::now());
         }
+
         let left = QUIET_PERIOD.checked_sub(self.present.1.elapsed()).filter(|left| !left.is_zero());
         loop {
             match step(&self.own, &others, left.is_none()) {

@@ -27,6 +27,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
             etcd::converge(paths, plan, binary, facts)?.unwrap_or(begin)
         }
     };
+
     let change = transition::check(paths, plan)?;
     removal::check_rejoin(paths, plan, &begin)?;
     let has_data = has_data(paths);
@@ -36,6 +37,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
     {
         server_choice::wait_for(binary, server);
     }
+
     let address = configure(paths, plan, facts, &begin)?;
     address_change::store(paths, address);
     // From here on `node-agent start` restarts k3s if the address changes. It did not do so while this process waited
@@ -53,6 +55,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
     if plan.role == Role::Server {
         leaks::begin(paths);
     }
+
     let role = plan.role.word();
     if matches!(begin, Start::Join(_)) && !(has_data || facts.password.exists || facts.password.in_data) {
         info!(
@@ -65,6 +68,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
         // k3s would send its own password before that is on the disk. It still makes one if this write fails.
         drop(registration::write_password(paths));
     }
+
     let how = match begin {
         Start::Join(server) => format!("joins {server}"),
         Start::ClusterInit | Start::Wait if has_data => "goes on with its cluster".to_owned(),
@@ -79,6 +83,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
     );
     // k3s sends no status of its own, so this one stays while it is up.
     notify::status(&format!("k3s {role} at {address}"));
+
     let mut command = Command::new(binary);
     command.arg(role).envs(plan.proxy_variables(paths));
     prepare_environment(&mut command);

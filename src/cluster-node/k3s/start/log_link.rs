@@ -12,7 +12,6 @@ use node::Paths;
 
 /// The directory of the units' logs.
 const LOG_DIRECTORY: &str = "/var/log/cluster-os";
-/// The log of the unit k3s.
 const LOG_NAME: &str = "k3s.log";
 
 /// Makes `k3s-server.log` or `k3s-agent.log`, by the node's role, a link to the log, and removes the other link. A file

@@ -42,6 +42,7 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
     // The last server of a cluster that has shrunk has no other one to join.
     let is_obsolete = has_data && stored.server().is_some_and(|server| is_expelled(paths, plan, server));
     let stored = if is_obsolete { Stored::Unusable } else { stored };
+
     let expect = plan.config.discovery.expect;
     let silent = silent_servers(paths);
     let mut choice = Choice { role: plan.role, bootstrap: plan.bootstrap, expect, has_data, stored, silent };
@@ -49,6 +50,7 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
     let mut election = voter.map(|(size, (id, _))| Election::new(paths, id, &plan.name, size)).transpose()?;
     let mut founding = plan.bootstrap.then(|| Founding::new(paths, plan)).flatten();
     let mut watch = None;
+
     loop {
         let document = Document::read(paths).ok().flatten();
         let mut shown = document.as_ref().map(shown).unwrap_or_default();
@@ -86,6 +88,7 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
             },
             (Decision::Elect, None) | (Decision::Wait, _) => None,
         };
+
         match &watch {
             // The watch must exist before the next read of the file, so that no change is missed.
             None => {

@@ -41,6 +41,7 @@ pub fn down(host: &Host) -> Result<(), Failure> {
     if let Some(cause) = refusal_reason(paths, &pods) {
         return Err(Failure::failed(format!("unable to end the pods of k3s: {cause}")));
     }
+
     let mut left = Vec::new();
     let started = Instant::now();
     let budget = stop_budget();
@@ -65,6 +66,7 @@ pub fn down(host: &Host) -> Result<(), Failure> {
     if let Some(mut farewell) = farewell.filter(|_| left.is_empty()) {
         farewell.confirm_ends(paths, (started + budget.api()).min(Instant::now() + budget.withdrawal()));
     }
+
     let runtime = Builder::new_current_thread().enable_all().build();
     match runtime.and_then(|runtime| runtime.block_on(delete_links())) {
         Ok(gone) if gone.is_empty() => {}
@@ -75,6 +77,7 @@ pub fn down(host: &Host) -> Result<(), Failure> {
     if !budget.is_shutdown() {
         left.extend(iptables::TOOLS.iter().filter_map(|tool| remove_rules(paths, tool).err()).map(String::from));
     }
+
     let Some(last) = left.pop() else { return Ok(()) };
     left.iter().for_each(|what| warn!("unable to remove {what}; remove it by hand"));
     Err(Failure::failed(format!("unable to remove {last}; remove it by hand")))
@@ -117,6 +120,7 @@ fn refusal_reason(paths: &Paths, pods: &Pods) -> Option<String> {
             return Some(format!("{seen}; they may be the host's, so nothing was changed"));
         }
     }
+
     let root = root(paths);
     let named = |pid: &i32| is_k3s_name(fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim());
     // Only a manual call is checked: the unit's stop command runs after PID 1 has stopped k3s, if it could.
@@ -154,6 +158,7 @@ fn remove_leftovers(paths: &Paths, left: &mut Vec<String>) {
     if !points.is_empty() {
         info!("unmounted {} mounts of pods", points.len());
     }
+
     let directory = paths.resolve(Path::new(NAMESPACES.0));
     for entry in files::entries(directory) {
         if entry.file_name().to_string_lossy().starts_with(NAMESPACES.1) {
@@ -162,6 +167,7 @@ fn remove_leftovers(paths: &Paths, left: &mut Vec<String>) {
             );
         }
     }
+
     for (directory, known) in LEASES {
         let entries = files::entries(paths.resolve(Path::new(directory)));
         for entry in entries.filter(|entry| is_lease(&entry.file_name().to_string_lossy(), known)) {

@@ -86,6 +86,7 @@ impl Running {
             let cause = base::text::printable(&cause.to_string());
             warn!("unable to complete the preStop hook of {pod}: {cause}; it stops anyway");
         }
+
         self.send(self.container.signal);
         let kill_time = started + self.container.kill_time(started.elapsed(), within);
         if self.wait(kill_time.min(started + SLOW_STOP)) {

@@ -21,7 +21,6 @@ const FOREIGN_PID: i32 = 0;
 /// Timeout for killed processes to exit. Only uninterruptible sleep takes longer.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pods of this node.
 pub(crate) struct Pods {
     /// The mount points of the cgroup trees.
     trees: Vec<PathBuf>,
@@ -57,16 +56,19 @@ impl Pods {
         while !self.processes(&cgroups).is_empty() && Instant::now() < until {
             sleep(POLL_INTERVAL);
         }
+
         let rest = kill_all(&cgroups, || self.processes(&cgroups));
         if all.len() > rest.len() {
             info!("ended {} processes of pods", all.len() - rest.len());
         }
         left.extend(rest.into_iter().map(describe_survivor));
+
         let shims = self.shims();
         shims.iter().for_each(|pid| send(*pid, Signal::SIGKILL));
         if !shims.is_empty() {
             info!("killed {} shims of pods", shims.len());
         }
+
         let own = self.own_cgroups(K3S_OWN_CGROUP, left);
         kill_all(&own, || alive(&own, &parents()));
         cgroups.iter().chain(&own).for_each(|cgroup| remove(cgroup, left));
@@ -200,6 +202,7 @@ fn remove(cgroup: &Path, left: &mut Vec<String>) {
         // The caller checks whether the topmost one is gone.
         drop(fs::remove_dir(cgroup));
     }
+
     // A killed process leaves its cgroup a moment after it has exited.
     let until = Instant::now() + KILL_TIMEOUT;
     loop {

@@ -38,6 +38,7 @@ pub fn free_port(paths: &Paths, protocol: Protocol, address: SocketAddr) {
     if sockets.is_empty() || !address.ip().is_unspecified() && !is_taken(protocol, address) {
         return;
     }
+
     let holds = |pid: i32| {
         let mut descriptors = files::entries(format!("/proc/{pid}/fd"));
         descriptors.any(|entry| fs::read_link(entry.path()).is_ok_and(|target| sockets.contains(&target)))

@@ -32,6 +32,7 @@ impl Lan {
         let unusable = |cause: &str, entry: &InterfaceAddress| {
             Err(io::Error::other(format!("it is {cause} {}; set virtual_ip to a free address", entry.interface_name)))
         };
+
         if let Some((entry, ..)) = networks.clone().find(|(_, own, _)| *own == address) {
             return unusable("this host's own address on", entry);
         }
@@ -40,6 +41,7 @@ impl Lan {
         if [own & mask, own | !mask].contains(&address) {
             return unusable("the network or broadcast address of", entry);
         }
+
         // An address may have a label such as `eth0:1`.
         let name = entry.interface_name.split(':').next().unwrap_or_default();
         let link_of = |entry: &InterfaceAddress| entry.address?.as_link_addr().copied();

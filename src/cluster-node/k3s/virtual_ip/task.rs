@@ -47,6 +47,7 @@ impl Task {
             report::write(paths, &Status { address, state: State::Failed { why } });
             return Ok(None);
         };
+
         let must_stop = Arc::default();
         let (sender, health) = watch::channel(Fitness::Leaving);
         let candidate = Candidate {
@@ -59,6 +60,7 @@ impl Task {
             must_stop: Arc::clone(&must_stop),
             reported: None,
         };
+
         let runtime = node::runtime()?;
         runtime.spawn(fitness::follow(paths.clone(), sender));
         let thread = thread::Builder::new().name("virtual-ip".into()).spawn(move || runtime.block_on(candidate.run()));
@@ -126,6 +128,7 @@ impl Candidate {
         let [mut ticks, mut refreshes] = [TICK, REFRESH_INTERVAL].map(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         while !self.must_stop.load(Ordering::Relaxed) || election.owner() == Some(Owner::Own) {
             let actions = tokio::select! {
                 length = socket.receive(&mut buffer) => {
@@ -146,6 +149,7 @@ impl Candidate {
                     continue;
                 }
             };
+
             for action in actions {
                 match action {
                     Action::Assign => links.assign_virtual_ip(lan.index, self.address, LIFETIME_SECS).await?,
@@ -157,6 +161,7 @@ impl Candidate {
                     }
                 }
             }
+
             self.report(match election.owner() {
                 Some(Owner::Own) => State::Held { interface: lan.name.clone() },
                 Some(Owner::Member(name)) => State::Standby { holder: name.to_owned() },

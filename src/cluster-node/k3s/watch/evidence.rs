@@ -130,10 +130,12 @@ pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
     let role = enabled_role(&config)?;
     Kubectl::of_kubelet(paths, &config).ok()??;
     supervisor::state("k3s").filter(|state| matches!(state, ActiveState::Active | ActiveState::Activating))?;
+
     let observer = Observer::new(paths, sandbox_image(paths));
     let began = Instant::now();
     let server_program = (role == Role::Server).then(|| k3s_binary::fingerprint(paths));
     let mut best = None;
+
     loop {
         best = Expectation::of(&observer.observe()?, observer.image.clone(), server_program.clone()).or(best);
         if best.as_ref().is_some_and(|it| it.probe_image == observer.image) || began.elapsed() >= BASELINE_TIMEOUT {

@@ -32,7 +32,6 @@ const FRESH_AGE: Duration = Duration::from_secs(15);
 pub struct Inspection {
     /// The kinds that were looked for. A fault of such a kind has ended unless `findings` has it.
     pub kinds: Vec<Kind>,
-    /// What was found.
     pub findings: Vec<Finding>,
 }
 
@@ -89,7 +88,6 @@ pub fn recent(paths: &Paths, config: &Config) -> Inspection {
     last.map_or_else(|| fresh(paths, config), |last| last.inspection)
 }
 
-/// A new inspection.
 pub fn fresh(paths: &Paths, config: &Config) -> Inspection {
     let Some(reader) = Reader::find(paths, config, INSPECTION_TIMEOUT) else { return Inspection::default() };
     let refusal = STORED.intact(paths).filter(|last| last.is_younger_than(last.validity)).and_then(|last| last.refusal);

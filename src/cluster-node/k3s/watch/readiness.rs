@@ -38,6 +38,7 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
     let state = supervisor::state("k3s");
     let is_down = matches!(state, Some(ActiveState::Activating | ActiveState::Failed));
     let credentials = paths.resolve(Path::new(KUBELET_KUBECONFIG));
+
     // While an operator has stopped the unit k3s-pods, PID 1 keeps k3s waiting, so both units are checked.
     let condition = if state == Some(ActiveState::Inactive) || supervisor::is_inactive("k3s-pods") {
         credentials.exists().then(Condition::off)?
@@ -51,6 +52,7 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
     } else {
         ask(paths, role, &Kubectl { binary, credentials, node: name(paths, config, role).ok()? })?
     };
+
     let drained = files::read(&paths.k3s_drained()).ok().flatten().map(|text| text.trim().to_owned());
     let is_returning = drained.is_some() && supervisor::state("k3s-node") == Some(ActiveState::Activating);
     let lacks_api = role == Role::Agent && condition.ready != Some(true) && !condition.off && are_servers_down(paths);

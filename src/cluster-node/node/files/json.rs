@@ -63,7 +63,6 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
         JsonFile { to_text, ..self }
     }
 
-    /// Where the file is.
     pub fn path(&self, paths: &Paths) -> PathBuf {
         (self.path)(paths)
     }

@@ -93,6 +93,7 @@ pub fn replace_shared(path: &Path, old: Option<&[u8]>, new: &[u8]) -> io::Result
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
+
         let like = old.map(|_| fs::symlink_metadata(path)).transpose()?;
         let mode = like.as_ref().map_or(0o644, |like| like.permissions().mode() & 0o777);
         let mut file = OpenOptions::new()
@@ -101,6 +102,7 @@ pub fn replace_shared(path: &Path, old: Option<&[u8]>, new: &[u8]) -> io::Result
             .mode(mode)
             .custom_flags(libc::O_NOFOLLOW)
             .open(&temp_path)?;
+
         file.write_all(new)?;
         if let Some(like) = like {
             std::os::unix::fs::fchown(&file, Some(like.uid()), Some(like.gid()))?;
@@ -109,6 +111,7 @@ pub fn replace_shared(path: &Path, old: Option<&[u8]>, new: &[u8]) -> io::Result
         file.sync_all()?;
         fs::rename(&temp_path, path)
     })();
+
     let Err(error) = renamed else { return Ok(()) };
     drop(fs::remove_file(&temp_path));
     match (error.raw_os_error(), old) {
@@ -190,11 +193,13 @@ fn write(
     if is_persistent {
         remove_stale_temps(path);
     }
+
     let temp_path = temp_path(path);
     match fs::remove_file(&temp_path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let mode = if secret { 0o600 } else { 0o644 };
     let written = (|| {
         let mut file = OpenOptions::new()
@@ -209,6 +214,7 @@ fn write(
         if is_persistent {
             file.sync_all()?;
         }
+
         drop(file);
         name(&temp_path)?;
         if is_persistent {
@@ -216,6 +222,7 @@ fn write(
         }
         Ok(())
     })();
+
     if written.is_err() {
         // Reports the first error, not one of the removal.
         drop(fs::remove_file(&temp_path));
@@ -243,7 +250,6 @@ fn remove_stale_temps(path: &Path) {
     }
 }
 
-/// The directory of `path`.
 fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -366,6 +372,7 @@ mod tests {
         create_parent(&path, Location::Run).unwrap();
         replace_shared(&path, None, b"one\n").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
+
         fs::set_permissions(&path, fs::Permissions::from_mode(0o664)).unwrap();
         let before = fs::metadata(&path).unwrap().ino();
         replace_shared(&path, Some(b"one\n"), b"one\n\xfftwo\n").unwrap();
@@ -373,6 +380,7 @@ mod tests {
         let after = fs::metadata(&path).unwrap();
         assert_eq!(after.permissions().mode() & 0o777, 0o664);
         assert_ne!(after.ino(), before);
+
         for (old, new) in
             [("one\n\u{0}two\n", "one\nthree and more\n"), ("one\nthree and more\n", "o"), ("o", ""), ("", "new")]
         {
@@ -381,6 +389,7 @@ mod tests {
             assert_eq!(read_shared(&path).unwrap().unwrap(), new.as_bytes());
             assert_eq!(fs::metadata(&path).unwrap().ino(), after.ino());
         }
+
         let names: Vec<_> =
             fs::read_dir(path.parent().unwrap()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(names, ["file.json"]);

@@ -27,6 +27,7 @@ impl FileWatch {
             Ok((inotify, events))
         };
         let opened = open();
+
         for path in files {
             // Serf writes its keyring in place. Our programs replace their files.
             let flags = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO;
@@ -40,6 +41,7 @@ impl FileWatch {
                 warn!("unable to watch {}: {error}; polling instead", path.display());
             }
         }
+
         let names = files.iter().filter_map(|path| Some([path.file_name()?.as_bytes(), b"\0"].concat()));
         FileWatch { events: opened.ok().map(|(_, events)| events), names: names.collect() }
     }

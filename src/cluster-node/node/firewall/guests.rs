@@ -42,9 +42,11 @@ impl GuestTable {
                 reason(&error)
             );
         }
+
         if self.loaded.as_ref() == Some(&filter) {
             return Ok(());
         }
+
         self.loaded = None;
         if filter.guests.is_empty() {
             self.sockets = None;

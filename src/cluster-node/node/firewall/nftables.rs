@@ -83,7 +83,6 @@ impl Message<'_> {
         Some(u64::from_be_bytes(value.try_into().ok()?))
     }
 
-    /// The name of a chain.
     fn chain(&self) -> Option<String> {
         Some(String::from_utf8_lossy(self.attribute(&[NFTA_CHAIN_NAME])?.strip_suffix(&[0])?).into_owned())
     }
@@ -98,7 +97,6 @@ impl Message<'_> {
     }
 }
 
-/// The messages in a datagram.
 pub fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>> {
     std::iter::from_fn(move || {
         let buffer = NetlinkBuffer::new_checked(datagram).ok()?;
@@ -221,6 +219,7 @@ impl Nftables {
     fn commit(&self, family: Family, requests: Vec<NfTablesMessage>) -> io::Result<()> {
         let subsystem = NetfilterHeader::new(Family::Unspec, 0, libc::NFNL_SUBSYS_NFTABLES as u16);
         let mut batch = encoded(NetfilterMessage::new(subsystem.clone(), ControlMessage::BatchBegin), 0);
+
         let count = requests.len();
         for (index, request) in requests.into_iter().enumerate() {
             let creates = matches!(
@@ -234,6 +233,7 @@ impl Nftables {
             batch.extend(encoded(NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), request), flags));
         }
         batch.extend(encoded(NetfilterMessage::new(subsystem, ControlMessage::BatchEnd), 0));
+
         // A batch is one datagram. In a user namespace the buffer cannot be forced above `wmem_max`.
         setsockopt(&self.socket, sockopt::SndBufForce, &batch.len())
             .or_else(|_| setsockopt(&self.socket, sockopt::SndBuf, &batch.len()))?;
@@ -243,6 +243,7 @@ impl Nftables {
     /// Sends a datagram, and passes the answers to `each`. Returns the first error.
     fn exchange(&self, request: &[u8], mut each: impl FnMut(&Message)) -> io::Result<()> {
         self.socket.send(request, 0)?;
+
         let mut outcome = None;
         let mut datagram = Vec::with_capacity(DATAGRAM_BYTES);
         loop {
@@ -254,6 +255,7 @@ impl Nftables {
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => continue,
                 Err(error) => return Err(error),
             }
+
             for message in messages(&datagram) {
                 match message.outcome() {
                     Some(next) if !matches!(outcome, Some(Err(_))) => outcome = Some(next),
@@ -324,6 +326,7 @@ fn new_chain(table: &str, name: ChainName) -> NfTablesMessage {
         ChainName::AfterForward => Some((libc::NF_INET_FORWARD, COUNTER_PRIORITY)),
         ChainName::Published | ChainName::Guest => None,
     };
+
     let mut attributes = chain(table, chain_name(name)).attributes;
     if let Some((hook, priority)) = hook {
         let hook = Hook::Number(HookNumber::Other(hook.cast_unsigned()));

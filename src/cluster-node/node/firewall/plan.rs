@@ -47,6 +47,7 @@ impl Plan {
             drop(delete(nftables));
             return Outcome { status: self.status(Mesh::Off), retry: false };
         };
+
         let (loaded, error) = match nftables.replace(Family::Inet, inet) {
             Ok(()) => (inet, None),
             // Do not fall back after a transient error such as ENOMEM: that would replace a loaded port list by a table
@@ -57,6 +58,7 @@ impl Plan {
             Err(error) => return self.refused(&error),
         };
         let arp_error = nftables.replace(Family::ARP, std::slice::from_ref(arp)).err();
+
         let mut status = self.status(Mesh::Closed);
         status.rules = loaded.iter().map(|chain| chain.rules.len()).sum();
         status.ports_closed = status.allow.is_some() && error.is_none();

@@ -17,6 +17,7 @@ pub(super) fn load(paths: &Paths, nftables: &Nftables, host: &Host) -> bool {
     if !host.k3s {
         return false;
     }
+
     let is_machine = paths.is_machine();
     let own = if is_machine { reserved::untracked(host).to_vec() } else { vec![reserved::inbound(host)] };
     let all = [own.as_slice(), &[reserved::outbound(host)]].concat();
@@ -24,6 +25,7 @@ pub(super) fn load(paths: &Paths, nftables: &Nftables, host: &Host) -> bool {
     if is_transient(&error) {
         return true;
     }
+
     // A machine's tunnels and SSH are safe without the chain for NAT.
     let lacking = match nftables.replace_named(TABLE, Family::Inet, &own) {
         Ok(()) => "nft_chain_nat or nft_nat",

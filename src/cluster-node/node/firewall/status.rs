@@ -13,7 +13,6 @@ use mesh::firewall::ports::{Ports, Protocol};
 const FILE: JsonFile<Status> = JsonFile::<Status>::volatile(Paths::firewall_json)
     .written_by(|status| Ok(serde_json::to_string_pretty(status)? + "\n"));
 
-/// The state of the firewall.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Status {
     /// Whether the mesh is closed to the external interfaces.

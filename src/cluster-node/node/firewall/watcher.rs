@@ -22,7 +22,6 @@ use mesh::firewall::Host;
 
 /// Delay after a load. It limits the cost of a program that deletes the tables repeatedly.
 const RELOAD_DELAY: Duration = Duration::from_millis(100);
-/// Delay after a transient failure.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The running task. It ends when this value is dropped, and the tables stay.
@@ -71,6 +70,7 @@ impl Task {
         // The subscriptions precede the first load, so no change is missed.
         let tables = Events::subscribe(NETLINK_NETFILTER, libc::NFNLGRP_NFTABLES.cast_unsigned())?;
         let addresses = Events::subscribe(NETLINK_ROUTE, libc::RTNLGRP_IPV4_IFADDR)?;
+
         let mut loaded = None;
         loop {
             if wg::presence(&self.link).await? == Presence::Ours {
@@ -81,6 +81,7 @@ impl Task {
                     loaded = Some(plan);
                 }
             }
+
             tokio::select! {
                 changed = tables.next(|event| event.sender != nftables.port && is_about_ours(event)) => {
                     if changed? == Wake::Event && loaded.is_some() {
@@ -106,12 +107,14 @@ impl Task {
         if wg::presence(&self.link).await? != Presence::Ours {
             return Ok(None);
         }
+
         let socket = Arc::clone(nftables);
         let paths = self.paths.clone();
         let host = self.host.clone();
         // A commit may wait for the kernel to load modules, which must not delay the peers.
         let (mut outcome, retry, plan) =
             spawn_blocking(move || (plan.apply(&socket), reserved::load(&paths, &socket, &host), plan)).await?;
+
         outcome.retry |= retry;
         outcome.status.record(&self.paths);
         drop(lock);

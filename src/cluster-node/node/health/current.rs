@@ -29,6 +29,7 @@ pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure>
     let mut document = read(paths)?;
     let drops = &mut document.host_firewall_drops;
     *drops = Counts::read().map_or(*drops, |counts| drops.after(counts));
+
     let runtime = runtime()?;
     runtime.block_on(ask_gossip(paths, &mut document));
     runtime.block_on(verify_outages(&mut document));
@@ -41,6 +42,7 @@ pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure>
         }
         Err(error) => warn!("unable to look at {}: {error}; this is what was seen last", document.own.interface),
     }
+
     if document.own.mode == Mode::word(None) {
         document.findings.extend(
             Step::Interface.failure(paths).map(|message| legacy_key::finding(Severity::Error, Kind::Mesh, message)),
@@ -126,6 +128,7 @@ pub fn read(paths: &Paths) -> Result<Document, Failure> {
         });
         Failure::failed(format!("unable to read {}: {cause}; {next}", path.display()))
     };
+
     let document = Document::read(paths).map_err(|error| failed(error.to_string()))?;
     let document = document.ok_or_else(|| failed("no such file".to_owned()))?;
     if document.version == VERSION {

@@ -72,12 +72,14 @@ pub(super) fn agent(paths: &Paths, is_https: bool, route: Route) -> base::Result
         reason = "ring lacks post-quantum key exchange, but the file is verified by its signature or checksum"
     )]
     let provider = rustls::crypto::ring::default_provider();
+
     // A damaged file of certificates must not stop a download by http, which needs them only after a redirect.
     let roots = certificates(paths).or_else(|cause| if is_https { Err(cause) } else { Ok(Vec::new()) })?;
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&roots))
         .unversioned_rustls_crypto_provider(Arc::new(provider));
     let tls = tls.build();
+
     let configure = move |proxy| {
         Agent::config_builder()
             .tls_config(tls.clone())
@@ -91,6 +93,7 @@ pub(super) fn agent(paths: &Paths, is_https: bool, route: Route) -> base::Result
             .timeout_per_read(Some(STALL_TIMEOUT))
             .build()
     };
+
     let proxies = if route == Route::Environment { proxies(paths) } else { Proxies::default() };
     Ok(proxy::agent(proxies, configure))
 }

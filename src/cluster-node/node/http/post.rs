@@ -32,6 +32,7 @@ fn request(paths: &Paths, url: &str, text: Option<&str>) -> base::Result<Outcome
     if let Some(credentials) = &url.credentials {
         request = request.header("Authorization", format!("Basic {}", STANDARD.encode(credentials)));
     }
+
     // A redirect would turn a post into a GET, whose success proves nothing.
     macro_rules! run {
         ($request:expr) => {{
@@ -40,6 +41,7 @@ fn request(paths: &Paths, url: &str, text: Option<&str>) -> base::Result<Outcome
             agent.run(request.build())
         }};
     }
+
     let body = text.map(|text| post::body(&url.location, text));
     let is_plain_text = body.as_ref().is_some_and(|(content_type, _)| content_type.starts_with("text/"));
     let response = match body {
@@ -50,6 +52,7 @@ fn request(paths: &Paths, url: &str, text: Option<&str>) -> base::Result<Outcome
         Error::Timeout(_) => format!("no answer for {} s; check the server and the network", REQUEST_TIMEOUT.as_secs()),
         error => explain(error),
     })?;
+
     match response.status().as_u16() {
         200..300 => {
             let answer = response.body_mut().with_config().limit(MAX_ANSWER_BYTES).read_to_vec();

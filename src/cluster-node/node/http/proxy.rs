@@ -88,9 +88,11 @@ impl Connector for Router {
             let config = (self.configure)(Some(Proxy::new(&with_credentials(&proxy))?));
             return DefaultConnector::new().connect(&ConnectionDetails { config: &config, ..for_proxy(details) }, None);
         }
+
         let uri = proxy.location.parse().map_err(|_| Error::InvalidProxyUrl)?;
         let addrs = ProxyResolver.resolve(&uri, details.config, details.timeout)?;
         let inner = connect_to_proxy(&ConnectionDetails { uri: &uri, addrs, ..for_proxy(details) })?;
+
         let host = details.uri.authority().and_then(|authority| authority.as_str().rsplit('@').next());
         let path = details.uri.path_and_query().map_or("", |path| path.as_str());
         let mut start =

@@ -15,7 +15,6 @@ use base::logging::reason;
 
 /// Timeout for each read from and write to a client.
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
-/// Size limit of a request.
 const MAX_REQUEST_BYTES: u64 = 8192;
 
 /// Serves `file` at the mesh address `own` of this node, until the program ends. Returns the URL.

@@ -46,6 +46,7 @@ fn edit_until_good(draft: &Path, check: impl Fn(&[u8]) -> Vec<Mistake>) -> Resul
     let mut words = editor.split_whitespace();
     let mut command = Command::new(words.next().unwrap_or_default());
     command.args(words).arg(draft);
+
     loop {
         match command.status() {
             Ok(status) if status.success() => {}
@@ -59,11 +60,13 @@ fn edit_until_good(draft: &Path, check: impl Fn(&[u8]) -> Vec<Mistake>) -> Resul
                 return Err(refusal(format!("unable to execute {editor}: {}; set EDITOR=vi", reason(&error))));
             }
         }
+
         let content = files::read_bytes(draft).map_err(failure)?.unwrap_or_default();
         let mistakes = check(&content);
         if mistakes.is_empty() || !io::stdin().is_terminal() {
             return Ok(content);
         }
+
         mistakes.iter().for_each(|mistake| error!("{mistake}"));
         print_text("Edit it again? [Y/n] ")?;
         let mut answer = String::new();

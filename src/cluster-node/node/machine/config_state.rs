@@ -38,7 +38,6 @@ impl Lock {
         &self.directory
     }
 
-    /// Reads the state.
     pub fn load(&self) -> io::Result<State> {
         read(&self.directory)
     }
@@ -65,7 +64,6 @@ pub fn peek(paths: &Paths) -> io::Result<State> {
     read(&directory(paths))
 }
 
-/// The directory of the state.
 pub fn directory(paths: &Paths) -> PathBuf {
     paths.resolve(Path::new("/run/appliance/config"))
 }

@@ -24,16 +24,19 @@ fn read(paths: &Paths) -> Option<DataPartition> {
     let in_memory = appliance_status::read(paths)?.in_memory;
     let path = |path: &str| paths.resolve(Path::new(path));
     let text = |name: &str| fs::read_to_string(path(name)).unwrap_or_default();
+
     let mountinfo = text("/proc/self/mountinfo");
     let mut data = mounts::lines(&mountinfo).filter(|line| line.point == "/var" && line.fstype() == Some("ext4"));
     let device = data.find_map(|line| line.source()?.strip_prefix("/dev/"));
     let errors = device.and_then(|name| text(&format!("/sys/fs/ext4/{name}/errors_count")).trim().parse().ok());
+
     // The mapping of a machine that makes backups outlasts the disk below it.
     let partition = device.map(|name| match files::entries(path(&format!("/sys/class/block/{name}/slaves"))).next() {
         Some(below) => below.file_name().to_string_lossy().into_owned(),
         None if name.starts_with("dm-") => String::new(),
         None => name.to_owned(),
     });
+
     let stats = statvfs(&path("/var")).ok();
     Some(DataPartition {
         in_memory,
@@ -93,6 +96,7 @@ mod tests {
         for directory in ["run", "var/lost+found", "var/lib/cluster-os"] {
             fs::create_dir_all(root.join(directory)).unwrap();
         }
+
         let paths = Paths::new(root.clone());
         for trace in [paths.address_json(), root.join("var/lost+found/#12")] {
             fs::write(&trace, "").unwrap();
@@ -103,6 +107,7 @@ mod tests {
             assert_eq!(lost_identity(&paths), None);
             fs::remove_file(paths.appliance_json()).unwrap();
         }
+
         appliance_status::update(&paths, |status| status.in_memory = Some("/dev/sda is read-only".to_owned())).unwrap();
         assert_eq!(lost_identity(&paths).as_deref(), Some("/dev/sda is read-only"));
         assert!(trouble(&paths).is_some_and(|text| text.ends_with("stores nothing: /dev/sda is read-only")));

@@ -13,9 +13,7 @@ use upkeep::upgrade::manifest::MAX_MANIFEST_BYTES;
 /// Why a container takes no upgrade.
 pub const NOT_AN_APPLIANCE: &str = "this node is not a disk appliance; replace its image instead";
 
-/// The running image.
 pub struct RunningImage {
-    /// Its version.
     pub version: Version,
     /// The OS id and the CPU architecture, as a manifest has them.
     pub product: String,

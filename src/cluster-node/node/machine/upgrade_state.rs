@@ -42,7 +42,6 @@ impl<T> Stored<T> {
 #[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct OwnLedger {
-    /// The ledger.
     pub ledger: Ledger,
     /// Whether it has a rollback of this machine that no other node has stored yet.
     pub has_news: bool,
@@ -87,12 +86,10 @@ pub fn record_rollback(paths: &Paths, version: &Version) {
     }
 }
 
-/// The stored schedule.
 pub fn scheduler(paths: &Paths) -> Scheduler {
     SCHEDULE.intact(paths).map(|stored| stored.state).unwrap_or_default()
 }
 
-/// Stores the schedule.
 pub fn store_scheduler(paths: &Paths, scheduler: &Scheduler) -> io::Result<()> {
     SCHEDULE.write(paths, &Stored { format: FORMAT, state: scheduler.clone() })
 }

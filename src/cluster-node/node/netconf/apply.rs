@@ -80,6 +80,7 @@ pub async fn interfaces(links: &Links, settings: &Settings) -> io::Result<Vec<In
             warn!("unable to bring {} up: {}; going on without it", link.name, refused(cause));
         }
     }
+
     let first = read_interfaces(links, settings).await?;
     let nics = || first.iter().filter(|interface| interface.is_nic);
     let unsure =
@@ -90,6 +91,7 @@ pub async fn interfaces(links: &Links, settings: &Settings) -> io::Result<Vec<In
     if !unsure {
         return Ok(first);
     }
+
     tokio::time::sleep(CARRIER_SETTLE_TIME).await;
     read_interfaces(links, settings).await
 }
@@ -99,6 +101,7 @@ pub async fn read_interfaces(links: &Links, settings: &Settings) -> io::Result<V
     let mut all = links.all().await?;
     all.sort_by_key(|link| link.index);
     let held = links.every_address().await?;
+
     let with_carrier = settings.links.iter().find(|setting| setting.of == Selector::WithCarrier);
     let has_address = |link: &Link| {
         let Some(setting) = with_carrier else { return false };
@@ -107,6 +110,7 @@ pub async fn read_interfaces(links: &Links, settings: &Settings) -> io::Result<V
         let is_wanted = |own| setting.addresses.iter().any(|(address, _)| address == own);
         held.iter().any(|(index, own, _)| *index == holder.index && is_wanted(own))
     };
+
     let interface = |link: &Link| Interface {
         name: link.name.clone(),
         index: link.index,
@@ -173,11 +177,13 @@ async fn perform(links: &Links, state: &mut NetworkState, name: &str, step: &Ste
         let parent = links.find(&vlan.parent).await?.ok_or(io::ErrorKind::NotFound)?;
         links.add_vlan(name, parent.index, vlan.id).await?;
     }
+
     // An adapter was unplugged, or the step that creates the interface has failed and is reported.
     let Some(link) = links.find(name).await? else {
         state.original_mtus.remove(name);
         return Ok(false);
     };
+
     match step {
         Step::Set(Item::Vlan(_)) => {
             state.original_mtus.extend(link.mtu.filter(|_| !link.up).map(|mtu| (link.name.clone(), mtu)));

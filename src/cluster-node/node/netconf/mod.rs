@@ -31,7 +31,6 @@ pub fn network(paths: &Paths, dhcp: bool) -> Result<(), Failure> {
     runtime()?.block_on(bring_up(paths, env_settings, dhcp))
 }
 
-/// The settings from the environment.
 #[derive(Debug, PartialEq, Eq)]
 struct EnvSettings {
     address: Option<(Ipv4Addr, u8)>,
@@ -90,8 +89,10 @@ async fn set(links: &Links, env_settings: &EnvSettings, (address, prefix): (Ipv4
     if !link.up {
         links.set_up(link.index).await.map_err(|cause| failed(&format!("bring {name} up"), refused(cause)))?;
     }
+
     let added = links.add_address(link.index, address.into(), prefix).await;
     added.map_err(|cause| failed(&format!("give {name} the address {address}/{prefix}"), refused(cause)))?;
+
     if let Some(gateway) = env_settings.gateway {
         // Hosting providers often assign a /32, whose gateway must be set `onlink`.
         let set =
@@ -106,6 +107,7 @@ async fn set(links: &Links, env_settings: &EnvSettings, (address, prefix): (Ipv4
             }
         })?;
     }
+
     let over = env_settings.gateway.map(|gateway| format!(", default route over {gateway}")).unwrap_or_default();
     info!("{name} is up: {address}/{prefix}{over}");
     Ok(())
@@ -127,6 +129,7 @@ async fn wait(links: &Links, wanted: Option<&str>) -> Result<Link, Failure> {
             }
         }
     };
+
     timeout(INTERFACE_TIMEOUT, found).await.unwrap_or_else(|_| {
         let text = match wanted {
             Some(name) => format!(

@@ -25,7 +25,6 @@ use sys::socket::fragmentation;
 
 /// The number of peers that are measured at the same time.
 const MAX_CONCURRENT: usize = 8;
-/// Timeout for the answer to a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the answer to a probe is awaited before the small ping is sent, and after that was answered.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -108,6 +107,7 @@ async fn update(document: &Document, schedule: &mut Schedule, known: &mut Option
     if due.is_empty() && known.as_ref().is_some_and(Limits::is_empty) {
         return Ok(());
     }
+
     let links = Links::open()?;
     let Some(link) = links.find(&document.own.interface).await? else { return Ok(()) };
     let limits = match known {
@@ -115,6 +115,7 @@ async fn update(document: &Document, schedule: &mut Schedule, known: &mut Option
         None => known.insert(ipv4_limits(links.mtu_routes(link.index).await?)),
     };
     let had_limits = !limits.is_empty();
+
     let own = document.own.address;
     let measure = |peer| async move { (peer, measure(own, peer, link_mtu).await) };
     let mut results = stream::iter(due).map(measure).buffer_unordered(MAX_CONCURRENT);
@@ -126,6 +127,7 @@ async fn update(document: &Document, schedule: &mut Schedule, known: &mut Option
             info!("the path to {} has an MTU of {mtu} now", peer.map_or("a peer", |peer| &peer.name));
         }
     }
+
     let peers: BTreeSet<Ipv4Addr> = document.peers.iter().filter_map(|peer| peer.address).collect();
     limits.retain(|address, mtu| *mtu < link_mtu && peers.contains(address));
     if had_limits || !limits.is_empty() {

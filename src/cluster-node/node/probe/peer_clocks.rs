@@ -68,6 +68,7 @@ async fn ask(own: Ipv4Addr, peers: Vec<(String, Ipv4Addr)>, limit: Duration) -> 
     let socket = UdpSocket::bind((own, 0)).await?;
     let deadline = Instant::now() + limit;
     let sent_at = clock::clocks().boot();
+
     let mut pending = Vec::new();
     for (name, address) in peers {
         let mut nonce = Nonce::default();
@@ -77,6 +78,7 @@ async fn ask(own: Ipv4Addr, peers: Vec<(String, Ipv4Addr)>, limit: Duration) -> 
             pending.push((name, to, nonce));
         }
     }
+
     let mut answers = Vec::new();
     let mut buffer = [0; DATAGRAM_BYTES + 1];
     while !pending.is_empty() && Instant::now() < deadline {

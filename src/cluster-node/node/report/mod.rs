@@ -32,7 +32,6 @@ pub use peer::{Own, Peer};
 use staleness::Freshness;
 use tunnel_state::State;
 
-/// The version of the document.
 pub const VERSION: u32 = 1;
 
 /// The content of peers.json.
@@ -127,6 +126,7 @@ impl Document {
         for member in members {
             *gossip.entry(member.status.word().to_owned()).or_insert(0) += 1;
         }
+
         let alive = |member: &Member| member.name != record.name && member.status == Status::Alive;
         let tags: BTreeMap<&str, &Tags> = members.iter().map(|member| (member.name.as_str(), &*member.tags)).collect();
         let tag = |name: &str, key: &str| tags.get(name)?.get(key).cloned();
@@ -147,6 +147,7 @@ impl Document {
                 ..Peer::new(&peer.record().name, peer.status())
             })
             .collect();
+
         let refused: BTreeMap<&str, _> = roster.refused().collect();
         peers.extend(members.iter().filter_map(|member| {
             Some(Peer {
@@ -156,6 +157,7 @@ impl Document {
             })
         }));
         peers.sort_by(|a, b| a.name.cmp(&b.name));
+
         Document {
             version: VERSION,
             own: Own {
@@ -197,6 +199,7 @@ impl Document {
         mode.clone_into(&mut self.own.mode);
         self.own.mtu = link_status.mtu;
         self.own.ipv6 = link_status.ipv6;
+
         let held = observed.into_iter().flat_map(|device| &device.peers);
         let held: BTreeMap<WgKey, &ObservedPeer> = held.map(|peer| (peer.key, peer)).collect();
         for peer in self.peers.iter_mut().filter(|peer| peer.verified) {
@@ -204,6 +207,7 @@ impl Document {
             let seen = key.and_then(|key| held.get(&key));
             peer.present = seen.is_some();
             peer.endpoint = seen.and_then(|seen| seen.endpoint).or(peer.endpoint);
+
             // After the clock was set forward the device has too early a time, and the agent's document the right one.
             let corrected = seen.and_then(|seen| seen.handshake).and_then(|at| {
                 peer.handshake.filter(|known| *known > at && *known <= now && now.since(*known) <= SESSION_TIMEOUT)
@@ -211,6 +215,7 @@ impl Document {
             // A device in user space forgets the handshake with the session. Then the value from the agent's document
             // stays.
             peer.handshake = corrected.or(seen.and_then(|seen| seen.handshake)).or(peer.handshake);
+
             // The session of a node that has failed stays valid for three minutes, so it does not show that the node is
             // alive.
             let has_traffic = |seen: &ObservedPeer| peer.lost.is_some_and(|lost| has_traffic_since(lost, seen));
@@ -225,6 +230,7 @@ impl Document {
             };
             (peer.rx, peer.tx) = seen.map_or((0, 0), |seen| (seen.rx, seen.tx));
         }
+
         // The peers refuse such a node, so its silent tunnels are no evidence of a closed port.
         let refusal = self.expelled_by.as_ref().map(|_| "this node was expelled".to_owned());
         let refusal = refusal.or_else(|| self.name_conflict.clone()).filter(|_| self.counts().1 == 0);

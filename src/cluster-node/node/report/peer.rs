@@ -12,9 +12,7 @@ use cluster::reconciler::Lost;
 /// This node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Own {
-    /// Its name.
     pub name: String,
-    /// Its id.
     pub node_id: String,
     /// Its address in the mesh.
     pub address: Ipv4Addr,
@@ -111,9 +109,7 @@ pub struct Peer {
     /// The MTU of the path to it, if that is smaller than the interface's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u32>,
-    /// Bytes received.
     pub rx: u64,
-    /// Bytes sent.
     pub tx: u64,
 }
 

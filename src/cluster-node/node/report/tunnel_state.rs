@@ -13,7 +13,6 @@ use mesh::endpoints::SESSION_TIMEOUT;
 /// and a packet may be lost.
 pub const FIRST_HANDSHAKE_GRACE: Duration = Duration::from_secs(15);
 
-/// The state of a tunnel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// The last handshake is recent enough.
@@ -32,7 +31,6 @@ impl State {
     /// All states, the best first.
     pub const ALL: [State; 5] = [State::Connected, State::Waiting, State::Silent, State::Failed, State::Refused];
 
-    /// The state of the tunnel to `peer`.
     pub fn of(peer: &Peer) -> State {
         match (peer.verified, peer.connected, peer.handshake) {
             (false, ..) => State::Refused,
@@ -44,7 +42,6 @@ impl State {
         }
     }
 
-    /// The state as a word.
     pub const fn word(self) -> &'static str {
         match self {
             State::Connected => "connected",
@@ -80,6 +77,7 @@ pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
     if peer.status == Status::Unknown.word() {
         return Some("gossip does not show it any more".to_owned());
     }
+
     if let Some(via) = &peer.via {
         return Some(match peer.outage {
             Some(Outage::NotForwarded) => format!(
@@ -91,6 +89,7 @@ pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
             }
         });
     }
+
     let silent = match (peer.handshake, peer.since) {
         // A tunnel that works one way still has handshakes.
         (Some(at), _) if peer.outage.is_some() && now < at + SESSION_TIMEOUT => "pings get no answer".to_owned(),
@@ -101,6 +100,7 @@ pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
         (None, Some(since)) => format!("none for {}", format_secs(now.since(since).as_secs())),
         (None, None) => return Some("waiting for the first one".to_owned()),
     };
+
     // Received bytes without a completed handshake: the peer began one, but our answer did not reach it or was not
     // accepted.
     let cause = if peer.rx > 0 && peer.handshake.is_none() {
@@ -157,6 +157,7 @@ mod tests {
         };
         let is = |state, why: &str| (state, why.to_owned());
         let open = "it answers gossip, is UDP open to 172.30.0.12:51820, is its unit wg0 up?";
+
         assert_eq!(outcome(|_, _| {}), is("waiting", &format!("none for 40s; {open}")));
         assert_eq!(
             outcome(|peer, _| peer.since = Some(NOW - Duration::from_secs(3))),

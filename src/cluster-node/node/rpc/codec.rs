@@ -130,9 +130,7 @@ record!(Joined { "Num" => count, "Failures" => failures });
 pub struct Question {
     /// The id to use in the answer; 0 if the event is of another kind.
     pub id: u64,
-    /// Its name.
     pub name: String,
-    /// The data of the query.
     pub payload: Vec<u8>,
 }
 record!(Question { "ID" => id, "Name" => name, "Payload" => payload });
@@ -142,7 +140,6 @@ record!(Question { "ID" => id, "Name" => name, "Payload" => payload });
 pub struct Reply {
     /// `response`, `ack` or `done`.
     pub kind: String,
-    /// The data of the response.
     pub payload: Vec<u8>,
 }
 record!(Reply { "Type" => kind, "Payload" => payload });
@@ -307,6 +304,7 @@ mod tests {
             out.fields(&mut [("Addr", &Addr(addr)), ("Name", &Payload(name)), ("Port", &1_u64)]);
             out.into_bytes()
         };
+
         assert_eq!((listed(&None::<u64>), listed(&7_u64)), (Ok(vec![]), Ok(vec![])));
         assert_eq!(members(b"\x81\xa7Members\xc0"), Ok(vec![]));
         assert!(members(b"\x07").is_err() && read::<Header>(b"\x07").is_err());
@@ -314,6 +312,7 @@ mod tests {
         let bare = read(member(b"n\xff", vec![10, 0, 0, 1]));
         assert_eq!((bare.name.as_str(), bare.status, bare.tags.len()), ("n\u{fffd}", Status::Unknown, 0));
         assert_eq!(read(member(b"a\nb\x1bc", vec![0; 16])).name, "a?b?c");
+
         assert!(end(&[0xc1]).is_err());
         // An object with a length above the limit is refused before its content arrives.
         assert!(end(b"\xc6\x7f\xff\xff\xff").is_err());

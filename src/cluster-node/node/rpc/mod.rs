@@ -139,6 +139,7 @@ impl Client {
             has_event: false,
             events: None,
         };
+
         client.ask("handshake", &mut [("Version", &1_u64)]).await?;
         if !password.is_empty() {
             // The server has answered the handshake, so the kernel now knows the user of its socket.
@@ -215,6 +216,7 @@ impl Client {
             ("RequestAck", &false),
             ("Timeout", &limit),
         ];
+
         self.follow("query", fields).await?;
         let answer = async {
             loop {
@@ -385,6 +387,7 @@ impl Client {
         if header.seq == 0 {
             return Err(Error::Malformed);
         }
+
         // The first answer to a subscription has no body. All later ones are events with a body.
         let event = self.subscription == Subscription::Open(header.seq);
         let bodied = event || answered && header.seq == self.seq && !has_no_body(&header.error);
@@ -395,6 +398,7 @@ impl Client {
         } else {
             (codec::NIL, size)
         };
+
         let body = Zeroizing::new(body.to_vec());
         self.unread.drain(..size);
         self.has_event |= event;
@@ -402,6 +406,7 @@ impl Client {
             events.push_back(body);
             return Ok(Some((header, Zeroizing::default())));
         }
+
         if self.subscription == Subscription::Asked(header.seq) {
             self.subscription = Subscription::Open(header.seq);
         }

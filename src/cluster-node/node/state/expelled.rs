@@ -17,7 +17,6 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Creates a reader for this node's file.
     pub fn new(paths: &Paths) -> Reader {
         Reader { path: paths.expelled(), last_error: None }
     }

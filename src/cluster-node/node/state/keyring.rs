@@ -17,7 +17,6 @@ use cluster::membership::{Configured, Secret, Stored};
 use config::Config;
 use mesh::Keyring;
 
-/// Advice for a damaged keyring.
 const DAMAGE_ADVICE: &str = "move it away, and it is made anew from the last key of the cluster (nothing was changed)";
 /// `serf agent` truncates the file, and then writes it. A file that has been incomplete for this long is damaged.
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,10 +86,12 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
     if held.is_some() {
         files::restrict_secret_file(&path, "the cluster's key");
     }
+
     // A node may be configured with the new key during or after a rotation. That must not undo the rotation.
     if held.as_ref().is_some_and(|held| held.contains(&key)) {
         return Ok(None);
     }
+
     let primary = held.iter().flatten().chain([&key]).find_map(|key| Secret::new(key));
     let stored = primary.map_or(Ok(None), |primary| membership_file::load(&paths.membership(), &primary))?;
     let shown = path.display();
@@ -103,6 +104,7 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
         }
         _ => None,
     };
+
     let held = held.map(|held| keyring(&held));
     match (verdict, held, stored) {
         (Some(Configured::New), held, stored) => {

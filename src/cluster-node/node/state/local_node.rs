@@ -27,7 +27,6 @@ const DAMAGE_ADVICE: &str =
 pub struct Node {
     /// The configuration: node.yaml, overridden by the environment.
     pub config: Config,
-    /// Its identity.
     pub identity: Arc<Identity>,
     /// The name in gossip.
     pub name: String,
@@ -113,12 +112,14 @@ impl Node {
             None => (0, false),
         };
         let address = address(identity.node_id(), subnet, attempt);
+
         let keyring = keyring::read(&paths.keyring())?.unwrap_or_else(|| serf_config::keyring(&config));
         // The stored fingerprint may be older than a keyring that already has the configured key.
         let configured = serf_config::configured(&config);
         let holds = keyring.fingerprints().iter().any(|key| key.to_string() == configured);
         let keyring_origin = keyring_source(paths).filter(|_| !holds).unwrap_or(configured);
         let expelled = expelled::Reader::new(paths).read().unwrap_or_default();
+
         let host = host_address::reachable(&config, subnet);
         let endpoints = match endpoints(&config.networking.endpoints, host, config.networking.listen_port, subnet) {
             // No address was found: an interface may get its address late, or lose it for a moment. Uses the stored
@@ -126,11 +127,13 @@ impl Node {
             found if found.is_empty() => stored.as_ref().map(|stored| stored.endpoints.clone()).unwrap_or_default(),
             found => found,
         };
+
         let set_back = stored.as_ref().map_or(0, |stored| stored.set_back_in(current_boot_id()));
         let run = current_boot_id().map(|run| run.wrapping_add(set_back));
         let generation = stored.as_ref().map_or(0, |stored| stored.generation);
         let legacy_key = stored.as_ref().and_then(|stored| stored.legacy_key.as_ref().or(stored.keys.first()));
         let legacy_key = legacy_key.cloned().unwrap_or_default();
+
         let mut node = Node {
             name,
             subnet,
@@ -150,6 +153,7 @@ impl Node {
             config,
             identity: Arc::new(identity),
         };
+
         if stored.is_none_or(|stored| node.stored_state() != stored) {
             node.renew();
         }

@@ -43,6 +43,7 @@ pub fn text(
         profile: "lan",
         log_level: "info",
     };
+
     let text = serde_json::to_string_pretty(&file).map_err(base::Error::new)?;
     Ok(Zeroizing::new(text + "\n"))
 }
@@ -101,7 +102,6 @@ struct File<'a> {
 /// The part of serf.json that is needed to connect to gossip.
 #[derive(Deserialize)]
 pub struct Gossip {
-    /// The address of gossip's RPC.
     pub rpc_addr: String,
     /// The password of gossip's RPC.
     pub rpc_auth: Zeroizing<String>,

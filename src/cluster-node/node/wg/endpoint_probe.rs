@@ -85,6 +85,7 @@ async fn probe(
     let v4 = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await.ok();
     let v6 = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await.ok();
     v6.iter().for_each(sys::socket::address::prefer_stable_source);
+
     let ahead = if mode == Mode::Kernel { KERNEL_TAI64_OFFSET } else { USERSPACE_TAI64_OFFSET };
     let mut handshakes = PendingHandshakes::new();
     for ProbeTarget { key, psk, endpoints } in targets {
@@ -93,6 +94,7 @@ async fn probe(
         if getrandom::fill(&mut *ephemeral).and_then(|()| getrandom::fill(&mut number)).is_err() {
             return;
         }
+
         let (first, handshake) =
             Handshake::begin(&own, &key, &psk, &ephemeral, number, ahead + clock::unix_time().secs());
         for endpoint in endpoints {
@@ -103,6 +105,7 @@ async fn probe(
         }
         handshakes.insert(number, (key, handshake));
     }
+
     while !handshakes.is_empty() {
         let received = async {
             tokio::select! {
@@ -113,6 +116,7 @@ async fn probe(
         let Ok(received) = timeout_at(until, received).await else { return };
         // This is an ICMP error for an earlier packet.
         let Ok((bytes, from)) = received else { continue };
+
         if let Some(key) = answered(&mut handshakes, &bytes) {
             let found = found.clone();
             drop(tokio::spawn(async move {

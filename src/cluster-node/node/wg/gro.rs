@@ -63,6 +63,7 @@ impl MergedPacket {
         } else {
             return false;
         }
+
         if let Some(segment) = segment {
             self.next = segment.sequence.wrapping_add(segment.payload as u32);
             // The kernel splits a merged packet into parts of equal size, of which only the last may be smaller or have
@@ -108,7 +109,6 @@ impl MergedPacket {
         &self.bytes
     }
 
-    /// Removes all packets.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.first = None;
@@ -126,14 +126,17 @@ impl MergedPacket {
             (VIRTIO_NET_HDR_GSO_TCPV4, 2, packet.len(), 12..IPV4_HEADER_BYTES)
         };
         put(packet, length_at, length as u16);
+
         if first.ip == IPV4_HEADER_BYTES {
             put(packet, 10, 0);
             let sum = folded(sum(packet.get(..IPV4_HEADER_BYTES).unwrap_or_default()));
             put(packet, 10, !sum);
         }
+
         // Only the sum of the pseudo header: the kernel adds the rest of the packet.
         let addresses = sum(packet.get(addresses).unwrap_or_default());
         put(packet, first.ip + TCP_CHECKSUM_OFFSET, folded(addresses + u32::from(TCP) + transport as u32));
+
         let description = VirtioNetHdr {
             flags: NEEDS_CHECKSUM,
             gso_type,
@@ -219,6 +222,7 @@ mod tests {
             put(&mut packet, 10, sum);
             packet
         };
+
         let ip = packet.len();
         packet.extend([0x10, 0x01, 0x20, 0x02]);
         packet.extend(sequence.to_be_bytes());
@@ -367,6 +371,7 @@ mod tests {
             let mut passed = vec![0; VIRTIO_NET_HDR_LEN];
             passed.extend(&packet);
             assert_eq!(packets(&passed), [&packet[..]]);
+
             let pseudo = sum(&packet[addresses]) + u32::from(TCP) + (packet.len() - ip) as u32;
             put(&mut passed, VIRTIO_NET_HDR_LEN + ip + TCP_CHECKSUM_OFFSET, folded(pseudo));
             let header = VirtioNetHdr {

@@ -64,6 +64,7 @@ impl PacketSplitter {
         let mut header = VirtioNetHdr::decode(&self.buffer).ok()?;
         let packet = self.buffer.get_mut(VIRTIO_NET_HDR_LEN..length)?;
         let start = usize::from(header.csum_start);
+
         if header.gso_type == 0 {
             if header.flags & NEEDS_CHECKSUM != 0 {
                 // The checksum field contains the sum of the pseudo header, and is added with the rest.
@@ -74,6 +75,7 @@ impl PacketSplitter {
             self.sizes.push(packet.len());
             return Some(());
         }
+
         // The kernel's `hdr_len` is wrong for forwarded packets, so it is computed from the packet.
         let headers = start
             + match header.gso_type {
@@ -81,6 +83,7 @@ impl PacketSplitter {
                 _ => usize::from(packet.get(start + 12)? >> 4) * 4,
             };
         header.hdr_len = u16::try_from(headers).ok()?;
+
         let size = usize::from(header.gso_size);
         let count = (packet.len().checked_sub(headers)? + size).checked_sub(1)?.checked_div(size)?;
         self.parts.extend((0..count).map(|_| SegmentBuffer(self.pool.zeroes(headers + size))));

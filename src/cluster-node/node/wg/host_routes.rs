@@ -21,6 +21,7 @@ pub async fn held(interface: &str) -> io::Result<Vec<HostNetwork>> {
     let links = Links::open()?;
     let names: BTreeMap<u32, String> = links.all().await?.into_iter().map(|link| (link.index, link.name)).collect();
     let name = |index: u32| names.get(&index).cloned().unwrap_or_else(|| format!("link {index}"));
+
     let mut found = Vec::new();
     for (index, address, length) in links.every_address().await? {
         if let IpAddr::V4(address) = address
@@ -29,6 +30,7 @@ pub async fn held(interface: &str) -> io::Result<Vec<HostNetwork>> {
             found.push(HostNetwork::Address(address, length, name(index)));
         }
     }
+
     for route in links.routes().await? {
         if let Some((network, length, over)) = described(&route) {
             let others: Vec<String> = over.iter().map(|index| name(*index)).filter(|name| name != interface).collect();
@@ -55,6 +57,7 @@ fn described(route: &RouteMessage) -> Option<(Ipv4Addr, u8, Vec<u32>)> {
             _ => {}
         }
     }
+
     let leads = matches!(
         route.header.kind,
         RouteType::Unicast | RouteType::BlackHole | RouteType::Unreachable | RouteType::Prohibit

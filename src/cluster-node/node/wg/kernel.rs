@@ -152,6 +152,7 @@ async fn family() -> io::Result<u16> {
     let mut request = NetlinkMessage::from(GenlMessage::from_payload(asked));
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
     let mut answers = handle.request(request, SocketAddr::new(0, 0)).map_err(closed)?;
+
     let mut found = Err(io::Error::from_raw_os_error(libc::ENOENT));
     while let Some(answer) = answers.next().await {
         match answer.payload {
@@ -166,6 +167,7 @@ async fn family() -> io::Result<u16> {
             _ => {}
         }
     }
+
     task.abort();
     found
 }
@@ -251,6 +253,7 @@ fn peer(
     first.extend(psk.map(|psk| WireguardPeerAttribute::PresharedKey(*psk.bytes())));
     first.extend(endpoint.map(WireguardPeerAttribute::Endpoint));
     first.extend(keepalive.map(WireguardPeerAttribute::PersistentKeepalive));
+
     let mut networks = allowed.map(Vec::as_slice).unwrap_or_default().chunks(MAX_NETWORKS_PER_MESSAGE);
     first.extend(networks.next().map(|chunk| WireguardPeerAttribute::AllowedIps(allowed_ips(chunk))));
     let mut peers = vec![WireguardPeer(first)];
@@ -444,6 +447,7 @@ mod tests {
             WireguardPeerAttribute::PersistentKeepalive(0),
         ]);
         assert_eq!(pieces(&operation), [expected]);
+
         let psk = Some(Psk::new([5; 32]));
         let operation = Operation::Update { key, endpoint: None, allowed: None, keepalive: None, psk };
         let expected = WireguardPeer(vec![
@@ -452,6 +456,7 @@ mod tests {
             WireguardPeerAttribute::PresharedKey([5; 32]),
         ]);
         assert_eq!(pieces(&operation), [expected]);
+
         let operation = Operation::Update { key, endpoint: None, allowed: Some(vec![]), keepalive: None, psk: None };
         let expected = WireguardPeer(vec![
             WireguardPeerAttribute::PublicKey(key.0),
@@ -493,6 +498,7 @@ mod tests {
             WireguardPeerAttribute::PublicKey([6; 32]),
             WireguardPeerAttribute::LastHandshake(WireguardTimeSpec { seconds: 0, nano_seconds: 0 }),
         ]);
+
         let dump = vec![
             vec![
                 WireguardAttribute::PrivateKey([9; 32]),
@@ -502,6 +508,7 @@ mod tests {
             ],
             vec![WireguardAttribute::Peers(vec![rest, silent])],
         ];
+
         let expected = Observed {
             public_key: Some(WgKey([8; 32])),
             port: 51820,

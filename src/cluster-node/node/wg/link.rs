@@ -36,9 +36,7 @@ pub struct Links {
 /// An interface, as the kernel describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Its index.
     pub index: u32,
-    /// Its name.
     pub name: String,
     /// Its kind (`wireguard`, `tun`, `veth`); `None` for hardware and for `lo`.
     pub kind: Option<String>,
@@ -84,7 +82,6 @@ impl Links {
         }
     }
 
-    /// Returns all interfaces.
     pub async fn all(&self) -> io::Result<Vec<Link>> {
         let found: Vec<LinkMessage> = self.handle.link().get().execute().try_collect().await.map_err(cause)?;
         Ok(found.iter().map(parse_link).collect())
@@ -112,7 +109,6 @@ impl Links {
         self.change(LinkUnspec::new_with_index(index).up()).await
     }
 
-    /// Sets an interface down.
     pub async fn set_down(&self, index: u32) -> io::Result<()> {
         self.change(LinkUnspec::new_with_index(index).down()).await
     }
@@ -174,6 +170,7 @@ impl Links {
                 }
             }
         }
+
         // When the first address of a network is removed, the kernel also removes the later ones of that network. So
         // `address` may be gone, and is added again.
         if present && !changed {
@@ -223,7 +220,6 @@ impl Links {
         Ok(())
     }
 
-    /// Whether the interface has `address`.
     pub async fn has(&self, index: u32, address: IpAddr) -> io::Result<bool> {
         Ok(self.addresses(index).await?.iter().any(|one| local(one) == Some(address)))
     }
@@ -258,7 +254,6 @@ impl Links {
         Ok(all.into_iter().find(|route| is_route_to(route, index, network, prefix)))
     }
 
-    /// Deletes a route.
     pub async fn remove_route(&self, route: RouteMessage) -> io::Result<()> {
         self.handle.route().del(route).execute().await.map_err(cause)
     }
@@ -269,6 +264,7 @@ impl Links {
         if self.route(index, source, prefix).await?.is_some() {
             return Ok(false);
         }
+
         let Some((network, prefix)) = network(source, prefix) else { return Ok(false) };
         let route = match (network, source) {
             (IpAddr::V4(network), IpAddr::V4(source)) => RouteMessageBuilder::<Ipv4Addr>::new()
@@ -286,6 +282,7 @@ impl Links {
                 .build(),
             _ => return Ok(false),
         };
+
         match self.handle.route().add(route).execute().await.map_err(cause) {
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(false),
             done => done.map(|()| true),

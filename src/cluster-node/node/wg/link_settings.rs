@@ -26,7 +26,6 @@ const MIN_MTU: u32 = 576;
 /// The settings of this node's interface.
 #[derive(Clone)]
 pub struct Settings {
-    /// Its name.
     pub interface: String,
     /// The private key; it is clamped before it is used.
     pub private_key: Zeroizing<[u8; 32]>,

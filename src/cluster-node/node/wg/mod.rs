@@ -48,7 +48,6 @@ use mesh::ula;
 /// The properties of the interface that are shown to the user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkStatus {
-    /// The MTU.
     pub mtu: Option<u32>,
     /// Whether the interface has its IPv6 address.
     pub ipv6: bool,
@@ -123,6 +122,7 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         let what = what.to_owned();
         move |cause: io::Error| Error::refused(what, cause)
     };
+
     let link = links.find(name).await.map_err(asked("reading the link"))?.ok_or_else(|| Error::Absent(name.clone()))?;
     let index = link.index;
     let mut changed = Vec::new();
@@ -130,10 +130,12 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         links.set_alias(index, &settings.mark()).await.map_err(asked("marking the link"))?;
         changed.push("its mark");
     }
+
     let set = links.set_address(index, *address, *prefix).await;
     if set.map_err(asked(&format!("setting the address {address}/{prefix}")))? {
         changed.push("its address");
     }
+
     let mtu = match (settings.mtu, &settings.underlay) {
         (Some(fixed), _) => fixed,
         (None, None) => link_settings::mtu(None),
@@ -148,6 +150,7 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         links.set_mtu(index, mtu).await.map_err(asked(&format!("setting the MTU {mtu}")))?;
         changed.push("its MTU");
     }
+
     if !link.up {
         links.set_up(index).await.map_err(|cause| match cause.raw_os_error() {
             // A WireGuard interface binds its UDP port when it is brought up.
@@ -156,6 +159,7 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         })?;
         changed.push("that it is up");
     }
+
     // The IPv6 address requires the new MTU.
     let configured = Link { mtu: Some(mtu), ..link };
     let lacks_ipv6 = match settings.ula {
@@ -168,6 +172,7 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         },
         None => None,
     };
+
     let ula = settings.ula.filter(|_| lacks_ipv6.is_none());
     for (source, length) in [(Some(IpAddr::V4(*address)), *prefix), (ula.map(IpAddr::V6), ula::PREFIX_LENGTH)] {
         let Some(source) = source else { continue };
@@ -175,6 +180,7 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
             changed.push("its route");
         }
     }
+
     Ok(Configured { index, changed, lacks_ipv6 })
 }
 

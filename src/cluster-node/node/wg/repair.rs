@@ -22,6 +22,7 @@ pub async fn repair(
     if !settings.marked(&link) {
         owned(name, observed, own)?;
     }
+
     let key = (observed.public_key != Some(own)).then(|| settings.clamped());
     let port = (settings.port != 0 && observed.port != settings.port).then_some(settings.port);
     let mut changed = Vec::new();
@@ -30,6 +31,7 @@ pub async fn repair(
         changed.extend(key.map(|_| "its private key"));
         changed.extend(port.map(|_| "its port"));
     }
+
     changed.extend(configure_link(settings, &links).await?.changed);
     Ok(changed)
 }

@@ -31,7 +31,6 @@ const MAX_GSO_SEGMENTS: usize = 64;
 /// Maximum size of one sent message, leaving space for the IP and UDP headers.
 const MAX_SEND_BYTES: usize = 65_000;
 
-/// Maximum size of one received message.
 const MAX_RECEIVE_BYTES: usize = 65_536;
 
 /// Maximum number of messages that one system call receives.
@@ -102,6 +101,7 @@ impl UdpSend for Sender {
                 }
             }
         }
+
         // The library cannot set the source. A failure concerns one peer, so the other packets are still sent.
         for packet in packets.extract_if(.., |packet| self.source(std::slice::from_ref(packet)).is_some()) {
             drop(self.send_message(&[packet]).await);
@@ -191,6 +191,7 @@ impl ReceiveBuffers {
         let space = reply_source::with_control_space(cmsg_space!(i32));
         let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(slices.len(), Some(space));
         let received = recvmmsg(socket, &mut headers, &mut slices, MsgFlags::MSG_DONTWAIT, None)?;
+
         let mut sources = sources.lock().ok();
         let now = Instant::now();
         for message in received {
@@ -199,6 +200,7 @@ impl ReceiveBuffers {
             else {
                 continue;
             };
+
             let mut size = None;
             for control in message.cmsgs().into_iter().flatten() {
                 if let ControlMessageOwned::UdpGroSegments(bytes) = control {
@@ -207,6 +209,7 @@ impl ReceiveBuffers {
                     sources.received(bytes, from, asked, now);
                 }
             }
+
             let size = size.filter(|size| *size > 0).unwrap_or(bytes.len()).max(1);
             packets.extend(bytes.chunks(size).map(|packet| (pool.copy(packet), from)));
         }

@@ -22,7 +22,6 @@ const SOCKET_DIRECTORY: &str = "/var/run/wireguard";
 /// Time limit for an answer. The other process works in memory only.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum number of operations in one request.
 const MAX_OPERATIONS_PER_REQUEST: usize = 256;
 
 /// The path of the socket of the interface `name`.
@@ -115,6 +114,7 @@ fn put(text: &mut String, operation: &Operation) {
         // A write to a string cannot fail.
         let _ = writeln!(text, "{key}={value}");
     };
+
     line("public_key", &hex(&operation.key().0));
     let (endpoint, allowed, keepalive, psk) = match operation {
         Operation::Remove(_) => {
@@ -129,6 +129,7 @@ fn put(text: &mut String, operation: &Operation) {
             (*endpoint, allowed.as_ref(), *keepalive, psk.as_ref())
         }
     };
+
     if let Some(psk) = psk {
         // A key of zeros removes the preshared key.
         line("preshared_key", &*Zeroizing::new(hex(psk.bytes())));

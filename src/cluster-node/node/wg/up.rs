@@ -137,6 +137,7 @@ async fn take_down(settings: &Settings, links: &Links) -> Result<(), Error> {
         }
         return Ok(());
     };
+
     match link.kind.as_deref() {
         Some("wireguard") => {
             adopt(settings, &link).await?;
@@ -156,6 +157,7 @@ async fn take_down(settings: &Settings, links: &Links) -> Result<(), Error> {
         }
         _ => return Err(Error::Foreign(name.clone(), described(&link))),
     }
+
     links.delete(link.index).await.map_err(|cause| Error::refused("deleting the link", cause))
 }
 
@@ -164,6 +166,7 @@ async fn remove_link(settings: &Settings, links: &Links, link: &Link) -> Result<
     let read = |cause| Error::refused("reading the link", cause);
     let mut changes = changes(&settings.interface).await?;
     links.set_alias(link.index, &settings.removal_mark()).await.map_err(read)?;
+
     let gone = async {
         while links.find(&settings.interface).await?.is_some_and(|now| now.index == link.index) {
             if !changes.next().await {
@@ -173,6 +176,7 @@ async fn remove_link(settings: &Settings, links: &Links, link: &Link) -> Result<
         }
         Ok(())
     };
+
     match timeout(EXIT_TIMEOUT, gone).await {
         Ok(gone) => gone.map_err(read),
         Err(_) => {

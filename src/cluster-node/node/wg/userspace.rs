@@ -37,10 +37,8 @@ const TUN_PATH: &str = "/dev/net/tun";
 /// Maximum bytes of one request: about 20 000 peers.
 const MAX_REQUEST_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Timeout for stopping the device.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Interval between the checks for idle sessions.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A session is renewed at this age (WireGuard's Rekey-After-Time).
@@ -83,6 +81,7 @@ pub async fn serve(settings: &Settings, asked: bool, links: &Links) -> Result<()
     let path = uapi::socket(&settings.interface);
     let listener = claim(&path).await?;
     let changes = changes(&settings.interface).await?;
+
     let served = async {
         let (client, server) = UapiServer::new();
         let Tun { writer, reader, mtu } =
@@ -94,8 +93,10 @@ pub async fn serve(settings: &Settings, asked: bool, links: &Links) -> Result<()
             .build()
             .await
             .map_err(|error| Error::Refused("making the device".to_owned(), io::Error::other(error)))?;
+
         configure(&device, settings).await?;
         let index = super::configure_new_link(settings, links).await?;
+
         let Settings { interface, address, prefix, .. } = settings;
         if asked {
             log::info!("{interface} is up in user space, as asked: {address}/{prefix}");
@@ -112,12 +113,14 @@ pub async fn serve(settings: &Settings, asked: bool, links: &Links) -> Result<()
                  node, or larger packets to this node are lost"
             );
         }
+
         notify::ready("USERSPACE WireGuard");
         let served_link = ServedLink { settings, links, index, changes, mtu };
         served_link.set_mtu(links.find(&settings.interface).await.ok().flatten().and_then(|link| link.mtu));
         event_loop(device, client, &listener, &mut end, served_link).await
     }
     .await;
+
     remove(&path);
     // The interface disappears with the last descriptor of the device, which its tasks may keep open for a moment.
     if let Ok(Some(link)) = links.find(&settings.interface).await
@@ -203,10 +206,12 @@ async fn event_loop(
     let mut ticks = tokio::time::interval(IDLE_CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut ticked = clock::uptime();
+
     // This future outlives the iterations of the loop: if another event dropped it during a read, the change would be
     // lost.
     let lost = served_link.lost();
     tokio::pin!(lost);
+
     loop {
         tokio::select! {
             () = end.wait() => break,
@@ -240,6 +245,7 @@ async fn event_loop(
             }
         }
     }
+
     if timeout(STOP_TIMEOUT, device.stop()).await.is_err() {
         log::warn!("unable to stop the device within {} s; ending without it", STOP_TIMEOUT.as_secs());
     }
@@ -288,6 +294,7 @@ async fn serve_connection(stream: UnixStream, asks: mpsc::Sender<UapiRequest>) {
         if text.is_empty() {
             continue;
         }
+
         let (answer, answered) = oneshot::channel();
         if asks.send((text, answer)).await.is_err() {
             return;
@@ -326,6 +333,7 @@ async fn change(device: &Wireguard, set: Set) -> i32 {
             if let Some(key) = set.private_key {
                 writing.set_private_key(StaticSecret::from(key.0)).await;
             }
+
             let mark = match set.fwmark {
                 Some(SetUnset::Set(mark)) => Some(mark.get()),
                 Some(SetUnset::Unset) => Some(0),
@@ -334,12 +342,14 @@ async fn change(device: &Wireguard, set: Set) -> i32 {
             if let Some(mark) = mark {
                 writing.set_fwmark(mark)?;
             }
+
             for SetPeer { peer, remove, update_only, replace_allowed_ips, .. } in set.peers {
                 let key = PublicKey::from(peer.public_key.0);
                 if remove {
                     writing.remove_peer(&key).await;
                     continue;
                 }
+
                 let secret = peer.preshared_key.map(|secret| match secret {
                     SetUnset::Set(secret) => Some(secret.0),
                     SetUnset::Unset => None,
@@ -361,6 +371,7 @@ async fn change(device: &Wireguard, set: Set) -> i32 {
                         }
                     })
                     .await;
+
                 // A peer with a key of zeros is ignored, as no node has that key. The kernel would accept it.
                 if present || update_only || key.to_bytes() == [0; 32] {
                     continue;
@@ -374,6 +385,7 @@ async fn change(device: &Wireguard, set: Set) -> i32 {
             Ok::<(), gotatun::device::Error>(())
         })
         .await;
+
     match changed {
         Ok(Ok(())) => 0,
         Ok(Err(error)) | Err(error) => number(&error),

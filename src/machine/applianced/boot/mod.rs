@@ -27,12 +27,14 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
     if std::process::id() != 1 {
         return Err(Failure::usage("unable to boot: only the kernel starts /init"));
     }
+
     if let Err(errno) = move_root() {
         Display::Boot.show("warning", &format!("unable to move the root: {}; no pod can start", errno.desc()));
     }
     mount_kernel_file_systems();
     // The console is the serial port. Without this line the screen would be empty until the unit `screen` runs.
     Display::write_to_screen("This machine is starting. That may take a minute.\n");
+
     // Until the child has mounted /var, nothing may create an identity there.
     let cause = "the boot has failed before the disk was mounted, and the serial port shows why; reboot";
     drop(appliance_status::update(paths, |status| status.in_memory = Some(cause.to_owned())));
@@ -49,6 +51,7 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
         drop(appliance_status::update(paths, |status| status.problems.push(problem)));
     }
     console_level.restore();
+
     if Path::new(watchdog::DEVICE).exists() {
         drop(
             Command::new(PROGRAM)

@@ -40,6 +40,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     if is_after_crash && loader.is_trial {
         return Err(give_up("its boot has crashed"));
     }
+
     let mut drivers = Drivers::default();
     drivers.load();
     watchdog::arm();
@@ -51,6 +52,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         umount(DATA).unwrap_or_default();
         boot = boot.without_writes(status.in_memory.clone().unwrap_or_default());
     }
+
     // After a crash, /var may be mounted already.
     if !is_after_crash || status.in_memory.is_some() {
         let in_memory = match storage.run(|facts, result| boot.next(facts, result)) {
@@ -89,6 +91,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         status.problems.push(*finding);
         false
     });
+
     // No install begins in a trial boot, so the arguments wait for the next boot.
     if let Some(wanted) = loaded.kernel_arguments.as_ref().filter(|_| !is_after_crash && !installs) {
         status.problems.extend(try_kernel_arguments(paths, &status, wanted));
@@ -101,16 +104,19 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     {
         return Err(reboot_after(&format!("unable to mount /var again: {}; the machine reboots", reason(&error))));
     }
+
     if !is_after_crash {
         open_pstore(paths);
         status.problems.extend(gpu::prepare());
     }
     crate::guest_agent::link_port();
+
     let generated = generated_name();
     nix::unistd::sethostname(loaded.node_name.unwrap_or(generated)).unwrap_or_default();
     status.runs_k3s = loaded.runs_k3s && status.in_memory.is_none();
     status.problems.extend(loaded.problems);
     status.problems.extend(crate::data::prepare(paths, status.in_memory.is_none(), loader.is_trial));
+
     // The stored k3s is linked by now. The unit `upgrade` must see the same program, or it waits for a held k3s.
     if loader.is_trial {
         let read = |name| fs::read_to_string(Path::new("/usr/libexec/cluster-os").join(name)).unwrap_or_default();
@@ -118,6 +124,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
             if crate::upgrade::health::trial_includes_k3s(paths) { String::new() } else { read("hold-k3s.toml") };
         drop(fs::write("/etc/cluster-os/units.d/99-trial.toml", read("trial.toml") + &hold));
     }
+
     for problem in &status.problems {
         Display::Boot.show(if problem.severity == Severity::Error { "error" } else { "warning" }, &problem.to_string());
     }

@@ -98,6 +98,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
     let mut facts = Facts::default();
     let mut changed = Instant::now();
     let mut logged = Facts::default();
+
     loop {
         let inputs = Inputs::read(paths);
         let interval = if inputs.is_installing() { INSTALL_POLL_INTERVAL } else { POLL_INTERVAL };
@@ -112,10 +113,12 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
                 screen.write(&facts.page(Some(screen.size())).drawn());
             }
         }
+
         if (changed.elapsed() >= LOG_DELAY || facts.install.is_some()) && logged != facts.news() {
             logged = facts.news();
             drop(io::stdout().write_all(facts.page(None).plain().as_bytes()));
         }
+
         match screen.as_mut().map(|screen| screen.key(interval)) {
             Some(Ok(None)) => continue,
             // A login would hide the countdown.

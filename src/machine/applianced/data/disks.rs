@@ -79,21 +79,25 @@ impl Mounter {
                 outcome.problems.push(Finding::warning(Kind::DataDisks, key, text, remedy));
             }
         }
+
         if self.wanted.is_empty() {
             return outcome;
         }
+
         let listed = Some(probe::list());
         if listed != self.listed {
             self.listed = listed;
             self.failures.clear();
             self.read_drives();
         }
+
         for (point, wanted) in self.wanted.clone() {
             if takeover::awaits_boot(&self.paths, &point, &wanted) {
                 self.record(&point, &wanted, Stage::New);
                 outcome.problems.push(self.unused_disk(&point, &wanted));
                 continue;
             }
+
             let was_missing = std::mem::take(&mut outcome.is_missing);
             let result = self.converge_entry(&point, &wanted, &mut outcome.is_missing);
             let name = printable(&disks::name(&wanted));
@@ -165,11 +169,13 @@ impl Mounter {
             if let Some(failure) = self.failures.get(point) {
                 return Err(failure.clone());
             }
+
             let mounted = mount_points::disk_at(point);
             // The owner may have mounted the partition `config` there, to correct the entry.
             if mounted.as_ref().is_some_and(|mount| !matches!(mount.fstype.as_str(), "ext4" | "xfs")) {
                 base::bail!("that is another mount; unmount it");
             }
+
             let number = mounted.as_ref().map(|mount| storage::mapping::disk_number(&mount.device));
             let facts =
                 Facts { drives: &self.drives, mounted: number.as_deref(), is_formatting: is_formatting(wanted) };

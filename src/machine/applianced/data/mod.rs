@@ -87,12 +87,14 @@ fn watch(paths: &Paths, mut mounter: disks::Mounter, runs_k3s: bool) -> io::Resu
         std::thread::sleep(BUSY_TIMEOUT);
         notify::ready("");
     })?;
+
     loop {
         while events.read_events().is_ok() {}
         iscsi::update_links();
         let time_left = MISSING_TIMEOUT.saturating_sub(began.elapsed());
         let outcome = mounter.converge(!time_left.is_zero());
         publish(paths, &Kind::DataDisks, outcome.problems);
+
         if !is_ready && (!outcome.is_missing || time_left.is_zero()) {
             is_ready = true;
             notify::ready("");
@@ -100,6 +102,7 @@ fn watch(paths: &Paths, mut mounter: disks::Mounter, runs_k3s: bool) -> io::Resu
         if runs_k3s {
             publish(paths, &Kind::PodFiles, pods.problems());
         }
+
         let timeout = if outcome.is_missing && !time_left.is_zero() { time_left } else { POLL_INTERVAL };
         let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
         match poll(&mut [PollFd::new(events.as_fd(), PollFlags::POLLIN)], timeout) {

@@ -61,12 +61,14 @@ pub fn bind_kept_directories() -> Vec<Finding> {
         }
         Ok(mount(Some(&kept(directory)), directory, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
     };
+
     // A boot that has crashed may have mounted some.
     let missing = KEPT_DIRECTORIES
         .into_iter()
         .chain([HOME])
         .filter(|directory| !mounted.iter().any(|one| one.point == *directory));
     let failed: Vec<_> = missing.filter_map(|directory| Some((directory, bind(directory).err()?))).collect();
+
     let names: Vec<_> = failed.iter().map(|(directory, _)| *directory).collect();
     let problem = |(_, error): &(&str, io::Error)| {
         let key = format!("unable-to-keep-{}-in-{KEPT}", names.join("-"));

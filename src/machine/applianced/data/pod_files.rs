@@ -29,6 +29,7 @@ impl Volumes {
             if !is_pod || !fs::read_link(process.join("ns/mnt")).is_ok_and(|namespace| namespaces.insert(namespace)) {
                 continue;
             }
+
             // runc has the host's mounts until it has changed its root.
             let mounts = mount_points::table_of(&process);
             if mounts.iter().any(|mount| {
@@ -40,6 +41,7 @@ impl Volumes {
                 self.pods.insert(path, name(&process));
             }
         }
+
         let built = fs::metadata(FILE_OF_IMAGE).and_then(|file| file.modified()).ok();
         let has_files = |path: &str| {
             files_below(Path::new(path))

@@ -36,6 +36,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut exits = signal(SignalKind::child())?;
     let mut events = KernelEvents::listen()?;
+
     // The boot and `node-agent config` report the mistakes of the file.
     let (settings, protected) = read_settings(paths, false);
     let mut daemon = Daemon {
@@ -50,12 +51,14 @@ async fn run(paths: &Paths) -> io::Result<()> {
     daemon.configure().await?;
     // A change of node.yaml may leave the stored state as it is.
     node::files::touch(&paths.network_json());
+
     loop {
         let state = Store::read(paths);
         daemon.clients.update(paths, &state);
         let expiry = state.advertised.next_expiry().map(|at| at.since(clock::uptime()));
         let expiry = expiry.map(|left| Instant::now() + left);
         let deadline = [expiry, daemon.retry, daemon.clients.next_restart()].into_iter().flatten().min();
+
         tokio::select! {
             _ = terminate.recv() => return Ok(()),
             _ = exits.recv() => {}
@@ -121,6 +124,7 @@ impl Daemon<'_> {
             }
         }
         self.seen = seen;
+
         let mut store = Store::open(self.paths);
         store.state.set_plan(plan);
         let has_new_address = converge(&self.links, &mut store).await?;

@@ -18,6 +18,7 @@ pub fn lease(paths: &Paths, event: &str) -> Result<(), Failure> {
             "unable to use the lease: $interface is not set; only udhcpc runs this hook",
         ));
     };
+
     runtime()?.block_on(async {
         let links = Links::open().map_err(failed("read the links"))?;
         let mut store = Store::open(paths);
@@ -36,6 +37,7 @@ pub fn lease(paths: &Paths, event: &str) -> Result<(), Failure> {
             }
             _ => {}
         }
+
         publish(paths, &mut store, has_new_address);
         let leased = store.state.leases.get(&name).map(|lease| lease.address);
         // The disk may be slow or frozen, so the lock of the state is released first.

@@ -43,6 +43,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     files::create_parent(&paths.network_json(), files::Location::Run)?;
     let mut files = FileWatch::new(&[paths.network_json(), paths.resolv_conf(), paths.peers_json()]);
+
     let mut chronyd = Chronyd::new(Vec::new());
     let mut follower = Follower::default();
     let mut detector = Detector::new(clocks::sample(paths));
@@ -50,6 +51,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
     let mut peers = Vec::new();
     let mut last_way = None;
     let mut due = Instant::now();
+
     loop {
         // The lock waits for a change of the kernel that is under way.
         let network = Store::open(paths).state;
@@ -58,6 +60,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
             due = Instant::now();
             next_poll = Instant::now();
         }
+
         // A new address, route or name server may lead to the servers.
         let has_address = network.owned.iter().any(|(_, item)| matches!(item, Item::Address(_)));
         let way = Some((network.owned, fs::read(paths.resolv_conf()).ok()));
@@ -71,6 +74,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
         if chronyd.attempts.progress != Progress::Synchronized {
             clock::lose_server(paths);
         }
+
         let document = Document::read(paths).ok().flatten();
         let reachable = document.as_ref().map(peer_clocks::reachable).unwrap_or_default();
         if reachable != peers || due <= Instant::now() {
@@ -81,6 +85,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
                 let problems = problems(&chronyd.servers, chronyd.attempts.progress, &comparison);
                 report(paths, &Kind::Clock, problems).iter().for_each(log_problem);
             }
+
             let (correction, mut interval) = follower.decide(&comparison, clock::uptime());
             if let Some(correction) = correction {
                 let to = UnixTime::from_millis(comparison.own.unix_ms.saturating_add_signed(correction.offset_ms));
@@ -93,6 +98,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
             }
             due = Instant::now() + interval;
         }
+
         let changed = async {
             loop {
                 sleep_until(next_poll).await;
@@ -103,6 +109,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
                 }
             }
         };
+
         tokio::select! {
             _ = terminate.recv() => return Ok(()),
             () = files.changed() => {}
@@ -133,6 +140,7 @@ fn poll(paths: &Paths, chronyd: &mut Chronyd, detector: &mut Detector) -> bool {
         }
         Some(Jump::Stepped | Jump::Behind(_)) | None => {}
     }
+
     chronyd.poll();
     let progress = chronyd.attempts.progress;
     if progress == Progress::Synchronized && before != progress {
@@ -140,5 +148,6 @@ fn poll(paths: &Paths, chronyd: &mut Chronyd, detector: &mut Detector) -> bool {
         clocks::keep(paths, Source::Server);
         *detector = Detector::new(clocks::sample(paths));
     }
+
     jump.is_some() || progress != before
 }

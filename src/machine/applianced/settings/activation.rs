@@ -98,9 +98,11 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
         let all = all.map(|name| if name == "dhcp" && is_disabled(name) { "network" } else { name });
         all.filter(|name| !is_disabled(name)).collect()
     };
+
     // The stop commands of these units need the old file: it has the password of gossip and the name of the interface.
     let mesh = units(&[Effect::WireGuard, Effect::Gossip, Effect::Agent]);
     request(Request::StopAndWait(30), &mesh);
+
     let zone = time_zone::local(paths);
     let written = write_files(paths, content, &file);
     // jobd reads each zone once.
@@ -112,12 +114,14 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
     {
         nix::unistd::sethostname(name).unwrap_or_default();
     }
+
     let results = [(Effect::Network, paths.network_json()), (Effect::Agent, paths.firewall_json())];
     // With NODE_ADDRESS, `network:` has no effect.
     let is_fixed = std::env::var_os("NODE_ADDRESS").is_some_and(|address| !address.is_empty());
     let is_awaited = |effect: Effect| !(units(&[effect]).is_empty() || is_fixed && effect == Effect::Network);
     let results = results.into_iter().filter(|(effect, _)| is_awaited(*effect));
     awaited.0.extend(results.map(|(_, path)| (stamp(&path), path)));
+
     request(Request::Restart, &units(&[Effect::Network, Effect::Disks]));
     request(Request::Start, &mesh);
     if appliance_status::read(paths).is_some_and(|status| status.runs_k3s) {
@@ -130,6 +134,7 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
         drop(supervisor::reload_table());
         request(Request::Start, &units(&[Effect::Ssh]));
     }
+
     let began = Instant::now();
     while !awaited.is_done() && began.elapsed() < EFFECT_TIMEOUT {
         std::thread::sleep(POLL_INTERVAL);

@@ -40,16 +40,19 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
             format!("unable to apply the configuration: {}; reboot", reason(&error)),
         )
     };
+
     let lock = match Lock::take(paths) {
         Ok(lock) => lock,
         Err(error) => return Loaded { problems: vec![unwritable(error)], ..Loaded::default() },
     };
+
     let remembered = edits::remember_image(paths, &lock);
     let other_config_partitions = if state::may_roll_back(paths) { &[] } else { other_config_partitions };
     let mut state = match disks {
         Some(disks) => read_partition(paths, &lock, &disks.config, other_config_partitions),
         None => State::default(),
     };
+
     // A USB stick may have appeared since the boot has listed the disks. The unit `node-yaml` searches it.
     let mut media = repair::media();
     media.retain(|medium| {
@@ -62,6 +65,7 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
         let text = "a change of node.yaml was rolled back, because it was not confirmed before the reboot";
         state.file_problems.push(Finding::warning(Kind::Config, key, text, ""));
     }
+
     let file = NodeYaml::parse(state.effective());
     let written = [remembered, activation::write_files(paths, state.effective(), &file), lock.save(&state)];
     Loaded {
@@ -90,6 +94,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
     repair::repair(paths, lock, device, others, &mut file_problems);
     let has_key_variable = std::env::var_os("CLUSTER_AUTH_KEY").is_some_and(|key| !key.is_empty());
     file_problems.extend(nocloud::apply(paths, lock, device, has_key_variable));
+
     let mut is_interrupted = false;
     let Stored { content, warning } = match Partition::open(lock, device) {
         Ok(partition) => {
@@ -105,6 +110,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
             Stored { content: Err(cause.into()), warning: None }
         }
     };
+
     if is_interrupted
         && let Err(error) = Partition::open_writable(lock, device)
             .and_then(|partition| partition.perform(&store::recovery(&partition.journal())))
@@ -118,6 +124,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
     let content = content.map_err(String::from);
     let own = content.as_ref().map(|content| content.as_slice()).map_err(String::as_str);
     let Choice { content, problem } = source::choose(own, last_good.as_deref().map(Vec::as_slice), has_key_variable);
+
     let may_rewrite = problem.is_none() && warning.is_none() && !state::may_roll_back(paths);
     let is_stored = |moved: &[u8]| Partition::open_writable(lock, device).and_then(|it| it.store(moved)).is_ok();
     let moved = config::virtual_ip::stored_form(content).filter(|moved| may_rewrite && is_stored(moved));
@@ -126,6 +133,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
     if problem.is_none() && (last_good.is_none() || !state::may_roll_back(paths)) {
         state::keep_as_last_good(paths, content);
     }
+
     let mut state = shared_config::boot(paths, lock, content);
     let warning = warning.map(|misnamed| misnamed.finding());
     state.file_problems = problem.into_iter().chain(warning).chain(file_problems).collect();

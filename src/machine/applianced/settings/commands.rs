@@ -62,6 +62,7 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
     let (lock, state) = lock_state(paths)?;
     let stored = open(paths, &lock)?.node_yaml();
     drop(lock);
+
     edits::warnings(paths, &state).iter().for_each(|text| warn!("{text}"));
     stored.warning.iter().for_each(|warning| warn!("{warning}"));
     let content = stored
@@ -70,9 +71,11 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
     if let Err(mistakes) = state.propose(&content) {
         return Err(Failure::configuration(Platform::Machine.unusable(&paths.node_yaml(), &mistakes)));
     }
+
     let content = state.effective_with(&content);
     k3s::judge_settings(paths, &content)
         .map_err(|cause| Failure::configuration(format!("unable to use {}: {cause}", Platform::MACHINE_FILE)))?;
+
     let file = NodeYaml::parse(&content);
     let note = match state.deadline().map(|deadline| deadline.since(clock::uptime()).as_secs()) {
         Some(left) => format!("another file is on trial for {left} s more; keep it with 'node-agent config confirm'\n"),
@@ -107,6 +110,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     // The line numbers of mistakes must be those of the owner's text.
     let moved = config::virtual_ip::stored_form(content).filter(|_| NodeYaml::parse(content).mistakes.is_empty());
     let content = moved.as_deref().map_or(content, Vec::as_slice);
+
     // A terminal may block, so nothing is printed under the lock: the rollback of a trial needs it.
     let (_, state) = lock_state(paths)?;
     let propose = |state: &State| {
@@ -115,6 +119,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
             Failure::configuration(format!("unable to use {name}: {}; nothing was changed", joined(&mistakes)))
         })
     };
+
     let procedure = propose(&state)?;
     let refused_k3s = || k3s::judge_settings(paths, &state.effective_with(content)).err().map(String::from);
     let refused_zone = || node::state::time_zone::judge(paths, &state.effective_with(content)).err().map(String::from);
@@ -122,6 +127,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
         let cause = Platform::Machine.advice(&cause);
         return Err(Failure::configuration(format!("unable to use {name}: {cause}; nothing was changed")));
     }
+
     print_text(&preview(paths, &state, content, procedure, timeout))?;
     if let Some(lockout) = Lockout::by_own(content, &state).filter(|_| !is_forced) {
         print_text(&format!("warning: this file cannot be confirmed without --force: {}\n", lockout.advice()))?;
@@ -200,6 +206,7 @@ fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeo
     let Difference { mut lines, mut effects, .. } = Difference::between(state.effective(), content);
     let status = appliance_status::read(paths).unwrap_or_default();
     let mut file = NodeYaml::parse(content);
+
     if lines.is_empty() {
         lines.push("no setting changes".to_owned());
     }
@@ -211,6 +218,7 @@ fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeo
     if changes_keys && !edits::has_keys_of(paths, state.effective()) && !edits::has_keys_of(paths, content) {
         lines.push("the edit of authorized_keys is undone: exactly the keys of this file can log in".to_owned());
     }
+
     if effects.remove(&Effect::Ssh) {
         lines.push(if file.login.keys.is_empty() { "SSH stops" } else { "SSH starts" }.to_owned());
     }
@@ -219,6 +227,7 @@ fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeo
     if !units.is_empty() {
         lines.push(format!("these units restart: {}", units.join(", ")));
     }
+
     for (point, _) in file.config.disks.iter().filter(|(point, disk)| takeover::awaits_boot(paths, point, disk)) {
         lines.push(format!("{point} has files, so it gets its disk only at the next boot, which moves them"));
     }
@@ -234,6 +243,7 @@ fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeo
     if file.config.install.is_some_and(|new| Some(new) != NodeYaml::parse(state.wanted()).config.install) {
         lines.push("install takes effect at the next boot, if that is from a USB stick".to_owned());
     }
+
     lines.extend(k3s::ignored_taints(paths, content));
     let shared = state.shared().map_or("", |layer| &layer.file);
     lines.extend(file.warnings.drain(..).map(|warning| origins::located(&warning, own, shared)));
@@ -303,23 +313,27 @@ pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
         };
         refusal(format!("unable to confirm a change: {cause}"))
     })?);
+
     if state::may_roll_back(paths) {
         let text = "unable to confirm a change: the image is on trial, and the previous one might refuse the file; \
                     confirm again when the line 'system' of 'node-agent status' no longer says 'on trial'";
         return Err(refusal(text.to_owned()));
     }
+
     if state.shared_trial().is_some() {
         shared_config::confirm(paths, &lock, &mut state)?;
         let outlook = shared_config::outlook(paths);
         drop(lock);
         return print_text(&format!("confirmed, and stored; {outlook}"));
     }
+
     if let Some(lockout) = Lockout::by_own(&content, &state).filter(|_| !is_forced && !state.is_forced) {
         let advice = lockout.advice();
         return Err(refusal(format!(
             "unable to confirm a change: {advice}, or insist with 'node-agent config confirm --force'"
         )));
     }
+
     store(paths, &open_writable(paths, &lock)?, &mut state, &content)?;
     lock.publish(paths, &state).map_err(failure)?;
     drop(lock);
@@ -354,6 +368,7 @@ pub fn update_units(paths: &Paths) -> Result<(), Failure> {
             return Ok(());
         }
     };
+
     match &updated {
         Ok(Some(warnings)) => state.unit_problems.clone_from(warnings),
         Ok(None) => state.unit_problems.retain(|problem| problem.severity == Severity::Warning),
@@ -361,6 +376,7 @@ pub fn update_units(paths: &Paths) -> Result<(), Failure> {
     }
     lock.publish(paths, &state).map_err(failure)?;
     drop(lock);
+
     edits::warnings(paths, &state).iter().for_each(|text| warn!("{text}"));
     let warnings = updated.map_err(|cause| {
         Failure::configuration(format!(

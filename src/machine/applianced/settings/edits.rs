@@ -79,12 +79,14 @@ fn find(paths: &Paths, state: &State) -> Vec<Edit> {
     if !state.is_converged() {
         return Vec::new();
     }
+
     let file = NodeYaml::parse(state.effective());
     let mut found = edits::of_logins(&file, &text(paths, AUTHORIZED_KEYS), &text(paths, "/etc/shadow"));
     for edit in found.iter_mut().filter(|edit| **edit == Edit::SshKeys && state.has_shared_keys()) {
         *edit = Edit::SharedSshKeys;
     }
     found.extend(is_copy_edited(paths, state).then_some(Edit::NodeYaml));
+
     let present = |directory: &str| units::read(&paths.resolve(Path::new(directory))).unwrap_or_default();
     let saved = |name: &str| units::read(&state::directory(paths).join(name)).unwrap_or_default();
     let table = saved(IMAGE_UNITS).into_iter().chain(saved(units::COPIED)).collect();
@@ -106,6 +108,7 @@ pub fn publish(paths: &Paths, state: &State) {
 pub fn warn_at_prompt(paths: &Paths) {
     // SIGALRM ends the process if a file blocks, such as a FIFO or a link to a dead NFS server.
     alarm::set(PROMPT_TIMEOUT_SECONDS);
+
     let Ok(state) = state::peek(paths) else { return };
     let record = state::directory(paths).join("shown-edits");
     let mut warnings = warnings(paths, &state);
@@ -116,6 +119,7 @@ pub fn warn_at_prompt(paths: &Paths) {
     {
         warnings.retain(|text| *text != about_keys);
     }
+
     // A script's SSH command, whose stderr nobody reads, must not use up the warning of the owner's shell.
     let session = format!("{}\n", getsid(None).map_or(0, i32::from));
     let shown = fs::read_to_string(&record).unwrap_or_default();
@@ -160,6 +164,7 @@ pub fn store_keys_now(paths: &Paths) -> Result<(), Failure> {
     let mut state = lock.load().map_err(state::failure)?;
     store_appended_keys(paths, &lock, &mut state);
     lock.publish(paths, &state).map_err(state::failure)?;
+
     if has_keys_of(paths, state.effective()) {
         return Ok(());
     }
@@ -168,6 +173,7 @@ pub fn store_keys_now(paths: &Paths) -> Result<(), Failure> {
                     'node-agent config edit --all'";
         return Err(Failure::failed(text));
     }
+
     let cause = match state.deadline().is_some() || state::may_roll_back(paths) {
         true => "a change is on trial",
         false => "authorized_keys or node.yaml has an edit that cannot be stored",

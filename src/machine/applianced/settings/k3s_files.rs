@@ -55,6 +55,7 @@ fn mirror(partition: &Partition, problems: &mut Vec<Finding>) -> io::Result<()> 
             Err(warning) => problems.push(warning),
         }
     }
+
     let images = files_below(Path::new(IMAGE_DIRECTORY))
         .filter(|(path, _)| path.to_string_lossy().starts_with(&format!("{IMAGE_DIRECTORY}/{IMAGE_PREFIX}")));
     let copies = [REGISTRY_DIRECTORY, MANIFEST_DIRECTORY].into_iter().flat_map(|path| files_below(Path::new(path)));
@@ -64,12 +65,14 @@ fn mirror(partition: &Partition, problems: &mut Vec<Finding>) -> io::Result<()> 
             problems.push(failure(&key, &format!("remove {}", stale.display()), &error));
         }
     }
+
     for name in [REGISTRIES, "certs"] {
         if let Err(error) = link(name) {
             let key = key_of(format!("unable-to-link {K3S_CONFIG_DIRECTORY}/{name}"));
             problems.push(failure(&key, &format!("link {K3S_CONFIG_DIRECTORY}/{name}"), &error));
         }
     }
+
     let registries = files::read_bytes(&Path::new(REGISTRY_DIRECTORY).join(REGISTRIES)).ok().flatten();
     problems.extend(registries.and_then(|content| k3s_files::registries_mistake(&content)));
     Ok(())

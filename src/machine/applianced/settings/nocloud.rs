@@ -38,9 +38,11 @@ pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> 
     if volumes.is_empty() {
         return Vec::new();
     }
+
     let stored = Partition::open(lock, own).ok().and_then(|partition| partition.node_yaml().content.ok());
     let stored = stored.as_deref().map(Vec::as_slice);
     let current = source::choose(stored.ok_or(""), last_good.as_deref().map(Vec::as_slice), has_key_variable).content;
+
     let mut problems = Vec::new();
     for (volume, verdict) in volume::choose(volumes, stored, has_had_key) {
         let device = volume.device.display();
@@ -50,6 +52,7 @@ pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> 
             }
             store(paths, lock, own, current, &mut seed).map(|()| seed.ignored)
         });
+
         let mut warn = |key: &str, message: String| {
             problems.push(Finding::from_message(Severity::Warning, Kind::Config, key, printable(&message)));
         };
@@ -80,6 +83,7 @@ fn find(own: &Path, has_had_key: bool) -> Vec<Volume> {
     let optical = entries(Path::new("/sys/block")).filter_map(|path| name_of(&path));
     // A real drive takes seconds to spin up, for a disc that would be refused.
     let optical = optical.filter(|name| name.starts_with("sr") && (!has_had_key || is_virtual()));
+
     let mut volumes = Vec::new();
     for name in block::names().into_iter().chain(optical) {
         let directory = Path::new("/sys/block").join(&name);
@@ -89,6 +93,7 @@ fn find(own: &Path, has_had_key: bool) -> Vec<Volume> {
         if devices.iter().any(|device| device == own) {
             continue;
         }
+
         for device in devices {
             let Some(format) = block::reader(&device).ok().and_then(volume::recognise) else { continue };
             let attachment = Attachment {
@@ -112,6 +117,7 @@ fn read(lock: &Lock, volume: &Volume) -> base::Result<Seed> {
         }
     };
     let mounted = mounted.map_err(|error| format!("{}; create it anew", reason(&error)))?;
+
     let file = |name: &str| {
         let content = match fs::symlink_metadata(mounted.path(name)) {
             Ok(file) if file.is_file() && file.len() <= MAX_FILE_BYTES => mounted.read(name),
@@ -121,6 +127,7 @@ fn read(lock: &Lock, volume: &Volume) -> base::Result<Seed> {
         };
         content.map_err(|error| format!("{name}: {}; create the volume anew", reason(&error)))
     };
+
     // A volume whose names are cut to 8.3 must not count as one that revokes all logins.
     let user_data =
         file("user-data")?.ok_or("it has no file user-data; add one, with Rock Ridge or Joliet names on a CD")?;
@@ -144,6 +151,7 @@ fn store(paths: &Paths, lock: &Lock, own: &Path, current: &[u8], seed: &mut Seed
         None => (parsed(second), second, first),
     };
     drop(stored);
+
     let recorded = record.clone().unwrap_or_default();
     recorded.protect(seed);
     let mut before = recorded.clone();
@@ -154,6 +162,7 @@ fn store(paths: &Paths, lock: &Lock, own: &Path, current: &[u8], seed: &mut Seed
     if after == recorded {
         return Ok(());
     }
+
     // The image before an upgrade may have ignored this volume. The upgrade must not rename the node, or move it.
     let is_inherited = record.is_none() && state::may_roll_back(paths);
     let merged = match is_inherited {
@@ -163,6 +172,7 @@ fn store(paths: &Paths, lock: &Lock, own: &Path, current: &[u8], seed: &mut Seed
     if merged != current && state::may_roll_back(paths) {
         base::bail!("it would change node.yaml during the trial boot of an image; reboot to apply it");
     }
+
     let partition = Partition::open_writable(lock, own).map_err(unwritable)?;
     if merged != current {
         let replaced = partition.node_yaml().content.unwrap_or_default();
@@ -171,6 +181,7 @@ fn store(paths: &Paths, lock: &Lock, own: &Path, current: &[u8], seed: &mut Seed
         partition.store(&Zeroizing::new(merged)).map_err(unwritable)?;
         info!("the volume cidata has changed node.yaml; the former file is {REPLACED} on the partition config");
     }
+
     let record = serde_json::to_vec(&after).unwrap_or_default();
     partition
         .perform(&[Write::Remove(new_name), Write::Create(new_name, record), Write::Remove(old_name)])

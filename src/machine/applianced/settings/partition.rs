@@ -45,7 +45,6 @@ impl Partition {
         })
     }
 
-    /// Mounts a partition for writing.
     pub fn open_writable(lock: &Lock, device: &Path) -> io::Result<Partition> {
         Partition::mount(lock, device, FAT, MsFlags::empty())
     }

@@ -36,16 +36,19 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
     let events = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
     events.add_watch(&state::directory(paths), AddWatchFlags::IN_MOVED_TO)?;
     events.add_watch("/dev", AddWatchFlags::IN_CREATE)?;
+
     // This is `Some` while a unit has yet to apply a trial. A login before that would prove nothing.
     let mut pending: Option<Awaited> = None;
     let mut connections = Connections::default();
     checked_trial::resume(paths)?;
+
     loop {
         // The owner may have removed a directory, and made it again.
         for directory in edits::WATCHED {
             let changes = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVE | AddWatchFlags::IN_DELETE;
             events.add_watch(&paths.resolve(Path::new(directory)), changes).map(drop).unwrap_or_default();
         }
+
         // The events are read before the state, so no change is missed.
         while events.read_events().is_ok() {}
         match next_step(paths, &mut connections)? {
@@ -93,17 +96,20 @@ fn next_step(paths: &Paths, connections: &mut Connections) -> io::Result<Step> {
     edits::store_appended_keys(paths, &lock, &mut state);
     shared_config_copies::store(paths, &lock, &mut state);
     checked_trial::remember(paths, &state);
+
     let was_on_trial = state.deadline().is_some();
     let step = state.next(clock::uptime());
     if was_on_trial && state.deadline().is_none() {
         warn!("the change of the configuration was not confirmed in time; rolling it back");
     }
+
     if state != before {
         lock.publish(paths, &state)?;
     }
     if before.deadline().is_some() && state.deadline().is_none() {
         drop(std::fs::remove_file(paths.resolve(Path::new(TRIAL_MARKER))));
     }
+
     edits::publish(paths, &state);
     connections.follow(paths, &state);
     Ok(step)
@@ -117,6 +123,7 @@ fn search_new_media(paths: &Paths, lock: &Lock, state: &mut State) {
     if media.is_subset(&searched) || state::may_roll_back(paths) {
         return;
     }
+
     let is_own = |medium: &&repair::Medium| repair::config_partitions(medium).contains(&disks.config);
     let new: Vec<_> = media.difference(&searched).filter(|medium| !is_own(medium)).collect();
     if !new.is_empty() {
@@ -124,12 +131,14 @@ fn search_new_media(paths: &Paths, lock: &Lock, state: &mut State) {
     }
     let others: Vec<PathBuf> = new.into_iter().flat_map(repair::config_partitions).collect();
     repair::save_searched(lock, &media);
+
     let mut problems = Vec::new();
     if let Some(content) = repair::repair(paths, lock, &disks.config, &others, &mut problems) {
         // An edit of authorized_keys may be what has locked the owner out.
         drop(std::fs::remove_file(activation::written_keys(paths)));
         state.repaired(&content, &shared_config::history(paths));
     }
+
     for problem in problems {
         warn!("{problem}");
         if !state.file_problems.contains(&problem) {

@@ -62,17 +62,20 @@ pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> base::Result
         write(&copied, &from.copied, &to.copied)?;
         write(&table, &from.table, &to.table)
     };
+
     let found = || {
         Ok((
             Mirror { table: read(&table)?, copied: read(&copied)?, hidden: read(&hidden)? },
             read(&partition.path("units.d"))?,
         ))
     };
+
     let (old, wanted) = found().map_err(|error: io::Error| reason(&error))?;
     let new = old.updated(wanted);
     if new == old {
         return Ok(None);
     }
+
     let checked = change(&old, &new).map_err(|error| reason(&error).into()).and_then(|()| check());
     checked.map(Some).inspect_err(|_| drop(change(&new, &old)))
 }

@@ -107,9 +107,11 @@ pub fn copy(from: &Path, to: &Path, ranges: &[Range], display: Display) -> io::R
         |error: io::Error| io::Error::other(format!("reading {} has failed: {}", from.display(), reason(&error)));
     let source = open_uncached(from).map_err(unreadable)?;
     let target = File::options().write(true).open(to)?;
+
     let mut progress = Progress::new(display, ranges.iter().map(|range| range.bytes).sum());
     let mut buffer = Vec::new();
     let mut copied = 0;
+
     for range in ranges {
         for start in (0..range.bytes).step_by(COPY_BYTES as usize) {
             buffer.resize(COPY_BYTES.min(range.bytes - start) as usize, 0);

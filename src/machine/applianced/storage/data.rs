@@ -114,6 +114,7 @@ pub fn copy_to(data: &Path, device: &Path, display: Display) -> io::Result<()> {
             let mut cp = Command::new("/usr/bin/cp");
             succeed(cp.arg("-a").arg(data.join(".")).arg(target).stdin(Stdio::null()).output()?)
         })?;
+
         let markers = Marker::ALL.map(|marker| target.join(marker.file_name()));
         markers.iter().filter(|path| path.exists()).try_for_each(fs::remove_file)?;
         fs::create_dir_all(target.join(STATE))?;
@@ -122,6 +123,7 @@ pub fn copy_to(data: &Path, device: &Path, display: Display) -> io::Result<()> {
         File::create(target.join(INSTALLED))?;
         Ok(nix::unistd::syncfs(top)?)
     })();
+
     let unmounted = umount(target);
     copied.and(unmounted.map_err(io::Error::from))
 }
@@ -201,11 +203,13 @@ mod tests {
         let mut facts = Facts::default();
         read_markers(&data, &mut facts);
         assert!(facts.has_state);
+
         overwrite_secrets(&data).unwrap();
         delete(&data).unwrap();
         for (file, name) in open.into_iter().zip(secrets) {
             assert_eq!(io::read_to_string(file).unwrap(), "\0".repeat(name.len()));
         }
+
         read_markers(&data, &mut facts);
         assert_eq!(
             (facts.has_state, facts.markers.into_keys().collect()),

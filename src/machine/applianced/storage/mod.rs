@@ -28,7 +28,6 @@ use tools::{check, mount_data, mount_ext4, succeed, tool};
 /// The length of [`Action::AwaitDevices`].
 const DEVICE_WAIT: Duration = Duration::from_millis(100);
 
-/// The machine's storage.
 pub struct Storage {
     /// The mount point of the data partition.
     data: PathBuf,
@@ -74,7 +73,6 @@ impl Storage {
         self.facts.machine_ids = machine_ids();
     }
 
-    /// Performs one action.
     pub fn perform(&mut self, action: &Action) -> io::Result<()> {
         let marker = |marker: &Marker| self.data.join(marker.file_name());
         match action {

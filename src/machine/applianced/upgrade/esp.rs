@@ -68,15 +68,18 @@ impl Esp {
             let files = all.into_iter().filter(|file| !file.path().is_dir());
             Ok(files.filter_map(|file| Some((file.file_name().into_string().ok()?, file.path()))).collect())
         };
+
         let mut facts = EspFacts { arguments: self.arguments.clone(), ..EspFacts::default() };
         for (name, path) in files(ENTRY_DIRECTORY)? {
             if name.starts_with("clusteros-") {
                 facts.entry_files.push((name, fs::read(path)?));
             }
         }
+
         facts.image_files = files(IMAGE_DIRECTORY)?.into_iter().map(|(name, _)| name).collect();
         let script = fs::read_to_string(self.image_path("grub.cfg"));
         facts.has_old_script = script.is_ok_and(|script| legacy_grub::is_old_script(&script));
+
         let own_line = |name: &String| {
             let version = BootLoader::SystemdBoot.version_of_image_file(name)?;
             let mut start = Vec::new();
@@ -103,6 +106,7 @@ impl Esp {
         // syncfs reports only the write errors since this open.
         let root = File::open(&self.root)?;
         let mut unlinked = Vec::new();
+
         for action in plan {
             match action {
                 EspAction::Unlink(path) => {

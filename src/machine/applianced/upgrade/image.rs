@@ -40,6 +40,7 @@ impl<'a> NewImage<'a> {
         let keys = signature::trusted_keys(paths)?;
         let start = read_manifest(file).map_err(unreadable)?;
         let (length, appended) = signature::appended(file).map_err(unreadable)?;
+
         // One trusted signature is enough, so the appended one counts only if that of the manifest does not.
         let (manifest, appended) = match (Manifest::parse(&start, &running.product, &keys), appended) {
             (Err(_), Some(appended)) => (Manifest::parse_unverified(&start, &running.product)?, Some(appended)),
@@ -48,6 +49,7 @@ impl<'a> NewImage<'a> {
         if manifest.size.checked_add(manifest.length as u64) != Some(length) {
             return Err(unreadable(not_as_signed()).into());
         }
+
         // The digest has the manifest as it was parsed, since the file may have changed.
         let mut whole =
             appended.map(|text| (text, Sha512::new_with_prefix(start.get(..manifest.length).unwrap_or_default())));
@@ -66,7 +68,6 @@ impl<'a> NewImage<'a> {
         self.read_from(self.file, self.manifest.length as u64, stage, take)
     }
 
-    /// Verifies a copy of the image.
     pub fn verify_copy(&self, copy: &File) -> io::Result<()> {
         self.read_from(copy, 0, Stage::ReadBack, |_| Ok(()))
     }
@@ -106,6 +107,7 @@ impl<'a> NewImage<'a> {
         let mut sum = Sha256::new();
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut done = 0;
+
         loop {
             (self.progress)(Transfer { stage, done, total: Some(size) });
             let count = file.read_at(&mut buffer, start + done)?;
@@ -116,6 +118,7 @@ impl<'a> NewImage<'a> {
             take(chunk)?;
             done += count as u64;
         }
+
         if done == size && sum.finalize().as_slice() == sha256 {
             return Ok(());
         }

@@ -30,6 +30,7 @@ pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) 
     if status.is_trial_boot {
         bail!("this boot was the trial of another change; reboot");
     }
+
     let record = paths.resolve(Path::new(TRIED));
     let line = wanted.join(" ");
     if fs::read_to_string(&record).is_ok_and(|tried| tried == line) {
@@ -39,6 +40,7 @@ pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) 
              reboot'"
         );
     }
+
     let running = RunningImage::read(paths).ok_or(NOT_AN_APPLIANCE)?.version;
     let esp = Esp::open(paths, status.esp_for_upgrade()?, true)?;
     let unwritable = |error| format!("unable to write to the disk: {}; mend that, and reboot", reason(&error));
@@ -46,6 +48,7 @@ pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) 
         .map_err(unwritable)?;
     let plan = esp.facts().map_err(unwritable)?.try_again(&running, &running, wanted);
     let plan = plan.ok_or("the boot loader prefers another image; reboot, or type 'node-agent rollback'")?;
+
     // The record counts only once the trial is certain. It is written first, so that a full disk prevents the trial.
     let planned = record.with_extension("planned");
     files::replace(&planned, &line, false, Location::State).map_err(unwritable)?;

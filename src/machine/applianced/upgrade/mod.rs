@@ -74,6 +74,7 @@ fn upgrade(paths: &Paths, file: &File, installs: bool, progress: &dyn Fn(Transfe
     if !installs {
         return Ok(());
     }
+
     image.manifest.check_architecture(&Architecture::from(std::env::consts::ARCH))?;
     let running = &running.version;
     let new = &image.manifest.version;
@@ -81,6 +82,7 @@ fn upgrade(paths: &Paths, file: &File, installs: bool, progress: &dyn Fn(Transfe
     let unwritable = |error: io::Error| {
         format!("unable to write it to the disk: {}; this machine still boots {running}", reason(&error))
     };
+
     let mut facts = esp.facts().map_err(unwritable)?;
     facts.command_lines.extend(upkeep::upgrade::uki::command_line(&image.start()).map(|line| (new.clone(), line)));
     let plan = facts.install(running, new).map_err(|NotNewer(newest)| {
@@ -90,6 +92,7 @@ fn upgrade(paths: &Paths, file: &File, installs: bool, progress: &dyn Fn(Transfe
              with a later SOURCE_DATE_EPOCH"
         )
     })?;
+
     image.check_k3s()?;
     let written = esp.perform(&plan, Some(&Payload::new(&image, facts.loader(), progress)?));
     if written.is_err() {
@@ -203,11 +206,13 @@ mod tests {
         let images = machine.root.join("esp/EFI/clusteros");
         fs::rename(images.join("2.efi"), images.join("grub.cfg")).unwrap();
         fs::remove_file(machine.root.join("esp/loader/entries/clusteros-2.conf")).unwrap();
+
         // The running image has lost its entry, and gets a new one.
         let plan = machine.esp().facts().unwrap().remove_leftovers(&"2".parse().unwrap());
         machine.esp().perform(&plan, None).unwrap();
         let older = machine.install(&file("4", &uki("ID=clusteros\n")), &drop).unwrap_err().to_string();
         assert!(older.starts_with("it boots only by systemd-boot"), "{older}");
+
         let bytes = file("4", &uki("CLUSTEROS_GRUB=1\n"));
         for other in ["initramfS", "initramfs and more"] {
             let damage = |transfer: Transfer| {
@@ -218,6 +223,7 @@ mod tests {
             assert!(machine.install(&bytes, &damage).unwrap_err().to_string().ends_with("this machine still boots 2"));
             assert_eq!(machine.files(), ["clusteros-2.env", "grub.cfg"]);
         }
+
         machine.install(&bytes, &drop).unwrap();
         let contents = ["4.linux", "4.initrd", "4.grub"].map(|name| fs::read_to_string(images.join(name)).unwrap());
         assert_eq!(contents, ["kernel", "initramfs", "start 'quiet'\n"]);
@@ -385,6 +391,7 @@ mod tests {
                     .starts_with("its content is not what was signed")
             );
         }
+
         // The file changes after its verification, or the disk returns other bytes. A pending image is gone by then.
         for (stage, path) in [(Stage::Write, "file"), (Stage::ReadBack, "esp/EFI/clusteros/4.efi")] {
             machine.install(&file("3", b"image"), &drop).unwrap();

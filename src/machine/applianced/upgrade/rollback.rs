@@ -41,7 +41,6 @@ enum Caller {
     },
 }
 
-/// Performs the command.
 pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
     roll_back(paths, Caller::Owner)
 }
@@ -55,10 +54,12 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     let machine = appliance_status::read(paths).zip(RunningImage::read(paths));
     let (status, RunningImage { version: running, .. }) = machine.ok_or_else(|| refusal(NOT_AN_APPLIANCE))?;
     let device = status.esp_for_upgrade().map_err(refusal)?;
+
     let is_known = caller == Caller::Soak { has_new_settings: false };
     let content = (!is_known).then(|| crate::settings::stored_node_yaml(paths));
     // After a failed soak the owner may be unable to log in and repair the file. The trial boot judges without it.
     let content = content.filter(|content| content.is_ok() || caller == Caller::Owner);
+
     let esp = Esp::open(paths, device, true).map_err(refusal)?;
     let failed =
         |error: io::Error| refusal(format!("the ESP {} fails: {}; try again", device.display(), reason(&error)));
@@ -66,6 +67,7 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
         // An earlier command may have ended before its reboot.
         esp.change(&running, &[EspFacts::restore_fallback]).map_err(failed)?;
     }
+
     let facts = esp.facts().map_err(failed)?;
     let on_trial =
         || refusal(format!("{running} is on trial; it rolls back by itself unless it becomes good, so wait"));
@@ -82,11 +84,13 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
             return Err(refusal(format!("the disk has no image that is older than {running}; nothing was changed")));
         }
     };
+
     let content = content.transpose()?;
     if let Some(content) = &content {
         drop(print_text(&format!("Checking that {previous} accepts node.yaml and your units ...\n")));
         check_configuration(paths, &esp, facts.loader(), &previous, content).map_err(refusal)?;
     }
+
     // An image that does not know kernel_arguments marks itself good without them, so its trial must lack them too.
     let is_plain = content.is_some_and(|content| NodeYaml::parse(&content).config.added_arguments().is_empty());
     let plan = facts.try_again(&running, &previous, if is_plain { &[] } else { &facts.arguments });
@@ -97,6 +101,7 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     esp.perform(&plan.ok_or_else(on_trial)?, None).map_err(failed)?;
     publish(paths, UpgradeStatus::Pending(previous.to_string()));
     drop(esp);
+
     drop(print_text(&format!(
         "This machine reboots into {previous}. If that trial boot fails, it returns to {running}.\n"
     )));
@@ -136,6 +141,7 @@ fn check_configuration(
     let (answer, unit_mistakes) = answers.map_err(|error| {
         format!("unable to run the programs of {previous}: {}; nothing was changed", reason(&error))
     })?;
+
     if !answer.status.success() {
         let said = printable(String::from_utf8_lossy(&answer.stderr).replace(PREVIOUS_ROOT, "").trim());
         bail!("{previous} refuses node.yaml; change it with 'node-agent config edit'. That image says: {said}");

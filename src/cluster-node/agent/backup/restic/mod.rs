@@ -135,7 +135,6 @@ impl<'a> Restic<'a> {
         Ok(list.lines().map(|line| line.trim_matches('"').to_owned()).collect())
     }
 
-    /// Creates the repository.
     pub(super) fn init(&self) -> Result<(), Error> {
         self.output(&["init"], Timeout::None).map(drop)
     }

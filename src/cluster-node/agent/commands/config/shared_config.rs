@@ -26,7 +26,6 @@ use upkeep::upgrade::ssh_signature::{self, SshSignature};
 /// The result of the last `edit --all`, for another try after a failed signature or a missed confirmation.
 const LAST_EDIT_FILE: &str = "last-edit.yaml";
 
-/// Performs a request.
 pub(super) fn command(host: &Host, request: SharedConfigRequest, is_forced: bool) -> Result<(), Failure> {
     let paths = &host.paths;
     if !host.is_machine() {
@@ -58,11 +57,13 @@ pub(super) fn command(host: &Host, request: SharedConfigRequest, is_forced: bool
             if !ssh_agent::is_forwarded() {
                 return Err(unsigned("there is no SSH agent"));
             }
+
             let edited = config_editor::edit(paths, &content, mistakes)?;
             let copy = config_state::directory(paths).join(LAST_EDIT_FILE);
             files::replace_bytes(&copy, &edited, true, Location::Run).map_err(config_state::failure)?;
             let kept =
                 |Failure { code, text }| Failure { code, text: format!("{text}; your edit is in {}", copy.display()) };
+
             // The edited copy would undo that version, which may have removed a key.
             if load(paths)?.1.head() != history.head() {
                 let text = "unable to use the edited file: another version has arrived meanwhile; edit that one";
@@ -142,17 +143,21 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     // A terminal or an agent may block, so neither is used under the lock: the rollback of a trial needs it.
     let (_, history, state) = load(paths)?;
     let draft = draft(paths, name, content, &history, &state)?;
+
     if let Some(lockout) = Lockout::by_shared(&draft.file, &history, &state).filter(|_| !is_forced) {
         return Err(unusable(name, format!("{}, or insist with --force", lockout.advice())));
     }
     let check = |state: &State| obstacle(paths, &draft, state).map_or(Ok(()), |cause| Err(unusable(name, cause)));
     check(&state)?;
+
     let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
     k3s::judge_settings(paths, &merged).map_err(|cause| unusable(name, cause))?;
     time_zone::judge(paths, &merged).map_err(|cause| unusable(name, cause))?;
+
     print_text(&preview(&draft, &state))?;
     k3s::ignored_taints(paths, &merged).map_or(Ok(()), |text| print_text(&format!("{text}\n")))?;
     print_text(&consequences(paths, &draft, &history))?;
+
     let signature = match appended {
         [] => ssh_agent::sign(&draft.signers, &draft.statement.signed_data()).map_err(unsigned)?,
         text => SshSignature::parse(text, NAMESPACE).map_err(|cause| {
@@ -162,6 +167,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     if !is_ed25519(&signature.key) {
         name_older_machines(paths, name, is_forced)?;
     }
+
     if draft.procedure == Procedure::Try {
         print_text(&format!(
             "This change can cut you off, so only this machine tries it, for {} s.\n\
@@ -169,6 +175,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
             timeout.as_secs()
         ))?;
     }
+
     let link = draft.signed(signature);
     let version = link.name();
     let cluster = shared_config::cluster(paths)?;
@@ -181,11 +188,13 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     if draft.procedure == Procedure::Try {
         state.worked_before = working;
     }
+
     // A full disk must not keep the owner from removing a key.
     shared_config::store_or_hold(paths, &lock, &history).map_err(|error| shared_config::failure(paths, &error))?;
     lock.publish(paths, &state).map_err(config_state::failure)?;
     let outlook = shared_config::outlook(paths);
     drop(lock);
+
     if draft.procedure == Procedure::Store {
         return print_text(&format!("version {version} is signed; {outlook}"));
     }

@@ -43,7 +43,6 @@ struct Document<'a> {
     overview: &'a Overview,
 }
 
-/// Performs `node-agent guest`.
 pub(super) fn command(paths: &Paths, args: &GuestArgs) -> Result<(), Failure> {
     let name = args.name.as_deref().unwrap_or_default();
     let failed = |task: String| move |cause: base::Error| Failure::failed(format!("unable to {task}: {cause}"));
@@ -67,6 +66,7 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
     // The survey shows which nodes can be the gateway.
     survey(paths, true).map_err(&failed)?;
     let node = Node::load(paths)?;
+
     let address = args.endpoint.as_ref().and_then(|given| given.host.parse().ok());
     if let Some(address) = address.filter(|address| node.subnet.is_host_address(*address)) {
         return Err(failed(
@@ -85,10 +85,12 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
             ));
         }
     }
+
     let (key, private_key) = match args.public_key {
         Some(key) => (key, None),
         None => new_key().map(|(key, private_key)| (key, Some(private_key)))?,
     };
+
     let services = firewall::service_network(&node.config, node.subnet).filter(|_| args.services);
     let via = args.via.clone().or_else(|| args.endpoint.as_ref().map(|_| node.name.clone()));
     let key_made_here = private_key.is_some();
@@ -98,12 +100,14 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
         .map(|given| given.port.map_or(given.host.clone(), |port| format!("{}:{port}", given.host)));
     let request =
         GuestRequest { name: name.to_owned(), key, key_made_here, mesh: node.subnet, services, via, endpoint };
+
     let (recorded, progress) = key_change::record(paths, &Command::AddGuest { request }).map_err(&failed)?;
     let lost =
         |cause: String| failed(format!("{cause}; run 'node-agent guest remove {name}', and add it again").into());
     let profile: Profile = recorded.guest.ok_or_else(|| lost("node-agent returns no file".to_owned()))?;
     let gateway = profile.nodes.first().ok_or_else(|| lost("node-agent names no gateway".to_owned()))?;
     let port = gateway.endpoint.port();
+
     // A renewal keeps the endpoint that the owner gave earlier.
     let given = args.endpoint.clone().or_else(|| arguments::endpoint(profile.guest.endpoint.as_deref()?).ok());
     let endpoint = given.map(|given| format!("{}:{}", given.host, given.port.unwrap_or(port)));
@@ -114,12 +118,14 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
     if let Some(code) = (key_made_here && io::stderr().is_terminal()).then(|| qr_code::draw(&text)).flatten() {
         drop(io::stderr().write_all(code.as_bytes()));
     }
+
     let overview = wait(paths, progress.guests, CHANGE_TIMEOUT);
     let via = &gateway.name;
     if let Some((_, cause)) = overview.failed.iter().find(|(node, _)| node == via) {
         let next = "repair that, or remove the guest and add it with --via NODE";
         return Err(failed(printable(&format!("it is recorded, but on its gateway {via}: {cause}; {next}")).into()));
     }
+
     warn_of_failures(&overview);
     if overview.waiting.contains(via) {
         warn!("{via} has not confirmed the guest yet; it is told again until it does");
@@ -136,6 +142,7 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
             "k3s is not enabled on the gateway {via}, so no Service answers; enable it, or choose another with --via"
         );
     }
+
     let next = if key_made_here { "keep the file secret" } else { "add its PrivateKey to the file" };
     info!("{name} is {} through {}; {next}, and run 'wg-quick up' with it", profile.guest.address, printable(via));
     Ok(())
@@ -209,6 +216,7 @@ fn table(guests: &[GuestLine], now: UnixTime) -> String {
     if guests.is_empty() {
         return "no guests; 'node-agent guest add NAME' adds one\n".to_owned();
     }
+
     let ago = |at: UnixTime| format!("{} ago", format_secs(now.since(at).as_secs()));
     let mut rows = vec![["NAME", "ADDRESS", "HANDSHAKE", "VIA", "SERVICES", "ADDED", "KEY"].map(str::to_owned)];
     rows.extend(guests.iter().map(|guest| {
@@ -222,6 +230,7 @@ fn table(guests: &[GuestLine], now: UnixTime) -> String {
             guest.key.to_string(),
         ]
     }));
+
     let review = |guest: &GuestLine| {
         Some(Review { guest: guest.name.clone(), concern: guest.review.clone()?, renewal: guest.renewal.clone() })
     };

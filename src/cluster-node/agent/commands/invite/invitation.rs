@@ -94,6 +94,7 @@ impl Invitation {
             ephemeral: false,
             virtual_ip,
         });
+
         Invitation {
             cluster: Cluster { auth_key: key.text() },
             discovery: Discovery {
@@ -146,6 +147,7 @@ impl Invitation {
             discovery.bind_port,
             networking.listen_port
         );
+
         if let Some(Roles { k3s, enabled: Some([role]), capabilities: _ }) = roles {
             rest += &format!("NODE_K3S_ENABLED={k3s}\nNODE_ROLES={}\n", role.word());
         }
@@ -155,6 +157,7 @@ impl Invitation {
         if let Some(address) = self.virtual_ip() {
             rest += &format!("NODE_VIRTUAL_IP={address}\n");
         }
+
         Zeroizing::new(["CLUSTER_AUTH_KEY=", &cluster.auth_key, "\n", &rest].concat())
     }
 
@@ -239,6 +242,7 @@ k3s:
             let mut config = Config::default();
             let value = |name: &str| variables.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
             apply(&mut config, |name| value(name).map(str::to_owned)).unwrap();
+
             let mut expected = NodeYaml::parse(invitation.yaml(None).unwrap().as_bytes()).config;
             expected.discovery.bind_addr = Config::default().discovery.bind_addr;
             (expected.firewall, expected.k3s) = Default::default();

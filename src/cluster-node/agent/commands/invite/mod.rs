@@ -46,6 +46,7 @@ pub(super) fn invite(paths: &Paths, config: &Config, form: Form, ephemeral: bool
     }
     let version =
         shared_config::cluster(paths).ok().and_then(|it| shared_config::history(paths).invitation_version(&it));
+
     match form {
         Form::Yaml => print_text(&invitation.yaml(version.as_deref()).map_err(|cause| {
             Failure::internal(format!("unable to write the invitation as YAML: {cause}; try 'node-agent invite --env'"))
@@ -73,6 +74,7 @@ fn ensure_key_is_current(paths: &Paths, report: Option<&Document>) -> Result<(),
     let asked = control::ask(paths, &Command::Invite).or_else(|_| control::ask(paths, &Command::Progress));
     let asked = asked.ok().map(|reply| reply.progress.status);
     let Some(status) = asked.as_ref().or(report.map(|report| &report.membership)) else { return Ok(()) };
+
     match &status.waiting {
         _ if status.standing != Standing::Member => {
             Err(refusal("this node's key is superseded; run the command on another node"))
@@ -134,6 +136,7 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
         let subnet = config.networking.subnet;
         all.extend(host_address::reachable(config, subnet).map(|own| SocketAddr::new(own, port).to_string()));
     }
+
     if all.len() < 2 {
         let mut stored = seeds::read(paths);
         if stored.is_empty() {
@@ -145,6 +148,7 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
             }
         }
     }
+
     // The announced addresses are private behind NAT. The others have come through the join targets, or, if this node
     // has none, through its public address.
     if let Some(public) = report.and_then(|report| report.own.public_address) {
@@ -159,10 +163,12 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
     if let Some(name) = config.discovery.advertised_name() {
         all.insert(0, format!("{name}:{port}"));
     }
+
     // Two homes may use the same private address.
     let mut seen = BTreeSet::new();
     all.retain(|target| seen.insert(target.clone()));
     all.truncate(MAX_TARGETS);
+
     if all.is_empty() && config.discovery.lan != Some(true) {
         return Err(refusal(
             "this node has no address that others can reach, and knows no other node; set NODE_ADVERTISE",

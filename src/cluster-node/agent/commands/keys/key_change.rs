@@ -88,6 +88,7 @@ pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> base::Result<KeyC
     let mut since = Instant::now();
     let mut logged = BTreeSet::new();
     let strangers = progress.strangers.clone();
+
     while let Some(obstacle) = Obstacle::of(&progress) {
         if last.replace(obstacle.text.clone()).as_ref() != Some(&obstacle.text) {
             since = Instant::now();
@@ -102,9 +103,11 @@ pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> base::Result<KeyC
                 }
             }
         }
+
         if since.elapsed() >= PROGRESS_DELAY && logged.insert(obstacle.text.clone()) {
             info!("waiting for {}", obstacle.text);
         }
+
         sleep(POLL_INTERVAL);
         match control::ask(paths, &Command::Progress) {
             Ok(reply) => {
@@ -117,6 +120,7 @@ pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> base::Result<KeyC
             }
         }
     }
+
     let key = progress.target.ok_or("the cluster has no key yet; see 'node-agent status'")?;
     let (present, away): (Vec<&NodeProgress>, Vec<_>) =
         progress.nodes.iter().partition(|node| node.reach <= Reach::Switched);
@@ -126,7 +130,6 @@ pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> base::Result<KeyC
     Ok(KeyChange { key, nodes: names(present), away: names(away), older, strangers })
 }
 
-/// The names of nodes.
 fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeProgress>) -> Vec<String> {
     nodes.into_iter().map(|node| node.name.clone()).collect()
 }
@@ -184,6 +187,7 @@ impl Obstacle {
         let obstacle = |kind, text: String| Some(Obstacle { kind, text: printable(&text) });
         let at = |reach: Reach| names(progress.nodes.iter().filter(|node| node.reach == reach)).join(", ");
         let status = &progress.status;
+
         if let Some(dispute) = status.disputes.iter().find(|dispute| dispute.member) {
             return obstacle(ObstacleKind::Fatal, dispute.to_string());
         }
@@ -196,6 +200,7 @@ impl Obstacle {
                 wait.to_string(),
             );
         }
+
         let unsaved = progress.nodes.iter().find_map(|node| Some((&node.name, node.unsaved.as_ref()?)));
         match (at(Reach::Behind), at(Reach::NoAgent), unsaved, at(Reach::Switched)) {
             (nodes, ..) if !nodes.is_empty() => {

@@ -169,9 +169,11 @@ impl Session {
                 keys.push(key);
             }
         }
+
         let path = self.paths.keyring();
         let own = keyring::read(&path)?;
         let own = own.ok_or_else(|| self.failed(format!("there is no {}", path.display()), "run 'node-agent init'"))?;
+
         let mut members = self.runtime.block_on(self.client.members()).map_err(|error| self.silent(&error))?;
         // Gossip lists an expelled or forgotten node as failed or left until it has pruned it. Such a node misses no key.
         let expelled = expelled::Reader::new(&self.paths).read().unwrap_or_default();
@@ -182,6 +184,7 @@ impl Session {
             })
         };
         members.retain(|member| member.status == Status::Alive || !is_removed(member));
+
         Ok((KeyDistribution::new(count, &own, &members), keys))
     }
 
@@ -232,6 +235,7 @@ fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progres
     let known = ledger.keys();
     let exposure = |key: &Secret| if known.contains(key.id()) { ledger.exposed_to(key.id()) } else { BTreeSet::new() };
     let ring = keyring::read(&paths.keyring())?.unwrap_or_default();
+
     let listed = |names: BTreeSet<&str>| names.into_iter().collect::<Vec<_>>().join(", ");
     let readers = match progress {
         Some(progress) => progress.status.exposed_to.iter().map(String::as_str).collect(),
@@ -243,6 +247,7 @@ fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progres
             .collect::<BTreeSet<_>>(),
     };
     let holders = Secret::parse(&key.text).map(|key| exposure(&key)).unwrap_or_default();
+
     match progress.and_then(|progress| progress.status.waiting.as_ref()) {
         _ if step == Step::Remove => Ok(()),
         _ if !readers.is_empty() => Err(format!("the expelled {} could read it on its way", listed(readers)).into()),
@@ -281,6 +286,7 @@ pub(super) fn change(
         KeyArgument::Complete(key) => key.name,
         KeyArgument::ByFingerprint(name) => *name,
     };
+
     let progress = await_settled(paths);
     let mut session = Session::open(paths, format!("{} key {name}", step.word()))?;
     let (census, keys) = session.census()?;
@@ -291,6 +297,7 @@ pub(super) fn change(
                 .failed("no node holds it", "'node-agent keys list' shows those that are there (nothing was changed)")
         })?,
     };
+
     check_secrecy(paths, step, &key, progress.as_ref())
         .map_err(|cause| session.failed(cause, "see 'node-agent status' (nothing was changed)"))?;
     check_step(step, name, &census, serf_agents).map_err(|(cause, next)| session.failed(cause, &next))?;
@@ -305,9 +312,11 @@ pub(super) fn change(
             .wait(|census| census.announced(name))
             .map_err(|cause| session.failed(cause, &missing_key_advice(name)))?;
     }
+
     for member in census.away() {
         warn!("{member}: {}", absent(step));
     }
+
     let nodes = session.step(step, &key).map_err(|cause| {
         session.failed(
             cause,
@@ -318,6 +327,7 @@ pub(super) fn change(
         // If this request fails, one of the agents notices the new primary key a few seconds later.
         drop(control::ask(paths, &Command::Stepped { removed: step == Step::Remove }));
     }
+
     if json {
         return print_json(&StepResult { version: VERSION, step: step.word(), key: name.to_string(), nodes });
     }

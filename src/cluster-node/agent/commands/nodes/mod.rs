@@ -25,7 +25,6 @@ use node::{Failure, Paths, print_json, print_text, runtime};
 use sys::terminal;
 use table::Row;
 
-/// The interval of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// Moves the cursor of a terminal home, and clears the screen.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
@@ -68,11 +67,13 @@ pub(super) fn watch(paths: &Paths, json: bool) -> Result<(), Failure> {
             }
             Err(failure) => failure.text + "\n",
         };
+
         let before = if is_screen && !json { CLEAR_SCREEN } else { if is_first || json { "" } else { "\n" } };
         let mut out = io::stdout().lock();
         if write!(out, "{before}{}", text::lines(&page)).and_then(|()| out.flush()).is_err() {
             return Ok(());
         }
+
         is_first = false;
         std::thread::sleep(WATCH_INTERVAL.saturating_sub(began.elapsed()));
     }
@@ -127,8 +128,10 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     let document = current::read(paths)?;
     let keyring = keyring::read(&paths.keyring())?.unwrap_or_default();
     let stored = membership_file::read(&paths.membership())?;
+
     let mut answers = runtime()?.block_on(query::ask(paths, &document, &keyring));
     let filtered = runtime()?.block_on(filtered(&document, &answers));
+
     let mut row = |name: &str, address: Option<Ipv4Addr>, silent: Summary| {
         let answer = address.and_then(|address| answers.remove(&address)).map(|(_, summary)| summary);
         let is_own = address == Some(document.own.address);
@@ -136,6 +139,7 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
         Row { name: printable(name), address, is_own, answered, summary: answer.unwrap_or(silent).sanitized() }
     };
     let mut nodes = vec![row(&document.own.name, Some(document.own.address), Summary::default())];
+
     let removed = stored.as_ref().map(Stored::removed_ids).unwrap_or_default();
     let ephemeral = stored.as_ref().map(Stored::ephemeral_ids).unwrap_or_default();
     let is_gone = |peer: &Peer| {
@@ -150,6 +154,7 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
         let silent = Summary { problem: Some(problem), version, commit, ..Summary::default() };
         nodes.push(row(&peer.name, peer.address, silent));
     }
+
     // A node that has shut down is no peer, and gossip does not remember a failed one over a restart.
     let members = stored.map(|stored| stored.member_names()).unwrap_or_default();
     for name in members.iter().filter(|name| **name != document.own.name) {
@@ -159,12 +164,14 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
             nodes.push(row(name, None, Summary { problem: Some(problem.to_owned()), ..Summary::default() }));
         }
     }
+
     for member in document.missing.iter().filter(|member| member.is_left_out) {
         if document.peers.iter().all(|peer| peer.name != member.name) {
             let problem = "a change of the key has left it out; 'node-agent status' says what to do".to_owned();
             nodes.push(row(&member.name, None, Summary { problem: Some(problem), ..Summary::default() }));
         }
     }
+
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
     let warnings = logins::warnings(paths, &nodes);
     nodes.iter_mut().filter(|row| row.is_own).for_each(|row| row.summary.warnings.extend(warnings.clone()));

@@ -154,6 +154,7 @@ mod tests {
             ),
             row("three", false, problem("gossip shows it as failed")),
         ];
+
         assert_eq!(
             text(&nodes, 90),
             "NAME   HEALTH     VERSION        UPTIME  LOAD  MEMORY     DISK        KUBERNETES\n\
@@ -182,6 +183,7 @@ mod tests {
             };
             text(&[row("node-3f9a2c", true, summary)], 80)
         };
+
         assert_eq!(
             shown(None),
             "NAME         HEALTH   VERSION                DISK       KUBERNETES  CONFIG\n\

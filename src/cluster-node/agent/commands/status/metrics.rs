@@ -49,6 +49,7 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, upt
         family("finding", "Something that 'node-agent status' has found.", found),
         single("healthy", "Whether 'node-agent status --check' succeeds.", Some(flag(is_healthy))),
     ];
+
     let Some(document) = document else { return all };
     let own = &document.own;
     let address = own.address.to_string();
@@ -58,6 +59,7 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, upt
     all.push(single("membership_age_seconds", "Time since the agent last read the members from gossip.", age));
     all.push(single("mtu_bytes", "MTU of the WireGuard interface.", own.mtu.map(f64::from)));
     all.push(single("warnings", "Problems that leave the node healthy.", Some(findings.warnings().count() as f64)));
+
     let is_closed = document.firewall.as_ref().map(|status| flag(status.mesh == firewall::Mesh::Closed));
     all.push(single("firewall_closed", "Whether the firewall closes the mesh to outer interfaces.", is_closed));
     let is_ready = document.kubernetes.as_ref().map(|condition| flag(condition.ready == Some(true)));
@@ -75,6 +77,7 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, upt
         (labels(&[("state", state.word())]), count as f64)
     });
     all.push(family("peers", "Other members, by the state of their tunnel.", peers));
+
     let help = "The number of members that were not removed, and that gossip does not show as alive.";
     all.push(single("missing_members", help, Some(document.missing.len() as f64)));
     let last_seen = document.missing.iter().filter_map(|member| {
@@ -82,6 +85,7 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, upt
     });
     let help = "When this node last saw a missing member, in Unix time.";
     all.push(family("missing_member_last_seen_time_seconds", help, last_seen));
+
     for (name, help, value) in PEER_METRICS {
         // The address keeps two peers apart whose names differ only in control characters.
         let sample = |peer: &Peer| {
@@ -152,18 +156,21 @@ mod tests {
         });
         let state = State::Held { interface: "eth0".to_owned() };
         document.virtual_ip = Some(Status { address: [192, 168, 1, 50].into(), state });
+
         let findings = [Finding::event(Kind::Upgrade, "done 2 3 0", "done", "")].into_iter().collect();
         let all = families(Some(&document), &findings, "0.1.0", base::Time::from_secs(100));
         // The manual's table is generated from the golden file.
         assert!(!all.contains(&String::new()), "the report of this test needs a value for every metric: {all:#?}");
         let metrics = all.concat();
         assert_golden("node-agent-metrics.txt", &metrics);
+
         let findings = [Finding::error(Kind::Agent, "no-report", "no report", "")].into_iter().collect();
         assert!(
             families(None, &findings, "0.1.0", base::Time::from_secs(100))
                 .concat()
                 .ends_with("\nclusteros_mesh_healthy 0\n")
         );
+
         // Debian has promtool only in the package of the server, so the tests use it where it is installed.
         if let Ok(mut promtool) = Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).spawn() {
             promtool.stdin.take().unwrap().write_all(metrics.as_bytes()).unwrap();

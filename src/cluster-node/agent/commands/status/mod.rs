@@ -59,9 +59,11 @@ pub fn show(host: &Host, view: View, json: bool) -> Result<(), Failure> {
             Document { findings, upgrade, ..report? }
         }
     };
+
     if json {
         return print_json(&document);
     }
+
     let uptime = clock::uptime();
     if let Some(why) = document.news.stale(uptime) {
         warn!("the membership is old: {why}");
@@ -137,6 +139,7 @@ fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
     };
     let gossip: Vec<String> = document.gossip.iter().map(|(state, count)| format!("{count} {state}")).collect();
     let refused = document.peers.iter().filter(|peer| peer.reason.is_some()).count();
+
     let mut text = format!(
         "node       {}\nnode id    {}\naddress    {}\nipv6       {ipv6}\nwireguard  {wireguard}\ngossip     {}\npeers      {all}, {connected} connected, {refused} refused\n",
         own.name,
@@ -144,6 +147,7 @@ fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
         own.address,
         if gossip.is_empty() { "no members".to_owned() } else { gossip.join(", ") },
     );
+
     if let Some(address) = own.public_address {
         text.push_str(&format!("nat        other nodes see this one at {address}\n"));
     }
@@ -207,6 +211,7 @@ fn row(peer: &Peer, now: UnixTime) -> [String; 11] {
         (None, None) => word.to_owned(),
     };
     let tunnel = |text: String| if peer.verified { text } else { "-".to_owned() };
+
     [
         printable(&peer.name),
         or_dash(peer.node_id.as_deref().map(|id| id.get(..8).unwrap_or(id).to_owned())),
@@ -297,6 +302,7 @@ mod tests {
              NODE_JOIN=lan on one network\n"
         ));
         assert_eq!(peers(&alone, UnixTime::EPOCH), "no peers\n");
+
         alone.asking.clear();
         alone.findings.push(Finding::error(Kind::Mesh, "copy", "a copied\u{1b} disk", ""));
         let text = status(&alone, UnixTime::EPOCH, Time::ZERO);
@@ -324,6 +330,7 @@ mod tests {
             mesh(&first, false, Time::from_secs(125)).unwrap(),
             "10.42.133.224 on wg0, 0 of 0 peers connected; searching for other nodes for 25s"
         );
+
         first.asking = vec!["10.0.0.1:7946".to_owned()];
         assert!(
             status(&first, UnixTime::EPOCH, Time::from_secs(125))
@@ -350,6 +357,7 @@ mod tests {
             mesh(&node, true, Time::ZERO).unwrap_err(),
             "no tunnel to any of 1 peers; is udp open between the nodes?"
         );
+
         // A peer that gossip has lost does not make this node unhealthy.
         node.peers[0].status = "failed".to_owned();
         assert_eq!(mesh(&node, false, Time::ZERO).unwrap(), "10.42.133.224 on wg0, 0 of 0 peers connected");
@@ -358,6 +366,7 @@ mod tests {
             mesh(&node, false, Time::ZERO).unwrap_err(),
             "no verified peer is alive, and 10.0.0.1:7946 does not answer; 'node-agent peers' says why one stays out"
         );
+
         node.reasons = vec!["unable to join 10.0.0.1: no route to host".to_owned()];
         assert_eq!(
             mesh(&node, false, Time::ZERO).unwrap_err(),
@@ -367,6 +376,7 @@ mod tests {
         assert!(mesh(&node, true, Time::ZERO).is_ok());
         node.asking.clear();
         assert!(mesh(&node, false, Time::ZERO).is_ok());
+
         let mut clash =
             Overlap { what: "10.42.126.0/24 is routed over eth0".to_owned(), hides: vec!["node2".to_owned()] };
         node.overlap = Some(clash.clone());
@@ -380,6 +390,7 @@ mod tests {
                 && status(&node, UnixTime::EPOCH, Time::ZERO)
                     .contains("\noverlap    10.42.126.0/24 is routed over eth0, which ")
         );
+
         node.own.mode = "absent".to_owned();
         assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), "wg0 is not there; look at the unit wg0");
         node.findings.push(Finding::error(Kind::Mesh, "a-copied-disk", "a copied disk", ""));

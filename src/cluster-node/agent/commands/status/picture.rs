@@ -45,6 +45,7 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
     }];
     nodes.extend(document.peers.iter().map(|peer| peer_box(document, peer, now)));
     let title = format!("The mesh as {} sees it", own.name);
+
     let columns = nodes.iter().flat_map(|node| &node.lines).map(|line| width(line)).max().unwrap_or(0);
     let wide = to_f64(columns) * text_width("m", FONT_SIZE_PX) + 2.0 * PADDING;
     let radius = MIN_RADIUS.max(to_f64(nodes.len()) * (wide.max(BOX_HEIGHT) + BOX_GAP) / TAU);
@@ -57,6 +58,7 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
     let mut svg = Svg::new(across, down + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT, &title);
     svg.describe(&description(document, now));
     svg.text("head", MARGIN, MARGIN + 2.0, "font-weight=\"bold\"", &title);
+
     let x = across / 2.0;
     let y = 2.0 * FONT_SIZE_PX + MARGIN + BOX_HEIGHT / 2.0 + radius;
     // This node is at the top; the others follow clockwise.
@@ -64,6 +66,7 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
         let angle = to_f64(number) * TAU / to_f64(nodes.len()) - FRAC_PI_2;
         (x + radius * angle.cos(), y + radius * angle.sin())
     };
+
     for (number, node) in nodes.iter().enumerate() {
         if let Some(state) = node.state {
             let (from_x, from_y) = position(node.from);
@@ -72,6 +75,7 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
             svg.path(class, &format!("M{from_x:.1} {from_y:.1}L{to_x:.1} {to_y:.1}"), dashes);
         }
     }
+
     for (number, node) in nodes.iter().enumerate() {
         let (x, y) = position(number);
         let (class, more) =
@@ -87,6 +91,7 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
             svg.text(class, x, y - 14.0 + 18.0 * to_f64(line), &format!("text-anchor=\"middle\"{weight}"), text);
         }
     }
+
     let mut x = MARGIN;
     let y = down + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT / 2.0;
     for (state, text) in State::ALL.into_iter().zip(&legend) {
@@ -111,6 +116,7 @@ fn peer_box(document: &Document, peer: &Peer, now: UnixTime) -> NodeBox {
         (State::Waiting, _) => "no handshake yet".to_owned(),
         _ => state.word().to_owned(),
     };
+
     let address = peer.address.map_or_else(|| "-".to_owned(), |address| address.to_string());
     let why = peer.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
     let id = peer.node_id.as_ref().map(|id| format!(", node id {id}")).unwrap_or_default();
@@ -199,6 +205,7 @@ impl<'a> Mesh<'a> {
             ula: own.ula,
             gossip: "alive",
         };
+
         let others = document.peers.iter().map(|peer| Node {
             name: &peer.name,
             own: false,
@@ -207,6 +214,7 @@ impl<'a> Mesh<'a> {
             ula: peer.ula,
             gossip: &peer.status,
         });
+
         let edges = document.peers.iter().map(|peer| Edge {
             from: &own.name,
             to: &peer.name,
@@ -215,6 +223,7 @@ impl<'a> Mesh<'a> {
             via: peer.via.as_deref(),
             handshake_age: peer.handshake.map(|at| now.since(at).as_secs()),
         });
+
         Mesh { nodes: std::iter::once(this).chain(others).collect(), edges: edges.collect() }
     }
 }

@@ -67,6 +67,7 @@ pub(super) fn write(host: &Host, file: Option<&Path>) -> Result<(), Failure> {
     let path = file.map_or_else(|| PathBuf::from(format!("{DIRECTORY}-{now}.tar")), Path::to_owned);
     let failed =
         |cause: &str, next: &str| Failure::failed(format!("unable to write {}: {cause}; {next}", path.display()));
+
     // A user who cannot read the secrets could not have them removed from the logs.
     let is_denied = |path: PathBuf| File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     if [host.paths.node_yaml(), host.paths.keyring()].into_iter().any(is_denied) {
@@ -76,6 +77,7 @@ pub(super) fn write(host: &Host, file: Option<&Path>) -> Result<(), Failure> {
     if is_stdout && io::stdout().is_terminal() {
         return Err(failed("stdout is a terminal", "redirect it, or name a file"));
     }
+
     let archive = tar::archive(&entries(host), now);
     if is_stdout {
         let written = io::stdout().write_all(&archive).and_then(|()| io::stdout().flush());
@@ -84,6 +86,7 @@ pub(super) fn write(host: &Host, file: Option<&Path>) -> Result<(), Failure> {
         create(&path, &archive).map_err(|error| failed(&reason(&error), "name another file, or '-' for stdout"))?;
         print_text(&format!("{}\n", path.display()))?;
     }
+
     let size = size::format(archive.len() as u64);
     info!("the archive has {size}; secrets are removed, but names, addresses and what your services log are not");
     Ok(())
@@ -100,6 +103,7 @@ fn entries(host: &Host) -> Vec<Entry> {
     let paths = &host.paths;
     let mut redactor = Redactor::default();
     secrets::of_state(paths, &mut redactor);
+
     let config = host.config_or_warn();
     let mut entries = configuration(paths, config, &mut redactor);
     entries.extend(commands(host, config.is_some_and(|config| config.is_k3s_enabled())));
@@ -112,6 +116,7 @@ fn entries(host: &Host) -> Vec<Entry> {
             Err(error) => entries.push((path.to_string_lossy().into_owned(), format!("unable to read it: {error}\n"))),
         }
     }
+
     // The key may have changed meanwhile.
     secrets::of_state(paths, &mut redactor);
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-@".contains(letter);
@@ -130,6 +135,7 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
         redactor.add_assignments(&text::decode(&bytes).unwrap_or_default());
         NodeYaml::parse(&bytes).config
     };
+
     let written = parse(paths.node_yaml());
     let last_good = parse(paths.last_good_node_yaml());
     let effective = effective.unwrap_or(&written);
@@ -138,6 +144,7 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
         secrets::of_config(paths, config, redactor);
         values.push((name, serde_json::to_value(config).unwrap_or_default()));
     }
+
     let directory = paths.resolve(Path::new("/etc/cluster-os"));
     let drop_ins = names(&directory.join("units.d")).into_iter().filter(|name| name.ends_with(".toml"));
     for name in ["units.toml".to_owned()].into_iter().chain(drop_ins.map(|name| format!("units.d/{name}"))) {
@@ -149,6 +156,7 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
         secrets::of_units(paths, &table, redactor);
         values.push((Some(name), table));
     }
+
     let entry = |(name, mut value): (Option<String>, Value)| {
         redactor.strip(&mut value);
         Some((format!("configuration/{}.json", name?), format!("{value:#}\n")))
@@ -167,12 +175,14 @@ fn commands(host: &Host, runs_k3s: bool) -> Vec<Entry> {
         // The kernel's log is this node's own only on a machine.
         all.extend(host.is_machine().then_some(("dmesg", &[][..])));
     }
+
     let run = |program: &str, arguments: &[&str]| {
         let is_own = program == "node-agent";
         let mut command = Command::new(std::env::current_exe().ok().filter(|_| is_own).unwrap_or(program.into()));
         if is_own && root != Path::new("/") {
             command.arg("--root").arg(&root);
         }
+
         let content = match run::output(command.args(arguments), "", Instant::now() + COMMAND_TIMEOUT) {
             Ok(Some(output)) if output.status.success() => output.out + &output.err,
             Ok(Some(output)) => format!("{}{}{}\n", output.out, output.err, output.status),
@@ -183,6 +193,7 @@ fn commands(host: &Host, runs_k3s: bool) -> Vec<Entry> {
             [program].into_iter().chain(arguments.iter().map(|word| word.trim_matches('-'))).collect();
         (format!("commands/{}.txt", words.join("-")), content)
     };
+
     thread::scope(|scope| {
         let running: Vec<_> = all.iter().map(|(program, arguments)| scope.spawn(|| run(program, arguments))).collect();
         running.into_iter().filter_map(|thread| thread.join().ok()).collect()

@@ -119,6 +119,7 @@ impl Redactor {
                         *value = REDACTED.into();
                         continue;
                     }
+
                     for key in ["url", "heartbeat"].into_iter().filter(|_| name == "alerts") {
                         value.get_mut(key).into_iter().for_each(|url| self.take(url));
                     }
@@ -133,12 +134,14 @@ impl Redactor {
                         url.split_once('?').into_iter().for_each(|(_, query)| self.add_text(query));
                         *value = base::url::redacted(&url).into();
                     }
+
                     // The values of a unit's `secrets` are paths.
                     if !is_secret_name(name) || has_unit_keys(value) {
                         self.strip(value);
                     } else if name != "secrets" {
                         self.take(value);
                     }
+
                     if ["env", "wifi"].contains(&name.as_str()) && !value.is_string() && !has_unit_keys(value) {
                         for_each_scalar(value, &mut |scalar| {
                             let text = std::mem::replace(scalar, REDACTED.into());
@@ -148,6 +151,7 @@ impl Redactor {
                             );
                         });
                     }
+
                     if let Some([program, arguments @ ..]) = value.as_array_mut().map(Vec::as_mut_slice)
                         && COMMAND_KEYS.contains(&name.as_str())
                     {
@@ -202,6 +206,7 @@ impl Redactor {
         for range in known.chain(named_values(text)).chain(credentials(text)).chain(private_key_blocks(text)) {
             hidden[range].fill(true);
         }
+
         for word in words(text, |byte| byte.is_ascii_alphanumeric() || b"+/_-%".contains(&byte)) {
             let letters = &text[word.clone()];
             if self.public.contains(letters) {
@@ -210,6 +215,7 @@ impl Redactor {
                 hidden[word].fill(true);
             }
         }
+
         let mut clean = String::with_capacity(text.len());
         let mut was_hidden = false;
         for (at, letter) in text.char_indices() {
@@ -271,6 +277,7 @@ fn named_values(text: &str) -> Vec<Range<usize>> {
         if !after.starts_with(['=', ':', '"', ' ']) || !is_scheme && !is_secret_name(word) {
             return None;
         }
+
         let assigned = after.trim_start_matches(['"', ' ']).strip_prefix(['=', ':']);
         let rest = assigned.or(after.strip_prefix(' ').filter(|_| is_scheme || word.starts_with("--")))?;
         let rest = rest.trim_start_matches(' ');
@@ -338,6 +345,7 @@ mod tests {
         ] {
             assert_eq!(redact(text), clean);
         }
+
         let plain = "/var/lib/rancher/k3s/server/db/etcd ValidatingAdmissionPolicyBinding: the cluster's key: 1a2b3c4d";
         assert_eq!(redact(plain), plain);
     }

@@ -33,6 +33,7 @@ pub(super) fn of_config(paths: &Paths, config: &Config, redactor: &mut Redactor)
     let texts = [key.map(AuthKey::text), serf_config::rpc_password(config).ok()];
     texts.into_iter().flatten().for_each(|text| redactor.add_text(&text));
     [config.gossip_key(), key.map(AuthKey::gossip_key)].into_iter().flatten().for_each(|key| redactor.add_bytes(&key));
+
     let path = paths.resolve(&config.identity.path);
     let text = read(&path).unwrap_or_default();
     redactor.add_assignments(&text);
@@ -40,6 +41,7 @@ pub(super) fn of_config(paths: &Paths, config: &Config, redactor: &mut Redactor)
     let file: Value = serde_json::from_str(&text).unwrap_or_default();
     let pair = value::bytes(file["private_key"].as_str().unwrap_or_default()).unwrap_or_default();
     redactor.add_bytes(pair.get(..32).unwrap_or_default());
+
     if let Ok(Some(identity)) = local_node::identity(&path) {
         redactor.add_bytes(&*identity.wireguard_secret());
         redactor.add_public(identity.node_id().as_str());
@@ -53,20 +55,24 @@ pub(super) fn of_state(paths: &Paths, redactor: &mut Redactor) {
         let bytes = files::read_shared(&path).ok().flatten().unwrap_or_default();
         serde_json::from_slice::<Value>(&bytes).unwrap_or_default()
     };
+
     for stored in [paths.membership(), paths.previous_membership()].map(json) {
         ["key", "next"].iter().filter_map(|name| stored[name].as_str()).for_each(|key| redactor.add_text(key));
     }
     read(&paths.keyring()).unwrap_or_default().split('"').skip(1).step_by(2).for_each(|key| redactor.add_text(key));
     redactor.add_text(json(paths.serf_json())["rpc_auth"].as_str().unwrap_or_default());
     redactor.add_text(&read(&paths.resolve(Path::new(NODE_PASSWORD_PATH))).unwrap_or_default());
+
     // A login shell may lack the variables with which the node was started.
     for environment in [paths.resolve(Path::new("/proc/1/environ")), "/proc/self/environ".into()] {
         redactor.add_assignments(&String::from_utf8_lossy(&fs::read(environment).unwrap_or_default()));
     }
+
     let Ok(Some(document)) = Document::read(paths) else { return };
     for peer in document.peers.iter().filter(|peer| peer.verified) {
         [&peer.node_id, &peer.key].into_iter().flatten().for_each(|word| redactor.add_public(word));
     }
+
     let dump = async {
         let dump = async { Device::open(&document.own.interface).await.ok()?.dump().await.ok() };
         tokio::time::timeout(COMMAND_TIMEOUT, dump).await.ok()?

@@ -17,12 +17,15 @@ pub(super) fn archive(files: &[(String, String)], unix_secs: u64) -> Vec<u8> {
         header.resize(257, 0);
         header.extend(b"ustar\x0000");
         header.resize(BLOCK_BYTES, 0);
+
         let sum: u32 = header.iter().copied().map(u32::from).sum();
         header.splice(148..155, format!("{sum:06o}\0").bytes());
+
         bytes.extend(header);
         bytes.extend(content.bytes());
         bytes.resize(bytes.len().next_multiple_of(BLOCK_BYTES), 0);
     }
+
     bytes.resize(bytes.len() + 2 * BLOCK_BYTES, 0);
     bytes
 }

@@ -41,9 +41,11 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
     if !host.is_machine() {
         return Err(failed(NOT_AN_APPLIANCE));
     }
+
     let path = paths.rollout_lock().with_file_name("upgrade-channel.lock");
     let single = lock::open(&path).map_err(|error| failed(format!("{}: {}", path.display(), reason(&error))))?;
     single.try_lock().map_err(|_| failed("the same command runs already; see 'initctl logs node-agent'"))?;
+
     // The rollout lock is held from one turn to the next.
     let mut scheduler = upgrade_state::scheduler(paths);
     let mut rollout_lock = None;
@@ -57,11 +59,13 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
             upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths))
                 .zip(config.upgrade().channel)
                 .ok_or_else(|| failed("upgrade.channel is not set; add it with 'node-agent config edit'"))?;
+
         let ledger = upgrade_state::ledger(paths).ledger;
         let step = if must_read { Step::Poll } else { scheduler.step(clock::unix_time(), &settings, &ledger) };
         let mut peers = Peers::open(paths)?;
         peers.is_unattended = true;
         let mut keeper = Keeper { peers, channel: Channel { paths, url }, settings, scheduler: &mut scheduler, ledger };
+
         match step {
             Step::Survey => {
                 rollout_lock = rollout_lock.or_else(|| lock(paths).ok());
@@ -77,6 +81,7 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
             Step::Sleep(_) => return outcome,
             Step::Poll => outcome = keeper.poll(must_read)?.map_or(Ok(()), |cause| Err(failed(cause))),
         }
+
         keeper.store()?;
         must_read = false;
     }
@@ -124,6 +129,7 @@ impl Keeper<'_> {
             info!("reading only the index: two machines with earlier names verify and install the release");
             return Ok(self.channel.index().err().map(|error| self.cause(&error)));
         }
+
         // A machine that cannot store must not download the same file every minute.
         self.store()?;
         self.scheduler.learn(self.peers.share_with_all(&self.ledger).iter(), &mut self.ledger);
@@ -133,6 +139,7 @@ impl Keeper<'_> {
             self.channel.keep_only(wanted.iter().map(|listing| &listing.claim));
             wanted.into_iter().map(|listing| self.fetch(listing)).collect()
         });
+
         let cause = files.as_ref().err().map(|error| self.cause(error));
         self.scheduler.polled(self.now()?, &self.ledger, files);
         Ok(cause)
@@ -170,6 +177,7 @@ impl Keeper<'_> {
                 None => *state = MemberState::Silent,
             }
         }
+
         // Gossip forgets a dead member after a day.
         for missing in node::health::current::read(paths)?.missing {
             if members.iter().all(|(name, _)| *name != missing.name) {
@@ -186,10 +194,12 @@ impl Keeper<'_> {
         let can_drain = k3s::is_server(self.peers.paths, &own.config)?;
         let survey = Survey { own: &own.name, members: &members, can_drain };
         let turn = self.scheduler.surveyed(self.now()?, &self.settings, survey, &mut self.ledger);
+
         self.store()?;
         if self.ledger == before {
             return Ok(());
         }
+
         let answers = self.peers.share_with_all(&self.ledger);
         if let Some(turn) = turn.filter(|turn| turn.is_granted(&answers))
             && lease::take(self.peers.paths, &self.peers.own.config, Reason::Image, Urgency::Routine).is_ok()

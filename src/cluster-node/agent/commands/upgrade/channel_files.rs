@@ -42,7 +42,6 @@ fn unavailable(cause: Error) -> PollError {
 }
 
 impl Channel<'_> {
-    /// Where the copy of a file is.
     pub fn path(&self, claim: &Claim) -> PathBuf {
         self.paths.channel_files().join(format!("{}-{}.upgrade", claim.version, claim.architecture))
     }
@@ -73,7 +72,6 @@ impl Channel<'_> {
         format!("unable to write to {}: {}; check the disk", self.paths.channel_files().display(), reason(error))
     }
 
-    /// Reads the index.
     pub fn index(&self) -> Result<Vec<Listing>, PollError> {
         let mut bytes = Vec::new();
         let index =
@@ -110,11 +108,13 @@ impl Channel<'_> {
         files::create_parent(&incoming, Location::State).map_err(unwritable)?;
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&incoming);
         let mut upgrade = UpgradeFile { source: Source::new(name.as_str().into()), file: file.map_err(unwritable)? };
+
         let free = statvfs(&incoming).map_or(u64::MAX, |it| it.blocks_available().saturating_mul(it.fragment_size()));
         info!("downloading {name} from the channel");
         let room = free.saturating_sub(RESERVE_BYTES);
         let excess = format!("there is room for only {room} bytes; check that file, and /var");
         self.download(&name, room, &excess, &mut upgrade.file).map_err(unavailable)?;
+
         if let Err(failure) = call(self.paths, Step::Verify, &upgrade, &mut drop) {
             let mut signature = Vec::new();
             self.download(&format!("{name}.sig"), MAX_SIGNATURE_BYTES, OTHER_CONTENT, &mut signature)
@@ -122,6 +122,7 @@ impl Channel<'_> {
             upgrade.file.seek(SeekFrom::End(0)).and_then(|_| upgrade.file.write_all(&signature)).map_err(unwritable)?;
             call(self.paths, Step::Verify, &upgrade, &mut drop).map_err(refused)?;
         }
+
         let found = upgrade.claim().map_err(refused)?;
         if found != claim {
             return Err(PollError::Refused(format!(
@@ -129,6 +130,7 @@ impl Channel<'_> {
                 found.version, found.architecture
             )));
         }
+
         upgrade.file.sync_all().and_then(|()| fs::rename(incoming, self.path(&claim))).map_err(unwritable)?;
         info!("the channel has {} for {}", claim.version, claim.architecture);
         Ok(claim)

@@ -34,9 +34,11 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
     let _lock = lock(paths)?;
     let files = sources.into_iter().map(|source| open(paths, source)).collect::<Result<Vec<_>, _>>()?;
     let claims = files.iter().map(UpgradeFile::claim).collect::<Result<Vec<_>, _>>()?;
+
     let rollout = Rollout { peers: &Peers::open(paths)?, files: &files, claims: &claims };
     let plan = rollout.plan(without)?;
     super::legacy_signers::require_verifiable(paths, &files, &plan)?;
+
     for (name, why) in &plan.left_out {
         print_line(&format!("{name}: left out: {why}"))?;
     }
@@ -57,7 +59,6 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
     result.map_err(|stop| stop.failure)
 }
 
-/// Prints a line.
 fn print_line(text: &str) -> Result<(), Failure> {
     print_text(&format!("{text}\n"))
 }
@@ -137,6 +138,7 @@ impl Rollout<'_> {
         {
             Err(failed(format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)")))?;
         }
+
         let needed = if plan.others.is_empty() { &[] } else { self.files };
         let urls = needed.iter().map(|file| self.url(file)).collect::<Result<Vec<_>, _>>()?;
         let versions = self.claims.iter().map(|file| file.version.to_string()).collect();
@@ -144,6 +146,7 @@ impl Rollout<'_> {
         let mut meter = None;
         let mut recorded = None;
         let (mut coordinator, mut action) = Coordinator::start(plan, versions, urls, without.to_vec(), Duration::ZERO);
+
         loop {
             // The last line of a turn would count only one machine.
             let lines =
@@ -153,6 +156,7 @@ impl Rollout<'_> {
             if !matches!(action, Action::Ask(_, RemoteAction::Report) | Action::Poll(_) | Action::Uncordon) {
                 printed?;
             }
+
             let event = match action {
                 Action::Ask(node, request) => {
                     if let RemoteAction::Install { version, .. } = &request
@@ -237,6 +241,7 @@ impl Rollout<'_> {
         let name = &own.name;
         let mut meter = Meter::of(name);
         install_image(paths, upgrade, *is_unattended, &mut move |transfer| meter.show(transfer))?;
+
         let started = Instant::now();
         let announce = |drained: Option<String>| {
             let drained = drained.map(|outcome| format!("{name}: {outcome} ({} s)", started.elapsed().as_secs()));
@@ -250,10 +255,12 @@ impl Rollout<'_> {
             let last = format!("{name}: {version} is installed; this machine restarts now{rest}");
             drained.into_iter().chain([last]).try_for_each(|line| Ok(print_line(&line)?))
         };
+
         drain_and_reboot(paths, &own.config, *is_unattended, announce).map_err(|cause| Stop {
             failure: failed(format!("{name}: {cause}; correct that, and run the same command again to go on")),
             cause,
         })?;
+
         // Hold the rollout lock until the reboot, so that no second rollout begins.
         sleep(MAX_STOP_TIME);
         let minutes = MAX_STOP_TIME.as_secs() / 60;
