@@ -19,7 +19,7 @@ impl RandomSource {
         RandomSource { seeded: SplitMix64(0), given: numbers }
     }
 
-    pub fn next(&mut self) -> u64 {
+    pub fn number(&mut self) -> u64 {
         if let Some(number) = self.given.pop() {
             return number;
         }
@@ -28,7 +28,7 @@ impl RandomSource {
 
     /// A random number less than `below`.
     pub fn below(&mut self, below: u64) -> u64 {
-        self.next() % below.max(1)
+        self.number() % below.max(1)
     }
 
     /// True with a probability of `percent`.

@@ -168,7 +168,7 @@ impl FakeKernel {
             let restart_always = unit.restart == Restart::Always;
 
             if speaks && !ends && (self.calm || self.random.chance(85)) {
-                at = at + self.short();
+                at += self.short();
                 process.actions.push((at, ProcessAction::Ready));
             }
             if watched && (self.calm || self.random.chance(85)) {
@@ -178,12 +178,12 @@ impl FakeKernel {
             if ends {
                 // Some take longer than the timeout of a probe.
                 let quick = self.calm && role == Role::Probe;
-                at = at + if quick { Duration::from_millis(1) } else { self.short() };
+                at += if quick { Duration::from_millis(1) } else { self.short() };
                 let code = if self.calm { 0 } else { self.random.pick(&[0, 0, 0, 1, 3, 78]) };
                 process.actions.push((at, ProcessAction::Exit(code)));
             } else if !self.calm && self.random.chance(60) {
                 let max = if self.random.chance(50) { 50 } else { 100_000 };
-                at = at + Duration::from_millis(self.random.below(max));
+                at += Duration::from_millis(self.random.below(max));
                 let action = match self.random.below(12) {
                     0..3 => ProcessAction::Exit(self.random.pick(&[0, 1, 3, 78])),
                     3 => ProcessAction::Crash(self.random.pick(&[11, 15, 1])),

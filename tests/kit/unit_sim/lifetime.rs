@@ -106,7 +106,7 @@ fn lived_dice(mut random: RandomSource, seed: u64, trace: bool, resumer: Resumer
 
     let mut life = Lifetime {
         machine: Machine::new(table.clone(), skips, options, now),
-        kernel: FakeKernel::new(table, RandomSource::new(random.next())),
+        kernel: FakeKernel::new(table, RandomSource::new(random.number())),
         now,
         deadline: None,
         shutdown_at: None,

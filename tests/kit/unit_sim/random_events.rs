@@ -13,7 +13,7 @@ use crate::random_source::RandomSource;
 
 /// Sends a few hundred random events to one state machine. `Err` describes the failure.
 pub fn run_random_events(mut random: RandomSource) -> Result<(), String> {
-    let seed = random.next();
+    let seed = random.number();
     let table = tables::table(&mut random);
     let options = Options { seed, budget: Duration::from_millis(random.below(20_000)), goal: Goal::Exit };
     let mut now = Time::ZERO;
@@ -22,7 +22,7 @@ pub fn run_random_events(mut random: RandomSource) -> Result<(), String> {
 
     for _ in 0..random.below(300) {
         if random.chance(60) {
-            now = now + Duration::from_micros(random.below(40_000_000));
+            now += Duration::from_micros(random.below(40_000_000));
         }
         machine.handle(now, event(&mut random));
 
@@ -109,7 +109,7 @@ fn pid(random: &mut RandomSource) -> Pid {
 
 /// The id of a unit, which exists in most cases.
 fn unit(random: &mut RandomSource) -> UnitId {
-    UnitId(if random.chance(95) { random.below(10) as u16 } else { random.next() as u16 })
+    UnitId(if random.chance(95) { random.below(10) as u16 } else { random.number() as u16 })
 }
 
 fn event(random: &mut RandomSource) -> Event {
@@ -117,11 +117,11 @@ fn event(random: &mut RandomSource) -> Event {
         0 => Event::Spawned { unit: unit(random), role: random.pick(&ROLES), outcome: Ok(pid(random)) },
         1 => Event::Spawned { unit: unit(random), role: random.pick(&ROLES), outcome: Err(Errno(12)) },
         2 if random.chance(50) => Event::Newline { pid: pid(random) },
-        2 => Event::Forwarded(Signal(random.next() as i32)),
+        2 => Event::Forwarded(Signal(random.number() as i32)),
         3 => Event::Execed { pid: pid(random) },
         4 => Event::ExecFailed { pid: pid(random), error: spawn_error(random) },
         5..8 => {
-            let signal = Signal(random.next() as i32);
+            let signal = Signal(random.number() as i32);
             let how = random.pick(&[
                 ExitReason::Code(0),
                 ExitReason::Code(78),
@@ -134,12 +134,12 @@ fn event(random: &mut RandomSource) -> Event {
         8 | 9 => {
             let notices = vec![
                 Notice::Status("\u{1b}[2J".into()),
-                Notice::ExtendTimeout(Duration::from_nanos(random.next())),
+                Notice::ExtendTimeout(Duration::from_nanos(random.number())),
                 Notice::Stopping,
                 Notice::Reloading,
                 Notice::MainPid { pid: pid(random), group: if random.chance(70) { Some(pid(random)) } else { None } },
                 if random.chance(50) { Notice::Watchdog } else { Notice::WatchdogTrigger },
-                Notice::WatchdogSpan(Duration::from_nanos(random.next() >> random.below(64))),
+                Notice::WatchdogSpan(Duration::from_nanos(random.number() >> random.below(64))),
                 Notice::Ready,
             ];
             Event::Notify { unit: unit(random), pid: pid(random), kin: random.chance(20), notices }
@@ -158,11 +158,11 @@ fn event(random: &mut RandomSource) -> Event {
 
 /// A failure before `exec`, with values that need not make sense together.
 fn spawn_error(random: &mut RandomSource) -> SpawnError {
-    let errno = if random.chance(50) { 0 } else { random.next() as i32 };
+    let errno = if random.chance(50) { 0 } else { random.number() as i32 };
     SpawnError {
         stage: Stage::from_number(random.below(19) as i32),
         errno: Errno(errno),
-        detail: random.next() as u32,
+        detail: random.number() as u32,
         runner: None,
     }
 }

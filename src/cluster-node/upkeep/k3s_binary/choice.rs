@@ -2,6 +2,7 @@
 //!
 //! The minor version changes only by `k3s_version`, and cluster.yaml orders those turns. A patch release comes by
 //! itself once its image is proven: on the servers first, one at a time under the lease, until it fails on one machine.
+#![expect(clippy::result_large_err, reason = "the error is a finding, and rare")]
 
 use std::fmt::{self, Display, Formatter};
 

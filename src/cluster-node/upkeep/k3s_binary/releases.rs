@@ -1,5 +1,6 @@
 //! The list of k3s in an image: the newest patch release of each supported minor version. The signature of the image
 //! covers it, so a machine needs no other source for a checksum.
+#![expect(clippy::result_large_err, reason = "the error is a finding, and rare")]
 
 use std::collections::BTreeMap;
 

@@ -162,8 +162,8 @@ impl Page {
         while left > 0 {
             for (share, section) in shares.iter_mut().zip(&sections) {
                 let more = section.weight.min(section.lines.len() - *share).min(left);
-                *share = *share + more;
-                left = left - more;
+                *share += more;
+                left -= more;
             }
         }
         let mut lines = vec![title];

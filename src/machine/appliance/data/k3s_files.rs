@@ -1,5 +1,6 @@
 //! Decides where the files for k3s on the partition `config` are copied. A copy is known by its path or its prefix, so
 //! a file that is removed from the partition is removed there, too, and the owner's other files stay.
+#![expect(clippy::result_large_err, reason = "the error is a finding, and rare")]
 
 use base::text::{self, printable};
 use findings::{Finding, Kind, Severity, key_of};

@@ -304,7 +304,7 @@ pub(super) fn change(
     // The removal of the last earlier key signs a barrier.
     let absent_majority = progress.map(|progress| progress.absent_majority).unwrap_or_default();
     if step == Step::Remove && !force && !absent_majority.is_empty() {
-        return Err(session.failed(&printable(&Refused::Isolated(absent_majority).to_string()), "nothing was changed"));
+        return Err(session.failed(printable(&Refused::Isolated(absent_majority).to_string()), "nothing was changed"));
     }
     if step == Step::Use {
         // A node with a full disk or an older gossip has the key only in memory, and its record does not name it.

@@ -40,7 +40,7 @@ pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {
         }
 
         word = word << 6 | u32::from(value);
-        held = held + 1;
+        held += 1;
         if held == 4 {
             let [_, whole @ ..] = word.to_be_bytes();
             bytes.extend_from_slice(&whole);

@@ -41,13 +41,13 @@ impl Machine {
             let Some((_, runtime)) = self.unit_mut(id) else { continue };
             if !std::mem::replace(&mut runtime.deadline_extended, true) {
                 match &mut runtime.state {
-                    State::Starting { deadline: Some(deadline), .. } => *deadline = *deadline + span,
-                    State::Waiting => runtime.wanted_since = runtime.wanted_since + span,
-                    State::Stopping(stop) => stop.deadline = stop.deadline + span,
+                    State::Starting { deadline: Some(deadline), .. } => *deadline += span,
+                    State::Waiting => runtime.wanted_since += span,
+                    State::Stopping(stop) => stop.deadline += span,
                     _ => {}
                 }
                 if let Probing::Runs { until, .. } = &mut runtime.probing {
-                    *until = *until + span;
+                    *until += span;
                 }
             }
 
