@@ -10,7 +10,6 @@ use mesh::{NodeId, Subnet};
 /// Another node that claims this node's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rival {
-    /// Its id.
     pub node_id: NodeId,
     /// Whether it is settled at this address.
     pub settled: bool,
@@ -98,6 +97,7 @@ mod tests {
         let subnet: Subnet = "10.99.0.0/27".parse().unwrap();
         let mut by_address: BTreeMap<Ipv4Addr, Vec<u32>> = BTreeMap::new();
         let mut contests = 0;
+
         for seed in 0..80 {
             let at = Node::new(seed, subnet).record.address;
             let same = by_address.entry(at).or_default();
@@ -105,6 +105,7 @@ mod tests {
             if same.len() < 3 {
                 continue;
             }
+
             let mut nodes: Vec<Node> = std::mem::take(same).into_iter().map(|seed| Node::new(seed, subnet)).collect();
             assert!(round(&mut nodes, subnet) && !round(&mut nodes, subnet), "{:?}", addresses(&nodes));
             let first = nodes.iter().min_by_key(|node| node.record.node_id.clone()).unwrap();
@@ -114,6 +115,7 @@ mod tests {
             }
             contests += 1;
         }
+
         assert!(contests > 5, "{contests}");
     }
 
@@ -124,6 +126,7 @@ mod tests {
             let mut nodes: Vec<Node> = (0..7).map(|n| Node::new(1000 + crowd * 7 + n, subnet)).collect();
             let rounds = (1..).take(40).find(|_| !round(&mut nodes, subnet)).expect("an end");
             assert!(rounds <= 12, "{rounds} rounds");
+
             let all = addresses(&nodes);
             for node in &nodes {
                 let seen: BTreeMap<&str, Ipv4Addr> =

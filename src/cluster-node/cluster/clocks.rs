@@ -61,7 +61,6 @@ pub struct Reading {
 /// The random number that ties a reply to its request. It only travels inside the tunnel.
 pub type Nonce = [u8; 8];
 
-/// Encodes a request.
 pub fn request(nonce: Nonce) -> Vec<u8> {
     [&REQUEST[..], &nonce, &[0; 10]].concat()
 }
@@ -72,7 +71,6 @@ pub fn reply(request: &[u8], own: Reading) -> Option<Vec<u8>> {
     Some([&REPLY[..], nonce, &own.unix_ms.to_be_bytes(), &[own.source as u8, own.is_established.into()]].concat())
 }
 
-/// Decodes a reply.
 pub fn parse_reply(datagram: &[u8]) -> Option<(Nonce, Reading)> {
     let (nonce, rest) = datagram.strip_prefix(&REPLY)?.split_first_chunk()?;
     let (time, &[source, is_established]) = rest.split_first_chunk()? else { return None };
@@ -94,7 +92,6 @@ pub struct Comparison {
 pub struct Correction {
     /// The peer whose time is taken.
     pub peer: String,
-    /// Its source.
     pub source: Source,
     /// How far it is ahead of this node.
     pub offset_ms: i64,
@@ -176,11 +173,13 @@ impl Comparison {
                 format!("the clock of this node is {difference} that of {name}; check this host's time server");
             return Some(Finding::from_message(Severity::Warning, Kind::Clock, "offset", message));
         }
+
         let others: Vec<_> = self.peers.iter().filter(|(_, reading)| differs(reading)).collect();
         let ((name, reading), rest) = others.split_first()?;
         let mut more: Vec<&str> = rest.iter().map(|(name, _)| name.as_str()).take(MAX_NAMES - 1).collect();
         more.extend((others.len() > MAX_NAMES).then_some("others"));
         let more = if more.is_empty() { String::new() } else { format!(", and on {}", more.join(", ")) };
+
         let difference = difference(*reading, self.own);
         let message =
             format!("the clock of {name} is {difference} that of this node; check the time server there{more}");
@@ -312,6 +311,7 @@ mod tests {
         assert_eq!(view(&clocks, 0).finding().as_ref().map(ToString::to_string).as_deref(), Some(own));
         let other = "the clock of node0 is 3 h behind that of this node; check the time server there";
         assert_eq!(view(&clocks, 1).finding().as_ref().map(ToString::to_string).as_deref(), Some(other));
+
         assert_eq!(view(&[clock(0, Server), clock(60, Server)], 0).finding().as_ref().map(ToString::to_string), None);
         assert!(
             view(&[clock(0, Server), clock(61, Guess)], 0)

@@ -106,6 +106,7 @@ mod tests {
             let mut tags = (*member.tags).clone();
             twin.add_first(&mut tags);
             member.tags = tags.into();
+
             let mut roster = Roster::new(local);
             roster.update(&[member], Time::from_secs(1));
             assert_eq!(roster.original().is_some(), is_copy, "{node:?} {twin:?}");
@@ -127,9 +128,11 @@ mod tests {
             rx: 0,
             tx: 0,
         };
+
         let mut roster = Roster::new(LocalNode { record: of("b", 20, false), ..local() });
         roster.inherit(&Observed { peers: vec![peer], ..Observed::default() });
         assert!(roster.awaits(&other.key));
+
         roster.update(&[member(&of("a", 10, true), &own)], Time::from_secs(1));
         assert!(roster.original().is_some() && !roster.awaits(&other.key));
     }
@@ -139,6 +142,7 @@ mod tests {
         let own = identity(1);
         let of = |name: &str, generation, settled| Record { generation, settled, ..record(&own, name) };
         let other = member(&record(&identity(2), "node2"), &identity(2));
+
         // (this node, the other node with its identity, whether this node is the copy)
         for (node, twin, is_copy) in [
             (of("b", 20, false), of("a", 10, true), true),
@@ -153,6 +157,7 @@ mod tests {
             members.push(member(&twin, &own));
             let messages: Vec<String> =
                 roster.update(&members, Time::from_secs(1)).iter().map(ToString::to_string).collect();
+
             assert_eq!(roster.original().map(|original| &*original.name), is_copy.then_some(&*twin.name), "{node:?}");
             assert_eq!(roster.desired(25).len(), usize::from(!is_copy), "{node:?}");
             assert_eq!(
@@ -160,6 +165,7 @@ mod tests {
                 is_copy
             );
             assert_eq!(roster.update(&members, Time::from_secs(2)), []);
+
             // The original has left, or has another name.
             members[1].status = Status::Left;
             roster.update(&members, Time::from_secs(3));

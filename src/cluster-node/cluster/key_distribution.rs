@@ -289,14 +289,17 @@ mod tests {
         let held = |held| Some(Obstacle::Held(held, 2));
         let lacking = |nodes: &[&str]| Some(Obstacle::Lacking(names(nodes)));
         let used = |nodes: &[&str]| Some(Obstacle::Used(names(nodes)));
+
         let old = distribution(&[&[1], &[1]]);
         assert_eq!(describe(&old), [held(0), used(&["node1", "node2"])]);
         let half = distribution(&[&[1, 2], &[1]]);
         assert_eq!(describe(&half), [lacking(&["node2"]), used(&["node1", "node2"])]);
+
         let both = distribution(&[&[1, 2], &[1, 2]]);
         assert_eq!(describe(&both), [None, used(&["node1", "node2"])]);
         let one = distribution(&[&[2, 1], &[1, 2]]);
         assert_eq!(describe(&one), [None, used(&["node2"])]);
+
         let all = distribution(&[&[2, 1], &[2, 1]]);
         assert_eq!(describe(&all), [None, None]);
         assert_eq!((all.held(key(1)), all.used(key(1)), all.used(key(2))), (2, 0, 2));

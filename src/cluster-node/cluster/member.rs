@@ -324,10 +324,12 @@ pub fn verify(member: &Member, local: &LocalNode) -> Result<Verified, Refusal> {
     if !local.barred.is_empty() && claimed_id(member).is_some_and(|id| local.barred.contains_key(&id)) {
         return Err(Refusal::Superseded);
     }
+
     let record = Record::decode(&member.name, &member.tags, &local.keyring).map_err(Refusal::Record)?;
     if let Some(refusal) = local.shuts_out(&record) {
         return Err(refusal);
     }
+
     let own = &local.record;
     if record.node_id == own.node_id || record.key == own.key {
         return Err(Refusal::Own { settled: record.node_id == own.node_id && record.settled });
@@ -335,6 +337,7 @@ pub fn verify(member: &Member, local: &LocalNode) -> Result<Verified, Refusal> {
     if !contributes(&record.key) {
         return Err(Refusal::WeakKey);
     }
+
     if !local.subnet.is_host_address(record.address) {
         return Err(Refusal::Outside(record.address, local.subnet));
     }
@@ -343,6 +346,7 @@ pub fn verify(member: &Member, local: &LocalNode) -> Result<Verified, Refusal> {
         let kept = own.settled || !record.settled && own.node_id < record.node_id;
         return Err(Refusal::OwnAddress { address: record.address, kept });
     }
+
     let signed =
         record.endpoints.iter().map(|at| Ok(SocketAddr::new(usable_address(at.ip(), local.subnet)?, at.port())));
     let signed: Vec<SocketAddr> = signed.collect::<Result<_, Refusal>>()?;
@@ -352,11 +356,13 @@ pub fn verify(member: &Member, local: &LocalNode) -> Result<Verified, Refusal> {
         Err(refusal) if signed.is_empty() => return Err(refusal),
         Err(refusal) => (None, Some(refusal)),
     };
+
     // Each peer needs a preshared key. If some had none, a node that derives another key could not be told from one
     // without a cluster key.
     let Some(psk) = local.keyring.preshared_key(own, &record) else {
         return Err(Refusal::NoCommonKey(record.keys));
     };
+
     let announced = Announced { signed, gossip };
     let ula = ula::address(&record.node_id, local.subnet);
     let data = Arc::new(VerifiedData { record, ula, announced, gossip_address_error, psk });
@@ -487,6 +493,7 @@ mod tests {
         let other = identity(2);
         // The shared secret that a tunnel would use; any private key shows the problem.
         let agreed = |key: [u8; 32]| StaticSecret::from([0x42; 32]).diffie_hellman(&PublicKey::from(key));
+
         for low in LOW_ORDER {
             for bit in [0, 0x80] {
                 let mut key = low;
@@ -495,6 +502,7 @@ mod tests {
                 let record = Record { key: WgKey(key), ..record(&other, "node2") };
                 assert_eq!(verify(&member(&record, &other), &local()), Err(Refusal::WeakKey));
             }
+
             // A neighbouring key is not weak, unless it is in the list, too.
             for near in 0..=255 {
                 let mut key = low;
@@ -510,20 +518,24 @@ mod tests {
         let other = identity(2);
         let clone = member(&record(&own, "clone"), &own);
         assert_eq!(verify(&clone, &local()), Err(Refusal::Own { settled: false }));
+
         let mut thief = record(&other, "node2");
         thief.key = own.wireguard_key();
         assert_eq!(verify(&member(&thief, &other), &local()), Err(Refusal::Own { settled: false }));
+
         let mut outside = record(&other, "node2");
         for text in ["10.43.0.1", "10.42.0.0", "10.42.255.255", "127.0.0.1"] {
             outside.address = text.parse().unwrap();
             let refused = Err(Refusal::Outside(outside.address, Subnet::DEFAULT));
             assert_eq!(verify(&member(&outside, &other), &local()), refused);
         }
+
         let mut same = record(&other, "node2");
         same.address = local().record.address;
         let kept = own.node_id() < other.node_id();
         let refused = Err(Refusal::OwnAddress { address: same.address, kept });
         assert_eq!(verify(&member(&same, &other), &local()), refused);
+
         let mut looped = member(&record(&other, "node2"), &other);
         looped.addr = "::ffff:10.42.0.1".parse().unwrap();
         assert_eq!(verify(&looped, &local()), Err(Refusal::Loop("10.42.0.1".parse().unwrap())));
@@ -531,9 +543,11 @@ mod tests {
         assert_eq!(verify(&looped, &local()), Err(Refusal::Loop(looped.addr)));
         looped.addr = "0.0.0.0".parse().unwrap();
         assert_eq!(verify(&looped, &local()), Err(Refusal::Unreachable(looped.addr)));
+
         let mut many = record(&other, "node2");
         many.endpoints = ["192.0.2.1:51820", "[::ffff:10.42.0.1]:51820"].map(|at| at.parse().unwrap()).to_vec();
         assert_eq!(verify(&member(&many, &other), &local()), Err(Refusal::Loop("10.42.0.1".parse().unwrap())));
+
         // The address from gossip is unverified, so it does not exclude a node that has signed its endpoints.
         let mut with_endpoint = record(&other, "node2");
         with_endpoint.endpoints = vec!["192.0.2.1:51820".parse().unwrap()];
@@ -543,6 +557,7 @@ mod tests {
             let announced = verify(&with_endpoint, &local()).unwrap().announced().clone();
             assert_eq!((announced.signed.len(), announced.gossip), (1, None), "{shown}");
         }
+
         many.endpoints = vec!["[ff02::1]:51820".parse().unwrap()];
         assert_eq!(verify(&member(&many, &other), &local()), Err(Refusal::Unreachable("ff02::1".parse().unwrap())));
     }
@@ -576,10 +591,12 @@ mod tests {
         };
         let mut local = local();
         assert!(local.expelled.add(one));
+
         let refused = Err(Refusal::Expelled);
         assert_eq!(verify(&member(&record(&thrown, "another"), &thrown), &local), refused);
         let with_its_key = Record { key: thrown.wireguard_key(), ..record(&other, "node3") };
         assert_eq!(verify(&member(&with_its_key, &other), &local), refused);
+
         let mut outdated = member(&record(&thrown, "node2"), &thrown);
         Arc::make_mut(&mut outdated.tags).remove("mac");
         assert_eq!(verify(&outdated, &local), refused);

@@ -65,7 +65,6 @@ impl Search {
         Search { link_mtu, passed, too_large: None, is_confirming: false, is_confirmed: false, losses: 0, silences: 0 }
     }
 
-    /// What to do next.
     pub fn step(&self) -> Step {
         if self.passed == self.link_mtu || self.is_confirmed {
             Step::Found(self.passed)
@@ -107,11 +106,9 @@ impl Search {
 /// The facts whose change may change the MTU of the path to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Path {
-    /// The endpoint of the tunnel.
     pub endpoint: Option<SocketAddr>,
     /// The node that forwards the packets; `None` for a direct path.
     pub via: Option<String>,
-    /// The MTU of the interface.
     pub link_mtu: u32,
 }
 

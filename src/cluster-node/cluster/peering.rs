@@ -82,6 +82,7 @@ impl Peering {
         // A change of a redirected peer is also one of its relay.
         let is_partial = self.compared == Some(keepalive) && (self.redirects.is_empty() || self.touched.is_empty());
         let keys = is_partial.then(|| self.touched.clone());
+
         let mut selector = EndpointSelector::default();
         let mut operations = Vec::new();
         match &keys {
@@ -97,11 +98,13 @@ impl Peering {
                 operations = diff(known, &desired, &mut selector, now);
             }
         }
+
         let back: BTreeSet<WgKey> = operations.iter().filter_map(added).collect();
         operations.retain(|operation| match operation {
             Operation::Remove(key) => back.contains(key) || !(alone || roster.awaits(key)) || roster.shuts_out(key),
             Operation::Add(_) | Operation::Update { .. } => true,
         });
+
         Difference { operations, selector, keepalive, keys, complete: !alone }
     }
 
@@ -218,6 +221,7 @@ mod tests {
         roster.update(&members, Time::ZERO);
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false).len(), 4);
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
+
         // Another program removes two of the peers.
         let key = |seed: u8| identity(seed).wireguard_key();
         device.peers.retain(|peer| peer.key != key(3) && peer.key != key(4));
@@ -228,6 +232,7 @@ mod tests {
         assert!(matches!(&operations[..], [Operation::Remove(gone), Operation::Add(spec)]
             if *gone == key(5) && spec.key == key(4) && spec.endpoint == "172.30.0.77:51820".parse().ok()));
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
+
         peering.compare_all_next();
         let operations = follow(&mut peering, &mut device, &mut roster, false);
         assert!(matches!(&operations[..], [Operation::Add(spec)] if spec.key == key(3)), "{operations:?}");
@@ -242,6 +247,7 @@ mod tests {
         let mut device = Observed::default();
         roster.update(&[joined(2), joined(3), joined(4)], Time::ZERO);
         follow(&mut peering, &mut device, &mut roster, false);
+
         let mut roster = Roster::new(local());
         let mut peering = Peering::default();
         roster.inherit(&device);
@@ -249,11 +255,13 @@ mod tests {
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
         roster.update(&[joined(2), joined(3)], Time::from_secs(1001));
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
+
         // A peer that gossip has shown is closed when it leaves.
         let left = Member { status: Status::Left, ..joined(3) };
         roster.update(&[joined(2), left.clone()], Time::from_secs(1002));
         let gone = |seed: u8| Operation::Remove(identity(seed).wireguard_key());
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), [gone(3)]);
+
         roster.update(&[joined(2), left], Time::from_secs(1000 + GRACE.as_secs()));
         peering.compare_all_next();
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), [gone(4)]);

@@ -52,7 +52,6 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// Creates the empty roster of a node.
     pub fn new(local: LocalNode) -> Roster {
         Roster {
             local,
@@ -117,6 +116,7 @@ impl Roster {
         if others && now.since(*self.began.get_or_insert(now)) >= GRACE {
             self.inherited.clear();
         }
+
         self.forget_reaped_ephemerals(members);
         let (mut candidates, mut refused) = self.verify_each(members, now);
         let contests = |name: &str| matches!(refused.get(name), Some(Refusal::OwnAddress { .. }));
@@ -125,6 +125,7 @@ impl Roster {
             .filter_map(|member| Record::decode(&member.name, &member.tags, &self.local.keyring).ok())
             .map(|record| Rival { node_id: record.node_id, settled: record.settled })
             .collect();
+
         for kept in self.kept(members, &candidates, &refused, now) {
             // An excluded peer has no grace period.
             match self.local.shuts_out(kept.record()) {
@@ -132,6 +133,7 @@ impl Roster {
                 None => candidates.push(kept),
             }
         }
+
         self.original = duplicate_identity::original(members, &refused, &self.local);
         if let Some(original) = &self.original {
             // Two machines with one key receive each other's packets. This node has no tunnels until it has its own
@@ -140,10 +142,12 @@ impl Roster {
             let copy = |peer: Verified| (peer.record().name.clone(), Refusal::Copy(original.clone()));
             refused.extend(std::mem::take(&mut candidates).into_iter().map(copy));
         }
+
         let claimants = self.claimants(candidates, &mut refused, now);
         let addresses = shared(claimants.iter().map(|peer| peer.record().address));
         let contest = claimants.iter().filter(|peer| addresses.contains(&peer.record().address));
         let holders = self.holders(&contest.collect::<Vec<_>>());
+
         let mut peer = |claimant: &Verified| {
             let record = claimant.record();
             if let Some((_, by)) = holders.get(&record.address).filter(|(_, by)| *by != record.name) {
@@ -157,6 +161,7 @@ impl Roster {
         for claimant in &claimants {
             self.inherited.remove(&claimant.record().key);
         }
+
         let deltas = self.deltas(&verified, &refused);
         self.verified = verified;
         self.refused = refused;
@@ -202,6 +207,7 @@ impl Roster {
             ids.contains(node_id) || keys.contains(key) || addresses.contains(address)
         };
         let (mut contested, others): (Vec<&Verified>, Vec<&Verified>) = candidates.iter().partition(shares);
+
         let without_first = contested.iter().map(|peer| peer.record()).filter(|record| record.first.is_none());
         let without_first: HashSet<&NodeId> = without_first.map(|record| &record.node_id).collect();
         // Sorted by id. Of several members with one id, the one that may keep it comes first.
@@ -211,9 +217,11 @@ impl Roster {
             let (rank, age) = self.precedence(peer, all);
             (record.node_id.clone(), rank, age, record.name.clone())
         });
+
         let had = if keys.is_empty() { HashMap::new() } else { self.addresses_by_identity() };
         let holders = contested.iter().filter(|peer| had.contains_key(&identity(peer)));
         let holders: HashMap<WgKey, &Record> = holders.map(|peer| (peer.record().key, peer.record())).collect();
+
         let mut stale_since: BTreeMap<NodeId, Time> = BTreeMap::new();
         for (name, refusal) in &*refused {
             if let (Refusal::Older { .. }, Some(peer)) = (refusal, self.verified.get(name)) {
@@ -221,6 +229,7 @@ impl Roster {
                 stale_since.insert(id.clone(), self.stale_since.get(id).copied().unwrap_or(now));
             }
         }
+
         let mut ids: HashMap<&NodeId, &str> = HashMap::new();
         let mut keys: HashMap<WgKey, &str> = HashMap::new();
         let mut claimants = Vec::with_capacity(candidates.len());
@@ -231,6 +240,7 @@ impl Roster {
             let name = record.name.as_str();
             let seen = self.newest.get(id).copied().unwrap_or(0);
             let since = self.stale_since.get(id).copied().unwrap_or(now);
+
             let held = if let Some(by) = ids.get(id) {
                 Some(Refusal::IdHeld(String::from(*by)))
             } else if record.generation < seen && now.since(since) < GRACE {
@@ -241,10 +251,12 @@ impl Roster {
             } else {
                 keys.get(&record.key).map(|by| Refusal::KeyHeld(String::from(*by)))
             };
+
             if let Some(refusal) = held {
                 refused.entry(name.to_owned()).or_insert(refusal);
                 continue;
             }
+
             if seen != record.generation {
                 self.newest.insert(id.clone(), record.generation);
             }
@@ -254,6 +266,7 @@ impl Roster {
             }
             claimants.push(candidate.clone());
         }
+
         if self.newest.len() > MAX_GENERATIONS.max(claimants.len()) {
             let ids: HashSet<&NodeId> = claimants.iter().map(|peer| &peer.record().node_id).collect();
             self.newest.retain(|id, _| ids.contains(id));
@@ -362,6 +375,7 @@ impl Roster {
         if self.missing.is_empty() && self.verified.keys().all(|name| proven.contains(name.as_str())) {
             return Vec::new();
         }
+
         let shown: HashMap<&str, Status> = members.iter().map(|member| (member.name.as_str(), member.status)).collect();
         let lost = |name: &str| match shown.get(name) {
             None => Some(Status::Unknown),
@@ -373,6 +387,7 @@ impl Roster {
                 (doubtful && !proven.contains(name)).then_some(*status)
             }
         };
+
         let is_stale = |name: &str| matches!(refused.get(name), Some(Refusal::Older { .. }));
         self.missing.retain(|name, _| lost(name).is_some() && !is_stale(name) && self.verified.contains_key(name));
         let lost = self.verified.iter().filter_map(|(name, peer)| Some((name, peer, lost(name)?)));
@@ -401,12 +416,14 @@ impl Roster {
             } else {
                 u8::from(!record.settled) + 2
             };
+
             let claim = (rank, record.name.as_str());
             let holder = holders.entry(record.address).or_insert(claim);
             if rank < holder.0 {
                 *holder = claim;
             }
         }
+
         holders
     }
 
@@ -420,6 +437,7 @@ impl Roster {
                 candidates.push(cached.with_status(member.status));
                 continue;
             }
+
             match verify(member, &self.local) {
                 Ok(verified) => {
                     self.cached.insert(member.name.clone(), (member.clone(), verified.clone()));
@@ -437,10 +455,12 @@ impl Roster {
                 }
             }
         }
+
         if self.cached.len() > candidates.len() {
             let held: BTreeSet<&str> = candidates.iter().map(|peer| peer.record().name.as_str()).collect();
             self.cached.retain(|name, _| held.contains(name.as_str()));
         }
+
         candidates.retain(|shown| {
             let outdated = self.outdated(shown, now);
             let holds = outdated.is_none();
@@ -474,10 +494,12 @@ impl Roster {
             self.touched.extend(old.into_iter().chain(new).map(|peer| peer.record().key));
             push_deltas(name, old, new, refused.contains_key(name), &mut deltas);
         }
+
         let copy = |refused: &BTreeMap<String, Refusal>| refused.values().find_map(Refusal::original).cloned();
         if let Some(original) = copy(refused).filter(|original| copy(&self.refused).as_ref() != Some(original)) {
             deltas.push(Delta::Copy(original));
         }
+
         for (name, refusal) in refused.iter().filter(|(_, refusal)| refusal.original().is_none()) {
             let was_kept = self.verified.contains_key(name);
             let is_kept = verified.contains_key(name);
@@ -487,6 +509,7 @@ impl Roster {
             let variant = if is_kept { Delta::InvalidRecord } else { Delta::Refused };
             deltas.push(variant(name.clone(), refusal.clone()));
         }
+
         deltas
     }
 }
@@ -591,9 +614,11 @@ mod tests {
             roster.verified().filter_map(Verified::boot_id).collect::<Vec<_>>()
         };
         let is = |boot_id: u32| vec![(other.wireguard_key(), boot_id)];
+
         assert_eq!(runs(made(10, Some(7))), is(7));
         assert_eq!(runs(Member { status: Status::Failed, ..made(10, Some(7)) }), []);
         assert_eq!(runs(made(11, Some(8))), is(8));
+
         // A replayed record, and then a forged one.
         assert_eq!(runs(made(10, Some(7))), is(8));
         let mut forged = made(11, Some(8));
@@ -611,6 +636,7 @@ mod tests {
         assert_eq!(roster.update(&members[..1], Time::from_secs(100)), []);
         assert_eq!((roster.desired(25).len(), roster.verified().next().unwrap().status()), (1, Status::Unknown));
         assert_eq!(roster.update(&members, Time::from_secs(200)), []);
+
         assert_eq!(roster.update(&members[..1], Time::from_secs(300)), []);
         assert_eq!(roster.update(&members[..1], Time::from_secs(300 + super::GRACE.as_secs() - 1)), []);
         assert_eq!(
@@ -618,6 +644,7 @@ mod tests {
             [Delta::Forgotten("node2".to_owned())]
         );
         assert_eq!(roster.desired(25), []);
+
         // A peer that failed before gossip forgot it.
         let failed = [joined(1, "node1"), Member { status: Status::Failed, ..joined(2, "node2") }];
         roster.update(&failed, Time::from_secs(2000));
@@ -637,21 +664,25 @@ mod tests {
             [joined(1, "node1"), member(&Record { generation, endpoints, ..record(&other, "node2") }, &other)]
         };
         let port = |roster: &Roster| roster.desired(25)[0].endpoint.unwrap().port();
+
         // The generation goes back if the clock was ahead, after a restore from a backup, or if an old record is
         // replayed.
         roster.update(&made(50_000), Time::ZERO);
         let older = Refusal::Older { carries: 10, seen: 50_000 };
         assert_eq!(roster.update(&made(10), Time::from_secs(100)), [Delta::InvalidRecord("node2".to_owned(), older)]);
+
         // A gap in gossip closes no tunnel either.
         assert_eq!(roster.update(&made(10)[..1], Time::from_secs(200)), []);
         assert!(matches!(roster.update(&made(10), Time::from_secs(300))[..], [Delta::InvalidRecord(..)]));
         assert_eq!(roster.update(&made(10), Time::from_secs(300 + super::GRACE.as_secs() - 1)), []);
         assert_eq!(port(&roster), 50_000);
+
         assert!(matches!(
             roster.update(&made(10), Time::from_secs(300 + super::GRACE.as_secs()))[..],
             [Delta::Changed(_)]
         ));
         assert_eq!((port(&roster), roster.refused().count()), (10, 0));
+
         assert_eq!(roster.update(&made(10), Time::from_secs(301 + super::GRACE.as_secs())), []);
         assert!(matches!(
             roster.update(&made(9), Time::from_secs(400 + super::GRACE.as_secs()))[..],
@@ -707,9 +738,11 @@ mod tests {
             roster.update(&members, Time::ZERO);
             !before.is_some_and(|before| std::ptr::eq(before.record(), roster.verified["node2"].record()))
         };
+
         let base = local().record;
         assert!(checked(local()));
         assert!(!checked(local()));
+
         let endpoints = vec!["192.0.2.1:51820".parse().unwrap()];
         let settled = Record { settled: true, generation: 11, endpoints, mtu: Some(1420), ..base.clone() };
         assert!(!checked(LocalNode { record: settled.clone(), ..local() }));
@@ -718,6 +751,7 @@ mod tests {
             ..local()
         }));
         assert!(checked(LocalNode { record: settled, ..local() }));
+
         let keyring = Keyring::new([&[7; 32][..], &[8; 32][..]]);
         assert!(checked(LocalNode { keyring, ..local() }));
     }
@@ -826,17 +860,20 @@ mod tests {
         thief.settled = true;
         let thief = member(&thief, &small);
         let held = Refusal::AddressHeld(other.address, "alpha".to_owned());
+
         let mut roster = Roster::new(local());
         roster.update(std::slice::from_ref(&holder), Time::ZERO);
         for _ in 0..2 {
             roster.update(&[holder.clone(), thief.clone()], Time::ZERO);
             assert_eq!((names(&roster), roster.refused().next()), (vec!["alpha"], Some(("zeta", &held))));
         }
+
         // After a restart of the agent, the device shows which node had the address.
         let mut again = Roster::new(local());
         again.inherit(&device(&other));
         again.update(&[holder, thief.clone()], Time::ZERO);
         assert_eq!(names(&again), ["alpha"]);
+
         // A peer that moves to another address gives up the old one.
         let mut moved = other;
         moved.address = "10.42.9.9".parse().unwrap();
@@ -872,6 +909,7 @@ mod tests {
                     };
                     let mut roster = Roster::new(LocalNode { record: claims(mine, "own", own), ..local() });
                     roster.update(&[member(&claims(theirs, "other", other), theirs)], Time::ZERO);
+
                     let stays = match (own, other) {
                         (true, _) => true,
                         (false, true) => false,
@@ -891,11 +929,13 @@ mod tests {
         failed.status = Status::Failed;
         roster.update(&[failed], Time::ZERO);
         assert!(!roster.settles(Time::from_secs(1000)));
+
         roster.update(&[joined(2, "node2")], Time::from_secs(1000));
         assert!(
             !roster.settles(Time::from_secs(1000 + super::SETTLE_TIME.as_secs() - 1))
                 && roster.settles(Time::from_secs(1000 + super::SETTLE_TIME.as_secs()))
         );
+
         let mut disputing = record(&identity(3), "node3");
         disputing.address = local().record.address;
         roster.update(&[joined(2, "node2"), member(&disputing, &identity(3))], Time::from_secs(1003));
@@ -904,6 +944,7 @@ mod tests {
             !roster.settles(Time::from_secs(1000 + super::SETTLE_TIME.as_secs()))
                 && roster.settles(Time::from_secs(1005 + super::SETTLE_TIME.as_secs()))
         );
+
         roster.renew(LocalNode { record: Record { settled: true, ..local().record }, ..local() });
         assert!(!roster.settles(Time::from_secs(5000)));
     }
@@ -918,12 +959,14 @@ mod tests {
             record
         };
         let at = |identity: &Identity, name: &str| Roster::new(LocalNode { record: claims(identity, name), ..local() });
+
         let mut winner = at(&small, "zeta");
         let mut loser = at(&large, "alpha");
         assert_eq!(loser.lost(), None);
         winner.update(&[member(&claims(&large, "alpha"), &large)], Time::ZERO);
         let deltas = loser.update(&[member(&claims(&small, "zeta"), &small)], Time::ZERO);
         assert_eq!((winner.lost(), loser.lost()), (None, Some([shared].into())));
+
         assert_eq!(
             deltas[0].to_string(),
             format!(
@@ -941,6 +984,7 @@ mod tests {
             ..member(&Record { generation, settled, ..record(&other, name) }, &other)
         };
         let held = Refusal::IdHeld("node2".to_owned());
+
         for settled in [false, true] {
             let old = |status: Status| made("node2", 10, settled, status);
             let copy = made("copy", 11, false, Status::Alive);
@@ -950,10 +994,12 @@ mod tests {
                 roster.update(&[copy.clone(), old(Status::Alive)], Time::from_secs(1));
                 assert_eq!((names(&roster), roster.refused().next()), (vec!["node2"], Some(("copy", &held))));
             }
+
             // A new roster comes to the same result.
             let mut anew = Roster::new(local());
             anew.update(&[copy.clone(), old(Status::Alive)], Time::from_secs(1));
             assert_eq!(names(&anew), ["node2"]);
+
             // The host was renamed: its old name has failed, and later has left.
             for gone in [Status::Failed, Status::Left] {
                 let mut roster = roster.clone();
@@ -961,6 +1007,7 @@ mod tests {
                 assert_eq!(names(&roster), ["copy"], "{gone:?}");
             }
         }
+
         // A node that was down gets its id back as soon as its record is the newest.
         let mut roster = Roster::new(local());
         let copy = made("copy", 11, false, Status::Alive);
@@ -989,6 +1036,7 @@ mod tests {
         announced.endpoints = vec!["192.0.2.1:51820".parse().unwrap()];
         let mut members = [member(&announced, &other)];
         roster.update(&members, Time::ZERO);
+
         members[0].addr = "10.42.0.9".parse().unwrap();
         let deltas = roster.update(&members, Time::ZERO);
         assert!(deltas[0].is_warning());
@@ -1029,6 +1077,7 @@ mod tests {
         let good = joined(2, "node2");
         let mut bad = good.clone();
         Arc::make_mut(&mut bad.tags).remove("sig");
+
         roster.update(std::slice::from_ref(&good), Time::ZERO);
         let deltas = roster.update(std::slice::from_ref(&bad), Time::from_secs(100));
         assert_eq!(
@@ -1039,16 +1088,19 @@ mod tests {
         );
         assert_eq!((names(&roster), roster.refused().count()), (vec!["node2"], 0));
         assert_eq!(roster.update(std::slice::from_ref(&bad), Time::from_secs(100)), []);
+
         assert_eq!(roster.update(std::slice::from_ref(&good), Time::from_secs(200)), []);
         assert!(matches!(
             roster.update(std::slice::from_ref(&bad), Time::from_secs(300))[..],
             [Delta::InvalidRecord(..)]
         ));
         assert_eq!(roster.update(std::slice::from_ref(&bad), Time::from_secs(300 + super::GRACE.as_secs() - 1)), []);
+
         let deltas = roster.update(std::slice::from_ref(&bad), Time::from_secs(300 + super::GRACE.as_secs()));
         assert!(matches!(deltas[..], [Delta::Refused(..)]), "{deltas:?}");
         assert_eq!(roster.desired(25), []);
         assert_eq!(roster.update(&[bad], Time::from_secs(300 + super::GRACE.as_secs())), []);
+
         // A member that leaves is removed at once, even if its last record is invalid.
         roster.update(std::slice::from_ref(&good), Time::from_secs(1000));
         let mut left = good;
@@ -1065,6 +1117,7 @@ mod tests {
         let identity = &identities[at];
         let generation = 10 + rng.below(3) as u64;
         let made = Record { generation, settled: rng.below(2) == 0, ..record(identity, &name) };
+
         match rng.below(40) {
             0..18 => drop(members.insert(name, member(&made, identity))),
             18..30 => {
@@ -1104,6 +1157,7 @@ mod tests {
         let identities: Vec<Identity> = (0..10).map(identity).collect();
         let mut peers = 0;
         let mut refused = 0;
+
         for round in 0..3 {
             let mut rng = SplitMix64(round);
             let mut members = BTreeMap::new();
@@ -1114,15 +1168,18 @@ mod tests {
                 let mut shown: Vec<Member> = members.values().cloned().collect();
                 let before: Vec<Verified> = roster.verified().cloned().collect();
                 let deltas = roster.update(&shown, Time::from_secs(now));
+
                 shown.reverse();
                 assert_eq!(other.update(&shown, Time::from_secs(now)), deltas, "round {round}, {now}");
                 assert_eq!(roster.update(&shown, Time::from_secs(now)), [], "round {round}, {now}");
+
                 let all: Vec<Verified> = roster.verified().cloned().collect();
                 let holds =
                     |of: fn(&Record) -> String| all.iter().map(|peer| of(peer.record())).collect::<BTreeSet<_>>();
                 let held =
                     [holds(|r| r.node_id.to_string()), holds(|r| r.key.to_string()), holds(|r| r.address.to_string())];
                 assert_eq!(held.map(|held| held.len()), [all.len(); 3], "round {round}, {now}");
+
                 // The keys of all peers that were added, changed or removed.
                 let differ = |one: &[Verified], other: &[Verified]| {
                     one.iter().filter(|peer| !other.contains(peer)).map(|peer| peer.record().key).collect::<Vec<_>>()
@@ -1130,10 +1187,12 @@ mod tests {
                 let touched = roster.touched();
                 let changed = [differ(&before, &all), differ(&all, &before)].concat();
                 assert!(changed.iter().all(|key| touched.contains(key)), "round {round}, {now}");
+
                 peers = peers + all.len();
                 refused = refused + roster.refused().count();
             }
         }
+
         assert!(peers > 500 && refused > 50, "{peers} {refused}");
     }
 }

@@ -83,6 +83,7 @@ impl Search {
         let ready_at = |address: &String| {
             self.backoff_end(address, MAX_BACKOFF).max(self.asked.get(address).map_or(Time::ZERO, pause_end))
         };
+
         let Some(first) = lost.iter().map(ready_at).min() else {
             self.due = None;
             return None;
@@ -91,6 +92,7 @@ impl Search {
             self.due = Some(first);
             return None;
         }
+
         let interval = interval(nodes, lost.iter().filter(|address| self.may_try(address, now)).count());
         let lost: Vec<&String> = lost.iter().filter(|address| ready_at(address) <= now).collect();
         // All nodes lose the same members at the same moment, so each node adds its own jitter to the first attempt.
@@ -102,6 +104,7 @@ impl Search {
         if now < due {
             return None;
         }
+
         let order = |address: &&String| (self.asked.get(*address).map(|(_, last)| *last), hash(own, address));
         let address = lost.into_iter().min_by_key(order)?.clone();
         self.due = Some(now + interval);
@@ -188,6 +191,7 @@ mod tests {
         let all = addresses(1..101);
         let mut known = BTreeSet::new();
         let mut ignorant = 0;
+
         for own in (0..50).map(|at| format!("node{at}")) {
             let own = own.as_str();
             let before = remembered(own, all.clone(), &addresses(200..210), &gone);
@@ -195,11 +199,13 @@ mod tests {
             // The result is the same however long the network is partitioned.
             let after = (0..9).fold(before, |before, _| remembered(own, here.clone(), &before, &gone));
             assert_eq!(after.len(), MAX_SEEDS);
+
             let there: Vec<_> =
                 after.into_iter().filter(|address| all.contains(address) && !here.contains(address)).collect();
             ignorant += usize::from(there.is_empty());
             known.extend(there);
         }
+
         assert!(
             ignorant < 5 && known.len() > 40,
             "{ignorant} of 50 remember no other node, all of them {}",
@@ -247,6 +253,7 @@ mod tests {
         let stranger = &lost[0];
         let mut asked = [0, 0];
         let day = 24 * 3600;
+
         for now in 0..day {
             if let Some(address) = search.next("a", &lost, 2, Time::from_secs(now)) {
                 asked[usize::from(address != *stranger)] += 1;
@@ -255,11 +262,13 @@ mod tests {
                 }
             }
         }
+
         assert!((24..40).contains(&asked[0]), "{asked:?}");
         // The other address is tried every half minute.
         assert!((2800..3000).contains(&asked[1]), "{asked:?}");
         assert_eq!(search.next("a", &lost[..1], 2, Time::from_secs(day)), None);
         assert!(search.due().map(Time::secs).is_some_and(|due| due > day && due <= day + 3600));
+
         // The address is that of a member again, and then it is lost once more.
         search.retain_refusals(|_| false);
         assert_eq!(search.next("a", &[], 2, Time::from_secs(day)), None);

@@ -50,9 +50,7 @@ struct Sighting {
 /// A member that was not removed from the cluster, and that gossip does not show as alive.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Missing {
-    /// Its name.
     pub name: String,
-    /// Its id.
     pub node_id: NodeId,
     /// When this node last saw it alive; `None` if this node has no record of that.
     #[serde(default, with = "base::time::seconds")]
@@ -82,25 +80,30 @@ impl Sightings {
         let listed: BTreeMap<&str, &Member> = members.iter().map(|member| (member.name.as_str(), member)).collect();
         let living = roster.verified().filter(|peer| is_up(peer.status()));
         let living: BTreeMap<&NodeId, _> = living.map(|peer| (&peer.record().node_id, peer.record())).collect();
+
         let ledger = membership.ledger();
         let count = self.members.len();
         let left_out = Vec::from_iter(membership.left_out().filter(|join| self.members.contains_key(&join.node)));
         self.members.retain(|node, _| ledger.is_member(node) || left_out.iter().any(|join| join.node == *node));
         let mut has_changed = self.members.len() != count;
+
         let name = ledger.join_of(own).map(|join| &join.name);
         let namesakes = ledger.members().filter(|join| Some(&join.name) == name && join.node != *own);
         self.predecessors = namesakes.map(|join| join.node.clone()).filter(|id| !living.contains_key(id)).collect();
+
         self.missing.clear();
         for join in ledger.members().filter(|join| join.node != *own).chain(left_out) {
             let unseen = || Sighting { addresses: membership.addresses_of(&join.node), ..Sighting::default() };
             let present = living.get(&join.node).and_then(|record| Some((record, listed.get(record.name.as_str())?)));
             let sighting = self.members.entry(join.node.clone());
             let sighting = if present.is_some() { sighting.or_default() } else { sighting.or_insert_with(unseen) };
+
             let was_present = std::mem::replace(&mut sighting.is_present, present.is_some());
             has_changed |= was_present != sighting.is_present;
             if was_present || sighting.is_present {
                 sighting.last_seen = Some(now);
             }
+
             if let Some((record, member)) = present {
                 let hosts = record.endpoints.iter().map(SocketAddr::ip).chain([member.addr.to_canonical()]);
                 let hosts = hosts.chain(other_addresses::read(&member.tags, subnet));
@@ -110,6 +113,7 @@ impl Sightings {
                 sighting.left = false;
                 continue;
             }
+
             let status = listed.get(join.name.as_str()).map(|member| member.status);
             has_changed |= status == Some(Status::Left) && !std::mem::replace(&mut sighting.left, true);
             // A living member with this name is refused, or is the same machine after a new installation.
@@ -128,11 +132,13 @@ impl Sightings {
                 });
             }
         }
+
         let key = membership.intact_key().filter(|_| !self.members.is_empty());
         has_changed |= std::mem::replace(&mut self.key, key) != key;
         self.missing.sort_by(|one, other| (other.last_seen, &one.name).cmp(&(one.last_seen, &other.name)));
         let mut names = BTreeSet::new();
         self.missing.retain(|member| names.insert(member.name.clone()));
+
         let is_due = has_changed || !living.is_empty() && now.abs_diff(self.stored_at) >= STORE_INTERVAL;
         if is_due {
             self.stored_at = now;

@@ -7,7 +7,6 @@ pub(crate) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// `span` multiplied by `factor`.
 pub(crate) fn times(span: Duration, factor: u64) -> Duration {
     Duration::from_millis(millis(span).saturating_mul(factor))
 }

@@ -291,6 +291,7 @@ mod tests {
         let summary =
             Summary { problem: Some("a 🚀".to_owned()), load: Some(0.5), cpus: Some(2), ..Summary::default() };
         let valid = [request(&keyring, from, to, [7; 16]), reply([7; 16], true, &summary)];
+
         for original in valid.iter().cycle().take(4000) {
             let mut bytes = original.clone();
             let at = rng.below(original.len());
@@ -300,6 +301,7 @@ mod tests {
                 2 => bytes.insert(at, rng.next() as u8),
                 _ => bytes[at] ^= 1 << rng.below(8),
             }
+
             assert!(parse_request(&keyring, from, to, &bytes).is_none() || bytes == *original);
             let problem = parse_reply([7; 16], &bytes).and_then(|(_, summary)| summary.problem);
             assert!(!problem.unwrap_or_default().contains(char::is_control));

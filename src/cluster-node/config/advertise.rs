@@ -10,14 +10,12 @@ use crate::{Invalid, value};
 const MAX_NAME_BYTES: usize = 253;
 const MAX_LABEL_BYTES: usize = 63;
 
-/// A parsed `discovery.advertise`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Advertise {
     /// A fixed address.
     Address(IpAddr),
     /// A DNS name, whose address may change.
     Name {
-        /// The name as it is written.
         name: String,
         /// The last address that it resolved to. The parser leaves it `None`.
         address: Option<IpAddr>,
@@ -30,6 +28,7 @@ impl Advertise {
         if let Ok(address) = text.parse() {
             return value::reachable(address).map(Advertise::Address);
         }
+
         let name = text.strip_suffix('.').unwrap_or(text);
         let is_label = |label: &str| {
             (1..=MAX_LABEL_BYTES).contains(&label.len())
@@ -37,6 +36,7 @@ impl Advertise {
                 && !label.starts_with('-')
         };
         let last = name.rsplit('.').next().unwrap_or_default();
+
         // A number at the end is a mistyped address, and the resolver would read `10.1` as 10.0.0.1.
         if name.len() > MAX_NAME_BYTES || !name.split('.').all(is_label) || last.bytes().all(|b| b.is_ascii_digit()) {
             return Err(format!("{text:?} is neither an IP address nor a DNS name").into());
@@ -44,6 +44,7 @@ impl Advertise {
         if last.eq_ignore_ascii_case("localhost") {
             return Err(format!("{text} cannot be reached by other nodes").into());
         }
+
         Ok(Advertise::Name { name: text.to_owned(), address: None })
     }
 }

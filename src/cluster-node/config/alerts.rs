@@ -29,14 +29,12 @@ pub struct Alerts {
 }
 
 impl Alerts {
-    /// The URLs that are set.
     pub fn urls(&self) -> impl Iterator<Item = &String> {
         self.url.iter().chain(&self.heartbeat)
     }
 }
 
 impl Config {
-    /// The settings of alerts.
     pub fn alerts(&self) -> Alerts {
         let text = |key| self.alerts_value(key);
         Alerts {

@@ -23,7 +23,6 @@ const RESERVED_VARIABLES: [&str; 6] = ["RESTIC_PASSWORD", "RESTIC_REPOSITORY", "
 /// The settings of backups. Most are secrets, so there is no `Debug`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Backup {
-    /// Where the repositories of all nodes are.
     pub to: Destination,
     /// The password of the repositories.
     pub password: String,
@@ -331,6 +330,7 @@ mod tests {
             assert!(text.starts_with("line 3: backup.") && !text.contains("ecret"), "{line}: {text}");
             assert!(file.is_bootable() && file.config.backup().is_err(), "{line}");
         }
+
         assert!(NodeYaml::parse(b"backup: {to: /mnt/a}").config.backup().is_err());
     }
 

@@ -12,7 +12,6 @@ use crate::reader::{Field, Reader};
 pub const KEPT_DIRECTORIES: [&str; 4] = ["/mnt", "/opt", "/srv", "/data"];
 /// A disk at or below one of these would hide the state of the node or of k3s.
 const RESERVED_DIRECTORIES: [&str; 4] = ["/var/lib/cluster-os", "/var/lib/rancher", "/var/lib/kubelet", "/var/lib/cni"];
-/// The directory of k3s's local-path provisioner.
 pub const LOCAL_PATH_DIRECTORY: &str = "/var/lib/rancher/k3s/storage";
 /// The size of a label of ext4. XFS has 12 bytes.
 const MAX_LABEL_BYTES: usize = 16;
@@ -41,6 +40,7 @@ pub(super) fn read(reader: &mut Reader, section: &Field) -> WantedDisks {
         let remedy = "write a line such as '/mnt/media: {label: media}' for each disk";
         reader.report(section, Invalid::new("not mount points with disks", remedy));
     }
+
     for entry in section.entries() {
         let field = section.child(&entry.key);
         let mistakes = reader.count();
@@ -51,11 +51,13 @@ pub(super) fn read(reader: &mut Reader, section: &Field) -> WantedDisks {
             label: reader.parsed(&keys.get("label"), label),
             format: reader.boolean(&keys.get("format")).unwrap_or(false),
         };
+
         let Some(point) = point.filter(|_| reader.count() == mistakes) else { continue };
         if reader.check(&field, fits(&point, &disk, &disks)).is_some() {
             disks.insert(point, disk);
         }
     }
+
     disks
 }
 
@@ -67,6 +69,7 @@ fn fits(point: &str, disk: &WantedDisk, earlier: &WantedDisks) -> Result<(), Inv
     if disk.format && disk.serial.is_none() {
         return Err(Invalid::new("an empty disk has no label to find it by", "add 'serial:', or remove 'format:'"));
     }
+
     for (other_point, other) in earlier {
         if Path::new(point).starts_with(other_point) || Path::new(other_point).starts_with(point) {
             return Err(Invalid::new(format!("it overlaps {other_point}"), "choose another mount point"));
@@ -80,6 +83,7 @@ fn fits(point: &str, disk: &WantedDisk, earlier: &WantedDisks) -> Result<(), Inv
             return Err(Invalid::new(format!("{other_point} has this disk already"), "remove one of the two"));
         }
     }
+
     Ok(())
 }
 
@@ -93,6 +97,7 @@ pub fn mount_point(text: &str) -> Result<String, Invalid> {
     if !point.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name)) {
         return Err(Invalid::new("not a mount point", "write a path of letters, digits and ._-, such as /mnt/media"));
     }
+
     let is_in = |directory: &&str| Path::new(point).starts_with(directory);
     if RESERVED_DIRECTORIES.iter().any(is_in) && !is_in(&LOCAL_PATH_DIRECTORY) {
         let remedy = format!("the volumes of k3s are in {LOCAL_PATH_DIRECTORY}");
@@ -104,6 +109,7 @@ pub fn mount_point(text: &str) -> Result<String, Invalid> {
             "choose a path in /mnt, /opt, /srv, /data or /var/lib",
         ));
     }
+
     Ok(point.to_owned())
 }
 
@@ -176,6 +182,7 @@ mod tests {
             assert!(found.starts_with(&format!("line 3: {start}")), "{entry}: {found}");
             assert_eq!((file.mistakes.len(), file.config.disks.len()), (1, 1), "{entry}");
         }
+
         let list = NodeYaml::parse(b"disks:\n- label: a\n");
         assert!(joined(&list.mistakes).starts_with("line 1: disks: not mount points with disks; write a line such"));
     }

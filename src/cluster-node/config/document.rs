@@ -106,6 +106,7 @@ impl Document {
             document.mistakes.push(syntax_mistake(text, "", error, 1, usize::MAX));
             return document;
         }
+
         let mut good = Zeroizing::new(String::with_capacity(text.len()));
         for chunk in chunks {
             let length = good.len();
@@ -114,9 +115,11 @@ impl Document {
             // A stray word parses as a scalar, which no key could follow.
             let parsed =
                 tree(&good).map(|root| Some(root).filter(|root| matches!(root.kind, Kind::Null | Kind::Map(_))));
+
             let name = chunk.lines().next().filter(|line| !line.starts_with([' ', '\t'])).and_then(section_of);
             let key = name.unwrap_or_default();
             let last = first + chunk.lines().count().saturating_sub(1);
+
             match parsed {
                 Ok(Some(root)) => {
                     document.root = root;
@@ -129,6 +132,7 @@ impl Document {
                 }
                 Err(error) => document.mistakes.push(syntax_mistake(text, key, &error, first, last)),
             }
+
             document.unreadable.extend(name);
             // A header that is indented by mistake must not make its section count as absent.
             for (line, hidden) in (first..).zip(chunk.lines()).filter_map(|(at, line)| Some((at, section_of(line)?))) {
@@ -139,9 +143,11 @@ impl Document {
                     document.mistakes.push(Mistake::new(Some(line), hidden, invalid));
                 }
             }
+
             good.truncate(length);
             good.extend(chunk.matches('\n'));
         }
+
         // Of a section that is there twice, neither is known to be the intended one.
         if let Kind::Map(entries) = &mut document.root.kind {
             entries.retain(|entry| !document.unreadable.contains(&entry.key.as_str()));
@@ -200,12 +206,14 @@ fn syntax_mistake(text: &str, key: &str, error: &Error, first: usize, last: usiz
     let error = error.without_snippet();
     let line = error.location().map_or(first, |location| location.line() as usize).max(first).min(last);
     let written = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
+
     // The parser reports a tab at the value before it, which might continue in the next line.
     let lines = (1..=last).zip(text.lines()).skip(line.saturating_sub(1)).filter(|(_, line)| has_content(line));
     if let Some((line, _)) = lines.take(2).find(|(_, line)| line.trim_start_matches(' ').starts_with('\t')) {
         let invalid = Invalid::new("the line is indented with a tab", "write spaces in its place");
         return Mistake::new(Some(line), key, invalid);
     }
+
     let invalid = match error {
         Error::DuplicateMappingKey { .. } => Invalid::new("this key is there twice", "merge the two, or remove one"),
         Error::MultipleDocuments { .. } => Invalid::new("a second YAML document begins", "remove the line ---"),
@@ -226,6 +234,7 @@ fn syntax_mistake(text: &str, key: &str, error: &Error, first: usize, last: usiz
             Invalid::new(cause, remedy)
         }
     };
+
     Mistake::new(Some(line), key, invalid)
 }
 

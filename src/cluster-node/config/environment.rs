@@ -35,7 +35,6 @@ const LAN_KEY: &str = "discovery.lan";
 /// A change of the configuration by a variable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The variable.
     pub variable: &'static str,
     /// The key that it sets.
     pub key: &'static str,
@@ -48,6 +47,7 @@ pub fn apply(config: &mut Config, read: impl Fn(&str) -> Option<String>) -> Resu
     let mut changes = Vec::new();
     let mut mistakes = Vec::new();
     let had_conflict = config.virtual_ip_conflict().is_some();
+
     for (variable, key) in VARIABLES {
         let Some(value) = read(variable).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty()) else {
             continue;
@@ -59,6 +59,7 @@ pub fn apply(config: &mut Config, read: impl Fn(&str) -> Option<String>) -> Resu
             Ok(()) => {}
         }
     }
+
     if let Some(conflict) = config.virtual_ip_conflict().filter(|_| !had_conflict) {
         mistakes.push(format!("NODE_VIRTUAL_IP or virtual_ip: {conflict}"));
     }
@@ -151,12 +152,14 @@ mod tests {
             ("NODE_ADVERTISE", "10.0.0.2"),
             ("NODE_SUBNET", "10.99.0.0/16"),
         ];
+
         let mut config = Config::default();
         assert_eq!(apply(&mut config, environment(&pairs)).unwrap().len(), 11);
         assert_eq!(config.discovery.bootstrap_peers, ["10.0.0.1", "node1:7946"]);
         assert_eq!((config.discovery.bootstrap, config.roles.k3s), (Some(false), Some(true)));
         assert_eq!((config.discovery.bind_port, config.networking.listen_port), (7947, 51821));
         assert_eq!(config.roles.enabled, ["compute", "storage"]);
+
         assert_eq!(apply(&mut config, environment(&pairs)).unwrap(), []);
         assert_eq!(
             apply(&mut config, environment(&[("NODE_NAME", "node3")])).unwrap(),
@@ -193,6 +196,7 @@ mod tests {
         for (name, known) in [("NODE_JION", "JOIN"), ("NODE_ROLE", "ROLES"), ("NODE_SUBNETS", "SUBNET")] {
             assert_eq!(meant(name), Some(known), "{name}");
         }
+
         for name in [
             "NODE_JOIN",
             "NODE_GATEWAY",

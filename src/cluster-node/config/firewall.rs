@@ -16,7 +16,6 @@ use mesh::firewall::rule::Interface;
 /// Maximum length of an interface name: the kernel's IFNAMSIZ without the NUL byte.
 const MAX_INTERFACE_BYTES: usize = 15;
 
-/// The parsed section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Firewall {
     /// The valid part of the section; `None` if the firewall is disabled.
@@ -45,6 +44,7 @@ impl Firewall {
         // An `allow` that has lost its indentation leaves this section empty.
         let known = ["allow", "trust"];
         reader.know(&known);
+
         match section.to_value() {
             Some(Value::Object(_)) => {}
             Some(Value::Bool(false)) => return Firewall { policy: None },
@@ -61,10 +61,12 @@ impl Firewall {
                 return Firewall::default();
             }
         }
+
         let before = reader.count();
         let keys = reader.fields(section, &known);
         let mut allow = list(reader, &keys.get("allow"), str::parse::<Ports>);
         let trust = list(reader, &keys.get("trust"), interface).unwrap_or_default();
+
         let lacks_ssh = |allow: &&mut Vec<Ports>| !allow.iter().any(|ports| ports.includes(22, Protocol::Tcp));
         if let Some(allow) = allow.as_mut().filter(lacks_ssh).filter(|_| reader.count() > before) {
             allow.push(Ports::SSH);
@@ -82,6 +84,7 @@ fn list<T, E: std::fmt::Display>(
 ) -> Option<Vec<T>> {
     // An empty string is what an unset variable leaves in a template. It must not close SSH.
     field.node.filter(|_| !field.scalar().is_some_and(|text| text.trim().is_empty()))?;
+
     let mut valid = Vec::new();
     for item in field.items() {
         let entries = match item.node.map(|node| &node.kind) {
@@ -95,10 +98,12 @@ fn list<T, E: std::fmt::Display>(
                 continue;
             }
         };
+
         for entry in entries {
             valid.extend(reader.check(&item, parse(&entry).map_err(|cause| format!("{entry} {cause}").into())));
         }
     }
+
     Some(valid)
 }
 
@@ -118,7 +123,6 @@ fn entries(text: &str) -> Vec<String> {
     entries
 }
 
-/// Parses an entry of `trust`.
 fn interface(text: &str) -> Result<Interface, &'static str> {
     let name = text.strip_suffix('*').unwrap_or(text);
     let fits = |letter: char| letter.is_ascii_alphanumeric() || "-_.@".contains(letter);

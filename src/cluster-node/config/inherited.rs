@@ -158,6 +158,7 @@ pub fn forget_versions(file: &mut Sections) {
 pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
     let mut offered = settings(shared);
     offered.extend(get(shared, crate::virtual_ip::KEY).map(|address| (VIRTUAL_IP.to_owned(), address.clone())));
+
     let mut marks = Map::new();
     let lacked_list = lacks_list_of_ports(file);
     marks.extend(mark_of(file, KEYS_ORIGIN).map(|origin| (KEYS_ORIGIN.to_owned(), origin.clone())));
@@ -172,16 +173,19 @@ pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
             _ => {}
         }
     }
+
     let kept = settings(file);
     for (key, value) in offered.into_iter().filter(|(key, _)| !overlaps(&kept, key)) {
         marks.insert(key.clone(), Source::Shared.mark(&value));
         set(file, &key, value);
     }
+
     // Without a list all ports are open. Only `firewall: false` may do that to a machine that has had one.
     if !lacked_list && lacks_list_of_ports(file) {
         marks.retain(|key, _| key != FIREWALL && key != ALLOW);
         set(file, ALLOW, only_ssh());
     }
+
     set_marks(file, marks);
 }
 

@@ -3,7 +3,6 @@
 use crate::Invalid;
 use crate::reader::{Field, Reader};
 
-/// The key.
 pub const KEY: &str = "kernel_arguments";
 /// The argument for which `gpu: true` stands.
 pub const GPU_ARGUMENT: &str = "clusteros.gpu";
@@ -23,10 +22,12 @@ pub(super) fn read(reader: &mut Reader, field: &Field, has_gpu: bool) -> Vec<Str
         reader.report(field, Invalid::new("in brackets, a comma would cut a value in two", remedy));
         return arguments;
     }
+
     for item in items {
         let words = reader.text(&item).unwrap_or_default().split_whitespace();
         arguments.extend(words.map_while(|word| reader.check(&item, argument(word))));
     }
+
     let room = if has_gpu { MAX_BYTES - GPU_ARGUMENT.len() - 1 } else { MAX_BYTES };
     if arguments.join(" ").len() > room {
         reader.report(field, Invalid::new(format!("more than {room} characters"), "remove some arguments"));

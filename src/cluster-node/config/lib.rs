@@ -64,7 +64,6 @@ pub struct NodeYaml {
     pub login: Login,
     /// The valid part of `firewall:`.
     pub firewall: Firewall,
-    /// The k3s that a machine fetches.
     pub k3s_binary: K3sBinary,
     /// Every mistake, in the order of the lines.
     pub mistakes: Vec<Mistake>,
@@ -106,15 +105,18 @@ impl NodeYaml {
         time_zone::read(reader, &sections, &mut config);
         k3s_version::read(reader, &sections, &mut config);
         let backup_warnings = backup::read(reader, &sections, &mut config);
+
         let network = network::Settings::read(reader, &sections.get("network"));
         if let Some(conflict) = config.roles.virtual_ip().and_then(|ip| virtual_ip::network_conflict(ip, &network)) {
             reader.report(&virtual_ip::field(&sections), conflict);
         }
+
         let login = Login::read(reader, &sections.get("login"));
         let firewall = match unreadable.contains(&"firewall") {
             true => Firewall::unreadable(),
             false => Firewall::read(reader, &sections.get("firewall")),
         };
+
         let warnings = warnings::find(&reader::Field::root(root), &config, &login, backup_warnings);
         NodeYaml {
             config,
@@ -264,16 +266,19 @@ mod tests {
                 (Some(name), Some(name))
             );
         }
+
         let config = good("discovery: {<<: {lan: 'yes'}, bind_port: \"7000\", expect: 0x3, bootstrap: Off}");
         let found = config.discovery;
         assert_eq!(
             (found.lan, found.bind_port, found.expect, found.bootstrap),
             (Some(true), 7000, Some(3), Some(false))
         );
+
         for peers in ["10.0.0.1, node2", "[10.0.0.1, node2]", "\"10.0.0.1 node2\"", "\n  - 10.0.0.1\n  - node2"] {
             let config = good(&format!("discovery:\n  bootstrap_peers: {peers}\n"));
             assert_eq!(config.discovery.bootstrap_peers, ["10.0.0.1", "node2"]);
         }
+
         let (first, second) = KEY.split_at(20);
         let wrapped = good(&format!("cluster:\n  auth_key: |\n    {first}\n    {second}\n"));
         assert_eq!(wrapped.gossip_key().unwrap().as_slice(), [b'k'; 32]);
@@ -285,6 +290,7 @@ mod tests {
                     bootstrap_peers:\n  - host\n  - a:b\n  expect: 3\n  bootstrap: true\n  lan: perhaps\nnetworking:\n  \
                     interface: a/b\n  endpoints: [\"0.0.0.0:1\"]\n  listen_port: 0\n  mtu: 100\n  dns: 10.0.0.1\n\
                     cluster:\n  auth_key: [secret]\nidentity:\n  path: here.json\nroles:\u{a0}{}\n";
+
         let found = mistakes(text);
         let starts = [
             "line 2: discovery.bind_addr: \"here\" is not an IP address",
@@ -307,8 +313,10 @@ mod tests {
         assert_eq!(found.len(), starts.len(), "{found:#?}");
         assert!(found.iter().zip(starts).all(|(mistake, start)| mistake.starts_with(start)), "{found:#?}");
         assert!(found[14].contains("no-break space"), "{}", found[14]);
+
         let many = parse(&(0..50).map(|n| format!("key{n}:\n")).collect::<String>());
         assert!(joined(&many.mistakes).ends_with("; and 30 more"));
+
         for name in ["-x", "x-", "a..b", ".a", "a.", "a.-b", "a-.b"] {
             assert!(value::name(name).is_err(), "{name}");
         }
@@ -360,6 +368,7 @@ mod tests {
             assert_eq!((file.network.links.len(), file.login.keys.len()), (1, 1), "{broken}");
             assert!(file.config.cluster.auth_key.is_some() && file.config.roles.k3s.is_none(), "{broken}");
         }
+
         let file = around("\tntp: 192.168.1.1");
         assert_eq!(
             joined(&file.mistakes),
@@ -458,6 +467,7 @@ mod tests {
             assert_eq!((file.network.links.len(), file.login.keys.len()), (1, 1), "{later}");
             assert_eq!(file.config.disks.is_empty(), !later.starts_with("disks"));
         }
+
         for slip in ["firewal: {}", "allow: [22]", "  lan: true", "firewall: {ports: [22]}", "  eth1: {address: dhcp}"]
         {
             assert!(!around(slip).is_bootable(), "{slip}");
@@ -465,6 +475,7 @@ mod tests {
         // This key belongs in the section `upgrade`.
         assert!(!around("k3s: {channel: stable}").is_bootable());
         assert!(!parse("a_long_key_of_a_later_version: 1").is_bootable());
+
         for (alone, is_bootable) in [
             ("network: {static_ip: 10.0.0.7/24}", false),
             ("network: {links: {eth0: {static_ip: 10.0.0.7/24}}}", false),

@@ -27,6 +27,7 @@ impl Login {
         let before = reader.count();
         let fields = reader.fields(section, &[KEYS, "password_hash"]);
         let has_unknown_key = reader.count() > before;
+
         let mut keys = Vec::new();
         for item in fields.get(KEYS).items() {
             // The lines of a block scalar follow the line of its key.
@@ -39,11 +40,13 @@ impl Login {
                 }
             }
         }
+
         let password_hash = reader.unless_empty(&fields.get("password_hash"), |text| {
             password_hash(text)
                 .map(|()| Zeroizing::new(text.to_owned()))
                 .map_err(|cause| Invalid::new(cause, HASH_ADVICE))
         });
+
         if has_unknown_key { Login::default() } else { Login { keys, password_hash } }
     }
 
@@ -80,6 +83,7 @@ fn split_keys(line: &str) -> Vec<String> {
                     || name.starts_with("no-") && !name.contains('@')
             })
     };
+
     let mut keys = Vec::<Vec<&str>>::new();
     let mut words = line.split_whitespace().peekable();
     while let Some(word) = words.next() {
@@ -89,6 +93,7 @@ fn split_keys(line: &str) -> Vec<String> {
             _ => keys.push(vec![word]),
         }
     }
+
     keys.iter().map(|key| key.join(" ").trim_end_matches(" -").to_owned()).collect()
 }
 
@@ -98,6 +103,7 @@ fn public_key(line: &str) -> Result<String, Invalid> {
     if line.contains("PRIVATE KEY") {
         return Err(Invalid::new("this is a private key", "write the line in the file that ends with .pub"));
     }
+
     let fields: Vec<&str> = line.split_whitespace().collect();
     let kind = fields.first().copied().unwrap_or_default();
     if !SSH_KEY_TYPES.contains(&kind) {
@@ -109,6 +115,7 @@ fn public_key(line: &str) -> Result<String, Invalid> {
             ),
         });
     }
+
     let blob = fields.get(1).and_then(|text| STANDARD.decode(text).ok());
     if blob.is_some_and(|blob| is_valid_blob(&blob, kind)) {
         Ok(text::printable(&fields.join(" ")))
@@ -145,11 +152,13 @@ fn password_hash(text: &str) -> Result<(), &'static str> {
         ["", "7" | "2a" | "2b" | "2y" | "1", ..] => return Err("hashes of this kind are not supported"),
         _ => return Err("not the hash of a password"),
     };
+
     let length = match kind {
         "6" => 86,
         "5" => 43,
         _ => return Err("hashes of this kind are not supported"),
     };
+
     if hash.len() == length && fits(hash) && (1..=16).contains(&salt.len()) && fits(salt) {
         Ok(())
     } else {

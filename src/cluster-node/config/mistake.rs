@@ -7,14 +7,12 @@ use base::text;
 /// Why a value is refused. It never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invalid {
-    /// What is wrong.
     pub cause: String,
     /// What to write; `None` if the cause already names the valid values.
     pub remedy: Option<String>,
 }
 
 impl Invalid {
-    /// A cause with its remedy.
     pub fn new(cause: impl Into<String>, remedy: impl Into<String>) -> Invalid {
         Invalid { cause: cause.into(), remedy: Some(remedy.into()) }
     }
@@ -106,7 +104,6 @@ impl Display for Mistake {
     }
 }
 
-/// Maximum number of mistakes in one message.
 const MAX_REPORTED: usize = 20;
 
 /// The mistakes as one line.

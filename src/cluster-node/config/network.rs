@@ -9,7 +9,6 @@ use mesh::peers::network;
 /// The smallest MTU of an interface with IPv6 (RFC 8200). Below it the kernel removes the interface's IPv6 addresses.
 const MIN_IPV6_MTU: u32 = 1280;
 
-/// The settings of one interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkSettings {
     /// The interface that the settings apply to.
@@ -28,7 +27,6 @@ pub struct LinkSettings {
     pub routes: Vec<Route>,
 }
 
-/// A static route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
     /// The destination network, without host bits, and its prefix length.
@@ -64,16 +62,12 @@ pub enum Selector {
     /// The NIC that has carrier.
     #[default]
     WithCarrier,
-    /// By its name.
     Name(String),
-    /// By its MAC address.
     Mac([u8; 6]),
 }
 
-/// The parsed section `network:`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// The interfaces with settings.
     pub links: Vec<LinkSettings>,
     /// The name servers. They override those from DHCP.
     pub dns: Vec<IpAddr>,
@@ -90,6 +84,7 @@ impl Settings {
             section,
             &["address", "gateway", "dns", "vlan", "mtu", "routes", "ntp", "links", "proxy", "no_proxy"],
         );
+
         let links = keys.get("links");
         let mut names: Vec<&str> = reader.map(&links).iter().map(|entry| entry.key.as_str()).collect();
         names.sort_unstable();
@@ -100,11 +95,13 @@ impl Settings {
                 settings.add(reader, of, &keys);
             }
         }
+
         settings.add(reader, Selector::WithCarrier, &keys);
         settings.ntp = reader.list(&keys.get("ntp"), |server| match is_host(server) {
             true => Ok(server.to_owned()),
             false => Err(format!("{server:?} is neither a name nor an IP address").into()),
         });
+
         if reader.count() == before { settings } else { Settings::default() }
     }
 
@@ -117,6 +114,7 @@ impl Settings {
             link.addresses = reader.list(&keys.get("address"), address).into_iter().flatten().collect();
         }
         let is_address_valid = reader.count() == before;
+
         for item in keys.get("routes").items() {
             let route = route(reader, &item, &link);
             link.routes.extend(route);
@@ -125,11 +123,13 @@ impl Settings {
         if is_address_valid && (!link.addresses.is_empty() || keys.get("address").node.is_none()) {
             reader.list(&keys.get("gateway"), |text| gateway(text, &link).map(|found| link.gateways.push(found)));
         }
+
         for server in reader.list(&keys.get("dns"), value::ip) {
             if !self.dns.contains(&server) {
                 self.dns.push(server);
             }
         }
+
         link.vlan = reader.number(&keys.get("vlan"), |id| value::within(id, 1..=4094));
         link.mtu = reader.number(&keys.get("mtu"), |mtu| match value::within(mtu, 576..=65535)? {
             ..MIN_IPV6_MTU if link.addresses.iter().any(|(own, _)| own.is_ipv6()) => {
@@ -137,6 +137,7 @@ impl Settings {
             }
             mtu => Ok(mtu),
         });
+
         // A named interface without an address uses DHCP, so it is listed too: that keeps it from getting the static
         // address of the NIC with carrier.
         if link != LinkSettings::default() {
@@ -145,17 +146,18 @@ impl Settings {
     }
 }
 
-/// Reads an item of `routes`.
 fn route(reader: &mut Reader, item: &Field, of: &LinkSettings) -> Option<Route> {
     if item.child("to").node.is_none() {
         reader.report(item, Invalid::new("a route needs `to`", "write routes: [{to: 10.7.0.0/16, via: 10.0.0.1}]"));
         return None;
     }
+
     let keys = reader.fields(item, &["to", "via"]);
     let to = reader.parsed(&keys.get("to"), |text| match destination(text)? {
         to if of.routes.iter().any(|other| other.to == to) => Err(format!("{text} has a route already").into()),
         to => Ok(to),
     })?;
+
     let via = reader.parsed(&keys.get("via"), |text| {
         let via = value::ip(text)?;
         if via.is_ipv4() != to.0.is_ipv4() {
@@ -168,6 +170,7 @@ fn route(reader: &mut Reader, item: &Field, of: &LinkSettings) -> Option<Route> 
         let is_static = of.addresses.iter().any(|(own, _)| own.is_ipv4() == via.is_ipv4());
         if is_static { router(via, of) } else { Ok(via) }
     });
+
     Some(Route { to, via })
 }
 
@@ -214,6 +217,7 @@ fn address(text: &str) -> Result<Option<(IpAddr, u8)>, Invalid> {
     if text.eq_ignore_ascii_case("dhcp") {
         return Ok(None);
     }
+
     let Some((address, prefix)) = text.split_once('/') else {
         return Err(match text.parse::<IpAddr>() {
             Ok(_) => Invalid::new(
@@ -223,11 +227,13 @@ fn address(text: &str) -> Result<Option<(IpAddr, u8)>, Invalid> {
             Err(_) => format!("{text:?} is not an address with a prefix, such as 192.168.1.10/24").into(),
         });
     };
+
     let no = || format!("{text:?} is not an address with a prefix, such as 192.168.1.10/24");
     let address: IpAddr = address.parse().map_err(|_| no())?;
     let max_prefix = if address.is_ipv4() { 32 } else { 128 };
     let length = prefix.parse().ok().or_else(|| netmask(prefix).filter(|_| address.is_ipv4()));
     let prefix = length.filter(|length| (1..=max_prefix).contains(length)).ok_or_else(no)?;
+
     if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
         return Err(format!("{address} cannot be the address of a link").into());
     }
@@ -239,6 +245,7 @@ fn address(text: &str) -> Result<Option<(IpAddr, u8)>, Invalid> {
             );
         }
     }
+
     Ok(Some((address, prefix)))
 }
 
@@ -373,6 +380,7 @@ mod tests {
         assert_eq!((links[0].mtu, &links[0].routes[..]), (None, &[route("::", 0, "fe80::1")][..]));
         let routes = vec![route("10.7.0.0", 16, "10.0.0.1"), route("10.8.0.1", 32, "")];
         assert_eq!(links[1], LinkSettings { mtu: Some(9000), routes, ..LinkSettings::default() });
+
         for (keys, expected) in [
             ("mtu: 100", "mtu: 100 is not between 576 and 65535"),
             ("mtu: 1000, address: 'fd00::7/64'", "mtu: 1000 is less than 1280, which an IPv6 address needs"),

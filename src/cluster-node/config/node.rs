@@ -35,7 +35,6 @@ const HEADER: &str = "\
 # Holds the cluster key: keep it readable by root alone.
 ";
 
-/// The settings of a node.
 #[derive(Clone, Default, PartialEq, Serialize)]
 pub struct Config {
     /// The node's identity.
@@ -101,7 +100,6 @@ impl K3s {
     }
 }
 
-/// `identity:`
 #[derive(Clone, PartialEq, Serialize)]
 pub struct IdentityKeys {
     /// Path of identity.json.
@@ -124,7 +122,6 @@ pub struct Discovery {
     /// The address or DNS name that is announced to other nodes, without a port; detected if absent. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<Advertise>,
-    /// Nodes to join, as `host` or `host:port`.
     pub bootstrap_peers: Vec<String>,
     /// Whether gossip searches the local networks for nodes with the same key. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -162,9 +159,7 @@ impl Default for Discovery {
 /// `networking:`
 #[derive(Clone, PartialEq, Serialize)]
 pub struct Networking {
-    /// Name of the WireGuard interface.
     pub interface: String,
-    /// WireGuard's UDP port.
     pub listen_port: u16,
     /// The subnet of the mesh addresses.
     #[serde(serialize_with = "as_text")]
@@ -205,7 +200,6 @@ impl Default for Networking {
 /// `roles:`
 #[derive(Clone, Default, PartialEq, Serialize)]
 pub struct Roles {
-    /// The roles of this node.
     pub enabled: Vec<String>,
     /// Whether k3s runs on this node. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -218,13 +212,10 @@ pub struct Roles {
 /// `cluster:`
 #[derive(Clone, Default, PartialEq, Serialize)]
 pub struct Cluster {
-    /// The cluster's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Region.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
-    /// Datacenter.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub datacenter: Option<String>,
     /// The cluster key, which is base64 of at least 32 bytes, or a join key: see [`AuthKey`].
@@ -236,7 +227,6 @@ pub struct Cluster {
 }
 
 impl Config {
-    /// Whether k3s is enabled on this node.
     pub fn is_k3s_enabled(&self) -> bool {
         self.roles.k3s == Some(true)
     }
@@ -272,6 +262,7 @@ impl Config {
             gpu,
             install: reader.parsed(&sections.get("install"), Permission::parse),
         };
+
         let field = virtual_ip::field(sections);
         if let Some(address) = reader.parsed(&field, virtual_ip::parse) {
             config.roles.set_virtual_ip(address);
@@ -280,6 +271,7 @@ impl Config {
         if config.has_two_first_servers() {
             reader.report(&sections.get("discovery").child("expect"), two_first_servers());
         }
+
         config
     }
 
@@ -359,6 +351,7 @@ impl Discovery {
         ];
         let keys = reader.fields(section, &known);
         let default = Discovery::default();
+
         Discovery {
             bind_addr: reader.unless_empty(&keys.get("bind_addr"), value::ip).unwrap_or(default.bind_addr),
             bind_port: reader.number(&keys.get("bind_port"), value::port).unwrap_or(default.bind_port),
@@ -379,10 +372,12 @@ impl Networking {
         let keys = reader.fields(section, &known);
         let default = Networking::default();
         let subnet = |text: &str| text.parse::<Subnet>().map_err(|cause| cause.to_string().into());
+
         let endpoints = reader.list(&keys.get("endpoints"), value::endpoint);
         if endpoints.len() >= record::MAX_ENDPOINTS {
             reader.report(&keys.get("endpoints"), format!("more than {}", record::MAX_ENDPOINTS - 1));
         }
+
         Networking {
             interface: reader.unless_empty(&keys.get("interface"), value::interface).unwrap_or(default.interface),
             listen_port: reader.number(&keys.get("listen_port"), value::port).unwrap_or(default.listen_port),

@@ -156,6 +156,7 @@ impl Reader {
                 [first, second] => format!("{UNKNOWN_KEY}, expected {first} or {second}"),
                 _ => format!("{UNKNOWN_KEY}, expected one of {}", known.join(", ")),
             };
+
             let correction = match (field.key.as_str(), key.as_str()) {
                 ("networking", key) if LINK_KEYS.contains(&key) => {
                     Some("the addresses of the machine itself are in 'network:'".to_owned())
@@ -169,9 +170,11 @@ impl Reader {
                     nearest(key, known.iter().copied()).map(|near| format!("write {near} if that is meant"))
                 }),
             };
+
             let is_strange = correction.is_none() && may_be_later_key(field, key);
             self.strange.extend(is_strange.then(|| key.clone()));
             let remedy = correction.unwrap_or_else(|| "check its spelling and its indentation".to_owned());
+
             let is_word = key.len() <= MAX_QUOTED_KEY_BYTES && !key.contains([':', '$', '=', '.']);
             let path = if is_word { field.child(key).key } else { field.key.clone() };
             let mut mistake = Mistake::new(Some(*line), &path, Invalid::new(expected, remedy));
@@ -180,6 +183,7 @@ impl Reader {
             }
             self.mistakes.push(mistake);
         }
+
         Fields(field.clone())
     }
 
@@ -249,6 +253,7 @@ fn may_be_later_key(map: &Field, key: &str) -> bool {
     let is_name = key.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'));
     let holds = |is_wanted: fn(&str) -> bool| map.child(key).node.is_some_and(|node| contains(node, is_wanted));
     let has_address = holds(|text| text.split('/').next().is_some_and(|start| start.parse::<IpAddr>().is_ok()));
+
     // If such a key stands in place of the known one, ignoring it would open every port, end every login, lose k3s,
     // or change the machine's address.
     let needed: &[&str] = match map.key.as_str() {
@@ -262,6 +267,7 @@ fn may_be_later_key(map: &Field, key: &str) -> bool {
         link if has_address && link.starts_with("network.links.") => &["address"],
         _ => &[],
     };
+
     // An interface that has lost its line `links:` would lose its address.
     let is_link = map.key == "network" && map.child(key).child("address").node.is_some();
     is_name && !is_link && (needed.is_empty() || needed.iter().any(|name| map.child(name).node.is_some()))

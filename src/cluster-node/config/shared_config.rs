@@ -7,7 +7,6 @@ use crate::document::{Document, Entry};
 use crate::ssh_keys::KEYS;
 use crate::{Invalid, Mistake, NodeYaml, inherited, placeholders, tree};
 
-/// The size limit of the file.
 pub const MAX_FILE_BYTES: usize = 64 << 10;
 
 /// The keys that all machines can share, each with all that is below it.
@@ -30,7 +29,6 @@ const UNCOPIED_KEYS: [&str; 6] = ["login", "k3s_version", "alerts", "upgrade", "
 /// A cluster.yaml on a machine.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Layer {
-    /// Its text.
     pub file: String,
     /// Whether its SSH keys replace those of node.yaml. They do, except after a repair from a stick.
     pub replaces_keys: bool,
@@ -92,11 +90,13 @@ impl Layer {
                 };
                 fill(&mut file, &path.rsplit('.').fold(value.clone(), |inner, name| json!({name: inner})));
             }
+
             *sections = file.as_object().cloned().unwrap_or_default();
             self.copy_into(sections, own, &shared);
             inherited::remove(sections, inherited::KEY);
         });
         let merged = merged.map_err(|cause| vec![Mistake::new(None, "", cause.to_string().into())])?;
+
         let invalidating = |content: &[u8]| {
             let all = NodeYaml::parse(content).mistakes.into_iter().filter(Mistake::invalidates);
             all.map(|mistake| Mistake { line: None, ..mistake }).collect::<Vec<_>>()

@@ -20,12 +20,14 @@ pub(crate) const SSH_KEY_TYPES: &[&str] = &[
 /// and YAML would take the backslash for the start of an escape sequence.
 pub(super) fn escape_backslashes(text: &str) -> Zeroizing<String> {
     let begins_key = |text: &str| SSH_KEY_TYPES.iter().any(|kind| text.starts_with(kind));
+
     // Allocated at full size: a buffer that grows would leave an unwiped copy of the secrets in memory.
     let mut escaped = Zeroizing::new(String::with_capacity(text.len() + text.matches('\\').count()));
     // The number of the key's fields that have ended; `None` outside of a key.
     let mut fields: Option<usize> = None;
     let mut previous = '\n';
     let mut letters = text.chars();
+
     while let Some(letter) = letters.next() {
         let rest = letters.as_str();
         escaped.push(letter);
@@ -40,6 +42,7 @@ pub(super) fn escape_backslashes(text: &str) -> Zeroizing<String> {
         }
         previous = letter;
     }
+
     escaped
 }
 

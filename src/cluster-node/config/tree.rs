@@ -52,9 +52,11 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base:
     if after == before {
         return Ok(bytes.to_vec());
     }
+
     // A block scalar would spread an SSH key over three lines.
     let options = || serde_saphyr::ser_options! { prefer_block_scalars: false };
     let write = |value: &Value| serde_saphyr::to_string_with_options(value, options()).map_err(base::Error::new);
+
     let (old, _) = decode(bytes);
     let mut parts: Vec<String> = chunks(&old).into_iter().map(|chunk| chunk.to_owned()).collect();
     let removed = before.keys().filter(|name| !after.contains_key(*name));
@@ -71,6 +73,7 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base:
             None => parts.push(format!("\n{section}")),
         }
     }
+
     let text = parts.concat();
     let after = Value::Object(after);
     let is_right = parse(text.as_bytes()).is_ok_and(|parsed| parsed == after);

@@ -15,7 +15,6 @@ const KEY: &str = "upgrade";
 const KEYS: [&str; 5] = ["channel", "window", "window_length", "wait", "soak"];
 const DAY_SECS: u64 = 86_400;
 const DEFAULT_WAIT: Duration = Duration::from_secs(3 * DAY_SECS);
-/// The default of `upgrade.soak`.
 pub const DEFAULT_SOAK: Duration = Duration::from_secs(30 * 60);
 const DEFAULT_LENGTH: Duration = Duration::from_secs(4 * 3600);
 /// A rollout waits half an hour for a missing member, which must leave time for the others.
@@ -35,7 +34,6 @@ pub struct Upgrade<'a> {
 }
 
 impl Config {
-    /// The settings of upgrades.
     pub fn upgrade(&self) -> Upgrade<'_> {
         let text = |key| self.roles.capabilities.as_ref()?.get(KEY)?.get(key)?.as_str().filter(|text| !text.is_empty());
         let duration = |key, default| text(key).and_then(|text| parse_duration(text).ok()).unwrap_or(default);

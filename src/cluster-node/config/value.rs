@@ -64,7 +64,6 @@ pub(super) fn within<T: TryFrom<u64>>(number: u64, range: RangeInclusive<u64>) -
     converted.ok_or_else(|| format!("{number} is not between {} and {}", range.start(), range.end()).into())
 }
 
-/// Converts a port.
 pub(super) fn port(number: u64) -> Result<u16, Invalid> {
     within(number, 1..=65535).map_err(|_| format!("{number} is not a port (1 to 65535)").into())
 }
@@ -102,7 +101,6 @@ pub fn target(text: &str) -> Result<String, Invalid> {
     }
 }
 
-/// Parses an IP address.
 pub(super) fn ip(text: &str) -> Result<IpAddr, Invalid> {
     text.parse().map_err(|_| format!("{text:?} is not an IP address").into())
 }

@@ -54,6 +54,7 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
             "inherited",
         ],
     );
+
     let mut unknown = reader.finish();
     for warning in &mut unknown {
         warning.invalid.cause =
@@ -61,6 +62,7 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
              have an effect here"
                 .to_owned();
     }
+
     let mut reader = Reader::new([known, unknown].concat());
     for (setting, form) in [
         (capabilities::ephemeral(&at("roles")), "true or false"),
@@ -74,6 +76,7 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
             reader.report(&setting, format!("ignored, because it is not {form}"));
         }
     }
+
     for (key, reason) in IGNORED_KEYS.into_iter().filter(|(key, _)| at(key).node.is_some()) {
         reader.report(&at(key), Invalid::new(format!("ignored, because {reason}"), "remove it"));
     }
@@ -87,21 +90,25 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
         let invalid = Invalid::new("strangers can read this topic, because it was an example", "choose a random name");
         reader.report(&written("alerts.url"), invalid);
     }
+
     if config.upgrade().window.is_some() && config.upgrade().channel.is_none() {
         let invalid = Invalid::new("ignored without upgrade.channel", "add that, unless cluster.yaml has it");
         reader.report(&written("upgrade.window"), invalid);
     }
+
     for (key, partner) in [("backup.password", "backup.to"), ("backup.to", "backup.password")] {
         if written(key).node.is_some() && written(partner).node.is_none() {
             let cause = format!("no backup is made without {partner}");
             reader.report(&written(key), Invalid::new(cause, "add that, unless cluster.yaml has it"));
         }
     }
+
     for (key, _) in placeholders::ALL {
         if written(key).scalar().is_some_and(|text| placeholders::is_in(key, text)) {
             reader.report(&written(key), placeholders::invalid());
         }
     }
+
     if config.k3s_minor().is_some() && at(crate::k3s_binary::KEY).node.is_some() {
         reader
             .report(&written(k3s_version::KEY), Invalid::new("ignored, because k3s_binary names a file", "remove one"));
@@ -114,6 +121,7 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
     reader.list(&at("k3s.ignore"), |name| {
         catalog::validate(name).map_err(|cause| format!("{STOPS_K3S}, because {cause}").into())
     });
+
     if config.k3s_role().is_err() {
         let (rival, remedy) = match role::role(None, false, false, &config.roles.enabled) {
             Ok(_) => ("discovery.bootstrap makes it the first server", "write server, or remove bootstrap"),
@@ -122,16 +130,19 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
         let cause = format!("{STOPS_K3S}, because this node is an agent, and {rival}");
         reader.report(&at("roles.enabled"), Invalid::new(cause, remedy));
     }
+
     for (section, extra) in [("k3s.server", &config.k3s.server), ("k3s.agent", &config.k3s.agent)] {
         for (key, cause) in config_values::mistakes(extra, config.networking.listen_port, config.discovery.bind_port) {
             reader.report(&at(section).child(key), format!("{STOPS_K3S}, because {cause}"));
         }
     }
+
     let is_accepted = config.k3s.ignore.iter().any(|name| name == FLANNEL_EXTERNAL_IP);
     if Setup::new(None, &config.k3s.server).flannel_external_ip && !is_accepted {
         let invalid = Invalid::new(format!("it {FLANNEL_HARM}"), "remove it, or add it to k3s.ignore");
         reader.report(&at("k3s.server").child(FLANNEL_EXTERNAL_IP), invalid);
     }
+
     reader.finish()
 }
 

@@ -9,7 +9,6 @@ const MAX_USED_PERCENT: u128 = 85;
 /// The directory of the node's state. Messages call its file system `/var`.
 pub const STATE_DIRECTORY: &str = "/var/lib/cluster-os";
 
-/// The state of a file system.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FileSystem {
     /// A directory on it.
@@ -18,11 +17,9 @@ pub struct FileSystem {
     pub is_essential: bool,
     /// Whether it refuses writes.
     pub is_read_only: bool,
-    /// The space in use.
     pub used_bytes: u64,
     /// The space, without the reserve of root.
     pub total_bytes: u64,
-    /// The inodes in use.
     pub used_inodes: u64,
     /// The number of inodes; 0 if there is no limit, as in btrfs.
     pub total_inodes: u64,

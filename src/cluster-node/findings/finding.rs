@@ -47,11 +47,9 @@ impl Severity {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "Json", into = "Json")]
 pub struct Finding {
-    /// What it is about.
     pub kind: Kind,
     /// Identifies it within its kind, such as a mount point or a unit. The text may change while the key stays.
     pub key: String,
-    /// What follows from it.
     pub severity: Severity,
     /// What is wrong.
     pub text: String,
@@ -86,17 +84,14 @@ impl Finding {
         }
     }
 
-    /// A [`Severity::Error`].
     pub fn error(kind: Kind, key: impl AsRef<str>, text: impl Display, remedy: impl Display) -> Finding {
         Finding::new(Severity::Error, kind, key, text, remedy)
     }
 
-    /// A [`Severity::Warning`].
     pub fn warning(kind: Kind, key: impl AsRef<str>, text: impl Display, remedy: impl Display) -> Finding {
         Finding::new(Severity::Warning, kind, key, text, remedy)
     }
 
-    /// A [`Severity::Note`].
     pub fn note(kind: Kind, key: impl AsRef<str>, text: impl Display, remedy: impl Display) -> Finding {
         Finding::new(Severity::Note, kind, key, text, remedy)
     }
@@ -114,13 +109,11 @@ impl Finding {
         Finding::new(severity, kind, key, text, remedy)
     }
 
-    /// Sets [`Finding::peers`].
     #[must_use]
     pub fn with_peers(self, peers: impl IntoIterator<Item = String>) -> Finding {
         Finding { peers: peers.into_iter().collect(), ..self }
     }
 
-    /// Sets [`Finding::severity`].
     #[must_use]
     pub fn with_severity(self, severity: Severity) -> Finding {
         Finding { severity, ..self }

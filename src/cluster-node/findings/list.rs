@@ -15,7 +15,6 @@ use crate::legacy_key;
 pub struct Findings(Vec<Finding>);
 
 impl Findings {
-    /// Adds one.
     pub fn push(&mut self, finding: Finding) {
         self.extend([finding]);
     }

@@ -137,6 +137,7 @@ mod tests {
         ] {
             assert_eq!(finding(&unit(history), UnixTime::from_secs(now)).is_some(), is_fault, "{history} at {now}");
         }
+
         assert_eq!(
             finding(&UnitStatus { last_exit: Some(ExitReason::Code(0)), ..unit(slow) }, UnixTime::from_secs(1202)),
             None

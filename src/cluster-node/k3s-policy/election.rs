@@ -45,9 +45,7 @@ impl Ballot {
 /// A server without a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Server {
-    /// Its node id.
     pub id: String,
-    /// Its name.
     pub name: String,
     /// Whether it is alive in gossip.
     pub alive: bool,
@@ -85,6 +83,7 @@ pub fn step(own: &Server, others: &[Server], is_stable: bool) -> Step {
             other.name, other.ballot.expect
         ));
     }
+
     let needed = usize::from(*expect);
     let voters = |id_prefix: &str| all().filter(|server| server.ballot.vote.as_deref() == Some(id_prefix)).count();
     let Some(vote) = vote else {
@@ -98,22 +97,26 @@ pub fn step(own: &Server, others: &[Server], is_stable: bool) -> Step {
             _ => Step::Wait(format!("all {needed} servers are here; about to vote")),
         };
     };
+
     if voters(vote) >= needed && vote == own.id_prefix() {
         return Step::Begin;
     }
     if !all().any(|server| server.id_prefix() == vote) {
         return Step::Wait(format!("this node has voted for {vote}, which gossip does not show; {REMEDY}"));
     }
+
     let first = all().min_by_key(|server| (Reverse(voters(server.id_prefix())), &server.id)).unwrap_or(own);
     let (first, count) = (&first.name, voters(first.id_prefix()));
     if count >= needed {
         return Step::Wait(format!("{first} has all {needed} votes and begins the cluster"));
     }
+
     let undecided = || all().filter(|server| server.ballot.vote.is_none());
     let unseen = needed.saturating_sub(all().count());
     if count + undecided().count() + unseen < needed {
         return Step::Wait(format!("the votes are split, and {first} has {count} of {needed}; {REMEDY}"));
     }
+
     let missing = match (names(undecided()), unseen) {
         (names, 0) => names,
         (names, unseen) if names.is_empty() => format!("{unseen} that gossip does not show"),
@@ -173,6 +176,7 @@ mod tests {
         ] {
             assert_eq!(next(seen), does, "{seen}");
         }
+
         let [one, other] = [servers("a", 3), servers("b", 5)].map(|mut all| all.remove(0));
         let why = "b expects 5 servers, this node 3: set the same NODE_EXPECT on each".to_owned();
         assert_eq!(step(&one, &[other], true), Step::Wait(why));

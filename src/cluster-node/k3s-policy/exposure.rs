@@ -137,9 +137,11 @@ impl Display for Exposure {
                 writeln!(f, "Kubernetes: gossip does not show the role of {node}; if it was a server, it still holds")?
             }
         }
+
         for credential in &self.holds {
             writeln!(f, "  - {}: {}", credential.description(), credential.remedy())?;
         }
+
         match self.api_port {
             ApiPort::Open => writeln!(
                 f,
@@ -149,6 +151,7 @@ impl Display for Exposure {
             ApiPort::Closed => writeln!(f, "Port {API_PORT} of this server is closed on the outer interfaces")?,
             ApiPort::Unused => writeln!(f, "This node is not a server: k3s does not listen on its port {API_PORT}")?,
         }
+
         let others = match (self.other_servers.as_slice(), self.api_port) {
             ([], ApiPort::Unused) => "each server".to_owned(),
             ([], ApiPort::Open | ApiPort::Closed) => "any other server".to_owned(),

@@ -19,6 +19,7 @@ pub fn for_address(json: &str, address: IpAddr, port: u16) -> Option<String> {
     let certificate = text("/users/0/user/client-certificate-data")?;
     let key = text("/users/0/user/client-key-data")?;
     let server = SocketAddr::new(address, port);
+
     Some(format!(
         "apiVersion: v1
 kind: Config

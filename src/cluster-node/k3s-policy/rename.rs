@@ -20,6 +20,7 @@ pub fn refusal(old: &str, name: &str, id: Option<&str>, has_etcd: bool) -> Optio
     if old.eq_ignore_ascii_case(&new) {
         return None;
     }
+
     let cause = format!("Kubernetes knows this node as {old}, and cannot rename it to {new}");
     let is_name = |other: &str| other.eq_ignore_ascii_case(name);
     let repair = match (id, split_id(old)) {
@@ -29,6 +30,7 @@ pub fn refusal(old: &str, name: &str, id: Option<&str>, has_etcd: bool) -> Optio
         (None, Some((stem, _))) if is_name(stem) => "put 'with-node-id: true' back into node.yaml".to_owned(),
         _ => format!("set NODE_NAME to {old}"),
     };
+
     // The deletion of a server's Node also removes its member of etcd.
     let way = match has_etcd {
         true => format!("run 'node-agent remove {old}' after that, and set this server up as a new node"),
@@ -37,6 +39,7 @@ pub fn refusal(old: &str, name: &str, id: Option<&str>, has_etcd: bool) -> Optio
              server, and restart this node with the new name"
         ),
     };
+
     Some((cause, format!("{repair}; to give up that Node and its local volumes, {way}")))
 }
 

@@ -4,7 +4,6 @@ use std::net::Ipv4Addr;
 
 use serde::Serialize;
 
-/// The role of a node in k3s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {

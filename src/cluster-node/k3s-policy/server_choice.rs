@@ -26,7 +26,6 @@ impl Stored {
 /// What a node knows when k3s is to start.
 #[derive(Clone, Debug)]
 pub struct Choice {
-    /// The node's role.
     pub role: Role,
     /// Whether `NODE_BOOTSTRAP` is true.
     pub bootstrap: bool,
@@ -40,7 +39,6 @@ pub struct Choice {
     pub silent: Vec<Ipv4Addr>,
 }
 
-/// What the node does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// It stores and joins this server, which is alive, and clears the list of silent servers.

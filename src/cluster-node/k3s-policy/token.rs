@@ -71,6 +71,7 @@ impl Token {
         if !text.chars().all(|letter| letter.is_ascii_graphic() && !matches!(letter, '"' | '\'')) {
             return Err(Invalid::Character);
         }
+
         let password = if text.starts_with(FULL_PREFIX) {
             let (_, credentials) = text.split_once("::").ok_or(Invalid::Incomplete)?;
             match credentials.split_once(':') {
@@ -81,6 +82,7 @@ impl Token {
         } else {
             text
         };
+
         if password.is_empty() || password.starts_with(FULL_PREFIX) {
             Err(Invalid::Incomplete)
         } else if is_bootstrap(password) {

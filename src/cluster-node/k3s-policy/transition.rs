@@ -85,10 +85,8 @@ impl EncryptionKeys {
     }
 }
 
-/// A change of k3s on one node.
 #[derive(Clone, Debug)]
 pub struct Transition {
-    /// The node's role.
     pub role: Role,
     /// What its data last ran with; `None` without data, or without a record.
     pub last: Option<Setup>,
@@ -176,6 +174,7 @@ fn judge_options(change: &Transition, last: Setup) -> Result<(), Objection> {
         let key = "k3s.server.flannel-external-ip-sends-the-pods-traffic-outside-the-mesh-unencrypted";
         refuse(key, FLANNEL_EXTERNAL_IP, &format!("{FLANNEL_HARM}; remove it"))?;
     }
+
     match (last.secrets_encryption, change.new.secrets_encryption, change.keys) {
         (false, true, EncryptionKeys::Missing) => refuse(
             "k3s.server.secrets-encryption-would-give-each-server-a-key-of-its-own-which-no-snapshot-has",

@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The version of Kubernetes 1 in a k3s: `1.MINOR.PATCH`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Version {
-    /// The minor version.
     pub minor: u32,
-    /// The patch.
     pub patch: u32,
     /// The number behind `+k3s`; 0 if there is none.
     pub revision: u32,

@@ -16,13 +16,10 @@ const SERVICE_LB_LABEL: &str = "svccontroller.k3s.cattle.io/svcname";
 /// What a node has read of the cluster. A list is empty if the node may not read it.
 #[derive(Debug, Default)]
 pub struct Objects {
-    /// All nodes.
     pub nodes: Vec<Node>,
     /// All pods, or at least those of [`suspects`] and of the last [`port_users`].
     pub pods: Vec<Pod>,
-    /// All Services.
     pub services: Vec<Service>,
-    /// All PodDisruptionBudgets.
     pub budgets: Vec<Budget>,
 }
 
@@ -53,7 +50,6 @@ impl Members {
 pub struct OwnPort {
     /// `TCP` or `UDP`.
     pub protocol: &'static str,
-    /// Its number.
     pub number: u16,
     /// What listens there.
     pub user: &'static str,
@@ -133,6 +129,7 @@ fn waiting_pods(node: &Node, pods: &[Pod], members: &Members) -> Option<String> 
     if node.is_ready() || node.has_address_in(&members.alive) || node.taint(OUT_OF_SERVICE).is_some() {
         return None;
     }
+
     let name = node.name();
     // A volume that is attached to the dead node also holds up the replacement of a Deployment's pod.
     let waits = |pod: &Pod| {
@@ -142,6 +139,7 @@ fn waiting_pods(node: &Node, pods: &[Pod], members: &Members) -> Option<String> 
     };
     let waiting = pods.iter().filter(|pod| pod.spec.node_name == name && waits(pod));
     let waiting: Vec<String> = waiting.map(Pod::name).collect();
+
     (!waiting.is_empty()).then(|| {
         format!(
             "stateful pods wait for {name}, which does not answer: {}; if {name} is really off, free them on a \
@@ -326,6 +324,7 @@ mod tests {
             let text = warnings(&Objects { nodes: vec![node("a", true, "")], services, ..Objects::default() }, "a");
             assert_eq!(text.ends_with("for Service d/x"), is_named, "{spec} {ingress}");
         }
+
         for (label, is_named) in [("app", true), (SERVICE_LB_LABEL, false)] {
             let spec = json!({"containers": [{"ports": ports("hostPort", "UDP")}]});
             let pods = from_value(json!([{"metadata": metadata("", label), "spec": spec}])).unwrap();

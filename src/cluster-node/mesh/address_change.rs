@@ -101,11 +101,13 @@ mod tests {
         let old = at("192.0.2.1");
         let new = at("192.0.2.2");
         let mut tracker = AddressTracker::default();
+
         // The host has no address for a while: there is nothing to announce.
         assert_eq!(
             (tracker.update(old, &[], None, Time::from_secs(10)), tracker.until_due(Time::from_secs(10))),
             (None, None)
         );
+
         assert_eq!(
             (tracker.update(old, &[new], Some(new), Time::from_secs(20)), tracker.until_due(Time::from_secs(20))),
             (None, Some(STABLE_TIME))
@@ -119,6 +121,7 @@ mod tests {
             (tracker.update(old, &[new], Some(new), Time::from_secs(30)), tracker.until_due(Time::from_secs(30))),
             (None, None)
         );
+
         // The other members now use the new address; then the host gets the old one again.
         assert_eq!(tracker.update(new, &[new], Some(new), Time::from_secs(31)), None);
         assert_eq!(tracker.update(new, &[old], Some(old), Time::from_secs(40)), None);

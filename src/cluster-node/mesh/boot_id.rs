@@ -149,6 +149,7 @@ mod tests {
             boots.observe(2, unix(NOW));
             boots
         };
+
         let mut boots = first();
         for now in [NOW, NOW + SESSION_TIMEOUT_SECS - 100] {
             assert!(!boots.needs_replacing(&peer(Some(NOW - 100)), unix(now)));
@@ -156,6 +157,7 @@ mod tests {
         assert!(boots.needs_replacing(&peer(Some(NOW - 100)), unix(NOW + SESSION_TIMEOUT_SECS - 99)));
         assert!(!boots.needs_replacing(&peer(None), unix(NOW + 1000)));
         assert!(first().needs_replacing(&peer(None), unix(NOW)));
+
         // A peer that this agent has added has no earlier session.
         let mut boots = first();
         boots.peer_added();
@@ -204,6 +206,7 @@ mod tests {
             let mut last = None;
             let mut observed_at = NOW;
             let mut replaced_at: Vec<u64> = Vec::new();
+
             for step in steps {
                 now += 1;
                 match step {
@@ -224,6 +227,7 @@ mod tests {
                     Step::Check => {}
                 }
             }
+
             prop_assert!(replaced_at.is_empty() || last.is_some());
         }
     }

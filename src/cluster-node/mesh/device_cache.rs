@@ -34,6 +34,7 @@ pub fn apply_operations(observed: &mut Observed, operations: &[Operation]) {
         };
         moved.extend(allowed.into_iter().flatten().map(|network| (*network, *operation.key())));
     }
+
     observed.peers.retain(|peer| !gone.contains(&peer.key));
     for peer in &mut observed.peers {
         // An allowed IP belongs to one peer only: assigning it to a peer removes it from the previous one.
@@ -50,6 +51,7 @@ pub fn apply_operations(observed: &mut Observed, operations: &[Operation]) {
             }
         }
     }
+
     observed.peers.extend(new.into_values().map(new_peer));
 }
 
@@ -73,6 +75,7 @@ pub fn needs_fresh_read(observed: &Observed, operations: &[Operation], now: Unix
     if !moved.is_empty() && observed.peers.iter().any(silent) {
         return true;
     }
+
     let removed: BTreeSet<&WgKey> = operations
         .iter()
         .filter_map(|operation| match operation {

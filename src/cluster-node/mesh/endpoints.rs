@@ -28,7 +28,6 @@ const MAX_FAST_ATTEMPTS: u32 = 30;
 /// Duration of a slow attempt. It equals the interval at which an idle agent reads the device.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(60);
 
-/// The announced endpoints of a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Announced {
     /// Endpoints from the peer's signed record.
@@ -228,6 +227,7 @@ impl EndpointSelector {
             }
             return None;
         }
+
         if has_live_session(peer, now) {
             state.last_source = peer.endpoint;
             state.since = None;
@@ -235,6 +235,7 @@ impl EndpointSelector {
             state.probe_due = false;
         }
         state.abandoned = None;
+
         let mut endpoints = state.announced.endpoints(state.last_source);
         if state.announced == Announced::default() {
             endpoints.extend(fallback.filter(|endpoint| !endpoints.contains(endpoint)));
@@ -242,6 +243,7 @@ impl EndpointSelector {
         if has_live_session(peer, now) && peer.endpoint.is_some() {
             return None;
         }
+
         let tried = endpoints.iter().position(|endpoint| Some(*endpoint) == peer.endpoint);
         let duration = if state.attempts < MAX_FAST_ATTEMPTS { ATTEMPT } else { SLOW_ATTEMPT };
         let next = match (state.since, tried) {
@@ -253,6 +255,7 @@ impl EndpointSelector {
             // The peer has just become silent, or the endpoint in the device is no longer announced.
             (None, _) | (Some(_), None) => None,
         };
+
         state.since = Some(now);
         state.probe_due = endpoints.len() > 1;
         next.or(endpoints.first()).copied().filter(|endpoint| Some(*endpoint) != peer.endpoint)
@@ -346,6 +349,7 @@ mod tests {
         let mut selector = selector(announced(&["192.0.2.1:1", "192.0.2.2:2"], "203.0.113.66:1"));
         let last_source = peer("198.51.100.7:40000", Some(NOW - Duration::from_secs(10)));
         assert_eq!(selector.choose(&last_source, None, NOW), None);
+
         let silent = peer("198.51.100.7:40000", Some(NOW - Duration::from_secs(SESSION_TIMEOUT_SECS + 1)));
         let expected = [
             (0, "192.0.2.1:1"),
@@ -357,6 +361,7 @@ mod tests {
         let changes = changes(&mut selector, silent, 4 * ATTEMPT_SECS + 1);
         assert_eq!(changes, expected.map(|(second, endpoint)| (second, endpoint.to_owned())));
         assert!(selector.pending());
+
         // After one handshake the endpoint stays.
         assert_eq!(
             selector.choose(

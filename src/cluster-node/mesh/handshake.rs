@@ -63,6 +63,7 @@ impl Handshake {
         message.extend(public);
         [chain] = kdf(&chain, &public);
         hash = digest(&[&*hash, &public]);
+
         let stamp = [&time.to_be_bytes()[..], &[0; 4]].concat();
         for (secret, text) in [(&ephemeral, &PublicKey::from(&own).to_bytes()[..]), (&own, &stamp)] {
             let key;
@@ -71,6 +72,7 @@ impl Handshake {
             hash = digest(&[&*hash, &sealed]);
             message.extend(sealed);
         }
+
         let mut mac = Blake2sMac::<U16>::new(&(*digest(&[MAC1, &peer.0])).into());
         mac.update(&message);
         message.extend(mac.finalize().into_bytes());

@@ -48,6 +48,7 @@ pub fn with_block(file: &[u8], lines: &str) -> Option<Vec<u8>> {
         None if lines.is_empty() => return None,
         None => (file, &[][..]),
     };
+
     let mut new = Vec::with_capacity(file.len() + lines.len() + BEGIN_MARKER.len() + END_MARKER.len());
     if before.iter().chain(after).all(u8::is_ascii_whitespace) && !lines.is_empty() {
         new.extend_from_slice(LOCALHOST_LINES.as_bytes());
@@ -62,6 +63,7 @@ pub fn with_block(file: &[u8], lines: &str) -> Option<Vec<u8>> {
         }
     }
     new.extend_from_slice(after);
+
     (new != file).then_some(new)
 }
 
@@ -120,6 +122,7 @@ mod tests {
             block(&["node2", "node1", "a.b-c"]),
             "10.42.0.3\ta.b-c.mesh\n10.42.0.2\tnode1.mesh\n10.42.0.1\tnode2.mesh\n"
         );
+
         let long = "a".repeat(64);
         let whole = ["a"; 130].join(".");
         for hostile in [
@@ -163,6 +166,7 @@ mod tests {
                 && !block_contains(&first, "10.42.0.1\tnode2.mesh\n")
                 && !block_contains(OTHER, &one)
         );
+
         let later = joined(&[&first, b"10.0.0.9 appended by another, no end of line"]);
         let two = with_block(&later, &block(&["node1", "node2"])).unwrap();
         assert!(
@@ -171,6 +175,7 @@ mod tests {
                     b"10.42.0.2\tnode2.mesh\n# end of the mesh\n10.0.0.9 appended by another, no end of line"
                 )
         );
+
         assert_eq!(with_block(&two, "").unwrap(), joined(&[OTHER, b"10.0.0.9 appended by another, no end of line"]));
         assert_eq!(with_block(OTHER, ""), None);
     }

@@ -118,11 +118,13 @@ impl Identity {
                 IdentityError::Json(error.line(), error.column(), reason(&error))
             }
         })?;
+
         let private = Zeroizing::new(decode("private_key", &fields.private_key, 64)?);
         let public = decode("public_key", &fields.public_key, 32)?;
         let (Some(seed), Some(half)) = (private.first_chunk::<32>(), private.last_chunk::<32>()) else {
             return Err(IdentityError::Length { field: "private_key", bytes: private.len(), expected: 64 });
         };
+
         let identity = Identity::from_seed(seed);
         if half != identity.signing.verifying_key().as_bytes() {
             return Err(IdentityError::Mismatch {
@@ -139,6 +141,7 @@ impl Identity {
         if fields.node_id != identity.node_id.as_str() {
             return Err(IdentityError::Mismatch { field: "node_id", why: "it is not the base58 text of public_key" });
         }
+
         Ok(identity)
     }
 
@@ -153,12 +156,10 @@ impl Identity {
         ))
     }
 
-    /// The node's id.
     pub fn node_id(&self) -> &NodeId {
         &self.node_id
     }
 
-    /// The signature of `message` by this node.
     pub fn sign(&self, message: &[u8]) -> [u8; 64] {
         self.signing.sign(message).to_bytes()
     }
@@ -183,7 +184,6 @@ impl Identity {
     }
 }
 
-/// Why an identity.json is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IdentityError {
     /// There is no text.
@@ -273,12 +273,14 @@ mod tests {
             serde_json::from_str(include_str!("../../../tests/data/golden/wireguard-vectors.json")).unwrap();
         let vectors = file["vectors"].as_array().unwrap();
         assert_eq!(vectors.len(), 5);
+
         for vector in vectors {
             let text = |key: &str| vector[key].as_str().unwrap();
             let identity = Identity::from_seed(&seed(text("seed_hex")));
             assert_eq!(identity.node_id().as_str(), text("node_id"));
             assert_eq!(STANDARD.encode(*identity.wireguard_secret()), text("wg_private_clamped_b64"));
             assert_eq!(identity.wireguard_key().to_string(), text("wg_public_b64"));
+
             for (subnet, key) in [
                 ("10.42.0.0/16", "ip_10_42_0_0_16"),
                 ("10.42.0.0/24", "ip_10_42_0_0_24"),
@@ -310,6 +312,7 @@ mod tests {
         let public = STANDARD.encode(other.signing.verifying_key().as_bytes());
         let own = STANDARD.encode(Identity::from_seed(&[1; 32]).signing.verifying_key().as_bytes());
         let parse_error = |text: &str| Identity::parse(text).unwrap_err().to_string();
+
         assert_eq!(parse_error(""), "the file is empty");
         assert_eq!(parse_error(&good[..40]), "line 2, column 38: EOF while parsing a string");
         assert_eq!(
@@ -319,11 +322,13 @@ mod tests {
         assert_eq!(parse_error(&good.replacen("A", "!", 1)), "private_key: not base64");
         assert_eq!(parse_error(&good.replace(&own, "AAAA")), "public_key: 3 bytes, not 32");
         assert_eq!(parse_error(&good.replace(&own, &public)), "public_key: it is not the public half of private_key");
+
         let id = Identity::from_seed(&[1; 32]).node_id().to_string();
         assert_eq!(
             parse_error(&good.replace(&id, other.node_id().as_str())),
             "node_id: it is not the base58 text of public_key"
         );
+
         let mut pair = [1u8; 64];
         pair[32..].copy_from_slice(other.signing.verifying_key().as_bytes());
         let start = good.find(": \"").unwrap() + 3;

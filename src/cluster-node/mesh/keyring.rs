@@ -137,17 +137,14 @@ impl Debug for Keyring {
 }
 
 impl Psk {
-    /// No preshared key.
     pub fn none() -> Psk {
         Psk::new([0; 32])
     }
 
-    /// The preshared key of these bytes.
     pub fn new(bytes: [u8; 32]) -> Psk {
         Psk(Zeroizing::new(bytes))
     }
 
-    /// Its bytes.
     pub fn bytes(&self) -> &[u8; 32] {
         &self.0
     }
@@ -272,6 +269,7 @@ mod tests {
         let brought = ring(&[1, 2]);
         let used = ring(&[2, 1]);
         let new = ring(&[2]);
+
         let psk = |first: &Keyring, second: &Keyring| {
             let (one, other) = two(first, second);
             let here = first.preshared_key(&one, &other);
@@ -279,9 +277,11 @@ mod tests {
             assert_eq!(here, there);
             here
         };
+
         let before = psk(&old, &old).unwrap();
         let after = psk(&new, &new).unwrap();
         assert_ne!(before, after);
+
         // Whichever node changes first, both always use the same key, and never one that only one of them holds.
         for (first, second, expected) in [
             (&old, &brought, &before),
@@ -298,6 +298,7 @@ mod tests {
         ] {
             assert_eq!(psk(first, second).as_ref(), Some(expected), "{first:?} {second:?}");
         }
+
         assert_eq!(psk(&old, &new), None);
         assert_eq!(psk(&ring(&[1, 3]), &ring(&[2, 3])), None);
     }

@@ -19,7 +19,6 @@ pub struct ObservedPeer {
     pub allowed: Vec<(IpAddr, u8)>,
     /// Seconds between keepalives; 0: none.
     pub keepalive: u16,
-    /// The preshared key.
     pub psk: Psk,
     /// The time of the last handshake; `None` if there was none.
     pub handshake: Option<UnixTime>,
@@ -36,7 +35,6 @@ pub struct Observed {
     pub public_key: Option<WgKey>,
     /// Its UDP port; 0 if none is set.
     pub port: u16,
-    /// Its peers.
     pub peers: Vec<ObservedPeer>,
 }
 

@@ -12,7 +12,6 @@ use crate::record::{Tags, fits};
 /// The name of the tag. Its value is a list of addresses, separated by commas.
 pub const TAG: &str = "alt";
 
-/// Maximum number of addresses in the tag.
 const MAX_ADDRESSES: usize = 8;
 
 /// Adds as many of `addresses` to `tags` as fit. The first of each IP version has precedence over the others.

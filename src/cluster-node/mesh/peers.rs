@@ -33,14 +33,12 @@ pub struct PeerSpec {
     pub allowed: Vec<(IpAddr, u8)>,
     /// Seconds between keepalives; 0: none.
     pub keepalive: u16,
-    /// The preshared key.
     pub psk: Psk,
 }
 
 /// One change of a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Adds a peer.
     Add(PeerSpec),
     /// Changes a peer; fields that are `None` stay.
     Update {
@@ -102,6 +100,7 @@ pub fn diff(
             additions.push(Operation::Add(spec));
             continue;
         };
+
         let steered = selector.steered(&spec.key);
         if steered == Some(true) {
             selector.peer_added(&spec.key);
@@ -114,12 +113,14 @@ pub fn diff(
             additions.push(Operation::Add(PeerSpec { endpoint: spec.endpoint.or(peer.endpoint), ..spec }));
             continue;
         }
+
         let answered = selector.take_answer(&spec.key, now);
         if answered.is_some() && !has_live_session(peer, now) {
             removals.push(Operation::Remove(spec.key));
             additions.push(Operation::Add(PeerSpec { endpoint: answered, ..spec }));
             continue;
         }
+
         let followed = answered.filter(|answered| selector.should_follow(peer, *answered));
         let endpoint = match steered {
             Some(_) => None,
@@ -127,6 +128,7 @@ pub fn diff(
         };
         let behind_nat = spec.keepalive != 0 && selector.is_behind_nat(peer, now);
         let interval = if behind_nat { spec.keepalive.min(NAT_KEEPALIVE_SECS) } else { spec.keepalive };
+
         let has: BTreeSet<(IpAddr, u8)> =
             peer.allowed.iter().filter_map(|(address, prefix)| network(*address, *prefix)).collect();
         let allowed = (!spec.allowed.iter().copied().eq(has)).then_some(spec.allowed);
@@ -134,6 +136,7 @@ pub fn diff(
         let force_keepalive = (endpoint.is_some() || answered.is_some()) && interval != 0;
         let keepalive = if force_keepalive { Some(0) } else { (interval != peer.keepalive).then_some(interval) };
         let psk = (spec.psk != peer.psk).then_some(spec.psk);
+
         if endpoint.is_some() || allowed.is_some() || keepalive.is_some() || psk.is_some() {
             updates.push(Operation::Update { key: spec.key, endpoint, allowed, keepalive, psk });
         }
@@ -142,6 +145,7 @@ pub fn diff(
             updates.push(Operation::Update { key: spec.key, endpoint: None, allowed: None, keepalive, psk: None });
         }
     }
+
     removals.append(&mut updates);
     removals.append(&mut additions);
     removals
@@ -371,6 +375,7 @@ mod tests {
             peer.keepalive = IDLE_KEEPALIVE_SECS;
             diff(&device(vec![peer]), &wanted, &mut selector, NOW)
         };
+
         assert_eq!(keepalive("192.0.2.1:51820"), []);
         assert_eq!(keepalive("192.0.2.2:51820"), []);
         let behind_nat = Operation::Update {
@@ -393,20 +398,24 @@ mod tests {
         let announced = |n: u8| (key(n), Announced { signed: Vec::new(), gossip: Some(at(&format!("192.0.2.{n}:1"))) });
         selector.announce([announced(1), announced(2)]);
         let all_wanted = [wanted.clone(), other];
+
         // The boot ids of both hosts are known, and both have a live session.
         selector.observe_boots([(key(1), 7), (key(2), 7)], NOW - Duration::from_secs(11));
         drop(diff(&observed, &all_wanted, &mut selector, NOW - Duration::from_secs(1)));
+
         selector.observe_boots([(key(1), 8), (key(2), 7)], NOW);
         let made = diff(&observed, &all_wanted, &mut selector, NOW);
         assert_eq!(made, [Operation::Remove(key(1)), Operation::Add(wanted.clone())]);
         for operation in made {
             apply(&mut observed, operation);
         }
+
         for later in [0, 1, 60, 1000] {
             selector.observe_boots([(key(1), 8), (key(2), 7)], NOW + Duration::from_secs(later));
             observed.peers.iter_mut().for_each(|peer| peer.handshake = Some(NOW + Duration::from_secs(later)));
             assert_eq!(diff(&observed, &all_wanted, &mut selector, NOW + Duration::from_secs(later)), [], "{later} s");
         }
+
         // A peer without an announced endpoint keeps its last one.
         selector.observe_boots([(key(2), 9)], NOW + Duration::from_secs(1003));
         let nowhere = [wanted, PeerSpec { endpoint: None, ..all_wanted[1].clone() }];
@@ -424,6 +433,7 @@ mod tests {
         let mut observed = device(vec![ObservedPeer { keepalive: 25, ..peer(1, old, &["10.42.0.1/32"]) }]);
         selector.announce(announced(old));
         assert_eq!((diff(&observed, &wanted, &mut selector, NOW), selector.take_due_probes()), (vec![], vec![]));
+
         selector.announce(announced(new));
         // The peer is probed again until it answers.
         for later in [1, 1 + ATTEMPT_SECS] {
@@ -438,6 +448,7 @@ mod tests {
             );
             assert!(selector.pending());
         }
+
         selector.record_answer(&key(1), at(new));
         let step = |endpoint, keepalive| Operation::Update {
             key: key(1),
@@ -448,11 +459,13 @@ mod tests {
         };
         let made = diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(20));
         assert_eq!(made, [step(Some(at(new)), 0), step(None, 25)]);
+
         observed.peers[0].endpoint = Some(at(new));
         assert_eq!(
             (diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(30)), selector.take_due_probes()),
             (vec![], vec![])
         );
+
         // A peer that sent traffic from its new endpoint is not probed.
         selector.announce(announced(old));
         observed.peers[0].endpoint = Some(at(old));
@@ -473,6 +486,7 @@ mod tests {
             let seen = ObservedPeer { keepalive: 25, handshake, ..peer(1, "192.0.2.1:1", &["10.42.0.1/32"]) };
             let observed = device(vec![seen]);
             drop(diff(&observed, &wanted, &mut selector, NOW));
+
             selector.record_answer(&key(1), at("192.0.2.2:2"));
             let made = diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(1));
             if lives {

@@ -117,10 +117,12 @@ impl Record {
             ("sig", STANDARD_NO_PAD.encode(identity.sign(&bytes))),
             ("mac", STANDARD_NO_PAD.encode(keyring.tag(&bytes))),
         ];
+
         let settled = self.settled.then(|| ("st", SETTLED.to_owned()));
         let boot_id = self.boot_id.map(|boot_id| ("up", format!("{boot_id:08x}")));
         let mtu = self.mtu.map(|mtu| ("mtu", mtu.to_string()));
         let endpoints = (!self.endpoints.is_empty()).then(|| ("eps", list(&self.endpoints)));
+
         tags.into_iter()
             .chain(settled)
             .chain(boot_id)
@@ -161,10 +163,12 @@ impl Record {
             Ok(other) => return Err(RecordError::Version(shorten(other))),
             Err(error) => return Err(error),
         }
+
         let node_id = tag("id")?.parse().map_err(|_| RecordError::Malformed("id"))?;
         let key = bytes(tag("wg")?).ok_or(RecordError::Malformed("wg"))?;
         let signature = bytes(tag("sig")?).ok_or(RecordError::Malformed("sig"))?;
         bytes::<{ keyring::MAC_BYTES }>(tag("mac")?).ok_or(RecordError::Malformed("mac"))?;
+
         let record = Record {
             node_id,
             name: name.to_owned(),
@@ -193,6 +197,7 @@ impl Record {
             },
             first: tags.get(FIRST_TAG).and_then(|text| text.parse().ok()),
         };
+
         if !record.node_id.has_signed(&record.bytes(), &signature) {
             return Err(RecordError::Forged(record.node_id));
         }
@@ -206,6 +211,7 @@ impl Record {
             bytes.extend(length_prefix(text.len()));
             bytes.extend(text.as_bytes());
         }
+
         bytes.extend(self.key.0);
         bytes.extend(self.address.octets());
         bytes.extend(self.port.to_be_bytes());
@@ -214,6 +220,7 @@ impl Record {
         bytes.push(self.boot_id.is_some().into());
         bytes.extend(self.boot_id.unwrap_or(0).to_be_bytes());
         bytes.extend(self.mtu.unwrap_or(0).to_be_bytes());
+
         bytes.extend(length_prefix(self.keys.len()));
         bytes.extend(self.keys.iter().flat_map(|key| key.0));
         bytes.extend(length_prefix(self.endpoints.len()));
@@ -224,6 +231,7 @@ impl Record {
             }
             bytes.extend(endpoint.port().to_be_bytes());
         }
+
         bytes
     }
 }
@@ -404,12 +412,14 @@ mod tests {
             endpoints: vec!["[2001:2001:2001:2001:2001:2001:2001:2001]:65535".parse().unwrap(); 3],
             ..record(&identity, &"n".repeat(63))
         };
+
         let mut tags = longest.tags(&identity, &keyring(1));
         assert!(fits(&tags, "k3s", "server"));
         assert_eq!(Record::decode(&longest.name, &tags, &keyring(1)).as_ref(), Ok(&longest));
         tags.insert("k3s".to_owned(), "server".to_owned());
         assert_eq!(encoded_size(&tags), 508);
         assert!(fits(&tags, "x", "") && !fits(&tags, "x", "001c0ffee"));
+
         // A server that has voted for another.
         tags.insert("k3s".to_owned(), "3".to_owned() + &identity.node_id().as_str()[..8]);
         assert_eq!(encoded_size(&tags), 511);
@@ -423,6 +433,7 @@ mod tests {
         let keyring = keyring(1);
         let forged = Err(RecordError::Forged(identity.node_id().clone()));
         assert_eq!(Record::decode("node2", &tags, &keyring), forged);
+
         for (key, value) in [
             ("ip", "10.42.0.9"),
             ("port", "51821"),
@@ -438,11 +449,13 @@ mod tests {
             changed.insert(key.to_owned(), value.to_owned());
             assert_eq!(Record::decode("node1", &changed, &keyring), forged, "{key}");
         }
+
         for key in ["st", "up", "mtu", "eps"] {
             let mut less = tags.clone();
             less.remove(key);
             assert_eq!(Record::decode("node1", &less, &keyring), forged, "{key}");
         }
+
         let mut stolen = tags.clone();
         stolen.insert("id".to_owned(), other.node_id().to_string());
         assert_eq!(Record::decode("node1", &stolen, &keyring), Err(RecordError::Forged(other.node_id().clone())));
@@ -469,6 +482,7 @@ mod tests {
         let tags = tags(&identity);
         let keyring = keyring(1);
         assert_eq!(Record::decode("node1", &Tags::new(), &keyring), Err(RecordError::None));
+
         for key in TAGS {
             if !["st", "up", "mtu", "eps"].contains(&key) {
                 let mut less = tags.clone();
@@ -483,6 +497,7 @@ mod tests {
                 if key == "v" { RecordError::Version("?".repeat(16)) } else { RecordError::Malformed(key) }
             );
         }
+
         for (key, value) in [
             ("keys", ""),
             ("keys", "0001abf"),

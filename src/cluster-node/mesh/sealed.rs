@@ -55,7 +55,6 @@ impl PairKey {
         PairKey(Zeroizing::new(Hkdf::<Sha256>::extract(Some(PAIR_LABEL), agreed.as_bytes()).0.into()))
     }
 
-    /// The tag of a message.
     pub fn tag(&self, message: &[u8]) -> [u8; TAG_BYTES] {
         self.mac(message).finalize().into_bytes().into()
     }

@@ -7,7 +7,6 @@ const MIN_FREE_BYTES: u64 = 1 << 20;
 pub struct DataPartition {
     /// Why it is in memory, with a remedy.
     pub in_memory: Option<String>,
-    /// Whether its block device has vanished.
     pub is_device_gone: bool,
     /// The errors that ext4 has recorded.
     pub errors: u64,

@@ -62,7 +62,6 @@ impl Takeovers {
         self.0.get(point).filter(|(known, _)| *known == name(disk)).map_or(Stage::Unknown, |(_, stage)| *stage)
     }
 
-    /// Records the stage of an entry.
     pub fn set(&mut self, point: &str, disk: &WantedDisk, stage: Stage) {
         self.0.insert(point.to_owned(), (name(disk), stage));
     }

@@ -15,7 +15,6 @@ use base::Time;
 /// How long a grant outlasts a holder that does not answer. Its change may have cut it off, or it reboots.
 pub const GRANT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
-/// What the lease is taken for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
@@ -107,7 +106,6 @@ pub struct Holder {
     pub reason: Reason,
 }
 
-/// A request to a [`Register`].
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
@@ -175,7 +173,6 @@ impl Register {
 
 /// The cluster, as one node reaches it.
 pub trait Members {
-    /// The name of this node.
     fn own(&self) -> String;
     /// The names of the other living members.
     fn living(&mut self) -> Vec<String>;

@@ -45,11 +45,9 @@ pub struct Disks {
     pub esp: PathBuf,
     /// The partition `config` of `node`.
     pub config: PathBuf,
-    /// The data partition of `node`.
     pub data: PathBuf,
 }
 
-/// An install that the screen shows.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct InstallProgress {
     /// The device, the model and the size of the target.

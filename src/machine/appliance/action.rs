@@ -19,7 +19,6 @@ pub enum Step<T> {
 /// One operation on the machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Shows what happens next.
     Announce(String),
     /// Waits 100 ms, and loads the drivers of the devices that have appeared.
     AwaitDevices,
@@ -49,11 +48,8 @@ pub enum Action {
     CopyNodeToMemory,
     /// Copies the mounted data, without the markers, to the empty file system on a partition.
     CopyData(PathBuf),
-    /// Creates or replaces a marker.
     WriteMarker(Marker, String),
-    /// Renames the first marker to the second.
     RenameMarker(Marker, Marker),
-    /// Deletes a marker, if it exists.
     RemoveMarker(Marker),
     /// Overwrites the files with the node's secrets on the mounted data partition.
     OverwriteSecrets,
@@ -78,7 +74,6 @@ pub struct Range {
     pub from: u64,
     /// The offset on the target.
     pub to: u64,
-    /// The length.
     pub bytes: u64,
 }
 

@@ -11,7 +11,6 @@ const ATA_SERIAL: std::ops::Range<usize> = 20..40;
 pub struct Usb {
     /// Its maker's name, or else its number.
     pub vendor: String,
-    /// Its product's name, or else its number.
     pub model: String,
     /// Its serial number.
     pub serial: Option<String>,
@@ -37,9 +36,7 @@ impl Usb {
 pub struct Disk {
     /// The kernel's name, such as `sda`.
     pub name: String,
-    /// Its model.
     pub model: Option<String>,
-    /// Its serial number.
     pub serial: Option<String>,
     /// Its worldwide name, such as `naa.5002538e` or `eui.0025385b`.
     pub wwid: Option<String>,

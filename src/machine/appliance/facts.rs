@@ -76,7 +76,6 @@ pub enum Marker {
 }
 
 impl Marker {
-    /// All markers.
     pub const ALL: [Marker; 8] = [
         Marker::Preparing,
         Marker::Prepared,
@@ -88,7 +87,6 @@ impl Marker {
         Marker::Wiping,
     ];
 
-    /// The name of the file.
     pub const fn file_name(self) -> &'static str {
         match self {
             Marker::Preparing => "install-on.new",
@@ -147,6 +145,7 @@ impl Disk {
         let from = |copy| gpt::decode(copy, sectors, &read).map(|table| (table, copy));
         let gpt = from(Copy::Primary).or_else(|| from(Copy::Backup));
         let table = gpt.as_ref().map(|(table, _)| table);
+
         let boot_sector = table.and_then(|table| read(table.get(ESP)?.offset(), 512));
         let data = table.and_then(|table| read(table.data_start()?.checked_mul(SECTOR_BYTES)?, DATA_PROBE_BYTES));
         let data_area = match data {
@@ -155,19 +154,19 @@ impl Disk {
             None => DataArea::Unknown,
         };
         let is_bootable = boot_sector.is_some_and(|bytes| !is_zero(&bytes));
+
         // Another partitioner keeps the boot code, and writes the signature of an MBR.
         let unsigned = read(0, 512).filter(|sector| sector.ends_with(&[0, 0]));
         let claim = unsigned.and_then(|code| Some(Guid::from_disk(*code.strip_prefix(&SKIP_DISK)?.first_chunk()?)));
         let grub_esp = gpt::unchecked_guid(ESP, &read);
+
         Disk { path, sectors, is_read_only, gpt, grub_esp, is_bootable, claim, data_area }
     }
 
-    /// The partition table.
     pub fn table(&self) -> Option<&Table> {
         self.gpt.as_ref().map(|(table, _)| table)
     }
 
-    /// The partition with this number.
     pub fn partition(&self, number: u32) -> Option<&Partition> {
         self.table()?.get(number)
     }

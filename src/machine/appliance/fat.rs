@@ -14,6 +14,7 @@ pub fn used_ranges(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<R
     let field = |offset: usize, length: usize| {
         Some(boot_sector.get(offset..offset + length)?.iter().rfold(0, |value, byte| value << 8 | u64::from(*byte)))
     };
+
     let sector_bytes = field(11, 2)?;
     let cluster_bytes = field(13, 1)? * sector_bytes;
     let table_offset = field(14, 2)? * sector_bytes;
@@ -22,6 +23,7 @@ pub fn used_ranges(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<R
     if field(22, 2)? != 0 || cluster_bytes == 0 || !(1..=MAX_TABLE_BYTES).contains(&table_bytes) {
         return None;
     }
+
     let first_cluster = table_offset + field(16, 1)? * table_bytes;
     let table = read(table_offset, usize::try_from(table_bytes).ok()?)?;
     let mut ranges = vec![Range { start: 0, end: first_cluster.next_multiple_of(BLOCK_BYTES) }];
@@ -34,6 +36,7 @@ pub fn used_ranges(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<R
             _ => ranges.push(blocks),
         }
     }
+
     Some(ranges)
 }
 

@@ -34,12 +34,14 @@ pub fn decode(copy: Copy, sectors: u64, read: &impl Fn(u64, usize) -> Option<Vec
     if header.size_of_partition_entry != ENTRY_BYTES || header.number_of_partition_entries > MAX_ENTRIES {
         return None;
     }
+
     let length = (header.number_of_partition_entries * ENTRY_BYTES) as usize;
     let mut array = read(header.partition_entry_lba.checked_mul(SECTOR_BYTES)?, length)?;
     // `gptman` reads as many bytes for an entry as its type has in memory, which are more than on the disk.
     array.resize(length + size_of::<GPTPartitionEntry>(), 0);
     let header = GPTHeader { partition_entry_lba: 0, ..header };
     let entries = header.read_partitions(&mut Cursor::new(array), SECTOR_BYTES).ok()?;
+
     let partition = |entry: GPTPartitionEntry| Partition {
         kind: Guid::from_disk(entry.partition_type_guid),
         guid: Guid::from_disk(entry.unique_partition_guid),
@@ -50,6 +52,7 @@ pub fn decode(copy: Copy, sectors: u64, read: &impl Fn(u64, usize) -> Option<Vec
     };
     let used = (1..).zip(entries).filter(|(_, entry)| entry.is_used());
     let partitions = used.map(|(number, entry)| (number, partition(entry))).collect();
+
     let mbr = read(0, 512).unwrap_or_default();
     let is_active = MBR_STATUS_OFFSETS.iter().any(|offset| mbr.get(*offset) == Some(&MBR_ACTIVE));
     Some(Table { guid: Guid::from_disk(header.disk_guid), partitions, is_active })
@@ -74,6 +77,7 @@ pub fn encode(copy: Copy, sectors: u64, table: &Table) -> base::Result<Vec<(u64,
     if table.partitions.keys().any(|number| *number > ENTRIES) {
         base::bail!("it has a partition with a number above {ENTRIES}");
     }
+
     let mut disk = Recorder { size: sectors.saturating_mul(SECTOR_BYTES), position: 0, writes: Vec::new() };
     let mut gpt = GPT::new_from(&mut disk, SECTOR_BYTES, table.guid.to_disk()).map_err(invalid)?;
     for (number, entry) in gpt.iter_mut() {
@@ -88,11 +92,13 @@ pub fn encode(copy: Copy, sectors: u64, table: &Table) -> base::Result<Vec<(u64,
             };
         }
     }
+
     match table.is_active {
         true => GPT::write_bootable_protective_mbr_into(&mut disk, SECTOR_BYTES).map_err(invalid)?,
         false => GPT::write_protective_mbr_into(&mut disk, SECTOR_BYTES).map_err(invalid)?,
     }
     gpt.write_into(&mut disk).map_err(invalid)?;
+
     let primary_end = gpt.header.first_usable_lba * SECTOR_BYTES;
     disk.writes.retain(|(offset, _)| (*offset < primary_end) == (copy == Copy::Primary));
     Ok(disk.writes)

@@ -54,12 +54,9 @@ pub enum Action {
     Shutdown(Goal),
 }
 
-/// The addresses of a network interface.
 #[derive(Debug, Default)]
 pub struct Interface {
-    /// Its MAC address.
     pub mac: Option<[u8; 6]>,
-    /// Its IP addresses with their prefix lengths.
     pub addresses: Vec<(IpAddr, u32)>,
 }
 
@@ -169,6 +166,7 @@ impl Agent {
                 (_, None) if part.len() > MAX_REQUEST_BYTES => (part.len(), Some(Value::Null)),
                 (_, None) => return None,
             };
+
             self.input.drain(..length);
             if request.is_some() {
                 return request;
@@ -183,6 +181,7 @@ impl Agent {
             self.answer(Err("the request is no JSON object with the member 'execute'".into()));
             return None;
         };
+
         let result = match name {
             "guest-ping" => Ok(json!({})),
             "guest-sync" | "guest-sync-delimited" => {
@@ -225,6 +224,7 @@ impl Agent {
                 return None;
             }
         };
+
         self.answer(result);
         if name == "guest-sync-delimited" {
             self.reply.get_or_insert_default().insert(0, DELIMITER);

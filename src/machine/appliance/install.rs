@@ -120,7 +120,6 @@ enum Phase {
     Commit,
 }
 
-/// The state of an install.
 #[derive(Clone, Debug)]
 pub struct Install {
     request: Request,
@@ -129,7 +128,6 @@ pub struct Install {
 }
 
 impl Install {
-    /// An install that has done nothing yet.
     pub const fn new(request: Request, guids: NewGuids) -> Install {
         Install { request, guids, phase: Phase::Start }
     }
@@ -159,12 +157,14 @@ impl Install {
         let Request { source, target, .. } = &self.request;
         let unwritable = |cause: base::Error| Refusal::Unwritable(target.clone(), cause.into());
         let config = partition_path(source, CONFIG);
+
         result.map_err(|cause| match self.phase {
             Phase::UseUpErase(_) => Refusal::Unwritable(config.clone(), cause.into()),
             Phase::Copy(_) => unwritable(cause),
             Phase::Start | Phase::Mark(_) | Phase::Commit => Refusal::Unwritable("/var".into(), cause.into()),
         })?;
         let disk = facts.disk(target).ok_or_else(|| Refusal::NoDisk(target.clone()))?;
+
         Ok(match &self.phase {
             Phase::Start => {
                 let own = facts.disk(source).and_then(Disk::table);
@@ -215,9 +215,11 @@ impl Install {
             }
             _ => {}
         }
+
         let mut table = own.with_guids(&self.guids);
         table.partitions.retain(|number, _| [ESP, CONFIG].contains(number) || *number == BIOS && own.bios().is_some());
         let guid: Guid = facts.named_by(Marker::Preparing).filter(|_| is_resumed).unwrap_or(self.guids.data);
+
         let start = table.data_start().ok_or_else(|| Refusal::SourceDamaged(request.source.clone()))?;
         let needed = request.data_bytes.saturating_mul(2).saturating_add(SPARE_BYTES);
         let fits = |table: &Table| table.get(DATA).is_some_and(|data| data.bytes() >= needed);
@@ -232,6 +234,7 @@ impl Install {
         };
         let zero = |offset: u64, bytes: u64| Action::Write(disk.path.clone(), offset, vec![0; bytes as usize]);
         let flush = || Action::Flush(disk.path.clone());
+
         // An older image on the target must stop booting before any of it is overwritten.
         let is_partitioned = is_named(facts, Marker::Preparing, disk);
         let mut claim = [SKIP_DISK.as_slice(), &data.guid.to_disk()].concat();
@@ -241,6 +244,7 @@ impl Install {
         let claim_bytes = claim.len() as u64;
         let mut actions =
             vec![Action::Write(disk.path.clone(), 0, claim), flush(), zero(esp.offset(), SECTOR_BYTES), flush()];
+
         if is_partitioned {
             actions.extend(write_table(disk, table)?);
         } else {
@@ -249,6 +253,7 @@ impl Install {
             actions.extend([zero(data.offset(), SIGNATURE_BYTES), zero(end, SIGNATURE_BYTES), flush()]);
             actions.extend(write_table(&Disk { gpt: None, ..disk.clone() }, table)?);
         }
+
         let used = self.request.esp_ranges.clone().unwrap_or_else(|| vec![ops::Range { start: 0, end: esp.bytes() }]);
         let used = used.iter().map(|range| (esp, range.start.max(SECTOR_BYTES), range.end.min(esp.bytes())));
         let ranges = used.chain([(config, 0, config.bytes())]).map(|(partition, start, end)| {
@@ -256,6 +261,7 @@ impl Install {
             Range { from: offset, to: offset, bytes: end.saturating_sub(start) }
         });
         let copy = |ranges| Action::CopyRanges(self.request.source.clone(), disk.path.clone(), ranges);
+
         actions.push(Action::RereadPartitions(disk.path.clone()));
         // The boot code comes after the core image that it loads.
         for (offset, bytes) in
@@ -268,6 +274,7 @@ impl Install {
             copy(ranges.collect()),
             flush(),
         ]);
+
         Ok(actions)
     }
 }

@@ -57,7 +57,6 @@ impl Readiness<'_> {
 pub enum Countdown {
     /// Something is missing.
     Waiting,
-    /// It ends at this time.
     Until(Time),
     /// The install may write.
     Over,

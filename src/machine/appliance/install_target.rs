@@ -11,10 +11,8 @@ use config::install::Permission;
 const STORAGE_CLASS: &str = "0x01";
 const FLOPPY_CLASS: &str = "0x0102";
 
-/// How a disk is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attachment {
-    /// By USB.
     Usb,
     /// It is built in.
     Internal,
@@ -95,7 +93,6 @@ pub fn last_refusal(word: String, record: Option<String>) -> String {
 /// A device on the PCI bus.
 #[derive(Clone, Debug)]
 pub struct PciDevice {
-    /// Its vendor and device, such as `8086:2822`.
     pub id: String,
     /// Its attribute `class`, such as `0x010400`.
     pub class: String,
@@ -117,12 +114,10 @@ impl PciDevice {
     }
 }
 
-/// A disk of the machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// The kernel's name for it.
     pub name: String,
-    /// What is on it.
     pub contents: Contents,
 }
 

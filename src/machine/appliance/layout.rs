@@ -101,7 +101,6 @@ pub struct NewGuids {
 /// An entry of a partition table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// The partition type.
     pub kind: Guid,
     /// The PARTUUID.
     pub guid: Guid,
@@ -116,18 +115,15 @@ pub struct Partition {
 }
 
 impl Partition {
-    /// The position on the disk, in bytes.
     pub const fn offset(&self) -> u64 {
         self.start.saturating_mul(SECTOR_BYTES)
     }
 
-    /// The size in bytes.
     pub const fn bytes(&self) -> u64 {
         self.end.saturating_sub(self.start).saturating_mul(SECTOR_BYTES)
     }
 }
 
-/// A partition table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table {
     /// The GUID of the disk.
@@ -139,7 +135,6 @@ pub struct Table {
 }
 
 impl Table {
-    /// The partition with this number.
     pub fn get(&self, number: u32) -> Option<&Partition> {
         self.partitions.get(&number)
     }

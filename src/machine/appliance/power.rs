@@ -42,6 +42,7 @@ pub fn parse(command: &str, arguments: &[&str]) -> base::Result<Option<(Goal, Ur
     let mut force = 0_usize;
     let mut has_time = false;
     let unknown = |argument: &str| format!("there is no option {argument}; run '{command} --help'");
+
     for argument in arguments {
         let letters = match *argument {
             "--help" => return Ok(None),
@@ -64,6 +65,7 @@ pub fn parse(command: &str, arguments: &[&str]) -> base::Result<Option<(Goal, Ur
                 }
             },
         };
+
         for letter in letters.chars() {
             match letter {
                 'f' => force += 1,
@@ -77,6 +79,7 @@ pub fn parse(command: &str, arguments: &[&str]) -> base::Result<Option<(Goal, Ur
             }
         }
     }
+
     let urgency = match force {
         0 => Urgency::Orderly,
         1 => Urgency::Hurried,

@@ -39,7 +39,6 @@ const REMINDER: &str = "reminder";
 /// Identifies a fault or an event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Subject {
-    /// Its kind.
     pub kind: Kind,
     /// The name of its node; empty if it concerns the whole cluster.
     pub node: String,
@@ -107,7 +106,6 @@ pub struct Item {
     pub news: News,
     /// What it is about.
     pub subject: Subject,
-    /// The node that has it.
     pub node: String,
     /// The problem, and what to do.
     pub text: String,
@@ -354,7 +352,6 @@ impl Journal {
         self.unsettled.iter().filter_map(|subject| self.entries.get_key_value(subject))
     }
 
-    /// The faults among those.
     pub(super) fn faults(&self) -> impl Iterator<Item = (&Subject, &Entry)> {
         self.unsettled().filter(|(_, entry)| !entry.is_event)
     }

@@ -55,7 +55,6 @@ pub enum Action {
     Send(String, Message),
     /// Request the summary of a member that may be too old for polls. The answer may get lost.
     AskSummary(String),
-    /// Check the health of this node.
     Inspect,
     /// Post to the URL for alerts.
     Post(Post),
@@ -154,7 +153,6 @@ impl Alerts {
         ((self.settings.has_url || self.settings.has_heartbeat) && self.view.is_some()).then_some(at)
     }
 
-    /// The next thing to do.
     pub fn next_action(&mut self) -> Option<Action> {
         let must_store = std::mem::take(&mut self.journal.is_unsaved);
         if must_store { Some(Action::Store(self.journal.stored())) } else { self.actions.pop_front() }
@@ -181,7 +179,6 @@ impl Alerts {
         }
     }
 
-    /// Handles an event.
     pub fn handle(&mut self, now: Time, event: Event) {
         self.posts.forget_old_failure(now, self.settings.interval());
         // A node without a URL has no deadline at which it would notice that the polls have ended.
@@ -298,6 +295,7 @@ impl Alerts {
                     let poll = self.own_poll(now);
                     self.actions.push_back(Action::Send(from.clone(), poll));
                 }
+
                 if self.settings.has_url && digest != self.journal.digest() {
                     self.actions.push_back(Action::Send(from.clone(), Message::Entries(self.journal.all())));
                 }
@@ -307,6 +305,7 @@ impl Alerts {
                 if standby.is_some_and(|standby| standby.digest != self.journal.digest()) {
                     self.actions.push_back(Action::Send(from.clone(), Message::Entries(self.journal.all())));
                 }
+
                 self.rounds.standbys.extend(standby.map(|standby| (from.clone(), standby)));
                 self.election.witness.take_if(|witness| witness.was_sender || witness.name == from);
                 if standby.is_some() {
@@ -462,6 +461,7 @@ impl Alerts {
             if !self.posts.is_ready(now, self.settings.interval()) {
                 return self.hand_over();
             }
+
             // When the network of a node returns, its post gets through before its gossip has found the others.
             let is_doubtful = is_cut_off
                 && self.posts.failure.is_some()

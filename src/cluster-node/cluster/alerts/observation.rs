@@ -105,6 +105,7 @@ impl Round<'_> {
             }
             _ => answer.is_some_and(|health| !health.is_partial),
         };
+
         if has_ended || matches!(member.presence, Presence::Left | Presence::Lost) && !entry.is_open() {
             entry.miss(self.elapsed, self.after);
         } else {
@@ -139,6 +140,7 @@ impl Round<'_> {
                     kind if is_in_flux || kind.is_of_kubernetes() => 0,
                     _ => FLAP_WEIGHT,
                 };
+
                 let scope = if finding.is_cluster_wide { String::new() } else { node.clone() };
                 let subject = Subject { kind: finding.kind.clone(), node: scope, key: finding.key.clone() };
                 let is_explained = self.is_explained(&finding);
@@ -201,6 +203,7 @@ impl Round<'_> {
             !journal.entries().contains_key(&first_round()) || !knows_members && members.clone().count() > 2;
         let told = |entry: &mut Entry| (entry.is_event, entry.posts) = (true, 1);
         journal.update(&first_round(), told);
+
         // A node that is alone leaves its own arrival to the cluster that it may join.
         let members =
             members.filter(|_| self.view.members.len() > 1).map(|(name, member)| (Kind::NewMember, &member.id, name));
@@ -209,6 +212,7 @@ impl Round<'_> {
             if is_baseline || !knows_members && kind == Kind::NewMember && node == self.own {
                 journal.update(&subject, told);
             }
+
             let name = plain_name(node);
             let (text, remedy) = match kind {
                 _ if journal.entries().contains_key(&subject) => ("", String::new()),

@@ -23,7 +23,6 @@ const SUPPRESS_EMBEDS: u32 = 1 << 2;
 pub struct Post {
     /// What it covers. The post of a node that was cut off covers nothing.
     pub items: Vec<Item>,
-    /// Its text.
     pub text: String,
 }
 
@@ -65,6 +64,7 @@ impl Post {
                 rest.push(item);
             }
         }
+
         let signature = signature(sender);
         let mut unnamed = 0;
         for item in &rest {
@@ -79,6 +79,7 @@ impl Post {
         if unnamed > 0 {
             text += &format!("and {unnamed} more; 'node-agent alerts' lists the open ones\n");
         }
+
         items.extend(rest);
         Post { items, text: text + &signature }
     }

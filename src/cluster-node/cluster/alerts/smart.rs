@@ -81,6 +81,7 @@ impl FailingDisks {
             );
             Finding::from_message(Severity::Warning, Kind::Smart, label, text)
         };
+
         let warm = |(device, (label, degrees)): (&String, &(String, Option<i64>))| {
             let (state, remedy) = match degrees {
                 Some(..=0) => ("cold", "move it to a warmer place"),
@@ -90,6 +91,7 @@ impl FailingDisks {
             let text = format!("the disk {device} ({label}) is too {state}{degrees}");
             Finding::warning(Kind::WarmDisk, label, text, remedy)
         };
+
         let unchecked = |device: &String| {
             let text = format!("the disk {device} gives no SMART verdict; 'smartctl -H {device}' says why");
             Finding::from_message(Severity::Note, Kind::Smart, device, text)

@@ -39,16 +39,19 @@ impl Status {
             let message = format!("posts of alerts fail on {sender}; 'node-agent status' there says why");
             notes.push(Finding::from_message(Severity::Note, Kind::Alerts, key, message));
         }
+
         if let Some(cause) = &self.heartbeat_failure {
             let message = format!("heartbeats from this node fail: {cause}");
             notes.push(Finding::from_message(Severity::Note, Kind::Alerts, "heartbeats-from-this-node-fail", message));
         }
+
         if !self.older.is_empty() {
             let names = self.older.join(", ");
             let key = key_of(format!("alerts-do-not-cover-the-disks-certificates-and-images-of {names}"));
             let message = format!("alerts do not cover the disks, certificates and images of {names}; upgrade them");
             notes.push(Finding::from_message(Severity::Note, Kind::Alerts, key, message));
         }
+
         notes
     }
 }

@@ -44,7 +44,6 @@ pub enum Presence {
     Left,
     /// It has vanished, or is refused.
     Lost,
-    /// The gossip of this node is silent.
     Unknown,
 }
 
@@ -53,7 +52,6 @@ pub enum Presence {
 pub struct Member {
     /// Its id.
     pub id: String,
-    /// Whether it is there.
     pub presence: Presence,
     /// Whether it is ephemeral, and so causes no alert.
     pub is_ephemeral: bool,
@@ -84,6 +82,7 @@ impl View {
         let tags: BTreeMap<&str, _> = listed.into_iter().flatten().map(|it| (it.name.as_str(), &it.tags)).collect();
         let member =
             |id, presence| Member { id: ToString::to_string(id), presence, is_ephemeral: membership.is_ephemeral(id) };
+
         let mut members = BTreeMap::new();
         // Of several identities with one name, the later loops have the one that counts.
         for join in membership.ledger().members() {
@@ -107,12 +106,14 @@ impl View {
             members.insert(name.clone(), member(&peer.record().node_id, presence));
         }
         members.insert(own.name.clone(), member(&own.node_id, Presence::Alive));
+
         // A member that was renamed still has its former name in the ledger.
         let living = members.values().filter(|member| matches!(member.presence, Presence::Alive | Presence::Mute));
         let living: Vec<String> = living.map(|member| member.id.clone()).collect();
         members.retain(|_, member| {
             matches!(member.presence, Presence::Alive | Presence::Mute) || !living.contains(&member.id)
         });
+
         for (_, member) in members.iter_mut().filter(|(name, _)| listed.is_none() && **name != own.name) {
             member.presence = Presence::Unknown;
         }

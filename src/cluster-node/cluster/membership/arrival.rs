@@ -124,6 +124,7 @@ impl Membership {
                 }
             }
         };
+
         self.stored.arrival = next;
         self.storage.outdated = true;
     }

@@ -76,6 +76,7 @@ impl Membership {
             lacks,
             adopted,
         };
+
         let signed = self.sign(Body::Key(new));
         if signed {
             // A new node has only this key. This join lets it trust the author, and through the author's statements all
@@ -133,6 +134,7 @@ impl Membership {
         if !self.is_member() || !statements.iter().any(is_suspect) {
             return false;
         }
+
         // A cluster's early barriers list none of its later members either, but those joined with later keys. A trial
         // merge tells the two cases apart.
         let is_member_with = |statements: Vec<Statement>| {
@@ -161,6 +163,7 @@ impl Membership {
                 && !self.stored.damaged
                 && !signers.iter().any(|(node, at_ms)| self.was_excluded(node, *at_ms))
         };
+
         let is_open = |one: &&Expulsion| one.node_id != *self.own_id() && !self.ledger.is_expelled(&one.node_id);
         let (timely, late): (Vec<_>, Vec<_>) = invalidated.expels.iter().filter(is_open).cloned().partition(is_timely);
         if let Some((witnessed_ms, name)) =
@@ -171,6 +174,7 @@ impl Membership {
             let lacks = self.missing_barriers();
             self.sign(Body::Barrier(Barrier { upholds, lacks, ..self.next_barrier(reason, timely, None) }));
         }
+
         for Expulsion { by, name, .. } in late {
             self.log(Level::Warn, format!("the expulsion of {name} does not count: {by} was shut out itself by then"));
         }

@@ -82,11 +82,9 @@ pub enum Command {
 pub struct Reply {
     /// What the command has recorded.
     pub outcome: Result<Recorded, Refused>,
-    /// The state of the cluster after it.
     pub progress: Progress,
 }
 
-/// What a command has recorded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Recorded {
     /// The identities that it expels, or that were expelled before. The one that joined last comes first.
@@ -132,7 +130,6 @@ pub enum Refused {
 /// The progress of the key change on all members.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Progress {
-    /// The state of this node.
     pub status: Status,
     /// The target key.
     pub target: Option<Fingerprint>,
@@ -151,7 +148,6 @@ pub struct Progress {
     pub strangers: Vec<String>,
     /// The live members of gossip that are excluded. They have another key, so gossip marks them failed within seconds.
     pub outsiders: Vec<String>,
-    /// The guests.
     #[serde(default)]
     pub guests: Overview,
     /// Whether a member has sent its statements since this node was last alone. Until then `nodes` may lack some.
@@ -162,11 +158,8 @@ pub struct Progress {
 /// The progress of the key change on one member.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct NodeProgress {
-    /// Its name.
     pub name: String,
-    /// Its id.
     pub node_id: NodeId,
-    /// Its stage.
     pub reach: Reach,
     /// Whether its gossip tags mark it as a legacy node, which cannot fetch a key by itself.
     pub older: bool,

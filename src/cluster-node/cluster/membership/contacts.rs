@@ -254,6 +254,7 @@ impl Membership {
             self.contacts.polls = (now, 0);
         }
         self.sync();
+
         let mut wanted = self.wanted();
         wanted.sort_unstable_by_key(|wanted| (wanted.rank, wanted.due));
         for Wanted { rank, due, wireguard, max_backoff } in wanted {
@@ -263,6 +264,7 @@ impl Membership {
             if self.contacts.requests.len() >= MAX_PARALLEL_REQUESTS || !self.reached(due) {
                 continue;
             }
+
             self.contacts.polls.1 += usize::from(is_poll);
             let contact = self.contacts.peers.entry(wireguard).or_default();
             contact.due = now + MIN_BACKOFF.saturating_mul(1 << contact.attempts.min(16)).min(max_backoff);
@@ -272,6 +274,7 @@ impl Membership {
                 self.request(wireguard, address, None);
             }
         }
+
         self.probe_targets();
     }
 
@@ -303,6 +306,7 @@ impl Membership {
         let own = self.observed.get(&self.name).map(|seen| seen.address);
         // Until the first key change all nodes have the same key, and gossip reconnects to failed members by itself.
         let polls = self.ledger.is_rekeyed() || self.ledger.target().is_some() || self.is_alone();
+
         let new = Contact::default();
         let classify = |join: &Join| {
             let contact = self.contacts.peers.get(&join.wireguard).unwrap_or(&new);
@@ -312,6 +316,7 @@ impl Membership {
             // The node is replaced if another one has its address now. If it runs elsewhere, it contacts this node
             // itself.
             let replaced = alive.is_none() && address.is_some_and(|at| live.contains(&at) || Some(at) == own);
+
             let mut max_backoff = MAX_BACKOFF;
             let rank = if let Some(expelled) = self.ledger.expelled().of(&join.node) {
                 let notified = contact.outcome == Some(Ok(())) && contact.dispute.is_none();
@@ -330,6 +335,7 @@ impl Membership {
                 let has_left = seen.is_some_and(|seen| seen.status == Status::Left);
                 (!replaced && !has_left && (polls || contact.attempts == 0)).then_some(Rank::Absent)?
             };
+
             let holds = contact.report.as_ref().is_some_and(|report| report.holding) && !self.is_settled();
             let due = match rank {
                 Rank::Push | Rank::PushToAbsent => Time::ZERO,
@@ -338,6 +344,7 @@ impl Membership {
             };
             Some(Wanted { rank, due, wireguard: join.wireguard, max_backoff })
         };
+
         let others = self.ledger.identities().filter(|join| join.wireguard != self.wireguard);
         let sought = others.filter(|join| !self.stored.dormant.contains(&join.node));
         sought.filter(|join| !busy.contains(&join.wireguard)).filter_map(classify).collect()
@@ -351,6 +358,7 @@ impl Membership {
         let listed = self.observed.get(&join.name).filter(|seen| seen.node.as_ref() == Some(&join.node));
         let reported = contact.report.as_ref().and_then(|report| report.address);
         let stored = self.stored.addresses.get(&join.node).copied();
+
         let mut all: Vec<SocketAddr> = Vec::new();
         // The latest join and the stored address may belong to a clone of the node that no longer runs.
         let is_live = |seen: &&Observation| seen.is_alive() && seen.node.as_ref() == Some(&join.node);
@@ -358,11 +366,13 @@ impl Membership {
         let renamed = self.observed.values().filter(|_| is_gone).find(is_live);
         let [renamed, listed] = [renamed, listed].map(|seen| seen.map(|seen| seen.address));
         all.extend([contact.probed, reported, renamed, stored, listed].into_iter().flatten());
+
         if all.is_empty() || contact.address_index > 0 {
             let port = all.first().map_or(self.port, SocketAddr::port);
             let record = self.ledger.statement_of(&join.node)?.record()?;
             all.extend(record.endpoints.iter().map(|endpoint| SocketAddr::new(endpoint.ip(), port)));
         }
+
         let mut seen = BTreeSet::new();
         all.retain(|address| seen.insert(*address));
         all.get(contact.address_index % all.len().max(1)).copied()
@@ -376,6 +386,7 @@ impl Membership {
             self.contacts.probes = None;
             self.contacts.superseded = None;
         }
+
         let alive = self.observed.values().filter(|seen| seen.is_alive());
         let found: BTreeSet<SocketAddr> = alive.map(|seen| seen.address).collect();
         // A host name may resolve to a live member, and would then be probed forever.
@@ -385,6 +396,7 @@ impl Membership {
             self.contacts.probes = None;
             return;
         }
+
         let first = (self.now.boot() + FIRST_PROBE_INTERVAL, FIRST_PROBE_INTERVAL);
         let (due, pause) = *self.contacts.probes.get_or_insert(first);
         if self.reached(due) {

@@ -41,12 +41,14 @@ impl Membership {
         if !self.absences.cut_off.is_subset(&cut_off) {
             self.absences.healed_at = self.now.boot();
         }
+
         // While this node was off, another permanent member may have seen the absent ones. That member counts their hour.
         let has_witness =
             self.ledger.members().any(|join| join.node != *self.own_id() && !self.is_ephemeral(&join.node));
         let watched_until =
             self.connected_since.unwrap_or(Time::ZERO) + if has_witness { EPHEMERAL_TIMEOUT } else { REAPPEAR_GRACE };
         let earliest = watched_until.max(self.absences.healed_at + REAPPEAR_GRACE);
+
         let mut absent = self.absences.lengths.clone();
         absent.retain(|node, _| self.is_ephemeral(node));
         for (node, length) in absent {
@@ -56,6 +58,7 @@ impl Membership {
                 self.forget(&node);
             }
         }
+
         self.absences.cut_off = cut_off;
     }
 
@@ -68,9 +71,11 @@ impl Membership {
             let stored = || self.stored.absent_since.get(node).map_or(Duration::ZERO, |since| now.unix().since(*since));
             self.absences.lengths.get(node).map_or_else(stored, |length| length.saturating_add(passed))
         };
+
         let others = || self.ledger.members().map(|join| &join.node).filter(|node| *node != self.own_id());
         let absent = others().filter(|node| !listed.get(node).is_some_and(|seen| seen.is_alive()));
         let lengths: BTreeMap<NodeId, Duration> = absent.map(|node| (node.clone(), length(node))).collect();
+
         let has_ephemeral = others().any(|node| self.is_ephemeral(node));
         let times = lengths.iter().filter(|_| has_ephemeral).map(|(node, length)| {
             let since = now.unix() - *length;
@@ -78,6 +83,7 @@ impl Membership {
             (node.clone(), stored.copied().unwrap_or(since))
         });
         let times: BTreeMap<NodeId, UnixTime> = times.collect();
+
         self.storage.outdated |= times != self.stored.absent_since;
         self.stored.absent_since = times;
         self.absences.lengths = lengths;

@@ -44,7 +44,6 @@ pub enum Event {
 /// What the caller has to do.
 #[derive(Debug, PartialEq)]
 pub enum Action {
-    /// Log this line.
     Log(log::Level, String),
     /// Replace the stored state. The answer is [`Event::Stored`].
     Store(Box<Stored>),

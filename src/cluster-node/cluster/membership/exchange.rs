@@ -49,6 +49,7 @@ impl Membership {
             let in_use = self.ring().iter().chain(self.target_key()).any(|key| *key.id() == probe.key);
             return (!in_use && self.is_member() && !self.stored.damaged).then(|| probe.answer(self.wireguard));
         }
+
         let (from, request) =
             Message::open(REQUEST, &self.identity, bytes).filter(|(from, _)| !self.is_distrusted(*from))?;
         let Message { nonce, have: theirs, mut statements, report } = request;
@@ -56,6 +57,7 @@ impl Membership {
         let is_intact = report.as_ref().is_some_and(|report| !report.damaged);
         let forgotten = self.strip_forgotten(&mut statements, report.as_ref());
         let joins = self.merge_message(from, statements, report);
+
         let response = if self.ledger.member_with(from).is_some() {
             // Version 0.1.0 would keep statements that a summary replaces. Its second request may bring that summary.
             let waits = is_first_by_older && !theirs.is_subset(self.ledger.valid());
@@ -66,6 +68,7 @@ impl Membership {
         } else {
             Message { nonce, have: BTreeSet::new(), statements: self.exclusion_proof(from, &joins), report: None }
         };
+
         response.seal(RESPONSE, &self.identity, from, &self.generator.draw())
     }
 
@@ -80,6 +83,7 @@ impl Membership {
                         .filter(|(from, message)| *from == to && message.nonce == nonce && !self.is_distrusted(to))
                         .ok_or(NoResponse::Unreachable)
                 });
+
                 let is_reached = !matches!(opened, Err(NoResponse::Unreachable));
                 self.contacts.peers.entry(to).or_default().last_attempt = Some((self.now.boot(), is_reached));
                 match opened {
@@ -117,14 +121,17 @@ impl Membership {
         let intact_key = report.as_ref().filter(|report| !report.damaged).map(|report| report.uses.clone());
         self.contacts.synced |= intact_key.is_some();
         self.merge_message(from, statements, report);
+
         if !theirs.is_empty() {
             self.note_statements_of(from, intact_key);
         }
+
         let member = self.ledger.member_with(from).map(|join| join.node.clone());
         let sent_all = follow_up || member.is_none() || self.ledger.valid().is_subset(&theirs);
         if let Some(contact) = self.contacts.peers.get_mut(&from) {
             contact.outcome = sent_all.then_some(Ok(()));
         }
+
         let Some(node) = member else { return };
         if self.stored.addresses.insert(node.clone(), address) != Some(address) {
             self.storage.outdated = true;
@@ -132,6 +139,7 @@ impl Membership {
         if !sent_all {
             self.request(from, address, Some(&theirs));
         }
+
         // Gossip messages between the two nodes were dropped while their keys differed. A join resynchronizes them at
         // once.
         let listed = self.by_node().get(&node).is_some_and(|listed| listed.is_alive() && listed.uses(self.primary()));
@@ -145,18 +153,21 @@ impl Membership {
     fn merge_message(&mut self, from: WgKey, statements: Vec<Statement>, mut report: Option<Report>) -> Vec<Statement> {
         let is_own_join = |one: &&Statement| matches!(&one.body, Body::Join(join) if join.wireguard == from);
         let joins: Vec<Statement> = statements.iter().filter(is_own_join).take(2).cloned().collect();
+
         let keys = self.own_keys();
         let anchors = Anchors { open: self.ledger.member_with(from).is_none().then(|| keys.clone()), keys };
         let needs_anchors = !report.as_ref().is_some_and(|report| self.accepts_receipts(from, &report.receipts));
         let is_older = report.as_ref().is_none_or(|report| report.age_ms.is_none());
         let replaced = if is_older { self.replaced_barriers(&statements) } else { Vec::new() };
         let anchors = needs_anchors.then_some(&anchors);
+
         if self.is_of_former_cluster(from, &statements, report.as_ref(), anchors) {
             return joins;
         }
         let refused = self.merge(statements, anchors);
         self.sign_bridges(from, &replaced);
         self.follow_target();
+
         if let Some(report) = report.as_mut().filter(|_| self.ledger.member_with(from).is_some()) {
             self.merge_guest_report(from, report.guests.take());
             self.merge_marks(report);
@@ -165,6 +176,7 @@ impl Membership {
             let legacy = std::mem::take(&mut report.legacy);
             self.storage.outdated |= self.stored.legacy.merge(legacy, |node| self.ledger.is_member(node));
         }
+
         let target = report.as_ref().and_then(|report| report.target.as_ref());
         if let Some(key) = target.filter(|key| self.ledger.target().is_some_and(|(_, new)| new.key == *key.id()))
             && self.target_key().is_none()
@@ -172,12 +184,14 @@ impl Membership {
             self.stored.next = Some(key.clone());
             self.storage.outdated = true;
         }
+
         let Some(join) = self.ledger.identities().find(|join| join.wireguard == from) else { return joins };
         let is_member = self.ledger.member_with(from).is_some();
         // A peer that has moved shows the barriers of its new cluster: they have another origin, or predate it.
         let has_moved = refused.iter().any(|one| one.omits(&join.node) || !self.ledger.keys().contains(&one.origin));
         let dispute =
             refused.iter().filter(|_| !has_moved).find_map(|theirs| self.dispute(theirs, &join.name, is_member));
+
         let now = self.now.boot();
         let contact = self.contacts.peers.entry(from).or_default();
         contact.reported_at = now;
@@ -188,6 +202,7 @@ impl Membership {
                 && known.member
                 && contact.report.as_ref().is_some_and(|report| report.uses == *self.stored.key.id())
         });
+
         if let Some(dispute) = dispute
             && contact.dispute.replace((dispute.clone(), now)).is_none()
         {
@@ -197,6 +212,7 @@ impl Membership {
         if is_member && self.contacts.peers.get(&from).is_some_and(|contact| contact.dispute.is_some()) {
             self.storage.outdated |= !std::mem::replace(&mut self.stored.contested, true);
         }
+
         joins
     }
 

@@ -19,7 +19,6 @@ use mesh::{Expulsion, NodeId, WgKey, keyring};
 const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Membership {
-    /// Executes a command.
     pub(super) fn execute(&mut self, command: Command) -> Result<Recorded, Refused> {
         let replaced = self.ring().iter().map(super::Secret::fingerprint).collect();
         let mut expelled = Vec::new();
@@ -42,6 +41,7 @@ impl Membership {
                 self.survey_guests();
             }
         }
+
         Ok(Recorded { expelled, replaced, guest })
     }
 
@@ -84,10 +84,12 @@ impl Membership {
         if joins.is_empty() {
             joins.extend(self.left_out().filter(|join| join.name == wanted || join.node.as_str() == wanted).cloned());
         }
+
         let name = joins.first().map_or(wanted, |join| &join.name).to_owned();
         let is_stranger = self.observed.get(wanted).is_some_and(|seen| {
             seen.node.as_ref().is_none_or(|node| self.ledger.join_of(node).is_none()) && is_name(wanted)
         });
+
         let (earlier, new): (Vec<&Join>, Vec<&Join>) =
             joins.iter().partition(|join| self.ledger.is_expelled(&join.node));
         let is_repeat = |one: &&Expulsion| {
@@ -98,12 +100,14 @@ impl Membership {
         if new.is_empty() && !is_stranger && (earlier.is_empty() || is_covered) {
             return if earlier.is_empty() { Err(Refused::Unknown) } else { Ok(earlier) };
         }
+
         let mut expels: Vec<Expulsion> = new.iter().map(|join| self.expulsion(join, &joins)).collect();
         expels.extend(earlier.into_iter().filter(|_| !is_covered));
         self.check_attendance(&expels, force)?;
         if dry_run {
             return Ok(expels);
         }
+
         let signed = self.sign_barrier(Reason::Expulsion { name }, expels.clone(), None) && self.sign_new_key();
         if signed { Ok(expels) } else { Err(Refused::Full) }
     }
@@ -136,11 +140,13 @@ impl Membership {
         if let Some(join) = self.ledger.identities().find(|join| join.node.as_str() == wanted) {
             return Ok(vec![join.clone()]);
         }
+
         let listed = self.observed.get(wanted).and_then(|seen| seen.node.as_ref());
         let named: BTreeSet<&NodeId> =
             self.ledger.joins().filter(|join| join.name == wanted).map(|join| &join.node).chain(listed).collect();
         // An id in gossip is unauthenticated: an expelled node could announce a member's id under its own name.
         let has_signed = |node: &NodeId| self.ledger.joins().any(|join| join.node == *node && join.name == wanted);
+
         let mut matched = Vec::new();
         let mut renamed = None;
         let is_contested = listed.is_some_and(|node| !has_signed(node)) && named.len() > 1;
@@ -161,6 +167,7 @@ impl Membership {
                 None => matched.push(join.clone()),
             }
         }
+
         let generation =
             |join: &Join| self.ledger.statement_of(&join.node).map(super::statement::Statement::generation);
         matched.sort_by_key(|join| std::cmp::Reverse((listed == Some(&join.node), generation(join))));
@@ -188,6 +195,7 @@ impl Membership {
         if !strangers.is_empty() {
             return Err(Refused::Strangers(strangers));
         }
+
         let is_legacy = |(name, seen): &(&String, &Observation)| {
             let is_member = seen.node.as_ref().is_some_and(|node| self.ledger.is_member(node));
             is_member && !seen.direct || serf_agents.contains(name)
@@ -198,12 +206,14 @@ impl Membership {
         let unlisted = self.ledger.members().filter(|join| !self.observed.contains_key(&join.name));
         let unlisted = unlisted.filter(|join| self.stored.legacy.is_legacy(&join.node)).map(|join| &join.name);
         let away: BTreeSet<&String> = away.into_iter().map(|(name, _)| name).chain(unlisted).collect();
+
         if !away.is_empty() {
             return Err(Refused::OlderAway(away.into_iter().cloned().collect()));
         }
         if !present.is_empty() && self.ring().len() >= keyring::MAX_KEYS {
             return Err(Refused::TooManyKeys(self.ring().len()));
         }
+
         self.check_attendance(&[], force)?;
         let signed = self.sign_barrier(Reason::Rotation { serf_agents }, Vec::new(), None) && self.sign_new_key();
         if signed { Ok(()) } else { Err(Refused::Full) }
@@ -251,6 +261,7 @@ impl Membership {
         let status = self.status();
         let target = if self.is_settled() { Some(self.primary()) } else { self.target_key() };
         let unconfirmed = self.unconfirmed();
+
         let node = |join: &Join| {
             let seen = listed.get(&join.node);
             let contact = self.contacts.peers.get(&join.wireguard);
@@ -272,16 +283,19 @@ impl Membership {
                 _ if is_alive || report.is_some() => Reach::Behind,
                 _ => Reach::Away,
             };
+
             let unsaved =
                 if is_own { status.unsaved.clone() } else { report.and_then(|report| report.unsaved.clone()) };
             let older = seen.map_or_else(|| self.stored.legacy.is_legacy(&join.node), |seen| !seen.direct);
             NodeProgress { name: join.name.clone(), node_id: join.node.clone(), reach, older, unsaved }
         };
+
         let mut nodes: Vec<NodeProgress> = self.ledger.members().map(node).collect();
         nodes.sort_by(|a, b| (&a.name, a.reach).cmp(&(&b.name, b.reach)));
         let is_excluded = |node: &NodeId| self.ledger.is_expelled(node) || self.barred.contains_key(node);
         let outsiders =
             self.observed.iter().filter(|(_, seen)| seen.is_alive() && seen.node.as_ref().is_some_and(is_excluded));
+
         Progress {
             target: target.map(super::Secret::fingerprint),
             nodes,

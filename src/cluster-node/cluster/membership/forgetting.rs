@@ -27,12 +27,10 @@ const MAX_FORGOTTEN: usize = 256;
 const MAX_HELD_BY_OLDER: usize = 4_096;
 
 impl Membership {
-    /// Whether this identity has declared itself ephemeral.
     pub fn is_ephemeral(&self, node: &NodeId) -> bool {
         self.stored.is_ephemeral(node)
     }
 
-    /// Whether this identity was forgotten recently.
     pub fn is_forgotten(&self, node: &NodeId) -> bool {
         self.stored.is_forgotten(node)
     }
@@ -53,6 +51,7 @@ impl Membership {
         if !self.may_forget(node) {
             return false;
         }
+
         let listed = || self.observed.iter().filter(|(_, seen)| seen.node.as_ref() == Some(node));
         let is_witnessed = listed().any(|(_, seen)| seen.status == Status::Left) && self.are_all_present();
         // A name that has left may be restarting, and gossip can lose a pruned live member permanently.
@@ -63,20 +62,24 @@ impl Membership {
             false => Action::Forget(name.clone()),
         }));
         self.log(Level::Info, format!("the ephemeral node {} is forgotten", self.name_of(node)));
+
         if self.has_signed(node) {
             self.stored.dormant.insert(node.clone());
             self.dormant_changed();
             return true;
         }
+
         self.ledger.remove_joins(node);
         self.stored.forgotten.push(node.clone());
         self.forgotten_until
             .insert(node.clone(), self.now.boot() + if is_witnessed { Duration::ZERO } else { FORGOTTEN_LIFETIME });
+
         let in_gossip: BTreeSet<&NodeId> = self.observed.values().filter_map(|seen| seen.node.as_ref()).collect();
         let excess = self.stored.forgotten.len().saturating_sub(MAX_FORGOTTEN);
         let held = if self.has_older_member() { excess.min(MAX_HELD_BY_OLDER) } else { 0 };
         // The list shrinks slowly, because a member that was just upgraded has yet to fetch the marks.
         self.stored.forgotten.extract_if(held..excess, |node| !in_gossip.contains(node)).take(2).for_each(drop);
+
         self.ledger_changed();
         true
     }
@@ -160,6 +163,7 @@ impl Membership {
             let marks = report.and_then(|report| report.marks.get(node)).zip(self.stored.marks.get(node));
             marks.is_some_and(|(new, old)| !new.ephemeral && new.number > old.number && new.is_signed_by(node))
         };
+
         let mut marks = self.dormant_marks();
         statements.retain(|one| match &one.body {
             Body::Join(join)

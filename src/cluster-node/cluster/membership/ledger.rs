@@ -20,7 +20,6 @@ pub const MAX_ROUTINE_BYTES: usize = 5 << 19;
 /// A statement, with the time at which this node accepted it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Entry {
-    /// The statement.
     #[serde(flatten)]
     pub statement: Statement,
     /// Milliseconds since 1970, by this node's clock. It stays a number, because barriers sign it and compare with it.
@@ -68,7 +67,6 @@ pub struct Merged {
     pub invalidated: Vec<Digest>,
     /// The offered barriers that are invalid.
     pub refused: Vec<Barrier>,
-    /// Whether a statement was added.
     pub changed: bool,
 }
 
@@ -99,10 +97,12 @@ impl Ledger {
                 })
                 .collect();
         offered.retain(|digest, _| !self.entries.contains_key(digest));
+
         let before = self.valid.clone();
         let held = Vec::from_iter(self.entries.keys().copied());
         let expelled = (!offered.is_empty()).then(|| self.refused.clone());
         let mut anchors = anchors.cloned();
+
         // A new barrier may invalidate one that was in force, and so make further statements valid.
         while !offered.is_empty() {
             anchors.iter_mut().for_each(|anchors| anchors.keys.extend(self.lineage().cloned()));
@@ -116,6 +116,7 @@ impl Ledger {
                 bodies.retain(|digest, _| !foreign.contains(digest));
                 admitted = verdict::supported(&bodies, &self.valid, anchors.as_ref());
             }
+
             let admitted: Vec<(Digest, Statement)> =
                 offered.extract_if(.., |digest, _| admitted.contains(digest)).collect();
             if !self.insert(admitted, now.millis()) {
@@ -123,6 +124,7 @@ impl Ledger {
             }
             self.drop_replaced();
         }
+
         self.drop_unneeded_joins();
         let is_new = |one: &&Expulsion| expelled.as_ref().is_some_and(|before| !before.contains(&one.node_id));
         Merged {
@@ -143,6 +145,7 @@ impl Ledger {
             let mut all = self.summaries().map(|(digest, summary)| (digest, self.replaced_by(summary)));
             let Some((summary, replaced)) = all.find(|(_, replaced)| !replaced.is_empty()) else { return };
             drop(all);
+
             let mut witnessed = Vec::new();
             for (entry, barrier) in replaced.iter().filter_map(|digest| self.entry(digest).zip(self.barrier(digest))) {
                 witnessed
@@ -155,6 +158,7 @@ impl Ledger {
                     }
                 }
             }
+
             self.remove(&replaced);
         }
     }
@@ -227,6 +231,7 @@ impl Ledger {
             let invalid = self.entries.extract_if(.., |digest, _| !self.valid.contains(digest));
             self.bytes -= invalid.map(|(_, entry)| entry.statement.size()).sum::<usize>();
         }
+
         // A summary fits into a full ledger if it frees enough.
         let replaced = statements.iter().flat_map(|(_, one)| match &one.body {
             Body::Barrier(summary) if summary.is_summary() => self.replaced_by(summary),
@@ -234,6 +239,7 @@ impl Ledger {
         });
         let replaced: BTreeSet<Digest> = replaced.collect();
         let freed: usize = replaced.iter().filter_map(|digest| Some(self.entry(digest)?.statement.size())).sum();
+
         let before = self.entries.len();
         for (digest, statement) in statements {
             let limit = if matches!(statement.body, Body::Join(_)) { MAX_ROUTINE_BYTES } else { MAX_LEDGER_BYTES };
@@ -243,6 +249,7 @@ impl Ledger {
                 self.entries.insert(digest, Entry { statement, accepted_ms, witnessed_ms: BTreeMap::new() });
             }
         }
+
         let added = self.entries.len() > before;
         if added {
             self.evaluate();
@@ -260,11 +267,13 @@ impl Ledger {
         }
         joins.sort_unstable();
         self.joined = joins.into_iter().map(|(_, digest, node)| (node, digest)).collect();
+
         let mut expulsions: Vec<_> = self.barriers().flat_map(|(_, barrier)| barrier.expels.clone()).collect();
         expulsions.sort_by_key(|one| one.at);
         self.refused = expulsions.iter().map(|one| one.node_id.clone()).collect();
         // An identity without a join gets no tunnel in any case, so a full list leaves those out first.
         self.expelled = Expelled::latest(expulsions, |one| self.joined.contains_key(&one.node_id));
+
         let rekeying: Vec<Digest> = self.rekeying().map(|(digest, _)| digest).collect();
         self.basis = (!rekeying.is_empty()).then(|| Digest::of(rekeying.iter().map(|digest| &digest.0[..])));
         let basis = self.basis();
@@ -295,27 +304,22 @@ impl Ledger {
         if let Some(Body::Barrier(barrier)) = self.body(digest) { Some(barrier) } else { None }
     }
 
-    /// The size of all statements in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether the statement is stored and valid.
     pub fn is_valid(&self, digest: &Digest) -> bool {
         self.valid.contains(digest)
     }
 
-    /// The digests of the valid statements.
     pub fn valid(&self) -> &BTreeSet<Digest> {
         &self.valid
     }
 
-    /// The valid statements.
     pub fn statements(&self) -> impl Iterator<Item = (Digest, &Statement)> {
         self.valid.iter().filter_map(|digest| Some((*digest, &self.entries.get(digest)?.statement)))
     }
 
-    /// The valid joins.
     pub fn joins(&self) -> impl Iterator<Item = &Join> {
         self.statements().filter_map(|(_, one)| if let Body::Join(join) = &one.body { Some(join) } else { None })
     }
@@ -365,7 +369,6 @@ impl Ledger {
         verdict::known_to(&self.bodies(), self.new_keys().map(|(_, new)| new).filter(|new| new.key == *key))
     }
 
-    /// The valid key statements.
     pub(super) fn new_keys(&self) -> impl Iterator<Item = (Digest, &NewKey)> {
         self.statements().filter_map(|(at, one)| if let Body::Key(new) = &one.body { Some((at, new)) } else { None })
     }
@@ -386,7 +389,6 @@ impl Ledger {
         self.rekeying().map(|(digest, _)| digest).filter(|digest| !earlier.contains(digest)).collect()
     }
 
-    /// The number for the next key.
     pub fn next_number(&self) -> u64 {
         self.new_keys().map(|(_, new)| new.number.saturating_add(1)).max().unwrap_or(1)
     }
@@ -470,7 +472,6 @@ impl Ledger {
         &self.expelled
     }
 
-    /// Whether a valid barrier expels this identity.
     pub fn is_expelled(&self, node: &NodeId) -> bool {
         self.refused.contains(node)
     }
@@ -542,9 +543,11 @@ impl Ledger {
             self.new_keys().filter(|(_, new)| summaries.contains(&new.basis)).flat_map(|(_, new)| &new.after);
         let latest = restated.chain(&barrier.after).chain(held.iter().flat_map(|new| &new.after));
         let before = verdict::history(&self.bodies(), &latest.copied().collect());
+
         let earlier = before.iter().filter_map(|digest| self.barrier(digest));
         let known: BTreeSet<&NodeId> =
             earlier.chain([barrier]).flat_map(|one| one.knows.iter().chain(one.authorities())).collect();
+
         let needed = self.statements().filter(|(digest, one)| match &one.body {
             Body::Join(join) => known.contains(&join.node) || held.iter().any(|new| new.author == join.node),
             Body::Barrier(other) => other == barrier || before.contains(digest),

@@ -22,6 +22,7 @@ impl Membership {
         if replaced.is_empty() || self.stored.damaged || !self.is_member() || self.ledger.member_with(to).is_none() {
             return;
         }
+
         let theirs = self.ledger.with_replaced(replaced);
         let is_unknown = !theirs.is_member(self.own_id());
         self.contacts.peers.entry(to).or_default().needs_bridge = is_unknown;
@@ -29,6 +30,7 @@ impl Membership {
         if is_unknown || self.is_full() || self.ephemeral && !self.has_signed(self.own_id()) {
             return;
         }
+
         let digests: BTreeSet<Digest> = replaced.iter().map(|one| one.body.digest()).collect();
         let refused = self.ledger.statements().filter(|(digest, _)| !theirs.is_valid(digest));
         let for_joins = refused.filter_map(|(digest, one)| {
@@ -43,6 +45,7 @@ impl Membership {
         for bridge in for_joins.collect::<Vec<_>>() {
             self.sign(Body::Key(bridge));
         }
+
         let theirs = self.ledger.with_replaced(replaced);
         let Some((_, target)) = self.ledger.target() else { return };
         let rival = theirs.target().map(|(_, new)| new);

@@ -40,7 +40,6 @@ pub(super) struct LegacyState {
     pub imports: Vec<Import>,
     /// The key that a legacy node has ordered this node to use, and that legacy node.
     pub ordered: Option<(KeyId, NodeId)>,
-    /// The broadcast in flight, and its key.
     broadcasting: Option<(KeyStep, KeyId)>,
     /// The last of Serf's steps that every node has taken for the target.
     broadcast: Option<KeyStep>,
@@ -148,6 +147,7 @@ impl Membership {
         if self.legacy.broadcasting.is_some() || !self.reached(self.legacy.retry_at) {
             return;
         }
+
         let lagging = self.lagging(key);
         let all_hold = lagging.iter().all(|(_, seen)| seen.keys.contains(&key.fingerprint()));
         let all_use = self.primary() == key && lagging.iter().all(|(_, seen)| seen.uses(key));
@@ -159,6 +159,7 @@ impl Membership {
                 self.ring().iter().find(|old| all_use && *old != key).map(|old| (KeyStep::Remove, old))
             }
         };
+
         let is_stuck = self.legacy.broadcast.is_some()
             && !(all_hold && (all_use || self.legacy.broadcast == Some(KeyStep::Install)));
         match next.map(|(step, key)| (step, key.clone())) {
@@ -195,6 +196,7 @@ impl Membership {
         let wireguard = |seen: &Observation| Some(self.ledger.join_of(seen.node.as_ref()?)?.wireguard);
         let lagging = self.lagging(key).into_iter().filter_map(|(name, seen)| Some((name.clone(), wireguard(seen)?)));
         let lagging: Vec<(String, WgKey)> = lagging.filter(|(_, to)| self.ledger.member_with(*to).is_some()).collect();
+
         let done = |name: &String| self.legacy.orders.get(name).and_then(|delivery| delivery.done);
         let all_accept = self.legacy.cutover_at.is_some() || lagging.iter().all(|(name, _)| done(name).is_some());
         let step = if all_accept { OrderStep::Alone } else { OrderStep::Hear };
@@ -205,6 +207,7 @@ impl Membership {
                 return false;
             }
         }
+
         let expelled = self.ledger.expelled().iter().last().cloned();
         let text = Order { step, key: Some(key.clone()), expelled }.text();
         for (name, to) in open {
@@ -219,10 +222,10 @@ impl Membership {
                 self.actions.push_back(Action::Order(name, sealed));
             }
         }
+
         true
     }
 
-    /// Handles the answer to an order.
     pub(super) fn order_ended(&mut self, name: String, result: Result<(), Option<String>>) {
         let target = self.target_key().map(|key| key.id().clone());
         let delivery = self.legacy.orders.entry(name).or_default();
@@ -253,9 +256,11 @@ impl Membership {
                 }
             });
         }
+
         if !self.direct {
             return Some(Wait::Upgrade { nodes: vec![self.name.clone()], cause: None });
         }
+
         let failure = |name: &String| self.legacy.orders.get(name)?.failure.as_ref();
         let failed: Vec<String> = nodes.iter().filter(|name| failure(name).is_some()).cloned().collect();
         let cause = failed.iter().find_map(|name| failure(name)?.clone());
@@ -271,10 +276,12 @@ impl Membership {
         if key.is_some() && !is_target && !self.is_settled() {
             return Err("another change of the key is under way, and ends by itself".into());
         }
+
         if let Some(expulsion) = expelled.filter(|one| !self.ledger.is_expelled(&one.node_id)) {
             self.legacy.imports.push(Import { expulsion, source: Some(orderer.clone()) });
             self.sign_imports();
         }
+
         let Some(key) = key else { return Ok(None) };
         if !is_target {
             self.rollout.gossiped_keys.insert(key.id().clone());
@@ -349,6 +356,7 @@ impl Membership {
         if !self.is_member() || self.stored.damaged {
             return;
         }
+
         let mut by_source: BTreeMap<Option<NodeId>, Vec<Expulsion>> = BTreeMap::new();
         let is_due = |import: &mut Import| {
             import.source.is_some()
@@ -367,6 +375,7 @@ impl Membership {
                 );
             }
         }
+
         for (source, expels) in by_source {
             self.sign_barrier(Reason::Import, expels, source);
         }

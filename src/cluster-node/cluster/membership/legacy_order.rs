@@ -36,7 +36,6 @@ impl OrderStep {
 /// An order.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Order {
-    /// The step.
     pub step: OrderStep,
     /// The new key; `None` in a farewell.
     pub key: Option<Secret>,
@@ -52,7 +51,6 @@ impl Order {
         Zeroizing::new(format!("{} {}\n{line}", self.step.word(), key.as_str()))
     }
 
-    /// Parses the text that [`Order::text`] makes.
     pub fn parse(text: &[u8]) -> Option<Order> {
         let (head, line) = std::str::from_utf8(text).ok()?.split_once('\n')?;
         let (word, key) = head.split_once(' ')?;

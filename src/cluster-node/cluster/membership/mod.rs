@@ -113,10 +113,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// A stored time is corrected if the wall clock was set by more than this.
 const CLOCK_SLACK: Duration = Duration::from_secs(2);
 
-/// The initial state of [`Membership`].
 #[derive(Debug)]
 pub struct Setup {
-    /// Its identity.
     pub identity: Arc<Identity>,
     /// Its name in gossip.
     pub name: String,
@@ -191,6 +189,7 @@ impl Membership {
         let Setup { identity, name, port, mut stored, configured, ephemeral, generator } = setup;
         let outdated = stored.damaged || configured.iter().any(|key| !stored.former.contains(key));
         stored.former.extend(configured);
+
         let mut membership = Membership {
             now,
             wireguard: identity.wireguard_key(),
@@ -221,6 +220,7 @@ impl Membership {
             due: None,
             actions: VecDeque::new(),
         };
+
         membership.rollout.gossiped_keys.extend(membership.stored.inherited.take());
         membership.ledger.dormant.clone_from(&membership.stored.dormant);
         membership.evaluate_guests();
@@ -267,7 +267,6 @@ impl Membership {
         targets.clone_into(&mut self.contacts.targets);
     }
 
-    /// Handles an event.
     pub fn handle(&mut self, now: Now, event: Event) {
         self.now = now;
         self.changed = true;
@@ -311,6 +310,7 @@ impl Membership {
                 stored.statements = statements;
                 return Some(Action::Store(stored));
             }
+
             match self.actions.pop_front() {
                 // The ledger is not on the disk. With a saved key, a restarted node would have that key without the
                 // barriers that say which nodes must not get it.
@@ -331,7 +331,6 @@ impl Membership {
         self.due.into_iter().chain(retry_at).min()
     }
 
-    /// The statements of this node.
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
     }
@@ -346,7 +345,6 @@ impl Membership {
         (!self.stored.damaged).then(|| self.primary().fingerprint())
     }
 
-    /// The expelled identities.
     pub fn expelled(&self) -> Expelled {
         let mut expelled = self.ledger.expelled().clone();
         for import in &self.legacy.imports {
@@ -382,6 +380,7 @@ impl Membership {
         if self.connected_since.is_none() {
             return;
         }
+
         if self.ledger.bytes() == 0 {
             self.empty_since = Some(self.now.boot());
         }
@@ -390,6 +389,7 @@ impl Membership {
         if self.stored.damaged {
             return self.contact();
         }
+
         self.wake_dormant();
         self.track_departures();
         self.forget_absent();
@@ -400,6 +400,7 @@ impl Membership {
         self.announce_mark();
         self.settle_arrival();
         self.import();
+
         self.roll_out();
         self.contact();
         self.prune_excluded();

@@ -99,6 +99,7 @@ impl Membership {
             self.contacts.synced = false;
             self.contacts.met_at = None;
         }
+
         let mut before = std::mem::take(&mut self.observed);
         for member in members {
             let old = before.remove(&member.name);
@@ -107,6 +108,7 @@ impl Membership {
             let mut seen = same.unwrap_or_else(|| Observation::new(member));
             seen.address = SocketAddr::new(member.addr.to_canonical(), member.port);
             seen.status = member.status;
+
             if seen.is_alive() && !was_alive && member.name != self.name {
                 self.contacts.met(self.now.boot());
                 seen.pruned = false;
@@ -124,6 +126,7 @@ impl Membership {
             // The roster accepts every key of the keyring, so holders of a foreign key in it must be barred, too.
             let mut ring = self.ring().to_vec();
             ring.sort_by_key(|key| !own_keys.contains(key.id()));
+
             let mut joins = Vec::new();
             let mut holders = BTreeMap::new();
             let is_original = |(name, seen): (&String, &Observation)| {
@@ -131,6 +134,7 @@ impl Membership {
                 (join.name == *name && self.ledger.is_member(&join.node)).then(|| join.node.clone())
             };
             let present: BTreeSet<NodeId> = self.observed.iter().filter_map(is_original).collect();
+
             for (name, seen) in &mut self.observed {
                 let may_join = |node: &&NodeId| is_name(name) && (seen.is_alive() || !self.stored.is_forgotten(node));
                 let Some(node) = seen.node.as_ref().filter(may_join) else {
@@ -142,6 +146,7 @@ impl Membership {
                 if known && !seen.checked {
                     self.storage.outdated |= self.ledger.follow_address(node, &seen.tags);
                 }
+
                 // A clone of a live member gets no join, which would replace the member's name and address.
                 if !known && present.contains(node) {
                     continue;
@@ -153,20 +158,24 @@ impl Membership {
                 }
                 seen.checked = true;
             }
+
             let is_renewed = joins.iter().filter(|join| self.ledger.renew_join(join)).count() > 0;
             if self.ledger.merge(joins, None, self.now.unix()).changed || is_renewed {
                 self.ledger_changed();
             }
+
             holders.extend(self.ledger.omitted().map(|join| (join.node.clone(), join.wireguard)));
             // Without a barrier no key is superseded, and a join is missing only because the ledger is full.
             holders.retain(|node, _| self.ledger.is_rekeyed() && self.ledger.join_of(node).is_none());
             self.barred = holders;
         }
+
         for (name, seen) in self.observed.iter().filter(|(_, seen)| seen.is_alive()) {
             let join = seen.node.as_ref().and_then(|node| self.ledger.join_of(node));
             if let Some(join) = join.filter(|join| join.name == *name && self.ledger.is_member(&join.node)) {
                 self.storage.outdated |= self.stored.legacy.see(&join.node, !seen.direct, self.now.unix_secs());
             }
+
             if let Some(node) = seen.node.as_ref().filter(|node| self.ledger.join_of(node).is_some())
                 && self.stored.addresses.get(node) != Some(&seen.address)
                 && self

@@ -64,6 +64,7 @@ impl Membership {
         if !self.stored.damaged {
             return;
         }
+
         let keys = &self.recovery.intact_keys;
         // A node that has just joined through this one has the key in use, but not the statements that led to it.
         let has_first_key = self.stored.settled.is_none();
@@ -72,6 +73,7 @@ impl Membership {
         if is_complete || self.ledger.is_expelled(self.own_id()) {
             return self.end_recovery("the other nodes have supplied the statements that this node had lost");
         }
+
         if self.has_started() && self.has_asked_all() {
             self.end_recovery("no other member has further statements, so this node continues with those that it has");
             // The statements for the key in use are lost on all nodes. The ledger would select an earlier key, which
@@ -82,6 +84,7 @@ impl Membership {
             }
             return;
         }
+
         if self.reached(self.recovery.round_due) {
             self.recovery.round_due = self.now.boot() + ROUND_INTERVAL;
             self.reached(self.recovery.round_due);

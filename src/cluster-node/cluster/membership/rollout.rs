@@ -147,6 +147,7 @@ impl Membership {
         if self.is_settled() {
             return self.keep_settled();
         }
+
         let Some((target, key)) = self.ledger.target().zip(self.target_key()) else {
             let wait = if self.ledger.target().is_some() { KEY_WAIT } else { Duration::ZERO };
             if self.is_turn(self.rollout.since + wait) {
@@ -154,6 +155,7 @@ impl Membership {
             }
             return;
         };
+
         let (digest, new) = target;
         let key = key.clone();
         let is_superseded = |other: &KeyId| other != key.id() && !self.ledger.superseding(other).is_empty();
@@ -165,6 +167,7 @@ impl Membership {
         } else {
             self.ring() == [key.clone()]
         };
+
         if reached {
             self.settle(digest, key);
         } else if adopted {
@@ -256,14 +259,17 @@ impl Membership {
         if primary == *key.id() || self.rollout.gossiped_keys.contains(&primary) {
             return;
         }
+
         let is_earlier = self.own_keys().contains(&primary) && self.is_member();
         if is_earlier && !self.ledger.superseding(&primary).is_empty() {
             return self.set_key(KeyUse::Switch, &key);
         }
+
         let since = self.connected_since.unwrap_or(Time::ZERO).max(self.rollout.ring_changed_at);
         if !self.reached(since + UNKNOWN_KEY_WAIT) {
             return;
         }
+
         let is_used = |report: &super::message::Report| report.uses == *key.id();
         let is_in_use = self.contacts.peers.values().any(|contact| contact.report.as_ref().is_some_and(is_used));
         if self.shares_primary() {
@@ -305,6 +311,7 @@ impl Membership {
                 self.observed.values_mut().for_each(Observation::recheck);
             }
         }
+
         self.rollout.retry_at = self.now.boot() + RETRY_INTERVAL;
     }
 }

@@ -45,7 +45,6 @@ impl Secret {
         Zeroizing::new(STANDARD.encode(&*self.bytes))
     }
 
-    /// Its bytes.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }

@@ -68,7 +68,6 @@ impl<const N: usize> FromStr for Bytes<N> {
 pub struct Join {
     /// The cluster key that it holds.
     pub key: KeyId,
-    /// Its id.
     pub node: NodeId,
     /// Its WireGuard key, for which messages to it are sealed.
     pub wireguard: WgKey,
@@ -91,7 +90,6 @@ pub struct Barrier {
     pub at_ms: u64,
     /// Why it was signed.
     pub reason: Reason,
-    /// The identities that are permanently refused.
     pub expels: Vec<Expulsion>,
     /// The statements by the expelled identities that the author had accepted. Their other statements become invalid.
     /// A summary also lists the statements that it replaces.
@@ -159,11 +157,8 @@ pub struct NewKey {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Body {
-    /// See [`Join`].
     Join(Join),
-    /// See [`Barrier`].
     Barrier(Barrier),
-    /// See [`NewKey`].
     Key(NewKey),
 }
 
@@ -207,7 +202,6 @@ impl Barrier {
             }
     }
 
-    /// Whether it expels this identity.
     pub fn expels(&self, node: &NodeId) -> bool {
         self.expels.iter().any(|expelled| expelled.node_id == *node)
     }
@@ -239,7 +233,6 @@ impl Barrier {
 }
 
 impl Body {
-    /// The join, if it is one.
     pub(super) fn join(&self) -> Option<&Join> {
         if let Body::Join(join) = self { Some(join) } else { None }
     }

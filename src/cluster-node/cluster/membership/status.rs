@@ -39,9 +39,7 @@ const INVITE: &str = "run 'node-agent invite' on a node of the cluster, give thi
 /// The state of this node's membership and key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Status {
-    /// The key in use.
     pub key: Option<Fingerprint>,
-    /// Whether this node belongs to the cluster.
     pub standing: Standing,
     /// What a change of the key waits for; `None` if there is none.
     pub waiting: Option<Wait>,
@@ -204,6 +202,7 @@ impl Status {
             let key = key_of(format!("{} and {} have-expelled-each-other", dispute.ours, dispute.theirs));
             add(&key, &dispute.to_string());
         }
+
         if let (false, Standing::Member) = (self.exposed_to.is_empty(), &self.standing) {
             let names = self.exposed_to.join(", ");
             let wait = self.waiting.as_ref().unwrap_or(&Wait::Key);
@@ -211,6 +210,7 @@ impl Status {
             let key = key_of(format!("the-expelled {names} may-know-the-key-in-use"));
             add(&key, &format!("the expelled {names} may know the key in use: waiting for {wait}{alone}"));
         }
+
         if let Some(cause) = &self.unsaved {
             add(&legacy_key::of(cause), &format!("{cause}; repair the disk, and it is tried again"));
         }
@@ -220,6 +220,7 @@ impl Status {
         if self.full {
             add("the-record-of-this-cluster-s-members-is-full", FULL);
         }
+
         all
     }
 
@@ -232,6 +233,7 @@ impl Status {
                 .filter(|_| self.exposed_to.is_empty())
                 .map(|wait| format!("the key is being changed: waiting for {wait}")),
         );
+
         all.extend(self.void_expulsions.iter().map(|(name, by)| {
             format!("{by} was shut out before it expelled {name}, so {name} is a member; if it is not to be: node-agent expel {name}")
         }));
@@ -240,6 +242,7 @@ impl Status {
                 "{name} runs version 0.1.0, and cannot verify the members that joined while it was off: upgrade {name}"
             )
         }));
+
         all.extend(self.guests_to_review.iter().map(ToString::to_string));
         all.extend(self.guests_refused.iter().map(|cause| format!("no guest is admitted here: {cause}")));
         all
@@ -257,12 +260,14 @@ impl Membership {
         // The owner has set up a new node under the name of the expelled one.
         disputes.retain(|dispute| dispute.member || !self.live_peers().any(|(name, ..)| *name == dispute.peer));
         disputes.dedup_by(|a, b| (&a.ours, &a.theirs) == (&b.ours, &b.theirs));
+
         let recent =
             self.ledger.entries().filter(|(_, entry)| self.now.unix() < entry.accepted() + INVALID_EXPULSION_TTL);
         let invalid = recent
             .filter(|(digest, _)| !self.ledger.is_valid(digest))
             .filter_map(|(digest, _)| self.ledger.barrier(digest));
         let invalid = invalid.flat_map(|barrier| &barrier.expels).filter(|one| self.ledger.is_member(&one.node_id));
+
         let superseded = self.contacts.superseded.as_ref().filter(|(_, at)| is_fresh(at) && self.is_settled());
         let own = self.own_id();
         let standing = if let Some(expulsion) = self.expelled().of(own) {
@@ -276,6 +281,7 @@ impl Membership {
         } else {
             superseded.map_or(Standing::Member, |(target, _)| Standing::Superseded { says: target.clone() })
         };
+
         let needs_bridge = |key| self.contacts.peers.get(&key).is_some_and(|contact| contact.needs_bridge);
         let is_live = |node| self.live_peers().any(|(_, live, _)| live == node);
         let stranded = self.ledger.members().filter(|join| needs_bridge(join.wireguard) && !is_live(&join.node));

@@ -143,6 +143,7 @@ impl Stored {
         let next = None;
         let statements = Vec::new();
         let guests = GuestLedger::default();
+
         Stored {
             version: VERSION,
             key,
@@ -186,7 +187,6 @@ impl Stored {
         self.previous_addresses = previous.addresses;
     }
 
-    /// Whether this identity has declared itself ephemeral.
     pub fn is_ephemeral(&self, node: &NodeId) -> bool {
         self.marks.get(node).is_some_and(|mark| mark.ephemeral)
     }
@@ -234,10 +234,12 @@ impl Stored {
         let key = field(bytes, "key").filter(|key: &Secret| former.contains(&key.fingerprint()));
         let mut stored = Stored::new(key.unwrap_or_else(|| primary.clone()));
         stored.former.extend(former);
+
         stored.settled = field(bytes, "settled");
         stored.next = field(bytes, "next");
         stored.contested = field(bytes, "contested").unwrap_or_default();
         stored.addresses = field(bytes, "addresses").unwrap_or_default();
+
         stored.statements = objects(bytes, "body").filter(|entry: &Entry| entry.statement.is_authentic()).collect();
         stored.guests = GuestLedger::salvage(objects(bytes, "change"));
         stored.marks = field(bytes, "marks").unwrap_or_default();
@@ -246,6 +248,7 @@ impl Stored {
         stored.takes_summaries = field(bytes, "takes_summaries").unwrap_or_default();
         stored.left = field(bytes, "left").unwrap_or_default();
         stored.arrival = field(bytes, "arrival");
+
         stored.damaged = true;
         stored
     }

@@ -29,10 +29,12 @@ impl Membership {
         if !is_at_rest || self.has_older_member() {
             return false;
         }
+
         let Some(summary) = self.next_summary() else { return false };
         let bodies = self.restated_keys(&summary).into_iter().map(Body::Key).chain([Body::Barrier(summary)]);
         let mut compacted = self.ledger.clone();
         compacted.merge(bodies.map(|body| Statement::sign(&self.identity, body)).collect(), None, self.now.unix());
+
         let members = |ledger: &Ledger| ledger.members().map(|join| join.node.clone()).collect::<Vec<_>>();
         let is_equivalent =
             members(&compacted) == members(&self.ledger) && compacted.refused() == self.ledger.refused();
@@ -57,11 +59,13 @@ impl Membership {
         if count < if self.is_full() { 1 } else { MIN_REPLACED } {
             return None;
         }
+
         let expels = own.iter().flat_map(|(_, barrier)| &barrier.expels);
         let expels: BTreeMap<&NodeId, &Expulsion> = expels.map(|one| (&one.node_id, one)).collect();
         let reason = Reason::Rotation { serf_agents: Vec::new() };
         let mut summary = self.next_barrier(reason, expels.values().copied().cloned().collect(), None);
         summary.knows.retain(|node| !expels.contains_key(node) || self.has_signed(node));
+
         for (digest, barrier) in replaced() {
             let inherited =
                 barrier.accepts.iter().filter(|one| barrier.is_summary() && self.ledger.entry(one).is_none());
@@ -72,6 +76,7 @@ impl Membership {
             summary.accepts.insert(digest);
             summary.exposes.insert(new.key.clone());
         }
+
         Some(summary)
     }
 
@@ -82,10 +87,12 @@ impl Membership {
         let id = Body::Barrier(summary.clone()).digest();
         let joined = summary.knows.iter().filter_map(|node| Some(&self.ledger.join_of(node)?.key));
         let keys: BTreeSet<&KeyId> = joined.chain(self.stored.guests.joined_keys()).chain([in_use]).collect();
+
         let remains = |digest: &&Digest| {
             let entry = self.ledger.entry(digest).filter(|_| self.ledger.is_valid(digest));
             entry.is_some_and(|entry| !summary.replaces(digest, &entry.statement.body))
         };
+
         let restate = |key: &KeyId| {
             let known = self.ledger.before_key(key);
             let earlier = known.iter().filter_map(|digest| self.ledger.barrier(digest)).flat_map(|one| &one.after);
@@ -101,6 +108,7 @@ impl Membership {
                 adopted: false,
             }
         };
+
         keys.into_iter().filter(|key| self.ledger.new_keys().any(|(_, new)| new.key == **key)).map(restate).collect()
     }
 

@@ -209,15 +209,18 @@ fn a_late_expulsion_is_not_upheld_by_a_witness_that_missed_the_earlier_barrier()
     one.at(20_000).expel("node3").unwrap();
     two.at(21_000).receive_from(&one);
     two.rotate();
+
     // The witness gets the rotation without the expulsion that it comes after.
     let is_rotation = |one: &Statement| matches!(&one.body, Body::Barrier(barrier) if barrier.expels.is_empty());
     four.at(25_000).0.merge(two.statements().into_iter().filter(is_rotation).collect(), None);
     three.at(30_000).expel("node2").unwrap();
     four.at(30_000).receive_from(&three);
+
     // A node that was away expels node3 again. The witness had node3's statement before that one, and upholds it.
     five.at(35_000).expel("node3").unwrap();
     four.at(40_000).receive_from(&five);
     assert_eq!(four.members(), ["node1", "node4", "node5"]);
+
     one.at(50_000).receive_from(&four);
     four.at(50_000).receive_from(&one);
     let members = vec!["node1", "node2", "node4", "node5"];
@@ -338,12 +341,15 @@ fn a_name_stands_for_every_identity_that_had_it_last() {
         one.0.set_members(one.0.now, Some(&[vec![announced(1, &key(7))], others].concat()));
         one.drain();
     };
+
     show(vec![named(3, "box", 10), named(4, "old", 10)]);
     show(vec![named(5, "box", 11), named(4, "new", 11), named(6, "twin", 10), named(6, "copy", 11)]);
+
     assert_eq!(one.expel("node1"), Err(Refused::Own));
     assert_eq!(one.expel("absent"), Err(Refused::Unknown));
     assert_eq!(one.expel("old"), Err(Refused::Renamed("new".to_owned())));
     assert_eq!(one.expel("twin"), Err(Refused::Copy("copy".to_owned(), identity(6).node_id().clone())));
+
     assert_eq!(one.expel(identity(6).node_id().as_str()), Ok(1));
     assert_eq!(one.expel("box"), Ok(2));
     let count = one.0.ledger.entries().count();

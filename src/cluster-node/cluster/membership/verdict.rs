@@ -30,7 +30,6 @@ pub struct Anchors {
     pub open: Option<BTreeSet<KeyId>>,
 }
 
-/// The digests of the valid statements.
 pub(super) fn valid(bodies: &Bodies<'_>) -> BTreeSet<Digest> {
     let mut bodies = bodies.clone();
     loop {
@@ -44,6 +43,7 @@ pub(super) fn valid(bodies: &Bodies<'_>) -> BTreeSet<Digest> {
             }
             certain = next;
         };
+
         // The undecided barriers invalidate each other in a cycle. Every node breaks it by dropping the latest one.
         let undecided =
             possible.difference(&certain).filter_map(|digest| Some((barrier(&bodies, digest)?.at_ms, digest)));
@@ -68,6 +68,7 @@ pub(super) fn supported(
             support.expelling.entry(&one.node_id).or_default().push((digest, barrier));
         }
     }
+
     let mut supported = BTreeSet::new();
     let mut open: Vec<(&Digest, &&Body)> = bodies.iter().collect();
     loop {
@@ -126,7 +127,6 @@ fn barrier<'a>(bodies: &Bodies<'a>, digest: &Digest) -> Option<&'a Barrier> {
 /// The facts established by the statements that are supported so far.
 struct Support<'a> {
     bodies: &'a Bodies<'a>,
-    /// The barriers that are in force.
     barriers: Vec<(Digest, &'a Barrier)>,
     /// The same barriers, by the identities that they expel.
     expelling: BTreeMap<&'a NodeId, Vec<(Digest, &'a Barrier)>>,
@@ -149,6 +149,7 @@ impl<'a> Support<'a> {
         if !in_force && !self.is_anchored(body) {
             return false;
         }
+
         match body {
             Body::Join(join) if self.passes(join) => {
                 self.joined.insert(&join.node);
@@ -203,6 +204,7 @@ impl<'a> Support<'a> {
         if omitting().next().is_none() {
             return true;
         }
+
         // Summaries leave gaps in the history, so an author's last barrier stands for its earlier ones.
         let covers = |before: &BTreeSet<Digest>| {
             let mut last: BTreeMap<&NodeId, u64> = BTreeMap::new();
@@ -212,12 +214,14 @@ impl<'a> Support<'a> {
             }
             omitting().all(|(_, other)| last.get(&other.author).is_some_and(|at_ms| other.at_ms <= *at_ms))
         };
+
         // A barrier stays valid once a member has chosen a key after both. That bridges the gaps behind a barrier of
         // version 0.1.0, and keeps the verdict equal to that of such nodes, which do not know this rule.
         let is_confirmed = |new: &&NewKey| {
             let before = history_without(self.bodies, &new.after, &new.lacks);
             before.contains(digest) && covers(&before)
         };
+
         covers(&signed.after)
             || covers(&history(self.bodies, &signed.after))
             || self.chosen.values().flatten().any(is_confirmed)

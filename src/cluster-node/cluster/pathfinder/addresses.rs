@@ -31,6 +31,7 @@ impl Pathfinder {
             link.scan = None;
             return;
         }
+
         let received = link.flow.received();
         let scan = *link.scan.get_or_insert(Scan { due: now + MIN_INTERVAL, attempts: 0, received });
         if !self.reached(now, scan.due) {
@@ -39,11 +40,13 @@ impl Pathfinder {
         if self.read_at.is_none_or(|read_at| read_at < scan.due) {
             return self.read_device();
         }
+
         let Some(link) = self.links.get_mut(&address) else { return };
         // A probe diverts the peer's packets for a moment. If they still arrive, only the peer's agent is silent.
         if link.session.is_none() || received == scan.received {
             self.outputs.push_back(Output::Probe(link.key(), link.endpoints()));
         }
+
         let due = now + backoff(MIN_INTERVAL, scan.attempts / 2, MAX_INTERVAL);
         link.scan = Some(Scan { due, attempts: scan.attempts.saturating_add(1), received });
         self.reached(now, due);

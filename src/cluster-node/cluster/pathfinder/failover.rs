@@ -30,6 +30,7 @@ impl Pathfinder {
         if standbys.is_empty() {
             return self.links.get_mut(&relay).into_iter().for_each(|link| link.flow.answered());
         }
+
         self.poll_device(now, MIN_POLL_INTERVAL.max(times(POLL_INTERVAL_PER_PEER, self.links.len() as u64)));
         let Some(link) = self.links.get_mut(&relay).filter(|link| link.flow.is_unanswered) else { return };
         let needs_ping = link.flow.pinged_at.is_none() && link.pings == 0;
@@ -39,10 +40,12 @@ impl Pathfinder {
         if needs_ping {
             self.ping(now, relay);
         }
+
         let due = pinged_at + timeout + ATTEMPT_INTERVAL.saturating_mul(attempts);
         if attempts >= MAX_ATTEMPTS || !self.reached(now, due) || !self.may_send(now, relay) {
             return;
         }
+
         self.links.entry(relay).and_modify(|link| link.flow.attempts += 1);
         // If only the first ping was lost, this pong ends the stall before any note is answered.
         self.send_ping(now, relay);
@@ -51,6 +54,7 @@ impl Pathfinder {
         for peer in forwarded.map(|(peer, _)| *peer).collect::<Vec<_>>() {
             carriers.iter().for_each(|carrier| self.send_note(*carrier, peer, true));
         }
+
         self.reached(now, now + ATTEMPT_INTERVAL);
     }
 

@@ -41,7 +41,6 @@ pub(super) struct Link {
     /// When the last ping was sent, and how many were sent since the last heartbeat.
     pub pinged_at: Time,
     pub pings: u32,
-    /// The time that the last pong took.
     pub round_trip: Duration,
     /// When a ping of any kind was last sent.
     pub asked_at: Time,
@@ -130,7 +129,6 @@ pub(super) struct Punch {
 }
 
 impl Link {
-    /// The path to a new peer.
     pub fn new(peer: Verified, now: Time) -> Link {
         Link {
             peer,

@@ -80,12 +80,14 @@ impl Message {
             Message::Carry(note) => (3, [note.asks, note.punches, note.has_session], Some(note), note.seen_at),
             Message::Carried(note) => (4, [note.asks, note.punches, note.has_session], Some(note), note.seen_at),
         };
+
         let mut bytes = vec![flags.iter().fold(kind, |bits, flag| bits << 1 | u8::from(*flag))];
         if let Some(Note { peer, route, tag, .. }) = note {
             let via = route.via.unwrap_or(Ipv4Addr::UNSPECIFIED);
             bytes.extend([peer.octets(), via.octets(), route.epoch.to_be_bytes()].as_flattened());
             bytes.extend(tag);
         }
+
         if let Some(endpoint) = seen_at {
             bytes.extend(endpoint.port().to_be_bytes());
             match endpoint.ip() {
@@ -93,6 +95,7 @@ impl Message {
                 IpAddr::V6(address) => bytes.extend(address.octets()),
             }
         }
+
         bytes
     }
 
@@ -111,6 +114,7 @@ impl Message {
             let route = Route { epoch: u32::from_be_bytes(*epoch), via };
             Some(Note { peer, route, asks: first, punches: second, has_session: third, tag, seen_at: endpoint(rest)? })
         };
+
         match head >> 3 {
             1 => beat().map(Message::Ping),
             2 => beat().map(Message::Pong),

@@ -33,7 +33,6 @@ use mesh::peers::Observed;
 use mesh::{Identity, Subnet, WgKey, other_addresses};
 pub use message::{Heartbeat, MAX_MESSAGE_BYTES, Message, Note, PORT, Route};
 
-/// What the caller has to do.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send a message to the agent at this mesh address.
@@ -148,6 +147,7 @@ impl Pathfinder {
         for (_, gone) in self.links.extract_if(.., |address, link| keys.get(address) != Some(&link.key())) {
             self.outputs.extend(gone.route.via.map(|_| Output::Redirect(gone.key(), None)));
         }
+
         let members: HashMap<&str, &Member> = members.iter().map(|member| (member.name.as_str(), member)).collect();
         let mut new = Vec::new();
         for peer in roster.verified() {
@@ -155,6 +155,7 @@ impl Pathfinder {
                 new.push(peer.record().address);
                 Link::new(peer.clone(), now.boot())
             });
+
             let known = link.endpoints();
             let announcements = link.session_announcements();
             // The pings that a peer has missed while it rebooted say nothing about its new tunnel.
@@ -162,12 +163,14 @@ impl Pathfinder {
                 link.pings = 0;
                 link.search = None;
             }
+
             if let Some(member) = members.get(link.name()) {
                 link.gossip_port = member.port;
                 link.answers_pings = member.tags.contains_key(membership::TAG);
                 let others = other_addresses::read(&member.tags, subnet).into_iter();
                 link.other_endpoints = others.map(|address| SocketAddr::new(address, peer.record().port)).collect();
             }
+
             if link.endpoints().iter().any(|endpoint| !known.contains(endpoint)) {
                 link.retry_direct(now.boot());
             }
@@ -178,6 +181,7 @@ impl Pathfinder {
                 link.doubt = None;
             }
         }
+
         if let Some(device) = device {
             self.inherit(now, &new, device);
         }
@@ -190,6 +194,7 @@ impl Pathfinder {
         let live = device.peers.iter().filter(|peer| has_live_session(peer, now.whole_seconds().unix()));
         let sessions: BTreeMap<WgKey, SocketAddr> = live.filter_map(|peer| Some((peer.key, peer.endpoint?))).collect();
         let counters: HashMap<WgKey, _> = device.peers.iter().map(|peer| (peer.key, (peer.rx, peer.tx))).collect();
+
         let mut has_new_session = false;
         for link in self.links.values_mut().filter(|link| !link.punch.is_resetting) {
             let (rx, tx) = counters.get(&link.key()).copied().unwrap_or_default();
@@ -202,9 +207,11 @@ impl Pathfinder {
             }
             link.last_endpoint = session.or(link.last_endpoint);
         }
+
         if has_new_session {
             self.hasten_searches(now.boot());
         }
+
         self.read_at = Some(now.boot());
         self.due = Some(now.boot());
         for (author, note) in std::mem::take(&mut self.held) {
@@ -249,6 +256,7 @@ impl Pathfinder {
         self.mark_relays();
         let pace = self.pace();
         self.budget.refill(now);
+
         let first = self.budget.first_waiting.take().unwrap_or(Ipv4Addr::UNSPECIFIED);
         let in_turn = self.links.range(first..).chain(self.links.range(..first));
         for address in Vec::from_iter(in_turn.map(|(address, _)| *address)) {
@@ -260,12 +268,14 @@ impl Pathfinder {
             self.search(now, address, pace);
             self.punch(now, address, pace);
         }
+
         let detoured = self.links.iter().filter(|(_, link)| self.takes_gossip && link.needs_detour());
         let detours = detoured.map(|(address, link)| (link.name().to_owned(), (link.key(), *address))).collect();
         if detours != self.detours {
             self.detours = detours;
             self.outputs.push_back(Output::Detours(self.detours.clone()));
         }
+
         let paths = self.paths();
         if paths != self.reported {
             self.reported = paths;
@@ -273,7 +283,6 @@ impl Pathfinder {
         }
     }
 
-    /// The next thing to do.
     pub fn pop(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }

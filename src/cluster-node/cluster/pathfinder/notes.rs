@@ -45,11 +45,13 @@ impl Pathfinder {
             }
             return;
         }
+
         let first_due = if link.is_broken() { now } else { now + NAT_GRACE };
         let search = link.search.get_or_insert(Search::new(now, first_due));
         search.is_overdue = now >= search.since + OUTAGE_DELAY;
         let Search { since, due, attempts, failures, .. } = *search;
         let lacks_tunnel = link.is_direct() && link.session.is_none();
+
         self.reached(now, since + OUTAGE_DELAY);
         if lacks_tunnel && now < since + POLL_DURATION && self.reached(now, since + NAT_GRACE) {
             self.poll_device(now, POLL_INTERVAL);
@@ -57,6 +59,7 @@ impl Pathfinder {
         if !self.reached(now, due) || !self.may_send(now, address) {
             return;
         }
+
         if lacks_tunnel {
             self.probe_join_addresses(now, address);
         }
@@ -67,6 +70,7 @@ impl Pathfinder {
                 self.send_note(carrier, address, true);
             }
         }
+
         // A note and its answer pass two tunnels each.
         let pause = backoff(MIN_SEARCH_INTERVAL, failures / 4, MAX_SEARCH_INTERVAL).max(pace.delay.saturating_mul(2));
         let due = now + pause;
@@ -164,11 +168,13 @@ impl Pathfinder {
         if !link.pair_key(&self.identity).verify(&note.authenticated(peer), &note.tag) {
             return;
         }
+
         // A note may be a replay, or come from a peer that is only slow. So none ends a direct tunnel that works.
         let wants_relay = if note.route.via.is_some() { note.route > link.route } else { note.asks };
         if link.is_direct() && wants_relay && !self.confirms_failure(now, peer) {
             return;
         }
+
         let Some(link) = self.links.get_mut(&peer) else { return };
         link.carrier = Some(carrier);
         let is_moved = note.seen_at.is_some() && link.punch.seen_at != note.seen_at && link.route.via == Some(carrier);
@@ -176,10 +182,12 @@ impl Pathfinder {
         if link.route.via.is_none_or(|via| via == carrier) {
             link.punch.seen_at = note.seen_at.or(link.punch.seen_at);
         }
+
         if note.route > link.route {
             let other = Route { epoch: note.route.epoch.saturating_add(1), via: Some(carrier) };
             self.set_route(now, peer, if is_usable { note.route } else { other });
         }
+
         let relay = self.links.get(&peer).and_then(|link| link.route.via).filter(|via| *via != carrier);
         let is_stalled = relay.and_then(|via| self.links.get(&via)).is_some_and(|relay| relay.flow.is_stalled());
         let Some(link) = self.links.get_mut(&peer) else { return };
@@ -191,6 +199,7 @@ impl Pathfinder {
         // The end of the tunnel to a relay ends all routes through it, so a few lost pings do not suffice.
         let is_overdue = link.search.is_some_and(|search| !link.is_relay || search.attempts > PATIENT_ATTEMPTS);
         let is_sought = !note.asks && (is_stalled || is_overdue && link.is_down(now));
+
         if !link.is_direct() && note.route == link.route && note.has_session && link.session.is_some() {
             self.propose(now, peer, None);
         } else if is_sought && !is_shunned && link.route.via == Some(carrier) {
@@ -198,6 +207,7 @@ impl Pathfinder {
         } else if is_sought && !is_shunned {
             self.propose(now, peer, Some(carrier));
         }
+
         self.follow_punch(now, &note, is_moved);
         let has_news = self.links.get(&peer).is_some_and(|link| link.route != note.route);
         if note.asks || has_news {
@@ -220,6 +230,7 @@ impl Pathfinder {
         if before.via == route.via {
             return;
         }
+
         let lasted = now.since(link.routed_at);
         link.routed_at = now;
         link.heard_at = None;
@@ -231,6 +242,7 @@ impl Pathfinder {
             search.due = now;
             search.attempts = 0;
         }
+
         let (key, name) = relay.unzip();
         self.outputs.push_back(Output::Redirect(link.key(), key));
         self.outputs.push_back(Output::Changed(link.name().to_owned(), name));

@@ -55,23 +55,27 @@ impl Pathfinder {
         let due = link.punch.due;
         let has_session = link.session.is_some();
         let is_alive = link.is_alive();
+
         // A peer without NAT may be the only relay to a node that has no path, and a relay needs a direct tunnel.
         let is_public =
             link.punch.seen_at.is_some_and(|at| !is_private(at.ip()) && link.announced().any(|one| one == at));
         let urgent = link.punch.ended_at.filter(|_| until.is_none() && pace.is_searching && is_public);
         let due = urgent.map_or(due, |ended_at| due.min(ended_at + MIN_PAUSE));
+
         if has_session && link.is_broken() {
             // Nothing is lost by a tunnel on which the peer has not agreed. It may run an older version now.
             self.propose(now, address, None);
             self.due = Some(now);
             return self.tell(address, false);
         }
+
         match until {
             Some(until) if self.reached(now, until) => return self.end_round(now, address),
             None if !is_alive || !self.reached(now, due) => return,
             None if !has_session => self.begin_round(now, address),
             None | Some(_) => {}
         }
+
         self.poll_device(now, POLL_INTERVAL);
         if self.reached(now, due) && self.may_send(now, address) {
             self.tell(address, true);

@@ -139,6 +139,7 @@ impl Pathfinder {
             }
             return;
         }
+
         let was_silent = link.is_broken() || link.session.is_none() && link.is_direct();
         // While only the peer pings, nothing measures the delay, and a queue that is gone must not count for ever.
         link.delay = if is_ping { divided(link.delay, 2) } else { now.since(link.asked_at).min(MAX_RETRY_DELAY) };
@@ -149,11 +150,13 @@ impl Pathfinder {
                 link.round_trip = now.since(link.pinged_at).saturating_add(MIN_RETRY_DELAY.saturating_mul(repeats));
             }
         }
+
         link.flow.answered();
         link.heartbeat = Some(heartbeat);
         link.heard_at = Some(now);
         link.pings = 0;
         link.moved_at = None;
+
         if was_silent {
             self.read_device();
         }

@@ -15,7 +15,6 @@ use mesh::peers::{IDLE_KEEPALIVE_SECS, NAT_KEEPALIVE_SECS, Observed, Operation};
 /// An interface that is missing for this long has been deleted: a restart of its unit recreates it sooner.
 const LINK_GRACE: Duration = Duration::from_secs(2);
 
-/// What the reconciler knows of the device.
 #[derive(Debug)]
 pub(super) struct Device {
     /// The state as it was last read, with the operations since. It outlives a failure of the device.
@@ -67,7 +66,6 @@ impl Reconciler {
         self.actions.push_back(Action::CheckDevice);
     }
 
-    /// Takes the result of a check.
     pub(super) fn device_checked(&mut self, observed: Observed, userspace: bool) {
         self.pathfinder.observe(self.now, &observed);
         self.history.note_device(&self.roster, &observed, self.now);
@@ -85,16 +83,19 @@ impl Reconciler {
         let is_translated = self.own.endpoints.iter().any(|at| !self.host.addresses.contains(&at.ip().to_canonical()));
         let keepalive = if is_translated || self.device.userspace { NAT_KEEPALIVE_SECS } else { IDLE_KEEPALIVE_SECS };
         let now = self.now.whole_seconds().unix();
+
         let mut difference = self.device.peering.difference(known, &self.roster, keepalive, members.len() < 2, now);
         for removal in self.leftovers(known).into_iter().map(Operation::Remove) {
             if !difference.operations.contains(&removal) {
                 difference.operations.push(removal);
             }
         }
+
         if may_be_stale && needs_fresh_read(known, &difference.operations, now) {
             self.actions.push_back(Action::ReadDevice);
             return Step::CompareAgain;
         }
+
         if difference.operations.is_empty() {
             self.finish_comparison(difference);
         } else {

@@ -180,10 +180,8 @@ pub struct DeviceFailure {
 /// A silent peer with several endpoints.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Probe {
-    /// Its WireGuard key.
     pub key: WgKey,
     /// The preshared key of its tunnel.
     pub psk: Psk,
-    /// The endpoints to try.
     pub endpoints: Vec<SocketAddr>,
 }

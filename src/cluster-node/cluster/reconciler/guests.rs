@@ -74,6 +74,7 @@ impl Reconciler {
         if !self.guests.has_rules || !self.device.is_open {
             return false;
         }
+
         let (guests, displaced) = self.place_guests();
         let mut gossip_ports = BTreeSet::from([self.discovery.port]);
         gossip_ports.extend(self.members.iter().flatten().map(|member| member.port));
@@ -83,6 +84,7 @@ impl Reconciler {
             gossip_ports,
             agent_ports: clocks::PORT..=LAST_AGENT_PORT,
         };
+
         let admitted = guests.iter().filter(|_| self.guests.failure.is_none());
         let wanted: BTreeMap<WgKey, Ipv4Addr> = admitted.map(|guest| (guest.key, guest.address)).collect();
         let peers = &self.guests.known.peers;
@@ -93,11 +95,13 @@ impl Reconciler {
         };
         let mut operations: Vec<Operation> =
             peers.iter().filter(|peer| !is_right(peer)).map(|peer| Operation::Remove(peer.key)).collect();
+
         if operations.is_empty() && self.guests.requested.as_ref() != Some(&filter) {
             self.guests.requested = Some(filter.clone());
             self.actions.push_back(Action::FilterGuests(filter));
             return true;
         }
+
         if operations.is_empty() {
             let missing = wanted.iter().filter(|(key, _)| peers.iter().all(|peer| peer.key != **key));
             operations.extend(missing.map(|(key, address)| Operation::Add(peer(*key, *address))));
@@ -108,6 +112,7 @@ impl Reconciler {
             self.actions.push_back(Action::WriteGuests(operations));
             return true;
         }
+
         if std::mem::take(&mut self.guests.is_fresh) {
             let handshakes = peers.iter().filter_map(|peer| Some((peer.key, peer.handshake?))).collect();
             let device = GuestDevice { handshakes, displaced, failure: self.guests.failure.clone() };

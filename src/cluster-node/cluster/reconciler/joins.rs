@@ -76,6 +76,7 @@ impl Joins {
             .filter(|(_, refusal)| matches!(refusal, Refusal::Expelled | Refusal::Superseded))
             .map(|(name, _)| name)
             .collect();
+
         let marked = roster.verified().map(|peer| peer.record()).filter(|it| membership.is_ephemeral(&it.node_id));
         let marked: BTreeSet<&String> = marked.map(|record| &record.name).collect();
         let is_unfit = |member: &&Member| {
@@ -83,6 +84,7 @@ impl Joins {
                 || marked.contains(&member.name)
                 || member.tags.contains_key(EPHEMERAL_TAG)
         };
+
         let answers = |member: &&Member| member.status == Status::Alive && roster.is_verified(&member.name);
         let alive: Vec<String> = members.iter().filter(|it| answers(it) && !is_unfit(it)).map(address).collect();
         let seeds = if alive.is_empty() {
@@ -93,6 +95,7 @@ impl Joins {
             let gone = members.iter().filter(|member| has_left(member) || is_unfit(member));
             remembered(own, alive, stored, &gone.map(address).collect())
         };
+
         (seeds != stored).then_some(seeds)
     }
 
@@ -116,6 +119,7 @@ impl Joins {
     ) {
         let alone = is_alone(own, members);
         let was_alone = std::mem::replace(&mut self.was_alone, alone);
+
         let alive = || members.iter().filter(|member| member.status == Status::Alive);
         self.present = alive().map(|member| SocketAddr::new(member.addr.to_canonical(), member.port)).collect();
         // A floating address of a missing member may have moved to a living one.
@@ -123,6 +127,7 @@ impl Joins {
             let others = other_addresses::read(&member.tags, subnet);
             self.present.extend(others.into_iter().map(|host| SocketAddr::new(host, member.port)));
         }
+
         let (mut lost, names) = self.sought(port);
         self.resolved.retain(|name, _| names.contains(name));
         let resolved: BTreeSet<&String> = self.resolved.values().flatten().collect();
@@ -130,6 +135,7 @@ impl Joins {
         if alone {
             lost.retain(|address| !self.targets.contains(address));
         }
+
         out.extend(self.search.next(own, &lost, alive().count(), now.whole_seconds().boot()).map(Action::Seek));
         out.extend(self.lookups.next(own, &names, alive().count(), now.whole_seconds().boot()).map(Action::LookUp));
         let all_due = (alone && !self.targets.is_empty()).then(|| self.join_all(was_alone, now, out)).flatten();

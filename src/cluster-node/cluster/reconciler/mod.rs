@@ -132,6 +132,7 @@ impl Reconciler {
         let mut membership = Membership::new(now, setup);
         membership.set_keyring(now, &own.keyring);
         membership.set_expelled_file(now, own.expelled.clone());
+
         let local = own.local();
         let mut reconciler = Reconciler {
             now,
@@ -159,6 +160,7 @@ impl Reconciler {
             turn: Turn::default(),
             actions: VecDeque::new(),
         };
+
         reconciler.tags = reconciler.signed_tags();
         reconciler
     }
@@ -175,6 +177,7 @@ impl Reconciler {
                 | Event::Seeds(_)
                 | Event::Membership(_)
         );
+
         match event {
             Event::Membership(event) => {
                 if matches!(event, membership::Event::Command(..)) {
@@ -261,6 +264,7 @@ impl Reconciler {
             if let Some(action) = self.actions.pop_front() {
                 return Some(action);
             }
+
             if self.pending.membership && self.step != Step::Finished {
                 match self.membership.next(self.now) {
                     Some(action) => return Some(Action::Membership(action)),
@@ -268,10 +272,12 @@ impl Reconciler {
                 }
                 continue;
             }
+
             if let Some(output) = self.pathfinder.pop() {
                 self.follow_pathfinder(output);
                 continue;
             }
+
             self.step = match self.step {
                 Step::Idle if self.pending.turn => self.begin_turn(),
                 Step::Idle | Step::Finished => return None,

@@ -49,7 +49,6 @@ pub enum Notice {
 }
 
 impl Notice {
-    /// Whether it needs an operator's attention.
     pub fn is_warning(&self) -> bool {
         match self {
             Notice::Roster(delta) => delta.is_warning(),

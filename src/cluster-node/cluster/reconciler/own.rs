@@ -13,7 +13,6 @@ use mesh::{Expelled, Identity, Keyring, Record, Subnet, address, expelled};
 pub struct OwnRecord {
     /// The identity that signs the record.
     pub identity: Arc<Identity>,
-    /// The name in gossip.
     pub name: String,
     /// The subnet of the mesh addresses.
     pub subnet: Subnet,
@@ -38,9 +37,7 @@ pub struct OwnRecord {
     pub keyring: Keyring,
     /// The identities that were expelled from the cluster.
     pub expelled: Expelled,
-    /// The version of the software to announce.
     pub version: Option<String>,
-    /// The commit of that software.
     pub commit: Option<String>,
 }
 
@@ -70,6 +67,7 @@ impl OwnRecord {
         let record = self.record();
         let mut tags = record.tags(&self.identity, &self.keyring);
         tags.extend(k3s_tags.role.clone().map(|tag| (k3s_policy::TAG.to_owned(), tag)));
+
         if record::fits(&tags, membership::TAG, membership::TAG_VALUE) {
             tags.insert(membership::TAG.to_owned(), membership::TAG_VALUE.to_owned());
         }
@@ -79,11 +77,13 @@ impl OwnRecord {
         if let Some(digest) = self.expelled.digest().filter(|digest| record::fits(&tags, expelled::TAG, digest)) {
             tags.insert(expelled::TAG.to_owned(), digest);
         }
+
         record.add_first(&mut tags);
         for (tag, text) in [(record::SOFTWARE_TAG, &self.version), (record::COMMIT_TAG, &self.commit)] {
             let text = text.clone().filter(|text| record::fits(&tags, tag, text));
             tags.extend(text.map(|text| (tag.to_owned(), text)));
         }
+
         tags
     }
 

@@ -10,7 +10,6 @@ use base::Time;
 use mesh::other_addresses;
 
 impl Reconciler {
-    /// The paths to the peers.
     pub fn pathfinder(&self) -> &Pathfinder {
         &self.pathfinder
     }
@@ -25,7 +24,6 @@ impl Reconciler {
         self.pathfinder.deadline().filter(|_| self.device.is_open)
     }
 
-    /// Takes the state of the host.
     pub(super) fn set_host(&mut self, host: Host) {
         let before = std::mem::replace(&mut self.host, host).lans;
         if self.host.lans.iter().any(|address| !before.contains(address)) {

@@ -18,22 +18,26 @@ impl Reconciler {
         let needs_turn = self.step != Step::Roster;
         let status = self.membership.status();
         self.pending.turn |= std::mem::replace(&mut self.reported, status) != self.reported && needs_turn;
+
         if self.membership.take_guest_check() {
             self.guests_changed();
         }
         if self.tags.contains_key(membership::TAG) != self.membership.is_direct() {
             self.announce();
         }
+
         let seen = self.membership.take_seen_generation();
         if let Some(seen) = seen.filter(|seen| *seen > self.own.generation && self.roster.original().is_none()) {
             self.exceed(seen, Notice::Restored);
             self.pending.turn |= needs_turn;
         }
+
         let keyring = Some(self.membership.keyring()).filter(|keyring| *keyring != self.own.keyring);
         let expelled = self.membership.expelled();
         if keyring.is_none() && expelled == self.own.expelled && self.barred() == self.local.barred {
             return;
         }
+
         self.own.expelled = expelled;
         // The device may have such an identity from an earlier agent, although the roster has never had it.
         self.device.peering.compare_all_next();
@@ -43,6 +47,7 @@ impl Reconciler {
             self.own.renew(self.now.unix_secs());
             self.joins.search.clear_refusals();
         }
+
         self.publish_record();
         self.pending.keys = true;
         self.pending.turn |= needs_turn;
@@ -70,6 +75,7 @@ impl Reconciler {
         if let (None, true, Some(known)) = (self.history.last_reply, self.device.is_open, &self.device.known) {
             self.roster.inherit(known);
         }
+
         if new_keys || new_members {
             self.update_roster(&members);
             let seeds = self.joins.new_seeds(&self.own.name, &self.roster, &self.membership, &members);
@@ -78,12 +84,14 @@ impl Reconciler {
             let seeds = self.joins.seeds_without(&self.membership.abandoned_addresses());
             self.actions.extend(seeds.map(Action::StoreSeeds));
         }
+
         if new_members {
             self.supersede_copy(&members);
             self.fetch_expelled(&members);
             self.history.note_members(&self.roster, is_alone(&self.own.name, &members), self.now);
         }
         self.members = Some(members);
+
         let action = match self.roster.lost().filter(|_| new_members) {
             Some(taken) => self.move_from(&taken).or(Some(Action::SubnetFull)),
             None => self.yield_address(),
@@ -139,6 +147,7 @@ impl Reconciler {
             self.log(Notice::ClockSetBack);
             self.own.count_set_back(self.now.unix_secs());
         }
+
         if let Some(from) = shown {
             match self.roaming.follow(from, &self.host, &self.discovery, self.now) {
                 Some(AddressChange::To(to)) => {
@@ -151,6 +160,7 @@ impl Reconciler {
                 None => {}
             }
         }
+
         if self.own.generation != generation {
             self.publish_record();
             self.actions.push_back(Action::WakePeers);

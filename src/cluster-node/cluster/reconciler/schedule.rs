@@ -19,10 +19,8 @@ const COOLDOWN_FACTOR: u32 = 2;
 /// The same factor if nothing changes.
 const IDLE_COOLDOWN_FACTOR: u32 = 10;
 
-/// The times of the next checks.
 #[derive(Debug)]
 pub(super) struct Schedule {
-    /// The next check.
     pub(super) due: Time,
     /// The interval after the next check.
     interval: Duration,

@@ -66,6 +66,7 @@ impl FakeHost {
             version: Some("0.1.0-20270101.000000".to_owned()),
             commit: Some("1a2b3c4".to_owned()),
         };
+
         let join = join.iter().map(ToString::to_string).collect();
         let stored = Stored::new(Secret::new(&[7; 32]).unwrap());
         let mut rng = SplitMix64(1);
@@ -73,6 +74,7 @@ impl FakeHost {
         let identity = Arc::clone(&own.identity);
         let name = own.name.clone();
         let setup = Setup { identity, name, port: 7946, stored, configured: Vec::new(), ephemeral: false, generator };
+
         let mut fake = FakeHost {
             reconciler: Reconciler::new(
                 START,
@@ -89,6 +91,7 @@ impl FakeHost {
             filtered: Ok(()),
             done: Vec::new(),
         };
+
         fake.handle(Event::GossipConnected);
         fake
     }

@@ -63,13 +63,9 @@ impl Schedule {
 /// The objects of `kube-system` that configure the add-ons.
 #[derive(Debug, Default)]
 pub struct Addons {
-    /// The Deployments.
     pub deployments: Vec<Deployment>,
-    /// The HelmChartConfigs.
     pub configs: Vec<HelmObject>,
-    /// The HelmCharts.
     pub charts: Vec<HelmObject>,
-    /// The HorizontalPodAutoscalers.
     pub autoscalers: Vec<Autoscaler>,
 }
 

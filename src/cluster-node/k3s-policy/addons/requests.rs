@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 use crate::drain::objects::{Deployment, Metadata};
 use crate::drain::requests::{Chore, FIELD_MANAGER, Request, get};
 
-/// The names of the add-ons' objects.
 pub(super) const COREDNS: &str = "coredns";
 pub(super) const TRAEFIK: &str = "traefik";
 
@@ -34,22 +33,18 @@ env:
   value: '3'
 ";
 
-/// Lists the Deployments of `kube-system`.
 pub fn deployments() -> Request {
     get("/apis/apps/v1/namespaces/kube-system/deployments")
 }
 
-/// Lists its HelmChartConfigs.
 pub fn chart_configs() -> Request {
     get(CONFIGS_PATH)
 }
 
-/// Lists its HelmCharts.
 pub fn charts() -> Request {
     get("/apis/helm.cattle.io/v1/namespaces/kube-system/helmcharts")
 }
 
-/// Lists its HorizontalPodAutoscalers.
 pub fn autoscalers() -> Request {
     get("/apis/autoscaling/v1/namespaces/kube-system/horizontalpodautoscalers")
 }

@@ -36,7 +36,6 @@ pub enum Purpose {
     /// It shuts down, whatever the outcome. A pod whose eviction is still refused in the last quarter of the time is
     /// deleted: it ends anyway, and its controller would otherwise wait five minutes before replacing it.
     Shutdown,
-    /// It keeps running.
     Maintenance,
     /// It reboots if the outcome allows that. So PodDisruptionBudgets must also allow the end of the pods that stay.
     Upgrade,
@@ -54,7 +53,6 @@ impl Purpose {
 /// The cluster at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// All nodes.
     pub nodes: Vec<Node>,
     /// The pods of all nodes, or those of the drained node.
     pub pods: Vec<Pod>,
@@ -111,7 +109,6 @@ pub enum Action {
     Observe(Duration),
     /// Cordons this node.
     Cordon(Box<Node>),
-    /// Reads the volume of each claim.
     ReadVolumes(Vec<Claim>),
     /// Removes these pods of this node.
     Remove(Box<Node>, Vec<Removal>),
@@ -310,9 +307,11 @@ impl Drain {
             Some(own) if !own.spec.unschedulable => return self.observe(now, Duration::ZERO),
             Some(_) => {}
         }
+
         self.failures.clear();
         self.last_success = Some(now);
         self.track(now);
+
         self.volumes.retain(|_, volume| volume.is_ok());
         let claims = self.tracked.values().filter(|tracked| !tracked.is_removed).flat_map(|it| it.pod.claims());
         let unknown: BTreeSet<Claim> = claims.filter(|claim| !self.volumes.contains_key(claim)).collect();
@@ -354,17 +353,20 @@ impl Drain {
             let is_left = matches!(&verdict, Verdict::Stay(obstacle) if *obstacle != Obstacle::Returns) && !returns;
             tracked.verdict = if is_left && self.purpose == Purpose::Removal { Verdict::Withdraw } else { verdict };
         }
+
         let present = || self.tracked.values().filter(|tracked| !tracked.is_removed);
         let leaving = present().filter(|tracked| matches!(tracked.verdict, Verdict::Move | Verdict::Withdraw));
         let mut removals: Vec<Removal> = leaving.map(|tracked| self.removal(now, tracked)).collect();
         let is_empty = present().all(|tracked| matches!(tracked.verdict, Verdict::Stay(_)))
             && !self.residents().any(Pod::is_terminating);
+
         let since = if is_empty { self.empty_since.unwrap_or(now) } else { now };
         let is_settled = is_empty && (!self.awaits_replacement() || now >= since + REPLACEMENT_TIMEOUT);
         if is_settled && self.purpose == Purpose::Upgrade && self.targets().next().is_some() {
             let unchecked = present().filter(|tracked| !tracked.is_cleared_for_reboot());
             removals.extend(unchecked.map(|tracked| removal(&tracked.pod, Method::DryRun)));
         }
+
         self.empty_since = is_empty.then_some(since);
         self.extend(now);
         match self.own() {
@@ -404,6 +406,7 @@ impl Drain {
         let elsewhere = self.view.pods.iter().filter(|pod| !pod.is_finished() && pod.spec.node_name != self.node);
         let mut placed: Vec<Placed<'_>> = elsewhere.filter_map(|pod| Some((pod, self.view.node_of(pod)?))).collect();
         let mut moving: Vec<&Pod> = self.removed().filter(|it| it.verdict == Verdict::Move).map(|it| &it.pod).collect();
+
         let mut verdicts = Vec::new();
         for (uid, Tracked { pod, .. }) in self.tracked.iter().filter(|(_, tracked)| !tracked.is_removed) {
             let verdict = match self.destination(pod, &placed) {
@@ -419,6 +422,7 @@ impl Drain {
             };
             verdicts.push((uid.clone(), verdict));
         }
+
         verdicts
     }
 
@@ -434,10 +438,12 @@ impl Drain {
         if self.targets().next().is_none() {
             return stay(Obstacle::NoOtherNode);
         }
+
         let is_back = self.is_new(pod) && self.removed().any(|tracked| tracked.pod.is_sibling(pod));
         if pod.names_its_node() || is_back {
             return stay(Obstacle::Returns);
         }
+
         let mut nodes: Vec<&Node> = self.targets().collect();
         let mut obstacle = None;
         for claim in pod.claims() {
@@ -453,6 +459,7 @@ impl Drain {
             nodes.retain(|node| placement::admits(&volume.node_affinity, node));
             obstacle = obstacle.or_else(|| nodes.is_empty().then_some(Obstacle::LocalVolume(claim.name)));
         }
+
         match nodes.into_iter().find(|node| placement::fits(pod, node, placed)) {
             Some(node) => Ok(node),
             None if self.is_served_elsewhere(pod) && !placement::tolerates_cordon(pod) => Err(Verdict::Withdraw),
@@ -508,6 +515,7 @@ impl Drain {
 
     fn outcome(&self, error: Option<String>) -> Outcome {
         let mut pods: Vec<_> = self.replacements().into_iter().map(|(it, fate)| (it.pod.name(), fate)).collect();
+
         let is_checked = self.purpose == Purpose::Upgrade && self.targets().next().is_some();
         for tracked in self.tracked.values().filter(|tracked| !tracked.is_removed) {
             let fate = match (&tracked.verdict, &tracked.refusal) {
@@ -520,6 +528,7 @@ impl Drain {
             pods.push((tracked.pod.name(), fate));
         }
         pods.sort();
+
         let is_removed = |pod: &Pod| self.tracked.get(&pod.metadata.uid).is_some_and(|tracked| tracked.is_removed);
         let named = |is: fn(&Tracked) -> bool| self.removed().filter(|it| is(it)).map(|it| it.pod.name()).collect();
         Outcome {

@@ -71,10 +71,12 @@ impl Outcome {
         if self.is_alone {
             return format!("no other node accepts pods: those of {node} stay");
         }
+
         let mut by_fate: BTreeMap<&Fate, Vec<String>> = BTreeMap::new();
         self.pods.iter().for_each(|(name, fate)| by_fate.entry(fate).or_default().push(name.clone()));
         let mut parts: Vec<String> = self.error.iter().cloned().collect();
         parts.extend(by_fate.iter().rev().map(|(fate, pods)| format!("{}: {}", heading(fate), names(pods))));
+
         let lists = [
             ("deleted, because their eviction was refused to the end", &self.deleted),
             ("lost their emptyDir or ephemeral volumes", &self.scratch),
@@ -82,6 +84,7 @@ impl Outcome {
         ];
         let lists = lists.into_iter().filter(|(_, pods)| !pods.is_empty());
         parts.extend(lists.map(|(heading, pods)| format!("{heading}: {}", names(pods))));
+
         let text = match (self.is_complete(), parts.is_empty()) {
             (_, true) => format!("{node} has no pods to move"),
             (true, false) => format!("drained {node}; {}", parts.join("; ")),

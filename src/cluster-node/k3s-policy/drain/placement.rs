@@ -126,11 +126,13 @@ fn meets_pod_affinity(pod: &Pod, node: &Node, placed: &[Placed<'_>]) -> bool {
             .iter()
             .any(|term| is_near(term, at) && selects(term, owner, other))
     };
+
     let is_met = |term: &PodTerm| {
         let mut partners = placed.iter().filter(|(other, _)| selects(term, pod, other)).peekable();
         // The first pod of a group that selects itself may run anywhere.
         if partners.peek().is_none() { selects(term, pod, pod) } else { partners.any(|(_, at)| is_near(term, at)) }
     };
+
     !placed.iter().any(|(other, at)| repels(pod, other, at) || repels(other, pod, at))
         && pod.spec.affinity.pod_affinity.required.iter().all(is_met)
 }
@@ -196,9 +198,11 @@ mod tests {
         };
         let wants = |resource: &str, amount: &str| json!([{"resources": {"requests": {resource: amount}}}]);
         let port = |number: u16| json!({"containers": [{"ports": [{"hostPort": number, "protocol": "TCP"}]}]});
+
         let node = node(&json!([]));
         let neighbours = [pod("db", &json!({"containers": wants("cpu", "1500m")})), pod("proxy", &port(80))];
         let placed: Vec<_> = neighbours.iter().map(|pod| (pod, &node)).collect();
+
         for (spec, expected) in [
             (json!({"nodeSelector": {"host": "b"}}), true),
             (json!({"nodeSelector": {"host": "a"}}), false),
@@ -222,6 +226,7 @@ mod tests {
         ] {
             assert_eq!(fits(&pod("web", &spec), &node, &placed), expected, "{spec}");
         }
+
         // The anti-affinity of a pod that is there already counts, too.
         assert!(!fits(&pod("web", &json!({})), &node, &[(&pod("db", &near("podAntiAffinity", "web")), &node)]));
     }

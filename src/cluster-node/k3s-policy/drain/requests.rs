@@ -15,9 +15,7 @@ const POLICY_V1_MINOR: u32 = 22;
 /// A call of kubectl.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Its arguments.
     pub arguments: Vec<String>,
-    /// Its standard input.
     pub input: String,
 }
 
@@ -75,7 +73,6 @@ pub fn get(path: &str) -> Request {
     Request::new(&["get", &format!("--raw={path}")])
 }
 
-/// Lists all nodes.
 pub fn nodes() -> Request {
     get("/api/v1/nodes")
 }
@@ -85,43 +82,35 @@ pub fn node(name: &str) -> Request {
     get(&format!("/api/v1/nodes?fieldSelector=metadata.name%3D{name}"))
 }
 
-/// Lists the pods of all nodes.
 pub fn pods() -> Request {
     get("/api/v1/pods")
 }
 
-/// Lists the pods of `node`.
 pub fn pods_of(node: &str) -> Request {
     get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}"))
 }
 
-/// Lists all Services.
 pub fn services() -> Request {
     get("/api/v1/services")
 }
 
-/// Lists the endpoints of all Services.
 pub fn endpoint_slices() -> Request {
     get("/apis/discovery.k8s.io/v1/endpointslices")
 }
 
-/// Lists all PodDisruptionBudgets.
 pub fn budgets() -> Request {
     get("/apis/policy/v1/poddisruptionbudgets")
 }
 
-/// Lists all namespaces.
 pub fn namespaces() -> Request {
     get("/api/v1/namespaces")
 }
 
-/// Lists all workloads of one kind.
 pub fn workloads(kind: WorkloadKind) -> Request {
     let group = if kind == WorkloadKind::CronJob { "batch" } else { "apps" };
     get(&format!("/apis/{group}/v1/{}s", kind.word()))
 }
 
-/// Lists all Jobs.
 pub fn jobs() -> Request {
     get("/apis/batch/v1/jobs")
 }
@@ -168,7 +157,6 @@ pub fn replica_set(pod: &Pod) -> Option<Request> {
     Some(get(&format!("/apis/apps/v1/namespaces/{}/replicasets/{}", pod.metadata.namespace, pod.controller()?.name)))
 }
 
-/// Reads a PersistentVolumeClaim.
 pub fn claim(Claim { namespace, name }: &Claim) -> Request {
     get(&format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}"))
 }
@@ -212,6 +200,7 @@ pub fn remove(removal: &Removal, node: &Node) -> Request {
         let query = seconds.map(|seconds| format!("?gracePeriodSeconds={seconds}")).unwrap_or_default();
         return Request::new(&["delete", &(path + &query)]);
     }
+
     // The API is at least as new as kubelet.
     let is_old = Version::parse(&node.status.node_info.kubelet_version).is_some_and(|it| it.minor < POLICY_V1_MINOR);
     let eviction = json!({
@@ -221,6 +210,7 @@ pub fn remove(removal: &Removal, node: &Node) -> Request {
         // A StatefulSet gives the replacement the same name.
         "deleteOptions": {"preconditions": {"uid": uid}, "gracePeriodSeconds": seconds},
     });
+
     let query = if *method == Method::DryRun { "?dryRun=All" } else { "" };
     let arguments = vec!["create".to_owned(), format!("{path}/eviction{query}"), "--filename=-".to_owned()];
     Request { arguments, input: eviction.to_string() }

@@ -26,7 +26,6 @@ pub fn delete(node: &Node) -> Request {
     Request { arguments: vec!["delete".to_owned(), path, "--filename=-".to_owned()], input: options.to_string() }
 }
 
-/// Lists all PersistentVolumes.
 pub fn volumes() -> Request {
     Request { arguments: vec!["get".to_owned(), "--raw=/api/v1/persistentvolumes".to_owned()], input: String::new() }
 }

@@ -113,6 +113,7 @@ impl World {
             let spec = json!({"unschedulable": *state == State::Cordoned});
             from_value(json!({"metadata": {"name": name, "labels": {"host": name}}, "spec": spec, "status": status}))
         };
+
         let pod = |(uid, pod): (usize, &Pod)| {
             let kind = self.apps[pod.app].kind;
             let mut spec = match kind {
@@ -129,6 +130,7 @@ impl World {
             };
             spec["nodeName"] = pod.node.map_or("", |node| NAMES[node]).into();
             spec["terminationGracePeriodSeconds"] = self.grace_secs.into();
+
             let owner = match kind {
                 Kind::Daemon => "DaemonSet",
                 Kind::Stateful => "StatefulSet",
@@ -139,6 +141,7 @@ impl World {
                 "deletionTimestamp": pod.gone_at.map(|_| "2026-01-01T00:00:00Z"),
                 "ownerReferences": [{"kind": owner, "uid": pod.app.to_string(), "controller": kind != Kind::Bare}],
             });
+
             let state = if self.has_finalizers && pod.gone_at.is_some() { "terminated" } else { "running" };
             let status = json!({
                 "conditions": ready(pod.node.is_some() && pod.ready_at <= self.now),
@@ -146,6 +149,7 @@ impl World {
             });
             from_value(json!({"metadata": metadata, "spec": spec, "status": status}))
         };
+
         let is_listed = |(_, pod): &(usize, &Pod)| {
             pod.gone_at.is_none_or(|at| at > self.now) && (pod.node == Some(0) || !self.hides_other_pods)
         };
@@ -166,20 +170,24 @@ impl World {
         let app = self.apps[number];
         assert!(self.pods[uid].node == Some(0) && self.pods[uid].gone_at.is_none(), "{removal:?} in {self:?}");
         assert_eq!(self.nodes[0], State::Cordoned);
+
         if removal.method != Method::Delete && app.min_available > 0 && self.serving(number) <= app.min_available {
             return Err(api::Error::Status(api::Status::Other, BUDGET_REFUSAL.to_owned()));
         }
         if removal.method == Method::DryRun {
             return Ok(());
         }
+
         assert!(![Kind::Bare, Kind::Daemon, Kind::HostPath].contains(&app.kind), "{removal:?} in {self:?}");
         let target = self.nodes.iter().position(|state| *state == State::Up);
         assert!(target.is_some(), "no node can take {removal:?} in {self:?}");
+
         self.deletions += usize::from(removal.method == Method::Delete);
         self.pods[uid].gone_at =
             Some(now + app.stop_time.min(removal.grace_period.map_or(u64::MAX, |it| it.as_secs())));
         let node = target.filter(|_| matches!(app.kind, Kind::Plain | Kind::Stateful | Kind::SharedClaim));
         self.pods.push(Pod { app: number, node, ready_at: now + app.start_time, gone_at: None });
+
         if self.serving(number) == 0 {
             // Only the removal of the node may end the last pod of an app that cannot move.
             let can_move = ![Kind::LocalClaim, Kind::Pinned].contains(&app.kind);
@@ -209,6 +217,7 @@ impl World {
         let limit = self.limit_secs.max(within);
         let (mut drain, mut action) =
             Drain::start("a", purpose, Duration::from_secs(within), Duration::from_secs(limit));
+
         for _ in 0..steps {
             let event = match action {
                 Action::Observe(pause) => {
@@ -234,6 +243,7 @@ impl World {
                 }
                 Action::Finish(outcome) => return Some(outcome),
             };
+
             assert!(self.now - started <= limit, "too late in {self:?}");
             action = drain.handle(Duration::from_secs(self.now - started), event);
         }
@@ -261,6 +271,7 @@ fn each_pod_is_named_with_its_fate() {
         Kind::Pinned,
         Kind::Unplaceable,
     ];
+
     let outcome = World::new(&[State::Up], &kinds.map(|kind| (app(kind), &[0][..]))).drain(Purpose::Maintenance);
     assert_eq!(
         outcome.text("a"),
@@ -402,6 +413,7 @@ fn random_world(rng: &mut SplitMix64) -> World {
         Kind::Pinned,
         Kind::Unplaceable,
     ];
+
     let others: Vec<State> = (0..=rng.below(2)).map(|_| states[rng.below(states.len())]).collect();
     let mut world = World::new(&others, &[]);
     for number in 0..=rng.below(4) {
@@ -417,6 +429,7 @@ fn random_world(rng: &mut SplitMix64) -> World {
             world.pods.push(Pod { app: number, node, ready_at: 0, gone_at: None });
         }
     }
+
     let from = rng.next() % 8;
     world.outage = from..from + [0, 0, 1, 10, 1000][rng.below(5)];
     world.hides_other_pods = rng.below(8) == 0;
@@ -433,10 +446,12 @@ fn random_drains_keep_their_promises() {
         let mut world = random_world(rng);
         let purpose = [Purpose::Shutdown, Purpose::Maintenance, Purpose::Upgrade][rng.below(3)];
         let within = [3, 43, 43, 60][rng.below(4)];
+
         // The first drain is interrupted, unless it is done by then.
         let first = world.drain_for(purpose, within, rng.below(2) * rng.below(8));
         let outcome = first.or_else(|| world.drain_for(purpose, within, 5000));
         let outcome = outcome.unwrap_or_else(|| panic!("seed {seed}: no end"));
+
         let context = format!("seed {seed}: {outcome:?} in {world:?}");
         assert!(world.deletions == 0 || purpose == Purpose::Shutdown, "{context}");
         for number in 0..world.apps.len() {
@@ -448,6 +463,7 @@ fn random_drains_keep_their_promises() {
                 "{context}"
             );
         }
+
         let is_here =
             |pod: &Pod| pod.node == Some(0) && pod.gone_at.is_none() && world.apps[pod.app].kind != Kind::Daemon;
         for (uid, pod) in world.pods.iter().enumerate().filter(|(_, pod)| is_here(pod) && outcome.error.is_none()) {
@@ -458,8 +474,10 @@ fn random_drains_keep_their_promises() {
             let is_easy = within > 3 && world.outage.is_empty() && world.nodes.contains(&State::Up);
             assert!(!is_easy || kind != Kind::Plain || min_available > 0, "{context}");
         }
+
         moved += usize::from(fates(&outcome).contains(&Fate::Moved));
         failed += usize::from(outcome.error.is_some());
     }
+
     assert!(moved > 20 && failed > 20, "{moved} {failed}");
 }

@@ -48,7 +48,6 @@ impl ClusterId {
     }
 }
 
-/// One restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Mark {
     /// Its position among all restores.
@@ -60,13 +59,11 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// The value of the tag.
     pub fn tag(&self) -> String {
         let id = |id: Option<ClusterId>| id.map(|id| format!("{:x}", id.0)).unwrap_or_default();
         format!("{}.{}.{}", self.epoch, id(self.before), id(self.after))
     }
 
-    /// Parses the value of the tag.
     pub fn parse(tag: &str) -> Option<Mark> {
         let id = |text: &str| match text {
             "" => Some(None),
@@ -132,7 +129,6 @@ pub struct History {
 /// Another server that gossip shows alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Its name.
     pub name: String,
     /// Its mesh address.
     pub address: Ipv4Addr,
@@ -143,9 +139,7 @@ pub struct Server {
 /// What a node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
-    /// Its history.
     pub history: History,
-    /// Its own restore.
     pub intent: Option<Intent>,
     /// The cluster of its etcd; `None` if it has no etcd data.
     pub cluster: Option<ClusterId>,
@@ -156,7 +150,6 @@ pub struct View {
 /// The next step of a server whose k3s does not run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Start k3s.
     Start,
     /// Wait until etcd has stopped on these servers. Then set the data aside, and record that in the intent.
     SetAside(Vec<Ipv4Addr>),
@@ -262,6 +255,7 @@ impl View {
         if self.open_intent().is_some() {
             return Some("this server is restoring etcd; 'initctl status k3s' shows the step".to_owned());
         }
+
         match (self.step(), &self.history.failed) {
             (Step::Hold(why), _) => Some(format!("k3s waits: {why}")),
             (Step::Follow(server, _), _) => Some(format!("k3s waits for the restored etcd on {}", server.name)),

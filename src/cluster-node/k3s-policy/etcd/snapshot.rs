@@ -94,6 +94,7 @@ mod tests {
         good.extend(Sha256::digest(&good));
         let mut flipped = good.clone();
         flipped[50] = 1;
+
         for (file, token, result) in [
             (&good[..], "secret", Ok(())),
             (&good, "another", Err(Defect::OtherToken)),

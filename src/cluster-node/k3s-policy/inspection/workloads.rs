@@ -19,7 +19,6 @@ const MAX_FINDINGS: usize = 100;
 /// What a server has read of the workloads.
 #[derive(Debug, Default)]
 pub struct Workloads {
-    /// Those of all kinds.
     pub all: Vec<Workload>,
     /// All Jobs, if [`Workloads::needs_jobs`].
     pub jobs: Vec<Job>,

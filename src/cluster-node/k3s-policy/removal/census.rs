@@ -11,7 +11,6 @@ const SUFFIX_DIGITS: usize = 8;
 /// How many of the addresses derived from an id count as its own. A node moves to the next only after a conflict.
 const MAX_ATTEMPTS: u32 = 8;
 
-/// The state of an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     /// It is a member, and alive at this mesh address.
@@ -25,11 +24,8 @@ pub enum Presence {
 /// A present or former member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
-    /// Its id.
     pub id: NodeId,
-    /// Its name in gossip.
     pub name: String,
-    /// Its state.
     pub presence: Presence,
 }
 
@@ -79,7 +75,6 @@ impl Display for Unresolved {
 }
 
 impl Census {
-    /// The identity `id`.
     pub fn host(&self, id: &NodeId) -> Option<&Host> {
         self.hosts.iter().find(|host| host.id == *id)
     }

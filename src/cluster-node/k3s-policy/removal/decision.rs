@@ -14,7 +14,6 @@ use mesh::NodeId;
 /// What a removal needs to know of a Node of Kubernetes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registration {
-    /// Its name.
     pub name: String,
     /// Its addresses, one of which is in the mesh.
     pub addresses: Vec<Ipv4Addr>,
@@ -28,7 +27,6 @@ pub struct Registration {
 #[derive(Clone, Debug)]
 pub struct View {
     census: Census,
-    /// The removals.
     pub record: Record,
     /// The Nodes that belong to a known identity.
     nodes: Vec<(NodeId, Registration)>,
@@ -44,10 +42,8 @@ pub enum Activity {
     Version(Option<String>),
 }
 
-/// What a server does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It stores this record.
     Store(Record),
     /// It drains the Node with this name, and stores [`Record::after_drain`].
     Drain(Removal, String),
@@ -186,6 +182,7 @@ impl View {
         if ids.contains(own) || self.record.removes(own) {
             return Err(Refusal::Leaving);
         }
+
         let removals = self.record.open().cloned().collect();
         let mut record = Record { performer: Some(own.clone()), removals, ..self.record.clone() };
         for id in ids {
@@ -195,6 +192,7 @@ impl View {
                 record = record.with(&Removal { id: id.clone(), name, stage, drain: None }, stage);
             }
         }
+
         let leaving = record.removals.iter().map(|removal| &removal.id).filter(|id| record.removes(id));
         let is_critical = ids.iter().any(|id| self.is_in_quorum(id) && !self.record.removes(id));
         match self.shortfall_without(leaving) {
@@ -227,6 +225,7 @@ impl View {
         if let Some((_, node)) = self.nodes.iter().find(is_orphan) {
             return Some(Step::Delete(node.name.clone()));
         }
+
         let own = &self.census.own;
         let record = &self.record;
         if record.removes(own) || record.open().next().is_none() {
@@ -235,6 +234,7 @@ impl View {
         if let Some(silent) = record.open().find(|removal| is_stalled && self.step(removal) == Err(Wait::Return)) {
             return Some(Step::Store(record.with(silent, Stage::Drained)));
         }
+
         if record.performer.as_ref() != Some(own) {
             let works = |id: &NodeId| {
                 let is_up = self.census.host(id).is_some_and(Host::is_up);
@@ -243,6 +243,7 @@ impl View {
             let takes_over = is_stalled || !record.performer.as_ref().is_some_and(works);
             return takes_over.then(|| Step::Store(Record { performer: Some(own.clone()), ..record.clone() }));
         }
+
         // A drain may never succeed, so all other steps come first.
         record.open().filter_map(|removal| self.step(removal).ok()).min_by_key(|step| matches!(step, Step::Drain(..)))
     }
@@ -260,6 +261,7 @@ impl View {
         let is_in_etcd = self.etcd_member(id).is_some();
         let is_up = self.census.host(id).is_some_and(Host::is_up);
         let may_return = node.is_some_and(|node| is_up || node.is_ready || removal.drain.is_some());
+
         match (removal.stage, node) {
             (Stage::Cancelled, _) => {
                 Ok(Step::Release(self.nodes_of(id).map(|node| node.name.clone()).collect(), self.record.without(id)))

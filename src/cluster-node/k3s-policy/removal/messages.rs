@@ -31,7 +31,6 @@ pub enum Request {
 pub enum Answer {
     /// The request is accepted. These volumes are lost with the nodes.
     Accepted(Vec<LocalVolume>),
-    /// The request is refused.
     Refused(Refusal),
     /// The state of each identity, in the order of the request.
     Progress(Vec<Departure>),

@@ -39,11 +39,9 @@ pub enum Stage {
 /// The removal of one identity.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Removal {
-    /// Its id.
     pub id: NodeId,
     /// Its name in gossip.
     pub name: String,
-    /// How far the removal is.
     pub stage: Stage,
     /// The outcome of the last drain, for people.
     pub drain: Option<String>,
@@ -65,7 +63,6 @@ pub struct Record {
     pub performer: Option<NodeId>,
     /// The last restore of etcd before this record was written.
     pub restore: Option<Epoch>,
-    /// The removals.
     pub removals: Vec<Removal>,
 }
 
@@ -131,7 +128,6 @@ impl Record {
         self
     }
 
-    /// The removal of `id`.
     pub fn of(&self, id: &NodeId) -> Option<&Removal> {
         self.removals.iter().find(|removal| removal.id == *id)
     }

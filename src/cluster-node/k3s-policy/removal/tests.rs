@@ -208,23 +208,27 @@ fn removals_complete_and_keep_the_quorum_through_crashes_and_partitions() {
     let runs = option_env!("REMOVAL_RUNS").map_or(150, |runs| runs.parse().unwrap());
     let worlds = [1, 2, 3, 4, 5].map(World::new);
     let mut removed_servers = 0;
+
     for (seed, world) in (0..runs).zip(worlds.iter().cycle()) {
         eprintln!("seed {seed}");
         let mut world = world.clone();
         let mut rng = SplitMix64(seed);
         (0..rng.below(600)).for_each(|_| world.random_event(&mut rng));
+
         for machine in &mut world.machines {
             machine.is_on = true;
             machine.side = false;
             machine.pending = Vec::new();
         }
         world.settle();
+
         let staying: Vec<usize> = (0..world.machines.len()).filter(|k| !world.ordered.contains(k)).collect();
         assert!(world.nodes.keys().eq(&staying) && world.record.open().next().is_none(), "{:?}", world.record);
         assert!(world.etcd.iter().eq(staying.iter().filter(|k| **k < world.servers)) && world.has_api(staying[0]));
         assert_eq!(world.machines[staying[0]].expelled, world.ordered);
         removed_servers += (world.servers - world.etcd.len()) as u64;
     }
+
     assert!(removed_servers > runs / 2);
 }
 
@@ -350,6 +354,7 @@ fn only_the_latest_record_of_a_member_removes_a_node() {
     world.nodes.remove(&6);
     let record = Record { serial: 7, ..world.admit(0, 2).unwrap() };
     let signed_by = |k| record.write_request(&Identity::from_seed(&[k; 32])).input;
+
     for (case, map, latest, counts) in [
         ("another server's", signed_by(1), 7, true),
         ("an earlier one", signed_by(1), 8, false),

@@ -50,12 +50,9 @@ const SERVER_FILES: &[&str] = &[
 const SERVER_CAS: &[&str] =
     &["server/tls/request-header-ca.crt", "server/tls/etcd/peer-ca.crt", "server/tls/etcd/server-ca.crt"];
 
-/// The dates of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// When it becomes valid.
     pub not_before: UnixTime,
-    /// When it expires.
     pub not_after: UnixTime,
 }
 
@@ -70,7 +67,6 @@ pub enum Stage {
     Due,
     /// The node restarts k3s even if another server is not Ready.
     Urgent,
-    /// It is no longer valid.
     Expired,
 }
 
@@ -98,7 +94,6 @@ impl Validity {
         self.not_after - before_expiry
     }
 
-    /// The stage at the time `now`.
     pub fn stage(self, now: UnixTime) -> Stage {
         let stages = [Stage::Expired, Stage::Urgent, Stage::Due, Stage::Renewable];
         stages.into_iter().find(|stage| now >= self.start_of(*stage)).unwrap_or(Stage::Fresh)
@@ -171,7 +166,6 @@ fn parse_time((tag, text): (u8, &[u8])) -> Option<UnixTime> {
 pub struct Certificate {
     /// Its file, below the data directory.
     pub file: &'static str,
-    /// Its dates.
     pub validity: Validity,
 }
 
@@ -214,6 +208,7 @@ impl Certificates {
             );
             findings.push(Finding::from_message(Severity::Warning, Kind::Certificates, "early", message));
         }
+
         if let Some(leaf) = self.oldest(now).filter(|leaf| leaf.validity.stage(now) > Stage::Fresh) {
             let next = match leaf.validity.start_of(Stage::Due).since(now) {
                 left if !left.is_zero() => {
@@ -228,9 +223,11 @@ impl Certificates {
             let severity = if leaf.validity.stage(now) >= Stage::Urgent { Severity::Warning } else { Severity::Note };
             findings.push(Finding::from_message(severity, Kind::Certificates, "leaf", message));
         }
+
         if let Some(message) = self.authority_warning(now) {
             findings.push(Finding::from_message(Severity::Warning, Kind::Certificates, "ca", message).cluster_wide());
         }
+
         findings
     }
 

@@ -8,7 +8,6 @@ const NAMESPACE: &str = "--namespace=kube-system";
 /// k3s gives each server one or both of these labels.
 const SERVER_LABELS: [&str; 2] = ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/etcd"];
 
-/// The lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lock {
     /// The server that holds it.
@@ -20,7 +19,6 @@ pub struct Lock {
 /// What Kubernetes says. An agent learns only that it answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {
-    /// The lock.
     pub lock: Lock,
     /// The servers that are not Ready.
     pub servers_down: Vec<String>,

@@ -40,15 +40,12 @@ pub struct Attempt {
 pub struct Facts<'a> {
     /// Its name in Kubernetes.
     pub name: &'a str,
-    /// Its role.
     pub role: Role,
-    /// Its certificates.
     pub certificates: &'a Certificates,
     /// The stored attempt.
     pub attempt: Option<Attempt>,
     /// Its wall clock.
     pub now: UnixTime,
-    /// The time since its boot.
     pub since_boot: Time,
 }
 
@@ -65,10 +62,8 @@ pub trait Surroundings {
     }
 }
 
-/// What the node does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing is to be done.
     Idle,
     /// A restart is due, or the lock may have to be released, and that is not possible yet.
     Wait(Obstacle),
@@ -133,6 +128,7 @@ impl Renewal {
         if attempt.is_none() && !may_hold_lock {
             return if facts.attempt.is_some() && stage < Stage::Due { Step::Finish } else { Step::Idle };
         }
+
         let cluster = surroundings.cluster();
         if let Ok(Cluster { lock, .. }) = &cluster {
             if lock.holder.as_deref() == Some(facts.name) {
@@ -140,6 +136,7 @@ impl Renewal {
             }
             self.is_released = true;
         }
+
         let Some(attempt) = attempt else {
             return match cluster {
                 Ok(_) if stage < Stage::Due => Step::Finish,
@@ -147,6 +144,7 @@ impl Renewal {
                 Err(cause) => Step::Wait(Obstacle::NoAnswer(cause)),
             };
         };
+
         if !surroundings.is_clock_confirmed() {
             return Step::Wait(Obstacle::Clock);
         }
@@ -160,9 +158,11 @@ impl Renewal {
                 None => Some(cluster.lock),
             },
         };
+
         if let Err(cause) = surroundings.take_lease(stage >= Stage::Urgent) {
             return Step::Wait(Obstacle::Lease(cause));
         }
+
         self.is_released = false;
         Step::Restart { lock, attempt }
     }

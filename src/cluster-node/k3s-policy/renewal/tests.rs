@@ -85,10 +85,12 @@ impl World {
         if server.is_off || server.up_at > time {
             return;
         }
+
         // node-agent is restarted now and then.
         if self.rng.next().is_multiple_of(50) {
             server.renewal = Renewal::default();
         }
+
         let now = UnixTime::from_secs(time + server.clock_ahead_secs);
         let certificates = &server.certificates;
         let attempt = server.attempt;
@@ -100,6 +102,7 @@ impl World {
             now,
             since_boot: Time::from_secs(time),
         };
+
         let answer = if self.rng.next().is_multiple_of(10) { Err("timeout".into()) } else { Ok(cluster.clone()) };
         match server.renewal.step(&facts, &mut Answers(server.clock_ahead_secs < 3600, answer)) {
             Step::Idle | Step::Wait(_) => {}
@@ -112,6 +115,7 @@ impl World {
                 {
                     return;
                 }
+
                 assert!(self.servers.iter().all(|other| other.up_at <= time), "two servers restart at once");
                 let server = &mut self.servers[at];
                 server.attempt = Some(attempt);

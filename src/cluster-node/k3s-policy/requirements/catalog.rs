@@ -7,7 +7,6 @@ use base::suggest::nearest;
 /// The name of a finding, its importance, its requirement, and the repair. The texts are Markdown.
 pub type Entry = (&'static str, Need, &'static str, &'static str);
 
-/// The findings by topic.
 #[rustfmt::skip]
 pub const TOPICS: &[(&str, &[Entry])] = &[
     ("The kernel", &[
@@ -57,7 +56,6 @@ pub const TOPICS: &[(&str, &[Entry])] = &[
     ]),
 ];
 
-/// The findings of all topics.
 pub fn all() -> impl Iterator<Item = &'static Entry> {
     TOPICS.iter().flat_map(|(_, entries)| *entries)
 }

@@ -36,6 +36,7 @@ pub(super) fn all(checker: &Checker<'_>) -> Vec<Finding> {
         all.push(unified);
         return all;
     }
+
     let controllers = controllers(checker);
     // Missing controllers cannot be enabled, and a read-only tree cannot be changed.
     let evacuated = match controllers.state {
@@ -117,12 +118,14 @@ fn controllers(checker: &Checker<'_>) -> Finding {
         };
         return check.cannot(format!("{CGROUP_ROOT} lacks {}", missing.join(", ")), remedy);
     }
+
     if covering(&checker.facts.mounts, CGROUP_ROOT).is_some_and(Mount::read_only) {
         let remedy = checker.remedy(Lack::Privilege(
             "start the container with --privileged, or with --cap-add SYS_ADMIN and --cgroupns=private",
         ));
         return checker.todo(check, &format!("{CGROUP_ROOT} is read-only"), vec![Fix::Writable(CGROUP_ROOT)], remedy);
     }
+
     check.fine(format!("{} are there", REQUIRED_CONTROLLERS.join(", ")))
 }
 
@@ -136,11 +139,13 @@ fn evacuated(checker: &Checker<'_>) -> Finding {
     if cgroup.kernel_root {
         return check.fine("this is the kernel's root cgroup, where processes may stay");
     }
+
     let remedy = checker.remedy(Lack::Privilege("PID 1 does it: start the container with clusteros-init as its first process, --cgroupns=private and --privileged"));
     if cgroup.processes > 0 {
         return check
             .cannot(format!("{} processes are in the root cgroup, so no pod can be", cgroup.processes), remedy);
     }
+
     let missing: Vec<_> = REQUIRED_CONTROLLERS.iter().copied().filter(|name| !cgroup.enabled.contains(*name)).collect();
     if missing.is_empty() {
         check.fine("the root cgroup is empty, and delegates its controllers")
@@ -232,6 +237,7 @@ mod tests {
                 &read(&format!("1 0 0:1 {root} /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n")),
             )
         };
+
         assert_eq!(seen(true, "/init.scope", "/", false), None);
         assert_eq!(seen(false, "/init.scope", "/", true), None);
         assert_eq!(seen(true, "/../..", "/", false), None);

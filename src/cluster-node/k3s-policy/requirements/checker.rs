@@ -8,12 +8,9 @@ use crate::{Facts, Finding, Fix, Need, State};
 /// Fixes that have failed, with their errors. They are not tried again.
 pub type Failures = BTreeMap<Fix, base::Error>;
 
-/// The facts and the failed fixes.
 #[derive(Clone, Copy, Debug)]
 pub struct Checker<'a> {
-    /// The state of the host.
     pub facts: &'a Facts,
-    /// The fixes that have failed.
     pub failed: &'a Failures,
 }
 

@@ -26,6 +26,7 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
     if checker.facts.user_namespace {
         return check.moot("k3s does not need it in a user namespace");
     }
+
     if checker.facts.capabilities >> SYS_RESOURCE.0 & 1 == 1 {
         if containerd
             .settings
@@ -38,18 +39,21 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
         }
         return check.fine("pods can be protected from the OOM killer");
     }
+
     let seen = format!(
         "{} is missing, so no pod starts unless containerd may leave the OOM score of pods unchanged",
         SYS_RESOURCE.1
     );
     let remedy =
         checker.remedy(Lack::Privilege("start the container with --cap-add SYS_RESOURCE, or with --privileged"));
+
     let ours = |text: &&String| text.starts_with(HEADER);
     let theirs = [(TEMPLATE, &containerd.template), (OLD_TEMPLATE, &containerd.old_template)];
     let theirs = theirs.into_iter().find_map(|(path, text)| Some((path, text.as_ref().filter(|text| !ours(text))?)));
     if theirs.is_some_and(|(_, text)| text.lines().any(|line| normalized(line) == normalized(RESTRICT_OOM_SCORE))) {
         return check.fine("containerd's template leaves the OOM score of pods unchanged");
     }
+
     let includes = version.is_none_or(|version| version.includes_files());
     let path = match theirs {
         None if version.is_none_or(|version| version.has_containerd_2()) => None,
@@ -64,6 +68,7 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
     if let Some(path) = path {
         return check.cannot(seen, format!("{remedy}; or write {RESTRICT_OOM_SCORE} for the CRI plugin into {path}"));
     }
+
     // Before k3s included further files by itself, only a template could make containerd include them.
     let template = if includes {
         format!("{HEADER}{{{{ template \"base\" . }}}}\n")
@@ -72,6 +77,7 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
         format!("{HEADER}imports = [\"{directory}/*.toml\"]\n{{{{ template \"base\" . }}}}\n")
     };
     let settings = format!("{HEADER}version = 3\n\n[plugins.'io.containerd.cri.v1.runtime']\n  {RESTRICT_OOM_SCORE}\n");
+
     let mut fixes = Vec::new();
     if theirs.is_none()
         && (!includes || containerd.template.is_some())
@@ -82,6 +88,7 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
     if containerd.settings.as_ref() != Some(&settings) {
         fixes.push(Fix::File { path: DROP_IN, text: settings });
     }
+
     if fixes.is_empty() {
         return check.fine("containerd leaves the OOM score of pods unchanged");
     }

@@ -19,7 +19,6 @@ pub type ReadResult<T> = Result<T, i32>;
 /// The input for the plan.
 #[derive(Clone, Debug)]
 pub struct Facts {
-    /// The node's role in k3s.
     pub role: Role,
     /// The node's name in k3s.
     pub node_name: String,
@@ -27,7 +26,6 @@ pub struct Facts {
     pub registered_name: Option<String>,
     /// The id that `with-node-id` appends to the name. It is empty if k3s has yet to draw one.
     pub name_suffix: Option<String>,
-    /// The kind of node.
     pub kind: NodeKind,
     /// Whether this is not the initial user namespace.
     pub user_namespace: bool,
@@ -35,17 +33,14 @@ pub struct Facts {
     pub user: u32,
     /// `CapEff` of /proc/self/status.
     pub capabilities: u64,
-    /// All mounts.
     pub mounts: Vec<Mount>,
     /// Whether /dev/kmsg opens for reading.
     pub kmsg: ReadResult<()>,
     /// The values of [`SYSCTLS`], by their names with dots.
     pub sysctls: BTreeMap<String, ReadResult<String>>,
-    /// The cgroups.
     pub cgroup: Cgroup,
     /// Names of the environment's variables.
     pub variables: Vec<String>,
-    /// The data directory.
     pub data: DataDir,
     /// The kernel modules that are loaded or known to be built in.
     pub modules: BTreeSet<String>,
@@ -59,7 +54,6 @@ pub struct Facts {
     pub iptables: Option<String>,
     /// The state of the mesh's link; `None` if it is missing.
     pub link: Option<Link>,
-    /// The name of the mesh's link.
     pub interface: String,
     /// This node's address in the mesh; `None` before it has an identity.
     pub address: Option<Ipv4Addr>,
@@ -130,7 +124,6 @@ pub const SYSCTLS: &[&str] = &[
     "fs.inotify.max_user_instances",
 ];
 
-/// The state of the cgroups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cgroup {
     /// Whether /sys/fs/cgroup is cgroup2 only.
@@ -145,7 +138,6 @@ pub struct Cgroup {
     pub controllers: BTreeSet<String>,
     /// cgroup.subtree_control of the root.
     pub enabled: BTreeSet<String>,
-    /// Number of processes in the root itself.
     pub processes: usize,
 }
 
@@ -160,12 +152,9 @@ pub struct DataDir {
     pub free: u8,
 }
 
-/// A network link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Whether it is up.
     pub up: bool,
-    /// Its IPv4 addresses.
     pub addresses: Vec<Ipv4Addr>,
 }
 
@@ -201,7 +190,6 @@ impl Facts {
         }
     }
 
-    /// The value of a sysctl.
     pub(super) fn sysctl(&self, key: &str) -> ReadResult<&str> {
         match self.sysctls.get(key) {
             Some(Ok(value)) => Ok(value.trim()),

@@ -12,11 +12,9 @@ pub enum Need {
     Must,
     /// Without it some pods fail: logged as a warning.
     Should,
-    /// Rarely needed: only shown in the table.
     May,
 }
 
-/// The state of a requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
@@ -30,16 +28,13 @@ pub enum State {
     Cannot,
 }
 
-/// A finding about one requirement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// A number that related findings share. It exists only for the JSON of `--check`.
     pub item: u8,
     /// Its name, with which it can be overridden.
     pub name: &'static str,
-    /// Its importance.
     pub need: Need,
-    /// Its state.
     pub state: State,
     /// The evidence.
     pub seen: String,
@@ -146,7 +141,6 @@ pub const SYS_RESOURCE: Capability = Capability(24, "CAP_SYS_RESOURCE");
 pub const MKNOD: Capability = Capability(27, "CAP_MKNOD");
 
 impl Fix {
-    /// The privilege that the kernel requires.
     pub fn privilege(&self) -> Privilege {
         match self {
             Fix::Device { .. } => Privilege::InitialNamespace(MKNOD),

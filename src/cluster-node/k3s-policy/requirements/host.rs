@@ -91,6 +91,7 @@ fn node_password(checker: &Checker<'_>) -> Finding {
     if password.exists {
         return check.fine("it was kept");
     }
+
     let again = password.in_data && !password.has_directory;
     if password.joined && !again {
         let name = &checker.facts.node_name;
@@ -102,6 +103,7 @@ fn node_password(checker: &Checker<'_>) -> Finding {
             ),
         );
     }
+
     if password.has_directory {
         return check.fine("k3s will make one");
     }
@@ -131,6 +133,7 @@ fn clock(facts: &Facts) -> Finding {
 fn files(checker: &Checker<'_>) -> Finding {
     let check = Check(21, "files", Need::Should);
     let facts = checker.facts;
+
     let mut fixes = Vec::new();
     let mut missing = Vec::new();
     if !facts.has("/etc/nsswitch.conf") {
@@ -144,6 +147,7 @@ fn files(checker: &Checker<'_>) -> Finding {
         let text = format!("127.0.0.1 localhost\n::1 localhost\n{own}");
         fixes.push(Fix::File { path: "/etc/hosts", text });
     }
+
     let given: Vec<_> = ["/etc/ssl/certs", "/etc/passwd", "/etc/group", "/etc/os-release"]
         .into_iter()
         .filter(|path| !facts.has(path))
@@ -152,6 +156,7 @@ fn files(checker: &Checker<'_>) -> Finding {
     if missing.is_empty() {
         return check.fine("the files that k3s reads are there");
     }
+
     let seen = format!("missing: {}", missing.join(", "));
     let remedy = checker.remedy(Lack::Setup(
         "put them into the image (Debian: ca-certificates, base-files, base-passwd)",
@@ -175,6 +180,7 @@ fn reaper(facts: &Facts) -> Finding {
         "s6-svscan",
         "supervisord",
     ];
+
     if REAPERS.contains(&facts.pid1.as_str()) {
         return check.fine(format!("PID 1 is {}", facts.pid1));
     }

@@ -77,11 +77,13 @@ fn dns(checker: &Checker<'_>) -> Finding {
     if checker.facts.arguments.iter().any(|(key, _)| *key == "resolv-conf") {
         return check.fine("k3s is told which name servers pods use");
     }
+
     let text = checker.facts.resolv_conf.as_deref().unwrap_or_default();
     let (local_only, reachable) = servers(text);
     if local_only.is_empty() && !reachable.is_empty() {
         return check.fine("/etc/resolv.conf names servers that pods can reach");
     }
+
     let seen = match local_only.first() {
         Some(local_only) => format!("/etc/resolv.conf names {local_only}, which pods cannot reach"),
         None => "/etc/resolv.conf names no server".to_owned(),
@@ -94,6 +96,7 @@ fn dns(checker: &Checker<'_>) -> Finding {
         );
         return check.cannot(seen, remedy);
     }
+
     let text: String = reachable.iter().map(|address| format!("nameserver {address}\n")).collect();
     let fixes = vec![
         Fix::File { path: RESOLV_CONF, text },
@@ -112,6 +115,7 @@ fn servers(text: &str) -> (Vec<IpAddr>, Vec<IpAddr>) {
             let address = server.trim().split(['%', ' ', '\t']).next().unwrap_or_default();
             all.extend(address.parse::<IpAddr>());
         }
+
         if let Some((_, list)) = line.split_once("ExtServers:") {
             let list = list.trim().trim_start_matches('[').trim_end_matches(']');
             let address = |server: &str| {
@@ -121,6 +125,7 @@ fn servers(text: &str) -> (Vec<IpAddr>, Vec<IpAddr>) {
             all.extend(list.split([' ', ',']).filter_map(address));
         }
     }
+
     all.into_iter().partition(|address| match address {
         IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local() || v4.is_unspecified(),
         IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local() || v6.is_unspecified(),

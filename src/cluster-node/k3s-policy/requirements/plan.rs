@@ -56,6 +56,7 @@ mod tests {
             ((*key).to_owned(), Ok(format!("{value}\n")))
         };
         let controllers = set(&["cpu", "cpuset", "hugetlb", "io", "memory", "pids"]);
+
         Facts {
             role: Role::Server,
             node_name: "node1".into(),
@@ -161,6 +162,7 @@ mod tests {
         for number in [libc::EPERM, libc::EACCES] {
             todo(&of(number), "kmsg", &["bind /dev/null over /dev/kmsg"]);
         }
+
         // Without the permission to create devices, a file is created. If that fails, too, /dev/null cannot be bound
         // over a missing file.
         let mut facts = of(libc::ENOENT);
@@ -171,6 +173,7 @@ mod tests {
         assert_eq!(find(&facts, &failed, "kmsg").state, State::ToDo);
         drop_right(&mut facts, 21);
         assert_eq!(find(&facts, &failed, "kmsg").state, State::Cannot);
+
         let mut facts = of(libc::EACCES);
         drop_right(&mut facts, 21);
         cannot(
@@ -200,6 +203,7 @@ mod tests {
         todo(&facts, "kernel-sysctls", &["set vm.overcommit_memory to 1", "set kernel.panic to 10"]);
         mount(&mut facts, "3 1 0:3", "9 2 0:2 /sys /proc/sys ro - proc proc rw\n3 1 0:3");
         assert_eq!(fixes(&facts, "kernel-sysctls").1[0], "remount /proc/sys for writing");
+
         drop_right(&mut facts, 21);
         cannot(
             &facts,
@@ -208,6 +212,7 @@ mod tests {
              /proc/sys for writing needs CAP_SYS_ADMIN; on the host: sysctl -w vm.overcommit_memory=1 kernel.panic=10; or \
              start the container with --privileged",
         );
+
         facts.sysctls.insert("kernel.keys.root_maxkeys".into(), Err(libc::ENOENT));
         cannot(
             &facts,
@@ -215,6 +220,7 @@ mod tests {
             "unable to start k3s: kernel-sysctls: kernel.keys.root_maxkeys cannot be read: no such file or directory; mount \
              /proc in the container whole; on a kernel without KEYS use another",
         );
+
         facts.user_namespace = true;
         assert_eq!(find(&facts, &Failures::new(), "kernel-sysctls").state, State::Moot);
     }
@@ -229,14 +235,17 @@ mod tests {
              --privileged, on a host whose own cgroup has them",
         );
         assert_eq!(find(&facts, &Failures::new(), "evacuated").state, State::Moot);
+
         let facts = with(|facts| mount(facts, "cgroup rw - cgroup2", "cgroup ro - cgroup2"));
         todo(&facts, "controllers", &["remount /sys/fs/cgroup for writing"]);
+
         // PID 1 could not empty the root cgroup either: one cause gives one error.
         let mut facts = with(|facts| facts.cgroup.processes = 3);
         mount(&mut facts, "cgroup rw - cgroup2", "cgroup ro - cgroup2");
         drop_right(&mut facts, 21);
         let obstacles = plan(&facts, &Failures::new()).iter().filter(|finding| finding.is_obstacle()).count();
         assert_eq!((obstacles, find(&facts, &Failures::new(), "controllers").state), (1, State::Cannot));
+
         let of_pid_1 = "PID 1 does it: start the container with clusteros-init as its first process, --cgroupns=private and \
                         --privileged";
         let facts = with(|facts| facts.cgroup.processes = 3);
@@ -253,10 +262,12 @@ mod tests {
             "evacuated",
             &format!("unable to start k3s: evacuated: the root cgroup does not delegate memory; {of_pid_1}"),
         );
+
         let facts = with(|facts| facts.cgroup.pid1 = "/".into());
         assert_eq!(find(&facts, &Failures::new(), "init-scope").state, State::Fine);
         let facts = with(|facts| facts.cgroup.own = "/k3s.scope".into());
         todo(&facts, "init-scope", &["start k3s with kubelet-arg: kubelet-cgroups=/k3s.scope"]);
+
         let advice =
             "the host's cgroups are in the container: start it with --cgroupns=private and without -v /sys/fs/cgroup";
         let facts = with(|facts| mount(facts, "0:4 / /sys/fs/cgroup", "0:4 /../.. /sys/fs/cgroup"));
@@ -276,8 +287,10 @@ mod tests {
                 "unable to start k3s: cgroup-namespace: PID 1 is in /docker/1234, so this is the host's tree; {advice}"
             ),
         );
+
         let facts = with(|facts| facts.variables.push("INVOCATION_ID".into()));
         assert_eq!(find(&facts, &Failures::new(), "environment").seen, "kept from k3s: INVOCATION_ID");
+
         let facts = with(|facts| facts.cgroup = Cgroup::default());
         cannot(
             &facts,
@@ -286,11 +299,13 @@ mod tests {
              with systemd.unified_cgroup_hierarchy=1 or cgroup_no_v1=all on its kernel's command line; or have kubelet take it \
              with NODE_K3S_IGNORE=cgroup-v2, as long as kubelet still can",
         );
+
         let obstacles = |facts: &Facts| {
             let all = plan(facts, &Failures::new());
             all.into_iter().filter(Finding::is_obstacle).map(|finding| finding.name).collect::<Vec<_>>()
         };
         assert_eq!(obstacles(&facts), ["cgroup-v2"], "one cause, one line");
+
         // An older k3s takes the host's cgroups, and needs no configuration for that.
         let of = |minor| Facts { version: Some(Version { minor, patch: 0, revision: 1 }), ..facts.clone() };
         assert_eq!((obstacles(&of(34)), accept_v1(&of(34))), (Vec::new(), None));
@@ -318,25 +333,30 @@ mod tests {
         let of = |minor, patch| Facts { version: Some(Version { minor, patch, revision: 1 }), ..facts.clone() };
         let template = format!("write {TEMPLATE}");
         let settings = format!("write {DROP_IN}");
+
         for mut newest in [facts.clone(), of(36, 2), of(34, 6)] {
             todo(&newest, "oom-score", &[&settings]);
             assert_eq!(written(&mut newest).state, State::Fine);
         }
+
         // This version includes further files only if its template says so.
         let mut older = of(34, 3);
         todo(&older, "oom-score", &[&template, &settings]);
         assert_eq!(written(&mut older).state, State::Fine);
         assert!(older.containerd.template.as_ref().is_some_and(|text| text.contains("\nimports = [")));
+
         // A second `imports` would be an error in the configuration of a newer one.
         older.version = Some(Version { minor: 36, patch: 0, revision: 1 });
         todo(&older, "oom-score", &[&template]);
         assert_eq!(written(&mut older).state, State::Fine);
         assert!(older.containerd.template.is_some_and(|text| !text.contains("imports")));
+
         let mut oldest = of(21, 3);
         assert!(find(&oldest, &Failures::new(), "oom-score").is_obstacle());
         // A template that the operator wrote stays as it is.
         oldest.containerd.old_template = Some("[plugins.cri]\n  restrict_oom_score_adj = true\n".to_owned());
         assert_eq!(find(&oldest, &Failures::new(), "oom-score").state, State::Fine);
+
         let mut theirs = of(36, 2);
         theirs.containerd.template = Some("version = 3\n".to_owned());
         let finding = find(&theirs, &Failures::new(), "oom-score");
@@ -344,6 +364,7 @@ mod tests {
         theirs.containerd = ConfigFiles { old_template: Some("version = 2\n".to_owned()), ..ConfigFiles::default() };
         let remedy = find(&theirs, &Failures::new(), "oom-score").remedy;
         assert!(remedy.is_some_and(|remedy| remedy.ends_with(OLD_TEMPLATE)));
+
         theirs.containerd =
             ConfigFiles { template: Some("{{ template \"base\" . }}\n".to_owned()), ..ConfigFiles::default() };
         todo(&theirs, "oom-score", &[&settings]);
@@ -366,8 +387,10 @@ mod tests {
         todo(&facts, "propagation", &["make / shared"]);
         drop_right(&mut facts, 21);
         assert_eq!(find(&facts, &Failures::new(), "propagation").state, State::Cannot);
+
         let facts = with(|facts| mount(facts, "k3s rw -", "k3s rw,noexec -"));
         assert!(find(&facts, &Failures::new(), "data-dir").is_obstacle());
+
         for (magic, fuse, expected) in [
             (0x794c_7630, true, "fuse-overlayfs"),
             (0x794c_7630, false, "native"),
@@ -385,6 +408,7 @@ mod tests {
             facts.arguments.push(("snapshotter", expected.into()));
             assert_eq!(find(&facts, &Failures::new(), "snapshotter").state, State::Fine);
         }
+
         let facts = with(|facts| mount(facts, "/run rw - tmpfs", "/run rw - ext4"));
         cannot(
             &facts,
@@ -404,6 +428,7 @@ mod tests {
         facts.present.remove("/lib/modules");
         let remedy = find(&facts, &Failures::new(), "modules").remedy.expect("a remedy");
         assert!(remedy.ends_with("-v /lib/modules:/lib/modules:ro --cap-add SYS_MODULE"), "{remedy}");
+
         let mut facts = with(|facts| {
             facts.sysctls.insert("net.ipv4.conf.all.forwarding".into(), Ok("0\n".into()));
             facts.sysctls.insert("net.ipv4.conf.all.rp_filter".into(), Ok("1\n".into()));
@@ -411,6 +436,7 @@ mod tests {
         });
         let expected = ["set net.ipv4.conf.all.forwarding to 1", "set net.ipv4.conf.all.rp_filter to 2"];
         todo(&facts, "forwarding", &expected);
+
         for (seconds, count) in [("120\n", 1), ("30\n", 0)] {
             let key = "net.netfilter.nf_conntrack_tcp_timeout_syn_sent";
             let facts = with(|facts| drop(facts.sysctls.insert(key.into(), Ok(seconds.into()))));
@@ -418,8 +444,10 @@ mod tests {
         }
         drop_right(&mut facts, 12);
         assert_eq!(find(&facts, &Failures::new(), "forwarding").state, State::Cannot);
+
         let finding = find(&with(|facts| facts.routed = false), &Failures::new(), "default-route");
         assert_eq!((finding.state, finding.need), (State::Cannot, Need::Should));
+
         let mut facts =
             with(|facts| drop(facts.sysctls.insert("fs.inotify.max_user_instances".into(), Ok("128".into()))));
         todo(&facts, "inotify", &["set fs.inotify.max_user_instances to 512"]);
@@ -484,6 +512,7 @@ mod tests {
     fn items_19_to_24_the_host() {
         let facts = with(|facts| facts.node_name = "Node_1".into());
         assert!(find(&facts, &Failures::new(), "node-name").is_obstacle());
+
         let lost = Password { exists: false, is_empty: false, has_directory: true, in_data: false, joined: true };
         let facts = with(|facts| facts.password = lost);
         assert!(
@@ -491,6 +520,7 @@ mod tests {
                 .remedy
                 .is_some_and(|text| text.contains("delete node node1"))
         );
+
         // The first start, and that of a new container with the volume of the last one.
         for (in_data, joined) in [(false, false), (true, true)] {
             let facts = with(|facts| {
@@ -498,15 +528,18 @@ mod tests {
             });
             todo(&facts, "node-password", &["link /etc/rancher/node to /var/lib/rancher/k3s/node"]);
         }
+
         let facts = with(|facts| facts.machine_id = None);
         todo(&facts, "machine-id", &["write /etc/machine-id"]);
         let facts = with(|facts| facts.clock = 0);
         assert!(find(&facts, &Failures::new(), "clock").is_obstacle());
+
         let mut facts = with(|facts| assert!(facts.present.remove("/etc/nsswitch.conf")));
         facts.hosts.clear();
         todo(&facts, "files", &["write /etc/nsswitch.conf", "write /etc/hosts"]);
         let facts = with(|facts| assert!(facts.present.remove("/etc/ssl/certs")));
         assert_eq!(find(&facts, &Failures::new(), "files").state, State::Cannot);
+
         let facts = with(|facts| facts.data.free = 7);
         assert_eq!(find(&facts, &Failures::new(), "disk").state, State::Cannot);
         let facts = with(|facts| {
@@ -538,6 +571,7 @@ mod tests {
             facts.password =
                 Password { exists: false, is_empty: false, has_directory: true, in_data: false, joined: true };
         });
+
         let mut hosts = vec![facts.clone()];
         facts.present.clear();
         facts.sysctls.clear();
@@ -546,6 +580,7 @@ mod tests {
         facts.cgroup.controllers.clear();
         hosts.push(facts.clone());
         hosts.push(Facts { cgroup: Cgroup::default(), ..facts });
+
         let remedies = |kind| {
             let findings = hosts.iter().flat_map(|facts| plan(&Facts { kind, ..facts.clone() }, &Failures::new()));
             findings.filter_map(|finding| finding.remedy).collect::<Vec<_>>().join("\n")

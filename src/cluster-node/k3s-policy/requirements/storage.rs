@@ -64,6 +64,7 @@ fn snapshotter(checker: &Checker<'_>) -> Finding {
     if let Some((_, chosen)) = checker.facts.arguments.iter().find(|(known, _)| *known == key) {
         return check.fine(format!("k3s is told {key}: {chosen}"));
     }
+
     let cause = match &data.overlay {
         Some(Ok(())) => return check.fine("overlayfs can be mounted there"),
         Some(Err(cause)) => cause.to_string(),
@@ -73,6 +74,7 @@ fn snapshotter(checker: &Checker<'_>) -> Finding {
         }
         None => "overlayfs was not tried there".to_owned(),
     };
+
     let fuse = matches!(data.magic, OVERLAYFS_MAGIC | FUSE_MAGIC) && checker.facts.has("/dev/fuse");
     let (value, cost) = match data.magic {
         ZFS_MAGIC => ("native", "full copies of images, slow and large"),
@@ -92,6 +94,7 @@ fn mounts(checker: &Checker<'_>) -> Finding {
     if facts.kind.is_contained() && covering(&facts.mounts, "/run").is_none_or(|mount| mount.fstype != "tmpfs") {
         missing.push("a tmpfs at /run");
     }
+
     let sys = covering(&facts.mounts, "/sys").is_some_and(Mount::read_only);
     if missing.is_empty() && sys {
         let remedy = checker.remedy(Lack::Privilege("start the container with --privileged"));
@@ -100,6 +103,7 @@ fn mounts(checker: &Checker<'_>) -> Finding {
     if missing.is_empty() {
         return check.fine("/run is a tmpfs, /dev/shm and /dev/pts are there");
     }
+
     let lack = Lack::Setup(
         "start the container with --tmpfs /run --tmpfs /tmp",
         "mount a tmpfs at /dev/shm, and devpts at /dev/pts",

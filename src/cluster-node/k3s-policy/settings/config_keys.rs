@@ -5,7 +5,6 @@ use crate::role::Role;
 use base::bail;
 use base::suggest::nearest;
 
-/// Keys for servers and agents.
 const COMMON_KEYS: &[&str] = &[
     "airgap-extra-registry",
     "alsologtostderr",
@@ -54,7 +53,6 @@ const COMMON_KEYS: &[&str] = &[
     "with-node-id",
 ];
 
-/// Keys for servers only.
 const SERVER_KEYS: &[&str] = &[
     "advertise-address",
     "advertise-port",
@@ -139,7 +137,6 @@ const SERVER_KEYS: &[&str] = &[
     "write-kubeconfig-name",
 ];
 
-/// Keys for agents only.
 const AGENT_KEYS: &[&str] = &["disable-apiserver-lb"];
 
 /// Keys that the operator may not set, and the reasons.
@@ -176,6 +173,7 @@ pub fn check(role: Role, key: &str, help: &str) -> base::Result<()> {
     if let Some((_, why)) = RESERVED_KEYS.iter().find(|(ours, _)| *ours == key) {
         bail!("not to be set: {why}");
     }
+
     let [own, of_the_other] = match role {
         Role::Server => [SERVER_KEYS, AGENT_KEYS],
         Role::Agent => [AGENT_KEYS, SERVER_KEYS],
@@ -186,6 +184,7 @@ pub fn check(role: Role, key: &str, help: &str) -> base::Result<()> {
     {
         return Ok(());
     }
+
     if let Some((_, now)) = REMOVED_KEYS.iter().find(|(removed, _)| *removed == key) {
         bail!("k3s has removed this key; its replacement is {now}");
     }
@@ -195,6 +194,7 @@ pub fn check(role: Role, key: &str, help: &str) -> base::Result<()> {
             Role::Agent => "an agent has no such key, and would not start: it is a server's".into(),
         });
     }
+
     match nearest(key, COMMON_KEYS.iter().chain(own).copied()) {
         Some(near) => Err(format!("k3s has no such key; did you mean {near}?").into()),
         None => Err(format!("k3s has no such key; see 'k3s {} --help'", role.word()).into()),
@@ -214,11 +214,13 @@ mod tests {
             check(Role::Agent, "disable", ""),
             Err("an agent has no such key, and would not start: it is a server's".into())
         );
+
         assert_eq!(check(Role::Agent, "disable-apiserver-lb", ""), Ok(()));
         assert_eq!(
             check(Role::Server, "disable-apiserver-lb", ""),
             Err("a server has no such key: it is an agent's; set it under k3s.agent".into())
         );
+
         assert_eq!(check(Role::Server, "disabel", ""), Err("k3s has no such key; did you mean disable?".into()));
         assert_eq!(check(Role::Server, "tls_san", ""), Err("k3s has no such key; did you mean tls-san?".into()));
         assert_eq!(

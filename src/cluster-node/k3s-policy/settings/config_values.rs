@@ -66,6 +66,7 @@ fn check(key: &str, value: &str, wireguard_port: u16, gossip_port: u16) -> base:
         }
         _ => return Ok(()),
     };
+
     Err(format!("{cause}; remove the key").into())
 }
 
@@ -102,6 +103,7 @@ fn pair(key: &str, value: &str) -> base::Result<()> {
         let is_valid = |letter: char| letter.is_ascii_alphanumeric() || inner.contains(&letter);
         !text.is_empty() && text.chars().all(is_valid) && text.trim_matches(inner) == text
     };
+
     let name = match key.split_once('/') {
         None => key,
         Some((domain, name))
@@ -111,6 +113,7 @@ fn pair(key: &str, value: &str) -> base::Result<()> {
         }
         Some((domain, _)) => bail!("kubelet refuses the prefix {domain:?}; write a lower-case DNS name"),
     };
+
     let mut words = [name].into_iter().chain((!value.is_empty()).then_some(value));
     words.find(|word| word.len() > 63 || !is_word(word, &['-', '_', '.'])).map_or(Ok(()), |word| {
         Err(format!("kubelet refuses {word:?}; write 1 to 63 letters and digits, with '-', '_' or '.' between them")
@@ -137,6 +140,7 @@ mod tests {
             ("node-taint", &["a=b:NoExecute", "node-role.kubernetes.io/master:NoSchedule"], &["a=b", "a:noschedule"]),
             ("kubelet-arg", &["max-pods=20"], &["--node-labels=node-role.kubernetes.io/a=", "register-with-taints=a"]),
         ];
+
         for (key, good, bad) in cases {
             for value in good.iter().chain(bad) {
                 assert_eq!(check(key, value, 51820, 7946).is_ok(), good.contains(value), "{key}: {value}");

@@ -12,14 +12,11 @@ use crate::role::{Role, Start};
 /// The keys that the operator adds under `k3s.server` or `k3s.agent` in node.yaml.
 pub type ExtraConfig = BTreeMap<String, Value>;
 
-/// The input for a configuration.
 #[derive(Clone, Debug)]
 pub struct Inputs<'a> {
-    /// The node's role in k3s.
     pub role: Role,
     /// How the node starts. One that waits for a server has no configuration yet.
     pub start: &'a Start,
-    /// The node's name.
     pub name: &'a str,
     /// Its address in the mesh.
     pub address: Ipv4Addr,
@@ -31,17 +28,14 @@ pub struct Inputs<'a> {
     pub server_extra: &'a ExtraConfig,
     /// The link of the mesh.
     pub interface: &'a str,
-    /// The networks of pods and services.
     pub ranges: Ranges,
     /// The path of the token.
     pub token_file: &'a str,
-    /// The settings that the findings require.
     pub arguments: &'a [(&'static str, String)],
     /// The operator's additions.
     pub extra: &'a ExtraConfig,
 }
 
-/// The path of config.yaml.
 pub const CONFIG_PATH: &str = "/etc/rancher/k3s/config.yaml";
 
 /// The first line, which distinguishes the generated file from a hand-written one.
@@ -83,6 +77,7 @@ pub fn text(inputs: &Inputs<'_>) -> String {
         Start::Join(server) => set("server", format!("https://{server}:{API_PORT}").into()),
         Start::Wait => {}
     }
+
     if inputs.role == Role::Server {
         set("flannel-backend", "vxlan".into());
         set("cluster-cidr", inputs.ranges.pods.to_string().into());
@@ -94,12 +89,14 @@ pub fn text(inputs: &Inputs<'_>) -> String {
         set("advertise-address", inputs.address.to_string().into());
         set("write-kubeconfig-mode", "0600".into());
     }
+
     // ServiceLB shows the external addresses. With `flannel-external-ip` they would also carry the traffic of pods,
     // unencrypted. `node-ip` is IPv4 only, and so is every Service.
     let moves_flannel = inputs.server_extra.get("flannel-external-ip").is_some_and(|value| value != false);
     if let Some(lan) = inputs.lan.filter(|lan| lan.is_ipv4() && !moves_flannel) {
         set(EXTERNAL_IP_KEY, lan.to_string().into());
     }
+
     for (key, value) in inputs.arguments {
         match value.as_str() {
             value if LIST_KEYS.contains(key) => add(&mut all, key, vec![value.into()]),
@@ -107,6 +104,7 @@ pub fn text(inputs: &Inputs<'_>) -> String {
             value => drop(all.insert((*key).to_owned(), value.into())),
         }
     }
+
     for (key, value) in inputs.extra {
         let list = value.as_array().cloned().unwrap_or_else(|| vec![value.clone()]);
         if LIST_KEYS.contains(&key.as_str()) {
@@ -118,6 +116,7 @@ pub fn text(inputs: &Inputs<'_>) -> String {
             all.insert(key.clone(), value.clone());
         }
     }
+
     merge_feature_gates(&mut all);
     format!("{HEADER}\n# What you add under k3s.{} in node.yaml comes in here.\n{}", inputs.role.word(), yaml(&all))
 }
@@ -222,6 +221,7 @@ mod tests {
             ("prefer-bundled-bin", "true".to_owned()),
         ];
         let added = extra(json!({"kubelet-arg": ["max-pods=20", "feature-gates=A=true"], "debug": true}));
+
         assert_eq!(
             written(Role::Agent, &join, &arguments, &added),
             "debug: true\n\

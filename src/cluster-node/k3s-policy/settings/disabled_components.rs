@@ -29,6 +29,7 @@ pub fn differing(node: &str, own: &BTreeSet<String>, answer: &str) -> Vec<String
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         format!("[{}]", names.join(", "))
     };
+
     let server = |line: &str| {
         let (name, arguments) = line.split_once('|')?;
         let arguments: Vec<String> = serde_json::from_str(arguments).ok()?;
@@ -46,6 +47,7 @@ pub fn differing(node: &str, own: &BTreeSet<String>, answer: &str) -> Vec<String
             )
         })
     };
+
     answer.lines().filter_map(server).collect()
 }
 

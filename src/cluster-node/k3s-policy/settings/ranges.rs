@@ -18,11 +18,9 @@ const KEYS: [&str; 2] = ["cluster-cidr", "service-cidr"];
 const POD_RANGES: &[&str] = &["10.42.0.0/16", "10.44.0.0/16", "172.28.0.0/16"];
 const SERVICE_RANGES: &[&str] = &["10.43.0.0/16", "10.45.0.0/16", "172.29.0.0/16"];
 
-/// An IPv4 network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range(Subnet);
 
-/// The networks of pods and services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ranges {
     /// `cluster-cidr`.
@@ -32,7 +30,6 @@ pub struct Ranges {
 }
 
 impl Range {
-    /// Parses a network.
     pub fn parse(text: &str) -> base::Result<Range> {
         text.parse().map(Range).map_err(|cause| format!("{text:?} is {cause}").into())
     }
@@ -42,7 +39,6 @@ impl Range {
         Ipv4Addr::from_bits(self.0.network().to_bits() | 1)
     }
 
-    /// Whether the two networks overlap.
     pub fn overlaps(self, other: Subnet) -> bool {
         self.overlaps_network(other.network(), other.length())
     }
@@ -84,6 +80,7 @@ impl Ranges {
                 }
             }
         };
+
         let ranges = Ranges {
             pods: pick("cluster-cidr", pods, POD_RANGES)?,
             services: pick("service-cidr", services, SERVICE_RANGES)?,

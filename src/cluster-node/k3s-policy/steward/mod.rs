@@ -106,9 +106,11 @@ impl Steward {
     ) -> Vec<Chore> {
         let away = view.nodes.iter().filter(|node| !node.has_address_in(&self.alive));
         view.away = away.filter_map(|node| Some(node.mesh_address()?.to_owned())).collect();
+
         let calm = now.saturating_sub(self.last_change);
         let mut chores = self.spread.advance(calm, &view, started);
         let mut interval = if self.spread.is_pending(calm) { BUSY_INTERVAL } else { REST_INTERVAL };
+
         let replaces = !server_arguments.contains("default-unreachable-toleration-seconds");
         let is_first_back = is_first_back(&view, started);
         for node in &view.nodes {
@@ -119,6 +121,7 @@ impl Steward {
                 chores
                     .extend(node.is_ready().then(|| Chore { request: requests::untaint(node, OUT_OF_SERVICE), text }));
             }
+
             let is_lost = node.mesh_address().is_some_and(|address| self.lost.contains_key(address));
             let is_dead = is_lost || (node.has_address_in(&view.away) && calm < DEFAULT_TOLERATION);
             let is_stranded = |pod: &&Pod| pod.spec.node_name == name && pod.is_replaceable() && has_default_delay(pod);
@@ -135,6 +138,7 @@ impl Steward {
                 }
             }
         }
+
         self.next_look = now + if self.must_withdraw() { URGENT_INTERVAL } else { interval };
         chores
     }

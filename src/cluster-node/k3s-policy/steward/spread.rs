@@ -61,6 +61,7 @@ impl Spread {
         let in_use: Vec<&Node> = view.nodes.iter().filter(|node| !self.spares.contains(node.name())).collect();
         let has_new_drain = view.nodes.iter().any(|node| is_drained(node) && self.serving.contains(node.name()));
         self.serving = names(view, |node| view.takes_pods(node));
+
         match self.phase {
             _ if is_deserted(view, &in_use) => self.phase = Phase::Deserted,
             Phase::Waiting if is_new_cluster => self.phase = Phase::Done,
@@ -71,16 +72,19 @@ impl Spread {
             }
             _ => {}
         }
+
         // Gossip loses a node long before Kubernetes does, so the server looks once more before any pod moves.
         if matches!(self.phase, Phase::Done) && in_use.iter().all(|node| node.is_ready() && !is_drained(node)) {
             self.settled = view.pods.iter().map(|pod| pod.metadata.uid.clone()).collect();
         }
+
         let Phase::Moving(uids) = &self.phase else { return Vec::new() };
         let mut left = movable(view);
         left.retain(|pod| uids.contains(&pod.metadata.uid) && calm < SPREAD_TIMEOUT);
         if left.is_empty() {
             self.phase = Phase::Done;
         }
+
         // A Deployment moves one replica at a time, and only while its other replicas serve.
         let mut controllers = BTreeSet::new();
         let is_starting = |pod: &Pod| pod.is_replaceable() && !pod.is_serving();
@@ -93,6 +97,7 @@ impl Spread {
             let text = format!("{} got all pods while the other nodes were off: moving {}", node.name(), pod.name());
             Some(Chore { request: requests::remove(&removal(pod, Method::Evict), node), text })
         };
+
         left.into_iter().filter(may_move).filter_map(evict).collect()
     }
 

@@ -130,19 +130,23 @@ fn data_and_the_owners_tolerations_keep_a_pod() {
         pod.metadata.managed_fields = from_value(json!([{"fieldsV1": {"f:spec": {"f:tolerations": {}}}}])).unwrap();
         pod.metadata.owner_references[0].name = template.to_string();
     }
+
     let is_replaced = |change: fn(&mut Pod)| {
         let mut pod = pod("w1", "b", BEFORE);
         change(&mut pod);
         tick(&mut at_rest(), 5, "ac", view("b", &[pod])).unwrap() == "w1"
     };
+
     assert!(!is_replaced(|pod| pod.metadata.owner_references.clear()));
     assert!(!is_replaced(|pod| pod.metadata.owner_references[0].kind = "StatefulSet".to_owned()));
     assert!(!is_replaced(|pod| pod.spec.tolerations[0].toleration_seconds = Some(600)));
     assert!(!is_replaced(|pod| pod.spec.tolerations[0].toleration_seconds = None));
+
     assert!(!is_replaced(|pod| own_tolerations(pod, &json!([{"key": "gpu"}, {"key": UNREACHABLE}]))));
     assert!(!is_replaced(|pod| own_tolerations(pod, &json!("unreadable"))));
     assert!(is_replaced(|pod| own_tolerations(pod, &json!([{"key": "CriticalAddonsOnly"}]))));
     assert!(is_replaced(|pod| own_tolerations(pod, &json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]))));
+
     assert!(!is_replaced(|pod| mount(pod, "/srv/app.db")));
     assert!(!is_replaced(|pod| mount(pod, "/system")));
     assert!(is_replaced(|pod| mount(pod, "/etc/localtime")));
@@ -226,6 +230,7 @@ fn the_endpoints_of_a_lost_server_do_not_wait_for_a_controller_manager() {
     let controller = "endpointslice-controller.k8s.io";
     let slices = [("web", controller), ("peers", controller), ("own", "owner")].map(slice);
     let peers = json!({"metadata": {"name": "peers"}, "spec": {"publishNotReadyAddresses": true}});
+
     let patches = |servers: usize| {
         let mut steward = at_rest();
         let mut nodes = view("", &[]).nodes;

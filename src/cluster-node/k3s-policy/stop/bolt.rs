@@ -62,17 +62,18 @@ impl<'a> Bucket<'a> {
         }
     }
 
-    /// The value of `key`.
     pub(super) fn get(mut self, key: &str) -> Option<&'a [u8]> {
         for _ in 0..MAX_DEPTH {
             let page = self.root;
             let kind = u16::from_ne_bytes(bytes(page, 8)?);
             let count = u16::from_ne_bytes(bytes(page, 10)?);
             let mut elements = (1..=usize::from(count)).filter_map(|number| page.get(number * HEADER_BYTES..));
+
             // An element has the offset of its key from itself, and then the key's size. A leaf's value follows its key.
             let split = |element: &'a [u8], at: usize| {
                 element.get(size32(element, at)?..)?.split_at_checked(size32(element, at + 4)?)
             };
+
             match kind {
                 LEAF_PAGE => {
                     return elements.find_map(|element| {
@@ -133,9 +134,11 @@ mod tests {
         ];
         let mut file: Vec<u8> =
             pages.iter().flat_map(|page| [&page[..], &vec![0; PAGE_BYTES - page.len()]].concat()).collect();
+
         let root = Bucket::open(&file).unwrap();
         assert_eq!(["b", "m", "c", "0", "y"].map(|key| root.get(key)), [Some(&b"2"[..]), Some(b"3"), None, None, None]);
         assert_eq!(root.bucket("n").unwrap().get("k"), Some(&b"inner"[..]));
+
         for at in 0..file.len() {
             let mut damaged = file.clone();
             damaged[at] ^= 0xff;
@@ -143,6 +146,7 @@ mod tests {
                 assert!(Bucket::open(file).and_then(|root| root.bucket("n")?.get("z")).is_none());
             }
         }
+
         file[PAGE_BYTES + 40] ^= 1;
         let older = Bucket::open(&file).unwrap();
         assert_eq!((older.get("a"), older.get("m")), (Some(&b"1"[..]), None));

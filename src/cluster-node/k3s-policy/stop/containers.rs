@@ -23,7 +23,6 @@ const MAX_LAST_RESERVE: Duration = Duration::from_secs(5);
 const MAX_KUBELET_LEAD: Duration = Duration::from_millis(300);
 const SIGTERM: i32 = 15;
 
-/// A preStop hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Hook {
     /// Runs this command in the container.
@@ -41,7 +40,6 @@ pub struct HttpGet {
     pub is_https: bool,
     /// The host; `None` for the pod's address.
     pub host: Option<String>,
-    /// The port.
     pub port: u16,
     /// The path and the query, with a leading slash.
     pub path: String,
@@ -214,6 +212,7 @@ fn hook(annotations: &BTreeMap<String, String>) -> Option<Hook> {
                 PortName::Number(number) => number,
                 PortName::Name(name) => name.parse().ok().or_else(|| named(&name))?,
             };
+
             // No text of a pod may end a line of the request.
             let escape = |byte: u8| match byte {
                 b'!'..=b'~' => char::from(byte).to_string(),

@@ -81,6 +81,7 @@ pub fn rules(saved: &str) -> String {
         let chains = table.lines().filter_map(|line| line.strip_prefix(':')?.split(' ').next());
         let rules: Vec<(&str, &str)> =
             table.lines().filter_map(|line| line.strip_prefix("-A ")?.split_once(' ')).collect();
+
         let target = |rule: &str| {
             let mut arguments = rule.split(' ').skip_while(|word| !matches!(*word, "-j" | "-g"));
             arguments.nth(1).unwrap_or_default().to_owned()
@@ -91,6 +92,7 @@ pub fn rules(saved: &str) -> String {
             ["KUBE-", "FLANNEL-"].iter().any(|prefix| chain.starts_with(prefix))
                 || chain.starts_with("CNI-") && of_cni.contains(chain)
         };
+
         let foreign = rules.iter().filter(|(chain, _)| !ours(chain));
         let to_us = foreign.filter(|(_, rule)| {
             ours(&target(rule)) || rule.contains("--comment \"flanneld ") || rule.contains(CNI_NETWORK)
@@ -99,6 +101,7 @@ pub fn rules(saved: &str) -> String {
         let ours: Vec<&str> = chains.filter(|chain| ours(chain)).collect();
         // A chain can only be deleted when no rule leads to it.
         lines.extend(["-F", "-X"].iter().flat_map(|verb| ours.iter().map(move |chain| format!("{verb} {chain}\n"))));
+
         if !lines.is_empty() {
             text.push_str(&format!("{name}\n{}COMMIT\n", lines.concat()));
         }

@@ -109,6 +109,7 @@ impl Election {
         // An expelled node has an old key, and may not know it. It must not keep the address from its former cluster.
         let is_outsider = fitness == Fitness::Isolated && self.last_strange_bid.is_some();
         let abstains = fitness == Fitness::Leaving || is_outsider;
+
         actions.extend(match self.assigned {
             // A fitter node answers this announcement with a bid.
             Some(_) if has_changed => self.hold(now),

@@ -8,7 +8,6 @@ use std::net::Ipv4Addr;
 
 use mesh::Keyring;
 
-/// A MAC address.
 pub type Mac = [u8; 6];
 
 const MAGIC: &[u8] = b"clusteros vip 1";
@@ -24,7 +23,6 @@ pub enum Fitness {
     Leaving = 0,
     /// The node reaches none of the other members.
     Isolated = 1,
-    /// kubelet does not answer.
     K3sDown = 2,
     /// A drain has begun, and the node has not been uncordoned since.
     Drained = 3,
@@ -63,9 +61,7 @@ pub enum Intent {
 pub struct Claim {
     /// The sender's MAC address.
     pub mac: Mac,
-    /// The sender's name.
     pub name: String,
-    /// The sender's fitness.
     pub fitness: Fitness,
     /// What the sender says.
     pub intent: Intent,
@@ -155,10 +151,12 @@ mod tests {
                 Some(Frame::Claim(claim)) => Some(claim),
                 _ => None,
             };
+
             assert_eq!(claim_in(&[&bytes[..], &[0; 4]].concat()).as_ref(), Some(&claim));
             assert_eq!(Frame::decode(&bytes, address, &other, &[]), without_key);
             assert_eq!(Frame::decode(&bytes, address, &key, &[mac]), None);
             assert_eq!(Frame::decode(&bytes, Ipv4Addr::new(192, 0, 2, 51), &key, &[]), None);
+
             for at in 0..bytes.len() {
                 let mut changed = bytes.clone();
                 changed[at] ^= 1;

@@ -56,6 +56,7 @@ impl Lan {
                 key: 0,
             };
             let hosts = (0..count).map(host).collect();
+
             let mut lan = Lan { seed, rng, now: 0, hosts, loss: 0.0, caches: [None; 2] };
             let holder = lan.settle(3000 + seed * STEP_MS % 1000);
             (lan, holder)
@@ -97,6 +98,7 @@ impl Lan {
                 }
                 actions.extend(own.into_iter().map(|action| (at, election.fitness(), action)));
             }
+
             for (at, fitness, action) in actions {
                 let lifetime = u64::from(LIFETIME_SECS) * 1000 + self.rng.below(MAX_EXPIRY_DELAY_MS) as u64;
                 match action {
@@ -113,11 +115,13 @@ impl Lan {
         if intent == Intent::Hold {
             self.caches[side] = Some(from);
         }
+
         for to in (0..self.hosts.len()).filter(|to| *to != from) {
             let host = &mut self.hosts[to];
             if host.side != side || self.rng.fraction() < self.loss {
                 continue;
             }
+
             let claim = Claim { mac: mac(from), name: String::new(), fitness, intent };
             host.inbox.extend(match intent {
                 _ if host.key == key => Some(Frame::Claim(claim)),
@@ -236,6 +240,7 @@ fn after_any_faults_each_side_has_one_holder_which_is_the_fittest_and_stays() {
                 }
                 lan.run(pause as u64);
             }
+
             lan.loss = 0.0;
             lan.run(2 * TAKEOVER_MS);
             for side in 0..2 {

@@ -9,9 +9,7 @@ use findings::{Finding, Kind, Severity};
 /// The virtual IP in `node-agent status`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Status {
-    /// The address.
     pub address: Ipv4Addr,
-    /// Its state.
     #[serde(flatten)]
     pub state: State,
 }
@@ -47,7 +45,6 @@ pub enum State {
 }
 
 impl Status {
-    /// Whether this node holds the address.
     pub fn is_held(&self) -> bool {
         matches!(self.state, State::Held { .. })
     }

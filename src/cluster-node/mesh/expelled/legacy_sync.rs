@@ -38,10 +38,12 @@ mod tests {
             seeds.iter().for_each(|seed| assert!(all.add(one(*seed))));
             all
         };
+
         let mut few = of(&[9]);
         let mut many = of(&[3, 4, 5, 6, 7, 8]);
         assert_eq!(Expelled::default().digest(), None);
         assert_eq!(of(&[3, 4]).digest(), of(&[4, 3]).digest());
+
         let mut asked = 0;
         for _ in 0..3 {
             for turned in [false, true] {
@@ -63,6 +65,7 @@ mod tests {
                 }
             }
         }
+
         assert_eq!(few.digest(), many.digest());
         assert!(asked > 3, "{asked} pages");
         for nonsense in ["", "x", "0010000000", "00100000g"] {

@@ -25,9 +25,7 @@ pub const TAG: &str = "x";
 /// The identity of an expelled node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Expulsion {
-    /// Its id.
     pub node_id: NodeId,
-    /// Its WireGuard key.
     pub key: WgKey,
     /// When it was expelled, in seconds since 1970.
     pub at: u64,
@@ -124,7 +122,6 @@ impl Expelled {
         self.0.iter().any(|one| one.node_id == *node_id || one.key == key)
     }
 
-    /// Whether no identity was expelled.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -18,7 +18,6 @@ const OVERLAY_PORTS: [u16; 3] = [VXLAN_PORT, 4789, 6081];
 /// The facts from which the rules follow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuestFilter {
-    /// The subnet of the mesh.
     pub mesh: Subnet,
     /// The address of each guest, with the network of Services if it may reach them.
     pub guests: Vec<(Ipv4Addr, Option<Subnet>)>,
@@ -35,6 +34,7 @@ impl GuestFilter {
         let mut guest = Vec::new();
         let mut prerouting = Vec::new();
         let mut postrouting = Vec::new();
+
         for (address, services) in &self.guests {
             let from = Match::From(Interface::Named(interface.to_owned()));
             let source = Match::Source((*address).into());
@@ -46,15 +46,18 @@ impl GuestFilter {
             postrouting.push(rule([source], Verdict::Masquerade));
             guest.push(rule([Match::Destination((*address).into())], Verdict::Drop));
         }
+
         for port in &self.gossip_ports {
             guest.extend([Protocol::Tcp, Protocol::Udp].map(|protocol| closed(protocol, *port..=*port)));
         }
         guest.extend(OVERLAY_PORTS.map(|port| closed(Protocol::Udp, port..=port)));
         guest.extend([Protocol::Tcp, Protocol::Udp].map(|protocol| closed(protocol, self.agent_ports.clone())));
+
         // Any other protocol may be an encapsulation, too.
         let open = [Match::Protocol(Protocol::Tcp), Match::Protocol(Protocol::Udp), Match::Icmp];
         guest.extend(open.map(|protocol| rule([Match::Destination(self.mesh.into()), protocol], Verdict::Accept)));
         guest.push(rule([], Verdict::Drop));
+
         vec![
             Chain { name: ChainName::Guest, rules: guest },
             Chain { name: ChainName::Prerouting, rules: prerouting },

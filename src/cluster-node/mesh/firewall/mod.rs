@@ -46,15 +46,11 @@ pub struct Host {
     pub interface: String,
     /// The node's address in the mesh.
     pub address: Ipv4Addr,
-    /// The subnet of the mesh.
     pub mesh: Subnet,
-    /// The networks of pods and services.
     pub ranges: Vec<Subnet>,
     /// Whether k3s is enabled on this node.
     pub k3s: bool,
-    /// The port of WireGuard.
     pub wireguard_port: u16,
-    /// The port of gossip.
     pub gossip_port: u16,
     /// The addresses and routes of the other interfaces.
     pub host_networks: Vec<HostNetwork>,
@@ -150,7 +146,6 @@ fn hidden_addresses(host: &Host) -> Vec<Ipv4Addr> {
     [host.address].into_iter().chain(only_of_pods).collect()
 }
 
-/// The inner interfaces of the host.
 fn inner_interfaces(policy: &Policy, host: &Host) -> Vec<Interface> {
     let other_pods = OTHER_POD_INTERFACES.into_iter().filter(|_| host.k3s);
     let fixed = ["lo"].into_iter().chain(POD_INTERFACES).chain(other_pods).chain(CONTAINER_INTERFACES);

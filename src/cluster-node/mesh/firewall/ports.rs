@@ -9,16 +9,13 @@ use serde::{Deserialize, Serialize};
 /// A transport protocol that has ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// TCP.
     Tcp,
-    /// UDP.
     Udp,
     /// SCTP, which a service of Kubernetes may use.
     Sctp,
 }
 
 impl Protocol {
-    /// All of them.
     pub const ALL: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
 
     /// Its name in `/etc/protocols`.
@@ -35,7 +32,6 @@ impl Protocol {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Ports {
-    /// The port numbers.
     pub range: RangeInclusive<u16>,
     /// The protocol; `None` for TCP and UDP.
     pub protocol: Option<Protocol>,
@@ -50,20 +46,16 @@ const SERVICES: [(&str, Ports); 3] = [
 ];
 
 impl Ports {
-    /// The port of SSH.
     pub const SSH: Ports = Ports::one(22, Some(Protocol::Tcp));
 
-    /// A single port.
     pub const fn one(port: u16, protocol: Option<Protocol>) -> Ports {
         Ports { range: port..=port, protocol }
     }
 
-    /// The protocols that it applies to.
     pub fn protocols(&self) -> Vec<Protocol> {
         self.protocol.map_or_else(|| vec![Protocol::Tcp, Protocol::Udp], |protocol| vec![protocol])
     }
 
-    /// Whether it includes this port.
     pub fn includes(&self, port: u16, protocol: Protocol) -> bool {
         self.range.contains(&port) && self.protocols().contains(&protocol)
     }
@@ -121,7 +113,6 @@ impl FromStr for Ports {
     }
 }
 
-/// Parses a port number.
 fn port(text: &str) -> Result<u16, NotPorts> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(NotPorts::Form);

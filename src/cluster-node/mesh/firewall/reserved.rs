@@ -11,7 +11,6 @@ use super::ports::Protocol;
 use super::rule::{Chain, ChainName, Match, Rule, Verdict};
 use super::{Host, rule};
 
-/// The port of a machine's SSH server.
 pub const SSH_PORT: u16 = 22;
 
 /// The chains that exempt a machine's ports from conntrack, in both directions. Only the host's own addresses count, so

@@ -9,7 +9,6 @@ use crate::Subnet;
 /// The name of one interface, or the prefix of several.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Interface {
-    /// The interface with this name.
     Named(String),
     /// Every interface whose name begins with this text.
     Prefixed(String),
@@ -33,7 +32,6 @@ impl Interface {
     }
 }
 
-/// An IPv4 or IPv6 network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     /// An address in it. The host bits are ignored.
@@ -122,11 +120,9 @@ pub enum Verdict {
 pub struct Rule {
     /// The conditions, in the order of their evaluation.
     pub matches: Vec<Match>,
-    /// The verdict.
     pub verdict: Verdict,
 }
 
-/// The chains of the firewall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChainName {
     /// Sees every packet that arrives, before conntrack and DNAT.

@@ -44,6 +44,7 @@ pub fn chains(host: &Host, saved: &str) -> Option<[Chain; 2]> {
     let mut outbound = Vec::new();
     let blocks =
         saved.lines().filter_map(Block::parse).filter(|it| cluster_ports(host).contains(&(it.protocol, it.port)));
+
     for Block { address, protocol, port, is_outbound } in blocks {
         let untrack = |side: fn(Network) -> Match, more: &[Match]| Rule {
             matches: [address.map(side).as_slice(), &[Match::Protocol(protocol)], more].concat(),
@@ -53,6 +54,7 @@ pub fn chains(host: &Host, saved: &str) -> Option<[Chain; 2]> {
             outbound.push(untrack(Destination, &[Port(port..=port)]));
             inbound.push(untrack(Source, &[SourcePort(port), ToHost]));
         }
+
         // Other datagrams stay tracked, because a firewall may admit them only as replies. They pass kube-proxy once
         // this node has answered the handshake, or has pinged the member that has joined by TCP.
         if is_outbound || protocol == Protocol::Tcp {
@@ -62,6 +64,7 @@ pub fn chains(host: &Host, saved: &str) -> Option<[Chain; 2]> {
             inbound.push(untrack(Destination, &[Port(port..=port), Handshake, ToHost]));
         }
     }
+
     (!inbound.is_empty()).then_some([
         Chain { name: ChainName::Prerouting, rules: inbound },
         Chain { name: ChainName::Output, rules: outbound },

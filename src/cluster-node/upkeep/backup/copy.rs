@@ -8,9 +8,7 @@ pub use super::kind::{Contents, Kind};
 use super::record::{Position, Record, short};
 use base::UnixTime;
 
-/// The directory of the saved settings.
 pub const SETTINGS: &str = "/var/lib/cluster-os/backup/settings";
-/// The directory of the saved etcd.
 pub const ETCD: &str = "/var/lib/cluster-os/backup/etcd";
 
 /// A snapshot of ours. The fields that are skipped are neither stored nor printed.

@@ -8,7 +8,6 @@ use units::logs::line::date;
 
 const DAY_SECS: u64 = 86_400;
 
-/// The length of a day.
 pub const DAY: Duration = Duration::from_secs(DAY_SECS);
 
 /// The number of the day of `time`, counted from 1970.

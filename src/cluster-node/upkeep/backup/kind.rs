@@ -25,7 +25,6 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All kinds.
     pub const ALL: [Kind; 4] = [Kind::Complete, Kind::Live, Kind::Partial, Kind::Empty];
 
     /// Judges a copy for which restic has read all files, by the source before and after that.
@@ -39,7 +38,6 @@ impl Kind {
         }
     }
 
-    /// The kind with this name.
     pub fn parse(word: &str) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| kind.word() == word)
     }

@@ -21,7 +21,6 @@ const WEEK: Duration = DAY.saturating_mul(7);
 pub struct Moment {
     /// `--at`
     pub until: Option<UnixTime>,
-    /// The present time.
     pub now: UnixTime,
 }
 

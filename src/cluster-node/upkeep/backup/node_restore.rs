@@ -254,7 +254,6 @@ pub struct Intent {
     pub k3s: Option<Version>,
     /// The owner's files.
     pub items: Vec<Item>,
-    /// How far it has come.
     pub stage: Stage,
     /// Why that stage has not ended at the last attempt.
     pub obstacle: Option<String>,

@@ -51,7 +51,6 @@ pub struct Predecessor {
 /// What a run has saved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// Its serial number.
     pub serial: u64,
     /// The predecessor of its node.
     pub predecessor: Option<Predecessor>,
@@ -78,7 +77,6 @@ pub(super) fn short(id: &str) -> &str {
 }
 
 impl Record {
-    /// Its tags.
     pub fn tags(&self) -> Vec<String> {
         let mut tags = vec![format!("run={}", self.serial)];
         if let Some(Predecessor { node_id, position }) = &self.predecessor {

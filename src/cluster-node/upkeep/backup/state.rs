@@ -89,14 +89,12 @@ pub struct State {
 pub struct Fork {
     /// That id.
     pub node_id: String,
-    /// The last backup that both disks share.
     pub predecessor: Predecessor,
 }
 
 /// A second writer.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Rival {
-    /// Its id.
     pub node_id: String,
     /// When a run last found a new backup of it.
     #[serde(with = "base::time::seconds")]
@@ -148,7 +146,6 @@ impl Omissions {
 /// A source that was saved as a live copy.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Live {
-    /// Its name.
     pub name: String,
     /// Why no snapshot was read instead.
     pub cause: LiveCause,
@@ -205,7 +202,6 @@ impl State {
         timetable.next(began).into_iter().chain(retry).min()
     }
 
-    /// Records the start of a run.
     pub fn begin(&mut self, now: UnixTime) {
         if self.is_unfinished {
             self.failure = Some(INTERRUPTION.to_owned());
@@ -248,7 +244,6 @@ impl State {
         (!is_recent || self.check_failure.is_some()).then_some(self.checks % CHECKED_PARTS + 1)
     }
 
-    /// Records the result of a check.
     pub fn end_check(&mut self, now: UnixTime, result: base::Result<()>) {
         if result.is_ok() {
             self.checked = Some(now);

@@ -36,7 +36,6 @@ pub struct Files<'a> {
 
 /// The new node.yaml.
 pub struct Successor {
-    /// Its text.
     pub content: Vec<u8>,
     /// The keys whose saved value it does not have.
     pub left_out: Vec<&'static str>,
@@ -77,6 +76,7 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
                 false => set(file, key, value.clone()),
             }
         }
+
         let disks = [&chosen, &present].into_iter().filter_map(|file| get(file, "disks")?.as_object()).flatten();
         let disks = Map::from_iter(disks.map(|(point, disk)| (point.clone(), disk.clone())));
         if !disks.is_empty() {

@@ -16,7 +16,6 @@ use k3s_policy::version_report::VersionReport;
 /// Another member of the cluster.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Its name.
     pub name: String,
     /// Whether it is a server of an existing Kubernetes.
     pub is_server: bool,
@@ -39,7 +38,6 @@ pub struct Situation {
     pub tried: Option<Checksum>,
     /// The binary of the last choice.
     pub chosen: Option<Checksum>,
-    /// Whether it is a server.
     pub is_server: bool,
     /// Whether it may create a cluster, and has had time to find an existing one.
     pub may_found: bool,
@@ -47,7 +45,6 @@ pub struct Situation {
     pub is_calm: bool,
 }
 
-/// What the machine does.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Choice {
     /// It keeps its k3s.
@@ -237,6 +234,7 @@ mod tests {
         let own_server = Situation { is_server: true, ..agent };
         let silent = Member { report: None, ..server("", "") };
         let dead = Member { is_alive: false, ..silent.clone() };
+
         for (situation, members, expected) in [
             (own_server, vec![server("35.2", "")], "patch 1.35.5"),
             (Situation { is_calm: false, ..own_server }, vec![], "stay"),

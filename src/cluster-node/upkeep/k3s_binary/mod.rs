@@ -26,7 +26,6 @@ pub use keeper::Keeper;
 /// The architecture of this program, as node.yaml names it.
 pub const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
-/// The state of the unit `k3s`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Service {
     /// It is skipped, stopped or failed.
@@ -38,7 +37,6 @@ pub enum Service {
     Up,
 }
 
-/// The state of the machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     /// How long the unit has run. All times of the [`Keeper`] count from that start.
@@ -53,7 +51,6 @@ pub struct Facts {
     pub has_tools: bool,
     /// Whether k3s has ever run on this machine.
     pub has_run: bool,
-    /// The state of the unit `k3s`.
     pub service: Service,
     /// A number that grows with each start of that unit.
     pub starts: u32,
@@ -72,7 +69,6 @@ pub struct Facts {
 pub enum Origin {
     /// The peer with this mesh address.
     Peer(Ipv4Addr),
-    /// The source in node.yaml.
     Source,
 }
 
@@ -97,7 +93,6 @@ pub enum Action {
     StoreTrial,
     /// Judge the binary before the trial, and select it. `None` is that of the image.
     GoBack(Option<Checksum>),
-    /// Set [`Facts::must_uncordon`], and drain the node.
     Drain,
     /// Set [`Facts::must_restart`], and make this binary the program `k3s`.
     Select(Checksum),

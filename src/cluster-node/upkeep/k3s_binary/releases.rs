@@ -16,9 +16,7 @@ pub const PATH: &str = "/usr/share/cluster-os/k3s-releases.json";
 /// One k3s for this machine's architecture.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Release {
-    /// Its version.
     pub version: Version,
-    /// Its file.
     pub binary: Binary,
 }
 
@@ -80,7 +78,6 @@ impl Releases {
         })
     }
 
-    /// The version of a listed binary.
     pub fn version_of(&self, binary: Checksum) -> Option<Version> {
         self.all.iter().find(|release| release.binary.sha256 == binary).map(|release| release.version)
     }

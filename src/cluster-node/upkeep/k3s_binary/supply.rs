@@ -8,7 +8,6 @@ use findings::{Finding, Kind};
 /// What an image has of k3s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Supply {
-    /// Nothing.
     Nothing,
     /// The tools that k3s needs.
     Tools,

@@ -5,15 +5,11 @@ use config::network::{LinkSettings, Selector};
 /// An interface of the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Interface {
-    /// Its name.
     pub name: String,
-    /// Its index.
     pub index: u32,
-    /// Its MAC address.
     pub mac: Option<[u8; 6]>,
     /// Whether it is a physical Ethernet NIC, not a virtual interface.
     pub is_nic: bool,
-    /// Whether it has carrier.
     pub carrier: bool,
     /// Whether an earlier run has given it an address of [`Selector::WithCarrier`].
     pub has_address: bool,
@@ -42,6 +38,7 @@ pub fn assignments<'a, 'p>(
             Selector::Mac(mac) => interface.is_nic && interface.mac == Some(*mac),
         })
     };
+
     let with_carrier = settings.iter().find(|setting| setting.of == Selector::WithCarrier);
     let free: Vec<&Interface> =
         interfaces.iter().filter(|interface| interface.is_nic && named(interface).is_none()).collect();
@@ -53,6 +50,7 @@ pub fn assignments<'a, 'p>(
             .or_else(|| all.iter().find(|interface| interface.carrier))
             .copied(),
     };
+
     let used = interfaces.iter().filter_map(|interface| {
         let assignment = match (named(interface), with_carrier) {
             (Some(setting), _) => Assignment::Set(setting),

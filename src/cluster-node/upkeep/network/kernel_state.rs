@@ -10,7 +10,6 @@ use super::plan::Vlan;
 pub struct Route {
     /// Its destination and gateway.
     pub hop: NextHop,
-    /// Its metric.
     pub metric: u32,
     /// Whether the gateway is outside the interface's networks, which the kernel accepts only with RTNH_F_ONLINK.
     pub onlink: bool,
@@ -22,11 +21,8 @@ pub struct Route {
 pub enum Item {
     /// The interface itself, as a VLAN interface.
     Vlan(Vlan),
-    /// Its MTU.
     Mtu(u32),
-    /// An address.
     Address(Prefix),
-    /// A route.
     Route(Route),
 }
 

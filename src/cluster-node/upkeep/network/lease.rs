@@ -17,24 +17,17 @@ const DEFAULT_PREFIX: u8 = 24;
 /// A smaller MTU disables IPv6 on the interface, and some routers offer 576 by mistake.
 const MIN_MTU: u16 = 1280;
 
-/// A lease.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Lease {
     /// The leased address.
     pub address: Ipv4Addr,
-    /// Its prefix length.
     pub prefix: u8,
-    /// The DHCP server.
     pub server: Option<Ipv4Addr>,
     /// The routes, including the default route.
     pub routes: Vec<NextHop>,
-    /// The MTU of the interface.
     pub mtu: Option<u32>,
-    /// The name servers.
     pub dns: Vec<IpAddr>,
-    /// The search domains.
     pub search: Vec<String>,
-    /// The time servers.
     pub ntp: Vec<IpAddr>,
 }
 
@@ -44,6 +37,7 @@ impl Lease {
         let text = |name: &str| variable(name).unwrap_or_default();
         let hosts = |name: &str| -> Vec<IpAddr> { text(name).split(' ').filter_map(host).map(IpAddr::V4).collect() };
         let address = host(&text("ip"))?;
+
         let mut routes = classless_routes(&text("staticroutes"), address);
         if routes.is_empty() {
             routes = classless_routes(&text("msstaticroutes"), address);
@@ -56,6 +50,7 @@ impl Lease {
                 ..default_route(*router)
             }));
         }
+
         // udhcpc replaces a malformed domain by "bad".
         let domains = format!("{} {}", text("search"), text("domain"));
         let domains = domains.split(' ').map(|name| name.strip_suffix('.').unwrap_or(name));

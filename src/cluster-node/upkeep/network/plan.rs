@@ -30,16 +30,13 @@ pub struct Plan {
     pub missing: Vec<String>,
 }
 
-/// The configuration of one interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct LinkPlan {
     /// The interface that has the addresses: the interface, or its VLAN interface.
     pub name: String,
     /// The VLAN, if `name` is a VLAN interface.
     pub vlan: Option<Vlan>,
-    /// Whether the interface has carrier.
     pub has_carrier: bool,
-    /// The metric of its routes.
     pub metric: u32,
     /// Its static addresses.
     pub addresses: Vec<Prefix>,
@@ -52,7 +49,6 @@ pub struct LinkPlan {
     pub mtu: Option<u32>,
 }
 
-/// A VLAN on an interface.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Vlan {
     /// The interface.
@@ -81,7 +77,6 @@ impl Plan {
         }
     }
 
-    /// The plan of the interface `name`.
     pub fn link(&self, name: &str) -> Option<&LinkPlan> {
         self.links.iter().find(|link| link.name == name)
     }
@@ -125,7 +120,6 @@ pub(super) fn default_route(gateway: IpAddr) -> NextHop {
     NextHop { to: (any, 0), via: Some(gateway) }
 }
 
-/// The name of a VLAN interface.
 pub fn vlan_name(interface: &str, id: u16) -> String {
     let name = format!("{interface}.{id}");
     if name.len() <= MAX_NAME_BYTES { name } else { format!("vlan{id}") }

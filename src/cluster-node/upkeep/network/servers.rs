@@ -17,6 +17,7 @@ impl NetworkState {
         if !self.plan.dns.is_empty() {
             return self.plan.dns.iter().map(|server| format!("nameserver {server}\n")).collect();
         }
+
         let links = self.links_by_preference();
         let mut servers = Vec::new();
         let mut link_local = Vec::new();
@@ -25,6 +26,7 @@ impl NetworkState {
             servers.extend(lease.dns.iter().map(IpAddr::to_string));
             domains.extend(lease.search.iter().cloned());
         }
+
         for link in links {
             for value in self.advertised.on(link) {
                 match value {
@@ -36,6 +38,7 @@ impl NetworkState {
                 }
             }
         }
+
         // Pods inherit this file and cannot reach a link-local address, so such a server is the last resort.
         let servers = distinct(if servers.is_empty() { link_local } else { servers }, MAX_NAME_SERVERS);
         let mut text: String = servers.iter().map(|server| format!("nameserver {server}\n")).collect();

@@ -70,6 +70,7 @@ impl NetworkState {
             let key = key_of(format!("no-DHCP-server-answers-on {link}"));
             warning(key, format!("no DHCP server answers on {link}; {remedy}"))
         });
+
         let diverting = self.leases.iter().filter_map(|(link, lease)| {
             let (address, prefix) = lease.routes.iter().find(|route| self.plan.is_protected(route.to))?.to;
             let key =
@@ -80,6 +81,7 @@ impl NetworkState {
             );
             Some(warning(key, message))
         });
+
         self.failures.iter().cloned().chain(missing).chain(silent).chain(diverting).collect()
     }
 }

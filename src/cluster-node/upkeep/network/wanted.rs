@@ -78,6 +78,7 @@ pub fn steps(owned: &KernelState, wanted: &KernelState) -> Vec<(String, Step)> {
     };
     let stale = owned.iter().rev().filter(|entry| !wanted.contains(entry) && !is_replaced(&entry.0, &entry.1));
     let stale: Vec<_> = stale.collect();
+
     // With an interface's last address the kernel removes all its routes, also those of other programs. So the new
     // addresses come first, unless the interface is about to be created anew.
     let loses =
@@ -87,6 +88,7 @@ pub fn steps(owned: &KernelState, wanted: &KernelState) -> Vec<(String, Step)> {
             && loses(link, |item| matches!(item, Item::Address(_)))
             && !loses(link, |item| matches!(item, Item::Vlan(_)))
     });
+
     let set = |(link, item): &(String, Item)| (link.clone(), Step::Set(item.clone()));
     let removals = stale.iter().map(|(link, item)| (link.clone(), Step::Remove(item.clone())));
     early.map(set).chain(removals).chain(wanted.iter().map(set)).collect()

@@ -100,7 +100,6 @@ struct Postponement {
 /// The trial of a version of cluster.yaml.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct SharedTrial {
-    /// The version.
     pub link: Link,
     /// Its file.
     pub layer: Layer,

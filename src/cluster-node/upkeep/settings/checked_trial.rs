@@ -35,7 +35,6 @@ pub struct Examination {
     pub switch: Switch,
 }
 
-/// What is judged.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Subject {
     /// A version of cluster.yaml. Its failure leads to this stop.
@@ -89,7 +88,6 @@ pub struct Unproven {
 /// A trial whose verdict comes from the machine's checks, and not from the owner's confirmation.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct CheckedTrial {
-    /// The change.
     pub subject: Subject,
     /// The checks that have passed before it.
     pub checks: BTreeSet<Check>,

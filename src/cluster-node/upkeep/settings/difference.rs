@@ -71,7 +71,6 @@ impl Effect {
     }
 }
 
-/// The difference between two files.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Difference {
     /// A line for each value that goes (`-`) or comes (`+`), without secrets.
@@ -90,6 +89,7 @@ impl Difference {
         let new = NodeYaml::parse(new);
         let before = values(&old);
         let after = values(&new);
+
         let mut difference = Difference::default();
         let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
         for key in keys.into_iter().filter(|key| before.get(*key) != after.get(*key)) {
@@ -101,21 +101,25 @@ impl Difference {
             let (effects, can_cut_off) = consequences(key);
             difference.add(true, effects, can_cut_off);
         }
+
         for (sign, own, other) in [('-', &old.login, &new.login), ('+', &new.login, &old.login)] {
             let keys = own.keys.iter().filter(|key| !other.keys.contains(key));
             difference.lines.extend(keys.map(|key| format!("{sign} login.ssh_authorized_keys: {key}")));
         }
+
         difference.add(old.login != new.login, &[], true);
         difference.add(old.login.keys.is_empty() != new.login.keys.is_empty(), &[Effect::Ssh], true);
         difference.add(old.network != new.network, &[Effect::Network], true);
         difference.changes_firewall = old.firewall != new.firewall;
         difference.add(difference.changes_firewall, &[Effect::Agent], true);
         difference.add(old.k3s_binary != new.k3s_binary || old.proxies != new.proxies, &[Effect::K3sBinary], false);
+
         // The units report the mistakes of the file with which they have started, or have failed by them.
         let differ = |part| old.mistakes_in(part) != new.mistakes_in(part);
         difference.add(differ(Part::Network), &[Effect::Network], false);
         difference.add(differ(Part::Firewall), &[Effect::Agent], false);
         difference.add(differ(Part::Node), &[Effect::WireGuard, Effect::Gossip, Effect::Agent], true);
+
         difference
     }
 
@@ -232,6 +236,7 @@ mod tests {
     fn only_what_has_changed_restarts() {
         let one_key = format!("login: {{ssh_authorized_keys: [{SSH_KEY} a]}}");
         let other_key = one_key.replace(" a]", " b]");
+
         for (old, new, units, can_cut_off) in [
             ("", "# a comment", "", false),
             ("firewall: {allow: [22, 80]}", "firewall: {allow: '22, 80'}", "", false),

@@ -29,7 +29,6 @@ pub enum Edit {
 }
 
 impl Edit {
-    /// The warning for the status.
     pub fn finding(&self) -> Finding {
         let key = match self {
             Edit::NodeYaml => "a-reboot-forgets-the-edit-of-/etc/cluster-os/node.yaml".to_owned(),
@@ -54,6 +53,7 @@ impl Edit {
                  /media/{directory}; umount /media; initctl reload"
             )
         };
+
         let text = match self {
             Edit::NodeYaml => "the edit of /etc/cluster-os/node.yaml; to keep it, type: node-agent config apply \
                                /etc/cluster-os/node.yaml"
@@ -76,6 +76,7 @@ impl Edit {
                  which 'mount -t vfat /dev/config /media' opens"
             ),
         };
+
         printable(&format!("a reboot forgets {text}"))
     }
 }

@@ -15,12 +15,14 @@ pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option
     let mut file = NodeYaml::parse(&shared_config::effective(own, layer));
     let written = values(&file);
     drop(file.apply_environment(variable));
+
     let shared = layer.map(|layer| layer.file.as_bytes()).unwrap_or_default();
     let sources = [
         ("node.yaml", chosen_values(own)),
         ("cluster.yaml", written_values(shared)),
         ("node.yaml", written_values(own)),
     ];
+
     let mut rows = Vec::new();
     for (key, value) in values(&file) {
         let source = match sources.iter().find(|(_, keys)| keys.contains_key(plain(&key))) {
@@ -30,9 +32,11 @@ pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option
         };
         rows.push([printable(as_written(&key)), source.to_owned(), printable(&shown(&key, &value))]);
     }
+
     let has_shared_keys = layer.is_some_and(|it| it.replaces_keys) || NodeYaml::parse(own).login.keys.is_empty();
     let source = if has_shared_keys { "cluster.yaml" } else { "node.yaml" };
     rows.extend(file.login.keys.iter().map(|key| ["login.ssh_authorized_keys", source, key].map(str::to_owned)));
+
     rows.sort_by(|one, other| one.first().cmp(&other.first()));
     rows
 }

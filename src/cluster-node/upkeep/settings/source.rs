@@ -10,9 +10,7 @@ use findings::{Finding, Kind, Severity, key_of, legacy_key};
 /// A file in the top directory of a partition `config`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its name.
     pub name: String,
-    /// Its mtime, in seconds.
     pub modified: i64,
 }
 
@@ -89,6 +87,7 @@ pub struct Choice<'a> {
 pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_key_variable: bool) -> Choice<'a> {
     // Another image may have stored the file, with values that this one refuses.
     let last_good = last_good.filter(|content| NodeYaml::parse(content).is_bootable());
+
     let (key, fault) = match own {
         Err(cause) => (legacy_key::of(cause), cause.to_owned()),
         Ok(content) => {
@@ -109,6 +108,7 @@ pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_
             }
         }
     };
+
     let (content, text) = match last_good {
         Some(content) => {
             let kept = own.map_or("", |own| revoked(&NodeYaml::parse(own), &NodeYaml::parse(content)));
@@ -196,6 +196,7 @@ mod tests {
         let bad = file("network:\n\tntp: 10.0.0.1");
         assert_eq!(choose(Ok(&good), Some(&last), false), Choice { content: &good, problem: None });
         assert_eq!(choose(Ok(b"roles:"), Some(&last), true), Choice { content: b"roles:", problem: None });
+
         for (own, cause) in [
             (Ok(&bad[..]), "has a mistake: line 4: network: the line is indented with a tab"),
             (Ok(b"cluster:\n  auth_key:\n"), "has no auth_key below cluster"),

@@ -5,9 +5,7 @@
 
 use sha2::{Digest, Sha256};
 
-/// The name of the configuration.
 pub const FILE: &str = "node.yaml";
-/// The name of the journal.
 pub const JOURNAL: &str = "store.tmp";
 
 const CHECKSUM_BYTES: usize = 32;
@@ -68,6 +66,7 @@ mod tests {
                     (*name, Some(content.clone()))
                 }
             };
+
             let content = content.unwrap_or_default();
             for length in [0, 1, content.len() / 2, content.len().saturating_sub(1)] {
                 let start = content.iter().copied().take(length);

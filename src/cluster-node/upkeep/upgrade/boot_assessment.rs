@@ -16,7 +16,6 @@ pub(crate) const BASIC_UNITS: [&str; 6] = ["network", "identity", "wg0", "gossip
 /// one reports after a rollback.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Baseline {
-    /// The version on trial.
     pub version: String,
     /// The basic units that were up before the upgrade.
     #[serde(default)]

@@ -7,10 +7,8 @@ use crate::upgrade::Version;
 /// Number of boot attempts of a new image before the boot loader rolls back.
 pub const BOOT_ATTEMPTS: u32 = 3;
 
-/// A boot entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootEntry {
-    /// The version of the image.
     pub version: Version,
     /// The remaining boot attempts; `None` for an image that is marked good.
     pub tries_left: Option<u32>,

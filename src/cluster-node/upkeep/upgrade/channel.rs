@@ -9,9 +9,7 @@
 use crate::upgrade::manifest::Claim;
 use base::Error;
 
-/// The name of the index.
 pub const INDEX_NAME: &str = "channel.txt";
-/// The size limit of an index.
 pub const MAX_INDEX_BYTES: u64 = 4096;
 const FORMAT_LINE: &str = "clusteros channel 1";
 
@@ -36,6 +34,7 @@ pub fn parse_index(bytes: &[u8]) -> base::Result<Vec<Listing>> {
     if lines.next().map(|(_, line)| line.trim()) != Some(FORMAT_LINE) {
         return Err(invalid(1));
     }
+
     let mut listings: Vec<Listing> = Vec::new();
     for (number, line) in lines.filter(|(_, line)| !line.trim().is_empty()) {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -46,6 +45,7 @@ pub fn parse_index(bytes: &[u8]) -> base::Result<Vec<Listing>> {
             _ => continue,
         };
         let claim = Claim { architecture, version: version.parse().map_err(|_| invalid(number))? };
+
         // The request has the channel's password, so it must not leave the directory.
         let is_plain = file.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         if !is_plain || file.starts_with('.') || listings.iter().any(|it| it.claim.architecture == claim.architecture) {
@@ -53,6 +53,7 @@ pub fn parse_index(bytes: &[u8]) -> base::Result<Vec<Listing>> {
         }
         listings.push(Listing { claim, file: file.to_owned() });
     }
+
     Ok(listings)
 }
 

@@ -20,7 +20,6 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// The answer to a request to install may be lost. The request is idempotent.
 const MAX_INSTALL_REQUESTS: u32 = 3;
 
-/// What the coordinator does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Sends a request to this node. The event is [`Event::Answer`].
@@ -37,7 +36,6 @@ pub enum Action {
     End(base::Result<()>),
 }
 
-/// The result of an [`Action`].
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The report of the node; `None` if it is not alive, or does not answer.
@@ -107,6 +105,7 @@ impl Coordinator {
             lines,
             cause: None,
         };
+
         let action = coordinator.begin_node(now);
         (coordinator, action)
     }
@@ -160,6 +159,7 @@ impl Coordinator {
             Event::Answer(report) => (report, Ok(String::new())),
             Event::Kubernetes(outcome) => (None, outcome),
         };
+
         match self.step {
             Step::InstallRequested { .. } if report.is_some() => {
                 self.step = Step::Installing;
@@ -171,6 +171,7 @@ impl Coordinator {
                 if !self.is_done(now, report.map(|report| report.installed()), INSTALL_TIMEOUT)? {
                     return Ok(Action::Poll(node));
                 }
+
                 self.show(now, target, &format!("{version} is installed"));
                 self.step = Step::Draining;
                 self.since = now;
@@ -186,6 +187,7 @@ impl Coordinator {
                 if let Some(Progress::Stop(cause)) = report.map(|report| self.reboot_progress(now, target, &report)) {
                     return Err(cause.into());
                 }
+
                 self.step = Step::Rebooting;
                 Ok(Action::Ask(node, RemoteAction::Report))
             }
@@ -197,6 +199,7 @@ impl Coordinator {
                 if !self.is_done(now, progress, self.stop_time.max(DRAIN_TIMEOUT) + REBOOT_TIMEOUT)? {
                     return Ok(Action::Poll(node));
                 }
+
                 self.step = Step::Uncordoning;
                 Ok(if target.kubernetes_name.is_some() { Action::Uncordon } else { self.end_node(now, target) })
             }

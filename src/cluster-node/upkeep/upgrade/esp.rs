@@ -20,9 +20,7 @@ use crate::upgrade::boot_entry::{BOOT_ATTEMPTS, BootEntry, is_retained};
 use crate::upgrade::boot_loader::{BootLoader, Part};
 use crate::upgrade::{Version, kernel_arguments, legacy_grub};
 
-/// The directory of the boot entries.
 pub const ENTRY_DIRECTORY: &str = "loader/entries";
-/// The directory of the images.
 pub const IMAGE_DIRECTORY: &str = "EFI/clusteros";
 
 /// The files on the ESP.
@@ -79,7 +77,6 @@ pub enum Rollback {
 }
 
 impl EspFacts {
-    /// The boot loader of the disk.
     pub fn loader(&self) -> BootLoader {
         BootLoader::of(&self.image_files)
     }
@@ -97,6 +94,7 @@ impl EspFacts {
         let mut entries = self.entries();
         let good = entries.iter().filter(|entry| entry.tries_left.is_none());
         let newest = good.map(|entry| &entry.version).fold(running, Ord::max);
+
         // GRUB boots an image without an entry, too.
         let fallback = self.needed_fallback(running);
         let is_listed = self.loader() == BootLoader::Grub
@@ -106,9 +104,11 @@ impl EspFacts {
         if new < newest || new == running && is_whole {
             return Err(NotNewer(newest.clone()));
         }
+
         entries.retain(|entry| entry.version != *new);
         let stays = |version: &Version| is_retained(&entries, running, version) || fallback.as_ref() == Some(version);
         let mut plan = self.clean(running, |version| version != new && stays(version));
+
         let files = self.loader().image_files(new);
         let files = files.iter().map(|(name, part)| (format!("{IMAGE_DIRECTORY}/{name}"), *part));
         plan.push(EspAction::StoreBaseline);
@@ -145,16 +145,19 @@ impl EspFacts {
         if !self.is_good(running) || self.preferred_to(running).is_some() {
             return None;
         }
+
         let loader = self.loader();
         let mut plan = self.clean(running, |version| version <= tried || version == running);
         if !self.is_good(tried) {
             plan.extend(self.remove_entries(|entry| entry.version == *tried));
         }
+
         let fallback = loader.fallback_text(running, tried, &self.argument_line(running, &self.arguments));
         plan.extend(write(ENTRY_DIRECTORY, loader.fallback_name(), fallback));
         plan.extend(
             self.write_entry(&BootEntry { version: tried.clone(), tries_left: Some(BOOT_ATTEMPTS) }, arguments),
         );
+
         // The entry of the running image goes last, or a power cut could boot the other image without a trial.
         for version in [tried].into_iter().filter(|tried| *tried != running).chain([running]) {
             plan.extend(self.remove_entries(|entry| entry.version == *version && entry.tries_left.is_none()));
@@ -208,6 +211,7 @@ impl EspFacts {
         let entries = self.entries();
         let is_good = |version: &Version| entries.contains(&BootEntry { version: version.clone(), tries_left: None });
         let fallback = self.needed_fallback(running).filter(&stays);
+
         let is_leftover = |name: &str| match name {
             legacy_grub::ENTRY_NAME | legacy_grub::SCRIPT_NAME => !self.has_loader_entry(),
             _ => name == loader.fallback_name() && fallback.is_none(),
@@ -218,6 +222,7 @@ impl EspFacts {
                 is_replaced || !stays(&entry.version)
             })
         };
+
         let is_needed = |version: Version| {
             let is_listed = fallback.as_ref() == Some(&version) || entries.iter().any(|entry| entry.version == version);
             stays(&version) && (version == *running || is_listed)
@@ -227,6 +232,7 @@ impl EspFacts {
             // Earlier versions write an image under a temporary name.
             name.ends_with(".new") || is_leftover(name) || version.is_some_and(|version| !is_needed(version))
         };
+
         let mut plan = remove(ENTRY_DIRECTORY, self.entry_files.iter().filter(is_obsolete_entry).map(|(name, _)| name));
         plan.extend(remove(IMAGE_DIRECTORY, self.image_files.iter().filter(is_obsolete_image)));
         plan

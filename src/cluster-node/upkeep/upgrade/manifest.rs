@@ -23,7 +23,6 @@ use base::text::printable;
 /// The first line, which also makes the signature invalid for any other purpose.
 pub const FORMAT_LINE: &str = "clusteros upgrade 1";
 
-/// Maximum length of a manifest.
 pub const MAX_MANIFEST_BYTES: usize = 1024;
 
 /// The signature line of a release that was built without a key has this word.
@@ -32,9 +31,7 @@ const NO_SIGNATURE: &str = "none";
 /// The content of a manifest with a valid signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// The version of the image.
     pub version: Version,
-    /// The architecture of the image.
     pub architecture: Architecture,
     /// The length of the EFI file.
     pub size: u64,
@@ -89,19 +86,23 @@ impl Manifest {
             };
             return Err(cause.into());
         }
+
         let damaged = || "its manifest is damaged; copy the file again";
         let mut rest = start;
         let mut value = |name| take_field(&mut rest, name).ok_or_else(damaged);
         value("clusteros")?;
         let [for_product, version, size, sum] =
             [value("product")?, value("version")?, value("size")?, value("sha256")?];
+
         let signed = start.get(..start.len() - rest.len()).unwrap_or_default();
         let signature = take_field(&mut rest, "signature").ok_or("it is not signed; build it with APPLIANCE_KEY")?;
         verify(signed, signature)?;
+
         let (system, architecture) = split_product(for_product);
         if system != split_product(product).0 {
             bail!("it is for {}, and this is {product}; build it for this one", printable(for_product));
         }
+
         Ok(Manifest {
             version: version.parse()?,
             architecture,
@@ -126,9 +127,7 @@ impl Manifest {
 /// What a manifest names, unverified: for a node that has no key to check the signature.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Claim {
-    /// The architecture of the image.
     pub architecture: Architecture,
-    /// Its version.
     pub version: Version,
 }
 
@@ -178,8 +177,10 @@ mod tests {
         let manifest = read(&good).unwrap();
         assert_eq!((manifest.version.to_string().as_str(), manifest.size), ("0.1.0-2.3", 9));
         assert_eq!(&good[manifest.length..], b"MZ system");
+
         let claim = Claim { architecture: "x86_64".into(), version: manifest.version };
         assert_eq!([Claim::parse(&good), Claim::parse(b"MZ system")], [Some(claim), None]);
+
         let text = String::from_utf8(good.clone()).unwrap();
         let unsigned = text.split_once("signature").unwrap().0;
         for (bytes, cause) in [
@@ -198,6 +199,7 @@ mod tests {
             let error = read(&bytes).unwrap_err().to_string();
             assert!(error.starts_with(cause), "{error}, not {cause}");
         }
+
         // Every truncated manifest is refused.
         assert!((0..manifest.length).all(|end| read(&good[..end]).is_err()));
     }

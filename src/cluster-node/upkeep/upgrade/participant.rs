@@ -80,7 +80,6 @@ impl Participant {
         is_abandoned
     }
 
-    /// Handles a request.
     pub fn handle(&mut self, Request { run, act, .. }: Request, image: &ImageFacts) -> Reaction {
         let is_current = self.run == run;
         let is_known = self.runs.contains(&run);
@@ -110,6 +109,7 @@ impl Participant {
                 Phase::Refused("it reboots only for an image that this rollout has installed".to_owned())
             }
         };
+
         Reaction::Answer(phase)
     }
 
@@ -168,6 +168,7 @@ mod tests {
     fn a_replay_after_the_reboot_changes_nothing() {
         let mut before = Participant::default();
         before.handle(install("a 1"), &image("1", false));
+
         // The node runs the new image, or has rolled back.
         for image in [image("2", false), image("1", false)] {
             let mut node = Participant::new(before.runs().to_vec());
@@ -177,10 +178,12 @@ mod tests {
             }
         }
         assert!(Participant::default().handle(install("a 1"), &image("2", false)) == Reaction::Answer(Phase::Idle));
+
         // Only the agent has restarted, so the coordinator must not wait for a reboot.
         let mut node = Participant::new(before.runs().to_vec());
         let reaction = node.handle(request("a 1", RemoteAction::Restart), &image("1", true));
         assert!(matches!(reaction, Reaction::Answer(Phase::Refused(_))));
+
         // Other rollouts may try the same image again.
         for number in 2..20 {
             assert!(matches!(

@@ -20,7 +20,6 @@ pub struct PodState {
     pub workload: String,
     /// Whether it is ready.
     pub is_serving: bool,
-    /// Whether it has been ready for [`SETTLED_TIME`].
     pub is_settled: bool,
 }
 

@@ -254,6 +254,7 @@ impl Machine {
                 EspAction::Sync => self.sync()?,
             }
         }
+
         self.sync()
     }
 
@@ -266,6 +267,7 @@ impl Machine {
         if !menu.iter().any(|(version, left, _)| left.is_none() && *version >= self.cached.reported_good) {
             return Err("the good image has no entry".to_owned());
         }
+
         let (version, left, name) = menu.last().unwrap();
         if let (Some(left), BootLoader::Grub) = (left, self.cached.loader()) {
             let (cluster, _) = self.cached.directory[&format!("{ENTRY_DIRECTORY}/{name}")];
@@ -283,6 +285,7 @@ impl Machine {
                 self.sync()?;
             }
         }
+
         Ok(*version)
     }
 
@@ -295,6 +298,7 @@ impl Machine {
             is_in_memory: false,
             has_loader_seen: true,
         };
+
         let mut trial = match facts.classify(Duration::from_secs(5)) {
             Boot::Ordinary(status) => {
                 self.perform(self.cached.facts().remove_leftovers(&version(running)), 0)?;
@@ -303,10 +307,12 @@ impl Machine {
             Boot::Uncounted => unreachable!(),
             Boot::Trial(trial) => trial,
         };
+
         if running == HURRIED {
             self.install(running, running + 1)?;
             self.install(running, running + 1)?;
         }
+
         let health = health(if running == UNHEALTHY { UnitState::Failed } else { UnitState::Up });
         for action in (0..10).flat_map(|second| trial.poll(Duration::from_secs(second), &health)) {
             match action {
@@ -327,6 +333,7 @@ impl Machine {
         if PANICKING.contains(&running) {
             return Ok(false);
         }
+
         self.running = Some(running);
         let next = match self.confirm(running)? {
             None | Some(UpgradeStatus::Pending(_)) => return Ok(false),
@@ -338,11 +345,13 @@ impl Machine {
             },
             Some(other) => return Err(format!("{running} ends its boot as {other:?}")),
         };
+
         if running == UNHEALTHY {
             return Err("an unhealthy image is marked good".to_owned());
         }
         self.cached.reported_good = running;
         self.synced.reported_good = running;
+
         if next > LAST_VERSION {
             // The good image and the failed one are left, each with its entry.
             let files = self.cached.directory.len();
@@ -352,6 +361,7 @@ impl Machine {
                 Err(format!("{running} ends with {files} files"))
             };
         }
+
         self.install(running, next).map(|()| false)
     }
 
@@ -382,6 +392,7 @@ fn simulate(loader: BootLoader, max_cuts: usize, bug: Bug) -> Result<usize, Stri
     // For each disk that was booted, the number of boots until the story is over.
     let mut remaining: HashMap<Disk, usize> = HashMap::new();
     let mut starts = HashSet::from([new.cached]);
+
     for cuts in 0..=max_cuts {
         for mut disk in std::mem::take(&mut starts) {
             let mut booted = Vec::new();
@@ -397,12 +408,14 @@ fn simulate(loader: BootLoader, max_cuts: usize, bug: Bug) -> Result<usize, Stri
                     break 0;
                 }
             };
+
             if booted.len() + after > MAX_BOOTS {
                 return Err(format!("the machine does not converge, after {cuts} cuts, from {:?}", booted.first()));
             }
             remaining.extend(booted.into_iter().rev().zip(after + 1..));
         }
     }
+
     Ok(remaining.len())
 }
 
@@ -461,6 +474,7 @@ fn after_any_power_cut_a_rollback_or_new_arguments_are_kept_only_if_they_work() 
         let mut upgraded = new_machine(loader, |_| {}).unwrap();
         upgraded.install(1, 2).unwrap();
         upgraded.change(&before, EspFacts::mark_good);
+
         for (tried, broken) in trials.iter().flat_map(|tried| [(tried, None), (tried, Some(tried))]) {
             let mut machine = Machine::new(upgraded.cached.clone(), true, |_| {});
             assert_eq!(machine.settle(broken), before);
@@ -469,6 +483,7 @@ fn after_any_power_cut_a_rollback_or_new_arguments_are_kept_only_if_they_work() 
                 machine.change(&before, |esp, running| esp.try_again(running, &version(tried.0), &tried.1).unwrap());
                 assert_eq!(&machine.settle(broken), if broken.is_some() { &before } else { tried });
             }
+
             for disk in machine.after_cuts.unwrap() {
                 let mut machine = Machine::new(disk.clone(), false, |_| {});
                 for booted in [machine.settle(broken), machine.settle(broken)] {
@@ -514,6 +529,7 @@ fn planted_bugs_are_found() {
             plan.retain(|action| *action != Unlink(format!("{IMAGE_DIRECTORY}/{LAST_VERSION}.efi")));
         }),
     ];
+
     for (name, bug) in bugs {
         assert!(simulate(BootLoader::SystemdBoot, 0, bug).is_ok(), "it shows without a cut: {name}");
         assert!(simulate(BootLoader::SystemdBoot, 2, bug).is_err(), "it is not found: {name}");

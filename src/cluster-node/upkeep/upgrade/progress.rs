@@ -22,7 +22,6 @@ pub enum Stage {
 /// How far a stage is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Transfer {
-    /// The stage.
     pub stage: Stage,
     /// The bytes that are done.
     pub done: u64,
@@ -50,9 +49,7 @@ impl Display for Transfer {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Message {
-    /// The command goes on.
     Progress(Transfer),
-    /// The command has succeeded.
     Done,
     /// The command has failed, with this cause and remedy.
     Refused(String),

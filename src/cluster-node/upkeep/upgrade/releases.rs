@@ -12,7 +12,6 @@ use base::UnixTime;
 /// The files that a channel has offered together. Their versions may differ.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Release {
-    /// One file for each architecture.
     pub files: Vec<Claim>,
     /// When this machine first had them all, and a clock to trust.
     #[serde(default, with = "base::time::seconds")]
@@ -20,7 +19,6 @@ pub struct Release {
 }
 
 impl Release {
-    /// The version for `architecture`.
     pub fn version_for(&self, architecture: &Architecture) -> Option<&Version> {
         self.files.iter().find(|file| file.architecture == *architecture).map(|file| &file.version)
     }

@@ -20,7 +20,6 @@ use findings::{Findings, Kind};
 pub struct Request {
     /// The id of the rollout. A node takes part in one rollout at a time.
     pub run: String,
-    /// What to do.
     pub act: RemoteAction,
     /// Whether no owner has begun the rollout. The node then removes an image that the rollout does not boot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -254,7 +253,6 @@ pub struct Obstacle {
 /// A node that takes part in a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
-    /// Its name.
     pub name: String,
     /// The index of the file for its architecture.
     pub file: usize,
@@ -303,6 +301,7 @@ impl Plan {
         if let Some(name) = without.iter().find(|name| !members.iter().any(|(member, _)| member == *name)) {
             return Err(permanent(format!("--without {name}: there is no such node; 'node-agent peers' shows all")));
         }
+
         let is_coordinator = |(name, state): &&(String, MemberState)| {
             name != own && matches!(state, MemberState::Report(report) if report.is_coordinator)
         };
@@ -311,12 +310,14 @@ impl Plan {
                 "{name} upgrades all nodes already; wait until that command has ended there"
             )));
         }
+
         let mut plan = Plan::default();
         let mut waiting = Vec::new();
         let mut has_pods = None;
         let mut tested = BTreeSet::new();
         let mut unserved = None;
         let mut drains = false;
+
         for (name, state) in members {
             let advice = format!("; correct that, or leave it out by '--without {name}'");
             let transient = |cause: &str| Obstacle { text: format!("{name}: {cause}{advice}"), is_transient: true };
@@ -324,6 +325,7 @@ impl Plan {
                 plan.left_out.push((name.clone(), "left out by --without".to_owned()));
                 continue;
             }
+
             let report = match state {
                 MemberState::Report(report) => report,
                 MemberState::Silent => {
@@ -335,6 +337,7 @@ impl Plan {
                     continue;
                 }
             };
+
             if plan.strict_budgets.is_none() {
                 plan.strict_budgets.clone_from(&report.strict_budgets);
             }
@@ -345,6 +348,7 @@ impl Plan {
             if let Some(cause) = report.excused(without).blocker() {
                 return Err(transient(&cause));
             }
+
             let Some((Claim { version, .. }, file)) = file_for(&report.architecture) else {
                 let why = format!("it is {0}, and no file is; name the file for {0}, too", report.architecture);
                 // Kubernetes does not support a kubelet that is newer than the servers.
@@ -357,6 +361,7 @@ impl Plan {
                 plan.left_out.push((name.clone(), why));
                 continue;
             };
+
             let kubernetes_name = report.kubernetes.clone().filter(|_| !report.drains_itself);
             let target = Target { name: name.clone(), file, kubernetes_name };
             let runs_pods = report.kubernetes.is_some() && !report.is_kubernetes_down;
@@ -365,10 +370,12 @@ impl Plan {
                 plan.done.push(target);
                 continue;
             }
+
             drains |= report.kubernetes.is_some();
             has_pods = has_pods.or_else(|| target.kubernetes_name.clone());
             waiting.push((!report.is_server, !runs_pods, name == own, target));
         }
+
         if let Some(name) = has_pods.filter(|_| !moves_pods) {
             let is_server = |state: &MemberState| matches!(state, MemberState::Report(report) if report.is_server);
             let server = members.iter().find(|(_, state)| is_server(state)).map_or("one", |(name, _)| name);
@@ -379,16 +386,19 @@ impl Plan {
         if !drains {
             plan.strict_budgets = Some(Vec::new());
         }
+
         // Kubernetes does not support a kubelet that is newer than the servers.
         waiting.sort_unstable();
         let targets = || waiting.iter().map(|(.., target)| target);
         plan.others = targets().filter(|target| target.name != own).cloned().collect();
         plan.own = targets().find(|target| target.name == own).cloned();
+
         // Where no owner watches, one agent first tests each file, because a failure costs least there.
         let testers =
             waiting.extract_if(.., |(is_agent, is_idle, _, it)| *is_agent && !*is_idle && tested.insert(it.file));
         plan.order = testers.map(|(.., target)| target).collect();
         plan.order.extend(waiting.into_iter().map(|(.., target)| target));
+
         if plan.others.is_empty() && plan.done.is_empty() && plan.own.is_none() {
             return Err(permanent(
                 unserved.unwrap_or("no node boots from a disk of images/appliance/build".to_owned()),
@@ -480,14 +490,17 @@ mod tests {
             ("box", Report::default()),
         ]);
         all.push(("printer".to_owned(), MemberState::Stranger));
+
         let plan = Plan::new("c", &all, &two(), true, &[]).unwrap();
         assert_eq!((names(&plan), plan.own.is_some()), (vec!["d", "e", "a"], true));
         assert_eq!(plan.others[0].kubernetes_name.as_deref(), Some("d"));
+
         // A channel begins with an agent, unless a node runs pods with the image already.
         let order = |plan: &Plan| Vec::from_iter(plan.order.iter().map(|target| target.name.clone()));
         assert_eq!(order(&plan), ["a", "d", "e", "c"]);
         let tested = [all.clone(), members(&[("f", Report { version: Some("2".to_owned()), ..server("f") })])].concat();
         assert_eq!(order(&Plan::new("c", &tested, &two(), true, &[]).unwrap()), ["d", "e", "c", "a"]);
+
         assert_eq!((plan.done.len(), plan.done[0].name.as_str()), (1, "b"));
         let left_out: Vec<&str> = plan.left_out.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(left_out, ["box", "printer"]);
@@ -497,9 +510,11 @@ mod tests {
             error.text,
             "a is too old to drain itself, and only a server of k3s can drain it; run this command on e"
         );
+
         let new = Report { drains_itself: true, ..server("e") };
         let plan = Plan::new("b", &members(&[("b", node("1")), ("e", new)]), &two(), false, &[]).unwrap();
         assert_eq!((names(&plan), &plan.others[0].kubernetes_name), (vec!["e"], &None));
+
         // A node that is not a disk appliance can be the coordinator.
         assert_eq!(Plan::new("box", &all, &two(), true, &[]).unwrap().own, None);
         // All nodes have the new version.
@@ -517,6 +532,7 @@ mod tests {
         };
         let advice = "; correct that, or leave it out by '--without c'";
         let report = |report| MemberState::Report(Box::new(report));
+
         for (state, cause) in [
             (MemberState::Silent, "c: it does not answer: its unit node-agent is not up, or older than this one"),
             (MemberState::Away("failed"), "c: gossip shows it as failed"),
@@ -529,6 +545,7 @@ mod tests {
             assert_eq!(refused(state.clone(), &[]), Err(format!("{cause}{advice}")));
             assert_eq!(refused(state, &["c".to_owned()]), Ok(1));
         }
+
         let second = report(Report { is_coordinator: true, ..node("1") });
         let text = "c upgrades all nodes already; wait until that command has ended there";
         assert_eq!(refused(second.clone(), &[]), Err(text.to_owned()));

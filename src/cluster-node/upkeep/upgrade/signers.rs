@@ -77,7 +77,6 @@ impl TrustedKeys {
         }
     }
 
-    /// Whether this is one of the keys.
     pub fn contains(&self, key: &KeyId) -> bool {
         self.keys.contains(key)
     }

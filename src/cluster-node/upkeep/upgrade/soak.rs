@@ -38,7 +38,6 @@ const FAILURE_LISTED: Duration = Duration::from_secs(3 * 86_400);
 /// The last image that this machine has installed without its owner.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Soak {
-    /// Its version.
     pub version: Version,
     /// How far it has come.
     pub stage: Stage,
@@ -49,7 +48,6 @@ pub struct Soak {
     was_unexplained: bool,
 }
 
-/// The stage of a [`Soak`].
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
@@ -57,7 +55,6 @@ pub enum Stage {
     Installed,
     /// It is marked good, and is being watched.
     Running {
-        /// For how long, in all boots together.
         ran: Duration,
         /// The crashes before that, by the keys of their findings.
         earlier_crashes: BTreeSet<String>,

@@ -25,7 +25,6 @@ const END: &str = "-----END SSH SIGNATURE-----";
 /// A signature, and the key that it names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SshSignature {
-    /// The key.
     pub key: KeyId,
     /// The 64 bytes with which an Ed25519 key signs [`signed_data`]. For any other kind, its public key and its
     /// signature in SSH's wire format.

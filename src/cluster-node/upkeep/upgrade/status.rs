@@ -31,6 +31,7 @@ impl UpgradeStatus {
         if is_on_trial(entries, running) {
             return UpgradeStatus::OnTrial;
         }
+
         // After a failed rollback, the image without attempts is the older one.
         let was_tried = |entry: &&BootEntry| {
             let is_spent = entry.version < *running && entry.tries_left == Some(0);
@@ -40,6 +41,7 @@ impl UpgradeStatus {
         let Some(failed) = rolled_back_from(entries, running).or(older).map(Version::to_string) else {
             return UpgradeStatus::Good;
         };
+
         let baseline = baseline.filter(|baseline| baseline.version == failed).cloned().unwrap_or_default();
         UpgradeStatus::RolledBack(failed, baseline.reason())
     }

@@ -22,12 +22,9 @@ const MAX_NAMED_FAILURES: usize = 4;
 /// While the other servers are off, as after a power cut, a trial waits for this many times its timeout.
 const TIMEOUTS_WITHOUT_SERVERS: u32 = 6;
 
-/// What is known after a boot.
 #[derive(Clone, Debug)]
 pub struct BootFacts {
-    /// The version of the running image.
     pub running: Version,
-    /// The boot entries.
     pub entries: Vec<BootEntry>,
     /// The baseline that an earlier boot has stored, of any version.
     pub baseline: Option<Baseline>,
@@ -37,7 +34,6 @@ pub struct BootFacts {
     pub has_loader_seen: bool,
 }
 
-/// The kind of a boot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Boot {
     /// The image is marked good.
@@ -45,7 +41,6 @@ pub enum Boot {
     /// The image is on trial, but the disk cannot be written. `/init` rolls such a boot back, unless systemd-boot could
     /// not count the attempt. A reboot would then only boot the same image again.
     Uncounted,
-    /// The image is on trial.
     Trial(Box<Trial>),
 }
 
@@ -69,14 +64,12 @@ pub enum TrialAction {
     Reboot(String),
 }
 
-/// The state of a trial boot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trial {
     baseline: Baseline,
     timeout: Duration,
     good_polls: u32,
     problem: Option<String>,
-    /// Whether k3s runs during the trial.
     runs_k3s: bool,
     /// When the timeout began. It begins again while the trial waits for others.
     counted_from: Duration,
@@ -98,6 +91,7 @@ impl BootFacts {
         if self.is_in_memory {
             return Boot::Uncounted;
         }
+
         Boot::Trial(Box::new(Trial {
             baseline: Baseline::for_trial(self.baseline, &self.running),
             timeout,

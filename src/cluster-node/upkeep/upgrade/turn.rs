@@ -49,7 +49,6 @@ pub struct Turn {
     pub attempt: Attempt,
     /// A plan with only that machine.
     pub plan: Plan,
-    /// The files to which the plan refers.
     pub files: Vec<Claim>,
     /// The members whose troubles do not stop it.
     pub excused: Vec<String>,
@@ -270,12 +269,14 @@ impl Troubles {
         if !has_waited {
             return Choice::Wait;
         }
+
         let is_doubtful = |report: &Report| {
             (report.on_trial || report.is_unproven) && running(report).is_some_and(|version| release.has(&version))
         };
         if let Some((name, _)) = survey.reports().find(|(_, report)| is_doubtful(report)) {
             return Choice::Blocked(format!("it does not work on {name}; see 'node-agent status' there"));
         }
+
         let may_be_rival = |(name, state): &(String, MemberState)| {
             matches!(state, MemberState::Away(_)) && !self.containers.contains(name)
         };
@@ -284,6 +285,7 @@ impl Troubles {
                 "half of the members or more are missing; start them, or type 'node-agent remove NAME'".to_owned(),
             );
         }
+
         // A machine on which only Kubernetes is broken takes part, because the release may be the fix.
         let mut members = survey.members.to_vec();
         let mut left_out = BTreeMap::new();
@@ -301,6 +303,7 @@ impl Troubles {
             }
             left_out.extend(trouble(state).or(cause).map(|cause| (name.clone(), cause)));
         }
+
         let without: Vec<String> = left_out.keys().cloned().collect();
         let plan = Plan::new(survey.own, &members, &release.files, survey.can_drain, &without);
         let order = plan.iter().flat_map(|plan| &plan.order);
@@ -322,12 +325,14 @@ impl Troubles {
             };
             left_out.insert(target.name.clone(), cause);
         }
+
         if let Some(Attempt { node, version, .. }) = open {
             let cause = left_out.remove(node).map(|cause| format!(" ({cause})")).unwrap_or_default();
             return Choice::Blocked(format!(
                 "{node} has not recovered from its upgrade to {version}{cause}; repair it, or type 'node-agent remove {node}'"
             ));
         }
+
         let mut behind = survey.reports().filter(|(_, report)| report.version.is_some() && !has(report, release));
         let cause = behind.find_map(|(name, report)| {
             let no_file = format!("the channel has no file for {}; add one", report.architecture);

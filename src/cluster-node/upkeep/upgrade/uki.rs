@@ -7,10 +7,8 @@ use base::bail;
 
 /// The line in the section `.osrel` of an image that finds its disk without the EFI variables of systemd-boot.
 const SUPPORTS_GRUB: &str = "CLUSTEROS_GRUB=1";
-/// The length of a section header.
 const SECTION_HEADER_BYTES: usize = 40;
 
-/// The parts of a UKI.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parts {
     /// The position of the kernel in the file.

@@ -13,7 +13,6 @@ pub struct Window {
     pub schedule: Schedule,
     /// The zone in which that counts.
     pub zone: Zone,
-    /// How long it stays open.
     pub length: Duration,
 }
 

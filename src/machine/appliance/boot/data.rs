@@ -41,6 +41,7 @@ impl Boot {
             Ok(disk) => disk,
             Err(end) => return end,
         };
+
         let data = disk.partition_path(DATA);
         let name = disk.path.display();
         let data_name = data.display();
@@ -100,6 +101,7 @@ impl Boot {
         let name = disk.path.display();
         let data = disk.partition_path(DATA);
         let is_unused = table.get(ESP).is_some_and(|esp| esp.guid.is_of_image()) || disk.data_area == DataArea::Blank;
+
         match table.get(DATA) {
             // Every disk from one image has the same GUIDs, also if the owner has changed them in the image.
             None if is_unused => {

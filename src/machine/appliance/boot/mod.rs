@@ -22,7 +22,6 @@ const MAX_DISK_WAITS: u32 = 300;
 const TWIN_WAITS: u32 = 50;
 
 impl Boot {
-    /// A boot that has done nothing yet.
     pub const fn new(loader: Loader, guids: NewGuids) -> Boot {
         let phase = Phase::FindDisk { waits: 0 };
         Boot { loader, guids, phase, boot_disk: None, node_disk: None, read_only_cause: None, problems: Vec::new() }

@@ -107,6 +107,7 @@ impl Boot {
         let Some(marker) = pending else { return self.use_mounted_data(facts) };
         let mut targets = facts.disks_with(DATA, facts.named_by(marker));
         targets.retain(|disk| Some(&disk.path) != self.boot_disk.as_ref());
+
         match (marker, targets.as_slice()) {
             (_, []) if waits < MAX_TARGET_WAITS => {
                 self.relocate(RelocationPhase::FindTarget { waits: waits + 1 }, vec![Action::AwaitDevices])

@@ -25,7 +25,6 @@ impl Loader {
     }
 }
 
-/// How the boot ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The data partition is mounted on `/var`.
@@ -50,7 +49,6 @@ pub(crate) enum Phase {
     Ending(Outcome),
 }
 
-/// The state of a boot.
 #[derive(Clone, Debug)]
 pub struct Boot {
     pub(super) loader: Loader,

@@ -33,6 +33,7 @@ impl Boot {
             Ok(disk) => disk,
             Err(end) => return end,
         };
+
         match (phase, result) {
             (WipePhase::Config, Ok(())) => {
                 let commit = vec![Action::RenameMarker(Marker::Reset, Marker::Wiping), Action::Sync];

@@ -54,6 +54,7 @@ impl Line {
                 padded(&left, columns.saturating_sub(width(version))) + version
             }
         };
+
         let style = match colour {
             Colour::Plain => "7",
             Colour::Green => "30;42",
@@ -68,7 +69,6 @@ impl Line {
     }
 }
 
-/// Lines on one subject.
 pub(super) struct Section {
     lines: Vec<Line>,
     columns: usize,
@@ -101,6 +101,7 @@ impl Section {
             Colour::Yellow => "1;33",
             Colour::Red => "1;31",
         };
+
         let text = printable(text);
         let mut prefix = first.to_owned();
         let mut rest = text.as_str();
@@ -140,7 +141,6 @@ fn split_at_column(text: &str, columns: usize) -> (&str, &str) {
     overflow.and_then(|(at, _)| text.split_at_checked(at)).unwrap_or((text, ""))
 }
 
-/// A rendered page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     lines: Vec<Line>,
@@ -157,6 +157,7 @@ impl Page {
         let available = rows.saturating_sub(1 + footer_rows);
         let wanted: usize = sections.iter().map(|section| section.lines.len()).sum();
         let gap = (wanted + sections.len() + footer_rows <= available).then(|| Line::plain(""));
+
         let mut shares = vec![0; sections.len()];
         let mut left = available.min(wanted);
         while left > 0 {
@@ -166,12 +167,14 @@ impl Page {
                 left = left - more;
             }
         }
+
         let mut lines = vec![title];
         for (mut section, share) in sections.into_iter().zip(shares) {
             section.shorten(share);
             lines.extend(gap.clone().into_iter().chain(section.lines));
         }
         lines.extend(footer.into_iter().flat_map(|footer| gap.clone().into_iter().chain([footer])));
+
         lines.truncate(rows);
         for line in &mut lines {
             line.text = split_at_column(&line.text, columns).0.to_owned();

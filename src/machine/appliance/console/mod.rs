@@ -24,7 +24,6 @@ const STARTUP_END: Time = Time::from_secs(120);
 pub struct Facts {
     /// The host name.
     pub name: String,
-    /// The version of the running image.
     pub version: String,
     /// The present, in whole seconds.
     pub uptime: Time,
@@ -72,25 +71,19 @@ pub enum Access {
     NoLogin,
 }
 
-/// An address of this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// The name of the interface.
     pub interface: String,
-    /// The address.
     pub ip: IpAddr,
-    /// The length of its prefix.
     pub prefix: u32,
     /// Whether the interface is that of the mesh.
     pub is_mesh: bool,
 }
 
-/// Another member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// Its name.
     pub name: String,
-    /// Its address in the mesh.
     pub address: Option<Ipv4Addr>,
     /// The version that it announces.
     pub version: Option<String>,
@@ -105,9 +98,7 @@ pub struct Peer {
 /// A unit of PID 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unit {
-    /// Its name.
     pub name: String,
-    /// Its state.
     pub state: UnitState,
     /// PID 1's reason for that state.
     pub why: Option<String>,
@@ -194,6 +185,7 @@ impl Facts {
     /// The addresses, the login and the details.
     fn machine(&self, size: Option<Size>) -> Section {
         let mut section = Section::new(size, "ip address; node-agent status");
+
         let has_ipv4 = |name: &str| self.addresses.iter().any(|own| own.interface == name && own.ip.is_ipv4());
         let mut shown: Vec<&Address> =
             self.addresses.iter().filter(|own| own.ip.is_ipv4() || !has_ipv4(&own.interface)).collect();
@@ -201,6 +193,7 @@ impl Facts {
         for own in shown {
             section.add(&own.interface, Colour::Plain, &format!("{}/{}", own.ip, own.prefix));
         }
+
         if let Some(fingerprint) = &self.ssh_fingerprint {
             section.add("ssh", Colour::Plain, &format!("as root; host key {fingerprint}"));
         }
@@ -212,6 +205,7 @@ impl Facts {
         if let Some(text) = no_login {
             section.add("login", Colour::Yellow, text);
         }
+
         for (label, text) in &self.details {
             section.add(label, Colour::Plain, text);
         }
@@ -219,6 +213,7 @@ impl Facts {
             let text = "joins only a cluster that exists; a new one needs expect or bootstrap in node.yaml";
             section.add("k3s", Colour::Yellow, text);
         }
+
         section
     }
 
@@ -283,6 +278,7 @@ impl Facts {
     fn advice(&self, size: Option<Size>) -> Section {
         let mut section = Section::new(size, "node-agent status");
         section.weight = 2;
+
         if self.addresses.iter().all(|own| own.is_mesh) {
             let text = match self.cards_without_driver.join(", ") {
                 cards if cards.is_empty() => "no address yet: is there a cable, and a DHCP server?".to_owned(),
@@ -290,6 +286,7 @@ impl Facts {
             };
             section.add("network", Colour::Yellow, &text);
         }
+
         for error in &self.errors {
             section.add("wrong", Colour::Red, error);
         }
@@ -298,12 +295,14 @@ impl Facts {
             (Some(cause), _) => section.add("wrong", Colour::Red, cause),
             (None, _) => {}
         }
+
         for warning in &self.warnings {
             section.add("warning", Colour::Yellow, warning);
         }
         for (label, text) in &self.notes {
             section.add(label, Colour::Plain, text);
         }
+
         section
     }
 }

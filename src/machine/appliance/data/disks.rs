@@ -20,7 +20,6 @@ const FILE_SYSTEMS: [&str; 4] = ["ext4", "ext3", "ext2", "xfs"];
 pub struct Volume {
     /// The path of the device.
     pub path: String,
-    /// The device number, as `MAJOR:MINOR`.
     pub number: String,
     /// The signature that blkid finds, such as `ext4`, `gpt` or `crypto_LUKS`.
     pub signature: Option<String>,
@@ -34,14 +33,11 @@ impl Volume {
     }
 }
 
-/// A local disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Drive {
     /// The whole disk.
     pub whole: Volume,
-    /// The partitions that the kernel knows.
     pub partitions: Vec<Volume>,
-    /// Its serial number.
     pub serial: Option<String>,
     /// Whether it has the partitions of an appliance, of this machine or of another. Its label `data` is no match.
     pub is_system: bool,
@@ -111,6 +107,7 @@ pub fn next<'a>(wanted: &WantedDisk, facts: Facts<'a>) -> Step<'a> {
     let matches: Vec<&Volume> = volumes
         .filter(|volume| volume.has_file_system() && (wanted.label.is_none() || volume.label == wanted.label))
         .collect();
+
     if let Some(mounted) = facts.mounted {
         let is_mounted = |volume: &Volume| volume.number == mounted;
         match facts.drives.iter().flat_map(Drive::volumes).find(|volume| is_mounted(volume)) {
@@ -121,6 +118,7 @@ pub fn next<'a>(wanted: &WantedDisk, facts: Facts<'a>) -> Step<'a> {
             Some(_) => {}
         }
     }
+
     let whole = || drives.iter().map(|drive| &drive.whole).collect();
     match (wanted.serial.is_some(), drives.as_slice(), matches.as_slice()) {
         // Some USB enclosures of one model share a serial number. A label tells their disks apart.
@@ -230,6 +228,7 @@ mod tests {
         let empty = || drive("sdb", "A", &[""]);
         let with = |bytes| Drive { bytes, ..empty() };
         assert_eq!(step(FORMAT, &[drive("sda", "B", &[""]), empty()], None, false), "format sdb");
+
         for is_formatting in [false, true] {
             for (entry, drives, said) in [
                 ("serial: A", vec![empty()], "add 'format: true'"),
@@ -271,6 +270,7 @@ mod tests {
             drive("sdd", "C", &["ext4:twin"]),
             drive("sde", "C", &["ext4:e"]),
         ];
+
         for (entry, mounted, said) in [
             ("label: data", None, "mount sdb2"),
             ("serial: A", None, "mount sdb2"),

@@ -12,7 +12,6 @@ pub const MANIFEST_DIRECTORY: &str = "/var/lib/rancher/k3s/server/manifests/conf
 pub const IMAGE_DIRECTORY: &str = "/var/lib/rancher/k3s/agent/images";
 /// The start of the names of the copies in [`IMAGE_DIRECTORY`].
 pub const IMAGE_PREFIX: &str = "config-partition-";
-/// The configuration of registries.
 pub const REGISTRIES: &str = "registries.yaml";
 
 /// The endings that k3s reads (`shouldSkipFile` in its `pkg/deploy`, and `SupportedExtensions` of wharfie).
@@ -32,6 +31,7 @@ pub fn destination(path: &str) -> Result<Option<String>, Finding> {
         let message = printable(&format!("{path} on the partition config is not used; {remedy}"));
         Err(Finding::from_message(Severity::Warning, Kind::K3sFiles, key, message))
     };
+
     let (top, _) = lower.split_once('/').unwrap_or((&lower, ""));
     let (_, rest) = path.split_once('/').unwrap_or_default();
     match (top, rest) {

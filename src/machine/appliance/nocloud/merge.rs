@@ -35,9 +35,11 @@ impl Applied {
                 "the key in its place may be the one with the mistake; correct that",
             );
         }
+
         if *self == Applied::default() || seed.unusable.is_subset(&self.unusable) {
             return;
         }
+
         seed.file = None;
         seed.keys = self.keys.clone();
         seed.unusable = self.unusable.clone();
@@ -94,6 +96,7 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
         Some(file) if after.file != before.file => (file.as_slice(), &nothing),
         _ => (current, before),
     };
+
     let own_file = seed.file.as_deref().unwrap_or_default();
     let own_tree = tree::parse(own_file).unwrap_or_default();
     let own_keys = NodeYaml::parse(own_file).login.keys;
@@ -101,6 +104,7 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
     let mut keys = old_keys.clone();
     keys.retain(|key| after.keys.contains(key) || own_keys.contains(key) || !before.keys.contains(key));
     keys.extend(after.keys.iter().filter(|key| !before.keys.contains(key) && !old_keys.contains(key)).cloned());
+
     let mut dropped = Vec::new();
     let merged = tree::edit(base, |file| {
         for (setting, section, key) in Setting::SINGLE {
@@ -111,6 +115,7 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
                 set_key(file, section, key, new.or(get_key(own_tree.get(section), key)).cloned());
             }
         }
+
         let has_network_changed = match (&before.network, before.settings.get(&Setting::Network)) {
             (None, Some(whole)) => after.settings.get(&Setting::Network) != Some(whole),
             (keys, _) => *keys != after.network,
@@ -122,6 +127,7 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
             set_key(file, "login", "ssh_authorized_keys", Some(keys.into()));
         }
     });
+
     for key in dropped {
         seed.ignore(&format!("{key} in node.yaml"), "it does not fit the addresses of network-config; correct it");
     }

@@ -31,11 +31,9 @@ const ETHERNET_KEYS: [&str; 13] = [
 const SUBNET_KEYS: [&str; 10] =
     ["address", "control", "dns_nameservers", "gateway", "ipv4", "ipv6", "netmask", "prefix", "routes", "type"];
 
-/// A translated file.
 pub struct Translation {
     /// The section `network:`.
     pub section: Value,
-    /// See [`super::network_keys::Offer::aliases`].
     pub aliases: Vec<(String, String)>,
 }
 
@@ -68,6 +66,7 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
         Some("2") => version_2(file, ignored)?,
         _ => return Err(Invalid::new("its version is neither 1 nor 2", "write 'version: 2'")),
     };
+
     ignored
         .extend(links.extract_if(.., |link| link.name == "lo").map(|_| ("the interface lo".to_owned(), UNSUPPORTED)));
     if links.is_empty() {
@@ -77,6 +76,7 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
         ignored.push(("the lack of DHCP".to_owned(), "no interface would have an IPv4 or a static address; give one"));
         links.iter_mut().for_each(|link| link.has_dhcp4 = true);
     }
+
     // The first interface gets the keys for which node.yaml names none.
     links.sort_by_key(|link| (link.gateways.is_empty(), !link.has_dhcp4, link.is_unnumbered()));
     let mut aliases = Vec::new();
@@ -84,6 +84,7 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
     let is_single = links.len() == 1;
     let mut section = Map::new();
     let mut named = Map::new();
+
     for link in links {
         // Without udev every interface is ethN, so a name such as ens18 selects none.
         let is_kernel_name = link.name.strip_prefix("eth").is_some_and(|number| number.parse::<u16>().is_ok());
@@ -106,6 +107,7 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
             }
         }
     }
+
     section.extend((!named.is_empty()).then(|| ("links".to_owned(), named.into())));
     section.extend((!dns.is_empty()).then(|| ("dns".to_owned(), dns.into())));
     aliases.extend(first.map(|first| (TOP.to_owned(), first)));
@@ -140,6 +142,7 @@ impl Link {
         if self.has_dhcp6 {
             ignored.push(("DHCPv6".to_owned(), "only router advertisements are supported; choose SLAAC"));
         }
+
         let has_ipv4 = self.addresses.iter().any(|address| !address.contains(':'));
         if self.has_dhcp4 && !self.addresses.is_empty() {
             let what = if has_ipv4 { "DHCP" } else { "the IPv6 address" };
@@ -149,6 +152,7 @@ impl Link {
                 self.gateways.clear();
             }
         }
+
         self.gateways.dedup();
         let word = if self.has_dhcp4 { "dhcp" } else { "none" };
         let address = if self.addresses.is_empty() { word.into() } else { self.addresses.into() };
@@ -201,10 +205,12 @@ fn version_1(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Network, Invali
             "loopback" => continue,
             other => return Err(unsupported(other)),
         }
+
         let name = field(entry, "name").unwrap_or_default();
         let mac = field(entry, "mac_address");
         let mut link = Link { name, mac, mtu: items(entry, "mtu").first().cloned(), ..Link::default() };
         ignored.extend(others(entry, &["type", "name", "mac_address", "mtu", "subnets", "accept_ra"]));
+
         for subnet in items(entry, "subnets") {
             ignored.extend(others(subnet, &SUBNET_KEYS));
             match field(subnet, "type").unwrap_or_default().as_str() {
@@ -218,6 +224,7 @@ fn version_1(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Network, Invali
                 }
                 other => return Err(unsupported(other)),
             }
+
             network.dns.extend(items(subnet, "dns_nameservers").iter().filter_map(text));
             for route in items(subnet, "routes") {
                 let to = with_prefix(route, "network").or_else(|| with_prefix(route, "destination"));
@@ -227,6 +234,7 @@ fn version_1(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Network, Invali
         }
         network.links.push(link);
     }
+
     // Proxmox always writes name servers, by default those of its host. They must not replace those of DHCP.
     if network.links.iter().any(|link| !link.has_dhcp4 && !link.addresses.is_empty()) {
         network.dns.extend(global_dns);
@@ -238,6 +246,7 @@ fn version_2(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Network, Invali
     if let Some(kind) = other_keys(file, &["version", "renderer", "ethernets"]).first() {
         return Err(unsupported(kind));
     }
+
     let mut network = Network::default();
     for (id, entry) in file.get("ethernets").and_then(Value::as_object).into_iter().flatten() {
         let mut link = Link {
@@ -249,19 +258,23 @@ fn version_2(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Network, Invali
             mtu: items(entry, "mtu").first().cloned(),
             ..Link::default()
         };
+
         for address in items(entry, "addresses") {
             // An address with options is the key of a map.
             link.addresses.extend(text(address).or_else(|| address.as_object()?.keys().next().cloned()));
         }
+
         for route in items(entry, "routes") {
             link.add_route(field(route, "to"), field(route, "via"))?;
             ignored.extend(others(route, &["to", "via", "on_link"]));
         }
         let on_link = items(entry, "routes").iter().filter(|route| is_on(route, "on-link"));
         on_link.filter_map(|route| field(route, "via")).for_each(|router| link.add_on_link(router));
+
         ignored.extend(entry.get("nameservers").into_iter().flat_map(|servers| others(servers, &["addresses"])));
         let servers = entry.get("nameservers").map(|servers| items(servers, "addresses")).unwrap_or_default();
         network.dns.extend(servers.iter().filter_map(text));
+
         ignored.extend(others(entry, &ETHERNET_KEYS));
         network.links.push(link);
     }

@@ -140,6 +140,7 @@ impl Offer {
         if merged.is_valid() {
             return (merged, Vec::new());
         }
+
         // An invalid section would cost every address. So it is built anew from the volume, with each key that fits.
         let mut valid = self.keys.clone();
         let mut dropped = Vec::new();
@@ -165,9 +166,11 @@ impl Offer {
                     file.get(link, key).iter().for_each(|value| kept.set(link, key, value));
                 }
             }
+
             if link == TOP || self.keys.0.contains_key(link) || !current.0.contains_key(link) {
                 continue;
             }
+
             // The interface has left the volume, so the keys of the volume's node.yaml return to their own place.
             for (place, key, value) in self.file.all().filter(|(_, key, _)| LINK_KEYS.contains(key)) {
                 if kept.get(link, key).is_none_or(|own| own == value)

@@ -42,13 +42,9 @@ const OTHER_FORMATS: [&[u8]; 8] = [
 /// The files of a volume. A missing one is empty.
 #[derive(Clone, Copy, Default)]
 pub struct Files<'a> {
-    /// `user-data`.
     pub user_data: &'a [u8],
-    /// `meta-data`.
     pub meta_data: &'a [u8],
-    /// `network-config`.
     pub network_config: &'a [u8],
-    /// `vendor-data`.
     pub vendor_data: &'a [u8],
 }
 
@@ -115,6 +111,7 @@ impl Seed {
         let mut seed = Seed::default();
         let user = seed.usable("user-data", Data::parse(files.user_data)).unwrap_or(Data::CloudConfig(Value::Null));
         let meta = seed.usable("meta-data", parse(files.meta_data)).unwrap_or_default();
+
         match (Data::parse(files.vendor_data), &user) {
             (Ok(Data::CloudConfig(Value::Null)), _) => {}
             (Ok(Data::Node(file, tree)), Data::CloudConfig(_)) => seed.set_file(file, &tree),
@@ -126,6 +123,7 @@ impl Seed {
             }
             (Err(cause), _) => seed.ignore("vendor-data", cause),
         }
+
         seed.read_meta_data(&meta);
         seed.read_network(files.network_config);
         match user {
@@ -138,6 +136,7 @@ impl Seed {
                 }
             }
         }
+
         for (what, why) in seed.network.conflicts() {
             seed.ignore(&what, why);
         }
@@ -272,11 +271,13 @@ impl Seed {
         if is_on(config, "preserve_hostname") {
             self.settings.remove(&Setting::Name);
         }
+
         // The default user of a cloud image may do all that root may.
         self.add_keys_of(config);
         field(config, "password").iter().for_each(|hash| self.set_password(hash));
         items(config, "user").iter().for_each(|user| self.read_user(user, true));
         items(config, "users").iter().for_each(|user| self.read_user(user, false));
+
         let passwords = config.get("chpasswd").unwrap_or(&Value::Null);
         let lines: Vec<String> = items(passwords, "list").iter().filter_map(text).collect();
         let listed = lines.iter().flat_map(|lines| lines.lines()).filter_map(|line| line.trim().split_once(':'));
@@ -289,6 +290,7 @@ impl Seed {
                 _ => self.ignore("a password in chpasswd", "this machine has no user but root; name root"),
             }
         }
+
         let others = other_keys(config, &CLOUD_CONFIG_KEYS);
         self.has_invalid_key |= others.iter().any(|key| nearest(key, ["ssh_authorized_keys"]).is_some());
         if !others.is_empty() {
@@ -307,6 +309,7 @@ impl Seed {
         let mut groups = items(user, "groups").iter().filter_map(text);
         let is_admin = groups.any(|list| list.split(',').any(|name| matches!(name.trim(), "sudo" | "wheel" | "admin")));
         let may_be_root = name.is_none() || is_default || has_sudo || is_admin;
+
         if let Some(name) = name {
             let why = match may_be_root {
                 true => "this machine has no user but root, who gets the logins; log in as root, and name root there",
@@ -314,6 +317,7 @@ impl Seed {
             };
             self.ignore(&format!("the user {name}"), why);
         }
+
         if may_be_root {
             self.add_keys_of(user);
             let hash = ["hashed_passwd", "passwd", "plain_text_passwd"].iter().find_map(|key| field(user, key));

@@ -219,6 +219,7 @@ fn only_a_user_that_may_become_root_gets_its_login() {
 fn both_versions_of_network_config_are_read() {
     let v2 = |ethernets: &str| format!("network:\n  version: 2\n  ethernets: {{{ethernets}}}");
     let v1 = |subnets: &str| format!("{{version: 1, config: [{{type: physical, name: ens3, subnets: [{subnets}]}}]}}");
+
     for (config, expected, ignored) in [
         (
             v2(
@@ -294,6 +295,7 @@ fn unusable_user_data_costs_no_other_file_and_takes_nothing_back() {
             assert_eq!(file.config.discovery.node_name.as_deref(), Some(name));
             assert!(machine.ignored.starts_with(&format!("user-data is ignored: it {cause}")), "{}", machine.ignored);
         }
+
         for good in
             [proxmox("own", "me", &format!("password: {HASH}\n")), format!("{CLUSTER}network: {{dns: 10.0.0.1}}")]
         {

@@ -12,12 +12,9 @@ const ROOT_BYTES: usize = 2048;
 /// A larger disk of a virtual machine holds data, and a pod may write any label to it.
 const MAX_SEED_DISK_BYTES: u64 = 64 << 20;
 
-/// The file system of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// ISO 9660.
     Iso9660,
-    /// FAT12, FAT16 or FAT32.
     Fat,
 }
 
@@ -41,6 +38,7 @@ fn fat_labels(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<Vec<u8
     let number = |offset: usize, length: usize| {
         Some(sector.get(offset..offset + length)?.iter().rfold(0, |value, byte| value << 8 | u64::from(*byte)))
     };
+
     // FAT32 has the length of its table at offset 36, and its root directory in a cluster. Clusters count from 2.
     let (label, table_sectors, root_sector) = match number(22, 2)? {
         0 => (71, number(36, 4)?, number(44, 4)?.checked_sub(2)? * number(13, 1)?),
@@ -49,6 +47,7 @@ fn fat_labels(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<Vec<u8
     if !sector.get(label + 11..)?.starts_with(b"FAT") {
         return None;
     }
+
     let root = (number(14, 2)? + number(16, 1)? * table_sectors + root_sector) * number(11, 2)?;
     let root = read(root, ROOT_BYTES).unwrap_or_default();
     // A part of a long name has all of the four low attributes.
@@ -60,11 +59,8 @@ fn fat_labels(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<Vec<u8
 /// How a volume is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attachment {
-    /// Whether the machine is a virtual one.
     pub is_virtual: bool,
-    /// Whether the drive is on USB.
     pub is_usb: bool,
-    /// Whether the drive is a CD-ROM drive.
     pub is_optical: bool,
     /// The size of the whole disk.
     pub bytes: u64,
@@ -83,9 +79,7 @@ impl Attachment {
 pub struct Volume {
     /// Its block device.
     pub device: PathBuf,
-    /// Its file system.
     pub format: Format,
-    /// How it is attached.
     pub attachment: Attachment,
 }
 

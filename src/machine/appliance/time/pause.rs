@@ -11,7 +11,6 @@ const MAX_NOISE_SECS: u64 = 3;
 /// The clocks at one moment, in whole seconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
-    /// The time since boot.
     pub since_boot: Time,
     /// The system clock.
     pub system: UnixTime,
@@ -55,7 +54,6 @@ impl Detector {
         Detector { last: sample, usual_lead: sample.and_then(Sample::lead) }
     }
 
-    /// Takes the next sample.
     pub fn observe(&mut self, sample: Sample) -> Option<Jump> {
         let last = self.last.replace(sample)?;
         if last.boot_time().abs_diff(sample.boot_time()).as_secs() > MAX_NOISE_SECS {

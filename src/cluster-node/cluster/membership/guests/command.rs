@@ -38,6 +38,7 @@ impl Membership {
         } else if self.stored.guests.is_full() {
             return Err(GuestRefusal::Full.into());
         }
+
         let earlier = guests().find(|other| other.key == key);
         let author = self.own_id().clone();
         let key_made_by =
@@ -46,11 +47,13 @@ impl Membership {
         let endpoint = endpoint.map(|text| if is_endpoint(&text) { text } else { PLACEHOLDER.to_owned() });
         let address = self.guest_address(key, mesh, earlier.map(|one| one.address)).ok_or(GuestRefusal::NoAddress)?;
         let services = services.or(earlier.and_then(|one| one.services));
+
         let kept = earlier.filter(|_| via.is_none() && endpoint.is_none()).and_then(|one| self.kept_entries(one));
         let (nodes, endpoint) = match kept {
             Some(kept) => kept,
             None => (self.choose_entries(via.as_deref(), endpoint.is_some())?, endpoint),
         };
+
         let joined_with = self.ledger.join_of(&author).ok_or(Refused::NotYet)?.key.clone();
         let entries = nodes.iter().map(|node| node.node_id.clone()).collect();
         // A replacement must not have the digest of the addition that it removes.
@@ -58,6 +61,7 @@ impl Membership {
         let mut statements = self.removals(&name);
         let guest = Guest { author, joined_with, at_ms, name, key, key_made_by, address, services, entries, endpoint };
         statements.extend([Change::Add(guest.clone()).sign(&self.identity)]);
+
         self.restate_own_key(&guest.joined_with);
         self.publish_guests(statements);
         Ok(Profile { guest, mesh, nodes })

@@ -22,22 +22,17 @@ const MTU: u16 = 1280;
 /// A node that is a peer in the file of a guest.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct EntryNode {
-    /// Its name.
     pub name: String,
-    /// Its id.
     pub node_id: NodeId,
-    /// Its WireGuard key.
     pub key: WgKey,
     /// Its address in the mesh.
     pub address: Ipv4Addr,
-    /// Where its WireGuard is reached.
     pub endpoint: SocketAddr,
 }
 
 /// The contents of the file of a guest, without its private key.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Profile {
-    /// The guest.
     pub guest: Guest,
     /// The subnet of the mesh.
     pub mesh: Subnet,
@@ -100,16 +95,19 @@ impl Membership {
             } else {
                 seen.direct && peer.is_some_and(|peer| peer.has_guests == Some(true) && peer.failure.is_none())
             };
+
             let witnesses = self.guests.peers.iter().filter(|(key, _)| self.ledger.member_with(**key).is_some());
             let joined =
                 [&self.guests.joined_endpoints].into_iter().chain(witnesses.map(|(_, peer)| &peer.joined_endpoints));
             let all = record.endpoints.iter().chain(joined.filter_map(|endpoints| endpoints.get(&record.key)));
             let endpoint = all.copied().min_by_key(Scope::of).filter(|_| admits)?;
+
             let node_id = record.node_id;
             let key = record.key;
             let address = record.address;
             Some(EntryNode { name: name.clone(), node_id, key, address, endpoint })
         });
+
         let mut nodes: Vec<EntryNode> = candidates.collect();
         let is_closed = |node: &EntryNode| self.guests.unreached.contains(&node.key);
         let is_ephemeral = |node: &EntryNode| self.is_ephemeral(&node.node_id);
@@ -122,8 +120,10 @@ impl Membership {
                 node.name != self.name,
             )
         });
+
         let gateway = nodes.first().filter(|first| via.is_none_or(|via| first.name == via)).cloned();
         let gateway = gateway.ok_or_else(|| GuestRefusal::NoGateway(via.unwrap_or(&self.name).to_owned()))?;
+
         // A public node can connect two sites with the same private subnet, so an equal /24 then proves no common LAN.
         let is_one_lan = !has_endpoint && nodes.iter().all(EntryNode::is_private);
         let is_direct = |node: &EntryNode| node.is_reached_with(&gateway) && (is_one_lan || !node.is_private());
@@ -145,6 +145,7 @@ impl Profile {
             None => writeln!(text, "[Interface]\n# Add the private key of {}:\n# PrivateKey =", self.guest.key),
         };
         let _ = writeln!(text, "Address = {}/32\nMTU = {MTU}", self.guest.address);
+
         for (index, node) in self.nodes.iter().enumerate() {
             // Another node has chosen the name, and wg-quick would run a line `PostUp` as root.
             let _ = writeln!(text, "\n[Peer]\n# {}\nPublicKey = {}", printable(&node.name), node.key);
@@ -160,6 +161,7 @@ impl Profile {
                 writeln!(text, "Endpoint = {}\nAllowedIPs = {}/32", node.endpoint, node.address)
             };
         }
+
         text
     }
 }

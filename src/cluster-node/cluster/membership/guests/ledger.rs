@@ -32,15 +32,12 @@ const MAX_ENDPOINT_BYTES: usize = 260;
 /// A member admits a computer to the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Guest {
-    /// The member that signed it.
     pub author: NodeId,
     /// The key in the author's join. It binds the statement to this cluster, since an identity can move to another.
     pub joined_with: KeyId,
     /// When it was signed, in milliseconds since 1970.
     pub at_ms: u64,
-    /// The name of the guest.
     pub name: String,
-    /// Its WireGuard key.
     pub key: WgKey,
     /// The node that made its private key; `None` if that never left the guest.
     pub key_made_by: Option<NodeId>,
@@ -104,7 +101,6 @@ impl Change {
         has_joined && (!ledger.is_expelled(author) || is_accepted())
     }
 
-    /// The addition that this statement removes.
     fn removes(&self) -> Option<&Digest> {
         if let Change::Remove { addition, .. } = self { Some(addition) } else { None }
     }
@@ -185,7 +181,6 @@ impl GuestLedger {
         self.statements.iter().filter(move |(digest, _)| valid.contains(digest))
     }
 
-    /// The author of each statement.
     pub(super) fn authors(&self) -> impl Iterator<Item = (&Digest, &NodeId)> {
         self.statements.iter().map(|(digest, one)| (digest, one.change.author()))
     }
@@ -217,6 +212,7 @@ impl GuestLedger {
         offered.retain(|digest, one| {
             !self.statements.contains_key(digest) && one.change.is_valid(digest, ledger) && one.is_authentic(digest)
         });
+
         let mut new = Vec::new();
         let is_removal = |_: &Digest, one: &mut Signed| matches!(one.change, Change::Remove { .. });
         for (digest, one) in offered.extract_if(.., is_removal) {
@@ -231,6 +227,7 @@ impl GuestLedger {
                 self.statements.insert(digest, one);
             }
         }
+
         let removed = self.removed(ledger);
         for (digest, one) in offered {
             let fits = self.additions().count() < MERGE_FACTOR * MAX_GUESTS
@@ -240,6 +237,7 @@ impl GuestLedger {
                 self.statements.insert(digest, one);
             }
         }
+
         let keys: BTreeSet<WgKey> = self.additions().map(|(_, guest)| guest.key).collect();
         self.handshakes.retain(|key, _| keys.contains(key));
         new

@@ -30,12 +30,9 @@ pub struct Overview {
     pub failed: Vec<(String, String)>,
 }
 
-/// One guest.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct GuestLine {
-    /// Its name.
     pub name: String,
-    /// Its WireGuard key.
     pub key: WgKey,
     /// Its address in the mesh.
     pub address: Ipv4Addr,
@@ -45,7 +42,6 @@ pub struct GuestLine {
     pub via: Vec<String>,
     /// The node on which it was added.
     pub added_by: String,
-    /// When it was added.
     #[serde(with = "base::time::seconds")]
     pub added: UnixTime,
     /// Its last handshake with any node.
@@ -61,9 +57,7 @@ pub struct GuestLine {
 /// A guest that the owner should review.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Review {
-    /// Its name.
     pub guest: String,
-    /// The reason.
     pub concern: Concern,
     /// The renewal that ends the review; `None` if the guest needs another key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -75,7 +69,6 @@ pub struct Review {
 pub struct Renewal {
     /// Its WireGuard key.
     pub key: WgKey,
-    /// Whether it may reach Kubernetes's Services.
     pub services: bool,
     /// Its gateway, unless that node is no longer eligible.
     pub via: Option<String>,
@@ -129,6 +122,7 @@ impl Display for Review {
         const OPEN: &str = "it is still admitted, so that node may reach every node through it, also SSH and port 6443";
         let guest = &self.guest;
         let remove = format!("run 'node-agent guest remove {guest}'");
+
         write!(f, "review the guest {guest}: ")?;
         match &self.concern {
             Concern::Void(node) => write!(f, "it is locked out, because {node} added it and is no member"),
@@ -155,6 +149,7 @@ impl Display for Review {
                 f.write_str("it is locked out, because a node or another guest has its address or key")
             }
         }?;
+
         // The owner may be logged in through this very guest, so no advice begins with its removal.
         match &self.renewal {
             Some(options) => write!(
@@ -235,6 +230,7 @@ impl Membership {
         if !self.guests.valid.contains(digest) {
             return Some(Concern::Void(self.name_of(&guest.author)));
         }
+
         let expelled = |node: &NodeId| self.ledger.is_expelled(node).then(|| self.name_of(node));
         let older = |node: &NodeId| self.is_without_guests(node).then(|| self.name_of(node));
         let reinstalled = |node: &NodeId| self.is_reinstalled(node).then(|| self.name_of(node));
@@ -242,6 +238,7 @@ impl Membership {
             |node: &NodeId| (!self.ledger.is_member(node) || self.is_forgotten(node)).then(|| self.name_of(node));
         let down = |node: &NodeId| self.is_down(node).then(|| self.name_of(node));
         let is_displaced = || self.guests.device.displaced.contains(&guest.key) || self.is_node_key(guest.key);
+
         (guest.key_made_by.as_ref().and_then(expelled).map(Concern::KeyKnown))
             .or_else(|| expelled(&guest.author).map(Concern::AddedBy))
             .or_else(|| self.stored.guests.remover(digest).map(|node| Concern::RemovedBy(self.name_of(node))))
@@ -267,8 +264,10 @@ impl Membership {
             review: self.concern(digest, guest),
             renewal: self.concern(digest, guest).and_then(|concern| self.renewal(guest, &concern)),
         };
+
         let mut all = Overview { guests: self.listed_guests().map(line).collect(), ..Overview::default() };
         all.guests.sort_by(|a, b| (&a.name, a.added).cmp(&(&b.name, b.added)));
+
         let listed = self.by_node();
         let mut members = self.ledger.members().collect::<Vec<_>>();
         members.sort_by_key(|join| &join.name);
@@ -281,6 +280,7 @@ impl Membership {
                 all.waiting.extend((!is_checked && !self.stored.guests.is_empty()).then_some(name));
                 continue;
             }
+
             match listed.get(&join.node).filter(|seen| seen.is_alive()) {
                 None => all.away.push(name),
                 Some(seen) if !seen.direct => all.older.push(name),
@@ -289,6 +289,7 @@ impl Membership {
                 Some(_) => all.failed.extend(peer.and_then(|peer| peer.failure.clone()).map(|cause| (name, cause))),
             }
         }
+
         all
     }
 }

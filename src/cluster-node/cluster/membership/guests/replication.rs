@@ -89,12 +89,14 @@ impl Membership {
             self.guests.peers.insert(from, peer);
             return;
         };
+
         let state = state_of(statements.keys());
         if state != self.guests.state {
             self.merge_guests(statements);
         }
         self.record_handshakes(&handshakes);
         self.guests.check_wanted |= survey && !self.stored.guests.is_empty();
+
         let is_fresh =
             checked_ago_ms.is_some_and(|ago_ms| ago_ms <= millis(self.now.boot().since(self.guests.surveyed_at)));
         let is_done = is_fresh || state.is_none() || checked_ago_ms.is_some() && !self.is_entry(from);
@@ -104,6 +106,7 @@ impl Membership {
         peer.failure = failure;
         peer.joined_endpoints = joined_endpoints;
         peer.is_surveyed &= !is_done;
+
         // An agent checks its device right after the first request, so the second one need not wait for the backoff.
         if peer.is_surveyed && !std::mem::replace(&mut peer.is_asked_again, true) {
             self.push_to(from);
@@ -118,6 +121,7 @@ impl Membership {
         if new.is_empty() {
             return;
         }
+
         for change in new {
             let text = match change {
                 Change::Add(guest) => {
@@ -129,6 +133,7 @@ impl Membership {
             };
             text.into_iter().for_each(|text| self.log(Level::Info, text));
         }
+
         self.evaluate_guests();
         self.storage.outdated = true;
         self.changed = true;

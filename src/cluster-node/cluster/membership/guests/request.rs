@@ -10,9 +10,7 @@ use mesh::{Subnet, WgKey};
 /// What `node-agent guest add` asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct GuestRequest {
-    /// The name of the guest.
     pub name: String,
-    /// Its WireGuard key.
     pub key: WgKey,
     /// Whether the command has made the private key on this node.
     pub key_made_here: bool,

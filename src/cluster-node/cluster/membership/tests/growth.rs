@@ -168,6 +168,7 @@ fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
     let mut network = Network::new(5);
     network.hosts[4].side = 1;
     let mut expelled = BTreeSet::new();
+
     for round in 0..rounds {
         // The passing nodes only talk to one member, from which the others learn of them.
         let mut passing: Vec<NodeId> = (0..6).map(|index| network.add(index < 5)).collect();
@@ -183,6 +184,7 @@ fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
                 }
             }
         }
+
         assert!(!network.node(at).0.forget(&other));
         assert_eq!(network.node(at).expel(other.as_str()), Ok(1));
         network.pass(1);
@@ -190,12 +192,14 @@ fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
         assert!(passing.iter().all(|node| (0..4).all(|at| network.node(at).0.forget(node))));
         network.rotate(at, 1);
     }
+
     network.assert_members(&[0, 1, 2, 3, 4]);
     for at in 0..5 {
         let bytes = network.file_bytes(at);
         assert!(bytes < (60_000 + 1_500 * rounds).min(1_000_000), "{bytes}");
         assert_eq!(*network.node(at).0.ledger.refused(), expelled);
     }
+
     assert_eq!(network.node(4).expel("node3"), Ok(1));
     network.assert_members(&[0, 1, 2, 4]);
 }
@@ -205,6 +209,7 @@ fn a_node_returns_through_summaries_after_all_members_that_it_knew_are_expelled(
     let mut network = Network::new(2);
     network.hosts[1].side = 1;
     let mut keys = Vec::new();
+
     for _ in 0..2 {
         network.rotate(0, 3);
         keys.push(network.node(0).0.primary().clone());
@@ -216,6 +221,7 @@ fn a_node_returns_through_summaries_after_all_members_that_it_knew_are_expelled(
         assert_eq!(network.node(0).expel(&name), Ok(1));
         network.pass(1);
     }
+
     network.rotate(0, 16);
     // It has no address of the last member, which has none of it.
     let node = network.node(1).0.own_id().clone();
@@ -223,6 +229,7 @@ fn a_node_returns_through_summaries_after_all_members_that_it_knew_are_expelled(
     let address = SocketAddr::new(address.addr, address.port);
     network.node(0).0.stored.addresses.insert(node, address);
     network.assert_members(&[0, 1]);
+
     let ledger = &network.node(1).0.ledger;
     assert!(keys.iter().all(|key| ledger.has_retired(key.id()) && !ledger.exposed_to(key.id()).is_empty()));
 }
@@ -470,6 +477,7 @@ fn an_expelled_node_that_starts_over_with_an_invitation_learns_of_its_expulsion_
         network.node(0).expel("node2").unwrap();
         network.pass(2);
         network.rotate(1, rotations);
+
         let invitation = network.node(0).0.primary().clone();
         network.restart(2, |stored| *stored = Stored::arriving(invitation, &stored.ledger()));
         for seconds in [5, 40] {
@@ -480,6 +488,7 @@ fn an_expelled_node_that_starts_over_with_an_invitation_learns_of_its_expulsion_
                 "{rotations}"
             );
         }
+
         network.assert_members(&[0, 1]);
         assert_ne!(network.node(2).0.primary().clone(), *network.node(0).0.primary());
     }
@@ -628,6 +637,7 @@ fn a_lost_expulsion_does_not_make_a_new_node_give_a_key_to_the_expelled_one() {
     network.node(1).expel("node2").unwrap();
     network.pass(1);
     network.rotate(1, 1);
+
     network.hosts[1].side = 1;
     network.hosts[2].side = 0;
     let file = network.node(0).0.expelled();
@@ -637,6 +647,7 @@ fn a_lost_expulsion_does_not_make_a_new_node_give_a_key_to_the_expelled_one() {
     });
     let own = &mut network.node(0).0;
     own.set_expelled_file(own.now, file);
+
     network.add(false);
     network.pass(20);
     assert_eq!(network.node(3).members(), ["node0", "node3"]);

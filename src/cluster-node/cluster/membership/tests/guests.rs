@@ -32,11 +32,13 @@ fn cluster<const N: usize>(addresses: [&str; N]) -> [Node; N] {
         tags.insert(TAG.to_owned(), "1".to_owned());
         Member { tags: tags.into(), ..old }
     };
+
     let members: Vec<Member> = (1..).zip(addresses).map(member).collect();
     let mut nodes = std::array::from_fn(|index| Node::new(index as u8 + 1, &[]));
     for node in &mut nodes {
         node.0.set_members(node.0.now, Some(&members));
     }
+
     run(&mut nodes, 1, |_, _| true);
     for node in &mut nodes {
         node.survey();
@@ -57,6 +59,7 @@ fn run(nodes: &mut [Node], secs: u64, passes: impl Fn(usize, usize) -> bool) -> 
         for node in nodes.iter_mut() {
             node.at(node.0.now.boot().millis() - super::START.boot().millis() + 1000);
         }
+
         for from in 0..nodes.len() {
             let mut actions = nodes[from].drain();
             while let Some(action) = actions.pop() {
@@ -69,12 +72,14 @@ fn run(nodes: &mut [Node], secs: u64, passes: impl Fn(usize, usize) -> bool) -> 
                 actions.extend(nodes[from].drain());
                 requests += 1;
             }
+
             if nodes[from].0.take_guest_check() {
                 let now = nodes[from].0.now;
                 nodes[from].0.set_guest_device(now, GuestDevice::default());
             }
         }
     }
+
     requests
 }
 
@@ -248,17 +253,20 @@ fn an_expulsion_names_the_guests_to_review_and_invalidates_later_ones() {
     nodes[0].add(GuestRequest { via: Some("node4".to_owned()), ..request("through", 23) }).unwrap();
     nodes[0].add(request("other", 24)).unwrap();
     run(&mut nodes, 3, |_, _| true);
+
     nodes[0].expel("node4").unwrap();
     // A node that has not heard of the expulsion takes a guest from the thief.
     nodes[3].add(request("thief", 25)).unwrap();
     run(&mut nodes, 1, |from, to| (from, to) == (4, 2));
     assert!(nodes[1].guests().contains(&"thief"));
+
     run(&mut nodes, 25, |_, _| true);
     for node in &nodes[..3] {
         let mut names = node.guests();
         names.sort_unstable();
         assert_eq!(names, ["made", "other", "signed", "through"]);
     }
+
     let named = |guest: &str, concern: fn(String) -> Concern| (guest.to_owned(), concern("node4".to_owned()));
     let expected =
         [named("made", Concern::KeyKnown), named("signed", Concern::AddedBy), named("through", Concern::Entry)];
@@ -330,9 +338,11 @@ fn the_gateway_is_the_node_that_is_reached_from_the_most_places() {
     assert_eq!(peers(["192.168.1.10", "192.168.1.11", "192.168.2.10", "192.168.1.11"]), ["node2", "node1"]);
     assert_eq!(peers(["203.0.113.1", "2001:db8::2", "203.0.113.3", "fd00::4"]), ["node1", "node3"]);
     assert_eq!(peers(["203.0.113.1", "203.0.113.2", "203.0.113.3", "203.0.113.4"]), ["node2", "node1", "node3"]);
+
     let [mut pc, ..] = cluster(["192.168.1.10", "192.168.1.11", "203.0.113.7"]);
     let nodes = pc.add(GuestRequest { via: Some("node1".to_owned()), ..request("laptop", 21) }).unwrap().nodes;
     assert_eq!(nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>(), ["node1", "node3"]);
+
     let [mut home, _] = cluster(["192.168.1.10", "192.168.1.11"]);
     assert_eq!(
         home.add(GuestRequest { endpoint: Some("home.example".to_owned()), ..request("laptop", 21) })
@@ -385,6 +395,7 @@ fn guests_outlive_a_restart_and_are_only_extra_fields_to_a_version_without_them(
     let handshakes = [(identity(21).wireguard_key(), UnixTime::from_secs(1_800_000_000))].into();
     one.0.set_guest_device(one.0.now, GuestDevice { handshakes, ..GuestDevice::default() });
     assert_eq!(one.statements(), statements);
+
     let Some(Action::Store(stored)) = one.drain().into_iter().next() else { panic!("nothing is stored") };
     let stored = Stored::parse(stored.text().as_bytes()).unwrap();
     let identity = one.0.identity.clone();
@@ -397,6 +408,7 @@ fn guests_outlive_a_restart_and_are_only_extra_fields_to_a_version_without_them(
         ephemeral: false,
         generator: super::generator(1),
     };
+
     let restarted = Node(Membership::new(one.0.now, setup));
     assert_eq!(restarted.guests(), ["laptop"]);
     assert_eq!(restarted.0.progress().guests.guests[0].handshake, Some(UnixTime::from_secs(1_800_000_000)));

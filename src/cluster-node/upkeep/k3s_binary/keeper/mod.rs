@@ -136,7 +136,6 @@ impl Keeper {
         self.trial == self.stored_trial
     }
 
-    /// Decides the next step.
     pub fn next(&mut self, facts: &Facts) -> Action {
         let pause = self.timers.remaining(Timer::Pause, facts.elapsed);
         if !pause.is_zero() {

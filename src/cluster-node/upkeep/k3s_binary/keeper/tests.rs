@@ -108,6 +108,7 @@ fn perform(keeper: &mut Keeper, facts: &mut Facts, action: Action, fault: Option
         }
         Action::Exit => return false,
     }
+
     keeper.record(action, fault.map_or(Ok(()), Err), facts.elapsed);
     true
 }
@@ -267,6 +268,7 @@ fn a_failed_fetch_is_named_and_leaves_the_old_binary_running() {
         );
         assert!(error_of(&keeper, &facts).contains(text), "{}", error_of(&keeper, &facts));
         assert_eq!(facts, Facts { elapsed: facts.elapsed, ..running() });
+
         facts.peers.push(PEER);
         run(&mut keeper, &mut facts, 100, |_| None);
         assert_eq!(keeper.problem(&facts).is_none(), !matches!(fault, Fault::Unusable(_)));

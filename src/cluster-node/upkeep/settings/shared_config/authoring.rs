@@ -75,6 +75,7 @@ impl Draft {
         if !mistakes.is_empty() {
             return Err(joined(&mistakes).into());
         }
+
         let early = history.head().is_none().then(|| common_values::changed_too_early(state.confirmed(), content));
         if let Some(key) = early.flatten() {
             base::bail!(
@@ -82,9 +83,11 @@ impl Draft {
                  was, and change it in a second version"
             );
         }
+
         let file = String::from_utf8_lossy(content).into_owned();
         let merged = Layer::new(&file).below(state.confirmed());
         let merged = merged.map_err(|mistakes| format!("with this machine's node.yaml: {}", joined(&mistakes)))?;
+
         // The other machines keep a version if they keep their peers, so only this trial can show a lockout.
         let closes_ssh = |content: &[u8]| NodeYaml::parse(content).firewall.closes_ssh();
         if closes_ssh(content) && !closes_ssh(&merged) && !closes_ssh(&current_file(history, state)) {
@@ -93,11 +96,13 @@ impl Draft {
                         firewall; add 22 to firewall.allow, or use a machine that follows cluster.yaml"
             );
         }
+
         let listed = signers_of(content);
         let ed25519 = only_ed25519(&listed).len();
         if ed25519 > MAX_SIGNERS {
             base::bail!("it has more than {MAX_SIGNERS} keys of the type ed25519; remove some");
         }
+
         let signers: BTreeSet<Key> = history.trusted(state.confirmed()).intersection(&listed).copied().collect();
         if signers.is_empty() {
             base::bail!(
@@ -105,6 +110,7 @@ impl Draft {
                         and remove the old one in a second version"
             );
         }
+
         // A machine that has never had the cluster's file must not replace it with its own, nearly empty one.
         let has_version = history.head().is_some() && !history.has_moved(cluster);
         if !has_version && inherited::version(state.confirmed()).is_some() {
@@ -115,6 +121,7 @@ impl Draft {
                 inherited::VERSION
             );
         }
+
         let mut ends = Vec::new();
         let mut untrusted = Vec::new();
         for rival in &view.rivals {
@@ -131,6 +138,7 @@ impl Draft {
                 _ => {}
             }
         }
+
         // If not all fit, the versions that the peers have now come first.
         ends.sort();
         untrusted.sort();
@@ -140,6 +148,7 @@ impl Draft {
         for (_, digest) in ends.into_iter().chain(untrusted) {
             ended.extend((ended.len() < room && !digest.0.starts_with(key_tag(&file_digest))).then_some(*digest));
         }
+
         let head = history.head();
         let statement = Statement {
             cluster: head.filter(|_| has_version).map_or(&cluster.id, |it| &it.statement.cluster).clone(),
@@ -149,6 +158,7 @@ impl Draft {
             signers: listed,
             file: file_digest,
         };
+
         let shared = Difference::between(&current_file(history, state), content);
         let own = Difference::between(&state.effective_with(state.confirmed()), &merged);
         // Other machines may have other keys, or a concurrent version, and so change more than this one.
@@ -211,6 +221,7 @@ impl Draft {
             let key = ssh_format::name_of_key(&link.signer.0);
             base::bail!("{key} may not log in here, or is not in the file; sign with a key that is both");
         }
+
         let accepted = with_own(history, &link, &self.file, state, cluster)?;
         match self.procedure {
             Procedure::Store => *history = accepted,

@@ -79,14 +79,17 @@ impl Follower {
             contact.due = now + now.since(since).clamp(RETRY_DELAY, rest);
             return;
         };
+
         if contact.head() != report.head.as_ref() {
             contact.refusal = None;
             contact.is_judged = false;
         }
+
         contact.due = now + if report.phase == Phase::Idle { rest } else { WATCH_INTERVAL };
         let was_busy = contact.report.as_ref().is_some_and(|old| old.phase == Phase::Busy);
         let since = contact.busy_since.filter(|_| was_busy == (report.phase == Phase::Busy));
         contact.busy_since = (report.phase != Phase::Idle).then(|| since.unwrap_or(now));
+
         contact.report = Some(report);
         contact.silent_since = None;
         contact.unanswered_since = None;
@@ -120,12 +123,12 @@ impl Follower {
         self.turn.answers.examination = Some(examination);
     }
 
-    /// Decides what to do next.
     pub fn step(&mut self, facts: &Facts, history: &mut History, state: &mut State) -> Step {
         // A process may have died between storing the history and the state.
         if history.layer().is_some_and(|layer| Some(&layer.file) != state.shared().map(|layer| &layer.file)) {
             state.stored_shared(history.layer().cloned());
         }
+
         self.follow_members(facts);
         self.follow_basis(facts, history, state);
         if let Some((peer, chain)) = self.fetched.take() {
@@ -136,6 +139,7 @@ impl Follower {
             });
             self.follow_basis(facts, history, state);
         }
+
         state.follow_keys(history);
         let reports = self.contacts.values().filter_map(|contact| contact.report.as_ref());
         reports.filter_map(|report| report.stop.as_ref()).for_each(|stop| history.record_stop(stop));

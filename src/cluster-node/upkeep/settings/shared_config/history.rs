@@ -46,7 +46,6 @@ pub enum Refusal {
     Outdated,
     /// A signature, a digest or a limit is wrong.
     Invalid,
-    /// It is of another cluster.
     OtherCluster,
     /// Its signer may not log in on this machine. `branch` has its versions that the machine lacks, the newest first.
     Untrusted {
@@ -124,12 +123,10 @@ impl History {
         &self.chain
     }
 
-    /// The newest accepted version.
     pub fn head(&self) -> Option<&Link> {
         self.chain.links.last()
     }
 
-    /// The version that is in force.
     pub fn in_force(&self) -> Option<&Link> {
         self.in_force.as_ref().map(|it| &it.link)
     }
@@ -315,12 +312,14 @@ impl History {
         let max_serial = head.map_or(MAX_FIRST_SERIAL, |head| head.statement.serial.saturating_add(MAX_SERIAL_GAP));
         let tip = chain.links.last().filter(|tip| tip.statement.serial <= max_serial && self.is_intact(chain));
         let tip = tip.ok_or(Refusal::Invalid)?;
+
         if tip.statement.cluster != cluster.id && head.is_none_or(|it| it.statement.cluster != tip.statement.cluster) {
             return Err(Refusal::OtherCluster);
         }
         if self.has_passed(tip) {
             return Err(Refusal::Outdated);
         }
+
         let offer = Offer::new(self, &chain.links, tip, self.trusted(own));
         match head {
             None => {

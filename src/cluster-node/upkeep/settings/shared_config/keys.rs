@@ -12,9 +12,7 @@ use config::{NodeYaml, inherited, shared_config};
 /// The version from which SSH keys come.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Origin {
-    /// The id of its cluster.
     pub cluster: String,
-    /// Its serial.
     pub serial: u64,
     /// Its digest.
     pub digest: Digest,
@@ -34,7 +32,6 @@ impl Origin {
         Some(Origin { cluster: cluster.to_owned(), serial: serial.parse().ok()?, digest: Hex(text::from_hex(digest)?) })
     }
 
-    /// See [`Link::full_name`].
     pub fn full_name(&self) -> String {
         format!("{}-{}", self.serial, self.digest)
     }
@@ -43,7 +40,6 @@ impl Origin {
 /// The SSH keys of a version.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct SharedKeys {
-    /// The version.
     pub origin: Origin,
     /// The lines for `authorized_keys`.
     pub lines: Vec<String>,

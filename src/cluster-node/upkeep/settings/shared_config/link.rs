@@ -172,11 +172,8 @@ impl Statement {
 /// A signed statement: one link of the chain of versions.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Link {
-    /// What is signed.
     pub statement: Statement,
-    /// The key that has signed.
     pub signer: Key,
-    /// Its signature.
     pub signature: Signature,
 }
 

@@ -20,9 +20,7 @@ const SILENT_TURN_TIMEOUT: Duration = Duration::from_secs(600);
 pub struct Facts<'a> {
     /// The present, in whole seconds.
     pub now: Time,
-    /// Its name.
     pub name: &'a str,
-    /// Its cluster.
     pub cluster: &'a Cluster,
     /// The other members, by their ids.
     pub peers: &'a BTreeMap<String, Peer>,
@@ -43,12 +41,9 @@ pub enum Request {
     Fetch,
 }
 
-/// The response to a [`Request`].
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Response {
-    /// The response to a poll.
     Report(Box<Report>),
-    /// The response to a fetch.
     Chain(Chain),
 }
 
@@ -112,7 +107,6 @@ pub enum Phase {
 /// Another member, as the mesh sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its name.
     pub name: String,
     /// Whether gossip shows it as alive.
     pub is_alive: bool,

@@ -42,7 +42,6 @@ pub(super) enum Need {
     Lease(Reason),
     Examination(Option<BTreeSet<Check>>),
     Release,
-    /// Nothing, at most until this time.
     Pause(Option<Time>),
 }
 

@@ -11,9 +11,7 @@ use findings::{Finding, Kind, Severity};
 pub struct Rival {
     /// The name of the peer.
     pub node: String,
-    /// The name of the version.
     pub version: String,
-    /// Why it is refused.
     pub refusal: Refusal,
 }
 
@@ -125,6 +123,7 @@ impl View {
                 "no answer about cluster.yaml from {names}; a machine with an older image needs an upgrade to take it"
             )
         });
+
         let moved = self.has_moved.then(|| {
             let text = "cluster.yaml is of this machine's former cluster";
             let remedy = "it stays until 'node-agent config edit --all' replaces it";

@@ -115,7 +115,6 @@ pub struct Scheduler {
     #[serde(with = "base::time::seconds")]
     polled_at: Option<UnixTime>,
     failure: Option<ChannelFailure>,
-    /// When the channel last had something new.
     #[serde(with = "base::time::seconds")]
     news_at: Option<UnixTime>,
     /// The newest version that the channel has offered. Its server may offer older ones in turn.
@@ -290,6 +289,7 @@ impl Scheduler {
             }
             Err(error) => self.failure = Some(ChannelFailure::after(self.failure.as_ref(), now.unix, error)),
         }
+
         self.doubtful_polls = if now.is_trusted { 0 } else { self.doubtful_polls.saturating_add(1) };
         if now.is_trusted {
             // A wrong clock may have dated them ahead.
@@ -297,6 +297,7 @@ impl Scheduler {
                 *time = Some(time.map_or(now.unix, |at| at.min(now.unix)));
             }
         }
+
         if ledger.open_attempt().is_none() && !self.release(ledger).is_some_and(|release| self.is_news(release)) {
             self.blocked = None;
         }
@@ -334,18 +335,21 @@ impl Scheduler {
         if survey.reports().any(|(name, report)| report.is_coordinator && name != survey.own) {
             return None;
         }
+
         let open = self.follow_attempt(now.unix, survey, ledger);
         if now.unix >= self.window_end || self.window_end.since(now.unix) > settings.window.as_ref()?.length {
             self.troubles.end_window();
             // Windows may overlap, and then a period without a break counts as one.
             self.window_end = now.unix + settings.window.as_ref()?.length;
         }
+
         let start = settings.window.as_ref()?.start(now.unix);
         let release = self.release(ledger).filter(|it| it.due(settings.wait).max(start) <= now.unix).cloned();
         if open.as_ref().is_some_and(|attempt| self.awaits(now.unix, survey, attempt, release.as_ref())) {
             self.troubles.observe(now.unix, survey);
             return None;
         }
+
         // A rollout whose last machine has not come back has no result but that.
         self.rolling.take_if(|_| open.is_some());
         let Some(release) = release else {
@@ -357,10 +361,12 @@ impl Scheduler {
             }
             return self.rest(now.unix, survey);
         };
+
         if !now.is_trusted {
             self.is_idle = true;
             return None;
         }
+
         let is_rechecked = matches!(recheck, Recheck::Done(at) if now.unix.abs_diff(at) < MAX_RECHECK_AGE);
         match self.troubles.choose(now.unix, start, survey, &release, open.as_ref()) {
             Choice::Wait => None,
@@ -405,6 +411,7 @@ impl Scheduler {
     fn awaits(&mut self, now: UnixTime, survey: Survey<'_>, attempt: &Attempt, due: Option<&Release>) -> bool {
         let Attempt { version, began, .. } = attempt;
         let has_later = due.is_some_and(|release| !release.has(version));
+
         match survey.standing(attempt) {
             Some(Standing::Retry(_)) => return false,
             Some(Standing::Suspended(_)) => {
@@ -424,6 +431,7 @@ impl Scheduler {
             }
             Some(Standing::Failed) | None => {}
         }
+
         if has_later && now.abs_diff(*began) >= MAX_TRIAL {
             return false;
         }
@@ -454,10 +462,12 @@ impl Scheduler {
                 self.outcome = outcome;
             }
         }
+
         if let Some(release) = self.rolling.take_if(|release| release.is_barred(ledger)) {
             self.outcome = Some(Outcome::rolled_back(now, &release, survey));
             self.blocked = None;
         }
+
         // Two coordinators may have left different attempts with one serial.
         let ledgers = survey.reports().filter_map(|(_, report)| report.ledger.as_ref());
         let others = ledgers.filter(|other| other.serial() == ledger.serial() && other.attempt() != ledger.attempt());
@@ -471,7 +481,6 @@ impl Scheduler {
         None
     }
 
-    /// Ends a turn.
     pub fn turn_ended(&mut self, turn: &Turn, result: base::Result<()>) {
         if let Err(cause) = result {
             self.troubles.failures.entry(turn.attempt.node.clone()).or_default().push(cause.to_string());

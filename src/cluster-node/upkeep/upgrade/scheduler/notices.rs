@@ -89,15 +89,18 @@ impl Scheduler {
         if self.channel != settings.channel {
             return findings;
         }
+
         let mut add = |key: &str, is_event, message: String| {
             findings.push(Finding {
                 is_event,
                 ..Finding::from_message(Severity::Warning, Kind::Upgrade, key, message).cluster_wide()
             });
         };
+
         if let Some(outcome) = self.outcome.as_ref().filter(|outcome| now.abs_diff(outcome.at) < OUTCOME_LISTED) {
             add(&outcome.key, true, outcome.text.clone());
         }
+
         // The age is that at the last poll: a machine that was off knows nothing of the time since.
         let days = self.polled_at.zip(self.news_at).map_or(0, |(polled, news)| polled.since(news).as_secs() / 86_400);
         match &self.failure {
@@ -109,6 +112,7 @@ impl Scheduler {
             }
             _ => {}
         }
+
         if settings.window.is_none() {
             if let Some(name) = self.awaited(ledger).map(Release::name) {
                 let text =
@@ -124,6 +128,7 @@ impl Scheduler {
                         upgrade.wait or upgrade.soak, or open upgrade.window more often";
             add("replaced", false, text.into());
         }
+
         findings
     }
 
