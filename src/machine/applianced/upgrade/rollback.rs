@@ -113,8 +113,7 @@ pub(super) fn discard(paths: &Paths, version: &str) -> Result<(), Failure> {
     let failed = |cause: base::Error| Failure::failed(format!("unable to remove {version}: {cause}"));
     let machine = appliance_status::read(paths).zip(RunningImage::read(paths));
     let (status, RunningImage { version: running, .. }) = machine.ok_or_else(|| failed(NOT_AN_APPLIANCE.into()))?;
-    let esp =
-        Esp::open(paths, status.esp_for_upgrade().map_err(failed)?, true).map_err(failed)?;
+    let esp = Esp::open(paths, status.esp_for_upgrade().map_err(failed)?, true).map_err(failed)?;
     let discard = || {
         if UpgradeStatus::of(&esp.facts()?.entries(), &running, None) == UpgradeStatus::Pending(version.to_owned()) {
             esp.change(&running, &[EspFacts::discard_newer])?;
