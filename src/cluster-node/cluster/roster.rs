@@ -1188,8 +1188,8 @@ mod tests {
                 let changed = [differ(&before, &all), differ(&all, &before)].concat();
                 assert!(changed.iter().all(|key| touched.contains(key)), "round {round}, {now}");
 
-                peers = peers + all.len();
-                refused = refused + roster.refused().count();
+                peers += all.len();
+                refused += roster.refused().count();
             }
         }
 

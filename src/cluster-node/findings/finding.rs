@@ -5,8 +5,8 @@ use std::fmt::{self, Display};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::key::{SEPARATOR, key_of, split};
 use crate::kind::Kind;
-use crate::legacy_key;
 use base::text::printable;
 
 /// The length limit of a key. Nodes of 0.2.0 cut a longer one.
@@ -16,8 +16,6 @@ const MAX_KIND_CHARS: usize = 20;
 const MAX_MESSAGE_BYTES: usize = 900;
 const MAX_REMEDY_BYTES: usize = 500;
 const MAX_PEERS: usize = 12;
-/// Every message of the project has this between its cause and its remedy.
-const SEPARATOR: &str = "; ";
 
 /// What follows from a finding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
@@ -153,11 +151,6 @@ impl Display for Finding {
     }
 }
 
-/// The text and the remedy of a message.
-pub(crate) fn split(message: &str) -> (&str, &str) {
-    message.split_once(SEPARATOR).unwrap_or((message, ""))
-}
-
 /// `key` within [`MAX_KEY_CHARS`]. A longer one ends in a digest, so that different keys stay different.
 pub fn short_key(key: &str) -> String {
     let key = printable(key);
@@ -208,7 +201,9 @@ impl From<Finding> for Json {
 
 impl From<Json> for Finding {
     fn from(Json { kind, key, severity, is_event, is_cluster_wide, text, remedy, peers }: Json) -> Finding {
-        let mut finding = Finding { is_event, is_cluster_wide, peers, ..legacy_key::finding(severity, kind, &text) };
+        // An older version may send no key, and no remedy.
+        let worded = Finding::from_message(severity, kind, key_of(&text), &text);
+        let mut finding = Finding { is_event, is_cluster_wide, peers, ..worded };
         finding.key = key.unwrap_or(finding.key);
 
         if let Some(remedy) = remedy

@@ -1,6 +1,12 @@
 //! The key of a finding that names something.
 
-use crate::finding::split;
+/// Every message of the project has this between its cause and its remedy.
+pub(crate) const SEPARATOR: &str = "; ";
+
+/// The text and the remedy of a message.
+pub(crate) fn split(message: &str) -> (&str, &str) {
+    message.split_once(SEPARATOR).unwrap_or((message, ""))
+}
 
 /// The key for a `pattern` of fixed words and variable parts, such as `format!("unable-to-mount {point} ({name})")`.
 ///

@@ -87,7 +87,7 @@ impl Node {
         let at = self.next_unit();
         let notices = vec![Notice::Status("so many requests a second".to_owned())];
         let unit = UnitId(u16::try_from(at).expect("few"));
-        self.now = self.now + Duration::from_millis(1);
+        self.now += Duration::from_millis(1);
         self.handle(Event::Notify { unit, pid: Pid(self.mains[at]), kin: false, notices });
     }
 
@@ -96,7 +96,7 @@ impl Node {
         let at = self.next_unit();
         let old = self.mains[at];
         // After an hour of uptime the backoff is reset to its initial value.
-        self.now = self.now + Duration::from_secs(3600);
+        self.now += Duration::from_secs(3600);
         let how = ExitReason::Signal { signal: Signal(9), core: false };
         while let Some(deadline) = self.handle(Event::Exited { pid: Pid(self.mains[at]), how }) {
             self.now = deadline;

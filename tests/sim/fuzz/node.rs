@@ -75,7 +75,7 @@ pub fn nodes(bytes: &[u8]) {
         let count = usize::from(u16::from_le_bytes([*low, *high])).min(behind.len());
         let (bytes, behind) = behind.split_at(count);
         rest = behind;
-        now = now + Duration::from_millis(u64::from(*wait) * 10);
+        now += Duration::from_millis(u64::from(*wait) * 10);
         let conn_id = conn_ids.get(usize::from(*what / 8) % conn_ids.len().max(1)).copied();
         match (what % 8, conn_id) {
             (0 | 1, _) => node.handle(now, Event::Datagram { from: from(*what / 8), bytes }, &mut rng),

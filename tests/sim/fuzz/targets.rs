@@ -213,7 +213,7 @@ pub fn values(bytes: &[u8]) {
         };
         assert!(line < at && at as usize <= lines, "line {at} behind line {line}, of {lines}");
         line = at;
-        found = found + 1;
+        found += 1;
     }
     assert!(found <= lines);
     if let Ok(text) = text::decode(bytes) {

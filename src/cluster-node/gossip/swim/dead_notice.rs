@@ -325,7 +325,7 @@ mod tests {
             fixture.sent().len()
         };
         assert_eq!(flood(&mut fixture), MAX_CORRECTIONS_PER_INTERVAL as usize);
-        fixture.now = fixture.now + LAN.probe_interval;
+        fixture.now += LAN.probe_interval;
         assert_eq!(flood(&mut fixture), MAX_CORRECTIONS_PER_INTERVAL as usize);
         fixture.handle(Event::Tick);
     }

@@ -206,10 +206,10 @@ mod tests {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.receive(dead("b", 1, "x"));
         fixture.receive(dead("c", 1, "c"));
-        fixture.now = fixture.now + LAN.gossip_to_the_dead;
+        fixture.now += LAN.gossip_to_the_dead;
         let sent = gossip(&mut fixture);
         assert!(matches!(&sent[..], [Action::Send { to, .. }] if *to == address_of("b")), "{sent:?}");
-        fixture.now = fixture.now + Duration::from_nanos(1);
+        fixture.now += Duration::from_nanos(1);
         assert_eq!(gossip(&mut fixture), []);
         assert_eq!(fixture.swim.queue.len(), 2);
     }

@@ -83,10 +83,10 @@ mod tests {
     fn a_declaration_counts_only_during_or_just_after_a_time_without_pings() {
         let mut fixture = Fixture::among(&["b", "c"]);
         for (silent_secs, pings, counts) in [(0, 0, true), (0, 9, false), (2, 1, false), (9, 0, true), (9, 1, true)] {
-            fixture.now = fixture.now + Duration::from_secs(silent_secs);
+            fixture.now += Duration::from_secs(silent_secs);
             for seq in 0..pings {
                 fixture.receive(Message::Ping(Ping { seq, node: "me".into(), source: None }));
-                fixture.now = fixture.now + Duration::from_secs(1);
+                fixture.now += Duration::from_secs(1);
             }
             let incarnation = fixture.swim.me().expect("this node").incarnation;
             fixture.receive(dead("me", incarnation, "c"));

@@ -115,7 +115,7 @@ mod tests {
         let mut fixture = Fixture::among(&["b"]);
         fixture.handle(Event::Leave { within: Duration::from_millis(1) });
         assert_eq!(departed(&fixture.actions()), [false; 0]);
-        fixture.now = fixture.now + Duration::from_millis(1);
+        fixture.now += Duration::from_millis(1);
         fixture.swim.gossip_at = fixture.now + TIMEOUT;
         fixture.swim.probe_at = fixture.now + TIMEOUT;
         fixture.handle(Event::Tick);

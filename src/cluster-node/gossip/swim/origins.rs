@@ -111,7 +111,7 @@ mod tests {
     /// Lets `b` answer only at its origin for some seconds. Returns its state then.
     fn state_after(mut fixture: Fixture, seconds: u64) -> Option<(State, u32)> {
         for _ in 0..10 * seconds {
-            fixture.now = fixture.now + Duration::from_millis(100);
+            fixture.now += Duration::from_millis(100);
             fixture.handle(Event::Tick);
             for message in sent_to(&mut fixture, "b") {
                 match message {
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(fixture.state("b"), Some((State::Suspect, 1)));
         fixture.receive(Message::Alive(alive("b", 2)));
         for (seconds, state) in [(19, State::Alive), (1, State::Suspect)] {
-            fixture.now = fixture.now + Duration::from_secs(seconds);
+            fixture.now += Duration::from_secs(seconds);
             ping(&mut fixture, "b", "z");
             assert_eq!(fixture.state("b"), Some((state, 2)));
         }

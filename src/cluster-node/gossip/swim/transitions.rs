@@ -494,9 +494,9 @@ mod tests {
         fixture.receive(dead("b", 4, "c"));
         fixture.reset();
         let elsewhere = Message::Alive(Alive { port: 1, ..alive("b", 1) });
-        fixture.now = fixture.now + secs(5);
+        fixture.now += secs(5);
         fixture.receive(elsewhere.clone());
-        fixture.now = fixture.now + secs(1);
+        fixture.now += secs(1);
         fixture.receive(elsewhere);
         assert_eq!(fixture.notices(), [("conflict", "b".into()), ("joined", "b".into())]);
         assert_eq!(fixture.state("b"), Some((State::Alive, 1)));
@@ -657,7 +657,7 @@ mod tests {
             fixture.receive(suspect("b", 1, from));
             assert_eq!(fixture.queued().len(), usize::from(forwarded), "{from}");
         }
-        fixture.now = fixture.now + secs(4);
+        fixture.now += secs(4);
         fixture.handle(Event::Tick);
         assert_eq!(fixture.state("b"), Some((State::Dead, 1)));
     }
@@ -719,7 +719,7 @@ mod tests {
     fn a_present_member_is_not_forgotten() {
         let mut fixture = Fixture::among(&["b"]);
         fixture.receive(Message::Alive(alive("b", 2)));
-        fixture.now = fixture.now + secs(3600);
+        fixture.now += secs(3600);
         fixture.swim.table.forget(fixture.now, Retention { dead: secs(1), left: secs(1), is_listed: &|_| true });
         assert_eq!(fixture.state("b"), Some((State::Alive, 2)));
         assert_eq!(fixture.swim.member(&"b".into()).and_then(|member| member.socket()), Some(address_of("b")));

@@ -318,7 +318,7 @@ fn run_random_steps(seed: u64, steps: usize) {
     let mut now = at(0);
     for _ in 0..steps {
         let millis = any.one(&[0, 0, 0, 1, 200, 5000]);
-        now = now + Duration::from_millis(if any.below(500) == 0 { 90_000_000 } else { millis });
+        now += Duration::from_millis(if any.below(500) == 0 { 90_000_000 } else { millis });
         any.random_step(&mut serf, now);
 
         let mut outputs = 0;

@@ -108,7 +108,7 @@ impl Cluster {
     /// Runs `count` rounds of gossip, one every 200 ms. Each node does a push/pull every 30 s.
     fn rounds(&mut self, count: usize) {
         for round in 0..count {
-            self.now = self.now + Duration::from_millis(200);
+            self.now += Duration::from_millis(200);
             for index in 0..self.nodes.len() {
                 self.nodes[index].tick(self.now);
 

@@ -271,7 +271,7 @@ mod tests {
 
     /// The requests to other members after an unanswered ping.
     fn indirect(fixture: &mut Fixture) -> (Asked, Stream) {
-        fixture.now = fixture.now + millis(500);
+        fixture.now += millis(500);
         fixture.handle(Event::Tick);
         let mut asked = Vec::new();
         let mut stream = None;
@@ -295,7 +295,7 @@ mod tests {
         let mut pinged = Vec::new();
         for _ in 0..3 {
             let (to, seq) = until_ping(&mut fixture);
-            fixture.now = fixture.now + millis(3);
+            fixture.now += millis(3);
             ack(&mut fixture, seq);
             pinged.push((fixture.now, to));
         }
@@ -333,7 +333,7 @@ mod tests {
         assert_eq!((ping.seq, deadline), (seq, start + millis(1000)));
         // An ack through another member counts as well.
         ack(&mut fixture, seq);
-        fixture.now = fixture.now + millis(500);
+        fixture.now += millis(500);
         fixture.handle(Event::Tick);
         assert!(fixture.swim.members().all(|member| member.state == State::Alive));
         assert_eq!(fixture.delegate.trips, [], "an indirect ack gives no round-trip time");
@@ -347,7 +347,7 @@ mod tests {
         assert_eq!(asked.len(), 2);
         fixture.receive(Message::Nack(Nack { seq }));
         fixture.receive(Message::Nack(Nack { seq: seq.wrapping_add(1) }));
-        fixture.now = fixture.now + millis(500);
+        fixture.now += millis(500);
         fixture.handle(Event::Tick);
         let target = ["b", "c", "d"].into_iter().find(|name| address_of(name) == to).expect("one of them");
         assert_eq!(fixture.state(target), Some((State::Suspect, 1)));
@@ -364,7 +364,7 @@ mod tests {
         until_ping(&mut fixture);
         let (asked, _) = indirect(&mut fixture);
         assert_eq!(asked, []);
-        fixture.now = fixture.now + millis(500);
+        fixture.now += millis(500);
         fixture.handle(Event::Tick);
         assert_eq!(fixture.swim.health_score(), 1);
         // From now on, the timeouts of this node are longer.
@@ -386,7 +386,7 @@ mod tests {
         let (asked, stream) = indirect(&mut fixture);
         assert!(matches!(&asked[..], [(_, ping)] if !ping.nack));
         assert_eq!(stream, None);
-        fixture.now = fixture.now + millis(500);
+        fixture.now += millis(500);
         fixture.handle(Event::Tick);
         assert_eq!(fixture.swim.health_score(), 1);
     }
@@ -399,7 +399,7 @@ mod tests {
         fixture.handle(Event::StreamPinged { probe, outcome: Outcome::Answered });
         fixture
             .handle(Event::StreamPinged { probe: super::ProbeId(probe.0.wrapping_add(1)), outcome: Outcome::Answered });
-        fixture.now = fixture.now + millis(500);
+        fixture.now += millis(500);
         fixture.handle(Event::Tick);
         assert!(fixture.swim.members().all(|member| member.state == State::Alive));
         assert!(matches!(fixture.warnings()[..], [Warning::OnlyStreams(_)]));
@@ -422,7 +422,7 @@ mod tests {
         streamed(&mut fixture, probe, Outcome::Refused);
         // The other members get a fifth of the probe timeout.
         assert_eq!(fixture.deadline(), Some(fixture.now + millis(100)));
-        fixture.now = fixture.now + millis(100);
+        fixture.now += millis(100);
         fixture.handle(Event::Tick);
         assert_eq!(fixture.state(member_at(to)), Some((State::Suspect, 1)));
         assert_eq!(fixture.swim.health_score(), 0, "a refusal is a sign of health, whatever nacks are missing");
@@ -442,9 +442,9 @@ mod tests {
         };
 
         let (seq, _) = refuse(&mut fixture);
-        fixture.now = fixture.now + millis(99);
+        fixture.now += millis(99);
         ack(&mut fixture, seq);
-        fixture.now = fixture.now + millis(1);
+        fixture.now += millis(1);
         fixture.handle(Event::Tick);
         assert_eq!(fixture.state("b"), Some((State::Alive, 1)));
 
@@ -542,7 +542,7 @@ mod tests {
         let (_, seq) = until_ping(&mut fixture);
         let first = fixture.now;
         ack(&mut fixture, seq);
-        fixture.now = fixture.now + millis(10_300);
+        fixture.now += millis(10_300);
         let (_, seq) = until_ping(&mut fixture);
         ack(&mut fixture, seq);
         until_ping(&mut fixture);

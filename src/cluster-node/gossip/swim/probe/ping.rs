@@ -219,7 +219,7 @@ mod tests {
             let Message::IndirectPing(ping) = indirect(7) else { unreachable!() };
             fixture.receive(Message::IndirectPing(IndirectPing { nack, ..ping }));
             fixture.sent();
-            fixture.now = fixture.now + Duration::from_millis(500);
+            fixture.now += Duration::from_millis(500);
             fixture.swim.probe_at = fixture.now + Duration::from_secs(1);
             fixture.handle(Event::Tick);
             let nacks = if nack { vec![(address_of("b"), vec![Message::Nack(Nack { seq: 7 })])] } else { Vec::new() };
@@ -243,7 +243,7 @@ mod tests {
         (0..100_000).for_each(|seq| fixture.receive(indirect(seq)));
         assert_eq!(fixture.swim.relays.waiting.len(), MAX_PENDING_RELAYS);
         assert_eq!(fixture.sent().len(), MAX_PENDING_RELAYS);
-        fixture.now = fixture.now + Duration::from_millis(500);
+        fixture.now += Duration::from_millis(500);
         fixture.handle(Event::Tick);
         assert_eq!((fixture.swim.relays.waiting.len(), fixture.swim.relays.deadlines.len()), (0, 0));
     }
