@@ -106,7 +106,8 @@ pub fn step(own: &Server, others: &[Server], is_stable: bool) -> Step {
     }
 
     let first = all().min_by_key(|server| (Reverse(voters(server.id_prefix())), &server.id)).unwrap_or(own);
-    let (first, count) = (&first.name, voters(first.id_prefix()));
+    let count = voters(first.id_prefix());
+    let first = &first.name;
     if count >= needed {
         return Step::Wait(format!("{first} has all {needed} votes and begins the cluster"));
     }

@@ -23,7 +23,8 @@ pub fn parse(text: &str) -> Option<Duration> {
         let index = units.iter().position(|(name, _)| *name == unit)?;
         let (_, factor) = units.get(index)?;
         millis = number.parse::<u64>().ok()?.checked_mul(*factor)?.checked_add(millis)?;
-        (rest, units) = (after, units.get(index + 1..)?);
+        units = units.get(index + 1..)?;
+        rest = after;
         if rest.is_empty() {
             return Some(Duration::from_millis(millis)).filter(|span| *span <= MAX_DURATION);
         }

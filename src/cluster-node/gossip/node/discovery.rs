@@ -191,7 +191,8 @@ impl Node {
         while !self.lan.joining && self.serf.is_staying() {
             let Some(from) = self.lan.responders.pop_front() else { return };
             if self.lan.joined < MIN_JOINS || !self.present().any(|member| member.socket() == Some(from)) {
-                (self.lan.joining, self.lan.joined) = (true, self.lan.joined + 1);
+                self.lan.joining = true;
+                self.lan.joined += 1;
                 self.join(now, Origin::Found, &[from.to_string()], self.lan.replay);
             }
         }

@@ -16,7 +16,8 @@ pub fn matches_pattern_by(mut pattern: &str, mut name: &str, is_same: fn(char, c
     let mut retry = None;
     while let Some((letter, rest)) = split_first(name) {
         if let Some(after) = pattern.strip_prefix('*') {
-            (pattern, retry) = (after, Some((pattern, rest)));
+            retry = Some((pattern, rest));
+            pattern = after;
         } else if let Some(next) = after_match(pattern, letter, is_same).zip(Some(rest)).or_else(|| retry.take()) {
             (pattern, name) = next;
         } else {

@@ -427,7 +427,8 @@ mod tests {
         assert_eq!(fixture.state(member_at(to)), Some((State::Suspect, 1)));
         assert_eq!(fixture.swim.health_score(), 0, "a refusal is a sign of health, whatever nacks are missing");
         // The next probe starts at its usual time.
-        let (_, before) = (until_ping(&mut fixture), fixture.now);
+        until_ping(&mut fixture);
+        let before = fixture.now;
         assert_eq!(before.nanos() % 1_000_000_000, fixture.swim.probe_at.nanos() % 1_000_000_000);
     }
 
