@@ -51,7 +51,7 @@ add_time_zones() {
 add_k3s_files() {
     local root=$1
     [ -z "$k3s_binary" ] || install -m 755 "$k3s_binary" "$root/usr/bin/k3s"
-    cp -R "$here/k3s" "$root/"
+    cp -R "$here/k3s/." "$root/"
     ln -s mount.nfs "$root/usr/bin/mount.nfs4"
     cp "$system"/etc/netconfig "$root/etc/"
     record_packages "$system" libtirpc-common
@@ -81,7 +81,7 @@ lay_programs() {
     ROOT_MACHINE=$machine ROOT_UNPACKED=$system "$repo/images/root.sh" "$root" "$bin" "${programs[@]}"
     cp -R "$repo/images/appliance/etc/." "$root/etc/"
     rm "$root/init" "$root/etc/cluster-os/node.yaml"
-    cp -R "$here/root" "$root/"
+    cp -R "$here/root/." "$root/"
     # /init is a link to applianced, and images/root.sh does without that program.
     [ -x "$root/init" ] || fail "unable to find applianced in $bin: no such program; run cargo build --release --bins"
     for command in reboot poweroff halt shutdown; do ln -s applianced "$root/usr/bin/$command"; done
