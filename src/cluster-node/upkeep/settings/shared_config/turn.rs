@@ -16,7 +16,7 @@ use super::link::{Digest, Link};
 use super::peers::{Contact, Facts, Phase, Rank};
 use super::stop::Stop;
 use super::view::Obstacle;
-use super::wait::{Answers, Progress, Queue, Wait};
+use super::wait::{Answers, Need, Progress, Queue, Wait};
 use crate::checks::Check;
 use crate::lease::Reason;
 use crate::settings::change::{Proof, SharedTrial, State};
@@ -35,15 +35,6 @@ const BOOT_PERIOD: Duration = Duration::from_secs(180);
 const MAX_ATTEMPTS: u32 = 3;
 /// A machine whose next try is this far off no longer goes first. It may be an agent whose k3s waits for the servers.
 const MAX_PRECEDENCE: Duration = Duration::from_secs(3600);
-
-/// What the turn needs next.
-pub(super) enum Need {
-    Poll,
-    Lease(Reason),
-    Examination(Option<BTreeSet<Check>>),
-    Release,
-    Pause(Option<Time>),
-}
 
 /// The pending version on this machine.
 struct Plan {

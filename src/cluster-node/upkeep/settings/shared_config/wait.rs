@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::history::History;
 use super::link::Link;
 use super::peers::{Contact, Facts, Phase, Rank};
-use super::turn::Need;
 use crate::checks::Check;
 use crate::lease::{Obstacle, Reason};
 use crate::settings::checked_trial::{Examination, K3S_TIMEOUT};
@@ -22,6 +21,15 @@ const KUBERNETES_PAUSE: Duration = Duration::from_secs(30);
 const MAX_PAUSE: Duration = Duration::from_secs(300);
 /// A peer of a lower rank goes first, unless no machine has begun a turn for this long.
 const PATIENCE: Duration = Duration::from_secs(600);
+
+/// What the turn needs next.
+pub(super) enum Need {
+    Poll,
+    Lease(Reason),
+    Examination(Option<BTreeSet<Check>>),
+    Release,
+    Pause(Option<Time>),
+}
 
 /// The results of the last [`Need`]s that no step has used yet.
 #[derive(Default)]
