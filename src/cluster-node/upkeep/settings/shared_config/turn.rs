@@ -17,8 +17,6 @@ use super::peers::{Contact, Facts, Phase, Rank};
 use super::stop::Stop;
 use super::view::Obstacle;
 use super::wait::{Answers, Need, Progress, Queue, Wait};
-use crate::checks::Check;
-use crate::lease::Reason;
 use crate::settings::change::{Proof, SharedTrial, State};
 use crate::settings::checked_trial::{CheckedTrial, Subject, Verdict};
 use crate::settings::difference::{Difference, Effect};
