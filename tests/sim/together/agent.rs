@@ -319,7 +319,7 @@ impl Cluster {
         let agent = &mut self.agents[at];
         agent.is_running = false;
         agent.is_connected = false;
-        agent.run = agent.run + 1;
+        agent.run += 1;
         for link in std::mem::take(&mut agent.calls).into_iter().filter_map(|call| call.link) {
             self.hang_up(at, link);
         }
@@ -374,7 +374,7 @@ impl Cluster {
             Action::Announce(tags) => self.world.handle(at, node::Event::Tags(gossip_tags(&tags))),
             Action::Move(moved) => {
                 agent.disk.own = *moved;
-                agent.moves = agent.moves + 1;
+                agent.moves += 1;
                 self.restart_agent(at);
                 self.world.handle(at, node::Event::Tags(self.agents[at].tags()));
             }

@@ -21,7 +21,7 @@ mod nat;
 mod regression;
 mod returns;
 mod rules;
-#[expect(dead_code, reason = "the rest is for the tests of the RPC")]
+
 use std::time::{Duration, Instant};
 
 use cluster::{Cluster, KEEPALIVE};

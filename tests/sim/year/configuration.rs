@@ -59,7 +59,7 @@ impl Active {
             values,
             binary: k3s_binary,
             alerts: view::Settings { has_url, has_heartbeat, after: alerts.after, urls_digest: 0 },
-            channel: channel::settings(&config, Default::default),
+            channel: channel_settings::settings(&config, Default::default),
             soak: config.upgrade().soak,
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::UnixTime;
 use clusteros_init::cluster::k3s::inspection::workloads::{Moment, Workloads};
 use clusteros_init::cluster::k3s::warnings::{Members, Objects};
 use clusteros_init::findings::{Finding, Kind};
@@ -86,5 +87,6 @@ fn judge(apps: &[App], now: u64) -> serde_json::Result<Vec<Finding>> {
             "status": {"phase": "Running", "conditions": ready(is_ready), "containerStatuses": [container]},
         }))?);
     }
-    Ok(workloads.judge(&objects, &Members::default(), Moment { now, after: Duration::from_secs(300) }).0)
+    let moment = Moment { now: UnixTime::from_secs(now), after: Duration::from_secs(300) };
+    Ok(workloads.judge(&objects, &Members::default(), moment).0)
 }

@@ -63,8 +63,8 @@ fn loss(from: &RunningNode, to: &RunningNode, meanwhile: impl FnOnce()) -> Durat
         let mut received = 0;
         while stopped.recv_timeout(INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
             drop(source.send_to(&[0], sink.local_addr().expect("an address")));
-            sent = sent + 1;
-            received = received + receive();
+            sent += 1;
+            received += receive();
         }
         sleep(Duration::from_secs(1));
         sent - received - receive()

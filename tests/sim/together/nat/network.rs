@@ -210,7 +210,7 @@ impl Network {
         (self.hosts[to].tunnels.get(&own)?.session == Some(session)).then_some(())?;
         let peer = self.peer(to, own)?;
         peer.endpoint = Some(source);
-        peer.rx = peer.rx + 1;
+        peer.rx += 1;
         self.hosts[from].tunnels.entry(key).or_default().lost_ms = None;
         Some(to)
     }
