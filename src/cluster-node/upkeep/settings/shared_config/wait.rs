@@ -20,7 +20,7 @@ const KUBERNETES_PAUSE: Duration = Duration::from_secs(30);
 /// The limit of the pause after the lease was refused. That may last for weeks.
 const MAX_PAUSE: Duration = Duration::from_secs(300);
 /// A peer of a lower rank goes first, unless no machine has begun a turn for this long.
-const PATIENCE: Duration = Duration::from_secs(600);
+const RANK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What the turn needs next.
 pub(super) enum Need {
@@ -134,7 +134,7 @@ impl Wait {
 
     fn must_yield(&self, queue: &Queue) -> bool {
         let own = Rank::of(queue.facts.k3s.filter(|_| !self.lacks_kubernetes), queue.history.attempts());
-        let is_patient = queue.facts.now < self.since + PATIENCE;
+        let is_patient = queue.facts.now < self.since + RANK_TIMEOUT;
         queue.is_taken() || is_patient && queue.has_peer_before(own)
     }
 
