@@ -35,21 +35,26 @@ jobs:
         with: { fetch-depth: 0, persist-credentials: false }
       - uses: ./.github/actions/prepare
       - run: |
-          K3S=$(images/k3s-releases binary stable)
-          export K3S
           tests/run.sh --list weekly | sort -k 3,3nr | awk 'NR % ${{ strategy.job-total }} == ${{ matrix.part }} { print $1 }' | xargs tests/run.sh
         shell: bash
 
+  # The nodes run on the runner itself, because a container cannot load modules. Only the builds need Debian.
   k3s:
     runs-on: ubuntu-24.04
-    container: { image: "rust:1.95-bookworm", options: --privileged --init, volumes: [/tmp, /var/tmp, /var/lib] }
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
-      - uses: ./.github/actions/prepare
-      - run: |
-          k3s=$(images/k3s-releases binary stable)
-          K3S=$k3s NEED=all tests/run.sh k3s-real k3s-lab
+      - run: >-
+          docker run --rm --volume "$PWD:/repo" --workdir /repo rust:1.95-bookworm
+          sh -ec 'cargo build --locked --release --bins; tests/backup/programs.sh'
+      # Above 85 %, a full disk is a finding.
+      - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - run: sudo sysctl fs.inotify.max_user_instances=1024
+      - run: sudo NEED=all LAB_BIN="$PWD/target/x86_64-unknown-linux-gnu/release" tests/kubernetes/real.sh stable
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with: { name: k3s-support, path: target/test-logs/real-k3s }
 
   advisories:
     runs-on: ubuntu-24.04

@@ -21,6 +21,19 @@ lab() { "$bed_sources/../../images/lab.sh" "$@"; }
 # `on K COMMAND...` runs COMMAND on node K.
 on() { lab exec "$@"; }
 
+# `pid1 K` prints the pid that node K's PID 1 has on the host.
+pid1() { cut -d ' ' -f 1 "$LAB_STATE/node$1/pid"; }
+
+# `unit K UNIT FIELD` prints a field of UNIT from node K's status.json.
+unit() {
+    jq -r --arg unit "$2" --arg field "$3" '.units[] | select(.name == $unit) | .[$field]' \
+        "/proc/$(pid1 "$1")/root/run/cluster-os/status.json" 2>/dev/null
+}
+unit_is() { [ "$(unit "$1" "$2" state)" = "$3" ]; }
+
+# `k3s_is_new K PID` succeeds if k3s is up on node K, with a pid other than PID.
+k3s_is_new() { unit_is "$1" k3s up && [ "$(unit "$1" k3s pid)" != "$2" ]; }
+
 # Runs kubectl as the admin, on the first server that has power.
 kube() {
     local k=1

@@ -21,7 +21,6 @@ senders=() status=0
 
 fail() { echo "not ok: $*" && exit 1; }
 now() { awk '{ printf "%.0f\n", $1 * 1000 }' /proc/uptime; }
-pid1() { cut -d ' ' -f 1 "$LAB_STATE/node$1/pid"; }
 in_network() { nsenter -t "$(pid1 "$1")" -n "${@:2}"; }
 others() { seq 4 | grep -vx "$1"; }
 holds() { [ -n "$(in_network "$1" ip -o address show to "$address")" ]; }

@@ -4,6 +4,7 @@
 #
 #   tests/kubernetes/pack.sh            BED_PARTS names the directory; the default is target/kubernetes-parts
 #   tests/kubernetes/pack.sh addons     only images of conda-forge's CoreDNS and Traefik; it appends -addons to the name
+#   tests/kubernetes/pack.sh images     only images/, for which it fetches nothing; it appends -images to the name
 #
 # Kubernetes comes from conda-forge, by micromamba. containerd 2, etcd and the CNI plugins come from Debian's testing
 # release, through the mirror in this host's apt sources; they are unpacked, not installed. The other programs are this
@@ -39,6 +40,7 @@ quietly() {
 
 # `fetch_conda DESCRIPTION PACKAGE...` unpacks these packages of conda-forge into $work/conda.
 fetch_conda() {
+    command -v micromamba >/dev/null || fail "unable to fetch $1: micromamba is not installed; install it"
     say "fetching $1"
     quietly "fetch $1" micromamba create --yes --root-prefix "$work/mamba" --prefix "$work/conda" --no-deps \
         --override-channels --channel conda-forge "${@:2}"
@@ -92,7 +94,7 @@ save_image() {
 # Both images are a static busybox. Their default command sleeps until SIGTERM.
 make_images() {
     local applet name root=$work/busybox
-    mkdir -p "$root"/{bin,tmp}
+    mkdir -p "$root"/{bin,tmp} "$new/images"
     cp /bin/busybox "$root/bin"
     for applet in $(/bin/busybox --list); do [ -e "$root/bin/$applet" ] || ln -s busybox "$root/bin/$applet"; done
 
@@ -102,7 +104,8 @@ make_images() {
 }
 
 pack_nodes() {
-    mkdir "$new"/{bin,cni,lib,images}
+    install_packages runc:runc setpriv:util-linux openssl:openssl bridge:iproute2
+    mkdir "$new"/{bin,cni,lib}
     fetch_kubernetes
     fetch_debian
     copy_from_host
@@ -125,16 +128,15 @@ pack_addons() {
 case $* in
 '') pack=pack_nodes ;;
 addons) pack=pack_addons parts+=-addons ;;
-*) fail "unable to pack '$*': there are no such parts; pass 'addons', or no argument" ;;
+images) pack=make_images parts+=-images ;;
+*) fail "unable to pack '$*': there are no such parts; pass 'addons', 'images', or no argument" ;;
 esac
 
 # Comments do not count, so that editing one fetches nothing.
 stamp=$(grep -v '^ *#' "$self" | sha256sum)
 if [ "$(cat "$parts/stamp" 2>/dev/null)" != "$stamp" ]; then
     [ ! -e "$parts" ] || [ -e "$parts/stamp" ] || fail "unable to pack into $parts: it has other contents; name a new directory in BED_PARTS"
-    command -v micromamba >/dev/null || fail "unable to fetch Kubernetes: micromamba is not installed; install it"
-    install_packages runc:runc setpriv:util-linux openssl:openssl bridge:iproute2 jq:jq \
-        /var/lib/dpkg/info/busybox-static.list:busybox-static
+    install_packages jq:jq /var/lib/dpkg/info/busybox-static.list:busybox-static
     mkdir -p "${parts%/*}"
     work=$(mktemp -d "$parts.XXXXXX")
     trap 'rm -rf "$work"' EXIT

@@ -4,7 +4,6 @@
 #
 #   tests/lab/docker.sh                 LAB_BIN names prebuilt programs; without it, cargo builds them
 #   CHECKS='stop*' tests/lab/docker.sh  only the checks whose name matches
-#   K3S=/path tests/lab/docker.sh       the nodes run this k3s (the engine must grant --privileged); else a stand-in
 #
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
@@ -275,8 +274,8 @@ k3s_mesh() {
     local said ended=0
     # The preflight checks that may fail in this Docker engine are ignored, since the stand-in for k3s does not need
     # what they test.
-    [ -n "${K3S:-}" ] || export CLUSTEROS_PRIVILEGED=false NODE_K3S_IGNORE=$missing
-    said=$(lab --k3s "${K3S:-$repo/tests/kit/k3s-daemon}" up 2>&1) || ended=$?
+    export CLUSTEROS_PRIVILEGED=false NODE_K3S_IGNORE=$missing
+    said=$(lab --k3s "$repo/tests/kit/k3s-daemon" up 2>&1) || ended=$?
     echo "$said"
     [ "$ended" = 0 ] || because "no full mesh: $(tail -n 1 <<<"$said")"
 }
@@ -331,9 +330,6 @@ kmsg_remedy() {
     # shellcheck disable=SC2086 # $flags is split into arguments
     [ "$(kmsg $flags | jq -r .state)" = fine ] || because "with $flags it is $(kmsg $flags)"
 }
-
-k3s_nodes() { [ "$(on 1 k3s kubectl get nodes --no-headers 2>/dev/null | awk '$2 == "Ready"' | wc -l)" = 5 ]; }
-k3s_real() { within 300 k3s_nodes || because "not every node is Ready: $(on 1 k3s kubectl get nodes 2>&1 | tail -n 5 | tr '\n' ';')"; }
 
 debian_tools() {
     local k program
@@ -391,14 +387,9 @@ check down down_keeps_and_purge_does_not
 check foreign-ones-stay foreign_ones_stay
 check k3s-mesh k3s_mesh
 check k3s-lines k3s_says
-[ -n "${K3S:-}" ] || check k3s-follows k3s_follows
+check k3s-follows k3s_follows
 check debian-tools debian_tools
 check kmsg-remedy kmsg_remedy
-if [ -n "${K3S:-}" ]; then
-    check k3s-nodes k3s_real
-else
-    echo "no K3S=/path was given: a stand-in ran in place of k3s"
-fi
 if command -v podman >/dev/null; then check podman podman_node; else skip podman "there is no podman here"; fi
 check nothing-is-left nothing_is_left
 summary

@@ -5,7 +5,6 @@
 #   CHECKS='kill*' tests/lab/run.sh    only the checks whose name matches
 #   LAB_KEEP=1                     reuse the lab of an earlier run, and do not remove it on exit
 #   LAB_NIGHTLY=1                  also test a mesh of 20 nodes
-#   K3S=/path                      the nodes of the check `kubernetes` run this k3s; else a stand-in
 #
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
@@ -545,7 +544,7 @@ is_anew() { unit_is "$1" k3s up && [ "$(unit "$1" k3s pid)" != "$2" ]; }
 killed_k3s() {
     local LAB_STATE=$1 pid containerd
     pid=$(unit "$2" k3s pid)
-    # pidof also finds the real k3s process under the name containerd, so its pid is filtered out.
+    # pidof may also find k3s under the name containerd, so its pid is filtered out.
     containerd=$(lab exec "$2" pidof containerd | tr ' ' '\n' | grep -vx "$pid") || because "k3s on node$2 has no containerd" || return
     lab exec "$2" kill -9 "$pid"
     within 60 is_anew "$2" "$pid" || because "k3s on node$2 is not back: $(unit "$2" k3s state)" || return
@@ -563,7 +562,7 @@ kubernetes() {
         # The preflight check `oom-score` is ignored too, since this test starts no pod.
         echo "NODE_K3S_IGNORE=$old_cgroups,oom-score" >"$state/node$k/knobs"
     done
-    said=$(LAB_WAIT="" LAB_WITH=perl LAB_STATE=$state lab up 3 --k3s "${K3S:-$repo/tests/kit/k3s-daemon}" 2>&1) || ended=1
+    said=$(LAB_WAIT="" LAB_WITH=perl LAB_STATE=$state lab up 3 --k3s "$repo/tests/kit/k3s-daemon" 2>&1) || ended=1
     echo "$said"
     [ "$ended" = 0 ] || { LAB_STATE=$state lab down --purge; because "not every node is Ready: $(tail -n 1 <<<"$said")"; return; }
     grep -q '^3 of 3 nodes Ready in Kubernetes$' <<<"$said" || ended=1

@@ -37,7 +37,6 @@ execute() {
     if has releases "${builds[$1]}"; then export RELEASES=$target/releases/release; fi
     export SEEN_FINDINGS=$logs/$1.findings
     rm -f "$SEEN_FINDINGS"
-    has real-k3s "${host_needs[$1]}" || unset K3S
     has "${load[$1]}" build alone || export RUSTC_WRAPPER=$PWD/tests/kit/runner/no-compiler
 
     # With autogroups, the niceness of the session counts.

@@ -68,7 +68,7 @@ lack() {
         ;;
     debian-root) [[ $PWD != /run/* ]] || echo 'its containers mount over /run; clone into another directory' ;;
     history) git cat-file -e '4729dd7^{commit}' 2>/dev/null || echo 'it needs a clone with the whole history' ;;
-    real-k3s) [ -x "${K3S:-}" ] || echo 'it needs a real k3s; set K3S to its path' ;;
+    real-k3s) [ -n "${K3S:-}" ] || echo 'it needs a real k3s; set K3S to a file, a version or stable' ;;
     superlance)
         /usr/bin/python3 -c 'import superlance' 2>/dev/null ||
             echo 'it needs superlance; run "pip install --no-deps --target DIR superlance", and set PYTHONPATH=DIR'

@@ -1,5 +1,5 @@
 //! A stand-in for k3s: this test program, started by a script called `k3s`. It only does what a supervisor can
-//! observe of the real one. `tests/node/k3s/real.rs` tests both.
+//! observe of the real one.
 //!
 //! - `STAND_IN_REPORT`: the file to which it writes its arguments, variables and other facts, one a line.
 //! - `STAND_IN_STAYS`: reports READY=1, and runs until SIGTERM. Then it prints [`STOPPING`], and

@@ -11,7 +11,6 @@ mod life;
 mod machine;
 mod needs;
 mod pods;
-mod real;
 mod refusals;
 mod start;
 mod token;

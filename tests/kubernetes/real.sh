@@ -1,0 +1,324 @@
+#!/usr/bin/env bash
+# Tests three servers with a real k3s, in the lab of images/lab.sh: an app, a power cut, a patch release, the loss of one
+# disk and of all, removals, an agent, and restores of etcd. It needs root on Debian or Ubuntu, 6 GB of memory, 15 GB of
+# disk, and about half an hour. It changes no sysctl that the nodes share with the host.
+#
+#   tests/kubernetes/real.sh [VERSION]   a version such as v1.36.2+k3s1; the default is `stable`
+#   tests/kubernetes/real.sh FILE        this binary, and nodes without the internet
+#
+#   INTERNET=1 or 0    whether the nodes pull images. Without them, k3s's add-ons are off, and all pods run BusyBox
+#   EARLIER=K3S        the file or version with which the nodes begin; for a VERSION, the default is the patch before it
+#   QUIET=300          the seconds in which no finding may appear, and later no k3s restart; it is also `alerts.after`
+#   APPLIANCE_MIRROR   on Ubuntu, the URL of a mirror of Debian, from which restic is unpacked
+#   LAB_BIN=DIR        our programs, instead of a release build. With debug ones, a new member of etcd may never catch up
+#   CHECKS='!(etcd*)'  only the steps whose name matches; each continues from the state that the ones before have left
+#   BED_KEEP=1         reuse the lab of an earlier run, and do not remove it on exit
+#
+# Prints `ok STEP` or `not ok STEP: why` for each step, `skipped PART: why` for what it leaves out, and the totals. After a
+# failure it stops, and writes the nodes' support archives to target/test-logs/real-k3s.
+set -uo pipefail
+umask 022
+
+say() { printf '# %s\n' "$*" >&2; }
+fail() {
+    printf 'real.sh: error: %s\n' "$*" >&2
+    exit 1
+}
+if [[ $# -gt 1 || ${1:-} == -* ]]; then
+    sed -n '2,/^set /s/^# \{0,1\}//p' "$0" >&2
+    exit 64
+fi
+[ "$(id -u)" = 0 ] || fail "unable to start nodes: not root; run it with sudo"
+
+k3s=${1:-stable} quiet=${QUIET:-300}
+if [ -f "$k3s" ]; then internet=${INTERNET:-0}; else internet=${INTERNET:-1}; fi
+[[ $internet == [01] ]] || fail "unable to use INTERNET=$internet: it is neither 0 nor 1; correct it"
+[[ $quiet =~ ^[1-9][0-9]+$ ]] || fail "unable to use QUIET=$quiet: it is no number of seconds from 10 on; correct it"
+
+repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+BED=${BED:-closreal}
+# shellcheck source=images/lib/host.sh
+. "$repo/images/lib/host.sh"
+# shellcheck source=tests/kit/check.sh
+. "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kubernetes/bed.sh
+. "$repo/tests/kubernetes/bed.sh"
+# shellcheck source=tests/kubernetes/backups.sh
+. "$bed_sources/backups.sh"
+# shellcheck source=tests/kubernetes/real-lab.sh
+. "$bed_sources/real-lab.sh"
+# Unlike the other tests, this one asks for k3s's releases.
+[ "$BUILD_K3S_LIST" != none ] || unset BUILD_K3S_LIST
+
+# --- 1. three servers ----------------------------------------------------------------------------------------------
+
+ready() {
+    local k options=()
+    ((!internet)) || options=(--internet)
+    for k in 1 2 3; do
+        lay_node "$k" "${earlier:-$version}" "$(common_settings)"$'\ndiscovery: {lan: true, expect: 3}' || return
+    done
+    lab up 3 --k3s "$downloads/$version" "${options[@]}" && serve && settle 600 1 2 3 || return
+
+    ((internet && minor >= 26)) || return 0
+    await 600 are_apart k8s-app=kube-dns && await 600 are_apart app.kubernetes.io/name=traefik || return
+    await 60 is "$(failure_policy_of_chart)" failure_policy_of_job
+}
+
+failure_policy_of_chart() { kube -n kube-system get helmchart traefik -o json | jq -r '.spec.failurePolicy // "reinstall"'; }
+failure_policy_of_job() {
+    kube -n kube-system get job helm-install-traefik -o json |
+        jq -er '.spec.template.spec.containers[0].env[] | select(.name == "FAILURE_POLICY").value'
+}
+
+# --- 2. the app of the first guide ---------------------------------------------------------------------------------
+
+# Its replicas must be apart, or a power cut could take both.
+deploy_web() {
+    local image=(--image=nginx)
+    ((internet)) || image=(--image=bed.invalid/busybox:1 --
+        sh -c 'echo Welcome >/tmp/index.html; trap exit TERM; httpd -f -h /tmp & wait')
+    kube create deployment web --replicas=0 --port=80 "${image[@]}" || return
+    kube patch deployment web -p 'spec: {replicas: 2, template: {spec: {affinity: {podAntiAffinity: {
+        requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: kubernetes.io/hostname,
+        labelSelector: {matchLabels: {app: web}}}]}}}}}' || return
+
+    if ((internet)); then
+        kube expose deployment web && kube create ingress web '--rule=web.example.com/*=web:80'
+    else
+        kube expose deployment web && kube patch service web -p "spec: {externalIPs: [$lan.11, $lan.12, $lan.13]}"
+    fi
+}
+
+has_page() { [[ $(page_of "$1") == *Welcome* ]]; }
+
+# One request would meet only one of the replicas.
+serves() { for _ in {1..10}; do has_page "$1" || return; done; }
+all_serve() {
+    local k
+    await 300 are_apart app=web || return
+    for k; do await 120 serves "$k" || return; done
+}
+
+app() {
+    local k
+    deploy_web && all_serve 1 2 3 && measure_cpu "$quiet" 1 2 3 >"$checks/figures" || return
+    for k in 1 2 3; do is '' findings "$k" || because "node$k has findings: $(findings "$k")" || return; done
+}
+
+# --- 3. a volume, and its backup -----------------------------------------------------------------------------------
+
+claim() {
+    kube apply -f - <<END
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: db}
+spec: {accessModes: [ReadWriteOnce], storageClassName: local-path, resources: {requests: {storage: 1Gi}}}
+END
+}
+
+deploy_db() {
+    kube create deployment db --image=bed.invalid/busybox:1 --replicas=0 || return
+    kube patch deployment db -p 'spec: {replicas: 1, template: {spec: {nodeSelector: {kubernetes.io/hostname: node2},
+        volumes: [{name: db, persistentVolumeClaim: {claimName: db}}],
+        containers: [{name: busybox, volumeMounts: [{name: db, mountPath: /data}]}]}}}'
+}
+
+# `write_row TEXT` and `rows` use the pod, which neither writes nor creates the file by itself.
+write_row() { await 300 kube exec deployment/db -- true && kube exec deployment/db -- sh -c "echo $1 >>/data/rows"; }
+rows() { kube exec deployment/db -- xargs -a /data/rows; }
+
+# `last_kind K END` prints the kind of node K's last backup of the path with that end.
+last_kind() {
+    on "$1" node-agent backup list --json | jq -r --arg tail "$2" '[.backups[] | select(.path | endswith($tail))][-1].kind'
+}
+
+back_up() {
+    local k
+    for k in 1 2 3; do
+        on "$k" node-agent backup now || return
+        is complete last_kind "$k" /etcd || because "node$k has no complete backup of etcd" || return
+    done
+    is complete last_kind 2 _default_db || because "node2 has no complete backup of the claim"
+}
+
+backup() {
+    local k
+    if ((internet)); then claim; else local_volume 2; fi && deploy_db && write_row first || return
+    for k in 1 2 3; do echo "$settings" >>"$LAB_STATE/node$k/etc/node.yaml"; done
+    back_up
+}
+
+# --- 4. a power cut ------------------------------------------------------------------------------------------------
+
+# `outage K` sends requests to node K until 50 in a row have an answer, and prints when the last failed one began.
+outage() {
+    local began=$SECONDS last=0 answers=0 asked
+    while ((answers < 50 && last <= 180)); do
+        asked=$((SECONDS - began))
+        if has_page "$1" 2>/dev/null; then answers=$((answers + 1)); else answers=0 last=$asked; fi
+        sleep 0.2
+    done
+    echo "$last"
+}
+
+# Before 1.24, requests go to the dead node until Kubernetes has noticed its death.
+power_cut() {
+    local victim seconds limit=$((minor >= 24 ? 25 : 150))
+    victim=$(replicas app=web) && victim=${victim: -1}
+    bed_kill "$victim" && seconds=$(outage $((victim % 3 + 1))) || return
+    echo "# requests failed for $seconds s after the power cut of node$victim" >"$checks/figures"
+    ((seconds <= limit)) || because "requests failed for $seconds s, and may for $limit s" || return
+
+    lab start "$victim" && settle 300 1 2 3 && all_serve 1 2 3
+}
+
+# --- 5. a patch release --------------------------------------------------------------------------------------------
+
+kubelet_versions() { kube get nodes -o 'jsonpath={.items[*].status.nodeInfo.kubeletVersion}'; }
+phases() { kube get pods -l app=new -o 'jsonpath={.items[*].status.phase}'; }
+
+start_new_pods() {
+    local k
+    for k in 1 2 3; do
+        kube run "new$k" --labels=app=new --image=bed.invalid/busybox:1 --restart=Never \
+            --overrides="{\"spec\": {\"nodeName\": \"node$k\"}}" -- true || return
+    done
+    await 180 is 'Succeeded Succeeded Succeeded' phases && kube delete pods -l app=new
+}
+
+# A new image would bring the list, and restart the unit that reads it.
+patch_release() {
+    local k
+    for k in 1 2 3; do
+        list_of "$version" | on "$k" sh -c "cat >/$list_file && initctl restart k3s-binary" || return
+    done
+    await 1200 is "$version $version $version" kubelet_versions && settle 600 1 2 3 && start_new_pods
+}
+
+# --- 6. lost disks -------------------------------------------------------------------------------------------------
+
+one_disk() {
+    bed_kill 2 && replace 2 && settle 600 1 2 3 && await 300 is first rows || return
+    await 120 is_one_of_three 1 && write_row second && back_up
+}
+
+k3s_pids() { for k in 1 2 3; do unit "$k" k3s pid; done | xargs; }
+
+all_disks() {
+    local pids
+    bed_kill 1 && bed_kill 2 && bed_kill 3 || return
+    replace 1 --new-cluster && replace 2 && replace 3 && settle 900 1 2 3 && await 300 is 'first second' rows || return
+
+    pids=$(k3s_pids)
+    all_serve 1 2 3 && sleep "$quiet" || return
+    is "$pids" k3s_pids || because "a k3s has restarted: the pids were $pids, and are $(k3s_pids)"
+}
+
+# --- 7. a removal --------------------------------------------------------------------------------------------------
+
+remove() {
+    on 1 timeout 600 node-agent remove node3 && settle 300 1 2 || return
+    on 3 initctl restart k3s
+    await 200 grep -q 'this server was removed from the cluster' "$LAB_STATE/node3/log/k3s.log" && bed_kill 3
+}
+
+# --- an agent, and restores of etcd --------------------------------------------------------------------------------
+
+containerd_of() {
+    on "$1" ps -o pid,ppid,comm | awk -v k3s="$(unit "$1" k3s pid)" '$2 == k3s && $3 == "containerd" { print $1 }' | grep .
+}
+pod_pid() { on 4 ps -o pid,args | sed -n 's/^ *\([0-9]*\) sleep 12345$/\1/p' | grep .; }
+
+# A supervisor relies on this: a killed k3s takes its containerd with it, and leaves the pods running.
+agent() {
+    local invitation pid containerd pod
+    mapfile -t invitation < <(on 2 node-agent invite --env | grep -E '^(CLUSTER_AUTH_KEY|NODE_JOIN)=')
+    lay_node 4 "$version" "$(common_settings)" && sed -i /^-NODE_JOIN/d "$LAB_STATE/node4/knobs" || return
+    printf '%s\n' "${invitation[@]}" >>"$LAB_STATE/node4/knobs"
+    lab start 4 && settle 300 1 2 4 || return
+
+    kube run sleeper --image=bed.invalid/busybox:1 --overrides='{"spec": {"nodeName": "node4"}}' -- sleep 12345 || return
+    await 120 pod_pid && pod=$(pod_pid) && pid=$(unit 4 k3s pid) && containerd=$(containerd_of 4) || return
+    on 4 kill -KILL "$pid" && await 120 k3s_is_new 4 "$pid" || return
+    on 4 test ! -e "/proc/$containerd" || because "the containerd of a killed k3s still runs" || return
+    is "$pod" pod_pid || because "the pod has not outlived k3s"
+}
+
+note() { await 120 kube create configmap "note-$1"; }
+notes() { on "$1" timeout 60 k3s kubectl get configmaps -o name | sed -n 's,.*/note-,,p' | xargs; }
+
+etcd_restore() {
+    note a && on 2 node-agent etcd save - >"$checks/snapshot" && note b || return
+    on 2 timeout 600 node-agent etcd restore - --yes <"$checks/snapshot" || return
+    await 300 is a notes 1 && await 60 is a notes 2 && settle 300 1 2 4
+}
+
+lost_quorum() {
+    note c && bed_kill 1 || return
+    await 120 sees_no_server 2 && on 2 timeout 600 node-agent etcd restore --own-data --yes || return
+    on 2 timeout 600 node-agent remove node1 && settle 400 2 4 && is 'a c' notes 2
+}
+sees_no_server() { on "$1" node-agent peers --json | jq -e '[.peers[] | select(.k3s and .status == "alive")] == []'; }
+
+# --- the run -------------------------------------------------------------------------------------------------------
+
+prepare_host() {
+    install_packages curl:curl jq:jq ip:iproute2 /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring
+    # The nodes have no modules. The kernel loads the others by itself.
+    [ -e /proc/sys/net/bridge ] || modprobe br_netfilter || fail "unable to load br_netfilter: see above; load it on the host"
+    ((!internet || $(</proc/sys/fs/inotify/max_user_instances) >= 512)) ||
+        fail "unable to run the pods of four nodes: too few inotify instances; run: sysctl fs.inotify.max_user_instances=512"
+
+    restic=$("$repo/tests/backup/programs.sh") && images=$("$bed_sources/pack.sh" images) || exit
+    if [ -z "${LAB_BIN:-}" ]; then
+        install_packages "${linker_packages[@]}"
+        (trap 'give_back "$repo"' EXIT && cd "$repo" && cargo build --locked --release --bins) || exit
+        LAB_BIN=${CARGO_TARGET_DIR:-$repo/target}/$(rustc -vV | sed -n 's/^host: //p')/release
+    fi
+    export LAB_BIN
+}
+
+choose_releases() {
+    version=$(offer "$k3s") || exit
+    IFS=. read -r _ minor _ <<<"$version"
+    earlier=''
+    if [ -n "${EARLIER:-}" ]; then
+        earlier=$(offer "$EARLIER") || exit
+        printf '%s\n' "v1.$minor" "$earlier" "$version" | sort --check=quiet --version-sort --unique ||
+            fail "unable to begin with $earlier: it is no earlier patch release of $version; name another in EARLIER"
+    elif [ ! -f "$k3s" ]; then
+        earlier=$(offer_earlier "$version")
+    fi
+    echo "# k3s $version${earlier:+, after $earlier}"
+}
+
+name_omissions() {
+    if ((!internet)); then
+        skip add-ons "without the internet there is no CoreDNS, Traefik or Helm; the app has a Service with externalIPs"
+        skip local-path "without the internet there is no provisioner; the claim has a volume that is made by hand"
+    elif ((minor < 26)); then
+        skip add-ons "the second replicas of CoreDNS and Traefik, and the policy of the Helm Job, need k3s 1.26"
+    fi
+    ((minor >= 24)) || skip fast-failover "requests recover within 25 s only from k3s 1.24 on; this one gets 150 s"
+    [ -n "$earlier" ] || skip patch-release "there is no earlier patch release to begin with; name one in EARLIER"
+}
+
+trap '[ -n "${BED_KEEP:-}" ] || remove_lab; rm -rf "$checks"' EXIT
+trap 'exit 143' TERM INT HUP
+# A run that was killed may have left its lab.
+[ -n "${BED_KEEP:-}" ] || remove_lab
+choose_releases
+prepare_host
+
+steps=(ready app backup power_cut patch_release one_disk all_disks remove agent etcd_restore lost_quorum)
+[ -n "$earlier" ] || steps[4]=start_new_pods
+for step in "${steps[@]}"; do
+    : >"$checks/figures"
+    check "${step//_/-}" "$step"
+    cat "$checks/figures"
+    [ "$failed" = 0 ] || break
+done
+[ "$failed" = 0 ] || write_support
+name_omissions
+summary
