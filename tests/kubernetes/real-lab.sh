@@ -1,5 +1,5 @@
-# Starts and observes the nodes of real.sh. They have no k3s, but fetch it by a list of releases, as machines do. A further
-# host of their LAN serves the binaries, stores the backups, and sends the requests of a client.
+# Starts and observes the nodes of real.sh. They have no k3s, but fetch it by a list of releases, as machines do.
+# A further host of their LAN serves the binaries, stores the backups, and sends the requests of a client.
 #
 # It needs check.sh, bed.sh, backups.sh and images/lib/host.sh, and the variables of real.sh.
 # shellcheck shell=bash disable=SC2154
@@ -70,7 +70,7 @@ lay_node() {
     local root=$dir/over/upper data=$dir/rancher/lib/k3s
     rm -rf "$dir" && mkdir -p "$dir/etc/units.d" "$data/agent/images" "$root/${list_file%/*}" || return
     echo "$3" >"$dir/etc/node.yaml"
-    printf '%s\n' private-sysctls -NODE_BOOTSTRAP -NODE_JOIN "${@:4}" >"$dir/knobs"
+    printf '%s\n' private-sysctls -NODE_BOOTSTRAP "${@:4}" >"$dir/knobs"
     [ -e /sys/fs/cgroup/cgroup.controllers ] || bed_knob "$1" NODE_K3S_IGNORE=cgroup-v2
     has_sys_resource || ((minor >= 32)) || restrict_oom_scores "$data" || return
 
@@ -89,7 +89,7 @@ common_settings() {
 
 # `replace K [OPTION...]` starts a new computer in place of node K, which knows only the backups, and restores the node.
 replace() {
-    lay_node "$1" "$version" "$settings" -NODE_NAME -CLUSTER_AUTH_KEY && lab start "$1" || return
+    lay_node "$1" "$version" "$settings" -NODE_NAME -CLUSTER_AUTH_KEY -NODE_JOIN && lab start "$1" || return
     eventually 120 is_accepted "$1" "node$1" "${@:2}" || because "$(on "$1" node-agent restore "node$1" "${@:2}" 2>&1)"
 }
 
@@ -143,9 +143,9 @@ listed_nodes() { kube get nodes --no-headers -o wide | awk '{ print $1, $2, $6 }
 
 # `voters K` prints the number of members of node K's etcd, without those that are still joining.
 voters() {
-    local tls=$LAB_STATE/node$1/rancher/lib/k3s/server/tls/etcd
-    in_network_of "$1" curl --silent --show-error --noproxy '*' --http1.1 --max-time 10 --cacert "$tls/peer-ca.crt" \
-        --cert "$tls/peer-server-client.crt" --key "$tls/peer-server-client.key" "https://$(mesh_address "$1"):2380/members" |
+    local tls=$LAB_STATE/node$1/rancher/lib/k3s/server/tls/etcd/peer
+    in_network_of "$1" curl --silent --show-error --noproxy '*' --http1.1 --max-time 10 --cacert "$tls-ca.crt" \
+        --cert "$tls-server-client.crt" --key "$tls-server-client.key" "https://$(mesh_address "$1"):2380/members" |
         jq 'map(select(.name and (.isLearner | not))) | length'
 }
 
@@ -158,7 +158,10 @@ settle() {
     for k; do await 120 on "$k" node-agent status --check || return; done
 }
 
-findings() { on "$1" node-agent status --json | jq -r '.findings[].text'; }
+# `findings K [KIND]` prints the findings of node K.
+findings() {
+    on "$1" node-agent status --json | jq -r --arg kind "${2:-}" '.findings[]? | select($kind == ("", .kind)).text'
+}
 
 # `page_of K` prints the app's page, as a client in the LAN gets it from node K.
 page_of() {

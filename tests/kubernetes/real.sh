@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Tests three servers with a real k3s, in the lab of images/lab.sh: an app, a power cut, a patch release, the loss of one
-# disk and of all, removals, an agent, and restores of etcd. It needs root on Debian or Ubuntu, 6 GB of memory, 15 GB of
-# disk, and about half an hour. It changes no sysctl that the nodes share with the host.
+# Tests three servers with a real k3s, in the lab of images/lab.sh: an app, a power cut, a patch release, the loss of
+# one disk and of all, removals, an agent, and restores of etcd. It needs root on Debian or Ubuntu, 6 GB of memory,
+# 15 GB of disk, and about half an hour. It changes no sysctl that the nodes share with the host.
 #
 #   tests/kubernetes/real.sh [VERSION]   a version such as v1.36.2+k3s1; the default is `stable`
 #   tests/kubernetes/real.sh FILE        this binary, and nodes without the internet
@@ -10,12 +10,12 @@
 #   EARLIER=K3S        the file or version with which the nodes begin; for a VERSION, the default is the patch before it
 #   QUIET=300          the seconds in which no finding may appear, and later no k3s restart; it is also `alerts.after`
 #   APPLIANCE_MIRROR   on Ubuntu, the URL of a mirror of Debian, from which restic is unpacked
-#   LAB_BIN=DIR        our programs, instead of a release build. With debug ones, a new member of etcd may never catch up
+#   LAB_BIN=DIR        our programs; without it, cargo builds release ones
 #   CHECKS='!(etcd*)'  only the steps whose name matches; each continues from the state that the ones before have left
 #   BED_KEEP=1         reuse the lab of an earlier run, and do not remove it on exit
 #
-# Prints `ok STEP` or `not ok STEP: why` for each step, `skipped PART: why` for what it leaves out, and the totals. After a
-# failure it stops, and writes the nodes' support archives to target/test-logs/real-k3s.
+# Prints `ok STEP` or `not ok STEP: why` for each step, `skipped PART: why` for what it leaves out, and the totals.
+# After a failure it stops, and writes the nodes' support archives to target/test-logs/real-k3s.
 set -uo pipefail
 umask 022
 
@@ -53,10 +53,11 @@ BED=${BED:-closreal}
 # --- 1. three servers ----------------------------------------------------------------------------------------------
 
 ready() {
-    local k options=()
+    local k yaml options=()
+    yaml=$(common_settings && echo 'discovery: {lan: true, expect: 3}')
     ((!internet)) || options=(--internet)
     for k in 1 2 3; do
-        lay_node "$k" "${earlier:-$version}" "$(common_settings)"$'\ndiscovery: {lan: true, expect: 3}' || return
+        lay_node "$k" "${earlier:-$version}" "$yaml" -NODE_JOIN || return
     done
     lab up 3 --k3s "$downloads/$version" "${options[@]}" && serve && settle 600 1 2 3 || return
 
@@ -65,7 +66,10 @@ ready() {
     await 60 is "$(failure_policy_of_chart)" failure_policy_of_job
 }
 
-failure_policy_of_chart() { kube -n kube-system get helmchart traefik -o json | jq -r '.spec.failurePolicy // "reinstall"'; }
+failure_policy_of_chart() {
+    kube -n kube-system get helmchart traefik -o json | jq -r '.spec.failurePolicy // "reinstall"'
+}
+
 failure_policy_of_job() {
     kube -n kube-system get job helm-install-traefik -o json |
         jq -er '.spec.template.spec.containers[0].env[] | select(.name == "FAILURE_POLICY").value'
@@ -103,7 +107,7 @@ all_serve() {
 app() {
     local k
     deploy_web && all_serve 1 2 3 && measure_cpu "$quiet" 1 2 3 >"$checks/figures" || return
-    for k in 1 2 3; do is '' findings "$k" || because "node$k has findings: $(findings "$k")" || return; done
+    for k in 1 2 3; do is '' findings "$k" || return; done
 }
 
 # --- 3. a volume, and its backup -----------------------------------------------------------------------------------
@@ -130,7 +134,8 @@ rows() { kube exec deployment/db -- xargs -a /data/rows; }
 
 # `last_kind K END` prints the kind of node K's last backup of the path with that end.
 last_kind() {
-    on "$1" node-agent backup list --json | jq -r --arg tail "$2" '[.backups[] | select(.path | endswith($tail))][-1].kind'
+    on "$1" node-agent backup list --json |
+        jq -r --arg tail "$2" '[.backups[] | select(.path | endswith($tail))][-1].kind'
 }
 
 back_up() {
@@ -167,7 +172,7 @@ power_cut() {
     local victim seconds limit=$((minor >= 24 ? 25 : 150))
     victim=$(replicas app=web) && victim=${victim: -1}
     bed_kill "$victim" && seconds=$(outage $((victim % 3 + 1))) || return
-    echo "# requests failed for $seconds s after the power cut of node$victim" >"$checks/figures"
+    echo "# the last request failed $seconds s after the power cut of node$victim" >"$checks/figures"
     ((seconds <= limit)) || because "requests failed for $seconds s, and may for $limit s" || return
 
     lab start "$victim" && settle 300 1 2 3 && all_serve 1 2 3
@@ -193,7 +198,11 @@ patch_release() {
     for k in 1 2 3; do
         list_of "$version" | on "$k" sh -c "cat >/$list_file && initctl restart k3s-binary" || return
     done
-    await 1200 is "$version $version $version" kubelet_versions && settle 600 1 2 3 && start_new_pods
+    await 1200 is "$version $version $version" kubelet_versions || return
+
+    # The last node is still on trial, and may go back.
+    for k in 1 2 3; do await 600 is '' findings "$k" k3s_binary || return; done
+    is "$version $version $version" kubelet_versions && settle 120 1 2 3 && start_new_pods
 }
 
 # --- 6. lost disks -------------------------------------------------------------------------------------------------
@@ -226,7 +235,8 @@ remove() {
 # --- an agent, and restores of etcd --------------------------------------------------------------------------------
 
 containerd_of() {
-    on "$1" ps -o pid,ppid,comm | awk -v k3s="$(unit "$1" k3s pid)" '$2 == k3s && $3 == "containerd" { print $1 }' | grep .
+    on "$1" ps -o pid,ppid,comm |
+        awk -v k3s="$(unit "$1" k3s pid)" '$2 == k3s && $3 == "containerd" { print $1 }' | grep .
 }
 pod_pid() { on 4 ps -o pid,args | sed -n 's/^ *\([0-9]*\) sleep 12345$/\1/p' | grep .; }
 
@@ -234,11 +244,10 @@ pod_pid() { on 4 ps -o pid,args | sed -n 's/^ *\([0-9]*\) sleep 12345$/\1/p' | g
 agent() {
     local invitation pid containerd pod
     mapfile -t invitation < <(on 2 node-agent invite --env | grep -E '^(CLUSTER_AUTH_KEY|NODE_JOIN)=')
-    lay_node 4 "$version" "$(common_settings)" && sed -i /^-NODE_JOIN/d "$LAB_STATE/node4/knobs" || return
-    printf '%s\n' "${invitation[@]}" >>"$LAB_STATE/node4/knobs"
-    lab start 4 && settle 300 1 2 4 || return
+    lay_node 4 "$version" "$(common_settings)" "${invitation[@]}" && lab start 4 && settle 300 1 2 4 || return
 
-    kube run sleeper --image=bed.invalid/busybox:1 --overrides='{"spec": {"nodeName": "node4"}}' -- sleep 12345 || return
+    kube run sleeper --image=bed.invalid/busybox:1 --overrides='{"spec": {"nodeName": "node4"}}' \
+        -- sleep 12345 || return
     await 120 pod_pid && pod=$(pod_pid) && pid=$(unit 4 k3s pid) && containerd=$(containerd_of 4) || return
     on 4 kill -KILL "$pid" && await 120 k3s_is_new 4 "$pid" || return
     on 4 test ! -e "/proc/$containerd" || because "the containerd of a killed k3s still runs" || return
@@ -266,9 +275,10 @@ sees_no_server() { on "$1" node-agent peers --json | jq -e '[.peers[] | select(.
 prepare_host() {
     install_packages curl:curl jq:jq ip:iproute2 /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring
     # The nodes have no modules. The kernel loads the others by itself.
-    [ -e /proc/sys/net/bridge ] || modprobe br_netfilter || fail "unable to load br_netfilter: see above; load it on the host"
+    [ -e /proc/sys/net/bridge ] || modprobe br_netfilter ||
+        fail "unable to load br_netfilter: see above; load it on the host"
     ((!internet || $(</proc/sys/fs/inotify/max_user_instances) >= 512)) ||
-        fail "unable to run the pods of four nodes: too few inotify instances; run: sysctl fs.inotify.max_user_instances=512"
+        fail "unable to run the add-ons: too few inotify instances; run: sysctl fs.inotify.max_user_instances=512"
 
     restic=$("$repo/tests/backup/programs.sh") && images=$("$bed_sources/pack.sh" images) || exit
     if [ -z "${LAB_BIN:-}" ]; then
