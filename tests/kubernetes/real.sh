@@ -167,7 +167,7 @@ outage() {
     echo "$last"
 }
 
-# Before 1.24, requests go to the dead node until Kubernetes has noticed its death.
+# The manual promises the quick failover only from k3s 1.24 on.
 power_cut() {
     local victim seconds limit=$((minor >= 24 ? 25 : 150))
     victim=$(replicas app=web) && victim=${victim: -1}
@@ -310,7 +310,7 @@ name_omissions() {
     elif ((minor < 26)); then
         skip add-ons "the second replicas of CoreDNS and Traefik, and the policy of the Helm Job, need k3s 1.26"
     fi
-    ((minor >= 24)) || skip fast-failover "requests recover within 25 s only from k3s 1.24 on; this one gets 150 s"
+    ((minor >= 24)) || skip fast-failover "the limit of 25 s holds from k3s 1.24 on; this one gets 150 s"
     [ -n "$earlier" ] || skip patch-release "there is no earlier patch release to begin with; name one in EARLIER"
 }
 
