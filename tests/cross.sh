@@ -13,5 +13,5 @@ fail() {
 # shellcheck source=images/lib/cross.sh
 . "$repo/images/lib/cross.sh"
 
-# This leaves out rustls and WireGuard in user space, and so also checks the code that stands in for them.
+# This leaves out WireGuard in user space, and so also checks the code that stands in for it.
 cross_cargo arm64 check --locked --no-default-features --features ctl,appliance --bins

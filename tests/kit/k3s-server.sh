@@ -2,6 +2,9 @@
 # script stands for each binary. The caller has set $repo, has sourced check.sh, and ends its jobs on exit.
 # shellcheck shell=bash disable=SC2154
 
+# shellcheck source=tests/kit/api-server.sh
+. "$repo/tests/kit/api-server.sh"
+
 # `serve_k3s DIR` serves DIR, and points the builds at it. DIR/log has the requests.
 serve_k3s() {
     k3s_web=$1
@@ -26,6 +29,7 @@ k3s_probe() { printf '[unit.k3s]\nready = { probe = ["sh", "-c", "netstat -ltn |
 release_k3s() (
     mkdir -p "$k3s_web/download/$1" && cd "$k3s_web/download/$1" || exit
     for name in k3s k3s-arm64 k3s-airgap-images-{amd64,arm64}.tar; do sed "1a version=$1 # $name" "$repo/tests/kit/k3s.sh" >"$name"; done
+    with_api_server <k3s >k3s.new && mv k3s.new k3s || exit
     sha256sum k3s-airgap-images-amd64.tar k3s >sha256sum-amd64.txt && sha256sum k3s-airgap-images-arm64.tar k3s-arm64 >sha256sum-arm64.txt
 )
 

@@ -1,8 +1,10 @@
 #!/bin/sh
-# Stands for k3s where only busybox is at hand. tests/kit/k3s-server.sh writes its version below the first line.
+# Stands for k3s where only busybox is at hand. tests/kit/k3s-server.sh writes its version below the first line, and
+# appends tests/kit/api-server.
 # It answers on port 6443 instead of sending READY=1, and lists its starts in the file `starts`.
 # shellcheck disable=SC2154
 data=/var/lib/rancher/k3s
+program=$(readlink -f "$0")
 
 # This has what node-agent verifies: the magic number of bbolt, the key of the token, and the checksum.
 save_snapshot() {
@@ -14,7 +16,7 @@ save_snapshot() {
 }
 
 start() {
-    mkdir -p "$data/agent" /tmp/k3s && cd "$data" || exit
+    mkdir -p "$data/agent" && cd "$data" || exit
     joined=$(sed -n 's,^server: "https\(.*\)",http\1,p' /etc/rancher/k3s/config.yaml)
     # Like k3s, a node without data exits if the server that it is to join does not answer.
     if [ -s agent/server-ca.crt ]; then
@@ -27,21 +29,20 @@ start() {
 
     echo "$version $(date +%s)" >>starts
     cat /proc/sys/kernel/random/uuid >agent/client-kubelet.crt
-    cp ca /tmp/k3s/cacerts && cp ca agent/server-ca.crt && touch agent/kubelet.kubeconfig
+    cp ca agent/server-ca.crt
+    (api_server kubeconfig kubelet) >agent/kubelet.kubeconfig
     [ "$1" = agent ] || { mkdir -p server/tls server/cred server/db/etcd/member/wal && cp ca server/tls/server-ca.crt; }
-    echo "{\"gitVersion\": \"$version\"}" >/tmp/k3s/version
-    exec httpd -f -p 6443 -h /tmp/k3s
+    api_server "$program" api
 }
 
 case $* in
 --version) echo "k3s version $version" ;;
-'kubectl get node '*) netstat -ltn | grep -q :6443 && printf 'True|: \t Ready' ;;
-'kubectl get --raw=/version '*) wget -q -O - "http://${4#*//}/version" ;;
-'kubectl get --raw=/cacerts '*) wget -q -O - "http://${6#*//}/cacerts" ;;
-'kubectl get --raw=/api/v1/nodes?fieldSelector='*)
-    echo "{\"items\": [{\"metadata\": {\"name\": \"${3##*%3D}\"}, \"status\": {\"conditions\": [{\"type\": \"Ready\", \"status\": \"True\"}]}}]}"
+'api GET /version') echo "{\"gitVersion\": \"$version\"}" ;;
+'api GET /cacerts') cat $data/agent/server-ca.crt ;;
+'api GET /api/v1/nodes?fieldSelector='*)
+    name=${3##*%3D}
+    echo "{\"items\": [{\"metadata\": {\"name\": \"${name%&*}\"}, \"status\": {\"conditions\": [{\"type\": \"Ready\", \"status\": \"True\"}]}}]}"
     ;;
-kubectl*) echo '{"items": []}' ;;
 'etcd-snapshot save --name '*) save_snapshot "$4" ;;
 server | agent) start "$1" ;;
 esac

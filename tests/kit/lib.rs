@@ -110,6 +110,13 @@ pub fn seconds_after(text: &str, before: &str) -> Option<f64> {
 /// The program under test, as cargo has built it. `RELEASED=FILE` makes nodes run another one.
 pub const INIT: &str = concat!(env!("PROFILE_DIRECTORY"), "/clusteros-init");
 
+/// The program of `tests/kit/api-server`.
+pub fn api_server() -> &'static str {
+    let path = concat!(env!("PROFILE_DIRECTORY"), "/examples/api-server");
+    assert!(Path::new(path).exists(), "{path} is missing; run 'cargo build --example api-server'");
+    path
+}
+
 /// The program that nodes run.
 pub fn init() -> PathBuf {
     std::env::var_os("RELEASED").map_or_else(|| PathBuf::from(INIT), PathBuf::from)

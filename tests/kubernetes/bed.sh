@@ -9,6 +9,8 @@
 # shellcheck shell=bash
 
 bed_sources=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+# shellcheck source=tests/kit/api-server.sh
+. "$bed_sources/../kit/api-server.sh"
 export LAB_BRIDGE=${BED:-closbed}
 export LAB_STATE=/var/tmp/clusteros-bed-$LAB_BRIDGE
 LAB_NET=198.19.$(($(cksum <<<"$LAB_BRIDGE" | cut -d ' ' -f 1) % 256)).0/24
@@ -44,6 +46,7 @@ bed_lay() {
     bed_copy_parts "$1" || return
     [ "${BED_ADDONS:-0}" = 0 ] || bed_copy_parts "$1/addons" addons || return
     [ "${BED_SERVERS:-1}" = 1 ] || touch "$1/several-servers"
+    install --strip "$(api_server)" "$1/api-server" || return
     # The directory stays, because the supervisor of a running server works in it.
     cp -RT --remove-destination "$bed_sources/node" "$1/node"
 }
@@ -126,8 +129,13 @@ refuses() {
     [[ $said == *"$1"* ]] || because "instead of '$1': $said"
 }
 
+mesh_address() { on "$1" ip -4 -o address show wg0 | sed 's,.* inet \([^/]*\)/.*,\1,'; }
+
 # `is_ready K` succeeds if Kubernetes reports node K as Ready.
 is_ready() { [ "$(kube get node "node$1" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}')" = True ]; }
+
+# Succeeds if no k3s has met a Node with a stale address.
+had_no_stale_address() { ! grep -s . < <(cat "$LAB_STATE"/node*/rancher/lib/k3s/logs/shutdowns 2>/dev/null); }
 
 # `sees_three_voters K` asks the etcd of node K. Only a member that is part of a quorum answers a linearizable request.
 sees_three_voters() {

@@ -3,12 +3,12 @@
 # sends 20 requests a second to the virtual IP, and each surviving node 5 DNS queries. The power of each node is cut in
 # turn, while it holds the address and runs one of the two replicas of the app, of Traefik and of CoreDNS.
 #
-# The last request or query that fails must start within 10 s, or 25 s if the node had the leading controller manager.
-# For comparison, the same cuts follow without the marking of a dead node's pods. It needs root, and an idle host.
+# The last request or query that fails must start within 9 s, or 15 s if the node had the leading controller manager.
+# It needs root, and an idle host.
 #
-#   tests/kubernetes/failover.sh                    all cuts, with and without the marking
-#   tests/kubernetes/failover.sh MARKING:ROLE...    only these, such as on:agent; the roles are at `cut_power`
-#   BED_KEEP=1                                      reuse the bed of an earlier run, and do not remove it on exit
+#   tests/kubernetes/failover.sh            all cuts
+#   tests/kubernetes/failover.sh ROLE...    only these, such as agent; the roles are at `cut_power`
+#   BED_KEEP=1                              reuse the bed of an earlier run, and do not remove it on exit
 set -uo pipefail
 
 BED_SERVERS=3 BED_ADDONS=1
@@ -17,7 +17,7 @@ BED_SERVERS=3 BED_ADDONS=1
 address=${LAB_NET%.*}.50 client=${LAB_BRIDGE}c requests=$LAB_STATE/requests queries=$LAB_STATE/queries
 apps=(app=web k8s-app=kube-dns app.kubernetes.io/name=traefik)
 senders=() status=0
-[ "$#" != 0 ] || set -- on:drain {on,off}:{agent,server,etcd-leader,leader}
+[ "$#" != 0 ] || set -- drain agent server etcd-leader leader
 
 fail() { echo "not ok: $*" && exit 1; }
 now() { awk '{ printf "%.0f\n", $1 * 1000 }' /proc/uptime; }
@@ -111,14 +111,6 @@ move_etcd_lead() {
     leads_etcd "$1"
 }
 
-# `set_marking on|off` uses a switch of node/k3s.
-set_marking() {
-    local parts
-    for parts in "$LAB_STATE"/node?/rancher/lib/k3s/data/parts; do
-        if [ "$1" = on ]; then rm -f "$parts/no-marking"; else touch "$parts/no-marking"; fi
-    done
-}
-
 # `prepare K` returns once node K holds the address and its replicas, and the senders lose nothing.
 prepare() {
     { move_replicas "$1" >/dev/null && move_address "$1"; } || fail "unable to prepare node$1: $(kube get pods -A -o wide)"
@@ -135,20 +127,19 @@ restart() {
 
 # --- the measurements ----------------------------------------------------------------------------------------------
 
-# `cut_power MARKING ROLE` cuts the node with that role, and starts it again after ten seconds without a loss.
+# `cut_power ROLE` cuts the node with that role, and starts it again after ten seconds without a loss.
 cut_power() {
-    local leader followers victim etcd_leader limit=10000 at lost_requests last_request lost_queries last_query
+    local leader followers victim etcd_leader limit=9000 at lost_requests last_request lost_queries last_query
     leader=$(eventually 60 leading_server) || fail "no controller manager leads"
     mapfile -t followers < <(others "$leader")
-    case $2 in
+    case $1 in
     agent) victim=4 etcd_leader=$leader ;;
     server) victim=${followers[0]} etcd_leader=$leader ;;
     etcd-leader) victim=${followers[1]} etcd_leader=$victim ;;
-    leader) victim=$leader etcd_leader=$leader limit=25000 ;;
-    *) fail "there is no role '$2'; choose agent, server, etcd-leader, leader or drain" ;;
+    leader) victim=$leader etcd_leader=$leader limit=15000 ;;
+    *) fail "there is no role '$1'; choose agent, server, etcd-leader, leader or drain" ;;
     esac
 
-    set_marking "$1"
     eventually 60 move_etcd_lead "$etcd_leader" >/dev/null || fail "node$etcd_leader does not lead etcd"
     prepare "$victim"
     { [ "$(leading_server)" = "$leader" ] && leads_etcd "$etcd_leader"; } || fail "a leader has changed before the cut"
@@ -160,8 +151,8 @@ cut_power() {
 
     read -r lost_requests last_request < <(losses "$requests" "$at")
     read -r lost_queries last_query < <(losses "$queries" "$at")
-    if [ "$1" = on ] && ((last_request > limit || last_query > limit)); then status=1 && printf 'not '; fi
-    echo "ok: marking $1, $2 node$victim: $lost_requests requests lost, the last at $last_request ms;" \
+    if ((last_request > limit || last_query > limit)); then status=1 && printf 'not '; fi
+    echo "ok: $1 node$victim: $lost_requests requests lost, the last at $last_request ms;" \
         "$lost_queries queries lost, the last at $last_query ms"
     restart "$victim"
 }
@@ -207,6 +198,6 @@ trap 'exit 143' TERM INT HUP
 { [ -n "${BED_KEEP:-}" ] && [ -e "$LAB_STATE/kubeconfig" ]; } || set_up
 dns=$(kube --namespace=kube-system get service kube-dns -o 'jsonpath={.spec.clusterIP}') || fail "there is no Service kube-dns"
 for round; do
-    if [ "${round#*:}" = drain ]; then drain; else cut_power "${round%:*}" "${round#*:}"; fi
+    if [ "$round" = drain ]; then drain; else cut_power "$round"; fi
 done
 [ "$status" = 0 ]

@@ -26,7 +26,7 @@ programs() (
     . "$repo/images/lib/host.sh"
     # shellcheck source=images/lib/cross.sh
     . "$repo/images/lib/cross.sh"
-    # The test needs neither downloads nor WireGuard in user space.
+    # The test needs no WireGuard in user space.
     CARGO_PROFILE_DEV_STRIP=true cross_cargo arm64 build --locked --bins --no-default-features --features ctl,appliance
 )
 arm64_programs=${LAB_BIN_ARM64:-$repo/target/cross/aarch64-unknown-linux-gnu/debug}

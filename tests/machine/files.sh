@@ -10,6 +10,8 @@ set -uo pipefail
 
 # shellcheck source=tests/machine/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+# shellcheck source=tests/kit/api-server.sh
+. "$repo/tests/kit/api-server.sh"
 
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios}
 web=$run/node0/web store=/var/lib/cluster-os-k3s
@@ -30,13 +32,14 @@ release() {
         dd of="$run/image" bs=1M iflag=fullblock conv=sparse status=none && cp "$run"/files/*.upgrade "$run/image.upgrade" || return
     ! mtype -i "$run/image@@513M" ::node.yaml | grep ^roles: || because "the template has the section that its owner adds" || return
     for minor in 35 36 37; do
-        cat >"$run/k3s-$minor" <<END
+        with_api_server >"$run/k3s-$minor" <<END
 #!/bin/sh
 echo $minor \$* >>/run/k3s-calls
 case \$1 in
 --version) echo k3s version v1.$minor.0+k3s1 ;;
-kubectl) echo '{"items": []}' ;;
-*) ! grep -q tpyo /etc/cluster-os/node.yaml || exit 1; echo $minor >/run/k3s-runs; exec sleep 1d ;;
+api) ;;
+kubeconfig) api_server kubeconfig kubelet ;;
+*) ! grep -q tpyo /etc/cluster-os/node.yaml || exit 1; echo $minor >/run/k3s-runs; api_server "\$0" api ;;
 esac
 END
     done
@@ -74,10 +77,10 @@ wrong_option() {
 # The full disk of the check before has held the change up. With this file the node has something to drain.
 drains_and_changes() {
     local calls
-    on 1 sh -c 'mkdir -p /var/lib/rancher/k3s/agent; touch /var/lib/rancher/k3s/agent/kubelet.kubeconfig; rm /var/large' &&
+    on 1 sh -c 'mkdir -p /var/lib/rancher/k3s/agent; rm /var/large; k3s kubeconfig >/var/lib/rancher/k3s/agent/kubelet.kubeconfig' &&
         runs 1 36 && keeps_only 1 k3s-36 && within 60 on 1 test ! -e /run/appliance/k3s-must-uncordon || return
     calls=$(on 1 cat /run/k3s-calls)
-    [[ $calls == *'36 --version'*'35 kubectl'*'36 run'* && $calls == *'36 kubectl'* ]] || because "k3s was called so: $calls"
+    [[ $calls == *'36 --version'*'35 api GET /api/v1/nodes?limit'*'36 run'* && $calls == *'36 api '* ]] || because "k3s was called so: $calls"
 }
 # The server sends the start of the file, and then nothing.
 power_cut() {

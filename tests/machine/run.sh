@@ -125,12 +125,13 @@ kernel_wg0() {
     done
 }
 
-# `knows_other K` succeeds if gossip on machine K sees both machines as alive.
-knows_other() { guest "$1" 10 'node-agent status --json' | jq -e '.gossip.alive == 2'; }
+# `knows_other K` succeeds if gossip on machine K sees both machines as alive. The shell runs one command at a time, so
+# after a timeout each further one would wait for its predecessors, and time out too.
+knows_other() { guest "$1" 120 'node-agent status --json' | jq -e '.gossip.alive == 2'; }
 gossip() {
     local k
     for k in 1 2; do
-        within 60 knows_other "$k" || because "machine $k sees: $(guest "$k" 10 'node-agent status')" || return
+        within 60 knows_other "$k" || because "machine $k sees: $(guest "$k" 120 'node-agent status')" || return
         guest "$k" 5 'pidof gossipd && ! pidof serf' ||
             because "gossip of machine $k is not gossipd: $(guest "$k" 10 'initctl status gossip')" || return
     done

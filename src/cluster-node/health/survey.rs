@@ -17,7 +17,7 @@ use node::{Failure, Host, Paths, clock, firewall};
 /// A health check compares the clocks at least this often.
 const MAX_CLOCKS_AGE: Duration = Duration::from_secs(240);
 
-/// How recent the costly answers have to be. kubectl takes much CPU time.
+/// How recent the costly answers have to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
     /// For what runs all the time: stored answers count.

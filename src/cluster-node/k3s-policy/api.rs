@@ -1,17 +1,116 @@
-//! The errors of a request to the API of Kubernetes. Only this module knows the sentences of kubectl.
+//! A request to the API of Kubernetes, and its errors.
 
 use std::fmt::{self, Display};
+use std::net::SocketAddr;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use base::text::printable;
+
+/// The name under which the API records the fields that a node has set.
+pub const FIELD_MANAGER: &str = "clusteros";
+/// The API builds each page of a list in memory, and so does the node.
+const PAGE_OBJECTS: usize = 250;
+/// Length limit of the API's text in a message.
+const MAX_MESSAGE_CHARS: usize = 400;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Request {
+    pub method: Method,
+    /// The path, with its query.
+    pub path: String,
+    pub body: Option<Value>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Method {
+    Get,
+    Post,
+    Put,
+    Delete,
+    Patch(Patch),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Patch {
+    /// RFC 6902: a list of operations.
+    Json,
+    /// RFC 7386: a list replaces the object's.
+    Merge,
+    /// A list is merged by the keys of its items. Custom resources lack this.
+    Strategic,
+}
+
+impl Method {
+    pub fn content_type(self) -> &'static str {
+        match self {
+            Method::Patch(Patch::Json) => "application/json-patch+json",
+            Method::Patch(Patch::Merge) => "application/merge-patch+json",
+            Method::Patch(Patch::Strategic) => "application/strategic-merge-patch+json",
+            Method::Get | Method::Post | Method::Put | Method::Delete => "application/json",
+        }
+    }
+}
+
+impl Request {
+    pub fn get(path: impl Into<String>) -> Request {
+        Request { method: Method::Get, path: path.into(), body: None }
+    }
+
+    pub(crate) fn post(path: impl Into<String>, body: Value) -> Request {
+        Request { method: Method::Post, path: path.into(), body: Some(body) }
+    }
+
+    pub(crate) fn put(path: impl Into<String>, body: Value) -> Request {
+        Request { method: Method::Put, path: path.into(), body: Some(body) }
+    }
+
+    /// `options` are `DeleteOptions`.
+    pub(crate) fn delete(path: impl Into<String>, options: Value) -> Request {
+        Request { method: Method::Delete, path: path.into(), body: Some(options) }
+    }
+
+    pub(crate) fn patch(kind: Patch, path: &str, body: Value) -> Request {
+        Request { method: Method::Patch(kind), path: format!("{path}?fieldManager={FIELD_MANAGER}"), body: Some(body) }
+    }
+
+    /// One page of this list. `token` is the field `continue` of the page before, which is safe in a URL, or empty.
+    #[must_use]
+    pub fn page(&self, token: &str) -> Request {
+        let separator = if self.path.contains('?') { '&' } else { '?' };
+        let rest = if token.is_empty() { String::new() } else { format!("&continue={token}") };
+        Request::get(format!("{}{separator}limit={PAGE_OBJECTS}{rest}", self.path))
+    }
+}
+
+/// A page of a list.
+#[derive(Debug, Deserialize)]
+pub struct Page<T> {
+    pub items: Vec<T>,
+    #[serde(default)]
+    pub metadata: PageMetadata,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub struct PageMetadata {
+    /// The token for the next page; empty on the last one.
+    #[serde(default, rename = "continue")]
+    pub next: String,
+}
 
 /// Why a request has failed. Each variant has the message for the owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The server was not reached.
+    /// The server was not reached, or has closed the connection.
     NoConnection(String),
+    /// This node does not accept the server's certificate, or the server does not accept the node's.
+    Certificate(String),
     /// The time was over. The API may still perform the request.
     Timeout(String),
     /// The API has answered with this status.
     Status(Status, String),
-    /// A fault on this node, an invalid answer, or an error that has no class.
+    /// A fault on this node, or an invalid answer.
     Other(String),
 }
 
@@ -28,54 +127,65 @@ pub enum Status {
     Conflict,
     /// The object was created meanwhile.
     AlreadyExists,
-    /// etcd has its alarm NOSPACE. The API passes that on without a code.
+    /// The API has too many requests, or a budget forbids an eviction for now.
+    TooManyRequests,
+    /// etcd has its alarm NOSPACE.
     NoSpace,
     /// No caller decides by it.
     Other,
 }
 
 impl Error {
-    /// Classifies the last line of kubectl's error output.
-    pub fn from_kubectl(line: &str) -> Error {
-        let message = line.to_owned();
-        if let Some(status) = Status::from_kubectl(line) {
-            Error::Status(status, message)
-        } else if line.starts_with("Unable to connect to the server")
-            || line.starts_with("The connection to the server")
-        {
-            Error::NoConnection(message)
-        } else {
-            Error::Other(message)
-        }
+    /// The error for an answer with this code of HTTP. The API sends a `Status` object, and k3s itself may send a text.
+    pub fn of_answer(server: SocketAddr, code: u16, body: &[u8]) -> Error {
+        let object: Value = serde_json::from_slice(body).unwrap_or_default();
+        let text = object["message"].as_str().map_or_else(|| String::from_utf8_lossy(body), Into::into);
+        let text: String = printable(text.trim()).chars().take(MAX_MESSAGE_CHARS).collect();
+
+        let status = match code {
+            401 => {
+                let cause = "does not accept this node's credentials (HTTP 401); they may have expired";
+                return Error::Certificate(format!("the API at {server} {cause}"));
+            }
+            403 => Status::Forbidden,
+            404 if object["details"]["kind"] == "nodes" => Status::NodeNotFound,
+            404 => Status::NotFound,
+            409 if object["reason"] == "AlreadyExists" => Status::AlreadyExists,
+            409 => Status::Conflict,
+            429 => Status::TooManyRequests,
+            // The API passes this error of etcd on without a code of its own.
+            _ if text.contains(ETCD_NO_SPACE) => Status::NoSpace,
+            _ => Status::Other,
+        };
+        let separator = if text.is_empty() { "" } else { ": " };
+        Error::Status(status, format!("the API at {server} answers with HTTP {code}{separator}{text}"))
     }
 
     /// The status, if the API has answered.
     pub fn status(&self) -> Option<Status> {
         match self {
             Error::Status(status, _) => Some(*status),
-            Error::NoConnection(_) | Error::Timeout(_) | Error::Other(_) => None,
+            Error::NoConnection(_) | Error::Certificate(_) | Error::Timeout(_) | Error::Other(_) => None,
         }
+    }
+
+    /// Whether the API may only be busy.
+    pub fn is_slow(&self) -> bool {
+        matches!(self, Error::Timeout(_) | Error::Status(Status::TooManyRequests, _))
+    }
+
+    pub fn is_not_found(&self) -> bool {
+        matches!(self.status(), Some(Status::NotFound | Status::NodeNotFound))
     }
 }
 
-impl Status {
-    fn from_kubectl(line: &str) -> Option<Status> {
-        Some(match line {
-            _ if line.contains("(Conflict)") => Status::Conflict,
-            _ if line.contains("(AlreadyExists)") => Status::AlreadyExists,
-            _ if line.contains("database space exceeded") => Status::NoSpace,
-            _ if line.starts_with("Error from server (Forbidden)") => Status::Forbidden,
-            _ if line.starts_with("Error from server (NotFound): nodes ") => Status::NodeNotFound,
-            _ if line.starts_with("Error from server (NotFound)") => Status::NotFound,
-            _ if line.starts_with("Error from server") => Status::Other,
-            _ => return None,
-        })
-    }
-}
+/// `ErrGRPCNoSpace` of etcd, whose own clients also know it by this text.
+const ETCD_NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 impl Display for Error {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Error::NoConnection(message)
+        | Error::Certificate(message)
         | Error::Timeout(message)
         | Error::Status(_, message)
         | Error::Other(message)) = self;
@@ -93,21 +203,42 @@ impl From<Error> for base::Error {
 
 #[cfg(test)]
 mod tests {
-    use super::{Error, Status};
+    use serde_json::json;
+
+    use super::{ETCD_NO_SPACE, Error, Request, Status};
+
+    fn error(code: u16, body: &str) -> Error {
+        Error::of_answer(([10, 42, 0, 1], 6443).into(), code, body.as_bytes())
+    }
 
     #[test]
-    fn a_line_of_kubectl_gets_its_status_and_keeps_its_text() {
-        for (line, status) in [
-            ("Error from server (Forbidden): pods is forbidden", Some(Status::Forbidden)),
-            ("Error from server (NotFound): nodes \"a\" not found", Some(Status::NodeNotFound)),
-            ("Error from server (NotFound): the server could not find the requested resource", Some(Status::NotFound)),
-            ("Error from server (AlreadyExists): leases \"a\" already exists", Some(Status::AlreadyExists)),
-            ("Error from server: etcdserver: mvcc: database space exceeded", Some(Status::NoSpace)),
-            ("Error from server (ServiceUnavailable)", Some(Status::Other)),
-            ("The connection to the server 127.0.0.1:6443 was refused", None),
+    fn an_answer_is_typed_by_its_code_and_fields() {
+        for (code, body, status) in [
+            (403, json!({"message": "nodes \"a\" not found"}), Status::Forbidden),
+            (404, json!({"details": {"kind": "nodes"}}), Status::NodeNotFound),
+            (404, json!({"details": {"kind": "pods"}}), Status::NotFound),
+            (409, json!({"reason": "AlreadyExists"}), Status::AlreadyExists),
+            (409, json!({"reason": "Conflict"}), Status::Conflict),
+            (429, json!({}), Status::TooManyRequests),
+            (500, json!({"message": ETCD_NO_SPACE}), Status::NoSpace),
+            (503, json!([]), Status::Other),
         ] {
-            let error = Error::from_kubectl(line);
-            assert_eq!((error.status(), error.to_string().as_str()), (status, line));
+            assert_eq!(error(code, &body.to_string()).status(), Some(status), "{body}");
         }
+        assert!(matches!(error(401, ""), Error::Certificate(_)));
+    }
+
+    #[test]
+    fn a_message_has_the_address_and_a_short_text() {
+        let expected = "the API at 10.42.0.1:6443 answers with HTTP 503: starting";
+        assert_eq!(error(503, "starting\n").to_string(), expected);
+        assert_eq!(error(503, r#"{"message": "starting"}"#).to_string(), expected);
+        assert!(error(502, &"<html>\n".repeat(1000)).to_string().lines().all(|line| line.len() < 500));
+    }
+
+    #[test]
+    fn a_page_keeps_the_selector() {
+        assert_eq!(Request::get("/pods").page("").path, "/pods?limit=250");
+        assert_eq!(Request::get("/pods?a=b").page("t").path, "/pods?a=b&limit=250&continue=t");
     }
 }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::api;
+use crate::drain::objects::Node;
 use findings::{Finding, Kind};
 
 /// The conditions under which kubelet evicts pods, each with its meaning.
@@ -45,15 +46,6 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// The arguments for kubectl to query the state of `node`, for [`Condition::parse`].
-pub fn arguments(node: &str) -> Vec<String> {
-    let line = concat!(
-        r#"--output=jsonpath={range .status.conditions[?(@.type=="Ready")]}{.status}|{.reason}: {.message}{end}"#,
-        r#"{"\t"}{.spec.unschedulable}{range .status.conditions[?(@.status=="True")]} {.type}{end}"#
-    );
-    ["get", "node", node, line].map(str::to_owned).into()
-}
-
 impl Condition {
     /// The state of a node whose k3s was stopped on request.
     pub fn off() -> Condition {
@@ -65,7 +57,7 @@ impl Condition {
         Condition { ready: Some(false), why: Some(why), ..Condition::default() }
     }
 
-    /// The state of `node` after this error of kubectl. `lacks_server`: whether gossip shows no living server.
+    /// The state of `node` after this error. `lacks_server`: whether gossip shows no living server.
     pub fn unanswered(node: &str, error: &api::Error, lacks_server: bool) -> Condition {
         if error.status() == Some(api::Status::NodeNotFound) {
             // A new Node gets another range of addresses, so the pods have to restart with k3s.
@@ -77,17 +69,16 @@ impl Condition {
         Condition { why: Some(why), ..Condition::default() }
     }
 
-    /// Parses the output of kubectl; `None` if the node has no state yet.
-    pub fn parse(answer: &str) -> Option<Condition> {
-        let (answer, flags) = answer.rsplit_once('\t').unwrap_or((answer, ""));
-        let has = |flag: &str| flags.split_whitespace().any(|it| it == flag);
-        let (status, why) = answer.trim().split_once('|')?;
-        let ready = status == "True";
+    /// The state that `node` shows; `None` if it has none yet.
+    pub fn of(node: &Node) -> Option<Condition> {
+        let conditions = &node.status.conditions;
+        let holds = |kind: &str| conditions.iter().any(|it| it.kind == kind && it.status == "True");
+        let ready = conditions.iter().find(|it| it.kind == "Ready")?;
         Some(Condition {
-            ready: Some(ready),
-            why: (!ready).then(|| why.to_owned()),
-            pressure: PRESSURES.iter().map(|(name, _)| (*name).to_owned()).filter(|name| has(name)).collect(),
-            cordoned: has("true"),
+            ready: Some(node.is_ready()),
+            why: (!node.is_ready()).then(|| format!("{}: {}", ready.reason, ready.message)),
+            pressure: PRESSURES.iter().map(|(name, _)| (*name).to_owned()).filter(|name| holds(name)).collect(),
+            cordoned: node.spec.unschedulable,
             ..Condition::default()
         })
     }
@@ -127,24 +118,33 @@ impl Condition {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, from_value, json};
+
     use super::Condition;
 
-    #[test]
-    fn pressure_is_a_problem_and_a_cordon_is_none() {
-        let parse = |flags: &str| Condition::parse(&format!("True|KubeletReady: \t{flags}")).expect("a state");
-        let text = "evicting pods; DiskPressure: its disk is nearly full";
-        assert_eq!(parse(" EtcdIsVoter DiskPressure Ready").problem().as_deref(), Some(text));
-        assert!(parse("true Ready").cordoned && parse("true Ready").problem().is_none() && !parse(" Ready").cordoned);
+    fn of(is_cordoned: bool, conditions: &Value) -> Option<Condition> {
+        let node = json!({"spec": {"unschedulable": is_cordoned}, "status": {"conditions": conditions}});
+        Condition::of(&from_value(node).unwrap())
     }
 
     #[test]
-    fn a_node_is_ready_or_the_reason_is_reported() {
-        let ready = Condition::parse("True|KubeletReady: kubelet is posting ready status\n").expect("a state");
-        assert_eq!((ready.problem(), ready.text().as_str()), (None, "Ready"));
-        let not = Condition::parse("False|KubeletNotReady: cni plugin not initialized").expect("a state");
-        let text = "not ready; KubeletNotReady: cni plugin not initialized";
-        assert_eq!(not.problem().as_deref(), Some(text));
-        assert_eq!(Condition::parse(""), None);
+    fn pressure_is_a_problem_and_a_cordon_is_none() {
+        let state = |is_cordoned, pressure: &str| {
+            let conditions = json!([{"type": "DiskPressure", "status": pressure}, {"type": "Ready", "status": "True"}]);
+            of(is_cordoned, &conditions).expect("a state")
+        };
+        let text = "evicting pods; DiskPressure: its disk is nearly full";
+        assert_eq!(state(false, "True").problem().as_deref(), Some(text));
+        assert_eq!((state(true, "False").cordoned, state(true, "False").problem()), (true, None));
+        assert_eq!((state(false, "False").cordoned, state(false, "False").text().as_str()), (false, "Ready"));
+    }
+
+    #[test]
+    fn a_node_that_is_not_ready_has_the_reason() {
+        let reason = json!([{"type": "Ready", "status": "False", "reason": "KubeletNotReady", "message": "no CNI"}]);
+        let text = "not ready; KubeletNotReady: no CNI";
+        assert_eq!(of(false, &reason).expect("a state").problem().as_deref(), Some(text));
+        assert_eq!(of(false, &json!([])), None);
         assert_eq!(Condition::default().problem().as_deref(), Some("not known"));
         assert_eq!((Condition::off().problem(), Condition::off().text().as_str()), (None, "off: k3s was stopped"));
     }

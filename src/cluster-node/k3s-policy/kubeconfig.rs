@@ -1,27 +1,66 @@
-//! Rewrites the admin kubeconfig of a server for another computer.
+//! Reads the kubeconfigs that k3s writes, and writes one for another computer.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use zeroize::Zeroizing;
 
-/// The arguments with which kubectl prints the current context as JSON, with all files embedded.
-pub const ARGUMENTS: [&str; 6] = ["config", "view", "--raw", "--flatten", "--minify", "--output=json"];
+use base::Context;
 
 /// The name of the cluster, the user and the context. k3s's own name, `default`, collides when files are merged.
 const NAME: &str = "clusteros";
 
-/// The kubeconfig with the credentials in `json`, for the API at `address`; `None` if `json` lacks one of them.
-pub fn for_address(json: &str, address: IpAddr, port: u16) -> Option<String> {
-    let source: Value = serde_json::from_str(json).ok()?;
-    // A string of JSON is one of YAML, too.
-    let text = |pointer: &str| source.pointer(pointer).filter(|value| value.is_string());
-    let authority = text("/clusters/0/cluster/certificate-authority-data")?;
-    let certificate = text("/users/0/user/client-certificate-data")?;
-    let key = text("/users/0/user/client-key-data")?;
-    let server = SocketAddr::new(address, port);
+/// The current context of a kubeconfig. All files are PEM.
+pub struct Kubeconfig {
+    pub server: SocketAddr,
+    pub authority: Zeroizing<Vec<u8>>,
+    pub certificate: Zeroizing<Vec<u8>>,
+    pub key: Zeroizing<Vec<u8>>,
+}
 
-    Some(format!(
-        "apiVersion: v1
+impl Kubeconfig {
+    /// `read` reads a file that the text names. k3s embeds them only for the admin.
+    pub fn parse(text: &str, read: impl Fn(&str) -> base::Result<Vec<u8>>) -> base::Result<Kubeconfig> {
+        // The parser's message would quote the text, which has a key.
+        let file: Value = serde_saphyr::from_str(text).map_err(|_| "it is not YAML")?;
+        let entry = |kind: &str, name: &Value| {
+            let mut all = file[format!("{kind}s")].as_array().into_iter().flatten();
+            all.find(|it| it["name"] == *name).map(|it| &it[kind]).ok_or_else(|| format!("it has no current {kind}"))
+        };
+        let context = entry("context", &file["current-context"])?;
+        let cluster = entry("cluster", &context["cluster"])?;
+        let user = entry("user", &context["user"])?;
+
+        let pem = |entry: &Value, key: &str| {
+            let bytes = match (entry[format!("{key}-data")].as_str(), entry[key].as_str()) {
+                (Some(data), _) => STANDARD.decode(data).map_err(|_| format!("its {key} is not base64").into()),
+                (None, Some(path)) => read(path).context(path),
+                (None, None) => Err(format!("it has no {key}").into()),
+            };
+            bytes.map(Zeroizing::new)
+        };
+        let url = cluster["server"].as_str().unwrap_or_default();
+        let server = url
+            .strip_prefix("https://")
+            .and_then(|rest| rest.trim_end_matches('/').replacen("localhost:", "127.0.0.1:", 1).parse().ok());
+
+        Ok(Kubeconfig {
+            server: server.ok_or("its server is not https://ADDRESS:PORT")?,
+            authority: pem(cluster, "certificate-authority")?,
+            certificate: pem(user, "client-certificate")?,
+            key: pem(user, "client-key")?,
+        })
+    }
+
+    /// The text of the file, with all credentials embedded.
+    pub fn text(&self) -> String {
+        let server = self.server;
+        let [authority, certificate, key] =
+            [&self.authority, &self.certificate, &self.key].map(|it| STANDARD.encode(it));
+        format!(
+            "apiVersion: v1
 kind: Config
 current-context: {NAME}
 contexts:
@@ -31,33 +70,69 @@ clusters:
 - name: {NAME}
   cluster:
     server: https://{server}
-    certificate-authority-data: {authority}
+    certificate-authority-data: \"{authority}\"
 users:
 - name: {NAME}
   user:
-    client-certificate-data: {certificate}
-    client-key-data: {key}
+    client-certificate-data: \"{certificate}\"
+    client-key-data: \"{key}\"
 "
-    ))
+        )
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use super::Kubeconfig;
 
-    use super::for_address;
+    /// As k3s writes it for kubelet.
+    const KUBELET: &str = "\
+apiVersion: v1
+clusters:
+- cluster:
+    server: https://127.0.0.1:6444
+    certificate-authority: /agent/server-ca.crt
+  name: local
+contexts:
+- context:
+    cluster: local
+    namespace: default
+    user: user
+  name: Default
+current-context: Default
+kind: Config
+preferences: {}
+users:
+- name: user
+  user:
+    client-certificate: /agent/client-kubelet.crt
+    client-key: /agent/client-kubelet.key
+";
+
+    fn parse(text: &str) -> Result<Kubeconfig, String> {
+        Kubeconfig::parse(text, |path| Ok(path.into())).map_err(|error| error.to_string())
+    }
 
     #[test]
     fn the_credentials_stay_and_the_server_changes() {
-        let user = json!({"client-certificate-data": "Qw==", "client-key-data": "Sw=="});
-        let cluster = json!({"server": "https://127.0.0.1:6443", "certificate-authority-data": "QQ=="});
-        let source = json!({"clusters": [{"cluster": cluster}], "users": [{"user": user}]}).to_string();
-        for (address, url) in [("192.168.1.5", "https://192.168.1.5:6443"), ("fd00::5", "https://[fd00::5]:6443")] {
-            let text = for_address(&source, address.parse().unwrap(), 6443).unwrap();
-            let file: Value = serde_saphyr::from_str(&text).unwrap();
-            assert_eq!(file["clusters"][0]["cluster"], json!({"server": url, "certificate-authority-data": "QQ=="}));
-            assert_eq!(file["users"][0]["user"], user);
+        let kubelet = || parse(KUBELET).unwrap();
+        assert_eq!(kubelet().server.to_string(), "127.0.0.1:6444");
+
+        for server in ["192.168.1.5:6443", "[fd00::5]:6443"] {
+            let text = Kubeconfig { server: server.parse().unwrap(), ..kubelet() }.text();
+            let copy = parse(&text.replace('\n', "\r\n")).unwrap();
+            assert_eq!(copy.server.to_string(), server);
+            assert_eq!(
+                [&copy.authority[..], &copy.key[..]],
+                [&b"/agent/server-ca.crt"[..], b"/agent/client-kubelet.key"]
+            );
         }
-        assert_eq!(for_address(r#"{"clusters": null}"#, [10, 0, 0, 1].into(), 6443), None);
+    }
+
+    #[test]
+    fn an_error_says_what_is_missing_and_quotes_nothing() {
+        assert_eq!(parse("key: [secret").err().unwrap(), "it is not YAML");
+        assert_eq!(parse("{}").err().unwrap(), "it has no current context");
+        assert_eq!(parse(&KUBELET.replace("client-key:", "token:")).err().unwrap(), "it has no client-key");
     }
 }

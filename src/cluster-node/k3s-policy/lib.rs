@@ -25,6 +25,7 @@ pub mod role;
 pub mod server_choice;
 mod settings;
 pub mod split;
+pub mod stale_nodes;
 pub mod steward;
 mod stop;
 mod tags;

@@ -2,8 +2,13 @@
 //! splits the cluster, so any known server is joined, even one that does not answer.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use super::role::{Role, Start, choose, start};
+use base::Time;
+
+/// k3s finds another server by itself within this time, if it knows one.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The file with the server of the last start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,10 +87,25 @@ pub fn to_probe(shown: &[(Ipv4Addr, bool)]) -> Vec<Ipv4Addr> {
     if alive.len() < 2 { Vec::new() } else { alive }
 }
 
+/// How long a node has not reached the API. k3s learns the other servers only from the one that it has joined, and
+/// gets a new one only at a start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Outage {
+    since: Option<Time>,
+}
+
+impl Outage {
+    /// Notes the result of a request. Returns whether the node should look for another server.
+    pub fn is_long(&mut self, has_reached: bool, now: Time) -> bool {
+        self.since = if has_reached { None } else { self.since.or(Some(now)) };
+        self.since.is_some_and(|since| now >= since + OUTAGE_TIMEOUT)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::Decision::{Begin, Elect, Join, JoinSilent, Wait};
-    use super::{Choice, Ipv4Addr, Role, Stored, to_probe};
+    use super::{Choice, Ipv4Addr, Outage, Role, Stored, Time, to_probe};
 
     const A: Ipv4Addr = Ipv4Addr::new(10, 42, 0, 1);
     const B: Ipv4Addr = Ipv4Addr::new(10, 42, 0, 2);
@@ -158,6 +178,14 @@ mod tests {
         assert_eq!(node.decide(&shown, &[]), Join(B));
         assert_eq!(server().decide(&shown, &[]), Join(A));
         assert_eq!(node.decide(&[(B, false), (C, true)], &[]), Join(C));
+    }
+
+    #[test]
+    fn an_outage_is_long_after_two_minutes_without_an_answer() {
+        let mut outage = Outage::default();
+        let results = [(false, 0), (false, 119), (true, 120), (false, 130), (false, 249), (false, 250)];
+        let verdicts = results.map(|(has_reached, secs)| outage.is_long(has_reached, Time::from_secs(secs)));
+        assert_eq!(verdicts, [false, false, false, false, false, true]);
     }
 
     #[test]

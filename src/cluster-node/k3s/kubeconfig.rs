@@ -2,28 +2,22 @@
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant};
 
 use log::warn;
 
-use crate::kubectl::ADMIN_KUBECONFIG;
-use crate::{lan_address, settings, subprocess, virtual_ip};
-use base::text::printable;
+use crate::kubernetes::{ADMIN_KUBECONFIG, read_kubeconfig};
+use crate::{lan_address, settings, virtual_ip};
 use k3s_policy::configuration::API_PORT;
-use k3s_policy::kubeconfig::{ARGUMENTS, for_address};
-use node::{Failure, Node, Paths, firewall, print_text, run};
-
-const KUBECTL_TIMEOUT: Duration = Duration::from_secs(30);
+use k3s_policy::kubeconfig::Kubeconfig;
+use node::{Failure, Node, Paths, firewall, print_text};
 
 /// Prints the kubeconfig for the virtual IP, or else for this server's LAN address. With `mesh` it is for the server's
 /// mesh address.
 pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     let failed = |cause: String| Failure::failed(format!("unable to print a kubeconfig: {cause}"));
-    let (config, binary) = crate::installation::server(paths, "print a kubeconfig")?;
+    let (config, _) = crate::installation::server(paths, "print a kubeconfig")?;
     let node = Node::with_config(paths, &config)?;
-    let source = paths.resolve(Path::new(ADMIN_KUBECONFIG));
-    if !source.exists() {
+    if !paths.resolve(Path::new(ADMIN_KUBECONFIG)).exists() {
         return Err(failed(format!("k3s has not written {ADMIN_KUBECONFIG} yet; see 'initctl status k3s'")));
     }
 
@@ -34,15 +28,8 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
         None => return Err(failed("this host has no address outside of the mesh; add --mesh".to_owned())),
     };
 
-    let mut command = Command::new(&binary);
-    command.arg("kubectl").args(ARGUMENTS).env("KUBECONFIG", &source);
-    subprocess::prepare_environment(&mut command);
-    let output = run::output(&mut command, "", Instant::now() + KUBECTL_TIMEOUT).ok().flatten();
-    let output = output.ok_or_else(|| failed("'k3s kubectl config view' does not answer; try again".to_owned()))?;
-    let text = for_address(&output.out, address, API_PORT).ok_or_else(|| {
-        let cause = printable(output.err.lines().last().unwrap_or("it has no client certificate"));
-        failed(format!("{ADMIN_KUBECONFIG}: {cause}; 'initctl restart k3s' writes it again"))
-    })?;
+    let local = read_kubeconfig(paths, ADMIN_KUBECONFIG).map_err(|cause| failed(cause.to_string()))?;
+    let text = Kubeconfig { server: (address, API_PORT).into(), ..local }.text();
 
     if !mesh && firewall::Status::present(paths).is_some_and(|status| status.closes_tcp(API_PORT)) {
         warn!(

@@ -4,7 +4,7 @@
 //! `node-agent k3s` validates the settings (`plan`), repairs the host (`requirements`), follows a restore (`etcd`),
 //! chooses a server (`start`), and executes k3s in the same process, so that PID 1 supervises k3s itself. Pods outlive
 //! k3s: other units evict them (`drain`) and stop them (`stop`). `node-agent start` looks after the running k3s
-//! (`watch`), and `binary` fetches the program.
+//! (`watch`), and `k3s_binary` fetches the program. All of them ask the API through `kubernetes`.
 #![forbid(unsafe_code)]
 
 mod address_change;
@@ -17,7 +17,7 @@ mod installation;
 mod iptables;
 pub mod k3s_binary;
 mod kubeconfig;
-mod kubectl;
+mod kubernetes;
 pub mod lan_address;
 mod leaks;
 pub mod lease;
@@ -29,6 +29,7 @@ mod requirements;
 mod restart;
 mod settings;
 mod split;
+mod stale_nodes;
 mod start;
 mod stop;
 pub mod subprocess;
@@ -59,6 +60,7 @@ pub use stop::running::grace_period_findings;
 pub use token::{server_token, token};
 pub use transition::{has_joined, setup_findings};
 pub use watch::addons::replicate_addons;
+pub use watch::contact::keep_contact;
 pub use watch::inspector::inspector;
 pub use watch::readiness::{self, condition, kubernetes_node};
 pub use watch::renewal::certificate_findings;

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use log::{info, warn};
 use serde::de::DeserializeOwned;
@@ -11,15 +11,15 @@ use crate::address_change::has_etcd;
 use crate::drain::client::Client;
 use crate::etcd;
 use crate::etcd::quorum::presumed_members;
-use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use crate::kubernetes::{Api, deadline};
 use crate::leaks;
 use crate::lease;
 use crate::plan::Plan;
 use crate::virtual_ip::handover;
 use config::Config;
 use k3s_policy::address_change::DATABASE_DIR;
-use k3s_policy::configuration::API_PORT;
-use k3s_policy::drain::objects::{self, List};
+use k3s_policy::api;
+use k3s_policy::drain::objects;
 use k3s_policy::drain::requests::{self, Cordoner};
 use k3s_policy::drain::{Purpose, retirement};
 use k3s_policy::removal::census::Census;
@@ -31,20 +31,22 @@ use k3s_policy::role::Start;
 use mesh::NodeId;
 use node::files::{self, Location};
 use node::report::Document;
-use node::state::config_file;
-use node::{Failure, Node, Paths, clock};
+use node::{Failure, Host, Node, Paths, clock};
+use units::logs::line::stamp;
 use upkeep::lease::{Reason, Urgency};
 
 /// The time limit of one drain. A drain that has not succeeded is reported, and repeated.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(45);
 /// How often a request tries to change the record, which other servers change, too.
 const MAX_WRITES: usize = 5;
+/// k3s completes the deletion of a Node within this time, also if its controllers first move to another server.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// This node as a server of k3s.
 pub struct Server<'a> {
     paths: &'a Paths,
-    config: Config,
-    kubectl: Kubectl,
+    config: &'a Config,
+    api: Api,
 }
 
 /// A view, and the Nodes from which it was made.
@@ -54,21 +56,17 @@ pub struct Observation {
     nodes: Vec<objects::Node>,
 }
 
-fn deadline() -> Instant {
-    Instant::now() + KUBECTL_TIMEOUT
-}
-
 impl<'a> Server<'a> {
     /// `None` if this node is not a server, or never ran as one.
-    pub fn find(paths: &'a Paths) -> Option<Server<'a>> {
-        let config = config_file::or_warn(config_file::load(paths))?;
-        Some(Server { paths, kubectl: Kubectl::find(paths, &config).ok()??, config })
+    pub fn find(host: &'a Host) -> Option<Server<'a>> {
+        let config = host.config_or_warn()?;
+        Some(Server { paths: &host.paths, api: Api::of_admin(&host.paths, config).ok()??, config })
     }
 
     /// Reads the removals. [`Server::observe`] checks whether they count.
     pub fn record(&self) -> base::Result<Record> {
         let latest = self.latest_serial();
-        Record::parse(&self.kubectl.read(&Record::read_request(), deadline())?, latest)
+        Record::parse(&self.api.read(&Record::read_request(), deadline())?, latest)
     }
 
     fn latest_serial(&self) -> u64 {
@@ -83,7 +81,7 @@ impl<'a> Server<'a> {
     }
 
     fn store(&self, record: Record) -> base::Result<()> {
-        let identity = Node::with_config(self.paths, &self.config)?.identity;
+        let identity = Node::with_config(self.paths, self.config)?.identity;
         // The time keeps the order after the ConfigMap was deleted or restored.
         let serial = record.serial.max(self.latest_serial()).saturating_add(1).max(clock::unix_time().secs());
         self.send(&Record { serial, ..record }.write_request(&identity)).inspect(|()| self.remember(serial))
@@ -102,41 +100,44 @@ impl<'a> Server<'a> {
         }
         self.remember(record.serial);
         leaks::update(self.paths, &record);
-        let view = View::new(census, record, nodes.iter().map(retirement::registration).collect(), etcd);
+
+        let overdue = stamp((clock::unix_time() - DELETION_TIMEOUT).millis());
+        let registrations = nodes.iter().map(|node| retirement::registration(node, &overdue)).collect();
+        let view = View::new(census, record, registrations, etcd);
         Ok(Observation { view, nodes })
     }
 
-    fn list<T: DeserializeOwned>(&self, request: &requests::Request) -> base::Result<Vec<T>> {
-        Ok(self.kubectl.read::<List<T>>(request, deadline())?.items)
+    fn list<T: DeserializeOwned>(&self, request: &api::Request) -> base::Result<Vec<T>> {
+        Ok(self.api.list::<T>(request, deadline())?)
     }
 
-    fn send(&self, request: &requests::Request) -> base::Result<()> {
-        self.kubectl.send(request, deadline())?;
-        Ok(())
+    fn send(&self, request: &api::Request) -> base::Result<()> {
+        Ok(self.api.send(request, deadline())?)
+    }
+
+    /// Like [`Server::send`], for a request whose object may be gone already.
+    fn send_unless_gone(&self, request: &api::Request) -> base::Result<()> {
+        match self.api.send(request, deadline()) {
+            Err(error) if error.is_not_found() => Ok(()),
+            result => Ok(result?),
+        }
     }
 
     fn etcd(&self) -> base::Result<Vec<EtcdMember>> {
-        let own = Node::with_config(self.paths, &self.config)?.address;
-        etcd::probe_members(self.paths, &self.config, &self.kubectl.binary, own)
-            .ok_or_else(|| "etcd does not answer".into())
+        let own = Node::with_config(self.paths, self.config)?.address;
+        etcd::probe_members(self.paths, self.config, own).ok_or_else(|| "etcd does not answer".into())
     }
 
     /// The kernel accepts connections for an etcd that hangs. etcd notices that in a removal, but it has no part in an
     /// expulsion or a reset.
     fn answering_etcd(&self) -> base::Result<Vec<EtcdMember>> {
-        let answers = |address| etcd::peer_members(self.paths, &self.kubectl.binary, address).is_some();
+        let answers = |address| etcd::peer_members(self.paths, address).is_some();
         Ok(self.etcd()?.into_iter().map(|it| EtcdMember { is_up: it.is_up && answers(it.address), ..it }).collect())
     }
 
     /// Begins the deletion of the Node with this name, if there is one.
     pub fn delete_node(&self, name: &str) -> base::Result<()> {
-        // kubectl would take such a name for an option, and no Node has it.
-        if name.starts_with('-') {
-            return Ok(());
-        }
-        let arguments = ["delete", "node", name, "--ignore-not-found", "--wait=false"].map(str::to_owned);
-        self.kubectl.run(&arguments, deadline())?;
-        Ok(())
+        retirement::delete_named(name).map_or(Ok(()), |request| self.send_unless_gone(&request))
     }
 
     /// How far each of `ids` has left.
@@ -144,7 +145,8 @@ impl<'a> Server<'a> {
         let view = self.observe(self.record()?, census)?.view;
         let departure = |id| {
             let removal = view.record.of(id).cloned();
-            Departure { is_gone: view.is_gone(id), wait: removal.as_ref().and_then(|it| view.wait(it)), removal }
+            let wait = removal.as_ref().and_then(|it| view.wait(it));
+            Departure { is_gone: view.is_gone(id), removal, wait, hold: view.hold(id) }
         };
         Ok(Answer::Progress(ids.iter().map(departure).collect()))
     }
@@ -196,13 +198,13 @@ impl<'a> Server<'a> {
             Step::Store(record) => self.store(record),
             Step::Drain(removal, name) => {
                 hand_over(&removal.id);
-                let kubectl = Kubectl { node: name, ..self.kubectl.clone() };
-                let client = Client::new(self.paths, &kubectl, Cordoner::Coordinator);
+                let api = self.api.about(name);
+                let client = Client::new(self.paths, &api, Cordoner::Coordinator);
                 let (outcome, _) = client.drain(Purpose::Removal, DRAIN_TIMEOUT, DRAIN_TIMEOUT, |_| ());
 
                 // Without the Node, a StatefulSet would replace a pod that is still terminating.
                 let has_succeeded = outcome.allows_reboot() && outcome.terminating.is_empty();
-                let text = outcome.text(&kubectl.node);
+                let text = outcome.text(&api.node);
                 self.store(seen.view.record.after_drain(&removal, has_succeeded, text.clone()))?;
                 if !has_succeeded {
                     return Err(text.into());
@@ -219,10 +221,17 @@ impl<'a> Server<'a> {
             }
             Step::Delete(name) => {
                 if seen.view.needs_lease() {
-                    lease::take(self.paths, &self.config, Reason::Removal, Urgency::Owner).map_err(base::Error::new)?;
+                    lease::take(self.paths, self.config, Reason::Removal, Urgency::Owner).map_err(base::Error::new)?;
                 }
                 info!("deleting the Node {name} from Kubernetes");
                 node(&name).map_or(Ok(()), |node| self.send(&retirement::delete(node)))
+            }
+            Step::Finalize(name) => {
+                info!(
+                    "k3s has not completed the deletion of the Node {name}: removing its password and its finalizers"
+                );
+                let mut requests = node(&name).into_iter().flat_map(retirement::finalize);
+                requests.try_for_each(|request| self.send_unless_gone(&request))
             }
             Step::Expel(id) => {
                 if !seen.view.needs_lease() {
@@ -236,7 +245,8 @@ impl<'a> Server<'a> {
 
 /// Performs a request. After an error the caller may ask another server.
 pub fn answer(paths: &Paths, request: &Request, census: impl Fn() -> base::Result<Census>) -> base::Result<Answer> {
-    let server = Server::find(paths).ok_or("k3s has not started there");
+    let host = Host::new(paths);
+    let server = Server::find(&host).ok_or("k3s has not started there");
     match request {
         Request::Etcd => server?.answering_etcd().map(Answer::Etcd),
         Request::Remove(ids) => server?.change(census, ids, |view| view.admit(ids)),
@@ -271,7 +281,7 @@ fn etcd_members(paths: &Paths) -> base::Result<Option<(Vec<EtcdMember>, Ipv4Addr
         return Ok(None);
     }
     let own = Node::load(paths)?.address;
-    let asked = Server::find(paths).and_then(|server| server.answering_etcd().ok());
+    let asked = Server::find(&Host::new(paths)).and_then(|server| server.answering_etcd().ok());
     let presumed = || {
         let report = report.filter(|report| report.news.stale(clock::uptime()).is_none())?;
         Some(presumed_members(own, &report.peers, report.missing.iter().map(|it| it.node_id.as_str())))
@@ -290,7 +300,7 @@ fn has_tombstone(paths: &Paths) -> bool {
 /// Fails unless this node may start as `start` says. The k3s of a removed server finds a tombstone at its next
 /// start, and joins again. Its expulsion would then take a vote from the quorum.
 pub(crate) fn check_rejoin(paths: &Paths, plan: &Plan, start: &Start) -> Result<(), Failure> {
-    let Some(kubectl) = Kubectl::find(paths, &plan.config)?.filter(|_| has_tombstone(paths)) else { return Ok(()) };
+    let Some(api) = Api::of_admin(paths, &plan.config)?.filter(|_| has_tombstone(paths)) else { return Ok(()) };
     let node = Node::with_config(paths, &plan.config)?;
     let own = node.identity.node_id();
 
@@ -301,9 +311,7 @@ pub(crate) fn check_rejoin(paths: &Paths, plan: &Plan, start: &Start) -> Result<
                  a new cluster, move {DATABASE_DIR} away"
             )));
         };
-        let mut request = Record::read_request();
-        request.arguments.push(format!("--server=https://{server}:{API_PORT}"));
-        let answer = kubectl.read(&request, deadline()).map_err(base::Error::from);
+        let answer = api.at(*server).read(&Record::read_request(), deadline()).map_err(base::Error::from);
         answer.and_then(|list| Record::parse(&list, 0)).map_err(|cause| {
             Failure::internal(format!(
                 "unable to ask {server} why this server has left etcd: {cause}; trying again; to join without asking, \

@@ -4,39 +4,34 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::installation::{enabled_role, has_data, living_servers, program};
-use crate::subprocess::prepare_environment;
+use crate::installation::{enabled_role, has_data, living_servers};
+use crate::kubernetes::https::{Connection, Credentials};
 use base::text::printable;
 use config::Config;
 use findings::Finding;
 use k3s_policy::Role;
+use k3s_policy::api::{self, Request};
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::facts::DATA_DIR;
 use k3s_policy::split::{self, Authority};
+use node::Paths;
 use node::files::json::JsonFile;
 use node::report::Document;
-use node::{Paths, run};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const FINDING: JsonFile<Option<Finding>> =
     JsonFile::volatile(|paths| paths.resolve(Path::new("/run/cluster-os/k3s-split.json")));
 
-/// The command that prints the CA of `server`. It needs no credentials.
-pub(crate) fn request(binary: &Path, server: Ipv4Addr) -> Command {
-    let mut command = Command::new(binary);
-    command.args(["kubectl", "get", "--raw=/cacerts", "--insecure-skip-tls-verify", "--token=none"]);
-    command.args([format!("--server=https://{server}:{API_PORT}"), "--request-timeout=5s".to_owned()]);
-    command.env("KUBECONFIG", "/dev/null");
-    prepare_environment(&mut command);
-    command
+/// Asks `server` for its CA. That needs no credentials, and WireGuard authenticates the server.
+pub(crate) fn request(server: Ipv4Addr) -> Result<Vec<u8>, api::Error> {
+    let connection = Connection::new((server, API_PORT).into(), None, Credentials::None)?;
+    connection.send(&Request::get("/cacerts"), Instant::now() + REQUEST_TIMEOUT)
 }
 
 fn ask(server: Ipv4Addr) -> Option<Authority> {
-    let output = run::output(&mut request(&program()?, server), "", Instant::now() + REQUEST_TIMEOUT);
-    Authority::parse(&output.ok()??.out)
+    Authority::parse(&String::from_utf8_lossy(&request(server).ok()?))
 }
 
 fn own(paths: &Paths) -> Option<Authority> {

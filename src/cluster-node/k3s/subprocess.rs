@@ -31,10 +31,6 @@ pub(super) fn prepare_environment(command: &mut Command) {
     if std::env::var_os("HOME").is_none_or(|home| home.is_empty() || home == "/") {
         command.env("HOME", "/root");
     }
-    // kubectl talks only to nodes, and a proxy for image pulls must not get its credentials.
-    if command.get_args().next().is_some_and(|word| word == "kubectl") {
-        command.env("NO_PROXY", "*");
-    }
     for (name, _) in std::env::vars_os() {
         if name.to_str().is_some_and(environment::is_withheld) {
             command.env_remove(name);

@@ -6,16 +6,17 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use log::{info, warn};
+use serde_json::Value;
 
 use crate::installation::{enabled_role, extra, has_data, living_servers};
-use crate::kubectl::{KUBELET_KUBECONFIG, Kubectl};
+use crate::kubernetes::{Api, KUBELET_KUBECONFIG};
 use crate::plan::{self, Plan};
 use crate::{etcd, legacy_starts};
 use base::logging::reason;
 use config::Config;
 use findings::{Finding, Kind};
 use k3s_policy::Role;
-use k3s_policy::configuration::API_PORT;
+use k3s_policy::api::Request;
 use k3s_policy::transition::{EncryptionKeys, FLANNEL_EXTERNAL_IP, FLANNEL_HARM, Objection, Setup, Transition, judge};
 use k3s_policy::version::Version;
 use node::files::json::JsonFile;
@@ -65,11 +66,10 @@ pub(crate) fn to(paths: &Paths, config: &Config, role: Role, version: Option<Ver
 
 /// Asks each other living server for its version.
 pub(crate) fn oldest_server(paths: &Paths, config: &Config) -> Option<Version> {
-    let kubectl = Kubectl::of_kubelet(paths, config).ok()??;
+    let api = Api::of_kubelet(paths, config).ok()??;
     let ask = |server| {
-        let arguments = ["get", "--raw=/version", &format!("--server=https://{server}:{API_PORT}")].map(str::to_owned);
-        let answer = kubectl.run(&arguments, Instant::now() + REQUEST_TIMEOUT).ok()?;
-        Version::parse(serde_json::from_str::<serde_json::Value>(&answer).ok()?.get("gitVersion")?.as_str()?)
+        let answer: Value = api.at(server).read(&Request::get("/version"), Instant::now() + REQUEST_TIMEOUT).ok()?;
+        Version::parse(answer["gitVersion"].as_str()?)
     };
     living_servers(paths)?.into_iter().filter_map(ask).min()
 }

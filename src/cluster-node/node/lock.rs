@@ -36,6 +36,16 @@ pub fn open_private(path: &Path) -> io::Result<File> {
     File::options().read(true).append(true).create(true).mode(0o600).open(path)
 }
 
+/// Waits for the lock of an open file.
+pub fn wait_for(file: &File) -> io::Result<()> {
+    file.lock()
+}
+
+/// Locks an open file, unless that would have to wait.
+pub fn take_now(file: &File) -> bool {
+    file.try_lock().is_ok()
+}
+
 /// Locks an open file. Returns false if another process still holds the lock after `timeout`.
 pub fn take_within(file: &File, timeout: Duration) -> io::Result<bool> {
     let started = Instant::now();

@@ -9,7 +9,7 @@ pub trait Task: Send + 'static {
     /// Waits until the next look is due, and makes the [`Host`] for it. It must not block.
     fn wait(&mut self, paths: &Paths) -> impl Future<Output = Host> + Send;
 
-    /// Does the work. It may block for many seconds, as kubectl does.
+    /// Does the work. It may block for many seconds, as a request to Kubernetes does.
     fn look(&mut self, host: &Host);
 }
 

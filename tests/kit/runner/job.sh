@@ -33,6 +33,7 @@ execute() {
     if has debug "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/debug}; fi
     if has programs-arm64 "${builds[$1]}"; then LAB_BIN_ARM64=$(container_programs arm64) && export LAB_BIN_ARM64; fi
     if has gate-modules "${builds[$1]}"; then export GATE_MODULES=$built/release/examples/bench-modules; fi
+    if has api-server "${builds[$1]}"; then export API_SERVER=$built/debug/examples/api-server; fi
     if has last-release "${builds[$1]}"; then export RELEASES=$target/releases/dev; fi
     if has releases "${builds[$1]}"; then export RELEASES=$target/releases/release; fi
     export SEEN_FINDINGS=$logs/$1.findings

@@ -7,6 +7,8 @@ agent=$data/agent
 tls=$data/server/tls
 admin_kubeconfig=/etc/rancher/k3s/k3s.yaml
 containerd_socket=/run/k3s/containerd/containerd.sock
+# As in k3s, kube-apiserver has a port of its own behind 6443.
+api_port=6445
 supervisor_port=9345
 balancer_port=6444
 export PATH="$parts/bin:$PATH" OPENSSL_CONF=/dev/null

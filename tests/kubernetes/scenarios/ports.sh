@@ -4,7 +4,6 @@
 
 lan=${LAB_NET%.*}
 in_network() { nsenter -t "$(pid1 "$1")" -n "${@:2}"; }
-mesh_address() { on "$1" ip -4 -o address show wg0 | sed 's,.* inet \([^/]*\)/.*,\1,'; }
 
 # `all_have_rule PATTERN` succeeds if each node has such a rule of iptables.
 all_have_rule() {

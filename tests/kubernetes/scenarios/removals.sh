@@ -82,13 +82,19 @@ no_pod_outlives_its_node() {
     ! db_runs && ! web_pids 2 && refuses NotFound kube get node node2 && all_answer 1 web
 }
 
-a_dead_node_is_removed() {
-    bed_kill 3 && on 1 node-agent remove node3 && refuses NotFound kube get node node3 &&
-        eventually 150 web_is_on 'node1 node1 node1'
+# The command that the status names works as it stands.
+a_foreign_finalizer_is_named() {
+    local line
+    kube patch node node3 -p 'metadata: {finalizers: [example.com/disks]}' && bed_kill 3 || return
+    on 1 node-agent remove node3 >"$said" 2>&1 &
+    line=$(eventually 400 says 1 status 'the finalizer example.com/disks holds the Node node3') || because "it said: $(cat "$said")" || return
+    on 1 sh -c "k3s kubectl ${line##*k3s kubectl }" && wait $!
 }
 
+a_dead_node_is_removed() { refuses NotFound kube get node node3 && eventually 150 web_is_on 'node1 node1 node1'; }
+
 for step in node2_has_work a_terminal_is_asked_first the_address_moves_before_the_drain a_removal_that_waits_is_cancelled \
-    an_earlier_record_removes_nothing no_pod_outlives_its_node a_dead_node_is_removed; do
+    an_earlier_record_removes_nothing no_pod_outlives_its_node a_foreign_finalizer_is_named a_dead_node_is_removed; do
     # shellcheck disable=SC2154 # check.sh counts the failures
     [ "$failed" != 0 ] || check "${step//_/-}" "$step"
 done

@@ -33,8 +33,12 @@ pod_has_a_file() {
     ! says 1 status 'no backup has'
 }
 
+# No controller of the bed removes this finalizer, as that of a real k3s sometimes does not.
 one_disk() {
-    bed_kill 1 && rm -rf "$LAB_STATE/node1" && new_node 4 && eventually 90 is_accepted 4 node1 && is_whole first 2 3 4 && writes second
+    kube patch node node1 -p 'metadata: {finalizers: [wrangler.cattle.io/node]}' &&
+        kube --namespace=kube-system create secret generic node1.node-password.k3s || return
+    bed_kill 1 && rm -rf "$LAB_STATE/node1" && new_node 4 && eventually 90 is_accepted 4 node1 && is_whole first 2 3 4 || return
+    refuses NotFound kube --namespace=kube-system get secret node1.node-password.k3s && writes second
 }
 
 damages_a_backup() {
@@ -52,7 +56,7 @@ all_disks() {
     eventually 180 says 1 status 'no server of k3s is alive' && on 1 node-agent restore --cancel && ! kube get nodes || return
 
     is_accepted 1 node1 --new-cluster --at 2999-01-01 && eventually 180 says 1 status 'default/cache is not restored' || return
-    on 1 node-agent restore --cancel && is_whole second 1 2 3
+    on 1 node-agent restore --cancel && is_whole second 1 2 3 && had_no_stale_address && ! says 1 status 'started unchecked'
 }
 
 check restored-servers-pod-has-a-file pod_has_a_file

@@ -42,7 +42,7 @@ all_disks() {
     eventually 120 says 1 status 'no server of k3s is alive.*restore node1 --new-cluster' && ! kube get nodes || return
 
     on 1 node-agent restore node1 --new-cluster && eventually 300 is_ready 1 && new_node 3 && on 3 node-agent restore node3 || return
-    rows_are_back 1234 1 && eventually 240 on 3 node-agent status --check && is_one_of_three 1
+    rows_are_back 1234 1 && eventually 240 on 3 node-agent status --check && is_one_of_three 1 && had_no_stale_address
 }
 
 check restores-database-runs database_runs

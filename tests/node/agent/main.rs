@@ -14,7 +14,7 @@ mod shared_config;
 mod shells;
 mod signers;
 mod stored;
-#[cfg(all(feature = "appliance", feature = "https"))]
+#[cfg(feature = "appliance")]
 mod upgrade;
 
 use std::fs;

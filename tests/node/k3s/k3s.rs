@@ -16,18 +16,19 @@
 //!   the same when its containerd ends.
 //! - `STAND_IN_VERSION`: the version that it reports. As `v1.21.3`, it exits with 1 in place of 0.
 //! - `STAND_IN_PREFLIGHT`: performs the start-up checks of kubelet and flannel, and adds the results to the report.
-//! - `STAND_IN_KUBECTL`: the file to which `k3s kubectl` writes its arguments. Its cluster has no nodes or pods. The
-//!   first request of a drain takes `STAND_IN_DRAIN` seconds. With `STAND_IN_STAYS` it is refused while no k3s runs.
+//! - `STAND_IN_API`: with `STAND_IN_STAYS`, it runs `tests/kit/api-server`, whose cluster has no nodes or pods. The
+//!   variable names the file that lists the requests. The script `STAND_IN_API.sh` may answer them.
 //!
 //! If PID 1 is in another cgroup than `/` or `/init.scope`, or if `STAND_IN_MISLED` is set, it moves itself into
 //! `/k3s`, as the real one does.
 
 use std::fs;
+use std::net::TcpStream;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio, exit};
+use std::process::{Child, Command, Stdio, exit};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::park_timeout;
@@ -44,25 +45,10 @@ pub fn script() -> String {
     let own = std::env::current_exe().expect("our own path");
     format!(
         r#"#!/bin/sh
-if [ "$1" = kubectl ]; then
-    shift
-    printf '%s\n' "$*" >>"$STAND_IN_KUBECTL"
-    if [ -n "$STAND_IN_STAYS" ] && ! kill -0 "$(cat "$STAND_IN_KUBECTL.server")" 2>/dev/null; then
-        echo 'The connection to the server 127.0.0.1:6443 was refused - did you specify the right host or port?' >&2
-        exit 1
-    fi
-    # Files beside it have answers: .node the state of this node, .args how k3s was started on each. While there is
-    # .starting, no server can be joined.
-    case $1-$2 in
-    get---raw=/cacerts)
-        [ ! -e "$STAND_IN_KUBECTL.starting" ] || {{ echo 'Error from server (ServiceUnavailable)' >&2 && exit 1; }}
-        ;;
-    get---raw=/api/v1/nodes) [ -z "$STAND_IN_DRAIN" ] || exec sleep "$STAND_IN_DRAIN"; echo '{{"items": []}}' ;;
-    get---raw=/api/*) echo '{{"items": []}}' ;;
-    get-node) exec cat "$STAND_IN_KUBECTL.node" ;;
-    get-nodes) exec cat "$STAND_IN_KUBECTL.args" ;;
-    esac
-    exit
+if [ "$1" = api ]; then
+    echo "$CLIENT_USER $2 $3" >>"$STAND_IN_API"
+    [ ! -e "$STAND_IN_API.sh" ] || . "$STAND_IN_API.sh"
+    exit 0
 fi
 case " $* " in
 " --version ") echo "k3s version ${{STAND_IN_VERSION:-v1.36.2+k3s1}} (stand-in)" && exit ;;
@@ -93,9 +79,7 @@ fn stand_in() {
     if std::env::var_os("STAND_IN_STAYS").is_none() {
         exit(0);
     }
-    if let Ok(path) = std::env::var("STAND_IN_KUBECTL") {
-        fs::write(format!("{path}.server"), std::process::id().to_string()).expect("a file");
-    }
+    let _api = std::env::var_os("STAND_IN_API").map(|_| start_api());
     for (variable, pod) in [("STAND_IN_SHIM", false), ("STAND_IN_POD", true)] {
         if let Ok(path) = std::env::var(variable) {
             leave_behind(Path::new(&path), pod);
@@ -129,6 +113,21 @@ fn stand_in() {
         park_timeout(POLL_INTERVAL);
     }
     exit(status());
+}
+
+/// Starts the API, which ends with this thread.
+fn start_api() -> Child {
+    ip("link set lo up").expect("the loopback interface");
+    let arguments = ["--pdeathsig", "KILL", kit::api_server(), "k3s", "api"];
+    let server = Command::new("setpriv").args(arguments).spawn().expect("setpriv runs");
+    kit::wait_until("the API listens", kit::SOON, || TcpStream::connect("127.0.0.1:6443").is_ok());
+    server
+}
+
+/// The kubeconfig of `user` for the stand-in's API.
+pub fn kubeconfig(user: &str) -> String {
+    let output = Command::new(kit::api_server()).args(["kubeconfig", user]).output().expect("api-server runs");
+    String::from_utf8(output.stdout).expect("a text")
 }
 
 /// The exit status after SIGTERM, and after the failure of a component: 1 for k3s 1.21, and 0 from 1.33 on.
@@ -206,7 +205,8 @@ fn leave_behind(path: &Path, pod: bool) {
 /// Creates the leftovers of pods, unless they exist from an earlier start.
 fn leave_all(root: &str) {
     fs::create_dir_all(format!("{root}/var/lib/rancher/k3s/agent")).expect("a directory");
-    fs::write(format!("{root}/var/lib/rancher/k3s/agent/kubelet.kubeconfig"), "").expect("credentials");
+    fs::write(format!("{root}/var/lib/rancher/k3s/agent/kubelet.kubeconfig"), kubeconfig("kubelet"))
+        .expect("credentials");
     let commands = r#"
         pod=/sys/fs/cgroup/kubepods/besteffort/pod1/stubborn
         [ ! -d $pod ] || exit 0

@@ -34,13 +34,13 @@ fn table(sandbox: &Sandbox) -> String {
 fn sandbox(name: &str, variables: &[(&str, &str)]) -> Sandbox {
     let mut sandbox = Sandbox::new(name, &[("NODE_K3S_ENABLED", "true")]);
     let at = |file: &str| sandbox.path(file).display().to_string();
-    let kubectl = at("kubectl");
+    let api = at("api");
     let root = sandbox.root.display().to_string();
     let ignored = if no_controllers().is_none() { "" } else { IGNORED_FINDINGS };
     let given = [
         ("STAND_IN_STAYS", "1"),
         ("STAND_IN_LEFT", root.as_str()),
-        ("STAND_IN_KUBECTL", kubectl.as_str()),
+        ("STAND_IN_API", api.as_str()),
         ("NODE_K3S_IGNORE", ignored),
         // This variable makes it look as if systemd had started PID 1.
         ("INVOCATION_ID", "0123456789abcdef0123456789abcdef"),
@@ -114,7 +114,8 @@ pub fn of_a_server(name: &str, budget: u64) {
 #[test]
 fn a_drain_that_hangs_is_bounded() {
     need!("life::a_drain_that_hangs_is_bounded", no_cgroup2());
-    let sandbox = sandbox("hangs", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_DRAIN", "1000"), ("STAND_IN_END", "1000")]);
+    let sandbox = sandbox("hangs", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_END", "1000")]);
+    sandbox.write("api.sh", "case $3 in /api/v1/nodes?limit=*) exit 99 ;; esac");
     let tree = Tree::new("hangs");
     let mut node = start_with(&sandbox, &tree, "hangs", 12);
     up(&node, &tree);
@@ -124,7 +125,7 @@ fn a_drain_that_hangs_is_bounded() {
     let took = began.elapsed();
     let out = node.read("out");
     assert!(took < Duration::from_secs(12), "{took:?}: {out}");
-    let line = "unable to move all pods of node1 to other nodes: kubectl get was not done in time; ";
+    let line = "unable to move all pods of node1 to other nodes: the API at 127.0.0.1:6443 has not answered in time; ";
     assert!(out.contains(line), "{out}");
     // k3s had a second to exit, and was not killed.
     assert!(!out.contains("killing it"), "{out}");
@@ -149,8 +150,7 @@ fn pods_that_k3s_left_end_with_the_node() {
     node.end();
     nothing_left(&sandbox, &node, &tree);
     // Without k3s Kubernetes does not answer, so the pods cannot be moved.
-    let line =
-        "unable to move all pods of node1 to other nodes: The connection to the server 127.0.0.1:6443 was refused";
+    let line = "unable to move all pods of node1 to other nodes: unable to reach the API at 127.0.0.1:6443: ";
     assert!(node.read("out").contains(line), "{}", node.read("out"));
 }
 

@@ -8,10 +8,14 @@
 set -euo pipefail
 # shellcheck source=tests/kit/guest.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../kit/guest.sh"
+# shellcheck source=tests/kit/api-server.sh
+. "$repo/tests/kit/api-server.sh"
 
 need k3s 'k3s on cgroups of version 2' busybox unshare setpriv ip
 build k3s
 system clusteros-init logd node-agent
+server=$(api_server)
+install -D --strip "$server" "$root$server"
 # busybox's applets lack options that the tests use. sh is replaced too, because busybox's shell prefers its applets to
 # the programs in PATH.
 tools sh unshare setpriv ip mount umount

@@ -2,8 +2,8 @@
 //! replaces itself by k3s. The k3s here is a stand-in (`tests/node/k3s/k3s.rs`). Tests that need cgroup v2 run in a
 //! machine, by `tests/node/k3s/machine.sh`.
 
+mod api;
 mod container;
-mod drain;
 mod election;
 mod k3s;
 mod kmsg;
@@ -71,6 +71,18 @@ impl Sandbox {
     fn set(&mut self, name: &str, value: &str) {
         self.variables.retain(|(known, _)| known != name);
         self.variables.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Runs the stand-in's API beside each further command, also at the address of the server 10.42.0.7.
+    fn serve_api(&mut self) {
+        self.set("STAND_IN_API", &self.path("api").display().to_string());
+        // 192B is the port 6443.
+        self.before += &format!(
+            "ip link set lo up && ip address add 10.42.0.7/32 dev lo || exit 99
+            setpriv --pdeathsig KILL {} k3s api >/dev/null 2>&1 &
+            until grep -qs ':192B ' /proc/net/tcp /proc/net/tcp6; do sleep 0.01; done\n",
+            kit::api_server()
+        );
     }
 
     /// A path below the node's root.

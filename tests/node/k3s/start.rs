@@ -268,21 +268,21 @@ fn its_lines_have_the_names_that_they_had() {
 fn a_server_waits_until_the_other_one_has_started() {
     need!("start::a_server_waits_until_the_other_one", kit::no_namespaces());
     let mut sandbox = Sandbox::new("early", &[("NODE_ROLES", "server")]);
-    sandbox.set("STAND_IN_KUBECTL", &sandbox.path("kubectl").display().to_string());
-    sandbox.write("kubectl.starting", "");
+    sandbox.serve_api();
+    sandbox.write("api.sh", "exit 1");
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     let mut child = sandbox.start(&["k3s"]);
     let line = "info: waiting until k3s on 10.42.0.7 has started\n";
-    kit::wait_until("it asks again", kit::SOON, || sandbox.text("kubectl").lines().count() > 1);
+    kit::wait_until("it asks again", kit::SOON, || sandbox.text("api").lines().count() > 1);
     assert!(
         sandbox.text("err").matches(line).count() == 1 && !sandbox.path("report").exists(),
         "{}",
         sandbox.text("err")
     );
-    std::fs::remove_file(sandbox.path("kubectl.starting")).expect("taken away");
+    std::fs::remove_file(sandbox.path("api.sh")).expect("taken away");
     assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
     assert_eq!(sandbox.reported("words"), "server");
-    assert!(sandbox.text("kubectl").contains(" --server=https://10.42.0.7:6443 "), "{}", sandbox.text("kubectl"));
+    assert!(sandbox.text("api").lines().all(|line| line == " GET /cacerts"), "{}", sandbox.text("api"));
 }
 
 /// Further servers: embedded etcd accepts them only if their cluster settings are the same as the first server's.

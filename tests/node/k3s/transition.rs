@@ -13,10 +13,10 @@ const K3S: &str = r#"#!/bin/sh
 cd "${0%/*}/.."
 case $1 in
 --version) echo "k3s version v$VERSION+k3s1" ;;
-kubectl) [ "$NO_PROXY" = '*' ] && echo "{\"gitVersion\": \"v$SERVERS+k3s1\"}" ;;
+api) echo "{\"gitVersion\": \"v$SERVERS+k3s1\"}" ;;
 *)
     env >environment
-    mkdir -p var/lib/rancher/k3s/agent && cd var/lib/rancher/k3s && touch agent/kubelet.kubeconfig
+    mkdir -p var/lib/rancher/k3s/agent && cd var/lib/rancher/k3s && cp ../../../../kubeconfig agent/kubelet.kubeconfig
     [ "$1" = server ] || exit 0
     mkdir -p server/db/etcd/member/wal server/db/etcd/member/snap
     printf %s "$VERSION" >server/db/etcd/member/snap/db
@@ -29,6 +29,7 @@ fn node(name: &str, is_server: bool) -> Sandbox {
     let variables = [("NODE_BOOTSTRAP", bootstrap.as_str()), ("NODE_K3S_ENABLED", "true"), ("VERSION", "1.35.1")];
     let sandbox = Sandbox::new(&format!("transition-{name}"), &variables);
     kit::write_program(sandbox.path("bin/k3s"), K3S);
+    sandbox.write("kubeconfig", &super::k3s::kubeconfig("kubelet"));
     sandbox
 }
 
@@ -103,6 +104,9 @@ fn an_agent_starts_a_new_minor_version_only_after_its_server() {
     let mut agent = node("agent", false);
     agent.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     agent.write("etc/rancher/node/password", "secret");
+    agent.serve_api();
+    // No request may go to the proxy for image pulls.
+    agent.set("HTTPS_PROXY", "http://127.0.0.1:1");
     agent.set("SERVERS", "1.34.3");
     assert_eq!(refusal(&mut agent, "1.34.9", ""), None);
 

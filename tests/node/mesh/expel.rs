@@ -3,6 +3,8 @@
 //! Tags: host, guest-slow
 
 use std::fs;
+use std::net::TcpStream;
+use std::process::Command;
 
 use serde_json::Value;
 
@@ -10,9 +12,9 @@ use crate::insider::three;
 use crate::namespaces::{Node, no_wireguard};
 use crate::repair::pair;
 use crate::router::{Router, Traffic, connected, peer};
-use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
+use crate::running_node::{Process, RunningNode, SETTLE_TIMEOUT};
 use kit::need;
-use kit::{wait_until, within, write_program};
+use kit::{api_server, wait_until, within, write_program};
 
 /// The contents of a file in the node's `/var/lib/cluster-os`.
 fn state_file(running: &RunningNode, file: &str) -> String {
@@ -25,14 +27,21 @@ fn expelled(by: &RunningNode, name: &str) -> (Option<i32>, Value, String) {
     (code, serde_json::from_str(&out).unwrap_or_default(), err)
 }
 
-/// The same on a server of k3s whose kubectl records its arguments, and exits with `code`. So must the command.
+/// The same on a server of k3s whose API lists its requests, and fails unless `code` is 0. So must the command.
 fn expelled_from_k3s(by: &RunningNode, name: &str, code: i32) -> Value {
     let [program, credentials] = ["bin/k3s", "etc/rancher/k3s/k3s.yaml"].map(|file| by.node.root.join(file));
     for file in [&program, &credentials] {
         fs::create_dir_all(file.parent().expect("a directory")).expect("a directory");
     }
-    fs::write(&credentials, "").expect("credentials");
+    let kubeconfig = Command::new(api_server()).args(["kubeconfig", "admin"]).output().expect("api-server");
+    fs::write(&credentials, kubeconfig.stdout).expect("credentials");
     write_program(&program, format!("#!/bin/sh\necho \"$@\" >>\"$0.told\"\nexit {code}\n"));
+    let _api = by.node.namespace.enter(|| {
+        let server = Process(Command::new(api_server()).arg(&program).spawn().expect("api-server"));
+        wait_until("the API listens", SETTLE_TIMEOUT, || TcpStream::connect("127.0.0.1:6443").is_ok());
+        server
+    });
+
     let path = format!("{}:/usr/bin:/bin", program.parent().expect("a directory").display());
     let output = by.node.namespace.enter(|| {
         let mut command = by.node.command(&["expel", name, "--json"]);
@@ -44,8 +53,8 @@ fn expelled_from_k3s(by: &RunningNode, name: &str, code: i32) -> Value {
             .expect("node-agent")
     });
     assert_eq!(output.status.code(), Some(code), "{}", String::from_utf8_lossy(&output.stderr));
-    let told = fs::read_to_string(program.with_extension("told")).expect("its arguments");
-    assert!(told.contains(&format!("kubectl delete node {name} --ignore-not-found --wait=false\n")), "{told}");
+    let told = fs::read_to_string(program.with_extension("told")).expect("its requests");
+    assert!(told.contains(&format!("DELETE /api/v1/nodes/{name}\n")), "{told}");
     serde_json::from_slice(&output.stdout).expect("JSON")
 }
 

@@ -23,10 +23,7 @@ const FIRST: &str = "1.34.2";
 const K3S: &str = r#"
 case $* in
 --version) echo "k3s version v$version+k3s1" ;;
-'kubectl get node '*) netstat -ltn | grep -q :6443 && printf 'True|: \t Ready' ;;
-'kubectl get --raw=/version '*) wget -q -O - "http://${4#*//}/version" ;;
-'kubectl get --raw=/cacerts '*) wget -q -O - "http://${6#*//}/cacerts" ;;
-kubectl*) echo '{"items": []}' ;;
+'api GET /version' | 'api GET /cacerts') cat /tmp$3 ;;
 server | agent)
     echo "$(hostname) $version" >>/shared/starts
     [ "${version##*.}" != 13 ] && [ ! -e /shared/broken ] || exit 1
@@ -39,7 +36,7 @@ server | agent)
     [ "$1" = agent ] || { mkdir -p server/tls server/cred && cp /tmp/cacerts server/tls/server-ca.crt; }
     [ "$1" = agent ] || mkdir -p /var/lib/rancher/k3s/server/db/etcd/member/wal
     echo "{\"gitVersion\": \"v$version+k3s1\"}" >/tmp/version
-    exec httpd -f -p 6443 -h /tmp
+    exec /shared/api-server "$0" api
     ;;
 esac
 "#;

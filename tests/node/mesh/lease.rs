@@ -12,7 +12,8 @@ use kit::write_program;
 
 const K3S: &str = r#"#!/bin/sh
 case $* in
-    *"get node "*) echo "True|" ;;
+    "api GET /api/v1/nodes/"*) ;;
+    api*) exit 1 ;;
     run)
         value=$(grep -o 'tpyo\|native' /etc/cluster-os/node.yaml)
         echo "$(cat /etc/name) $value" >>/shared/starts
@@ -31,6 +32,7 @@ fn start<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
             .settings(&format!("roles: {{k3s: true, enabled: [{}]}}", roles[at]))
             .settings(&site.alerts())
             .k3s("/shared/k3s")
+            .api()
             .at_boot(&format!("{UNITS}\necho n{} >etc/name", at + 1))
             .at_boot(if roles[at] == "server" { "mkdir -p var/lib/rancher/k3s/server/db/etcd/member/wal" } else { "" })
             .start()

@@ -21,13 +21,12 @@ use kit::within;
 /// The timeout of a rollout, which reboots every machine.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The stand-in for `k3s kubectl`. The state of Kubernetes is in `/shared`.
-const KUBECTL: &str = r#"#!/bin/sh
-cd /shared && shift && case $* in
-"get node "*) echo 'True|' ;;
-*/nodes) echo "{\"items\": [$(cat *.node | paste -sd ,)]}" ;;
-*/pods) echo '{"items": []}' ;;
-patch*true*) sed s/false/true/ $3.node >new && mv new $3.node && cat $3.node && echo $3 ${KUBECONFIG##*/} >>told ;;
+/// The stand-in for k3s, which only answers requests. The state of Kubernetes is in `/shared`.
+const API: &str = r#"#!/bin/sh
+name=${3##*/} && name=${name%\?*}
+cd /shared && case "$* $(cat)" in
+*"GET /api/v1/nodes?limit="*) echo "{\"items\": [$(cat *.node | paste -sd ,)]}" ;;
+*PATCH*true*) sed s/false/true/ $name.node >new && mv new $name.node && cat $name.node && echo $name $CLIENT_USER >>told ;;
 esac
 "#;
 
@@ -51,6 +50,7 @@ fn k3s_agent(site: &Site, number: u8) -> Plan {
         .settings("roles: {k3s: true, enabled: [compute]}")
         .at_boot(&format!("echo {} >etc/cluster-os/upgrade.pub", release::public_key()))
         .k3s("/shared/k3s")
+        .api()
 }
 
 /// Writes an upgrade, and returns its path on a machine.
@@ -131,7 +131,7 @@ fn machines_are_upgraded_one_after_another() {
     need!("machines_are_upgraded_one_after_another", no_machines());
     let site = Site::new();
     let directory = &site.shared;
-    kit::write_program(directory.join("k3s"), KUBECTL);
+    kit::write_program(directory.join("k3s"), API);
     let machines = [1, 2, 3, 4].map(|number| match number {
         4 => k3s_agent(&site, number).container().start(),
         _ => k3s_agent(&site, number).units(HOLD).start(),
@@ -186,9 +186,9 @@ fn machines_are_upgraded_one_after_another() {
     assert!(code.is_none() && output.starts_with(&lines.concat()), "{output}");
     machines[0].settles_on("3");
     assert_eq!(versions(&machines), ["3", "3", "3"]);
-    let kubectl_calls = fs::read_to_string(directory.join("told")).expect("what Kubernetes was told");
+    let cordons = fs::read_to_string(directory.join("told")).expect("what Kubernetes was told");
     // Each has cordoned itself. No unit k3s-node runs here, which would have uncordoned the first after its rollback.
-    assert_eq!(kubectl_calls, [first, second, own].map(|name| format!("{name} kubelet.kubeconfig\n")).concat());
+    assert_eq!(cordons, [first, second, own].map(|name| format!("{name} kubelet\n")).concat());
 
     // The hundreds of gossip queries of a rollout are not logged.
     let log = machines[1].log("gossip");

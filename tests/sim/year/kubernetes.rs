@@ -101,15 +101,14 @@ impl World {
             && 2 * self.servers().filter(|server| self.serves(*server, at)).count() > self.calendar.servers.len()
     }
 
-    /// What a machine makes of the answer of kubectl about its Node.
+    /// What a machine makes of the answer of the API about its Node.
     pub fn condition(&self, at: usize) -> Condition {
         if self.is_ready(at) {
-            return Condition::parse("True|KubeletReady: kubelet is posting ready status\t Ready")
-                .expect("a condition");
+            return Condition { ready: Some(true), ..Condition::default() };
         }
 
         let lacks_server = !self.calendar.servers.iter().any(|server| self.sees(at, *server));
-        let error = api::Error::from_kubectl("The connection to the server was refused");
+        let error = api::Error::NoConnection("unable to reach the API".to_owned());
         Condition { lacks_api: self.lacks_api(at), ..Condition::unanswered(NAMES[at], &error, lacks_server) }
     }
 

@@ -30,9 +30,9 @@ impl Lock {
         let open = || {
             files::create_parent(&path, Location::Run)?;
             let file = lock::open_private(&path)?;
-            if file.try_lock().is_err() {
+            if !lock::take_now(&file) {
                 info!("waiting for the backup or restore that is under way; 'node-agent backup status' shows it");
-                file.lock()?;
+                lock::wait_for(&file)?;
             }
             io::Result::Ok(file)
         };

@@ -128,7 +128,7 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
 
     // Only the name leads to the Node of a member without a record.
     let node = name.to_ascii_lowercase();
-    let deleted = k3s::removal::Server::find(paths).filter(|_| !is_taken).map(|server| server.delete_node(&node));
+    let deleted = k3s::removal::Server::find(host).filter(|_| !is_taken).map(|server| server.delete_node(&node));
     let kubernetes = match exposure {
         None => Deletion::NoK3s,
         Some(_) if node_ids.is_empty() => Deletion::Pending,

@@ -284,7 +284,7 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
                 if all.iter().all(|one| matches!(stage(one), None | Some(Stage::Done))) {
                     return Ok(());
                 }
-                all.iter().find_map(|one| one.wait.as_ref()).map(ToString::to_string)
+                all.iter().find_map(Departure::obstacle)
             }
             Ok(_) => None,
             Err(cause) => Some(format!("a server of k3s ({cause})")),

@@ -44,6 +44,7 @@ fn serve(paths: &Paths, mut node: Node) -> Result<(), Failure> {
     runtime.spawn(k3s::unblock_ports(paths.clone(), node::firewall::host(&node)));
     runtime.spawn(upgrade::task::run(paths.clone()));
     runtime.spawn(crate::backup::task::run(paths.clone()));
+    runtime.spawn(k3s::keep_contact(paths.clone()));
     runtime.spawn(k3s::inspector(paths.clone()));
     runtime.spawn(k3s::steward(paths.clone()));
     runtime.spawn(k3s::replicate_addons(paths.clone()));

@@ -87,7 +87,7 @@ impl<'a> Servers<'a> {
     /// Finds the servers. The `members` of gossip have their ports.
     pub(crate) fn find(paths: &'a Paths, members: &[Member]) -> base::Result<Servers<'a>> {
         let node = Node::load(paths)?;
-        let own = k3s::removal::Server::find(paths).map(|_| Server {
+        let own = k3s::removal::Server::find(&node::Host::new(paths)).map(|_| Server {
             name: node.name.clone(),
             id: node.identity.node_id().clone(),
             address: node.address,

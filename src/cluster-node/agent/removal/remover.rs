@@ -4,7 +4,6 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use log::{debug, warn};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::{census, client};
@@ -18,7 +17,8 @@ use k3s_policy::removal::{Activity, View};
 use mesh::NodeId;
 use node::files::watch::FileWatch;
 use node::files::{self, Location};
-use node::{Paths, supervisor};
+use node::task::{self, Task};
+use node::{Host, Paths, supervisor};
 
 /// The interval between looks while a removal is open or the API fails. It doubles while nothing happens.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,21 +30,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Runs for ever.
 pub(crate) async fn run(paths: Paths) {
-    let mut triggers = FileWatch::new(&[paths.expelled(), paths.k3s_removal_trigger()]);
-    let mut remover = Remover { paths, activity: None, changed: Instant::now(), logged: None };
-    let mut interval = MAX_INTERVAL;
-    loop {
-        drop(timeout(interval, triggers.changed()).await);
-        // kubectl may take many seconds, and the agent's loop shares this thread.
-        let Ok(looked) = spawn_blocking(move || (remover.look(), remover)).await else { return };
-        remover = looked.1;
-        interval = match looked.0 {
-            Pace::Idle => IDLE_INTERVAL,
-            Pace::Working => Duration::ZERO,
-            Pace::Waiting if interval == IDLE_INTERVAL => MIN_INTERVAL,
-            Pace::Waiting => (interval * 2).clamp(MIN_INTERVAL, MAX_INTERVAL),
-        };
-    }
+    let triggers = FileWatch::new(&[paths.expelled(), paths.k3s_removal_trigger()]);
+    let remover = Remover { triggers, interval: MAX_INTERVAL, activity: None, changed: Instant::now(), logged: None };
+    task::repeat(paths, remover).await;
 }
 
 enum Pace {
@@ -54,18 +42,36 @@ enum Pace {
 }
 
 struct Remover {
-    paths: Paths,
+    triggers: FileWatch,
+    /// The longest wait for the next look.
+    interval: Duration,
     /// The last activity, and when it was first seen.
     activity: Option<Activity>,
     changed: Instant,
     logged: Option<String>,
 }
 
+impl Task for Remover {
+    async fn wait(&mut self, paths: &Paths) -> Host {
+        drop(timeout(self.interval, self.triggers.changed()).await);
+        Host::new(paths)
+    }
+
+    fn look(&mut self, host: &Host) {
+        self.interval = match self.step(host) {
+            Pace::Idle => IDLE_INTERVAL,
+            Pace::Working => Duration::ZERO,
+            Pace::Waiting if self.interval == IDLE_INTERVAL => MIN_INTERVAL,
+            Pace::Waiting => (self.interval * 2).clamp(MIN_INTERVAL, MAX_INTERVAL),
+        };
+    }
+}
+
 impl Remover {
     /// Performs at most one step.
-    fn look(&mut self) -> Pace {
-        let paths = &self.paths;
-        let Some(server) = Server::find(paths) else { return Pace::Idle };
+    fn step(&mut self, host: &Host) -> Pace {
+        let paths = &host.paths;
+        let Some(server) = Server::find(host) else { return Pace::Idle };
         if supervisor::is_inactive("k3s") {
             return Pace::Waiting;
         }
@@ -85,7 +91,10 @@ impl Remover {
                 self.changed = Instant::now();
             }
             let removals = seen.view.record.open().filter(|removal| removal.stage != Stage::Cancelled);
-            publish(paths, &removals.map(|removal| warning(&seen.view, removal)).collect::<String>());
+            let warnings = removals.map(|removal| warning(&seen.view, removal)).chain(held_orphans(&seen.view));
+            publish(paths, &warnings.collect::<String>());
+
+            let is_open = is_open || seen.view.deletions().next().is_some();
             match seen.view.next(self.changed.elapsed() >= STALL_TIMEOUT) {
                 Some(step) => server
                     .perform(&seen, step, |id| hand_over(paths, id), |id| expel(paths, id))
@@ -121,11 +130,19 @@ fn expel(paths: &Paths, id: &NodeId) -> base::Result<()> {
 fn warning(view: &View, removal: &Removal) -> String {
     let mut text = format!("{} is being removed", removal.name);
     text.extend(view.wait(removal).map(|wait| format!(": waiting for {wait}")));
+    text.extend(view.hold(&removal.id).map(|hold| format!(": {hold}")));
     if removal.stage != Stage::Deleting {
         text.extend(removal.drain.iter().map(|outcome| format!("; {outcome}")));
         text += &format!("; to keep it: node-agent remove --cancel {}", removal.id);
     }
     printable(&text) + "\n"
+}
+
+/// The lines for the Nodes of expelled identities that cannot be deleted.
+fn held_orphans(view: &View) -> impl Iterator<Item = String> {
+    let orphans = view.deletions().filter(|(id, _)| view.record.open().all(|removal| removal.id != *id));
+    orphans
+        .filter_map(|(id, node)| Some(printable(&format!("{} is being removed: {}", node.name, view.hold(id)?)) + "\n"))
 }
 
 /// Stores the warnings. If that fails, the next look tries again.

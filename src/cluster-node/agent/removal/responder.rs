@@ -17,7 +17,7 @@ use node::{Paths, clock};
 
 /// A request is valid for this long, and is remembered for as long. So a replayed one is not performed again.
 const MAX_AGE: Duration = Duration::from_secs(300);
-/// The limits of the requests that are remembered, and of those that run kubectl at once.
+/// The limits of the requests that are remembered, and of those that ask Kubernetes at once.
 const MAX_JOBS: usize = 4096;
 const MAX_RUNNING_JOBS: usize = 8;
 

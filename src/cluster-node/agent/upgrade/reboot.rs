@@ -50,7 +50,7 @@ fn mark(paths: &Paths) -> Option<File> {
 
 /// Uncordons this node, if a rollout has drained it and has not rebooted it.
 pub(super) fn undo_drain(paths: &Paths, config: &Config) {
-    let Some(_mark) = File::open(paths.rollout_drain()).ok().filter(|file| file.try_lock().is_ok()) else { return };
+    let Some(_mark) = File::open(paths.rollout_drain()).ok().filter(lock::take_now) else { return };
     // The owner drains a node by stopping that unit.
     match if supervisor::is_inactive("k3s-node") { Ok(()) } else { k3s::uncordon(paths, config) } {
         Ok(()) => drop(fs::remove_file(paths.rollout_drain())),

@@ -12,9 +12,10 @@ mod tests;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::api::FIELD_MANAGER;
 use crate::drain::objects::{Autoscaler, Deployment, HelmObject, Metadata, Node, Pod, SpecFields};
 use crate::drain::placement::{self, Placed};
-use crate::drain::requests::{Chore, FIELD_MANAGER, remove};
+use crate::drain::requests::{Chore, remove};
 use crate::drain::{Method, View, removal};
 use crate::steward::{BUSY_INTERVAL, REST_INTERVAL};
 use crate::version::Version;
@@ -98,11 +99,12 @@ impl Addons {
     }
 
     fn traefik(&self, view: &View, calm: Duration) -> Option<Chore> {
-        let chart = self.charts.iter().map(|it| &it.metadata).find(|it| it.name == TRAEFIK);
-        let is_bundled = chart.is_some_and(|it| is_from_manifest(it) && !is_owners(it, has_values));
+        let chart = self.charts.iter().find(|it| it.metadata.name == TRAEFIK);
+        let is_bundled = chart.is_some_and(|it| is_from_manifest(&it.metadata) && !is_owners(&it.metadata, has_values));
+        let policy = chart.map_or("", |it| &it.spec.failure_policy);
         let deployment = self.unconfigured(TRAEFIK);
-        let Some(config) = self.config() else {
-            return (is_bundled && can_double(deployment?, view)).then(requests::double_traefik);
+        let Some(HelmObject { metadata: config, spec }) = self.config() else {
+            return (is_bundled && can_double(deployment?, view)).then(|| requests::double_traefik(policy));
         };
 
         if !is_ours(config, |it| it.values_content.is_some()) {
@@ -113,14 +115,20 @@ impl Addons {
         if config.managed_fields.iter().any(|entry| entry.manager != FIELD_MANAGER && has_values(&entry.fields.spec)) {
             return Some(requests::yield_traefik(config));
         }
+        // The API fills a missing policy with `reinstall`, and that of a HelmChartConfig overrides the chart's. After a
+        // failed upgrade, Helm would then uninstall Traefik and its Service.
+        let has_other_policy = !policy.is_empty() && spec.failure_policy != policy;
+        if is_bundled && has_other_policy && !is_owners(config, |it| it.failure_policy.is_some()) {
+            return Some(requests::copy_failure_policy(config, policy));
+        }
         if !is_bundled || has_one_host(deployment?, view) {
             return Some(requests::halve_traefik(config));
         }
         separate(deployment?, view, calm)
     }
 
-    fn config(&self) -> Option<&Metadata> {
-        self.configs.iter().map(|it| &it.metadata).find(|it| it.name == TRAEFIK)
+    fn config(&self) -> Option<&HelmObject> {
+        self.configs.iter().find(|it| it.metadata.name == TRAEFIK)
     }
 
     /// The Deployment `name`, unless it has a volume with data, or the owner has scaled it or changed its pods.

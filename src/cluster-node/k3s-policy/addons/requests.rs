@@ -2,12 +2,14 @@
 
 use serde_json::{Value, json};
 
+use crate::api::{FIELD_MANAGER, Patch, Request};
 use crate::drain::objects::{Deployment, Metadata};
-use crate::drain::requests::{Chore, FIELD_MANAGER, Request, get};
+use crate::drain::requests::Chore;
 
 pub(super) const COREDNS: &str = "coredns";
 pub(super) const TRAEFIK: &str = "traefik";
 
+const DEPLOYMENTS_PATH: &str = "/apis/apps/v1/namespaces/kube-system/deployments";
 const CONFIGS_PATH: &str = "/apis/helm.cattle.io/v1/namespaces/kube-system/helmchartconfigs";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
@@ -34,24 +36,24 @@ env:
 ";
 
 pub fn deployments() -> Request {
-    get("/apis/apps/v1/namespaces/kube-system/deployments")
+    Request::get(DEPLOYMENTS_PATH)
 }
 
 pub fn chart_configs() -> Request {
-    get(CONFIGS_PATH)
+    Request::get(CONFIGS_PATH)
 }
 
 pub fn charts() -> Request {
-    get("/apis/helm.cattle.io/v1/namespaces/kube-system/helmcharts")
+    Request::get("/apis/helm.cattle.io/v1/namespaces/kube-system/helmcharts")
 }
 
 pub fn autoscalers() -> Request {
-    get("/apis/autoscaling/v1/namespaces/kube-system/horizontalpodautoscalers")
+    Request::get("/apis/autoscaling/v1/namespaces/kube-system/horizontalpodautoscalers")
 }
 
 /// Lists its pods.
 pub fn pods() -> Request {
-    get("/api/v1/namespaces/kube-system/pods")
+    Request::get("/api/v1/namespaces/kube-system/pods")
 }
 
 /// k3s's constraint also counts nodes that are cordoned or dead, and would keep a replica Pending for them.
@@ -62,52 +64,51 @@ pub(super) fn double_coredns(deployment: &Deployment) -> Chore {
         spec["template"] = json!({"spec": {"topologySpreadConstraints": [constraint]}});
     }
 
-    let request = patch("deployment", "strategic", &deployment.metadata, &spec);
+    let request = patch(Patch::Strategic, DEPLOYMENTS_PATH, &deployment.metadata, &spec);
     Chore { request, text: "several nodes can run CoreDNS: giving it two replicas".to_owned() }
 }
 
 pub(super) fn halve_coredns(deployment: &Deployment) -> Chore {
-    let request = patch("deployment", "strategic", &deployment.metadata, &json!({"replicas": 1}));
+    let request = patch(Patch::Strategic, DEPLOYMENTS_PATH, &deployment.metadata, &json!({"replicas": 1}));
     Chore { request, text: "only one node can run CoreDNS: removing its second replica".to_owned() }
 }
 
-pub(super) fn double_traefik() -> Chore {
-    let config = json!({
+/// `policy` is the `failurePolicy` of the chart.
+pub(super) fn double_traefik(policy: &str) -> Chore {
+    let mut config = json!({
         "apiVersion": "helm.cattle.io/v1",
         "kind": "HelmChartConfig",
         "metadata": {"name": TRAEFIK},
         "spec": {"valuesContent": TRAEFIK_VALUES},
     });
-    let request = send("create", &format!("{CONFIGS_PATH}?fieldManager={FIELD_MANAGER}"), &config);
+    if !policy.is_empty() {
+        config["spec"]["failurePolicy"] = policy.into();
+    }
+
+    let request = Request::post(format!("{CONFIGS_PATH}?fieldManager={FIELD_MANAGER}"), config);
     Chore { request, text: "several nodes can run Traefik: giving it two replicas".to_owned() }
+}
+
+pub(super) fn copy_failure_policy(config: &Metadata, policy: &str) -> Chore {
+    let request = patch(Patch::Merge, CONFIGS_PATH, config, &json!({"failurePolicy": policy}));
+    Chore { request, text: format!("Traefik's chart has the failurePolicy {policy}: giving it to its HelmChartConfig") }
 }
 
 pub(super) fn halve_traefik(config: &Metadata) -> Chore {
     let options = json!({"preconditions": {"resourceVersion": config.resource_version}});
-    let request = send("delete", &format!("{CONFIGS_PATH}/{TRAEFIK}"), &options);
+    let request = Request::delete(format!("{CONFIGS_PATH}/{TRAEFIK}"), options);
     Chore { request, text: "k3s's Traefik needs no second replica: deleting its HelmChartConfig".to_owned() }
 }
 
 pub(super) fn yield_traefik(config: &Metadata) -> Chore {
-    let request = patch("helmchartconfig.helm.cattle.io", "merge", config, &json!({"valuesContent": null}));
+    let request = patch(Patch::Merge, CONFIGS_PATH, config, &json!({"valuesContent": null}));
     Chore {
         request,
         text: "Traefik's HelmChartConfig has values of the owner: removing those of node-agent".to_owned(),
     }
 }
 
-fn send(verb: &str, path: &str, body: &Value) -> Request {
-    Request { input: body.to_string(), ..Request::new(&[verb, &format!("--raw={path}"), "--filename=-"]) }
-}
-
-fn patch(kind: &str, style: &str, object: &Metadata, spec: &Value) -> Request {
+fn patch(kind: Patch, collection: &str, object: &Metadata, spec: &Value) -> Request {
     let patch = json!({"metadata": {"resourceVersion": object.resource_version}, "spec": spec});
-    Request::new(&[
-        "patch",
-        &format!("{kind}/{}", object.name),
-        "--namespace=kube-system",
-        &format!("--type={style}"),
-        &format!("--field-manager={FIELD_MANAGER}"),
-        &format!("--patch={patch}"),
-    ])
+    Request::patch(kind, &format!("{collection}/{}", object.name), patch)
 }

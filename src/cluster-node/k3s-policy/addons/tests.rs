@@ -165,6 +165,23 @@ fn the_values_for_traefik_reach_no_configuration_of_the_owner() {
 }
 
 #[test]
+fn the_failure_policy_of_the_chart_stays_in_force() {
+    let written = |addons: &mut Addons| {
+        addons.charts[0].spec.failure_policy = "retry".to_owned();
+        let chore = addons.chores(nodes("ab"), Vec::new(), &members("ab"), EVICTION_DELAY).pop()?;
+        Some(chore.request.body?["spec"]["failurePolicy"].clone())
+    };
+    assert_eq!(written(&mut bundled()), Some(json!("retry")));
+
+    // An earlier version has left the policy to the API's default.
+    let mut addons = doubled();
+    addons.configs[0].spec.failure_policy = "reinstall".to_owned();
+    assert_eq!(written(&mut addons), Some(json!("retry")));
+    write(&mut addons.configs[0].metadata, "kubectl-edit", &json!({"f:failurePolicy": {}}));
+    assert_eq!(written(&mut addons), None);
+}
+
+#[test]
 fn replicas_on_one_node_are_separated_while_both_serve() {
     let pods = [replicas(COREDNS, "ab"), replicas(TRAEFIK, "bb")].concat();
     assert_eq!(chores(&doubled(), nodes("ab"), pods.clone()), ["b runs both replicas of traefik: moving /traefik-1"]);

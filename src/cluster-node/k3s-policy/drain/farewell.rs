@@ -3,40 +3,28 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::objects::{EndpointSlice, Metadata, Pod};
-use super::requests::Request;
+use super::requests::{mark_not_ready, pod_path};
+use crate::api::Request;
 
-/// The API paths of the pods of `node` to mark as not ready. A pod keeps its requests if no other node serves its
+/// The requests that mark the pods of `node` as not ready. A pod keeps its traffic if no other node serves its
 /// Service, because other pods may need it while they stop.
-pub fn withdrawals(slices: &[EndpointSlice], node: &str) -> Vec<String> {
+pub fn withdrawals(slices: &[EndpointSlice], node: &str) -> Vec<Request> {
     let ready = || slices.iter().flat_map(EndpointSlice::serving);
     let elsewhere: BTreeSet<_> = ready().filter(|(_, it)| it.node_name != node).map(|(service, _)| service).collect();
     let here = ready().filter(|(service, it)| it.node_name == node && elsewhere.contains(service));
     let targets = here.map(|(_, it)| &it.target_ref).filter(|target| target.kind == "Pod");
     let pods: BTreeSet<_> = targets.map(|target| (&target.namespace, &target.name)).collect();
-    pods.into_iter().map(|(namespace, name)| format!("/api/v1/namespaces/{namespace}/pods/{name}")).collect()
-}
-
-/// Marks the pod at `path` as not ready. The request has the whole pod: `kubectl patch` would first read the subresource
-/// `status`, which kubelet may only write.
-pub fn not_ready(path: &str, mut pod: Value) -> Request {
-    let conditions = pod.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
-    for condition in conditions.into_iter().flatten().filter(|condition| condition["type"] == "Ready") {
-        condition["status"] = "False".into();
-    }
-    let arguments = ["replace", &format!("--raw={path}/status"), "--filename=-", "--validate=false"];
-    Request { input: pod.to_string(), ..Request::new(&arguments) }
+    pods.into_iter().map(|(namespace, name)| mark_not_ready(namespace, name)).collect()
 }
 
 /// The requests that complete the deletion of the terminating ones among `pods`, whose containers must have ended.
 pub fn deletions(pods: &[Pod]) -> Vec<Request> {
     let request = |pod: &Pod| {
         let Metadata { namespace, name, uid, .. } = &pod.metadata;
-        let path = format!("--raw=/api/v1/namespaces/{namespace}/pods/{name}");
-        let options = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}});
-        Request { input: options.to_string(), ..Request::new(&["delete", &path, "--filename=-"]) }
+        Request::delete(pod_path(namespace, name), json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}))
     };
     pods.iter().filter(|pod| pod.is_terminating()).map(request).collect()
 }
@@ -45,7 +33,7 @@ pub fn deletions(pods: &[Pod]) -> Vec<Request> {
 mod tests {
     use serde_json::{from_value, json};
 
-    use super::{EndpointSlice, withdrawals};
+    use super::{EndpointSlice, mark_not_ready, withdrawals};
 
     #[test]
     fn a_pod_leaves_only_a_service_that_another_node_serves() {
@@ -58,6 +46,6 @@ mod tests {
         let mut slices =
             [("web", "a", true), ("web", "b", true), ("db", "a", true), ("db", "b", false)].map(slice).to_vec();
         slices.push(from_value(json!({"endpoints": null})).unwrap());
-        assert_eq!(withdrawals(&slices, "a"), ["/api/v1/namespaces/d/pods/web-a"]);
+        assert_eq!(withdrawals(&slices, "a"), [mark_not_ready("d", "web-a")]);
     }
 }

@@ -1,6 +1,7 @@
 //! The fields of Kubernetes' objects that a node reads, under their names in the API's JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -47,13 +48,6 @@ macro_rules! objects {
     )*};
 }
 
-/// The answer to a request for several objects.
-#[derive(Debug, Deserialize)]
-pub struct List<T> {
-    /// The objects.
-    pub items: Vec<T>,
-}
-
 objects! {
     /// `ObjectMeta`.
     Metadata {
@@ -66,6 +60,7 @@ objects! {
         deletion_grace_period_seconds: Option<u64>,
         labels: Map,
         annotations: Map,
+        finalizers: Vec<String>,
         owner_references: Vec<Owner>,
         managed_fields: Vec<ManagedFields>,
     }
@@ -82,6 +77,7 @@ objects! {
         #[serde(rename = "f:unschedulable")] unschedulable: Option<IgnoredAny>,
         #[serde(rename = "f:replicas")] replicas: Option<IgnoredAny>,
         #[serde(rename = "f:template")] template: TemplateFields,
+        #[serde(rename = "f:failurePolicy")] failure_policy: Option<IgnoredAny>,
         #[serde(rename = "f:set")] set: Option<IgnoredAny>,
         #[serde(rename = "f:values")] values: Option<IgnoredAny>,
         #[serde(rename = "f:valuesContent")] values_content: Option<IgnoredAny>,
@@ -218,7 +214,9 @@ objects! {
     /// `HorizontalPodAutoscalerSpec`.
     AutoscalerSpec { scale_target_ref: Target, }
     /// A HelmChart or a HelmChartConfig of k3s.
-    HelmObject { metadata: Metadata, }
+    HelmObject { metadata: Metadata, spec: HelmSpec, }
+    /// The `spec` of both.
+    HelmSpec { failure_policy: String, }
 
     /// A Deployment, a StatefulSet, a DaemonSet or a CronJob.
     Workload { #[serde(skip)] kind: WorkloadKind, metadata: Metadata, spec: WorkloadSpec, status: WorkloadStatus, }
@@ -241,9 +239,11 @@ objects! {
     /// A Job.
     Job { metadata: Metadata, status: JobStatus, }
     /// `JobStatus`.
-    JobStatus { conditions: Vec<Condition>, }
+    JobStatus { conditions: Vec<Condition>, failed: u32, }
     /// A namespace.
     Namespace { metadata: Metadata, }
+    /// A ConfigMap.
+    ConfigMap { metadata: Metadata, data: Map, }
     /// A Lease.
     Lease { metadata: Metadata, spec: LeaseSpec, }
     /// `LeaseSpec`.
@@ -361,6 +361,10 @@ impl Node {
 
     pub(crate) fn mesh_address(&self) -> Option<&str> {
         self.status.addresses.iter().find(|it| it.kind == "InternalIP").map(|it| it.address.as_str())
+    }
+
+    pub(crate) fn ipv4_addresses(&self) -> Vec<Ipv4Addr> {
+        self.status.addresses.iter().filter_map(|it| it.address.parse().ok()).collect()
     }
 
     pub(crate) fn has_address_in(&self, addresses: &BTreeSet<String>) -> bool {

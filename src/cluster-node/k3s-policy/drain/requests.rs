@@ -1,30 +1,14 @@
-//! The requests of a drain, as arguments for kubectl. Most use `--raw`, which saves the discovery of the API.
-//! `kubectl drain` is of no use: it reads DaemonSets, which kubelet may not.
+//! The requests that read nodes, pods and workloads, and those of a drain.
 
 use serde_json::json;
 
 use super::objects::{Claim, Metadata, Node, Pod, VolumeClaim, WorkloadKind};
 use super::{Method, Removal};
+use crate::api::{FIELD_MANAGER, Patch, Request};
 use crate::version::Version;
 
-/// The name under which the API records the fields that these requests set.
-pub(crate) const FIELD_MANAGER: &str = "clusteros";
 /// The first minor version of Kubernetes with evictions in `policy/v1`.
 const POLICY_V1_MINOR: u32 = 22;
-
-/// A call of kubectl.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Request {
-    pub arguments: Vec<String>,
-    pub input: String,
-}
-
-impl Request {
-    /// A call without input.
-    pub(crate) fn new(arguments: &[&str]) -> Request {
-        Request { arguments: arguments.iter().map(|&word| word.to_owned()).collect(), input: String::new() }
-    }
-}
 
 /// A change in Kubernetes.
 #[derive(Debug)]
@@ -68,68 +52,75 @@ pub fn is_cordoned_by_drain(node: &Node, has_marker: bool) -> bool {
     node.spec.unschedulable && (by_itself || Cordoner::Coordinator.has_marked(node))
 }
 
-/// Reads what the API has at `path`.
-pub fn get(path: &str) -> Request {
-    Request::new(&["get", &format!("--raw={path}")])
+pub(crate) fn node_path(name: &str) -> String {
+    format!("/api/v1/nodes/{name}")
+}
+
+pub(crate) fn pod_path(namespace: &str, name: &str) -> String {
+    format!("/api/v1/namespaces/{namespace}/pods/{name}")
+}
+
+/// Reads the Node `name`.
+pub fn read_node(name: &str) -> Request {
+    Request::get(node_path(name))
 }
 
 pub fn nodes() -> Request {
-    get("/api/v1/nodes")
+    Request::get("/api/v1/nodes")
 }
 
 /// Lists the node `name` alone. Unlike a request for the object, this succeeds if the node has not registered yet.
 pub fn node(name: &str) -> Request {
-    get(&format!("/api/v1/nodes?fieldSelector=metadata.name%3D{name}"))
+    Request::get(format!("/api/v1/nodes?fieldSelector=metadata.name%3D{name}"))
 }
 
 pub fn pods() -> Request {
-    get("/api/v1/pods")
+    Request::get("/api/v1/pods")
 }
 
 pub fn pods_of(node: &str) -> Request {
-    get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}"))
+    Request::get(format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}"))
 }
 
 pub fn services() -> Request {
-    get("/api/v1/services")
+    Request::get("/api/v1/services")
 }
 
 pub fn endpoint_slices() -> Request {
-    get("/apis/discovery.k8s.io/v1/endpointslices")
+    Request::get("/apis/discovery.k8s.io/v1/endpointslices")
 }
 
 pub fn budgets() -> Request {
-    get("/apis/policy/v1/poddisruptionbudgets")
+    Request::get("/apis/policy/v1/poddisruptionbudgets")
 }
 
 pub fn namespaces() -> Request {
-    get("/api/v1/namespaces")
+    Request::get("/api/v1/namespaces")
 }
 
 pub fn workloads(kind: WorkloadKind) -> Request {
     let group = if kind == WorkloadKind::CronJob { "batch" } else { "apps" };
-    get(&format!("/apis/{group}/v1/{}s", kind.word()))
+    Request::get(format!("/apis/{group}/v1/{}s", kind.word()))
 }
 
 pub fn jobs() -> Request {
-    get("/apis/batch/v1/jobs")
+    Request::get("/apis/batch/v1/jobs")
 }
 
-/// Removes the `NoExecute` taint `key` from `node`.
+/// Removes the `NoExecute` taint `key` from `node`, unless that has changed since it was read.
 pub fn untaint(node: &Node, key: &str) -> Request {
-    Request::new(&["taint", "node", node.name(), &format!("{key}:NoExecute-")])
+    let indices = node.spec.taints.iter().enumerate().rev().filter(|(_, it)| it.key == key && it.effect == "NoExecute");
+    let operations = indices.flat_map(|(index, _)| {
+        let path = format!("/spec/taints/{index}");
+        [json!({"op": "test", "path": format!("{path}/key"), "value": key}), json!({"op": "remove", "path": path})]
+    });
+    Request::patch(Patch::Json, &node_path(node.name()), operations.collect())
 }
 
-/// Marks a pod as not ready, with the admin's credentials. A patch does not conflict with that of another server.
+/// Marks a pod as not ready. A patch does not conflict with that of another server, and kubelet may send it too.
 pub fn mark_not_ready(namespace: &str, name: &str) -> Request {
-    let patch = format!("--patch={}", json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}));
-    Request::new(&[
-        "patch",
-        &format!("pod/{name}"),
-        &format!("--namespace={namespace}"),
-        "--subresource=status",
-        &patch,
-    ])
+    let patch = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
+    Request::patch(Patch::Strategic, &format!("{}/status", pod_path(namespace, name)), patch)
 }
 
 /// Marks endpoints of an EndpointSlice as not ready. Each has its index and the name of its pod, and the request fails if
@@ -143,35 +134,31 @@ pub(crate) fn mark_endpoints(slice: &Metadata, endpoints: &[(usize, &str)]) -> R
             json!({"op": "add", "path": path("conditions/serving"), "value": false}),
         ]
     });
-    Request::new(&[
-        "patch",
-        &format!("endpointslice.discovery.k8s.io/{}", slice.name),
-        &format!("--namespace={}", slice.namespace),
-        "--type=json",
-        &format!("--patch={}", serde_json::Value::from_iter(operations)),
-    ])
+    let path = format!("/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices/{}", slice.namespace, slice.name);
+    Request::patch(Patch::Json, &path, operations.collect())
 }
 
 /// Reads the ReplicaSet that controls `pod`.
 pub fn replica_set(pod: &Pod) -> Option<Request> {
-    Some(get(&format!("/apis/apps/v1/namespaces/{}/replicasets/{}", pod.metadata.namespace, pod.controller()?.name)))
+    Some(Request::get(format!(
+        "/apis/apps/v1/namespaces/{}/replicasets/{}",
+        pod.metadata.namespace,
+        pod.controller()?.name
+    )))
 }
 
 pub fn claim(Claim { namespace, name }: &Claim) -> Request {
-    get(&format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}"))
+    Request::get(format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}"))
 }
 
 /// Reads the PersistentVolume of a claim; `None` if the claim is not bound.
 pub fn volume(claim: &VolumeClaim) -> Option<Request> {
     let name = &claim.spec.volume_name;
-    (!name.is_empty()).then(|| get(&format!("/api/v1/persistentvolumes/{name}")))
+    (!name.is_empty()).then(|| Request::get(format!("/api/v1/persistentvolumes/{name}")))
 }
 
-fn patch(node: &Node, patch: &serde_json::Value) -> Request {
-    let manager = format!("--field-manager={FIELD_MANAGER}");
-    let patch = format!("--patch={patch}");
-    let arguments = ["patch", "node", node.name(), "--type=merge", "--output=json", &manager, &patch];
-    Request { arguments: arguments.map(str::to_owned).into(), input: String::new() }
+pub(crate) fn patch_node(node: &Node, patch: serde_json::Value) -> Request {
+    Request::patch(Patch::Merge, &node_path(node.name()), patch)
 }
 
 /// Cordons `node`, unless it has changed since it was read: its owner may have cordoned it meanwhile. The answer
@@ -179,7 +166,7 @@ fn patch(node: &Node, patch: &serde_json::Value) -> Request {
 pub fn cordon(node: &Node, by: Cordoner) -> Request {
     let metadata =
         json!({"resourceVersion": node.metadata.resource_version, "annotations": {by.annotation(): "cordoned"}});
-    patch(node, &json!({"metadata": metadata, "spec": {"unschedulable": true}}))
+    patch_node(node, json!({"metadata": metadata, "spec": {"unschedulable": true}}))
 }
 
 /// Removes the annotations of a drain, and with `uncordon` also the cordon; `None` if there is nothing to remove.
@@ -188,17 +175,16 @@ pub fn release(node: &Node, uncordon: bool) -> Option<Request> {
     let metadata = json!({"annotations": {all[0].annotation(): null, all[1].annotation(): null}});
     let spec = if uncordon { json!({"unschedulable": null}) } else { json!({}) };
     (uncordon || all.iter().any(|by| by.has_marked(node)))
-        .then(|| patch(node, &json!({"metadata": metadata, "spec": spec})))
+        .then(|| patch_node(node, json!({"metadata": metadata, "spec": spec})))
 }
 
 /// Evicts or deletes a pod of `node`.
 pub fn remove(removal: &Removal, node: &Node) -> Request {
     let Removal { namespace, name, uid, method, grace_period } = removal;
     let seconds = grace_period.map(|time| time.as_secs());
-    let path = format!("--raw=/api/v1/namespaces/{namespace}/pods/{name}");
+    let path = pod_path(namespace, name);
     if *method == Method::Delete {
-        let query = seconds.map(|seconds| format!("?gracePeriodSeconds={seconds}")).unwrap_or_default();
-        return Request::new(&["delete", &(path + &query)]);
+        return Request::delete(path, json!({"gracePeriodSeconds": seconds}));
     }
 
     // The API is at least as new as kubelet.
@@ -212,8 +198,7 @@ pub fn remove(removal: &Removal, node: &Node) -> Request {
     });
 
     let query = if *method == Method::DryRun { "?dryRun=All" } else { "" };
-    let arguments = vec!["create".to_owned(), format!("{path}/eviction{query}"), "--filename=-".to_owned()];
-    Request { arguments, input: eviction.to_string() }
+    Request::post(format!("{path}/eviction{query}"), eviction)
 }
 
 #[cfg(test)]
@@ -246,6 +231,6 @@ mod tests {
         assert!(!is_cordoned_by_drain(&Node::default(), true));
         assert_eq!(release(&cordoned("other", "kubectl"), false), None);
         let request = release(&cordoned("clusteros-drain", "kubectl"), false).unwrap();
-        assert!(!request.arguments.concat().contains("unschedulable"));
+        assert_eq!(request.body.unwrap()["spec"], json!({}));
     }
 }

@@ -4,30 +4,50 @@ use serde_json::json;
 
 use super::objects::{Node, Pod, Volume};
 use super::placement::admits;
-use super::requests::Request;
-use crate::removal::Registration;
+use super::requests::{node_path, patch_node};
+use crate::api::Request;
 use crate::removal::messages::LocalVolume;
+use crate::removal::{Registration, is_of_k3s};
 
-/// The facts about `node` on which a removal decides.
-pub fn registration(node: &Node) -> Registration {
+/// The facts about `node` on which a removal decides. A deletion is overdue if it began before `overdue`, which is a time
+/// as the API writes it.
+pub fn registration(node: &Node, overdue: &str) -> Registration {
+    let deleted = node.metadata.deletion_timestamp.as_deref();
     Registration {
         name: node.name().to_owned(),
-        addresses: node.status.addresses.iter().filter_map(|it| it.address.parse().ok()).collect(),
+        addresses: node.ipv4_addresses(),
         is_ready: node.is_ready(),
-        is_terminating: node.metadata.deletion_timestamp.is_some(),
+        is_terminating: deleted.is_some(),
+        is_overdue: deleted.is_some_and(|time| time < overdue),
+        finalizers: node.metadata.finalizers.clone(),
     }
 }
 
 /// Deletes `node`, unless it has changed since it was read: a reinstalled machine may have taken it over.
 pub fn delete(node: &Node) -> Request {
     let preconditions = json!({"uid": node.metadata.uid, "resourceVersion": node.metadata.resource_version});
-    let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": preconditions});
-    let path = format!("--raw=/api/v1/nodes/{}", node.name());
-    Request { arguments: vec!["delete".to_owned(), path, "--filename=-".to_owned()], input: options.to_string() }
+    Request::delete(node_path(node.name()), json!({"preconditions": preconditions}))
+}
+
+/// Deletes the Node `name`; `None` if no Node can have that name. A member chooses its own name, which must not become
+/// another path.
+pub fn delete_named(name: &str) -> Option<Request> {
+    let is_valid = name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
+    is_valid.then(|| Request::delete(node_path(name), json!({})))
+}
+
+/// What k3s has to do for a deleted Node that has left etcd, in this order: forget its password, which would refuse
+/// a new node with that name, and remove its finalizers.
+pub fn finalize(node: &Node) -> [Request; 2] {
+    let secret = format!("/api/v1/namespaces/kube-system/secrets/{}.node-password.k3s", node.name());
+    let others = Vec::from_iter(node.metadata.finalizers.iter().filter(|name| !is_of_k3s(name)));
+    let metadata = json!({"resourceVersion": node.metadata.resource_version, "finalizers": others});
+    [Request::delete(secret, json!({})), patch_node(node, json!({"metadata": metadata}))]
 }
 
 pub fn volumes() -> Request {
-    Request { arguments: vec!["get".to_owned(), "--raw=/api/v1/persistentvolumes".to_owned()], input: String::new() }
+    Request::get("/api/v1/persistentvolumes")
 }
 
 /// The `volumes` and the host paths whose data is on the nodes `leaving`, which run `pods`.
@@ -46,4 +66,28 @@ pub fn lost_volumes(volumes: &[Volume], leaving: &[&Node], staying: &[&Node], po
         Some(LocalVolume { name: format!("hostPath of {}", pod.name()), claim: None, path })
     });
     volumes.iter().filter_map(lost).chain(directories).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::{delete_named, finalize};
+
+    #[test]
+    fn a_name_cannot_delete_anything_but_its_node() {
+        assert_eq!(delete_named("pc-1.lan").unwrap().path, "/api/v1/nodes/pc-1.lan");
+        for name in ["", "..", "a/../../namespaces/default", "a?labelSelector=", "a b", "%2e"] {
+            assert_eq!(delete_named(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn the_finalizer_of_another_controller_stays() {
+        let finalizers = ["wrangler.cattle.io/node", "wrangler.cattle.io/managed-etcd-controller", "example.com/disks"];
+        let node = from_value(json!({"metadata": {"name": "a", "finalizers": finalizers}})).unwrap();
+        let [secret, patch] = finalize(&node);
+        assert!(secret.path.ends_with("/secrets/a.node-password.k3s"));
+        assert_eq!(patch.body.unwrap()["metadata"]["finalizers"], json!(["example.com/disks"]));
+    }
 }

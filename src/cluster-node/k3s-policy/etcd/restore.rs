@@ -13,6 +13,8 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::version::Version;
+
 /// The gossip tag with a server's [`Mark`]. A cluster that was never restored does not have it.
 pub const TAG: &str = "etcd";
 
@@ -99,6 +101,9 @@ pub struct Intent {
     pub mark: Mark,
     /// The data to continue with.
     pub source: Source,
+    /// The k3s that has written the snapshot, if a backup says so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<Version>,
     /// The other servers at the time of the command. After a power cut gossip may not show them yet.
     pub servers: Vec<Ipv4Addr>,
     /// Whether the old data is completely set aside.
@@ -258,7 +263,9 @@ impl View {
 
         match (self.step(), &self.history.failed) {
             (Step::Hold(why), _) => Some(format!("k3s waits: {why}")),
-            (Step::Follow(server, _), _) => Some(format!("k3s waits for the restored etcd on {}", server.name)),
+            (Step::Follow(server, _), _) => {
+                Some(format!("k3s waits for the restored etcd on {}; see 'initctl status k3s' there", server.name))
+            }
             (Step::Start, _) => {
                 let foreign = |server: &&Server| {
                     let mark = server.mark.filter(|mark| mark.after.is_some());
@@ -371,7 +378,14 @@ mod tests {
 
     fn intent(epoch: u64) -> Intent {
         let servers = vec![address(9), address(1)];
-        Intent { mark: pending(epoch), source: Source::Snapshot, servers, is_set_aside: false, failures: Vec::new() }
+        Intent {
+            mark: pending(epoch),
+            source: Source::Snapshot,
+            version: None,
+            servers,
+            is_set_aside: false,
+            failures: Vec::new(),
+        }
     }
 
     #[test]

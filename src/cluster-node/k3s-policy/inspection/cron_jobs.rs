@@ -30,6 +30,6 @@ pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
     (end.kind == "Failed").then(|| Cause { text: end.reason.clone(), command })
 }
 
-fn end(job: &Job) -> Option<&Condition> {
+pub(super) fn end(job: &Job) -> Option<&Condition> {
     job.status.conditions.iter().find(|it| matches!(it.kind.as_str(), "Complete" | "Failed") && it.status == "True")
 }

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::Request;
 use crate::drain::objects::{Map, Workload};
-use crate::drain::requests::{self, Request};
+use crate::drain::requests;
 
 /// Beyond these limits, one list of all pods is cheaper.
 const MAX_REQUESTS: usize = 6;
@@ -37,14 +38,14 @@ pub fn requests(focus: &Focus, workloads: &[Workload]) -> Vec<Request> {
             Selection::Labelled(namespace, labels) => {
                 match labels.iter().filter(|it| !it.1.is_empty()).min_by_key(users) {
                     Some((key, value)) => values.entry(key).or_default().push(value),
-                    None => all.push(requests::get(&format!("/api/v1/namespaces/{namespace}/pods"))),
+                    None => all.push(Request::get(format!("/api/v1/namespaces/{namespace}/pods"))),
                 }
             }
         }
     }
 
     for (key, values) in values {
-        all.push(requests::get(&format!("/api/v1/pods?labelSelector={key}+in+({})", values.join(","))));
+        all.push(Request::get(format!("/api/v1/pods?labelSelector={key}+in+({})", values.join(","))));
     }
     if all.len() > MAX_REQUESTS || focus.len() > MAX_SELECTIONS { vec![requests::pods()] } else { all }
 }

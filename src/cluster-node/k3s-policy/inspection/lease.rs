@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::api::{self, Status};
+use crate::api::{self, Request, Status};
 use crate::drain::objects::Lease;
-use crate::drain::requests::{self, Request};
 use base::Time;
 use findings::{Finding, Kind};
 
@@ -36,7 +35,7 @@ impl Candidate {
 
 /// Lists the Lease. The request also succeeds if there is none.
 pub fn read() -> Request {
-    requests::get(&format!("{LEASES}?fieldSelector=metadata.name%3D{NAME}"))
+    Request::get(format!("{LEASES}?fieldSelector=metadata.name%3D{NAME}"))
 }
 
 /// Takes or renews `lease`, unless it has changed. `stamp` is the present time, with milliseconds.
@@ -50,9 +49,7 @@ pub fn write(lease: &Lease, own: &str, stamp: &str, duration: Duration) -> Reque
         "spec": {"holderIdentity": own, "renewTime": time, "leaseDurationSeconds": duration.as_secs()},
     });
 
-    let (verb, end) = if version.is_empty() { ("create", String::new()) } else { ("replace", format!("/{NAME}")) };
-    let arguments = [verb, &format!("--raw={LEASES}{end}"), "--validate=false", "--filename=-"].map(str::to_owned);
-    Request { arguments: arguments.into(), input: object.to_string() }
+    if version.is_empty() { Request::post(LEASES, object) } else { Request::put(format!("{LEASES}/{NAME}"), object) }
 }
 
 /// The finding for this error of [`write()`]; `None` if another server was faster.

@@ -2,6 +2,7 @@
 
 mod cron_jobs;
 pub mod focus;
+pub mod helm_jobs;
 pub mod lease;
 mod pods;
 #[cfg(test)]

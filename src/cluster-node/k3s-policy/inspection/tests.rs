@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, from_value, json};
 
 use super::focus::{self, Selection};
+use super::helm_jobs::HelmJobs;
 use super::lease::{self, Candidate};
 use super::workloads::{Moment, Workloads};
 use crate::api;
@@ -52,7 +53,7 @@ fn judge(all: Vec<Workload>, pods: &[Value], jobs: &[Value]) -> Vec<Finding> {
     let members =
         Members { names: ["up", "dead"].map(String::from).into(), alive: ["up".into()].into(), ..Members::default() };
 
-    let workloads = Workloads { all, jobs: from_value(json!(jobs)).unwrap() };
+    let workloads = Workloads { all, jobs: from_value(json!(jobs)).unwrap(), ..Workloads::default() };
     workloads.judge(&objects, &members, Moment { now: UnixTime::from_secs(NOW), after: Duration::from_secs(300) }).0
 }
 
@@ -116,7 +117,7 @@ fn suspects_share_a_request_by_their_rarest_label() {
     let labels = |name: &str| json!({"all": "x", "app": name});
     let all = ["a", "b"].map(|it| workload(StatefulSet, &json!({"selector": {"matchLabels": labels(it)}}), &json!({})));
     let focus = ["a", "b"].map(|it| Selection::Labelled("d".into(), from_value(labels(it)).unwrap())).into();
-    assert_eq!(focus::requests(&focus, &all), [crate::drain::requests::get("/api/v1/pods?labelSelector=app+in+(a,b)")]);
+    assert_eq!(focus::requests(&focus, &all), [api::Request::get("/api/v1/pods?labelSelector=app+in+(a,b)")]);
 }
 
 #[test]
@@ -129,6 +130,30 @@ fn the_lease_passes_on_if_its_holder_is_dead_or_idle() {
         let lease = from_value(json!({"metadata": {"resourceVersion": version}, "spec": spec})).unwrap();
         assert_eq!(candidate.claims(&lease, "b", &[alive.into()].into(), Time::from_secs(secs)), claims, "{secs}");
     }
-    let conflict = api::Error::from_kubectl("Error from server (Conflict): the object has been modified");
+    let conflict = api::Error::Status(api::Status::Conflict, String::new());
     assert_eq!(lease::refusal(&conflict), None);
+}
+
+#[test]
+fn a_helm_job_that_keeps_failing_is_a_finding() {
+    let findings = |status: Value, restarts: u32| {
+        let metadata = json!({"namespace": "kube-system", "name": "helm-install-traefik", "uid": "u"});
+        let mut pod = ready_pod("up", 5);
+        pod["status"]["containerStatuses"][0]["restartCount"] = json!(restarts);
+        let helm = HelmJobs {
+            jobs: from_value(json!([{"metadata": metadata, "status": status}])).unwrap(),
+            pods: from_value(json!([pod])).unwrap(),
+        };
+        let moment = Moment { now: UnixTime::from_secs(NOW), after: Duration::from_secs(300) };
+        Workloads { helm, ..Workloads::default() }.judge(&Objects::default(), &Members::default(), moment).0
+    };
+    let ended = |kind: &str| json!({"conditions": [{"type": kind, "status": "True"}]});
+
+    // Traefik's first Job fails until that of its CRDs is done.
+    assert_eq!(findings(json!({}), 2), []);
+    assert_eq!(findings(ended("Complete"), 9), []);
+    for (status, restarts) in [(json!({}), 3), (json!({"failed": 3}), 0), (ended("Failed"), 0)] {
+        let [finding] = &findings(status, restarts)[..] else { panic!("not one finding") };
+        assert!(finding.text.starts_with("the Helm Job kube-system/helm-install-traefik "), "{finding:?}");
+    }
 }

@@ -1,9 +1,10 @@
-//! Finds the workloads that lack ready pods, and the CronJobs whose last run has failed.
+//! Finds the workloads that lack ready pods, the CronJobs whose last run has failed, and failing Helm Jobs.
 
 use std::collections::BTreeSet;
 
 use super::cron_jobs;
 use super::focus::{Focus, Selection};
+use super::helm_jobs::HelmJobs;
 pub use super::pods::Moment;
 use super::pods::{self, Cause};
 use crate::drain::objects::{Job, Metadata, Namespace, Pod, Workload, WorkloadKind};
@@ -22,6 +23,7 @@ pub struct Workloads {
     pub all: Vec<Workload>,
     /// All Jobs, if [`Workloads::needs_jobs`].
     pub jobs: Vec<Job>,
+    pub helm: HelmJobs,
 }
 
 impl Workloads {
@@ -32,7 +34,9 @@ impl Workloads {
         };
         let excluded = namespaces.iter().map(|it| &it.metadata).filter(|it| is_excluded(it));
         let excluded: BTreeSet<&String> = excluded.map(|it| &it.name).collect();
-        self.all.retain(|it| !is_excluded(&it.metadata) && !excluded.contains(&it.metadata.namespace));
+        let counts = |it: &Metadata| !is_excluded(it) && !excluded.contains(&it.namespace);
+        self.all.retain(|it| counts(&it.metadata));
+        self.helm.jobs.retain(|it| counts(&it.metadata));
     }
 
     /// Whether a CronJob may have failed.
@@ -60,6 +64,7 @@ impl Workloads {
         let focus = found.iter().filter_map(|(workload, _)| selection(workload)).collect();
 
         let mut findings: Vec<Finding> = found.into_iter().map(|(_, finding)| finding).collect();
+        findings.extend(self.helm.findings());
         findings.sort_by_key(|finding| finding.severity == Severity::Note);
         let rest = findings.split_off(findings.len().min(MAX_FINDINGS));
         if let Some(first) = rest.first() {

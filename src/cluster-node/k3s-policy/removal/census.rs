@@ -35,7 +35,7 @@ impl Host {
         matches!(self.presence, Presence::Up(_))
     }
 
-    fn has_node_name(&self, node: &str) -> bool {
+    pub(crate) fn has_node_name(&self, node: &str) -> bool {
         let is_suffix = |text: &str| text.len() == SUFFIX_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let rest = node.strip_prefix(&self.name.to_ascii_lowercase());
         rest.is_some_and(|rest| rest.is_empty() || rest.strip_prefix('-').is_some_and(is_suffix))
@@ -100,7 +100,7 @@ impl Census {
 
     /// The identity that has registered the Node `name` with `addresses`. A reinstalled machine has the name of its
     /// predecessor, but derives other mesh addresses from its id. In a tie the Node is that of a member.
-    pub(super) fn owner(&self, name: &str, addresses: &[Ipv4Addr]) -> Option<&Host> {
+    pub(crate) fn owner(&self, name: &str, addresses: &[Ipv4Addr]) -> Option<&Host> {
         let attempt = |host: &Host| match host.presence {
             Presence::Up(at) if addresses.contains(&at) => Some(0),
             _ => (0..MAX_ATTEMPTS).find(|attempt| addresses.contains(&address(&host.id, self.subnet, *attempt))),

@@ -21,6 +21,14 @@ pub struct Registration {
     pub is_ready: bool,
     /// Whether it was deleted, and waits for k3s's finalizers. One of them removes the member of etcd.
     pub is_terminating: bool,
+    /// Whether k3s should have completed that deletion by now.
+    pub is_overdue: bool,
+    pub finalizers: Vec<String>,
+}
+
+/// Whether k3s itself has set this finalizer of a Node.
+pub(crate) fn is_of_k3s(finalizer: &str) -> bool {
+    finalizer.strip_prefix("wrangler.cattle.io/").is_some_and(|name| name == "node" || name.starts_with("managed-etcd"))
 }
 
 /// The cluster, as a server with a working API sees it.
@@ -51,6 +59,8 @@ pub enum Step {
     Release(Vec<String>, Record),
     /// It deletes the Node with this name, unless that has changed.
     Delete(String),
+    /// It does the work of k3s's finalizers for the Node with this name, which has left etcd.
+    Finalize(String),
     /// It expels this identity.
     Expel(NodeId),
 }
@@ -98,14 +108,14 @@ impl Display for Wait {
         f.write_str(match self {
             Wait::Pods => "its pods to move",
             Wait::Return => "it to be up and Ready; within a few minutes the removal goes on without a drain",
-            Wait::Turn => "another server to leave etcd",
+            Wait::Turn => "another server to leave etcd; 'node-agent status' on a server shows that removal",
             Wait::Quorum(shortfall) => return write!(f, "more servers, because {shortfall}; {QUORUM_ADVICE}"),
             Wait::Finalizer => "k3s to complete the deletion",
             Wait::Registration => {
                 "its Node, without which k3s cannot take it out of etcd; restart k3s on it, or if it is gone for good, \
                  run 'node-agent etcd save' on a server and restore that snapshot"
             }
-            Wait::Key => "the other nodes to take the new key",
+            Wait::Key => "the other nodes to take the new key; 'node-agent keys list' shows who lacks it",
         })
     }
 }
@@ -226,6 +236,16 @@ impl View {
             return Some(Step::Delete(node.name.clone()));
         }
 
+        // The server that has noted a deletion may have a wrong clock, so a stall also counts.
+        let is_due = |(owner, node): &&(NodeId, Registration)| {
+            (node.is_overdue || is_stalled)
+                && self.etcd_member(owner).is_none()
+                && node.finalizers.iter().any(|name| is_of_k3s(name))
+        };
+        if let Some((_, node)) = self.deletions().find(is_due) {
+            return Some(Step::Finalize(node.name.clone()));
+        }
+
         let own = &self.census.own;
         let record = &self.record;
         if record.removes(own) || record.open().next().is_none() {
@@ -246,6 +266,29 @@ impl View {
 
         // A drain may never succeed, so all other steps come first.
         record.open().filter_map(|removal| self.step(removal).ok()).min_by_key(|step| matches!(step, Step::Drain(..)))
+    }
+
+    /// The terminating Nodes of the identities that leave, or have left.
+    pub fn deletions(&self) -> impl Iterator<Item = &(NodeId, Registration)> {
+        let leaves = |id: &NodeId| self.record.removes(id) || !self.census.is_member(id);
+        self.nodes.iter().filter(move |(owner, node)| node.is_terminating && leaves(owner))
+    }
+
+    /// Why the deletion of the Node of `id` is overdue, and the remedy; `None` if no owner is needed.
+    pub fn hold(&self, id: &NodeId) -> Option<String> {
+        let Registration { name, finalizers, .. } = self.nodes_of(id).find(|node| node.is_overdue)?;
+        if self.etcd_member(id).is_some() {
+            return Some(format!(
+                "k3s has not taken {name} out of etcd; start any server that is down, and otherwise type \
+                 'initctl restart k3s --wait' on each remaining server in turn"
+            ));
+        }
+
+        let foreign = finalizers.iter().find(|name| !is_of_k3s(name))?;
+        Some(format!(
+            "the finalizer {foreign} holds the Node {name}; if its controller is gone, type on a server: k3s kubectl \
+             patch node {name} --type=merge -p '{{\"metadata\":{{\"finalizers\":null}}}}'"
+        ))
     }
 
     /// What `removal` waits for.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::decision::{Refusal, Wait};
 use super::quorum::EtcdMember;
 use super::record::Removal;
+use base::text::printable;
 use mesh::NodeId;
 
 /// A request to a server. Each may be repeated, also to another server.
@@ -58,4 +59,15 @@ pub struct Departure {
     pub removal: Option<Removal>,
     /// What the removal waits for.
     pub wait: Option<Wait>,
+    /// What holds its Node, with the remedy. Older versions send none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold: Option<String>,
+}
+
+impl Departure {
+    /// What it waits for, for the owner.
+    pub fn obstacle(&self) -> Option<String> {
+        let wait = self.wait.as_ref()?;
+        Some(self.hold.as_ref().map_or_else(|| wait.to_string(), |hold| format!("{wait}: {}", printable(hold))))
+    }
 }

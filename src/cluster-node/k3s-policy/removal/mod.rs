@@ -15,4 +15,5 @@ pub mod record;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use decision::is_of_k3s;
 pub use decision::{Activity, Refusal, Registration, Step, View, Wait};

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::census::Census;
-use crate::drain::requests::Request;
+use crate::api::Request;
 use crate::restore::Epoch;
 use base::text::{from_hex, to_hex};
 use mesh::{Identity, NodeId};
@@ -69,8 +69,7 @@ pub struct Record {
 impl Record {
     /// Reads the ConfigMap. The request also succeeds if there is none.
     pub fn read_request() -> Request {
-        let path = format!("--raw={CONFIG_MAPS}?fieldSelector=metadata.name%3D{NAME}");
-        Request { arguments: vec!["get".to_owned(), path], input: String::new() }
+        Request::get(format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3D{NAME}"))
     }
 
     /// Parses the answer to [`Record::read_request`]. `latest` is the highest serial that this server knew before it
@@ -101,12 +100,10 @@ impl Record {
             "metadata": {"name": NAME, "resourceVersion": self.version},
             "data": {KEY: text, "signer": signer.node_id(), "signature": signature},
         });
-        let (verb, path) = match self.version {
-            Some(_) => ("replace", format!("--raw={CONFIG_MAPS}/{NAME}")),
-            None => ("create", format!("--raw={CONFIG_MAPS}")),
-        };
-        let arguments = [verb, &path, "--validate=false", "--filename=-"].map(str::to_owned).into();
-        Request { arguments, input: map.to_string() }
+        match self.version {
+            Some(_) => Request::put(format!("{CONFIG_MAPS}/{NAME}"), map),
+            None => Request::post(CONFIG_MAPS, map),
+        }
     }
 
     /// This record if a member has signed it. Otherwise its removals are cancelled, which uncordons their nodes.

@@ -37,6 +37,8 @@ struct World {
     etcd: BTreeSet<usize>,
     /// The Nodes, each with whether it is terminating.
     nodes: BTreeMap<usize, bool>,
+    /// The finalizers of the Nodes whose deletion k3s does not complete.
+    finalizers: BTreeMap<usize, Vec<String>>,
     record: Record,
     writes: usize,
     /// The machines whose removal was stored, and not cancelled.
@@ -56,6 +58,7 @@ impl World {
             servers,
             etcd: (0..servers).collect(),
             nodes: (0..MACHINES.into()).map(|k| (k, false)).collect(),
+            finalizers: BTreeMap::new(),
             record: Record::default(),
             writes: 0,
             ordered: BTreeSet::new(),
@@ -97,6 +100,8 @@ impl World {
             addresses: vec![self.machines[*j].address],
             is_ready: self.reaches(k, *j),
             is_terminating: *is_terminating,
+            is_overdue: *is_terminating && self.finalizers.contains_key(j),
+            finalizers: self.finalizers.get(j).cloned().unwrap_or_default(),
         };
         View::new(self.census(k), self.record.clone(), self.nodes.iter().map(node).collect(), self.members(k))
     }
@@ -151,12 +156,18 @@ impl World {
                 assert!(self.ordered.contains(&target), "{name} was to stay");
                 self.nodes.entry(target).and_modify(|is_terminating| *is_terminating = true);
             }
+            Step::Finalize(name) => {
+                let target = self.named(&name);
+                assert!(!self.etcd.contains(&target), "k3s needs the Node to take {name} out of etcd");
+                self.finalizers.entry(target).or_default().retain(|name| !super::is_of_k3s(name));
+            }
         }
     }
 
     /// The server `k` finalizes the Node of `j`, and passes its expulsions on.
     fn serve(&mut self, k: usize, j: usize) {
-        if self.has_api(k) && self.nodes.get(&j) == Some(&true) && !self.etcd.remove(&j) {
+        let is_held = self.finalizers.get(&j).is_some_and(|all| !all.is_empty());
+        if self.has_api(k) && self.nodes.get(&j) == Some(&true) && !self.etcd.remove(&j) && !is_held {
             self.nodes.remove(&j);
         }
         if self.reaches(k, j) {
@@ -353,7 +364,7 @@ fn only_the_latest_record_of_a_member_removes_a_node() {
     world.machines[0].expelled.insert(6);
     world.nodes.remove(&6);
     let record = Record { serial: 7, ..world.admit(0, 2).unwrap() };
-    let signed_by = |k| record.write_request(&Identity::from_seed(&[k; 32])).input;
+    let signed_by = |k| record.write_request(&Identity::from_seed(&[k; 32])).body.unwrap().to_string();
 
     for (case, map, latest, counts) in [
         ("another server's", signed_by(1), 7, true),
@@ -381,6 +392,21 @@ fn a_removal_is_not_done_while_etcd_counts_the_server() {
     world.store(world.admit(0, 2).unwrap());
     world.settle();
     assert_eq!(world.view(0).wait(world.record.open().next().unwrap()), Some(Wait::Registration));
+}
+
+#[test]
+fn a_deletion_that_k3s_does_not_complete_ends_or_names_its_finalizer() {
+    let remove = |finalizers: &[&str]| {
+        let mut world = World::new(3);
+        world.finalizers.insert(2, finalizers.iter().map(|name| (*name).to_owned()).collect());
+        world.store(world.admit(0, 2).unwrap());
+        world.settle();
+        (world.nodes.contains_key(&2), world.view(0).hold(&world.machines[2].id))
+    };
+
+    assert_eq!(remove(&["wrangler.cattle.io/node"]), (false, None));
+    let (stays, hold) = remove(&["wrangler.cattle.io/node", "example.com/disks"]);
+    assert!(stays && hold.unwrap().starts_with("the finalizer example.com/disks holds the Node node2; "));
 }
 
 #[test]

@@ -1,10 +1,13 @@
-//! The requests to kubectl for a renewal, and their answers. The servers' lock is a `ConfigMap`, which Kubernetes
-//! changes only if it still has the version that the writer has read.
+//! The requests of a renewal, and their answers. The servers' lock is a `ConfigMap`, which Kubernetes changes only if it
+//! still has the version that the writer has read.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
+use crate::api::{Patch, Request};
+use crate::drain::objects::{ConfigMap, Node};
+
+const CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const NAME: &str = "clusteros-k3s-restart";
-const NAMESPACE: &str = "--namespace=kube-system";
 /// k3s gives each server one or both of these labels.
 const SERVER_LABELS: [&str; 2] = ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/etcd"];
 
@@ -24,57 +27,38 @@ pub struct Cluster {
     pub servers_down: Vec<String>,
 }
 
-fn arguments(words: &[&str]) -> Vec<String> {
-    words.iter().map(|word| (*word).to_owned()).collect()
-}
-
-/// The request that succeeds if a server answers this node's kubelet.
-pub fn probe(node: &str) -> Vec<String> {
-    arguments(&["get", "node", node, "--output=name"])
-}
-
-/// The requests for [`Cluster::parse`].
-pub fn queries() -> [Vec<String>; 2] {
-    [
-        arguments(&["get", "configmap", NAME, NAMESPACE, "--ignore-not-found", "--output=json"]),
-        arguments(&["get", "nodes", "--output=json"]),
-    ]
+/// Lists the lock. The request also succeeds if there is none.
+pub fn read() -> Request {
+    Request::get(format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3D{NAME}"))
 }
 
 impl Lock {
     /// The request that makes `holder` hold the lock, or releases it. It fails if the lock has changed.
-    pub fn change(&self, holder: Option<&str>) -> Vec<String> {
-        let holder = holder.unwrap_or_default();
+    pub fn change(&self, holder: Option<&str>) -> Request {
+        let data = json!({"holder": holder.unwrap_or_default()});
         let Some(version) = &self.version else {
-            return arguments(&["create", "configmap", NAME, NAMESPACE, &format!("--from-literal=holder={holder}")]);
+            let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": data});
+            return Request::post(CONFIG_MAPS, map);
         };
-        let patch = json!({"metadata": {"resourceVersion": version}, "data": {"holder": holder}});
-        arguments(&["patch", "configmap", NAME, NAMESPACE, "--type=merge", &format!("--patch={patch}")])
+        let patch = json!({"metadata": {"resourceVersion": version}, "data": data});
+        Request::patch(Patch::Merge, &format!("{CONFIG_MAPS}/{NAME}"), patch)
     }
 }
 
 impl Cluster {
-    /// Parses the answers to [`queries`]. That for a missing lock is empty.
-    pub fn parse(lock: &str, nodes: &str) -> Result<Cluster, serde_json::Error> {
-        let lock: Value = if lock.trim().is_empty() { Value::Null } else { serde_json::from_str(lock)? };
-        let nodes: Value = serde_json::from_str(nodes)?;
-        let text = |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
-        let is_down = |node: &&Value| {
-            let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-            SERVER_LABELS.iter().any(|label| node["metadata"]["labels"].get(label).is_some())
-                && !conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
-        };
-        let down = nodes["items"].as_array().into_iter().flatten().filter(is_down);
-        Ok(Cluster {
-            lock: Lock { holder: text(&lock["data"]["holder"]), version: text(&lock["metadata"]["resourceVersion"]) },
-            servers_down: down.filter_map(|node| text(&node["metadata"]["name"])).collect(),
-        })
+    /// `lock` is the item of the answer to [`read`].
+    pub fn of(lock: Option<&ConfigMap>, nodes: &[Node]) -> Cluster {
+        let holder = lock.and_then(|map| map.data.get("holder")).filter(|name| !name.is_empty()).cloned();
+        let version = lock.map(|map| map.metadata.resource_version.clone());
+        let is_server = |node: &Node| SERVER_LABELS.iter().any(|label| node.metadata.labels.contains_key(*label));
+        let down = nodes.iter().filter(|node| is_server(node) && !node.is_ready());
+        Cluster { lock: Lock { holder, version }, servers_down: down.map(|node| node.name().to_owned()).collect() }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::{Cluster, Lock, SERVER_LABELS};
 
@@ -82,13 +66,14 @@ mod tests {
     fn only_servers_count_as_down() {
         let node = |name: &str, label: &str, ready: &str| {
             let conditions = json!([{"type": "DiskPressure", "status": "True"}, {"type": "Ready", "status": ready}]);
-            json!({"metadata": {"name": name, "labels": {label: "true"}}, "status": {"conditions": conditions}})
+            let metadata = json!({"name": name, "labels": {label: "true"}});
+            from_value(json!({"metadata": metadata, "status": {"conditions": conditions}})).unwrap()
         };
         let [plane, etcd] = SERVER_LABELS;
-        let items = [node("a", plane, "True"), node("b", etcd, "Unknown"), node("c", "disk", "False")];
-        let cluster = Cluster::parse("", &json!({"items": items}).to_string()).unwrap();
-        assert_eq!(cluster, Cluster { lock: Lock::default(), servers_down: vec!["b".to_owned()] });
-        let released = Cluster::parse(r#"{"metadata": {"resourceVersion": "7"}, "data": {"holder": ""}}"#, "{}");
-        assert_eq!(released.unwrap().lock, Lock { holder: None, version: Some("7".to_owned()) });
+        let nodes = [node("a", plane, "True"), node("b", etcd, "Unknown"), node("c", "disk", "False")];
+        assert_eq!(Cluster::of(None, &nodes), Cluster { lock: Lock::default(), servers_down: vec!["b".to_owned()] });
+
+        let released = from_value(json!({"metadata": {"resourceVersion": "7"}, "data": {"holder": ""}})).unwrap();
+        assert_eq!(Cluster::of(Some(&released), &[]).lock, Lock { holder: None, version: Some("7".to_owned()) });
     }
 }

@@ -6,8 +6,12 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use crate::drain::objects::Node;
+
 /// The key of config.yaml.
 pub const KEY: &str = "disable";
+/// The annotation in which k3s records how it was started on a node.
+const ARGUMENTS_ANNOTATION: &str = "k3s.io/node-args";
 
 /// The components that a value of [`KEY`] names.
 pub fn named(value: &Value) -> BTreeSet<String> {
@@ -16,23 +20,17 @@ pub fn named(value: &Value) -> BTreeSet<String> {
     names.map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect()
 }
 
-/// The arguments for kubectl to ask how k3s was started on each node, for [`differing`].
-pub fn arguments() -> Vec<String> {
-    let lines =
-        "--output=jsonpath={range .items[*]}{.metadata.name}|{.metadata.annotations.k3s\\.io/node-args}{\"\\n\"}{end}";
-    ["get", "nodes", lines].map(str::to_owned).into()
-}
-
 /// A warning for each other server that disables other components than `own`, those of the server `node`.
-pub fn differing(node: &str, own: &BTreeSet<String>, answer: &str) -> Vec<String> {
+pub fn differing(node: &str, own: &BTreeSet<String>, nodes: &[Node]) -> Vec<String> {
     let list = |names: &BTreeSet<String>| {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         format!("[{}]", names.join(", "))
     };
 
-    let server = |line: &str| {
-        let (name, arguments) = line.split_once('|')?;
-        let arguments: Vec<String> = serde_json::from_str(arguments).ok()?;
+    let server = |other: &Node| {
+        let name = other.name();
+        let arguments: Vec<String> =
+            serde_json::from_str(other.metadata.annotations.get(ARGUMENTS_ANNOTATION)?).ok()?;
         let is_other = name != node && arguments.first().is_some_and(|word| word == "server");
         // k3s writes `--disable=traefik` as two words.
         let values =
@@ -48,21 +46,29 @@ pub fn differing(node: &str, own: &BTreeSet<String>, answer: &str) -> Vec<String
         })
     };
 
-    answer.lines().filter_map(server).collect()
+    nodes.iter().filter_map(server).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{differing, named};
-    use serde_json::json;
+    use serde_json::{from_value, json};
+
+    use super::{ARGUMENTS_ANNOTATION, differing, named};
 
     #[test]
     fn a_server_that_leaves_out_other_components_is_named() {
         let own = named(&json!(["traefik", "servicelb"]));
         assert_eq!(named(&json!("servicelb, traefik")), own);
-        let answer = "node1|[\"server\"]\nnode2|[\"server\",\"--disable\",\"servicelb,traefik\",\"--debug\",\"true\"]\n\
-                      node3|[\"server\",\"--disable\",\"traefik\"]\nnode4|[\"agent\"]\nnode5|\n";
-        let messages = differing("node1", &own, answer);
+        let nodes = [
+            ("node1", r#"["server"]"#),
+            ("node2", r#"["server","--disable","servicelb,traefik","--debug","true"]"#),
+            ("node3", r#"["server","--disable","traefik"]"#),
+            ("node4", r#"["agent"]"#),
+            ("node5", ""),
+        ];
+        let node =
+            |(name, arguments)| json!({"metadata": {"name": name, "annotations": {ARGUMENTS_ANNOTATION: arguments}}});
+        let messages = differing("node1", &own, &nodes.map(|it| from_value(node(it)).unwrap()));
         assert_eq!(messages.len(), 1, "{messages:?}");
         let line = "node3 has disable: [traefik], and this server disable: [servicelb, traefik]; ";
         assert!(messages[0].starts_with(line), "{messages:?}");

@@ -239,13 +239,14 @@ fn the_endpoints_of_a_lost_server_do_not_wait_for_a_controller_manager() {
         }
         steward.is_due(Duration::from_secs(5), ["a", "c"].map(String::from).into());
         let chores = steward.withdrawals("a", &nodes, &[from_value(peers.clone()).unwrap()], &slices);
-        Vec::from_iter(chores.into_iter().map(|chore| chore.request.arguments))
+        Vec::from_iter(chores.into_iter().map(|chore| chore.request))
     };
 
     assert_eq!(patches(1).len(), 1, "the controller manager outlives an agent");
     let [pod, slice] = &patches(3)[..] else { panic!("{:?}", patches(3)) };
-    assert_eq!([&pod[1], &slice[1]], ["pod/wb", "endpointslice.discovery.k8s.io/web"]);
-    assert!(slice[4].contains("/endpoints/1/conditions/ready") && !slice[4].contains("/endpoints/0/"), "{slice:?}");
+    assert!(pod.path.contains("/pods/wb/status?") && slice.path.contains("/endpointslices/web?"), "{pod:?} {slice:?}");
+    let operations = slice.body.as_ref().unwrap().to_string();
+    assert!(operations.contains("/endpoints/1/conditions/ready") && !operations.contains("/endpoints/0/"), "{slice:?}");
 }
 
 #[test]

@@ -1,18 +1,17 @@
-//! Performs the actions of [`Drain`] with kubectl.
+//! Performs the actions of [`Drain`] through the API.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::thread::{self, ScopedJoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
-use crate::kubectl::{CONTROLLER_KUBECONFIG, KUBECTL_TIMEOUT, Kubectl, PROXY_KUBECONFIG};
+use crate::kubernetes::{Api, CONTROLLER_KUBECONFIG, PROXY_KUBECONFIG, REQUEST_TIMEOUT};
 use cluster::Status;
-use k3s_policy::api;
-use k3s_policy::drain::objects::{Claim, List, Node, Volume, VolumeClaim};
+use k3s_policy::api::{self, Request};
+use k3s_policy::drain::objects::{Claim, Node, Volume, VolumeClaim};
 use k3s_policy::drain::outcome::Outcome;
-use k3s_policy::drain::requests::{self, Cordoner, Request};
+use k3s_policy::drain::requests::{self, Cordoner};
 use k3s_policy::drain::{Action, Drain, Event, Purpose, View};
 use node::Paths;
 use node::report::Document;
@@ -20,8 +19,8 @@ use node::report::Document;
 /// Since Kubernetes 1.32 kubelet may read only its own node and pods. k3s gives every node two more credentials: its
 /// controller may list all pods, and in new versions all nodes; kube-proxy may list all nodes.
 const READER_KUBECONFIGS: [&str; 2] = [CONTROLLER_KUBECONFIG, PROXY_KUBECONFIG];
-/// The number of requests that run at once. Each is a process of about 50 MB.
-const MAX_PARALLEL_REQUESTS: usize = 4;
+/// The number of requests that run at once, each in a thread.
+const MAX_PARALLEL_REQUESTS: usize = 16;
 
 /// What a drain reports while it runs.
 pub(crate) enum Step {
@@ -36,20 +35,20 @@ pub(crate) enum Step {
 pub(crate) struct Client<'a> {
     paths: &'a Paths,
     /// Writes, and reads volumes. Its node is the one to drain.
-    kubectl: &'a Kubectl,
+    api: &'a Api,
     by: Cordoner,
     /// The credentials that the API has not refused yet, for the list of nodes and for that of all pods.
-    node_readers: Vec<Kubectl>,
-    pod_readers: Vec<Kubectl>,
+    node_readers: Vec<Api>,
+    pod_readers: Vec<Api>,
 }
 
 impl<'a> Client<'a> {
-    pub(crate) fn new(paths: &'a Paths, kubectl: &'a Kubectl, by: Cordoner) -> Client<'a> {
-        let files = READER_KUBECONFIGS.iter().map(|file| paths.resolve(Path::new(file))).filter(|file| file.exists());
+    pub(crate) fn new(paths: &'a Paths, api: &'a Api, by: Cordoner) -> Client<'a> {
         // The last is tried first.
-        let mut readers: Vec<_> = files.rev().map(|credentials| Kubectl { credentials, ..kubectl.clone() }).collect();
-        readers.insert(if by == Cordoner::Itself { 0 } else { readers.len() }, kubectl.clone());
-        Client { paths, kubectl, by, node_readers: readers.clone(), pod_readers: readers }
+        let mut readers: Vec<_> =
+            READER_KUBECONFIGS.iter().rev().filter_map(|file| api.with_credentials(file)).collect();
+        readers.insert(if by == Cordoner::Itself { 0 } else { readers.len() }, api.clone());
+        Client { paths, api, by, node_readers: readers.clone(), pod_readers: readers }
     }
 
     /// Drains the node. [`Drain::start`] explains the times. Returns the outcome, and the node as last seen.
@@ -61,31 +60,31 @@ impl<'a> Client<'a> {
         record: impl Fn(Step) + Sync,
     ) -> (Outcome, Option<Node>) {
         let started = Instant::now();
-        let kubectl = self.kubectl;
+        let api = self.api;
         let mut own = None;
-        let (mut drain, mut action) = Drain::start(&kubectl.node, purpose, within, limit);
+        let (mut drain, mut action) = Drain::start(&api.node, purpose, within, limit);
 
         loop {
             let deadline = started + drain.deadline();
-            let until = || (Instant::now() + KUBECTL_TIMEOUT.min(within * 2 / 3)).min(deadline);
+            let until = || (Instant::now() + REQUEST_TIMEOUT.min(within * 2 / 3)).min(deadline);
             let event = match action {
                 Action::Observe(pause) => {
                     sleep(pause);
                     let view = self.observe(until());
                     let mut nodes = view.iter().flat_map(|view| &view.nodes);
-                    own = nodes.find(|node| node.name() == kubectl.node).cloned().or(own);
+                    own = nodes.find(|node| node.name() == api.node).cloned().or(own);
                     Event::Observed(view)
                 }
                 Action::Cordon(node) => {
                     record(Step::Cordoning);
-                    let result = kubectl.read(&requests::cordon(&node, self.by), until());
+                    let result = api.read(&requests::cordon(&node, self.by), until());
                     Event::Cordoned(result.map(|node| own = Some(node)).inspect(|()| record(Step::Cordoned)))
                 }
                 Action::ReadVolumes(claims) => {
-                    Event::VolumesRead(in_parallel(claims, |claim| volume(kubectl, claim, until())))
+                    Event::VolumesRead(in_parallel(claims, |claim| volume(api, claim, until())))
                 }
                 Action::Remove(node, removals) => Event::Removed(in_parallel(removals, |removal| {
-                    kubectl.send(&requests::remove(removal, &node), until())?;
+                    api.send(&requests::remove(removal, &node), until())?;
                     removal.removed_pod().into_iter().for_each(|pod| record(Step::Removed(pod)));
                     Ok(())
                 })),
@@ -101,7 +100,7 @@ impl<'a> Client<'a> {
         let nodes = nodes.ok_or_else(refused)?;
         let (has_all_pods, pods) = match list(&mut self.pod_readers, &requests::pods(), until)? {
             Some(pods) => (true, pods),
-            None => (false, self.kubectl.read::<List<_>>(&requests::pods_of(&self.kubectl.node), until)?.items),
+            None => (false, self.api.list(&requests::pods_of(&self.api.node), until)?),
         };
         Ok(View { nodes, pods, has_all_pods, away: away(self.paths) })
     }
@@ -109,22 +108,22 @@ impl<'a> Client<'a> {
 
 /// Lists objects with the last of `readers`, and removes those that may not. Returns `None` if none is left.
 fn list<T: DeserializeOwned>(
-    readers: &mut Vec<Kubectl>,
+    readers: &mut Vec<Api>,
     request: &Request,
     until: Instant,
 ) -> Result<Option<Vec<T>>, api::Error> {
     while let Some(reader) = readers.last() {
-        match reader.read::<List<T>>(request, until) {
+        match reader.list(request, until) {
             Err(error) if error.status() == Some(api::Status::Forbidden) => drop(readers.pop()),
-            result => return result.map(|list| Some(list.items)),
+            result => return result.map(Some),
         }
     }
     Ok(None)
 }
 
-fn volume(kubectl: &Kubectl, claim: &Claim, until: Instant) -> Result<Volume, api::Error> {
-    let claim: VolumeClaim = kubectl.read(&requests::claim(claim), until)?;
-    requests::volume(&claim).map_or_else(|| Ok(Volume::default()), |request| kubectl.read(&request, until))
+fn volume(api: &Api, claim: &Claim, until: Instant) -> Result<Volume, api::Error> {
+    let claim: VolumeClaim = api.read(&requests::claim(claim), until)?;
+    requests::volume(&claim).map_or_else(|| Ok(Volume::default()), |request| api.read(&request, until))
 }
 
 /// The mesh addresses of the members that are not alive. Kubernetes has them as the addresses of its nodes.

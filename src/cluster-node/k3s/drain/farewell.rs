@@ -2,22 +2,17 @@
 //! another server. A server also withdraws its pods before that, because the API may end with its k3s.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use log::warn;
-use serde::de::DeserializeOwned;
 
 use super::client::in_parallel;
 use crate::installation::living_servers;
-use crate::kubectl::{Kubectl, PROXY_KUBECONFIG};
+use crate::kubernetes::{Api, PROXY_KUBECONFIG};
 use config::Config;
-use k3s_policy::api;
-use k3s_policy::configuration::API_PORT;
-use k3s_policy::drain::farewell;
-use k3s_policy::drain::objects::List;
-use k3s_policy::drain::requests::{self, Request};
+use k3s_policy::api::{self, Request};
+use k3s_policy::drain::{farewell, requests};
 use node::Paths;
 
 /// The time that the other nodes get to apply a changed Service. kube-proxy writes its rules at most once a second, and
@@ -29,19 +24,19 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The access of a stopping node to the API.
 pub(crate) struct Farewell {
-    kubelet: Kubectl,
+    kubelet: Api,
     /// Only kube-proxy may read the endpoints of Services.
-    proxy: Kubectl,
-    /// The server to ask; `None` for the one in the kubeconfig, which needs this node's k3s.
+    proxy: Api,
+    /// The other server that both ask.
     server: Option<Ipv4Addr>,
 }
 
 impl Farewell {
     /// `None` if k3s has never run here.
     pub(crate) fn new(paths: &Paths, config: &Config) -> Option<Farewell> {
-        let kubelet = Kubectl::of_kubelet(paths, config).ok()??;
-        let proxy = Kubectl { credentials: paths.resolve(Path::new(PROXY_KUBECONFIG)), ..kubelet.clone() };
-        proxy.credentials.exists().then_some(Farewell { kubelet, proxy, server: None })
+        let kubelet = Api::of_kubelet(paths, config).ok()??;
+        let proxy = kubelet.with_credentials(PROXY_KUBECONFIG)?;
+        Some(Farewell { kubelet, proxy, server: None })
     }
 
     /// Takes the pods out of their Services while k3s runs. The change holds until kubelet's next round, so it is
@@ -83,7 +78,7 @@ impl Farewell {
         let mut answer = None;
         servers.sort_by_key(|server| Some(*server) != self.server);
         for server in servers {
-            self.server = Some(server);
+            *self = Farewell { kubelet: self.kubelet.at(server), proxy: self.proxy.at(server), server: Some(server) };
             let now = Instant::now();
             if answer.insert(ask(self, now + until.saturating_duration_since(now) / 2)).is_ok() {
                 break;
@@ -94,46 +89,25 @@ impl Farewell {
 
     /// Reports that the terminating pods have ended. A StatefulSet replaces a pod only after that.
     pub(crate) fn confirm_ends(&mut self, paths: &Paths, until: Instant) {
-        let own_pods = |it: &Farewell, until: Instant| it.list(&it.kubelet, requests::pods_of(&it.kubelet.node), until);
+        let own_pods = |it: &Farewell, until: Instant| it.kubelet.list(&requests::pods_of(&it.kubelet.node), until);
         let Some(pods) = self.ask_servers(paths, until, own_pods) else { return };
-        if let Err(cause) = pods.and_then(|pods| for_all(farewell::deletions(&pods), |it| self.send(it, until))) {
+        if let Err(cause) = pods.and_then(|pods| for_all(farewell::deletions(&pods), |it| self.kubelet.send(it, until)))
+        {
             warn!("unable to report the end of the pods: {cause}; some may stay Terminating until this node is back");
         }
     }
 
-    fn withdrawals(&self, until: Instant) -> Result<Vec<String>, api::Error> {
-        Ok(farewell::withdrawals(&self.list(&self.proxy, requests::endpoint_slices(), until)?, &self.kubelet.node))
+    fn withdrawals(&self, until: Instant) -> Result<Vec<Request>, api::Error> {
+        Ok(farewell::withdrawals(&self.proxy.list(&requests::endpoint_slices(), until)?, &self.kubelet.node))
     }
 
     /// Returns whether there was a pod to withdraw.
-    fn withdraw(&self, pods: Vec<String>, until: Instant) -> bool {
+    fn withdraw(&self, pods: Vec<Request>, until: Instant) -> bool {
         let has_any = !pods.is_empty();
-        let mark = |path: &String| {
-            let pod = self.kubelet.read(&self.addressed(requests::get(path)), until)?;
-            self.send(&farewell::not_ready(path, pod), until)
-        };
-        if let Err(cause) = for_all(pods, mark) {
+        if let Err(cause) = for_all(pods, |request| self.kubelet.send(request, until)) {
             warn!("unable to take the remaining pods out of their Services: {cause}; requests to them may fail");
         }
         has_any
-    }
-
-    fn list<T: DeserializeOwned>(
-        &self,
-        kubectl: &Kubectl,
-        request: Request,
-        until: Instant,
-    ) -> Result<Vec<T>, api::Error> {
-        Ok(kubectl.read::<List<T>>(&self.addressed(request), until)?.items)
-    }
-
-    fn send(&self, request: &Request, until: Instant) -> Result<(), api::Error> {
-        self.kubelet.send(&self.addressed(request.clone()), until).map(drop)
-    }
-
-    fn addressed(&self, mut request: Request) -> Request {
-        request.arguments.extend(self.server.map(|server| format!("--server=https://{server}:{API_PORT}")));
-        request
     }
 }
 

@@ -1,4 +1,4 @@
-//! Drains and uncordons nodes with kubectl.
+//! Drains and uncordons nodes.
 
 pub(crate) mod client;
 pub(crate) mod farewell;

@@ -10,7 +10,7 @@ use log::{info, warn};
 
 use super::client::{Client, Step};
 use super::farewell::Farewell;
-use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use crate::kubernetes::{Api, deadline};
 use crate::stop::cleanup;
 use crate::stop::killed_pods::{self, Report};
 use crate::stop::running::Running;
@@ -20,7 +20,7 @@ use base::{duration, stop_env};
 use config::Config;
 use k3s_policy::disabled_components;
 use k3s_policy::drain::Purpose;
-use k3s_policy::drain::objects::{List, Node};
+use k3s_policy::drain::objects::Node;
 use k3s_policy::drain::outcome::Outcome;
 use k3s_policy::drain::requests::{self, Cordoner};
 use k3s_policy::stop_budget::{DRAIN_STOP_TIMEOUT, DRAIN_TIMEOUT_VARIABLE, StopBudget};
@@ -33,7 +33,7 @@ pub const EXIT_PODS_TERMINATING: u8 = 3;
 
 /// Drains this node within the time that PID 1 gives its `stop` command.
 pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
-    let Some(kubectl) = Kubectl::of_kubelet(paths, config)? else { return Ok(()) };
+    let Some(api) = Api::of_kubelet(paths, config)? else { return Ok(()) };
     let started = Instant::now();
     let budget = stop_budget();
     let is_server = config.k3s_role() == Ok(Some(k3s_policy::Role::Server));
@@ -42,13 +42,13 @@ pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
     let reserve = if farewell.is_some() { budget.withdrawal() / 2 } else { Duration::ZERO };
 
     let [within, limit] = [budget.drain(), budget.api()].map(|time| time.saturating_sub(reserve));
-    let outcome = run(paths, &kubectl, purpose, within, limit);
+    let outcome = run(paths, &api, purpose, within, limit);
     if let Some(farewell) = farewell.filter(|_| outcome.error.is_none() && !outcome.is_alone) {
         let time = budget.drain().max(started.elapsed() + budget.withdrawal());
         farewell.withdraw_before_stop(started + time.min(budget.api()));
     }
 
-    let text = outcome.text(&kubectl.node);
+    let text = outcome.text(&api.node);
     let by_hand = std::env::var_os(stop_env::REASON_VARIABLE).is_none();
     match purpose {
         _ if outcome.is_complete() && by_hand && !outcome.terminating.is_empty() => {
@@ -75,25 +75,25 @@ fn stop_budget() -> StopBudget {
 /// Drains this node before a rollout reboots it. Returns the outcome, or `None` if there is nothing to drain. If the
 /// node must not reboot, it is uncordoned again, and the error says why.
 pub fn drain_for_upgrade(paths: &Paths, config: &Config, within: Duration) -> base::Result<Option<String>> {
-    let kubectl = Kubectl::of_kubelet(paths, config)?;
+    let api = Api::of_kubelet(paths, config)?;
     // If k3s-node is stopped, it has drained the node. If it is disabled, nothing would uncordon the node.
-    let Some(kubectl) = kubectl.filter(|_| !["k3s", "k3s-node"].into_iter().any(supervisor::is_inactive)) else {
+    let Some(api) = api.filter(|_| !["k3s", "k3s-node"].into_iter().any(supervisor::is_inactive)) else {
         return Ok(None);
     };
     let was_drained = is_marked(paths);
-    let outcome = run(paths, &kubectl, Purpose::Upgrade, within, within + DRAIN_STOP_TIMEOUT);
-    let text = outcome.text(&kubectl.node);
+    let outcome = run(paths, &api, Purpose::Upgrade, within, within + DRAIN_STOP_TIMEOUT);
+    let text = outcome.text(&api.node);
     if outcome.allows_reboot() {
         return Ok(Some(text));
     }
-    if !was_drained && let Err(cause) = release(paths, &kubectl) {
-        warn!("unable to uncordon {}: {cause}; type: initctl restart k3s-node", kubectl.node);
+    if !was_drained && let Err(cause) = release(paths, &api) {
+        warn!("unable to uncordon {}: {cause}; type: initctl restart k3s-node", api.node);
     }
     Err(text.into())
 }
 
 /// Performs a drain, and records it unless the owner has cordoned the node.
-fn run(paths: &Paths, kubectl: &Kubectl, purpose: Purpose, within: Duration, limit: Duration) -> Outcome {
+fn run(paths: &Paths, api: &Api, purpose: Purpose, within: Duration, limit: Duration) -> Outcome {
     let started = Instant::now();
     handover::begin(paths);
     let [within, limit] = [within, limit].map(|time| time.saturating_sub(started.elapsed()));
@@ -104,7 +104,7 @@ fn run(paths: &Paths, kubectl: &Kubectl, purpose: Purpose, within: Duration, lim
         }
     };
     let had_marker = paths.k3s_drained().exists();
-    let client = Client::new(paths, kubectl, Cordoner::Itself);
+    let client = Client::new(paths, api, Cordoner::Itself);
 
     // Before a stop the drain waits for the pods that it evicts, so it sees which of them kubelet kills.
     let containers = (purpose != Purpose::Maintenance).then(|| Running::all(paths)).flatten().unwrap_or_default();
@@ -117,7 +117,7 @@ fn run(paths: &Paths, kubectl: &Kubectl, purpose: Purpose, within: Duration, lim
     });
 
     if node.is_some_and(|node| requests::is_cordoned_by_drain(&node, had_marker)) {
-        record(&paths.k3s_drained(), &outcome.text(&kubectl.node));
+        record(&paths.k3s_drained(), &outcome.text(&api.node));
     }
     outcome
 }
@@ -130,28 +130,27 @@ fn is_marked(paths: &Paths) -> bool {
 /// Uncordons this node if a drain has cordoned it. Then compares the disabled components of the servers.
 pub fn uncordon(paths: &Paths, config: &Config) -> Result<(), Failure> {
     // The API is also asked without a file: the disk may have been full at the drain.
-    if let Some(kubectl) = Kubectl::of_kubelet(paths, config)?
-        && let Err(cause) = release(paths, &kubectl)
+    if let Some(api) = Api::of_kubelet(paths, config)?
+        && let Err(cause) = release(paths, &api)
         && is_marked(paths)
     {
-        return Err(Failure::failed(format!("unable to uncordon {}: {cause}; trying again", kubectl.node)));
+        return Err(Failure::failed(format!("unable to uncordon {}: {cause}; trying again", api.node)));
     }
-    Kubectl::find(paths, config)?.iter().for_each(|kubectl| compare_servers(config, kubectl));
+    Api::of_admin(paths, config)?.iter().for_each(|api| compare_servers(config, api));
     Ok(())
 }
 
 /// Undoes the cordon of a drain, and then removes the files that record it.
-fn release(paths: &Paths, kubectl: &Kubectl) -> base::Result<()> {
+fn release(paths: &Paths, api: &Api) -> base::Result<()> {
     handover::end(paths);
-    let until = Instant::now() + KUBECTL_TIMEOUT;
-    for node in kubectl.read::<List<Node>>(&requests::node(&kubectl.node), until)?.items {
+    for node in api.list::<Node>(&requests::node(&api.node), deadline())? {
         let is_ours = requests::is_cordoned_by_drain(&node, paths.k3s_drained().exists());
         if let Some(request) = requests::release(&node, is_ours) {
-            kubectl.send(&request, Instant::now() + KUBECTL_TIMEOUT)?;
+            api.send(&request, deadline())?;
             readiness::forget(paths);
         }
         if is_ours {
-            info!("uncordoned {}", kubectl.node);
+            info!("uncordoned {}", api.node);
         }
     }
     [paths.k3s_drained(), paths.k3s_cordoning()].iter().try_for_each(|path| match fs::remove_file(path) {
@@ -161,9 +160,9 @@ fn release(paths: &Paths, kubectl: &Kubectl) -> base::Result<()> {
 }
 
 /// Warns if another server disables a different set of k3s components.
-fn compare_servers(config: &Config, kubectl: &Kubectl) {
+fn compare_servers(config: &Config, api: &Api) {
     let own = config.k3s.server.get(disabled_components::KEY).map(disabled_components::named).unwrap_or_default();
     // Without an answer there is nothing to compare. The next start asks again.
-    let answer = kubectl.run(&disabled_components::arguments(), Instant::now() + KUBECTL_TIMEOUT).unwrap_or_default();
-    disabled_components::differing(&kubectl.node, &own, &answer).iter().for_each(|line| warn!("{line}"));
+    let nodes = api.list(&requests::nodes(), deadline()).unwrap_or_default();
+    disabled_components::differing(&api.node, &own, &nodes).iter().for_each(|line| warn!("{line}"));
 }

@@ -44,12 +44,12 @@ pub fn verify(paths: &Paths, file: &Path) -> Result<(), Failure> {
 /// Restores the snapshot `file`, which is stdin for `-`. Without a file, continues with this server's own data. Unless
 /// `is_confirmed`, only checks.
 pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result<(), Failure> {
-    let (config, binary) = super::state::server(paths, "restore etcd")?;
+    let (config, _) = super::state::server(paths, "restore etcd")?;
     let own = Node::with_config(paths, &config)?.address;
     let token = required_token(paths, &config)?;
 
     let lock = open_lock(&paths.k3s_etcd_lock().with_extension("command"))?;
-    if lock.try_lock().is_err() || paths.k3s_restore().exists() {
+    if !node::lock::take_now(&lock) || paths.k3s_restore().exists() {
         return Err(refused(
             "another restore is under way here; 'initctl status k3s' shows its step, and 'initctl start k3s' \
              resumes it",
@@ -58,7 +58,7 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
 
     match file {
         Some(file) => stage(paths, file, &token, is_confirmed).map_err(refused)?,
-        None => check_own_data(paths, &binary, own, &present_view(paths)?)?,
+        None => check_own_data(paths, own, &present_view(paths)?)?,
     }
 
     let view = present_view(paths)?;
@@ -70,7 +70,7 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
         )));
     }
 
-    let epoch = order(paths, &view, if file.is_some() { Source::Snapshot } else { Source::OwnData })?;
+    let epoch = order(paths, &view, if file.is_some() { Source::Snapshot } else { Source::OwnData }, None)?;
     drop(lock);
     if !is_converging(paths) {
         supervisor::restart("k3s")
@@ -80,7 +80,7 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
     print_text("restoring etcd; this goes on if you interrupt the command, and after a reboot\n")?;
     await_reset(paths, epoch)?;
     print_text(&format!("restored; the old data is in {}\n", Data::new(paths, epoch).old_etcd().display()))?;
-    await_servers(paths, &binary, own, &token, &view.servers)
+    await_servers(paths, own, &token, &view.servers)
 }
 
 /// Orders the restore of what [`super::save_with_token`] has written into `directory`, unless that is under way.
@@ -100,14 +100,14 @@ pub fn restore_saved(paths: &Paths, directory: &Path) -> base::Result<bool> {
     }
 
     stage(paths, &directory.join(SAVED_SNAPSHOT), &required_token(paths, &config)?, true).map_err(refused)?;
-    order(paths, &view, Source::Snapshot)?;
+    order(paths, &view, Source::Snapshot, saved)?;
     let Some((_, cause)) = view.history.failed else { return Ok(false) };
     drop(supervisor::restart("k3s"));
     Err(refused(cause).into())
 }
 
 /// Stores the intent, and returns its epoch.
-fn order(paths: &Paths, view: &View, source: Source) -> Result<Epoch, Failure> {
+fn order(paths: &Paths, view: &View, source: Source, version: Option<Version>) -> Result<Epoch, Failure> {
     let mut random = [0; 2];
     // Without random bits only two restores within one second would be confused.
     let _: Result<(), _> = getrandom::fill(&mut random);
@@ -115,6 +115,7 @@ fn order(paths: &Paths, view: &View, source: Source) -> Result<Epoch, Failure> {
     let intent = Intent {
         mark: Mark { epoch, before: view.cluster, after: None },
         source,
+        version,
         servers: view.servers.iter().map(|server| server.address).collect(),
         is_set_aside: false,
         failures: Vec::new(),
@@ -144,12 +145,12 @@ fn stage(paths: &Paths, file: &Path, token: &Token, keep: bool) -> base::Result<
 }
 
 /// Refuses to drop the other members if this server has no data, or if they still work.
-fn check_own_data(paths: &Paths, binary: &Path, own: Ipv4Addr, view: &View) -> Result<(), Failure> {
+fn check_own_data(paths: &Paths, own: Ipv4Addr, view: &View) -> Result<(), Failure> {
     if view.cluster.is_none() {
         return Err(refused("this server has no data of etcd; run this on one that has, or name a snapshot"));
     }
     let mut servers = view.servers.iter().map(|server| (&*server.name, server.address)).chain([("this server", own)]);
-    match servers.find(|(_, address)| api::has_quorum(paths, binary, *address)) {
+    match servers.find(|(_, address)| api::has_quorum(paths, *address)) {
         Some((name, _)) => Err(refused(format!(
             "etcd has its quorum, since the API on {name} works; remove a lost server with 'node-agent remove NAME'"
         ))),
@@ -181,7 +182,7 @@ fn await_reset(paths: &Paths, epoch: Epoch) -> Result<(), Failure> {
 }
 
 /// Waits until the API works, and these servers vote in the new etcd.
-fn await_servers(paths: &Paths, binary: &Path, own: Ipv4Addr, token: &Token, others: &[Server]) -> Result<(), Failure> {
+fn await_servers(paths: &Paths, own: Ipv4Addr, token: &Token, others: &[Server]) -> Result<(), Failure> {
     let until = Instant::now() + JOIN_TIMEOUT;
     let mut missing = others.to_vec();
     if !missing.is_empty() {
@@ -189,9 +190,9 @@ fn await_servers(paths: &Paths, binary: &Path, own: Ipv4Addr, token: &Token, oth
     }
 
     while Instant::now() < until {
-        if let Some(members) = api::members(paths, binary, own, token) {
+        if let Some(members) = api::members(own, token) {
             missing.retain(|server| !members.has_voter(server.address));
-            if missing.is_empty() && api::has_quorum(paths, binary, own) {
+            if missing.is_empty() && api::has_quorum(paths, own) {
                 return print_text(
                     "Kubernetes is up; a server that is off joins when it returns, and 'node-agent remove NAME' \
                      removes a lost one\n",

@@ -2,12 +2,9 @@
 //! k3s never runs beside one.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Write};
 use std::net::Ipv4Addr;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::thread::{sleep, spawn};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use log::{info, warn};
@@ -16,29 +13,27 @@ use nix::unistd::Pid;
 
 use super::api;
 use super::data::{Data, staged_snapshot};
+use super::private_k3s::PrivateK3s;
 use super::state::{cluster, open_lock, present_view, runs_etcd, store, store_history};
 use crate::plan::Plan;
-use crate::{address_change, settings, subprocess, token};
+use crate::{address_change, settings, token};
 use base::logging::reason;
-use base::text::printable;
 use k3s_policy::facts::Facts;
 use k3s_policy::restore::{History, Intent, Mark, Server, Source, Step, Verdict, View};
 use k3s_policy::role::Start;
+use k3s_policy::transition::Setup;
+use k3s_policy::version::Version;
 use node::failure::unwritable;
 use node::files::{self, Location};
 use node::state::stored::K3S_SETUP;
-use node::{Failure, Paths, notify, run};
+use node::{Failure, Paths, lock, notify};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the other servers may take to stop their k3s. The owner has to stop those of older versions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(300);
-/// Timeout for one `k3s server --cluster-reset`, which hangs at some errors.
-const RESET_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long an etcd without a quorum has to list this server before that counts. While etcd replays its log at a start,
 /// it also lists members that a reset has removed.
 const LISTED_TIME: Duration = Duration::from_secs(60);
-/// Length limit of the line of k3s's log that is stored as the cause of a failure.
-const MAX_CAUSE_CHARS: usize = 400;
 
 /// Performs this server's part in all restores. Returns how k3s has to start after one; `None` if there was none.
 pub fn converge(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) -> Result<Option<Start>, Failure> {
@@ -57,8 +52,16 @@ pub fn converge(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) -> Res
         return Ok(None);
     }
 
-    let mut unit =
-        Unit { paths, plan, binary, facts, lock: lock(paths)?, status: String::new(), start: None, listed_since: None };
+    let mut unit = Unit {
+        paths,
+        plan,
+        binary,
+        facts,
+        lock: take_lock(paths)?,
+        status: String::new(),
+        start: None,
+        listed_since: None,
+    };
     let mut waiting_since = None;
     loop {
         let view = present_view(paths)?;
@@ -109,16 +112,15 @@ fn running_server(view: &View, others: &[Ipv4Addr]) -> Option<String> {
 ///
 /// A reset inherits it, and the file has its pid. PID 1 kills only the unit's main process, so an interrupted reset may
 /// still be running, and is killed here.
-fn lock(paths: &Paths) -> Result<File, Failure> {
+fn take_lock(paths: &Paths) -> Result<File, Failure> {
     let path = paths.k3s_etcd_lock();
     let file = open_lock(&path)?;
-    // A process that only tests the lock holds it shared, and for a moment.
-    if file.try_lock_shared().is_err()
+    if lock::is_held(&path)
         && let Some(pid) = fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()).filter(|pid| *pid > 1)
     {
         let _: nix::Result<()> = kill(Pid::from_raw(pid), Signal::SIGKILL);
     }
-    file.lock().and_then(|()| file.set_len(0)).map_err(|error| unwritable(&path, &error))?;
+    lock::wait_for(&file).and_then(|()| file.set_len(0)).map_err(|error| unwritable(&path, &error))?;
     Ok(file)
 }
 
@@ -170,12 +172,15 @@ impl Unit<'_> {
         let result = data
             .prepare_reset(intent.source)
             .map_err(|error| format!("unable to copy the data: {}", reason(&error)).into());
-        let result = result.and_then(|()| self.run_reset(intent.source)).and_then(|()| {
+        let k3s = PrivateK3s { paths: self.paths, plan: self.plan, binary: self.binary, lock: &self.lock };
+        let result = result.and_then(|()| k3s.reset(intent.source)).and_then(|()| {
             // A current k3s also exits with 0 when it is interrupted.
             let after = cluster(self.paths).filter(|_| data.reset_flag().exists()).ok_or("k3s has not reset etcd")?;
-            // The record is about the data that the snapshot has replaced.
             if intent.source == Source::Snapshot {
-                drop(fs::remove_file(K3S_SETUP.path(self.paths)));
+                self.record_version(intent.version);
+            }
+            if let Err(cause) = k3s.correct_nodes() {
+                warn!("unable to correct the addresses of the restored Nodes: {cause}; k3s may restart until they are");
             }
             data.sync().map_err(|error| format!("unable to write the data: {}", reason(&error)))?;
             Ok(after)
@@ -199,40 +204,13 @@ impl Unit<'_> {
         }
     }
 
-    /// Runs `k3s server --cluster-reset`. The error has the last line of its log.
-    fn run_reset(&self, source: Source) -> base::Result<()> {
-        let mut command = Command::new(self.binary);
-        // No other server may join during the reset. With S3, k3s would take the path for the name of an object.
-        command.args(["server", "--cluster-reset", "--disable-agent", "--bind-address=127.0.0.1", "--etcd-s3=false"]);
-        if source == Source::Snapshot {
-            command.arg("--cluster-reset-restore-path").arg(staged_snapshot(self.paths));
+    /// Records which k3s has written the restored data. The old record is about the data that a snapshot has replaced.
+    fn record_version(&self, version: Option<Version>) {
+        drop(fs::remove_file(K3S_SETUP.path(self.paths)));
+        if version.is_some() {
+            // Without a record, k3s starts unchecked and says so.
+            drop(K3S_SETUP.write(self.paths, &Setup::new(version, self.plan.extra())));
         }
-
-        subprocess::prepare_environment(command.envs(self.plan.proxy_variables(self.paths)));
-        // On a new disk a current k3s refuses a restore whose token is only in `token-file`.
-        let token = token::required_token(self.paths, &self.plan.config)?;
-        command.env("K3S_TOKEN", token.as_str()).env_remove("NOTIFY_SOCKET");
-
-        let mut run = || -> io::Result<base::Result<()>> {
-            let mut child = command.stdin(self.lock.try_clone()?).stderr(Stdio::piped()).spawn()?;
-            drop(self.lock.write_all_at(child.id().to_string().as_bytes(), 0));
-            let log = child.stderr.take();
-            let last_line = spawn(move || log.map(copy_log).unwrap_or_default());
-            run::wait(&mut child, Instant::now() + RESET_TIMEOUT)?;
-            drop(self.lock.set_len(0));
-
-            let is_late = child.try_wait()?.is_none();
-            child.kill()?;
-            let status = child.wait()?;
-            let line = last_line.join().unwrap_or_default();
-            Ok(match (status.success(), is_late) {
-                (true, _) => Ok(()),
-                (false, true) => Err(format!("k3s did not finish in {} s: {line}", RESET_TIMEOUT.as_secs()).into()),
-                (false, false) => Err(format!("k3s ended with {status}: {line}").into()),
-            })
-        };
-
-        run().map_err(|error| format!("unable to run {}: {}", self.binary.display(), reason(&error)))?
     }
 
     fn give_up(&mut self, view: View, cause: String) -> Result<(), Failure> {
@@ -250,7 +228,7 @@ impl Unit<'_> {
     /// [`Verdict::Keep`] if this server is a member of the restored etcd already, as after a join with an older version.
     /// That etcd may then need this server for its quorum, without which k3s lists no members.
     fn verdict_without_quorum(&mut self, server: Ipv4Addr, own: Option<&str>) -> Option<Verdict> {
-        let members = own.and_then(|_| api::peer_members(self.paths, self.binary, server));
+        let members = own.and_then(|_| api::peer_members(self.paths, server));
         let is_listed = members.is_some_and(|members| members.verdict(own) == Verdict::Keep);
         self.listed_since = is_listed.then_some(self.listed_since.unwrap_or_else(Instant::now));
         self.listed_since.filter(|since| since.elapsed() >= LISTED_TIME).map(|_| Verdict::Keep)
@@ -260,10 +238,13 @@ impl Unit<'_> {
         let token = token::required_token(self.paths, &self.plan.config)?;
         let data = Data::new(self.paths, mark.epoch);
         let own = data.member_name();
-        let members = api::members(self.paths, self.binary, server.address, &token);
+        let members = api::members(server.address, &token);
         let verdict = members.map(|members| members.verdict(own.as_deref()));
         let Some(verdict) = verdict.or_else(|| self.verdict_without_quorum(server.address, own.as_deref())) else {
-            self.wait(&format!("waiting until the restored etcd on {} answers", server.name));
+            self.wait(&format!(
+                "waiting until the restored etcd on {} answers; see 'initctl status k3s' there",
+                server.name
+            ));
             return Ok(());
         };
 
@@ -280,17 +261,4 @@ impl Unit<'_> {
         self.start = Some(Start::Join(server.address));
         store_history(self.paths, &History { current: Some(mark), awaited: None, ..view.history })
     }
-}
-
-/// Copies the log of k3s to that of the unit, and returns its last line, or the first of a panic, which a stack trace
-/// follows.
-fn copy_log(log: impl io::Read) -> String {
-    let mut last = Vec::<u8>::new();
-    for line in BufReader::new(log).split(b'\n').map_while(Result::ok).filter(|line| !line.is_empty()) {
-        drop(io::stderr().write_all(&[&line[..], b"\n"].concat()));
-        if !last.starts_with(b"panic: ") {
-            last = line;
-        }
-    }
-    printable(&String::from_utf8_lossy(&last)).chars().take(MAX_CAUSE_CHARS).collect()
 }

@@ -5,6 +5,7 @@ mod command;
 mod converge;
 mod data;
 mod follower;
+mod private_k3s;
 pub mod quorum;
 mod save;
 mod state;

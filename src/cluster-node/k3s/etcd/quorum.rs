@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use super::api::{listens, probe_members};
-use crate::installation::{enabled_role, program};
+use crate::installation::enabled_role;
 use cluster::Status;
 use config::Config;
 use k3s_policy::Role;
@@ -23,7 +23,7 @@ pub fn without_own(paths: &Paths, config: &Config, down: &[String]) -> Quorum {
         return Quorum::default();
     }
 
-    let asked = program().and_then(|binary| probe_members(paths, config, &binary, own)).filter(|it| !it.is_empty());
+    let asked = probe_members(paths, config, own).filter(|it| !it.is_empty());
     let missing = report.missing.iter().map(|it| it.node_id.as_str());
     let mut members = asked.unwrap_or_else(|| presumed_members(own, &report.peers, missing));
     let is_needed_now = is_needed(&members, own);

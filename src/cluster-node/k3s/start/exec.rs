@@ -35,7 +35,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
         && plan.role == Role::Server
         && !has_data
     {
-        server_choice::wait_for(binary, server);
+        server_choice::wait_for(server);
     }
 
     let address = configure(paths, plan, facts, &begin)?;

@@ -5,4 +5,4 @@ pub(crate) mod election;
 mod exec;
 mod founding;
 mod log_link;
-mod server_choice;
+pub(crate) mod server_choice;

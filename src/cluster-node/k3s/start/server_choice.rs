@@ -16,12 +16,13 @@ use super::founding::Founding;
 use crate::plan::Plan;
 use crate::split;
 use k3s_policy::Role;
+use k3s_policy::api;
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::role::Start;
 use k3s_policy::server_choice::{Choice, Decision, Stored, to_probe};
 use node::files::{self, Location};
 use node::report::Document;
-use node::{Failure, Node, Paths, notify, run};
+use node::{Failure, Node, Paths, notify};
 
 /// Timeout for a connection to k3s on a server. A running k3s accepts it sooner.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -122,13 +123,12 @@ fn is_expelled(paths: &Paths, plan: &Plan, server: Ipv4Addr) -> bool {
 
 /// Waits until k3s on `server` serves the cluster's CA certificates. A new server that joins earlier exits at once. An
 /// agent retries by itself.
-pub(super) fn wait_for(binary: &Path, server: Ipv4Addr) {
+pub(super) fn wait_for(server: Ipv4Addr) {
     let until = Instant::now() + SERVER_START_TIMEOUT;
     let mut logged = false;
     while Instant::now() < until {
-        // Without an answer in time, or if it cannot be executed, k3s itself reports the cause.
-        let Ok(Some(output)) = run::output(&mut split::request(binary, server), "", until) else { return };
-        if output.status.success() {
+        // If something else than k3s has the port, k3s itself reports that.
+        if matches!(split::request(server), Ok(_) | Err(api::Error::Other(_))) {
             return;
         }
         if !logged {
@@ -168,7 +168,7 @@ fn shown(document: &Document) -> Vec<(Ipv4Addr, bool)> {
 }
 
 /// Whether k3s on `server` accepts a connection.
-fn accepts(server: Ipv4Addr) -> bool {
+pub(crate) fn accepts(server: Ipv4Addr) -> bool {
     TcpStream::connect_timeout(&(server, API_PORT).into(), CONNECT_TIMEOUT).is_ok()
 }
 

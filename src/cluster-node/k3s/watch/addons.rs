@@ -8,13 +8,12 @@ use log::debug;
 use tokio::time::sleep;
 
 use super::inspection;
-use super::reader::list;
-use super::steward::{admin, perform, server_or_rest, until};
-use crate::kubectl::Kubectl;
+use super::steward::{admin, perform, server_or_rest};
+use crate::kubernetes::{Api, deadline};
 use k3s_policy::addons::{self, Addons, Schedule};
-use k3s_policy::api;
+use k3s_policy::api::{self, Request};
 use k3s_policy::drain::objects::HelmObject;
-use k3s_policy::drain::requests::{self, Chore, Request};
+use k3s_policy::drain::requests::{self, Chore};
 use k3s_policy::steward::URGENT_INTERVAL;
 use node::task::{self, Task};
 use node::{Host, Paths};
@@ -49,16 +48,16 @@ impl Task for Replicator {
         let Some((alive, calm)) = self.due.take() else { return };
         let Some(config) = host.config_or_warn() else { return };
 
-        if admin(&host.paths, config).is_some_and(|kubectl| look(&kubectl, &alive, calm)) {
+        if admin(&host.paths, config).is_some_and(|api| look(&api, &alive, calm)) {
             self.schedule.note_change(self.started.elapsed());
         }
     }
 }
 
 /// Returns whether it has changed the cluster.
-fn look(kubectl: &Kubectl, alive: &BTreeSet<String>, calm: Duration) -> bool {
-    match chores(kubectl, alive, calm) {
-        Ok(chores) => !chores.is_empty() && perform(kubectl, chores),
+fn look(api: &Api, alive: &BTreeSet<String>, calm: Duration) -> bool {
+    match chores(api, alive, calm) {
+        Ok(chores) => !chores.is_empty() && perform(api, chores),
         Err(cause) => {
             debug!("unable to check the replicas of CoreDNS and Traefik: {cause}");
             false
@@ -66,26 +65,26 @@ fn look(kubectl: &Kubectl, alive: &BTreeSet<String>, calm: Duration) -> bool {
     }
 }
 
-fn chores(kubectl: &Kubectl, alive: &BTreeSet<String>, calm: Duration) -> Result<Vec<Chore>, api::Error> {
+fn chores(api: &Api, alive: &BTreeSet<String>, calm: Duration) -> Result<Vec<Chore>, api::Error> {
     let mut addons = Addons {
-        deployments: list(kubectl, &addons::deployments(), until())?,
-        configs: helm_objects(kubectl, &addons::chart_configs())?,
+        deployments: api.list(&addons::deployments(), deadline())?,
+        configs: helm_objects(api, &addons::chart_configs())?,
         ..Addons::default()
     };
     if addons.are_absent() {
         return Ok(Vec::new());
     }
 
-    addons.charts = helm_objects(kubectl, &addons::charts())?;
-    addons.autoscalers = list(kubectl, &addons::autoscalers(), until())?;
-    let nodes = list(kubectl, &requests::nodes(), until())?;
-    let pods = list(kubectl, &addons::pods(), until())?;
+    addons.charts = helm_objects(api, &addons::charts())?;
+    addons.autoscalers = api.list(&addons::autoscalers(), deadline())?;
+    let nodes = api.list(&requests::nodes(), deadline())?;
+    let pods = api.list(&addons::pods(), deadline())?;
     Ok(addons.chores(nodes, pods, alive, calm))
 }
 
 /// The API lacks these kinds if k3s's Helm controller is disabled.
-fn helm_objects(kubectl: &Kubectl, request: &Request) -> Result<Vec<HelmObject>, api::Error> {
-    match list(kubectl, request, until()) {
+fn helm_objects(api: &Api, request: &Request) -> Result<Vec<HelmObject>, api::Error> {
+    match api.list(request, deadline()) {
         Err(error) if error.status() == Some(api::Status::NotFound) => Ok(Vec::new()),
         result => result,
     }

@@ -10,10 +10,10 @@ use log::warn;
 
 use crate::installation::{enabled_role, living_servers};
 use crate::k3s_binary;
-use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use crate::kubernetes::{Api, deadline};
 use base::bail;
 use config::Config;
-use k3s_policy::drain::objects::{List, Node, Pod};
+use k3s_policy::drain::objects::{Node, Pod};
 use k3s_policy::drain::requests;
 use k3s_policy::{Role, probe};
 use node::state::config_file;
@@ -68,14 +68,13 @@ impl Observer {
         if !supervisor::is_active("k3s") {
             bail!("k3s was not up");
         }
-        let kubectl = Kubectl::of_kubelet(&self.paths, config)?;
-        let kubectl = kubectl.ok_or("kubelet had no credentials")?;
+        let api = Api::of_kubelet(&self.paths, config)?;
+        let api = api.ok_or("kubelet had no credentials")?;
         self.start_probe();
-        let until = || Instant::now() + KUBECTL_TIMEOUT;
-        if !probe::is_ready(&kubectl.read::<List<Node>>(&requests::node(&kubectl.node), until())?.items) {
+        if !probe::is_ready(&api.list::<Node>(&requests::node(&api.node), deadline())?) {
             bail!("kubelet did not report it");
         }
-        let pods = kubectl.read::<List<Pod>>(&requests::pods_of(&kubectl.node), until())?.items;
+        let pods = api.list::<Pod>(&requests::pods_of(&api.node), deadline())?;
         let settled = stamp((node::clock::unix_time() - SETTLED_TIME).millis());
         let others = probe::workloads(&pods, &settled);
         let others =
@@ -104,10 +103,9 @@ impl Drop for Observer {
 
 /// The addresses of this node's ready pods.
 pub fn pod_addresses(paths: &Paths, config: &Config) -> base::Result<Vec<Ipv4Addr>> {
-    let kubectl = Kubectl::of_kubelet(paths, config)?;
-    let kubectl = kubectl.ok_or("kubelet has no credentials")?;
-    let pods = kubectl.read::<List<Pod>>(&requests::pods_of(&kubectl.node), Instant::now() + KUBECTL_TIMEOUT)?;
-    Ok(probe::addresses(&pods.items))
+    let api = Api::of_kubelet(paths, config)?;
+    let api = api.ok_or("kubelet has no credentials")?;
+    Ok(probe::addresses(&api.list::<Pod>(&requests::pods_of(&api.node), deadline())?))
 }
 
 fn sandbox_image(paths: &Paths) -> Option<String> {
@@ -128,7 +126,7 @@ pub fn implied(paths: &Paths) -> Option<Expectation> {
 pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
     let config = config_file::or_warn(config_file::load(paths))?;
     let role = enabled_role(&config)?;
-    Kubectl::of_kubelet(paths, &config).ok()??;
+    Api::of_kubelet(paths, &config).ok()??;
     supervisor::state("k3s").filter(|state| matches!(state, ActiveState::Active | ActiveState::Activating))?;
 
     let observer = Observer::new(paths, sandbox_image(paths));

@@ -1,11 +1,11 @@
-//! Looks at the cluster, and stores the result for the health checks, which must not run kubectl each time.
+//! Looks at the cluster, and stores the result for the health checks, which must not read all of it each time.
 
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::reader::{Reader, list};
-use crate::kubectl::Kubectl;
+use super::reader::Reader;
+use crate::kubernetes::Api;
 use base::Time;
 use cluster::Status;
 use config::Config;
@@ -102,12 +102,12 @@ pub fn fresh(paths: &Paths, config: &Config) -> Inspection {
 
 /// The PodDisruptionBudgets that would stop a rollout; `None` if this node is no server, or its API does not answer.
 pub fn strict_budgets(paths: &Paths, config: &Config) -> Option<Vec<String>> {
-    let admin = Kubectl::find(paths, config).ok()??;
+    let admin = Api::of_admin(paths, config).ok()??;
     let until = Instant::now() + INSPECTION_TIMEOUT;
-    let mut objects = Objects { budgets: list(&admin, &requests::budgets(), until).ok()?, ..Objects::default() };
+    let mut objects = Objects { budgets: admin.list(&requests::budgets(), until).ok()?, ..Objects::default() };
     if !objects.budgets.is_empty() {
-        objects.nodes = list(&admin, &requests::nodes(), until).ok()?;
-        objects.pods = list(&admin, &requests::pods(), until).ok()?;
+        objects.nodes = admin.list(&requests::nodes(), until).ok()?;
+        objects.pods = admin.list(&requests::pods(), until).ok()?;
     }
     Some(warnings::strict_budgets(&objects))
 }

@@ -7,9 +7,9 @@ use log::debug;
 use tokio::time::sleep;
 
 use super::inspection::{self, Scope};
-use super::reader::{Reader, list};
+use super::reader::Reader;
 use super::steward::server_or_rest;
-use crate::kubectl::KUBECTL_TIMEOUT;
+use crate::kubernetes::{REQUEST_TIMEOUT, deadline};
 use crate::leaks;
 use crate::split::SplitWatch;
 use config::Config;
@@ -84,21 +84,21 @@ impl Inspector {
         {
             return Ok(());
         }
-        let Some(reader) = Reader::find(paths, config, KUBECTL_TIMEOUT) else { return Ok(()) };
+        let Some(reader) = Reader::find(paths, config, REQUEST_TIMEOUT) else { return Ok(()) };
         let (Some(admin), Ok(Some(report))) = (&reader.admin, Document::read(paths)) else { return Ok(()) };
         // A server that was upgraded without a restart of k3s has no list yet.
         leaks::begin(paths);
 
         let own = report.own.address.to_string();
-        let lease = list(admin, &lease::read(), Instant::now() + KUBECTL_TIMEOUT)?.pop().unwrap_or_default();
+        let lease = admin.list(&lease::read(), deadline())?.pop().unwrap_or_default();
         let claims = self.candidate.claims(&lease, &own, alive, clock::uptime());
         let renewal =
             lease::write(&lease, &own, &stamp(clock::clocks().unix().millis()), validity(config.alerts().after));
-        let written = claims.then(|| admin.send(&renewal, Instant::now() + KUBECTL_TIMEOUT));
+        let written = claims.then(|| admin.send(&renewal, deadline()));
 
         // While no server can write, each one looks.
         let refusal = written.as_ref().and_then(|result| lease::refusal(result.as_ref().err()?));
-        let is_holder = matches!(written, Some(Ok(_))) || refusal.is_some();
+        let is_holder = matches!(written, Some(Ok(()))) || refusal.is_some();
         if is_holder != self.is_holder {
             self.is_holder = is_holder;
             self.countdown = 0;

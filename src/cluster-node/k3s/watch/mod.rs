@@ -2,6 +2,7 @@
 
 pub(crate) mod addons;
 pub(crate) mod clock;
+pub(crate) mod contact;
 pub mod evidence;
 pub mod inspection;
 pub(crate) mod inspector;

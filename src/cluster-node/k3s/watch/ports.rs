@@ -5,12 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use log::warn;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::iptables;
-use crate::kubectl::PROXY_KUBECONFIG;
+use crate::kubernetes::PROXY_KUBECONFIG;
 use mesh::firewall::Host;
+use node::task::{self, Task};
 use node::{Paths, firewall};
 
 /// The interval between looks. The legacy iptables sends no events.
@@ -18,26 +18,37 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs for ever. A warning is logged once, as long as it stays the same.
 pub async fn unblock_ports(paths: Paths, host: Host) {
-    let mut logged = Ok(false);
-    loop {
-        if paths.resolve(Path::new(PROXY_KUBECONFIG)).exists() {
-            let paths = paths.clone();
-            let host = host.clone();
-            let Ok(outcome) = spawn_blocking(move || look(&paths, &host)).await else { return };
-            match &outcome {
-                Ok(true) if outcome != logged => {
-                    warn!(
-                        "kube-proxy blocks the port of WireGuard or gossip for a Service; the mesh bypasses that rule"
-                    );
-                }
-                Err(cause) if outcome != logged => {
-                    warn!("unable to keep Services from blocking this node's ports: {cause}")
-                }
-                _ => {}
+    task::repeat(paths, Ports { host, pause: Duration::ZERO, logged: Ok(false) }).await;
+}
+
+struct Ports {
+    host: Host,
+    /// The first look comes at once.
+    pause: Duration,
+    logged: base::Result<bool>,
+}
+
+impl Task for Ports {
+    async fn wait(&mut self, paths: &Paths) -> node::Host {
+        loop {
+            sleep(std::mem::replace(&mut self.pause, INTERVAL)).await;
+            if paths.resolve(Path::new(PROXY_KUBECONFIG)).exists() {
+                return node::Host::new(paths);
             }
-            logged = outcome;
         }
-        sleep(INTERVAL).await;
+    }
+
+    fn look(&mut self, node::Host { paths, .. }: &node::Host) {
+        let outcome = look(paths, &self.host);
+        match &outcome {
+            _ if outcome == self.logged => {}
+            Ok(true) => {
+                warn!("kube-proxy blocks the port of WireGuard or gossip for a Service; the mesh bypasses that rule")
+            }
+            Ok(false) => {}
+            Err(cause) => warn!("unable to keep Services from blocking this node's ports: {cause}"),
+        }
+        self.logged = outcome;
     }
 }
 

@@ -1,26 +1,24 @@
 //! Reads the objects of the whole cluster.
 
-use std::path::Path;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use serde::de::DeserializeOwned;
-
 use crate::drain::client::{answer_of, in_parallel};
-use crate::kubectl::{CONTROLLER_KUBECONFIG, Kubectl, PROXY_KUBECONFIG};
+use crate::kubernetes::{Api, CONTROLLER_KUBECONFIG, PROXY_KUBECONFIG};
 use config::Config;
-use k3s_policy::api;
-use k3s_policy::drain::objects::{List, Pod, Workload, WorkloadKind};
-use k3s_policy::drain::requests::{self, Request};
+use k3s_policy::api::{self, Request};
+use k3s_policy::drain::objects::{Pod, Workload, WorkloadKind};
+use k3s_policy::drain::requests;
+use k3s_policy::inspection::helm_jobs;
 use k3s_policy::inspection::workloads::Workloads;
 use k3s_policy::warnings::Objects;
 use node::Paths;
 
 /// A server reads as the admin, and an agent with the credentials of its components.
 pub(super) struct Reader {
-    pub admin: Option<Kubectl>,
-    proxy: Kubectl,
-    controller: Kubectl,
+    pub admin: Option<Api>,
+    proxy: Api,
+    controller: Api,
     /// The timeout of each method.
     timeout: Duration,
 }
@@ -28,11 +26,11 @@ pub(super) struct Reader {
 impl Reader {
     /// `None` if k3s has never run here.
     pub(super) fn find(paths: &Paths, config: &Config, timeout: Duration) -> Option<Reader> {
-        let kubelet = Kubectl::of_kubelet(paths, config).ok()??;
-        let admin = Kubectl::find(paths, config).ok()?;
-        let with = |file: &str| {
-            let credentials = Some(paths.resolve(Path::new(file))).filter(|file| file.exists())?;
-            admin.clone().or(Some(Kubectl { credentials, ..kubelet.clone() }))
+        let kubelet = Api::of_kubelet(paths, config).ok()??;
+        let admin = Api::of_admin(paths, config).ok()?;
+        let with = |file| {
+            let component = kubelet.with_credentials(file)?;
+            Some(admin.clone().unwrap_or(component))
         };
         Some(Reader { proxy: with(PROXY_KUBECONFIG)?, controller: with(CONTROLLER_KUBECONFIG)?, admin, timeout })
     }
@@ -41,12 +39,12 @@ impl Reader {
     pub(super) fn objects(&self, with_pods: bool, with_rest: bool) -> Result<Objects, api::Error> {
         let until = Instant::now() + self.timeout;
         thread::scope(|scope| {
-            let pods = with_pods.then(|| scope.spawn(|| list(&self.controller, &requests::pods(), until)));
-            let services = with_rest.then(|| scope.spawn(|| list(&self.proxy, &requests::services(), until)));
+            let pods = with_pods.then(|| scope.spawn(|| self.controller.list(&requests::pods(), until)));
+            let services = with_rest.then(|| scope.spawn(|| self.proxy.list(&requests::services(), until)));
             let admin = self.admin.as_ref().filter(|_| with_rest);
-            let budgets = admin.map(|admin| scope.spawn(move || list(admin, &requests::budgets(), until)));
+            let budgets = admin.map(|admin| scope.spawn(move || admin.list(&requests::budgets(), until)));
 
-            let nodes = list(&self.proxy, &requests::nodes(), until)?;
+            let nodes = self.proxy.list(&requests::nodes(), until)?;
             Ok(Objects { nodes, pods: join(pods)?, services: join(services)?, budgets: join(budgets)? })
         })
     }
@@ -55,7 +53,7 @@ impl Reader {
     pub(super) fn pods(&self, requests: Vec<Request>) -> Result<Vec<Pod>, api::Error> {
         let until = Instant::now() + self.timeout;
         let mut pods = Vec::new();
-        for (_, answer) in in_parallel(requests, |request| list(&self.controller, request, until)) {
+        for (_, answer) in in_parallel(requests, |request| self.controller.list(request, until)) {
             pods.extend(answer?);
         }
 
@@ -69,28 +67,24 @@ impl Reader {
         let admin = self.admin.as_ref()?;
         let until = Instant::now() + self.timeout;
         Some(thread::scope(|scope| {
-            let namespaces = scope.spawn(|| list(admin, &requests::namespaces(), until));
-            let of_kind = |kind: &WorkloadKind| list::<Workload>(admin, &requests::workloads(*kind), until);
+            let namespaces = scope.spawn(|| admin.list(&requests::namespaces(), until));
+            let of_kind = |kind: &WorkloadKind| admin.list::<Workload>(&requests::workloads(*kind), until);
             let mut workloads = Workloads::default();
             for (kind, answer) in in_parallel(WorkloadKind::ALL.into(), of_kind) {
                 workloads.all.extend(answer?.into_iter().map(|workload| workload.of_kind(kind)));
             }
+            workloads.helm.jobs = admin.list(&helm_jobs::jobs(), until)?;
 
             workloads.exclude(&join(Some(namespaces))?);
+            if workloads.helm.needs_pods() {
+                workloads.helm.pods = admin.list(&helm_jobs::pods(), until)?;
+            }
             if workloads.needs_jobs() {
-                workloads.jobs = list(admin, &requests::jobs(), until)?;
+                workloads.jobs = admin.list(&requests::jobs(), until)?;
             }
             Ok(workloads)
         }))
     }
-}
-
-pub(super) fn list<T: DeserializeOwned>(
-    kubectl: &Kubectl,
-    request: &Request,
-    until: Instant,
-) -> Result<Vec<T>, api::Error> {
-    Ok(kubectl.read::<List<T>>(request, until)?.items)
 }
 
 pub(super) fn join<T>(thread: Option<ScopedJoinHandle<'_, Result<Vec<T>, api::Error>>>) -> Result<Vec<T>, api::Error> {

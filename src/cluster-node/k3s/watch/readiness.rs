@@ -7,12 +7,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::installation::{enabled_role, living_servers, program};
-use crate::kubectl::{KUBELET_KUBECONFIG, Kubectl, name};
+use crate::kubernetes::{Api, KUBELET_KUBECONFIG, name};
 use base::{Time, UnixTime};
 use config::Config;
 use k3s_policy::Role;
-use k3s_policy::condition::{self, Condition};
+use k3s_policy::api;
+use k3s_policy::condition::Condition;
 use k3s_policy::configuration::API_PORT;
+use k3s_policy::drain::requests;
 use node::files;
 use node::files::json::JsonFile;
 use node::health::start_failure::Step;
@@ -20,21 +22,23 @@ use node::supervisor::ActiveState;
 use node::{Paths, clock, supervisor};
 use units::unit::UnitState;
 
-/// Timeout for kubectl. A health check waits for it.
-const KUBECTL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the request of a health check, which waits for it.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Health checks reuse the answer "ready" for this long. Kubernetes itself reports a node as ready for 40 s
 /// after it has died.
 const READY_CACHE_TIME: Duration = Duration::from_secs(60);
+/// While the API is slow, the answer "ready" stays for this long. The agent renews it with a longer timeout.
+const SLOW_API_TIME: Duration = Duration::from_secs(90);
 /// A server whose k3s is down refuses a connection within this time.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Failures of k3s count for this long.
 const FAILURE_PERIOD: Duration = Duration::from_secs(30 * 60);
 
 /// The state of this node in Kubernetes; `None` if k3s is disabled, or has neither started nor failed here yet. With
-/// `recent`, an earlier answer "ready" is reused, because kubectl takes much CPU time.
+/// `recent`, an earlier answer "ready" is reused.
 pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Condition> {
     let role = enabled_role(config)?;
-    let binary = program()?;
+    program()?;
     let state = supervisor::state("k3s");
     let is_down = matches!(state, Some(ActiveState::Activating | ActiveState::Failed));
     let credentials = paths.resolve(Path::new(KUBELET_KUBECONFIG));
@@ -47,10 +51,10 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
         Condition::not_ready(why)
     } else if !credentials.exists() {
         return None;
-    } else if let Some(condition) = last_ready(paths).filter(|_| recent && !is_down) {
+    } else if let Some(condition) = last_ready(paths, READY_CACHE_TIME).filter(|_| recent && !is_down) {
         condition
     } else {
-        ask(paths, role, &Kubectl { binary, credentials, node: name(paths, config, role).ok()? })?
+        ask(paths, role, &Api::of_kubelet(paths, config).ok()??)?
     };
 
     let drained = files::read(&paths.k3s_drained()).ok().flatten().map(|text| text.trim().to_owned());
@@ -97,32 +101,40 @@ fn member_role(paths: &Paths, config: &Config) -> Option<Role> {
     enabled_role(config).filter(|_| paths.resolve(Path::new(KUBELET_KUBECONFIG)).exists())
 }
 
-/// Asks kubectl, and stores the answer if the node is ready.
-fn ask(paths: &Paths, role: Role, kubectl: &Kubectl) -> Option<Condition> {
-    let condition = match kubectl.run(&condition::arguments(&kubectl.node), Instant::now() + KUBECTL_TIMEOUT) {
-        Ok(answer) => Condition::parse(&answer)?,
-        Err(error) => {
-            let lacks_server = role == Role::Agent && living_servers(paths).is_some_and(|all| all.is_empty());
-            Condition::unanswered(&kubectl.node, &error, lacks_server)
-        }
+/// Asks the API for a health check.
+fn ask(paths: &Paths, role: Role, api: &Api) -> Option<Condition> {
+    let error = match refresh(paths, api, Instant::now() + CHECK_TIMEOUT) {
+        Ok(condition) => return condition,
+        Err(error) => error,
     };
-    if condition.problem().is_none() {
-        // Without the file, the next healthcheck asks again.
-        drop(LAST_READY.write(paths, &(clock::uptime().secs(), condition.clone())));
-    } else {
-        forget(paths);
+
+    let lacks_server = role == Role::Agent && living_servers(paths).is_some_and(|all| all.is_empty());
+    let earlier = last_ready(paths, SLOW_API_TIME).filter(|_| !lacks_server);
+    Some(earlier.unwrap_or_else(|| Condition::unanswered(&api.node, &error, lacks_server)))
+}
+
+/// Reads the state of the Node, and stores it if the node is ready. Only a slow API leaves the stored state as it is.
+pub(super) fn refresh(paths: &Paths, api: &Api, until: Instant) -> Result<Option<Condition>, api::Error> {
+    let result = api.read(&requests::read_node(&api.node), until).map(|node| Condition::of(&node));
+    match &result {
+        Ok(Some(condition)) if condition.problem().is_none() => {
+            // Without the file, the next health check asks again.
+            drop(LAST_READY.write(paths, &(clock::uptime().secs(), condition.clone())));
+        }
+        Err(error) if error.is_slow() => {}
+        _ => forget(paths),
     }
-    Some(condition)
+    result
 }
 
 /// The seconds since the boot at which the node was last seen to be ready, and its state then.
 const LAST_READY: JsonFile<(u64, Condition)> = JsonFile::volatile(Paths::k3s_ready);
 
-/// The state of the node, if it was ready at most [`READY_CACHE_TIME`] ago.
-fn last_ready(paths: &Paths) -> Option<Condition> {
+/// The state of the node, if it was ready at most `age` ago.
+fn last_ready(paths: &Paths, age: Duration) -> Option<Condition> {
     let (secs, condition) = LAST_READY.intact(paths)?;
     let at = Time::from_secs(secs);
-    (at..at + READY_CACHE_TIME).contains(&clock::uptime()).then_some(condition)
+    (at..at + age).contains(&clock::uptime()).then_some(condition)
 }
 
 /// Deletes the stored answer, so that the next healthcheck asks k3s.

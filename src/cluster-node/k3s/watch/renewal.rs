@@ -3,19 +3,20 @@
 use std::fmt::Display;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use log::{info, warn};
 
 use super::clock;
 use crate::installation::enabled_role;
-use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use crate::kubernetes::{Api, deadline};
 use crate::{RunChecks, lease, restart};
 use base::Context;
 use config::Config;
 use findings::Finding;
 use k3s_policy::Role;
 use k3s_policy::certificates::Certificates;
+use k3s_policy::drain::requests;
 use k3s_policy::facts::DATA_DIR;
 use k3s_policy::renewal::lock::{self, Cluster, Lock};
 use k3s_policy::renewal::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
@@ -23,7 +24,7 @@ use node::state::stored::K3S_RENEWAL;
 use node::{Paths, files};
 use upkeep::lease::{Reason, Urgency};
 
-/// The interval between looks at an obstacle that may last for days. Each look runs kubectl.
+/// The interval between looks at an obstacle that may last for days.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The findings about the certificates of k3s. Only root can read those.
@@ -45,23 +46,17 @@ pub(super) fn advance(
     renewal: &mut Renewal,
     checks: RunChecks,
 ) -> (Duration, Option<String>) {
-    let kubectl = if role == Role::Server { Kubectl::find(paths, config) } else { Kubectl::of_kubelet(paths, config) };
-    let Ok(Some(kubectl)) = kubectl else { return (LONG_INTERVAL, None) };
+    let api = if role == Role::Server { Api::of_admin(paths, config) } else { Api::of_kubelet(paths, config) };
+    let Ok(Some(api)) = api else { return (LONG_INTERVAL, None) };
     let certificates = certificates(paths, role);
     let now = node::clock::unix_time();
     let attempt = K3S_RENEWAL.intact(paths);
-    let facts = Facts {
-        name: &kubectl.node,
-        role,
-        certificates: &certificates,
-        attempt,
-        now,
-        since_boot: node::clock::uptime(),
-    };
+    let facts =
+        Facts { name: &api.node, role, certificates: &certificates, attempt, now, since_boot: node::clock::uptime() };
     // No trial runs, so an earlier restart is over, or has never begun.
     lease::release(paths, Reason::Certificates);
 
-    let mut node = Performer { paths, config, role, kubectl: &kubectl, checks };
+    let mut node = Performer { paths, config, role, api: &api, checks };
     let unable =
         |cause: &dyn Display| Some(format!("unable to renew the certificates of k3s yet: {cause}; trying again"));
     match renewal.step(&facts, &mut node) {
@@ -92,21 +87,17 @@ struct Performer<'a> {
     paths: &'a Paths,
     config: &'a Config,
     role: Role,
-    kubectl: &'a Kubectl,
+    api: &'a Api,
     checks: RunChecks,
 }
 
 impl Performer<'_> {
-    fn run(&self, arguments: &[String]) -> base::Result<String> {
-        Ok(self.kubectl.run(arguments, Instant::now() + KUBECTL_TIMEOUT)?)
-    }
-
     fn change(&self, lock: &Lock, holder: Option<&str>) -> base::Result<()> {
-        self.run(&lock.change(holder)).map(drop).context("the servers' lock")
+        self.api.send(&lock.change(holder), deadline()).context("the servers' lock")
     }
 
     fn restart(&self, lock: Option<&Lock>, attempt: Attempt) -> base::Result<()> {
-        lock.map_or(Ok(()), |lock| self.change(lock, Some(&self.kubectl.node)))?;
+        lock.map_or(Ok(()), |lock| self.change(lock, Some(&self.api.node)))?;
         let path = self.paths.k3s_renewal();
         K3S_RENEWAL.write(self.paths, &attempt).context(path.display())?;
         restart::begin(self.paths, self.config, Reason::Certificates, self.checks).map(drop)
@@ -126,10 +117,11 @@ impl Surroundings for Performer<'_> {
 
     fn cluster(&mut self) -> base::Result<Cluster> {
         if self.role == Role::Agent {
-            return self.run(&lock::probe(&self.kubectl.node)).map(|_| Cluster::default());
+            self.api.send(&requests::read_node(&self.api.node), deadline())?;
+            return Ok(Cluster::default());
         }
-        let [lock, nodes] = lock::queries();
-        Cluster::parse(&self.run(&lock)?, &self.run(&nodes)?).context("kubectl printed no JSON")
+        let locks = self.api.list(&lock::read(), deadline())?;
+        Ok(Cluster::of(locks.first(), &self.api.list(&requests::nodes(), deadline())?))
     }
 }
 

@@ -7,10 +7,11 @@ use log::{info, warn};
 use tokio::time::{sleep, timeout};
 
 use super::inspection;
-use super::reader::{Reader, join, list};
+use super::reader::{Reader, join};
 use crate::drain::client::in_parallel;
 use crate::installation::enabled_role;
-use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use crate::kubernetes::{Api, REQUEST_TIMEOUT, deadline};
+use crate::stale_nodes;
 use base::text::printable;
 use config::Config;
 use k3s_policy::Role;
@@ -80,53 +81,55 @@ pub(super) async fn server_or_rest(paths: &Paths) -> Option<Host> {
 
 fn look(paths: &Paths, config: &Config, steward: &mut Steward, now: Duration) {
     let started = stamp((clock::unix_time() - Duration::from_secs(now.as_secs())).millis());
-    let Some(kubectl) = admin(paths, config) else { return };
-    if steward.must_withdraw() && withdrawals(&kubectl, steward).is_ok_and(|chores| perform(&kubectl, chores)) {
+    let Some(api) = admin(paths, config) else { return };
+    if steward.must_withdraw() && withdrawals(&api, steward).is_ok_and(|chores| perform(&api, chores)) {
         steward.note_withdrawn();
     }
 
-    let Some(Ok(objects)) = Reader::find(paths, config, KUBECTL_TIMEOUT).map(|it| it.objects(true, false)) else {
+    let Some(Ok(objects)) = Reader::find(paths, config, REQUEST_TIMEOUT).map(|it| it.objects(true, false)) else {
         return;
     };
+    let corrections = stale_nodes::corrections(paths, config, &api.node, &objects.nodes);
+    let are_corrected = corrections.is_ok_and(|chores| perform(&api, chores));
+
     let view = View { nodes: objects.nodes, pods: objects.pods, has_all_pods: true, ..View::default() };
     let arguments = config.k3s.server.get("kube-apiserver-arg").map(ToString::to_string).unwrap_or_default();
-    perform(&kubectl, steward.look(now, view, &started, &arguments, &kubectl));
+    perform(&api, steward.look(now, view, &started, &arguments, &api));
+    if !are_corrected {
+        steward.note_failure(now);
+    }
 }
 
-/// The admin's kubectl; `None` while k3s is down.
-pub(super) fn admin(paths: &Paths, config: &Config) -> Option<Kubectl> {
-    let kubectl = Kubectl::find(paths, config).ok()??;
+/// The API with the admin's credentials; `None` while k3s is down.
+pub(super) fn admin(paths: &Paths, config: &Config) -> Option<Api> {
+    let api = Api::of_admin(paths, config).ok()??;
     let is_up = supervisor::state("k3s").is_none_or(|it| [ActiveState::Active, ActiveState::NotFound].contains(&it));
-    is_up.then_some(kubectl)
+    is_up.then_some(api)
 }
 
-fn withdrawals(kubectl: &Kubectl, steward: &Steward) -> Result<Vec<Chore>, api::Error> {
+fn withdrawals(api: &Api, steward: &Steward) -> Result<Vec<Chore>, api::Error> {
     thread::scope(|scope| {
-        let services = scope.spawn(|| list(kubectl, &requests::services(), until()));
-        let slices = scope.spawn(|| list(kubectl, &requests::endpoint_slices(), until()));
-        let nodes = list(kubectl, &requests::nodes(), until())?;
-        Ok(steward.withdrawals(&kubectl.node, &nodes, &join(Some(services))?, &join(Some(slices))?))
+        let services = scope.spawn(|| api.list(&requests::services(), deadline()));
+        let slices = scope.spawn(|| api.list(&requests::endpoint_slices(), deadline()));
+        let nodes = api.list(&requests::nodes(), deadline())?;
+        Ok(steward.withdrawals(&api.node, &nodes, &join(Some(services))?, &join(Some(slices))?))
     })
 }
 
 /// Returns whether all chores have succeeded.
-pub(super) fn perform(kubectl: &Kubectl, chores: Vec<Chore>) -> bool {
-    let results = in_parallel(chores, |chore| kubectl.send(&chore.request, until()));
+pub(super) fn perform(api: &Api, chores: Vec<Chore>) -> bool {
+    let results = in_parallel(chores, |chore| api.send(&chore.request, deadline()));
     for (chore, result) in &results {
         match result {
-            Ok(_) => info!("{}", printable(&chore.text)),
+            Ok(()) => info!("{}", printable(&chore.text)),
             Err(cause) => warn!("{}", printable(&format!("{}: {cause}; trying again", chore.text))),
         }
     }
     results.iter().all(|(_, result)| result.is_ok())
 }
 
-pub(super) fn until() -> Instant {
-    Instant::now() + KUBECTL_TIMEOUT
-}
-
-impl Lookup for Kubectl {
+impl Lookup for Api {
     fn replica_set(&self, pod: &Pod) -> Option<ReplicaSet> {
-        self.read(&requests::replica_set(pod)?, until()).ok()
+        self.read(&requests::replica_set(pod)?, deadline()).ok()
     }
 }

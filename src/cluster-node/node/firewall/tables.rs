@@ -33,7 +33,7 @@ pub fn load(paths: &Paths, node: &Node, file: &NodeYaml) {
 /// the tables then outlive the interface.
 pub(super) fn lock(paths: &Paths) -> Option<File> {
     let file = lock::open_private(&paths.firewall_json().with_extension("lock")).ok()?;
-    file.lock().is_ok().then_some(file)
+    lock::wait_for(&file).is_ok().then_some(file)
 }
 
 /// Deletes the tables and the status. The interface must be gone, or the agent restores them.

@@ -25,7 +25,7 @@ use upkeep::upgrade::{UpgradeStatus, Version};
 
 /// Interval between polls of the units.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The same if Kubernetes is asked, too. kubectl takes much CPU time from a node that is starting its pods.
+/// The same if Kubernetes is asked, too. Each poll lists the pods of a node that is busy starting them.
 const KUBERNETES_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The checks that a trial does not repeat once they have passed. They fill logs, or ask a foreign server.

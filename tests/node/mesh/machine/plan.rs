@@ -49,12 +49,23 @@ impl Plan {
     /// Makes `program`, a path on the machine, its k3s. This removes the shipped units of k3s, because they change
     /// settings of the host's kernel.
     pub fn k3s(self, program: &str) -> Plan {
+        let server = self.shared.join("api-server");
+        if !server.exists() {
+            kit::write_program(server, std::fs::read(kit::api_server()).expect("api-server"));
+        }
         self.at_boot(&format!(
             r"ln -s {program} usr/bin/k3s
             sed -i '/^\[unit.k3s-pods\]/,$d; /--free-ports/d' etc/cluster-os/units.toml
             mkdir -p var/lib/rancher/k3s/agent
-            touch var/lib/rancher/k3s/agent/kubelet.kubeconfig"
+            shared/api-server kubeconfig kubelet >var/lib/rancher/k3s/agent/kubelet.kubeconfig"
         ))
+    }
+
+    /// Adds the API of Kubernetes as a unit. `k3s api METHOD TARGET` answers, as `tests/kit/api-server` describes.
+    pub fn api(self) -> Plan {
+        self.at_boot(
+            r#"printf '%s\n' '[unit.api]' 'exec = ["/shared/api-server", "k3s", "api"]' >>etc/cluster-os/units.toml"#,
+        )
     }
 
     /// Makes it a container: a node without the login, the units and the status document of a machine.

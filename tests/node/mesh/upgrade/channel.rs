@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{KUBECTL, k3s_agent};
+use super::{API, k3s_agent};
 use crate::machine::release::{list, publish, sign};
 use crate::machine::site::Site;
 use crate::machine::{Machine, connected, no_machines};
@@ -30,10 +30,10 @@ const TRIAL_UNIT: &str = "[unit.upgrade]\nexec = ['/shared/trial']\nwants = ['no
 const K3S: &str = r#"#!/bin/sh
 ready='"status": {"conditions": [{"type": "Ready", "status": "True"}]}'
 case $* in
-*/nodes\?*) echo "{\"items\": [{$ready}]}" ;;
-*/pods\?*) [ -e /nopods ] && echo '{"items": []}' ||
+*/nodes\?field*) echo "{\"items\": [{$ready}]}" ;;
+*/pods\?field*) [ -e /nopods ] && echo '{"items": []}' ||
     sed "s/^{/{\"items\": [{$ready,/; s/\$/]}/" /var/lib/rancher/k3s/agent/pod-manifests/*.json ;;
-*) exec /shared/kubectl "$@" ;;
+*) exec /shared/api "$@" ;;
 esac
 "#;
 const K3S_UNIT: &str = "[unit.k3s]\nexec = ['sleep', '1d']";
@@ -68,7 +68,7 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     need!("a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run", no_machines());
     let site = Site::new();
     let directory = &site.shared;
-    kit::write_program(directory.join("kubectl"), KUBECTL);
+    kit::write_program(directory.join("api"), API);
     kit::write_program(directory.join("k3s"), K3S);
     kit::write_program(directory.join("trial"), TRIAL);
     let machines = [1, 2, 3].map(|number| {

@@ -133,7 +133,7 @@ mod tests {
         document.peers[1].name = "a\"} 1\n\\".to_owned();
         document.peers[0].mtu = Some(1392);
         document.news.heard = Some(base::Time::from_secs(90));
-        document.kubernetes = Condition::parse("True|");
+        document.kubernetes = Some(Condition { ready: Some(true), ..Condition::default() });
         let name = "node4".to_owned();
         let node_id = mesh::Identity::from_seed(&[4; 32]).node_id().clone();
         let last_seen = Some(UnixTime::from_secs(800));

@@ -267,7 +267,7 @@ mod tests {
     #[test]
     fn a_node_with_k3s_shows_its_state_in_kubernetes() {
         let mut node = document();
-        node.kubernetes = Condition::parse("False|KubeletNotReady: no network");
+        node.kubernetes = Some(Condition::not_ready("KubeletNotReady: no network".to_owned()));
         let text = status(&node, UnixTime::from_secs(1012), Time::ZERO);
         assert!(text.contains("1 refused\nkubernetes not ready; KubeletNotReady: no network\n"), "{text}");
     }

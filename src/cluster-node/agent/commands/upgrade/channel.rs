@@ -44,7 +44,9 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
 
     let path = paths.rollout_lock().with_file_name("upgrade-channel.lock");
     let single = lock::open(&path).map_err(|error| failed(format!("{}: {}", path.display(), reason(&error))))?;
-    single.try_lock().map_err(|_| failed("the same command runs already; see 'initctl logs node-agent'"))?;
+    if !lock::take_now(&single) {
+        return Err(failed("the same command runs already; see 'initctl logs node-agent'"));
+    }
 
     // The rollout lock is held from one turn to the next.
     let mut scheduler = upgrade_state::scheduler(paths);

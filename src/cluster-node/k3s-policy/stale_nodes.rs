@@ -1,0 +1,115 @@
+//! Corrects the address of a Node whose member has another one now, as after a restore.
+//!
+//! kubelet keeps the addresses that a Node has, and leaves them to k3s's cloud controller. The controller of network
+//! policies looks earlier, finds no interface with that address, and shuts k3s down (`pkg/agent/netpol` of k3s). So the
+//! Node has to be right before the k3s of its member starts.
+
+use std::net::Ipv4Addr;
+
+use serde_json::json;
+
+use crate::api::{Patch, Request};
+use crate::drain::objects::Node;
+use crate::drain::requests::{Chore, node_path};
+use crate::removal::census::{Census, Presence};
+
+/// The annotations from which the cloud controller would restore the old address.
+const ANNOTATIONS: [&str; 2] = ["k3s.io/internal-ip", "alpha.kubernetes.io/provided-node-ip"];
+
+/// The chores for all stale `nodes`. `own` is the name of this server's Node.
+pub fn corrections(nodes: &[Node], census: &Census, own: &str) -> Vec<Chore> {
+    let correct = |node: &Node| {
+        let old = node.mesh_address().filter(|_| node.metadata.deletion_timestamp.is_none())?;
+        let new = member_address(node, census, own).filter(|new| new.to_string() != old)?;
+        let text = format!("the Node {} has the address {old}: giving it {new}", node.name());
+        Some(Chore { request: readdress(node, old, new), text })
+    };
+    nodes.iter().filter_map(correct).collect()
+}
+
+/// The present address of the member that runs as `node`. A reinstalled machine has only the name of its predecessor.
+/// That one's removal finds the Node by its address, so the address stays.
+fn member_address(node: &Node, census: &Census, own: &str) -> Option<Ipv4Addr> {
+    let only_member = || {
+        let mut named =
+            census.hosts.iter().filter(|it| it.has_node_name(node.name()) && it.presence != Presence::Expelled);
+        named.next().filter(|_| named.next().is_none())
+    };
+    let host = if node.name() == own {
+        census.host(&census.own)
+    } else {
+        census.owner(node.name(), &node.ipv4_addresses()).or_else(only_member)
+    };
+
+    match host?.presence {
+        Presence::Up(address) => Some(address),
+        Presence::Away | Presence::Expelled => None,
+    }
+}
+
+/// A patch of the status may also change annotations. It fails if the Node has changed since it was read.
+fn readdress(node: &Node, old: &str, new: Ipv4Addr) -> Request {
+    let new = new.to_string();
+    let addresses = node.status.addresses.iter().map(|it| {
+        let is_stale = it.kind == "InternalIP" && it.address == old;
+        json!({"type": it.kind, "address": if is_stale { &new } else { &it.address }})
+    });
+    let present = ANNOTATIONS.iter().filter(|key| node.metadata.annotations.contains_key(**key));
+    let annotations = serde_json::Map::from_iter(present.map(|key| ((*key).to_owned(), json!(new))));
+
+    let metadata = json!({"resourceVersion": node.metadata.resource_version, "annotations": annotations});
+    let patch = json!({"metadata": metadata, "status": {"addresses": Vec::from_iter(addresses)}});
+    Request::patch(Patch::Merge, &format!("{}/status", node_path(node.name())), patch)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::{Census, Ipv4Addr, Presence, corrections};
+    use crate::removal::census::Host;
+    use mesh::{Identity, Subnet, address::address};
+
+    /// The member with the seed `k`, and its first address.
+    fn host(k: u8, name: &str, presence: fn(Ipv4Addr) -> Presence) -> Host {
+        let id = Identity::from_seed(&[k; 32]).node_id().clone();
+        Host { presence: presence(address(&id, Subnet::DEFAULT, 0)), id, name: name.to_owned() }
+    }
+
+    fn address_of(k: u8) -> String {
+        address(&host(k, "", Presence::Up).id, Subnet::DEFAULT, 0).to_string()
+    }
+
+    /// The new address of the Node `name`, which has that of the seed 9. The server `a` has the seed 1.
+    fn corrected(name: &str, others: &[Host]) -> Option<String> {
+        let own = host(1, "a", Presence::Up);
+        let hosts = [std::slice::from_ref(&own), others].concat();
+        let census = Census { own: own.id, subnet: Subnet::DEFAULT, hosts, is_key_spread: true };
+        let addresses =
+            json!([{"type": "InternalIP", "address": address_of(9)}, {"type": "Hostname", "address": name}]);
+        let metadata = json!({"name": name, "annotations": {"k3s.io/internal-ip": address_of(9)}});
+        let node = from_value(json!({"metadata": metadata, "status": {"addresses": addresses}})).unwrap();
+
+        let patch = corrections(&[node], &census, "a").pop()?.request.body?;
+        let new = &patch["status"]["addresses"][0]["address"];
+        assert_eq!(patch["metadata"]["annotations"], json!({"k3s.io/internal-ip": new}));
+        assert_eq!(patch["status"]["addresses"][1], addresses[1]);
+        new.as_str().map(str::to_owned)
+    }
+
+    #[test]
+    fn a_node_gets_the_address_of_its_successor() {
+        assert_eq!(corrected("a", &[host(9, "a", |_| Presence::Away)]), Some(address_of(1)));
+        assert_eq!(corrected("b", &[host(2, "B", Presence::Up)]), Some(address_of(2)));
+        let moved = host(9, "b", |_| Presence::Up(Ipv4Addr::new(10, 42, 0, 5)));
+        assert_eq!(corrected("b", &[moved]).as_deref(), Some("10.42.0.5"));
+    }
+
+    #[test]
+    fn a_node_that_is_right_or_awaits_its_removal_stays() {
+        assert_eq!(corrected("b", &[host(9, "b", Presence::Up)]), None);
+        assert_eq!(corrected("b", &[host(2, "b", |_| Presence::Away)]), None);
+        assert_eq!(corrected("b", &[host(2, "b", Presence::Up), host(9, "b", |_| Presence::Away)]), None);
+        assert_eq!(corrected("b", &[host(2, "b", Presence::Up), host(9, "b", |_| Presence::Expelled)]), None);
+    }
+}

@@ -1,0 +1,150 @@
+//! Runs k3s during a restore: without kubelet, and only on the loopback interface, so that no other node joins.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::thread::{JoinHandle, sleep, spawn};
+use std::time::{Duration, Instant};
+
+use log::info;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::data::staged_snapshot;
+use crate::kubernetes::{Api, deadline};
+use crate::plan::Plan;
+use crate::{stale_nodes, subprocess, token};
+use base::bail;
+use base::logging::reason;
+use base::text::printable;
+use k3s_policy::drain::requests;
+use k3s_policy::restore::Source;
+use node::{Paths, run};
+
+/// Timeout for one `k3s server --cluster-reset`, which hangs at some errors.
+const RESET_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long the API may take to start, and k3s to stop.
+const API_TIMEOUT: Duration = Duration::from_secs(240);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Length limit of the line of k3s's log that is stored as the cause of a failure.
+const MAX_CAUSE_CHARS: usize = 400;
+
+pub(super) struct PrivateK3s<'a> {
+    pub paths: &'a Paths,
+    pub plan: &'a Plan,
+    pub binary: &'a Path,
+    /// The lock of the restore. k3s inherits it, and the file has its pid meanwhile.
+    pub lock: &'a File,
+}
+
+struct Running {
+    child: Child,
+    last_line: JoinHandle<String>,
+}
+
+impl PrivateK3s<'_> {
+    /// Runs `k3s server --cluster-reset`. The error has the last line of its log.
+    pub fn reset(&self, source: Source) -> base::Result<()> {
+        let mut command = self.command(&["--cluster-reset"])?;
+        // With S3, k3s would take the path for the name of an object.
+        command.arg("--etcd-s3=false");
+        if source == Source::Snapshot {
+            command.arg("--cluster-reset-restore-path").arg(staged_snapshot(self.paths));
+        }
+
+        let running = self.start(command)?;
+        match self.finish(running, RESET_TIMEOUT)? {
+            (Some(status), _) if status.success() => Ok(()),
+            (Some(status), line) => bail!("k3s ended with {status}: {line}"),
+            (None, line) => bail!("k3s did not finish in {} s: {line}", RESET_TIMEOUT.as_secs()),
+        }
+    }
+
+    /// Runs the restored API until its Nodes have the present addresses. A whole k3s would shut down at a stale one.
+    pub fn correct_nodes(&self) -> base::Result<()> {
+        info!("starting the restored API alone, to check the addresses of its Nodes");
+        let mut running = self.start(self.command(&[])?)?;
+
+        let until = Instant::now() + API_TIMEOUT;
+        let mut result = self.try_corrections();
+        let mut is_alive = true;
+        while result.is_err() && is_alive && Instant::now() < until {
+            sleep(POLL_INTERVAL);
+            result = self.try_corrections();
+            is_alive = matches!(running.child.try_wait(), Ok(None));
+        }
+
+        // A child that was not reaped still has its pid.
+        if is_alive && let Ok(pid) = i32::try_from(running.child.id()) {
+            let _: nix::Result<()> = kill(Pid::from_raw(pid), Signal::SIGTERM);
+        }
+        let (_, line) = self.finish(running, STOP_TIMEOUT)?;
+        result.map_err(|cause| if is_alive { cause } else { format!("k3s has ended: {line}").into() })
+    }
+
+    fn try_corrections(&self) -> base::Result<()> {
+        let api = Api::of_admin(self.paths, &self.plan.config)?.ok_or("k3s has written no kubeconfig")?;
+        let nodes = api.list(&requests::nodes(), deadline())?;
+        for chore in stale_nodes::corrections(self.paths, &self.plan.config, &api.node, &nodes)? {
+            api.send(&chore.request, deadline())?;
+            info!("{}", printable(&chore.text));
+        }
+        Ok(())
+    }
+
+    fn command(&self, options: &[&str]) -> base::Result<Command> {
+        let mut command = Command::new(self.binary);
+        command.arg("server").args(options).args(["--disable-agent", "--bind-address=127.0.0.1"]);
+        subprocess::prepare_environment(command.envs(self.plan.proxy_variables(self.paths)));
+
+        // On a new disk a current k3s refuses a restore whose token is only in `token-file`.
+        let token = token::required_token(self.paths, &self.plan.config)?;
+        command.env("K3S_TOKEN", token.as_str()).env_remove("NOTIFY_SOCKET");
+        Ok(command)
+    }
+
+    fn start(&self, mut command: Command) -> base::Result<Running> {
+        let spawned = self.lock.try_clone().and_then(|lock| command.stdin(lock).stderr(Stdio::piped()).spawn());
+        let mut child = spawned.map_err(|error| self.unable(&error))?;
+        drop(self.lock.write_all_at(child.id().to_string().as_bytes(), 0));
+
+        let log = child.stderr.take();
+        Ok(Running { child, last_line: spawn(move || log.map(copy_log).unwrap_or_default()) })
+    }
+
+    /// Waits for the end, and returns the status and the last line of the log. The status is `None` if it took a kill.
+    fn finish(&self, running: Running, timeout: Duration) -> base::Result<(Option<ExitStatus>, String)> {
+        let Running { mut child, last_line } = running;
+        let mut end = || -> io::Result<Option<ExitStatus>> {
+            run::wait(&mut child, Instant::now() + timeout)?;
+            drop(self.lock.set_len(0));
+
+            let status = child.try_wait()?;
+            child.kill()?;
+            child.wait().map(|_| status)
+        };
+
+        let status = end().map_err(|error| self.unable(&error))?;
+        Ok((status, last_line.join().unwrap_or_default()))
+    }
+
+    fn unable(&self, error: &io::Error) -> base::Error {
+        format!("unable to run {}: {}", self.binary.display(), reason(error)).into()
+    }
+}
+
+/// Copies the log of k3s to that of the unit, and returns its last line, or the first of a panic, which a stack trace
+/// follows.
+fn copy_log(log: impl io::Read) -> String {
+    let mut last = Vec::<u8>::new();
+    for line in BufReader::new(log).split(b'\n').map_while(Result::ok).filter(|line| !line.is_empty()) {
+        drop(io::stderr().write_all(&[&line[..], b"\n"].concat()));
+        if !last.starts_with(b"panic: ") {
+            last = line;
+        }
+    }
+    printable(&String::from_utf8_lossy(&last)).chars().take(MAX_CAUSE_CHARS).collect()
+}

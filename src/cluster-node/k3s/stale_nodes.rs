@@ -1,0 +1,41 @@
+//! Gathers the members for [`k3s_policy::stale_nodes`].
+
+use cluster::Status;
+use config::Config;
+use k3s_policy::drain::objects;
+use k3s_policy::drain::requests::Chore;
+use k3s_policy::removal::census::{Census, Host, Presence};
+use node::report::Document;
+use node::{Node, Paths};
+
+/// The chores that give `nodes` the addresses of their members. `own` is the name of this server's Node. It needs no
+/// running agent: without a report it knows only this member.
+pub(crate) fn corrections(
+    paths: &Paths,
+    config: &Config,
+    own: &str,
+    nodes: &[objects::Node],
+) -> base::Result<Vec<Chore>> {
+    let node = Node::with_config(paths, config)?;
+    let own_id = node.identity.node_id().clone();
+    let (peers, missing) = Document::read(paths)?.map(|report| (report.peers, report.missing)).unwrap_or_default();
+
+    let expelled = node.expelled.iter().map(|it| (it.node_id.as_str(), &it.name, Presence::Expelled));
+    let peers = peers.iter().filter(|peer| peer.verified).filter_map(|peer| {
+        let address = peer.address.filter(|_| peer.status == Status::Alive.word());
+        Some((peer.node_id.as_deref()?, &peer.name, address.map_or(Presence::Away, Presence::Up)))
+    });
+    let missing = missing.iter().map(|it| (it.node_id.as_str(), &it.name, Presence::Away));
+
+    let mut hosts = vec![Host { id: own_id.clone(), name: node.name.clone(), presence: Presence::Up(node.address) }];
+    for (id, name, presence) in expelled.chain(peers).chain(missing) {
+        if let Ok(id) = id.parse()
+            && hosts.iter().all(|host| host.id != id)
+        {
+            hosts.push(Host { id, name: name.clone(), presence });
+        }
+    }
+
+    let census = Census { own: own_id, subnet: node.subnet, hosts, is_key_spread: true };
+    Ok(k3s_policy::stale_nodes::corrections(nodes, &census, own))
+}

@@ -1,0 +1,85 @@
+//! The task of `node-agent start` that asks the API for this node's state. Health checks fall back on its answer while
+//! the API is slow. If k3s stays with a server that is gone, the task restarts it.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use log::{info, warn};
+use tokio::time::sleep;
+
+use super::readiness;
+use crate::installation::{enabled_role, has_data, living_servers};
+use crate::kubernetes::{Api, deadline};
+use crate::split;
+use crate::start::server_choice::accepts;
+use k3s_policy::api;
+use k3s_policy::drain::requests;
+use k3s_policy::server_choice::Outage;
+use k3s_policy::steward::REST_INTERVAL;
+use node::supervisor::{self, ActiveState};
+use node::task::{self, Task};
+use node::{Host, Paths, clock, files};
+
+const INTERVAL: Duration = Duration::from_secs(20);
+
+/// Runs for ever. A node without k3s sleeps.
+pub async fn keep_contact(paths: Paths) {
+    task::repeat(paths, Contact::default()).await;
+}
+
+#[derive(Default)]
+struct Contact {
+    outage: Outage,
+}
+
+impl Task for Contact {
+    async fn wait(&mut self, paths: &Paths) -> Host {
+        sleep(INTERVAL).await;
+        loop {
+            let host = Host::new(paths);
+            if host.config_or_warn().and_then(enabled_role).is_some() {
+                return host;
+            }
+
+            drop(host);
+            sleep(REST_INTERVAL).await;
+        }
+    }
+
+    fn look(&mut self, host: &Host) {
+        let Some(config) = host.config_or_warn() else { return };
+        let paths = &host.paths;
+        let api = Api::of_kubelet(paths, config).ok().flatten();
+        let has_reached = api.as_ref().is_some_and(|api| is_answer(&readiness::refresh(paths, api, deadline())));
+
+        // A member of etcd is its own server, and its restart could cost the quorum.
+        let is_excused = has_reached
+            || has_data(paths)
+            || !matches!(supervisor::state("k3s"), Some(ActiveState::Active | ActiveState::Activating));
+        if self.outage.is_long(is_excused, clock::uptime())
+            && let Some((gone, other)) = better_server(paths, api.as_ref())
+        {
+            match supervisor::try_restart("k3s") {
+                Ok(()) => info!("the k3s server at {gone} is gone, and the one at {other} answers: restarting k3s"),
+                Err(cause) => warn!("unable to restart k3s, whose server {gone} is gone: {cause}; restart it by hand"),
+            }
+            self.outage = Outage::default();
+        }
+    }
+}
+
+fn is_answer<T>(result: &Result<T, api::Error>) -> bool {
+    result.as_ref().err().is_none_or(api::Error::is_not_found)
+}
+
+/// The server that k3s was started with, if that is gone, and another one that answers.
+fn better_server(paths: &Paths, api: Option<&Api>) -> Option<(Ipv4Addr, Ipv4Addr)> {
+    let joined = files::read(&paths.k3s_server()).ok()??.trim().parse().ok().filter(|server| !accepts(*server))?;
+
+    // A node that has never joined has no credentials.
+    let answers = |server: &Ipv4Addr| match api {
+        Some(api) => is_answer(&api.at(*server).send(&requests::read_node(&api.node), deadline())),
+        None => split::request(*server).is_ok(),
+    };
+    living_servers(paths)?.into_iter().filter(|server| *server != joined).find(answers).map(|other| (joined, other))
+}

@@ -1,0 +1,144 @@
+//! A small HTTPS server on port 6443, with which a stand-in for k3s answers `node-agent`.
+//!
+//! ```text
+//! api-server kubeconfig USER        prints a kubeconfig that the server accepts
+//! api-server PROGRAM [ARGUMENT...]  runs `PROGRAM ARGUMENT... METHOD TARGET` for each request
+//! ```
+//!
+//! The program gets the body on stdin, and `CLIENT_USER`, `CLIENT_GROUP`, `AUTHORIZATION` and `CONTENT_TYPE`. What it
+//! prints is the body, or the whole response if it begins with `HTTP/`. If it prints nothing, a Node is Ready and a list
+//! is empty. If it fails, the status is 503; with the exit code 99 no answer ever comes. The server also speaks plain
+//! HTTP, for busybox's `wget`.
+//!
+//! - `API_AUTHORITY`: the name of the CA. With another name it is another cluster.
+//! - `API_TLS_DIR`: takes the certificates from the directory in which a k3s server has them.
+//! - `API_REAL_PORT`: passes each client that offers ALPN on to this local port. All but `node-agent` offer it.
+
+mod certificates;
+
+use std::env;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::thread;
+
+use rustls::server::Acceptor;
+use rustls::{ServerConnection, StreamOwned};
+
+const PORT: u16 = 6443;
+const TLS_HANDSHAKE: u8 = 0x16;
+const EXIT_NO_ANSWER: i32 = 99;
+
+fn main() {
+    let arguments = Vec::from_iter(env::args().skip(1));
+    match &arguments[..] {
+        [] => panic!("usage: api-server kubeconfig USER | PROGRAM [ARGUMENT...]"),
+        [word, user] if word == "kubeconfig" => print!("{}", certificates::kubeconfig(user, PORT)),
+        program => serve(program),
+    }
+}
+
+fn serve(program: &[String]) {
+    let addresses: [SocketAddr; 2] = [(Ipv6Addr::UNSPECIFIED, PORT).into(), (Ipv4Addr::UNSPECIFIED, PORT).into()];
+    let listener = TcpListener::bind(&addresses[..]).expect("the port of the API");
+    thread::scope(|scope| {
+        for stream in listener.incoming().flatten() {
+            // A client may go away at any time.
+            scope.spawn(move || drop(connection(stream, program)));
+        }
+    });
+}
+
+fn connection(mut stream: TcpStream, program: &[String]) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let mut header = [0; 5];
+    stream.read_exact(&mut header)?;
+    if header[0] != TLS_HANDSHAKE {
+        let response = respond(header.chain(&stream), program, &[])?;
+        return stream.write_all(&response);
+    }
+
+    let mut hello = header.to_vec();
+    (&stream).take(u16::from_be_bytes([header[3], header[4]]).into()).read_to_end(&mut hello)?;
+    let mut acceptor = Acceptor::default();
+    acceptor.read_tls(&mut &hello[..])?;
+    let accepted = acceptor.accept().ok().flatten().ok_or(io::ErrorKind::InvalidData)?;
+    if let Some(port) = env::var("API_REAL_PORT").ok().filter(|_| accepted.client_hello().alpn().is_some()) {
+        return pass_on(&stream, &hello, port.parse().expect("a port"));
+    }
+
+    let config = Arc::new(certificates::server_config(stream.local_addr()?.ip().to_canonical()));
+    let mut tls: ServerConnection = accepted.into_connection(config).map_err(|(error, _)| io::Error::other(error))?;
+    while tls.is_handshaking() {
+        tls.complete_io(&mut stream)?;
+    }
+
+    let client = tls.peer_certificates().and_then(<[_]>::first).map(|der| der.to_vec()).unwrap_or_default();
+    let mut stream = StreamOwned::new(tls, stream);
+    let response = respond(&mut stream, program, &client)?;
+    stream.write_all(&response)?;
+    stream.conn.send_close_notify();
+    stream.flush()
+}
+
+fn pass_on(client: &TcpStream, hello: &[u8], port: u16) -> io::Result<()> {
+    let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+    server.set_nodelay(true)?;
+    server.write_all(hello)?;
+
+    let copy = |mut from: &TcpStream, mut to: &TcpStream| {
+        drop(io::copy(&mut from, &mut to));
+        drop(to.shutdown(Shutdown::Both));
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| copy(client, &server));
+        copy(&server, client);
+    });
+    Ok(())
+}
+
+/// Reads one request, and returns the response. `client` is the client's certificate, or empty.
+fn respond(stream: impl Read, program: &[String], client: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = BufReader::new(stream);
+    let head = Vec::from_iter((&mut stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()));
+    let header = |name: &str| {
+        let mut all = head.iter().filter_map(|line| line.split_once(": "));
+        all.find(|(key, _)| key.eq_ignore_ascii_case(name)).map_or("", |(_, value)| value)
+    };
+    let words = Vec::from_iter(head.first().into_iter().flat_map(|line| line.split(' ')));
+    let [method, target, _] = words[..] else { return Err(io::ErrorKind::InvalidData.into()) };
+
+    let (user, group) = certificates::subject(client);
+    let mut command = Command::new(&program[0]);
+    command.args(&program[1..]).args([method, target]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.env("CLIENT_USER", user).env("CLIENT_GROUP", group);
+    command.env("AUTHORIZATION", header("authorization")).env("CONTENT_TYPE", header("content-type"));
+    let mut body = Vec::new();
+    stream.take(header("content-length").parse().unwrap_or(0)).read_to_end(&mut body)?;
+
+    let child = command.spawn()?;
+    // The program need not read it.
+    drop(child.stdin.as_ref().map(|mut stdin| stdin.write_all(&body)));
+    let output = child.wait_with_output()?;
+
+    let (status, body) = match output.status.code() {
+        Some(EXIT_NO_ANSWER) => loop {
+            thread::park();
+        },
+        Some(0) if output.stdout.starts_with(b"HTTP/") => return Ok(output.stdout),
+        Some(0) if output.stdout.is_empty() => ("200 OK", default_answer(target).into_bytes()),
+        Some(0) => ("200 OK", output.stdout),
+        _ => ("503 Service Unavailable", output.stdout),
+    };
+    let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
+    Ok([head.into_bytes(), body].concat())
+}
+
+fn default_answer(target: &str) -> String {
+    let ready = r#"{"conditions": [{"type": "Ready", "status": "True"}]}"#;
+    match target.strip_prefix("/api/v1/nodes/") {
+        Some(name) => format!(r#"{{"metadata": {{"name": "{name}"}}, "status": {ready}}}"#),
+        None => r#"{"items": []}"#.to_owned(),
+    }
+}

@@ -1,0 +1,30 @@
+# An agent knows only the server that it has joined, and that server dies. The agent returns by itself.
+#
+# Bed: BED_SERVERS=3
+# shellcheck shell=bash disable=SC2154
+
+agent_data=$LAB_STATE/node4/rancher/lib/k3s
+
+# Prints the number of the server in the agent's config.yaml.
+joined_server() {
+    local k
+    for k in 1 2 3; do
+        ! on 4 grep -q "^server: .*//$(mesh_address "$k"):" /etc/rancher/k3s/config.yaml || echo "$k"
+    done | grep .
+}
+
+knows_one_server() {
+    touch "$agent_data/data/parts/learns-no-server" && rm "$agent_data/agent/etc/servers" &&
+        on 4 initctl restart k3s --wait && eventually 60 says 4 status '^kubernetes Ready'
+}
+
+finds_another_server() {
+    local server
+    server=$(joined_server) && bed_kill "$server" || return
+    eventually 90 says 4 status '^kubernetes not known; .*the API at 127.0.0.1:6444' || because "$(on 4 node-agent status)" || return
+    eventually 240 says 4 status '^kubernetes Ready' || because "$(on 4 node-agent status)" || return
+    eventually 60 is_ready 4
+}
+
+check lost-server-the-agent-knows-one knows_one_server
+[ "$failed" != 0 ] || check lost-server-the-agent-finds-another finds_another_server
