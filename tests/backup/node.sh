@@ -123,4 +123,4 @@ scene() (
 scenes() { for name; do check "${name//_/-}" scene "$name"; done; }
 
 # Prints the manual's command that thins a repository.
-manual_forget() { sed -n '/^restic forget --group-by/,/[^\\]$/p' "$here/../../src/docs/guide/backup.md" | grep .; }
+manual_forget() { sed -n '/^restic forget --group-by/,/[^\\]$/p' "$here/../../src/docs/reference/backup.md" | grep .; }

@@ -1,4 +1,4 @@
-//! Compares the samples of two programs by their medians and spreads. `src/docs/figures.md` states the rule.
+//! Compares the samples of two programs by their medians and spreads. `tests/bench/README.md` states the rule.
 
 /// On a noisy machine, or with fewer than [`RELIABLE_RUNS`], the medians must differ by at least this ratio.
 const MIN_NOISY_RATIO: f64 = 1.25;

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Follows the guide for services, with the commands of its page, in a private Docker engine. It needs root, docker.io and
-# debootstrap. tests/init/services-image.sh runs the unit tables at the end of that page.
+# debootstrap. tests/init/services-image.sh runs the units to copy.
 #
 #   LAB_BIN=DIR tests/init/services-guide.sh    DIR holds the built programs
 set -uo pipefail
@@ -54,12 +54,7 @@ services() {
     within 120 has_logs || because "the container has no line of Redis: $(docker logs services 2>&1)" || return
     follow 'docker logs' as_reader && follow 'docker exec' as_reader &&
         follow 'initctl logs' docker exec services && follow 'initctl status' docker exec services &&
-        follow 'docker stop' as_reader &&
-        not_run 'docker run services ./run-tests' "that program is the reader's" &&
-        not_run 'docker run --init' 'the page warns against it' &&
-        not_run 'initctl start backup' 'it belongs to a table with a job, which this container lacks' &&
-        not_run 'daemon off;' 'it is an option of nginx' &&
-        not_run 'initctl logs syslog' 'it belongs to a table that tests/init/services-image.sh runs' && nothing_remains
+        follow 'docker stop' as_reader && nothing_remains
 }
 
 if [ "$(id -u)" = 0 ] && hash docker dockerd debootstrap 2>/dev/null && engine_start "$scratch/engine"; then

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the services of src/docs/guide/services.md from Debian's packages under Podman, with the unit tables of that
+# Runs the services of src/docs/reference/recipes.md from Debian's packages under Podman, with the unit tables of that
 # page. Each service gets requests, and is reloaded, killed, stopped and started. It needs root, podman and debootstrap.
 #
 #   tests/init/services-image.sh                 LAB_BIN names prebuilt programs; without it, cargo builds them
@@ -75,7 +75,7 @@ sed -i 's/^;*auth_type = .*/auth_type = any/' "$root/etc/pgbouncer/pgbouncer.ini
 start() {
     podman rm --force services >/dev/null 2>&1
     awk -v wanted="$1" '/^```toml/ { number++; inside = 1; next } /^```/ { inside = 0 } inside && number == wanted' \
-        "$repo/src/docs/guide/services.md" >"$root/etc/cluster-os/units.toml"
+        "$repo/src/docs/reference/recipes.md" >"$root/etc/cluster-os/units.toml"
     rm -rf "${root:?}"/run/* "$root/etc/cluster-os/units.d"
     [ -z "${2:-}" ] || install -D /dev/stdin "$root/etc/cluster-os/units.d/changes.toml" <<<"$2"
     podman run --detach --name services --ulimit nofile=1024:1024 --ulimit nproc=1000:1000 --systemd=false --network none --tmpfs /run:exec \

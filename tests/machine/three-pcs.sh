@@ -3,6 +3,7 @@
 # reaches them only by SSH, their power buttons and their screens. Their router stands for k3s's releases, the time server,
 # ntfy and the place of the backups, and a script stands for k3s. The scenario first-app of tests/kubernetes runs the app.
 # The second PC has a UEFI whose boot order has only its disk, and the others a BIOS that prefers the stick.
+# The test also turns on the template's alerts and backups, which the guide leaves for later.
 #
 #   LAB_BIN=DIR tests/machine/three-pcs.sh
 #
@@ -35,8 +36,6 @@ has_few_steps() {
 }
 
 at_home() { (cd "$home" && "$@"); }
-# `typed_at K PART` runs the next command of the guide that has PART, with the address of PC K.
-typed_at() { take "$2" && typed=${typed//192.168.1.32/10.99.0.$1} && attempt in_lan; }
 on() { in_lan ssh "root@10.99.0.$1" "${@:2}"; }
 
 gets_the_image() {
@@ -54,7 +53,7 @@ writes_the_sticks() {
 }
 
 makes_the_keys() {
-    read_guide three-pcs 'Make the keys' && follow 'openssl rand' at_home && { read -r key && read -r password; } <<<"$printed" || return
+    read_guide three-pcs 'Make the keys' && follow 'openssl rand' at_home && key=$printed || return
     # ssh takes the home from the password file.
     take ssh-keygen && typed=${typed/-t ed25519/-t ed25519 -q -N \'\' -f .ssh/id_ed25519} && attempt at_home env HOME="$home" || return
     ssh_key=$printed
@@ -66,12 +65,13 @@ makes_the_keys() {
 # The owner edits the template, and must get the file that the guide shows.
 edits_the_file() {
     local k
-    mtype -i "$run/stick1@@513M" ::node.yaml | sed -E 's/^( *)#(expect|roles|  k3s|install|alerts|  url|backup|  to|  password|  env):/\1\2:/
+    mtype -i "$run/stick1@@513M" ::node.yaml | sed -E 's/^( *)#(expect|roles|  k3s|install):/\1\2:/
         s/^(install:) .*/\1 erase/; s/^(  allow:) .*/\1 [22, 80]/; s/^(  auth_key:) $/\1 PASTE-THE-CLUSTER-KEY/
         s/^(  ssh_authorized_keys:) $/\1 PASTE-YOUR-SSH-KEY/' >"$run/edited" || return
     # shellcheck disable=SC2016 # the backquotes are Markdown
     sed -E 's/ *#.*//; s/ +$//; /^$/d' "$run/edited" | diff - <(sed -n '/```yaml/,/```$/{/```/d; s/^   //p}' "$page") || return
 
+    password=$(openssl rand -base64 24) && sed -i -E 's/^#(alerts|  url|backup|  to|  password):/\1:/' "$run/edited" || return
     sed "s|PASTE-THE-CLUSTER-KEY|$key|; s|PASTE-YOUR-SSH-KEY|$ssh_key|; s|YOUR PASSWORD|$password|; /AWS_ACCESS/d
         s|https://YOUR-SERVER/YOUR-TOPIC|http://10.99.0.254:8080/a-topic|; s|s3:https://YOUR-SERVER/YOUR-BUCKET|rest:http://10.99.0.254:8000|" "$run/edited" >"$run/node.yaml"
     for k in 1 2 3; do
@@ -149,19 +149,17 @@ run_one_k3s() {
         has "$(on "$k" k3s --version)" v1.36.2+k3s1 && on "$k" cat /var/lib/rancher/k3s/server/tls/server-ca.crt >>"$run/authorities" || return
     done
     [ "$(sort -u "$run/authorities" | wc -l)" = 1 ] || because "the founders are: $(<"$run/authorities")" || return
-    not_run 'node-agent status' 'all is well' && take 'kubectl get nodes'
+    not_run 'node-agent status' 'all is well' && take 'kubectl get nodes' && nothing_remains
 }
-alerts() { typed_at 2 'alerts test' && grep -i test "$run/alerts"; }
+alerts() { on 2 node-agent alerts test && grep -i test "$run/alerts"; }
 # Plain restic must find what the three settings have saved.
 back_up() {
-    local k command
-    take 'backup now' && command=$typed || return
+    local k
     for k in 1 2 3; do
-        typed=${command//192.168.1.32/10.99.0.$k} && attempt in_lan && grep 'complete.*etcd' <<<"$printed" || return
+        on "$k" 'timeout 300 node-agent backup now && node-agent backup list' | grep 'complete.*etcd' || return
         RESTIC_PASSWORD=$password restic --no-cache --repo "$run/backups/$(on "$k" hostname)" dump latest \
             --path /var/lib/cluster-os/backup/settings /var/lib/cluster-os/backup/settings/node.yaml | grep -qF "$key" || return
     done
-    nothing_remains
 }
 # The key `install` stays in the file, and must do nothing on the disk.
 stay_installed() {

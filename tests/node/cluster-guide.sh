@@ -56,8 +56,7 @@ keys() {
         not_run 'docker run --env-file' 'it only names the option' &&
         await 'node-agent nodes' on node1 && within 60 shows_the_build &&
         next_guide theft 'A node was stolen' && follow 'node-agent expel' on node1 && await 'status --check' on node1 &&
-        not_run 'the expelled node3 may know the key in use: waiting for ...' 'it is a message' &&
-        not_run 'node-agent guest add' 'it only names the command' &&
+        follow 'guest list' on node1 &&
         next_guide keys 'Rotate the key' && follow 'keys rotate' on node1 && await 'keys list' on node1 &&
         next_guide theft 'The key was stolen' && await 'status --check' on node1 && await 'node-agent nodes' on node1 &&
         follow 'guest list' on node1 && follow 'node-agent invite' on node1 && nothing_remains

@@ -41,7 +41,7 @@ fn assert_golden_errors(name: &str) {
 #[test]
 fn the_tables_of_the_docs_are_good() {
     for page in
-        [include_str!("../../../src/docs/reference/units.md"), include_str!("../../../src/docs/guide/services.md")]
+        [include_str!("../../../src/docs/reference/units.md"), include_str!("../../../src/docs/reference/recipes.md")]
     {
         let examples: Vec<&str> =
             page.split("```toml\n").skip(1).filter_map(|rest| rest.split_once("```").map(|(text, _)| text)).collect();

@@ -4,7 +4,7 @@
 //! with every scene; above 1,000 nodes scenes that take hours are left out. `SWIM_SCENES="joins,killed"` runs only
 //! scenes whose names contain one of these words, however long they take. Memory grows with the square of the number of
 //! nodes: one scene with 10,000 takes 7 GB, or 13 GB with 20 % loss. `SWIM_FIGURES=tests/sim/swim` writes the results
-//! to `figures.tsv` there, and prints the table for `src/docs/figures.md`.
+//! to `figures.tsv` there, and prints the table for `tests/bench/README.md`.
 
 mod figures;
 mod scenes;
@@ -106,8 +106,8 @@ fn the_documented_table_is_that_of_the_stored_figures() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let figures = Figures::read(&root.join("tests/sim/swim/figures.tsv"));
     assert!(!figures.sizes().is_empty(), "no figure is stored");
-    let page = std::fs::read_to_string(root.join("src/docs/figures.md")).expect("the page of figures");
-    assert!(page.contains(&figures.table()), "src/docs/figures.md lacks this table:\n{}", figures.table());
+    let page = std::fs::read_to_string(root.join("tests/bench/README.md")).expect("the page of figures");
+    assert!(page.contains(&figures.table()), "tests/bench/README.md lacks this table:\n{}", figures.table());
 }
 
 /// The figures of earlier runs, if this run adds to them.

@@ -3,7 +3,7 @@
 //! `SWIM_SEED` replays a run. `MESH_NODES=1000` simulates a cluster of that size instead of a small one.
 //! `MESH_PREFIX=24` takes the addresses from a network of that size: of 100 nodes in 254 addresses a third must move.
 //! `RULES_RUNS=2000` runs that many random scenarios of expulsions and key changes instead of a sample. With
-//! `--nocapture`, the first test prints the table of costs for `src/docs/figures.md`.
+//! `--nocapture`, the first test prints the table of costs for `tests/bench/README.md`.
 //! `LOSS_RUNS` is the number of scenarios with damaged files. `WEEK_NODES` and `WEEK_DAYS` enlarge the cluster that has
 //! long network failures, and must be connected within a minute after each. A day of nine nodes takes about a minute.
 
