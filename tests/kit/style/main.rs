@@ -6,6 +6,7 @@ mod checklist;
 mod crates;
 mod cycles;
 mod jobs;
+mod length;
 mod licences;
 mod links;
 mod manual;

@@ -1,0 +1,69 @@
+//! Limits the words of each guide. A guide ends when its task is done: its rules belong to `src/docs/reference`.
+
+use crate::none;
+use crate::source::{Finding, Source, files, finding};
+
+const GUIDES: &str = "src/docs/guide";
+
+/// The limit of a guide that [`MAX_WORDS`] does not name.
+const DEFAULT_MAX_WORDS: usize = 800;
+
+/// The limit of each guide, as `wc -w` counts.
+const MAX_WORDS: &[(&str, usize)] = &[
+    ("apps", 950),
+    ("backup", 800),
+    ("containers", 1600),
+    ("credentials", 900),
+    ("debian", 600),
+    ("etcd", 400),
+    ("firewall", 1800),
+    ("go-back", 1000),
+    ("guests", 1700),
+    ("install", 350),
+    ("k3s", 750),
+    ("keys", 1600),
+    ("lab", 600),
+    ("leave-it-alone", 600),
+    ("machine", 750),
+    ("mesh", 3000),
+    ("network-and-disks", 700),
+    ("nodes", 2900),
+    ("one-command", 350),
+    ("recovery", 1400),
+    ("services", 550),
+    ("settings", 2900),
+    ("shutdown", 500),
+    ("status", 2200),
+    ("supervisord", 550),
+    ("theft", 800),
+    ("three-pcs", 950),
+    ("upgrade", 3900),
+    ("virtual-machines", 300),
+];
+
+fn too_long(page: &Source) -> Option<Finding> {
+    let named = MAX_WORDS.iter().find(|(name, _)| page.path == format!("{GUIDES}/{name}.md"));
+    let limit = named.map_or(DEFAULT_MAX_WORDS, |(_, limit)| *limit);
+    let words = page.text.split_whitespace().count();
+
+    (words > limit).then(|| finding(page, 1, &format!("has {words} words, and may have {limit}")))
+}
+
+#[test]
+fn no_guide_exceeds_its_limit() {
+    let guides = files(GUIDES);
+    assert!(guides.len() > 20);
+    none(&guides.iter().filter_map(too_long).collect::<Vec<_>>());
+}
+
+#[test]
+fn planted_long_guides_are_found() {
+    let is_too_long = |name: &str, words: usize| {
+        too_long(&Source::planted(&format!("{GUIDES}/{name}.md"), &"word\n".repeat(words))).is_some()
+    };
+
+    for (name, limit) in MAX_WORDS.iter().chain(&[("new", DEFAULT_MAX_WORDS)]) {
+        assert!(!is_too_long(name, *limit), "{name}");
+        assert!(is_too_long(name, limit + 1), "{name}");
+    }
+}
