@@ -1,11 +1,13 @@
 //! Gathers the members for [`k3s_policy::stale_nodes`].
 
 use cluster::Status;
+use cluster::membership::Ledger;
 use config::Config;
 use k3s_policy::drain::objects;
 use k3s_policy::drain::requests::Chore;
 use k3s_policy::removal::census::{Census, Host, Presence};
 use node::report::Document;
+use node::state::membership_file;
 use node::{Node, Paths};
 
 /// The chores that give `nodes` the addresses of their members. `own` is the name of this server's Node. It needs no
@@ -26,9 +28,12 @@ pub(crate) fn corrections(
         Some((peer.node_id.as_deref()?, &peer.name, address.map_or(Presence::Away, Presence::Up)))
     });
     let missing = missing.iter().map(|it| (it.node_id.as_str(), &it.name, Presence::Away));
+    // Gossip has one member for each name, so only the ledger still knows a predecessor.
+    let ledger = membership_file::read(&paths.membership())?.map(|stored| stored.ledger());
+    let joined = ledger.iter().flat_map(Ledger::identities).map(|it| (it.node.as_str(), &it.name, Presence::Away));
 
     let mut hosts = vec![Host { id: own_id.clone(), name: node.name.clone(), presence: Presence::Up(node.address) }];
-    for (id, name, presence) in expelled.chain(peers).chain(missing) {
+    for (id, name, presence) in expelled.chain(peers).chain(missing).chain(joined) {
         if let Ok(id) = id.parse()
             && hosts.iter().all(|host| host.id != id)
         {
