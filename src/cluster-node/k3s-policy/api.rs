@@ -147,6 +147,7 @@ impl Error {
                 let cause = "does not accept this node's credentials (HTTP 401); they may have expired";
                 return Error::Certificate(format!("the API at {server} {cause}"));
             }
+            504 => return Error::Timeout(format!("the API at {server} has given up on the request (HTTP 504)")),
             403 => Status::Forbidden,
             404 if object["details"]["kind"] == "nodes" => Status::NodeNotFound,
             404 => Status::NotFound,
@@ -226,6 +227,7 @@ mod tests {
             assert_eq!(error(code, &body.to_string()).status(), Some(status), "{body}");
         }
         assert!(matches!(error(401, ""), Error::Certificate(_)));
+        assert!(error(429, "").is_slow() && error(504, "").is_slow() && !error(503, "").is_slow());
     }
 
     #[test]

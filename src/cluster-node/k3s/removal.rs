@@ -32,15 +32,12 @@ use mesh::NodeId;
 use node::files::{self, Location};
 use node::report::Document;
 use node::{Failure, Host, Node, Paths, clock};
-use units::logs::line::stamp;
 use upkeep::lease::{Reason, Urgency};
 
 /// The time limit of one drain. A drain that has not succeeded is reported, and repeated.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(45);
 /// How often a request tries to change the record, which other servers change, too.
 const MAX_WRITES: usize = 5;
-/// k3s completes the deletion of a Node within this time, also if its controllers first move to another server.
-const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// This node as a server of k3s.
 pub struct Server<'a> {
@@ -101,8 +98,7 @@ impl<'a> Server<'a> {
         self.remember(record.serial);
         leaks::update(self.paths, &record);
 
-        let overdue = stamp((clock::unix_time() - DELETION_TIMEOUT).millis());
-        let registrations = nodes.iter().map(|node| retirement::registration(node, &overdue)).collect();
+        let registrations = nodes.iter().map(|node| retirement::registration(node, clock::unix_time())).collect();
         let view = View::new(census, record, registrations, etcd);
         Ok(Observation { view, nodes })
     }

@@ -100,6 +100,10 @@ fn a_slow_answer_does_not_make_a_ready_node_wrong() {
     sandbox.write("api.sh", "exit 99");
     assert_eq!(state(&sandbox), json!({"ready": true}));
 
+    sandbox.write("api.sh", r#"rm "$STAND_IN_API.sh"; printf 'HTTP/1.0 429 Too Many Requests\r\n\r\n'"#);
+    let before = sandbox.text("api").lines().count();
+    assert_eq!((state(&sandbox), sandbox.text("api").lines().count()), (json!({"ready": true}), before + 2));
+
     // A refusal is evidence, and after it the earlier answer no longer counts.
     sandbox.write("api.sh", "echo starting; exit 1");
     assert_eq!(state(&sandbox)["why"], "the API at 127.0.0.1:6443 answers with HTTP 503: starting");

@@ -217,6 +217,8 @@ objects! {
     HelmObject { metadata: Metadata, spec: HelmSpec, }
     /// The `spec` of both.
     HelmSpec { failure_policy: String, }
+    /// The Secret in which Helm stores a revision of a release.
+    HelmRelease { metadata: Metadata, }
 
     /// A Deployment, a StatefulSet, a DaemonSet or a CronJob.
     Workload { #[serde(skip)] kind: WorkloadKind, metadata: Metadata, spec: WorkloadSpec, status: WorkloadStatus, }

@@ -1,24 +1,32 @@
 //! What the removal of a node reads from Kubernetes's objects, and its requests.
 
+use std::time::Duration;
+
 use serde_json::json;
 
 use super::objects::{Node, Pod, Volume};
 use super::placement::admits;
 use super::requests::{node_path, patch_node};
 use crate::api::Request;
+use crate::certificates::parse_api_time;
 use crate::removal::messages::LocalVolume;
 use crate::removal::{Registration, is_of_k3s};
+use base::UnixTime;
 
-/// The facts about `node` on which a removal decides. A deletion is overdue if it began before `overdue`, which is a time
-/// as the API writes it.
-pub fn registration(node: &Node, overdue: &str) -> Registration {
+/// k3s completes the deletion of a Node within this time, also if its controllers first move to another server.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The facts about `node` on which a removal decides.
+pub fn registration(node: &Node, now: UnixTime) -> Registration {
+    // The server that has noted the deletion may have a clock that is ahead.
+    let is_overdue = |time: UnixTime| now.since(time).max(time.since(now)) > DELETION_TIMEOUT;
     let deleted = node.metadata.deletion_timestamp.as_deref();
     Registration {
         name: node.name().to_owned(),
         addresses: node.ipv4_addresses(),
         is_ready: node.is_ready(),
         is_terminating: deleted.is_some(),
-        is_overdue: deleted.is_some_and(|time| time < overdue),
+        is_overdue: deleted.and_then(parse_api_time).is_some_and(is_overdue),
         finalizers: node.metadata.finalizers.clone(),
     }
 }

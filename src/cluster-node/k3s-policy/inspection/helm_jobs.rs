@@ -1,38 +1,50 @@
-//! Judges the Jobs with which k3s installs and upgrades charts. It retries each a thousand times, and reports nothing.
+//! Judges the Jobs with which k3s installs and upgrades charts. It retries each without end, and reports nothing.
+
+use std::time::Duration;
 
 use super::cron_jobs::end;
+use super::pods::Moment;
 use crate::api::Request;
-use crate::drain::objects::{Job, Pod};
+use crate::drain::objects::{HelmRelease, Job, Pod};
 use findings::{Finding, Kind};
 
-/// k3s gives this label to such a Job, and to its pods.
+/// k3s gives this label to such a Job, and to its pods. Its value is the name of the release.
 const CHART_LABEL: &str = "helmcharts.helm.cattle.io/chart";
 /// A chart fails once or twice while it waits for another one.
-const MIN_FAILURES: u32 = 3;
+const MIN_FAILURES: usize = 3;
+/// A Job needs less time, also with the pull of its image.
+const JOB_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 pub fn jobs() -> Request {
     Request::get(format!("/apis/batch/v1/jobs?labelSelector={CHART_LABEL}"))
 }
 
-pub fn pods() -> Request {
-    Request::get(format!("/api/v1/pods?labelSelector={CHART_LABEL}"))
-}
-
 #[derive(Debug, Default)]
 pub struct HelmJobs {
     pub jobs: Vec<Job>,
-    /// Their pods, if [`HelmJobs::needs_pods`].
+    /// The answer to [`HelmJobs::pods_request`].
     pub pods: Vec<Pod>,
+    /// The answer to [`HelmJobs::releases_request`].
+    pub releases: Vec<HelmRelease>,
 }
 
 impl HelmJobs {
-    /// Whether a Job runs. Its status does not count the restarts of its container.
-    pub fn needs_pods(&self) -> bool {
-        self.jobs.iter().any(|job| end(job).is_none())
+    /// Lists the pods, if a Job runs. Its status does not count the restarts of its container.
+    pub fn pods_request(&self) -> Option<Request> {
+        let runs = self.jobs.iter().any(|job| end(job).is_none());
+        runs.then(|| Request::get(format!("/api/v1/pods?labelSelector={CHART_LABEL}")))
     }
 
-    pub(super) fn findings(&self) -> impl Iterator<Item = Finding> {
-        self.jobs.iter().filter(|job| self.keeps_failing(job)).map(|Job { metadata, .. }| {
+    /// Lists the revisions of the charts that have a new Job. With the `failurePolicy` `retry`, a Job whose upgrade has
+    /// failed succeeds, and k3s replaces it by another one.
+    pub fn releases_request(&self, moment: Moment) -> Option<Request> {
+        let names = Vec::from_iter(self.jobs.iter().filter(|job| is_new(job, moment)).filter_map(chart));
+        let selector = format!("owner%3Dhelm,name+in+({})", names.join(","));
+        (!names.is_empty()).then(|| Request::get(format!("/api/v1/secrets?labelSelector={selector}")))
+    }
+
+    pub(super) fn findings(&self, moment: Moment) -> impl Iterator<Item = Finding> {
+        self.jobs.iter().filter(move |job| self.keeps_failing(job, moment)).map(|Job { metadata, .. }| {
             let name = metadata.qualified_name();
             let text = format!("the Helm Job {name} keeps failing, so its chart is not installed or upgraded");
             let remedy = format!("on a server: k3s kubectl -n {} logs job/{}", metadata.namespace, metadata.name);
@@ -40,13 +52,37 @@ impl HelmJobs {
         })
     }
 
-    fn keeps_failing(&self, job: &Job) -> bool {
-        if let Some(end) = end(job) {
-            return end.kind == "Failed";
-        }
+    fn keeps_failing(&self, job: &Job, moment: Moment) -> bool {
+        let has_failed = match end(job) {
+            Some(end) => end.kind == "Failed",
+            None => !is_new(job, moment) || self.failed_runs(job) >= MIN_FAILURES,
+        };
+        has_failed || self.failed_revisions(job) >= MIN_FAILURES
+    }
 
+    fn failed_runs(&self, job: &Job) -> usize {
         let own = self.pods.iter().filter(|pod| pod.controller().is_some_and(|owner| owner.uid == job.metadata.uid));
         let restarts = own.flat_map(|pod| &pod.status.container_statuses).map(|container| container.restart_count);
-        restarts.fold(job.status.failed, u32::saturating_add) >= MIN_FAILURES
+        restarts.fold(job.status.failed, u32::saturating_add) as usize
     }
+
+    /// The revisions that have failed since the deployed one. Helm keeps earlier failures too.
+    fn failed_revisions(&self, job: &Job) -> usize {
+        let revisions = |status: &'static str| {
+            let labels = self.releases.iter().map(|release| &release.metadata.labels);
+            let own = labels.filter(|it| it.get("name").map(String::as_str) == chart(job));
+            own.filter(move |it| it.get("status").is_some_and(|it| it == status))
+                .filter_map(|it| it.get("version")?.parse::<u64>().ok())
+        };
+        let deployed = revisions("deployed").max();
+        revisions("failed").filter(|version| Some(*version) > deployed).count()
+    }
+}
+
+fn chart(job: &Job) -> Option<&str> {
+    job.metadata.labels.get(CHART_LABEL).map(String::as_str)
+}
+
+fn is_new(job: &Job, moment: Moment) -> bool {
+    moment.since(Some(&job.metadata.creation_timestamp)).is_some_and(|age| age < JOB_TIMEOUT)
 }

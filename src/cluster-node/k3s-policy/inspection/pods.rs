@@ -21,7 +21,7 @@ pub struct Moment {
 }
 
 impl Moment {
-    fn since(self, time: Option<&str>) -> Option<Duration> {
+    pub(super) fn since(self, time: Option<&str>) -> Option<Duration> {
         Some(self.now.since(parse_api_time(time?)?))
     }
 

@@ -134,26 +134,42 @@ fn the_lease_passes_on_if_its_holder_is_dead_or_idle() {
     assert_eq!(lease::refusal(&conflict), None);
 }
 
+/// The findings about a Helm Job with this age, whose release has revisions with these states.
+fn judge_helm(status: &Value, age: u64, restarts: u32, revisions: &[&str]) -> Vec<Finding> {
+    let labels = json!({"helmcharts.helm.cattle.io/chart": "web"});
+    let metadata =
+        json!({"namespace": "d", "name": "helm", "uid": "u", "labels": labels, "creationTimestamp": ago(age)});
+    let mut pod = ready_pod("up", 5);
+    pod["status"]["containerStatuses"][0]["restartCount"] = json!(restarts);
+    let release = |(version, status): (u32, &&str)| json!({"metadata": {"labels": {"name": "web", "version": version.to_string(), "status": status}}});
+
+    let helm = HelmJobs {
+        jobs: from_value(json!([{"metadata": metadata, "status": status}])).unwrap(),
+        pods: from_value(json!([pod])).unwrap(),
+        releases: from_value((8..).zip(revisions).map(release).collect()).unwrap(),
+    };
+    let moment = Moment { now: UnixTime::from_secs(NOW), after: Duration::from_secs(300) };
+    Workloads { helm, ..Workloads::default() }.judge(&Objects::default(), &Members::default(), moment).0
+}
+
 #[test]
 fn a_helm_job_that_keeps_failing_is_a_finding() {
-    let findings = |status: Value, restarts: u32| {
-        let metadata = json!({"namespace": "kube-system", "name": "helm-install-traefik", "uid": "u"});
-        let mut pod = ready_pod("up", 5);
-        pod["status"]["containerStatuses"][0]["restartCount"] = json!(restarts);
-        let helm = HelmJobs {
-            jobs: from_value(json!([{"metadata": metadata, "status": status}])).unwrap(),
-            pods: from_value(json!([pod])).unwrap(),
-        };
-        let moment = Moment { now: UnixTime::from_secs(NOW), after: Duration::from_secs(300) };
-        Workloads { helm, ..Workloads::default() }.judge(&Objects::default(), &Members::default(), moment).0
-    };
-    let ended = |kind: &str| json!({"conditions": [{"type": kind, "status": "True"}]});
+    let runs = json!({});
+    let [complete, failed] =
+        ["Complete", "Failed"].map(|kind| json!({"conditions": [{"type": kind, "status": "True"}]}));
 
     // Traefik's first Job fails until that of its CRDs is done.
-    assert_eq!(findings(json!({}), 2), []);
-    assert_eq!(findings(ended("Complete"), 9), []);
-    for (status, restarts) in [(json!({}), 3), (json!({"failed": 3}), 0), (ended("Failed"), 0)] {
-        let [finding] = &findings(status, restarts)[..] else { panic!("not one finding") };
-        assert!(finding.text.starts_with("the Helm Job kube-system/helm-install-traefik "), "{finding:?}");
+    assert_eq!(judge_helm(&runs, 60, 2, &[]), []);
+    assert_eq!(judge_helm(&complete, 3000, 9, &[]), []);
+    assert_eq!(judge_helm(&complete, 60, 0, &["failed", "failed", "failed", "deployed"]), []);
+
+    for findings in [
+        judge_helm(&runs, 60, 3, &[]),
+        judge_helm(&json!({"failed": 3}), 60, 0, &[]),
+        judge_helm(&runs, 1000, 0, &[]),
+        judge_helm(&failed, 60, 0, &[]),
+        judge_helm(&complete, 60, 0, &["deployed", "failed", "failed", "failed"]),
+    ] {
+        assert!(matches!(&findings[..], [one] if one.text.starts_with("the Helm Job d/helm ")), "{findings:?}");
     }
 }

@@ -64,7 +64,7 @@ impl Workloads {
         let focus = found.iter().filter_map(|(workload, _)| selection(workload)).collect();
 
         let mut findings: Vec<Finding> = found.into_iter().map(|(_, finding)| finding).collect();
-        findings.extend(self.helm.findings());
+        findings.extend(self.helm.findings(moment));
         findings.sort_by_key(|finding| finding.severity == Severity::Note);
         let rest = findings.split_off(findings.len().min(MAX_FINDINGS));
         if let Some(first) = rest.first() {

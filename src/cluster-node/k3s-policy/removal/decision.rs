@@ -236,11 +236,8 @@ impl View {
             return Some(Step::Delete(node.name.clone()));
         }
 
-        // The server that has noted a deletion may have a wrong clock, so a stall also counts.
         let is_due = |(owner, node): &&(NodeId, Registration)| {
-            (node.is_overdue || is_stalled)
-                && self.etcd_member(owner).is_none()
-                && node.finalizers.iter().any(|name| is_of_k3s(name))
+            node.is_overdue && self.etcd_member(owner).is_none() && node.finalizers.iter().any(|name| is_of_k3s(name))
         };
         if let Some((_, node)) = self.deletions().find(is_due) {
             return Some(Step::Finalize(node.name.clone()));

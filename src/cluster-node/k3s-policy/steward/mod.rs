@@ -96,7 +96,7 @@ impl Steward {
 
     /// Notes that a chore of the look at `now` has failed.
     pub fn note_failure(&mut self, now: Duration) {
-        self.next_look = self.next_look.min(now + BUSY_INTERVAL);
+        self.next_look = self.next_look.min(now + URGENT_INTERVAL);
     }
 
     /// Decides on a fresh view. `started` is the time zero as the API writes times. `server_arguments` are the owner's

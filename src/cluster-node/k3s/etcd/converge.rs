@@ -16,12 +16,12 @@ use super::data::{Data, staged_snapshot};
 use super::private_k3s::PrivateK3s;
 use super::state::{cluster, open_lock, present_view, runs_etcd, store, store_history};
 use crate::plan::Plan;
-use crate::{address_change, settings, token};
+use crate::{address_change, settings, token, transition};
 use base::logging::reason;
 use k3s_policy::facts::Facts;
 use k3s_policy::restore::{History, Intent, Mark, Server, Source, Step, Verdict, View};
 use k3s_policy::role::Start;
-use k3s_policy::transition::Setup;
+use k3s_policy::transition::{Setup, judge};
 use k3s_policy::version::Version;
 use node::failure::unwritable;
 use node::files::{self, Location};
@@ -179,7 +179,7 @@ impl Unit<'_> {
             if intent.source == Source::Snapshot {
                 self.record_version(intent.version);
             }
-            if let Err(cause) = k3s.correct_nodes() {
+            if let Err(cause) = self.allow_start().and_then(|()| k3s.correct_nodes()) {
                 warn!("unable to correct the addresses of the restored Nodes: {cause}; k3s may restart until they are");
             }
             data.sync().map_err(|error| format!("unable to write the data: {}", reason(&error)))?;
@@ -202,6 +202,16 @@ impl Unit<'_> {
                 store(&self.paths.k3s_restore(), &intent)
             }
         }
+    }
+
+    /// The API writes to the data, so its start needs the same check and snapshot as that of the whole k3s.
+    fn allow_start(&self) -> base::Result<()> {
+        let change = transition::to(self.paths, &self.plan.config, self.plan.role, self.plan.version);
+        judge(&change).map_err(|objection| objection.text().to_owned())?;
+        if change.snapshot().is_some() {
+            transition::begin(self.paths, &change)?;
+        }
+        Ok(())
     }
 
     /// Records which k3s has written the restored data. The old record is about the data that a snapshot has replaced.

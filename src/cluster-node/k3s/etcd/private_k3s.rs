@@ -1,4 +1,4 @@
-//! Runs k3s during a restore: without kubelet, and only on the loopback interface, so that no other node joins.
+//! Runs k3s during a restore: without kubelet, and with its API on the loopback interface, so that no other node joins.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};

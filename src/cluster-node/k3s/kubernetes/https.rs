@@ -3,7 +3,8 @@
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -17,11 +18,12 @@ use ureq::Agent;
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
 use base::logging::reason;
-use k3s_policy::api::{Error, Method, Request};
+use k3s_policy::api::{Error, Method, Request, Status};
 use k3s_policy::token::Token;
 
 /// etcd limits an object to 1.5 MB, and a usual page of pods has 3 MB.
 const MAX_ANSWER_BYTES: u64 = 128 << 20;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How this node proves who it is.
 #[derive(Clone, Copy)]
@@ -87,6 +89,19 @@ impl Connection {
 
     /// Returns the body of the answer, if that reports a success.
     pub(crate) fn send(&self, request: &Request, until: Instant) -> Result<Vec<u8>, Error> {
+        loop {
+            let result = self.attempt(request, until);
+
+            // The API refuses reads like this while it is overloaded, or fills its caches after a start.
+            let is_busy = result.as_ref().is_err_and(|error| error.status() == Some(Status::TooManyRequests));
+            if !is_busy || request.method != Method::Get || Instant::now() + RETRY_PAUSE >= until {
+                return result;
+            }
+            sleep(RETRY_PAUSE);
+        }
+    }
+
+    fn attempt(&self, request: &Request, until: Instant) -> Result<Vec<u8>, Error> {
         let server = self.server;
         let timeout = until.saturating_duration_since(Instant::now());
         let late = || Error::Timeout(format!("the API at {server} has not answered in time"));

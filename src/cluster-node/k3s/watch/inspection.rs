@@ -138,8 +138,9 @@ pub(super) fn look(
     let at = clock::uptime();
 
     let last = STORED.intact(paths).filter(|_| scope == Scope::Suspects);
-    let reading = Reading::take(reader, scope, last, &members)?;
-    let (inspection, focus) = reading.judge(config, &members, refusal.clone());
+    let moment = Moment { now: clock::unix_time(), after: config.alerts().after };
+    let reading = Reading::take(reader, scope, last, &members, moment)?;
+    let (inspection, focus) = reading.judge(config, &members, moment, refusal.clone());
 
     let stored = Stored { at, validity: validity(config.alerts().after), scope, inspection, focus, refusal };
     if reader.admin.is_some() {
@@ -158,11 +159,17 @@ struct Reading {
 
 impl Reading {
     /// After a `last` look, reads only what is suspect or had a finding.
-    fn take(reader: &Reader, scope: Scope, last: Option<Stored>, members: &Members) -> Result<Reading, api::Error> {
+    fn take(
+        reader: &Reader,
+        scope: Scope,
+        last: Option<Stored>,
+        members: &Members,
+        moment: Moment,
+    ) -> Result<Reading, api::Error> {
         let had_finding = |last: &Stored| last.inspection.findings.iter().any(|it| it.kind == Kind::Kubernetes);
         let with_rest = last.as_ref().is_none_or(had_finding);
         let mut objects = reader.objects(last.is_none(), with_rest)?;
-        let workloads = if scope == Scope::NoWorkloads { None } else { reader.workloads() };
+        let workloads = if scope == Scope::NoWorkloads { None } else { reader.workloads(moment) };
 
         if let Some(Stored { mut focus, .. }) = last {
             let known = workloads.as_ref().and_then(|result| result.as_ref().ok());
@@ -173,7 +180,13 @@ impl Reading {
     }
 
     /// The findings, beginning with `refusal`, and the pods on which they rest.
-    fn judge(self, config: &Config, members: &Members, refusal: Option<Finding>) -> (Inspection, Focus) {
+    fn judge(
+        self,
+        config: &Config,
+        members: &Members,
+        moment: Moment,
+        refusal: Option<Finding>,
+    ) -> (Inspection, Focus) {
         let Reading { objects, workloads } = self;
         let ports = own_ports(config);
         let findings = refusal.into_iter().chain(warnings::of(&objects, members, &ports)).collect();
@@ -182,7 +195,6 @@ impl Reading {
 
         match workloads {
             Some(Ok(workloads)) => {
-                let moment = Moment { now: clock::unix_time(), after: config.alerts().after };
                 let (findings, pods) = workloads.judge(&objects, members, moment);
                 inspection.kinds.push(Kind::Workload);
                 inspection.findings.extend(findings);

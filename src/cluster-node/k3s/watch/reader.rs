@@ -10,7 +10,7 @@ use k3s_policy::api::{self, Request};
 use k3s_policy::drain::objects::{Pod, Workload, WorkloadKind};
 use k3s_policy::drain::requests;
 use k3s_policy::inspection::helm_jobs;
-use k3s_policy::inspection::workloads::Workloads;
+use k3s_policy::inspection::workloads::{Moment, Workloads};
 use k3s_policy::warnings::Objects;
 use node::Paths;
 
@@ -63,7 +63,7 @@ impl Reader {
     }
 
     /// The workloads that are not excluded; `None` on an agent, which may not read them.
-    pub(super) fn workloads(&self) -> Option<Result<Workloads, api::Error>> {
+    pub(super) fn workloads(&self, moment: Moment) -> Option<Result<Workloads, api::Error>> {
         let admin = self.admin.as_ref()?;
         let until = Instant::now() + self.timeout;
         Some(thread::scope(|scope| {
@@ -76,8 +76,11 @@ impl Reader {
             workloads.helm.jobs = admin.list(&helm_jobs::jobs(), until)?;
 
             workloads.exclude(&join(Some(namespaces))?);
-            if workloads.helm.needs_pods() {
-                workloads.helm.pods = admin.list(&helm_jobs::pods(), until)?;
+            if let Some(request) = workloads.helm.pods_request() {
+                workloads.helm.pods = admin.list(&request, until)?;
+            }
+            if let Some(request) = workloads.helm.releases_request(moment) {
+                workloads.helm.releases = admin.list(&request, until)?;
             }
             if workloads.needs_jobs() {
                 workloads.jobs = admin.list(&requests::jobs(), until)?;

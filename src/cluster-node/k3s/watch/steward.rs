@@ -81,23 +81,31 @@ pub(super) async fn server_or_rest(paths: &Paths) -> Option<Host> {
 
 fn look(paths: &Paths, config: &Config, steward: &mut Steward, now: Duration) {
     let started = stamp((clock::unix_time() - Duration::from_secs(now.as_secs())).millis());
-    let Some(api) = admin(paths, config) else { return };
-    if steward.must_withdraw() && withdrawals(&api, steward).is_ok_and(|chores| perform(&api, chores)) {
+    let api = admin(paths, config);
+    if let Some(api) = api.as_ref().filter(|_| steward.must_withdraw())
+        && withdrawals(api, steward).is_ok_and(|chores| perform(api, chores))
+    {
         steward.note_withdrawn();
     }
+    let are_corrected = correct_nodes(paths, config).is_ok_and(|has_succeeded| has_succeeded);
 
-    let Some(Ok(objects)) = Reader::find(paths, config, REQUEST_TIMEOUT).map(|it| it.objects(true, false)) else {
-        return;
-    };
-    let corrections = stale_nodes::corrections(paths, config, &api.node, &objects.nodes);
-    let are_corrected = corrections.is_ok_and(|chores| perform(&api, chores));
-
-    let view = View { nodes: objects.nodes, pods: objects.pods, has_all_pods: true, ..View::default() };
-    let arguments = config.k3s.server.get("kube-apiserver-arg").map(ToString::to_string).unwrap_or_default();
-    perform(&api, steward.look(now, view, &started, &arguments, &api));
+    if let Some(api) = api
+        && let Some(Ok(objects)) = Reader::find(paths, config, REQUEST_TIMEOUT).map(|it| it.objects(true, false))
+    {
+        let view = View { nodes: objects.nodes, pods: objects.pods, has_all_pods: true, ..View::default() };
+        let arguments = config.k3s.server.get("kube-apiserver-arg").map(ToString::to_string).unwrap_or_default();
+        perform(&api, steward.look(now, view, &started, &arguments, &api));
+    }
     if !are_corrected {
         steward.note_failure(now);
     }
+}
+
+/// Corrects stale addresses, also while k3s starts: other nodes can join as soon as its API is up.
+fn correct_nodes(paths: &Paths, config: &Config) -> base::Result<bool> {
+    let api = Api::of_admin(paths, config)?.ok_or("k3s has not started yet")?;
+    let nodes = api.list(&requests::nodes(), deadline())?;
+    Ok(perform(&api, stale_nodes::corrections(paths, config, &api.node, &nodes)?))
 }
 
 /// The API with the admin's credentials; `None` while k3s is down.
