@@ -132,7 +132,6 @@ is() {
 }
 
 in_network_of() { nsenter --target "$(pid1 "$1")" --net "${@:2}"; }
-mesh_address() { in_network_of "$1" ip -j -4 address show dev wg0 | jq -er '.[0].addr_info[0].local'; }
 
 # `nodes_are K...` succeeds if Kubernetes has exactly these Nodes, each Ready, uncordoned, and at its present address.
 nodes_are() {
