@@ -34,7 +34,9 @@ fn main() {
     let arguments = Vec::from_iter(env::args().skip(1));
     match &arguments[..] {
         [] => panic!("usage: api-server kubeconfig USER | PROGRAM [ARGUMENT...]"),
-        [word, user] if word == "kubeconfig" => print!("{}", certificates::kubeconfig(user, PORT)),
+        [word, user] if word == "kubeconfig" => {
+            io::stdout().write_all(certificates::kubeconfig(user, PORT).as_bytes()).expect("stdout")
+        }
         program => serve(program),
     }
 }
