@@ -159,7 +159,8 @@ fn still_out_of_service(node: &Node) -> Option<String> {
 fn without_member(node: &Node, members: &Members) -> Option<String> {
     let name = node.name();
     let has_member = members.has_name_of(node) || (node.is_ready() && node.has_address_in(&members.alive));
-    (!has_member).then(|| {
+    // Another deletion would only hang. The removal says what holds the Node.
+    (!has_member && node.metadata.deletion_timestamp.is_none()).then(|| {
         format!(
             "Kubernetes has a Node {name}, but the cluster has no such member; if it is gone for good, on a server: \
              k3s kubectl delete node {name}"

@@ -110,7 +110,7 @@ impl Display for Wait {
             Wait::Return => "it to be up and Ready; within a few minutes the removal goes on without a drain",
             Wait::Turn => "another server to leave etcd; 'node-agent status' on a server shows that removal",
             Wait::Quorum(shortfall) => return write!(f, "more servers, because {shortfall}; {QUORUM_ADVICE}"),
-            Wait::Finalizer => "k3s to complete the deletion",
+            Wait::Finalizer => "the deletion of its Node",
             Wait::Registration => {
                 "its Node, without which k3s cannot take it out of etcd; restart k3s on it, or if it is gone for good, \
                  run 'node-agent etcd save' on a server and restore that snapshot"
