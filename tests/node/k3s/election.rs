@@ -257,7 +257,8 @@ fn a_server_votes_once_and_begins_with_the_votes_of_all() {
 #[test]
 fn a_server_joins_the_cluster_that_there_is() {
     need!("election::a_server_joins", kit::no_namespaces());
-    let sandbox = Sandbox::new("expect-late", &[("NODE_EXPECT", "3")]);
+    let mut sandbox = Sandbox::new("expect-late", &[("NODE_EXPECT", "3")]);
+    sandbox.serve_api();
     sandbox.write("run/cluster-os/peers.json", &peers("server"));
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(0), "{}", result.err);

@@ -72,12 +72,13 @@ impl Sandbox {
         self.variables.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Runs the stand-in's API beside each further command, also at the address of the server 10.42.0.7.
+    /// Runs the stand-in's API beside each further command, also as the other servers, at 10.42.0.2 to 10.42.0.9.
     fn serve_api(&mut self) {
         self.set("STAND_IN_API", &self.path("api").display().to_string());
         // 192B is the port 6443.
         self.before += &format!(
-            "ip link set lo up && ip address add 10.42.0.7/32 dev lo || exit 99
+            "ip link set lo up || exit 99
+            for at in 2 3 4 5 6 7 8 9; do ip address add 10.42.0.$at/32 dev lo || exit 99; done
             setpriv --pdeathsig KILL {} k3s api >/dev/null 2>&1 &
             until grep -qs ':192B ' /proc/net/tcp /proc/net/tcp6; do sleep 0.01; done\n",
             kit::api_server()

@@ -141,7 +141,8 @@ fn only_a_server_that_is_in_a_cluster_can_be_joined() {
 #[test]
 fn a_first_server_that_lost_its_disk_joins_the_others() {
     need!("start::a_first_server_that_lost_its_disk_joins_the_others", kit::no_namespaces());
-    let sandbox = Sandbox::new("lost", &[("NODE_BOOTSTRAP", "true")]);
+    let mut sandbox = Sandbox::new("lost", &[("NODE_BOOTSTRAP", "true")]);
+    sandbox.serve_api();
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     let result = sandbox.run(&["k3s"]);
     assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
@@ -174,7 +175,8 @@ fn a_first_server_that_lost_its_disk_joins_the_others() {
 #[test]
 fn a_server_that_is_gone_for_good_is_given_up_by_a_person_alone() {
     need!("start::a_server_that_is_gone_for_good", kit::no_namespaces());
-    let sandbox = Sandbox::new("gone", &[("NODE_BOOTSTRAP", "true")]);
+    let mut sandbox = Sandbox::new("gone", &[("NODE_BOOTSTRAP", "true")]);
+    sandbox.serve_api();
     let dead = peers("10.42.0.7").replace("\"alive\"", "\"failed\"");
     sandbox.write("run/cluster-os/peers.json", &dead);
     let kept = sandbox.path("var/lib/cluster-os/k3s-server");
@@ -292,7 +294,8 @@ fn a_further_server_joins_the_server_that_gossip_shows() {
     let yaml = |sandbox: &Sandbox| sandbox.text("etc/rancher/k3s/config.yaml");
     let first = Sandbox::new("first", &[("NODE_BOOTSTRAP", "true"), ("NODE_ROLES", "server,storage")]);
     assert_eq!(first.run(&["k3s"]).code, Some(0));
-    let second = Sandbox::new("second", &[("NODE_ROLES", "Server")]);
+    let mut second = Sandbox::new("second", &[("NODE_ROLES", "Server")]);
+    second.serve_api();
     second.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     let result = second.run(&["k3s"]);
     assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
