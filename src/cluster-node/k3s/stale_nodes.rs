@@ -11,7 +11,7 @@ use node::state::membership_file;
 use node::{Node, Paths};
 
 /// The chores that give `nodes` the addresses of their members. `own` is the name of this server's Node. It needs no
-/// running agent: without a report it knows only this member.
+/// running agent: without a report it corrects only this server's Node.
 pub(crate) fn corrections(
     paths: &Paths,
     config: &Config,
