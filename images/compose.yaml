@@ -22,8 +22,9 @@ x-node: &node
   # k3s runs programs from below /run.
   tmpfs: ["/run:exec", "/tmp:exec"]
   pids_limit: -1
-  # A node returns after its own `reboot`, and after that of the host. `docker stop` keeps it off.
-  restart: unless-stopped
+  # A node returns after its own `initctl reboot`, and after a restart of Docker. With `unless-stopped` it would stay
+  # off after any `docker kill`, even one with the signal that prints the status.
+  restart: always
   # A node drains itself, and gives its pods their grace periods; 9 s would be PID 1's own limit in a container.
   stop_grace_period: 3605s
   command: ["--budget", "1h"]

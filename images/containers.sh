@@ -48,7 +48,11 @@ mesh_address() {
 }
 mode() { ask "$1" /run/cluster-os/peers.json .self.mode; }
 tail_of() { docker logs --tail 15 "cluster-os-node$1" 2>&1 | sed "s/^/    node$1: /" >&2; }
-running() { docker ps --filter name='^/?cluster-os-node[1-5]$' --format '{{.Names}}' | sed 's/^cluster-os-node//' | sort -n; }
+# `numbers [OPTION...]` prints the numbers of the nodes that `docker ps` lists with these options.
+numbers() { docker ps --filter name='^/?cluster-os-node[1-5]$' --format '{{.Names}}' "$@" | sed 's/^cluster-os-node//' | sort -n; }
+running() { numbers --filter status=running; }
+# The nodes that should run. One that was stopped in order has exited with 0.
+wanted() { numbers --all | grep -vxFf <(numbers --all --filter status=exited --filter exited=0) || true; }
 
 # --- ownership -----------------------------------------------------------------------------------------------------
 
@@ -116,11 +120,15 @@ up() {
 }
 
 status() {
-    local nodes
-    mapfile -t nodes < <(running)
-    [ "${#nodes[@]}" -gt 0 ] || fail "unable to show a lab: no node runs; images/lab.sh --docker up"
+    local nodes k well=0
+    [ -n "$(running)" ] || fail "unable to show a lab: no node runs; images/lab.sh --docker up"
+    mapfile -t nodes < <(wanted)
     ping_all 3 "${nodes[@]}"
-    table "${nodes[@]}"
+    table "${nodes[@]}" || well=1
+    for k in "${nodes[@]}"; do
+        [[ $(running) == *"$k"* ]] || warn "node$k has died: $lab logs node$k; $lab start node$k"
+    done
+    return "$well"
 }
 
 down() {

@@ -172,8 +172,15 @@ signal_shows_the_table() {
     local before
     before=$(logs 2 | wc -l)
     docker kill --signal USR1 cluster-os-node2 || return
-    within 10 table_came "$before" || because "no table came"
+    within 10 table_came "$before" || because "no table came" || return
+
+    # Docker takes any `docker kill` for a stop by hand, which must not end the node's restarts.
+    before=$(docker inspect --format '{{.State.StartedAt}}' cluster-os-node2)
+    on 2 initctl reboot
+    within 60 has_restarted 2 "$before" || because "Docker does not start the node again" || return
+    all_become 60 healthy 2
 }
+has_restarted() { [ "$(docker inspect --format '{{.State.StartedAt}}' "cluster-os-node$1")" != "$2" ]; }
 table_came() { logs 2 | tail -n "+$(($1 + 1))" | grep -E 'gossip +up ' >/dev/null; }
 
 clean_stop() {
@@ -185,6 +192,13 @@ clean_stop() {
     [ $((SECONDS - began)) -lt 10 ] || because "it took $((SECONDS - began)) s" || return
     logs_say 3 'everything is down after' || because "its last line is $(logs 3 | tail -n 1)" || return
     docker start cluster-os-node3
+}
+
+status_names_a_dead_node() {
+    local said
+    docker kill cluster-os-node5 || return
+    ! said=$(lab status 2>&1) && [[ $said == *'node5 has died'* ]] || because "the status says: $said" || return
+    docker start cluster-os-node5 && all_become 60 healthy 5
 }
 
 restart_keeps() {
@@ -385,6 +399,7 @@ check prefixes prefixes
 check usr1 signal_shows_the_table
 check stop clean_stop
 check restart restart_keeps
+check dead-node status_names_a_dead_node
 check health healthcheck
 check cut-off-shows cut_off_shows
 check down down_keeps_and_purge_does_not
