@@ -62,7 +62,7 @@ pub async fn follow(own: Own, mut detours: watch::Receiver<Tags>, out: Sender<Ev
     let mut logged = false;
     let mut restarted_for = None;
     while !out.is_closed() {
-        let error = match Client::connect(&own.rpc, &own.password).await {
+        let error = match subscribe(&own).await {
             Ok(client) => {
                 if std::mem::take(&mut logged) {
                     info!("gossip at {} answers", own.rpc);
@@ -87,6 +87,13 @@ pub async fn follow(own: Own, mut detours: watch::Receiver<Tags>, out: Sender<Ev
     }
 }
 
+/// Connects to gossip. Only the first request shows whether it accepts the password.
+async fn subscribe(own: &Own) -> Result<Client, Error> {
+    let mut client = Client::connect(&own.rpc, &own.password).await?;
+    client.subscribe().await?;
+    Ok(client)
+}
+
 /// Follows gossip over one connection until that breaks. Returns `Ok` when `out` is closed.
 async fn listen(
     mut client: Client,
@@ -94,7 +101,6 @@ async fn listen(
     out: &Sender<Event>,
     restarted_for: &mut Option<IpAddr>,
 ) -> Result<(), Error> {
-    client.subscribe().await?;
     if out.send(Event::GossipConnected).await.is_err() {
         return Ok(());
     }
@@ -213,7 +219,7 @@ async fn announce_address(
                 }
                 Err(restart_error) => warn!(
                     "unable to have gossip show this node at {address}: {cause}, and PID 1 does not start it again: {restart_error}; \
-                     restart the unit gossip"
+                     run 'initctl restart gossip'"
                 ),
             }
             Ok(())

@@ -36,7 +36,11 @@ pub(super) fn write_serf_json(paths: &Paths, node: &Node, present: &Config) -> R
     let tags = node.own().tags(&k3s_tags(paths, present));
     let path = paths.serf_json();
     let bind = gossip_bind(&node.config, advertise);
-    let text = serf_config::text(&node.config, &paths.keyring(), &node.name, (bind, advertise), &join, &tags)
+    let text = node
+        .rpc_password()
+        .and_then(|password| {
+            serf_config::text(&node.config, &password, &paths.keyring(), &node.name, (bind, advertise), &join, &tags)
+        })
         .map_err(|cause| Failure::configuration(format!("unable to make {}: {cause}", path.display())))?;
     files::replace(&path, &text, true, Location::Run).map_err(|error| unwritable(&path, &error))
 }

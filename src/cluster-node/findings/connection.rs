@@ -30,7 +30,8 @@ impl Connection {
 
     fn without_tunnels(&self) -> Option<Finding> {
         (!self.alive.is_empty() && self.connected == 0).then(|| {
-            let why = self.reason.as_deref().unwrap_or("is udp open between the nodes?");
+            let of_tunnel = self.cut_off.first().map(|(name, why)| format!("{name}: {why}"));
+            let why = self.reason.as_deref().or(of_tunnel.as_deref()).unwrap_or("is udp open between the nodes?");
             let text = format!("no tunnel to any of {} peers", self.alive.len());
             Finding::error(Kind::Tunnel, "", text, why).with_peers(self.alive.clone())
         })

@@ -6,6 +6,7 @@
 //! The modules here judge what every node has. Each other feature judges its own state, and returns findings too.
 #![forbid(unsafe_code)]
 
+pub mod advice;
 pub mod boot;
 pub mod connection;
 pub mod file_system;

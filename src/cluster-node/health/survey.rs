@@ -10,6 +10,7 @@ use findings::{Finding, Findings, Kind, Severity};
 use k3s::inspection::{self, Inspection};
 use k3s_policy::condition::Condition;
 use node::health::current::current_report;
+use node::health::start_failure::Step;
 use node::machine::image;
 use node::report::Document;
 use node::{Failure, Host, Paths, clock, firewall};
@@ -91,7 +92,9 @@ impl Survey {
         let config = loaded.as_ref().copied();
         let mut findings = sources::local(paths, config.ok());
         let mut report = current_report(paths, clock::unix_time());
-        let failed = |kind, failure: &Failure| Finding::from_message(Severity::Error, kind, "", &failure.text);
+        let failed = |kind, failure: &Failure| {
+            Finding::from_message(Severity::Error, kind, "", paths.supervisor().advice(&failure.text))
+        };
         findings.extend(report.as_ref().err().map(|failure| failed(Kind::Agent, failure)));
         findings.extend(config.err().map(|failure| failed(Kind::InvalidConfig, failure)));
 
@@ -102,10 +105,13 @@ impl Survey {
 
             // Without the configuration, a node gets the benefit of the doubt that it may be alone.
             let is_bootstrap = config.ok().is_none_or(|config| config.discovery.bootstrap == Some(true));
-            let platform = host.platform();
-            let reword =
-                |it: Finding| Finding { text: platform.advice(&it.text), remedy: platform.advice(&it.remedy), ..it };
+            let reword = |it: Finding| Finding { text: paths.advice(&it.text), remedy: paths.advice(&it.remedy), ..it };
             findings.extend(node::health::findings(document, is_bootstrap, clock::uptime()).into_iter().map(reword));
+
+            let failure = Step::Interface.failure(paths);
+            if failure.is_some_and(|failure| document.findings.iter().any(|it| it.to_string() == failure)) {
+                findings = findings.iter().filter(|it| !follows_from_missing_interface(it)).cloned().collect();
+            }
         }
         Survey { findings, report, kubernetes: None, inspected: None, config_code: config.err().map(|it| it.code) }
     }
@@ -141,6 +147,11 @@ impl Survey {
         };
         Err(Failure { code: code.unwrap_or(1), text: with_warnings(problem) })
     }
+}
+
+/// Whether the error of `node-agent wg0` explains this finding.
+fn follows_from_missing_interface(finding: &Finding) -> bool {
+    matches!((&finding.kind, finding.key.as_str()), (Kind::Mesh, "interface") | (Kind::Unit, "wg0") | (Kind::Tunnel, _))
 }
 
 fn inspect(paths: &Paths, config: &Config, depth: Depth) -> Inspection {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use config::Platform;
+use findings::advice::{NODE_SERVICE, Supervisor};
 
 /// The paths of the agent's files, all below one root.
 #[derive(Clone, Debug)]
@@ -69,6 +70,11 @@ impl Paths {
     /// The socket on which `node-agent start` takes commands.
     pub fn agent_socket(&self) -> PathBuf {
         self.root.join("run/cluster-os/agent.sock")
+    }
+
+    /// The lock that `node-agent start` holds.
+    pub fn agent_lock(&self) -> PathBuf {
+        self.runtime("agent.lock")
     }
 
     /// The time when the node was last up.
@@ -145,6 +151,24 @@ impl Paths {
     /// Whether [`Paths::platform`] is a machine.
     pub fn is_machine(&self) -> bool {
         self.platform() == Platform::Machine
+    }
+
+    /// What runs this node's programs. Our init may also run them below systemd, and then has a status document.
+    pub fn supervisor(&self) -> Supervisor {
+        let has_service =
+            |directory: &str| self.root.join(format!("{directory}/systemd/system/{NODE_SERVICE}.service")).exists();
+        let is_systemd = self.root.join("run/systemd/system").exists()
+            && ["usr/lib", "lib", "etc"].into_iter().any(has_service)
+            && !self.runtime("status.json").exists();
+        if is_systemd { Supervisor::Systemd } else { Supervisor::Init }
+    }
+
+    /// Words the settings and commands in a text about this node for its host.
+    pub fn advice(&self, text: &str) -> String {
+        let supervisor = self.supervisor();
+        // The services of systemd get no variables, so they are configured like a machine.
+        let platform = if supervisor == Supervisor::Systemd { Platform::Machine } else { self.platform() };
+        supervisor.advice(&platform.advice(text))
     }
 
     /// The ids of the last rollouts in which this node has taken part.

@@ -1,5 +1,6 @@
 //! The client of PID 1 for `node-agent` and `applianced`. Requests go through `initctl`, which finds PID 1 and checks
-//! that it is clusteros-init. Under another init, such as systemd, a request fails and a query returns `None`.
+//! that it is clusteros-init. Under another init a request fails and a query returns `None`. Only the restarts also
+//! work under systemd, for the services of Debian's package.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -7,8 +8,9 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 use std::{fmt, fs, io};
 
-use crate::clock;
 use crate::files::{FileStamp, stamp};
+use crate::{Paths, clock};
+use findings::advice::{self, Supervisor};
 use units::control::signal::QUIET_STATUS;
 use units::control::status::RUNTIME_DIR;
 use units::control::{CheckReport, Status, UnitStatus};
@@ -129,12 +131,18 @@ pub fn check_table() -> Result<CheckReport, Error> {
 
 /// Makes PID 1 restart a unit if it is active, without waiting for the restart.
 pub fn try_restart(unit: &str) -> Result<(), Error> {
-    run(&mut systemctl(INITCTL, &["try-restart", "--no-block"], unit))
+    restart_by("try-restart", unit)
 }
 
 /// Makes PID 1 restart a unit, or start it if it is inactive, without waiting for that.
 pub fn restart(unit: &str) -> Result<(), Error> {
-    run(&mut systemctl(INITCTL, &["restart", "--no-block"], unit))
+    restart_by("restart", unit)
+}
+
+fn restart_by(verb: &str, unit: &str) -> Result<(), Error> {
+    let is_systemd = Paths::new("/".into()).supervisor() == Supervisor::Systemd;
+    let (program, unit) = advice::service(unit).filter(|_| is_systemd).map_or((INITCTL, unit), |it| ("systemctl", it));
+    run(&mut systemctl(program, &[verb, "--no-block"], unit))
 }
 
 fn start(unit: &str) -> Result<(), Error> {
@@ -205,7 +213,7 @@ fn initctl(program: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// Calls `program`, which is initctl, as `systemctl`: only systemctl's syntax has `try-restart` and the queries.
+/// Calls `program` as `systemctl`: only that syntax of initctl has `try-restart` and the queries.
 fn systemctl(program: &str, arguments: &[&str], unit: &str) -> Command {
     let mut command = initctl(program, arguments);
     command.arg0("systemctl").arg(format!("{unit}.service"));

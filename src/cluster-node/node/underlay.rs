@@ -75,6 +75,11 @@ pub fn is_inner_interface(name: &str) -> bool {
     is_container_interface(name) || name.starts_with("virbr")
 }
 
+/// Whether this host has `address` on such an interface.
+pub fn is_inner_address(address: IpAddr) -> bool {
+    addresses().iter().any(|(name, own)| *own == address && is_inner_interface(name))
+}
+
 /// Whether this host has an address of this `family` on a LAN.
 pub fn has_lan_address(family: fn(&IpAddr) -> bool) -> bool {
     lan_addresses().iter().any(family)

@@ -24,7 +24,15 @@ pub enum Invocation<T> {
 }
 
 /// Parses the `arguments` after the program's name. The error says what is wrong with them.
-pub fn parse<T: Parser>(mut arguments: Vec<OsString>) -> Result<Invocation<T>, String> {
+pub fn parse<T: Parser>(arguments: Vec<OsString>) -> Result<Invocation<T>, String> {
+    parse_without_suggesting(arguments, &[])
+}
+
+/// Like [`parse`]. A typo that is nearest to one of the commands `internal` gets no suggestion.
+pub fn parse_without_suggesting<T: Parser>(
+    mut arguments: Vec<OsString>,
+    internal: &[&str],
+) -> Result<Invocation<T>, String> {
     let mut program = T::command().no_binary_name(true).args_override_self(true).disable_help_subcommand(true);
     let mut name = program.get_name().to_owned();
 
@@ -58,13 +66,13 @@ pub fn parse<T: Parser>(mut arguments: Vec<OsString>) -> Result<Invocation<T>, S
     } else if VERSION.contains(&invalid) || !is_unknown_name && contains_option(&arguments, VERSION) {
         Ok(Invocation::Version)
     } else {
-        Err(printable(&message(&error, program.find_subcommand(&name).unwrap_or(&program), &name)))
+        Err(printable(&message(&error, program.find_subcommand(&name).unwrap_or(&program), &name, internal)))
     }
 }
 
 /// Describes a usage error of `command` in one line. `name` is the name that was typed for it. An operand may be a key,
 /// so the message quotes an unexpected one only if it resembles a valid word.
-fn message(error: &clap::Error, command: &Command, name: &str) -> String {
+fn message(error: &clap::Error, command: &Command, name: &str, internal: &[&str]) -> String {
     let invalid = context(error, ContextKind::InvalidArg).first().copied().unwrap_or_default();
     let suggestion = |near: Option<&str>| near.map(|near| format!(" (did you mean {near:?}?)")).unwrap_or_default();
     let operand = command.get_positionals().find(|operand| operand.to_string() == invalid);
@@ -77,7 +85,7 @@ fn message(error: &clap::Error, command: &Command, name: &str) -> String {
         }
         ErrorKind::InvalidSubcommand => {
             let near = nearest(name, command.get_subcommands().map(Command::get_name));
-            format!("there is no command {name:?}{}", suggestion(near))
+            format!("there is no command {name:?}{}", suggestion(near.filter(|near| !internal.contains(near))))
         }
         ErrorKind::UnknownArgument if is_option(invalid) => {
             let longs = command.get_arguments().filter(|option| !option.is_hide_set()).filter_map(Arg::get_long);
@@ -125,7 +133,7 @@ pub fn contains_option(arguments: &[OsString], options: &[&str]) -> bool {
 }
 
 /// The index of the first argument that is neither an option nor the value of one.
-fn first_operand(program: &Command, arguments: &[OsString]) -> Option<usize> {
+pub fn first_operand(program: &Command, arguments: &[OsString]) -> Option<usize> {
     let mut indexed = arguments.iter().enumerate();
     while let Some((index, argument)) = indexed.next() {
         match argument.as_encoded_bytes() {

@@ -388,7 +388,21 @@ fn the_command_line_is_read_strictly() {
     for (arguments, error) in [
         (&[][..], "unable to read the command line: no command is given; run 'node-agent help'"),
         (&["--frob"], "unable to read the command line: node-agent takes no \"--frob\"; run 'node-agent help'"),
-        (&["init", "now"], "unable to read the command line: one argument too many after init; run 'node-agent help'"),
+        (
+            &["init", "now"],
+            "unable to read the command line: one argument too many after init; run 'node-agent init --help'",
+        ),
+        (&["strat"], "unable to read the command line: there is no command \"strat\"; run 'node-agent help'"),
+        (
+            &["restart"],
+            "unable to read the command line: there is no command \"restart\"; to restart this node, run 'initctl \
+             restart identity wg0 gossip node-agent'",
+        ),
+        (
+            &["config", "aply", "x"],
+            "unable to read the command line: config has no \"aply\" (did you mean \"apply\"?); run 'node-agent config \
+             --help'",
+        ),
         (&["frob"], "unable to read the command line: there is no command \"frob\"; run 'node-agent help'"),
     ] {
         let result = node.run(arguments, &[]);
@@ -396,8 +410,8 @@ fn the_command_line_is_read_strictly() {
     }
     for command in ["peers", "status"] {
         let result = node.run(&[command], &[]);
-        let expected = "node-agent: error: unable to read /run/cluster-os/peers.json: no such file; is 'node-agent start' \
-                        running?\n";
+        let expected = "node-agent: error: unable to read /run/cluster-os/peers.json: no such file; the node is \
+                        not up: 'initctl status' says why\n";
         assert_eq!((result.code, result.err.as_str()), (Some(1), expected));
     }
     assert_eq!(node.run(&["--version"], &[]).out, format!("node-agent {} (static)\n", env!("CARGO_PKG_VERSION")));

@@ -55,6 +55,24 @@ fn a_host_firewall_is_named_on_both_sides_and_the_advice_opens_it() {
     });
 }
 
+/// Tags: long
+#[test]
+#[ignore = "takes a minute"]
+fn the_routing_table_of_a_vpn_is_named() {
+    need!("the_routing_table_of_a_vpn_is_named", no_nat());
+    let cluster = Cluster::new(2);
+    for command in ["link add vpn0 up type bridge", "route add 10.0.0.0/8 dev vpn0 table 52", "rule add lookup 52"] {
+        run(&cluster[2].node.namespace, &format!("ip {command}"));
+    }
+    cluster.shows(2, "a rule for table 52 routes the mesh over vpn0, which hides ");
+    let text = status(&cluster[2]);
+    assert!(!text.contains("\nwrong ") && !text.to_lowercase().contains("udp open"), "{text}");
+    fails_check(&cluster[2], "vpn0");
+
+    run(&cluster[2].node.namespace, "ip rule add to 10.42.0.0/16 lookup main pref 100");
+    cluster.converge(&[1, 2], &[]);
+}
+
 #[test]
 fn the_advice_about_udp_ends_when_udp_passes() {
     need!("the_advice_about_udp_ends", no_nat());

@@ -127,7 +127,7 @@ fn a_single_node_reports_its_own_faults_also_with_a_read_only_disk() {
     node.run("echo 'networking: [' >>/etc/cluster-os/node.yaml");
     is_shown(&site, &node, &node, "/etc/cluster-os/node.yaml");
     node.run("initctl stop gossip");
-    is_shown(&site, &node, &node, "look at the unit gossip");
+    is_shown(&site, &node, &node, "run 'initctl restart gossip'");
 
     node.run("cd /run/cluster-os; : >/run/empty; mount --bind /run/empty peers.json");
     site.receiver.awaits("n1: unhealthy: unable to read /run/cluster-os/peers.json");

@@ -45,6 +45,7 @@ mod refusals;
 mod released;
 mod repair;
 mod rest;
+mod restarts;
 mod roaming;
 mod router;
 mod running_node;

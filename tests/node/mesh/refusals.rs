@@ -102,7 +102,7 @@ fn a_link_that_is_not_ours() {
         let output = node.run(arguments);
         let expected = format!(
             "node-agent: error: unable to {verb} {0}: {0} is there already and is not ours (veth); \
-             remove it, or choose another name with networking.interface in node.yaml\n",
+             remove it, or choose another name with networking.interface in node.yaml, then restart this node\n",
             node.interface
         );
         let text = String::from_utf8_lossy(&output.stderr);

@@ -168,3 +168,31 @@ fn a_node_follows_the_address_of_its_dns_name() {
     };
     std::thread::spawn(test).join().expect("the test");
 }
+
+#[test]
+fn a_node_that_started_before_its_uplink_leaves_the_bridge_of_its_containers() {
+    need!("a_node_that_started_before_its_uplink", no_nat());
+    let node = Node::new();
+    for command in ["link add docker0 up type bridge", "address add 172.17.0.1/16 dev docker0"] {
+        run(&node.namespace, &format!("ip {command}"));
+    }
+    let running = RunningNode::start(node, "");
+    shows(&running, "172.17.0.1");
+
+    // The network has no router, and the node no seed, so no route names the new address.
+    let other = Node::new();
+    running.node.namespace.wire(&other.namespace);
+    shows(&running, "192.0.2.1");
+}
+
+#[test]
+fn an_invitation_has_both_versions_of_ip() {
+    need!("an_invitation_has_both_versions_of_ip", no_nat());
+    let [one, _two] = pair(["", ""]);
+    run(&one.namespace, "ip address add 2001:db8::1/64 dev wire nodad");
+    let one = RunningNode::start(one, "");
+    wait_until("both addresses", SETTLE_TIMEOUT, || {
+        let invitation = one.cli(&["invite", "--env"]).1;
+        invitation.contains("192.0.2.1:7946,[2001:db8::1]:7946")
+    });
+}

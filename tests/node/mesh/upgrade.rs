@@ -192,7 +192,7 @@ fn machines_are_upgraded_one_after_another() {
 
     // The hundreds of gossip queries of a rollout are not logged.
     let log = machines[1].log("gossip");
-    assert!(log.contains("Received event: member-") && !log.contains("clusteros-upgrade"), "{log}");
+    assert!(log.contains("EventMemberJoin") && !log.contains("clusteros-upgrade"), "{log}");
 
     // A repeated rollout has nothing to do.
     connected(&machines);

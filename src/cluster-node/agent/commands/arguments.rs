@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueEnum, ValueHint};
 
-use super::groups::GROUPS;
+use super::groups::{GROUPS, OF_UNITS};
 use super::guest::GuestArgs;
 use base::UnixTime;
+use base::suggest::nearest;
 use cli::help::{self, ExitCodes, Shell};
 use cli::{Invocation, lossy_text, seconds_or};
-use node::Failure;
+use node::{Failure, Paths};
 use upkeep::settings::change::CONFIRM_TIMEOUT_SECONDS;
 use upkeep::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
 
@@ -622,7 +623,8 @@ pub(super) const EXIT_CODES: ExitCodes = &[
 
 /// Parses the `arguments` after the program's name. The error says what is wrong with them.
 pub(super) fn parse(arguments: Vec<OsString>) -> base::Result<Invocation<CommandLine>> {
-    let invocation = cli::parse::<CommandLine>(arguments)?;
+    let of_units = Vec::from_iter(OF_UNITS.iter().map(|(name, _)| *name));
+    let invocation = cli::parse_without_suggesting::<CommandLine>(arguments, &of_units)?;
     match &invocation {
         Invocation::Run(CommandLine { command: Command::Etcd(etcd), .. }) => etcd.validate()?,
         Invocation::Run(CommandLine { command: Command::Guest(guest), .. }) => guest.validate()?,
@@ -646,9 +648,24 @@ fn address(text: &str) -> Result<String, String> {
     config::value::target(text).map(|_| text.to_owned()).map_err(|invalid| invalid.to_string())
 }
 
-/// The error for an invalid command line.
-pub(crate) fn usage_error(mistake: base::Error) -> Failure {
-    Failure::usage(format!("unable to read the command line: {mistake}; run 'node-agent help'"))
+/// The word of a command line that stands for the command; empty if there is none.
+pub(super) fn command_name(arguments: &[OsString]) -> String {
+    let position = cli::first_operand(&CommandLine::command(), arguments);
+    position.and_then(|it| arguments.get(it)).map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
+}
+
+/// The error for an invalid command line, whose command was typed as `name`.
+pub(crate) fn usage_error(paths: &Paths, name: &str, mistake: &base::Error) -> Failure {
+    let message = match name {
+        // The nearest command, `restore`, is not what the owner wants.
+        "restart" => {
+            let restart = paths.supervisor().restart_command();
+            format!("there is no command {name:?}; to restart this node, run '{restart}'")
+        }
+        _ if Command::has_subcommand(name) => format!("{mistake}; run 'node-agent {name} --help'"),
+        _ => format!("{mistake}; run 'node-agent help'"),
+    };
+    Failure::usage(format!("unable to read the command line: {message}"))
 }
 
 /// The meaning of a command line.
@@ -687,6 +704,12 @@ impl Request<'_> {
     pub(super) fn parse(args: &ConfigArgs) -> base::Result<Request<'_>> {
         let timeout = args.timeout.unwrap_or(CONFIRM_TIMEOUT_SECONDS);
         let word = args.operands.first().map(|word| word.to_string_lossy()).unwrap_or_default();
+        // A single operand is a file.
+        let meant = nearest(&word, ["apply", "statement"]).filter(|_| args.operands.len() == 2);
+        if let Some(meant) = meant.filter(|meant| **meant != *word) {
+            base::bail!("config has no {word:?} (did you mean {meant:?}?)");
+        }
+
         let request = match (&*word, args.operands.as_slice()) {
             ("apply" | "statement", [_]) => {
                 base::bail!("config {word} needs a file, or '-' for standard input");

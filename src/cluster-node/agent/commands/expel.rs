@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::keys::key_change::{self, INVITE_HINT, KeyChange};
 use crate::gossip_client::members;
+use crate::removal::census;
 use crate::removal::client::{Server, Servers};
 use base::text::printable;
 use cluster::Member;
@@ -101,6 +102,9 @@ struct LeftResult {
 pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Result<(), Failure> {
     let paths = &host.paths;
     let failed = |cause: base::Error| Failure::failed(format!("unable to expel {}: {cause}", printable(wanted)));
+
+    let census = census::read(paths).ok();
+    let wanted = census.as_ref().and_then(|census| census.abbreviated(wanted)).map_or(wanted, |host| host.id.as_str());
 
     let members = members(paths).unwrap_or_default();
     if !force {

@@ -39,8 +39,9 @@ pub(super) const GROUPS: Groups = &[
     ),
     ("Use Kubernetes, and keep its data", &[("kubeconfig", None), ("backup", None), ("restore", None), ("etcd", None)]),
     ("Get help", &[("help", None), ("man", None), ("completions", None), ("version", None)]),
-    (
-        "Run by the units of a node",
-        &[("init", None), ("network", None), ("wg0", None), ("start", None), ("k3s", None), ("leave", None)],
-    ),
+    ("Run by the units of a node", OF_UNITS),
 ];
+
+/// The commands that the units run. Typed by mistake, they disturb a running node.
+pub(super) const OF_UNITS: &[(&str, Option<&str>)] =
+    &[("init", None), ("network", None), ("wg0", None), ("start", None), ("k3s", None), ("leave", None)];

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use base::Context;
 use base::stop_env::{REASON_VARIABLE, Reason, TIMEOUT_VARIABLE};
+use findings::advice::Supervisor;
 use node::rpc::{Client, Error};
 use node::state::serf_config::Gossip;
 use node::state::{boots, hosts, local_node};
@@ -64,9 +65,13 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
         return print_json(&Left { version: 1, left: true });
     }
     if by_hand {
-        print_text(
-            "the other nodes close their tunnels to this one; it is back when PID 1 starts gossip again: 'initctl stop gossip' keeps it out\n",
-        )?;
+        let next = match paths.supervisor() {
+            Supervisor::Init => "it is back when PID 1 starts gossip again: 'initctl stop gossip' keeps it out",
+            Supervisor::Systemd => {
+                "it is back when its service starts again: 'systemctl disable --now clusteros-node' keeps it out"
+            }
+        };
+        print_text(&format!("the other nodes close their tunnels to this one; {next}\n"))?;
     }
     Ok(())
 }

@@ -39,7 +39,9 @@ use status::{View, metrics};
 use upgrade::rollout;
 
 pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
-    let CommandLine { root, command } = match arguments::parse(words).map_err(arguments::usage_error)? {
+    let usage_error =
+        |mistake| arguments::usage_error(&Paths::new("/".into()), &arguments::command_name(&words), &mistake);
+    let CommandLine { root, command } = match arguments::parse(words.clone()).map_err(usage_error)? {
         Invocation::Help(name) => CommandLine { root: None, command: Command::Help { command: Some(name) } },
         Invocation::Version => CommandLine { root: None, command: Command::Version },
         Invocation::Run(line) => line,

@@ -291,7 +291,7 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
         };
 
         if started.elapsed() >= REMOVAL_TIMEOUT {
-            let wait = wait.as_deref().unwrap_or("a server; see 'initctl logs node-agent' on the servers");
+            let wait = wait.as_deref().unwrap_or("a server; see the log of node-agent on the servers");
             bail!("it is recorded, and goes on by itself, but waits for {wait}");
         }
         wait.iter().for_each(|wait| log(&format!("waiting for {wait}")));

@@ -7,6 +7,7 @@ use config::Networking;
 use mesh::firewall::ports::Protocol;
 use mesh::overlap;
 use node::health::start_failure::Step;
+use node::report::Document;
 use node::state::{config_file, hosts};
 use node::wg::Presence;
 use node::wg::link_settings::Settings;
@@ -42,6 +43,9 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
     // In user space a successful start does not return, so the last error is removed first.
     Step::Interface.record(paths, None);
     let record = |failure: &Failure| Step::Interface.record(paths, Some(failure));
+    if let Ok(Some(last)) = Document::read(paths) {
+        node::wg::down_former(&settings, &last.own.interface, &last.own.node_id);
+    }
     check_overlap(&node).inspect_err(record)?;
     clock::restore(paths);
 

@@ -27,6 +27,8 @@ pub enum ReasonKind {
     Udp,
     /// A member accepts no connection.
     Tcp,
+    /// A node has closed the connection of a join, as it does for another key.
+    Rejected,
     /// A node could not be joined.
     Unanswered,
 }
@@ -91,16 +93,15 @@ impl Reasons {
     /// The reasons that are valid at `now`, sorted. Failed joins are included only while this node is `alone`.
     pub fn current(&self, alone: bool, now: Time) -> Vec<Reason> {
         let stands = |(reason, reported_at): &(&Reason, &Time)| {
-            now.since(**reported_at) < REASON_LIFETIME && (alone || reason.kind != ReasonKind::Unanswered)
+            now.since(**reported_at) < REASON_LIFETIME && (alone || reason.kind < ReasonKind::Rejected)
         };
         self.reported.iter().filter(stands).map(|(reason, _)| reason.clone()).collect()
     }
 }
 
 /// What to do for a node with another key. Gossip cannot tell which of two nodes is the wrong one.
-const OTHER_KEY_ADVICE: &str = "a node that is to join needs the key of 'node-agent invite' on a member; a member of an older \
-                      version that has missed a change of the key needs an upgrade; if a node ignores its invitation, run \
-                      'node-agent keys rotate' in the inviting cluster, and invite it again";
+const OTHER_KEY_ADVICE: &str = "give the one that is to join the key of 'node-agent invite' on a member; if it ignores \
+                                that key, first run 'node-agent keys rotate' in the inviting cluster";
 
 /// Explains a problem, with its remedy. `None` if it is no evidence by itself.
 fn reason(problem: &Problem) -> Option<Reason> {
@@ -113,8 +114,7 @@ fn reason(problem: &Problem) -> Option<Reason> {
         Problem::UnknownKey(from) => {
             let source = from.map(|from| from.to_string()).unwrap_or_default();
             let text = format!(
-                "{} uses a key that this node does not have: it is of another cluster (see CLUSTER_AUTH_KEY), or one of the two \
-                 has a superseded key; {OTHER_KEY_ADVICE}",
+                "{} uses a key that this node does not have: {OTHER_KEY_ADVICE}",
                 source.rsplit_once(':').map_or(OTHER, |(host, _)| host)
             );
             Reason { host: from.map(|from| from.ip().to_canonical()), ..Reason::new(ReasonKind::Key, text) }
@@ -140,7 +140,8 @@ fn reason(problem: &Problem) -> Option<Reason> {
                 Cause::Other(_) => "",
             };
             let text = format!("unable to join {target}: {}{remedy}", cause_text(cause));
-            Reason::new(ReasonKind::Unanswered, printable(&text))
+            let kind = if *cause == Cause::Closed { ReasonKind::Rejected } else { ReasonKind::Unanswered };
+            Reason::new(kind, printable(&text))
         }
     })
 }
@@ -218,6 +219,6 @@ mod tests {
         }
         let kinds: Vec<ReasonKind> =
             reasons.current(true, Time::from_secs(1000)).into_iter().map(|reason| reason.kind).collect();
-        assert_eq!(kinds, [ReasonKind::Name, ReasonKind::Key, ReasonKind::Udp, ReasonKind::Unanswered]);
+        assert_eq!(kinds, [ReasonKind::Name, ReasonKind::Key, ReasonKind::Udp, ReasonKind::Rejected]);
     }
 }

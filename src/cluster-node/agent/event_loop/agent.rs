@@ -132,7 +132,7 @@ pub(crate) fn own(
     gossip_client::Own {
         rpc: serf_config::RPC.to_owned(),
         // Without a key there is no serf.json, and gossip does not run.
-        password: serf_config::rpc_password(&node.config).unwrap_or_default(),
+        password: node.rpc_password().unwrap_or_default(),
         name: node.name.clone(),
         tags: tags.subscribe(),
         advertise: advertise.subscribe(),

@@ -138,7 +138,8 @@ impl Interface {
         match wg::restore(settings).await {
             Ok(()) => info!("{name} was deleted: it is made anew"),
             Err(error) => warn!(
-                "unable to make {name} anew, which was deleted: {error}, and PID 1 does not: {restart_error}; restart the unit wg0"
+                "unable to make {name} anew, which was deleted: {error}, and PID 1 does not: {restart_error}; run \
+                 'initctl restart wg0'"
             ),
         }
     }

@@ -9,9 +9,11 @@ mod outputs;
 mod path_io;
 pub(crate) mod report;
 
+use std::fs::File;
 use std::ops::ControlFlow;
+use std::time::Duration;
 
-use log::info;
+use log::{info, warn};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -20,14 +22,24 @@ use crate::{diagnostics, gossip_client, membership, own_record, removal, upgrade
 use agent::{Agent, End};
 use cluster::membership::Setup;
 use cluster::reconciler::Event;
+use findings::advice::Supervisor;
 use node::files::watch::FileWatch;
+use node::files::{Location, create_parent};
+use node::report::Document;
 use node::state::{boots, stored};
-use node::wg::Changes;
-use node::{Failure, Node, Paths, clock, runtime};
+use node::wg::{self, Changes, Settings};
+use node::{Failure, Node, Paths, clock, lock, runtime, supervisor};
+
+/// A child of a killed agent holds the lock until its exec.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until SIGTERM or SIGINT.
 pub fn start(paths: &Paths) -> Result<(), Failure> {
+    let _lock = lock_out_others(paths)?;
     let node = own_record::load_for_start(paths)?;
+    if paths.supervisor() == Supervisor::Systemd {
+        replace_former_interface(paths, &node);
+    }
 
     boots::start(paths);
     let ended = serve(paths, node);
@@ -35,6 +47,32 @@ pub fn start(paths: &Paths) -> Result<(), Failure> {
     k3s::seal_record(paths);
     boots::stop(paths);
     ended
+}
+
+/// Takes the lock of the only agent. Fails only if another agent holds it: a broken `/run` must not keep the node down.
+fn lock_out_others(paths: &Paths) -> Result<Option<File>, Failure> {
+    let path = paths.agent_lock();
+    let opened = create_parent(&path, Location::Run).and_then(|()| lock::open_private(&path));
+    let Ok(file) = opened else { return Ok(None) };
+
+    if matches!(lock::take_within(&file, LOCK_TIMEOUT), Ok(false)) {
+        let restart = paths.supervisor().restart_command();
+        return Err(Failure::failed(format!(
+            "unable to start: node-agent runs already (nothing was changed); to restart this node, run '{restart}'"
+        )));
+    }
+    Ok(Some(file))
+}
+
+/// Restarts the unit wg0 if the interface has another name or the node another identity. A restart of the node's
+/// service leaves that unit alone, so that an upgrade keeps the tunnels. The loop applies all other settings itself.
+fn replace_former_interface(paths: &Paths, node: &Node) {
+    if let Ok(Some(last)) = Document::read(paths)
+        && wg::down_former(&Settings::of(node), &last.own.interface, &last.own.node_id)
+        && let Err(cause) = supervisor::restart("wg0")
+    {
+        warn!("unable to replace {}: {cause}; run 'initctl restart wg0'", last.own.interface);
+    }
 }
 
 fn serve(paths: &Paths, mut node: Node) -> Result<(), Failure> {

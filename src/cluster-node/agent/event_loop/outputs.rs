@@ -39,6 +39,7 @@ impl Agent<'_> {
 
         self.follow_restores(&mut draft.document);
         draft.document.findings.extend(self.unresolved_name());
+        draft.document.findings.extend(self.waiting_settings());
         self.follow_lan_address();
         self.probe_tunnels(&mut draft.document).await;
 

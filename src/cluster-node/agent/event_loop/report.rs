@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use super::agent::Agent;
 use crate::diagnostics::{REASON_LIFETIME, Reason, ReasonKind, closed_ports, isolation, nat_advice};
+use cluster::membership::Standing;
 use cluster::{Member, Original, Status};
+use findings::advice::RESTART;
 use findings::{Finding, Kind, Severity};
 use node::report::staleness::Freshness;
 use node::report::{Document, missing};
@@ -99,6 +101,26 @@ impl Agent<'_> {
         }
     }
 
+    /// The note on the settings that a restart of the agent alone has not applied. A machine restarts all that it must.
+    pub(super) fn waiting_settings(&self) -> Option<Finding> {
+        let own = self.own_member().filter(|_| !self.host.is_machine())?;
+        let discovery = &self.node.config.discovery;
+        let is_literal = discovery.advertised_name().is_none();
+        let address = discovery.advertised_address().filter(|it| is_literal && !self.node.subnet.contains(*it));
+
+        let settings = [
+            ("key", self.node.has_waiting_key()),
+            ("name", discovery.node_name.as_ref().is_some_and(|name| *name != self.node.name)),
+            ("gossip port", discovery.bind_port != own.port),
+            ("advertised address", address.is_some_and(|it| it.to_canonical() != own.addr.to_canonical())),
+        ];
+        let waiting: Vec<&str> = settings.into_iter().filter(|(_, waits)| *waits).map(|(name, _)| name).collect();
+        (!waiting.is_empty()).then(|| {
+            let text = format!("these changes of node.yaml are not in force yet: {}", waiting.join(", "));
+            Finding::note(Kind::Mesh, "restart", text, format!("run '{}'", self.paths.supervisor().restart_command()))
+        })
+    }
+
     /// The warning if the advertised name has no address.
     pub(super) fn unresolved_name(&self) -> Option<Finding> {
         let message = self.advertised_name.warning.as_ref()?;
@@ -112,6 +134,7 @@ impl Agent<'_> {
         nat_advice::correct(&mut reasons, &document, members, self.reconciler.local().record.port, clock::unix_time());
         reasons.extend(closed_ports::advice(&self.reasons.borrow(), &document, members));
         reasons.sort();
+        drop_effects(&mut reasons, &document.membership.standing);
 
         let refusal = isolation::refuses_all(self.reconciler.roster(), members);
         document
@@ -165,8 +188,7 @@ impl Agent<'_> {
         if !underlay::own().contains(&at) {
             return Some(SharedAddress::OwnMistake(format!(
                 "this node announces {at}, which is the address of {other}, so the others do not reach it: set \
-                 NODE_ADVERTISE to an address of this host, or take it away, then type: initctl restart identity \
-                 gossip node-agent"
+                 NODE_ADVERTISE to an address of this host, or take it away, {RESTART}"
             )));
         }
         // Nodes behind different routers may have the same private address.
@@ -188,6 +210,16 @@ impl Agent<'_> {
     }
 }
 
+/// Drops the reasons that follow from a known cause.
+fn drop_effects(reasons: &mut Vec<Reason>, standing: &Standing) {
+    if *standing != Standing::Member {
+        reasons.clear();
+    }
+    if reasons.iter().any(|reason| reason.kind == ReasonKind::Key) {
+        reasons.retain(|reason| reason.kind != ReasonKind::Rejected);
+    }
+}
+
 /// The warning on both machines that have one name.
 const SAME_NAME_ADVICE: &str = "two machines have this name; if one is a copy of the other's disk, type on the copy: \
                                 node-agent new-identity; otherwise change discovery.node_name on one";
@@ -198,5 +230,5 @@ pub fn advice(paths: &Paths, identity: &Path) -> String {
         return "node-agent new-identity".to_owned();
     }
     let identity = paths.resolve(identity);
-    format!("mv {0} {0}.copied && initctl restart identity wg0 gossip node-agent", identity.display())
+    format!("mv {0} {0}.copied && {1}", identity.display(), paths.supervisor().restart_command())
 }

@@ -51,6 +51,8 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     // `discovery.encrypt_key` overrides the key of `auth_key`, which applies again if node.yaml is lost.
     let hidden = node.config.cluster.auth_key.as_ref().map(|key| key.gossip_key());
     let configured = serf_config::gossip_key(&node.config).into_iter().chain(hidden);
+    // `init` would take a key that it has yet to apply for an earlier one.
+    let configured = configured.filter(|_| !node.has_waiting_key());
     let configured = configured.filter_map(|key| Some(Secret::new(&key)?.fingerprint())).collect();
 
     // A kernel that gives no random bytes is reported here, since a later draw cannot return an error.

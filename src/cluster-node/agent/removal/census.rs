@@ -10,7 +10,7 @@ use node::health::current;
 use node::{Node, Paths};
 
 /// Asks the running agent. Fails if this node is not a member.
-pub(super) fn read(paths: &Paths) -> base::Result<Census> {
+pub(crate) fn read(paths: &Paths) -> base::Result<Census> {
     let reply = control::ask(paths, &Command::Progress).context("node-agent does not answer")?;
     with(paths, &reply.progress)
 }

@@ -28,13 +28,13 @@ pub(super) const FULL: &str = "the record of this cluster's members is full: upg
 
 /// The state of a node with a damaged file, and the advice for it.
 pub(super) const DAMAGED: &str = "membership.json was damaged, and this node waits for the statements of another member; \
-                                  start the other nodes; if they run, restart this node with the key of \
+                                  start the other nodes; if they run, give this node the key of \
                                   'node-agent invite' on one of them; if they are gone for good, remove \
-                                  /var/lib/cluster-os/membership.json and restart this node";
+                                  /var/lib/cluster-os/membership.json; then restart this node";
 
 /// Advice for a node that needs the present key.
-const INVITE: &str = "run 'node-agent invite' on a node of the cluster, give this node the key that it prints, and \
-                      restart this node";
+const INVITE: &str = "run 'node-agent invite' on a node of the cluster, give this node the key that it prints, \
+                      then restart this node";
 
 /// The state of this node's membership and key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]

@@ -115,7 +115,8 @@ impl Reconciler {
 
         if std::mem::take(&mut self.guests.is_fresh) {
             let handshakes = peers.iter().filter_map(|peer| Some((peer.key, peer.handshake?))).collect();
-            let device = GuestDevice { handshakes, displaced, failure: self.guests.failure.clone() };
+            let mesh = Some(self.own.subnet);
+            let device = GuestDevice { handshakes, displaced, mesh, failure: self.guests.failure.clone() };
             self.membership.set_guest_device(self.now, device);
             self.pending.membership = true;
         }

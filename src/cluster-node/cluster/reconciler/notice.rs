@@ -4,6 +4,7 @@ use std::fmt::{self, Display, Formatter};
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::Delta;
+use findings::advice::RESTART;
 use mesh::Keyring;
 
 /// A change that the log reports.
@@ -89,7 +90,7 @@ impl Display for Notice {
             Notice::ConfiguredAddressLost(address) => write!(
                 f,
                 "unable to follow this host away from {address}: its address is set in the configuration; set the new one \
-                 (NODE_ADVERTISE, or discovery in node.yaml), then restart the units identity, gossip and node-agent"
+                 (NODE_ADVERTISE, or discovery in node.yaml), {RESTART}"
             ),
             Notice::Alone(targets) => write!(f, "no other node answers: asking {}", targets.join(", ")),
             Notice::Path { peer, via: Some(via) } => write!(f, "the path to node {peer} is through {via} now"),

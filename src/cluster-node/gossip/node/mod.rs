@@ -436,8 +436,7 @@ impl Node {
             Output::Leave => self.swim.handle(now, swim_event::Leave { within }, rng, &mut self.serf),
             Output::Left => self.left(),
             Output::Event(event) => {
-                let level = if is_upgrade_query(&event) { Level::Debug } else { Level::Info };
-                self.log(level, format!("agent: Received event: {}", event_label(&event)));
+                self.log(Level::Debug, format!("agent: Received event: {}", event_label(&event)));
                 self.sessions.values_mut().for_each(|session| session.event(now, &event));
                 self.reschedule_seeds(now, &event);
                 self.actions.push_back(Action::RunHandlers(event));
@@ -473,12 +472,6 @@ impl Node {
         }
         self.lines.push_back(line);
     }
-}
-
-/// Whether the event is an upgrade query of `node-agent`, which sends one every two seconds and logs the results
-/// itself.
-fn is_upgrade_query(event: &serf::Event) -> bool {
-    matches!(event, serf::Event::Query { name, .. } if name.bytes() == UPGRADE_QUERY.as_bytes())
 }
 
 /// The name of an event in the log.

@@ -8,6 +8,8 @@ use mesh::{NodeId, Subnet};
 
 /// The length of the suffix that k3s's `with-node-id` appends to a name.
 const SUFFIX_DIGITS: usize = 8;
+/// An id may be shortened to what `node-agent peers` prints of it.
+const MIN_ID_CHARS: usize = 8;
 /// How many of the addresses derived from an id count as its own. A node moves to the next only after a conflict.
 const MAX_ATTEMPTS: u32 = 8;
 
@@ -95,7 +97,17 @@ impl Census {
             let earlier = members.iter().filter(|host| host.id != living.id).map(|host| host.id.clone());
             return Err(Unresolved::Ambiguous(living.id.clone(), earlier.collect()));
         }
-        [members, expelled].into_iter().find(|hosts| !hosts.is_empty()).ok_or(Unresolved::Unknown)
+        let abbreviated = Vec::from_iter(self.abbreviated(wanted));
+        [members, expelled, abbreviated].into_iter().find(|hosts| !hosts.is_empty()).ok_or(Unresolved::Unknown)
+    }
+
+    /// The only identity whose id begins with `start`, unless that is a name.
+    pub fn abbreviated(&self, start: &str) -> Option<&Host> {
+        if start.len() < MIN_ID_CHARS || self.hosts.iter().any(|host| host.name == start) {
+            return None;
+        }
+        let mut matching = self.hosts.iter().filter(|host| host.id.as_str().starts_with(start));
+        matching.next().filter(|_| matching.next().is_none())
     }
 
     /// The identity that has registered the Node `name` with `addresses`. A reinstalled machine has the name of its

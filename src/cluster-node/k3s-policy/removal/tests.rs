@@ -317,6 +317,19 @@ fn a_restore_cancels_the_removals_of_its_snapshot() {
 }
 
 #[test]
+fn an_id_may_be_shortened_to_eight_characters() {
+    let world = World::new(1);
+    let mut census = world.census(0);
+    let id = world.machines[1].id.clone();
+    assert_eq!(census.resolve(&id.as_str()[..8]).unwrap()[0].id, id);
+    assert_eq!(census.resolve(&id.as_str()[..7]), Err(Unresolved::Unknown));
+
+    let other = census.hosts.iter_mut().find(|host| host.id != id).unwrap();
+    id.as_str()[..8].clone_into(&mut other.name);
+    assert_ne!(census.resolve(&id.as_str()[..8]).unwrap()[0].id, id);
+}
+
+#[test]
 fn a_reinstalled_machine_keeps_its_node() {
     let mut world = World::new(1);
     world.machines[1].is_on = false;

@@ -355,7 +355,7 @@ pub(crate) fn is_transient(error: &io::Error) -> bool {
 pub(crate) fn cause(error: &io::Error, feature: &str) -> String {
     match error.raw_os_error() {
         Some(libc::EPROTONOSUPPORT | libc::EAFNOSUPPORT | libc::EOPNOTSUPP | libc::ENOENT | libc::EINVAL) => {
-            format!("this kernel lacks {feature}; load the module on the host, then restart node-agent")
+            format!("this kernel lacks {feature}; load the module on the host, then run 'initctl restart node-agent'")
         }
         _ => format!("nftables refuses the table {}: {}", TABLE, reason(error)),
     }

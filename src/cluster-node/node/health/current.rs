@@ -20,6 +20,7 @@ use base::UnixTime;
 use cluster::Status;
 use cluster::pathfinder::Outage;
 use findings::{Finding, Kind, Severity, key_of, legacy_key};
+use mesh::overlap::Overlap;
 
 /// Timeout for a query to the device or to gossip. On a busy host an answer can take a few seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,6 +28,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reads the last report, and adds the present state of gossip and of the device.
 pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure> {
     let mut document = read(paths)?;
+    // The WireGuard interface of another program can be read below, but the agent does not take it.
+    let agent_lacks_interface = document.own.mode == Mode::word(None);
     let drops = &mut document.host_firewall_drops;
     *drops = Counts::read().map_or(*drops, |counts| drops.after(counts));
 
@@ -37,13 +40,21 @@ pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure>
         Ok(()) | Err(wg::Error::Absent(_)) => {}
         Err(wg::Error::Refused(_, error)) if error.kind() == ErrorKind::TimedOut => {
             let key = key_of(format!("{} does-not-answer", document.own.interface));
-            let message = format!("{} does not answer; look at the unit wg0", document.own.interface);
+            let message = format!("{} does not answer; run 'initctl restart wg0'", document.own.interface);
             document.findings.push(Finding::from_message(Severity::Error, Kind::Mesh, key, message));
         }
         Err(error) => warn!("unable to look at {}: {error}; this is what was seen last", document.own.interface),
     }
 
-    if document.own.mode == Mode::word(None) {
+    if document.own.mode != Mode::word(None) && document.overlap.as_ref().is_none_or(|it| it.hides.is_empty()) {
+        document.overlap = runtime.block_on(diversion(&document)).or(document.overlap.take());
+    }
+    if let Some(overlap) = &document.overlap {
+        let hidden = document.peers.iter_mut().filter(|peer| !peer.connected && overlap.hides.contains(&peer.name));
+        hidden.for_each(|peer| peer.why = Some(overlap.what.clone()));
+    }
+
+    if agent_lacks_interface || document.own.mode == Mode::word(None) {
         document.findings.extend(
             Step::Interface.failure(paths).map(|message| legacy_key::finding(Severity::Error, Kind::Mesh, message)),
         );
@@ -67,6 +78,18 @@ async fn verify_outages(document: &mut Document) {
     join_all(document.peers.iter_mut().filter(|peer| peer.outage.is_some()).map(verify)).await;
 }
 
+/// Asks the kernel for the route to each silent peer. Only that shows a rule which leads to another routing table.
+async fn diversion(document: &Document) -> Option<Overlap> {
+    let mut found: Option<Overlap> = None;
+    let silent = document.peers.iter().filter(|peer| !peer.connected && peer.status == Status::Alive.word());
+    for (name, address) in silent.filter_map(|peer| Some((&peer.name, peer.address?))) {
+        if let Ok(Some(what)) = wg::diversion(address, &document.own.interface).await {
+            found.get_or_insert(Overlap { what, hides: Vec::new() }).hides.push(name.clone());
+        }
+    }
+    found
+}
+
 /// Adds the round-trip times from gossip. Gossip answers only root, and not during a restart, so most errors are
 /// ignored. Only a gossip that accepts the connection but does not answer is reported as a problem.
 async fn ask_gossip(paths: &Paths, document: &mut Document) {
@@ -78,7 +101,7 @@ async fn ask_gossip(paths: &Paths, document: &mut Document) {
                 Kind::Mesh,
                 "gossip-does-not-answer",
                 "gossip does not answer",
-                "look at the unit gossip",
+                "run 'initctl restart gossip'",
             ));
         }
         Ok(Err(_)) => {}
@@ -118,14 +141,12 @@ pub fn read(paths: &Paths) -> Result<Document, Failure> {
     let path = paths.peers_json();
     let start_failure = || {
         let text = Step::Init.failure(paths).or_else(|| Step::Interface.failure(paths))?;
-        Some(format!("the node is not up: {}", paths.platform().advice(&text)))
+        Some(format!("the node is not up: {}", paths.advice(&text)))
     };
     let failed = |cause: String| {
-        let next = disk_facts::trouble(paths).or_else(start_failure).unwrap_or_else(|| {
-            let is_machine = paths.is_machine();
-            if is_machine { "the node is not up: 'initctl status' says why" } else { "is 'node-agent start' running?" }
-                .to_owned()
-        });
+        let next = disk_facts::trouble(paths)
+            .or_else(start_failure)
+            .unwrap_or_else(|| paths.advice("the node is not up: 'initctl status' says why"));
         Failure::failed(format!("unable to read {}: {cause}; {next}", path.display()))
     };
 

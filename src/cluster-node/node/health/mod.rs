@@ -26,13 +26,18 @@ pub fn findings(document: &Document, is_bootstrap: bool, uptime: Time) -> Vec<Fi
             .map(|by| Finding::from_message(Severity::Error, Kind::Membership, "expelled", expelled(by))),
     );
     all.extend(document.findings.iter().cloned());
-    all.extend((!has_interface).then(|| error("interface", format!("{interface} is not there; look at the unit wg0"))));
+    all.extend(
+        (!has_interface).then(|| error("interface", format!("{interface} is not up; run 'initctl restart wg0'"))),
+    );
     let overlap = document.overlap.iter().filter(|clash| !clash.hides.is_empty());
     all.extend(overlap.map(|clash| error("overlap", clash.to_string())));
 
     // A node that is shut out cannot see healthy members.
     if document.membership.standing == Standing::Member && document.expelled_by.is_none() {
-        all.extend(connection(document, is_bootstrap).findings().into_iter().filter(|_| has_interface));
+        let hidden = document.overlap.as_ref().map(|clash| clash.hides.as_slice()).unwrap_or_default();
+        let is_explained = |it: &Finding| it.kind == Kind::Tunnel && it.peers.iter().all(|peer| hidden.contains(peer));
+        let findings = connection(document, is_bootstrap).findings();
+        all.extend(findings.into_iter().filter(|it| has_interface && !is_explained(it)));
         all.extend(missing::findings(&document.missing));
     }
 
@@ -87,10 +92,12 @@ pub fn summary(document: &Document, uptime: Time) -> String {
 /// The explanations in `document`, by their label.
 pub fn notes(document: &Document, uptime: Time) -> Vec<(&'static str, String)> {
     let mut notes: Vec<_> = document.membership.notes().into_iter().map(|note| ("note", note)).collect();
-    notes.extend(document.reasons.iter().map(|reason| ("because", reason.clone())));
+    let is_unsaid = |reason: &&String| !document.findings.iter().any(|it| it.to_string().contains(reason.as_str()));
+    notes.extend(document.reasons.iter().filter(is_unsaid).map(|reason| ("because", reason.clone())));
     notes.extend(document.peers.iter().filter_map(crate::probe::path_mtu::note).map(|note| ("mtu", note)));
     notes.extend(document.overlap.iter().map(|clash| ("overlap", clash.to_string())));
-    if document.expelled_by.is_none() && document.gossip.get(Status::Alive.word()).is_none_or(|alive| *alive < 2) {
+    let is_member = document.membership.standing == Standing::Member && document.expelled_by.is_none();
+    if is_member && document.gossip.get(Status::Alive.word()).is_none_or(|alive| *alive < 2) {
         notes.push(("alone", search(document, uptime)));
     }
     notes

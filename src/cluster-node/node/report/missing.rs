@@ -45,7 +45,7 @@ pub fn is_predecessor(finding: &Finding) -> bool {
 }
 
 /// Another node has chosen the name, and the owner pastes the advice into a shell.
-fn shell_word(name: &str) -> String {
+pub fn shell_word(name: &str) -> String {
     let is_plain = name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter));
     if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', "'\\''")) }
 }

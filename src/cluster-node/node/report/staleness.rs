@@ -30,18 +30,18 @@ impl Freshness {
     pub fn stale(self, now: Time) -> Option<String> {
         if let Some(silence) = self.silent.map(|since| now.since(since)).filter(|it| *it >= MAX_GOSSIP_SILENCE) {
             let silence = format_secs(silence.as_secs());
-            return Some(format!("gossip has not answered for {silence}; look at the unit gossip"));
+            return Some(format!("gossip has not answered for {silence}; run 'initctl restart gossip'"));
         }
 
         let heard = self.heard?;
         if now < heard {
-            return Some("this was seen before the host started; look at the unit node-agent".to_owned());
+            return Some("this was seen before the host started; run 'initctl restart node-agent'".to_owned());
         }
 
         let age = now.since(heard);
         (age >= MAX_AGE).then(|| {
             format!(
-                "this was seen {} ago, and 'node-agent start' has not written since; look at the unit node-agent",
+                "this was seen {} ago, and node-agent has not written since; run 'initctl restart node-agent'",
                 format_secs(age.as_secs())
             )
         })
@@ -67,7 +67,7 @@ mod tests {
         assert_eq!(news.stale(Time::from_secs(1059)), None);
         assert_eq!(
             news.stale(Time::from_secs(1070)).as_deref(),
-            Some("gossip has not answered for 20s; look at the unit gossip")
+            Some("gossip has not answered for 20s; run 'initctl restart gossip'")
         );
     }
 }

@@ -63,7 +63,7 @@ pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
         return None;
     }
     if own.mode == "absent" {
-        return Some(format!("{interface} is not there"));
+        return Some(format!("{interface} is not up"));
     }
     if !peer.present {
         return Some(format!("it is not on {interface} yet"));
@@ -91,8 +91,10 @@ pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
     }
 
     let silent = match (peer.handshake, peer.since) {
-        // A tunnel that works one way still has handshakes.
-        (Some(at), _) if peer.outage.is_some() && now < at + SESSION_TIMEOUT => "pings get no answer".to_owned(),
+        // A route there may divert the answers. But a tunnel that works one way has handshakes, too.
+        (Some(at), _) if peer.outage.is_some() && now < at + SESSION_TIMEOUT => {
+            "pings get no answer, so first see 'node-agent status' there".to_owned()
+        }
         (Some(at), _) => format!("nothing was heard for {}", format_secs(now.since(at).as_secs())),
         (None, Some(since)) if now.since(since) < FIRST_HANDSHAKE_GRACE => {
             return Some(format!("waiting for the first one for {}", format_secs(now.since(since).as_secs())));
@@ -178,7 +180,7 @@ mod tests {
         );
         assert_eq!(outcome(|peer, _| peer.endpoint = None), is("waiting", "its address is not known: it must begin"));
         assert_eq!(outcome(|peer, _| peer.present = false), is("waiting", "it is not on wg0 yet"));
-        assert_eq!(outcome(|_, own| own.mode = "absent".to_owned()), is("waiting", "wg0 is not there"));
+        assert_eq!(outcome(|_, own| own.mode = "absent".to_owned()), is("waiting", "wg0 is not up"));
         assert_eq!(
             outcome(|peer, _| peer.rx = 92),
             is(

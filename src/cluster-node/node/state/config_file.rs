@@ -11,6 +11,7 @@ use super::{advertised_name, k3s_ranges};
 use crate::{Failure, Paths, failure, files};
 use config::environment::Change;
 use config::{Config, Mistake, NodeYaml, Part, Platform};
+use findings::advice::Supervisor;
 
 /// Reads and parses `/etc/cluster-os/node.yaml`; `None` if it does not exist.
 pub fn read(paths: &Paths) -> Result<Option<NodeYaml>, Failure> {
@@ -32,18 +33,22 @@ pub fn unusable(paths: &Paths, mistakes: &[Mistake]) -> Failure {
 
 /// The target of the log: stderr, with advice in the words for this host.
 pub fn log_target() -> Target {
-    match Paths::new("/".into()).platform() {
-        Platform::Machine => Target::Pipe(Box::new(MachineLog)),
-        Platform::Container => Target::Stderr,
-    }
+    let paths = Paths::new("/".into());
+    let reword: fn(&str) -> String = match (paths.platform(), paths.supervisor()) {
+        (Platform::Machine, _) => |line| Platform::Machine.advice(line),
+        // Variables keep their names: the owner types `node-agent init` with them.
+        (Platform::Container, Supervisor::Systemd) => |line| Supervisor::Systemd.advice(line),
+        (Platform::Container, Supervisor::Init) => return Target::Stderr,
+    };
+    Target::Pipe(Box::new(RewordedLog(reword)))
 }
 
-/// Stderr of a machine. The logger writes each line at once, so no word is split.
-struct MachineLog;
+/// Stderr, with each line reworded. The logger writes a line at once, so no word is split.
+struct RewordedLog(fn(&str) -> String);
 
-impl Write for MachineLog {
+impl Write for RewordedLog {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(Platform::Machine.advice(&String::from_utf8_lossy(line)).as_bytes()).map(|()| line.len())
+        io::stderr().write_all(self.0(&String::from_utf8_lossy(line)).as_bytes()).map(|()| line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -37,6 +37,12 @@ pub fn better(config: &Config, subnet: Subnet, own: &str, members: &[Member], la
     let others = members.iter().filter(|member| member.name != own).take(MAX_COMPARED_ROUTES);
     let source = |host: IpAddr| underlay::source((host.to_canonical(), config.discovery.bind_port).into());
     let sources = others.clone().filter_map(|member| source(member.addr));
+    // A node that starts before its uplink finds only the bridge of its containers.
+    if underlay::is_inner_address(shown) && sources.clone().all(|source| source != shown) {
+        let found = underlay::announced(&peers(config), &config.networking.interface, subnet);
+        return found.filter(|address| !underlay::is_inner_address(*address));
+    }
+
     // Without a router, a node leaves only a network on which no member has any address. Two nodes that share two
     // networks would otherwise swap them for ever.
     let of_members = || {

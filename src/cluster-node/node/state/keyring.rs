@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use log::{info, warn};
 use zeroize::Zeroizing;
 
-use super::{expelled, membership_file, serf_config};
+use super::{expelled, membership_file, seeds, serf_config};
 use crate::files::{self, Location};
 use crate::{Failure, Paths, failure};
 use cluster::membership::{Configured, Secret, Stored};
@@ -93,9 +93,16 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
     }
 
     let primary = held.iter().flatten().chain([&key]).find_map(|key| Secret::new(key));
-    let stored = primary.map_or(Ok(None), |primary| membership_file::load(&paths.membership(), &primary))?;
+    let mut stored = primary.map_or(Ok(None), |primary| membership_file::load(&paths.membership(), &primary))?;
     let shown = path.display();
-    let made_of = made_of.filter(|made_of| *made_of != configured);
+    let mut made_of = made_of.filter(|made_of| *made_of != configured);
+    // A node with seeds has met others, and has lost the record of that.
+    if let (Some(stored), Some(key)) = (&mut stored, Secret::new(&key))
+        && seeds::read(paths).is_empty()
+        && stored.forget_unused(&key)
+    {
+        made_of = Some(stored.key.fingerprint().to_string());
+    }
     let verdict = match (&made_of, Secret::new(&key)) {
         (Some(_), Some(key)) => Some(classify_configured_key(paths, stored.as_ref(), &key, held.is_some())?),
         // The operator has removed both files to return to the previous cluster.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use log::warn;
 use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
 
 use super::{config_file, expelled, host_address, keyring, serf_config};
 use crate::clock::unix_time;
@@ -57,6 +58,8 @@ pub struct Node {
     keyring_origin: String,
     /// Fingerprint of the key that an earlier version last used on this node; empty if none has run here.
     pub legacy_key: String,
+    /// The password in serf.json, with which gossip was started; `None` if it follows from `config`.
+    started_password: Option<Zeroizing<String>>,
     /// The version that this node announces.
     version: String,
 }
@@ -81,7 +84,8 @@ impl Node {
         // address.json may be missing.
         let name = serf_config::name(paths).or_else(|| stored.as_ref().map(|stored| stored.name.clone()));
         let name = name.map_or_else(|| self::name(config), Ok)?;
-        Node::with(paths, config.clone(), identity, name, stored)
+        let started_password = serf_config::Gossip::read(paths).ok().map(|gossip| gossip.rpc_auth);
+        Ok(Node { started_password, ..Node::with(paths, config.clone(), identity, name, stored)? })
     }
 
     /// Creates the node from a checked configuration and an identity. Uses the configured name, not the one of the
@@ -149,6 +153,7 @@ impl Node {
             expelled,
             keyring_origin,
             legacy_key,
+            started_password: None,
             version: version(paths),
             config,
             identity: Arc::new(identity),
@@ -177,6 +182,16 @@ impl Node {
     /// Records that the keyring was made from the configured key, or contains it.
     pub fn follow_configured(&mut self) {
         self.keyring_origin = serf_config::configured(&self.config);
+    }
+
+    /// Whether the configured key has changed since `node-agent init` last ran.
+    pub fn has_waiting_key(&self) -> bool {
+        self.keyring_origin != serf_config::configured(&self.config)
+    }
+
+    /// The password of gossip's RPC. Only `node-agent init` changes it. The error names a missing key.
+    pub fn rpc_password(&self) -> base::Result<Zeroizing<String>> {
+        self.started_password.clone().map_or_else(|| serf_config::rpc_password(&self.config), Ok)
     }
 
     /// Increases the generation of the record, so that it is newer than all earlier ones.

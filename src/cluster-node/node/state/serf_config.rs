@@ -22,6 +22,7 @@ pub const RPC: &str = "127.0.0.1:7373";
 /// `advertise`. `join` must not contain this node's own address.
 pub fn text(
     config: &Config,
+    password: &str,
     keyring: &Path,
     name: &str,
     (bind, advertise): (IpAddr, IpAddr),
@@ -29,7 +30,6 @@ pub fn text(
     tags: &Tags,
 ) -> base::Result<Zeroizing<String>> {
     let port = config.discovery.bind_port;
-    let password = rpc_password(config)?;
     let file = File {
         node_name: name,
         bind: SocketAddr::new(bind, port).to_string(),
@@ -38,7 +38,7 @@ pub fn text(
         retry_join: join,
         retry_interval: "2s",
         rpc_addr: RPC,
-        rpc_auth: &password,
+        rpc_auth: password,
         tags,
         profile: "lan",
         log_level: "info",
@@ -164,8 +164,10 @@ mod tests {
         let tags = Tags::from([("v".to_owned(), "1".to_owned())]);
         let join = ["10.0.0.1:7946".to_owned()];
         let keyring = Path::new("/var/lib/cluster-os/keyring");
+        let config = config(&[0; 32]);
+        let password = rpc_password(&config).unwrap();
         let file =
-            text(&config(&[0; 32]), keyring, "node2", ([0; 4].into(), [10, 0, 0, 2].into()), &join, &tags).unwrap();
+            text(&config, &password, keyring, "node2", ([0; 4].into(), [10, 0, 0, 2].into()), &join, &tags).unwrap();
         assert_eq!(
             file.as_str(),
             "{\n  \"node_name\": \"node2\",\n  \"bind\": \"0.0.0.0:7946\",\n  \"advertise\": \"10.0.0.2:7946\",\n  \

@@ -308,7 +308,7 @@ mod tests {
                 78,
                 "wg0 is there already and is not ours (its WireGuard key is \
                  AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=, not this node's); remove it, or choose another name \
-                 with networking.interface in node.yaml"
+                 with networking.interface in node.yaml, then restart this node"
                     .to_owned()
             ))
         );

@@ -80,7 +80,7 @@ impl Display for Error {
                 write!(
                     f,
                     "{name} is there already and is not ours ({what}); remove it, or choose another name with \
-                 networking.interface in node.yaml"
+                 networking.interface in node.yaml, then restart this node"
                 )
             }
             Error::Running(socket) => {
@@ -146,7 +146,7 @@ mod tests {
             (
                 Error::Foreign("wg0".to_owned(), "a bridge".to_owned()),
                 "wg0 is there already and is not ours (a bridge); remove it, or choose another name with \
-                 networking.interface in node.yaml",
+                 networking.interface in node.yaml, then restart this node",
             ),
             (
                 Error::Running(PathBuf::from("/var/run/wireguard/wg0.sock")),

@@ -42,6 +42,28 @@ pub async fn held(interface: &str) -> io::Result<Vec<HostNetwork>> {
     Ok(found)
 }
 
+/// Describes the route to the mesh address `peer`, if a table other than the main one leads it past `interface`.
+pub async fn diversion(peer: Ipv4Addr, interface: &str) -> io::Result<Option<String>> {
+    let links = Links::open()?;
+    let Some(route) = links.route_taken(peer).await? else { return Ok(None) };
+
+    let mut table = u32::from(route.header.table);
+    let mut over = None;
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::Table(number) => table = *number,
+            RouteAttribute::Oif(index) => over = Some(*index),
+            _ => {}
+        }
+    }
+    if route.header.kind != RouteType::Unicast || table == u32::from(RouteHeader::RT_TABLE_MAIN) {
+        return Ok(None);
+    }
+
+    let link = links.all().await?.into_iter().find(|link| Some(link.index) == over && link.name != interface);
+    Ok(link.map(|link| format!("a rule for table {table} routes the mesh over {}", link.name)))
+}
+
 /// The destination of a route in the main table, its prefix length, and the interfaces that it uses; no interface for a
 /// blackhole, unreachable or prohibit route. `None` for other routes.
 fn described(route: &RouteMessage) -> Option<(Ipv4Addr, u8, Vec<u32>)> {

@@ -242,6 +242,14 @@ impl Links {
         self.handle.route().get(every).execute().try_collect().await.map_err(cause)
     }
 
+    /// The route that a packet to `address` takes, by all rules and tables.
+    pub async fn route_taken(&self, address: Ipv4Addr) -> io::Result<Option<RouteMessage>> {
+        let mut request = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32).build();
+        // Without this flag the answer always names the main table.
+        request.header.flags = RouteFlags::LookupTable;
+        self.handle.route().get(request).execute().try_next().await.map_err(cause)
+    }
+
     /// The route in the main table over the interface to the network of `source`, the interface's own address, if it
     /// exists.
     pub async fn route(&self, index: u32, source: IpAddr, prefix: u8) -> io::Result<Option<RouteMessage>> {

@@ -36,12 +36,12 @@ use std::net::{IpAddr, Ipv6Addr};
 pub use device::{Changes, Device, Mode, changes, owned};
 pub use endpoint_probe::{EndpointProber, ProbeTarget};
 pub use error::Error;
-pub use host_routes::{held, holdings};
+pub use host_routes::{diversion, held, holdings};
 pub use kernel::weight;
 pub use link::{Link, Links};
 pub use link_settings::Settings;
 pub use repair::repair;
-pub use up::{down, restore, up};
+pub use up::{down, down_former, restore, up};
 
 use mesh::ula;
 

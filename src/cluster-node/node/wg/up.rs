@@ -26,6 +26,17 @@ pub fn down(settings: &Settings) -> Result<(), Failure> {
     run("take down", settings, async |links| take_down(settings, links).await)
 }
 
+/// Deletes the `interface` that this node had as `node_id`, if either has changed since. `--down` no longer finds that
+/// interface, and it holds the port. Returns whether either has changed.
+pub fn down_former(settings: &Settings, interface: &str, node_id: &str) -> bool {
+    let is_former = interface != settings.interface || node_id != settings.node_id;
+    if is_former {
+        // An interface that stays is named by the next start of wg0.
+        drop(down(&Settings { interface: interface.to_owned(), node_id: node_id.to_owned(), ..settings.clone() }));
+    }
+    is_former
+}
+
 /// Runs `task` with a connection to netlink, and turns its error into the message for `verb`.
 fn run(verb: &str, settings: &Settings, task: impl AsyncFnOnce(&Links) -> Result<(), Error>) -> Result<(), Failure> {
     let done = Builder::new_current_thread().enable_all().build().and_then(|runtime| {

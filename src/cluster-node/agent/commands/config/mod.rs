@@ -25,7 +25,7 @@ pub(super) fn command(host: &Host, args: &ConfigArgs, has_root: bool) -> Result<
     let paths = &host.paths;
     let is_machine = host.is_machine() && !has_root;
     let applianced = |words: &[&str], stdin| applianced(words, args.force, stdin);
-    match Request::parse(args).map_err(usage_error)? {
+    match Request::parse(args).map_err(|mistake| usage_error(paths, "config", &mistake))? {
         Request::Check(Some(source)) => check_file(source),
         Request::Check(None) if is_machine => Err(applianced(&["check"], Stdio::inherit())),
         Request::Check(None) => check_own(paths),

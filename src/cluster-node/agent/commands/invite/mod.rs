@@ -16,12 +16,13 @@ use cluster::{Member, Status, reconciler};
 use config::Config;
 use config::auth_key::AuthKey;
 use invitation::Invitation;
+use mesh::other_addresses;
 use node::machine::shared_config;
 use node::report::Document;
 use node::state::{host_address, seeds};
 use node::{Failure, Paths, failure, files, print_text};
 
-/// Maximum number of addresses in an invitation. The new node needs only one that answers.
+/// Maximum number of advertised addresses in an invitation. The new node needs only one that answers.
 const MAX_TARGETS: usize = 4;
 
 /// The form in which the invitation is printed.
@@ -128,8 +129,9 @@ fn key_in_use(paths: &Paths) -> Result<Zeroizing<Vec<u8>>, Failure> {
 /// The addresses that the new node joins, each with its port: that of this node, and then those of a few others.
 fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<Vec<String>, Failure> {
     let port = config.discovery.bind_port;
-    let mut all: Vec<String> = match report.zip(members(paths)) {
-        Some((report, members)) => alive_addresses(report, &members).iter().map(ToString::to_string).collect(),
+    let members = members(paths).unwrap_or_default();
+    let mut all: Vec<String> = match report {
+        Some(report) => alive_addresses(report, &members).iter().map(ToString::to_string).collect(),
         None => Vec::new(),
     };
     if all.is_empty() {
@@ -168,6 +170,13 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
     let mut seen = BTreeSet::new();
     all.retain(|target| seen.insert(target.clone()));
     all.truncate(MAX_TARGETS);
+
+    // The new node may reach only one of this host's networks, or have only one version of IP.
+    if let Some(own) = members.iter().find(|member| report.is_some_and(|report| report.own.name == member.name)) {
+        let others = other_addresses::read(&own.tags, config.networking.subnet);
+        let others = others.into_iter().map(|address| SocketAddr::new(address, own.port).to_string());
+        all.extend(others.filter(|target| !seen.contains(target)));
+    }
 
     if all.is_empty() && config.discovery.lan != Some(true) {
         return Err(refusal(

@@ -61,13 +61,15 @@ pub(crate) fn record(paths: &Paths, command: &Command) -> base::Result<(Recorded
             }
             Err(error) if is_absent(&error) && started.elapsed() < START_TIMEOUT => {}
             Err(error) if is_absent(&error) => {
-                return Err("node-agent does not run; start the unit node-agent (nothing was changed)".into());
+                return Err("node-agent does not run; run 'initctl start node-agent' (nothing was changed)".into());
             }
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 base::bail!("{}: {error}; run as root (nothing was changed)", paths.agent_socket().display());
             }
             Err(error) => {
-                base::bail!("node-agent does not answer: {error}; look at its unit, and run this again");
+                base::bail!(
+                    "node-agent does not answer: {error}; run 'initctl restart node-agent', and then this again"
+                );
             }
         }
         sleep(POLL_INTERVAL);

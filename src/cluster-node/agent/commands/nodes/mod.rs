@@ -19,6 +19,7 @@ use cluster::summary::Summary;
 use k3s_policy::version_report::VersionReport;
 use node::health::current;
 use node::probe::passage::{self, Passage};
+use node::report::missing::shell_word;
 use node::report::{Document, Peer};
 use node::state::{keyring, membership_file};
 use node::{Failure, Paths, print_json, print_text, runtime};
@@ -159,9 +160,11 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     let members = stored.map(|stored| stored.member_names()).unwrap_or_default();
     for name in members.iter().filter(|name| **name != document.own.name) {
         if document.peers.iter().all(|peer| peer.name != *name) {
-            let problem = "it is off, or gossip has not heard of it; if it is gone for good, run 'node-agent remove NAME' \
-                           or 'node-agent expel --left'";
-            nodes.push(row(name, None, Summary { problem: Some(problem.to_owned()), ..Summary::default() }));
+            let problem = format!(
+                "it is off, or gossip has not heard of it; if it is gone for good: node-agent remove {}",
+                shell_word(name)
+            );
+            nodes.push(row(name, None, Summary { problem: Some(problem), ..Summary::default() }));
         }
     }
 

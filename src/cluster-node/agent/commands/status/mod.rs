@@ -70,7 +70,7 @@ pub fn show(host: &Host, view: View, json: bool) -> Result<(), Failure> {
     }
     print_text(&match view {
         View::Peers => peers(&document, now),
-        View::Status => host.platform().advice(&status(&document, now, uptime)),
+        View::Status => host.paths.advice(&status(&document, now, uptime)),
     })
 }
 
@@ -130,7 +130,7 @@ fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
     let wireguard = match own.mode.as_str() {
         "kernel" => format!("{}, in the kernel{mtu}", own.interface),
         "userspace" => format!("{}, in USERSPACE: this kernel has no WireGuard, so it is slower{mtu}", own.interface),
-        _ => format!("{} is not there: waiting for it", own.interface),
+        _ => format!("{} is not up: waiting for it", own.interface),
     };
     let ipv6 = match own.ula {
         Some(ula) if own.ipv6 || own.mode == "absent" => ula.to_string(),
@@ -171,7 +171,9 @@ fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
     // Some findings have a line with a label of their own.
     let known: BTreeSet<String> =
         (text.clone() + &end).lines().filter_map(|it| it.get(LABEL_WIDTH + 1..)).map(str::to_owned).collect();
-    for finding in document.findings.errors().chain(document.findings.warnings()) {
+    // The first finding about tunnels has the cause of the others.
+    let repeats = Vec::from_iter(document.findings.errors().filter(|it| it.kind == Kind::Tunnel).skip(1));
+    for finding in document.findings.errors().chain(document.findings.warnings()).filter(|it| !repeats.contains(it)) {
         let message = Some(printable(&finding.to_string())).filter(|message| !known.contains(message));
         text.push_str(&labelled(if finding.is_error() { "wrong" } else { "warning" }, &message));
     }
@@ -297,7 +299,7 @@ mod tests {
         alone.own.mode = "absent".to_owned();
         let text = status(&alone, UnixTime::EPOCH, Time::ZERO);
         assert!(text.ends_with(
-            "wireguard  wg0 is not there: waiting for it\ngossip     1 alive\npeers      0, 0 connected, 0 refused\n\
+            "wireguard  wg0 is not up: waiting for it\ngossip     1 alive\npeers      0, 0 connected, 0 refused\n\
              alone      asking 10.0.0.1:7946, node1; if they have other addresses now: 'node-agent join ADDRESS', or \
              NODE_JOIN=lan on one network\n"
         ));
@@ -344,7 +346,7 @@ mod tests {
         let mut node = document();
         node.expelled_by = Some("node2".to_owned());
         let text = status(&node, UnixTime::EPOCH, Time::ZERO);
-        assert!(text.contains("\nexpelled   node2 has expelled this node: the others refuse "));
+        assert!(text.contains("\nexpelled   node2 has expelled this node: after "));
         assert!(mesh(&node, true, Time::ZERO).unwrap_err().starts_with("node2 has expelled this node: "));
     }
 
@@ -392,7 +394,7 @@ mod tests {
         );
 
         node.own.mode = "absent".to_owned();
-        assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), "wg0 is not there; look at the unit wg0");
+        assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), "wg0 is not up; run 'initctl restart wg0'");
         node.findings.push(Finding::error(Kind::Mesh, "a-copied-disk", "a copied disk", ""));
         assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), "a copied disk");
     }

@@ -21,7 +21,7 @@ use base::{Time, UnixTime};
 pub use entries::{EntryNode, Profile};
 pub(super) use ledger::GuestLedger;
 pub use ledger::{Guest, is_guest_name};
-use mesh::{NodeId, WgKey};
+use mesh::{NodeId, Subnet, WgKey};
 pub use overview::{Concern, GuestLine, Overview, Renewal, Review};
 pub(super) use replication::GuestReport;
 use replication::Peer;
@@ -62,6 +62,8 @@ pub struct GuestDevice {
     pub handshakes: BTreeMap<WgKey, UnixTime>,
     /// The guests whose address a node or an earlier guest has.
     pub displaced: BTreeSet<WgKey>,
+    /// The subnet of the mesh; `None` until the device was read.
+    pub mesh: Option<Subnet>,
     /// Why the rules for guests are not in force, so that none is admitted.
     pub failure: Option<String>,
 }

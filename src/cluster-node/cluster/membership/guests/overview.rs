@@ -94,6 +94,8 @@ pub enum Concern {
     OlderEntry(String),
     /// A node or an earlier guest has its address or its key. The guest is locked out.
     Displaced,
+    /// The mesh has another subnet since it was added. The guest is locked out.
+    Renumbered,
     /// This node is a peer in its file, and another identity has its name now.
     Reinstalled(String),
     /// This node is a peer in its file, and is no longer a member.
@@ -148,6 +150,7 @@ impl Display for Review {
             Concern::Displaced => {
                 f.write_str("it is locked out, because a node or another guest has its address or key")
             }
+            Concern::Renumbered => f.write_str("it is locked out, because the mesh has another subnet now"),
         }?;
 
         // The owner may be logged in through this very guest, so no advice begins with its removal.
@@ -237,6 +240,7 @@ impl Membership {
         let gone =
             |node: &NodeId| (!self.ledger.is_member(node) || self.is_forgotten(node)).then(|| self.name_of(node));
         let down = |node: &NodeId| self.is_down(node).then(|| self.name_of(node));
+        let is_renumbered = || self.guests.device.mesh.is_some_and(|mesh| !mesh.is_host_address(guest.address));
         let is_displaced = || self.guests.device.displaced.contains(&guest.key) || self.is_node_key(guest.key);
 
         (guest.key_made_by.as_ref().and_then(expelled).map(Concern::KeyKnown))
@@ -244,6 +248,7 @@ impl Membership {
             .or_else(|| self.stored.guests.remover(digest).map(|node| Concern::RemovedBy(self.name_of(node))))
             .or_else(|| guest.entries.iter().find_map(expelled).map(Concern::Entry))
             .or_else(|| guest.entries.iter().find_map(older).map(Concern::OlderEntry))
+            .or_else(|| is_renumbered().then_some(Concern::Renumbered))
             .or_else(|| is_displaced().then_some(Concern::Displaced))
             .or_else(|| guest.entries.iter().find_map(reinstalled).map(Concern::Reinstalled))
             .or_else(|| guest.entries.iter().find_map(gone).map(Concern::Gone))

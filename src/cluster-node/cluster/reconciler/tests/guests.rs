@@ -10,21 +10,18 @@ use mesh::{Record, Subnet};
 impl FakeHost {
     /// A running node with the peer `node2`, which is told to add a guest.
     fn with_guest(filtered: base::Result<()>) -> FakeHost {
+        FakeHost::with_guest_in(Subnet::DEFAULT, filtered)
+    }
+
+    /// The same, where the guest gets an address in `mesh`.
+    fn with_guest_in(mesh: Subnet, filtered: base::Result<()>) -> FakeHost {
         let mut fake = FakeHost { filtered, ..FakeHost::start(&[], Default::default()) };
         let own = Record { endpoints: vec![(ip(1), 51820).into()], ..record(&identity(1), "node1") };
         fake.handle(Event::Members(vec![signed(1, &own), node(2)]));
         fake.done.clear();
         let name = "laptop".to_owned();
         let key = identity(21).wireguard_key();
-        let request = GuestRequest {
-            name,
-            key,
-            key_made_here: true,
-            mesh: Subnet::DEFAULT,
-            services: None,
-            via: None,
-            endpoint: None,
-        };
+        let request = GuestRequest { name, key, key_made_here: true, mesh, services: None, via: None, endpoint: None };
         fake.command(Command::AddGuest { request });
         fake
     }
@@ -82,4 +79,13 @@ fn a_new_node_takes_its_address_from_a_guest() {
     let holder = peers.iter().find(|peer| peer.allowed.contains(&(address.into(), 32))).unwrap();
     assert_eq!((peers.len(), holder.key), (2, identity(3).wireguard_key()));
     assert_eq!(fake.reconciler.membership().status().guests_to_review[0].concern, Concern::Displaced);
+}
+
+#[test]
+fn a_guest_of_a_former_subnet_only_needs_a_new_file() {
+    let mut fake = FakeHost::with_guest_in("10.77.0.0/16".parse().unwrap(), Ok(()));
+    fake.pass(60);
+    let review = fake.reconciler.membership().status().guests_to_review.remove(0);
+    assert_eq!(review.concern, Concern::Renumbered);
+    assert!(review.to_string().contains("run 'node-agent guest add laptop --public-key "), "{review}");
 }
