@@ -2,9 +2,11 @@
 # check.sh, $scratch, and $cgroup, which is a directory of cgroup v2.
 # shellcheck shell=bash disable=SC2154
 
-# `boot NAME BRIDGE ADDRESS` starts a host. Its default route leads to the first address of its network.
+# `boot NAME BRIDGE ADDRESS [clusteros-init]` starts a host, under systemd or else under our init. Its default route
+# leads to the first address of its network.
 boot() {
-    local name=$1 disk=$scratch/$1
+    local name=$1 disk=$scratch/$1 init=(/lib/systemd/systemd --unit=ssh.service)
+    [ -z "${4:-}" ] || init=(env PATH=/usr/sbin:/usr/bin "$4")
     mkdir -p "$cgroup/$name" "$disk"/{usr,proc,sys,dev,run,mnt,var/{lib,log}} && mkdir -m 1777 "$disk/tmp" &&
         cp -a "$root"/{etc,root,home,bin,sbin,lib*} "$disk" && ln -s /run "$disk/var/run" || return
     echo "$name" >"$disk/etc/hostname"
@@ -16,23 +18,26 @@ boot() {
         # As in a container, the settings of the kernel are read-only, except those of the host's own network.
         # shellcheck disable=SC2016 # the inner shell expands the variables
         exec ip netns exec "$name" unshare --pid --mount --uts --ipc --cgroup --fork --kill-child sh -ec '
-            mount --bind "$1" "$1"; cd "$1"; mount --bind -o ro "$2/usr" usr
+            hostname "${1##*/}"; mount --bind "$1" "$1"; cd "$1"; mount --bind -o ro "$2/usr" usr
             mount -t proc proc proc; mount --bind proc/sys/net proc/sys/net; mount --rbind proc/sys proc/sys
             mount -o remount,bind,ro proc/sys; mount --bind -o ro /sys sys; mount -t cgroup2 cgroup sys/fs/cgroup
             mount -t tmpfs -o mode=755 dev dev; mkdir dev/net dev/pts
             mount -t devpts -o ptmxmode=666 devpts dev/pts; ln -s pts/ptmx dev/ptmx
             for device in null zero full random urandom tty net/tun; do cp -a "/dev/$device" "dev/$device"; done
             pivot_root . mnt; umount -l /mnt
-            exec env -i container=test setpriv --bounding-set -sys_time,-sys_module /lib/systemd/systemd --unit=ssh.service
-        ' sh "$disk" "$root"
+            shift 2; exec env -i container=test setpriv --bounding-set -sys_time,-sys_module "$@"
+        ' sh "$disk" "$root" "${init[@]}"
     ) >"$disk.log" 2>&1 </dev/null &
     echo $! >"$disk.pid"
     within 120 is_booted "$name" || because "$name does not boot: $(<"$disk.log")"
 }
 
 # A host's PID 1 is the only child of its unshare.
-init_of() { pgrep -x systemd -P "$(<"$scratch/$1.pid")"; }
-is_booted() { init_of "$1" >/dev/null && on "$1" systemctl --quiet is-active ssh 2>/dev/null; }
+init_of() { pgrep -x 'systemd|clusteros-init' -P "$(<"$scratch/$1.pid")"; }
+is_booted() {
+    init_of "$1" >/dev/null &&
+        on "$1" sh -c 'test -e /run/cluster-os/status.json || systemctl --quiet is-active ssh' 2>/dev/null
+}
 
 # `on NAME COMMAND...` runs COMMAND as root on that host.
 on() { nsenter --target "$(init_of "$1")" --all env -i -C /root HOME=/root PATH=/usr/sbin:/usr/bin "${@:2}"; }

@@ -1,0 +1,200 @@
+#!/usr/bin/env bash
+# Causes faults on nodes without k3s, types the remedy that the node prints, and sees the finding go. Each check runs
+# under our init, and under Debian's systemd with the real packages. It needs root and debootstrap.
+#
+#   LAB_BIN=DIR tests/node/remedies.sh     DIR holds the built programs
+#   GUIDES_ROOT=DIR ...                    keep the Debian root file system in DIR, and reuse it in later runs
+#   PACKAGES=DIR ...                       take the packages from DIR, instead of making them with images/release
+#
+# These remedies cannot be typed, because they name no command:
+#   - open a port, check a cable, start another host, or take a route away (mesh, tunnel)
+#   - free, repair or replace a disk (storage, disk_full, smart, warm_disk, stored_file)
+#   - correct a URL, a clock or a port list, or load a module (alerts, clock, firewall)
+#   - read a log, or upgrade a node (unit, job, crash, membership)
+# The commands for a firewall of the host are typed in mesh/advice.rs.
+set -uo pipefail
+umask 022
+
+repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+# shellcheck source=tests/node/home.sh
+. "$repo/tests/node/home.sh"
+
+install_our_packages() {
+    prepare_root && { [ -n "${PACKAGES:-}" ] || "$repo/images/release" --draft; } &&
+        cp "${PACKAGES:-$repo/target/release-draft}"/*.deb "$root/tmp/" &&
+        in_debian "$root" sh -c 'dpkg --install /tmp/*.deb && rm /tmp/*.deb' &&
+        install -D -m 644 "$repo/rootfs/etc/cluster-os/units.toml" "$root/etc/cluster-os/units.toml"
+}
+enter_namespaces "${1:-}" install_our_packages
+
+# --- the hosts: $seed begins the cluster, and $pc has the faults ------------------------------------------------------
+
+is_systemd() { [ "$supervisor" = systemd ]; }
+
+# `new_host NAME NUMBER` boots a host that is no node yet.
+new_host() {
+    local program=clusteros-init
+    ! is_systemd || program=''
+    boot "$1" home "192.168.1.$((first_number + $2))" "$program"
+}
+
+# `unit HOST VERB UNIT` starts, stops or restarts one unit, and waits for that.
+unit() {
+    if is_systemd; then on "$1" systemctl "$2" "clusteros-${3%-agent}"; else on "$1" initctl "$2" "$3" --wait; fi
+}
+
+restart_node() {
+    if is_systemd; then on "$1" systemctl "${@:2}" restart clusteros-node; else on "$1" initctl restart identity wg0 gossip node-agent; fi
+}
+
+settings_of() { echo "$scratch/$1/etc/cluster-os/node.yaml"; }
+invite() { on "$seed" node-agent invite >"$(settings_of "$1")"; }
+status() { on "$1" node-agent status 2>&1; }
+says() { grep -qE -- "$2" <<<"$(status "$1")"; }
+lacks() { ! says "$@"; }
+state_of() { on "$seed" node-agent status --json | jq -r --arg name "$1" '.missing[]? | select(.name == $name) | .left'; }
+has_left() { [ "$(state_of "$1")" = true ] && [ -z "$(on "$seed" wg show wg0 peers)" ]; }
+
+# `is_connected` succeeds if both nodes are healthy, and answer through the mesh.
+is_connected() {
+    on "$pc" node-agent status --check && says "$seed" "^$pc .* connected$" && has_nodes "$seed" 2
+}
+connects() { within 120 is_connected >/dev/null 2>&1 || because "not connected: $(status "$pc"; status "$seed")"; }
+
+# --- remedies --------------------------------------------------------------------------------------------------------
+
+# `finds HOST PATTERN` waits for a line of the status, and sets `line`.
+finds() {
+    within 150 says "$1" "$2" || because "$1 does not say '$2': $(status "$1")" || return
+    line=$(status "$1" | grep -E -- "$2" | tail -n 1)
+}
+
+# `types HOST` runs the command with which `line` ends: the one after "run", or after the last colon.
+types() {
+    local command=${line##*: } quoted="run '([^']*)'[^']*$"
+    if [[ $line =~ $quoted ]]; then command=${BASH_REMATCH[1]}; fi
+    echo "$line"$'\n'"\$ $command"
+    on "$1" timeout 60 sh -c "$command" || because "the remedy fails: $command"
+}
+
+# `cures HOST PATTERN [STEP...]` follows the finding with PATTERN. STEP does what it asks for besides its command.
+cures() {
+    finds "$1" "$2" && "${@:3}" && types "$1" || return
+    within 120 lacks "$1" "$2" || because "the finding stays: $(status "$1")"
+}
+
+has_one_problem() {
+    [ "$(status "$pc" | grep -cE '^(wrong|warning|because|alone) ')" = 1 ] || because "not one line: $(status "$pc")"
+}
+
+# --- the checks, each of which leaves both nodes connected ------------------------------------------------------------
+
+begin() {
+    new_host "$seed" 0 && new_host "$pc" 1 &&
+        on "$seed" CLUSTER_AUTH_KEY="$(head -c 32 /dev/urandom | base64)" NODE_BOOTSTRAP=true node-agent init &&
+        restart_node "$seed" && within 60 on "$seed" node-agent status --check
+}
+
+renew_invitation() { has_one_problem && invite "$pc" && { is_systemd || unit "$pc" restart node-agent; }; }
+outdated_key() {
+    invite "$pc" && on "$seed" node-agent keys rotate && restart_node "$pc" &&
+        cures "$pc" 'key is superseded' renew_invitation && connects
+}
+
+stopped_gossip() { unit "$pc" stop gossip && cures "$pc" '^wrong .*gossip has not answered' && connects; }
+stopped_interface() { unit "$pc" stop wg0 && cures "$pc" '^wrong .*wg0 is not up' && connects; }
+
+stopped_agent() {
+    unit "$pc" stop node-agent || return
+    line=$(on "$pc" node-agent keys rotate 2>&1)
+    types "$pc" && connects && unit "$pc" stop node-agent && cures "$pc" '^wrong .*has not written since' && connects
+}
+
+second_agent() {
+    ! line=$(on "$pc" timeout 20 node-agent start 2>&1) && [[ $line == *'runs already'* ]] || because "it says: $line" || return
+    on "$pc" node-agent guest list && types "$pc" && connects
+}
+
+remove_foreign_interface() { within 20 has_one_problem && on "$pc" ip link delete wg0; }
+foreign_interface() {
+    unit "$pc" stop wg0 && on "$pc" ip link add wg0 type bridge && restart_node "$pc" --no-block &&
+        cures "$pc" 'is there already' remove_foreign_interface && connects
+}
+
+correct_settings() { sed -i '/^mistake/d' "$(settings_of "$pc")"; }
+broken_settings() {
+    echo 'mistake: [' >>"$(settings_of "$pc")" && cures "$pc" '^wrong .*unable to use' correct_settings && connects
+}
+
+all_settings() {
+    local file
+    file=$(settings_of "$pc")
+    cp "$file" "$scratch/settings" &&
+        sed -i 's/^discovery:/&\n  node_name: renamed/; s/listen_port: .*/listen_port: 51821\n  interface: mesh0/' "$file" || return
+    restart_node "$pc" && within 60 says "$seed" '^renamed .*:51821 .* connected$' || because "$(status "$pc"; status "$seed")" || return
+    on "$pc" ip link show mesh0 && ! on "$pc" ip link show wg0 || because "the interface keeps its name" || return
+    cp "$scratch/settings" "$file" && restart_node "$pc" && connects
+}
+
+waiting_settings() {
+    local file
+    file=$(settings_of "$pc")
+    cp "$file" "$scratch/settings" && sed -i 's/^discovery:/&\n  node_name: renamed/' "$file" &&
+        unit "$pc" restart node-agent && cures "$pc" 'not in force yet: name' && finds "$pc" '^node +renamed' &&
+        cp "$scratch/settings" "$file" && restart_node "$pc" && connects
+}
+
+restart_keeps_the_interface() {
+    local before
+    before=$(on "$pc" ip -o link show wg0) && restart_node "$pc" || return
+    [ "$(on "$pc" ip -o link show wg0)" = "$before" ] || because "wg0 was made anew" || return
+    connects
+}
+
+is_gossip_inactive() { [ "$(on "$pc" systemctl is-active clusteros-gossip)" = inactive ]; }
+leave() {
+    on "$pc" node-agent leave && within 20 has_left "$pc" || because "it has not left: $(status "$seed")" || return
+    # A service that waits for its restart is `activating`.
+    within 20 is_gossip_inactive && cures "$pc" '^wrong .*gossip has not answered' has_left "$pc" && connects
+}
+
+copied_disk() {
+    local copy=${supervisor}copy
+    new_host "$copy" 2 && invite "$copy" && mkdir -p "$scratch/$copy/var/lib/cluster-os" &&
+        cp -a "$scratch/$pc/var/lib/cluster-os/identity.json" "$scratch/$copy/var/lib/cluster-os/" &&
+        restart_node "$copy" && cures "$copy" '^wrong .*its disk is a copy' || return
+    within 120 has_nodes "$seed" 3 || because "the copy is no node of its own: $(status "$copy")" || return
+
+    # The ID is that of the table.
+    on "$seed" node-agent remove "$(on "$seed" node-agent peers | awk -v name="$copy" '$1 == name { print $2 }')" &&
+        finds "$copy" 'has expelled this node' && unit "$copy" stop gossip && connects
+}
+
+names_no_initctl() {
+    local log
+    log=$(on "$pc" journalctl --unit 'clusteros-*') && [[ $log == *'node-agent: '* ]] && ! grep initctl <<<"$log"
+}
+
+shutdown() {
+    if is_systemd; then on "$pc" systemctl --no-block poweroff; else on "$pc" initctl poweroff; fi
+    within 60 has_left "$pc" || because "it has not left: $(status "$seed")" || return
+    cures "$seed" "$pc is missing"
+}
+
+CHECKS='*' check network network
+first_number=10
+for supervisor in init systemd; do
+    seed=${supervisor}seed pc=${supervisor}pc first_number=$((first_number + 10))
+    steps=(stopped_gossip stopped_interface stopped_agent second_agent foreign_interface all_settings copied_disk)
+    if is_systemd; then
+        steps+=(broken_settings restart_keeps_the_interface leave names_no_initctl)
+    else
+        steps+=(waiting_settings)
+    fi
+
+    CHECKS='*' check "$supervisor-begin" begin
+    CHECKS='*' check "$supervisor-outdated_key" outdated_key
+    for step in "${steps[@]}" shutdown; do check "$supervisor-$step" "$step"; done
+    power_off
+done
+summary
