@@ -7,7 +7,7 @@ use clusteros_init::cluster::{Original, Refusal};
 use clusteros_init::mesh::record::RecordError;
 use clusteros_init::mesh::{Identity, Subnet};
 
-const PAGE: &str = include_str!("../../../src/docs/guide/mesh.md");
+const PAGE: &str = include_str!("../../../src/docs/reference/mesh.md");
 
 /// Each kind of refusal with its name in the source. Kinds with two messages are listed twice.
 fn all() -> Vec<(&'static str, Refusal)> {
