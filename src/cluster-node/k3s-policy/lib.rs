@@ -20,7 +20,6 @@ pub mod removal;
 pub mod rename;
 pub mod renewal;
 mod requirements;
-pub mod restart;
 pub mod role;
 pub mod server_choice;
 mod settings;

@@ -12,12 +12,12 @@ use crate::installation::enabled_role;
 use crate::watch::readiness;
 use config::Config;
 use findings::{Finding, Kind};
-use k3s_policy::restart::{State, Trial};
 use node::files::json::JsonFile;
 use node::state::stored::K3S_RENEWAL;
 use node::{Paths, clock, supervisor};
 use units::unit::UnitState;
 use upkeep::checks::{Check, Results};
+use upkeep::k3s_restart::{State, Trial};
 use upkeep::lease::Reason;
 
 /// Wakes the task that advances the trial.

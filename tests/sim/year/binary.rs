@@ -180,6 +180,7 @@ impl World {
             has_run: true,
             service: if self.is_k3s_up(at) { Service::Up } else { Service::Starting },
             starts: if self.is_k3s_crashing(at) { (self.uptime(at) / RUN_SECS) as u32 } else { 0 },
+            keeps_restarting: self.is_k3s_crashing(at),
             is_confirmed: true,
             must_restart: system.must_restart.is_some(),
             must_uncordon: system.must_uncordon,

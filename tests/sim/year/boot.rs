@@ -6,13 +6,13 @@ use base::UnixTime;
 use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::Renewal;
+use clusteros_init::upkeep::judge::Judge;
 use clusteros_init::upkeep::lease::Register;
 use clusteros_init::upkeep::settings::change::State;
 use clusteros_init::upkeep::settings::shared_config::follower::Follower;
 use clusteros_init::upkeep::settings::shared_config::history::History;
 use clusteros_init::upkeep::settings::shared_config::view::View;
 use clusteros_init::upkeep::upgrade::participant::Participant;
-use clusteros_init::upkeep::upgrade::pod_evidence::Streak;
 use clusteros_init::upkeep::upgrade::soak::Faults;
 use clusteros_init::upkeep::upgrade::trial::{Boot, BootFacts, DEFAULT_TRIAL_TIMEOUT, Health, TrialAction};
 use clusteros_init::upkeep::upgrade::{BootEntry, UpgradeStatus, Version};
@@ -124,7 +124,7 @@ impl World {
             rollout: None,
             participant: Participant::new(machine.disk.runs.clone()),
             install: None,
-            streak: Streak::default(),
+            evidence: Judge::until(Time::MAX),
             is_first: false,
             renewal: Renewal::default(),
         });

@@ -8,6 +8,7 @@ use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::certificates::Certificates;
 use clusteros_init::cluster::k3s::renewal::{Attempt, Renewal};
 use clusteros_init::findings::boot::{Boot, Boots};
+use clusteros_init::upkeep::judge::Judge;
 use clusteros_init::upkeep::lease::Register;
 use clusteros_init::upkeep::settings::change::State;
 use clusteros_init::upkeep::settings::shared_config::follower::Follower;
@@ -17,7 +18,6 @@ use clusteros_init::upkeep::settings::shared_config::view::View;
 use clusteros_init::upkeep::upgrade::coordinator::{Action, Coordinator};
 use clusteros_init::upkeep::upgrade::ledger::Ledger;
 use clusteros_init::upkeep::upgrade::participant::Participant;
-use clusteros_init::upkeep::upgrade::pod_evidence::Streak;
 use clusteros_init::upkeep::upgrade::scheduler::{Scheduler, Settings};
 use clusteros_init::upkeep::upgrade::soak::{Faults, Soak};
 use clusteros_init::upkeep::upgrade::trial::Trial;
@@ -118,7 +118,7 @@ pub struct Agent {
     pub participant: Participant,
     /// The rollout and the version of its last install.
     pub install: Option<(String, Version)>,
-    pub streak: Streak,
+    pub evidence: Judge,
     /// Whether it has found that no other machine has soaked its image.
     pub is_first: bool,
     pub renewal: Renewal,

@@ -1,11 +1,9 @@
 //! A machine in its turn: it answers the coordinator, installs the image, drains itself and reboots.
 
-use std::time::Duration;
-
-use base::UnixTime;
+use base::{Time, UnixTime};
 use clusteros_init::upkeep::upgrade::boot_entry::{BOOT_ATTEMPTS, is_retained};
 use clusteros_init::upkeep::upgrade::participant::{ImageFacts, Reaction, coordinator};
-use clusteros_init::upkeep::upgrade::pod_evidence::{Expectation, STEADY_TIME};
+use clusteros_init::upkeep::upgrade::pod_evidence::Expectation;
 use clusteros_init::upkeep::upgrade::rollout::{Phase, RemoteAction, Report, Request};
 use clusteros_init::upkeep::upgrade::soak::Soak;
 use clusteros_init::upkeep::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
@@ -73,7 +71,7 @@ impl World {
     pub fn gather_evidence(&mut self, at: usize) {
         let Some(verdict) = self.unproven(at).map(|it| it.assess(Some(&self.observe_pods(at)))) else { return };
         let (disk, _, agent) = self.machines[at].parts();
-        if agent.streak.extend(Duration::from_secs(self.now), &verdict, STEADY_TIME) {
+        if verdict.proves(&mut agent.evidence, Time::from_secs(self.now)) {
             disk.baseline.as_mut().expect("a baseline").kubernetes = None;
         }
     }

@@ -4,7 +4,7 @@
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use log::{info, warn};
 use tokio::time::timeout;
@@ -13,11 +13,13 @@ use super::install::discard;
 use super::peers::Peers;
 use super::reboot::undo_drain;
 use super::report::{has_disk, running_image, unproven};
+use base::Time;
 use k3s::evidence::Observer;
 use node::files::watch::FileWatch;
 use node::machine::{soak_state, upgrade_state};
 use node::{Host, Paths, clock, supervisor, task};
-use upkeep::upgrade::pod_evidence::{STEADY_TIME, Streak, Verdict};
+use upkeep::judge::Judge;
+use upkeep::upgrade::pod_evidence::Verdict;
 use upkeep::upgrade::scheduler::Step;
 use upkeep::upgrade::soak::{Stage, Standing};
 use upkeep::upgrade::turn::Survey;
@@ -32,7 +34,7 @@ pub(crate) const SCHEDULED_VARIABLE: &str = "CLUSTEROS_UPGRADE_SCHEDULED";
 #[derive(Default)]
 struct Task {
     /// Watches the pods of an image that was marked good without them.
-    evidence: Option<(Observer, Instant, Streak)>,
+    evidence: Option<(Observer, Judge)>,
     command: Option<Child>,
     /// Whether a survey has shown that this machine is the first with its image.
     is_first: bool,
@@ -122,11 +124,11 @@ impl Task {
             return;
         };
 
-        let begin = || (Observer::new(paths, expectation.probe_image.clone()), Instant::now(), Streak::default());
-        let (observer, began, streak) = self.evidence.get_or_insert_with(begin);
+        let begin = || (Observer::new(paths, expectation.probe_image.clone()), Judge::until(Time::MAX));
+        let (observer, judge) = self.evidence.get_or_insert_with(begin);
         let verdict = expectation.assess(observer.observe().as_ref());
         let changed = match verdict {
-            _ if streak.extend(began.elapsed(), &verdict, STEADY_TIME) => {
+            _ if verdict.proves(judge, clock::uptime()) => {
                 info!("the pods of this node run with {}", baseline.version);
                 Baseline { kubernetes: None, ..baseline.clone() }
             }

@@ -282,6 +282,7 @@ impl Host<'_> {
 
     fn facts(&self, document: Option<&Document>) -> Facts {
         let units = supervisor::units();
+        let unit = units.iter().find(|unit| unit.name == "k3s");
         Facts {
             elapsed: self.elapsed(),
             stored: self.store.list(),
@@ -294,7 +295,8 @@ impl Host<'_> {
                 Some(ActiveState::Inactive | ActiveState::Failed | ActiveState::NotFound) => Service::Down,
                 _ => Service::Starting,
             },
-            starts: units.iter().find(|unit| unit.name == "k3s").map_or(0, |unit| unit.restarts),
+            starts: unit.map_or(0, |unit| unit.restarts),
+            keeps_restarting: unit.and_then(|it| findings::unit::finding(it, node::clock::clocks().unix())).is_some(),
             is_confirmed: is_confirmed(self.paths, self.request),
             must_restart: self.path(MUST_RESTART).exists(),
             must_uncordon: self.path(MUST_UNCORDON).exists(),

@@ -54,6 +54,8 @@ pub struct Facts {
     pub service: Service,
     /// A number that grows with each start of that unit.
     pub starts: u32,
+    /// Whether the node has a finding about that unit.
+    pub keeps_restarting: bool,
     /// Whether the owner has confirmed the change that names the wanted binary.
     pub is_confirmed: bool,
     /// Whether k3s has yet to restart after an [`Action::Select`].

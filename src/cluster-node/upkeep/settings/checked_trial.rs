@@ -10,19 +10,15 @@ use serde::{Deserialize, Serialize};
 use super::difference::Effect;
 use super::shared_config::stop::Stop;
 use crate::checks::{Check, Results};
+use crate::judge::{self, Judge, K3S_STEADY_TIME, K3S_TIMEOUT, Sight};
 use crate::k3s_binary::Switch;
 use base::Time;
 
-/// The time that k3s gets to be ready again, and the time for any other change.
-pub const K3S_TIMEOUT: Duration = Duration::from_secs(480);
+/// The time for a change that does not restart k3s, and how long all checks must pass after it.
 const TIMEOUT: Duration = Duration::from_secs(180);
+const STEADY_TIME: Duration = Duration::from_secs(10);
 /// The longest time for the download of a k3s, the drain, and the trial of the unit `k3s-binary`.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(3600);
-/// How long all checks must pass. Kubernetes shows a Node as Ready for 50 s after its kubelet has ended.
-const K3S_STEADY_PERIOD: Duration = Duration::from_secs(60);
-const STEADY_PERIOD: Duration = Duration::from_secs(10);
-/// A k3s that keeps restarting for this long has failed, without a wait for the timeout.
-const RESTARTING_PERIOD: Duration = Duration::from_secs(60);
 
 /// What works on the machine now.
 #[derive(Clone, Debug)]
@@ -91,17 +87,12 @@ pub struct CheckedTrial {
     pub subject: Subject,
     /// The checks that have passed before it.
     pub checks: BTreeSet<Check>,
-    /// When it has failed, unless it is good by then.
-    #[serde(with = "base::time::seconds")]
-    pub deadline: Time,
+    #[serde(flatten)]
+    judge: Judge,
     #[serde(with = "base::time::seconds")]
     began: Time,
     effects: BTreeSet<Effect>,
     had_k3s_failed: bool,
-    #[serde(default, with = "base::time::seconds")]
-    good_since: Option<Time>,
-    #[serde(default, with = "base::time::seconds")]
-    restarting_since: Option<Time>,
     problem: Problem,
 }
 
@@ -111,12 +102,10 @@ impl CheckedTrial {
         let trial = CheckedTrial {
             subject: subject.clone(),
             checks: before.results.passed(),
-            deadline: now,
+            judge: Judge::until(now),
             began: now,
             effects,
             had_k3s_failed: before.k3s_failure.is_some(),
-            good_since: None,
-            restarting_since: None,
             problem: Problem::not_applied(),
         };
         trial.continued(now, subject)
@@ -127,7 +116,12 @@ impl CheckedTrial {
     pub fn continued(self, now: Time, subject: Subject) -> CheckedTrial {
         let restarts_k3s = self.effects.contains(&Effect::K3s) || self.effects.contains(&Effect::K3sBinary);
         let deadline = now + if restarts_k3s { K3S_TIMEOUT } else { TIMEOUT };
-        CheckedTrial { subject, deadline, began: now, good_since: None, restarting_since: None, ..self }
+        CheckedTrial { subject, judge: Judge::until(deadline), began: now, ..self }
+    }
+
+    /// When it has failed, unless it is good by then.
+    pub fn deadline(&self) -> Time {
+        self.judge.deadline
     }
 
     /// Begins again after a reboot. The same power cut may have hit other computers, so their checks no longer count.
@@ -144,7 +138,8 @@ impl CheckedTrial {
 
     /// The verdict, if there is one. An `examination` must be of the time after the units have got the change.
     pub fn judge(&mut self, now: Time, examination: Option<&Examination>) -> Option<Verdict> {
-        if now >= self.deadline {
+        // The unit `node-yaml` rolls back at this time, whatever the checks say.
+        if now >= self.deadline() {
             return Some(Verdict::Bad(self.problem.clone()));
         }
         let Examination { results, k3s_failure, switch } = examination?;
@@ -158,32 +153,35 @@ impl CheckedTrial {
             Switch::Postponed(cause) => return Some(Verdict::Postponed(cause.clone())),
             Switch::Running => {
                 self.problem = Problem::own("the switch to the new k3s has not ended within an hour");
-                self.deadline = (now + K3S_TIMEOUT).min(self.began + SWITCH_TIMEOUT);
-                self.good_since = None;
+                self.judge = Judge::until((now + K3S_TIMEOUT).min(self.began + SWITCH_TIMEOUT));
                 return None;
             }
         }
 
         let k3s_failure =
             k3s_failure.as_deref().filter(|_| !self.had_k3s_failed && self.effects.contains(&Effect::K3s));
-        self.restarting_since = k3s_failure.map(|_| self.restarting_since.unwrap_or(now));
         let regression = results.regressions(&self.checks).next();
         let regression = regression.map(|(check, finding)| Problem {
             text: finding.text.clone(),
             may_be_external: check.depends_on_others() || check.needs_kubernetes(),
         });
-        let Some(problem) = k3s_failure.map(Problem::own).or(regression) else {
-            let steady = if self.effects.contains(&Effect::K3s) { K3S_STEADY_PERIOD } else { STEADY_PERIOD };
-            return (now >= *self.good_since.get_or_insert(now) + steady).then(|| match switch {
-                Switch::Postponed(cause) if self.effects.contains(&Effect::K3sBinary) => {
-                    Verdict::Postponed(cause.clone())
-                }
-                _ => Verdict::Good,
-            });
+        let sight = match (k3s_failure, &regression) {
+            (Some(_), _) => Sight::Crashing,
+            (None, Some(_)) => Sight::Broken,
+            (None, None) => Sight::Working,
         };
+        if let Some(problem) = k3s_failure.map(Problem::own).or(regression) {
+            self.problem = problem;
+        }
 
-        self.good_since = None;
-        self.problem = problem.clone();
-        self.restarting_since.is_some_and(|since| now >= since + RESTARTING_PERIOD).then_some(Verdict::Bad(problem))
+        let steady = if self.has_k3s_settings() { K3S_STEADY_TIME } else { STEADY_TIME };
+        match (self.judge.look(now, sight, steady), switch) {
+            (judge::Verdict::Open, _) => None,
+            (judge::Verdict::Failed, _) => Some(Verdict::Bad(self.problem.clone())),
+            (judge::Verdict::Passed, Switch::Postponed(cause)) if self.effects.contains(&Effect::K3sBinary) => {
+                Some(Verdict::Postponed(cause.clone()))
+            }
+            (judge::Verdict::Passed, _) => Some(Verdict::Good),
+        }
     }
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// How long everything must work without a break. Kubernetes needs up to 50 s to notice a kubelet that has failed.
-pub const STEADY_TIME: Duration = Duration::from_secs(60);
+use crate::judge::{self, Judge, K3S_STEADY_TIME, Sight};
+use base::Time;
+
 /// How long a pod must have served before the upgrade to be expected. One that keeps crashing also serves at times.
 pub const SETTLED_TIME: Duration = Duration::from_secs(120);
 
@@ -99,15 +100,11 @@ impl Expectation {
     }
 }
 
-/// Measures how long Kubernetes has worked without a break.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Streak(Option<Duration>);
-
-impl Streak {
-    /// Takes the verdict at the time `now`, and returns whether the streak has lasted for `length`.
-    pub fn extend(&mut self, now: Duration, verdict: &Verdict, length: Duration) -> bool {
-        self.0 = (*verdict == Verdict::Working).then(|| self.0.unwrap_or(now));
-        self.0.is_some_and(|since| now.saturating_sub(since) >= length)
+impl Verdict {
+    /// Has `judge` look at an image that was marked good without its pods. Returns whether they have now run with it.
+    pub fn proves(&self, judge: &mut Judge, now: Time) -> bool {
+        let sight = if *self == Verdict::Working { Sight::Working } else { Sight::Broken };
+        judge.look(now, sight, K3S_STEADY_TIME) == judge::Verdict::Passed
     }
 }
 

@@ -5,16 +5,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::checks::{Check, Results};
+use crate::judge::{self, Judge, K3S_STEADY_TIME, Sight};
 use crate::upgrade::boot_entry::is_on_trial;
-use crate::upgrade::pod_evidence::{Expectation, Observation, STEADY_TIME, Streak, Verdict};
+use crate::upgrade::pod_evidence::{Expectation, Observation, Verdict};
 use crate::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
+use base::Time;
 use findings::{Finding, Severity};
 
 /// Time limit for a trial boot to become healthy, unless the unit table sets another.
 pub const DEFAULT_TRIAL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Number of consecutive polls in which all checks must pass.
-const REQUIRED_GOOD_POLLS: u32 = 3;
+/// How long all checks must pass on a machine without Kubernetes.
+const STEADY_TIME: Duration = Duration::from_secs(4);
 
 /// The number of failed checks that the owner is told.
 const MAX_NAMED_FAILURES: usize = 4;
@@ -68,16 +70,14 @@ pub enum TrialAction {
 pub struct Trial {
     baseline: Baseline,
     timeout: Duration,
-    good_polls: u32,
+    /// Its times count from the start of the trial. The deadline moves while the trial waits for others.
+    judge: Judge,
     problem: Option<String>,
     runs_k3s: bool,
-    /// When the timeout began. It begins again while the trial waits for others.
-    counted_from: Duration,
     has_units_up: bool,
     lacks_servers: bool,
     /// When so many servers were last off that etcd had none to spare.
     lacked_spare: Option<Duration>,
-    streak: Streak,
 }
 
 impl BootFacts {
@@ -95,14 +95,12 @@ impl BootFacts {
         Boot::Trial(Box::new(Trial {
             baseline: Baseline::for_trial(self.baseline, &self.running),
             timeout,
-            good_polls: 0,
+            judge: Judge::until(Time::ZERO + timeout),
             problem: None,
             runs_k3s: false,
-            counted_from: Duration::ZERO,
             has_units_up: false,
             lacks_servers: false,
             lacked_spare: None,
-            streak: Streak::default(),
         }))
     }
 }
@@ -161,40 +159,50 @@ impl Trial {
 
     /// Returns the action that ends the trial, if it is time for one.
     fn judge(&mut self, elapsed: Duration, health: &Health) -> Option<TrialAction> {
+        let now = Time::ZERO + elapsed;
         let expected = self.checks();
         let (of_kubernetes, others) = health.checks.regressions(&expected).partition(|it| it.0.needs_kubernetes());
-        if let Some((check, problem)) = describe(others) {
-            return self.fail(check, problem, elapsed >= self.counted_from + self.timeout);
-        }
+        let failure = describe(others).or_else(|| self.assess_kubernetes(now, health, of_kubernetes));
 
-        let Some(verdict) = self.expectation().map(|it| it.assess(health.kubernetes.as_ref())) else {
-            self.good_polls += 1;
-            return self.pass(self.good_polls >= REQUIRED_GOOD_POLLS);
-        };
+        let sight = if failure.is_some() { Sight::Broken } else { Sight::Working };
+        let steady = if self.expectation().is_some() { K3S_STEADY_TIME.min(self.timeout / 4) } else { STEADY_TIME };
+        let verdict = self.judge.look(now, sight, steady);
+        match failure {
+            Some((check, problem)) => self.fail(check, problem, verdict == judge::Verdict::Failed),
+            None => self.pass(verdict == judge::Verdict::Passed),
+        }
+    }
+
+    /// What does not work in Kubernetes. Its time begins when the other checks pass, and enough servers are on.
+    fn assess_kubernetes(
+        &mut self,
+        now: Time,
+        health: &Health,
+        failures: Vec<(&Check, &Finding)>,
+    ) -> Option<(Check, String)> {
+        let verdict = self.expectation()?.assess(health.kubernetes.as_ref());
         self.lacks_servers = verdict == Verdict::Unknown;
-        if !std::mem::replace(&mut self.has_units_up, true) || self.lacks_servers {
-            self.counted_from = elapsed;
+        if !self.has_units_up || self.lacks_servers {
+            self.judge.deadline = now + self.timeout;
         }
+        self.has_units_up = true;
 
-        let is_late = elapsed >= self.counted_from + self.timeout;
-        match (verdict, describe(of_kubernetes)) {
-            (Verdict::Unknown, _) => {
-                let problem = "it waited for the servers of k3s".to_owned();
-                self.fail(Check::Kubernetes, problem, elapsed >= self.timeout * TIMEOUTS_WITHOUT_SERVERS)
+        match verdict {
+            Verdict::Unknown => {
+                if now.since(Time::ZERO) >= self.timeout * TIMEOUTS_WITHOUT_SERVERS {
+                    self.judge.deadline = now;
+                }
+                Some((Check::Kubernetes, "it waited for the servers of k3s".to_owned()))
             }
-            (Verdict::Broken(problem), _) => self.fail(Check::Kubernetes, problem, is_late),
-            (Verdict::Working, Some((check, problem))) => self.fail(check, problem, is_late),
-            (Verdict::Working, None) => {
-                let is_steady = self.streak.extend(elapsed, &Verdict::Working, STEADY_TIME.min(self.timeout / 4));
-                self.baseline.kubernetes.take_if(|_| is_steady);
-                self.pass(is_steady)
-            }
+            Verdict::Broken(problem) => Some((Check::Kubernetes, problem)),
+            Verdict::Working => describe(failures),
         }
     }
 
     fn pass(&mut self, is_steady: bool) -> Option<TrialAction> {
         self.problem = None;
         is_steady.then(|| {
+            self.baseline.kubernetes.take_if(|_| self.runs_k3s);
             self.baseline.wrong = None;
             self.baseline.failed = None;
             self.baseline.has_verdict = false;
@@ -204,8 +212,6 @@ impl Trial {
     }
 
     fn fail(&mut self, check: Check, problem: String, is_late: bool) -> Option<TrialAction> {
-        self.good_polls = 0;
-        self.streak = Streak::default();
         self.problem = Some(problem.clone());
 
         // Neither a power cut nor an outage of others in a later boot may erase a verdict against the image.
@@ -304,13 +310,13 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_image_is_good_after_three_healthy_polls_in_a_row() {
+    fn an_image_is_good_when_it_has_been_healthy_without_a_break() {
         let mut trial = trial(None);
-        let mut poll = |state| trial.poll(Duration::ZERO, &health(state));
-        assert_eq!([poll(UnitState::Up), poll(UnitState::Up)], [[], []]);
-        assert!(matches!(poll(UnitState::Backoff)[..], [StoreBaseline(_)]));
-        assert_eq!([poll(UnitState::Backoff), poll(UnitState::Up), poll(UnitState::Up)], [[], [], []]);
-        assert_eq!(poll(UnitState::Up).last(), Some(&MarkGood));
+        let mut poll = |secs, state| trial.poll(Duration::from_secs(secs), &health(state));
+        assert_eq!([poll(0, UnitState::Up), poll(2, UnitState::Up)], [[], []]);
+        assert!(matches!(poll(4, UnitState::Backoff)[..], [StoreBaseline(_)]));
+        assert_eq!([poll(6, UnitState::Backoff), poll(8, UnitState::Up), poll(10, UnitState::Up)], [[], [], []]);
+        assert_eq!(poll(12, UnitState::Up).last(), Some(&MarkGood));
     }
 
     #[test]
@@ -320,7 +326,7 @@ pub(super) mod tests {
             let checks = [check];
             let end = |before| boot(&mut expecting(before), 99, |_| failing(&checks));
             assert_eq!(end(&checks), Some((60, Reboot("broken".to_owned()))), "{checks:?}");
-            assert_eq!(end(&[]), Some((2, MarkGood)), "{checks:?}");
+            assert_eq!(end(&[]), Some((4, MarkGood)), "{checks:?}");
         }
     }
 

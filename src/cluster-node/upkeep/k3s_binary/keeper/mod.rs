@@ -1,6 +1,7 @@
 //! The state machine of the unit `k3s-binary`. This file decides the next action; [`outcomes`] takes its result.
 
 mod fetcher;
+mod observation;
 mod outcomes;
 mod report;
 #[cfg(test)]
@@ -10,12 +11,13 @@ mod timers;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::trial::{Observation, Phase, Trial};
+use super::trial::{Phase, Trial};
 use super::{ARCHITECTURE, Action, Facts, Service, Switch};
 use crate::checks::Check;
 use config::k3s_binary::{Binary, Checksum, K3sBinary};
 use fetcher::Fetcher;
 use findings::Finding;
+use observation::Observation;
 use timers::{Timer, Timers};
 
 /// How long a binary that is not wanted stays. A postponed version of cluster.yaml will want it again.
@@ -178,8 +180,8 @@ impl Keeper {
             return Some(trial).filter(|trial| is_wanted && matches!(trial.phase, Phase::Failed(_)));
         }
 
-        let observation = self.observation.get_or_insert_with(|| Observation::new(facts.elapsed, facts.starts));
-        let failure = observation.failure(facts.elapsed, facts.starts, facts.service == Service::Down);
+        let observation = self.observation.get_or_insert_with(|| Observation::new(facts));
+        let failure = observation.failure(facts);
         let phase = match trial.phase {
             // Its predecessor was not ready either. A server may need the other servers to switch, too.
             Phase::Running if trial.before.is_empty() && observation.is_over(facts.elapsed) => return None,
@@ -198,7 +200,8 @@ impl Keeper {
             Phase::Failed(_) => Some(Action::GoBack(trial.previous)),
             // A k3s that is stuck still passes once the owner has removed the cause.
             Phase::Running | Phase::Stuck(_) => {
-                (is_due && facts.service == Service::Up && !facts.must_uncordon).then_some(Action::RepeatChecks)
+                let runs = facts.service == Service::Up && !facts.keeps_restarting;
+                (is_due && runs && !facts.must_uncordon).then_some(Action::RepeatChecks)
             }
             // The owner has stopped k3s for a restore, and no switch would bring back a binary that is not named.
             Phase::Withdrawn(_) => (is_due && facts.service == Service::Down && self.wanted().is_none())

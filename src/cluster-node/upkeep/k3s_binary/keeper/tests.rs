@@ -109,6 +109,7 @@ fn perform(keeper: &mut Keeper, facts: &mut Facts, action: Action, fault: Option
         Action::Exit => return false,
     }
 
+    facts.keeps_restarting = facts.selected == Some(CRASHING) && !facts.must_restart;
     keeper.record(action, fault.map_or(Ok(()), Err), facts.elapsed);
     true
 }

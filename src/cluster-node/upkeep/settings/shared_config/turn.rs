@@ -187,7 +187,7 @@ impl Turn {
             Progress::Ready(before) => {
                 let checked_trial = CheckedTrial::new(now, Subject::Shared(stop(history)), effects, &before);
                 history.count_attempt();
-                state.begin_shared_trial(SharedTrial { link, layer, proof: Proof::Health }, checked_trial.deadline);
+                state.begin_shared_trial(SharedTrial { link, layer, proof: Proof::Health }, checked_trial.deadline());
                 state.checked_trial = Some(checked_trial);
                 Need::Pause(Some(now + EXAMINATION_INTERVAL))
             }
@@ -203,7 +203,7 @@ impl Turn {
             self.next_examination = now + EXAMINATION_INTERVAL;
         }
 
-        if is_shared && !state.is_following() && now < trial.deadline {
+        if is_shared && !state.is_following() && now < trial.deadline() {
             // A change of the owner has replaced the trial. One attempt stays, so that this machine repeats it.
             if history.attempts() > 1 {
                 history.forget_attempt();
@@ -213,7 +213,7 @@ impl Turn {
             let next = conclude(&trial, verdict, now, history, state);
             state.checked_trial = next.map(|subject| trial.continued(now, subject));
         } else {
-            state.prolong_following(trial.deadline);
+            state.prolong_following(trial.deadline());
             state.checked_trial = Some(trial);
         }
 

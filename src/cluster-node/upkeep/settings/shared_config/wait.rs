@@ -9,8 +9,9 @@ use super::history::History;
 use super::link::Link;
 use super::peers::{Contact, Facts, Phase, Rank};
 use crate::checks::Check;
+use crate::judge::K3S_TIMEOUT;
 use crate::lease::{Obstacle, Reason};
-use crate::settings::checked_trial::{Examination, K3S_TIMEOUT};
+use crate::settings::checked_trial::Examination;
 use base::Time;
 
 /// The pause between polls while a peer goes first.

@@ -1,16 +1,10 @@
 //! Judges a restart of k3s for new certificates or a new address of the host. It has no way back, so a failed trial
 //! lasts until k3s works again.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
+use crate::judge::{Judge, K3S_STEADY_TIME, K3S_TIMEOUT, Sight, Verdict};
 use base::Time;
-
-/// It is shorter than the maintenance lease.
-const TIMEOUT: Duration = Duration::from_secs(8 * 60);
-/// One process must work for this long.
-const STEADY_TIME: Duration = Duration::from_secs(10);
 
 /// The state of k3s at one look.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,14 +24,14 @@ pub enum State {
     Off,
 }
 
-/// The trial of one restart. Its stored times are spans since the boot.
+/// The trial of one restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Trial {
-    began: Duration,
+    judge: Judge,
     former_pid: i32,
     was_ready: bool,
-    /// The new process, and since when it works.
-    working: Option<(i32, Duration)>,
+    /// The last process that was up.
+    pid: i32,
     /// Whether the restart has failed.
     pub has_failed: bool,
 }
@@ -46,30 +40,33 @@ impl Trial {
     /// Begins before the restart; `None` if k3s is not up, so that there is nothing to lose.
     pub fn begin(before: State, now: Time) -> Option<Trial> {
         let State::Up { pid, is_ready } = before else { return None };
-        Some(Trial {
-            began: now.since(Time::ZERO),
-            former_pid: pid,
-            was_ready: is_ready,
-            working: None,
-            has_failed: false,
-        })
+        let judge = Judge::until(now + K3S_TIMEOUT);
+        Some(Trial { judge, former_pid: pid, was_ready: is_ready, pid, has_failed: false })
     }
 
     /// The trial after this look; `None` if it is over. `is_intact` says whether all else works that did before the
     /// restart. It is called only while k3s works.
-    pub fn after(self, state: State, now: Time, is_intact: impl FnOnce() -> bool) -> Option<Trial> {
-        let now = now.since(Time::ZERO);
-        let working = match state {
-            State::Off => return None,
-            State::Up { pid, is_ready } if pid != self.former_pid && (is_ready || !self.was_ready) => {
-                self.working.filter(|(known, _)| *known == pid).or(Some((pid, now)))
-            }
-            _ => None,
-        };
+    pub fn after(mut self, state: State, now: Time, is_intact: impl FnOnce() -> bool) -> Option<Trial> {
+        if let State::Up { pid, .. } = state
+            && pid != self.pid
+        {
+            self.pid = pid;
+            self.judge.interrupt();
+        }
 
-        let has_failed = self.has_failed || state == State::Failing || now >= self.began + TIMEOUT;
-        let has_passed = working.is_some_and(|(_, since)| now >= since + STEADY_TIME) && is_intact();
-        (!has_passed).then_some(Trial { working, has_failed, ..self })
+        let sight = match state {
+            State::Off => return None,
+            State::Failing => Sight::Crashing,
+            State::Up { pid, is_ready } if pid != self.former_pid && (is_ready || !self.was_ready) && is_intact() => {
+                Sight::Working
+            }
+            State::Up { .. } | State::Starting => Sight::Broken,
+        };
+        match self.judge.look(now, sight, K3S_STEADY_TIME) {
+            Verdict::Passed => None,
+            Verdict::Failed => Some(Trial { has_failed: true, ..self }),
+            Verdict::Open => Some(self),
+        }
     }
 }
 
@@ -84,13 +81,14 @@ mod tests {
         let unready = |pid| Up { pid, is_ready: false };
 
         for (before, looks, has_failed) in [
-            (ready(1), vec![(5, ready(1)), (15, ready(1))], Some(false)),
-            (ready(1), vec![(5, ready(2)), (15, ready(3))], Some(false)),
-            (ready(1), vec![(5, ready(2)), (15, ready(2))], None),
+            (ready(1), vec![(5, ready(1)), (65, ready(1))], Some(false)),
+            (ready(1), vec![(5, ready(2)), (65, ready(3))], Some(false)),
+            (ready(1), vec![(5, ready(2)), (55, ready(2))], Some(false)),
+            (ready(1), vec![(5, ready(2)), (65, ready(2))], None),
             (ready(1), vec![(5, unready(2)), (480, unready(2))], Some(true)),
-            (unready(1), vec![(5, unready(2)), (15, unready(2))], None),
-            (ready(1), vec![(5, Failing), (10, Starting), (15, ready(2))], Some(true)),
-            (ready(1), vec![(5, Failing), (900, ready(2)), (910, ready(2))], None),
+            (unready(1), vec![(5, unready(2)), (65, unready(2))], None),
+            (ready(1), vec![(5, Failing), (65, Failing), (70, Starting), (75, ready(2))], Some(true)),
+            (ready(1), vec![(5, Failing), (65, Failing), (900, ready(2)), (960, ready(2))], None),
             (ready(1), vec![(5, Failing), (10, Off)], None),
             (Starting, vec![(5, Failing)], None),
         ] {
@@ -109,9 +107,9 @@ mod tests {
         };
         let begun = Trial::begin(Up { pid: 1, is_ready: true }, Time::ZERO);
 
-        let waiting = look(look(begun, 5, false), 60, false);
+        let waiting = look(look(begun, 5, false), 70, false);
         let failed = look(waiting, 480, false);
         assert_eq!([waiting, failed].map(|it| it.map(|trial| trial.has_failed)), [Some(false), Some(true)]);
-        assert_eq!(look(failed, 490, true), None);
+        assert_eq!(look(look(failed, 490, true), 550, true), None);
     }
 }

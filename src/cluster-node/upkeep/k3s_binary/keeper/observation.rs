@@ -1,0 +1,55 @@
+//! What this process has seen of the new k3s. After a power cut it begins anew.
+
+use std::time::Duration;
+
+use crate::judge::{Judge, K3S_STEADY_TIME, K3S_TIMEOUT, Sight, Verdict};
+use crate::k3s_binary::{Facts, Service};
+use base::Time;
+
+/// Its times count from the start of the unit.
+pub(super) struct Observation {
+    judge: Judge,
+    /// The unit's count of starts at the last look.
+    starts: u32,
+    /// What the last checks have missed.
+    regression: Option<String>,
+}
+
+impl Observation {
+    pub fn new(facts: &Facts) -> Observation {
+        let judge = Judge::until(Time::ZERO + facts.elapsed + K3S_TIMEOUT);
+        Observation { judge, starts: facts.starts, regression: None }
+    }
+
+    /// Takes the state of the unit `k3s`. Returns the cause if the trial has failed.
+    pub fn failure(&mut self, facts: &Facts) -> Option<String> {
+        if facts.starts != self.starts {
+            self.starts = facts.starts;
+            self.judge.interrupt();
+        }
+
+        let late = || {
+            let cause = self.regression.as_deref().unwrap_or("it is not ready");
+            format!("after {} s, {cause}", K3S_TIMEOUT.as_secs())
+        };
+        let (sight, cause) = match facts.service {
+            Service::Down => (Sight::Crashing, "it does not start".to_owned()),
+            _ if facts.keeps_restarting => (Sight::Crashing, "it keeps restarting".to_owned()),
+            Service::Starting => (Sight::Broken, late()),
+            Service::Up => (Sight::Unchecked, late()),
+        };
+        (self.judge.look(Time::ZERO + facts.elapsed, sight, K3S_STEADY_TIME) == Verdict::Failed).then_some(cause)
+    }
+
+    /// Whether the time of the trial is over.
+    pub fn is_over(&self, elapsed: Duration) -> bool {
+        Time::ZERO + elapsed >= self.judge.deadline
+    }
+
+    /// Takes the result of the checks. Returns whether the trial has passed.
+    pub fn has_passed(&mut self, elapsed: Duration, regression: Option<String>) -> bool {
+        let sight = if regression.is_some() { Sight::Broken } else { Sight::Working };
+        self.regression = regression.or(self.regression.take());
+        self.judge.look(Time::ZERO + elapsed, sight, K3S_STEADY_TIME) == Verdict::Passed
+    }
+}
