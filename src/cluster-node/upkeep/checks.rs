@@ -1,9 +1,10 @@
-//! What every trial compares: a change is good if what worked before it still works. Only a check that has passed
-//! before counts, so neither an old fault nor a new kind of check fails a trial.
+//! What every trial compares: a change has failed if the node has an error that it did not have before, or if something
+//! that worked has failed or vanished. Only a check that has passed before counts, so an old fault fails no trial.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use findings::{Finding, Findings, Kind, Severity};
 use units::control::status::UnitStatus;
@@ -32,12 +33,26 @@ pub enum Check {
     PodTraffic,
     /// The channel's index can be read.
     Channel,
+    /// The image accepts the signature of its own upgrade file, and so that of the channel's next release.
+    Signature,
+    /// The node has no error but these, each as `KIND/KEY`.
+    NoErrorBut(BTreeSet<String>),
 }
 
 impl Check {
     /// Whether it also fails when another computer is off: the DHCP server, the peers, or the channel's server.
     pub fn depends_on_others(&self) -> bool {
         matches!(self, Check::Address | Check::Peer | Check::Channel)
+    }
+
+    /// Whether it can fail during a trial for a cause that has nothing to do with the change.
+    pub fn may_fail_anyway(&self) -> bool {
+        self.depends_on_others() || self.needs_kubernetes() || matches!(self, Check::NoErrorBut(_))
+    }
+
+    /// Whether 0.3.0 can read it.
+    pub(crate) fn is_in_all_releases(&self) -> bool {
+        !matches!(self, Check::Signature | Check::NoErrorBut(_))
     }
 
     /// Whether it needs k3s on this node, and the API of Kubernetes.
@@ -49,17 +64,37 @@ impl Check {
     }
 }
 
+/// Reads a check. One of a later version is `None`.
+pub(crate) fn known_check<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Check>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Stored {
+        Known(Check),
+        Other(IgnoredAny),
+    }
+    Ok(if let Stored::Known(check) = Stored::deserialize(input)? { Some(check) } else { None })
+}
+
+pub(crate) fn known_checks<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeSet<Check>, D::Error> {
+    #[derive(Deserialize)]
+    struct Stored(#[serde(deserialize_with = "known_check")] Option<Check>);
+    Ok(Vec::<Stored>::deserialize(input)?.into_iter().filter_map(|stored| stored.0).collect())
+}
+
 /// The checks that were run, each with its finding if it has failed. A check that does not apply has no entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Results(pub BTreeMap<Check, Result<(), Finding>>);
 
 impl Results {
-    /// The checks of PID 1's units, given the node's findings. A job has none, nor has a unit that is not meant to run.
+    /// The checks of PID 1's units, given the node's findings. A job has none, nor has a unit that was stopped.
     pub fn of_units(units: &[UnitStatus], findings: &Findings) -> Results {
         let held = held_units(units);
         let applies = |unit: &&UnitStatus| {
             let is_held = unit.name == TRIAL_UNIT || held.contains(&*unit.name);
-            unit.schedule.is_none() && !matches!(unit.state, Off | Skipped) && !is_held
+            // The settings turn these on and off, and they have checks of their own.
+            let is_optional = unit.name == "ssh" || unit.name.starts_with("k3s");
+            let is_off = unit.state == Off || unit.state == Skipped && is_optional;
+            unit.schedule.is_none() && !is_off && !is_held
         };
 
         Results(
@@ -69,6 +104,23 @@ impl Results {
                 .map(|unit| (Check::Unit(unit.name.clone()), unit_result(unit, findings)))
                 .collect(),
         )
+    }
+
+    /// Adds the checks of the node's errors: those that are among `only`, or else one that passes by allowing them.
+    pub fn add_errors(&mut self, only: Option<&BTreeSet<Check>>, findings: impl Fn() -> Findings) {
+        let id = |error: &Finding| format!("{}/{}", error.kind.word(), error.key);
+        let Some(only) = only else {
+            self.0.insert(Check::NoErrorBut(findings().errors().map(id).collect()), Ok(()));
+            return;
+        };
+
+        // The fault of a peer is none of the change. k3s has its own checks, which know when it is held back.
+        let counts = |error: &&Finding| error.peers.is_empty() && !matches!(error.kind, Kind::K3s | Kind::K3sBinary);
+        for check in only {
+            let Check::NoErrorBut(known) = check else { continue };
+            let new = findings().errors().filter(counts).find(|error| !known.contains(&id(error))).cloned();
+            self.0.insert(check.clone(), new.map_or(Ok(()), Err));
+        }
     }
 
     /// The checks that have passed.
@@ -130,4 +182,44 @@ fn held_units(units: &[UnitStatus]) -> BTreeSet<&str> {
         }
     }
     held
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Check, Finding, Findings, Kind, Results, UnitState, UnitStatus};
+
+    #[test]
+    fn only_a_new_error_of_the_node_itself_is_a_regression() {
+        let disk = |point| Finding::error(Kind::DataDisks, point, "it is gone", "");
+        let mut before = Results::default();
+        before.add_errors(None, || Findings::from_iter([disk("/a")]));
+        let before = before.passed();
+
+        let fails = |finding: &Finding| {
+            let mut results = Results::default();
+            results.add_errors(Some(&before), || Findings::from_iter([finding.clone()]));
+            results.regressions(&before).next().is_some()
+        };
+        assert!(fails(&disk("/b")));
+        for other in [
+            disk("/a"),
+            Finding::warning(Kind::DataDisks, "/b", "it is slow", ""),
+            Finding::error(Kind::Tunnel, "paths", "no path", "").with_peers(["pc2".to_owned()]),
+            Finding::error(Kind::K3s, "", "it is not Ready", ""),
+        ] {
+            assert!(!fails(&other), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_unit_whose_condition_has_vanished_is_a_regression_and_a_stopped_one_is_none() {
+        let results = |state| {
+            let unit = |name: &str| UnitStatus { name: name.to_owned(), state, ..UnitStatus::default() };
+            Results::of_units(&["watchdog", "k3s"].map(unit), &Findings::default())
+        };
+        let before = results(UnitState::Up).passed();
+        let failed = |state| Vec::from_iter(results(state).regressions(&before).map(|(check, _)| check.clone()));
+        assert_eq!(failed(UnitState::Skipped), [Check::Unit("watchdog".to_owned())]);
+        assert_eq!(failed(UnitState::Off), []);
+    }
 }

@@ -80,6 +80,25 @@ fn a_login_is_tested_without_a_trace_and_units_that_need_not_run_fail_no_trial()
 
 /// Tags: long
 #[test]
+fn an_image_that_drops_the_owners_units_or_would_refuse_its_successor_is_rolled_back() {
+    need!("an_image_that_drops_the_owners_units", no_machines());
+    let site = Site::new();
+    let machine = site.plan(1).settings(&site.channel("3d")).start();
+    machine.settles_on("1");
+    let unit = "unit.web = {exec = [\"sleep\", \"9999\"], needs = [\"upgrade-soak\"]}";
+    machine.run(&format!("mkdir -p /config/units.d && echo '{unit}' >/config/units.d/web.toml && initctl reload"));
+
+    install_briefly(&site, &machine, "2", "sed -i s/unit.upgrade-soak/unit.renamed/ etc/cluster-os/units.d/40-*");
+    let told = rolls_back(&machine, "2", Check::NoErrorBut([].into()));
+    assert!(told.contains("units.d of the partition config is left out"), "{told}");
+
+    install_briefly(&site, &machine, "3", &format!("echo {} >etc/cluster-os/upgrade.pub", release::public_key()));
+    let told = rolls_back(&machine, "3", Check::Signature);
+    assert!(told.contains("would refuse the channel's next release"), "{told}");
+}
+
+/// Tags: long
+#[test]
 fn an_image_that_breaks_logins_or_services_is_rolled_back_also_with_a_damaged_baseline() {
     need!("an_image_that_breaks_logins_or_services", no_machines());
     let site = Site::new();

@@ -194,7 +194,8 @@ impl World {
             self.log(NAMES[at], format!("k3s-binary: {action:?}").split('(').next().unwrap_or_default());
         }
 
-        let results = self.run_checks(at, None);
+        let trial = self.machines[at].system().binary.keeper.trial().filter(|_| action == Action::RepeatChecks);
+        let results = self.run_checks(at, trial.map(|trial| &trial.before));
         let (disk, system) = self.machines[at].running();
         let store = &mut disk.k3s;
         let keeper = &mut system.binary.keeper;

@@ -139,7 +139,8 @@ impl World {
     }
 
     pub fn poll_trial(&mut self, at: usize) {
-        let checks = self.run_checks(at, None);
+        let expected = self.machines[at].system().trial.as_ref().map(|trial| trial.checks());
+        let checks = self.run_checks(at, expected.as_ref());
         let health = Health { checks, kubernetes: Some(self.observe_pods(at)) };
         let Machine { disk, system: Some(system), .. } = &mut self.machines[at] else { return };
         let Some(trial) = &mut system.trial else { return };

@@ -9,7 +9,7 @@ use clusteros_init::cluster::clocks::{Comparison, Reading, Source};
 use clusteros_init::control::status::{HistoryEntry, UnitStatus};
 use clusteros_init::findings::connection::Connection;
 use clusteros_init::findings::file_system::{FileSystem, STATE_DIRECTORY};
-use clusteros_init::findings::{Findings, Kind, Severity, legacy_key, unit};
+use clusteros_init::findings::{Finding, Findings, Kind, Severity, legacy_key, unit};
 use clusteros_init::logs::line::stamp;
 use clusteros_init::unit::UnitState::{self, Backoff, Done, Failed, Starting, Up};
 use clusteros_init::upkeep::checks::{Check, Results};
@@ -42,7 +42,7 @@ impl World {
         let system = machine.system();
         let channel = machine.agent.iter().flat_map(|agent| &agent.channel);
 
-        let mut all = Vec::from_iter(self.file_systems(at).iter().flat_map(FileSystem::findings));
+        let mut all = self.errors(at).to_vec();
         all.extend(disk.smart.findings());
         all.extend(
             disk.boots.findings(&system.boot(now), UnixTime::from_secs(now), |at| stamp(at.millis()).to_string()),
@@ -63,6 +63,13 @@ impl World {
         all.into_iter().collect()
     }
 
+    /// The findings that can fail [`Check::NoErrorBut`]. The whole list would be too slow for each look of a trial.
+    fn errors(&self, at: usize) -> Findings {
+        let left_out = self.shows(at, Flaw::DroppedUnits);
+        let left_out = left_out.then(|| Finding::error(Kind::Config, "units.d", "units.d is left out", "correct it"));
+        self.file_systems(at).iter().flat_map(FileSystem::findings).chain(left_out).collect()
+    }
+
     /// Runs all checks of a trial, or `only` these.
     pub fn run_checks(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Results {
         let units = self.units(at);
@@ -73,6 +80,7 @@ impl World {
             (Check::Login, self.runs_ssh(at)),
             (Check::Peer, self.has_peer(at)),
             (Check::Channel, self.reads_channel(at)),
+            (Check::Signature, !self.shows(at, Flaw::OtherKey)),
             (Check::Kubernetes, self.is_ready(at)),
             (Check::PodTraffic, self.is_ready(at) && !self.shows(at, Flaw::PodTraffic)),
         ];
@@ -86,6 +94,7 @@ impl World {
         }
 
         results.0.retain(|check, _| only.is_none_or(|only| only.contains(check)));
+        results.add_errors(only, || self.errors(at));
         results
     }
 
@@ -160,7 +169,11 @@ impl World {
         let backup = unit_status("backup", runs.filter(|(_, time)| *time <= self.now));
         let backup = UnitStatus { schedule: Some("* * * * *".to_owned()), ..backup };
 
-        vec![agent, ssh, self.service(at, "web", self.is_service_crashing(at)), backup, self.k3s_unit(at)]
+        let mut units = vec![agent, ssh, self.k3s_unit(at)];
+        if !self.shows(at, Flaw::DroppedUnits) {
+            units.extend([self.service(at, "web", self.is_service_crashing(at)), backup]);
+        }
+        units
     }
 
     fn k3s_unit(&self, at: usize) -> UnitStatus {

@@ -96,6 +96,9 @@ impl World {
             }
             return self.refuse(at, "the download has failed");
         }
+        if self.shows(at, Flaw::OtherKey) {
+            return self.refuse(at, "its signature is not of this system's key");
+        }
         let server_program = self.machines[at].is_server.then(|| "k3s".to_owned());
         let kubernetes = Expectation::of(&self.observe_pods(at), Some("pause".to_owned()), server_program);
         self.log(NAMES[at], format_args!("has installed {version}; expects pods: {}", kubernetes.is_some()));

@@ -19,6 +19,10 @@ pub enum Flaw {
     Logins,
     /// The owner's service keeps restarting.
     Service,
+    /// Its boot leaves out the owner's units.
+    DroppedUnits,
+    /// It does not trust the key that signs the channel.
+    OtherKey,
     /// It gets no packet from a peer.
     Mesh,
     /// It cannot read the channel.
@@ -43,13 +47,15 @@ pub enum Quality {
     OnArchitecture(Flaw, &'static str),
 }
 
-pub const BROKEN: [Quality; 17] = [
+pub const BROKEN: [Quality; 19] = [
     Quality::Broken(Flaw::Panic),
     Quality::Broken(Flaw::Reset),
     Quality::Broken(Flaw::FailedSsh),
     Quality::Broken(Flaw::CrashingSsh),
     Quality::Broken(Flaw::Logins),
     Quality::Broken(Flaw::Service),
+    Quality::Broken(Flaw::DroppedUnits),
+    Quality::Broken(Flaw::OtherKey),
     Quality::Broken(Flaw::Mesh),
     Quality::Broken(Flaw::Channel),
     Quality::Broken(Flaw::K3s),

@@ -5,6 +5,7 @@
 mod login;
 mod network;
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use crate::{Survey, sources};
@@ -43,23 +44,29 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
         Ok(config) => check(config),
         Err(failure) => Some(Err(Finding::from_message(Severity::Error, Kind::InvalidConfig, "", &failure.text))),
     };
-    let mesh_fault = || {
-        let findings = Survey::without_kubernetes(host).findings;
-        findings.errors().find(|it| matches!(it.kind, Kind::Agent | Kind::Mesh | Kind::Tunnel)).cloned()
-    };
+    let all_findings = LazyCell::new(|| Survey::without_kubernetes(host).findings);
+    let mesh_fault =
+        || all_findings.errors().find(|it| matches!(it.kind, Kind::Agent | Kind::Mesh | Kind::Tunnel)).cloned();
     let unit = |name: &str| units.iter().find(|unit| unit.name == name && unit.state != UnitState::Off);
+    let of_kubernetes = |config: &Config| match units.iter().find(|unit| unit.name == "k3s") {
+        None if config.is_k3s_enabled() && !units.is_empty() => {
+            Some(Err(Finding::error(Kind::K3s, "no-unit", "the unit k3s is missing", "see 'initctl status'")))
+        }
+        _ => kubernetes(paths, config, unit("k3s")?),
+    };
     let checks: [(Check, &dyn Fn() -> Outcome); 7] = [
         (Check::Address, &|| Some(network::address())),
         (Check::K3sSupply, &|| k3s_supply(host)),
         (Check::Login, &|| login::check(host, &units)),
         (Check::Peer, &|| Some(network::peer(paths).map_err(|silence| mesh_fault().unwrap_or(silence)))),
-        (Check::Kubernetes, &|| with_config(&|config| kubernetes(paths, config, unit("k3s")?))),
+        (Check::Kubernetes, &|| with_config(&of_kubernetes)),
         (Check::PodTraffic, &|| with_config(&|config| unit("k3s").and_then(|_| network::pods(paths, config)))),
         (Check::Channel, &|| with_config(&|config| network::channel(paths, config))),
     ];
 
     let wanted = checks.into_iter().filter(|(check, _)| is_wanted(check));
     results.0.extend(wanted.filter_map(|(check, run)| Some((check, run()?))));
+    results.add_errors(only, || all_findings.clone());
     results
 }
 

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::Check;
+use crate::checks::{Check, known_checks};
 use config::k3s_binary::Checksum;
 
 /// A trial that runs or has failed. It is on the disk before the new binary is selected.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(from = "Stored", into = "Stored")]
 pub struct Trial {
     /// The new binary.
     pub binary: Checksum,
@@ -32,4 +33,42 @@ pub enum Phase {
     Stuck(String),
     /// The same, and node.yaml has named another binary since.
     Withdrawn(String),
+}
+
+/// After a rollback of the image, 0.3.0 reads this file. It would refuse a later check in `before`.
+#[derive(Deserialize, Serialize)]
+struct Stored {
+    binary: Checksum,
+    previous: Option<Checksum>,
+    before: BTreeSet<Check>,
+    #[serde(default, deserialize_with = "known_checks")]
+    later_checks: BTreeSet<Check>,
+    phase: Phase,
+}
+
+impl From<Trial> for Stored {
+    fn from(Trial { binary, previous, before, phase }: Trial) -> Stored {
+        let (before, later_checks) = before.into_iter().partition(Check::is_in_all_releases);
+        Stored { binary, previous, before, later_checks, phase }
+    }
+}
+
+impl From<Stored> for Trial {
+    fn from(Stored { binary, previous, before, later_checks, phase }: Stored) -> Trial {
+        Trial { binary, previous, before: &before | &later_checks, phase }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Check, Checksum, Phase, Trial};
+
+    #[test]
+    fn a_later_check_is_stored_where_older_releases_ignore_it() {
+        let before = [Check::Peer, Check::NoErrorBut([].into())].into();
+        let trial = Trial { binary: Checksum([1; 32]), previous: None, before, phase: Phase::Running };
+        let json = serde_json::to_value(&trial).unwrap();
+        assert_eq!(json["before"], serde_json::json!(["peer"]));
+        assert_eq!(serde_json::from_value::<Trial>(json).unwrap(), trial);
+    }
 }

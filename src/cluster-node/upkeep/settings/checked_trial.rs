@@ -161,10 +161,8 @@ impl CheckedTrial {
         let k3s_failure =
             k3s_failure.as_deref().filter(|_| !self.had_k3s_failed && self.effects.contains(&Effect::K3s));
         let regression = results.regressions(&self.checks).next();
-        let regression = regression.map(|(check, finding)| Problem {
-            text: finding.text.clone(),
-            may_be_external: check.depends_on_others() || check.needs_kubernetes(),
-        });
+        let regression = regression
+            .map(|(check, finding)| Problem { text: finding.text.clone(), may_be_external: check.may_fail_anyway() });
         let sight = match (k3s_failure, &regression) {
             (Some(_), _) => Sight::Crashing,
             (None, Some(_)) => Sight::Broken,

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use serde::de::IgnoredAny;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
-use crate::checks::Check;
-use crate::upgrade::Version;
+use crate::checks::{Check, known_check, known_checks};
 use crate::upgrade::pod_evidence::Expectation;
+use crate::upgrade::ssh_format::KeyId;
+use crate::upgrade::{Manifest, TrustedKeys, Version};
+use findings::{Finding, Kind, Severity};
 
 /// The units that make a machine a node. Images up to 0.2.0 expect only these.
 pub(crate) const BASIC_UNITS: [&str; 6] = ["network", "identity", "wg0", "gossip", "node-agent", "ssh"];
@@ -35,6 +36,9 @@ pub struct Baseline {
     /// The checks that passed before the upgrade. They stay when the image is marked good. 0.2.0 stores none.
     #[serde(default, deserialize_with = "known_checks", skip_serializing_if = "BTreeSet::is_empty")]
     pub checks: BTreeSet<Check>,
+    /// Those of the upgrade file, for [`Check::Signature`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signatures: Option<Signatures>,
     /// The check to which `wrong` belongs.
     #[serde(default, deserialize_with = "known_check", skip_serializing_if = "Option::is_none")]
     pub failed: Option<Check>,
@@ -47,21 +51,28 @@ pub struct Baseline {
     pub lacked_servers: bool,
 }
 
-/// Reads a check. One of a later version is `None`.
-fn known_check<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Check>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged)]
-    enum Stored {
-        Known(Check),
-        Other(IgnoredAny),
-    }
-    Ok(if let Stored::Known(check) = Stored::deserialize(input)? { Some(check) } else { None })
+/// What vouches for an upgrade file.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Signatures {
+    /// Its manifest, which may be signed.
+    pub manifest: String,
+    /// The key of its appended SSH signature.
+    pub signer: Option<KeyId>,
 }
 
-fn known_checks<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeSet<Check>, D::Error> {
-    #[derive(Deserialize)]
-    struct Stored(#[serde(deserialize_with = "known_check")] Option<Check>);
-    Ok(Vec::<Stored>::deserialize(input)?.into_iter().filter_map(|stored| stored.0).collect())
+impl Signatures {
+    /// The result of [`Check::Signature`] for an image of `product` that trusts these keys.
+    #[expect(clippy::result_large_err, reason = "a result is stored in a map, and not passed up through calls")]
+    pub fn check(&self, product: &str, trusted: base::Result<TrustedKeys>) -> Result<(), Finding> {
+        let cause = match trusted {
+            Ok(keys) if self.signer.is_some_and(|signer| keys.contains(&signer)) => return Ok(()),
+            Ok(keys) if Manifest::parse(self.manifest.as_bytes(), product, &keys).is_ok() => return Ok(()),
+            Ok(_) => "it does not trust the key that has signed it; build it with that key, or without any".into(),
+            Err(cause) => cause,
+        };
+        let message = format!("the image would refuse the channel's next release: {cause}");
+        Err(Finding::from_message(Severity::Error, Kind::Upgrade, "signature", message))
+    }
 }
 
 impl Baseline {
@@ -123,7 +134,18 @@ impl Baseline {
 
 #[cfg(test)]
 mod tests {
-    use super::{Baseline, Check};
+    use super::{Baseline, Check, Signatures, TrustedKeys};
+    use crate::sample_upgrade_file::{public, upgrade};
+    use crate::upgrade::ssh_format::key_of_line;
+    use crate::upgrade::ssh_signature::tests::PUBLIC_KEY;
+
+    #[test]
+    fn an_image_must_trust_one_of_the_keys_that_have_signed_it() {
+        let manifest = String::from_utf8(upgrade(1, "p x86_64", "2", b"")).unwrap();
+        let signatures = Signatures { manifest, signer: key_of_line(PUBLIC_KEY) };
+        let passes = |keys: &str| signatures.check("p x86_64", TrustedKeys::parse(keys)).is_ok();
+        assert_eq!([&public(1), PUBLIC_KEY, &public(2), "no key"].map(passes), [true, true, false, false]);
+    }
 
     #[test]
     fn older_and_newer_images_share_the_baseline() {

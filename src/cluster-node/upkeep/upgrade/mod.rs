@@ -37,7 +37,7 @@ mod version;
 pub mod window;
 
 pub use architecture::Architecture;
-pub use boot_assessment::Baseline;
+pub use boot_assessment::{Baseline, Signatures};
 pub use boot_entry::BootEntry;
 pub use manifest::Manifest;
 pub use signers::TrustedKeys;

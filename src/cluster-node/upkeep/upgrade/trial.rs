@@ -8,7 +8,7 @@ use crate::checks::{Check, Results};
 use crate::judge::{self, Judge, K3S_STEADY_TIME, Sight};
 use crate::upgrade::boot_entry::is_on_trial;
 use crate::upgrade::pod_evidence::{Expectation, Observation, Verdict};
-use crate::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
+use crate::upgrade::{Baseline, BootEntry, Signatures, UpgradeStatus, Version};
 use base::Time;
 use findings::{Finding, Severity};
 
@@ -114,6 +114,11 @@ impl Trial {
     /// What must work in Kubernetes before the image is marked good.
     pub fn expectation(&self) -> Option<&Expectation> {
         self.baseline.kubernetes.as_ref().filter(|_| self.runs_k3s)
+    }
+
+    /// What [`Check::Signature`] verifies.
+    pub fn signatures(&self) -> Option<&Signatures> {
+        self.baseline.signatures.as_ref()
     }
 
     /// The checks that must pass. The [expectation](Trial::expectation) includes [`Check::Kubernetes`].
@@ -238,7 +243,7 @@ fn describe(mut failures: Vec<(&Check, &Finding)>) -> Option<(Check, String)> {
     let (first, finding) = *failures.first()?;
     let text = match first {
         // Only these remedies still apply after the rollback.
-        Check::K3sSupply | Check::Address => finding.to_string(),
+        Check::K3sSupply | Check::Address | Check::Signature => finding.to_string(),
         _ => Vec::from_iter(failures.iter().take(MAX_NAMED_FAILURES).map(|(_, it)| &*it.text)).join("; "),
     };
     Some((first.clone(), text))

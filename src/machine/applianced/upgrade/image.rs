@@ -9,11 +9,13 @@ use sha2::{Digest, Sha256, Sha512};
 use super::{health, signature};
 use base::logging::reason;
 use k3s::k3s_binary;
-use node::Paths;
 use node::machine::image::{RunningImage, read_manifest};
+use node::{Host, Paths};
+use upkeep::checks::Check;
 use upkeep::k3s_binary::supply::{Demand, Supply};
 use upkeep::upgrade::progress::{Stage, Transfer};
-use upkeep::upgrade::{Manifest, ssh_signature, uki};
+use upkeep::upgrade::ssh_signature::{NAMESPACE, SshSignature};
+use upkeep::upgrade::{Manifest, Signatures, ssh_signature, uki};
 
 /// The size of one read. A smaller one would make the sync of each chunk slow on a USB stick.
 pub(super) const CHUNK_BYTES: usize = 4 << 20;
@@ -21,6 +23,7 @@ pub(super) const CHUNK_BYTES: usize = 4 << 20;
 /// An upgrade file for this OS, whose signature and checksum are verified.
 pub(super) struct NewImage<'a> {
     pub manifest: Manifest,
+    signatures: Signatures,
     paths: &'a Paths,
     /// What the configuration needs of the image for k3s.
     demand: Demand,
@@ -41,6 +44,8 @@ impl<'a> NewImage<'a> {
         let start = read_manifest(file).map_err(unreadable)?;
         let (length, appended) = signature::appended(file).map_err(unreadable)?;
 
+        let signer = appended.as_ref().and_then(|text| SshSignature::parse(text, NAMESPACE).ok()).map(|it| it.key);
+
         // One trusted signature is enough, so the appended one counts only if that of the manifest does not.
         let (manifest, appended) = match (Manifest::parse(&start, &running.product, &keys), appended) {
             (Err(_), Some(appended)) => (Manifest::parse_unverified(&start, &running.product)?, Some(appended)),
@@ -51,9 +56,10 @@ impl<'a> NewImage<'a> {
         }
 
         // The digest has the manifest as it was parsed, since the file may have changed.
-        let mut whole =
-            appended.map(|text| (text, Sha512::new_with_prefix(start.get(..manifest.length).unwrap_or_default())));
-        let image = NewImage { manifest, paths, demand: k3s_binary::demand(paths), file, progress };
+        let parsed = start.get(..manifest.length).unwrap_or_default();
+        let signatures = Signatures { manifest: String::from_utf8_lossy(parsed).into_owned(), signer };
+        let mut whole = appended.map(|text| (text, Sha512::new_with_prefix(parsed)));
+        let image = NewImage { manifest, signatures, paths, demand: k3s_binary::demand(paths), file, progress };
         let digest = |chunk: &[u8]| {
             whole.iter_mut().for_each(|(_, digest)| digest.update(chunk));
             Ok(())
@@ -93,7 +99,12 @@ impl<'a> NewImage<'a> {
 
     /// Stores the present health of the machine as the baseline for the trial boot of this image.
     pub fn store_baseline(&self) {
-        health::store_baseline(self.paths, &health::for_upgrade(self.paths, &self.manifest.version));
+        let mut baseline = health::for_upgrade(self.paths, &self.manifest.version);
+        if Host::new(self.paths).config_or_warn().is_some_and(|config| config.upgrade().channel.is_some()) {
+            baseline.checks.insert(Check::Signature);
+            baseline.signatures = Some(self.signatures.clone());
+        }
+        health::store_baseline(self.paths, &baseline);
     }
 
     fn read_from(

@@ -9,7 +9,7 @@ use log::{info, warn};
 
 use super::esp::{Esp, Plan, command_line};
 use super::publication::{publish, publish_current};
-use super::{health, kernel_arguments, soak};
+use super::{health, kernel_arguments, signature, soak};
 use base::Context;
 use base::bail;
 use base::logging::reason;
@@ -28,8 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The same if Kubernetes is asked, too. kubectl takes much CPU time from a node that is starting its pods.
 const KUBERNETES_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The checks that a trial does not repeat once they have passed. They fill logs, or ask a foreign server.
-const CHECKED_ONCE: [Check; 2] = [Check::Login, Check::Channel];
+/// The checks that a trial does not repeat once they have passed. They fill logs, ask a foreign server, or mount a
+/// partition.
+const CHECKED_ONCE: [Check; 3] = [Check::Login, Check::Channel, Check::Signature];
 
 /// What a good image does to the ESP.
 const TIDY: [Plan; 2] = [EspFacts::remove_leftovers, EspFacts::extend_loader];
@@ -164,7 +165,11 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
         // A check may take long, and only what is seen after the timeout makes a verdict.
         let elapsed = began.elapsed();
         let kubernetes = observer.as_ref().and_then(Observer::observe);
-        let checks = ::health::checks::run(paths, Some(&due));
+        let mut checks = ::health::checks::run(paths, Some(&due));
+        if let Some(signatures) = trial.signatures().filter(|_| due.contains(&Check::Signature)) {
+            let product = RunningImage::read(paths).map(|image| image.product).unwrap_or_default();
+            checks.0.insert(Check::Signature, signatures.check(&product, signature::trusted_keys(paths)));
+        }
         due.retain(|check| !CHECKED_ONCE.contains(check) || checks.0.get(check) != Some(&Ok(())));
 
         // The owner waives the checks by deleting the baseline. A later problem creates that file again.

@@ -92,6 +92,7 @@ impl World {
                 || machine.is_server && !self.is_ready(at) && !machine.is_restarting
                 || self.has(at, Defect::CrashingService)
                 || self.has(at, Defect::BlockedPort)
+                || self.has_unwritable_disk(at)
         };
         let has_trouble = !self.outages.is_empty() || network.has_changed || self.all().any(is_troubled);
         let has_spare = self.now == START || self.servers().filter(|at| self.is_ready(*at)).count() >= 3;
@@ -107,6 +108,7 @@ impl World {
             let fails_check = self.machines[at].flaw.is_some()
                 || !self.is_online(at)
                 || self.is_service_crashing(at)
+                || self.has_unwritable_disk(at)
                 || self.is_k3s_up(at) && network.ready >> at & 1 == 0;
             self.audit.changes.must_go_back[at].record(fails_check, self.now);
         }
@@ -115,6 +117,10 @@ impl World {
             self.audit_spread(at);
             self.audit_login(at, network);
         }
+    }
+
+    fn has_unwritable_disk(&self, at: usize) -> bool {
+        self.has(at, Defect::ReadOnlyDisk) || self.has(at, Defect::NoInodes)
     }
 
     fn bad_changes(&self, at: usize) -> Vec<Bad> {

@@ -32,6 +32,7 @@ pub enum Matter {
     Ssh,
     Service,
     Job,
+    DroppedUnits,
     ReadOnlyDisk,
     NoInodes,
     FewInodes,
@@ -55,6 +56,7 @@ static MATTERS: [(Matter, Kind, &str); Matter::Workload as usize + 1] = [
     (Matter::Ssh, Kind::Unit, "ssh"),
     (Matter::Service, Kind::Unit, "web"),
     (Matter::Job, Kind::Job, "backup"),
+    (Matter::DroppedUnits, Kind::Config, "units.d"),
     (Matter::NoInodes, Kind::Storage, "inodes"),
     (Matter::ReadOnlyDisk, Kind::Storage, "/var"),
     (Matter::FewInodes, Kind::DiskFull, "inodes"),
@@ -161,6 +163,7 @@ impl World {
         let reaching = network.reaching[at];
         let system = machine.system.as_ref();
         let is_parted = network.links[at] != network.all;
+        let has_units = !self.shows(at, Flaw::DroppedUnits);
         let plain = |is_present: bool| Truth {
             is_present,
             is_absent: !is_present,
@@ -204,8 +207,9 @@ impl World {
             Matter::K3sUnit => plain(self.is_k3s_crashing(at)),
             Matter::Soak => possible(machine.flaw.is_some() || self.may_have_failed(at)),
             Matter::Ssh => plain(matches!(machine.flaw, Some(Flaw::FailedSsh | Flaw::CrashingSsh))),
-            Matter::Service => plain(self.is_service_crashing(at)),
-            Matter::Job => defect(Defect::FailingJob),
+            Matter::Service => plain(self.is_service_crashing(at) && has_units),
+            Matter::Job => plain(self.has(at, Defect::FailingJob) && has_units),
+            Matter::DroppedUnits => plain(!has_units),
             Matter::ReadOnlyDisk => defect(Defect::ReadOnlyDisk),
             Matter::NoInodes | Matter::FewInodes => defect(Defect::NoInodes),
             Matter::FullDisk if self.audit.machines[at].muted_since.is_some() => {
