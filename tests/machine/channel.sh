@@ -45,7 +45,7 @@ cluster() {
     receive_alerts >"$run/receiver.log" 2>&1 &
 }
 refuses() {
-    publish bad && is_told "the upgrade to $bad has stopped" && all_run "$old" || return
+    publish bad && is_told "rolled back from $bad" && all_run "$old" || return
     [ "$(cat "$run"/node?/console.log | grep -ac 'Kernel panic')" = 3 ] || because "not exactly one machine has tried it"
 }
 takes() { publish good && is_told "the upgrade to $good is done: 3 of 3" && all_run "$good"$'\n'; }

@@ -91,9 +91,8 @@ nothing_is_lost() {
 }
 # `is_refused BUILD` checks that neither machine wants that release.
 is_refused() {
-    local k
-    publish "$1" || return
-    for k in 1 2; do awaits "$k" 'nothing to install' 'node-agent upgrade --channel && node-agent status' || return; done
+    local read='node-agent upgrade --channel && node-agent status'
+    publish "$1" && awaits 1 "${!1} is barred" "$read" && awaits 2 'nothing to install' "$read" || return
     runs 1 "$new" && runs 2 "$old"
 }
 

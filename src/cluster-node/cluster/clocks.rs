@@ -185,6 +185,11 @@ impl Comparison {
             format!("the clock of {name} is {difference} that of this node; check the time server there{more}");
         Some(Finding::from_message(Severity::Note, Kind::Clock, "peers", message))
     }
+
+    /// Whether this node's clock is the wrong one. That of a peer is only a note here.
+    pub fn is_own_wrong(&self) -> bool {
+        self.finding().is_some_and(|finding| finding.severity > Severity::Note)
+    }
 }
 
 /// How `one` differs from `other`, rounded so that the text stays the same from one comparison to the next.

@@ -38,7 +38,7 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     if let Some(record) = record.as_ref().filter(|record| record.soak.version > version)
         && let Some(rollback) = findings.iter_mut().find(|finding| finding.kind == Kind::Rollback)
     {
-        rollback.remedy = record.soak.remedy().to_owned();
+        rollback.remedy = record.soak.remedy();
     }
     findings.extend(record.and_then(|it| it.soak.finding(&version, it.obstacle.as_deref(), clock::unix_time())));
     findings
@@ -50,7 +50,7 @@ pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
         .filter(|_| paths.is_machine());
     let Some(settings) = settings else { return Vec::new() };
 
-    upgrade_state::scheduler(paths).findings(clock::unix_time(), &settings, &upgrade_state::ledger(paths).ledger)
+    upgrade_state::scheduler(paths).findings(&settings, &upgrade_state::ledger(paths).ledger)
 }
 
 /// A key of node.yaml with which an expelled node can make a repair stick.

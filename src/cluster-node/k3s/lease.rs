@@ -7,18 +7,17 @@ use std::time::Duration;
 use log::warn;
 
 use crate::etcd::quorum;
-use crate::restart;
+use crate::{legacy_lease, restart};
 use base::Time;
 use config::Config;
 use node::files::json::JsonFile;
-use node::machine::{appliance_status, upgrade_state};
+use node::machine::appliance_status;
 use node::report::Document;
 use node::state::config_file;
 use node::supervisor::{self, ActiveState};
 use node::upgrade_queries::Queries;
-use node::{Node, Paths, clock, lock};
+use node::{Node, Paths, clock, lock, removed};
 use upkeep::lease::{self, Answer, Grant, Members, Obstacle, Quorum, Reason, Register, Request, Urgency};
-use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::rollout::{self, RemoteAction, Report};
 
 /// The warning before an edit that restarts a server which has no spare.
@@ -38,14 +37,9 @@ fn register_path(paths: &Paths) -> PathBuf {
 pub fn take(paths: &Paths, config: &Config, reason: Reason, urgency: Urgency) -> Result<Grant, Obstacle> {
     let mut cluster = Cluster::open(paths, Node::with_config(paths, config).ok());
 
-    // A coordinator of 0.2.0 has only the ledger, and the machine that it upgrades is away during its reboot.
-    let ledger = upgrade_state::ledger(paths).ledger;
-    if let Some(attempt) = ledger.running_attempt(clock::unix_time()).filter(|_| reason != Reason::Image)
-        && attempt.node != cluster.own()
-        && !cluster.living().contains(&attempt.node)
-    {
+    if let Some(node) = legacy_lease::rebooting(paths, &mut cluster).filter(|_| reason != Reason::Image) {
         lease::release(&mut cluster, reason);
-        return Err(Obstacle::Busy(attempt.node.clone()));
+        return Err(Obstacle::Busy(node));
     }
     lease::take(&mut cluster, reason, urgency)
 }
@@ -134,14 +128,6 @@ impl Cluster<'_> {
     fn query(&self, member: &str, act: RemoteAction) -> Option<Report> {
         self.queries.as_ref()?.ask(member, &rollout::Request { run: self.own(), act, is_unattended: false })
     }
-
-    /// A member of 0.2.0 has no register. Its ledger and its trial show whether a change is under way.
-    fn legacy_answer(&self, member: &str) -> Option<Answer> {
-        let report = self.query(member, RemoteAction::Share(Ledger::default()))?;
-        let is_upgrading =
-            report.ledger?.running_attempt(clock::unix_time()).is_some_and(|attempt| attempt.node == member);
-        Some(Answer { is_busy: report.is_busy || is_upgrading, ..Answer::default() })
-    }
 }
 
 impl Members for Cluster<'_> {
@@ -157,12 +143,17 @@ impl Members for Cluster<'_> {
             .unwrap_or_default()
     }
 
+    fn is_removed(&mut self, node: &str) -> bool {
+        removed::names(self.paths).contains(node)
+    }
+
     fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, Time) -> T) -> T {
         with_register(self.paths, change)
     }
 
     fn ask(&mut self, member: &str, request: &Request) -> Option<Answer> {
-        self.query(member, RemoteAction::Lease(request.clone()))?.lease.or_else(|| self.legacy_answer(member))
+        let answer = self.query(member, RemoteAction::Lease(request.clone()))?.lease;
+        answer.or_else(|| legacy_lease::answer(member, |act| self.query(member, act)))
     }
 
     fn quorum(&mut self, down: &[String]) -> Quorum {

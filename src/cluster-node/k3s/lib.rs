@@ -21,6 +21,7 @@ mod kubectl;
 pub mod lan_address;
 mod leaks;
 pub mod lease;
+mod legacy_lease;
 mod legacy_starts;
 mod plan;
 mod registration;

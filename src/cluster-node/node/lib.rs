@@ -29,6 +29,7 @@ pub mod netconf;
 pub mod notify;
 pub mod paths;
 pub mod probe;
+pub mod removed;
 pub mod report;
 pub mod rpc;
 pub mod run;

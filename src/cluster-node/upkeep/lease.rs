@@ -176,6 +176,8 @@ pub trait Members {
     fn own(&self) -> String;
     /// The names of the other living members.
     fn living(&mut self) -> Vec<String>;
+    /// Whether the owner has removed this node from the cluster.
+    fn is_removed(&mut self, node: &str) -> bool;
     /// Passes this node's register and its time to `change`, and keeps the result.
     fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, Time) -> T) -> T;
     /// Sends a request to another member; `None` if it does not answer.
@@ -281,11 +283,13 @@ fn collect(
 }
 
 /// Asks one member for its grant. A release may have been lost, so the holder is asked whether it needs the lease.
+/// One that is no member any more has no use for it.
 fn claim_at(members: &mut impl Members, member: &str, claim: &Holder) -> Option<Answer> {
     let request = Request::Claim(claim.clone());
     let answer = ask(members, member, &request)?;
     let Some(rival) = answer.holder.as_ref().filter(|holder| holder.node != claim.node) else { return Some(answer) };
-    if ask(members, &rival.node, &Request::Show).is_none_or(|rival| rival.is_wanted) {
+    if !members.is_removed(&rival.node) && ask(members, &rival.node, &Request::Show).is_none_or(|rival| rival.is_wanted)
+    {
         return Some(answer);
     }
 
@@ -332,6 +336,7 @@ mod tests {
         own: &'static str,
         registers: BTreeMap<String, Register>,
         off: Option<&'static str>,
+        removed: Option<&'static str>,
         now: Time,
         quorum: Quorum,
         /// A node that asks for the lease after this many requests, and whether it has got it.
@@ -356,6 +361,10 @@ mod tests {
 
         fn living(&mut self) -> Vec<String> {
             ["a", "b", "c", "d"].into_iter().filter(|name| *name != self.own).map(str::to_owned).collect()
+        }
+
+        fn is_removed(&mut self, node: &str) -> bool {
+            self.removed == Some(node)
         }
 
         fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, Time) -> T) -> T {
@@ -403,6 +412,15 @@ mod tests {
         assert_eq!(cluster.take("b", Reason::Image), held("c", Reason::K3sSettings));
         cluster.off = Some("c");
         assert!(cluster.take("b", Reason::Image).is_ok());
+    }
+
+    #[test]
+    fn a_lease_ends_with_the_membership_of_its_holder() {
+        let mut cluster = Cluster::default();
+        cluster.take("c", Reason::Settings).unwrap();
+        cluster.off = Some("c");
+        cluster.removed = Some("c");
+        assert!(cluster.take("b", Reason::Settings).is_ok());
     }
 
     #[test]

@@ -83,12 +83,14 @@ fn a_login_is_tested_without_a_trace_and_units_that_need_not_run_fail_no_trial()
 fn an_image_that_drops_the_owners_units_or_would_refuse_its_successor_is_rolled_back() {
     need!("an_image_that_drops_the_owners_units", no_machines());
     let site = Site::new();
-    let machine = site.plan(1).settings(&site.channel("3d")).start();
-    machine.settles_on("1");
-    let unit = "unit.web = {exec = [\"sleep\", \"9999\"], needs = [\"upgrade-soak\"]}";
-    machine.run(&format!("mkdir -p /config/units.d && echo '{unit}' >/config/units.d/web.toml && initctl reload"));
+    let machine = site.plan(1).settings(&site.channel("3d")).units(&format!("{WEB}\nneeds = ['ssh']")).start();
 
-    install_briefly(&site, &machine, "2", "sed -i s/unit.upgrade-soak/unit.renamed/ etc/cluster-os/units.d/40-*");
+    // The image runs the step of `/init` that the stand-in lacks, and hides the units from that stand-in.
+    let renames = "sed -i s/unit.ssh/unit.renamed/ etc/cluster-os/units.d/*
+        applianced config units || true
+        sed -i s/unit.renamed/unit.ssh/ etc/cluster-os/units.d/*
+        mount -t tmpfs none config/units.d";
+    install_briefly(&site, &machine, "2", renames);
     let told = rolls_back(&machine, "2", Check::NoErrorBut([].into()));
     assert!(told.contains("units.d of the partition config is left out"), "{told}");
 

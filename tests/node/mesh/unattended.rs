@@ -72,7 +72,6 @@ fn a_good_release_is_kept_and_a_broken_one_is_rolled_back_and_reported() {
     assert!(ssh("initctl logs upgrade").contains("2 is marked good"));
 
     install("3", BROKEN);
-    site.receiver.awaits("the upgrade to 3 has stopped: n1 has rolled back");
     site.receiver.awaits("n1: rolled back from 3 to 2");
     machine.has_posted(&Kind::Upgrade);
     machine.has_posted(&Kind::Rollback);

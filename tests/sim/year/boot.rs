@@ -44,8 +44,7 @@ impl World {
         self.audit_boot(at, &version, is_trial);
         self.machines[at].image = Some(version.clone());
 
-        if let Some((flaw @ (Flaw::Panic | Flaw::Reset), _)) = flaw {
-            self.machines[at].disk.has_panic_log = flaw == Flaw::Panic;
+        if let Some((Flaw::Panic, _)) = flaw {
             return self.after(at, Timer::Boot, 30..120);
         }
         self.start_system(at, version);
@@ -67,11 +66,10 @@ impl World {
             Boot::Uncounted => unreachable!("the disk can be written"),
         };
 
-        let has_panicked = std::mem::take(&mut disk.has_panic_log);
-        if let (UpgradeStatus::RolledBack(..), Some(soak), Some(baseline)) = (&status, &mut disk.soak, &disk.baseline)
+        if let (UpgradeStatus::RolledBack(..), Some(soak)) = (&status, &mut disk.soak)
             && soak.version > version
         {
-            soak.rolled_back(UnixTime::from_secs(self.now), baseline, has_panicked);
+            soak.rolled_back(UnixTime::from_secs(self.now));
         }
 
         disk.history = History::parse(&serde_json::to_vec(&disk.history).expect("JSON")).expect("a valid history");
@@ -95,7 +93,7 @@ impl World {
             members: std::array::from_fn(|other| if other == at { Presence::Alive } else { Presence::Lost }),
         });
 
-        self.bar_if_blamed(at);
+        self.bar_if_final(at);
         self.after(at, Timer::Soak, 30..31);
         self.after(at, Timer::Binary, 1..5);
         self.after(at, Timer::AgentStart, 1..5);

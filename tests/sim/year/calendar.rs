@@ -20,6 +20,8 @@ pub const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 pub const WINDOW_SECS: u64 = 4 * HOUR;
 /// The last periods have no new fault: two with a good release, and one with a broken one.
 const CALM_PERIODS: u64 = 3;
+/// After the calendar's end, one more good release gets this many periods to reach every machine.
+pub const LAST_PERIODS: u64 = 2;
 
 /// The number of machines, and how many of them are servers. Without a server none runs k3s.
 pub type Shape = (usize, usize);
@@ -94,11 +96,13 @@ pub struct Calendar {
     pub servers: Vec<usize>,
     /// The agent whose certificate no restart renews, and when that expires.
     pub stuck_certificate: Option<(usize, u64)>,
+    /// The agent that is off in each window, from the last weeks on.
+    pub sleeper: Option<usize>,
     /// The values of `upgrade.window` and `upgrade.wait`.
     pub window: Option<&'static str>,
     pub wait_secs: u64,
     /// Each period begins with a release, and has one window at this offset.
-    period_secs: u64,
+    pub period_secs: u64,
     window_offset: u64,
     /// The times of the outages.
     troubled: Vec<Range<u64>>,
@@ -123,6 +127,7 @@ impl Calendar {
             size,
             servers: (first..first + servers).map(|at| at % size).collect(),
             stuck_certificate: None,
+            sleeper: None,
             window: Some("0 3 * * 0"),
             wait_secs: 3 * DAY,
             period_secs: 7 * DAY,
@@ -177,6 +182,11 @@ impl Calendar {
             calendar.add_edit(time, &WRONG_EDITS);
             calendar.add_edit(time + 2 * DAY, &GOOD_EDITS);
         }
+        if calendar.size >= 3 && calendar.servers.len() < calendar.size {
+            let sleeper = (calendar.servers[0] + calendar.size - 1) % calendar.size;
+            calendar.add_sleeper(sleeper, 53 - CALM_PERIODS..53 + LAST_PERIODS);
+        }
+
         let muted = calendar.next_calm(START + 40 * DAY);
         let unmuted = calendar.next_calm(muted + 30 * DAY);
         calendar.add_full_disk(muted - 3 * DAY..unmuted + 3 * DAY, muted..unmuted);
@@ -290,6 +300,13 @@ impl Calendar {
             return (0..5).for_each(|crash| self.add_outage(time + crash * 20 * MINUTE, 1, Outage::Power(1 << at)));
         }
 
+        // The service of every machine needs a NAS, which is off for a while.
+        if self.below(8) == 0 {
+            let secs = 1 + self.below(HOUR);
+            let start = if self.is_storm { time } else { self.in_window((time - START) / self.period_secs) };
+            return (0..self.size).for_each(|at| self.add_defect(start..start + secs, at, CrashingService));
+        }
+
         let limit = [15 * MINUTE, max_secs, max_secs][self.rng.below(3)];
         let secs = 1 + self.below(limit);
         for start in [time, time + self.below(secs)] {
@@ -324,6 +341,15 @@ impl Calendar {
         self.add_defect(time..time + secs, at, Defect::BlockedPort);
     }
 
+    /// Has a machine be off during the windows of these periods.
+    pub fn add_sleeper(&mut self, at: usize, periods: Range<u64>) {
+        self.sleeper = Some(at);
+        for period in periods {
+            let start = START + period * self.period_secs + self.window_offset - HOUR;
+            self.add_outage(start, WINDOW_SECS + 2 * HOUR, Outage::Power(1 << at));
+        }
+    }
+
     fn add_full_disk(&mut self, span: Range<u64>, muted: Range<u64>) {
         let at = (self.servers[0] + 3) % self.size;
         self.add_defect(span, at, Defect::FullDisk);
@@ -339,7 +365,7 @@ impl Calendar {
         self.incidents.extend([(time, Incident::Begins(outage)), (time + secs, Incident::Ends(outage))]);
     }
 
-    fn sorted(mut self) -> Calendar {
+    pub fn sorted(mut self) -> Calendar {
         self.incidents.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
         self
     }

@@ -49,9 +49,7 @@ impl World {
         );
         all.extend(system.config_view.findings());
         all.extend(image_findings::findings(&system.version, Some(&system.status), 0, UnixTime::from_secs(now)));
-        all.extend(
-            channel.flat_map(|settings| disk.scheduler.findings(UnixTime::from_secs(now), settings, &disk.ledger)),
-        );
+        all.extend(channel.flat_map(|settings| disk.scheduler.findings(settings, &disk.ledger)));
         all.extend(self.units(at).iter().filter_map(|it| unit::finding(it, UnixTime::from_secs(now))));
         all.extend(disk.certificates.findings(UnixTime::from_secs(now), disk.renewal.is_some()));
         all.extend(self.connection(at).findings());
@@ -223,7 +221,7 @@ impl World {
         connection
     }
 
-    fn clocks(&self, at: usize) -> Comparison {
+    pub fn clocks(&self, at: usize) -> Comparison {
         let reading = |of: usize| {
             let lag = if self.has(of, Defect::WrongClock) { 3 * MINUTE } else { of as u64 };
             Reading { unix_ms: (self.now - lag) * 1000, source: Source::Server, is_established: true }

@@ -10,7 +10,7 @@ use clusteros_init::upkeep::upgrade::ledger::Ledger;
 use clusteros_init::upkeep::upgrade::manifest::Claim;
 use clusteros_init::upkeep::upgrade::rollout::{MemberState, RemoteAction, Report};
 use clusteros_init::upkeep::upgrade::scheduler::{KEEPERS, Now, PollError, Settings, Step};
-use clusteros_init::upkeep::upgrade::turn::Survey;
+use clusteros_init::upkeep::upgrade::turn::{Survey, Turn};
 
 use crate::calendar::{ARCHITECTURES, MINUTE};
 use crate::machine::{NAMES, Rollout, index};
@@ -43,10 +43,14 @@ impl World {
         }
     }
 
-    /// A clock is trusted once it has a time server, or has run for ten minutes.
+    /// A clock is set once it has a time server, or has run for ten minutes.
     fn clock(&self, at: usize) -> Now {
-        let is_trusted = self.is_online(at) || self.now >= self.machines[at].system().booted + 10 * MINUTE;
-        Now { unix: self.unix_time(), is_trusted: is_trusted && !self.machines[at].script.doubts_clock }
+        let is_set = self.is_online(at) || self.now >= self.machines[at].system().booted + 10 * MINUTE;
+        Now {
+            unix: self.unix_time(),
+            is_set: is_set && !self.machines[at].script.doubts_clock,
+            is_outvoted: self.clocks(at).is_own_wrong(),
+        }
     }
 
     /// Has `to` merge the ledger of `from`.
@@ -67,7 +71,7 @@ impl World {
         Some(report)
     }
 
-    fn share_with_all(&mut self, from: usize) -> BTreeMap<String, Report> {
+    pub fn share_with_all(&mut self, from: usize) -> BTreeMap<String, Report> {
         self.all().filter_map(|to| Some((NAMES[to].to_owned(), self.share(from, to)?))).collect()
     }
 
@@ -134,6 +138,10 @@ impl World {
         }
 
         self.audit_turn(at, &turn.attempt);
+        self.begin_turn(at, run, turn);
+    }
+
+    pub fn begin_turn(&mut self, at: usize, run: String, turn: Turn) {
         let (versions, urls) =
             turn.files.iter().map(|it| (it.version.to_string(), it.architecture.to_string())).unzip();
         let (coordinator, action) =

@@ -21,6 +21,10 @@ impl Members for Reach<'_> {
         self.world.others(self.at).filter(|to| self.world.sees(self.at, *to)).map(|to| NAMES[to].to_owned()).collect()
     }
 
+    fn is_removed(&mut self, node: &str) -> bool {
+        self.world.machines[index(node)].script.is_removed
+    }
+
     fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, Time) -> T) -> T {
         let uptime = Time::from_secs(self.world.uptime(self.at));
         change(&mut self.world.machines[self.at].running().1.register, uptime)

@@ -66,7 +66,6 @@ pub struct Disk {
     pub entries: Vec<BootEntry>,
     /// The image that has failed its soak. It boots again if the previous one fails its trial.
     pub fallback: Option<Version>,
-    pub has_panic_log: bool,
     pub soak: Option<Soak>,
     pub node_yaml: Vec<u8>,
     pub k3s: binary::Store,

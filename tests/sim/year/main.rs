@@ -6,8 +6,8 @@
 //! says what happens, and `audit` compares what the machines do and say with that.
 //!
 //! A year has weekly releases, of which a third have a [`release::Flaw`], good and wrong [edits](owner::Edit), power cuts,
-//! partitions, crashes, a dead disk, an expiring certificate, and each [`calendar::Defect`]. A storm is four days in which
-//! these overlap. `scenes` has short scripts on the same world.
+//! partitions, crashes, outages of a NAS, a dead disk, an expiring certificate, a machine that is off in each window, and
+//! each [`calendar::Defect`]. A storm is four days in which these overlap. `scenes` has short scripts on the same world.
 //!
 //! After each event, at most one machine may have run a change that fails within its trial, no change may have cost etcd
 //! its quorum, and exactly the keys of the newest version that has reached a machine must log in there.
@@ -15,7 +15,8 @@
 //!
 //! Each lasting fault must be reported within ten minutes, once a day while it is open and not muted, and when it has
 //! ended. Each line of an alert must be true. At the end each machine must have the last good release and the last
-//! cluster.yaml.
+//! cluster.yaml. One more good release must then reach every machine within two windows, or else by a command that a
+//! post has named.
 //!
 //! `YEAR_SEED` is the first seed. `YEARS` and `STORMS` are the numbers of runs. A failure prints its seed and its last
 //! `YEAR_EVENTS` events, and `--nocapture` shows the totals of each run.
@@ -25,6 +26,7 @@ mod audit;
 mod binary;
 mod boot;
 mod calendar;
+mod command;
 mod configuration;
 mod health;
 mod keeper;

@@ -106,7 +106,7 @@ impl World {
         let checks = self.run_checks(at, None).passed();
         let baseline = Baseline { kubernetes, ..Baseline::new(version.to_string(), checks, 1) };
         let (disk, system, agent) = self.machines[at].parts();
-        disk.soak = Some(Soak::installed(version.clone(), disk.soak.as_ref()));
+        disk.soak = (!self.is_attended).then(|| Soak::installed(version.clone(), disk.soak.as_ref()));
         disk.fallback = None;
         let before = disk.entries.clone();
         disk.entries.retain(|entry| is_retained(&before, &system.version, &entry.version));
@@ -126,7 +126,8 @@ impl World {
             return self.refuse(at, "the drain has failed");
         }
         let lacks_baseline = !had_pods && self.role(at).is_some();
-        if let Some(cause) = self.machines[at].disk.ledger.objection(lacks_baseline, self.is_needed_by_etcd(at)) {
+        let objection = self.machines[at].disk.ledger.objection(lacks_baseline, self.is_needed_by_etcd(at));
+        if let Some(cause) = objection.filter(|_| !self.is_attended) {
             return self.refuse(at, cause);
         }
 

@@ -11,8 +11,6 @@ use crate::world::World;
 pub enum Flaw {
     /// Its kernel panics before any unit starts.
     Panic,
-    /// The same without a trace, like a power cut.
-    Reset,
     FailedSsh,
     CrashingSsh,
     /// The unit `ssh` runs, and refuses every key.
@@ -47,9 +45,8 @@ pub enum Quality {
     OnArchitecture(Flaw, &'static str),
 }
 
-pub const BROKEN: [Quality; 19] = [
+pub const BROKEN: [Quality; 18] = [
     Quality::Broken(Flaw::Panic),
-    Quality::Broken(Flaw::Reset),
     Quality::Broken(Flaw::FailedSsh),
     Quality::Broken(Flaw::CrashingSsh),
     Quality::Broken(Flaw::Logins),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::UnixTime;
 use clusteros_init::upkeep::lease::{Reason, Urgency};
 use clusteros_init::upkeep::upgrade::boot_entry::BOOT_ATTEMPTS;
-use clusteros_init::upkeep::upgrade::soak::{Look, Stage};
+use clusteros_init::upkeep::upgrade::soak::{Look, Stage, watched};
 use clusteros_init::upkeep::upgrade::turn::Survey;
 use clusteros_init::upkeep::upgrade::{Baseline, BootEntry};
 
@@ -21,7 +21,6 @@ impl World {
         let Some(soak) = disk.soak.as_ref().filter(|_| system.trial.is_none()) else { return };
 
         let step = match soak.stage {
-            _ if soak.version > system.version && soak.doubted_check().is_some() => World::compare_images,
             _ if soak.version != system.version || disk.fallback.is_some() => return,
             Stage::Installed | Stage::Running { .. } => World::watch_image,
             Stage::Failed { .. } => World::leave_image,
@@ -35,26 +34,21 @@ impl World {
         if self.is_changing(at) {
             return;
         }
-        let results = self.run_checks(at, self.machines[at].disk.baseline.as_ref().map(|it| &it.checks));
+        let expected = self.machines[at].disk.baseline.as_ref().map(|it| watched(it.checks.clone()));
+        let results = self.run_checks(at, expected.as_ref());
 
         let now = self.now;
         let (disk, system) = self.machines[at].running();
         let crashes = disk.boots.findings(&system.boot(now), base::UnixTime::from_secs(now), |_| String::new());
         let crashes = crashes.into_iter().map(|crash| crash.key).collect();
-        let look = Look {
-            now: UnixTime::from_secs(now),
-            elapsed: Duration::from_secs(PAUSE_SECS),
-            results,
-            crashes,
-            has_panicked: false,
-        };
+        let look = Look { now: UnixTime::from_secs(now), elapsed: Duration::from_secs(PAUSE_SECS), results, crashes };
 
         let soak = disk.soak.as_mut().expect("a soak");
         soak.observe(&mut system.faults, &look, system.active.soak);
         if !soak.is_open() {
             let text = format!("ends its soak: {:?}", soak.stage);
             self.log(NAMES[at], text);
-            self.bar_if_blamed(at);
+            self.bar_if_final(at);
         }
     }
 
@@ -74,14 +68,7 @@ impl World {
         self.reboot(at, Cause::Upgrade);
     }
 
-    fn compare_images(&mut self, at: usize) {
-        let results = self.run_checks(at, None);
-        let elapsed = Duration::from_secs(self.uptime(at));
-        self.machines[at].disk.soak.as_mut().expect("a soak").compare(&results, elapsed);
-        self.bar_if_blamed(at);
-    }
-
-    pub fn bar_if_blamed(&mut self, at: usize) {
+    pub fn bar_if_final(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         let Some(soak) = machine.disk.soak.as_ref().filter(|soak| soak.bars()) else { return };
         machine.disk.has_untold_rollback |= !machine.disk.ledger.bars(&soak.version);

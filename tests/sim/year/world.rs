@@ -83,6 +83,8 @@ pub struct World {
     /// The share of the datagrams of alerts that get lost.
     pub loss_percent: usize,
     pub config_polls: usize,
+    /// Whether the owner's command runs a rollout.
+    pub is_attended: bool,
     pub outages: Vec<Outage>,
     timers: [[u64; HANDLERS.len()]; MACHINES],
     events: Vec<String>,
@@ -106,6 +108,7 @@ impl World {
             guests: BTreeMap::new(),
             loss_percent: 1,
             config_polls: 0,
+            is_attended: false,
             outages: Vec::new(),
             timers: [[NEVER; HANDLERS.len()]; MACHINES],
             events: Vec::new(),
@@ -140,6 +143,8 @@ impl World {
     /// Runs the whole calendar.
     pub fn run(mut self) {
         self.pass(self.calendar.end - self.now);
+        self.audit_calm();
+        self.audit_progress();
         self.audit_end();
     }
 

@@ -595,14 +595,17 @@ pub(super) struct UpgradeArgs {
     #[arg(requires = "all", value_hint = ValueHint::FilePath)]
     pub more: Vec<OsString>,
     /// Upgrade the machines of all nodes, and reboot them.
-    #[arg(long)]
+    #[arg(long, group = "rollout")]
     pub all: bool,
-    /// With --all: leave node NAME as it is; may be repeated.
-    #[arg(long, value_name = "NAME", requires = "all", value_parser = lossy_text(), allow_hyphen_values = true)]
+    /// With --all or --now: leave node NAME as it is; may be repeated.
+    #[arg(long, value_name = "NAME", requires = "rollout", value_parser = lossy_text(), allow_hyphen_values = true)]
     pub without: Vec<String>,
     /// Read upgrade.channel of node.yaml now, and do what is due; a machine does that by itself.
-    #[arg(long, conflicts_with_all = ["file", "all", "without", "confirm"])]
+    #[arg(long, conflicts_with_all = ["file", "all", "confirm"])]
     pub channel: bool,
+    /// With --channel: install its release on all running machines, in spite of wait, the window and a bar.
+    #[arg(long, group = "rollout", requires = "channel", conflicts_with_all = ["file", "confirm"])]
+    pub now: bool,
     /// As a unit: mark a new image good once its checks pass, or reboot after SECONDS; default: 600.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(value_parser = |text: &str| seconds_or(text, DEFAULT_TRIAL_TIMEOUT))]

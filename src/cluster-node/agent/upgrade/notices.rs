@@ -25,7 +25,9 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
         Standing::Soaking(left) => {
             Some(format!("this image soaks for {} more min", left.as_secs().div_ceil(60).max(1)))
         }
-        Standing::Suspended(version) => Some(format!("{version} is held: the cause of its failure may be another")),
+        Standing::Suspended(version) => {
+            Some(format!("{version} has failed here once, and gets another try after a day"))
+        }
         Standing::Retry(version) => Some(format!("{version} gets another try here, if the channel still has it")),
         Standing::Failed => None,
     });

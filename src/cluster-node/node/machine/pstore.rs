@@ -24,11 +24,6 @@ pub fn empty(paths: &Paths) {
     }
 }
 
-/// Whether the kernel before this boot of a machine has left the log of a crash.
-pub fn has_panic(paths: &Paths) -> bool {
-    !records(&paths.resolve(Path::new(MOVED)), 0).is_empty()
-}
-
 /// The log of the last crash. Another system keeps its old records, so only those after `since` count there.
 pub(crate) fn kernel_log(paths: &Paths, since: Option<SystemTime>) -> String {
     let below = |directory: &str| records(&paths.resolve(Path::new(directory)), 2);

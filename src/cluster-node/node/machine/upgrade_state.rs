@@ -7,7 +7,7 @@ use log::warn;
 use serde::{Deserialize, Serialize};
 
 use crate::files::json::JsonFile;
-use crate::{Paths, lock};
+use crate::{Paths, lock, removed};
 use findings::Finding;
 use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::scheduler::Scheduler;
@@ -87,7 +87,9 @@ pub fn record_rollback(paths: &Paths, version: &Version) {
 }
 
 pub fn scheduler(paths: &Paths) -> Scheduler {
-    SCHEDULE.intact(paths).map(|stored| stored.state).unwrap_or_default()
+    let mut scheduler = SCHEDULE.intact(paths).map(|stored| stored.state).unwrap_or_default();
+    scheduler.forget(&removed::names(paths));
+    scheduler
 }
 
 pub fn store_scheduler(paths: &Paths, scheduler: &Scheduler) -> io::Result<()> {

@@ -43,12 +43,9 @@ pub struct Baseline {
     #[serde(default, deserialize_with = "known_check", skip_serializing_if = "Option::is_none")]
     pub failed: Option<Check>,
     /// Whether a trial boot has lasted until its timeout, and `failed` is its verdict. Otherwise each boot was
-    /// interrupted, as by a power cut or a panic.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// interrupted, as by a power cut or a panic. 0.3.0 would bar the release at once if it found `has_verdict`.
+    #[serde(rename = "is_verdict", default, skip_serializing_if = "std::ops::Not::not")]
     pub has_verdict: bool,
-    /// Whether Kubernetes has failed while too many of its servers were off.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub lacked_servers: bool,
 }
 
 /// What vouches for an upgrade file.

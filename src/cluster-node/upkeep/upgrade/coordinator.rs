@@ -231,8 +231,8 @@ impl Coordinator {
             self.has_shown_drain = true;
         }
         let mut report = report.excused(&self.without);
-        // Kubernetes was broken on this node before the upgrade.
-        if self.without.contains(&target.name) && report.is_kubernetes_down && !report.is_unproven {
+        // The node was not healthy before the upgrade.
+        if self.without.contains(&target.name) && !report.is_unproven {
             report.problem = None;
         }
         report.is_back(&self.versions[target.file])

@@ -15,6 +15,7 @@ pub mod image_findings;
 pub mod initramfs;
 pub mod kernel_arguments;
 pub mod ledger;
+mod legacy_blame;
 pub mod legacy_grub;
 pub mod manifest;
 pub mod participant;

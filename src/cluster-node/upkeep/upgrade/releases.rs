@@ -28,6 +28,11 @@ impl Release {
         self.files.iter().any(|file| file.version == *version)
     }
 
+    /// Whether it has replaced the release with `version`.
+    pub fn follows(&self, version: &Version) -> bool {
+        !self.has(version) && self.files.iter().any(|file| file.version > *version)
+    }
+
     /// Whether one of the files was rolled back.
     pub fn is_barred(&self, ledger: &Ledger) -> bool {
         self.files.iter().any(|file| ledger.bars(&file.version))

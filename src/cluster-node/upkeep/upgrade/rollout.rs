@@ -90,7 +90,7 @@ pub struct Report {
     /// The living members that it has no path to, if that is all of its problem.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<String>,
-    /// Whether all of its problem is that Kubernetes does not work on it.
+    /// Whether Kubernetes does not work on it.
     #[serde(rename = "down", skip_serializing_if = "std::ops::Not::not")]
     pub is_kubernetes_down: bool,
     /// Whether its image is marked good, although its pods have not run with it yet. That is a problem.
@@ -149,7 +149,8 @@ impl Report {
     pub fn judge(&mut self, findings: &Findings, lack_of_proof: Option<String>) {
         self.is_unproven = lack_of_proof.is_some();
         self.problem = findings.problem().or(lack_of_proof);
-        self.is_kubernetes_down = self.problem.is_some() && findings.errors().all(|error| error.kind == Kind::K3s);
+        self.is_kubernetes_down = findings.errors().any(|error| error.kind == Kind::K3s)
+            || self.is_unproven && findings.errors().next().is_none();
     }
 
     /// Sets the version of the running image, and the fields that follow from its status.
@@ -218,6 +219,11 @@ impl Report {
             }
             _ => Progress::Wait("it has not booted the new image yet".to_owned()),
         }
+    }
+
+    /// Takes the errors away, since a release may be their fix. Such a machine still tests no release for the others.
+    pub(crate) fn overlook_errors(&mut self) {
+        self.is_kubernetes_down |= self.problem.take().is_some();
     }
 
     /// The problem of this node that forbids a reboot of any other one; `None` if it is healthy.
@@ -406,6 +412,49 @@ impl Plan {
         }
         Ok(plan)
     }
+
+    /// Like [`Plan::new`], for an owner who wants the channel's release now. It leaves out the members that gossip does
+    /// not show as alive, and takes the others whatever errors they have. Also returns the names of both kinds.
+    ///
+    /// # Errors
+    /// The first reason not to reboot any node now.
+    pub fn insisting(
+        own: &str,
+        members: &[(String, MemberState)],
+        files: &[Claim],
+        moves_pods: bool,
+        without: &[String],
+    ) -> Result<(Plan, Vec<String>), Obstacle> {
+        let mut excused = without.to_vec();
+        let mut away = Vec::new();
+        let mut present = Vec::new();
+        for (name, state) in members {
+            let mut state = state.clone();
+            match &mut state {
+                _ if without.contains(name) => {}
+                MemberState::Away(word) => {
+                    away.push((name.clone(), format!("gossip shows it as {word}")));
+                    excused.push(name.clone());
+                    continue;
+                }
+                MemberState::Report(report) if report.problem.is_some() => {
+                    report.overlook_errors();
+                    excused.push(name.clone());
+                }
+                _ => {}
+            }
+            present.push((name.clone(), state));
+        }
+
+        // A keeper is a coordinator for the seconds of each survey.
+        let has_rival = present
+            .iter()
+            .any(|(name, state)| name != own && matches!(state, MemberState::Report(report) if report.is_coordinator));
+        let mut plan = Plan::new(own, &present, files, moves_pods, without)
+            .map_err(|obstacle| Obstacle { is_transient: obstacle.is_transient || has_rival, ..obstacle })?;
+        plan.left_out.extend(away);
+        Ok((plan, excused))
+    }
 }
 
 #[cfg(test)]
@@ -551,6 +600,19 @@ mod tests {
         assert_eq!(refused(second.clone(), &[]), Err(text.to_owned()));
         assert_eq!(refused(second, &["c".to_owned()]), Err(text.to_owned()));
         assert!(refused(MemberState::Stranger, &["d".to_owned()]).is_err_and(|text| text.starts_with("--without d: ")));
+    }
+
+    #[test]
+    fn an_owner_who_insists_is_stopped_only_by_a_change_that_is_under_way() {
+        let insist = |report: Report| {
+            let mut all = members(&[("a", node("1")), ("b", report)]);
+            all.push(("c".to_owned(), MemberState::Away("failed")));
+            Plan::insisting("a", &all, &two(), true, &[])
+        };
+        let (plan, excused) = insist(Report { problem: Some("no disk".to_owned()), ..node("1") }).unwrap();
+        assert_eq!((names(&plan), plan.own.is_some(), plan.left_out.len()), (vec!["b"], true, 1));
+        assert_eq!(excused, ["b", "c"]);
+        assert!(insist(Report { on_trial: true, ..node("2") }).is_err());
     }
 
     #[test]

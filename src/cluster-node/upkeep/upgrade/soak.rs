@@ -1,9 +1,10 @@
 //! What a machine makes of an image that it has got without its owner. The first machine runs it for `upgrade.soak`,
-//! while the [checks](crate::checks) of its trial go on. A failure bars the release, unless it may have another cause.
+//! while the [checks](crate::checks) of its trial go on. A failure may have another cause, such as a NAS that
+//! is off, so the same machine tries once more after a day. The second failure bars the release.
 //!
 //! ```text
 //! Installed --trial--> Running --> Passed
-//!     '--------------------'-----> Failed, with a Blame
+//!     '--------------------'-----> Failed
 //! ```
 //!
 //! The keepers see the [`Standing`], and leave the machine's attempt open while there is one. So a machine that falls
@@ -15,8 +16,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::checks::{Check, Results};
+use crate::upgrade::channel::INSTALL_NOW;
 use crate::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
-use crate::upgrade::{Baseline, Version};
+use crate::upgrade::{Version, legacy_blame};
 use base::UnixTime;
 use findings::{Finding, Kind};
 
@@ -26,12 +28,10 @@ const MIN_FAULT: Duration = Duration::from_secs(10);
 const RECOVERY_FACTOR: u32 = 4;
 /// This many boots without a shutdown end the soak.
 const MAX_CRASHES: usize = 2;
-/// The time for the previous image to reach its peers and the channel after its boot.
-const NETWORK_TIMEOUT: Duration = Duration::from_secs(90);
-/// The pause before the second try of a release whose failure has no known cause.
+/// The pause before the second try of a release.
 pub const RETRY_DELAY: Duration = Duration::from_secs(86_400);
-/// This many failures bar a release, whatever their causes seemed to be.
-const MAX_FAILURES: u32 = 3;
+/// This many failures bar a release.
+const MAX_FAILURES: u32 = 2;
 /// How long a failure is listed after the machine has gone back.
 const FAILURE_LISTED: Duration = Duration::from_secs(3 * 86_400);
 
@@ -43,9 +43,6 @@ pub struct Soak {
     pub stage: Stage,
     /// How often this version has failed here.
     failures: u32,
-    /// Whether one of those failures had no known cause.
-    #[serde(default)]
-    was_unexplained: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -68,25 +65,10 @@ pub enum Stage {
         at: UnixTime,
         /// The fault, if it came after the trial. The status of the image has that of a trial.
         late_fault: Option<String>,
-        /// What has caused it.
-        blame: Blame,
+        /// Whether the release is barred.
+        #[serde(rename = "blame", with = "legacy_blame")]
+        is_final: bool,
     },
-}
-
-/// What has caused a failure.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Blame {
-    /// The image. The release is barred.
-    Image,
-    /// The image, or something that is over: a power cut, or an outage that has ended during the rollback.
-    Unknown,
-    /// This check also depends on other computers, and the previous image has yet to run it.
-    Undecided(Check),
-    /// This check fails with the previous image too.
-    Outside(Check),
-    /// Such a check works again.
-    Cleared,
 }
 
 /// What a machine tells the keepers.
@@ -97,9 +79,9 @@ pub enum Standing {
     Soaking(#[serde(with = "base::time::seconds")] Duration),
     /// Its image has failed, and still runs.
     Failed,
-    /// It has gone back from this version, which may not be at fault.
+    /// It has gone back from this version once.
     Suspended(Version),
-    /// The same, and it can try that version again.
+    /// The same, and a day has passed, so it can try that version again.
     Retry(Version),
 }
 
@@ -124,22 +106,13 @@ pub struct Look {
     pub results: Results,
     /// The keys of the machine's findings about crashes.
     pub crashes: BTreeSet<String>,
-    /// Whether the kernel before this boot has left the log of a panic.
-    pub has_panicked: bool,
 }
 
-impl Look {
-    /// Whether peers that are off would explain every fault. The channel must show that the own network works.
-    pub fn lacks_only_peers(&self) -> bool {
-        let results = &self.results.0;
-        matches!((results.get(&Check::Peer), results.get(&Check::Channel)), (Some(Err(_)), Some(Ok(()))))
-            && results.iter().all(|(check, result)| result.is_ok() || is_doubtful(check))
-    }
-}
-
-/// Whether an outage of other computers can fail `check` during a soak.
-fn is_doubtful(check: &Check) -> bool {
-    check.depends_on_others() || check.needs_kubernetes()
+/// The checks that a soak repeats, of those `before` the upgrade. The trial has shown that the image can use its
+/// channel, so only an outage of the internet would fail that check now.
+pub fn watched(mut before: BTreeSet<Check>) -> BTreeSet<Check> {
+    before.retain(|check| !matches!(check, Check::Channel | Check::Signature));
+    before
 }
 
 /// For how long each check has been failing in this boot.
@@ -148,7 +121,7 @@ pub struct Faults(BTreeMap<Check, Duration>);
 
 impl Faults {
     /// Adds a look, and returns its first fault that has lasted for `limit`.
-    fn add<'a>(&mut self, look: &'a Look, limit: Duration) -> Option<(&'a Check, &'a Finding)> {
+    fn add<'a>(&mut self, look: &'a Look, limit: Duration) -> Option<&'a Finding> {
         self.0.retain(|check, _| look.results.0.contains_key(check));
         for (check, result) in &look.results.0 {
             let time = self.0.entry(check.clone()).or_default();
@@ -160,7 +133,7 @@ impl Faults {
         }
 
         let mut lasting = look.results.0.iter().filter(|(check, _)| self.0.get(*check).is_some_and(|it| *it >= limit));
-        lasting.find_map(|(check, result)| Some((check, result.as_ref().err()?)))
+        lasting.find_map(|(_, result)| result.as_ref().err())
     }
 }
 
@@ -169,7 +142,7 @@ impl Soak {
     pub fn installed(version: Version, earlier: Option<&Soak>) -> Soak {
         match earlier.filter(|it| it.version == version) {
             Some(earlier) => Soak { stage: Stage::Installed, ..earlier.clone() },
-            None => Soak { version, stage: Stage::Installed, failures: 0, was_unexplained: false },
+            None => Soak { version, stage: Stage::Installed, failures: 0 },
         }
     }
 
@@ -180,7 +153,7 @@ impl Soak {
 
     /// Whether the version belongs into the ledger's barred ones.
     pub fn bars(&self) -> bool {
-        matches!(self.stage, Stage::Failed { blame: Blame::Image, .. })
+        matches!(self.stage, Stage::Failed { is_final: true, .. })
     }
 
     /// Whether the version has failed, and keepers must not bar it for that.
@@ -201,77 +174,35 @@ impl Soak {
         match faults.add(look, (length / 4).clamp(MIN_FAULT, DEFAULT_TRIAL_TIMEOUT)) {
             _ if length.is_zero() => self.stage = Stage::Passed,
             _ if crashes >= MAX_CRASHES => {
-                let blame = if look.has_panicked { Blame::Image } else { Blame::Unknown };
-                self.fail(look.now, Some(format!("the machine crashed or lost power {crashes} times")), blame);
+                self.fail(look.now, Some(format!("the machine crashed or lost power {crashes} times")));
             }
-            Some((check, finding)) => {
-                let blame = if is_doubtful(check) { Blame::Undecided(check.clone()) } else { Blame::Image };
-                self.fail(look.now, Some(finding.text.clone()), blame);
-            }
+            Some(finding) => self.fail(look.now, Some(finding.text.clone())),
             // After one crash the image gets the time to crash again.
             None if is_well && *ran >= length * (1 + u32::from(crashes > 0)) => self.stage = Stage::Passed,
             _ => {}
         }
     }
 
-    /// The previous image finds that the trial boots, which have left `baseline`, are used up.
-    pub fn rolled_back(&mut self, now: UnixTime, baseline: &Baseline, has_panicked: bool) {
-        let blame = match &baseline.failed {
-            _ if has_panicked => Blame::Image,
-            _ if !baseline.has_verdict => Blame::Unknown,
-            Some(check) if check.depends_on_others() || baseline.lacked_servers => Blame::Undecided(check.clone()),
-            _ => Blame::Image,
-        };
+    /// The previous image finds that the trial boots are used up.
+    pub fn rolled_back(&mut self, now: UnixTime) {
         if self.is_open() {
-            self.fail(now, None, blame);
+            self.fail(now, None);
         }
     }
 
-    fn fail(&mut self, at: UnixTime, late_fault: Option<String>, blame: Blame) {
+    fn fail(&mut self, at: UnixTime, late_fault: Option<String>) {
         self.failures += 1;
-        self.blame(at, late_fault, blame);
-    }
-
-    /// Records the cause of the last failure. One that keeps coming back is taken for the image's.
-    fn blame(&mut self, at: UnixTime, late_fault: Option<String>, blame: Blame) {
-        let is_repeated = self.failures >= MAX_FAILURES || self.was_unexplained && blame == Blame::Unknown;
-        self.was_unexplained |= blame == Blame::Unknown;
-        self.stage = Stage::Failed { at, late_fault, blame: if is_repeated { Blame::Image } else { blame } };
-    }
-
-    /// The check that the previous image is to run for [`Soak::compare`].
-    pub fn doubted_check(&self) -> Option<&Check> {
-        match &self.stage {
-            Stage::Failed { blame: Blame::Undecided(check) | Blame::Outside(check), .. } => Some(check),
-            _ => None,
-        }
-    }
-
-    /// Takes the results of the previous image, which has been running that check for `elapsed`.
-    pub fn compare(&mut self, results: &Results, elapsed: Duration) {
-        let Some(check) = self.doubted_check().cloned() else { return };
-        let Stage::Failed { at, late_fault, blame } = self.stage.clone() else { return };
-
-        let timeout = if check.needs_kubernetes() { DEFAULT_TRIAL_TIMEOUT } else { NETWORK_TIMEOUT };
-        let blame = match (blame, results.0.get(&check)) {
-            (Blame::Undecided(_), Some(Ok(()))) => Blame::Unknown,
-            (Blame::Undecided(_), _) if elapsed < timeout => return,
-            (_, Some(Err(_))) => Blame::Outside(check),
-            _ => Blame::Cleared,
-        };
-        self.blame(at, late_fault, blame);
+        self.stage = Stage::Failed { at, late_fault, is_final: self.failures >= MAX_FAILURES };
     }
 
     /// The standing of a machine whose image `running` is marked good.
     pub fn standing(&self, running: &Version, length: Duration, now: UnixTime) -> Option<Standing> {
         let soaking = |ran: Duration| Standing::Soaking(Duration::from_secs(length.saturating_sub(ran).as_secs()));
         match &self.stage {
-            Stage::Failed { at, blame, .. } if *running < self.version => match blame {
-                Blame::Image => None,
-                Blame::Cleared => Some(Standing::Retry(self.version.clone())),
-                Blame::Unknown if now.abs_diff(*at) >= RETRY_DELAY => Some(Standing::Retry(self.version.clone())),
-                _ => Some(Standing::Suspended(self.version.clone())),
-            },
+            Stage::Failed { at, is_final: false, .. } if *running < self.version => {
+                let standing = if now.abs_diff(*at) >= RETRY_DELAY { Standing::Retry } else { Standing::Suspended };
+                Some(standing(self.version.clone()))
+            }
             _ if *running != self.version => None,
             Stage::Failed { .. } => Some(Standing::Failed),
             Stage::Installed if !length.is_zero() => Some(soaking(Duration::ZERO)),
@@ -296,21 +227,18 @@ impl Soak {
             .then(|| Finding::event(Kind::Rollback, key, text, self.remedy()))
     }
 
-    /// What the owner is to do after the rollback.
-    pub fn remedy(&self) -> &'static str {
+    /// What follows from the rollback.
+    pub fn remedy(&self) -> String {
         match self.is_excused() {
-            true => "check the power and the network, which may be the cause",
-            false => "install a corrected release",
+            true => "the cause may be another, so this machine tries once more after a day".to_owned(),
+            false => format!("the release is barred: publish a corrected one, or insist with '{INSTALL_NOW}'"),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        Baseline, Blame, Check, Duration, Faults, Finding, Kind, Look, RETRY_DELAY, Results, Soak, Stage, Standing,
-        UnixTime,
-    };
+    use super::{Check, Duration, Faults, Finding, Kind, Look, RETRY_DELAY, Results, Soak, Stage, Standing, UnixTime};
 
     const SECOND: Duration = Duration::from_secs(1);
     const MINUTE: Duration = Duration::from_secs(60);
@@ -319,31 +247,23 @@ mod tests {
         Soak::installed("2".parse().unwrap(), earlier)
     }
 
-    fn results(check: &Check, fails: bool) -> Results {
-        Results(
-            [(check.clone(), if fails { Err(Finding::error(Kind::Unit, "broken", "broken", "")) } else { Ok(()) })]
-                .into(),
-        )
+    fn look(minute: u64, failed: &[(Check, bool)], crashes: &[u64]) -> Look {
+        let result = |(check, fails): &(Check, bool)| {
+            let finding = Finding::error(Kind::Unit, "broken", format!("{check:?} fails"), "");
+            (check.clone(), if *fails { Err(finding) } else { Ok(()) })
+        };
+        let crashes = crashes.iter().filter(|at| **at <= minute).map(u64::to_string).collect();
+        Look { now: UnixTime::EPOCH, elapsed: MINUTE, results: Results(failed.iter().map(result).collect()), crashes }
     }
 
-    /// Looks once a minute, and returns the minute in which a soak of 30 ends, and the blame.
-    fn run(check: &Check, fails: fn(u64) -> bool, crashes: &[u64]) -> (u64, Option<Blame>) {
-        let mut soak = installed(None);
+    /// Looks once a minute, and returns the minute in which a soak of 30 ends.
+    fn run(soak: &mut Soak, look: impl Fn(u64) -> Look) -> u64 {
         let mut faults = Faults::default();
-        let mut now = 0;
-        while soak.is_open() {
-            now += 1;
-            let crashes = crashes.iter().filter(|at| **at <= now).map(u64::to_string).collect();
-            let look = Look {
-                now: UnixTime::from_secs(now),
-                elapsed: MINUTE,
-                results: results(check, fails(now)),
-                crashes,
-                has_panicked: false,
-            };
-            soak.observe(&mut faults, &look, 30 * MINUTE);
-        }
-        (now, if let Stage::Failed { blame, .. } = soak.stage { Some(blame) } else { None })
+        let mut ends = |minute: &u64| {
+            soak.observe(&mut faults, &look(*minute), 30 * MINUTE);
+            !soak.is_open()
+        };
+        (1..999).find(&mut ends).unwrap()
     }
 
     fn standing(soak: &Soak, elapsed: Duration) -> Option<Standing> {
@@ -352,103 +272,58 @@ mod tests {
 
     #[test]
     fn only_a_lasting_or_repeated_fault_fails_a_soak() {
-        assert_eq!(run(&Check::Login, |at| (5..10).contains(&at), &[0]), (30, None));
-        assert_eq!(run(&Check::Login, |at| at >= 29, &[]), (36, Some(Blame::Image)));
-        assert_eq!(run(&Check::Login, |at| at % 2 == 0, &[]), (20, Some(Blame::Image)));
-        assert_eq!(run(&Check::Peer, |_| true, &[]), (8, Some(Blame::Undecided(Check::Peer))));
-        assert_eq!(run(&Check::Login, |_| false, &[20]), (60, None));
-        assert_eq!(run(&Check::Login, |_| false, &[20, 40]), (40, Some(Blame::Unknown)));
-    }
-
-    #[test]
-    fn a_brief_fault_is_not_blamed_for_a_lasting_one() {
-        let mut soak = installed(None);
-        let mut faults = Faults::default();
-        for now in 1..=8 {
-            let mut both = results(&Check::Channel, true);
-            both.0.extend(results(&Check::Login, now == 8).0);
-            let look = Look {
-                now: UnixTime::from_secs(now),
-                elapsed: MINUTE,
-                results: both,
-                crashes: [].into(),
-                has_panicked: false,
-            };
-            soak.observe(&mut faults, &look, 30 * MINUTE);
-        }
-        assert_eq!(soak.doubted_check(), Some(&Check::Channel));
-    }
-
-    #[test]
-    fn a_trial_without_a_verdict_is_repeated_once_after_a_day() {
-        let mut soak = installed(None);
-        // Each boot of the previous image finds the same rollback.
-        [0, 5].map(UnixTime::from_secs).into_iter().for_each(|now| soak.rolled_back(now, &Baseline::default(), false));
-        assert!(matches!(standing(&soak, RETRY_DELAY - SECOND), Some(Standing::Suspended(_))));
-        assert!(matches!(standing(&soak, RETRY_DELAY), Some(Standing::Retry(_))));
-
-        for (mut next, has_panicked) in [(installed(Some(&soak)), false), (installed(None), true)] {
-            next.rolled_back(UnixTime::EPOCH, &Baseline::default(), has_panicked);
-            assert!(next.bars());
-        }
-    }
-
-    #[test]
-    fn the_previous_image_shows_whether_the_peers_were_off() {
-        let after = |looks: &[bool]| {
-            let soak = failed_trial(None, &Check::Peer, looks);
-            (soak.bars(), standing(&soak, Duration::ZERO))
-        };
-        assert!(matches!(after(&[true, true, true]), (false, Some(Standing::Suspended(_)))));
-        assert!(matches!(after(&[true, true, true, false]), (false, Some(Standing::Retry(_)))));
-    }
-
-    /// A trial that `check` fails. `looks` says for each minute whether it fails with the previous image.
-    fn failed_trial(earlier: Option<&Soak>, check: &Check, looks: &[bool]) -> Soak {
-        let mut soak = installed(earlier);
-        soak.rolled_back(
-            UnixTime::EPOCH,
-            &Baseline { has_verdict: true, failed: Some(check.clone()), ..Baseline::default() },
-            false,
-        );
-        (0..).zip(looks).for_each(|(at, fails)| soak.compare(&results(check, *fails), MINUTE * at));
-        soak
-    }
-
-    #[test]
-    fn an_outage_that_ends_during_the_rollback_bars_a_release_only_the_second_time() {
-        for check in [Check::Address, Check::Peer, Check::Channel] {
-            let proven_outage = failed_trial(None, &check, &[true, true, true, false]);
-            for earlier in [None, Some(&proven_outage)] {
-                let soak = failed_trial(earlier, &check, &[true, false]);
-                assert!(matches!(standing(&soak, RETRY_DELAY - SECOND), Some(Standing::Suspended(_))));
-                assert!(matches!(standing(&soak, RETRY_DELAY), Some(Standing::Retry(_))));
-                assert!(failed_trial(Some(&soak), &check, &[false]).bars());
-            }
-        }
-        assert!(failed_trial(None, &Check::Login, &[]).bars());
-    }
-
-    #[test]
-    fn only_a_barred_release_is_said_to_need_a_correction() {
-        for (blame, advice) in [(Blame::Unknown, "check the power"), (Blame::Image, "a corrected release")] {
+        let end = |fails: fn(u64) -> bool, crashes: &[u64]| {
             let mut soak = installed(None);
-            soak.fail(UnixTime::EPOCH, Some("it crashed".to_owned()), blame);
-            assert!(soak.finding(&"1".parse().unwrap(), None, UnixTime::EPOCH).unwrap().remedy.contains(advice));
+            let minute = run(&mut soak, |at| look(at, &[(Check::Login, fails(at))], crashes));
+            (minute, soak.stage == Stage::Passed)
+        };
+        assert_eq!(end(|at| (5..10).contains(&at), &[0]), (30, true));
+        assert_eq!(end(|at| at >= 29, &[]), (36, false));
+        assert_eq!(end(|at| at % 2 == 0, &[]), (20, false));
+        assert_eq!(end(|_| false, &[20]), (60, true));
+        assert_eq!(end(|_| false, &[20, 40]), (40, false));
+    }
+
+    #[test]
+    fn a_brief_fault_is_not_named_in_place_of_a_lasting_one() {
+        let mut soak = installed(None);
+        run(&mut soak, |at| look(at, &[(Check::Login, at == 8), (Check::Peer, true)], &[]));
+        assert!(matches!(soak.stage, Stage::Failed { late_fault: Some(fault), .. } if fault == "Peer fails"));
+    }
+
+    #[test]
+    fn any_failure_gets_one_more_try_after_a_day() {
+        // Each boot of the previous image finds the same rollback.
+        let in_trial = |soak: &mut Soak| [0, 5].into_iter().for_each(|at| soak.rolled_back(UnixTime::from_secs(at)));
+        let in_soak = |soak: &mut Soak| _ = run(soak, |at| look(at, &[(Check::Login, true)], &[]));
+
+        for fail in [in_trial as fn(&mut Soak), in_soak] {
+            let mut soak = installed(None);
+            fail(&mut soak);
+            assert!(matches!(standing(&soak, RETRY_DELAY - SECOND), Some(Standing::Suspended(_))));
+            assert!(matches!(standing(&soak, RETRY_DELAY), Some(Standing::Retry(_))));
+            assert!(!soak.bars() && soak.remedy().contains("once more"));
+
+            let mut soak = installed(Some(&soak));
+            fail(&mut soak);
+            assert_eq!(standing(&soak, RETRY_DELAY), None);
+            assert!(soak.bars() && soak.remedy().contains("--now"));
         }
     }
 
     #[test]
-    fn absent_peers_explain_neither_a_dead_network_nor_a_failed_login() {
-        let explains = |failed: &[Check]| {
-            let all = [Check::Login, Check::Peer, Check::Kubernetes, Check::Channel];
-            let results = Results(all.iter().flat_map(|check| results(check, failed.contains(check)).0).collect());
-            Look { now: UnixTime::EPOCH, elapsed: MINUTE, results, crashes: [].into(), has_panicked: false }
-                .lacks_only_peers()
+    fn a_failure_is_stored_as_older_images_store_it() {
+        let stored = |blame: &str| {
+            let stage = format!(r#"{{"failed":{{"at":0,"late_fault":null,"blame":{blame}}}}}"#);
+            format!(r#"{{"version":"2","stage":{stage},"failures":1}}"#)
         };
-        assert!(explains(&[Check::Peer, Check::Kubernetes]));
-        assert!(!explains(&[Check::Kubernetes]));
-        assert!(!explains(&[Check::Peer, Check::Channel]));
-        assert!(!explains(&[Check::Peer, Check::Login]));
+        let read = |blame: &str| serde_json::from_str::<Soak>(&stored(blame)).unwrap();
+        assert_eq!(
+            [r#""image""#, r#""cleared""#, r#"{"outside":"peer"}"#].map(|it| read(it).bars()),
+            [true, false, false]
+        );
+        for blame in [r#""image""#, r#""unknown""#] {
+            assert_eq!(serde_json::to_string(&read(blame)).unwrap(), stored(blame));
+        }
     }
 }

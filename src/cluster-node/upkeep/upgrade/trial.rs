@@ -211,7 +211,6 @@ impl Trial {
             self.baseline.wrong = None;
             self.baseline.failed = None;
             self.baseline.has_verdict = false;
-            self.baseline.lacked_servers = false;
             TrialAction::MarkGood
         })
     }
@@ -223,7 +222,6 @@ impl Trial {
         let baseline = &mut self.baseline;
         let lacks_servers = self.lacks_servers && check == Check::Kubernetes;
         if !baseline.has_verdict || is_late && !check.depends_on_others() && !lacks_servers {
-            baseline.lacked_servers = lacks_servers;
             baseline.wrong = Some(problem.clone());
             baseline.failed = Some(check);
             baseline.has_verdict = is_late;
@@ -365,7 +363,6 @@ pub(super) mod tests {
 
         let (second, end) = boot(&mut stored, 1000, health).unwrap();
         assert_eq!([stored.kubernetes.is_none(), stored.failed.is_none()], [end == MarkGood; 2]);
-        assert_eq!(stored.lacked_servers, state(second).0 < 2);
         (second, stored.failed)
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::upgrade::Version;
+use crate::upgrade::channel::INSTALL_NOW;
 use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::manifest::Claim;
 use crate::upgrade::releases::Release;
@@ -130,6 +131,11 @@ impl<'a> Survey<'a> {
         })
     }
 
+    /// The names of the members that gossip does not show as alive.
+    fn away(self) -> impl Iterator<Item = &'a String> {
+        self.members.iter().filter(|(_, state)| matches!(state, MemberState::Away(_))).map(|(name, _)| name)
+    }
+
     /// The report of the member `name`.
     fn report(self, name: &str) -> Option<&'a Report> {
         self.reports().find(|(member, _)| *member == name).map(|(_, report)| report)
@@ -161,7 +167,7 @@ impl<'a> Survey<'a> {
             Some(MemberState::Silent | MemberState::Away(_)) => false,
             Some(MemberState::Report(_)) if self.standing(attempt).is_some() => false,
             Some(MemberState::Report(report)) => {
-                let is_as_before = !attempt.was_healthy && report.is_kubernetes_down && !report.is_unproven;
+                let is_as_before = !attempt.was_healthy && !report.is_unproven;
                 let works = report.problem.is_none() || is_as_before;
                 !report.is_busy && !report.on_trial && (works || running(report).as_ref() != Some(&attempt.version))
             }
@@ -174,28 +180,25 @@ impl<'a> Survey<'a> {
             && self.reports().all(|(_, report)| running(report).as_ref() != Some(&attempt.version))
     }
 
-    /// The number of machines that have answered and have `release`, and the number of those that lack it.
-    pub(crate) fn count(self, release: &Release) -> (usize, usize) {
-        let machines = self.reports().filter(|(_, report)| report.version.is_some());
-        let (done, behind): (Vec<_>, Vec<_>) = machines.partition(|(_, report)| has(report, release));
-        (done.len(), behind.len())
+    /// The machines that have answered, and lack `release`.
+    fn lacking(self, release: &Release) -> impl Iterator<Item = (&'a String, &'a Report)> {
+        self.reports().filter(move |(_, report)| report.version.is_some() && !has(report, release))
     }
 
     /// Whether no pod has run with `release`, while members are away. They may be all that Kubernetes lacks.
     fn awaits_test(self, release: &Release) -> bool {
-        self.members.iter().any(|(_, state)| matches!(state, MemberState::Away(_)))
+        self.away().next().is_some()
             && !self.reports().any(|(_, it)| has(it, release) && it.kubernetes.is_some() && !it.is_kubernetes_down)
     }
 
-    /// Whether the members that are not away are a majority. Of two halves, each has about every second window.
-    fn has_majority(self, window_start: UnixTime) -> bool {
+    /// Whether the members that are not away are a majority. Of two halves, that with the first name counts.
+    fn has_majority(self) -> bool {
         let voters = || self.members.iter().filter(|(_, state)| *state != MemberState::Stranger);
         let is_present = |(_, state): &&(String, MemberState)| !matches!(state, MemberState::Away(_));
         let has_first = voters().min_by_key(|(name, _)| name).is_some_and(|first| is_present(&first));
-        let is_first_half = base::text::hash(window_start.secs().to_le_bytes()).count_ones().is_multiple_of(2);
         let twice = 2 * voters().filter(is_present).count();
         let all = voters().count();
-        twice > all || twice == all && has_first == is_first_half
+        twice > all || twice == all && has_first
     }
 }
 
@@ -206,6 +209,11 @@ fn running(report: &Report) -> Option<Version> {
 /// Whether a machine runs `release`, or something newer.
 fn has(report: &Report, release: &Release) -> bool {
     running(report).zip(release.version_for(&report.architecture)).is_some_and(|(running, new)| running >= *new)
+}
+
+/// The remedy for a machine that a release has broken.
+pub(crate) fn way_out(node: &str) -> String {
+    format!("type 'node-agent rollback' on {node}, or if it is gone for good: node-agent remove {node}")
 }
 
 /// Why a member keeps the others from rebooting.
@@ -252,18 +260,11 @@ impl Troubles {
             && self.on_trial_since.values().all(|since| now.since(*since) >= MAX_TRIAL)
     }
 
-    /// Chooses the next machine for `release`, in the window that began at `window_start`. If the last attempt is still
+    /// Chooses the next machine for `release`. If the last attempt is still
     /// `open`, only its machine may be next: otherwise each build with the same fault would take one more.
-    pub fn choose(
-        &mut self,
-        now: UnixTime,
-        window_start: UnixTime,
-        survey: Survey<'_>,
-        release: &Release,
-        open: Option<&Attempt>,
-    ) -> Choice {
+    pub fn choose(&mut self, now: UnixTime, survey: Survey<'_>, release: &Release, open: Option<&Attempt>) -> Choice {
         let has_waited = self.observe(now, survey);
-        if survey.count(release).1 == 0 {
+        if survey.lacking(release).next().is_none() {
             return Choice::Done;
         }
         if !has_waited {
@@ -274,29 +275,29 @@ impl Troubles {
             (report.on_trial || report.is_unproven) && running(report).is_some_and(|version| release.has(&version))
         };
         if let Some((name, _)) = survey.reports().find(|(_, report)| is_doubtful(report)) {
-            return Choice::Blocked(format!("it does not work on {name}; see 'node-agent status' there"));
+            return Choice::Blocked(format!("it does not work on {name}; {}", way_out(name)));
         }
 
         let may_be_rival = |(name, state): &(String, MemberState)| {
             matches!(state, MemberState::Away(_)) && !self.containers.contains(name)
         };
-        if survey.members.iter().any(may_be_rival) && !survey.has_majority(window_start) {
+        if survey.members.iter().any(may_be_rival) && !survey.has_majority() {
             return Choice::Blocked(
                 "half of the members or more are missing; start them, or type 'node-agent remove NAME'".to_owned(),
             );
         }
 
-        // A machine on which only Kubernetes is broken takes part, because the release may be the fix.
+        // A machine that answers takes part, whatever errors it has.
         let mut members = survey.members.to_vec();
         let mut left_out = BTreeMap::new();
         for (name, state) in &mut members {
             let mut cause = None;
             if let MemberState::Report(report) = state {
-                report.problem.take_if(|_| report.is_kubernetes_down);
+                report.overlook_errors();
                 if has(report, release) {
                     report.version = release.version_for(&report.architecture).map(Version::to_string);
                 } else if report.kubernetes.is_some() && !report.drains_itself && !survey.can_drain {
-                    cause = Some("it is too old to drain itself; type 'node-agent upgrade --all' on a server".into());
+                    cause = Some(format!("it is too old to drain itself; type '{INSTALL_NOW}' on a server"));
                 } else {
                     cause = self.failures.get(name).and_then(|causes| causes.get(MAX_FAILED_TURNS - 1)).cloned();
                 }
@@ -314,9 +315,11 @@ impl Troubles {
                 "Kubernetes is down there, so it cannot test the release; start or remove the missing members"
                     .to_owned()
             } else if may_stop_etcd && !self.has_awaited_spare(now) {
+                let without: String = survey.away().map(|name| format!(" --without {name}")).collect();
                 format!(
                     "Kubernetes cannot spare this server; have three healthy servers, or else it is upgraded after \
-                     {SPARE_SERVER_TIMEOUT_DAYS} days, which stops the API for some minutes"
+                     {SPARE_SERVER_TIMEOUT_DAYS} days or by '{INSTALL_NOW}{without}', which stops the API for some \
+                     minutes"
                 )
             } else {
                 let was_healthy = report.problem.is_none();
@@ -329,12 +332,12 @@ impl Troubles {
         if let Some(Attempt { node, version, .. }) = open {
             let cause = left_out.remove(node).map(|cause| format!(" ({cause})")).unwrap_or_default();
             return Choice::Blocked(format!(
-                "{node} has not recovered from its upgrade to {version}{cause}; repair it, or type 'node-agent remove {node}'"
+                "{node} has not recovered from its upgrade to {version}{cause}; {}",
+                way_out(node)
             ));
         }
 
-        let mut behind = survey.reports().filter(|(_, report)| report.version.is_some() && !has(report, release));
-        let cause = behind.find_map(|(name, report)| {
+        let cause = survey.lacking(release).find_map(|(name, report)| {
             let no_file = format!("the channel has no file for {}; add one", report.architecture);
             let no_file = release.version_for(&report.architecture).is_none().then_some(no_file);
             Some(format!("{name}: {}", no_file.or_else(|| left_out.remove(name))?))

@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::upgrade::channel::INSTALL_NOW;
 use base::UnixTime;
 
 /// Maximum length. The version is part of file names.
@@ -42,7 +43,7 @@ impl Version {
         let days = (now.secs() / 86_400).checked_sub(self.day()?).filter(|days| *days > MAX_AGE_DAYS)?;
         Some(format!(
             "by this machine's clock, its image is {days} days old, and lacks the security fixes of that time; install \
-             a newer one with 'node-agent upgrade'"
+             a newer one with 'node-agent upgrade', or from a channel with '{INSTALL_NOW}'"
         ))
     }
 

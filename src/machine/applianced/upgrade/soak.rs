@@ -8,25 +8,21 @@ use std::time::{Duration, Instant};
 use log::{info, warn};
 
 use super::rollback;
-use cluster::Status;
 use k3s::{evidence, k3s_binary, lease};
-use node::health::current;
 use node::machine::image::RunningImage;
 use node::machine::soak_state::{self, FILE, Record};
-use node::machine::{appliance_status, config_state, pstore, upgrade_state};
+use node::machine::{appliance_status, config_state, upgrade_state};
 use node::state::{boots, config_file};
 use node::{Failure, Host, Paths, clock, supervisor};
 use upkeep::checks::{Check, Results};
 use upkeep::lease::{Reason, Urgency};
-use upkeep::upgrade::soak::{Faults, Look, Soak, Stage};
+use upkeep::upgrade::soak::{Faults, Look, Soak, Stage, watched};
 use upkeep::upgrade::{Baseline, Version};
 
 /// The pause between two looks is this part of the soak, within the limits below.
 const LOOKS_PER_SOAK: u32 = 60;
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
-/// How long a soak waits for peers that are off, if its failure would bar the release.
-const PEERS_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 /// Notes at the trial boot of `running` what the way back depends on.
 pub(super) fn prepare(paths: &Paths, running: &Version) {
@@ -54,10 +50,10 @@ fn legacy_record(paths: &Paths, running: &Version, baseline: &Baseline) -> Optio
         .then(|| Record::new(Soak::installed(running.clone(), None), None))
 }
 
-/// Bars the version `failed`, whose trial boots are used up, unless the cause may be another.
+/// Bars the version `failed`, whose trial boots are used up, unless it gets another try.
 pub(super) fn rolled_back(paths: &Paths, failed: &Version) {
     if let Some(mut record) = FILE.intact(paths).filter(|record| record.soak.version == *failed) {
-        record.soak.rolled_back(clock::unix_time(), &baseline(paths, failed), pstore::has_panic(paths));
+        record.soak.rolled_back(clock::unix_time());
         if record.store(paths) && record.soak.is_excused() {
             return;
         }
@@ -76,13 +72,9 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
         sleep(MIN_PAUSE);
     }
 
-    match FILE.intact(paths) {
-        Some(record) if record.soak.version == running => {
-            let failed = watch(paths, record).filter(|record| record.soak.stage != Stage::Passed);
-            failed.into_iter().for_each(|record| go_back(paths, record));
-        }
-        Some(record) if record.soak.version > running => compare(paths, record),
-        _ => {}
+    let own = FILE.intact(paths).filter(|record| record.soak.version == running);
+    if let Some(failed) = own.and_then(|record| watch(paths, record)).filter(|it| it.soak.stage != Stage::Passed) {
+        go_back(paths, failed);
     }
     Ok(())
 }
@@ -93,30 +85,22 @@ fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
     let mut last = Instant::now();
     let mut expected = None;
     let version = record.soak.version.clone();
-    let mut without_peers = Duration::ZERO;
     count_crashes(paths, &mut record);
 
     while record.soak.is_open() {
         sleep(pause(paths));
-        let expected = expected.get_or_insert_with(|| expected_checks(paths, &version));
+        let expected = expected.get_or_insert_with(|| watched(expected_checks(paths, &version)));
         let results = health::checks::run(paths, Some(expected));
         let look = look_with(paths, results, last.elapsed());
         last = Instant::now();
 
         FILE.intact(paths).filter(|stored| stored.soak.version == version && stored.soak.is_open())?;
-        let awaits_peers = !can_be_excused(&record) && look.lacks_only_peers() && are_peers_off(paths);
-        if awaits_peers && without_peers < PEERS_TIMEOUT {
-            if without_peers.is_zero() {
-                info!("the soak of {version} waits for a peer: all are off");
-            }
-            without_peers += look.elapsed;
-        } else if !is_changing(paths) {
+        if !is_changing(paths) {
             let before = record.soak.clone();
             record.soak.observe(&mut faults, &look, soak_state::length(&Host::new(paths)));
 
-            // An outage of the channel must not bar the release, and the keepers wait for a success that is stored.
-            let awaits_channel = !can_be_excused(&record) && record.soak.doubted_check() == Some(&Check::Channel);
-            if awaits_channel || !record.store(paths) && record.soak.stage == Stage::Passed {
+            // The keepers wait for a success that is stored.
+            if !record.store(paths) && record.soak.stage == Stage::Passed {
                 record.soak = before;
             }
         }
@@ -141,17 +125,12 @@ fn count_crashes(paths: &Paths, record: &mut Record) {
 
 fn look_with(paths: &Paths, results: Results, elapsed: Duration) -> Look {
     let crashes = boots::findings(paths).into_iter().map(|crash| crash.key).collect();
-    Look { now: clock::unix_time(), elapsed, results, crashes, has_panicked: pstore::has_panic(paths) }
+    Look { now: clock::unix_time(), elapsed, results, crashes }
 }
 
-/// Only a previous image that boots, and reads the record, can excuse a failure.
+/// Only a previous image that boots, and reads the record, can give the release another try.
 fn can_be_excused(record: &Record) -> bool {
     record.installer.is_some() && record.obstacle.is_none()
-}
-
-/// A peer that gossip still hears would show that the fault is in the mesh.
-fn are_peers_off(paths: &Paths) -> bool {
-    current::read(paths).is_ok_and(|document| document.peers.iter().all(|peer| peer.status != Status::Alive.word()))
 }
 
 /// After an upgrade from 0.2.0, the measure is what works at the end of the trial.
@@ -206,24 +185,6 @@ fn may_reboot(paths: &Paths) -> bool {
     let is_needed = k3s::etcd::quorum::needs_own(paths, &config);
     upgrade_state::ledger(paths).ledger.objection(false, is_needed).is_none()
         && lease::take(paths, &config, Reason::Image, Urgency::Routine).is_ok()
-}
-
-/// Runs the check that the newer image has failed, until it is known whether that image is at fault.
-fn compare(paths: &Paths, mut record: Record) {
-    let began = Instant::now();
-    while let Some(check) = record.soak.doubted_check().cloned() {
-        let results = health::checks::run(paths, Some(&BTreeSet::from([check])));
-        let Some(before) = FILE.intact(paths).filter(|stored| *stored == record) else { return };
-
-        record.soak.compare(&results, began.elapsed());
-        if record.soak.bars() {
-            upgrade_state::record_rollback(paths, &record.soak.version);
-        }
-        if record != before {
-            record.store(paths);
-        }
-        sleep(pause(paths));
-    }
 }
 
 fn pause(paths: &Paths) -> Duration {

@@ -93,10 +93,7 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
 
     // The first machine is Ready with this image, but starts no pod.
     list(directory, "2");
-    let has_stopped = |machines: &[Machine]| {
-        machines.iter().all(|it| ledger(it)["barred"] == json!(["2"]))
-            && machines.iter().any(|it| it.status().contains("the upgrade to 2 has stopped"))
-    };
+    let has_stopped = |machines: &[Machine]| machines.iter().any(|it| it.status().contains("2 has failed here once"));
     run_until(&machines, "a rollback", has_stopped);
     let rebooted = Vec::from_iter(machines.iter().filter(|machine| machine.boots().len() > 1));
     assert_eq!((rebooted.len(), versions(&machines)), (1, vec!["1".to_owned(); 3]));
@@ -112,6 +109,7 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     let is_done =
         |machines: &[Machine]| machines.iter().any(|it| it.status().contains("the upgrade to 3 is done: 3 of 3"));
     run_until(&machines, "a rollout", |all| versions(all) == ["3"; 3] && is_done(all));
+    assert!(machines.iter().all(|machine| ledger(machine)["barred"] == json!(["2"])));
     assert_eq!(boots(), before.map(|count| count + 1));
     for machine in &machines {
         assert!(!(machine.console() + &machine.status()).contains("secret"));

@@ -74,6 +74,28 @@ fn a_replaced_release_makes_room_and_too_many_are_reported() {
     assert!(machine.status().contains("releases are replaced before the machines have them"), "{}", machine.status());
 }
 
+#[test]
+fn a_barred_release_stays_in_the_status_with_a_command_that_installs_it() {
+    need!("a_barred_release_stays_in_the_status", no_machines());
+    let site = Site::new();
+    let machines = [1, 2].map(|number| site.plan(number).settings(&site.channel("3d")).start());
+    let first = &machines[0];
+    connected(&machines);
+    site.release("a", "2", ":");
+    assert!(succeeded("the release", read(first)).ends_with("UTC, for n1, n2\n"));
+
+    first.run("cat /shared/new.upgrade /shared/new.upgrade.sig >/tmp/signed && node-agent upgrade /tmp/signed");
+    first.run("node-agent rollback");
+    let line = succeeded("the barred release", read(first));
+    let (_, command) = line.split_once("2 is barred, because a machine has left it; to insist: ").expect(&line);
+    assert!(first.status().contains(&line), "{}", first.status());
+
+    // The signature is in a file beside the release.
+    let _command = first.spawn(&format!("exec {command}"));
+    machines.iter().for_each(|machine| machine.settles_on("2"));
+    assert_eq!(machines.each_ref().map(Machine::boots), [["1", "2"]; 2]);
+}
+
 /// Tags: long
 #[test]
 fn a_release_that_is_replaced_after_the_last_hourly_reading_is_not_installed() {
@@ -143,31 +165,4 @@ fn an_older_machine_that_cannot_verify_a_release_is_named_before_its_wait() {
 
     site.release("a", "2", ":");
     succeeded("the same file with another signature", read(&machines[0]));
-}
-
-/// Tags: released
-#[test]
-fn the_first_soak_after_an_older_image_waits_for_peers_that_are_off() {
-    need!("the_first_soak_after_an_older_image_waits_for_peers", no_machines().or_else(no_releases));
-    let site = Site::new();
-    let mut plan = site.plan(1).settings(&site.channel("0s").replace(", soak: 0s", ""));
-    plan.image = image_of_4d8a198();
-    let machines = [plan.start(), site.plan(2).container().start()];
-    let [machine, peer] = &machines;
-    connected(&machines);
-
-    site.release("a", "2", ":");
-    eventually("the release boots", || {
-        machine.shell("node-agent upgrade --channel");
-        machine.version() == "2"
-    });
-    let record = || machine.shell("cat /var/lib/cluster-os/upgrade-soak.json").1;
-    eventually("the first look", || record().contains("running") && !record().contains(r#""secs":0,"#));
-
-    peer.power_off();
-    eventually("the wait", || machine.console().contains("waits for a peer"));
-    let waiting = record();
-    peer.power_on();
-    eventually("the soak goes on", || record() != waiting);
-    assert!(record().contains("running"), "{}", record());
 }

@@ -42,7 +42,6 @@ fn a_release_that_loses_gossip_late_is_rolled_back_and_a_good_one_spreads_after_
     let victim = begin_soak(&site, &machines, "2");
     victim.shell("rm /usr/bin/gossipd /usr/bin/node-agent; killall -KILL gossipd node-agent");
     site.receiver.awaits("rolled back from 2 to 1 during its soak");
-    site.receiver.awaits("the upgrade to 2 has stopped");
     assert_eq!(victim.boots(), ["1", "2", "1"]);
 
     begin_soak(&site, &machines, "3");
@@ -54,18 +53,23 @@ fn a_release_that_loses_gossip_late_is_rolled_back_and_a_good_one_spreads_after_
 }
 
 #[test]
-fn an_outage_of_the_channel_during_the_soak_does_not_bar_the_release() {
-    need!("an_outage_of_the_channel_during_the_soak_does_not_bar_the_release", no_machines());
+fn an_outage_during_the_soak_bars_no_release_and_the_owner_need_not_wait_for_the_second_try() {
+    need!("an_outage_during_the_soak_bars_no_release", no_machines());
     let site = Site::new();
-    let machines = start(&site, [1]);
+    let channel = site.channel("0s").replace("soak: 0s", "soak: 40s");
+    let sync = "[unit.sync]\nexec = ['sh', '-c', 'while [ ! -e /shared/nas-is-off ]; do sleep 1; done; exit 1']";
+    let machines = [site.plan(1).settings(&site.alerts()).settings(&channel).units(sync).start()];
     let machine = begin_soak(&site, &machines, "2");
 
-    fs::remove_file(site.shared.join("channel.txt")).expect("an index");
-    site.receiver.awaits("rolled back from 2 to 1 during its soak");
-    eventually("the comparison", || machine.shell("grep outside /var/lib/cluster-os/upgrade-soak.json").0 == Some(0));
-    assert!(machine.status().contains("2 is held"), "{}", machine.status());
+    fs::write(site.shared.join("nas-is-off"), "").expect("a mark");
+    eventually("the rollback", || machine.version() == "1");
+    fs::remove_file(site.shared.join("nas-is-off")).expect("a mark");
+    let post = site.receiver.awaits("rolled back from 2 to 1 during its soak");
+    assert!(post.contains("tries once more after a day"), "{post}");
+    assert!(!machine.run("cat /var/lib/cluster-os/upgrade-ledger.json").contains(r#""barred":["2"]"#));
 
-    begin_soak(&site, &machines, "2");
+    let _command = machine.spawn("exec node-agent upgrade --channel --now");
+    machine.settles_on("2");
     assert_eq!(machine.boots(), ["1", "2", "1", "2"]);
 }
 
@@ -84,7 +88,7 @@ fn a_machine_that_keeps_crashing_in_the_soak_rolls_back() {
     }
     site.receiver.awaits("during its soak: the machine crashed or lost power 2 times");
     assert_eq!(machine.boots(), ["1", "2", "2", "2", "1"]);
-    assert!(machine.status().contains("lost power 2 times; check the power"), "{}", machine.status());
+    assert!(machine.status().contains("lost power 2 times; the cause may be another"), "{}", machine.status());
 }
 
 #[test]
@@ -97,7 +101,7 @@ fn a_held_release_is_barred_when_the_owner_installs_another() {
     site.release("a", "3", ":");
     machine.run("cat /shared/new.upgrade /shared/new.upgrade.sig >/var/signed");
     site.release("a", "2", "exit 1");
-    site.receiver.awaits("the upgrade to 2 has stopped");
+    site.receiver.awaits("rolled back from 2 to 1");
     assert!(!is_barred());
 
     machine.run("node-agent upgrade /var/signed");

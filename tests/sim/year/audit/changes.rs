@@ -260,7 +260,7 @@ impl World {
         let is_overdue = !changes.spare.is_since(self.now - 30 * DAY);
         let is_allowed = match cause {
             _ if servers == 1 => true,
-            Cause::Upgrade => is_overdue,
+            Cause::Upgrade => is_overdue || self.is_attended,
             // Gossip needs a moment to miss a server.
             Cause::FailedBoot => is_overdue || self.uptime(at) >= SPARE_WAIT_SECS || self.audit.disturbed >= lately,
             _ if servers == 2 => true,

@@ -11,7 +11,7 @@ use std::ops::Range;
 use clusteros_init::cluster::alerts::journal::News;
 use clusteros_init::cluster::alerts::post::Post;
 
-use crate::calendar::{DAY, Defect, HOUR, MACHINES, MINUTE, Machines, START};
+use crate::calendar::{DAY, Defect, HOUR, Incident, LAST_PERIODS, MACHINES, MINUTE, Machines, START};
 use crate::machine::NAMES;
 use crate::release::Quality;
 use crate::world::World;
@@ -163,18 +163,45 @@ impl World {
         }
     }
 
-    pub fn audit_end(&self) {
+    /// Checks that the machines have caught up in the last periods, which have had no new fault.
+    pub fn audit_calm(&self) {
         let good = self.releases.iter().rfind(|(_, (quality, _))| *quality == Quality::Good).expect("a release").0;
-        let edit = self.edits.last().expect("an edit");
-        let has_dead_server = self.servers().any(|at| self.machines[at].disk.is_dead);
         // A storm is too short for the upgrade of servers without a spare.
         let must_wait = self.calendar.is_storm && self.calendar.servers.len() == 2;
 
-        for at in self.all().filter(|at| !self.machines[*at].disk.is_dead) {
+        for at in self.living().filter(|at| !must_wait && self.calendar.sleeper != Some(*at)) {
+            let version = self.machines[at].image.as_ref().expect("an image");
+            assert!(version >= good, "{} has only {version}", NAMES[at]);
+        }
+    }
+
+    /// Offers a good release. Each machine must run it within two windows, or else by the command of a post.
+    pub fn audit_progress(&mut self) {
+        self.suffer(Incident::Release(Quality::Good));
+        self.pass(LAST_PERIODS * self.calendar.period_secs);
+
+        let good = self.releases.keys().next_back().cloned();
+        let lacking = |world: &World| Vec::from_iter(world.living().filter(|at| world.machines[*at].image != good));
+        if !lacking(self).is_empty() {
+            // One command upgrades all machines, so one post may stand for several.
+            let command = lacking(self).into_iter().find_map(|at| self.advised_command(at));
+            self.type_command(&command.unwrap_or_else(|| panic!("{:?} lack a release, without a post", lacking(self))));
+            assert_eq!(lacking(self), [0; 0], "the command has not worked");
+        }
+        self.pass(3 * HOUR);
+    }
+
+    fn living(&self) -> impl Iterator<Item = usize> {
+        self.all().filter(|at| !self.machines[*at].disk.is_dead)
+    }
+
+    pub fn audit_end(&self) {
+        let edit = self.edits.last().expect("an edit");
+        let has_dead_server = self.servers().any(|at| self.machines[at].disk.is_dead);
+
+        for at in self.living() {
             let name = NAMES[at];
             let system = self.machines[at].system();
-            assert!(system.version >= *good || must_wait, "{name} has only {}", system.version);
-            assert_eq!(self.flaw_of(at, &system.version), None, "the image of {name}");
             assert_eq!(system.active.keys, edit.keys, "the logins of {name}");
             if !has_dead_server {
                 assert_eq!((&system.active.values, self.build(at)), (&edit.values, edit.values.build), "{name}");
@@ -182,7 +209,7 @@ impl World {
         }
 
         let Audit { upgrades, lines, max_delay_secs, .. } = &self.audit;
-        upgrades.check_end(must_wait);
+        upgrades.check_end(self.living().count() == self.calendar.size);
         eprintln!(
             "seed {}: {} of {} releases tried, {} rollbacks, {} edits, {} bad changes, {} posts with \
              {lines:?}, the slowest after {max_delay_secs} s",

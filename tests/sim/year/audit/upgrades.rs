@@ -11,9 +11,9 @@ use clusteros_init::upkeep::upgrade::ledger::Attempt;
 use super::fault::{Debt, Fault, Truth};
 use super::machines::Matter;
 use super::{MAX_DELAY_SECS, Network, select};
-use crate::calendar::{HOUR, MACHINES, MINUTE};
+use crate::calendar::{DAY, HOUR, MACHINES, MINUTE};
 use crate::machine::{NAMES, index};
-use crate::release::{Flaw, Quality};
+use crate::release::Quality;
 use crate::world::World;
 
 /// A keeper reads the channel once an hour, and the end of a fault may be held back for half an hour.
@@ -21,8 +21,10 @@ const MAX_RECOVERY_DELAY_SECS: u64 = 2 * HOUR;
 
 #[derive(Default)]
 pub struct Rollback {
-    /// When the turn began that has led to it.
-    began: u64,
+    /// Whether a turn has followed it. One that fails before its reboot is repeated at once.
+    is_retried: bool,
+    /// How often it has happened.
+    count: usize,
     is_told: bool,
     post: Debt,
 }
@@ -34,9 +36,9 @@ pub struct Upgrades {
     last_turns: BTreeMap<Version, (usize, u64)>,
     /// When the last turn of each machine began.
     turns: [u64; MACHINES],
-    /// The machines that have rebooted into each release, and the releases whose result was posted.
+    /// The machines that have rebooted into each release, and the releases that were posted as done.
     pub tried: BTreeMap<Version, BTreeSet<usize>>,
-    results: BTreeSet<Version>,
+    done: BTreeSet<Version>,
     /// It is present while any machine has a fault that can block a rollout.
     blockage: Fault,
     channel: Fault,
@@ -45,9 +47,9 @@ pub struct Upgrades {
 }
 
 impl Upgrades {
-    pub fn check_end(&self, is_blocked: bool) {
-        assert!(self.blockage.is_told == is_blocked, "a blockage or its end is not reported");
-        assert_eq!(self.tried.keys().find(|it| !self.results.contains(it)), None, "a rollout without a result");
+    pub fn check_end(&self, is_complete: bool) {
+        assert!(!self.blockage.is_told, "the end of a blockage is not reported");
+        assert_eq!(self.done.last() == self.tried.keys().next_back(), is_complete, "the result of the last rollout");
     }
 }
 
@@ -82,8 +84,6 @@ impl World {
             let delay = rollback.post.age(network.reaching[*at] != 0, now);
             assert!(delay <= MAX_DELAY_SECS, "{}: its rollback is not reported", NAMES[*at]);
         }
-        // That the last rollout is blocked is a result too.
-        upgrades.results.extend(upgrades.tried.keys().next_back().filter(|_| upgrades.blockage.is_told).cloned());
     }
 
     fn can_block(&self, at: usize) -> bool {
@@ -115,25 +115,16 @@ impl World {
             (News::Event, Kind::Rollback, [failed, _]) => {
                 upgrades.rollbacks.get_mut(&(at, version(failed))).map(|rollback| rollback.is_told = true).is_some()
             }
-            (News::Event, Kind::Upgrade, ["stopped", name, ..]) => {
-                upgrades.results.insert(version(name));
-                let is_broken = self.releases[&version(name)].0 != Quality::Good;
-                // A rollout also stops at a machine that has neither worked nor rolled back within four hours.
-                let is_given_up = upgrades.last_turns.get(&version(name)).is_some_and(|(machine, began)| {
-                    let limit = began + 4 * HOUR;
-                    now >= limit && (is_broken || records[*machine].was_unhealthy(limit))
-                });
-                // After a failed soak the post may come before the rollback.
-                let is_leaving = upgrades.last_turns.get(&version(name)).is_some_and(|(machine, began)| {
-                    self.machines[*machine].image == Some(version(name)) && self.audit.changes.trouble.is_since(*began)
-                });
-                is_leaving || is_given_up || upgrades.rollbacks.keys().any(|(_, failed)| *failed == version(name))
-            }
-            (News::Event, Kind::Upgrade, ["done", name, count, _]) => {
-                upgrades.results.insert(version(name));
+            (News::Event, Kind::Upgrade, ["done", name]) => {
+                upgrades.done.insert(version(name));
                 let upgraded = BTreeSet::from_iter(upgrades.tried.range(version(name)..).flat_map(|(_, it)| it));
-                !matches!(self.releases[&version(name)].0, Quality::Broken(_))
-                    && upgraded.len() >= count.parse().expect("a number")
+                !matches!(self.releases[&version(name)].0, Quality::Broken(_)) && upgraded.len() == self.calendar.size
+            }
+            (news, Kind::Upgrade, [key]) if let Some(name) = key.strip_prefix("behind/") => {
+                let images = self.machines.iter().map(|machine| &machine.image);
+                let lags = images.max() > Some(&self.machines[index(name)].image);
+                let has_had_turn = upgrades.turns[index(name)] + MAX_RECOVERY_DELAY_SECS >= now || self.is_attended;
+                news == News::Recovery || lags || has_had_turn || records[at].away.is_since(now - HOUR)
             }
             (news, Kind::Upgrade, ["blocked"]) => {
                 upgrades.blockage.tell(news, sender, apart, now);
@@ -196,15 +187,15 @@ impl World {
         assert!(self.calendar.is_in_window(self.now), "a turn begins outside of the window");
         assert!(self.now >= self.releases[version].1 + self.calendar.wait_secs, "the release has not waited");
 
-        let rollback = self.audit.upgrades.rollbacks.iter().find(|((_, failed), _)| failed == version);
-        let may_be_good = matches!(
-            self.releases[version].0,
-            Quality::Good
-                | Quality::Broken(Flaw::Reset | Flaw::Mesh | Flaw::Channel)
-                | Quality::Late(Flaw::Mesh | Flaw::K3s, _)
-        );
-        let had_outage = rollback.is_some_and(|(_, rollback)| self.audit.disturbed >= rollback.began);
-        assert!(rollback.is_none() || may_be_good || had_outage, "it was rolled back before");
+        for ((at, _), rollback) in self.audit.upgrades.rollbacks.iter().filter(|((_, failed), _)| failed == version) {
+            let is_second_try = *at == index(node) && rollback.count == 1;
+            let has_passed = rollback.count == 1 && self.machines[*at].image.as_ref() == Some(version);
+            assert!(is_second_try || has_passed, "it was rolled back before");
+            assert!(self.now >= self.audit.upgrades.turns[*at] + DAY || rollback.is_retried, "the second try is early");
+        }
+        for (_, rollback) in self.audit.upgrades.rollbacks.iter_mut().filter(|((_, failed), _)| failed == version) {
+            rollback.is_retried = true;
+        }
         self.audit.upgrades.turns[index(node)] = self.now;
 
         let is_on_trial = |at: usize| self.reaches(coordinator, at) && self.machines[at].system().trial.is_some();
@@ -221,7 +212,8 @@ impl World {
         let Some(last) = self.machines[at].image.clone().filter(|last| last != version) else { return };
         if *version < last || !is_trial {
             assert!(self.flaw_of(at, &last).is_some() || self.may_have_failed(at), "a good image is rolled back");
-            self.audit.upgrades.rollbacks.entry((at, last)).or_default().began = self.audit.upgrades.turns[at];
+            let rollback = self.audit.upgrades.rollbacks.entry((at, last)).or_default();
+            rollback.count += 1;
             return;
         }
 
@@ -233,6 +225,7 @@ impl World {
         let has_failed = upgrades.rollbacks.keys().any(|(machine, _)| *machine == at);
         let tried = upgrades.tried.entry(version.clone()).or_default();
         tried.insert(at);
-        assert!(tried.len() > 1 || !self.machines[at].is_server || !has_agent || has_failed, "a server is the first");
+        let may_be_first = !self.machines[at].is_server || !has_agent || has_failed || self.is_attended;
+        assert!(tried.len() > 1 || may_be_first, "a server is the first");
     }
 }

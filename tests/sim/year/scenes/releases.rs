@@ -2,7 +2,7 @@
 
 use clusteros_init::findings::Kind;
 
-use crate::calendar::{ARCHITECTURES, Calendar, DAY, HOUR, Incident, MINUTE, Shape};
+use crate::calendar::{ARCHITECTURES, Calendar, DAY, Defect, HOUR, Incident, MINUTE, Shape};
 use crate::release::{BROKEN, Flaw, Quality};
 use crate::world::World;
 
@@ -44,7 +44,7 @@ fn each_broken_release_reaches_one_machine_and_a_later_one_is_tried() {
         let mut world = cluster((3, 3));
         world.release(quality);
         assert_eq!((world.victims(), world.versions()), (1, vec![0; 3]), "{quality:?}");
-        assert!(world.notices(&Kind::Upgrade).contains(&"stopped"), "{quality:?}");
+        assert_eq!(world.notices(&Kind::Rollback).len(), 1, "{quality:?}");
 
         world.release(Quality::Good);
         assert_eq!(world.versions(), [2; 3], "{quality:?}");
@@ -52,8 +52,8 @@ fn each_broken_release_reaches_one_machine_and_a_later_one_is_tried() {
 }
 
 #[test]
-fn a_flaw_that_looks_like_an_outage_is_barred_after_a_second_try_on_the_same_machine() {
-    for quality in [Quality::Broken(Flaw::Mesh), Quality::Late(Flaw::Mesh, 8 * MINUTE)] {
+fn a_broken_release_is_barred_after_a_second_try_on_the_same_machine() {
+    for quality in [Quality::Broken(Flaw::Panic), Quality::Broken(Flaw::Mesh), Quality::Late(Flaw::Mesh, 8 * MINUTE)] {
         let mut world = cluster((3, 3));
         world.release(quality);
         let version = world.releases.keys().next_back().expect("a release").clone();
@@ -63,6 +63,62 @@ fn a_flaw_that_looks_like_an_outage_is_barred_after_a_second_try_on_the_same_mac
         world.pass(2 * DAY);
         assert_eq!((barred(&world), world.victims(), world.versions()), (3, 1, vec![0; 3]), "{quality:?}");
     }
+}
+
+#[test]
+fn an_outage_of_a_nas_delays_a_good_release_and_a_second_one_leaves_a_command() {
+    for outages in [1, 2] {
+        let mut world = cluster((3, 1));
+        world.suffer(Incident::Release(Quality::Good));
+        for _ in 0..outages {
+            world.pass(if world.notices(&Kind::Rollback).is_empty() { 0 } else { 20 * HOUR });
+            world.pass_until(|world| world.versions().contains(&1));
+            world.pass(10 * MINUTE);
+            world.all().for_each(|at| world.suffer(Incident::Breaks(at, Defect::CrashingService)));
+            world.pass(20 * MINUTE);
+            world.all().for_each(|at| world.suffer(Incident::Repaired(at, Defect::CrashingService)));
+            assert_eq!(world.versions(), [0; 3]);
+        }
+
+        world.pass(2 * DAY);
+        if outages == 2 {
+            assert_eq!(world.versions(), [0; 3]);
+            world.type_command(&world.all().find_map(|at| world.advised_command(at)).expect("a command"));
+        }
+        assert_eq!(world.versions(), [1; 3]);
+    }
+}
+
+#[test]
+fn a_machine_that_is_off_in_each_window_is_named_with_a_command() {
+    let mut calendar = Calendar::weekly(0, (3, 1));
+    calendar.add_sleeper(2, 0..3);
+    let mut world = World::settled(calendar.sorted());
+    world.suffer(Incident::Release(Quality::Good));
+    world.pass(13 * DAY);
+    assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![1, 1, 0], vec![]));
+
+    world.pass(2 * DAY);
+    world.type_command(&world.advised_command(2).expect("a command"));
+    assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![1; 3], vec!["behind/pc2", "done"]));
+}
+
+#[test]
+fn the_wrong_clock_of_a_peer_blocks_no_upgrade() {
+    let mut world = cluster((3, 1));
+    world.suffer(Incident::Breaks(2, Defect::WrongClock));
+    world.release(Quality::Good);
+    assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![1; 3], vec!["done"]));
+}
+
+#[test]
+fn a_machine_with_an_error_takes_the_fix() {
+    let mut world = cluster((3, 1));
+    world.release(Quality::Late(Flaw::DroppedUnits, 2 * HOUR));
+    assert!(world.all().all(|at| world.shows(at, Flaw::DroppedUnits)));
+
+    world.release(Quality::Good);
+    assert_eq!(world.versions(), [2; 3]);
 }
 
 #[test]
@@ -96,7 +152,7 @@ fn a_machine_that_dies_in_its_turn_holds_all_releases_until_its_removal() {
     world.audit.skips_alerts = true;
     world.machines[3].script.is_removed = true;
     world.pass(14 * HOUR);
-    assert_eq!(world.versions(), [0, 0, 0, 1]);
+    assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![0, 0, 0, 1], vec!["blocked", "stopped"]));
 
     world.release(Quality::Good);
     assert_eq!(world.versions(), [2, 2, 2, 1]);
@@ -136,14 +192,15 @@ fn neither_a_minority_nor_a_majority_without_servers_takes_a_release() {
 
 #[test]
 fn a_rollout_has_its_result_after_a_power_cut_of_days() {
-    for (quality, result) in [(Quality::Good, "done"), (Quality::Broken(Flaw::Logins), "stopped")] {
+    for (quality, kind) in [(Quality::Good, Kind::Upgrade), (Quality::Broken(Flaw::Logins), Kind::Rollback)] {
         let mut world = cluster((3, 1));
         world.begin_release(quality);
         world.cut_power(0b111);
         world.pass(2 * DAY);
         world.end_outages();
         world.pass(4 * HOUR);
-        assert_eq!(world.notices(&Kind::Upgrade), [result]);
+        assert_eq!([&Kind::Upgrade, &Kind::Rollback].map(|it| world.notices(it).len()).iter().sum::<usize>(), 1);
+        assert_eq!(world.notices(&kind).len(), 1, "{quality:?}");
     }
 }
 
@@ -160,8 +217,7 @@ fn power_cuts_in_each_trial_boot_bar_no_good_release() {
     assert_eq!(world.versions(), [1, 1]);
 }
 
-/// Only pc0 has `bootstrap: true`. pc1 is unhealthy while it finds no peer, since the fault may be its own, and no
-/// rollout reboots an unhealthy machine.
+/// Of two halves, only that with the first name takes a release, since the other may be alive behind a partition.
 #[test]
 fn the_survivor_of_two_takes_a_release_or_says_why_not() {
     for (dead, versions) in [(1, [1, 0]), (0, [0, 0])] {

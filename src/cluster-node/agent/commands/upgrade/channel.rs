@@ -1,4 +1,5 @@
-//! `node-agent upgrade --channel`: performs the steps of the [`Scheduler`] until none is due.
+//! `node-agent upgrade --channel`: performs the steps of the [`Scheduler`] until none is due. With `--now` it
+//! installs the release as `upgrade --all` would.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -8,7 +9,7 @@ use log::{info, warn};
 
 use super::channel_files::Channel;
 use super::legacy_signers;
-use super::rollout::{Rollout, lock};
+use super::rollout::{self, Rollout, lock};
 use crate::upgrade::install::discard;
 use crate::upgrade::peers::Peers;
 use crate::upgrade::task::SCHEDULED_VARIABLE;
@@ -19,37 +20,70 @@ use node::machine::image::NOT_AN_APPLIANCE;
 use node::machine::upgrade_state;
 use node::probe::peer_clocks;
 use node::report::Document;
-use node::{Failure, Host, clock, lock, runtime};
+use node::{Failure, Host, clock, lock, print_text, runtime};
 use upkeep::lease::{Reason, Urgency};
 use upkeep::upgrade::channel::Listing;
 use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::manifest::Claim;
-use upkeep::upgrade::rollout::MemberState;
+use upkeep::upgrade::rollout::{MemberState, Plan};
 use upkeep::upgrade::scheduler::{KEEPERS, Now, PollError, Scheduler, Settings, Step};
 use upkeep::upgrade::turn::{Survey, Turn};
 
 /// Timeout for the time of the peers.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const NO_CHANNEL: &str = "upgrade.channel is not set; add it with 'node-agent config edit'";
 
 fn failed(cause: impl Display) -> Failure {
     Failure::failed(format!("unable to follow the channel: {cause}"))
 }
 
-/// Performs what is due. If the owner has typed the command, the channel is read first.
-pub fn follow(host: &Host) -> Result<(), Failure> {
-    let paths = &host.paths;
+/// Opens the file whose lock guards the schedule and the stored files.
+fn open_lock(host: &Host) -> Result<File, Failure> {
     if !host.is_machine() {
         return Err(failed(NOT_AN_APPLIANCE));
     }
 
-    let path = paths.rollout_lock().with_file_name("upgrade-channel.lock");
-    let single = lock::open(&path).map_err(|error| failed(format!("{}: {}", path.display(), reason(&error))))?;
+    let path = host.paths.rollout_lock().with_file_name("upgrade-channel.lock");
+    lock::open(&path).map_err(|error| failed(format!("{}: {}", path.display(), reason(&error))))
+}
+
+/// Installs the release on all machines that lack it and are on, in spite of `wait`, the window and a bar.
+pub fn install_now(host: &Host, without: &[String]) -> Result<(), Failure> {
+    let paths = &host.paths;
+    let single = open_lock(host)?;
+    let channel = Channel { paths, url: host.config()?.upgrade().channel.ok_or_else(|| failed(NO_CHANNEL))? };
+    if single.try_lock().is_err() {
+        info!("waiting, because this machine reads the channel or upgrades another one");
+        single.lock().map_err(|error| failed(reason(&error)))?;
+    }
+    let _rollout_lock = lock(paths)?;
+
+    let refused = |(PollError::Unavailable(cause) | PollError::Refused(cause))| failed(cause);
+    let mut index = channel.index().map_err(refused)?;
+    let machines = Peers::open(paths)?.share_with_all(&upgrade_state::ledger(paths).ledger);
+    let machines = machines.values().filter(|report| report.version.is_some());
+    index.retain(|listing| machines.clone().any(|report| report.architecture == listing.claim.architecture));
+    channel.keep_only(index.iter().map(|listing| &listing.claim));
+
+    let mut files = Vec::new();
+    for listing in index {
+        let claim = channel.fetch(listing).map_err(refused)?;
+        files.push(channel.open(&claim).ok_or_else(|| failed("its stored file is damaged; check the disk"))?);
+    }
+    rollout::command(paths, &files, Plan::insisting, without)
+}
+
+/// Performs what is due. If the owner has typed the command, the channel is read first, and the result is printed.
+pub fn follow(host: &Host) -> Result<(), Failure> {
+    let paths = &host.paths;
+    let single = open_lock(host)?;
     single.try_lock().map_err(|_| failed("the same command runs already; see 'initctl logs node-agent'"))?;
 
     // The rollout lock is held from one turn to the next.
     let mut scheduler = upgrade_state::scheduler(paths);
     let mut rollout_lock = None;
-    let mut must_read = std::env::var_os(SCHEDULED_VARIABLE).is_none();
+    let is_typed = std::env::var_os(SCHEDULED_VARIABLE).is_none();
+    let mut must_read = is_typed;
     let mut outcome = Ok(());
     loop {
         // The owner may end a rollout by changing node.yaml.
@@ -58,7 +92,7 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
         let (settings, url) =
             upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths))
                 .zip(config.upgrade().channel)
-                .ok_or_else(|| failed("upgrade.channel is not set; add it with 'node-agent config edit'"))?;
+                .ok_or_else(|| failed(NO_CHANNEL))?;
 
         let ledger = upgrade_state::ledger(paths).ledger;
         let step = if must_read { Step::Poll } else { scheduler.step(clock::unix_time(), &settings, &ledger) };
@@ -77,6 +111,10 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
                 if let Some(finding) = lost {
                     outcome = Err(failed(finding));
                 }
+            }
+            Step::Sleep(_) if is_typed && outcome.is_ok() => {
+                let line = keeper.scheduler.line(clock::unix_time(), &keeper.settings, &keeper.ledger);
+                return print_text(&format!("{line}\n"));
             }
             Step::Sleep(_) => return outcome,
             Step::Poll => outcome = keeper.poll(must_read)?.map_or(Ok(()), |cause| Err(failed(cause))),
@@ -113,7 +151,7 @@ impl Keeper<'_> {
         let reading = clock::reading(paths);
         // Soon after a boot, a time server may still correct the hardware clock.
         let is_set = reading.source == Source::Server || reading.source == Source::Hardware && reading.is_established;
-        Ok(Now { unix: clock::unix_time(), is_trusted: is_set && comparison.finding().is_none() })
+        Ok(Now { unix: clock::unix_time(), is_set, is_outvoted: comparison.is_own_wrong() })
     }
 
     /// Returns why the channel is unusable, if it is. A machine that is no keeper reads at most the index.
@@ -217,7 +255,7 @@ impl Keeper<'_> {
             files.push(file);
         }
         info!("upgrading {} to {}, from the channel", turn.attempt.node, turn.attempt.version);
-        let rollout = Rollout { peers: &self.peers, files: &files, claims: &turn.files };
+        let rollout = Rollout { peers: &self.peers, files: &files, claims: &turn.files, urgency: Urgency::Routine };
         let result = rollout.run(turn.plan.clone(), &turn.excused).map_err(|stop| stop.cause);
         if let Err(cause) = &result {
             warn!("unable to upgrade {}: {cause}", turn.attempt.node);

@@ -20,7 +20,7 @@ use upkeep::lease::{Obstacle, Quorum, Reason, Urgency};
 use upkeep::upgrade::Version;
 use upkeep::upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, MAX_STOP_TIME};
 use upkeep::upgrade::manifest::Claim;
-use upkeep::upgrade::rollout::{Phase, Plan, RemoteAction, Report};
+use upkeep::upgrade::rollout::{self, MemberState, Phase, Plan, RemoteAction, Report};
 
 /// How long a transient obstacle may last before the rollout is refused.
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,11 +33,30 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
     let sources = Source::from_command_line(operands);
     let _lock = lock(paths)?;
     let files = sources.into_iter().map(|source| open(paths, source)).collect::<Result<Vec<_>, _>>()?;
-    let claims = files.iter().map(UpgradeFile::claim).collect::<Result<Vec<_>, _>>()?;
+    let planner: Planner = |own, members, files, can_drain, without| {
+        Ok((Plan::new(own, members, files, can_drain, without)?, without.to_vec()))
+    };
+    command(paths, &files, planner, without)
+}
 
-    let rollout = Rollout { peers: &Peers::open(paths)?, files: &files, claims: &claims };
-    let plan = rollout.plan(without)?;
-    super::legacy_signers::require_verifiable(paths, &files, &plan)?;
+/// Makes a plan, and names the members whose troubles do not stop it. See [`Plan::insisting`].
+pub(super) type Planner =
+    fn(&str, &[(String, MemberState)], &[Claim], bool, &[String]) -> Result<(Plan, Vec<String>), rollout::Obstacle>;
+
+/// Performs the owner's rollout of `files`. The caller has the rollout [`lock`].
+pub(super) fn command(
+    paths: &Paths,
+    files: &[UpgradeFile],
+    planner: Planner,
+    without: &[String],
+) -> Result<(), Failure> {
+    let claims = files.iter().map(UpgradeFile::claim).collect::<Result<Vec<_>, _>>()?;
+    // An owner who leaves nodes out has seen that they are down, and insists.
+    let urgency = if without.is_empty() { Urgency::Owner } else { Urgency::Overdue };
+
+    let rollout = Rollout { peers: &Peers::open(paths)?, files, claims: &claims, urgency };
+    let (plan, excused) = rollout.plan(planner, without)?;
+    super::legacy_signers::require_verifiable(paths, files, &plan)?;
 
     for (name, why) in &plan.left_out {
         print_line(&format!("{name}: left out: {why}"))?;
@@ -54,7 +73,7 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
         ),
     }
 
-    let result = rollout.run(plan, without);
+    let result = rollout.run(plan, &excused);
     lease::release(paths, Reason::Image);
     result.map_err(|stop| stop.failure)
 }
@@ -107,16 +126,18 @@ pub(super) struct Rollout<'a> {
     /// The new images, and what their manifests say.
     pub files: &'a [UpgradeFile],
     pub claims: &'a [Claim],
+    /// What a turn of the owner's command may cost etcd.
+    pub urgency: Urgency,
 }
 
 impl Rollout<'_> {
-    /// Makes the plan, once every node is healthy.
-    fn plan(&self, without: &[String]) -> Result<Plan, Failure> {
+    /// Makes the plan, once nothing is in its way.
+    fn plan(&self, planner: Planner, without: &[String]) -> Result<(Plan, Vec<String>), Failure> {
         let Peers { paths, own, .. } = self.peers;
         let can_drain = k3s::is_server(paths, &own.config)?;
         let started = Instant::now();
         loop {
-            match Plan::new(&own.name, &self.peers.members()?, self.claims, can_drain, without) {
+            match planner(&own.name, &self.peers.members()?, self.claims, can_drain, without) {
                 Ok(plan) => return Ok(plan),
                 Err(obstacle) if !obstacle.is_transient || started.elapsed() >= OBSTACLE_TIMEOUT => {
                     return Err(failed(format!("{} (nothing was changed)", obstacle.text)));
@@ -131,10 +152,11 @@ impl Rollout<'_> {
         let paths = self.peers.paths;
         let config = &self.peers.own.config;
         let is_unattended = self.peers.is_unattended;
-        // An interrupted rollout may have left a node cordoned. A channel also serves a cluster whose API is down.
+        // An interrupted rollout may have left a node cordoned. A release may be the fix for an API that is down.
         if k3s::is_server(paths, config)?
             && let Err(cause) = k3s::uncordon_drained(paths, config)
             && !is_unattended
+            && !without.contains(&self.peers.own.name)
         {
             Err(failed(format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)")))?;
         }
@@ -162,7 +184,7 @@ impl Rollout<'_> {
                     if let RemoteAction::Install { version, .. } = &request
                         && recorded.replace(node.clone()).as_ref() != Some(&node)
                     {
-                        version.parse().iter().try_for_each(|version| self.begin_turn(&node, version, without))?;
+                        version.parse().iter().try_for_each(|version| self.begin_turn(&node, version))?;
                     }
                     self.answer(&node, request, &mut meter)
                 }
@@ -173,7 +195,7 @@ impl Rollout<'_> {
                 Action::Drain(name) => Event::Kubernetes(k3s::drain_remote(paths, config, &name, DRAIN_TIMEOUT)),
                 Action::Uncordon => Event::Kubernetes(k3s::uncordon_drained(paths, config).map(|()| String::new())),
                 Action::UpgradeSelf(file) => {
-                    self.begin_turn(&self.peers.own.name, &self.claims[file].version, without)?;
+                    self.begin_turn(&self.peers.own.name, &self.claims[file].version)?;
                     return self.upgrade_own(&self.files[file], &self.claims[file].version);
                 }
                 Action::End(result) => {
@@ -187,15 +209,14 @@ impl Rollout<'_> {
 
     /// Takes the lease for the owner's upgrade of `node`, and records that in the ledgers. If the machine does not return,
     /// no channel repeats the version. A channel's keeper has done both.
-    fn begin_turn(&self, node: &str, version: &Version, without: &[String]) -> Result<(), Failure> {
+    fn begin_turn(&self, node: &str, version: &Version) -> Result<(), Failure> {
         let Peers { paths, own, is_unattended: false, .. } = self.peers else { return Ok(()) };
         lease::await_turn(paths, &own.config, Reason::Image)
             .map_err(|obstacle| failed(format!("{obstacle}; run the same command again to go on")))?;
 
         let is_needed = self.peers.is_needed_by_etcd(node) == Some(true);
         let quorum = Quorum { servers: k3s::etcd::quorum::count_servers(paths), is_needed };
-        // An owner who leaves nodes out has seen that they are down, and insists.
-        if !quorum.allows(if without.is_empty() { Urgency::Owner } else { Urgency::Overdue }) {
+        if !quorum.allows(self.urgency) {
             return Err(failed(format!("{node}: {}, and run the same command again", Obstacle::Quorum)));
         }
         if is_needed {

@@ -16,26 +16,27 @@
 //!
 //! A survey that finds a turn due first has the channel read again, since the owner may have withdrawn the release.
 
+mod fleet;
 mod notices;
 #[cfg(test)]
 mod turn_tests;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::upgrade::Version;
 use crate::upgrade::channel::{INDEX_NAME, Listing};
 use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::manifest::Claim;
 use crate::upgrade::releases::Release;
-use crate::upgrade::rollout::Report;
+use crate::upgrade::rollout::{MemberState, Report};
 use crate::upgrade::soak::Standing;
-use crate::upgrade::turn::{Choice, MAX_TRIAL, Survey, Troubles, Turn};
+use crate::upgrade::turn::{Choice, MAX_TRIAL, Survey, Troubles, Turn, way_out};
 use crate::upgrade::window::Window;
-use crate::upgrade::{Architecture, Version};
 use base::UnixTime;
-use notices::{ChannelFailure, Outcome};
+use fleet::Fleet;
+use notices::ChannelFailure;
 
 /// The number of machines that download the releases.
 pub const KEEPERS: usize = 2;
@@ -69,8 +70,16 @@ pub struct Settings {
 pub struct Now {
     /// Its time.
     pub unix: UnixTime,
-    /// Whether the time is more than a guess, and agrees with that of the peers.
-    pub is_trusted: bool,
+    /// Whether the time is more than a guess.
+    pub is_set: bool,
+    /// Whether the peers show it to be wrong. The clock has its own finding then.
+    pub is_outvoted: bool,
+}
+
+impl Now {
+    fn is_trusted(self) -> bool {
+        self.is_set && !self.is_outvoted
+    }
 }
 
 /// What is to be done.
@@ -119,10 +128,11 @@ pub struct Scheduler {
     news_at: Option<UnixTime>,
     /// The newest version that the channel has offered. Its server may offer older ones in turn.
     newest: Option<Version>,
-    /// The architectures of the machines, and the oldest version that runs on each.
-    oldest: Vec<Claim>,
+    fleet: Fleet,
     /// The last one is what the channel offers. Only 0.2.0 has stored more than that.
     releases: Vec<Release>,
+    /// What the channel offers, if that is barred. Its files are neither stored nor verified.
+    barred: Option<Release>,
     /// How many releases in a row were replaced before all machines had them.
     replaced: u32,
     #[serde(skip)]
@@ -140,10 +150,10 @@ pub struct Scheduler {
     #[serde(with = "base::time::seconds")]
     window_end: UnixTime,
     troubles: Troubles,
-    /// The release of the rollout whose result is not reported yet.
-    rolling: Option<Release>,
+    /// The serial of the last attempt whose result a survey has seen.
+    followed: u64,
+    /// Why the last survey has found no machine to begin with.
     blocked: Option<String>,
-    outcome: Option<Outcome>,
 }
 
 /// The time `pause` after `last`. A `last` in the future is that of a wrong clock.
@@ -153,7 +163,7 @@ fn after(last: Option<UnixTime>, pause: Duration, now: UnixTime) -> UnixTime {
 
 /// The blockage by an attempt that takes too long.
 fn overdue(Attempt { node, version, .. }: &Attempt) -> String {
-    format!("{node} has not come back healthy from its upgrade to {version}; look at that machine")
+    format!("{node} has not come back healthy from its upgrade to {version}; {}", way_out(node))
 }
 
 impl Scheduler {
@@ -173,14 +183,23 @@ impl Scheduler {
     }
 
     fn next_survey(&self, now: UnixTime, settings: &Settings, ledger: &Ledger) -> Option<UnixTime> {
-        let window = settings.window.as_ref().filter(|_| self.is_keeper())?;
+        if !self.is_keeper() {
+            return None;
+        }
+
         // The pauses of the keepers differ, so that they do not keep meeting at the lock.
         let stagger = BUSY_SURVEY_INTERVAL.saturating_mul(self.rank.try_into().unwrap_or(u32::MAX));
         let pause = if self.is_idle { IDLE_SURVEY_INTERVAL } else { BUSY_SURVEY_INTERVAL };
         let earliest = after(self.surveyed_at, pause + stagger, now).max(now);
-        if ledger.open_attempt().is_some() || self.rolling.is_some() {
+        if ledger.open_attempt().is_some() {
             return Some(earliest);
         }
+        // The other keeper has seen the result first.
+        if self.followed != ledger.serial() {
+            return Some(after(self.surveyed_at, BUSY_SURVEY_INTERVAL, now));
+        }
+
+        let window = settings.window.as_ref()?;
         let due = self.release(ledger).map(|release| release.due(settings.wait).max(earliest));
         let in_window = due.map(|due| due.max(window.start(due) + stagger));
 
@@ -211,7 +230,6 @@ impl Scheduler {
         if !self.is_keeper() {
             self.failure = None;
             self.blocked = None;
-            self.rolling = None;
             self.doubtful_polls = 0;
         }
         self.is_keeper()
@@ -219,22 +237,22 @@ impl Scheduler {
 
     /// Notes the images and the ledgers of the members that have answered, including this machine.
     pub fn learn<'a>(&mut self, reports: impl Iterator<Item = (&'a String, &'a Report)>, ledger: &mut Ledger) {
-        let mut images = Vec::new();
         for (name, report) in reports {
             self.troubles.classify(name, report);
             report.ledger.iter().for_each(|other| ledger.merge(other));
-            let Some(version) = report.version.as_ref().and_then(|text| text.parse::<Version>().ok()) else { continue };
+            let version = report.version.as_ref().and_then(|text| text.parse::<Version>().ok());
+            let image = version.clone().map(|version| Claim { architecture: report.architecture.clone(), version });
+            // A machine of 0.1.0 answers a poll without an image and without a ledger.
+            if image.is_some() || report.ledger.is_some() {
+                self.fleet.see(name, image);
+            }
+
             // An older image keeps no ledger.
             let failed = report.rolled_back.as_ref().and_then(|(failed, _)| failed.parse().ok());
-            failed.into_iter().filter(|failed| *failed > version).for_each(|failed| ledger.bar(failed));
-            images.push(Claim { architecture: report.architecture.clone(), version });
+            if let Some((failed, _)) = failed.zip(version).filter(|(failed, running): &(Version, _)| failed > running) {
+                ledger.bar(failed);
+            }
         }
-        // The machines of an architecture may all be off for a while.
-        let seen: BTreeSet<Architecture> = images.iter().map(|image| image.architecture.clone()).collect();
-        self.oldest.retain(|image| !seen.contains(&image.architecture));
-        self.oldest.extend(images);
-        self.oldest.sort();
-        self.oldest.dedup_by(|later, first| later.architecture == first.architecture);
     }
 
     /// The files of `index` that this cluster needs. Any other release is forgotten, whether or not they can be had.
@@ -243,20 +261,25 @@ impl Scheduler {
     /// The index has a file for none of the machines.
     pub fn wanted(&mut self, mut index: Vec<Listing>, ledger: &Ledger) -> Result<Vec<Listing>, PollError> {
         let is_barred = index.iter().any(|listing| ledger.bars(&listing.claim.version));
-        index.retain(|listing| self.oldest.iter().any(|image| image.architecture == listing.claim.architecture));
+        index.retain(|listing| self.fleet.architectures().any(|it| *it == listing.claim.architecture));
         index.sort_by(|a, b| a.claim.cmp(&b.claim));
 
         let is_listed = |release: &Release| release.files.iter().eq(index.iter().map(|listing| &listing.claim));
+        let has_gone_back = |it: &Attempt| self.fleet.version_of(&it.node).is_some_and(|own| *own < it.version);
+        let is_held_up = self.blocked.is_some() || ledger.open_attempt().is_some_and(has_gone_back);
         self.replaced = match self.release(ledger) {
-            Some(release) if !self.is_news(release) => 0,
-            Some(release) if !is_listed(release) && self.blocked.is_none() => self.replaced.saturating_add(1),
+            Some(release) if !self.fleet.lacks(release) => 0,
+            Some(release) if !is_listed(release) && !is_held_up => self.replaced.saturating_add(1),
             _ => self.replaced,
         };
         self.releases.retain(|release| !is_barred && is_listed(release));
 
-        match self.oldest.first() {
+        self.barred =
+            is_barred.then(|| Release { files: index.iter().map(|it| it.claim.clone()).collect(), seen: None });
+
+        match self.fleet.architectures().next() {
             _ if is_barred => Ok(Vec::new()),
-            Some(Claim { architecture, .. }) if index.is_empty() => Err(PollError::Unavailable(format!(
+            Some(architecture) if index.is_empty() => Err(PollError::Unavailable(format!(
                 "{INDEX_NAME} lists no file for {architecture}; add one with images/channel"
             ))),
             _ => Ok(index),
@@ -290,22 +313,24 @@ impl Scheduler {
             Err(error) => self.failure = Some(ChannelFailure::after(self.failure.as_ref(), now.unix, error)),
         }
 
-        self.doubtful_polls = if now.is_trusted { 0 } else { self.doubtful_polls.saturating_add(1) };
-        if now.is_trusted {
+        self.doubtful_polls = if now.is_set { 0 } else { self.doubtful_polls.saturating_add(1) };
+        if now.is_trusted() {
             // A wrong clock may have dated them ahead.
             for time in self.releases.iter_mut().map(|release| &mut release.seen).chain([&mut self.news_at]) {
                 *time = Some(time.map_or(now.unix, |at| at.min(now.unix)));
             }
         }
+        self.time_lags(now, ledger);
 
-        if ledger.open_attempt().is_none() && !self.release(ledger).is_some_and(|release| self.is_news(release)) {
+        if ledger.open_attempt().is_none() && !self.release(ledger).is_some_and(|release| self.fleet.lacks(release)) {
             self.blocked = None;
         }
     }
 
-    /// Whether a machine lacks `release`.
-    fn is_news(&self, release: &Release) -> bool {
-        self.oldest.iter().any(|image| release.version_for(&image.architecture).is_none_or(|new| *new > image.version))
+    fn time_lags(&mut self, now: Now, ledger: &Ledger) {
+        if let Some(release) = self.releases.last().or(self.barred.as_ref()).filter(|_| now.is_trusted()) {
+            self.fleet.time_lags(now.unix, release, ledger);
+        }
     }
 
     /// The files to keep.
@@ -336,47 +361,54 @@ impl Scheduler {
             return None;
         }
 
-        let open = self.follow_attempt(now.unix, survey, ledger);
-        if now.unix >= self.window_end || self.window_end.since(now.unix) > settings.window.as_ref()?.length {
+        let is_member = |(_, state): &&(String, MemberState)| *state != MemberState::Stranger;
+        self.fleet.retain(|name| survey.members.iter().filter(is_member).any(|(member, _)| member == name));
+        let open = self.follow_attempt(survey, ledger);
+        self.time_lags(now, ledger);
+
+        // Without a window, only the owner's commands make attempts.
+        let Some(window) = &settings.window else {
+            self.is_idle = open.is_none_or(|attempt| now.unix.abs_diff(attempt.began) >= OVERDUE_AFTER);
+            return None;
+        };
+        if now.unix >= self.window_end || self.window_end.since(now.unix) > window.length {
             self.troubles.end_window();
             // Windows may overlap, and then a period without a break counts as one.
-            self.window_end = now.unix + settings.window.as_ref()?.length;
+            self.window_end = now.unix + window.length;
         }
 
-        let start = settings.window.as_ref()?.start(now.unix);
+        let start = window.start(now.unix);
         let release = self.release(ledger).filter(|it| it.due(settings.wait).max(start) <= now.unix).cloned();
         if open.as_ref().is_some_and(|attempt| self.awaits(now.unix, survey, attempt, release.as_ref())) {
             self.troubles.observe(now.unix, survey);
             return None;
         }
 
-        // A rollout whose last machine has not come back has no result but that.
-        self.rolling.take_if(|_| open.is_some());
         let Some(release) = release else {
             self.troubles.observe(now.unix, survey);
             self.troubles.end_window();
             self.window_end = now.unix;
-            if self.rolling.is_some() {
-                self.blocked = None;
-            }
-            return self.rest(now.unix, survey);
+            self.is_idle = true;
+            return None;
         };
 
-        if !now.is_trusted {
+        if !now.is_trusted() {
             self.is_idle = true;
             return None;
         }
 
         let is_rechecked = matches!(recheck, Recheck::Done(at) if now.unix.abs_diff(at) < MAX_RECHECK_AGE);
-        match self.troubles.choose(now.unix, start, survey, &release, open.as_ref()) {
+        match self.troubles.choose(now.unix, survey, &release, open.as_ref()) {
             Choice::Wait => None,
             Choice::Done => {
                 self.blocked = None;
-                self.rest(now.unix, survey)
+                self.is_idle = true;
+                None
             }
             Choice::Blocked(cause) => {
                 self.blocked = Some(format!("the upgrade to {} is blocked: {cause}", release.name()));
-                self.rest(now.unix, survey)
+                self.is_idle = true;
+                None
             }
             Choice::Next { .. } if !is_rechecked => {
                 self.want_recheck();
@@ -391,7 +423,6 @@ impl Scheduler {
                 attempt.was_healthy = was_healthy;
                 attempt.may_stop_etcd = may_stop_etcd;
 
-                self.rolling = Some(release.clone());
                 Some(Turn::new(attempt.clone(), target, release.files, excused, survey))
             }
         }
@@ -445,26 +476,26 @@ impl Scheduler {
     }
 
     /// Settles the last attempt if `survey` shows its result. Returns an attempt that is still open.
-    fn follow_attempt(&mut self, now: UnixTime, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Attempt> {
+    fn follow_attempt(&mut self, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Attempt> {
+        let mut has_gone_back = false;
         if let Some(attempt) = ledger.open_attempt().cloned() {
-            let release = self.releases.iter().rfind(|release| release.has(&attempt.version));
-            self.rolling = release.cloned().or(self.rolling.take());
-            if survey.settles(&attempt) {
-                // The image may be why the owner had to remove the machine.
-                if survey.has_lost(&attempt) {
-                    ledger.bar(attempt.version);
-                }
+            has_gone_back = survey.standing(&attempt).and_then(Standing::excused).is_some();
+            self.blocked.take_if(|cause| has_gone_back && *cause == overdue(&attempt));
+            // A later release takes the place of the second try, and need not wait for that machine.
+            let is_superseded = has_gone_back && self.releases.last().is_some_and(|it| it.follows(&attempt.version));
+
+            // The image may be why the owner had to remove the machine.
+            if is_superseded || survey.has_lost(&attempt) {
+                ledger.bar(attempt.version.clone());
+            }
+            if is_superseded || survey.settles(&attempt) {
                 ledger.settle();
-            } else if survey.standing(&attempt).and_then(Standing::excused).is_some() {
-                // What has blocked a release since that rollback stays reported between the windows.
-                let outcome = Some(Outcome::suspended(&attempt));
-                self.blocked.take_if(|cause| self.outcome != outcome || *cause == overdue(&attempt));
-                self.outcome = outcome;
             }
         }
 
-        if let Some(release) = self.rolling.take_if(|release| release.is_barred(ledger)) {
-            self.outcome = Some(Outcome::rolled_back(now, &release, survey));
+        // What has blocked a release stays reported between the windows, until a machine has had its turn.
+        if (has_gone_back || ledger.open_attempt().is_none()) && self.followed != ledger.serial() {
+            self.followed = ledger.serial();
             self.blocked = None;
         }
 
@@ -472,13 +503,6 @@ impl Scheduler {
         let ledgers = survey.reports().filter_map(|(_, report)| report.ledger.as_ref());
         let others = ledgers.filter(|other| other.serial() == ledger.serial() && other.attempt() != ledger.attempt());
         others.chain([&*ledger]).filter_map(Ledger::open_attempt).find(|it| !survey.settles(it)).cloned()
-    }
-
-    /// Reports the result of a rollout that has been in progress, and pauses.
-    fn rest(&mut self, now: UnixTime, survey: Survey<'_>) -> Option<Turn> {
-        self.outcome = self.rolling.take().and_then(|it| Outcome::paused(now, &it, survey)).or(self.outcome.take());
-        self.is_idle = true;
-        None
     }
 
     pub fn turn_ended(&mut self, turn: &Turn, result: base::Result<()>) {

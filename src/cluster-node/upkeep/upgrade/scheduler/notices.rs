@@ -1,13 +1,15 @@
 //! What the owner hears of upgrades by themselves: in alerts, and in `node-agent status`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::fleet::{Fleet, Rollout};
 use super::{PollError, Scheduler, Settings};
-use crate::upgrade::ledger::{Attempt, Ledger};
+use crate::upgrade::channel::INSTALL_NOW;
+use crate::upgrade::ledger::Ledger;
 use crate::upgrade::releases::Release;
-use crate::upgrade::turn::Survey;
 use base::UnixTime;
 use findings::{Finding, Kind, Severity};
 use units::logs::line::date;
@@ -20,8 +22,6 @@ const STALE_DAYS: u64 = 60;
 const MAX_DOUBTFUL_POLLS: u32 = 6;
 /// This many releases in a row that were replaced before all machines had them are reported.
 const MAX_REPLACED: u32 = 3;
-/// How long the result of a rollout is listed.
-const OUTCOME_LISTED: Duration = Duration::from_secs(3 * 86_400);
 
 /// The polls that have failed in a row.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -42,123 +42,142 @@ impl ChannelFailure {
     }
 }
 
-/// The result of a rollout.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub(super) struct Outcome {
-    #[serde(with = "base::time::seconds")]
-    at: UnixTime,
-    key: String,
-    text: String,
-}
-
-impl Outcome {
-    pub fn rolled_back(at: UnixTime, release: &Release, survey: Survey<'_>) -> Outcome {
-        let name = release.name();
-        let mut failures = survey.reports().filter_map(|(node, report)| Some((node, &report.rolled_back.as_ref()?.0)));
-        let node = failures.find(|(_, version)| version.parse().is_ok_and(|version| release.has(&version)));
-        let cause = node.map(|(node, _)| format!("{node} has rolled back"));
-        let cause = cause.as_deref().unwrap_or("a machine has rolled back, or has not come back healthy");
-        let text = format!("the upgrade to {name} has stopped: {cause}; a later version will be tried");
-        Outcome { at, key: format!("stopped {name}"), text }
-    }
-
-    pub fn suspended(Attempt { node, version, began, serial, .. }: &Attempt) -> Outcome {
-        let text = format!(
-            "the upgrade to {version} has stopped: {node} has rolled back; it tries again only if the power or the \
-             network may be the cause"
-        );
-        Outcome { at: *began, key: format!("stopped {version} {serial}"), text }
-    }
-
-    /// `None` if no machine has the release.
-    pub fn paused(at: UnixTime, release: &Release, survey: Survey<'_>) -> Option<Outcome> {
-        let name = release.name();
-        let (done, behind) = survey.count(release);
-        let text = match behind {
-            0 => format!("the upgrade to {name} is done: {done} of {done} running machines have it"),
-            _ => format!("{done} of {} running machines have {name}; the next window goes on", done + behind),
-        };
-        (done > 0).then(|| Outcome { at, key: format!("done {name} {done} {behind}"), text })
-    }
-}
-
 impl Scheduler {
+    /// Forgets the machines that the owner has removed since the last survey.
+    pub fn forget(&mut self, removed: &BTreeSet<String>) {
+        self.fleet.retain(|name| !removed.contains(name));
+    }
+
+    /// The release that the channel offers, and how far the machines are with it. Only a keeper knows that.
+    fn rollout<'a>(&'a self, ledger: &'a Ledger) -> Option<(&'a Release, Rollout<'a>)> {
+        let is_known = self.is_keeper() && self.fleet != Fleet::default();
+        let release = self.barred.as_ref().or(self.releases.last()).filter(|_| is_known)?;
+        Some(match self.fleet.rollout(release, ledger) {
+            // The bar may be that of an architecture which no machine has any more.
+            Rollout::Waiting(_) | Rollout::Trying(_) if self.barred.is_some() && self.fleet.lacks(release) => {
+                (release, Rollout::Barred)
+            }
+            rollout => (release, rollout),
+        })
+    }
+
     /// What the owner should hear of. Both keepers use the same key for the same matter.
-    pub fn findings(&self, now: UnixTime, settings: &Settings, ledger: &Ledger) -> Vec<Finding> {
-        let mut findings = Vec::new();
+    pub fn findings(&self, settings: &Settings, ledger: &Ledger) -> Vec<Finding> {
         if self.channel != settings.channel {
-            return findings;
+            return Vec::new();
         }
 
-        let mut add = |key: &str, is_event, message: String| {
-            findings.push(Finding {
-                is_event,
-                ..Finding::from_message(Severity::Warning, Kind::Upgrade, key, message).cluster_wide()
-            });
+        let mut all = Vec::from_iter(self.channel_fault());
+        if let Some((release, rollout)) = self.rollout(ledger) {
+            all.extend(self.news(release, &rollout, settings, ledger));
+            all.extend(self.laggards(&rollout));
+        }
+        all.extend(settings.window.as_ref().and_then(|_| self.obstacle(ledger)));
+        all.into_iter().map(Finding::cluster_wide).collect()
+    }
+
+    fn channel_fault(&self) -> Option<Finding> {
+        let unusable = |severity, failure: &ChannelFailure| {
+            let message = format!("unable to use the upgrade channel: {}", failure.cause);
+            Finding::from_message(severity, Kind::Upgrade, "channel", message)
         };
-
-        if let Some(outcome) = self.outcome.as_ref().filter(|outcome| now.abs_diff(outcome.at) < OUTCOME_LISTED) {
-            add(&outcome.key, true, outcome.text.clone());
-        }
 
         // The age is that at the last poll: a machine that was off knows nothing of the time since.
         let days = self.polled_at.zip(self.news_at).map_or(0, |(polled, news)| polled.since(news).as_secs() / 86_400);
         match &self.failure {
             Some(failure) if failure.last.since(failure.since) >= MAX_FAILING => {
-                add("channel", false, format!("unable to use the upgrade channel: {}", failure.cause));
+                Some(unusable(Severity::Warning, failure))
             }
+            // The address is new, and may have a typo.
+            Some(failure) if self.newest.is_none() && self.barred.is_none() => Some(unusable(Severity::Note, failure)),
             _ if self.is_keeper() && days >= STALE_DAYS => {
-                add("stale", false, format!("the upgrade channel has had nothing new for {days} days; add a release"));
+                let text = format!("the upgrade channel has had nothing new for {days} days");
+                Some(Finding::warning(Kind::Upgrade, "stale", text, "add a release"))
             }
-            _ => {}
+            _ => None,
         }
-
-        if settings.window.is_none() {
-            if let Some(name) = self.awaited(ledger).map(Release::name) {
-                let text =
-                    format!("{name} is available; set upgrade.window, or type 'node-agent upgrade --all' with its URL");
-                add(&format!("available {name}"), true, text);
-            }
-        } else if self.doubtful_polls > MAX_DOUBTFUL_POLLS {
-            add("clock", false, "upgrades are blocked, because the clock may be wrong; check the time server".into());
-        } else if let Some(text) = &self.blocked {
-            add("blocked", false, text.clone());
-        } else if self.replaced >= MAX_REPLACED && self.awaited(ledger).is_some() {
-            let text = "the channel's releases are replaced before the machines have them; publish less often, shorten \
-                        upgrade.wait or upgrade.soak, or open upgrade.window more often";
-            add("replaced", false, text.into());
-        }
-
-        findings
     }
 
-    /// The release, if a machine lacks it.
-    fn awaited(&self, ledger: &Ledger) -> Option<&Release> {
-        self.release(ledger).filter(|release| self.is_keeper() && self.is_news(release))
+    /// The event about the release. A machine that rolls back reports that itself.
+    fn news(&self, release: &Release, rollout: &Rollout<'_>, settings: &Settings, ledger: &Ledger) -> Option<Finding> {
+        let name = release.name();
+        let event = |key: &str, text: String, remedy: &str| {
+            Some(Finding::event(Kind::Upgrade, format!("{key} {name}"), text, remedy))
+        };
+
+        match (rollout, ledger.attempt().filter(|attempt| release.has(&attempt.version))) {
+            (Rollout::Done(count), Some(_)) if settings.window.is_some() => {
+                event("done", format!("the upgrade to {name} is done: {count} of {count} machines have it"), "")
+            }
+            (Rollout::Barred, Some(attempt)) if self.fleet.version_of(&attempt.node).is_none() => {
+                let text = format!("the upgrade to {name} has stopped: {} was removed while it tried it", attempt.node);
+                event("stopped", text, &format!("publish a later release, or insist with '{INSTALL_NOW}'"))
+            }
+            (Rollout::Waiting(_), None) if settings.window.is_none() => {
+                let remedy = format!("set upgrade.window, or type '{INSTALL_NOW}'");
+                event("available", format!("{name} is available"), &remedy)
+            }
+            _ => None,
+        }
+    }
+
+    /// A finding for each machine that misses its turns. It is not posted while that machine is reported as missing.
+    fn laggards(&self, rollout: &Rollout<'_>) -> impl Iterator<Item = Finding> {
+        let first = if *rollout == Rollout::Barred { "publish a corrected release, and " } else { "" };
+        self.fleet.laggards(self.polled_at.unwrap_or_default()).map(move |(name, version)| {
+            let text = format!("{name} lacks a release that other machines have had for a week: it runs {version}");
+            let remedy = format!("{first}type '{INSTALL_NOW}' while it is on");
+            Finding::warning(Kind::Upgrade, format!("behind/{name}"), text, remedy).with_peers([name.clone()])
+        })
+    }
+
+    /// What keeps the machines from beginning in their window.
+    fn obstacle(&self, ledger: &Ledger) -> Option<Finding> {
+        let is_awaited = matches!(self.rollout(ledger), Some((_, Rollout::Waiting(_) | Rollout::Trying(_))));
+        let (key, message) = match &self.blocked {
+            _ if self.doubtful_polls > MAX_DOUBTFUL_POLLS => {
+                ("clock", "upgrades are blocked, because the clock may be wrong; check the time server")
+            }
+            Some(message) => ("blocked", message.as_str()),
+            None if self.replaced >= MAX_REPLACED && is_awaited => (
+                "replaced",
+                "the channel's releases are replaced before the machines have them; publish less often, shorten \
+                 upgrade.wait or upgrade.soak, or open upgrade.window more often",
+            ),
+            None => return None,
+        };
+        Some(Finding::from_message(Severity::Warning, Kind::Upgrade, key, message))
     }
 
     /// The line of `node-agent status`.
     pub fn line(&self, now: UnixTime, settings: &Settings, ledger: &Ledger) -> String {
-        let state = match (self.awaited(ledger), &settings.window, &self.failure) {
+        let state = match (self.rollout(ledger), &self.failure) {
             _ if self.channel != settings.channel => "not read yet".to_owned(),
             _ if !self.is_keeper() => "two machines with earlier names read it".to_owned(),
-            (.., Some(failure)) => format!("{} (as of {})", failure.cause, utc(failure.last)),
-            (None, ..) if self.newest.is_none() && self.news_at.is_none() => "not read yet".to_owned(),
-            (None, ..) => "nothing to install".to_owned(),
-            (Some(release), None, _) => format!("{} is available", release.name()),
-            (Some(Release { seen: None, .. }), ..) => "waiting for a clock that can be trusted".to_owned(),
-            (Some(release), ..) if let Some(attempt) = ledger.open_attempt() => {
-                format!("{} waits for the result of {} on {}", release.name(), attempt.version, attempt.node)
-            }
-            (Some(release), Some(window), _) => {
-                let earliest = release.due(settings.wait).max(now);
-                match window.start(earliest).max(earliest) {
-                    start if start <= now => format!("{} is due now", release.name()),
-                    start => format!("{} is due at {}", release.name(), utc(start)),
-                }
-            }
+            (_, Some(failure)) => format!("{} (as of {})", failure.cause, utc(failure.last)),
+            (None, None) => "not read yet".to_owned(),
+            (Some((release, rollout)), None) => describe(now, release, &rollout, settings),
         };
         format!("{}: {state}", settings.channel)
+    }
+}
+
+fn describe(now: UnixTime, release: &Release, rollout: &Rollout<'_>, settings: &Settings) -> String {
+    let name = release.name();
+    match (rollout, &settings.window) {
+        (Rollout::Done(_), _) => "nothing to install".to_owned(),
+        (Rollout::Barred, _) => format!("{name} is barred, because a machine has left it; to insist: {INSTALL_NOW}"),
+        (Rollout::Trying(attempt), _) => {
+            format!("{name} waits for the result of {} on {}", attempt.version, attempt.node)
+        }
+        (Rollout::Waiting(_), None) => format!("{name} is available; to install it: {INSTALL_NOW}"),
+        (Rollout::Waiting(_), Some(_)) if release.seen.is_none() => format!("{name} waits for a trusted clock"),
+        (Rollout::Waiting(machines), Some(window)) => {
+            let earliest = release.due(settings.wait).max(now);
+            let start = window.start(earliest).max(earliest);
+            let when = if start <= now { "now".to_owned() } else { format!("at {}", utc(start)) };
+            format!("{name} is due {when}, for {}", machines.join(", "))
+        }
     }
 }
 

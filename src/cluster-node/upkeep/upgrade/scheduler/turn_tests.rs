@@ -30,6 +30,10 @@ fn member(version: Option<&str>, soak: Option<Standing>) -> MemberState {
     MemberState::Report(Box::new(Report { version: version.map(str::to_owned), soak, ledger, ..Report::default() }))
 }
 
+fn report(version: &str, soak: Option<Standing>) -> Report {
+    Report { version: Some(version.to_owned()), soak, ledger: Some(Ledger::default()), ..Report::default() }
+}
+
 fn runs(version: &str) -> MemberState {
     member(Some(version), None)
 }
@@ -49,7 +53,7 @@ impl Keeper {
 
         let end = self.now + hours * HOUR;
         while self.now < end {
-            let now = Now { unix: self.now, is_trusted: true };
+            let now = Now { unix: self.now, is_set: true, is_outvoted: false };
             match self.scheduler.step(self.now, &settings, &self.ledger) {
                 Step::Sleep(until) => self.now = until,
                 Step::Poll => {
@@ -99,14 +103,19 @@ fn a_later_release_takes_no_machine_while_the_last_victim_is_lost() {
 }
 
 #[test]
-fn a_failure_that_may_have_another_cause_holds_the_release_until_that_machine_tries_again() {
+fn a_first_failure_holds_the_release_until_that_machine_tries_again() {
     let states =
         |standing: fn(_) -> Standing| [runs("1"), member(Some("1"), Some(standing("2".parse().unwrap()))), runs("1")];
     let mut keeper = Keeper::begun();
     assert_eq!(keeper.next(72, "2", states(Standing::Suspended)), None);
     assert_eq!(keeper.next(48, "2", states(Standing::Retry)).unwrap(), "b");
     assert!(!keeper.ledger.bars(&"2".parse().unwrap()));
-    assert_eq!(keeper.next(48, "3", states(Standing::Suspended)).unwrap(), "b");
+
+    // A later release does not depend on that machine.
+    assert_eq!(keeper.next(2, "2", states(Standing::Suspended)), None);
+    assert_eq!(keeper.next(3, "3", states(Standing::Suspended)), None);
+    assert_eq!(keeper.next(48, "3", [runs("1"), AWAY, runs("1")]).unwrap(), "c");
+    assert!(keeper.ledger.bars(&"2".parse().unwrap()));
 }
 
 #[test]
@@ -136,10 +145,20 @@ fn a_spare_server_between_two_windows_ends_the_wait_for_one() {
 #[test]
 fn a_blocked_retry_stays_reported_after_its_window() {
     let retries = member(Some("1"), Some(Standing::Retry("2".parse().unwrap())));
-    let MemberState::Report(mut report) = retries else { unreachable!() };
-    report.problem = Some("its disk is read-only".to_owned());
-
     let mut keeper = Keeper::begun();
-    assert_eq!(keeper.next(36, "2", [runs("1"), MemberState::Report(report), runs("1")]), None);
-    assert!(keeper.scheduler.blocked.as_ref().unwrap().contains("read-only"));
+    assert_eq!(keeper.next(36, "2", [runs("1"), retries, AWAY]).unwrap(), "b");
+
+    let too_old =
+        Report { kubernetes: Some("b".to_owned()), ..report("1", Some(Standing::Retry("2".parse().unwrap()))) };
+    assert_eq!(keeper.next(36, "2", [runs("1"), MemberState::Report(Box::new(too_old)), runs("1")]), None);
+    assert!(keeper.scheduler.blocked.as_ref().unwrap().contains("too old"));
+}
+
+#[test]
+fn a_machine_that_a_release_has_broken_takes_the_next_one_and_names_the_way_back() {
+    let broken = || MemberState::Report(Box::new(Report { problem: Some("no units".to_owned()), ..report("2", None) }));
+    let mut keeper = Keeper::begun();
+    assert_eq!(keeper.next(12, "2", [runs("1"), broken(), runs("1")]), None);
+    assert!(keeper.scheduler.blocked.as_ref().unwrap().contains("'node-agent rollback' on b"));
+    assert_eq!(keeper.next(24, "3", [runs("1"), broken(), runs("1")]).unwrap(), "b");
 }

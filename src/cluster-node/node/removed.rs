@@ -1,0 +1,23 @@
+//! The names of the former members.
+
+use std::collections::BTreeSet;
+
+use crate::Paths;
+use crate::report::Document;
+use crate::state::expelled;
+
+/// The names of the nodes that were removed or expelled, unless a member has such a name now. In doubt it has none.
+pub fn names(paths: &Paths) -> BTreeSet<String> {
+    let expelled = expelled::Reader::new(paths).read().unwrap_or_default();
+    let mut names: BTreeSet<String> = expelled.iter().map(|node| node.name.clone()).collect();
+    if names.is_empty() {
+        return names;
+    }
+
+    let Ok(Some(document)) = Document::read(paths) else { return BTreeSet::new() };
+    let peers = document.peers.iter().filter(|peer| peer.verified).map(|peer| &peer.name);
+    for member in peers.chain(document.missing.iter().map(|member| &member.name)).chain([&document.own.name]) {
+        names.remove(member);
+    }
+    names
+}

@@ -1,0 +1,152 @@
+//! The image of each machine, as a keeper has last seen it, and how far a rollout is by that.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::upgrade::ledger::{Attempt, Ledger};
+use crate::upgrade::manifest::Claim;
+use crate::upgrade::releases::Release;
+use crate::upgrade::{Architecture, Version};
+use base::UnixTime;
+
+/// A machine that lags for this long is reported. It may follow in the next of weekly windows, so a week is too short.
+const MAX_LAG: Duration = Duration::from_secs(7 * 86_400 + 12 * 3600);
+
+/// The machines by their names, also those that are off.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct Fleet(BTreeMap<String, Machine>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct Machine {
+    image: Claim,
+    /// Since when it has lacked a release that works on another machine. A later release does not reset that.
+    #[serde(with = "base::time::seconds")]
+    lags_since: Option<UnixTime>,
+}
+
+/// How far the machines are with a release.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Rollout<'a> {
+    /// All of this many have it.
+    Done(usize),
+    /// No further machine takes it by itself.
+    Barred,
+    /// The result of this attempt comes first.
+    Trying(&'a Attempt),
+    /// These have yet to take it.
+    Waiting(Vec<&'a str>),
+}
+
+impl Machine {
+    fn has(&self, release: &Release) -> bool {
+        release.version_for(&self.image.architecture).is_some_and(|new| self.image.version >= *new)
+    }
+}
+
+impl Fleet {
+    /// Notes the image of a member that has answered; `None` if it is no machine.
+    pub fn see(&mut self, name: &str, image: Option<Claim>) {
+        match image {
+            None => _ = self.0.remove(name),
+            Some(image) if self.0.get(name).is_some_and(|known| known.image == image) => {}
+            Some(image) => _ = self.0.insert(name.to_owned(), Machine { image, lags_since: None }),
+        }
+    }
+
+    pub fn retain(&mut self, is_member: impl Fn(&str) -> bool) {
+        self.0.retain(|name, _| is_member(name));
+    }
+
+    pub fn architectures(&self) -> impl Iterator<Item = &Architecture> {
+        self.0.values().map(|machine| &machine.image.architecture)
+    }
+
+    pub fn version_of(&self, name: &str) -> Option<&Version> {
+        self.0.get(name).map(|machine| &machine.image.version)
+    }
+
+    /// Whether a machine lacks `release`.
+    pub fn lacks(&self, release: &Release) -> bool {
+        self.0.values().any(|machine| !machine.has(release))
+    }
+
+    /// All that the status says of the rollout. Keepers that have seen the same ledger and versions say the same.
+    pub fn rollout<'a>(&'a self, release: &Release, ledger: &'a Ledger) -> Rollout<'a> {
+        let lacking = self.0.iter().filter(|(_, machine)| !machine.has(release)).map(|(name, _)| name.as_str());
+        match ledger.open_attempt().filter(|attempt| self.0.contains_key(&attempt.node)) {
+            _ if release.is_barred(ledger) && self.lacks(release) => Rollout::Barred,
+            Some(attempt) => Rollout::Trying(attempt),
+            None if self.lacks(release) => Rollout::Waiting(lacking.collect()),
+            None => Rollout::Done(self.0.len()),
+        }
+    }
+
+    /// Notes which machines lag at the time `now`, which is trusted.
+    pub fn time_lags(&mut self, now: UnixTime, release: &Release, ledger: &Ledger) {
+        let is_proven = matches!(self.rollout(release, ledger), Rollout::Waiting(names) if names.len() < self.0.len());
+        let versions = self.0.values().map(|machine| &machine.image.version);
+        let newest = versions.filter(|version| !ledger.bars(version)).max().cloned();
+
+        for machine in self.0.values_mut() {
+            let offered = release.version_for(&machine.image.architecture);
+            let lags = Some(&machine.image.version) < offered && Some(&machine.image.version) < newest.as_ref();
+            let since = machine.lags_since.or(is_proven.then_some(now)).filter(|_| lags);
+            // A wrong clock may have dated it ahead.
+            machine.lags_since = since.map(|since| since.min(now));
+        }
+    }
+
+    /// The machines that had lagged for too long at the time `now`, each with its version.
+    pub fn laggards(&self, now: UnixTime) -> impl Iterator<Item = (&String, &Version)> {
+        let is_late = move |machine: &Machine| machine.lags_since.is_some_and(|since| now.since(since) >= MAX_LAG);
+        self.0.iter().filter(move |(_, machine)| is_late(machine)).map(|(name, it)| (name, &it.image.version))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Architecture, Claim, Fleet, Ledger, Release, Rollout, UnixTime};
+
+    fn claim(version: u64) -> Claim {
+        Claim { architecture: Architecture::default(), version: version.to_string().parse().unwrap() }
+    }
+
+    fn release(version: u64) -> Release {
+        Release { files: vec![claim(version)], seen: None }
+    }
+
+    fn day(number: u64) -> UnixTime {
+        UnixTime::from_secs(number * 86_400)
+    }
+
+    #[test]
+    fn a_rollout_is_done_only_when_the_machines_that_are_off_have_the_release() {
+        let mut fleet = Fleet::default();
+        let mut ledger = Ledger::default();
+        fleet.see("a", Some(claim(2)));
+        fleet.see("b", Some(claim(1)));
+        assert_eq!(fleet.rollout(&release(2), &ledger), Rollout::Waiting(vec!["b"]));
+
+        ledger.bar(claim(2).version);
+        assert_eq!(fleet.rollout(&release(2), &ledger), Rollout::Barred);
+        fleet.retain(|name| name != "b");
+        assert_eq!(fleet.rollout(&release(2), &ledger), Rollout::Done(1));
+    }
+
+    #[test]
+    fn a_machine_lags_although_each_release_is_replaced_within_a_week() {
+        let mut fleet = Fleet::default();
+        fleet.see("off", Some(claim(0)));
+        let mut lags = |number: u64| {
+            fleet.see("on", Some(claim(number)));
+            fleet.time_lags(day(number * 4), &release(number), &Ledger::default());
+            fleet.laggards(day(number * 4)).count()
+        };
+        assert_eq!([0, 1, 2, 3].map(&mut lags), [0, 0, 0, 1]);
+
+        fleet.see("off", Some(claim(3)));
+        assert_eq!(fleet.laggards(day(12)).count(), 0);
+    }
+}
