@@ -8,10 +8,17 @@ def refuse: "k3s: \(.)\n" | halt_error(1);
 # Takes the answer of the channel server, and gives the supported versions and the default. The server's channels have
 # pointed at old versions, at other minor versions and at release candidates. So each version counts for its own minor
 # version, whichever channel names it, and those of the $earlier list count too.
+#
+# k3s releases the patches of all minor versions together, and moves the channel stable to them when they have proven
+# themselves. Until then the stable minor version stays at that channel's release, and the others stay as they were.
 def supported($earlier):
     [.data[]? | select(.id | strings | contains("testing") | not)] as $channels
-    | ([($channels[].latest, $earlier.releases[]?.version) | select(parts)] | group_by(minor) | map(max_by(parts))) as $newest
+    | [$channels[].latest | select(parts)] as $offered
+    | [($channels[] | select(.id == "stable").latest), $earlier.releases[]?.version | select(parts)] as $proven
     | ([($channels[] | select(.id == "stable").latest), $earlier.default | minor] | max) as $stable
+    | ([$proven[] | select(minor == $stable) | parts] | max) as $cap
+    | (if any($offered[]; minor == $stable and parts > $cap) then $proven | map(minor) else [] end) as $held
+    | ($proven + ($offered | map(select(minor | IN($held[]) | not))) | group_by(minor) | map(max_by(parts))) as $newest
     | if $stable == null then "the channel stable names no release" | refuse else . end
     | if ($newest[-1] | minor) > $stable + 2 then "the channel stable names 1.\($stable), although \($newest[-1]) is released" | refuse else . end
     | ([$stable - (1, 2)] - ($newest | map(minor))) as $missing

@@ -33,7 +33,7 @@ refuses() {
 rank() { jq -L images 'include "k3s-releases"; rank' "$1"; }
 
 supported_versions() {
-    k3s_channels stable=v1.36.1+k3s1 "${older[@]}" v1.36=v1.36.2+k3s1 latest=v1.34.9+k3s1 v1.37=v1.37.0+k3s1 v1.38=v1.38.0-rc1+k3s1 \
+    k3s_channels stable=v1.36.2+k3s1 "${older[@]}" v1.36=v1.36.2+k3s1 latest=v1.34.9+k3s1 v1.37=v1.37.0+k3s1 v1.38=v1.38.0-rc1+k3s1 \
         testing=v1.39.0+k3s1 v1.39= && lists 'v1.36.2+k3s1 v1.34.10+k3s1 v1.35.6+k3s2 v1.36.2+k3s1 v1.37.0+k3s1' && mv new.json first.json || return
     jq -e --arg source "$k3s_url/download/v1.35.6%2Bk3s2/k3s-arm64" --arg sha256 "$(sha256sum <web/download/v1.35.6+k3s2/k3s-arm64 | head -c 64)" \
         '.releases[1].binaries.arm64 == {$source, $sha256}' first.json
@@ -56,6 +56,12 @@ image_has() {
 never_backwards() {
     k3s_channels stable=v1.26.3+k3s1 "${older[@]}" v1.36=v1.36.1+k3s1 && refuses 'stable names 1.26' list || return
     releases list first.json | cmp - first.json
+}
+patches_wait_for_stable() {
+    local patches=(v1.34=v1.34.10+k3s1 v1.35=v1.35.7+k3s1 v1.36=v1.36.4+k3s1)
+    k3s_channels stable=v1.36.2+k3s1 "${patches[@]}" && releases list first.json | cmp - first.json || return
+    lists 'v1.36.2+k3s1 v1.34.10+k3s1 v1.35.7+k3s1 v1.36.2+k3s1' || return
+    k3s_channels stable=v1.36.4+k3s1 "${patches[@]}" && lists 'v1.36.4+k3s1 v1.34.10+k3s1 v1.35.7+k3s1 v1.36.4+k3s1 v1.37.0+k3s1' first.json
 }
 newer_lists_rank_higher() {
     k3s_channels stable=v1.36.2+k3s1 v1.34=v1.34.10+k3s2 && releases list first.json >patched.json || return
@@ -85,6 +91,7 @@ check the-supported-versions-are-listed supported_versions
 check a-binary-is-verified-and-kept binaries
 check the-container-image-has-both image_has stable
 check a-list-never-goes-backwards never_backwards
+check patches-wait-for-stable patches_wait_for_stable
 check newer-lists-rank-higher newer_lists_rank_higher
 check wrong-answers-give-no-list wrong_answers
 check an-outage-only-warns outage
